@@ -57,7 +57,7 @@ pub enum Refused {
     /// The topic to restore already exists.
     #[error("topic '{0}' already exists; delete it before restoring it")]
     TopicExists(TopicName),
-    /// The message would not get its expected offset.
+    /// The publish specified an expected offset, and the partition's next offset differs.
     #[error("expected offset {expected}, but the next offset is {end}")]
     OffsetMoved {
         /// The expected offset.
@@ -86,10 +86,11 @@ pub enum Refused {
          never be delivered"
     )]
     ExpiresBeforeDue,
-    /// The id is not in the dedup window.
+    /// The message id is not in the dedup window.
     #[error("message '{0}' does not exist, or is no longer in the dedup window")]
     NoMessage(MessageId),
-    /// The target was recreated or changed by another request before this one was committed.
+    /// The topic or subscription was recreated or changed by another request before this one was
+    /// committed.
     #[error("'{0}' was recreated by a concurrent request; retry if the request still applies")]
     Changed(String),
     /// No node has this disk id.
@@ -107,7 +108,7 @@ pub enum Refused {
         /// The estimated time until the client's backlog has shrunk.
         retry_after: Duration,
     },
-    /// The disk is behind, and the admission queue is full.
+    /// Disk writes are not keeping up, and the admission queue is full.
     #[error("the node is overloaded: too many bytes are waiting to be written to disk")]
     Busy {
         /// The estimated time until the backlog has shrunk.
@@ -165,16 +166,16 @@ pub struct ReadFailure {
 /// The reason why a change of settings was rejected. A rejected change has no effect.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum SettingsError {
-    /// The change is too large.
+    /// The settings in one change exceed their total size limit.
     #[error("a change has {0} bytes of settings; the limit is {CHANGE_SETTINGS_BYTES_MAX}")]
     ChangeTooLarge(usize),
     /// A value is too large.
     #[error("setting '{0}' is larger than {SETTING_BYTES_MAX} bytes")]
     ValueTooLarge(SettingName),
-    /// The map is full.
+    /// The cluster's settings would exceed their total size limit.
     #[error("the cluster would exceed its limit of {SETTINGS_BYTES_MAX} bytes of settings")]
     Full,
-    /// The topic or subscription does not exist.
+    /// The topic or subscription that the setting belongs to does not exist.
     #[error("the topic or subscription of setting '{0}' does not exist")]
     NoOwner(SettingName),
 }

@@ -113,19 +113,20 @@ number! {
 }
 
 impl Epoch {
-    /// Number of epochs per line (generation): more than are ever used between two disaster
-    /// recoveries.
+    /// Number of leader epochs in a line, the block of epochs used between two unsafe recoveries.
+    /// It is more than a partition ever uses.
     const EPOCHS_PER_LINE: u64 = 1 << 20;
 
-    /// The first epoch of this epoch's line, the block of epochs used between two disaster
-    /// recoveries. Epochs of earlier lines may have belonged to nodes that this cluster knows
-    /// nothing about.
+    /// The first epoch of this epoch's line, the block of epochs used between two unsafe
+    /// recoveries. Epochs of earlier lines may have been used by lost nodes without this cluster's
+    /// knowledge.
     #[must_use]
     pub fn line(self) -> Self {
         Self(self.0 - self.0 % Self::EPOCHS_PER_LINE)
     }
 
-    /// The first epoch of the next line. See [`Epoch::line`].
+    /// The first epoch of the next block of epochs, to which an unsafe recovery jumps. See
+    /// [`Epoch::line`].
     #[must_use]
     pub fn next_line(self) -> Self {
         Self(self.line().0 + Self::EPOCHS_PER_LINE)
@@ -259,7 +260,7 @@ impl TopicName {
 }
 
 impl Source {
-    /// The node itself. Its publishes bypass the admission queue.
+    /// The source of the node's own publishes, which bypass the admission queue.
     pub const NODE: Self = Self(0);
 }
 

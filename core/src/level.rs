@@ -1,13 +1,14 @@
-//! Feature levels of stored and sent forms, which make rolling upgrades safe.
+//! Feature levels of disk and wire formats, which make rolling upgrades safe.
 //!
-//! A node reads every form it knows, but writes a form only when the cluster's feature level
-//! (`View::level`) is at least the form's. The controller raises that level once every node
-//! supports it. Each implementation of [`Versioned`] matches exhaustively, so a new variant does
-//! not compile until it has a level.
+//! A node reads every format it knows, but writes a format only when the cluster's feature level
+//! (`View::level`) is at least that format's level. The controller raises the cluster's level once
+//! every node supports the new one. Each implementation of [`Versioned`] matches exhaustively, so a
+//! new variant does not compile until it has a level.
 
-/// The level of the forms that release 0.1.0 reads.
+/// The feature level of the formats that release 0.1.0 can read.
 pub const BASE_LEVEL: u32 = 0;
-/// The level of the settings map, of snapshots that end in a CRC, and of checkpoints with parts.
+/// The feature level that adds the settings map, metadata snapshots that end in a CRC, and
+/// multi-part checkpoints.
 pub const SETTINGS_LEVEL: u32 = 3;
 
 /// A value that is stored on disk or sent to another node.

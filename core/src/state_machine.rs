@@ -23,7 +23,8 @@ pub trait Machine {
     /// Handles one input, and appends the resulting effects to `effects`.
     fn handle(&mut self, now: Now, input: Self::Input, effects: &mut Vec<Self::Effect>);
 
-    /// The time at which to deliver `Woke`, unless another input arrives first.
+    /// The time at which the driver must deliver the timer input `Woke`, unless another input
+    /// arrives first.
     fn wakeup(&self) -> Option<Time>;
 
     /// Folds the machine's state into a trace hash.

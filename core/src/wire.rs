@@ -73,7 +73,7 @@ pub fn encode_into<T: Serialize>(value: &T, bytes: &mut impl BufMut) {
     write_frame::<FRAME_BYTES_MAX>(FORMAT, value, bytes);
 }
 
-/// Encodes a state as a frame.
+/// Encodes a partition's state as a frame, with a higher size limit than [`encode`].
 ///
 /// # Panics
 ///
@@ -82,7 +82,7 @@ pub fn encode_state<T: Serialize>(state: &T) -> Vec<u8> {
     encode_state_as(FORMAT, state)
 }
 
-/// Encodes a state under the given format number.
+/// Encodes a partition's state as a frame with the given format version.
 pub(crate) fn encode_state_as<T: Serialize>(format: u8, state: &T) -> Vec<u8> {
     let mut frame = Vec::new();
     write_frame::<STATE_BYTES_MAX>(format, state, &mut frame);
@@ -116,7 +116,7 @@ pub fn decode<T: DeserializeOwned>(frame: &[u8]) -> Result<T, BadFrame> {
     read_frame::<FRAME_BYTES_MAX, T>(FORMAT, frame)
 }
 
-/// Decodes a state.
+/// Decodes a frame written by [`encode_state`].
 ///
 /// # Errors
 ///
@@ -125,7 +125,7 @@ pub fn decode_state<T: DeserializeOwned>(frame: &[u8]) -> Result<T, BadFrame> {
     decode_state_as(FORMAT, frame)
 }
 
-/// Decodes a state that was encoded under the given format number.
+/// Decodes a partition's state from a frame with the given format version.
 pub(crate) fn decode_state_as<T: DeserializeOwned>(
     format: u8,
     frame: &[u8],

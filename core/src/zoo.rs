@@ -28,7 +28,8 @@ pub enum Bug {
     RetentionByTheWallClock,
     /// Retention may remove a delayed message as soon as it is due.
     RemovedWhenDue,
-    /// Retention by size trims past a delayed message without carrying it.
+    /// Retention by size trims past a delayed message without first copying it into the partition's
+    /// state.
     DelayedNotCarried,
     /// A subscription's unacknowledged messages have no byte limit.
     WindowWithoutBound,
@@ -42,7 +43,8 @@ pub enum Bug {
     RetriesReordered,
     /// A message is acknowledged before its dead letter is stored.
     BuriedAfterDone,
-    /// A subscription from `latest` fixes its start at the first pull.
+    /// A subscription from `latest` chooses its start offset at the first pull instead of at
+    /// creation.
     LatestAtFirstPull,
     /// Partition placement depends on an order that differs between nodes.
     PlacementUnordered,
@@ -62,7 +64,8 @@ pub enum Bug {
     FarewellUnheard,
     /// A follower reports entries as durable before syncing them.
     ReplicaAnsweredEarly,
-    /// A leader commits by the ISR that it proposed, before that change is committed.
+    /// A leader commits entries using an ISR change that it has proposed but that is not committed
+    /// yet.
     SetChangedBeforeAgreed,
     /// A replica stays in sync after an unclean shutdown, although its topic acknowledges before
     /// syncing.
@@ -95,9 +98,10 @@ pub enum Bug {
     ChangeAnsweredEarly,
     /// A proposal made on a follower is not forwarded to the Raft leader.
     ProposalNotHandedOn,
-    /// Each node uses a local value for the time at which a node went down.
+    /// Each node records a different time for the same node failure, so that their metadata
+    /// diverges.
     DownByOwnClock,
-    /// A node halts when a voter does not know it yet.
+    /// A node halts as if it were retired when a voter has not seen its registration yet.
     UnknownTakenForRetired,
     /// Heartbeat ages are measured by the wall clock.
     SessionsByTheWallClock,
@@ -133,7 +137,7 @@ pub enum Bug {
     /// A leader evicts entries from its disk when they are uploaded, before the eviction is
     /// committed.
     ReleasedWhenPut,
-    /// Evicting archived entries evicts all committed entries.
+    /// Evicting archived entries from disk also evicts committed entries that are not archived yet.
     ReleasesWhatIsOld,
     /// Segments are evicted from disk without verifying that they are still in the object store.
     ReleasedUnseen,
@@ -143,8 +147,8 @@ pub enum Bug {
     FullFollowersForgotten,
     /// A snapshot install waits behind writes that are blocked by a full disk.
     ReplacementsWait,
-    /// A leader uploads segments under the older epoch of its manifest, and references them in its
-    /// own epoch.
+    /// A leader uploads segments under the epoch of the last archived segment instead of its own,
+    /// and adds them to the manifest anyway.
     OlderEpochNamed,
     /// The manifest is empty after recovery from a checkpoint.
     ManifestNotRebuilt,
@@ -178,8 +182,8 @@ pub enum Bug {
     LastReadAgain,
     /// A purge removes only whole blocks of messages, without reporting that.
     PurgedByBlocks,
-    /// A publish's expected offset is compared with the committed end of the log instead of the
-    /// appended end.
+    /// A publish's expected offset is compared with the end of the committed log, ignoring
+    /// uncommitted messages.
     ExpectedByCommit,
     /// A request with an unknown outcome is reported as rejected.
     DoubtTakenForRefusal,
@@ -189,7 +193,8 @@ pub enum Bug {
     LostCopiesStayLost,
     /// Replicas that had to share a zone are not moved when another zone becomes available.
     CrowdedZonesStay,
-    /// A partition stays frozen after its whole ISR is back.
+    /// A partition stays frozen, and commits nothing, even after all its ISR members are live
+    /// again.
     FrozenForGood,
     /// A Raft voter forgets its vote on restart.
     VoteForgotten,
@@ -225,7 +230,8 @@ pub enum Bug {
     SilenceTakesEntries,
     /// Metadata snapshots use the newest format although older nodes cannot read it.
     SnapshotAheadOfLevel,
-    /// The data directory keeps its old format number when it first stores a newer form.
+    /// The data directory keeps its old format number when data in a newer format is first written
+    /// to it.
     DirectoryFormatNotRaised,
 }
 

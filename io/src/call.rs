@@ -27,8 +27,8 @@ pub enum ExitReason {
     /// A write or sync failed, and nothing was acknowledged afterwards. A restart recovers from the
     /// log.
     DiskFailed(String),
-    /// The node cannot continue, or is not allowed to. Everything that it acknowledged is on its
-    /// disk.
+    /// The node hit a fatal error or was rejected by the cluster. Everything that it acknowledged
+    /// is on its disk.
     Halted(String),
 }
 

@@ -5,7 +5,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The memory limit from which all buffers have their full default sizes.
+/// The smallest memory limit at which buffers keep their full default sizes.
 const FULL_SIZE_LIMIT: u64 = 2 << 30;
 /// Cgroup v1 reports "no limit" as a number above this.
 const UNLIMITED: u64 = 1 << 60;
@@ -22,7 +22,8 @@ pub struct CgroupMemory {
 /// The names that differ between the cgroup versions.
 struct Version {
     filesystem: &'static str,
-    /// Empty in v2, which has one hierarchy for all controllers.
+    /// The name of the memory controller. Empty in cgroup v2, which has one hierarchy for all
+    /// controllers.
     controller: &'static str,
     limits: &'static [&'static str],
     usage: &'static str,

@@ -28,9 +28,11 @@ use crate::peer::{
 use crate::seeds::Seeds;
 use crate::sync::watch::WatchSender;
 
-/// The pause between rounds while this node, or a member that it has found, is not registered.
+/// The interval between discovery rounds while this node, or a member that it has found, is not
+/// registered.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
-/// The pause between rounds otherwise.
+/// The interval between discovery rounds once this node and all members that it has found are
+/// registered.
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 /// The timeout of one request, including the connection attempt.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -182,9 +184,9 @@ impl Discovery {
         hints
     }
 
-    /// Redirects traffic to the new address of each member that no longer responds at its
-    /// registered one. The check is repeated until the member has registered, so a copy of a data
-    /// directory never keeps the traffic of an original that is reachable.
+    /// Redirects traffic to the new address of each moved member that no longer responds at its
+    /// registered address. The check repeats until the member has registered, so traffic returns to
+    /// a reachable original if the node at the new address is only a copy of its data directory.
     async fn relocate<S: Sockets>(&self, network: &Peers<S>) {
         loop {
             self.has_moved.subscribe().wait_for(|has_moved| *has_moved).await;

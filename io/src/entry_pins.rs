@@ -14,16 +14,17 @@ use sprawl_core::ids::{Source, TopicName};
 
 type Topics = BTreeMap<Source, BTreeMap<TopicName, usize>>;
 
-/// The number of unanswered requests that pin each client's topics. Clones share the table.
+/// For each client and topic, the number of unanswered publish requests that pin the topic to
+/// shard 0. Clones share the table.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct EntryPins(Arc<Mutex<Topics>>);
 
-/// The topics that one request keeps at shard 0 until this is dropped.
+/// A guard that pins one request's topics to entry shard 0 until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Pinned {
     pins: EntryPins,
     source: Source,
-    /// Sorted, without duplicates.
+    /// The pinned topics, sorted and without duplicates.
     topics: Vec<TopicName>,
 }
 

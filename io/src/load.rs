@@ -34,7 +34,8 @@ pub(crate) struct Gauges {
 }
 
 impl Gauges {
-    /// Creates a reader. The shards must have no busy time at `now`.
+    /// Creates a reader whose first measurement starts at `now`. The gauges must not have recorded
+    /// any busy time yet.
     pub(crate) fn new(shards: Vec<Arc<Gauge>>, now: Time) -> Self {
         Self { shards, read_at: now, busy_micros: 0 }
     }

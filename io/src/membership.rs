@@ -20,8 +20,8 @@ pub struct Membership {
     pub events: Arc<VecDeque<(WallTime, MemberEvent)>>,
     /// Gossip counters since the start.
     pub counters: GossipCounters,
-    /// The local health score: the number of steps by which this node probes more slowly than a
-    /// healthy one.
+    /// The local health score: 0 for a healthy node. Each additional point slows this node's gossip
+    /// probes by one step.
     pub slowness: u32,
 }
 

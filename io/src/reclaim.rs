@@ -21,7 +21,7 @@ pub struct ReclaimProgress {
     pub is_running: bool,
     /// Number of finished parts of the current or last pass.
     pub done: usize,
-    /// Total number of parts of that pass.
+    /// Total number of parts of the current or last pass.
     pub of: usize,
     /// The number of the latest full compaction request that has completed.
     pub completed: u64,

@@ -204,7 +204,7 @@ pub fn parse_time(text: &str) -> Result<WallTime, InvalidTime> {
     Ok(WallTime(u64::try_from(millis).unwrap_or(0)))
 }
 
-/// Rewrites a time zone as RFC 3339 spells it. The result is not validated.
+/// Converts a time zone suffix to RFC 3339 syntax. The result is not validated.
 fn offset(zone: &str) -> String {
     if ["", "z", "utc", "gmt"].iter().any(|name| zone.eq_ignore_ascii_case(name)) {
         return "Z".to_owned();

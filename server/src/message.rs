@@ -15,8 +15,8 @@ use utoipa::ToSchema;
 
 use crate::duration;
 
-/// Starts the message of a decoding error for a value that fits the schema but cannot be used.
-/// Such a request gets 422 instead of 400.
+/// The prefix that marks a decoding error as a well-formed but invalid value, so that the request
+/// gets 422 instead of 400.
 pub(crate) const IMPOSSIBLE_VALUE: &str = "impossible value: ";
 
 /// A message, as returned by every read endpoint.

@@ -6,7 +6,8 @@ use std::sync::Arc;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AllowedOrigins {
     any: bool,
-    /// Spelled as browsers send them: in lower case, without a default port.
+    /// The allowed origins, normalized as browsers send them: in lower case, without a default
+    /// port.
     listed: Arc<[String]>,
 }
 

@@ -3,7 +3,8 @@
 
 /// The unit prefixes in ascending order, starting at kilo.
 const PREFIXES: &str = "kmgtp";
-/// Fraction digits after this many change the result by less than one byte.
+/// Maximum number of fraction digits that are parsed. Further digits change the result by less than
+/// one byte.
 const FRACTION_DIGITS_MAX: usize = 18;
 
 const EXPECTED: &str = "a size is a number of bytes, or a number with KiB, MiB, GiB, TiB or KB, \

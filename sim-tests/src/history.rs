@@ -1,5 +1,5 @@
-//! The history of client operations in a single-node run. The message invariants are checked
-//! against it alone.
+//! The history of client operations in a single-node run. It is the only input of the message
+//! invariant checks.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -8,8 +8,8 @@ use sprawl_core::ids::Offset;
 
 use crate::plan::{Filter, TopicPlan};
 
-/// Kinds of client activity that are counted. A set of seeds in which a kind never occurs has not
-/// tested it.
+/// Names of the client activity counters. A sweep in which a counter stays at zero has not tested
+/// that activity.
 pub(crate) const CONFLICTS: &str = "publish conflicts";
 pub(crate) const DELAYED: &str = "delayed";
 pub(crate) const EXPIRED: &str = "expired";
@@ -52,7 +52,8 @@ pub(crate) const KINDS: [&str; 17] = [
 pub(crate) enum AttemptOutcome {
     /// The message is stored at this position.
     Acknowledged { partition: u32, offset: Offset, duplicate: bool },
-    /// The message's sequence number is stored at this position, possibly under another id.
+    /// A message with the same sequence number is stored at this position, possibly under another
+    /// id.
     DuplicateSequence { partition: u32, offset: Offset },
     /// This attempt did not store the message, and never will.
     Rejected,
@@ -78,7 +79,8 @@ pub(crate) struct MessageAttributes {
     pub(crate) priority: Option<u64>,
     /// Whether subscribers always fail to process the message.
     pub(crate) poison: bool,
-    /// The expected offset: the message may be stored only there.
+    /// The expected offset of a conditional publish. The message must not be stored at any other
+    /// offset.
     pub(crate) expected: Option<u64>,
     /// The producer and sequence number. Messages with other ids may share them.
     pub(crate) sequence: Option<ProducerSequence>,
@@ -193,8 +195,8 @@ pub(crate) struct SubscriptionRecord {
     pub(crate) subscribed_ms: Option<u64>,
     /// Delivered messages, by topic and id.
     pub(crate) received: BTreeMap<(u32, String), DeliveryRecord>,
-    /// The offset of the newest first delivery, and the boot that made it, by topic, partition and
-    /// key.
+    /// Per topic, partition and key: the offset of the latest first-attempt delivery, and the node
+    /// boot that delivered it.
     pub(crate) newest: BTreeMap<(u32, u32, String), (Offset, u64)>,
 }
 
@@ -246,7 +248,7 @@ pub(crate) struct TimeLookup {
 pub(crate) struct History {
     pub(crate) published: BTreeMap<String, PublishedMessage>,
     pub(crate) subscribed: BTreeMap<String, SubscriptionRecord>,
-    /// Tolerance for comparing times.
+    /// Allowed error when comparing an observed time with an expected one, in milliseconds.
     pub(crate) tolerance_ms: u64,
     /// The highest acknowledged offset of each topic.
     pub(crate) ends: BTreeMap<u32, Offset>,
@@ -328,7 +330,7 @@ impl History {
 /// A dead letter as it was read back.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DeadLetter {
-    /// Its offset in the dead-letter topic.
+    /// The dead letter's offset in the dead-letter topic.
     pub(crate) letter_offset: u64,
     /// The topic and offset of the original message.
     pub(crate) topic: u32,
@@ -348,7 +350,8 @@ pub(crate) struct DeadLetterIndex {
 }
 
 impl DeadLetterIndex {
-    /// Records a dead letter, and returns the offset of another copy, if there is one.
+    /// Records a dead letter. Returns the offset of another dead letter for the same message and
+    /// subscription, if there is one.
     pub(crate) fn record(&mut self, letter: DeadLetter) -> Option<u64> {
         let DeadLetter { letter_offset: place, topic, id, subscription, .. } = letter;
         let before = self.letters.insert((subscription, topic, id), place);

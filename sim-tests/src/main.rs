@@ -34,7 +34,8 @@ mod until;
 #[cfg(madsim)]
 mod worlds;
 
-/// A run makes millions of small allocations, and takes a third longer with the system allocator.
+/// Uses mimalloc, because a run makes millions of small allocations and takes a third longer with
+/// the system allocator.
 #[cfg(madsim)]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

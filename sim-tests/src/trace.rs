@@ -80,7 +80,8 @@ impl SimTrace {
         std::mem::take(&mut self.lock().tamper)
     }
 
-    /// Adds an action of the world to the chain hash, the timeline and the short log.
+    /// Records a simulator action, such as a fault, in the chain hash, the timeline and the short
+    /// log.
     pub(crate) fn log_world(&self, event: &str) {
         let mut state = self.lock();
         state.event_log.record(event);

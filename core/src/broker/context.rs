@@ -46,12 +46,13 @@ pub(crate) enum ReadPurpose {
     FetchSeek(Fetch, WallTime),
     /// A pull of a subscription.
     Pull(Box<PendingPull>),
-    /// A seek by time for the start of a subscription, identified by its id and the change that
-    /// created it. If all messages are older, it starts at the given offset.
+    /// A seek by time for the start of a subscription, identified by its id and the metadata change
+    /// that created it. If all messages are older, the subscription starts at the given offset.
     CursorSeek(SubscriptionId, ChangeIndex, Offset, WallTime),
     /// A message to be dead-lettered.
     DeadLetter(DeadLetter),
-    /// The delayed messages from this offset on, which a trim carries into the partition's state.
+    /// Delayed messages from this offset on, which a trim preserves by copying ("carrying") them
+    /// into the partition's state.
     Carry(Offset),
     /// Entries for a follower.
     Entries {
@@ -144,15 +145,16 @@ pub(crate) struct ShardResources {
     pub(crate) counters: Counters,
     pub(crate) reads: BTreeMap<ReadId, PendingRead>,
     pub(crate) responses: VecDeque<(ReplyTo, Response)>,
-    /// Settle requests that a handover has stopped holding, and whether each is confirmed.
+    /// Settle requests that no longer wait for a leader handover, each with whether it succeeded
+    /// (`false` if the outcome is unknown).
     pub(crate) settlements: VecDeque<(RequestId, bool)>,
     next_read: ReadId,
     /// The number of object store operations started so far, which is also the id of the latest.
     archive_operations: u64,
     /// A counting semaphore: each state upload in flight holds one clone.
     pub(crate) state_uploads: Arc<()>,
-    /// The next upload slot for a partial segment: for normal uploads, and for urgent ones that
-    /// free disk space.
+    /// The earliest time for the next upload of a partial segment: one for normal uploads, and one
+    /// for urgent uploads that free disk space.
     next_upload_slots: [Time; 2],
     /// Seeks for the start of a subscription that wait for a free read slot. Bounded by the number
     /// of cursors, because each seek creates one.
@@ -391,7 +393,7 @@ pub(crate) struct PullRound {
     pub(crate) count_max: usize,
     /// The most messages to read.
     pub(crate) read_max: usize,
-    /// No further round starts from this time on.
+    /// The time after which the pull starts no further round.
     pub(crate) until: Time,
 }
 

@@ -83,7 +83,7 @@ pub struct Backlog {
     /// The number of unacknowledged messages, including those that are not due yet or will be
     /// filtered out.
     pub pending: u64,
-    /// The number of those that are leased to consumers.
+    /// The number of pending messages that are leased to consumers.
     pub in_flight: u64,
 }
 
@@ -192,7 +192,7 @@ pub struct FollowerStatus {
 pub struct Counters {
     /// Messages committed for a client.
     pub published: u64,
-    /// Payload bytes of those messages.
+    /// Payload bytes of the messages committed for clients.
     pub published_bytes: u64,
     /// Publishes that were detected as duplicates.
     pub duplicates: u64,
@@ -212,7 +212,8 @@ pub struct Counters {
     pub expired: u64,
     /// Messages skipped by a subscription's filter.
     pub filtered: u64,
-    /// Pulls after which a limit on unacknowledged messages held further ones back.
+    /// Pulls after which the subscription was at a limit on unacknowledged messages, and could
+    /// receive no more.
     pub pulls_throttled: u64,
     /// Messages that became dead letters.
     pub dead_lettered: u64,
@@ -220,7 +221,8 @@ pub struct Counters {
     pub dead_letter_failures: u64,
     /// Messages removed by retention or by a purge.
     pub trimmed: u64,
-    /// Retention passes that stopped at a delayed message which could not be carried.
+    /// Retention passes that stopped at a delayed message, because it could not be copied into the
+    /// partition's state.
     pub retention_blocked: u64,
     /// Reads that hit a corrupt entry.
     pub unreadable: u64,
@@ -228,7 +230,7 @@ pub struct Counters {
     pub queued: u64,
     /// Publishes shed because of overload, whether or not the client was over its share.
     pub shed: u64,
-    /// Rejected requests.
+    /// Client requests that the shard rejected for any reason, including overload.
     pub refused: u64,
     /// Requests that ended with an unknown outcome.
     pub unknown: u64,

@@ -27,18 +27,19 @@ const FORCE_AFTER_ROUNDS: u32 = 5;
 /// The request that a node without a cluster sends to its seeds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SeedRequest {
-    /// The sender.
+    /// The sender's disk id.
     pub disk: DiskId,
 }
 
 /// A seed's response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SeedResponse {
-    /// The responding node.
+    /// The responding seed's disk id.
     pub disk: DiskId,
     /// The seed's cluster, if it has one.
     pub cluster: Option<ClusterId>,
-    /// The seed's set, if it has no cluster and all of its own seeds have responded.
+    /// The disk ids of the seed and of its own seeds. Present only if it has no cluster and all of
+    /// its own seeds have responded.
     pub set: Option<BTreeSet<DiskId>>,
 }
 
@@ -58,7 +59,8 @@ pub enum BootstrapDecision {
 pub enum WaitReason {
     /// These seeds have not responded.
     Silent(Vec<SocketAddr>),
-    /// This seed has a different set, or is still waiting for its own seeds.
+    /// This seed reported a different set of seed disk ids than this node has, or is still waiting
+    /// for its own seeds.
     Differs(SocketAddr),
     /// This seed has a lower disk id, so this node does not bootstrap.
     Lower(SocketAddr),
@@ -79,7 +81,8 @@ pub struct Bootstrap {
     is_forced: bool,
     /// The number of completed query rounds.
     rounds: u32,
-    /// Whether a seed name has no address. It counts as an unresponsive seed.
+    /// Whether a seed's host name has not resolved to an address. Such a seed counts as
+    /// unresponsive.
     has_unresolved: bool,
 }
 
@@ -109,8 +112,8 @@ impl Bootstrap {
         SeedRequest { disk: self.me }
     }
 
-    /// Returns the response to other nodes' requests. A forced node reports no set, so that no
-    /// other node bootstraps on the strength of its agreement.
+    /// Returns this node's response to a [`SeedRequest`]. A node that is forced to bootstrap
+    /// withholds its set of disk ids, so that no other node sees a matching set and bootstraps too.
     #[must_use]
     pub fn answer(&self) -> SeedResponse {
         let set = self.set().filter(|_| !self.is_forced);

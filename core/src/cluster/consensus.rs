@@ -20,8 +20,8 @@ pub struct RaftStatus {
     pub quorum_acked: Option<Time>,
     /// The voters. During a membership change, the union of the old and the new voters.
     pub voters: BTreeSet<NodeId>,
-    /// Voters that are in only one of the old and new configurations. They cannot be relied on for
-    /// a quorum yet.
+    /// Voters that a membership change is still adding or removing. They cannot be relied on for a
+    /// quorum yet.
     pub undecided: BTreeSet<NodeId>,
     /// Whether a change of voters or learners is in progress. Meanwhile openraft rejects further
     /// changes.

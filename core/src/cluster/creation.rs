@@ -34,7 +34,7 @@ impl Default for CreationPolicy {
 }
 
 impl CreationPolicy {
-    /// Checks that a publish or a subscription may create this topic.
+    /// Checks that this topic may be created implicitly, by publishing or subscribing to it.
     pub(crate) fn check_auto_create(&self, name: &TopicName) -> Result<(), Refused> {
         let is_dead_letters = name.as_str().split('.').next() == Some(DEAD_LETTERS);
         if self.auto_create_topics || is_dead_letters {

@@ -86,8 +86,8 @@ impl Dht {
         }
     }
 
-    /// Records a route from another node's redirect, unless it is no newer than the cached one.
-    /// Returns whether it was newer.
+    /// Caches a route from another node's redirect if it is newer than the cached route. Returns
+    /// whether it was newer.
     pub fn redirected(&mut self, topic: &TopicName, number: u32, route: Route) -> bool {
         let cache_key = (topic.clone(), number);
         let known = self.routes.get(&cache_key);
@@ -145,8 +145,9 @@ impl Dht {
     }
 }
 
-/// Returns the route to redirect a request for `epoch` to, or `None` if this node is the leader in
-/// that epoch or does not know the partition.
+/// Returns the current route for a request that was addressed to leader epoch `epoch`, so that the
+/// sender can be redirected. Returns `None` if this node leads in that epoch or does not know the
+/// partition.
 #[must_use]
 pub fn redirect(view: &View, me: DiskId, partition: PartitionId, epoch: Epoch) -> Option<Route> {
     let committed = view.partitions.get(&partition)?;

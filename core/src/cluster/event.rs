@@ -45,7 +45,7 @@ pub enum ControlInput {
         /// The metadata in the snapshot.
         view: Arc<View>,
     },
-    /// The status of the metadata Raft group changed, or a majority responded again.
+    /// The status of the metadata Raft group changed, or a quorum acknowledged the leader again.
     Raft(RaftStatus),
     /// A message from another node's control machine arrived.
     Heard {
@@ -67,7 +67,7 @@ pub enum ControlInput {
     DiskSpace(DiskSpace),
     /// A sync failed. This is the last input, and no responses follow it.
     DiskFailed,
-    /// The time returned by `wakeup` has come.
+    /// The timer requested through `Machine::wakeup` fired.
     Woke,
 }
 
@@ -76,19 +76,21 @@ pub enum ControlInput {
 pub enum ControlEffect {
     /// Propose a metadata change. Once committed, it arrives as `Decided`.
     Propose(Change),
-    /// Like `Propose`, but only in this node's current term as Raft leader; it is never forwarded.
+    /// Propose a metadata change that is valid only in this node's current term as Raft leader.
+    /// Unlike `Propose`, it is never forwarded to another leader.
     Decide(Change),
     /// Send a message to another node's control machine. It may be lost.
     Send {
         /// The destination node.
         to: DiskId,
-        /// The destination's boot, reached by the route that its messages came from. `None` means
-        /// the registered boot, at its registered address.
+        /// The boot of the destination node to send to, over the route that its messages arrived
+        /// on. `None` means the registered boot, at its registered address.
         run: Option<Boot>,
         /// The message.
         message: ControlMessage,
     },
-    /// Request the log ends from the shards, which each respond with `Reported`.
+    /// Ask this node's shards where their partitions' logs end. Each shard responds with
+    /// `Reported`.
     AskShards {
         /// The requesting node.
         asker: DiskId,
@@ -105,8 +107,8 @@ pub enum ControlEffect {
     Halt(Halt),
     /// Publish the latest view to all shards and other readers.
     Show(Arc<View>),
-    /// Publish only the view's nodes and addresses. The shards do not get the view yet, because
-    /// this boot is registered in it but does not know cluster time.
+    /// Publish only the nodes and addresses in this metadata view. The shards do not get the view
+    /// yet, because it registers this boot before the node knows cluster time.
     Meet(Arc<View>),
     /// Respond to a client request.
     Reply {
@@ -146,7 +148,7 @@ pub enum Halt {
 }
 
 impl Halt {
-    /// Whether the error also applies to every later boot from this data directory.
+    /// Whether this halt reason also applies to every later boot from this data directory.
     #[must_use]
     pub fn is_final(&self) -> bool {
         match self {
@@ -207,9 +209,9 @@ pub enum ControlRequest {
     },
     /// Set or replace the cluster's object store.
     Archive {
-        /// The new store's marker.
+        /// The marker that identifies the new object store.
         store: StoreMark,
-        /// The current store's marker, if any.
+        /// The marker of the object store being replaced, if any.
         instead_of: Option<StoreMark>,
     },
     /// Rebalance replicas and leaders as soon as possible.
@@ -244,16 +246,17 @@ pub enum ControlResponse {
     Status(ControlStatus),
     /// The request was rejected, and has no effect.
     Refused(Refused),
-    /// The outcome is unknown. Repeat the request to find out.
+    /// The request may or may not have taken effect. Repeat it to find out.
     Unknown,
 }
 
 /// A report from a shard to the control machine.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Report {
-    /// A publish is waiting for a topic that is not in the view.
+    /// A publish is waiting for the creation of a topic that is not in the metadata view.
     TopicWanted(TopicName),
-    /// A dead letter or a node event is waiting for its topic. No limit applies to creating it.
+    /// A dead letter or a node event is waiting for its topic to be created. Topic creation limits
+    /// do not apply.
     InternalTopicWanted(TopicName),
     /// A partition has committed a subscription's start offset.
     CursorFixed {
@@ -264,7 +267,8 @@ pub enum Report {
         /// The partition.
         partition: PartitionId,
     },
-    /// A consumer is using the subscription. Sent periodically.
+    /// A consumer is using the subscription. Sent periodically, so that the subscription does not
+    /// expire.
     Used(SubscriptionId),
     /// A partition's leader proposes an ISR change.
     Adjust(IsrChange),
@@ -286,14 +290,15 @@ pub struct ControlStatus {
     pub is_registered: bool,
     /// Whether this node is the active controller.
     pub acts: bool,
-    /// The status of the metadata Raft group. It shows no leader unless one with a majority was
-    /// seen recently.
+    /// The status of the metadata Raft group. It names a leader only if one that is backed by a
+    /// quorum was seen recently.
     pub raft: RaftStatus,
     /// Cluster time.
     pub time: WallTime,
-    /// The difference between this node's wall clock and cluster time, if it is excessive.
+    /// The difference between this node's wall clock and cluster time, if it exceeds
+    /// `CLOCK_OFF_MAX`.
     pub clock_off: Option<Duration>,
-    /// The heartbeat sessions. Empty unless this node is a voter.
+    /// The status of each node according to its heartbeats. Empty unless this node is a voter.
     pub sessions: Vec<SessionStatus>,
     /// The number of messages from other nodes that were ignored as invalid or stale.
     pub ignored: u64,
@@ -306,11 +311,11 @@ pub struct SessionStatus {
     pub disk: DiskId,
     /// The node's registered boot.
     pub boot: Boot,
-    /// The time since its last heartbeat.
+    /// The time since the node's last heartbeat.
     pub silent: Duration,
-    /// The last metadata change that it has applied.
+    /// The last metadata change that the node has applied.
     pub applied: ChangeIndex,
-    /// Its last reported wall clock, and the local monotonic time of that report; `None` before the
-    /// first heartbeat.
+    /// The node's last reported wall-clock time, and the local monotonic time of that report;
+    /// `None` before the first heartbeat.
     pub wall: Option<(WallTime, Time)>,
 }

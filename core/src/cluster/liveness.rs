@@ -16,6 +16,6 @@ pub enum Liveness {
     Failed,
 }
 
-/// The liveness of all nodes that gossip knows. At most `NODES_MAX` of them are used.
+/// The liveness of all nodes known to gossip. At most `NODES_MAX` entries are used.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct LivenessMap(pub BTreeMap<DiskId, Liveness>);

@@ -22,8 +22,8 @@ pub enum ControlMessage {
     Heartbeat(Heartbeat),
     /// A voter's response to a heartbeat.
     HeartbeatAnswer(HeartbeatResponse),
-    /// A registration request from an unregistered boot. Any node accepts it and forwards it to the
-    /// leader.
+    /// A request to register a node's new boot. Any node accepts the request and forwards it to the
+    /// Raft leader.
     Join {
         /// The registration.
         said: Registration,
@@ -52,7 +52,8 @@ pub enum ControlMessage {
     AskBegun(SubscriptionPartitions),
     /// The response to `AskBegun`: the requested partitions whose start offset is committed.
     Begun(SubscriptionPartitions),
-    /// Announces a controlled shutdown to every voter, so that other nodes take over.
+    /// Announces the sender's controlled shutdown to every voter, so that its partition leaderships
+    /// move to other nodes.
     Farewell,
     /// Asks the controller to rebalance replicas and leadership now.
     Rebalance,
@@ -107,7 +108,8 @@ pub struct Heartbeat {
 /// A problem that a replica reports to the controller.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ReplicaReport {
-    /// From the leader: an ISR member delays commits and cannot be removed.
+    /// The partition's leader reports that an ISR member delays commits and cannot be removed from
+    /// the ISR.
     Slow {
         /// The partition.
         partition: PartitionId,
@@ -118,7 +120,8 @@ pub enum ReplicaReport {
     Damaged {
         /// The partition.
         partition: PartitionId,
-        /// The epoch in which the loss was detected. A later leader checks for itself.
+        /// The leader epoch in which the loss was detected. The leader of a later epoch checks the
+        /// member again.
         epoch: Epoch,
         /// The affected member.
         member: DiskId,
@@ -134,9 +137,10 @@ pub struct HeartbeatResponse {
     pub wall: WallTime,
     /// Cluster time in microseconds; `None` while the voter does not know it.
     pub time: Option<u64>,
-    /// A lower bound on cluster time, in microseconds, from the times stored on disk.
+    /// The voter's lower bound on cluster time, in microseconds, derived from timestamps stored on
+    /// disk.
     pub reached: u64,
-    /// The sender's registration according to the voter's metadata.
+    /// The registration status of the heartbeat's sender, according to the voter's metadata.
     pub known: RegistrationStatus,
     /// Whether the voter is the active controller: the Raft leader, recently acknowledged by a
     /// quorum.
@@ -199,8 +203,8 @@ pub enum JoinResponse {
     Joined(Joined),
     /// The registration was rejected.
     Refused(JoinError),
-    /// The receiver is not the leader and does not know the leader, or cannot decide yet. The
-    /// joining node retries.
+    /// The contacted node is not the Raft leader and does not know the leader, or cannot decide
+    /// yet. The joining node retries.
     Elsewhere,
 }
 
@@ -293,7 +297,8 @@ pub enum JoinError {
 }
 
 impl JoinError {
-    /// Returns whether a retry may succeed, because the conflicting node may have just failed.
+    /// Returns whether retrying the registration may succeed, because the conflicting node may have
+    /// just failed.
     #[must_use]
     pub fn may_pass(&self) -> bool {
         match self {
@@ -309,8 +314,9 @@ impl JoinError {
         }
     }
 
-    /// Returns whether all later boots from the same directory must be rejected too. Their boot
-    /// number would eventually exceed the registered one, although their data is still older.
+    /// Returns whether all later boots from the same data directory must be rejected too. Otherwise
+    /// repeated restarts would raise the boot number above the registered one, and stale data would
+    /// be accepted.
     #[must_use]
     pub fn is_final(&self) -> bool {
         match self {

@@ -56,15 +56,16 @@ impl Origin {
     }
 }
 
-/// The marker that a node writes to an object store to make it the cluster's archive. Each boot
-/// uses one store, so two stores have the same marker only if one is a copy of the other.
+/// A marker object that a node writes to an object store to claim it as the cluster's archive. A
+/// node uses only one store per boot, so two stores have the same marker only if one is a copy of
+/// the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct StoreMark {
     /// The node that wrote the marker.
     pub disk: DiskId,
     /// The node's boot.
     pub boot: Boot,
-    /// The node's metadata version at the time.
+    /// The node's metadata version when it wrote the marker.
     pub version: ChangeIndex,
 }
 

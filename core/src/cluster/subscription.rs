@@ -197,7 +197,8 @@ pub struct Subscription {
     pub from: StartFrom,
     /// The delivery settings.
     pub delivery: Delivery,
-    /// The last use recorded in the metadata.
+    /// The time of the subscription's last use, as recorded in the metadata. Expiry counts from
+    /// this time.
     pub used: WallTime,
 }
 

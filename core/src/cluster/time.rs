@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::ids::DiskId;
 use crate::time::{Now, Time, WallTime};
 
-/// The slew rate: one part in this many of the elapsed time, or 500 ppm.
+/// Limits gradual clock corrections to the elapsed time divided by this number, which is 500 ppm.
 const SLEW_DIVISOR: u64 = 2_000;
 /// The difference from cluster time above which a node reports that its wall clock is wrong.
 pub const CLOCK_OFF_MAX: Duration = Duration::from_secs(5);
@@ -20,14 +20,14 @@ const READING_AGE_MAX: Duration = Duration::from_secs(10);
 /// The number of voters needed to tolerate one wrong clock.
 const VOTERS_TRUSTED_MIN: usize = 3;
 
-/// The margin by which a stored time must be ahead of the clocks to be attributed to a wrong clock.
-/// Such a time is no longer a lower bound on cluster time (rule T6).
+/// A timestamp on disk that is ahead of the current clocks by this margin is attributed to a wrong
+/// clock. Such a timestamp no longer serves as a lower bound on cluster time (rule T6).
 pub const STORED_AHEAD_MAX: Duration = Duration::from_secs(60);
 /// The start of 2025. A wall clock that shows an earlier time has not been set.
 const WALL_MIN: WallTime = WallTime(1_735_689_600_000);
 
-/// Returns whether `stored` was written under a clock that was far ahead, assuming `now` is
-/// correct.
+/// Returns whether the timestamp `stored` is so far ahead of `now` that a wrong clock must have
+/// produced it, assuming `now` is correct.
 #[must_use]
 pub fn is_far_ahead(stored: WallTime, now: WallTime) -> bool {
     now >= WALL_MIN && Duration::from_millis(stored.0.saturating_sub(now.0)) > STORED_AHEAD_MAX
@@ -78,8 +78,8 @@ impl ClusterClock {
         if self.correction < 0 { plain - done } else { plain.saturating_add(done) }
     }
 
-    /// Returns the monotonic time at which cluster time reaches `at`, or the reference point if
-    /// `at` is earlier.
+    /// Returns the monotonic time at which cluster time reaches `at`, but never a time before the
+    /// clock's reference point (`anchor`).
     #[must_use]
     pub fn when(&self, at: WallTime) -> Time {
         let delta = at.0.saturating_mul(1_000).saturating_sub(self.micros);
@@ -100,7 +100,8 @@ impl ClusterClock {
         self.anchor + Duration::from_micros(wait)
     }
 
-    /// Steps the clock. It may go backwards, so call this only before the clock is first used.
+    /// Sets cluster time to `micros` at once. Time may jump backwards, so call this only before the
+    /// clock is first used.
     pub fn set(&mut self, now: Time, micros: u64) {
         *self = Self { anchor: now, micros, correction: 0 };
     }
@@ -175,8 +176,8 @@ impl VoterClocks {
         }
     }
 
-    /// Records a voter's wall clock and, if it knows it, its cluster time. Both are assumed to have
-    /// been read halfway between `sent` and `now`.
+    /// Records a voter's wall clock and, if reported, its cluster time from a heartbeat response.
+    /// Both are assumed to have been read halfway between `sent` and `now`.
     pub fn answered(
         &mut self,
         voter: DiskId,
@@ -269,8 +270,9 @@ impl VoterClocks {
         reported.get(reported.len().checked_sub(1)? / 2).copied()
     }
 
-    /// Returns whether there is no other clock to wait for: all voters have reported theirs, or
-    /// there are fewer than three and this node is the one that the others follow.
+    /// Returns whether this node has enough clock readings to stop waiting for more: all voters
+    /// have reported their clocks, or there are fewer than three voters and this node has the
+    /// lowest id, so that the others follow its clock.
     #[must_use]
     pub fn suffice(&self, me: DiskId, voters: &[DiskId]) -> bool {
         let from_clocks =

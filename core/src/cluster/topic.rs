@@ -94,8 +94,9 @@ pub struct TopicConfig {
     /// Whether archived messages are compacted: only the newest message of each key is kept, and
     /// none if that one is empty.
     pub compaction: bool,
-    /// The tier in which messages stay regardless of age: in memory while there is space, on disk
-    /// even after archiving, or only in the object store. `None` moves them by age.
+    /// Pins messages to a tier regardless of age: in memory while there is space, on disk even
+    /// after archiving, or only in the object store. With `None`, messages move between tiers by
+    /// age.
     pub pinned: Option<Tier>,
 }
 
@@ -181,13 +182,13 @@ pub struct Topic {
 /// partition's `slot`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct KeyRange {
-    /// The first slot of the range.
+    /// The lowest key hash in the range.
     pub slot: u64,
     /// The partition.
     pub partition: PartitionId,
 }
 
-/// The first name level of dead-letter topics.
+/// The first dot-separated level of the names of default dead-letter topics.
 pub const DEAD_LETTERS: &str = "_dead";
 
 /// Returns the default dead-letter topic of `topic`, or `None` if `topic` is itself a dead-letter
@@ -202,7 +203,7 @@ pub fn dead_letters(topic: &TopicName) -> Option<TopicName> {
     Some(short.parse().expect("a valid name with a prefix level is valid"))
 }
 
-/// A lookup key: a SHA-256 hash.
+/// The SHA-256 hash that identifies a topic or partition in lookups and placement.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key([u8; 32]);
 

@@ -59,7 +59,8 @@ impl PlacementChecker {
     }
 }
 
-/// Checks that no zone has two more replicas than a zone with an unused node.
+/// Checks that a partition's replicas are spread evenly: no zone has at least two more of them than
+/// a zone that still has a node without one.
 fn check_spread(nodes: &Candidates, owners: &[DiskId]) -> Result<(), InvariantViolation> {
     match nodes.neglected(owners) {
         Some((zone, used, most)) => {
@@ -86,7 +87,8 @@ fn check_load(before: &Candidates, owners: &[DiskId]) -> Result<(), InvariantVio
             .find(|node| node.zone == over.zone && !chosen(node) && !is_over(node));
         if let Some(alternative) = alternative {
             let detail = format!(
-                "{} is above its load bound but was chosen over {}",
+                "node {} is above its load bound but was chosen over node {}, which is within \
+                 its bound",
                 over.disk, alternative.disk
             );
             return Err(InvariantViolation { invariant: "BoundedLoad", detail });

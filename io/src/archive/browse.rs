@@ -162,8 +162,8 @@ impl ArchiveClient {
         })
     }
 
-    /// Returns the first of `objects` that decodes, or `None` if there are none. If all are
-    /// corrupt, the error names and describes the first.
+    /// Returns the first of `objects` that decodes, or `None` if `objects` is empty. If all are
+    /// corrupt, the error names the first object and includes `description`.
     async fn first_valid<K, T, E: Display>(
         &self,
         objects: impl Iterator<Item = (String, K)>,

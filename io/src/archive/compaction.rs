@@ -68,7 +68,8 @@ impl ArchiveClient {
         self.clean_up_on_error(home, result, uploaded).await
     }
 
-    /// Returns the uploaded segments on success. On failure, deletes them and returns the error.
+    /// Finishes a compaction: returns the uploaded segments if `result` is `Ok`, and otherwise
+    /// deletes them and returns the error.
     pub(super) async fn clean_up_on_error(
         &self,
         home: RemotePartition,

@@ -30,8 +30,8 @@ pub struct Folder {
 }
 
 impl Folder {
-    /// Opens an existing directory. It is never created, because under an unmounted disk that would
-    /// start a second, empty store.
+    /// Opens an existing directory as an object store. A missing directory is not created: if its
+    /// disk is merely unmounted, that would start a second, empty store.
     ///
     /// # Errors
     ///

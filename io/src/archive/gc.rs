@@ -29,8 +29,8 @@ impl Default for GarbageCollector {
 }
 
 impl GarbageCollector {
-    /// Deletes the objects of one partition, and periodically scans for more. The next scan finds
-    /// any that failed.
+    /// Deletes the objects of one deleted partition, and periodically scans the store for more such
+    /// partitions. A failed deletion is retried after the next scan.
     pub(super) async fn collect(
         &mut self,
         client: &ArchiveClient,

@@ -1,4 +1,5 @@
-//! Checks on demand that the object store works, also while there is nothing to archive.
+//! On-demand health check of the object store, which detects an outage even while nothing is being
+//! archived.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -9,7 +10,8 @@ use super::ArchiveClient;
 use super::objects::ObjectError;
 use crate::sync::watch::WatchSender;
 
-/// The time for which a probe's result is reused. It limits the requests that monitors cause.
+/// The time for which a probe's result is reused, so that frequent health checks do not each query
+/// the object store.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// The timeout of a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);

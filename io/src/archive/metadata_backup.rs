@@ -17,12 +17,12 @@ use super::{ArchiveClient, Superseded};
 use crate::call::{Call, ExitReason};
 use crate::sync::watch::WatchReceiver;
 
-/// Interval between checks that the backup is current. The shorter interval applies until the
-/// cluster has committed to an object store.
+/// Interval between checks that the metadata backup is current. A shorter interval applies until
+/// the cluster has chosen its object store.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const INITIAL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// Number of checks after which a Raft follower proposes its object store, since the leader may
-/// have none.
+/// Number of checks after which a Raft follower proposes its own object store as the cluster's, in
+/// case the leader has none configured.
 const FOLLOWER_CHECKS_MAX: u32 = 40;
 
 /// The name prefix of a cluster's metadata backups.

@@ -69,7 +69,7 @@ const STATE_BYTES_MAX: u64 = wire::STATE_BYTES_MAX as u64;
 const SCAN_BYTES: usize = 1 << 20;
 /// Size of the first read from the end of an object. Most indexes fit in it.
 const TAIL_BYTES: u64 = 16 << 10;
-/// Limit on block read-ahead.
+/// Limit on the bytes read ahead when a segment block is fetched from the object store.
 const READ_AHEAD_BYTES: u64 = 4 << 20;
 /// Error for a request to archive no entries.
 const NOTHING_TO_ARCHIVE: &str = "there is nothing to archive";
@@ -118,7 +118,7 @@ pub struct ArchiveClient {
     workers: Arc<Semaphore>,
     /// Separate permits for restores, so that an unavailable partition never waits behind uploads.
     restorers: Arc<Semaphore>,
-    /// Earliest start of the next upload under the rate limit.
+    /// The earliest time at which the rate limit allows the next upload to start.
     next_upload_at: Arc<Mutex<Instant>>,
     cache: SegmentCache,
     /// This node's current metadata.
@@ -411,7 +411,8 @@ impl ArchiveClient {
         self.upload_verified(home.cluster, &name, object, tail as usize).await
     }
 
-    /// Deletes segments from earlier leader epochs of the same lineage that no entry references.
+    /// Deletes a partition's unreferenced segments that were uploaded in earlier leader epochs of
+    /// the same lineage as `epoch`.
     async fn sweep(
         &self,
         (cluster, partition): (ClusterId, PartitionId),
@@ -441,8 +442,8 @@ async fn with_timeout<T>(
     tokio::time::timeout(timeout, request).await.map_err(timed_out)?
 }
 
-/// Packs entries from the disk. The inner error names a corrupt entry; the outer one is a disk
-/// error that may be transient.
+/// Builds a segment from entries on the local disk. The inner error names a corrupt entry; the
+/// outer one is a disk error that may be transient.
 async fn try_pack<S: Storage>(
     storage: &S,
     partition: PartitionId,
@@ -456,7 +457,8 @@ async fn try_pack<S: Storage>(
     }
 }
 
-/// Packs entries from the disk. Each is verified, so that corrupt data is never archived.
+/// Builds a segment from entries on the local disk. Each entry is verified, so that corrupt data is
+/// never archived.
 async fn pack<S: Storage>(
     storage: &S,
     partition: PartitionId,

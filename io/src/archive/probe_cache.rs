@@ -7,8 +7,8 @@ use tokio::time::Instant;
 use super::ArchiveClient;
 use super::objects::{ObjectError, ObjectStore as _};
 
-/// Cache lifetimes of a positive and a negative result. Thousands of partitions repeat the same
-/// check.
+/// Times for which "present" and "absent" results are cached, because thousands of partitions
+/// repeat the same existence check.
 const PRESENT_TTL: Duration = Duration::from_secs(60);
 const ABSENT_TTL: Duration = Duration::from_secs(5);
 

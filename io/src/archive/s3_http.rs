@@ -1,4 +1,5 @@
-//! The HTTP clients for S3: proxies and trusted certificates, from the usual variables.
+//! The HTTP clients for S3, with proxies and trusted certificates taken from the standard
+//! environment variables.
 
 use std::path::Path;
 

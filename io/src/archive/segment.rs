@@ -62,8 +62,8 @@ pub(super) struct SegmentBuilder {
     rows: Vec<IndexRow>,
     log_bytes: u64,
     messages: u64,
-    /// The first entry, and the last entry with the offset after it. They follow the added entries
-    /// unless the caller sets them.
+    /// The segment's bounds: its first entry, and its last entry with the next offset. Derived from
+    /// the added entries unless the caller sets them.
     pub(super) start: Option<SegmentBound>,
     pub(super) end: Option<SegmentBound>,
 }

@@ -1,8 +1,9 @@
-//! The store marker, which identifies the cluster's object store.
+//! The store marker: an object that identifies the cluster's object store.
 //!
-//! A node that finds the cluster without a store writes a marker to its own and proposes it; the
-//! first proposal is committed. From then on nothing is archived to a store that lacks the marker,
-//! such as another bucket or the mount point of an unmounted disk.
+//! If the cluster has not chosen a store yet, a node writes a marker to the store that it is
+//! configured with and proposes that store; the first proposal is committed. From then on nothing
+//! is archived to a store that lacks the marker, such as another bucket or the mount point of an
+//! unmounted disk.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -40,7 +41,8 @@ impl StoreMarkerCache {
 }
 
 impl ArchiveClient {
-    /// Checks that this is the cluster's object store, using a cached result if there is one.
+    /// Checks that the configured object store has the cluster's store marker, using a cached
+    /// result if there is one.
     pub(super) async fn check_store_cached(&self, cluster: ClusterId) -> Result<(), String> {
         match self.view().store.and_then(|marker| self.store_marker.get(marker)) {
             Some(true) => Ok(()),
@@ -49,7 +51,7 @@ impl ArchiveClient {
         }
     }
 
-    /// Checks that this is the cluster's object store, bypassing the cache.
+    /// Checks that the configured object store has the cluster's store marker, bypassing the cache.
     pub(super) async fn check_store(&self, cluster: ClusterId) -> Result<(), String> {
         let committed = self.view().store;
         // Send a request even if no marker is committed yet.

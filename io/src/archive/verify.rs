@@ -84,10 +84,11 @@ impl ArchiveClient {
         Ok(None)
     }
 
-    /// Verifies segments whose entries are still on disk from index `begins` on, and checks the
-    /// node markers of their replicas.
+    /// Verifies archived segments before local eviction, and checks that every replica has a node
+    /// marker in this store. `begins` is the first index still on the local disk.
     ///
-    /// Reports the verified prefix. If the first segment is missing or corrupt, uploads it again.
+    /// Reports how far the segments are intact. If the first segment is missing or corrupt, uploads
+    /// it again.
     pub(super) async fn verify<S: Storage>(
         &self,
         (storage, begins): (&S, EntryIndex),

@@ -47,8 +47,9 @@ impl<D: Disk> Directory<D> {
         Ok(Self { disk, identity, format: format.into() })
     }
 
-    /// Raises the format, if necessary, before data of feature level `level` is stored. Only the
-    /// writer calls this. The level is computed only while the format can still rise.
+    /// Raises the directory's format number, if necessary, before data of feature level `level` is
+    /// stored. Only the disk writer calls this. `level` is not evaluated once the directory has the
+    /// newest format.
     pub(crate) async fn ensure_format(&self, level: impl FnOnce() -> u32) -> io::Result<()> {
         let current = self.format.load(Ordering::Relaxed);
         if current == FORMAT || planted(Bug::DirectoryFormatNotRaised) {

@@ -20,8 +20,8 @@ pub use format::{format_of, format_of_level};
 /// The name of the identity file.
 pub const IDENTITY_FILE: &str = "identity";
 /// The name of the fencing file, which prevents further starts once the cluster has permanently
-/// rejected this directory. Without it, each start would increment the boot number, which would
-/// eventually pass the registered one although the data is stale.
+/// rejected this directory. Without it, repeated starts would raise the boot number above the
+/// registered one, and the stale directory would look current.
 pub const REFUSED_FILE: &str = "refused";
 /// The newest format of data directories. This build opens every format from 1 up to it.
 pub const FORMAT: u32 = 2;

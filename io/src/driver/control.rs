@@ -60,7 +60,8 @@ pub(crate) struct Outputs {
     pub(crate) is_leaving: WatchSender<bool>,
     /// Whether this boot is registered.
     pub(crate) registered: WatchSender<bool>,
-    /// Set to a reason if this directory must never be started again.
+    /// Set to the reason when the cluster permanently rejects this data directory, to prevent
+    /// further starts from it.
     pub(crate) fence: WatchSender<Option<String>>,
 }
 

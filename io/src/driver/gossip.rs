@@ -80,7 +80,8 @@ pub(crate) struct GossipLoop<C, T, N> {
     /// never.
     responders: BTreeMap<RequestId, Responder>,
     last_id: RequestId,
-    /// One result per exchange. The state machine limits the number of exchanges.
+    /// The results of outgoing membership exchanges. Bounded because the state machine limits the
+    /// exchanges in flight.
     exchange_results: mpsc::UnboundedReceiver<(ExchangeId, Option<Bytes>)>,
     exchange_result_sender: mpsc::UnboundedSender<(ExchangeId, Option<Bytes>)>,
     /// The decommissioned nodes already reported to the state machine.
@@ -161,8 +162,8 @@ impl<C: Clock, T: Trace<Gossip>, N: Network> GossipLoop<C, T, N> {
         self.runner.handle(now, input);
     }
 
-    /// Passes the node's load to the state machine. Probes wake this loop often enough, so it needs
-    /// no timer.
+    /// Passes the node's load to the gossip state machine. No timer is needed, because gossip
+    /// probes wake the loop often enough.
     fn report_load(&mut self) {
         let now = self.runner.clock.now().since_start;
         if let Some(load) = self.inbox.load.read(now) {

@@ -21,8 +21,8 @@ use crate::sync::watch::WatchReceiver;
 /// Maximum number of peer requests queued for one shard. Further requests are rejected.
 pub(crate) const PEER_REQUESTS_MAX: usize = 4_096;
 
-/// Replication messages from another node to one shard. They hold their space in the lane's inbox
-/// until the shard has handled them, which applies backpressure to the connection.
+/// Replication messages from another node to one shard. The batch counts against the lane's inbox
+/// limit until the shard has handled it, which applies backpressure to the connection.
 pub(crate) struct ReplicaBatch {
     pub(crate) from: (DiskId, Boot),
     pub(crate) messages: Vec<(PartitionId, ReplicaMessage)>,

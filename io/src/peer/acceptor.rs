@@ -79,8 +79,8 @@ impl InboundConnections {
         }
     }
 
-    /// Whether another boot of the peer's directory is connected that is registered or connected
-    /// earlier.
+    /// Whether another boot of the peer's data directory is connected and takes precedence, because
+    /// it is registered or connected first.
     fn is_duplicate(&self, peer: &PeerIdentity, known_boots: &KnownBoots) -> bool {
         let table = lock(&self.0);
         let from = (peer.disk, 0, SocketAddr::from(([0; 4], 0)), Class::Raft);
@@ -96,9 +96,9 @@ impl InboundConnections {
 
 /// The cached registration status of a dialer, which decides the lanes that it may use.
 enum Access {
-    /// Its boot is registered, so it may use every lane.
+    /// The dialer's boot is registered, so the dialer may use every lane.
     Registered,
-    /// Its boot was not known to be registered at the last check.
+    /// The dialer's boot was not known to be registered at the last check.
     Unregistered,
 }
 

@@ -1,5 +1,5 @@
-//! The boots that are registered in the metadata. Peers are admitted based on these, never on their
-//! own claims.
+//! The node boots that are registered in the metadata. Peer admission relies on these records,
+//! never on what a peer claims.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -24,7 +24,8 @@ pub struct KnownBoots {
 }
 
 impl KnownBoots {
-    /// Returns the boots in `view` if they differ from these.
+    /// Returns the registered boots and decommissioned nodes in `view`, or `None` if they are
+    /// unchanged.
     pub(crate) fn updated_from(&self, view: &View) -> Option<Self> {
         let runs = || view.nodes.iter().map(|(disk, node)| (*disk, (node.boot, node.run)));
         let same = self.registered.iter().map(|(disk, run)| (*disk, *run)).eq(runs())
@@ -49,13 +50,13 @@ impl KnownBoots {
         self.registered.get(&peer.disk) == Some(&(peer.boot, peer.run))
     }
 
-    /// Checks whether a boot may connect. A boot newer than the registered one may, because it must
-    /// be able to register.
+    /// Checks whether a peer's boot may connect. A boot newer than the registered one is admitted,
+    /// so that it can register.
     ///
     /// # Errors
     ///
-    /// Returns a [`Refusal`] if a newer boot of its directory has registered, or a copy with the
-    /// same boot number has.
+    /// Returns a [`Refusal`] if a newer boot of the peer's data directory is registered, or a copy
+    /// with the same boot number is.
     pub(super) fn check(&self, peer: &PeerIdentity) -> Result<(), Refusal> {
         match self.registered.get(&peer.disk) {
             Some(&(known, _)) if peer.boot < known => Err(Refusal::StaleBoot { known }),

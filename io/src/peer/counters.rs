@@ -46,7 +46,7 @@ counters! {
     frames_sent,
     /// Frames read.
     frames_received,
-    /// Socket writes used to send frames.
+    /// Socket write calls made to send frames. One call may carry several frames.
     writes,
     /// Messages dropped because the peer's queue was full.
     dropped_full,

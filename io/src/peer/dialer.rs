@@ -284,7 +284,7 @@ async fn run_connection<S: Sockets>(
     }
 }
 
-/// The last failure logged for a link. A failure is logged only if it differs.
+/// The last connection failure logged for a link, kept to suppress repeats of the same message.
 #[derive(Default)]
 struct FailureLog(Option<String>);
 

@@ -114,7 +114,8 @@ impl Frame {
         HEADER_BYTES + self.body.len()
     }
 
-    /// Writes the header for the body that follows: `packed` if given, otherwise the frame's own.
+    /// Writes the frame header. Its length and checksum describe the compressed body `packed` if
+    /// given, and otherwise the uncompressed body.
     ///
     /// # Panics
     ///

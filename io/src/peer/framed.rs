@@ -25,7 +25,7 @@ const GROWTH_BYTES_MAX: usize = 1 << 20;
 /// The reason why a connection closed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum CloseReason {
-    /// The peer closed it.
+    /// The peer closed the connection.
     Closed,
     /// An I/O error.
     Broken(String),
@@ -33,9 +33,9 @@ pub(super) enum CloseReason {
     ReadTimeout,
     /// The peer violated the protocol.
     Protocol(String),
-    /// A newer connection from the same node replaced it.
+    /// A newer connection from the same node replaced this connection.
     Replaced,
-    /// It carried no messages for too long.
+    /// The connection carried no messages for too long.
     Idle,
     /// This node's identity changed, so it must reconnect.
     IdentityChanged,

@@ -90,7 +90,8 @@ where
     }
 }
 
-/// Whether a refusal is accepted without authentication. Such refusals never stop a node.
+/// Whether a peer's refusal is believed without a valid MAC. This is safe only for refusals that
+/// never stop a node.
 fn is_harmless(refusal: Refusal) -> bool {
     match refusal {
         Refusal::NoCommonVersion { .. } | Refusal::WrongKey | Refusal::Full => true,

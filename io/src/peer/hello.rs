@@ -25,17 +25,17 @@ pub(super) const NAME_BYTES_MAX: usize = 1 << 10;
 /// The identity that a node announces in the handshake.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerIdentity {
-    /// The id of its data directory.
+    /// The id of the node's data directory.
     pub disk: DiskId,
-    /// The number of starts from that directory.
+    /// The number of times that the node has started from its data directory.
     pub boot: Boot,
     /// A random id of this boot. Equal boot numbers with different ids reveal a copied directory.
     pub run: u64,
-    /// Its advertised address.
+    /// The node's advertised address.
     pub address: SocketAddr,
-    /// Its name.
+    /// The node's name.
     pub name: String,
-    /// Its cluster, or `None` before it has bootstrapped or joined one.
+    /// The node's cluster, or `None` before it has bootstrapped or joined one.
     pub cluster: Option<ClusterId>,
 }
 
@@ -46,7 +46,7 @@ pub enum Refusal {
     NoCommonVersion {
         /// The oldest version that the refusing node supports.
         min: u16,
-        /// The newest version that it supports.
+        /// The newest version that the refusing node supports.
         max: u16,
     },
     /// The cluster keys differ, or only one node has a key.
@@ -58,7 +58,7 @@ pub enum Refusal {
         /// The registered boot number.
         known: Boot,
     },
-    /// A copy with the same boot number has registered.
+    /// A copy of the same data directory has registered with the same boot number.
     Twin,
     /// The refusing node has reached its connection limit.
     Full,

@@ -61,7 +61,7 @@ pub(super) struct Hub<S> {
     known_boots: Mutex<Arc<KnownBoots>>,
     /// The new addresses of members that have moved and have not registered yet.
     relocated: Mutex<BTreeMap<DiskId, Location>>,
-    /// Set when another node reports that this boot is stale or a copy.
+    /// Set when another node reports that this node's data directory is stale or a copy.
     pub(super) fenced: WatchSender<Option<Refusal>>,
     links: Mutex<BTreeMap<(SocketAddr, Class), Arc<Link>>>,
     new_links: mpsc::UnboundedSender<Arc<Link>>,

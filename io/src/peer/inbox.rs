@@ -43,7 +43,7 @@ impl Inbound {
 
 struct Inbox {
     sender: mpsc::Sender<Incoming>,
-    /// One permit per byte.
+    /// The inbox's free space, as one permit per byte.
     permits: Arc<Semaphore>,
 }
 

@@ -16,7 +16,7 @@ use super::{Lane, PeerIdentity};
 pub struct Incoming {
     /// The sender, as established by the handshake.
     pub from: Arc<PeerIdentity>,
-    /// The lane that it arrived on.
+    /// The lane on which the message arrived.
     pub lane: Lane,
     /// The payload.
     pub body: Bytes,

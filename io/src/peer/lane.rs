@@ -30,15 +30,16 @@ pub enum Lane {
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
 )]
 pub enum Class {
-    /// [`Lane::Raft`].
+    /// The connection for [`Lane::Raft`].
     Raft,
-    /// [`Lane::Snapshot`], [`Lane::Gossip`] and [`Lane::Census`].
+    /// The connection for bulk transfers: [`Lane::Snapshot`], [`Lane::Gossip`] and
+    /// [`Lane::Census`].
     Bulk,
-    /// [`Lane::Control`] and [`Lane::Join`].
+    /// The connection for latency-sensitive traffic: [`Lane::Control`] and [`Lane::Join`].
     Urgent,
-    /// [`Lane::Data`].
+    /// The connection for [`Lane::Data`].
     Data,
-    /// [`Lane::Replica`].
+    /// The connection for [`Lane::Replica`].
     Replica,
 }
 

@@ -16,7 +16,8 @@ pub(crate) struct Location {
 }
 
 impl Location {
-    /// Whether this is a later boot than the registered one, at another address.
+    /// Whether the node has moved: this boot is later than its registered boot, and has a different
+    /// address.
     pub(crate) fn is_new(&self, view: &View) -> bool {
         let registered = view.nodes.get(&self.disk);
         !view.retired.contains_key(&self.disk)

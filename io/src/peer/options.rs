@@ -16,7 +16,8 @@ pub struct Timeouts {
     pub alive_every: Duration,
     /// A connection is closed after this long without receiving a byte.
     pub silence_max: Duration,
-    /// A connection without messages is closed after one to two times this duration.
+    /// The idle timeout. A connection that carries only keepalives is closed after one to two times
+    /// this duration.
     pub idle_max: Duration,
     /// The backoff after the first failed connection attempt. It doubles with each further failure.
     pub retry_delay_min: Duration,

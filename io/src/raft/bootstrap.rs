@@ -26,10 +26,11 @@ use crate::sync::watch::WatchSender;
 
 /// Interval between rounds of seed queries.
 const QUERY_INTERVAL: Duration = Duration::from_millis(200);
-/// Timeout of a seed query or join request. A join that was forwarded to a dead leader never gets a
-/// response. A join that is merely slow is found complete by the retry.
+/// Timeout of a seed query or join request, needed because a join forwarded to a dead leader gets
+/// no response. If the join was merely slow, the retry finds that it has completed.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time for which a transient refusal is retried. The conflicting node may have only just died.
+/// Time for which a join is retried after a transient refusal, because the node that it conflicts
+/// with may have only just died.
 const REFUSAL_RETRY_MAX: Duration = Duration::from_secs(10);
 /// The Raft id of the node that bootstraps a cluster.
 pub(super) const BOOTSTRAP_NODE_ID: u64 = 0;
@@ -115,8 +116,9 @@ impl<N: Network> Joiner<'_, N> {
         }
     }
 
-    /// Queries all seeds, and answers requests meanwhile. An address that a name no longer has
-    /// remains a seed for as long as it responds: its node may be bootstrapping a cluster.
+    /// Queries all seeds, and answers other nodes' requests meanwhile. An address that a seed name
+    /// no longer resolves to stays a seed for as long as it responds, because its node may be
+    /// bootstrapping a cluster.
     async fn query_seeds(&mut self, bootstrap: &mut Bootstrap, resolved: &ResolvedSeeds) {
         let question = Bytes::from(wire::encode(&JoinRequest::Seed(bootstrap.question())));
         let (network, answer) = (self.network, bootstrap.answer());
@@ -217,8 +219,8 @@ pub(super) async fn wait_for_refusal<N: Network>(
     }
 }
 
-/// Responds as a node without a cluster: with its seed set to a query, and with `Elsewhere` to a
-/// join.
+/// Answers a join-lane request while this node has no cluster: a seed query gets this node's seed
+/// set, and a join request gets `Elsewhere`.
 fn respond_without_cluster(answer: &SeedResponse, incoming: Incoming) {
     match (wire::decode(&incoming.body), incoming.answer) {
         (Ok(JoinRequest::Seed(_)), Some(responder)) => {

@@ -113,9 +113,10 @@ pub fn synced(step: &MetadataWrite) -> Option<RaftEvent> {
 /// The effect that a metadata log entry will have on replicas once it is committed.
 #[derive(Debug, Default)]
 pub struct PendingEffects {
-    /// The replicas that it removes from an ISR or marks as lost.
+    /// The replicas that the entry removes from an ISR or marks as lost.
     pub excluded: Vec<(PartitionId, DiskId)>,
-    /// Whether it may create partitions, whose only replicas are then on the nodes that are up.
+    /// Whether the entry may create partitions. Their replicas are placed only on nodes that are
+    /// up.
     pub creates: bool,
 }
 

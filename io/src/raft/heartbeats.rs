@@ -28,13 +28,15 @@ type Heartbeat = (Vote, Option<LogId>);
 /// The heartbeats in flight to one member.
 #[derive(Default)]
 pub(super) struct Heartbeats {
-    /// The mutex is never locked: it makes the futures `Sync`, as openraft requires.
+    /// The heartbeats that await a response. The mutex is never locked: it only makes the futures
+    /// `Sync`, as openraft requires.
     in_flight: std::sync::Mutex<FuturesUnordered<BoxFuture<'static, (Heartbeat, Response)>>>,
 }
 
 impl Heartbeats {
-    /// Adds a heartbeat. Returns the newest response that is valid for it, or `None` if none
-    /// arrives in time.
+    /// Sends a heartbeat, and returns the newest response that applies to it, which may be the
+    /// response to an earlier heartbeat with the same vote. Returns `None` if none arrives within
+    /// `RESPONSE_WAIT`.
     pub(super) async fn send(
         &mut self,
         heartbeat: Heartbeat,

@@ -34,8 +34,8 @@ pub(super) struct LogStore {
 struct CachedLog {
     vote: Option<Vote>,
     committed: Option<LogId>,
-    /// Whether `committed` has been submitted to disk. It is written with the next append, which is
-    /// early enough.
+    /// Whether `committed` has been submitted to the disk writer. It needs no write of its own, and
+    /// is stored with the next append.
     committed_is_stored: bool,
     purged: Option<LogId>,
     log: BTreeMap<u64, Entry>,

@@ -46,8 +46,9 @@ use crate::writer::WriterHandle;
 
 /// Timeout of the request that a moved node sends to its previous address.
 const PREVIOUS_ADDRESS_TIMEOUT: Duration = Duration::from_secs(3);
-/// Granularity of the last quorum acknowledgement time, in microseconds. It is far finer than
-/// needed. Rounding avoids sending the control loop a new status for every acknowledgement.
+/// Granularity, in microseconds, to which the time of the last quorum acknowledgement is rounded.
+/// Rounding avoids sending the control loop a new status for every acknowledgement, and is still
+/// far more precise than needed.
 const QUORUM_ACK_GRANULARITY: u64 = 50_000;
 
 /// The network, and the inbound lanes that the Raft member serves.
@@ -237,8 +238,9 @@ impl<N: Network, C: Clock> RaftMember<N, C> {
         outcome
     }
 
-    /// Resolves with a reason if the cluster refuses this boot. Applies only to a node that knows
-    /// no members, and so can learn this only from its seeds.
+    /// Returns a future that resolves with the reason if the cluster refuses this boot. Only a node
+    /// that knows no members, and so must ask its seeds, needs this check; on other nodes the
+    /// future never resolves.
     fn refusal(&self, membership: Membership) -> impl Future<Output = String> + use<N, C> {
         let needs_seeds =
             self.membership.is_some() && !self.knows_others && membership.node != BOOTSTRAP_NODE_ID;
@@ -280,10 +282,12 @@ impl<N: Network, C: Clock> RaftMember<N, C> {
         Ok(membership)
     }
 
-    /// Fails if this node is a copy of one that still runs at its registered address.
+    /// Fails if this node was started from a copy of a data directory whose original still runs at
+    /// the registered address.
     ///
-    /// A copy has its original's vote, and no other node would refuse the copy of a sole voter. So
-    /// a node that has moved checks its previous address itself.
+    /// A copy could cast its original's Raft vote, and if the original is the sole voter, no other
+    /// node would refuse the copy. A node whose address has changed therefore checks its previous
+    /// address itself.
     async fn check_previous_address(&self) -> Result<(), String> {
         let Some(address) = self.moved_from else {
             return Ok(());
@@ -411,8 +415,8 @@ struct MetricsWatchers {
 }
 
 impl MetricsWatchers {
-    /// Borrows both. The log metrics are at least as new as the server metrics, because openraft
-    /// publishes them first.
+    /// Borrows the server metrics and the log metrics. The log metrics are at least as new, because
+    /// openraft publishes them first.
     fn borrow(
         &self,
     ) -> (Borrowed<'_, RaftServerMetrics<TypeConfig>>, Borrowed<'_, RaftDataMetrics<TypeConfig>>)

@@ -71,7 +71,8 @@ pub(crate) struct BootstrapConfig {
 #[derive(Clone, Debug)]
 struct Proposal {
     change: Change,
-    /// If set, the proposal is valid only while this node is the leader, and is never forwarded.
+    /// If set, the proposal is valid only while this node is the Raft leader, and is never
+    /// forwarded to another leader.
     leader_only: bool,
 }
 

@@ -192,8 +192,8 @@ impl<N: Network> RaftNetworkV2<TypeConfig> for MemberClient<N> {
         self.request_vote(request.vote, &RaftRequest::Vote(request)).await
     }
 
-    /// An unreachable peer grants no pre-vote. Openraft's default implementation would count it as
-    /// granted.
+    /// Requests a pre-vote. An unreachable peer counts as not granting it, whereas openraft's
+    /// default implementation would count it as granted.
     async fn pre_vote(
         &mut self,
         request: VoteRequest<TypeConfig>,

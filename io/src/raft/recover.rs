@@ -26,8 +26,8 @@ pub struct RecoveryReport {
     pub node: String,
     /// The cluster.
     pub cluster: ClusterId,
-    /// The term and index of its last metadata log entry. The survivor with the greatest value has
-    /// the newest metadata.
+    /// The term and index of the node's last metadata log entry. The survivor with the greatest
+    /// value has the newest metadata.
     pub end: (u64, u64),
     /// The nodes that are decommissioned.
     pub lost: Vec<String>,
@@ -163,8 +163,8 @@ fn lost_partitions(view: &View, survivors: &BTreeSet<DiskId>) -> BTreeMap<TopicN
     counts
 }
 
-/// The number of terms to skip, so as to pass any term that lost nodes may have led without this
-/// node's knowledge.
+/// The number of Raft terms that recovery skips, so that its term exceeds any that the lost nodes
+/// may have reached without this node's knowledge.
 const TERMS_SKIPPED: u64 = 1 << 20;
 
 /// Builds the writes that make this node the only voter and decommission the lost nodes, in a term

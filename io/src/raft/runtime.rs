@@ -73,8 +73,9 @@ impl AsyncRuntime for Runtime {
         Deadline::at(moment(deadline))
     }
 
-    /// Openraft wraps its RPCs in this, with the heartbeat interval or the minimum election timeout
-    /// as the duration, and has no setting for it. Both are shorter than a slow round trip.
+    /// Applies a timeout of at least `RPC_TIMEOUT`. Openraft limits its RPCs to the heartbeat
+    /// interval or the minimum election timeout, and has no setting for this; both are shorter than
+    /// a round trip on a slow link.
     fn timeout<R, F: Future<Output = R> + OptionalSend>(
         duration: Duration,
         future: F,

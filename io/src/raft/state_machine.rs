@@ -34,9 +34,11 @@ pub(crate) enum Decision {
 pub(super) struct MetadataStateMachine {
     applied: Arc<Mutex<AppliedState>>,
     snapshot: Arc<Mutex<Option<StoredSnapshot>>>,
-    /// Held from the decision to store a snapshot until it is durable.
+    /// Serializes snapshot writes. Held from the decision to store a snapshot until the snapshot is
+    /// durable.
     snapshot_lock: Arc<tokio::sync::Mutex<()>>,
-    /// Bounded by the changes that the disk can commit while the control loop is busy.
+    /// Sends committed updates to the control loop. Its backlog is bounded by what the disk can
+    /// commit while that loop is busy.
     decisions: mpsc::UnboundedSender<Decision>,
     writer: MetadataWriter,
     events: EventReporter,

@@ -38,7 +38,7 @@ pub enum BadMetadata {
     Damaged {
         /// The affected value.
         what: String,
-        /// The problem with it.
+        /// A description of what is wrong with the value.
         why: String,
     },
 }
@@ -177,7 +177,8 @@ impl AppliedState {
         self.members.membership().voter_ids()
     }
 
-    /// The voter sets. A quorum needs a majority of each.
+    /// The voter sets: one normally, and two during a joint configuration. A quorum needs a
+    /// majority of each.
     pub(super) fn voter_sets(&self) -> &[BTreeSet<u64>] {
         self.members.membership().get_joint_config()
     }

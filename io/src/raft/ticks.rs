@@ -15,8 +15,8 @@ use crate::sync::deadline::Deadline;
 /// Tracks whether a member needs ticks.
 #[derive(Default)]
 pub(super) struct Ticks {
-    /// The term and id of the last leader to make contact, while no election timeout can have
-    /// expired.
+    /// The term and id of the leader that last contacted this member. Cleared after the minimum
+    /// election timeout without contact.
     recent_leader: Option<(u64, NodeId)>,
     /// The time at which `recent_leader` expires.
     expiry: Deadline,

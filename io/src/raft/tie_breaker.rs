@@ -1,8 +1,9 @@
-//! Breaks ties between candidates on slow links.
+//! Breaks ties between Raft candidates on slow links.
 //!
-//! Random election timeouts separate candidates only if they differ by more than a message takes.
-//! On a slow link most elections would split. There a candidate ignores a granted pre-vote if a
-//! better candidate has asked for its pre-vote meanwhile. Ignoring a pre-vote is always safe.
+//! Random election timeouts separate candidates only if they differ by more than the message
+//! latency, so on a slow link most elections would end in a split vote. On such a link, a candidate
+//! ignores a granted pre-vote if a better-ranked candidate has asked for its pre-vote meanwhile.
+//! Ignoring a pre-vote is always safe.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -12,7 +13,7 @@ use tokio::time::Instant;
 
 use super::type_config::{HEARTBEAT_MS, LogId, TypeConfig};
 
-/// The round trip from which a link counts as slow.
+/// The round-trip time at or above which a link counts as slow.
 const SLOW_ROUND_TRIP: Duration = Duration::from_millis(HEARTBEAT_MS);
 
 /// Orders candidates: by their logs, then by their ids.
@@ -36,7 +37,8 @@ impl TieBreaker {
         rivals.push((rival, now));
     }
 
-    /// Whether to ignore the response to a pre-vote request that was sent at `sent`.
+    /// Whether to ignore the response to a pre-vote request sent at `sent`: true if the round trip
+    /// was slow and a better-ranked candidate requested a pre-vote meanwhile.
     pub(super) fn should_yield(&self, own: Rank, sent: Instant, now: Instant) -> bool {
         let rivals = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         now - sent >= SLOW_ROUND_TRIP && rivals.iter().any(|(rank, at)| *rank > own && *at >= sent)

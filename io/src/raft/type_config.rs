@@ -29,8 +29,8 @@ pub(super) const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 const PROBE_MS: u64 = 1_200;
 /// The default number of log entries between metadata snapshots.
 pub const SNAPSHOT_ENTRIES: u64 = 4_096;
-/// A snapshot keeps this fraction (1/n) of those entries in the log, for slightly lagging
-/// followers.
+/// After a snapshot, the log keeps 1/n of the snapshot interval's entries, so that slightly lagging
+/// followers need no snapshot.
 const KEPT_ENTRIES_DIVISOR: u64 = 4;
 /// Timeout for installing a snapshot, in milliseconds.
 const SNAPSHOT_MS_MAX: u64 = 60_000;
@@ -56,7 +56,7 @@ impl RaftNode {
     }
 }
 
-/// Required by openraft. The value refers to no real member.
+/// A placeholder that refers to no real member. Openraft requires a default value.
 impl Default for RaftNode {
     fn default() -> Self {
         Self { disk: DiskId(0), address: SocketAddr::from(([0, 0, 0, 0], 0)) }

@@ -24,7 +24,7 @@ pub struct Cluster {
     pub http: SocketAddr,
     /// The addresses used to find a cluster to join, and members that have moved.
     pub seeds: BTreeSet<SocketAddr>,
-    /// Further seeds, by name.
+    /// Additional seeds, given as host names.
     pub seed_names: Vec<SeedName>,
     /// Seeds that currently do not resolve. A node that already belongs to a cluster starts without
     /// them.

@@ -73,8 +73,9 @@ pub(super) fn gossip_init(
 
 /// Spawns the gossip loop. The returned receiver resolves when the loop has stopped.
 ///
-/// A node that is `known` from an earlier boot does not gossip until this boot is registered:
-/// gossip trusts the higher boot number, which could belong to a copy.
+/// A node that the cluster knows from an earlier boot (`known`) does not gossip until this boot is
+/// registered. Gossip trusts the highest boot number, so a copied data directory could otherwise
+/// displace the original node.
 pub(super) fn spawn_gossip<C: Clock, T: Trace<Gossip>, S: Sockets>(
     seed: GossipInit,
     (clock, trace, network): (C, T, Peers<S>),

@@ -206,7 +206,8 @@ fn newest_entry_time(replicas: &RecoveredReplicas) -> WallTime {
     replicas.values().flatten().map(|(replica, _)| replica.time()).max().unwrap_or_default()
 }
 
-/// The clocks at the start, with the wall clock replaced by the first guess at cluster time.
+/// Returns the start-up clock reading, with the wall clock replaced by an initial estimate of
+/// cluster time. Warns if stored entries have timestamps far in the future.
 fn cluster_origin(now: Now, newest: WallTime, view: &View) -> Now {
     if is_far_ahead(newest, now.wall) {
         let ahead_s = (newest.0 - now.wall.0) / 1_000;
@@ -337,7 +338,7 @@ struct LoopResources<S, C, T> {
     clock: C,
     trace: T,
     to_writer: WriterHandle,
-    /// One for each shard.
+    /// The load counters, one per shard.
     gauges: Vec<Arc<Gauge>>,
     stop: WatchSender<Option<ExitReason>>,
 }
@@ -362,7 +363,8 @@ struct ClusterLinks<N> {
     traffic: Arc<Counters>,
     gossip: GossipHandle,
     discovery: Discovery,
-    /// Set to a reason if this directory must never be started again.
+    /// Set to the reason when the cluster permanently rejects this data directory, to prevent
+    /// further starts from it.
     fence: WatchSender<Option<String>>,
 }
 

@@ -35,7 +35,8 @@ pub(super) struct Supervisor<D, F> {
     pub(super) writer: WriterHandle,
     pub(super) stop: WatchSender<Option<ExitReason>>,
     pub(super) ended: WatchSender<Option<ExitReason>>,
-    /// Set to a reason if this directory must never be started again.
+    /// Set to the reason when the cluster permanently rejects this data directory, to prevent
+    /// further starts from it.
     pub(super) fence: WatchSender<Option<String>>,
     /// Closes the peer network.
     pub(super) close_network: F,

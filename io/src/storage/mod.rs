@@ -31,7 +31,7 @@ pub struct Batch {
     pub metadata: Vec<MetadataWrite>,
 }
 
-/// A write to the metadata log or to one of its cells.
+/// A write to the metadata log, or to a single value of Raft state (a [`Cell`]).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MetadataWrite {
     /// Writes an entry at this index.

@@ -18,7 +18,7 @@ pub(crate) struct Deadline {
     timer: Option<Timer>,
 }
 
-/// The runtime timer. It fires no later than the deadline.
+/// The runtime timer behind a `Deadline`. It fires no later than the deadline.
 #[derive(Debug)]
 struct Timer {
     sleep: Pin<Box<Sleep>>,

@@ -27,7 +27,8 @@ use queue::{Callbacks, Queue};
 
 /// Maximum number of batches that are written but not synced.
 const UNSYNCED_BATCHES_MAX: usize = 4;
-/// Maximum delay of a job that no caller awaits. An awaited job behind it ends the delay.
+/// Maximum time that a write which no caller awaits is delayed for batching. Submitting an awaited
+/// job ends the delay.
 const UNAWAITED_LINGER: Duration = Duration::from_millis(5);
 /// Maximum number of jobs queued for the writer.
 pub(crate) const QUEUE_JOBS_MAX: usize = 4_096;
@@ -38,7 +39,8 @@ const USAGE_INTERVAL: Duration = Duration::from_secs(1);
 /// Publishes are rejected from `FULL_PERCENT` disk usage, until it drops below `FREE_PERCENT`.
 const FULL_PERCENT: u64 = 90;
 const FREE_PERCENT: u64 = 85;
-/// Minimum interval between reclaim requests. While the disk is full they cover all deleted data.
+/// Minimum interval between requests to reclaim disk space. While the disk is full, each request
+/// covers all deleted data.
 const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The loops' handle for submitting jobs and watching disk space.
@@ -218,7 +220,8 @@ impl<D: Disk> Writer<D> {
         }
     }
 
-    /// Briefly waits for more jobs to batch with `fresh`, which no caller awaits.
+    /// Delays the jobs in `fresh`, which no caller awaits, for up to `UNAWAITED_LINGER` so that
+    /// later jobs can join their batch.
     async fn linger(&mut self, fresh: &mut Vec<Job>) {
         tokio::select! {
             biased;

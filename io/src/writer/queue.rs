@@ -90,7 +90,7 @@ impl Job {
 #[derive(Default)]
 pub(super) struct Queue {
     jobs: VecDeque<Job>,
-    /// The kinds whose first job failed for lack of space.
+    /// The job kinds that are blocked because their oldest job failed for lack of disk space.
     blocked: Vec<JobKind>,
 }
 

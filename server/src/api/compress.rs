@@ -18,7 +18,7 @@ use hyper::body::Body as _;
 use zstd_safe::zstd_sys::ZSTD_EndDirective;
 use zstd_safe::{CCtx, CParameter, InBuffer, OutBuffer};
 
-/// Smaller responses are sent uncompressed, because they fit in one packet anyway.
+/// Minimum response size for compression. Smaller responses fit in one packet anyway.
 const BYTES_MIN: u64 = 1 << 10;
 /// Bytes compressed before the task yields to other tasks on the thread.
 const CHUNK_BYTES_MAX: usize = 64 << 10;
@@ -99,7 +99,7 @@ fn negotiate(accepted: &str) -> Option<Coding> {
     }
 }
 
-/// Returns `None` if zstd cannot allocate memory.
+/// Compresses `bytes` with zstd. Returns `None` if zstd cannot allocate memory.
 async fn zstd(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut context = CCtx::try_create()?;
     context.set_parameter(CParameter::CompressionLevel(ZSTD_LEVEL)).ok()?;

@@ -15,13 +15,14 @@ use super::same_origin;
 use crate::origins::AllowedOrigins;
 
 const METHODS: &str = "GET, HEAD, POST, PUT, PATCH, DELETE";
-/// Browsers ignore `*` on requests with credentials, so the known headers are named too.
+/// The response headers that cross-origin pages may read. They are listed by name because browsers
+/// ignore `*` on requests with credentials.
 const EXPOSED_HEADERS: &str = "retry-after, allow, accept-encoding, *";
 /// Seconds for which a browser may reuse a preflight response.
 const PREFLIGHT_MAX_AGE: &str = "600";
 
-/// Middleware that rejects cross-origin requests from other origins, and adds CORS headers for the
-/// allowed ones.
+/// Middleware that adds CORS headers for allowed origins, and rejects cross-origin requests from
+/// all others.
 pub(super) async fn apply(
     State(origins): State<AllowedOrigins>,
     request: Request,

@@ -19,7 +19,8 @@ impl RawOptions {
     }
 }
 
-/// Parses a limit. Zero is rejected, because other options read it as "no limit".
+/// Parses a limit on topics or subscriptions. Rejects zero as ambiguous, because it means "no
+/// limit" in other options.
 fn count(text: &str) -> Result<usize, &'static str> {
     text.trim().parse().ok().filter(|count| *count > 0).ok_or("must be a whole number, 1 or more")
 }

@@ -66,7 +66,7 @@ impl RawOptions {
         })
     }
 
-    /// Warns about white space around values that are not trimmed.
+    /// Warns about leading or trailing white space in options whose values are used verbatim.
     pub(super) fn padded_values(&self) -> impl Iterator<Item = String> {
         let padded =
             self.0.iter().filter(|(key, (_, text))| key.is_verbatim() && text.trim() != text);
@@ -90,7 +90,8 @@ pub(super) fn unknown_variable(name: &str, value: &str) -> Option<String> {
     Some(format!("ignoring the unknown variable {}; {advice}", name.escape_debug()))
 }
 
-/// Recognizes the variable of `sprawlctl`, and those that Kubernetes sets for a service.
+/// Returns whether an environment variable is meant for `sprawlctl`, or was set by Kubernetes for a
+/// service. Such variables cause no warning.
 fn is_for_other_program(name: &str, value: &str) -> bool {
     let words: Vec<&str> = name.split('_').collect();
     let is_service =

@@ -41,8 +41,8 @@ pub(super) fn parse(arguments: Vec<String>) -> Result<Parsed, ConfigError> {
     Ok(Parsed::Flags(OPTIONS.iter().filter_map(value).collect()))
 }
 
-/// Rejects `--data-dir --found`, as an empty shell variable leaves it. Values may begin with a
-/// dash, so clap would take the second flag as the value of the first.
+/// Rejects a flag whose value is missing, as in `--data-dir --found` after an empty shell variable.
+/// Values may begin with a dash, so clap would take the second flag as the value of the first.
 fn check_values_present(arguments: &[String]) -> Result<(), ConfigError> {
     let option = |argument: &str| {
         let name = argument.strip_prefix("--")?;

@@ -156,7 +156,7 @@ pub enum ConfigError {
         /// All valid keys, the most similar first.
         known: String,
     },
-    /// The storage type requires this flag, or its variable or key.
+    /// A required option of the storage type is not set. Holds the option's flag.
     #[error("this storage type requires {0}")]
     Missing(&'static str),
     /// An option has an invalid value.
@@ -251,7 +251,7 @@ pub fn read(
     Ok(CliAction::Start(Box::new(Config { warnings, ..config })))
 }
 
-/// Prepares a value for a one-line error, without the user and password of a URL.
+/// Formats a value for a one-line error message, hiding the user and password if it is a URL.
 fn printable(value: &str) -> String {
     let value = value.rsplit_once('@').map_or(value.to_owned(), |(_, host)| format!("…@{host}"));
     value.replace(char::is_control, "\u{fffd}")

@@ -51,7 +51,7 @@ impl OptionId {
         matches!(self, Self::ClusterKey | Self::S3SecretKey)
     }
 
-    /// Returns whether every character of the value counts, including white space around it.
+    /// Returns whether the value is used exactly as given, without trimming white space.
     pub(super) fn is_verbatim(self) -> bool {
         let is_path = matches!(self, Self::DataDir | Self::ArchiveFolder | Self::Config);
         self.is_secret() || is_path || matches!(self, Self::NodeId | Self::Zone | Self::S3AccessKey)

@@ -39,7 +39,7 @@ pub struct Reading {
     pub network_sent_bytes: u64,
     /// Size of the file system that holds the data directory, in bytes.
     pub disk_total_bytes: u64,
-    /// Free space on that file system, in bytes.
+    /// Free space on the data directory's file system, in bytes.
     pub disk_available_bytes: u64,
     /// Disk space used by the data directory, in bytes.
     pub data_bytes: u64,

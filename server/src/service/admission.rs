@@ -14,11 +14,12 @@ use sprawl_core::time::Time;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-/// The fixed cost of a request on top of its body, as the bytes that take as long to parse.
+/// The overhead charged for each request on top of its body size, expressed as the number of body
+/// bytes that take as long to parse.
 const REQUEST_COST: usize = 4 << 10;
 
-/// The smallest window, in bytes. When the CPU is saturated, requests are slow whatever the window
-/// is; this minimum lets them still share disk syncs.
+/// The minimum admission window, in bytes. A saturated CPU makes requests slow whatever the window
+/// is; the minimum still admits enough of them to share disk syncs.
 const WINDOW_MIN: usize = 1 << 20;
 
 /// The admission gate. Clones share their state.
@@ -31,19 +32,20 @@ struct GateState {
     window: AdmissionWindow,
     fair_queue: FairQueue<Source>,
     queues: BTreeMap<Source, VecDeque<(usize, oneshot::Sender<Permit>)>>,
-    /// The permits per client that were granted but not yet received. A client's next request must
-    /// not overtake them.
+    /// The number of permits per client that were granted to waiting requests but not yet picked
+    /// up. While it is non-zero, the client's new requests queue, which keeps them in order.
     granted: BTreeMap<Source, usize>,
-    /// The total of all admitted bytes.
+    /// The cumulative number of bytes admitted since the gate was created.
     admitted: u64,
     in_flight: usize,
 }
 
-/// The admission of one request. Dropping it releases its share of the window.
+/// Proof that a request was admitted. Dropping it returns the request's bytes to the admission
+/// window.
 #[derive(Debug)]
 pub(crate) struct Permit {
     cost: usize,
-    /// The client of a granted permit, until its request has received it.
+    /// The client to which the permit was granted; cleared once the waiting request picks it up.
     granted: Option<Source>,
     gate: AdmissionGate,
 }

@@ -135,7 +135,8 @@ impl Service {
 }
 
 impl ArchiveContents {
-    /// `current` is the live metadata, if the backup belongs to this node's cluster.
+    /// Summarizes a metadata backup. `current` is the live metadata if the backup belongs to this
+    /// node's cluster, and is used to find topics with lost partitions.
     fn new(backup: &View, current: Option<&View>) -> Self {
         let lost = current
             .into_iter()
@@ -150,7 +151,8 @@ impl ArchiveContents {
 }
 
 impl VerifyOutcome {
-    /// Records a corrupt object and returns `None` for it. Passes other results on.
+    /// Records a corruption error as a problem and returns `Ok(None)`, so that verification
+    /// continues. Returns any other read result to the caller.
     fn record<T>(
         &mut self,
         read: Result<T, ArchiveReadError>,

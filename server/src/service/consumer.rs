@@ -12,19 +12,21 @@ use super::{Caller, Service, ServiceError, response};
 
 /// The maximum number of messages in one pull of a [`Consumer`].
 pub(crate) const PULL_MAX: usize = 100;
-/// The longest wait of one pull, and so the time until a stream notices that its client has left.
+/// The longest wait of one pull. It also bounds the time until a stream notices that its client has
+/// disconnected.
 pub(crate) const PULL_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The maximum credit of a consumer, in messages.
 const CREDIT_MAX: usize = 10_000;
 /// The delay before the pull that follows a failed one.
 const PULL_BACKOFF: Duration = Duration::from_secs(1);
-/// Interval between two keepalives; far below the minimum `expires`.
+/// Interval at which an open consumer marks its subscription as in use, so that it does not expire.
+/// Far below the minimum `expires`.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Leased messages. Each is redelivered unless it is acknowledged in time.
 pub(crate) struct Deliveries {
     pub(crate) messages: Vec<Delivered>,
-    /// The scope to put in their ack tokens.
+    /// The subscription scope to put in the ack tokens of the messages.
     pub(crate) scope: Option<TokenScope>,
 }
 

@@ -10,14 +10,15 @@ use sprawl_core::cluster::subscription::{
 
 use super::ServiceError;
 
-/// The allowed times for which a delivered message may stay unacknowledged.
+/// The allowed range of `ack_wait`: the time for which a delivered message may stay unacknowledged.
 const ACK_WAIT: RangeInclusive<Duration> =
     Duration::from_millis(100)..=Duration::from_secs(24 * 3_600);
-/// The allowed limits on the deliveries of one message.
+/// The allowed range of `max_deliver`: the number of deliveries of one message.
 const MAX_DELIVER: RangeInclusive<u64> = 1..=10_000;
 /// The allowed delays before a redelivery.
 const BACKOFF: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_secs(24 * 3_600);
-/// The allowed idle times before a subscription is removed. All exceed the longest wait of a pull.
+/// The allowed range of `expires`: the idle time before a subscription is deleted. The minimum
+/// exceeds the longest wait of a pull.
 const EXPIRES: RangeInclusive<Duration> =
     Duration::from_secs(60)..=Duration::from_secs(10 * 365 * 24 * 3_600);
 
@@ -66,7 +67,7 @@ pub(crate) fn check_filter(filter: Filter) -> Result<Filter, String> {
     Ok(filter)
 }
 
-/// Converts a setting that is omitted, reset, or a value to check.
+/// Validates an optional setting, which may be omitted, reset, or set to a value.
 fn resolve<T, U>(
     given: Option<Option<T>>,
     reset: U,

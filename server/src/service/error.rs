@@ -85,8 +85,8 @@ impl ServiceError {
         }
     }
 
-    /// Returns whether the message of a failed publish may be stored all the same: after a
-    /// timeout, or if its sequence number is too old to be looked up.
+    /// Returns whether a failed publish may still have stored its message: after a timeout, or if
+    /// its sequence number is too old to check for a duplicate.
     pub(crate) fn may_be_stored(&self) -> bool {
         matches!(self, Self::OutcomeUnknown(_) | Self::Refused(Refused::NumberPassed { .. }))
     }
@@ -141,7 +141,7 @@ impl From<ArchiveReadError> for ServiceError {
     }
 }
 
-/// An entry that passed its checksum but does not decode to a message.
+/// Reports a log entry that passed its checksum but does not decode as corrupt data.
 impl From<BadEntry> for ServiceError {
     fn from(error: BadEntry) -> Self {
         Self::Corrupt(format!("stored data is corrupt: {error}"))

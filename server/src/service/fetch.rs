@@ -101,7 +101,8 @@ pub(super) fn check_wait(wait: Duration) -> Result<(), ServiceError> {
     Err(ServiceError::invalid("wait", format!("longer than {} s", WAIT_MAX.as_secs())))
 }
 
-/// Rejects a position that belongs to another log, such as that of a deleted topic.
+/// Rejects a fetch whose partition id or offset does not fit the current log, for example because
+/// the topic was deleted and re-created.
 fn check_position(
     topic: &TopicName,
     from: &FetchFrom,

@@ -251,7 +251,7 @@ impl Service {
         Some(warning("archive", detail))
     }
 
-    /// Describes why this boot of the node is not registered.
+    /// Explains why the node has not registered with the cluster since it started.
     fn unregistered_reason(&self, view: &View, has_leader: bool) -> String {
         match self.0.node.waits() {
             Some(reason) => format!("the node belongs to no cluster yet: {reason}"),

@@ -19,7 +19,7 @@ use super::{Service, ServiceError};
 /// The time that the shards have to report their status before they count as unresponsive.
 pub const SHARDS_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// The time that the node has to respond, beyond the wait that a request asks for. It exceeds all
+/// The time that the node has to respond, in addition to a request's long-poll wait. It exceeds all
 /// of the node's own deadlines, so it expires only if a state machine hangs.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(35);
 const _: () = assert!(RESPONSE_TIMEOUT.as_secs() > PUBLISH_ANSWER_MAX.as_secs());

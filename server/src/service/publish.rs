@@ -38,7 +38,7 @@ pub(crate) struct NewMessage {
     pub(crate) key: Option<String>,
     pub(crate) content_type: Option<String>,
     pub(crate) headers: Vec<(String, String)>,
-    /// The time after which the message expires; the topic's if absent.
+    /// The time to live of the message; defaults to the topic's `ttl`.
     pub(crate) ttl: Option<Duration>,
     /// The time for which subscriptions do not receive the message.
     pub(crate) delay: Duration,
@@ -46,7 +46,8 @@ pub(crate) struct NewMessage {
     /// The name of an idempotent producer. Requires `sequence`.
     pub(crate) producer: Option<String>,
     pub(crate) sequence: Option<u64>,
-    /// The only offset at which the message may be stored.
+    /// For a conditional publish, the offset that the message must get; otherwise the publish
+    /// fails.
     pub(crate) expected_offset: Option<u64>,
 }
 

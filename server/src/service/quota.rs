@@ -1,7 +1,7 @@
 //! Per-client quotas on the bytes of buffered requests. A client is identified by its address.
 //!
-//! A client may hold as many bytes as remain free, so one that sends too much leaves space for the
-//! others. The core's admission queue applies the same rule to the requests that reach it.
+//! A client's total may not exceed the free part of the shared budget, so a client that sends too
+//! much still leaves space for the others. The core's admission queue applies the same rule.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -30,7 +30,7 @@ pub(crate) struct ClientQuota {
     quotas: Arc<ClientQuotas>,
 }
 
-/// Bytes that count against a client's quota until this is dropped.
+/// A reservation of bytes in a client's quota. Dropping it releases the bytes.
 #[derive(Debug)]
 pub(crate) struct Reservation {
     bytes: usize,
@@ -81,7 +81,8 @@ impl ClientQuota {
         self.try_reserve(bytes).ok_or(ServiceError::OverQuota)
     }
 
-    /// A client without reservations may take all free bytes.
+    /// Reserves `bytes` bytes if the client's total then fits in the budget that was free before
+    /// the call. A client without reservations may thus take all free bytes.
     fn try_reserve(self: &Arc<Self>, bytes: usize) -> Option<Reservation> {
         let all = self.quotas.reserved.fetch_add(bytes, Ordering::AcqRel);
         let own = self.reserved.fetch_add(bytes, Ordering::AcqRel);

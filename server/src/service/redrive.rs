@@ -18,9 +18,9 @@ const ORIGIN_PREFIX: &str = "Sprawl-Dead-";
 const ORIGIN_TOPIC: &str = "Sprawl-Dead-Topic";
 /// The header with the original TTL, which restarts on redrive.
 const ORIGIN_TTL: &str = "Sprawl-Dead-Ttl";
-/// The origin headers that a redriven message keeps, and their new names: the original id, by which
-/// consumers can deduplicate; the subscription that failed; and the producer and sequence, which
-/// would make the message a duplicate if they were restored.
+/// The dead-letter headers that a redriven message keeps, with their new names: the original id, by
+/// which consumers can deduplicate; the subscription that failed; and the producer and sequence.
+/// The last two stay headers, because publishing with them would make the message a duplicate.
 const RENAMED_HEADERS: [(&str, &str); 4] = [
     ("Sprawl-Dead-Id", "Sprawl-Redriven-Id"),
     ("Sprawl-Dead-Subscription", "Sprawl-Redriven-Subscription"),

@@ -43,7 +43,7 @@ pub(super) fn fetched(response: Response) -> Result<Page, ServiceError> {
     }
 }
 
-/// Returns the first retained offset.
+/// Extracts the first retained offset from the response to a trim request.
 pub(super) fn trimmed(response: Response) -> Result<Offset, ServiceError> {
     if let Response::Trimmed { start } = response { Ok(start) } else { Err(into_error(response)) }
 }
@@ -56,7 +56,8 @@ pub(super) fn pulled(response: Response) -> Result<Vec<Delivered>, ServiceError>
     }
 }
 
-/// Returns the number of accepted tokens, and the expired ones.
+/// Extracts the number of accepted tokens, and the expired tokens, from the response to a settle
+/// request.
 pub(super) fn settled(response: Response) -> Result<(u32, Vec<AckToken>), ServiceError> {
     if let Response::Settled { count, expired } = response {
         Ok((count, expired))

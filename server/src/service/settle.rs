@@ -26,7 +26,7 @@ pub(crate) struct SettleOutcome {
     pub(crate) accepted: u32,
     /// The tokens that match no current delivery of the subscription.
     pub(crate) expired: Vec<ClientToken>,
-    /// The deliveries that the client no longer works on. Empty for a lease extension.
+    /// The deliveries that the request ended by an ack or a nack. Empty for a lease extension.
     pub(crate) finished: Vec<AckToken>,
 }
 

@@ -13,19 +13,22 @@ use sprawl_core::time::WallTime;
 use super::{Service, ServiceError};
 use crate::duration;
 
-/// A hint for errors: Unix time is the usual cause of an offset beyond the end.
+/// The hint in errors about an offset beyond the end of the log, which is usually a Unix timestamp
+/// passed as an offset.
 pub(crate) const TIME_HINT: &str =
     "a time is written as RFC 3339, such as \"2026-01-01T00:00:00Z\"";
-/// A start time up to this far ahead of cluster time is waited for, because a client's "now" comes
-/// from its own clock.
+/// The tolerated clock skew of a client. If a start time is at most this far ahead of cluster time,
+/// the request waits for it instead of failing.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(1);
-/// Maximum number of reads of an end offset that may still be stale.
+/// Maximum number of times that a partition's end offset is read before a start offset beyond it is
+/// rejected. The end offset can lag behind acknowledged publishes.
 const END_READS_MAX: u32 = 5;
-/// The interval between these reads.
+/// The interval between reads of a partition's end offset.
 const END_READ_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Service {
-    /// Checks that a new subscription can start at `from` without receiving earlier messages.
+    /// Checks that the start position `from` is not in the future, where a new subscription would
+    /// receive messages from before it.
     pub(super) async fn check_start_position(
         &self,
         from: StartFrom,
@@ -38,8 +41,8 @@ impl Service {
         }
     }
 
-    /// Waits until cluster time has reached `at`. Rejects `field` if clock skew cannot explain
-    /// how far ahead `at` is.
+    /// Waits until cluster time has reached `at`. Rejects `field` as invalid if `at` is more than
+    /// `CLOCK_SKEW_MAX` ahead.
     pub(super) async fn await_cluster_time(
         &self,
         field: &str,
@@ -93,7 +96,8 @@ impl Service {
     }
 }
 
-/// Returns the partitions in which a subscription would start at `offset`, which is not 0.
+/// Returns the partitions of the topics that match `topics`. Fails if a pattern matches no topic,
+/// because the non-zero start `offset` would be beyond the end.
 fn matching_partitions<'a>(
     view: &'a View,
     offset: Offset,

@@ -93,7 +93,8 @@ impl Service {
         self.0.node.archive().map(ArchiveClient::options)
     }
 
-    /// Starts a disk compaction, and returns the request number that marks its completion.
+    /// Starts a disk compaction, and returns a request number with which the caller can poll for
+    /// completion.
     pub(crate) fn compact_disk(&self, _caller: &Caller) -> u64 {
         self.0.node.compact()
     }

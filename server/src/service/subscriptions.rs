@@ -172,7 +172,8 @@ fn parse_patterns(view: &View, names: &[String]) -> Result<Vec<TopicPattern>, Se
     names.iter().map(parse).collect()
 }
 
-/// Builds the error for a timeout. It names the partition if one without a leader is the cause.
+/// Builds the error for a subscribe request that timed out. Names the partition if a leaderless one
+/// is the cause.
 fn subscribe_timeout(view: &View, id: &SubscriptionId) -> ServiceError {
     let mut partitions =
         view.subscriptions.get(id).into_iter().flat_map(|one| view.partitions_of(one));

@@ -23,7 +23,7 @@ pub(crate) struct TopicSettings {
     pub(crate) partitions: Option<u32>,
     pub(crate) replication: Option<u32>,
     pub(crate) min_in_sync: Option<Option<u32>>,
-    /// `fsync`, `replicated` or `leader`.
+    /// The point at which a publish is acknowledged: `fsync`, `replicated` or `leader`.
     pub(crate) durability: Option<String>,
     pub(crate) retention: Option<Option<Duration>>,
     pub(crate) retention_bytes: Option<Option<u64>>,
@@ -31,7 +31,7 @@ pub(crate) struct TopicSettings {
     pub(crate) max_message_bytes: Option<Option<u32>>,
     pub(crate) dead_letter_topic: Option<Option<String>>,
     pub(crate) compaction: Option<bool>,
-    /// `memory`, `disk` or `cloud`.
+    /// The storage tier to pin messages to: `memory`, `disk` or `cloud`.
     pub(crate) tier: Option<Option<String>>,
 }
 

@@ -35,7 +35,7 @@ pub(crate) struct PartitionInfo {
     pub(crate) stats: Option<PartitionStats>,
 }
 
-/// The treatment of omitted settings, and of a topic that does not exist.
+/// Selects how a configure request treats omitted settings and a missing topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ConfigureMode {
     /// Creates the topic if needed, and resets omitted settings to their defaults.
@@ -239,8 +239,8 @@ pub(super) fn partitions_of<'a>(
     topic.partitions.iter().filter_map(|range| view.partitions.get(&range.partition))
 }
 
-/// Returns whether using this name would create a system topic. Clients may create only the
-/// dead-letter topics among those.
+/// Returns whether using this name would create a system topic that clients may not create: any
+/// system topic other than a dead-letter topic.
 pub(super) fn is_reserved(view: &View, topic: &TopicName) -> bool {
     topic.is_system() && !is_dead_letter_topic(topic) && !view.topics.contains_key(topic)
 }

@@ -14,10 +14,10 @@ use super::exit;
 use super::golden::{GoldenHashes, SEEDS};
 use super::sweep::run_parallel;
 
-/// Maximum number of characters shown of a differing line.
+/// Maximum number of characters printed from a line that differs between two logs.
 const SHOWN_MAX: usize = 70;
 
-/// The chain hashes of one run in two processes.
+/// The chain hashes that two processes computed for the same run.
 type Hashes = (String, String);
 
 #[derive(Args)]

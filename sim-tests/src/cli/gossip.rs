@@ -12,15 +12,15 @@ use super::{exit, parse_duration};
 use crate::worlds::gossip::{DurationSamples, GossipStats, Outcome, Profile, Settings, run};
 use crate::worlds::on_new_thread;
 
-/// Limit on the 99th percentile of the time until all live nodes know a change, in runs without
-/// faults.
+/// Limit on the 99th percentile of the time for a membership change to reach all live nodes, in
+/// runs without faults.
 const PROPAGATION_P99_MAX: Duration = Duration::from_millis(50);
 /// Limit on the median time until all live nodes detect a crash.
 const DETECTION_P50_MAX: Duration = Duration::from_secs(3);
-/// Minimum number of changes for the 99th percentile to be checked.
+/// Minimum number of measured membership changes before their p99 propagation time is checked.
 const SAMPLES_MIN: usize = 200;
 
-/// Options that a short run samples from its seed.
+/// Command-line options whose values a short run derives from its seed instead.
 const SAMPLED_OPTIONS: [&str; 4] = ["nodes", "hours", "profile", "pause_ms"];
 /// Maximum duration of a run.
 const HOURS_MAX: f64 = 100_000.0;
@@ -118,7 +118,8 @@ struct GossipSummary {
     runs: u64,
     /// Statistics of the runs whose percentiles are checked against limits.
     stats: GossipStats,
-    /// Statistics of the churn runs, which are only checked for activity.
+    /// Statistics of the churn runs. Percentile limits do not apply to them; they are only checked
+    /// for activity.
     churn_stats: GossipStats,
     steps: u64,
     chain: u64,
@@ -230,7 +231,8 @@ impl GossipSummary {
         }
     }
 
-    /// Whether 20 or more runs together lack a join, a leave or a failure.
+    /// Whether at least 20 runs have finished without ever measuring a join, a leave or a failure
+    /// (any one of the three).
     fn lacks_event_kind(&self) -> bool {
         let seen = |kind| {
             self.stats.propagation.contains_key(&kind)

@@ -135,7 +135,7 @@ impl BugArg {
         }
     }
 
-    /// Returns the invariant that the bug violates.
+    /// Returns the invariant that the planted bug is expected to violate, if a bug is selected.
     pub(super) fn invariant(&self) -> Option<&'static str> {
         #[cfg(zoo)]
         return self.bug.map(|planted| planted.invariant);

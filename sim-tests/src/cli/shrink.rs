@@ -142,7 +142,7 @@ impl<P: Fn() + Sync + Copy> ParallelOracle<P> {
         case.violates(self.invariant, self.plant)
     }
 
-    /// Returns the plan with `seed` added to its own seed, or `None` if it is invalid.
+    /// Returns a candidate plan with its seed offset by `seed`, or `None` if the plan is invalid.
     fn reseeded(&self, plan: &Value, seed: u64) -> Option<TestCase> {
         let mut case: TestCase = serde_json::from_value(plan.clone()).ok()?;
         case.prune_faults();

@@ -31,13 +31,14 @@ pub(super) struct SoakArgs {
     bug: BugArg,
 }
 
-/// Seeds reserved per second of the clock; more than can be run in a second.
+/// Multiplier from Unix time in seconds to the default first seed. It exceeds the seeds run per
+/// second, so that successive soaks do not repeat seeds.
 const STRIDE: u64 = 1_000_000;
 
 /// A world, and the pool of its plans that reached new coverage.
 type WorldPool = (WorldKind, Mutex<PlanPool>);
 
-/// The number of plans run, and of those that reached new coverage.
+/// Counts of plans that were run, and of plans that reached new coverage.
 #[derive(Clone, Copy, Default)]
 struct PlanCounts {
     runs: u64,

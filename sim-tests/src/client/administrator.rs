@@ -85,7 +85,8 @@ async fn purge(ctx: &ClientContext, http: &mut HttpClient, topic: u32, rng: &mut
     ctx.history().count(history::PURGED, before - page.start.min(before));
 }
 
-/// Redrives the oldest dead letters of a topic. Returns whether another redrive may be requested.
+/// Redrives the oldest dead letters of a topic. Returns false if the request got no response, in
+/// which case no further redrive may be requested.
 async fn redrive(ctx: &ClientContext, http: &mut HttpClient, topic: u32, rng: &mut SimRng) -> bool {
     let (_, letters) = read_dead_letters(ctx, http, topic, 0).await;
     let count = rng.range(1, REDRIVE_MAX).min(letters.len() as u64);
@@ -103,8 +104,8 @@ async fn redrive(ctx: &ClientContext, http: &mut HttpClient, topic: u32, rng: &m
     !matches!(response, HttpResult::NoResponse)
 }
 
-/// Adds the message that redriving a dead letter would publish to the history. Its id is derived
-/// from the dead letter's position, which is how the API guarantees that it is redriven only once.
+/// Registers in the history the message that redriving a dead letter would publish. The message's
+/// id is derived from the dead letter's position, which is how the API guarantees a single redrive.
 fn expect_redriven(ctx: &ClientContext, topic: u32, letter: &Value) {
     let (Some(offset), Some(stored)) = (letter["offset"].as_u64(), letter["timestamp"].as_str())
     else {
@@ -138,8 +139,8 @@ fn expect_redriven(ctx: &ClientContext, topic: u32, letter: &Value) {
     ctx.history().published.entry(id).or_insert(message);
 }
 
-/// Deletes, recreates and uses the scratch topic and subscription. Checks that no message in
-/// `gone`, stored before a deletion, is delivered.
+/// Deletes, recreates and uses the scratch topic and subscription. Checks that no message stored
+/// before a deletion is delivered; `gone` collects the ids of those messages.
 async fn recreate_scratch(
     ctx: &ClientContext,
     http: &mut HttpClient,

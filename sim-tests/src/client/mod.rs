@@ -116,14 +116,15 @@ impl ClientContext {
         self.now_ms().saturating_sub(self.down_ms.load(Ordering::Relaxed))
     }
 
-    /// Opens the window of a request.
+    /// Records the time and the node's start count as a request is sent.
     fn begin_request(&self) -> RequestWindow {
         let (now_ms, starts) = (self.now_ms(), self.starts());
         let overlapped = false;
         RequestWindow { from_ms: now_ms, to_ms: now_ms, starts, starts_after: starts, overlapped }
     }
 
-    /// Closes the window of a request when its response arrives.
+    /// Completes a request's window with the time and the node's start count when the response
+    /// arrives.
     fn end_request(&self, window: RequestWindow) -> RequestWindow {
         RequestWindow { to_ms: self.now_ms(), starts_after: self.starts(), ..window }
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 pub(crate) use exemptions::exemption;
 pub(crate) use phase::Phase;
 
-/// Longest time between a fault and a phase that it hits.
+/// Longest time between a fault and a protocol phase for the two to count as coinciding (a hit).
 const HIT_WINDOW: Duration = Duration::from_secs(1);
 
 /// Tracks the coverage of one run.
@@ -23,12 +23,12 @@ pub(crate) struct Coverage {
     counts: CoverageCounts,
 }
 
-/// A fault that may still hit a phase.
+/// A fault recent enough to coincide with a protocol phase that occurs next.
 #[derive(Clone, Copy, Debug)]
 struct RecentFault {
     at: Duration,
     class: &'static str,
-    /// One bit for each phase that it has hit.
+    /// Bit set of the phases that this fault has already hit.
     hit: u32,
 }
 

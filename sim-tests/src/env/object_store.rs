@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use crate::invariants::{Findings, ObjectState, TierChecker};
 use crate::plan::{ObjectStorePlan, SimRng};
 
-/// Maximum time from the start of a process until it is switched to the wrong store.
+/// Maximum time from the start of a process until a fault redirects it to the wrong object store.
 const WRONG_STORE_DELAY_MS_MAX: u64 = 20_000;
 
 /// A handle to the simulated object store. Clones share the same store.
@@ -28,7 +28,8 @@ pub(crate) struct SimObjectStore {
     plan: Arc<ObjectStorePlan>,
     started_at: Instant,
     findings: Findings,
-    /// Time from which this handle reaches the wrong store, until healing.
+    /// Time from which this handle is redirected to a different object store, simulating a
+    /// misconfiguration. Lasts until healing.
     wrong_store_since: Option<Instant>,
     inner: Arc<Mutex<StoreState>>,
 }
@@ -36,9 +37,9 @@ pub(crate) struct SimObjectStore {
 #[derive(Debug)]
 struct StoreState {
     objects: BTreeMap<String, Bytes>,
-    /// Objects written to the wrong store.
+    /// Objects that redirected handles wrote to the wrong store.
     wrong_store: BTreeMap<String, Bytes>,
-    /// Segments that have had their one chance of being lost.
+    /// Segments already considered for a simulated loss. Each is considered only once.
     loss_sampled: BTreeSet<String>,
     /// Delayed duplicates of put requests, with the time at which each takes effect.
     delayed_puts: Vec<(Instant, String, Bytes)>,
@@ -119,8 +120,9 @@ impl SimObjectStore {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// May delete a segment that has just been read back and is about to be added to the manifest.
-    /// Compacted segments are exempt, because no disk holds their data any more.
+    /// Simulates object loss: randomly deletes a segment that has just been read back and is about
+    /// to be added to the manifest. Compacted segments are exempt, because no disk holds their data
+    /// any more.
     fn maybe_lose(&self, name: &str) {
         let is_segment = name.contains("/log/") && name.matches('-').count() == 2;
         let mut inner = self.lock();

@@ -7,8 +7,8 @@ use sprawl_core::broker::log::{Envelope, Header, PublishRequest};
 
 use super::Findings;
 
-/// Delays and TTLs count from the entry's time, unless that is more than this ahead of the leader's
-/// cluster time (rule T6).
+/// Maximum lead of an entry's timestamp over the leader's cluster time for delays and TTLs to count
+/// from that timestamp (rule T6).
 const LOG_AHEAD_MS_MAX: u64 = 60_000;
 
 /// Checks a message that was read or delivered against its publish request. `skew_ms` bounds the

@@ -6,7 +6,7 @@
 
 use sprawl_core::time::WallTime;
 
-/// Tolerance for rounding, where all clocks are right.
+/// Base tolerance for rounding errors, needed even when all clocks are correct.
 const ROUNDING_MS: u64 = 10;
 
 /// The range of differences between any shard's cluster time and true time.

@@ -16,7 +16,7 @@ const DEPOSED_MS_MAX: u64 = 60_000;
 pub(crate) struct DeliveryState {
     /// Number of deliveries.
     pub(crate) count: u64,
-    /// Time at which its acknowledgement succeeded.
+    /// Time at which a subscriber's acknowledgement of the message succeeded.
     pub(crate) acked_ms: Option<u64>,
     /// Whether an acknowledgement had an unknown outcome, and so may have succeeded.
     pub(crate) maybe_acked: bool,
@@ -95,8 +95,8 @@ impl SubscriptionHistory {
         Err(InvariantViolation { invariant: "MaxDeliveries", detail })
     }
 
-    /// Records an acknowledgement that succeeded at `at_ms`, or has an unknown outcome if that is
-    /// `None`.
+    /// Records a subscriber's acknowledgement. `at_ms` is the time at which it succeeded, or `None`
+    /// if its outcome is unknown.
     pub(crate) fn on_acknowledged(&mut self, place: MessagePosition, id: &str, at_ms: Option<u64>) {
         let state = self.deliveries.entry((place, id.to_owned())).or_default();
         self.acked += u64::from(at_ms.is_some());
@@ -104,8 +104,8 @@ impl SubscriptionHistory {
         state.acked_ms = state.acked_ms.or(at_ms);
     }
 
-    /// Returns the invariant that requires a stored message to be delivered, if it is still
-    /// outstanding.
+    /// Returns the invariant that would be violated if this stored message stayed unacknowledged,
+    /// or `None` if the subscription need not receive it or may have acknowledged it.
     pub(crate) fn outstanding(&self, place: &MessagePosition, id: &str) -> Option<&'static str> {
         let before = self.attempted_before.as_ref()?;
         match self.deliveries.get(&(place.clone(), id.to_owned())) {

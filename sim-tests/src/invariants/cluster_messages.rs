@@ -17,7 +17,7 @@ pub(crate) type OffsetsById = BTreeMap<String, Offset>;
 /// A map keyed by topic and partition number.
 type ByPartition<T> = BTreeMap<(TopicName, u32), T>;
 
-/// The history of all messages. The payload of each is its id.
+/// The publish and read history of all messages in a cluster run. Each message's payload is its id.
 #[derive(Default)]
 pub(crate) struct PublishHistory {
     /// Number of publishers with a request in progress.
@@ -38,8 +38,8 @@ pub(crate) struct PublishHistory {
     pub(crate) expiring: BTreeMap<String, TopicName>,
     /// The messages of the pipelined publisher, in submission order.
     pub(crate) pipelined: Vec<String>,
-    /// The final read-back of each partition, and the partitions for which a possibly incomplete
-    /// replica was trusted.
+    /// The final read-back of each partition, and the partitions that had an election on trust (of
+    /// a possibly incomplete replica).
     pub(crate) found: ByPartition<OffsetsById>,
     pub(crate) trusted: BTreeSet<(TopicName, u32)>,
     pub(crate) outcomes: MessageOutcomes,
@@ -48,15 +48,15 @@ pub(crate) struct PublishHistory {
 /// The final outcomes of the acknowledged messages.
 #[derive(Debug, Default)]
 pub(crate) struct MessageOutcomes {
-    /// Read back.
+    /// Messages found in the final read-back.
     pub(crate) read: u64,
-    /// Lost because all their disks were destroyed.
+    /// Messages lost because the disks of all their replicas were destroyed.
     pub(crate) lost: u64,
-    /// Removed by retention.
+    /// Messages removed by retention.
     pub(crate) removed: u64,
-    /// Lost because their replicas crashed before syncing them.
+    /// Messages lost because their replicas crashed before syncing them.
     pub(crate) lost_unsynced: u64,
-    /// Not expected in the log, because their TTL ends during the run.
+    /// Messages not expected in the log, because their TTL ends during the run.
     pub(crate) expired: u64,
 }
 
@@ -94,8 +94,8 @@ impl PublishHistory {
     }
 
     /// Checks the history against the final read-back in `found`. An early-acknowledged message may
-    /// be lost if it was sent before a replica was `trusted`. Topics in `gone` have lost all their
-    /// disks.
+    /// be lost if it was sent before its partition's last election on trust, whose time is in
+    /// `trusted`. Topics in `gone` have lost all their disks.
     pub(crate) fn compare(
         &self,
         found: &ByPartition<OffsetsById>,
@@ -150,8 +150,9 @@ impl PublishHistory {
         outcomes
     }
 
-    /// Checks that a partition's offsets have no more gaps than messages may have expired. Then
-    /// drops the expiring messages, so that reads at different times can be compared.
+    /// Checks that a partition's offset gaps do not exceed the number of messages that may have
+    /// expired. Then drops the expiring messages from the read, so that reads at different times
+    /// can be compared.
     pub(crate) fn finish_read(
         &self,
         topic: &TopicName,
@@ -166,15 +167,16 @@ impl PublishHistory {
         all.retain(|id, _| !self.expiring.contains_key(id));
     }
 
-    /// Returns the offset below which retention may have removed messages. The newest always stay.
+    /// Returns the offset below which retention may have removed messages. Retention never removes
+    /// a partition's newest messages.
     fn first_kept(&self, topic: &TopicName, found: &OffsetsById) -> Offset {
         let first = self.trimmed.get(topic).and_then(|_| found.values().min());
         first.copied().unwrap_or_default()
     }
 }
 
-/// Adds a record to a read, and checks that it is a message with the published payload and a new
-/// id.
+/// Adds a record to a partition's read result, and checks that it is a message, has the published
+/// payload, and does not repeat an id.
 pub(crate) fn add_record(record: &Record, all: &mut OffsetsById, findings: &Findings) {
     let offset = record.header().offset;
     let Ok(Body::Message(Draft { envelope, payload })) = record.body() else {

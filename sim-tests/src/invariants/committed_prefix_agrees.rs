@@ -10,7 +10,8 @@ use super::Findings;
 /// Remembers the observed hash chains of all replicas.
 #[derive(Debug, Default)]
 pub(crate) struct CommittedPrefixAgrees {
-    /// For each observed index, the hash chain up to it and the first machine seen there.
+    /// For each observed index, the hash of the log up to it, and the first machine seen to have
+    /// applied it.
     chains: BTreeMap<(PartitionId, EntryIndex), (u64, usize)>,
 }
 
@@ -33,7 +34,7 @@ impl CommittedPrefixAgrees {
         }
     }
 
-    /// Returns the first machine that was seen at an index.
+    /// Returns the first machine that was seen to have applied a partition's log up to an index.
     pub(crate) fn first_at(&self, position: (PartitionId, EntryIndex)) -> Option<usize> {
         self.chains.get(&position).map(|(_, first)| *first)
     }

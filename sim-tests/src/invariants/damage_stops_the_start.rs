@@ -3,7 +3,7 @@
 
 use super::{Findings, ProcessExit};
 
-/// A defect of a disk from which no node may run.
+/// A disk defect that must make the node refuse to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DiskDefect {
     /// The invariant that is violated if a node runs from the disk.
@@ -28,7 +28,7 @@ impl DiskDefect {
     pub(crate) const ROLLED_BACK: Self =
         Self { invariant: "CopiesAreRefused", expected_error: "rolled back", may_start: true };
 
-    /// Checks a node that has started from the disk.
+    /// Reports a violation if a node is running from the defective disk when it should have exited.
     pub(crate) fn check_running(self, machine: usize, findings: &Findings) {
         if !self.may_start {
             let detail = format!(
@@ -39,8 +39,8 @@ impl DiskDefect {
         }
     }
 
-    /// Checks the exit reason. A decommissioned node may report that instead, whatever its disk
-    /// holds.
+    /// Checks that the exit reason names the disk defect. A decommissioned node may report its
+    /// decommission instead, whatever its disk holds.
     pub(crate) fn check_exit(self, exit: &ProcessExit, findings: &Findings) {
         if !exit.has_left() && !exit.reason.contains(self.expected_error) {
             let detail = format!(

@@ -16,10 +16,10 @@ use super::Findings;
 /// The highest feature levels seen in a cluster.
 #[derive(Debug, Default)]
 pub(crate) struct FeatureLevels {
-    /// The highest level of any view.
+    /// The highest feature level in any node's metadata view.
     committed: u32,
-    /// The highest level that a controller has proposed. Raft may snapshot a view before the
-    /// control machine has seen it, so disk writes are compared with this.
+    /// The highest feature level that a controller has proposed. Disk writes are checked against
+    /// this level, because Raft may snapshot a view before the control machine has seen it.
     proposed: u32,
 }
 

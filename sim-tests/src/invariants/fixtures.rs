@@ -8,7 +8,7 @@ use sprawl_core::time::WallTime;
 use super::{Findings, OffsetsById};
 
 pub(super) const P: PartitionId = PartitionId(1);
-/// The violations of a valid history: none.
+/// The empty list of violations that a valid history must produce.
 pub(super) const HOLDS: [&str; 0] = [];
 
 /// Runs a history, and returns the invariants that it violates.

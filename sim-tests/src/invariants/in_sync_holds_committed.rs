@@ -21,12 +21,13 @@ pub(crate) struct ReplicaOnDisk {
     pub(crate) entry: Option<Bytes>,
     /// Whether the replica is still backfilling.
     pub(crate) is_backfilling: bool,
-    /// Whether the replica is missing any other entries.
+    /// Whether the replica is missing entries other than those that it is backfilling.
     pub(crate) has_gaps: bool,
 }
 
 impl ReplicaOnDisk {
-    /// Checks the replica against the last committed index, and the entry `known` to be there.
+    /// Checks that the replica holds the log up to `committed`, and that its entry at that index
+    /// equals `known`, if given.
     pub(crate) fn check(&self, committed: EntryIndex, known: Option<&Bytes>, findings: &Findings) {
         let Self { machine, partition, isr_state, is_intact, end, .. } = *self;
         let is_tail = isr_state == IsrState::Tail;

@@ -5,9 +5,10 @@
 
 use super::Findings;
 
-/// Slightly less than the time for which the node queues a publish.
+/// Minimum wait before a light client's publish may be shed: slightly less than the node's queue
+/// timeout.
 const WAIT_MS: u64 = 4_990;
-/// Time after which an unanswered request cannot be queued any more.
+/// Time after which a request that got no response can no longer be in the node's queue.
 const FORGOTTEN_MS: u64 = 30_000;
 
 /// A request of a light client, which sends small requests one at a time.

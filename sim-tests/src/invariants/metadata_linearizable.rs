@@ -15,8 +15,8 @@ pub(crate) struct MetadataLinearizable {
 }
 
 impl MetadataLinearizable {
-    /// Records a request to create or delete a topic. Its state is uncertain until that is
-    /// acknowledged.
+    /// Records a request to create or delete a topic. The topic's existence is uncertain until the
+    /// request is acknowledged.
     pub(crate) fn on_requested(&mut self, name: &TopicName) {
         self.exists.remove(name);
     }
@@ -40,7 +40,7 @@ impl MetadataLinearizable {
         }
     }
 
-    /// Returns the topics whose state is certain.
+    /// Returns the topics that are known for certain to exist or not to exist.
     pub(crate) fn names(&self) -> impl Iterator<Item = &TopicName> {
         self.exists.keys()
     }

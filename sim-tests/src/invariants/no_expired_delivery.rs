@@ -3,8 +3,9 @@
 use super::Findings;
 use crate::history::{History, ObservedMessage, RequestWindow};
 
-/// Checks a message that a reader or a subscription received. The message was stored no later than
-/// a client first knew of it, and was served no earlier than it was requested.
+/// Checks that a message had not expired when a reader or subscriber requested it. The TTL is
+/// counted from when a client first knew that the message was stored, which is the latest that it
+/// can have started.
 pub(crate) fn check_not_expired(
     history: &History,
     seen: &ObservedMessage,

@@ -1,11 +1,12 @@
-//! OneClusterPerSeeds: nodes with the same seeds never bootstrap more than one cluster.
+//! OneClusterPerSeeds: nodes configured with the same seed nodes never bootstrap more than one
+//! cluster.
 
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::ClusterId;
 
 use super::Findings;
 
-/// Remembers the first cluster.
+/// Remembers the id of the first cluster observed, to detect a second one.
 #[derive(Debug, Default)]
 pub(crate) struct OneClusterPerSeeds {
     first: Option<ClusterId>,

@@ -25,8 +25,8 @@ pub(crate) struct FetchPage {
     pub(crate) end: u64,
 }
 
-/// Checks a page, and records the offsets that it skips. They are checked once all offsets are
-/// known.
+/// Checks a fetch response, and records the offsets that it skips. `check_skipped` checks those
+/// later, once every message's offset is known.
 pub(crate) fn check_page(
     history: &mut History,
     page: &FetchPage,
@@ -82,8 +82,8 @@ pub(crate) fn check_skipped(history: &History, findings: &Findings) {
 /// Checks seeks by time and lookups by id.
 ///
 /// A message stored after the requested time must be at or after the returned offset. A message
-/// with a known offset must be found, unless it expired or was removed. The start of a corrupt
-/// topic may be unknown, so there any message that retention may remove may be missing.
+/// with a known offset must be found, unless it expired or was removed. In a corrupt topic the
+/// start offset may be unknown, so any message eligible for removal by retention may be missing.
 pub(crate) fn check_seeks(
     history: &History,
     is_corrupt: impl Fn(u32) -> bool,

@@ -11,7 +11,7 @@ pub(crate) struct OriginalPartition<'a> {
     pub(crate) found: &'a OffsetsById,
     /// The end offset of the archived part.
     pub(crate) end: Offset,
-    /// Whether retention may advance its start.
+    /// Whether retention may advance the partition's start offset.
     pub(crate) is_trimmed: bool,
 }
 

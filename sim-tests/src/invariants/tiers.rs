@@ -26,14 +26,15 @@ pub(crate) enum ObjectState {
 #[derive(Debug)]
 struct NewestManifest {
     manifest: Manifest,
-    /// Its segments, each with the name of its object.
+    /// The manifest's segments, each with the name of its object.
     segments: Vec<(Segment, String)>,
     /// The manifest version reached at or before each entry index.
     versions: BTreeMap<EntryIndex, u64>,
 }
 
 impl NewestManifest {
-    /// Whether another manifest belongs to the same history, earlier or later.
+    /// Whether another manifest is an earlier or later version of this one, rather than a divergent
+    /// one.
     fn agrees(&self, other: &Manifest, segments: impl Iterator<Item = Segment>) -> bool {
         let own = &self.manifest;
         let is_monotonic = |from: &Manifest, to: &Manifest| {
@@ -150,8 +151,8 @@ impl TierChecker {
         }
     }
 
-    /// Checks that the newest segments are contiguous, and that each new one is neither stale nor
-    /// deleted.
+    /// Checks that the newest manifest's segments are contiguous, and that no newly added segment
+    /// comes from a stale epoch or refers to a deleted object.
     fn check_segments(&mut self, before: &Manifest, old: &[(Segment, String)]) {
         let partition = before.partition;
         let segments = self.newest[&partition].segments.clone();

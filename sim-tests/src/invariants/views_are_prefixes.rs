@@ -19,7 +19,8 @@ pub(crate) struct ViewsArePrefixes {
 }
 
 impl ViewsArePrefixes {
-    /// Checks a machine's view, and returns whether it is the first of its version.
+    /// Checks a machine's view against other views of the same metadata version. Returns whether
+    /// the version is seen for the first time.
     pub(crate) fn on_view(&mut self, machine: usize, view: &View, findings: &Findings) -> bool {
         let found = self.latest.entry(machine).or_default().of(view);
         let Some(known) = self.versions.insert(view.version, found) else { return true };

@@ -110,7 +110,8 @@ pub(super) fn plan(seed: u64, calm: bool) -> NodePlan {
     plan
 }
 
-/// Samples each setting as its minimum, its default, its maximum, or a value in between.
+/// Samples a node configuration. Each setting takes its minimum, its default, its maximum, or a
+/// value in between.
 fn node_config(rng: &mut SimRng) -> NodeConfig {
     let mut knob = |min: u64, default: u64, max: u64| match rng.range(0, 3) {
         0 => min,

@@ -94,8 +94,9 @@ fn bulk(plan: &mut NodePlan, rng: &mut SimRng) {
     (subscriber.filter, subscriber.pattern) = (None, None);
 }
 
-/// Adds a client that overloads a slow disk and overflows the admission queue. The other clients
-/// send so little that they all fit in the half of the queue that it cannot use.
+/// Adds a greedy client that overloads a slow disk and overflows the admission queue. The other
+/// clients' requests are made small enough to fit in the half of the queue that the greedy client
+/// cannot use.
 fn greedy(plan: &mut NodePlan, rng: &mut SimRng) {
     if !rng.percent(60) {
         return;
@@ -124,7 +125,8 @@ fn greedy(plan: &mut NodePlan, rng: &mut SimRng) {
     }
 }
 
-/// Gives publishers sequence numbers, and makes them rely on those alone for deduplication.
+/// Makes publishers number their messages, and rely on sequence numbers instead of ids for
+/// deduplication.
 fn sequence_numbers(plan: &mut NodePlan, rng: &mut SimRng) {
     for one in &mut plan.publishers {
         one.numbered = rng.percent(70);
@@ -135,8 +137,8 @@ fn sequence_numbers(plan: &mut NodePlan, rng: &mut SimRng) {
     }
 }
 
-/// Extends the last crash beyond the dedup window while clients keep retrying. Later faults are
-/// postponed accordingly.
+/// Extends the last crash's downtime beyond the dedup window while clients keep retrying. Later
+/// faults are postponed accordingly.
 fn outage(plan: &mut NodePlan, rng: &mut SimRng) {
     let longer_ms = rng.log_range(120_000, 900_000);
     let crash = plan.faults.iter().rposition(|fault| matches!(fault.what, FaultKind::Crash { .. }));

@@ -26,7 +26,7 @@ const VERSION: u32 = 5;
 
 /// Tolerance for timed behaviour such as delays, TTLs and retention.
 const TOLERANCE_MS: u64 = 50;
-/// The tolerance in plans with clock jumps.
+/// Tolerance for timed behaviour in plans with clock jumps.
 const TOLERANCE_JUMPS_MS: u64 = 1_000;
 
 /// Minimum time for which a node retains a delayed message after it becomes due.
@@ -128,13 +128,13 @@ pub(crate) struct FeatureMix {
     pub(crate) ttl: u64,
     pub(crate) delay: u64,
     pub(crate) priority: u64,
-    /// A header that filters match on.
+    /// Percentage of messages with the header that filters match on.
     pub(crate) kind: u64,
-    /// A header that makes subscribers fail to process the message.
+    /// Percentage of messages with a header that makes subscribers fail to process them.
     pub(crate) poison: u64,
-    /// An expected offset.
+    /// Percentage of messages published with an expected offset.
     pub(crate) expected: u64,
-    /// A raw body with headers instead of JSON.
+    /// Percentage of messages sent as a raw body with headers instead of JSON.
     pub(crate) raw: u64,
 }
 
@@ -155,11 +155,11 @@ pub(crate) struct TopicPlan {
 pub(crate) struct AdminPlan {
     /// The mean pause between operations.
     pub(crate) pause_ms: u64,
-    /// Whether it purges the oldest messages of the workload's topics.
+    /// Whether the client purges the oldest messages of the workload's topics.
     pub(crate) purges: bool,
-    /// Whether it redrives dead letters.
+    /// Whether the client redrives dead letters.
     pub(crate) redrives: bool,
-    /// Whether it deletes and recreates a scratch topic and subscription.
+    /// Whether the client deletes and recreates a scratch topic and subscription.
     pub(crate) deletes: bool,
 }
 
@@ -305,7 +305,7 @@ impl NodePlan {
         expand::plan(seed, calm)
     }
 
-    /// The parts that may be shrunk.
+    /// The parts of the plan that the shrinker may reduce.
     pub(crate) const PARTS: ShrinkableParts = ShrinkableParts {
         lists: &[("/faults", 0), ("/subscribers", 0), ("/publishers", 1)],
         options: &["/greedy", "/administrator", "/bucket"],

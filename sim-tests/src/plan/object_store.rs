@@ -8,7 +8,8 @@ use super::SimRng;
 /// Percentage of runs that have an object store.
 const OBJECT_STORE_PERCENT: u64 = 40;
 
-/// With a local retention up to this, reads soon go to the object store.
+/// Upper bound of a local retention that is short enough for reads to reach the object store early
+/// in a run.
 const SHORT_LOCAL_RETENTION_MS: u64 = 1_000;
 
 /// The archive settings of a run, and the faults of its object store.

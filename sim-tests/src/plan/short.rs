@@ -10,7 +10,7 @@ const SPEEDUP: u64 = expand::CHAOS_MS / CHAOS_MS;
 const WARM_UP_MS: u64 = 1_500;
 /// Share of the full plan's faults that are kept. The fault rate is three times the full plan's.
 const FAULTS_PERCENT: u64 = 50;
-/// RNG stream that selects those faults.
+/// RNG stream that selects which of the full plan's faults are kept.
 const STREAM: u64 = 5;
 
 impl NodePlan {
@@ -38,7 +38,8 @@ impl NodePlan {
         self.chaos_ms <= CHAOS_MS
     }
 
-    /// Moves late clients and periodic work into the fault phase.
+    /// Brings forward late clients and periodic work, so that they run within the shortened fault
+    /// phase.
     fn compress_workload(&mut self) {
         for publisher in &mut self.publishers {
             publisher.at_ms /= SPEEDUP;

@@ -15,7 +15,7 @@ use crate::plan::SimRng;
 
 /// Maximum number of faults in a mutated plan.
 const FAULTS_MAX: usize = 64;
-/// Maximum distance between two faults that a mutation moves together.
+/// Maximum time between two faults after a mutation has moved them close together.
 const CLOSE_MS: u64 = 500;
 
 /// The plans of one world that each reached new coverage.

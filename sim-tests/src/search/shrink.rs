@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::plan::ShrinkableParts;
 
-/// Maximum length to which a pause is extended, in milliseconds.
+/// Longest client pause that the shrinker sets when it reduces the workload, in milliseconds.
 const PAUSE_MAX: u64 = 20_000;
 /// Fault fields that select a target. They are not magnitudes, and are not shrunk.
 pub(crate) const SELECTOR_FIELDS: [&str; 5] = ["node", "pick", "draw", "repeat", "point"];

@@ -20,7 +20,8 @@ pub(super) struct LoadAnnouncer {
     /// The name of the shard, which makes event ids unique.
     name: String,
     announced: LoadLevel,
-    /// The current level. An elevated load counts as the level that was last announced.
+    /// The load level to announce. While the load is only elevated, it stays at the last announced
+    /// level.
     level: LoadLevel,
     last: Option<Time>,
     count: u64,

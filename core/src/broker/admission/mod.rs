@@ -38,8 +38,8 @@ use window::RATE_MIN;
 const WINDOW_MIN: usize = 64 << 10;
 /// The longest time that a publish waits in the admission queue before it is rejected.
 pub(crate) const ADMISSION_WAIT: Duration = Duration::from_secs(5);
-/// The queue fill levels, in eighths, from which the load is high and severe. One greedy client
-/// fills four eighths, three fill six, and seven fill seven.
+/// The queue fill levels, in eighths, at which the load becomes high and severe. One greedy client
+/// fills 4/8 of the queue, three clients fill 6/8, and seven fill 7/8.
 const HIGH_EIGHTHS: usize = 4;
 const SEVERE_EIGHTHS: usize = 7;
 
@@ -111,8 +111,8 @@ impl Admission {
         Some((waiting, Refused::Busy { retry_after: ADMISSION_WAIT }))
     }
 
-    /// Updates the window. `submitted` is the total since the shard started, of which `in_flight`
-    /// bytes are not yet durable.
+    /// Adapts the admission window to the disk's progress. `submitted` is the total bytes sent to
+    /// the disk since the shard started, of which `in_flight` are not yet durable.
     pub(crate) fn observe(&mut self, now: Now, submitted: u64, in_flight: usize) {
         self.window.observe(now.since_start, submitted, in_flight);
     }
@@ -155,7 +155,7 @@ impl Admission {
     }
 }
 
-/// The client that sent these publishes. They belong to one request, so they share a client.
+/// The client that sent `messages`, which all belong to one request.
 pub(crate) fn source(messages: &[(ReplyTo, PublishRequest)]) -> Source {
     messages.first().map_or(Source::NODE, |(_, submission)| submission.source)
 }

@@ -77,7 +77,8 @@ pub(super) struct AdmissionQueue {
     schedule: FairQueue<Source>,
     /// The queued bytes of each partition.
     partitions: BTreeMap<PartitionId, usize>,
-    /// The deadline of the first entry of each queue. The entries behind it expire later.
+    /// The deadline of the first entry that each client has queued for each partition. The entries
+    /// behind it expire later.
     deadlines: BTreeSet<(Time, u64, Source, PartitionId)>,
     next: u64,
 }
@@ -119,8 +120,9 @@ impl AdmissionQueue {
         Ok(())
     }
 
-    /// The limit that `bytes` more would exceed, if any. A client's share is twice the free space
-    /// for high priority, the free space for normal priority, and half of it for low priority.
+    /// The limit that queueing another `bytes` would exceed, if any. A client's share is twice the
+    /// free space for high priority, the free space for normal priority, and half of it for low
+    /// priority.
     fn exceeded_limit(&self, waiting: &QueuedPublishes, bytes: usize) -> Option<QueueLimit> {
         if self.bytes == 0 {
             return None;
@@ -225,14 +227,16 @@ impl AdmissionQueue {
         let held: usize = self.clients.values().map(|client| client.bytes).sum();
         if held != self.bytes || self.partitions.values().sum::<usize>() != self.bytes {
             return Err(format!(
-                "clients have {held} bytes queued, but the total is {}",
+                "the per-client ({held}) or per-partition sum of queued bytes differs from the \
+                 recorded total {}",
                 self.bytes
             ));
         }
         let mut queues = self.clients.values().flat_map(|client| client.queues.values());
         if queues.clone().count() != self.deadlines.len() {
             return Err(format!(
-                "{} deadlines do not match the number of queues",
+                "the admission queue has {} deadlines, but must have one per client and \
+                 partition with queued publishes",
                 self.deadlines.len()
             ));
         }

@@ -19,7 +19,8 @@ const TARGET_MIN: Duration = Duration::from_millis(10);
 const TARGET_MAX: Duration = Duration::from_millis(250);
 /// The latency target as a multiple of the fastest commit.
 const TARGET_FACTOR: u32 = 4;
-/// The fastest commit time ages by one part in this many with each unsaturated probe.
+/// The estimate of the fastest commit rises by `1 / DECAY_PROBES` with each probe during which no
+/// publish waited, so that it follows a disk that slows down.
 const DECAY_PROBES: u32 = 64;
 /// The lower bound of the estimated write rate, in bytes per second.
 pub(super) const RATE_MIN: u64 = 1 << 20;
@@ -69,8 +70,9 @@ impl AdmissionWindow {
         self.saturated = true;
     }
 
-    /// Advances the probe. `submitted` is the total since the start, of which `in_flight` bytes are
-    /// not yet durable.
+    /// Ends the latency probe once its bytes are durable, resizes the window, and starts the next
+    /// probe. `submitted` is the total bytes sent to the disk, of which `in_flight` are not yet
+    /// durable.
     pub fn observe(&mut self, now: Time, submitted: u64, in_flight: usize) {
         let durable = submitted - in_flight as u64;
         if let Some(probe) = self.probe

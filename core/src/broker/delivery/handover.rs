@@ -5,7 +5,8 @@ use crate::broker::log::{ControlRecord, LeaseChange};
 use crate::ids::{Offset, SubscriptionId};
 
 impl Deliveries {
-    /// Starts to track leases. All current ones count as changed.
+    /// Starts tracking lease changes for a leader handover. All current leases count as changed, so
+    /// that they are written to the log.
     pub(crate) fn begin_handover(&mut self) {
         let leases = self.deadlines.iter().map(|(_, id, offset)| (id, *offset));
         let changed = self.changed_leases.insert(Default::default());

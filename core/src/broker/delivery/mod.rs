@@ -80,7 +80,8 @@ pub(crate) struct Deliveries {
     touched: BTreeSet<SubscriptionId>,
     /// Subscriptions that had a deliverable message at the last `refresh`.
     available: BTreeSet<SubscriptionId>,
-    /// Subscriptions with window space but no messages. Only these are affected by a new message.
+    /// Subscriptions that are below their limit of unacknowledged messages and have nothing to
+    /// deliver. A new message changes the availability of no other subscription.
     caught_up: BTreeSet<SubscriptionId>,
     /// Leases that changed and are not written yet; tracked only during a handover.
     changed_leases: Option<BTreeMap<SubscriptionId, BTreeSet<Offset>>>,
@@ -128,7 +129,8 @@ impl Deliveries {
         ranked.iter().for_each(|(&offset, &priority)| self.priorities.insert(offset, priority));
     }
 
-    /// Drops the priorities that the partition's state has dropped.
+    /// Trims the priority index to the first offset in `ranked`, the priorities that the
+    /// partition's state still holds.
     pub(crate) fn trim_priorities(&mut self, ranked: &BTreeMap<Offset, Priority>) {
         self.priorities.trim(ranked.keys().next().copied().unwrap_or(Offset(u64::MAX)));
     }
@@ -434,7 +436,8 @@ impl Deliveries {
         records
     }
 
-    /// Makes each message ready, parks it or dead-letters it, now that its attempt is committed.
+    /// Handles the commit of redelivery attempts: each message becomes ready, waits for its
+    /// backoff, or is dead-lettered.
     pub(crate) fn on_attempts_committed(
         &mut self,
         id: &SubscriptionId,
@@ -463,7 +466,8 @@ impl Deliveries {
         }
     }
 
-    /// Drops the state of removed messages that lie between carried ones.
+    /// Drops the delivery state of messages that a trim removed from between the delayed messages
+    /// that it preserved.
     pub(crate) fn discard(&mut self, removed: &RangeSet) {
         for (id, subscriber) in &mut self.subscribers {
             for (deadline, offset) in subscriber.discard(removed) {

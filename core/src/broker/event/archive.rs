@@ -64,7 +64,8 @@ pub enum ArchiveWork {
         origin: Origin,
         /// The encoded checkpoint.
         state: Bytes,
-        /// The previous checkpoint uploaded in this epoch, if any. It is then the only older one.
+        /// The checkpoint last uploaded in this leader epoch, if any. If set, it is the only older
+        /// checkpoint to delete.
         before: Option<Origin>,
     },
     /// Download the checkpoint that the partition is restored from.
@@ -79,7 +80,7 @@ pub enum ArchiveWork {
 /// The result of an [`ArchiveWork`] operation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ArchiveDone {
-    /// This segment was uploaded.
+    /// The segment that was uploaded.
     Put(Box<Segment>),
     /// The output of a compaction, or the replacement for a missing segment.
     Compacted(Vec<Segment>),
@@ -87,7 +88,8 @@ pub enum ArchiveDone {
     State(Bytes),
     /// An entry to upload could not be read from this node's disk.
     Unread(ReadFailure),
-    /// This node's marker is missing: it uses another object store, or none.
+    /// The marker of the given node is missing from the object store: that node uses another store,
+    /// or none.
     Unseen(DiskId),
     /// The segments below this entry were verified.
     Seen(EntryIndex),

@@ -73,7 +73,8 @@ pub enum ShardInput {
         /// The messages, each with its partition.
         messages: Vec<(PartitionId, ReplicaMessage)>,
     },
-    /// The controller requests log ends. The shard responds with `Report::LogEnds`.
+    /// The controller asks where the logs of some partitions end. The shard responds with
+    /// `Report::LogEnds`.
     LogEndsAsked {
         /// The controller's node.
         by: DiskId,

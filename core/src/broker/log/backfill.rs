@@ -30,7 +30,8 @@ pub(super) struct BackfillState {
     durable: EntryIndex,
     /// The dedup window built from the backfilled entries.
     window: DedupWindow,
-    /// Whether the missing entries have left both the disks and the dedup window.
+    /// Whether the backfill is no longer needed: none of the missing entries is still retained on
+    /// disk or in the dedup window.
     is_obsolete: bool,
 }
 
@@ -51,7 +52,7 @@ impl BackfillState {
         let Self { next, until: (until, _), durable, .. } = self;
         if durable >= next || *next > until.next() {
             return Err(format!(
-                "backfill is durable to {durable}, continues at {next}, and ends at {until}"
+                "backfill indexes are out of order: durable {durable}, next {next}, last {until}"
             ));
         }
         self.window.check()
@@ -59,7 +60,7 @@ impl BackfillState {
 }
 
 impl Replica {
-    /// Creates a replica from a snapshot alone. Its log is to start at `begins`.
+    /// Creates a replica from a snapshot alone. `begins` is the first entry that its log must hold.
     pub(crate) fn from_snapshot(id: PartitionId, mut state: State, begins: EntryIndex) -> Self {
         let needs_backfill = begins <= state.applied && !planted(Bug::RetainedNotCopied);
         state.needs_backfill = needs_backfill;
@@ -91,7 +92,7 @@ impl Replica {
         self.backfill.as_ref().is_some_and(wants)
     }
 
-    /// While backfilling, the last backfilled entry that is durable or being written.
+    /// The last backfilled entry that is durable or being written; `None` unless backfilling.
     pub(crate) fn last_backfilled(&self) -> Option<EntryIndex> {
         self.backfill.as_ref().map(|backfill| EntryIndex(backfill.next.0 - 1))
     }
@@ -103,8 +104,8 @@ impl Replica {
         self.state.first_required()
     }
 
-    /// Accepts the next backfilled entry. It is verified by its epoch; if that epoch is no longer
-    /// remembered, the entry is accepted only from the leader.
+    /// Appends the next backfilled entry, after checking its epoch against the leader epoch cache.
+    /// An entry older than that cache is accepted only from the leader.
     ///
     /// # Errors
     ///
@@ -161,7 +162,8 @@ impl Replica {
         }
     }
 
-    /// Records that the backfill is durable up to `index`, and completes it at the snapshot.
+    /// Records that backfilled entries are durable up to `index`. Ends the backfill once they reach
+    /// the snapshot's last entry.
     pub(crate) fn on_backfill_durable(&mut self, index: EntryIndex) {
         let Some(backfill) = &mut self.backfill else { return };
         backfill.durable = index.max(backfill.durable);

@@ -1,6 +1,7 @@
-//! Delayed messages that outlive the log around them (rule T5).
+//! Carried messages: delayed messages that are kept after retention trims their log entries (rule
+//! T5).
 //!
-//! A log is only removed from its start. When `retention_bytes` reaches a delayed message, the
+//! A log is only trimmed from its start. When `retention_bytes` reaches a delayed message, the
 //! leader copies that message into the partition's state, where it keeps its offset. Subscriptions
 //! receive it from there.
 
@@ -16,7 +17,7 @@ use crate::time::WallTime;
 
 /// Maximum bytes of delayed messages that one partition carries outside its log.
 pub const CARRIED_BYTES_MAX: usize = 16 << 20;
-/// Minimum size that a carried message counts as, which bounds their number.
+/// Minimum bytes charged per carried message, which bounds the number of carried messages.
 const MESSAGE_BYTES_MIN: usize = 512;
 
 /// A copy of a delayed message, with its position in the log.
@@ -118,7 +119,7 @@ impl Carried {
         self.messages().find(|message| message.time >= time).map(CarriedMessage::offset)
     }
 
-    /// The earliest due time.
+    /// The earliest due time of any carried message.
     pub(crate) fn next_due(&self) -> Option<WallTime> {
         self.by_due.first().map(|&(due, _)| due)
     }

@@ -24,7 +24,7 @@ use crate::wire;
 use crate::wire::BadFrame;
 use crate::zoo::{Bug, planted};
 
-/// The frame format of a checkpoint that has parts.
+/// The frame format of a checkpoint that has tagged [`Parts`].
 const FORMAT_WITH_PARTS: u8 = 2;
 
 /// The tag of the part that holds the carried messages.
@@ -70,8 +70,9 @@ struct StoredState {
     archive: RemoteLog,
 }
 
-/// The marker after the frame, which says whether the log may lack entries below the checkpoint.
-/// The log alone cannot show that, so the marker must be readable even if the checksum fails.
+/// The backfill marker of a complete log. The marker follows the frame and says whether the log may
+/// lack entries below the checkpoint. The log alone cannot show that, so the marker must be
+/// readable even if the checksum fails.
 const MARKER_COMPLETE: [u8; 8] = [0; 8];
 const MARKER_BACKFILLING: [u8; 8] = [0xff; 8];
 

@@ -20,12 +20,14 @@ pub struct CompactionOptions {
     pub end: Offset,
     /// Cluster time. A message that is not due yet is kept, and supersedes nothing.
     pub now: WallTime,
-    /// Tombstones written and messages expired by this time are removed too. `None` if older
-    /// segments remain, because a key's older value would then reappear.
+    /// The cutoff for removing tombstones and expired messages: those written or expired by this
+    /// time are removed. `None` if older segments remain, because a key's older value would then
+    /// reappear.
     pub forgets: Option<WallTime>,
 }
 
-/// Decides which messages to keep. First pass every entry to [`Compaction::see`], in order.
+/// Decides which messages a compaction keeps, in two passes: call [`Compaction::see`] on every
+/// entry in order, then [`Compaction::keeps`] on each.
 #[derive(Debug)]
 pub struct Compaction {
     options: CompactionOptions,

@@ -26,8 +26,8 @@ pub(crate) struct Cursor {
     above: RangeSet,
     /// For redelivered messages: the number of the pending or latest attempt, and its due time.
     attempts: BTreeMap<Offset, (u32, WallTime)>,
-    /// The leases that a leader wrote for its successor. They are stored in a part of the
-    /// checkpoint.
+    /// The leases that a leader recorded at a handover, for the next leader. They are stored in a
+    /// tagged part of the checkpoint.
     #[serde(skip)]
     leases: BTreeMap<Offset, LeaseChange>,
 }
@@ -64,7 +64,7 @@ impl Cursor {
         offset < self.floor || self.above.at(offset).is_some()
     }
 
-    /// Whether the previous or the next message is acknowledged.
+    /// Whether a message adjacent to `offset` is acknowledged.
     pub(crate) fn touches(&self, offset: Offset) -> bool {
         offset <= self.floor
             || self.contains(offset.next())
@@ -158,7 +158,7 @@ impl Cursor {
         cursor
     }
 
-    /// Violates invariant (1).
+    /// Breaks invariant (1) by adding a range at the floor, for tests of the invariant check.
     #[cfg(test)]
     pub(crate) fn corrupt(&mut self) {
         self.above.insert(self.floor, self.floor.next());

@@ -14,19 +14,20 @@ pub const WINDOW_MILLIS_MAX: u64 = 120_000;
 /// Capacity that the window keeps when it shrinks.
 const CAPACITY_MIN: usize = 256;
 
-/// The ids and offsets of the newest messages.
+/// The ids and offsets of the newest messages, used to detect duplicate publishes.
 ///
 /// Ids age by entry times, and only within a leader epoch. The time between the last entry of one
 /// epoch and the first of the next does not count: no client could retry then, and after a full
 /// restart cluster time may follow different clocks.
 ///
-/// Invariant, checked by [`DedupWindow::check`]: neither limit above is exceeded.
+/// Invariant, checked by [`DedupWindow::check`]: the window stays within `WINDOW_IDS_MAX` and
+/// `WINDOW_MILLIS_MAX`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DedupWindow {
     ids: IdQueue<DedupEntry, CAPACITY_MIN>,
     /// The time of the newest entry.
     time: WallTime,
-    /// Milliseconds of leadership since the window was created.
+    /// Milliseconds during which the partition has had a leader since the window was created.
     elapsed: u64,
 }
 

@@ -113,10 +113,10 @@ pub enum ControlRecord {
     Start {
         /// The leader.
         leader: DiskId,
-        /// The leader's boot.
+        /// The leader's boot, which distinguishes restarts of its node.
         boot: Boot,
     },
-    /// Fixes a subscription's start offset in this partition.
+    /// Creates a subscription's cursor in this partition, at its start offset.
     CursorFixed {
         /// The subscription.
         subscription: SubscriptionId,
@@ -137,7 +137,7 @@ pub enum ControlRecord {
         /// Half-open ranges of acknowledged offsets, ascending.
         acked: Vec<(Offset, Offset)>,
     },
-    /// Redeliveries, which are committed before they happen.
+    /// Schedules redeliveries. The record is committed before the messages are redelivered.
     Attempts {
         /// The subscription.
         subscription: SubscriptionId,
@@ -166,19 +166,19 @@ pub enum ControlRecord {
     },
     /// Records that the objects of retired segments were deleted.
     Forgotten {
-        /// Covers the segments retired at or before this time.
+        /// The objects of all segments retired at or before this time were deleted.
         until: WallTime,
     },
     /// Removes the oldest messages like `Trim`, but keeps carried delayed messages.
     TrimCarrying {
         /// The first offset that stays in the log.
         below: Offset,
-        /// Delayed messages below that offset, which move into the state.
+        /// Delayed messages below `below`, which move from the log into the partition's state.
         carried: Vec<CarriedMessage>,
         /// Delayed messages to remove: carried ones that have expired, and superseded ones.
         dropped: Vec<Offset>,
     },
-    /// Lease changes, written for the next leader.
+    /// Records changes to a subscription's leases, so that the next leader can take them over.
     Leases {
         /// The subscription.
         subscription: SubscriptionId,
@@ -338,8 +338,9 @@ impl Record {
         Self::seal_in(&mut BytesMut::new(), partition, header, body)
     }
 
-    /// Like `seal`, but uses a buffer shared by a batch of entries, which stays allocated while any
-    /// of them is held. An entry that does not fit gets its own allocation.
+    /// Like `seal`, but encodes into a buffer shared by a batch of entries. The buffer stays
+    /// allocated while any of those entries is held. An entry that does not fit gets its own
+    /// allocation.
     pub(crate) fn seal_in(
         buffer: &mut BytesMut,
         partition: PartitionId,
@@ -428,7 +429,8 @@ impl Record {
         Ok(Self { header, bytes })
     }
 
-    /// Copies the entry with a checksum for another partition, which was restored from this one.
+    /// Copies the entry and recomputes its checksum for `partition`, which was restored from the
+    /// entry's original partition.
     #[must_use]
     pub fn moved_to(&self, partition: PartitionId) -> Self {
         let mut bytes = BytesMut::from(&self.bytes[..]);

@@ -75,8 +75,10 @@ impl LeaderEpochCache {
     }
 }
 
-/// Finds the last entry that a log, given by its epoch `starts` and `last` entry, shares with the
-/// leader's. `leaders` ends with the leader's own epoch, so the end of every earlier epoch is
+/// Finds the last entry that a follower's log shares with the leader's.
+///
+/// `starts` and `last` are the follower's epoch starts and last entry; `leaders` holds the leader's
+/// epoch starts. That list ends with the leader's own epoch, so the end of every earlier epoch is
 /// fixed, and a late or repeated request gets a consistent result.
 pub(crate) fn find_divergence(
     starts: &[(Epoch, EntryIndex)],

@@ -21,7 +21,8 @@ impl Replica {
         self.last_epoch
     }
 
-    /// Ends this replica's leadership. Corruption found while leading now takes effect.
+    /// Ends this replica's leadership, and marks the replica corrupt if it found corruption while
+    /// leading.
     pub(crate) fn step_down(&mut self) {
         self.role = Role::Idle;
         self.pinned_from = None;

@@ -24,7 +24,7 @@ const MIGRATION_STEP: usize = 4;
 /// Bits of a slot that hold the entry's number. The rest hold the id's tag.
 const NUMBER_BITS: u32 = 22;
 const NUMBER_MASK: u32 = (1 << NUMBER_BITS) - 1;
-/// Number of entries that those bits can distinguish. Further entries spill into the tree.
+/// Number of entries that `NUMBER_BITS` can distinguish. Further entries spill into the tree.
 const NUMBERED_MAX: usize = 1 << NUMBER_BITS;
 /// The queue shrinks when its capacity exceeds its length by this factor.
 const SHRINK_FACTOR: usize = 8;
@@ -41,9 +41,9 @@ const _: () = assert!(MIGRATION_STEP >= 2);
 #[derive(Clone, Debug)]
 pub(crate) struct IdQueue<T, const KEPT: usize> {
     entries: VecDeque<Entry<T>>,
-    /// The number of the first entry. Numbers are consecutive.
+    /// The sequence number of the first entry. Later entries are numbered consecutively.
     first: u64,
-    /// Empty while the queue is short.
+    /// The hash table from id to entry number. Empty while the queue is short enough to scan.
     table: Table,
     /// The previous table, and the range of entry numbers not yet migrated from it.
     old_table: Option<(Table, u64, u64)>,
@@ -60,7 +60,7 @@ impl<T, const KEPT: usize> IntoIterator for IdQueue<T, KEPT> {
     }
 }
 
-/// An id and its value. The id is two words, to avoid the alignment of `u128`.
+/// An id and its value. The id is stored as two `u64`s, to avoid the alignment padding of `u128`.
 #[derive(Clone, Debug)]
 pub(crate) struct Entry<T> {
     id: [u64; 2],

@@ -19,7 +19,8 @@ const LEASES_TAG: u32 = 16;
 pub struct LeaseChange {
     /// The message.
     pub offset: Offset,
-    /// The number of the delivery; for a rejected message, of the one that would be next.
+    /// The delivery attempt number. For a rejected message, the number that its next attempt would
+    /// have.
     pub attempt: u32,
     /// The new state.
     pub state: LeaseState,

@@ -12,7 +12,7 @@ pub struct Manifest {
     pub partition: PartitionId,
     /// The last applied entry.
     pub applied: EntryIndex,
-    /// The epoch of that entry.
+    /// The leader epoch of the last applied entry.
     pub epoch: Epoch,
     /// Incremented whenever the set of retained segments changes.
     pub version: u64,

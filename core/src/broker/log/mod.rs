@@ -8,6 +8,7 @@
 mod backfill;
 mod cache;
 mod carried;
+mod check;
 mod checkpoint;
 mod compaction;
 mod cursor;
@@ -76,7 +77,8 @@ use crate::zoo::{Bug, planted};
 /// This node's role for a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// Not the leader: no view has named it, or another node's epoch has begun.
+    /// Not the leader: no metadata view has named this node as leader, or another node's epoch has
+    /// begun.
     Idle,
     /// The leader in `epoch`. It serves once the entry `start` is committed.
     Leading { epoch: Epoch, start: EntryIndex },
@@ -141,10 +143,11 @@ struct CheckpointTracker {
 const UNCOMMITTED_CAPACITY: usize = 2_048;
 /// Bytes of entries after which a checkpoint is due.
 const CHECKPOINT_BYTES: usize = 16 << 20;
-/// A state above this size is checkpointed only after about its own size in entries.
+/// Checkpoint size above which the next periodic checkpoint waits until about as many bytes of
+/// entries have been committed. This limits write amplification.
 const SMALL_STATE_BYTES: usize = 64 << 10;
-/// State size above which a partition rejects publishes. It leaves room for acknowledging the
-/// existing backlog within the limit for storing and sending a state.
+/// State size above which a partition rejects publishes. The headroom lets consumers acknowledge
+/// the existing backlog before the state becomes too large to store or send.
 const STATE_BYTES_FULL: usize = crate::wire::STATE_BYTES_MAX / 4;
 
 impl Replica {
@@ -210,7 +213,8 @@ impl Replica {
         self.damaged.as_ref()
     }
 
-    /// A known unreadable entry, including one found while this replica still leads.
+    /// The corruption found in the log, if any. Unlike `damaged`, includes corruption found while
+    /// this replica still leads.
     #[must_use]
     pub(crate) fn corruption(&self) -> Option<&ReadFailure> {
         self.damaged.as_ref().or(self.deferred_corruption.as_ref())
@@ -297,12 +301,13 @@ impl Replica {
         self.find(id) != DedupStatus::New
     }
 
-    /// Looks up a sequence number: the producer's latest is a duplicate, and a higher one is new.
+    /// Checks a producer's sequence number for duplicates: one equal to the producer's latest is a
+    /// duplicate, and a higher one is new.
     ///
     /// # Errors
     ///
-    /// Returns the producer's latest number if this one is lower. It is then unknown whether the
-    /// message was stored or skipped.
+    /// Returns the producer's latest number if the given one is lower. It is then unknown whether
+    /// the message was stored or skipped.
     pub(crate) fn find_sequence(&self, sequence: &Sequence) -> Result<DedupStatus, u64> {
         let Sequence { producer, number } = sequence;
         let known = |newest: LatestSequence, known: fn(Offset) -> DedupStatus| match newest
@@ -469,7 +474,8 @@ impl Replica {
         WriteBatch { records, checkpoint, cut, ..WriteBatch::of(self.id) }
     }
 
-    /// Advances the index below which `checkpoint` lets entries be deleted; `None` if unchanged.
+    /// Advances and returns the index below which entries can be deleted from disk, given what
+    /// `checkpoint` and catching-up followers need. Returns `None` if the index is unchanged.
     fn advance_deletion(&mut self, checkpoint: &Checkpoint) -> Option<EntryIndex> {
         let cut = self.first().min(checkpoint.from);
         let cut = self.pinned_from.map_or(cut, |pinned| cut.min(pinned));
@@ -505,7 +511,8 @@ impl Replica {
         self.checkpointed.due && !self.is_partial()
     }
 
-    /// Classifies an entry that is not on disk: it is corruption unless the entry was removed.
+    /// Returns the corruption to report for an entry that is not on disk; `None` if the entry was
+    /// removed on purpose.
     pub(crate) fn missing(&self, index: EntryIndex) -> Option<ReadFailure> {
         let is_kept = (self.begins()..=self.persisted).contains(&index);
         (is_kept && !self.ignores_backfill()).then(|| ReadFailure {
@@ -564,30 +571,5 @@ impl Replica {
         use std::hash::Hash;
         (self.id, self.persisted, self.next, self.last_epoch, self.uncommitted.len()).hash(hash);
         self.state.digest(hash);
-    }
-
-    pub(crate) fn check(&self) -> Result<(), String> {
-        if let Some(backfill) = &self.backfill {
-            backfill.check().map_err(|kind| format!("(5) {kind}"))?;
-        }
-        if self.commit() > self.persisted {
-            return Err(format!("commit {} above persisted {}", self.commit(), self.persisted));
-        }
-        let above = self.last().0 - self.commit().0;
-        if self.uncommitted.len() as u64 != above {
-            return Err(format!(
-                "{} deltas for {above} uncommitted entries",
-                self.uncommitted.len()
-            ));
-        }
-        if self.uncommitted.front().is_some_and(|delta| delta.index != self.commit().next()) {
-            return Err(format!("uncommitted entries do not follow commit {}", self.commit()));
-        }
-        self.uncommitted_ids.check()?;
-        self.state.dedup.check()?;
-        self.state.producers.check()?;
-        self.state.time_index.check()?;
-        self.state.check_carried()?;
-        self.state.cursors.values().try_for_each(Cursor::check)
     }
 }

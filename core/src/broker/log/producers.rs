@@ -40,7 +40,7 @@ impl Producers {
         Self { newest, order }
     }
 
-    /// The checkpoint form.
+    /// Returns the table in the form that a checkpoint stores.
     pub(crate) fn to_stored(&self) -> BTreeMap<ProducerId, LatestSequence> {
         self.newest.clone()
     }
@@ -50,7 +50,8 @@ impl Producers {
         self.newest.get(producer).copied()
     }
 
-    /// Records a sequence number stored at `offset`, unless it is not above the producer's latest.
+    /// Records a producer's sequence number and its message's offset, if the number is above the
+    /// producer's latest.
     pub(crate) fn insert(&mut self, sequence: &Sequence, offset: Offset) {
         let Sequence { producer, number } = sequence;
         let before = self.newest.get(producer);
@@ -95,7 +96,7 @@ impl Producers {
     pub(crate) fn check(&self) -> Result<(), String> {
         if self.newest.len() != self.order.len() {
             return Err(format!(
-                "{} producers, but {} in the eviction order",
+                "the producer table has {} entries, but its eviction order has {}",
                 self.newest.len(),
                 self.order.len()
             ));

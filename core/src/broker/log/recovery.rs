@@ -16,9 +16,9 @@ use crate::zoo::{Bug, planted};
 
 /// A recovery in progress. Feed it the entries from [`Recovery::from`] on, then call `finish`.
 ///
-/// It starts before the checkpoint's applied index, because the dedup window is not stored but
-/// rebuilt from the log. Entries above the applied index stay uncommitted until the next leader's
-/// `Start` entry decides them.
+/// Replay starts before the checkpoint's applied index, because the dedup window is not stored but
+/// rebuilt from the log. Entries above the applied index stay uncommitted until the next leader
+/// truncates them or commits them with its `Start` entry.
 #[derive(Debug)]
 pub struct Recovery {
     partition: PartitionId,
@@ -35,8 +35,9 @@ pub struct Recovery {
 }
 
 impl Recovery {
-    /// Starts from a checkpoint. If it is corrupt, the state is rebuilt from the whole log, unless
-    /// the replica was backfilling: only the checkpoint knew what the log lacks.
+    /// Starts recovery from a checkpoint. If the checkpoint is corrupt, the state is rebuilt from
+    /// the whole log. That is impossible for a backfilling replica, because only the checkpoint
+    /// recorded which entries the log lacks.
     #[must_use]
     pub fn begin(partition: PartitionId, checkpoint: Option<&[u8]>) -> Self {
         let opened =
@@ -65,7 +66,7 @@ impl Recovery {
         }
     }
 
-    /// The next entry to feed.
+    /// The index of the next entry to pass to [`Recovery::feed`].
     #[must_use]
     pub fn from(&self) -> EntryIndex {
         self.next

@@ -14,17 +14,20 @@ use crate::ids::{EntryIndex, Epoch, Offset};
 use crate::time::WallTime;
 use crate::zoo::{Bug, planted};
 
-/// Maximum number of objects per partition. Beyond it, the log stays on disk.
+/// Maximum number of segments per partition in the object store. At the limit, further entries stay
+/// on disk.
 pub const SEGMENTS_MAX: usize = 16_384;
 /// Maximum messages (their keys are held in memory) and bytes per compaction.
 const COMPACTION_INPUT_MAX: (u64, u64) = (1_000_000, 1 << 30);
 /// Minimum number of segments to merge when not compacting by key.
 const MERGE_SEGMENTS_MIN: usize = 16;
-/// Number of uncompacted segments that triggers compaction, however small their share of bytes.
+/// Number of uncompacted segments that triggers compaction, even if they hold less than half of the
+/// bytes.
 const UNCOMPACTED_MAX: usize = SEGMENTS_MAX / 16;
 /// Segment count from which small neighbours are merged in pairs.
 const PAIR_MERGE_THRESHOLD: usize = SEGMENTS_MAX / 4 * 3;
-/// Maximum segments and bytes (but at least one segment) per eviction; each is verified first.
+/// Maximum segments and bytes evicted from disk at a time; one segment may exceed the byte limit.
+/// Each segment is verified first.
 const EVICTION_MAX: (usize, u64) = (64, 256 << 20);
 /// Number of segment slots reserved for compaction.
 const COMPACTION_RESERVE: usize = SEGMENTS_MAX / 16;
@@ -85,9 +88,10 @@ impl RemoteLog {
         self.local_start
     }
 
-    /// Applies an `Archived` record of `epoch`. Ignores a segment uploaded in another epoch,
-    /// because the current leader may have deleted it. Retention may have advanced since the
-    /// upload; in that case nothing older is archived.
+    /// Adds the segment of an `Archived` record that was appended in `epoch`. Ignores a segment
+    /// uploaded in another epoch, because the current leader may have deleted it. The segment may
+    /// start below `retained` if retention has advanced since the upload; no older segment remains
+    /// in that case.
     pub(crate) fn add(&mut self, segment: &Segment, epoch: Epoch, retained: EntryIndex) {
         let Segment { first, last, .. } = *segment;
         let is_contiguous =
@@ -103,7 +107,8 @@ impl RemoteLog {
     }
 
     /// Applies a `Compacted` record of `epoch`: replaces consecutive segments with `by`, and
-    /// retires them at `time`. If one of them was removed meanwhile, retires `by` instead.
+    /// retires the old ones at `time`. If an old segment was removed meanwhile, retires `by`
+    /// instead.
     pub(crate) fn replace(&mut self, by: &[Segment], epoch: Epoch, time: WallTime) {
         let (Some(first), Some(last)) = (by.first(), by.last()) else { return };
         let from = self.segments.partition_point(|segment| segment.last < first.first);
@@ -123,9 +128,11 @@ impl RemoteLog {
         self.version += 1;
     }
 
-    /// Selects the evicted segments to compact next: the newest, up to the input limit, if at least
-    /// half of their bytes or `UNCOMPACTED_MAX` of them are uncompacted. This bounds how often data
-    /// is rewritten. Unless `by_key`, selects many small segments that fit into one.
+    /// Selects the segments to compact next, among those evicted from disk.
+    ///
+    /// Takes the newest ones, up to the input limit, if at least half of their bytes or
+    /// `UNCOMPACTED_MAX` of them are uncompacted. This bounds how often data is rewritten. Without
+    /// `by_key`, selects many small segments to merge into one.
     pub(crate) fn compactable(&self, by_key: bool, segment_bytes: u64) -> Vec<Segment> {
         let (bytes_max, least) =
             if by_key { (COMPACTION_INPUT_MAX.1, 1) } else { (segment_bytes, MERGE_SEGMENTS_MIN) };
@@ -225,7 +232,8 @@ impl RemoteLog {
         }
     }
 
-    /// Retires at `time` the segments below `start`. `bytes` is the size of the retained log.
+    /// Retires the segments below offset `start`, as of `time`. `bytes` is the size of the retained
+    /// log.
     pub(crate) fn trim(&mut self, start: Offset, time: WallTime, bytes: u64) {
         self.waiting_bytes = self.waiting_bytes.min(bytes);
         while let Some(removed) = self.segments.pop_front_if(|first| first.end <= start) {
@@ -313,8 +321,8 @@ impl RemoteLog {
         self.segments.iter()
     }
 
-    /// Marks the segments as inherited from `home`, for a restored partition whose own log begins
-    /// at the given local log start.
+    /// Marks the segments as inherited from `home`, the source of a restore. The restored
+    /// partition's own log begins at `local_start`.
     pub(crate) fn inherit(&mut self, home: RemotePartition, local_start: LocalLogStart) {
         self.last = EntryIndex(local_start.first.0 - 1);
         self.inherited.push((self.last, home));

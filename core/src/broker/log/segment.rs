@@ -28,12 +28,13 @@ pub struct Segment {
     pub object_bytes: u64,
     /// The number of messages. After compaction it may be less than the number of offsets.
     pub messages: u64,
-    /// The number, within the epoch, of the compaction that wrote the segment; 0 if uncompacted.
+    /// Identifies the compaction that wrote the segment, numbered within the epoch; 0 if
+    /// uncompacted.
     pub compaction: u64,
 }
 
 impl Segment {
-    /// Whether compaction has removed some of its messages.
+    /// Whether compaction has removed some of the segment's messages.
     pub(crate) fn is_sparse(&self) -> bool {
         self.messages < self.end.0 - self.start.0
     }

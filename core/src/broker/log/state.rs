@@ -52,7 +52,7 @@ pub(crate) struct State {
     pub(crate) producers: Producers,
     /// Messages that are not due at `time`, ordered by due time.
     pub(crate) delayed: BTreeSet<(WallTime, Offset)>,
-    /// Messages that became due shortly before `time`, in that order.
+    /// Delayed messages that became due shortly before `time`, ordered by due time.
     pub(crate) recently_due: VecDeque<(WallTime, Offset)>,
     /// Delayed messages below `start` that subscriptions still receive.
     pub(crate) carried: Carried,
@@ -62,7 +62,8 @@ pub(crate) struct State {
     pub(crate) archive: RemoteLog,
     /// Whether the state came from a snapshot and the entries below it are still missing.
     pub(crate) needs_backfill: bool,
-    /// State of features above the base level. It is empty until the cluster allows them.
+    /// Tagged state for features above the base feature level. Empty until the cluster enables such
+    /// features.
     pub(crate) parts: Parts,
 }
 
@@ -132,8 +133,8 @@ impl State {
         self.carried.first().unwrap_or(self.start)
     }
 
-    /// The offsets that a trim removed, given the log's start before it and the carried messages
-    /// that it dropped.
+    /// The offsets that a trim removed. `start` is the log start before the trim, and `dropped`
+    /// lists the carried messages that the trim dropped.
     pub(crate) fn removed_since(&self, start: Offset, dropped: &[Offset]) -> RangeSet {
         let mut removed = self.carried.gaps(start, self.start);
         dropped.iter().for_each(|offset| removed.insert(*offset, offset.next()));

@@ -11,18 +11,18 @@ use crate::time::WallTime;
 pub const BLOCKS_MAX: usize = 4_096;
 /// Size at which a block is closed.
 const BLOCK_BYTES: u64 = 1 << 20;
-/// Time range at which a block is closed, in milliseconds.
+/// Time span at which a block is closed, in milliseconds.
 const BLOCK_MILLIS: u64 = 10_000;
 
 /// A range of consecutive entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 struct Block {
     first: EntryIndex,
-    /// The offset of its first message.
+    /// The offset of the block's first message.
     offset: Offset,
-    /// The time of its first entry.
+    /// The time of the block's first entry.
     from: WallTime,
-    /// The time of its last entry.
+    /// The time of the block's last entry.
     to: WallTime,
     bytes: u64,
 }

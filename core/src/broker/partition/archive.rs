@@ -36,10 +36,11 @@ const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// The maximum partial segments that a shard uploads per `segment_age`. If more partitions have
 /// one, they take turns and each waits longer.
 const PARTIAL_UPLOADS_MAX: u32 = 60;
-/// Longer than `BACKOFF_MAX`: an object may be lost or corrupt for good, and each attempt reads the
-/// other objects again.
+/// The maximum backoff after a failed compaction. It exceeds `BACKOFF_MAX`, because an object may
+/// be permanently lost or corrupt, and each attempt reads the other objects again.
 const COMPACTION_BACKOFF_MAX: Duration = Duration::from_secs(3_600);
-/// A missing node marker is not reported up to this backoff: the node may have just started.
+/// The retry backoff up to which a missing node marker is not reported as a problem, because the
+/// node may have just started.
 const MARKER_GRACE: Duration = Duration::from_secs(8);
 /// The maximum state uploads in flight per shard.
 const STATE_UPLOADS_MAX: usize = 8;
@@ -71,7 +72,7 @@ enum Operation {
 /// A copy of the partition's state in the object store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct UploadedState {
-    /// The version of the segment list in that state.
+    /// The version of the segment list in the uploaded state.
     version: u64,
     origin: Origin,
     store: Option<StoreMark>,
@@ -104,7 +105,7 @@ pub(super) struct ArchiveState {
     in_flight: Option<(u64, Operation)>,
     /// The time of the first committed message that is not archived.
     waiting_since: Option<WallTime>,
-    /// The last control record about the archive, committed or not.
+    /// The index of the last control record about the archive, committed or not.
     last_record: EntryIndex,
     /// Whether the unreferenced objects of earlier leader epochs have been deleted.
     is_swept: bool,
@@ -153,16 +154,16 @@ impl Partition {
         self.archiving.waiting_since = state.time_index.time_at(next).filter(|_| is_behind);
     }
 
-    /// Whether the disk of any replica is full. The metadata reports this for followers, which can
-    /// free space only when all replicas evict.
+    /// Whether the disk of any replica is full. The leader learns of full followers from the
+    /// metadata, and must act for them: they free space only when all replicas evict.
     fn needs_space(&self, ctx: &Context<'_>) -> bool {
         let is_full = |disk: &DiskId| ctx.resources.view.is_full(*disk);
         ctx.resources.disk == DiskSpace::Full
             || !planted(Bug::FullFollowersForgotten) && self.view.replicas.iter().any(is_full)
     }
 
-    /// The age at which a partial segment is uploaded, and whether the upload is urgent. It is
-    /// urgent, and much sooner, when a disk needs space.
+    /// The age at which a partial segment is uploaded, and whether the upload is urgent. When a
+    /// replica's disk is full, the upload is urgent and the age much shorter.
     fn upload_age(&self, options: &ArchiveOptions, ctx: &Context<'_>) -> (Duration, bool) {
         match self.needs_space(ctx) {
             true => (options.segment_age / PARTIAL_UPLOADS_MAX, true),
@@ -550,7 +551,7 @@ impl Partition {
         }
     }
 
-    /// Resets the state on loss of leadership. The next leader resumes from the log.
+    /// Resets the archiving state on loss of leadership. The next leader resumes from the log.
     pub(super) fn stop_archiving(&mut self) {
         self.archiving = ArchiveState::default();
     }

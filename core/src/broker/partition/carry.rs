@@ -1,5 +1,5 @@
-//! Reads the delayed messages that `retention_bytes` has reached, so that a trim can carry them
-//! into the partition's state (rule T5).
+//! Preserves delayed messages when `retention_bytes` trims the log past them: reads them, so that
+//! the trim can copy ("carry") them into the partition's state (rule T5).
 
 use std::collections::VecDeque;
 
@@ -20,7 +20,8 @@ const READ_MESSAGES_MAX: usize = 1_000;
 #[derive(Debug, Default)]
 pub(super) struct CarryState {
     trim: Option<PendingTrim>,
-    /// The offset and size of a message that did not fit. It is not read again until it fits.
+    /// The offset and size of a delayed message for which there was no space to carry it. The
+    /// message is not read again until it fits.
     blocked: Option<(Offset, usize)>,
 }
 
@@ -94,12 +95,14 @@ impl Partition {
         }
     }
 
-    /// False for a read that was started in an earlier leader epoch and is no longer needed.
+    /// Whether the pending trim waits for the read that began at `from`. False for a leftover read
+    /// from an earlier leader epoch.
     pub(super) fn awaits_carry_read(&self, from: Offset) -> bool {
         self.carrying.trim.as_ref().is_some_and(|trim| trim.unread.front() == Some(&from))
     }
 
-    /// Copies the wanted messages. Finishes the trim early if one cannot be read or does not fit.
+    /// Copies the delayed messages in `records` into the pending trim. Finishes the trim early if
+    /// one cannot be read or does not fit.
     fn collect_carried(&mut self, records: &[Record], ctx: &mut Context<'_>) {
         let Some(trim) = &mut self.carrying.trim else { return };
         let before = trim.unread.len();

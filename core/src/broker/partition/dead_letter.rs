@@ -55,7 +55,8 @@ impl Partition {
         }
     }
 
-    /// Queues a dead letter for publishing, or schedules a retry if `record` is not its original.
+    /// Queues a dead letter for publishing, or schedules a retry if the read did not return the
+    /// original message in `record`.
     pub(super) fn publish_dead_letter(
         &mut self,
         dead_letter: DeadLetter,
@@ -113,9 +114,9 @@ impl Partition {
         Draft { envelope: Envelope { id, headers, sequence: None, ..envelope }, payload }
     }
 
-    /// Derives the id of a dead letter. Names can be reused, so the id covers the subscription's
-    /// creation and the partition's id. Both start again in a cluster restored from an archive, so
-    /// it also covers the original's id and time.
+    /// Derives the message id of a dead letter. Names can be reused, so the id covers the metadata
+    /// change that created the subscription, and the partition's id. These two can repeat in a
+    /// cluster restored from an archive, so the id also covers the original message's id and time.
     fn dead_letter_id(
         &self,
         dead_letter: &DeadLetter,

@@ -15,7 +15,8 @@ use crate::error::Refused;
 use crate::ids::EntryIndex;
 use crate::time::Time;
 
-/// The longest wait for the commit. After it, the request is refused as not ready.
+/// The longest wait for the commit that confirms leadership. The request is then rejected as not
+/// ready.
 const FENCE_WAIT: Duration = Duration::from_secs(3);
 /// The maximum waiting responses per partition.
 const FENCED_MAX: usize = 16_384;
@@ -34,7 +35,8 @@ struct FencedResponse {
 }
 
 impl FencedResponses {
-    /// The next wake-up time, given the last entry of the log.
+    /// The next time to run `on_fence_timer`: immediately if the oldest response needs an entry
+    /// beyond `last`, the end of the log, and otherwise at that response's timeout.
     pub(super) fn wakeup(&self, last: EntryIndex) -> Option<Time> {
         let first = self.0.front()?;
         Some(if first.index > last { first.since } else { first.since + FENCE_WAIT })
@@ -73,7 +75,7 @@ impl Partition {
         }
     }
 
-    /// Sends the responses whose entry is committed.
+    /// Sends the waiting responses for which a commit has confirmed this node's leadership.
     pub(super) fn release_fenced(&mut self, ctx: &mut Context<'_>) {
         let commit = self.replica.commit();
         while let Some(fenced) = self.fenced.0.pop_front_if(|fenced| fenced.index <= commit) {
@@ -81,7 +83,8 @@ impl Partition {
         }
     }
 
-    /// Refuses requests that timed out, and appends an entry for the oldest one to wait for.
+    /// Rejects requests that timed out. Appends a no-op entry to confirm leadership, if none has
+    /// been appended since the oldest remaining request arrived.
     pub(super) fn on_fence_timer(&mut self, ctx: &mut Context<'_>) {
         let now = ctx.now.since_start;
         while let Some(fenced) = self.fenced.0.pop_front_if(|one| one.since + FENCE_WAIT <= now) {

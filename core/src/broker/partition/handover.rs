@@ -12,13 +12,13 @@ use crate::ids::{EntryIndex, RequestId};
 use crate::level::SETTINGS_LEVEL;
 use crate::time::Time;
 
-/// The timeout of a handover, for the case that the controller does not move the leadership.
+/// The time after which a handover ends if the controller has not moved the leadership.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A handover in progress.
 #[derive(Debug, Default)]
 pub(super) struct Handover {
-    /// The end of the handover; `None` when the node shuts down.
+    /// The time at which the handover times out; `None` during a shutdown, which has no timeout.
     until: Option<Time>,
     /// The last entry that may hold delivery state.
     written: EntryIndex,
@@ -92,8 +92,9 @@ impl Partition {
         true
     }
 
-    /// Confirms the settlements that are committed. After the timeout no move has happened, so
-    /// they are confirmed without a commit, as at any other time (rule S3).
+    /// Confirms the held settlements whose entries are committed. If the handover times out,
+    /// leadership has not moved, so the rest are confirmed without a commit, as outside a handover
+    /// (rule S3).
     pub(super) fn advance_handover(&mut self, ctx: &mut Context<'_>) {
         let Some(handover) = &mut self.handover else { return };
         let (now, commit) = (ctx.now.since_start, self.replica.commit());

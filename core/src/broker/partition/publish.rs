@@ -323,7 +323,7 @@ impl PendingPublishes {
         (self.duplicates_len, self.duplicates_check_at) = (0, None);
     }
 
-    /// The earliest deadline of a pull or of a wait for a topic.
+    /// The next time at which a pending publish or duplicate may time out.
     pub(super) fn wakeup(&self) -> Option<Time> {
         let first = self.originals.front().map(|(_, publish)| publish.deadline);
         [first, self.duplicates_check_at].into_iter().flatten().min()
@@ -333,8 +333,8 @@ impl PendingPublishes {
         let repeats: usize = self.duplicates.values().map(Vec::len).sum();
         if repeats != self.duplicates_len || repeats > DUPLICATES_MAX {
             return Err(format!(
-                "{repeats} waiting duplicates are miscounted or exceed the limit of \
-                 {DUPLICATES_MAX}"
+                "{repeats} duplicates wait for their originals, which differs from the recorded \
+                 count or exceeds the limit of {DUPLICATES_MAX}"
             ));
         }
         Ok(())

@@ -332,7 +332,7 @@ impl Partition {
             ReadPurpose::FetchSeek(..)
             | ReadPurpose::CursorSeek(..)
             | ReadPurpose::Entries { .. } => {
-                panic!("a seek or a read for a follower does not return messages")
+                panic!("a seek or a read for a follower reached the handler for message reads")
             }
         }
     }
@@ -354,7 +354,10 @@ impl Partition {
             ReadPurpose::FetchSeek(..)
             | ReadPurpose::CursorSeek(..)
             | ReadPurpose::Entries { .. } => {
-                panic!("a seek or a read for a follower is not restarted here")
+                panic!(
+                    "tried to restart a seek or a read for a follower; only message reads can be \
+                     restarted"
+                )
             }
         }
     }

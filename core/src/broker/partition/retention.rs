@@ -24,7 +24,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
 /// The excess over `retention_bytes` that is tolerated before delayed messages are carried.
 const CARRY_SLACK_BYTES: u64 = 1 << 20;
-/// The interval between trims grows by `CHECK_INTERVAL` for each this many bytes of state.
+/// The size of partition state that adds one `CHECK_INTERVAL` to the interval between trims.
 const STATE_BYTES_PER_INTERVAL: usize = 4 << 20;
 
 /// The leader's retention progress and schedule.
@@ -36,8 +36,8 @@ pub(super) struct Retention {
     not_before: Time,
     /// The offset of the latest trim in the log, committed or not.
     trimming: Offset,
-    /// The last trim that carries messages. The next one waits for its commit, because it must know
-    /// which messages are carried.
+    /// The entry of the last trim that carries delayed messages. The next such trim waits for that
+    /// entry to commit, because it must know which messages are already carried.
     carried_at: EntryIndex,
     /// The offset up to which trimmed messages have been counted in the metrics.
     counted: Offset,
@@ -150,8 +150,9 @@ impl Partition {
         }
     }
 
-    /// The first messages in a range that retention must not remove, ascending. A message that is
-    /// not due has reached no subscription, and one that has just come due has not reached all.
+    /// The first offsets in `range` that retention must keep, ascending: delayed messages that are
+    /// not due, which no subscription has received, and those that have just become due, which some
+    /// may not have received.
     fn protected(
         &self,
         range: Range<Offset>,
@@ -176,8 +177,9 @@ impl Partition {
         self.write_control_records(vec![ControlRecord::Trim { below }], ctx);
     }
 
-    /// Appends a trim that carries these messages and drops the carried ones that no longer need
-    /// protection. Does nothing if the trim would have no effect.
+    /// Appends a trim that copies the `carried` delayed messages into the partition's state, and
+    /// drops earlier carried messages that need no longer be kept. Does nothing if the trim would
+    /// have no effect.
     pub(super) fn append_carrying_trim(
         &mut self,
         below: Offset,
@@ -211,7 +213,8 @@ impl Partition {
         (self.retention.trimming, self.retention.counted) = (start, start);
     }
 
-    /// Applies a committed trim, which also removed the `dropped` carried messages.
+    /// Applies a committed trim. `dropped` lists the previously carried messages that the trim also
+    /// removed.
     pub(super) fn on_trim_committed(&mut self, dropped: &[Offset], ctx: &mut Context<'_>) {
         let state = &self.replica.state;
         let start = state.start;

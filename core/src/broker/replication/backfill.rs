@@ -38,7 +38,7 @@ pub(crate) struct BackfillFetcher {
     slot_backoff: Duration,
     /// The number of failed requests, which selects the next source in rotation.
     failures: usize,
-    /// Held from the request until the received entries are durable.
+    /// The transfer slot, held from the request until the received entries are durable.
     slot: Option<TransferSlot>,
 }
 
@@ -58,8 +58,8 @@ impl Default for BackfillFetcher {
 }
 
 impl BackfillFetcher {
-    /// Handles a received chunk. The next request follows once it is durable. The timeout shrinks
-    /// only if no request timed out.
+    /// Handles a received chunk. The next request is sent once the chunk is durable. The response
+    /// timeout shrinks only if no request timed out.
     fn on_chunk(&mut self, now: Time) {
         let timeout = if self.timed_out {
             self.timeout
@@ -148,8 +148,8 @@ impl Replication {
         next_to_fetch(replica).map(|_| self.fetcher.at)
     }
 
-    /// Handles another replica's backfill request. Serves it even if this log is corrupt elsewhere,
-    /// because it may hold the only copy.
+    /// Handles another replica's backfill request. Responds even if the local log is corrupt
+    /// elsewhere, because this replica may hold the only copy of the requested entries.
     pub(super) fn on_backfill_request(
         &mut self,
         to: DiskId,

@@ -36,7 +36,8 @@ pub(super) enum FollowerStage {
 pub(crate) struct Follower {
     pub(super) epoch: Epoch,
     pub(super) leader: DiskId,
-    /// The leader's latest round known here.
+    /// The latest round (replication session) that the leader is known to have started with this
+    /// follower.
     pub(super) round: u64,
     pub(super) stage: FollowerStage,
     /// The highest commit index received from the leader.
@@ -264,8 +265,8 @@ impl Replication {
         }
     }
 
-    /// Replaces the log and state in one batch, with a log that is to start at `begins`. Returns
-    /// the number of that write.
+    /// Replaces the log and state with a snapshot in one write batch, and returns the batch's
+    /// number. `begins` is the first entry that the new log must hold.
     pub(super) fn replace_log(
         &mut self,
         state: State,

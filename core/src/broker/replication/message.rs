@@ -66,7 +66,7 @@ pub enum ReplicaMessage {
     Append {
         /// The leader's epoch.
         epoch: Epoch,
-        /// The round.
+        /// The round (replication session) that this request belongs to.
         round: u64,
         /// The entry before the first one in `records`.
         previous: EntryId,
@@ -125,17 +125,17 @@ pub enum ReplicaMessage {
     InstallAnswer {
         /// The leader's epoch.
         epoch: Epoch,
-        /// The round.
+        /// The round of the snapshot transfer.
         round: u64,
         /// The number of bytes received.
         have: u64,
     },
-    /// Tells the leader that the follower does not know the round, or has not been reconciled in
-    /// this epoch since it started.
+    /// Tells the leader to reconcile again: the follower does not know the round, or has not been
+    /// reconciled in this epoch since the follower's process started.
     Unmatched {
         /// The leader's epoch.
         epoch: Epoch,
-        /// The round.
+        /// The round of the rejected request.
         round: u64,
     },
     /// Tells a deposed leader that there is a later epoch.
@@ -147,8 +147,8 @@ pub enum ReplicaMessage {
     },
 }
 
-/// The entries and checkpoints that a message carries have their own levels, which held when their
-/// first replica stored them.
+/// Every message is at the base feature level. The entries and checkpoints in a message have their
+/// own levels, which the cluster already allowed when they were first stored.
 impl Versioned for ReplicaMessage {
     fn level(&self) -> u32 {
         match self {

@@ -54,7 +54,8 @@ pub(super) struct PendingWrite {
 
 #[derive(Debug)]
 pub(super) enum ReplicationRole {
-    /// Neither named leader by a view nor contacted by a leader.
+    /// No role yet: no metadata view has named this replica as leader, and no leader has contacted
+    /// it.
     None,
     Leader(Leader),
     Follower(Follower),
@@ -90,16 +91,16 @@ pub struct Replication {
     pub(super) backfill_reads: BTreeMap<DiskId, EntryIndex>,
 }
 
-/// Whether the log has no entry of this epoch. If it has, the epoch belongs to an earlier boot of
-/// this node, whose end the metadata does not show yet.
+/// Whether the log has no entry of `epoch`. If it has one, an earlier boot of this node led in that
+/// epoch, and the metadata does not show the restart yet.
 fn is_unused_epoch(epoch: Epoch, replica: &Replica) -> bool {
     epoch > replica.last_epoch() || planted(Bug::EpochResumed)
 }
 
 impl Replication {
     /// Creates the replication state for a recovered replica. `accepted` is the highest epoch that
-    /// it had stored. Writes are numbered from `first_store`, which must be above those of any
-    /// replica of the same partition that this boot has erased.
+    /// the replica had stored. Writes are numbered from `first_store`, which must exceed the write
+    /// numbers of any replica of this partition erased since the process started.
     #[must_use]
     pub fn new(
         me: (DiskId, Boot),
@@ -489,7 +490,10 @@ impl Replication {
         };
         if epoch != self.accepted || replica.last_epoch() > self.accepted {
             let (accepted, last) = (self.accepted, replica.last_epoch());
-            return Err(format!("(1) epoch {epoch}, accepted {accepted}, last entry {last}"));
+            return Err(format!(
+                "(1) role epoch {epoch} must equal accepted epoch {accepted}, and log epoch \
+                 {last} must not exceed it"
+            ));
         }
         let numbers = self.pending_writes.iter().map(|pending| pending.number);
         let is_increasing = numbers.clone().zip(numbers.skip(1)).all(|(a, b)| a < b);
@@ -506,7 +510,9 @@ impl Replication {
         }
         if replica.commit() > replica.persisted() {
             let (commit, persisted) = (replica.commit(), replica.persisted());
-            return Err(format!("(4) applied {commit}, durable {persisted}"));
+            return Err(format!(
+                "(4) applied index {commit} exceeds the last durable index {persisted}"
+            ));
         }
         replica.check()
     }

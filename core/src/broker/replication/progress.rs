@@ -16,7 +16,8 @@ pub const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
 pub const IN_FLIGHT_MAX: usize = 64;
 /// Initial and maximum time to wait for a response before resending.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
-/// Delay before a new commit index is sent on its own. Under load, the next entries carry it first.
+/// Delay before a new commit index is sent without entries. Under load, the next `Append` carries
+/// it sooner.
 pub(super) const COMMIT_NOTIFY_DELAY: Duration = Duration::from_millis(20);
 /// Interval between attempts to get a slot for sending a snapshot.
 const SLOT_RETRY: Duration = Duration::from_millis(50);
@@ -25,7 +26,7 @@ const PIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Initial and maximum time before a follower that was removed for lag may rejoin the ISR.
 const REJOIN_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
-/// A follower is nearly caught up for this long after it last had the whole log.
+/// Time for which a follower counts as nearly caught up after it last had the whole log.
 const CAUGHT_UP_WINDOW: Duration = RETRY_BACKOFF.min;
 
 /// The stage of replication to one follower.
@@ -53,7 +54,7 @@ pub(super) struct Progress {
     /// The follower's latest known boot.
     pub(super) boot: Boot,
     pub(super) stage: ProgressStage,
-    /// The current round; `None` if the next request starts a new one.
+    /// The current round (replication session); `None` if the next request starts a new one.
     round: Option<u64>,
     /// The snapshot being sent.
     pub(super) snapshot: Option<SnapshotSender>,
@@ -63,47 +64,50 @@ pub(super) struct Progress {
     backfill: Option<(EntryIndex, Time)>,
     /// The value of `backfill` before the current reconciliation.
     previous_backfill: Option<(EntryIndex, Time)>,
-    /// Whether entries that it has yet to backfill were removed here, so it needs a newer snapshot.
+    /// Whether the follower needs a newer snapshot, because the leader has removed entries that the
+    /// follower has yet to backfill.
     pub(super) is_outdated: bool,
-    /// The time of its last valid response.
+    /// The time of the follower's last valid response.
     pub(super) responded_at: Time,
-    /// Whether it must copy the log from the start, because the snapshot is too large.
+    /// Whether the follower must copy the log from the start, because the snapshot is too large.
     pub(super) is_oldest_first: bool,
     /// The commit index at reconciliation. The follower pins the log until it reaches this entry.
     catch_up_target: EntryIndex,
-    /// The last entry that it reported durable in this epoch, after reconciliation.
+    /// The last entry that the follower reported durable in this epoch, after reconciliation.
     pub(super) durable: EntryIndex,
     /// Like `durable`, but reported by the current `boot`.
     pub(super) durable_in_boot: EntryIndex,
-    /// A sample of the log end and its time. Reaching it means being caught up as of that time.
+    /// A sample of the leader's log end, and when it was taken. A follower that reaches that entry
+    /// counts as caught up as of that time.
     sampled_end: (EntryIndex, Time),
-    /// The latest time as of which it is known to have been caught up, in this round.
+    /// The latest time at which the follower is known to have been caught up, in this round.
     caught_up_at: Option<Time>,
-    /// The last entry that it reported as received in this round.
+    /// The last entry that the follower reported as received in this round.
     arrived: EntryIndex,
     /// The next entry to send.
     pub(super) next: EntryIndex,
     /// The last entry and size of each unacknowledged `Append`.
     in_flight: VecDeque<(EntryIndex, usize)>,
     in_flight_bytes: usize,
-    /// The first entry of the disk read in progress for it.
+    /// The first entry of the disk read in progress for the follower.
     pub(super) reading: Option<EntryIndex>,
-    /// The last reported gap and its time. Every `Append` after a gap reports it again.
+    /// The last gap that the follower reported, and when. Used to ignore repeats, because the
+    /// response to every `Append` after a gap reports it again.
     gap: Option<(EntryIndex, Time)>,
-    /// The last commit index sent to it, and the last that it acknowledged.
+    /// The last commit index sent to the follower, and the last that it acknowledged.
     pub(super) commit_sent: EntryIndex,
     pub(super) commit_acked: EntryIndex,
     /// The time to send the commit index on its own, unless entries carry it first.
     commit_notify_at: Option<Time>,
-    /// The last time that it made progress or was caught up.
+    /// The last time that the follower made progress or was caught up.
     pub(super) progressed_at: Time,
     /// The time to resend the last request.
     retry_at: Time,
     pub(super) retry_backoff: Duration,
-    /// The earliest time that it may rejoin the ISR after a removal for lag.
+    /// The earliest time that the follower may rejoin the ISR after a removal for lag.
     rejoin_at: Time,
     rejoin_backoff: Duration,
-    /// Whether its node is not known to be down.
+    /// Whether the follower's node is presumed up; false only if it is known to be down.
     pub(super) is_up: bool,
 }
 
@@ -253,7 +257,8 @@ impl Progress {
         self.on_durable(at, now);
     }
 
-    /// Whether to send `commit` without entries now, which is due `after` it first went unsent.
+    /// Whether to send the commit index now, without entries. Waits for the duration `after` first,
+    /// in case an `Append` with entries carries it.
     pub(super) fn poll_commit_notify(
         &mut self,
         commit: EntryIndex,
@@ -352,7 +357,8 @@ impl Progress {
         self.next = last.next();
     }
 
-    /// Records a gap after `last`, and returns whether it is new.
+    /// Records that the follower reported missing entries after `last`. Returns `false` for a
+    /// repeat of a recent report.
     pub(super) fn record_gap(&mut self, last: EntryIndex, now: Time) -> bool {
         let is_known =
             |(at, found): (EntryIndex, Time)| at == last && now.since(found) < RETRY_BACKOFF.min;
@@ -425,11 +431,14 @@ impl Progress {
             || self.in_flight.len() > IN_FLIGHT_MAX
         {
             let count = self.in_flight.len();
-            return Err(format!("(1) {count} messages with {bytes} bytes in flight"));
+            return Err(format!(
+                "(1) in-flight data is over its limit or miscounted: {count} messages, {bytes} \
+                 bytes"
+            ));
         }
         if self.stage == ProgressStage::Streaming && self.durable >= self.next {
             return Err(format!(
-                "(2) durable index {} is not below the next entry {}",
+                "(2) the follower's durable index {} must be below the next index to send, {}",
                 self.durable, self.next
             ));
         }

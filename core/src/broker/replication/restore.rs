@@ -71,8 +71,9 @@ impl State {
     }
 }
 
-/// Returns a subscription's creation index if it continues from the restored cursor. It must be no
-/// newer than the partition and, in the source cluster, must not have been recreated.
+/// Returns a subscription's creation index if the subscription resumes from its restored cursor.
+/// The subscription must be no newer than the partition and, when restoring into the source
+/// cluster, must not have been recreated.
 fn resumed_subscription(
     (view, partition): (&View, &Partition),
     home: RemotePartition,

@@ -35,7 +35,8 @@ pub struct TransferSlots {
     sends: Arc<()>,
     receives: Arc<()>,
     backfills: Arc<()>,
-    /// The time until which the backfill bytes received so far use up the rate limit.
+    /// The time by which the backfill bytes received so far would have arrived at the rate limit.
+    /// Used to throttle further requests.
     throttled_until: Time,
 }
 

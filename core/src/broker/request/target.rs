@@ -5,8 +5,8 @@ use crate::broker::log::{Envelope, PublishRequest};
 use crate::cluster::metadata::View;
 use crate::ids::{ChangeIndex, IdHash, PartitionId, ShardId, TopicName, shard_of};
 
-/// Returns the best shard for a request to enter at. Any shard accepts any request, but this one
-/// avoids a forward between shards.
+/// Returns the best shard to receive a request. Every shard accepts every request, but the returned
+/// shard avoids a forward between shards.
 #[must_use]
 pub fn entry_shard(view: &View, shards: u16, request: &Request) -> ShardId {
     target(view, request).map_or(ShardId(0), |partition| shard_of(partition, shards))

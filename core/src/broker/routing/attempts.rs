@@ -341,7 +341,10 @@ impl ForwardedRequest {
             (ForwardPurpose::Tokens(id), Request::Settle { subscription, tokens, verdict }) => {
                 DueRetry::SettlePart { id, subscription, tokens, settlement: verdict, retry }
             }
-            (purpose, request) => panic!("cannot split {request:?} for {purpose:?}"),
+            (purpose, request) => panic!(
+                "request {request:?} with purpose {purpose:?} is not a part of a batch or settle \
+                 request"
+            ),
         }
     }
 }

@@ -29,10 +29,12 @@ pub const RETRY_BACKOFF_MIN: Duration = Duration::from_millis(25);
 pub const RETRY_BACKOFF_MAX: Duration = Duration::from_millis(250);
 /// The maximum pending requests from one shard to other nodes.
 pub(crate) const FORWARDED_MAX: usize = 16_384;
-/// The maximum message bytes in those requests. A single request may exceed it.
+/// The maximum message bytes in one shard's pending requests to other nodes. A single request may
+/// exceed the limit.
 pub(crate) const FORWARDED_BYTES_MAX: usize = 64 << 20;
 
-/// The use of the response to a request that was forwarded to another node.
+/// The reason that a request was forwarded to another node, which determines how its response is
+/// handled.
 #[derive(Clone, Debug)]
 pub(crate) enum ForwardPurpose {
     /// The response to a whole request.
@@ -43,7 +45,7 @@ pub(crate) enum ForwardPurpose {
     Tokens(RequestId),
     /// The messages that this pull gets from the node.
     Pull(RequestId),
-    /// A notification that this node has messages for the subscription.
+    /// A notification that the given node has messages for the subscription.
     Await(SubscriptionId, DiskId),
 }
 
@@ -235,7 +237,8 @@ impl Forwarder {
     }
 }
 
-/// The approximate size of a request's messages, and the part of it that is envelopes.
+/// The approximate size of a request's messages in bytes: with their payloads, and without
+/// (envelopes only).
 pub(super) fn bytes_of(request: &Request) -> (usize, usize) {
     let of = |items: &[PublishRequest]| {
         items.iter().fold((0, 0), |(all, envelopes), item| {

@@ -14,11 +14,12 @@ use crate::digest::Digest;
 use crate::ids::RequestId;
 use crate::time::Time;
 
-/// The most messages that wait for earlier ones in one shard.
+/// The maximum messages per shard that wait for earlier messages of their key or producer.
 const QUEUED_MAX: usize = 65_536;
-/// The most bytes that they hold. An empty queue accepts a request of any size.
+/// The maximum bytes per shard of messages that wait for earlier ones. An empty queue accepts a
+/// request of any size.
 const QUEUED_BYTES_MAX: usize = 128 << 20;
-/// The error beyond either limit.
+/// The error when `QUEUED_MAX` or `QUEUED_BYTES_MAX` is exceeded.
 pub(crate) const QUEUE_FULL: &str =
     "65536 messages or 128 MiB already wait for earlier messages of their key or producer";
 /// The size beyond which a group accepts no further request.
@@ -38,15 +39,15 @@ pub(crate) struct QueuedMessage {
 /// Messages that are sent together, once all earlier groups that share a key have finished.
 #[derive(Debug, Default)]
 struct Group {
-    /// Its messages, until they are sent.
+    /// The group's messages, until they are sent.
     queued: Vec<QueuedMessage>,
     bytes: usize,
     keys: BTreeSet<OrderKey>,
-    /// The number of unfinished groups that it waits for. At zero it is in flight.
+    /// The number of unfinished groups that this group waits for. At zero, the group is in flight.
     blockers: usize,
-    /// The groups that wait for it.
+    /// The groups that wait for this group to finish.
     dependents: BTreeSet<RequestId>,
-    /// The receivers of its responses and the end of its retries, once it is sent.
+    /// The receivers of the group's responses, and its retry deadline. Set once the group is sent.
     sent: Option<(Vec<ReplyTo>, Time)>,
 }
 

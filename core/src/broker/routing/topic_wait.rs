@@ -21,12 +21,12 @@ pub(crate) struct AwaitingTopic {
     pub(crate) reply: ReplyTo,
     pub(crate) submission: PublishRequest,
     deadline: Time,
-    /// Whether `MANY_TOPICS` were pending when it arrived.
+    /// Whether at least `MANY_TOPICS` topics were being created when the message arrived.
     is_behind_many: bool,
 }
 
 impl AwaitingTopic {
-    /// The error when its topic was not created in time.
+    /// The error to return if the message's topic is not created in time.
     pub(crate) fn timeout(&self) -> Refused {
         if self.is_behind_many {
             Refused::Overloaded(

@@ -14,7 +14,8 @@ impl Shard {
         }
     }
 
-    /// Passes the result to the source partition, and resumes partitions that hit the limit.
+    /// Passes the result of a dead letter's publish to its source partition, and resumes the
+    /// partitions that `DEAD_LETTERS_MAX` held back.
     pub(super) fn on_dead_letter_done(
         &mut self,
         id: RequestId,

@@ -10,7 +10,8 @@ use crate::time::Now;
 
 /// The maximum number of unevictable entries, such as uncommitted ones, that one pass skips.
 const SKIPPED_MAX: usize = 64;
-/// The number of skips after which a full cache evicts pinned entries too.
+/// The number of entries that one eviction pass skips before a full cache also evicts entries of
+/// topics that are pinned to memory.
 const PINNED_SKIPPED_MAX: usize = 8;
 /// The number of stale items that the eviction queue may gain, beyond twice its live items,
 /// before it is compacted.

@@ -11,9 +11,10 @@ use crate::cluster::message::{LogEnds, LogEndsQuery};
 use crate::ids::{DiskId, PartitionId, RequestId};
 
 impl Shard {
-    /// Reports the ends of logs. The controller queries a live leader before it moves leadership,
-    /// so the request also starts a handover. The response to this node's own drain request lists
-    /// only partitions whose delivery state is committed.
+    /// Reports where the requested partitions' logs end, and starts their handover, because the
+    /// controller queries a live leader just before it moves leadership. The response to this
+    /// node's own drain request (at shutdown) lists only partitions whose delivery state is
+    /// committed.
     pub(super) fn on_log_ends_request(
         &mut self,
         requester: DiskId,

@@ -30,7 +30,8 @@ impl Keepalive {
 }
 
 impl Shard {
-    /// Reports the subscriptions in use when the timer is due, and arms it while there are any.
+    /// Periodically reports subscriptions with waiting pulls or active leases, so that they do not
+    /// expire.
     pub(super) fn keep_alive(&mut self, ctx: &mut InputContext<'_>) {
         let now = ctx.now.since_start;
         if self.keepalive.due.take_if(|due| *due <= now).is_some() {

@@ -33,7 +33,8 @@ impl Shard {
         }
     }
 
-    /// Sequences the parts of a client's batch that need it, and returns the other messages.
+    /// Passes the parts of a client's batch that must keep their order to the sequencer, and
+    /// returns the other messages.
     ///
     /// The batch is split by leader: messages of one partition stay together, and a failed leader
     /// does not delay the keys of another.
@@ -109,8 +110,9 @@ impl Shard {
         }
     }
 
-    /// Sends a group as one request. Messages that have waited for `ROUTE_WAIT` are rejected, and
-    /// the retries of the others end as early as those of a message that waited for its topic.
+    /// Sends a group of ordered publishes as one request. Rejects messages that have already waited
+    /// for `ROUTE_WAIT`. Retries of the rest end `TOPIC_WAIT + ROUTE_WAIT` after the oldest
+    /// arrived, as for a message that waited for its topic.
     fn send_group(&mut self, id: RequestId, ctx: &mut InputContext<'_>) {
         let (mut replies, mut messages) = (Vec::new(), Vec::new());
         let mut oldest = ctx.now.since_start;

@@ -25,7 +25,7 @@ type EarlyMessage = ((DiskId, Boot), ReplicaMessage);
 /// The open partitions of a shard, and state for partitions that no view has listed yet.
 #[derive(Debug, Default)]
 pub(super) struct Partitions {
-    /// Boxed, so that half-full B-tree nodes stay small.
+    /// The open partitions. Boxed, so that half-full B-tree nodes stay small.
     open: BTreeMap<PartitionId, Box<Partition>>,
     /// Replicas recovered from disk that no view has listed yet.
     recovered: BTreeMap<PartitionId, (Replica, Epoch)>,
@@ -109,8 +109,8 @@ impl Partitions {
         Some(partition)
     }
 
-    /// Removes the recovered replicas that `node` no longer hosts, and returns their ids. They
-    /// remain on disk if a topic was deleted and the erase did not become durable.
+    /// Removes the recovered replicas that `node` no longer hosts, and returns their ids. Such
+    /// replicas are left on disk if a topic was deleted and the erase did not become durable.
     ///
     /// Keeps a partition that the view has never known, because the view is then incomplete.
     pub(super) fn take_orphans(&mut self, view: &View, node: DiskId) -> Vec<PartitionId> {

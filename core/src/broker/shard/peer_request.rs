@@ -38,7 +38,8 @@ pub(super) enum Location {
 #[derive(Debug, Default)]
 pub(super) struct InboundRequests {
     pending: BTreeMap<RequestId, InboundRequest>,
-    /// The hop count of a request that was forwarded more often than it recorded (`HopBound`).
+    /// The hop count of a request that violated `HopBound`: it was forwarded more often than it
+    /// recorded.
     miscounted_hops: Option<Hops>,
 }
 
@@ -140,8 +141,8 @@ impl Shard {
         if shard == self.id { Location::Local } else { Location::Sibling(shard) }
     }
 
-    /// Returns the newest known route to a partition. For a partition that this node leads, only
-    /// the view counts: any newer route will reach this node as a view.
+    /// Returns the newest known route to a partition. For a partition that this node leads, uses
+    /// only the metadata view, because any newer route will reach this node in a later view.
     fn route_of(&mut self, partition: &Partition) -> Route {
         let found = (partition.leader != self.node.0)
             .then(|| self.forwarder.dht.find(&self.view, &partition.topic, partition.number));

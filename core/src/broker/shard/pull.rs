@@ -62,7 +62,8 @@ impl Shard {
         self.poll_next_source(id, ctx);
     }
 
-    /// Reports that a subscription is in use, at a limited rate.
+    /// Reports to the control machine that a subscription is in use, so that it does not expire.
+    /// Reports are rate-limited.
     pub(super) fn report_use(&mut self, id: &SubscriptionId, ctx: &mut InputContext<'_>) {
         if self.view.subscriptions.contains_key(id)
             && self.watchers.claim_use_report(id, ctx.now.since_start)

@@ -44,14 +44,16 @@ pub(super) enum PullStep {
 pub(super) struct ActivePull {
     pub(super) reply: ReplyTo,
     pub(super) subscription: SubscriptionId,
-    /// Whether another node sent it. It then covers only the partitions that this node leads.
+    /// Whether another node sent the pull, which then covers only the partitions that this node
+    /// leads.
     pub(super) is_from_peer: bool,
-    /// Whether it only reports that messages are available, and leases none.
+    /// Whether the pull only reports that messages are available, and leases none.
     pub(super) is_watch_only: bool,
-    /// The sources left to poll in this round; empty while it waits for a notification.
+    /// The sources left to poll in this round; empty while the pull waits for a notification.
     pub(super) sources: VecDeque<PullSource>,
     count_max: usize,
-    /// The time of the empty response or, once it has messages, the end of the search for more.
+    /// The time at which an empty pull responds, or at which a pull that has messages stops
+    /// searching for more.
     deadline: Time,
     /// Whether a poll is in flight.
     is_polling: bool,
@@ -105,7 +107,8 @@ impl ActivePull {
         }
     }
 
-    /// Keeps a pull that has messages from polling nodes that are down, or past its deadline.
+    /// Limits the search for more messages once a pull has some: skips nodes that are down, and all
+    /// sources after the deadline.
     fn limit_fill(&mut self, view: &View, now: Time) {
         if self.collected.is_empty() {
             return;

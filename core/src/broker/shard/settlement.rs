@@ -161,7 +161,7 @@ impl Shard {
 }
 
 impl SettleRequests {
-    /// Makes a request wait for one more response.
+    /// Makes a settle request wait for the response to one more part.
     pub(super) fn add_part(&mut self, id: RequestId) {
         if let Some(request) = self.pending.get_mut(&id) {
             request.outstanding += 1;

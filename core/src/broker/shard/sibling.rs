@@ -10,10 +10,11 @@ use crate::broker::routing::FORWARDS_MAX;
 use crate::error::Refused;
 use crate::ids::{RequestId, ShardId};
 
-/// The error beyond [`FORWARDS_MAX`].
+/// The error when a shard has [`FORWARDS_MAX`] requests in flight to sibling shards.
 pub(super) const SIBLINGS_OVERLOADED: &str = "16384 requests between shards are in progress";
 
-/// The use of a sibling shard's response.
+/// The reason that a request was forwarded to a sibling shard, which determines how its response is
+/// handled.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum SiblingPurpose {
     /// The complete response for this receiver.
@@ -24,7 +25,8 @@ pub(super) enum SiblingPurpose {
     BatchPart(RequestId),
 }
 
-/// The requests forwarded to sibling shards that have no response yet. Pulls track their own.
+/// The requests forwarded to sibling shards that have no response yet. Polls are tracked by their
+/// pulls instead.
 #[derive(Debug, Default)]
 pub(super) struct SiblingRequests {
     pending: BTreeMap<RequestId, SiblingPurpose>,

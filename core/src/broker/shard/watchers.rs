@@ -10,8 +10,8 @@ use crate::ids::{PartitionId, RequestId, ShardId, SubscriptionId};
 use crate::time::Time;
 
 /// The maximum number of watchers of one subscription in one shard. Beyond it, the watcher that
-/// expires first is evicted with a spurious notification. The limit exceeds the number of pulls,
-/// because a live pull would watch again and evict the next one, endlessly.
+/// expires first is evicted with a spurious notification. The limit exceeds `PULLS_MAX`: otherwise
+/// an evicted live pull would watch again and evict another, endlessly.
 const WATCHERS_MAX: usize = 2 * PULLS_MAX;
 /// The minimum interval between two reports that a subscription is in use.
 const USE_REPORT_INTERVAL: Duration = Duration::from_secs(1);

@@ -18,8 +18,8 @@ use crate::state_machine::DiskSpace;
 use crate::time::{Now, Time};
 use crate::zoo::{Bug, planted};
 
-/// The time for which a subscribe request waits for its cursors before its outcome is reported as
-/// unknown.
+/// How long a subscribe request waits for its start offsets to commit before its outcome is
+/// reported as unknown.
 pub const SUBSCRIBE_WAIT: Duration = Duration::from_secs(10);
 /// The maximum number of pending subscribe requests.
 pub const SUBSCRIBES_MAX: usize = 4_096;
@@ -47,7 +47,7 @@ pub(super) struct PendingSubscribe {
 }
 
 impl PendingSubscribe {
-    /// Names the part in which an existing subscription differs from this request, if any.
+    /// Returns which setting of an existing subscription conflicts with this request, if any.
     fn mismatch(&self, found: &Subscription) -> Option<&'static str> {
         if found.topics != self.topics {
             Some("topics")
@@ -71,7 +71,7 @@ pub(super) struct PendingChange {
     pub(super) deadline: Time,
 }
 
-/// A request with its arrival time. It is queued if this boot is not registered yet.
+/// A client request with its arrival time, queued if this boot is not registered yet.
 #[derive(Debug)]
 pub(super) struct ReceivedRequest {
     pub(super) id: RequestId,
@@ -200,8 +200,8 @@ impl Control {
         fixed.then(|| Refused::PartitionsFixed(name.clone(), existing))
     }
 
-    /// Returns an error if a different topic has the name. A topic restored from the same
-    /// checkpoints counts as the same topic.
+    /// Returns an error if the name of the topic to restore is taken by a different topic. A topic
+    /// restored from the same checkpoints counts as the same topic.
     fn restore_conflict(&self, topic: &RestoredTopic) -> Option<Refused> {
         let RestoredTopic { name, origins, .. } = topic;
         let existing = &self.view.topics.get(name)?.partitions;
@@ -286,7 +286,8 @@ impl Control {
         None
     }
 
-    /// Responds to the clients whose subscription has a fixed start in each of its partitions (S1).
+    /// Completes each subscribe request whose start offset is determined in every partition (rule
+    /// S1).
     pub(super) fn complete_subscribes(&mut self, effects: &mut Vec<ControlEffect>) {
         let (view, fixed) = (&self.view, &self.committed_starts);
         let is_ready = |pending: &PendingSubscribe| {
@@ -321,13 +322,15 @@ impl Control {
         }
     }
 
-    /// Identifies the request in a deletion. Otherwise an earlier, identical deletion by another
-    /// client, followed by a re-creation, would be mistaken for this request's outcome.
+    /// Returns the identity that tags a proposed deletion as this request's. Without the tag,
+    /// another client's earlier, identical deletion, followed by a re-creation, would be mistaken
+    /// for this request's outcome.
     fn requester(&self, id: RequestId) -> Option<Requester> {
         Some((self.registration.disk, self.registration.boot, id))
     }
 
-    /// Returns the response for a committed change, which may have lost a race with another one.
+    /// Returns the client's response for a committed change. The change may have had no effect,
+    /// because a conflicting one committed first.
     pub(super) fn outcome(&self, change: &Change) -> ControlResponse {
         if let Change::DeleteTopic { name, .. } = change
             && self.view.topics.contains_key(name)
@@ -411,8 +414,9 @@ impl Control {
     }
 }
 
-/// Returns whether a subscription's start in a partition is independent of when the leader fixes
-/// it. Only "latest" depends on that, and only in a partition that is older than the subscription.
+/// Returns whether a subscription's start offset in a partition is the same no matter when the
+/// leader resolves it. Timing matters only for "latest", in a partition older than the
+/// subscription.
 fn start_is_time_independent(subscription: &Subscription, partition: &Partition) -> bool {
     subscription.from != StartFrom::Latest || partition.created >= subscription.created
 }

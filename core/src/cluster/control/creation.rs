@@ -20,8 +20,8 @@ impl Control {
         Self { policy, ..self }
     }
 
-    /// Creates the topic of a client's publish if the policy allows it. Otherwise the shard rejects
-    /// the publish.
+    /// Auto-creates a missing topic that a client published to, if the policy allows. Otherwise the
+    /// shard rejects the publish.
     pub(super) fn on_topic_wanted(&mut self, name: TopicName, effects: &mut Vec<ControlEffect>) {
         if self.policy.check_auto_create(&name).is_ok() && self.check_topics([name.clone()]).is_ok()
         {
@@ -47,7 +47,7 @@ impl Control {
         }
     }
 
-    /// Checks a new subscription, and the topics that it would create.
+    /// Checks a new subscription, and the topics that it would create, against the creation policy.
     pub(super) fn check_subscribe(&self, wanted: &PendingSubscribe) -> Result<(), Refused> {
         let named = wanted.topics.iter().filter_map(TopicPattern::plain);
         let missing: Vec<_> = named.filter(|name| !self.view.topics.contains_key(name)).collect();
@@ -56,7 +56,7 @@ impl Control {
         self.check_topics(missing)
     }
 
-    /// Checks a restored topic, and the subscriptions that are restored with it.
+    /// Checks a restored topic and its subscriptions against the creation policy.
     pub(super) fn check_restore(&self, topic: &RestoredTopic) -> Result<(), Refused> {
         if self.view.topics.contains_key(&topic.name) {
             return Ok(());
@@ -65,7 +65,7 @@ impl Control {
         self.check_subscriptions(topic.subscribers.iter().map(|one| &one.id))
     }
 
-    /// Checks that those of `names` that do not exist fit within the topic limit.
+    /// Checks that creating the missing topics in `names` would not exceed the topic limit.
     pub(super) fn check_topics(
         &self,
         names: impl IntoIterator<Item = TopicName>,
@@ -90,7 +90,8 @@ impl Control {
         self.policy.check_topics(self.view.topics.len() + self.creating.len() + new.len())
     }
 
-    /// Checks that those of `ids` that do not exist fit within the subscription limit.
+    /// Checks that creating the missing subscriptions in `ids` would not exceed the subscription
+    /// limit.
     fn check_subscriptions<'a>(
         &'a self,
         ids: impl IntoIterator<Item = &'a SubscriptionId>,

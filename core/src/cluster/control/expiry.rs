@@ -13,14 +13,15 @@ use crate::time::Now;
 const SWEEP_INTERVAL_MAX: Duration = Duration::from_secs(3_600);
 /// The minimum interval between sweeps.
 const SWEEP_INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// The maximum number of uses recorded in one change.
+/// The maximum number of subscriptions whose last-use time one metadata change updates.
 const USES_PER_CHANGE_MAX: usize = 1_000;
-/// Use is recorded with a resolution of the subscription's lifetime divided by this number.
+/// A subscription's last-use time is recorded with a resolution of its lifetime divided by this
+/// number.
 const LIFETIME_PARTS: u32 = 8;
 
 impl Control {
-    /// Schedules the next sweep, so that several fall within the shortest lifetime of any
-    /// subscription.
+    /// Schedules the next expiry sweep, so that several sweeps run within the shortest lifetime of
+    /// any subscription.
     pub(super) fn schedule_sweep(&mut self) {
         let Some(shortest) = self.view.shortest_lifetime() else {
             self.sweep_at = None;
@@ -32,8 +33,9 @@ impl Control {
         self.sweep_at = Some(self.sweep_at.map_or(at, |before| before.min(at)));
     }
 
-    /// Records a local use of a subscription. If the use in the metadata is old, the next sweep is
-    /// brought forward, because the controller expires subscriptions by the metadata.
+    /// Notes that a subscription was used on this node. Brings the next sweep forward if the
+    /// last-use time in the metadata is stale, because the controller expires subscriptions based
+    /// on that time.
     pub(super) fn record_use(&mut self, id: SubscriptionId, now: Now) {
         let at = self.clock.at(now);
         let subscription = self.view.subscriptions.get(&id);
@@ -46,7 +48,7 @@ impl Control {
         self.last_used.insert(id, at);
     }
 
-    /// Proposes to record recent uses and to delete expired subscriptions.
+    /// Proposes metadata changes that update last-use times and delete expired subscriptions.
     pub(super) fn sweep(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
         let at = self.clock.at(now);
         // Another node may know of a use that it has not recorded yet. Only the controller deletes,
@@ -89,7 +91,8 @@ impl Control {
     }
 }
 
-/// Returns the resolution at which use is recorded for this lifetime, in milliseconds.
+/// Returns the resolution of the last-use time for a subscription with this lifetime, in
+/// milliseconds.
 fn resolution_ms(expires: Duration) -> u64 {
     (expires / LIFETIME_PARTS).as_millis() as u64
 }

@@ -15,12 +15,13 @@ use crate::zoo::{Bug, planted};
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 /// The maximum round trip of a heartbeat whose clock readings are still used.
 const RESPONSE_AGE_MAX: Duration = Duration::from_secs(2);
-/// The time for which a node assumes an active controller after one last responded.
+/// How long after the active controller's last response a node still assumes that the cluster has
+/// one.
 const CONTROLLER_SEEN_AGE_MAX: Duration = Duration::from_secs(3);
 /// The interval between corrections of cluster time.
 const CORRECTION_INTERVAL: Duration = Duration::from_secs(1);
-/// The smallest difference that is corrected, in microseconds. Network latency is about as
-/// uncertain.
+/// The smallest error in cluster time that is corrected, in microseconds. Smaller errors are within
+/// the uncertainty of network latency.
 const DIFFERENCE_MIN: u64 = 1_000;
 
 impl Control {

@@ -65,8 +65,8 @@ pub struct ControlInit {
 
 /// The control state machine.
 ///
-/// Invariants, checked by `check`: (1) the view's invariants hold; (2) the limits on pending
-/// requests hold, and so do the controller's.
+/// Invariants, checked by `check`: (1) the metadata view's invariants hold; (2) pending requests
+/// and the controller's state are within their limits.
 #[derive(Debug)]
 pub struct Control {
     registration: Registration,
@@ -106,7 +106,8 @@ pub struct Control {
     last_used: BTreeMap<SubscriptionId, WallTime>,
     /// The time of the next sweep for expired subscriptions.
     sweep_at: Option<Time>,
-    /// The first sweep of the current period in which this node is the active controller.
+    /// The time of this node's first expiry sweep since it last became the active controller. The
+    /// grace period before it deletes subscriptions starts then.
     expiring_since: Option<WallTime>,
     /// The number of messages from other nodes that were invalid or stale.
     ignored: u64,
@@ -186,8 +187,8 @@ impl Control {
         }
     }
 
-    /// Handles a snapshot that replaces changes this node has not seen individually. Clients whose
-    /// changes were among them get an unknown outcome at their deadline.
+    /// Installs a metadata snapshot, which skips over individual changes. Clients waiting for a
+    /// skipped change get an unknown outcome at their deadline.
     fn on_snapshot_installed(
         &mut self,
         view: Arc<View>,

@@ -34,7 +34,7 @@ pub(super) struct PendingRegistration {
     attempts: usize,
     /// The time of the first transient rejection.
     rejected_since: Option<Time>,
-    /// The time at which the wait for cluster time began.
+    /// The time at which this boot began waiting to learn cluster time.
     time_wait_since: Option<Time>,
     /// Whether cluster time is known.
     has_time: bool,
@@ -58,7 +58,7 @@ impl Control {
     }
 
     /// Starts serving once the metadata shows this boot as registered and cluster time is known.
-    /// Returns whether this call started it.
+    /// Returns `true` if serving began in this call.
     pub(super) fn try_start(&mut self, now: Now, effects: &mut Vec<ControlEffect>) -> bool {
         if self.joining.serving || !is_registered(&self.view, &self.registration) {
             return false;
@@ -214,7 +214,8 @@ impl Control {
         effects.push(ControlEffect::Send { to: from.0, run: Some(from.1), message });
     }
 
-    /// Responds to the pending join requests that the latest view has decided.
+    /// Responds to the pending join requests that the latest metadata view shows as accepted or
+    /// rejected.
     pub(super) fn complete_joins(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
         let time = self.known_time(now);
         for (disk, boot, requester, outcome) in self.controller.take_decided_joins(&self.view, time)

@@ -29,8 +29,8 @@ pub(super) struct ReplicaRequests {
     /// ISR changes that were proposed but are not in the view yet. A Raft leader change may lose
     /// them.
     proposed: BTreeMap<PartitionId, IsrChange>,
-    /// ISR members that have lost acknowledged entries, each with the epoch of detection and the
-    /// time of the next report.
+    /// ISR members that have lost acknowledged entries, each with the leader epoch in which the
+    /// loss was detected and the time of the next report.
     corrupt: BTreeMap<(PartitionId, DiskId), (Epoch, Time)>,
 }
 
@@ -77,8 +77,8 @@ impl Control {
         effects.push(ControlEffect::Propose(Change::Adjust { by, adjustments: isr_changes }));
     }
 
-    /// Requeues the proposals that the previous Raft leader may have lost, unless a newer one is
-    /// queued.
+    /// Requeues the ISR changes that the previous Raft leader may have lost, except for partitions
+    /// that already have a newer change queued.
     pub(super) fn requeue_proposals(&mut self) {
         let ReplicaRequests { queued, proposed, propose_at, .. } = &mut self.replicas;
         for (partition, isr_change) in std::mem::take(proposed) {

@@ -14,7 +14,7 @@ use crate::cluster::metadata::{IsrMember, Partition};
 use crate::ids::{PartitionId, RequestId};
 use crate::time::{Now, Time};
 
-/// The time limit for other nodes to take over.
+/// The time limit for other nodes to take over this node's leaderships.
 pub const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval between shutdown announcements.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(200);
@@ -26,7 +26,8 @@ const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The state of a controlled shutdown.
 #[derive(Debug)]
 pub(super) struct ControlledShutdown {
-    /// The request that waits for the handover; `None` once it has its response.
+    /// The shutdown request that waits for the leadership handover; `None` once it has been
+    /// answered.
     request: Option<RequestId>,
     deadline: Time,
     /// The time of the next drain poll or announcement.
@@ -139,7 +140,8 @@ impl Control {
         leader == Some(self.registration.disk) && status.voters.len() > 1
     }
 
-    /// Returns whether other nodes have taken over everything that they can.
+    /// Returns whether every leadership that can move to another node has moved, so that this node
+    /// may exit.
     fn is_handed_over(&self) -> bool {
         let (me, view) = (self.registration.disk, &self.view);
         if !is_registered(view, &self.registration) || view.nodes.len() == 1 {
@@ -162,7 +164,7 @@ impl Control {
             && !view.held_by(me).any(|held| blocks_shutdown(held))
     }
 
-    /// Returns the next time at which the shutdown needs attention.
+    /// Returns the time of the controlled shutdown's next timer.
     pub(super) fn shutdown_wakeup(&self) -> Option<Time> {
         let shutdown = self.shutdown.as_ref()?;
         let next = if shutdown.draining.is_some() { shutdown.retry_at } else { shutdown.deadline };

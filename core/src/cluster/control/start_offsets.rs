@@ -16,7 +16,8 @@ use crate::time::{Now, Time};
 
 /// The retry interval for start offset requests.
 const QUERY_RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// The time for which a remote waiter is kept. Its node retries sooner than that.
+/// How long another node's start offset request stays pending here. The requester retries sooner
+/// than that.
 const REMOTE_WAITER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of remote waiters, each of which is one node and one subscription.
 pub(super) const REMOTE_WAITERS_MAX: usize = 1_024;
@@ -65,12 +66,13 @@ impl CommittedStarts {
 #[derive(Debug)]
 pub(super) struct RemoteWaiter {
     request: SubscriptionPartitions,
-    /// The time by which the node has either retried or given up.
+    /// The time at which this request expires. By then the requester has retried or given up.
     until: Time,
 }
 
 impl Control {
-    /// Queries the remote partition leaders of each pending subscribe request that is due.
+    /// Asks remote partition leaders whether they have committed the start offset, for each pending
+    /// subscribe request whose next query is due.
     pub(super) fn query_starts(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
         let (view, committed, me) = (&self.view, &self.committed_starts, self.registration.disk);
         for waiting in self.pending_subscribes.values_mut() {
@@ -137,7 +139,8 @@ impl Control {
         request.partitions.iter().copied().filter(has).collect()
     }
 
-    /// Responds to the remote waiters of a subscription whose partitions have now all committed.
+    /// Responds to other nodes' start offset requests for a subscription, once all partitions that
+    /// they asked about have committed the start offset.
     pub(super) fn notify_remote_waiters(
         &mut self,
         id: &SubscriptionId,

@@ -14,7 +14,7 @@ use crate::zoo::{Bug, planted};
 
 /// The maximum number of pending registrations.
 pub const JOINS_MAX: usize = 1_000;
-/// The time for which a pending registration is kept. By then its node has retried.
+/// How long a pending registration is kept. The joining node retries sooner than that.
 const PENDING_JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The recipient of a registration's outcome.
@@ -184,7 +184,8 @@ impl Controller {
     }
 }
 
-/// Returns the success outcome if this boot is already registered. Any node may send it.
+/// Returns a successful outcome if the metadata already has this registration. Any node, not only
+/// the Raft leader, may send that outcome.
 pub(in crate::cluster) fn outcome_if_registered(
     view: &View,
     registration: &Registration,

@@ -41,8 +41,8 @@ use voters::Peer;
 pub const QUORUM_AGE_MAX: Duration = Duration::from_millis(600);
 /// The interval at which the controller checks sessions.
 pub const TICK: Duration = Duration::from_millis(50);
-/// The time for which the first expired session waits for others, so that one change covers all.
-/// The last heartbeats of nodes that failed together lie within one heartbeat interval.
+/// How long the controller waits after a session expires, so that one metadata change covers all
+/// nodes that failed together. Their last heartbeats lie within one heartbeat interval.
 const FAILURE_BATCH_WINDOW: Duration = Duration::from_millis(200);
 /// The time without heartbeats after which a voter is replaced.
 pub const VOTER_LOST: Duration = Duration::from_secs(30);
@@ -142,7 +142,8 @@ impl Controller {
         self.sessions.sync_with_view(view, now);
     }
 
-    /// Compensates for this machine having been woken `late`.
+    /// Extends node sessions if the controller's timer fired late, so that its own stall does not
+    /// expire them.
     pub(super) fn on_late_wake(&mut self, late: Duration, now: Now) {
         if late > LATENESS_MAX {
             self.sessions.extend(late, now);
@@ -222,7 +223,7 @@ impl Controller {
         self.reconfigure(view, now, effects);
     }
 
-    /// Records a decision as pending. Returns `false` if it already is.
+    /// Records a decision as pending. Returns `false` if it was already pending.
     fn mark_pending(&mut self, decision: Decision, now: Now) -> bool {
         let is_new = !self.pending.contains_key(&decision);
         if is_new {

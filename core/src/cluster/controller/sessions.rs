@@ -11,12 +11,14 @@ use crate::zoo::{Bug, planted};
 
 /// The session timeout: the time without heartbeats after which a node counts as failed.
 pub const SILENCE_MAX: Duration = Duration::from_millis(1_500);
-/// The maximum wake-up delay of this machine before sessions are extended to compensate.
+/// The longest timer delay that the controller ignores. After a longer stall it extends all
+/// sessions.
 pub const LATENESS_MAX: Duration = Duration::from_millis(300);
 /// The time for which a node that was down must send heartbeats to count as recovered.
 pub const STEADY_MIN: Duration = Duration::from_secs(1);
-/// The maximum age of a fresh heartbeat. A new leader may have received a dead node's last
-/// heartbeat later than the leader that declared it failed.
+/// The maximum age at which a heartbeat counts as fresh. The limit is needed because a new Raft
+/// leader may have received a dead node's last heartbeat later than the leader that declared it
+/// failed.
 const FRESH_MAX: Duration = Duration::from_millis(600);
 
 /// The heartbeat state of one node.
@@ -27,7 +29,7 @@ pub(super) struct Session {
     /// The time of the last heartbeat, or initially of the session's creation.
     last_heartbeat: Time,
     /// The start of the current unbroken run of heartbeats; `None` until the first heartbeat after
-    /// the session's creation or after a stall of this machine.
+    /// the session's creation or after a controller stall.
     since: Option<Time>,
     /// The last metadata change that the node has applied.
     pub(super) applied: ChangeIndex,
@@ -87,8 +89,8 @@ impl Sessions {
         self.sync_with_view(view, now);
     }
 
-    /// Extends all sessions after this machine was woken `late`, because heartbeats may be queued.
-    /// The extension does not make any node steady.
+    /// Extends all sessions by `late` after a controller stall, because heartbeats may still be
+    /// queued. The extension does not count towards a node's recovery (`is_steady`).
     pub(super) fn extend(&mut self, late: Duration, now: Now) {
         for session in self.sessions.values_mut() {
             session.last_heartbeat =
@@ -97,8 +99,8 @@ impl Sessions {
         }
     }
 
-    /// Records a heartbeat and returns whether it counted. Only the registered boot counts: any
-    /// other may come from a copied directory.
+    /// Records a heartbeat, and returns whether it was accepted. Only the node's registered boot is
+    /// accepted: any other may be running on a copied data directory.
     pub(super) fn on_heartbeat(
         &mut self,
         (disk, boot): (DiskId, Boot),

@@ -15,7 +15,8 @@ pub(super) struct Peer {
     pub(super) zone: String,
     /// The node has a live session.
     pub(super) is_live: bool,
-    /// The node has a fresh heartbeat. A session reveals a failure about a second later.
+    /// The node has a fresh heartbeat. This detects a failure about a second sooner than session
+    /// expiry.
     pub(super) is_fresh: bool,
     /// The node has had no session for so long that it should be replaced as a voter.
     pub(super) is_lost: bool,
@@ -100,8 +101,8 @@ impl VoterPlanner<'_> {
         candidates.min_by_key(|peer| (zones[&*peer.zone], peer.id))
     }
 
-    /// Returns the voter to remove first: leaving, lost, unresponsive, or in the zone with the most
-    /// voters.
+    /// Returns the voter to remove first. The order is: being decommissioned, long unreachable,
+    /// unresponsive, then a follower in the zone with the most voters.
     fn worst_voter(&self, voters: &BTreeSet<NodeId>) -> Option<&Peer> {
         let zones = self.zones(voters);
         let voting = self.peers.iter().filter(|peer| voters.contains(&peer.id));
@@ -119,7 +120,7 @@ impl VoterPlanner<'_> {
         voters
     }
 
-    /// Adds as many voters as are available, up to an odd number.
+    /// Adds eligible nodes as voters, up to `wanted`, stopping at an odd number of voters.
     fn grow(&self, mut voters: BTreeSet<NodeId>, wanted: usize) -> BTreeSet<NodeId> {
         let most = wanted.min(voters.len() + self.candidates(&voters).len());
         let size = most - usize::from(most.is_multiple_of(2));
@@ -130,9 +131,10 @@ impl VoterPlanner<'_> {
         voters
     }
 
-    /// Replaces one leaving or lost voter. An unresponsive voter is replaced before a leaving one
-    /// that still responds. Without both, the majority would depend on the new voter, which may
-    /// have just failed.
+    /// Replaces one voter that is being decommissioned or has long been unreachable.
+    ///
+    /// An unresponsive voter is replaced before a leaving one that still responds. In the other
+    /// order, the majority would depend on the new voter, which may have just failed.
     fn replace(&self, voters: &BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
         let worst = self.worst_voter(voters).filter(|worst| worst.is_gone || worst.is_lost)?;
         let mut unresponsive =

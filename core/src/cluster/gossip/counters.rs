@@ -58,7 +58,7 @@ pub struct GossipCounters {
     pub datagrams_out: u64,
     /// Bytes sent in datagrams.
     pub bytes_out: u64,
-    /// Exchanges that this node started.
+    /// Exchanges (gossip requests over a stream) that this node started.
     pub exchanges: u64,
     /// Exchanges that got no response.
     pub exchanges_failed: u64,
@@ -70,11 +70,11 @@ pub struct GossipCounters {
     pub probes_by_stream: u64,
     /// Suspicions opened on this node, by its own probe or by an update.
     pub suspicions: u64,
-    /// Updates about this node that it refuted.
+    /// Updates about this node that it refuted by raising its incarnation.
     pub refutations: u64,
     /// Members that this node declared failed.
     pub verdicts: u64,
-    /// Wake-ups so late that timeouts were extended.
+    /// Stalls of this process that were long enough to extend probe and suspicion timeouts.
     pub late_wakes: u64,
     /// Dropped messages by reason, in the order of [`DropReason::ALL`].
     pub dropped: [u64; 12],

@@ -1,4 +1,4 @@
-//! Gossip message formats: datagrams, and the requests and responses of exchanges.
+//! Gossip message formats: datagrams, and the requests and responses exchanged over streams.
 
 use core::net::SocketAddr;
 
@@ -51,7 +51,7 @@ pub(super) enum DatagramKind {
         /// The target's address.
         address: SocketAddr,
     },
-    /// A helper's response that the target did not respond to it either.
+    /// A helper's report that its indirect probe of the target timed out.
     Nack {
         /// The sequence number of the request.
         number: u64,
@@ -71,12 +71,13 @@ pub(super) struct Datagram {
     pub updates: Vec<MemberUpdate>,
 }
 
-/// The request of an exchange.
+/// A gossip request sent over a stream, to compare or synchronize membership views.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) enum ExchangeRequest {
     /// Requests only the header, to compare view hashes.
     Compare,
-    /// Sends one page of the sender's view, and requests the receiver's page from the same disk id.
+    /// Sends one page of the sender's member list, and requests the receiver's page that starts at
+    /// the same disk id.
     Page {
         /// The disk id at which the page starts.
         from: DiskId,
@@ -87,7 +88,7 @@ pub(super) enum ExchangeRequest {
     },
 }
 
-/// The response of an exchange.
+/// The response to an [`ExchangeRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) enum ExchangeResponse {
     /// The response to `Compare`. The header carries the view hash.

@@ -19,8 +19,8 @@ use crate::ids::DiskId;
 use crate::state_machine::InvariantViolation;
 use crate::time::Time;
 
-/// The maximum number of pending second pushes. There is one per push window, and each waits for
-/// two windows.
+/// The maximum number of pending second pushes. At most one is queued per push window, and each is
+/// sent two windows later.
 pub(super) const SECOND_PUSHES_MAX: usize = 8;
 /// The maximum size of a datagram without its updates, in bytes: envelope, format, header, kind and
 /// count.
@@ -105,7 +105,9 @@ impl Dissemination {
         }
         Err(InvariantViolation {
             invariant: "BoundsHold",
-            detail: format!("inconsistent dissemination state: {self:?}"),
+            detail: format!(
+                "the dissemination queues exceed their limits or disagree with each other: {self:?}"
+            ),
         })
     }
 }
@@ -181,8 +183,8 @@ impl Gossip {
         self.dissemination.round_at = more.then_some(now + self.thresholds.gossip_interval);
     }
 
-    /// Returns as many updates as fit in a datagram beside `reserved_bytes`, and counts each as
-    /// sent `times` more times.
+    /// Returns as many pending updates as fit in a datagram after `reserved_bytes`, and adds
+    /// `times` to the transmission count of each.
     pub(super) fn take_piggyback(
         &mut self,
         times: u32,

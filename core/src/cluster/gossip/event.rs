@@ -82,6 +82,6 @@ pub enum GossipEffect {
     Show(Arc<Members>),
     /// Notify listeners of a member's state change.
     Event(MemberEvent),
-    /// The departure was announced, so the node may stop.
+    /// Report that this node's departure has been announced, so the process may stop.
     Departed,
 }

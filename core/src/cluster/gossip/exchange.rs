@@ -1,8 +1,8 @@
-//! Anti-entropy: two nodes exchange their full views over a stream, page by page.
+//! Anti-entropy: in an exchange, two nodes swap their full membership views over a stream, page by
+//! page.
 //!
-//! A joining node starts with an exchange, and views that keep differing are repaired by one.
-//! Failed members and seeds that are not members are also contacted periodically, so that a
-//! partitioned cluster heals.
+//! Exchanges run when a node joins and when two views keep differing. Failed members and seeds that
+//! are not members are also contacted periodically, so that a partitioned cluster heals.
 
 use core::net::SocketAddr;
 use std::collections::{BTreeMap, BTreeSet};
@@ -70,7 +70,8 @@ pub(super) struct Exchanges {
     contacts: Vec<SocketAddr>,
     /// The time of the next periodic view comparison.
     compare_at: Time,
-    /// The time of the next attempt to reach a lost address.
+    /// The time of the next attempt to reach a failed member, or a contact that is not a live
+    /// member.
     reconnect_at: Time,
     /// The time at which a peer's view first differed from this node's. Reset when this node's view
     /// changes.
@@ -129,7 +130,10 @@ impl Exchanges {
         }
         Err(InvariantViolation {
             invariant: "BoundsHold",
-            detail: format!("too many (exchanges, contacts): {sizes:?}"),
+            detail: format!(
+                "pending exchanges or contact addresses exceed their limit; (exchanges, \
+                 contacts) = {sizes:?}"
+            ),
         })
     }
 }

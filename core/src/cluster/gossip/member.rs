@@ -27,7 +27,8 @@ const RESPONSE_SAMPLES: u32 = 8;
 pub struct Incarnation {
     /// The member's boot.
     pub boot: Boot,
-    /// Raised only by the member itself, to refute a suspicion or failure.
+    /// A counter that only the member itself raises, to refute a report that it is suspect or
+    /// failed.
     pub counter: u64,
 }
 

@@ -61,7 +61,8 @@ pub use probe::{HEALTH_MAX, RELAYS_MAX};
 pub use table::{MEMBERS_MAX, RETIRED_MAX, TOMBSTONES_MAX};
 pub use thresholds::Thresholds;
 
-/// The wake-up delay above which missing responses are blamed on this process.
+/// The timer delay above which this process counts as stalled, so that missing responses are not
+/// blamed on peers.
 const LATE_MAX: Duration = Duration::from_millis(50);
 /// The interval for publishing measurements (response times, load) when no member has changed.
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(5);
@@ -304,8 +305,8 @@ impl Gossip {
         }
     }
 
-    /// Returns the updates to piggyback on an ack. If the prober is considered failed or left, that
-    /// update is included, because the prober may not know.
+    /// Returns the updates to piggyback on an ack. If this node considers the prober failed or
+    /// left, they include that state, because the prober may not know it.
     fn updates_for_ack(&mut self, prober: DiskId) -> Vec<MemberUpdate> {
         let accusation = match (self.table.get(prober), self.table.tombstone(prober)) {
             (Some(member), _) if !member.state().is_live() => Some(MemberUpdate::of(member, &[])),

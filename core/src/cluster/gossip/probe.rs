@@ -63,7 +63,7 @@ pub(super) struct Prober {
     number: u64,
     /// The Lifeguard health score. 0 is healthy; each step adds one interval between probes.
     health: u32,
-    /// Sorted by sequence number and by time.
+    /// Indirect probes in progress on behalf of other nodes, sorted by sequence number and by time.
     relays: VecDeque<Relay>,
     round_trips: RoundTrips,
 }
@@ -119,7 +119,10 @@ impl Prober {
         }
         Err(InvariantViolation {
             invariant: "BoundsHold",
-            detail: format!("inconsistent probe state: {self:?}"),
+            detail: format!(
+                "relayed probes are out of order, or a probe queue or the health score exceeds \
+                 its limit: {self:?}"
+            ),
         })
     }
 }

@@ -29,7 +29,7 @@ impl RoundTrips {
         self.recent.push_back((number, target, now));
     }
 
-    /// Measures an acknowledgement that came from the probe's target itself.
+    /// Records the round-trip time of an ack that came directly from the probe's target.
     pub(super) fn on_ack(&mut self, number: u64, from: DiskId, now: Time, timeout: Duration) {
         let at = self.recent.iter().position(|probe| (probe.0, probe.1) == (number, from));
         let Some((_, _, sent)) = at.and_then(|at| self.recent.remove(at)) else { return };
@@ -44,7 +44,8 @@ impl RoundTrips {
         }
     }
 
-    /// Returns the round trip to a member; zero if it is near or was not measured.
+    /// Returns the round-trip time to a member; zero if it is within the direct probe timeout or
+    /// was not measured.
     pub(super) fn to(&self, member: DiskId) -> Duration {
         self.slow.get(&member).copied().unwrap_or_default()
     }

@@ -16,7 +16,7 @@ use crate::state_machine::InvariantViolation;
 use crate::time::Time;
 use crate::zoo::{Bug, planted};
 
-/// An open suspicion.
+/// A suspicion that a member has failed, neither refuted nor timed out yet.
 #[derive(Debug)]
 struct Suspicion {
     incarnation: Incarnation,
@@ -88,7 +88,11 @@ impl Suspicions {
         if due == self.due && within_limits {
             return Ok(());
         }
-        let detail = format!("inconsistent suspicions: open {:?}, due {:?}", self.open, self.due);
+        let detail = format!(
+            "a suspicion has an invalid number of accusers or does not match its timer: \
+             suspicions {:?}, timers {:?}",
+            self.open, self.due
+        );
         Err(InvariantViolation { invariant: "BoundsHold", detail })
     }
 }
@@ -114,7 +118,7 @@ impl Gossip {
         }
     }
 
-    /// Opens a suspicion.
+    /// Starts the suspicion timer for a member that missed a probe.
     pub(super) fn open_suspicion(&mut self, disk: DiskId, incarnation: Incarnation, by: &[DiskId]) {
         self.counters.suspicions += 1;
         let since = self.now.since_start;

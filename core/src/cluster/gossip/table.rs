@@ -136,8 +136,8 @@ impl MemberTable {
         gone.filter(|member| member.state() == MemberState::Failed)
     }
 
-    /// Applies an update about another member. The higher incarnation wins, and within one
-    /// incarnation the worse state (SWIM, Das et al. 2002, section 4.2).
+    /// Applies an update about another member. The higher incarnation wins; at equal incarnations,
+    /// the less healthy state wins (SWIM, Das et al. 2002, section 4.2).
     pub(super) fn apply(&mut self, update: &MemberUpdate, now: Now) -> UpdateOutcome {
         assert!(update.disk != self.own, "updates about this node are handled by the caller");
         if self.retired.contains(&update.disk) {
@@ -311,7 +311,10 @@ impl MemberTable {
         }
         let sizes = (self.members.len(), self.tombstones.len(), self.retired.len());
         if sizes.0 > MEMBERS_MAX || sizes.1 > TOMBSTONES_MAX || sizes.2 > RETIRED_MAX {
-            return violation(format!("too many (members, tombstones, retired ids): {sizes:?}"));
+            return violation(format!(
+                "the member table exceeds a size limit; (members, tombstones, retired ids) = \
+                 {sizes:?}"
+            ));
         }
         if self.tombstones.len() != self.tombstone_order.len() {
             return violation(format!(

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-/// The progress from the longest to the shortest suspicion timeout, in thousandths:
-/// `log(received + 1) / log(needed + 1)`. Rows are the confirmations needed, from one; columns are
-/// those received, from zero.
+/// The fraction by which confirmations move the suspicion timeout from its maximum to its minimum,
+/// in thousandths: `log(received + 1) / log(needed + 1)`. Rows are the confirmations needed, from
+/// one; columns are those received, from zero.
 const CONFIRMED: [[u64; 4]; 3] =
     [[0, 1_000, 1_000, 1_000], [0, 631, 1_000, 1_000], [0, 500, 792, 1_000]];
 
@@ -17,7 +17,7 @@ pub struct Thresholds {
     pub direct_timeout: Duration,
     /// The additional timeout for indirect probes.
     pub indirect_timeout: Duration,
-    /// The number of helpers for indirect probes.
+    /// The number of peers asked to probe an unresponsive member indirectly.
     pub indirect: usize,
     /// The minimum suspicion timeout in probe intervals, for a cluster of up to ten nodes.
     pub suspicion_factor: u32,

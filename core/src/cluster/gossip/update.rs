@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use super::member::{Description, Incarnation, Member, MemberState};
 use crate::ids::DiskId;
 
-/// The maximum number of accusers in a suspicion: the first one, and those whose confirmation
-/// counts.
+/// The maximum number of nodes listed as suspecting a member: the first accuser, plus the
+/// confirmations that can shorten the timeout.
 pub(super) const ACCUSERS_MAX: usize = 4;
 /// The maximum size of an update's fixed part, in bytes: disk id, boot, counter, state and
 /// description flag.
@@ -22,7 +22,7 @@ const ACCUSER_BYTES_MAX: usize = 17;
 pub(super) enum ReportedState {
     /// The member responds.
     Healthy,
-    /// These nodes could not reach the member.
+    /// The member is suspect: the listed nodes could not reach it.
     Suspect(Vec<DiskId>),
     /// The member did not refute a suspicion in time.
     Failed,

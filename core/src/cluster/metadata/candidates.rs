@@ -1,4 +1,4 @@
-//! Builds the input of replica placement from the metadata.
+//! Selects the candidate nodes for replica placement from the metadata.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,8 +7,8 @@ use super::{Node, View};
 use crate::cluster::placement::{Candidate, Candidates, WeightedLoad, are_even};
 use crate::ids::DiskId;
 
-/// Returns whether replicas and leaderships are balanced, to within one, over the nodes that accept
-/// partitions.
+/// Returns whether replica and leader counts are balanced, to within one, across the nodes that
+/// accept new replicas.
 #[must_use]
 pub fn is_even(view: &View) -> bool {
     let candidates = Candidates::of(view);

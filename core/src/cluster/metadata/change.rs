@@ -18,13 +18,13 @@ use crate::ids::{
 use crate::level::{BASE_LEVEL, SETTINGS_LEVEL, Versioned};
 use crate::time::WallTime;
 
-/// The request that waits for a change: its node, boot and request id.
+/// Identifies the client request that waits for a metadata change, by node, boot and request id.
 pub type Requester = (DiskId, Boot, RequestId);
 
 /// The highest feature level that this version supports. It rises with each change, message or rule
 /// that older versions do not know.
 pub const FEATURE_LEVEL: u32 = 3;
-/// The default capacity of a node.
+/// The default capacity (placement weight) of a node.
 pub const CAPACITY_NORMAL: u32 = 100;
 
 /// The maximum number of [`PartitionChange`]s in one change.
@@ -39,7 +39,8 @@ pub struct Registration {
     pub disk: DiskId,
     /// The node's boot.
     pub boot: Boot,
-    /// A random id of this process. It distinguishes copies of a directory that have the same boot.
+    /// A random id of this process. It distinguishes processes that start from copies of one data
+    /// directory, and so have the same boot number.
     pub run: u64,
     /// The node's display name.
     pub name: String,
@@ -71,8 +72,8 @@ pub enum Leaving {
     GivenUp,
 }
 
-/// The controller's change to one partition. An otherwise empty change marks the partition as
-/// frozen.
+/// The controller's change to one partition. A change with no new leader and only empty lists marks
+/// the partition as frozen (below minimum ISR).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PartitionChange {
     /// The partition.
@@ -96,12 +97,12 @@ pub struct PartitionChange {
     pub dropped: Vec<DiskId>,
 }
 
-/// A replica that joins the ISR, or whose state in it improves.
+/// A replica that joins the ISR, or an ISR member whose [`IsrState`] improves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct IsrAddition {
     /// The node.
     pub disk: DiskId,
-    /// The boot that acknowledged the committed entries.
+    /// The boot of the node in which the replica acknowledged the committed entries.
     pub boot: Boot,
     /// The replica's new state.
     pub standing: IsrState,
@@ -194,16 +195,16 @@ pub enum Change {
     },
     /// Marks a batch of nodes as down.
     Fail {
-        /// The unresponsive boots.
+        /// The unresponsive nodes, each with the boot that failed.
         nodes: Vec<(DiskId, Boot)>,
-        /// The cluster time of the detection.
+        /// The cluster time at which the failure was detected.
         at: WallTime,
         /// The resulting partition changes, as many as fit in one change.
         rulings: Vec<PartitionChange>,
     },
     /// Marks nodes as up again after their heartbeats have resumed.
     Revive {
-        /// The recovered boots.
+        /// The recovered nodes, each with its boot.
         nodes: Vec<(DiskId, Boot)>,
     },
     /// Raises the feature level. Does nothing unless every node supports it.
@@ -254,7 +255,8 @@ pub enum Change {
     DeleteTopic {
         /// The topic's name.
         name: TopicName,
-        /// The topic's first partition, which distinguishes it from a re-created topic.
+        /// The id of the topic's first partition. It distinguishes the topic from one re-created
+        /// under the same name.
         first: PartitionId,
         /// The request that waits for the deletion.
         asked: Option<Requester>,
@@ -272,7 +274,7 @@ pub enum Change {
     },
     /// Records the use of subscriptions, which postpones their expiry.
     Used {
-        /// The subscriptions.
+        /// The subscriptions that were used.
         subscriptions: Vec<SubscriptionId>,
         /// The cluster time of the use.
         at: WallTime,
@@ -292,7 +294,7 @@ pub enum Change {
     },
     /// Records that the disks of nodes are full, or have free space again.
     Fill {
-        /// The boots that reported it.
+        /// The reporting nodes, each with its boot.
         nodes: Vec<(DiskId, Boot)>,
         /// Whether the disks are full.
         is_full: bool,
@@ -300,7 +302,7 @@ pub enum Change {
     /// Unsafe recovery: one node continues without a quorum, although the lost nodes may have
     /// committed changes that it lacks. This change is written to the log without consensus.
     Succeed {
-        /// The nodes to retire, along with any data that only they have.
+        /// The lost nodes to retire. Data that only they have is given up.
         lost: Vec<DiskId>,
     },
     /// Replaces lost partitions, which no disk holds any more, with new ones. Other partitions are
@@ -315,7 +317,8 @@ pub enum Change {
     Archive {
         /// The marker of the new store.
         store: StoreMark,
-        /// The expected current marker. The change does nothing if the marker differs.
+        /// The marker of the object store being replaced. The change does nothing if the cluster's
+        /// current marker differs.
         instead_of: Option<StoreMark>,
     },
     /// Writes or removes settings, all or none; see
@@ -338,7 +341,7 @@ pub enum Change {
     UpdateSubscription {
         /// The subscription's id.
         id: SubscriptionId,
-        /// The change that created it.
+        /// The change that created the subscription.
         created: ChangeIndex,
         /// The settings to change.
         patch: DeliveryPatch,

@@ -28,7 +28,9 @@ impl View {
             );
         }
         if let Some(key) = self.settings.keys().find(|key| !self.has_scope(&key.scope)) {
-            return Err(format!("(11) the owner of {key:?} does not exist"));
+            return Err(format!(
+                "(11) setting {key:?} belongs to a topic or subscription that does not exist"
+            ));
         }
         self.check_subscriptions()
     }

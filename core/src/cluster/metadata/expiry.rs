@@ -10,7 +10,8 @@ use crate::cluster::subscription::Subscription;
 use crate::ids::SubscriptionId;
 use crate::time::WallTime;
 
-/// The subscriptions that can expire, in two orders. It is derived, and not stored.
+/// An index of the subscriptions that can expire, ordered by lifetime and by expiry time. It is
+/// derived from the subscriptions, and not stored in snapshots.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(super) struct ExpiryIndex {
     by_lifetime: OrdSet<(Duration, SubscriptionId)>,

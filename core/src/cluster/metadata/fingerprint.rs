@@ -1,5 +1,5 @@
-//! An incremental hash by which views are compared. Its cost is proportional to the difference from
-//! the previously hashed view.
+//! An incremental hash for comparing metadata views. Hashing a view costs time in proportion to its
+//! difference from the previously hashed view.
 
 use std::hash::{Hash, Hasher as _};
 
@@ -17,7 +17,8 @@ use crate::digest::Digest;
 #[derive(Clone, Debug, Default)]
 pub struct Fingerprint {
     view: View,
-    /// The sums for nodes, retired disk ids, topics, partitions, subscriptions and settings.
+    /// The sums of the entry hashes of each map: nodes, retired disk ids, topics, partitions,
+    /// subscriptions and settings.
     sums: [u64; 6],
 }
 

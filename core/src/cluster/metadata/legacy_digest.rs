@@ -40,7 +40,8 @@ pub(super) fn of(view: &View) -> u64 {
         .finish()
 }
 
-/// Hashes each entry by itself, and adds the hashes.
+/// Hashes each entry separately and sums the hashes, so that the order of the entries does not
+/// matter.
 fn sum<T>(
     entries: impl IntoIterator<Item = T>,
     feed: impl Fn(DigestWriter, T) -> DigestWriter,

@@ -172,8 +172,8 @@ impl View {
         }
     }
 
-    /// Returns the partition of `topic` whose range contains `slot`. The slot costs a hash, so it
-    /// is computed only if the topic has more than one partition.
+    /// Returns the partition of `topic` whose key-hash range contains `slot`. Computing `slot`
+    /// requires hashing, so it is called only if the topic has more than one partition.
     #[must_use]
     pub fn partition_at(
         &self,
@@ -213,7 +213,8 @@ impl View {
         self.last_partition
     }
 
-    /// Returns whether this partition id was assigned and no longer exists. Ids are never reused.
+    /// Returns whether the partition with this id once existed and was deleted. Ids are never
+    /// reused.
     #[must_use]
     pub fn has_deleted(&self, id: PartitionId) -> bool {
         self.has_known(id) && !self.partitions.contains_key(&id)
@@ -248,7 +249,7 @@ pub(crate) fn single_node_view() -> View {
     view
 }
 
-/// The registration of a boot of node 1.
+/// Returns the change that registers boot `boot` of node 1.
 #[cfg(test)]
 pub(crate) fn restarted(boot: u64) -> Change {
     let address = core::net::SocketAddr::from(([127, 0, 0, 1], 7946));

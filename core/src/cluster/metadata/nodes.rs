@@ -15,7 +15,7 @@ pub const NODES_MAX: usize = 1_000;
 /// The maximum number of retired disk ids. At the limit no further node is retired, so that a
 /// retired disk id is never mistaken for a new node.
 pub const RETIRED_MAX: usize = 100_000;
-/// The maximum capacity of a node.
+/// The maximum capacity (placement weight) of a node.
 pub const CAPACITY_MAX: u32 = 10_000;
 
 /// A registered node.
@@ -27,7 +27,8 @@ pub struct Node {
     pub name: String,
     /// The latest registered boot.
     pub boot: Boot,
-    /// A random id of the process. It distinguishes copies of a directory that have the same boot.
+    /// A random id of the process. It distinguishes processes that start from copies of one data
+    /// directory, and so have the same boot number.
     pub run: u64,
     /// The address for traffic between nodes.
     pub address: SocketAddr,
@@ -143,7 +144,7 @@ impl View {
         self.by_id.get(&id).copied()
     }
 
-    /// Returns whether this boot is the registered one.
+    /// Returns whether `boot` is the currently registered boot of node `disk`.
     #[must_use]
     pub fn has_registered(&self, disk: DiskId, boot: Boot) -> bool {
         self.nodes.get(&disk).is_some_and(|node| node.boot == boot)
@@ -202,14 +203,14 @@ impl View {
         }
     }
 
-    /// Retires a node if the cluster can spare it.
+    /// Retires a node, unless its partitions still need it; see [`View::can_spare`].
     pub(super) fn retire(&mut self, disk: DiskId, boot: Boot) {
         if self.has_registered(disk, boot) && self.can_spare(disk) {
             self.force_retire(disk);
         }
     }
 
-    /// Retires a node regardless of the data that it has. The last node is never retired.
+    /// Retires a node even if that loses data. The last node is never retired.
     pub(super) fn force_retire(&mut self, disk: DiskId) {
         if self.nodes.contains_key(&disk)
             && self.nodes.len() > 1
@@ -250,8 +251,8 @@ impl View {
         self.retired.insert(disk, Arc::new(retired));
     }
 
-    /// Starts decommissioning a node, unless it is the last one that stays. A running node cannot
-    /// be given up.
+    /// Starts decommissioning a node, unless all other nodes are leaving too. For a node that is
+    /// up, [`Leaving::GivenUp`] is reduced to [`Leaving::AtOnce`].
     pub(super) fn decommission(&mut self, disk: DiskId, how: Leaving) {
         let how = if self.is_up(disk) { how.min(Leaving::AtOnce) } else { how };
         let stays = |(other, node): (&DiskId, &Arc<Node>)| *other != disk && node.leaving.is_none();
@@ -261,7 +262,7 @@ impl View {
         }
     }
 
-    /// Marks these boots as down.
+    /// Marks each node as down, if the given boot is still its registered boot.
     pub(super) fn fail(&mut self, nodes: &[(DiskId, Boot)], at: WallTime) {
         let at = WallTime(at.0 ^ seat(Bug::DownByOwnClock) as u64);
         for &(disk, boot) in nodes {
@@ -271,7 +272,7 @@ impl View {
         }
     }
 
-    /// Marks these boots as up.
+    /// Marks each node as up, if the given boot is still its registered boot.
     pub(super) fn revive(&mut self, nodes: &[(DiskId, Boot)]) {
         for &(disk, boot) in nodes {
             if self.has_registered(disk, boot) {
@@ -284,7 +285,7 @@ impl View {
         }
     }
 
-    /// Sets the disk-full flag of these boots.
+    /// Sets or clears each node's disk-full flag, if the given boot is still its registered boot.
     pub(super) fn set_disk_full(&mut self, nodes: &[(DiskId, Boot)], is_full: bool) {
         for &(disk, boot) in nodes {
             if self.has_registered(disk, boot) {

@@ -22,8 +22,8 @@ use crate::zoo::{Bug, planted};
 
 /// The feature level from which partitions have more than one replica.
 pub const REPLICATION_LEVEL: u32 = 2;
-/// The maximum number of replicas of a partition: the maximum replication factor, and as many again
-/// during moves.
+/// The maximum number of replicas of a partition: twice the maximum replication factor, because old
+/// and new replicas coexist during moves.
 pub const REPLICAS_MAX: usize = 2 * OWNERS_MAX;
 
 /// The state of an ISR member's replica.
@@ -66,7 +66,7 @@ impl IsrMember {
             || self.standing == IsrState::Tail && planted(Bug::TailMayLead)
     }
 
-    /// Returns whether the member counts for commits while its node is up.
+    /// Returns whether the member's acknowledgements count towards commits while its node is up.
     #[must_use]
     pub fn counts(&self) -> bool {
         matches!(self.standing, IsrState::Whole | IsrState::Tail)
@@ -166,8 +166,8 @@ impl View {
         member.counts() && self.is_up(member.disk)
     }
 
-    /// Returns whether `set` is a valid ISR after a removal: it has enough live members, and one of
-    /// them is complete.
+    /// Returns whether `set` would be a valid ISR after a removal: it has at least `min_in_sync`
+    /// live members, and one of those has a complete replica.
     #[must_use]
     pub fn is_enough(&self, set: &[IsrMember], min_in_sync: u32) -> bool {
         let live = || set.iter().filter(|member| self.is_live(member));
@@ -345,8 +345,8 @@ impl View {
         next.frozen = live < next.in_sync.len() || next.frozen && planted(Bug::FrozenForGood);
     }
 
-    /// Recomputes the minimum ISR of these partitions after the node count or the topic's
-    /// configuration has changed.
+    /// Recomputes the minimum ISR size of the partitions in `ids` after the node count or their
+    /// topic's configuration has changed.
     pub(super) fn refresh_min_isr(&mut self, ids: &[PartitionId]) {
         for id in ids {
             let Some(before) = self.partitions.get(id) else { continue };
@@ -366,8 +366,8 @@ impl View {
         staying.take(OWNERS_MAX + 1).count()
     }
 
-    /// Recomputes every minimum ISR after a node has joined or started leaving. This matters only
-    /// while the node count can cap a replication factor.
+    /// Recomputes every partition's minimum ISR size after a node has joined or started leaving.
+    /// Does nothing if the cluster is too large for the node count to cap any replication factor.
     pub(super) fn refresh_all_min_isr(&mut self) {
         if self.staying_nodes() <= OWNERS_MAX && self.level >= REPLICATION_LEVEL {
             let ids: Vec<PartitionId> = self.partitions.keys().copied().collect();
@@ -417,7 +417,7 @@ impl View {
         can_remove
     }
 
-    /// Unfreezes the partitions that were waiting only for this node.
+    /// Unfreezes the partitions that could not commit only because this node was down.
     pub(super) fn unfreeze(&mut self, disk: DiskId) {
         let whole = |held: &Partition| held.in_sync.iter().all(|member| self.is_live(member));
         let frozen = self.held_by(disk).filter(|held| held.frozen && whole(held));

@@ -32,7 +32,7 @@ pub enum SettingScope {
 /// The key of a setting.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SettingKey {
-    /// The owner.
+    /// The cluster, topic or subscription that the setting belongs to.
     pub scope: SettingScope,
     /// The name within the scope.
     pub name: SettingName,
@@ -72,7 +72,8 @@ impl Versioned for SettingValue {
     }
 }
 
-/// The level of a change or a snapshot piece with these scopes and values.
+/// Returns the feature level needed to write a change or snapshot chunk with these setting scopes
+/// and values.
 pub(super) fn level_of<'a>(
     scopes: impl Iterator<Item = &'a SettingScope>,
     values: impl Iterator<Item = &'a SettingValue>,

@@ -78,7 +78,7 @@ impl Versioned for Chunk {
     }
 }
 
-/// The value in a snapshot's last chunk that verifies the rest.
+/// The checksum or legacy digest in a snapshot's last chunk, which verifies the preceding chunks.
 enum Trailer {
     LegacyDigest(u64),
     Crc(u32),
@@ -195,8 +195,8 @@ impl View {
     }
 }
 
-/// Returns the feature level that a node needs to read this snapshot, judged by its readable
-/// chunks.
+/// Returns the feature level that a node needs to read this snapshot. Only the chunks that can be
+/// decoded are considered.
 #[must_use]
 pub fn snapshot_level(mut snapshot: &[u8]) -> u32 {
     let chunks = std::iter::from_fn(|| next_chunk(&mut snapshot).ok());

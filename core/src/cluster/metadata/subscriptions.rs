@@ -173,7 +173,7 @@ impl View {
         }
     }
 
-    /// Changes a subscription's lifetime or last use, and keeps the expiry index in step.
+    /// Changes a subscription's lifetime or last-use time, and updates the expiry index to match.
     fn update_with_expiry(&mut self, id: &SubscriptionId, update: impl FnOnce(&mut Subscription)) {
         if let Some(subscription) = self.subscriptions.get_mut(id) {
             self.expiry.remove(subscription);
@@ -182,13 +182,15 @@ impl View {
         }
     }
 
-    /// Whether some client was already told that this subscription has started (rule S1).
+    /// Whether the metadata records that a client was already told that this subscription has
+    /// started (rule S1).
     pub(crate) fn has_started(&self, subscription: &Subscription) -> bool {
         let recorded = self.settings.get(&started_key(&subscription.id));
         recorded.is_some_and(|value| **value == SettingValue::Number(subscription.created.0))
     }
 
-    /// The change that records the start; `None` if it is recorded, or the level is too low.
+    /// Returns the change that records that a subscription has started; `None` if that is already
+    /// recorded, or the cluster's feature level is too low to record it.
     pub(crate) fn record_start(&self, subscription: &Subscription) -> Option<Change> {
         // The value keeps a late change from applying to a re-created subscription.
         let value = SettingValue::Number(subscription.created.0);

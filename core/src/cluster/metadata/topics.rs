@@ -80,8 +80,8 @@ impl View {
         self.last_partition
     }
 
-    /// Makes a new partition start from a checkpoint in the object store. The leader fetches it,
-    /// and the other replicas join the ISR once they have it.
+    /// Makes a new partition start from a checkpoint in the object store. The leader fetches the
+    /// checkpoint, and the other replicas join the ISR once they have its state.
     pub(super) fn set_origin(&mut self, id: PartitionId, origin: Origin) {
         let mut next = Partition::clone(&self.partitions[&id]);
         (next.origin, next.epoch) = (Some(origin), origin.epoch.next());
@@ -152,8 +152,9 @@ impl View {
         }
     }
 
-    /// The `min_in_sync` and `replication` that a patch would lead to, if the first exceeds the
-    /// second. A patch that names neither passes: older versions stored such configurations.
+    /// Returns the resulting `(min_in_sync, replication)` if a patch would leave `min_in_sync`
+    /// above `replication`. A patch that sets neither is never a conflict, because older versions
+    /// stored such configurations.
     pub(crate) fn min_in_sync_conflict(
         &self,
         name: &TopicName,

@@ -13,9 +13,9 @@ use crate::ids::{DiskId, PartitionId, TopicName};
 const PARTITION_IDS_SKIPPED: u64 = 1 << 20;
 
 impl View {
-    /// Returns whether a partition can never have a leader again, because no ISR member has its
-    /// committed entries. A backfilling member can still complete as long as another replica
-    /// exists.
+    /// Returns whether a partition can never have a leader again, because no ISR member has all
+    /// committed entries. It is not lost while a backfilling member has another replica to copy
+    /// from.
     #[must_use]
     pub fn is_lost(&self, partition: &Partition) -> bool {
         let replicas = partition.replicas.iter().filter(|disk| self.nodes.contains_key(*disk));
@@ -23,7 +23,7 @@ impl View {
             && (replicas.count() == 1 || !partition.in_sync.iter().any(IsrMember::counts))
     }
 
-    /// Returns the number of partitions that would be lost with a node's disk.
+    /// Returns the number of partitions that would be lost if this node's disk were lost.
     pub(in crate::cluster) fn partitions_lost_with(&self, disk: DiskId) -> usize {
         let mut without = self.clone();
         without.move_to_retired(disk);
@@ -36,8 +36,8 @@ impl View {
     }
 
     /// Returns whether a node may be retired: each of its partitions has another live member that
-    /// can lead, or the operator gave the node up. This is checked when the retirement is applied,
-    /// because the ISR may have shrunk since it was proposed.
+    /// can lead, or the operator accepted data loss ([`Leaving::GivenUp`]). This is checked when
+    /// the retirement is applied, because the ISR may have shrunk since it was proposed.
     #[must_use]
     pub fn can_spare(&self, disk: DiskId) -> bool {
         let may_lead =

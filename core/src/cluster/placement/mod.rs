@@ -62,8 +62,8 @@ impl WeightedLoad {
         mine.cmp(&(u128::from(other.held) * u128::from(self.weight)))
     }
 
-    /// Returns whether this node is more loaded than `other` would be with one more unit, so that a
-    /// move improves the balance.
+    /// Returns whether moving one replica or leadership from this node to `other` improves the
+    /// balance: this node's current load exceeds the load that `other` would then have.
     #[must_use]
     pub fn may_give_to(&self, other: &Self) -> bool {
         self.compare(&Self { held: other.held + 1, ..*other }).is_gt()
@@ -116,8 +116,9 @@ impl Candidates {
         self.nodes.windows(2).any(|pair| pair[0].zone != pair[1].zone)
     }
 
-    /// Finds a zone that has an unused node and at least two fewer of `owners` than another zone.
-    /// Returns its name, its replica count and the highest count of any zone.
+    /// Finds a zone that is underused by the partition whose replicas are `owners`: it has a node
+    /// without a replica, and at least two fewer replicas than another zone. Returns the zone's
+    /// name, its replica count and the highest count of any zone.
     #[must_use]
     pub fn neglected(&self, owners: &[DiskId]) -> Option<(&str, usize, usize)> {
         let mut zones: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
@@ -153,7 +154,8 @@ impl Candidates {
         &self.nodes
     }
 
-    /// Returns the load bound of a node with this weight when the cluster has `total` replicas.
+    /// Returns the maximum number of replicas for a node of this weight when the cluster has
+    /// `total` replicas.
     #[must_use]
     pub fn load_max(&self, weight: u32, total: u64) -> u64 {
         let share = u128::from(total) * u128::from(weight) * u128::from(LOAD_PERCENT_MAX);
@@ -208,7 +210,7 @@ impl Candidates {
     }
 }
 
-/// Returns whether no single move would improve the balance.
+/// Returns whether the loads are balanced: no single move between nodes would improve them.
 #[must_use]
 pub fn are_even(loads: impl Iterator<Item = WeightedLoad> + Clone) -> bool {
     let least = loads.clone().min_by(WeightedLoad::compare);

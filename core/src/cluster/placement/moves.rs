@@ -84,7 +84,7 @@ impl MovePlanner<'_> {
         }
     }
 
-    /// Moves replicas that share a zone to zones with fewer.
+    /// Moves replicas of a partition that share a zone to zones with fewer of its replicas.
     fn spread_zones(&mut self) {
         let partitions: Vec<PartitionId> = self.owners.keys().copied().collect();
         for partition in partitions {
@@ -150,7 +150,8 @@ impl MovePlanner<'_> {
         None
     }
 
-    /// Returns the move of the replica on `from` for which `to` has the best rendezvous rank.
+    /// Chooses a replica to move from node `from` to node `to`: of those that may move, the one
+    /// whose partition gives `to` the best rendezvous rank.
     fn best_move(&self, from: DiskId, to: DiskId) -> Option<Move> {
         let node = self.nodes[&to];
         let fitting = self.held[&from].iter().filter(|&(&partition, _)| {
@@ -166,7 +167,8 @@ impl MovePlanner<'_> {
         node.disk != from && !self.owners[&partition].contains(&node.disk)
     }
 
-    /// Returns the number of the partition's other replicas in the node's zone.
+    /// Returns the number of the partition's replicas in the zone of `node`, not counting the
+    /// replica on `from`.
     fn zone_replicas(&self, partition: PartitionId, from: DiskId, node: &Candidate) -> usize {
         let others = self.owners[&partition].iter().filter(|other| **other != from);
         let zones = others.filter_map(|other| self.nodes.get(other)).map(|other| &other.zone);

@@ -159,7 +159,8 @@ pub struct RaftModel {
     leaders: BTreeMap<u64, NodeId>,
     granted: BTreeMap<(NodeId, u64), NodeId>,
     committed: BTreeMap<u64, LogId>,
-    /// The last entry committed during each term, which is the entry's own term or a later one.
+    /// The last entry committed during each term. An entry may be committed in a later term than
+    /// the one that created it.
     committed_in: BTreeMap<u64, LogId>,
     digests: BTreeMap<u64, u64>,
     counts: RaftCounts,
@@ -266,9 +267,10 @@ impl RaftModel {
                     format!("{node} stored votes for both {other} and {candidate} in term {term}");
                 violated("OneVotePerTerm", detail)
             }
-            Some((old, _)) if old > term => {
-                violated("VoteDurable", format!("{node} went back from term {old} to {term}"))
-            }
+            Some((old, _)) if old > term => violated(
+                "VoteDurable",
+                format!("the stored term of node {node} decreased from {old} to {term}"),
+            ),
             Some(_) | None => Ok(()),
         }
     }
@@ -328,7 +330,11 @@ impl RaftModel {
         let before = server.last();
         server.append(entry);
         if before.index + 1 != entry.id.index {
-            let detail = format!("{node} appended {:?} after {before:?}", entry.id);
+            let detail = format!(
+                "node {node} appended entry {:?}, whose index does not directly follow its last \
+                 entry {before:?}",
+                entry.id
+            );
             return violated("LogMatching", detail);
         }
         let found = (entry.content, before);
@@ -337,8 +343,10 @@ impl RaftModel {
             return Ok(());
         }
         let id = entry.id;
-        let detail =
-            format!("{id:?} has (content, predecessor) {known:?}, but {found:?} on {node}");
+        let detail = format!(
+            "entry {id:?} was first written with (content, predecessor) {known:?}, but node \
+             {node} wrote it with {found:?}"
+        );
         violated("LogMatching", detail)
     }
 
@@ -387,7 +395,8 @@ impl RaftModel {
         violated("SnapshotCoversPurged", detail)
     }
 
-    /// Checks that an entry which a node considers committed is the one that was committed.
+    /// Checks that an entry which a node considers committed matches the entry known to be
+    /// committed at that index.
     fn check_committed(
         &self,
         node: NodeId,
@@ -415,7 +424,9 @@ impl RaftModel {
         if !first.has(last) {
             return violated(
                 "CommittedOnQuorum",
-                format!("{node} committed {last:?} without having it"),
+                format!(
+                    "node {node} committed entry {last:?}, which is not in its log or snapshot"
+                ),
             );
         }
         // The voters come from the log of the leader that created or inherited the entry.
@@ -426,8 +437,10 @@ impl RaftModel {
                 |id: &&NodeId| self.servers.get(*id).is_some_and(|server| server.has_durably(last));
             let holders = set.iter().filter(holds).count();
             if holders * 2 <= set.len() {
-                let detail =
-                    format!("{node} committed {last:?}, but only {holders} of {set:?} have it");
+                let detail = format!(
+                    "node {node} committed entry {last:?} without a majority: only {holders} of \
+                     the voters {set:?} have synced it"
+                );
                 return violated("CommittedOnQuorum", detail);
             }
         }

@@ -31,8 +31,8 @@ impl Server {
         self.truncated.clear();
     }
 
-    /// Replaces the state with the one recovered from disk. Returns a synced entry that is missing,
-    /// if any.
+    /// Replaces the node's state with the state recovered from disk. Returns an entry that had been
+    /// synced but was not recovered, if any.
     pub(super) fn recover(&mut self, found: &Recovered) -> Option<LogId> {
         let (vote, snapshot_voters) = (found.vote, found.voters.clone());
         let (purged, snapshot) = (found.purged, found.snapshot);
@@ -72,8 +72,8 @@ impl Server {
         self.durable = self.durable.min(from.saturating_sub(1));
     }
 
-    /// Records a snapshot. An installed snapshot discards a log that does not contain its last
-    /// entry.
+    /// Records a snapshot. Installing a snapshot from another node discards the log, unless the log
+    /// contains the snapshot's last entry.
     pub(super) fn take_snapshot(&mut self, last: LogId, voters: Voters, is_installed: bool) {
         if is_installed && !self.has(last) {
             self.log.clear();

@@ -63,7 +63,8 @@ impl DeletedRanges {
     }
 }
 
-/// Covers the whole key space of the log with ranges that end at the given partitions.
+/// Returns key ranges that together cover the whole `log` column family, split after each of
+/// `partitions`.
 pub(super) fn whole_log(partitions: &BTreeSet<PartitionId>) -> Vec<KeyRange> {
     let ends = partitions.iter().map(|partition| PartitionId(partition.0 + 1));
     let ends = ends.chain([PartitionId(u64::MAX)]);

@@ -49,7 +49,8 @@ pub struct RocksOptions {
 
 /// Time that a running compaction gets to finish when the database closes.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Number of ranges whose tables are dropped per hold of the write lock.
+/// Number of deleted ranges whose table files are dropped at a time. Writes are blocked during each
+/// such batch.
 const DROP_BATCH_RANGES: usize = 64;
 
 /// An open database. Clones are handles to the same database, and closing one closes all.
@@ -63,7 +64,7 @@ struct Shared {
     path: Box<Path>,
     disk_max_bytes: Option<u64>,
     sizes: BufferSizes,
-    /// `None` once closed. Every operation holds the read lock.
+    /// The open database, or `None` once closed. Every operation holds the read lock.
     open: RwLock<Option<OpenDb>>,
     /// The first write or sync failure. Once set, all writes are rejected.
     failed: Mutex<Option<String>>,
@@ -81,7 +82,7 @@ struct OpenDb {
     partitions: Mutex<BTreeSet<PartitionId>>,
     /// Deleted ranges that still occupy disk space.
     deleted: Mutex<DeletedRanges>,
-    /// The keys at which the next trims begin.
+    /// The index at which the next trim of each log begins.
     starts: Mutex<LogStarts>,
 }
 
@@ -312,12 +313,13 @@ impl OpenDb {
 }
 
 impl Storage for RocksStorage {
-    /// Blocks the calling thread, which is dedicated to the writer.
+    /// Writes a batch. Blocking is acceptable here, because the writer has a dedicated thread.
     async fn write(&self, batch: &Batch) -> Result<(), CommitError> {
         self.shared.write(batch)
     }
 
-    /// Blocks the calling thread, which is dedicated to syncing.
+    /// Syncs earlier writes. Blocking is acceptable here, because the syncer has a dedicated
+    /// thread.
     async fn sync(&self) -> Result<(), CommitError> {
         self.shared.unless_failed(OpenDb::sync)
     }

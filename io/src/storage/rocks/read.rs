@@ -93,11 +93,11 @@ enum Slot {
 
 /// The result of one probe in the search for an offset.
 enum Probe {
-    /// The offset is at or after this index.
+    /// The requested offset is at or after this index.
     AtOrAfter(EntryIndex),
-    /// The offset is at or before the probed index.
+    /// The requested offset is at or before the probed index.
     AtOrBefore,
-    /// Too many entries are corrupt to tell.
+    /// Too many consecutive entries are corrupt to locate the offset.
     Unknown(ReadFailure),
 }
 
@@ -157,8 +157,8 @@ impl<'a> LogReader<'a> {
         self.current(at)
     }
 
-    /// Finds the index at which to start reading offset `from`. No readable entry before it is
-    /// needed. Returns 0 if nothing precedes the offset.
+    /// Finds the entry index at which a read of offset `from` must start: no readable entry before
+    /// that index holds a requested message. Returns 0 if nothing precedes the offset.
     fn find_start(&mut self, from: Offset, below: EntryIndex) -> Result<EntryIndex, ReadFailure> {
         let (mut low, mut high) = (0, below.0);
         let mut at_low = true;

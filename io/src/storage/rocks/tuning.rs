@@ -24,14 +24,15 @@ const LOG_BUFFER_BYTES_MAX: u64 = 64 << 20;
 const BUFFER_BYTES_MIN: u64 = 1 << 20;
 /// A write buffer of the log takes at most 1/N of the disk.
 const LOG_BUFFER_SHARE: u64 = 128;
-/// Number of write buffers of each other family, and the factor by which they are smaller.
+/// Number of write buffers of each column family other than the log, and the factor by which they
+/// are smaller than the log's.
 const OTHER_BUFFERS: u64 = 2;
 const OTHER_BUFFER_SHARE: u64 = 8;
 /// Number of WAL files kept for reuse. Overwriting a file is 1.4–1.9 times as fast as appending,
 /// and only `PointInTime` recovery allows it (ADR 0003).
 const RECYCLED_LOGS: usize = 4;
-/// WAL size, in write buffers of the log, at which the other families are flushed too. Until then
-/// their data prevents the reuse of WAL files.
+/// WAL size, as a multiple of the log's write buffer size, at which the other column families are
+/// flushed too. Their unflushed data prevents WAL files from being reused.
 const UNFLUSHED_BUFFERS: u64 = 2;
 /// Maximum number of open tables during the read-only check.
 const READ_ONLY_TABLES_MAX: i32 = 64;

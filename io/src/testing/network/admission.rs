@@ -71,7 +71,8 @@ async fn retry_until_refused<S: Sockets>(from: &Node<S>, to: SocketAddr) -> Refu
     within_timeout("a refusal", refused).await
 }
 
-/// A directory that was copied or rolled back starts with a stale boot number.
+/// Checks that a node with a stale boot number, as from a copied or rolled-back data directory, is
+/// refused.
 pub(super) async fn stale_boot_is_refused<B: Harness>(harness: &mut B) {
     let (one, mut other) = pair(harness).await;
     let newer = start(harness.fresh().await, |at| member(1, 7, at));

@@ -195,7 +195,7 @@ async fn committed_batch_survives_restart<B: Harness>(harness: &mut B) {
     assert_same("changes", &ok("changes", storage.changes(ChangeIndex(1), 1).await), &[change]);
 }
 
-/// A commit may be cancelled midway. Earlier batches must survive.
+/// Checks that a commit cancelled midway is atomic, and that earlier batches survive.
 async fn cancelled_commit_is_atomic<B: Harness>(harness: &mut B) {
     let disk = harness.fresh().await;
     let (log, other) = (ModelLog::mixed(1, 40, 7), ModelLog::mixed(2, 40, 7));

@@ -32,8 +32,8 @@ pub(crate) struct Leaves {
 /// The distribution of partitions over the nodes.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Balance {
-    /// `balanced`, or `balancing` if some nodes have more than their share. In that case partitions
-    /// are moved, as far as zones and capacities allow.
+    /// `balanced`, or `balancing` if some nodes have more than their share of partitions. While
+    /// balancing, the cluster moves partitions as far as zones and capacities allow.
     status: &'static str,
     /// The nodes, with their current replica and leader counts.
     nodes: Vec<NodeShown>,

@@ -19,7 +19,8 @@ use crate::service::{Caller, Service};
 pub(crate) struct MembershipShown {
     /// Name of the responding node.
     node_id: String,
-    /// Id of the cluster that the node belongs to, or else of the first one that it learned of.
+    /// Id of the node's cluster or, if the node has not joined one, of the first cluster that it
+    /// learned of.
     cluster_id: Option<String>,
     /// Number of healthy members.
     healthy: usize,
@@ -27,8 +28,8 @@ pub(crate) struct MembershipShown {
     suspect: usize,
     /// Number of members that did not refute a suspicion in time.
     failed: usize,
-    /// Steps by which this node has slowed its probing because it was slow itself; 0 if it is
-    /// healthy.
+    /// Local health score: 0 if this node is healthy. It rises when the node itself is slow, and
+    /// the node then probes other members more slowly.
     slowness: u32,
     /// All members, including this node, sorted by disk id.
     members: Vec<MemberShown>,
@@ -51,7 +52,8 @@ struct MemberShown {
     zone: String,
     /// `healthy`, `suspect`, `failed` or `left`.
     state: &'static str,
-    /// Incarnation to which the state applies, as `BOOT.COUNTER`.
+    /// The member's incarnation, as `BOOT.COUNTER`. It increases when the member restarts or
+    /// refutes a suspicion.
     incarnation: String,
     /// Time at which the member entered this state, by the responding node's clock.
     since: String,
@@ -70,7 +72,7 @@ struct MemberShown {
 struct TransitionShown {
     /// `healthy`, `suspect`, `failed` or `left`.
     state: &'static str,
-    /// Incarnation to which the state applied, as `BOOT.COUNTER`.
+    /// The member's incarnation while it was in this state, as `BOOT.COUNTER`.
     incarnation: String,
     /// Time at which the member entered this state, by the responding node's clock.
     since: String,
@@ -85,7 +87,7 @@ struct EventShown {
     node_id: String,
     /// Disk id: the permanent identity of the node.
     disk_id: String,
-    /// Incarnation, as `BOOT.COUNTER`.
+    /// The member's incarnation at the time of the event, as `BOOT.COUNTER`.
     incarnation: String,
     /// `joined`, `restarted`, `suspected`, `refuted`, `failed` or `left`.
     event: &'static str,

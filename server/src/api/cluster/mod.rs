@@ -42,7 +42,7 @@ pub(super) struct ClusterShown {
     acts: bool,
     /// Whether this node has registered with the cluster since it started.
     registered: bool,
-    /// Cluster time (RFC 3339).
+    /// Cluster time: the clock that all nodes of the cluster share (RFC 3339).
     time: String,
     /// Difference between this node's clock and cluster time in seconds, or `null` if it is within
     /// the tolerance.

@@ -21,7 +21,7 @@ pub(crate) struct NodeShown {
     disk_id: String,
     /// Latest boot number; it increases each time the node starts.
     boot: u64,
-    /// Address for other nodes.
+    /// Address at which other nodes reach this node.
     address: String,
     /// Address of the HTTP API.
     http_address: String,

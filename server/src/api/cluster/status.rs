@@ -40,7 +40,7 @@ pub(crate) struct Status<'a> {
     cluster_members: Vec<NodeShown>,
     /// Leader of the metadata Raft group (the controller), or `null` if there is none.
     leader: Option<String>,
-    /// Whether this node is that leader.
+    /// Whether this node leads the metadata Raft group.
     is_leader: bool,
     /// Metadata version that this node has applied.
     metadata_version: u64,

@@ -57,9 +57,9 @@ pub(crate) fn size_or_null<'de, T: TryFrom<u64>, D: Deserializer<'de>>(
     Ok(Some(Some(size)))
 }
 
-/// The schema of `retention_bytes`.
+/// The OpenAPI schema of the topic setting `retention_bytes`.
 pub(crate) enum RetentionSize {}
-/// The schema of `max_message_bytes`.
+/// The OpenAPI schema of the topic setting `max_message_bytes`.
 pub(crate) enum MessageSize {}
 
 fn or_text(number: RefOr<Schema>) -> RefOr<Schema> {

@@ -12,7 +12,7 @@ use crate::problem::{Kind, Problem};
 use crate::service::fetch::{WAIT_MAX, check_count};
 use crate::{duration, text};
 
-/// Default of the `max` parameter.
+/// Number of messages to return if the `max` parameter is omitted.
 pub(crate) const MESSAGES_DEFAULT: usize = 100;
 /// Maximum number of parameters in a query string; far more than any endpoint has.
 const PARAMETERS_MAX: usize = 64;
@@ -49,7 +49,8 @@ impl PathParam {
     }
 }
 
-/// Query parameters. A handler removes those that it knows, then calls `finish` to reject the rest.
+/// The query parameters of a request. A handler takes each parameter that it supports, then calls
+/// `finish` to reject the rest.
 pub(crate) struct Query(Vec<(String, String)>);
 
 impl<S: Send + Sync> FromRequestParts<S> for Query {
@@ -92,7 +93,7 @@ impl Query {
         Some(self.0.swap_remove(at).1)
     }
 
-    /// Takes a boolean, which defaults to `false`.
+    /// Removes and parses a boolean parameter, which defaults to `false`.
     ///
     /// # Errors
     ///
@@ -104,7 +105,7 @@ impl Query {
         })
     }
 
-    /// Takes an optional number.
+    /// Removes and parses an optional numeric parameter.
     ///
     /// # Errors
     ///
@@ -122,7 +123,7 @@ impl Query {
         Ok(Some(number))
     }
 
-    /// Takes an optional offset.
+    /// Removes and parses an optional offset parameter.
     ///
     /// # Errors
     ///
@@ -132,7 +133,7 @@ impl Query {
         offset.map_err(|error| Problem::new(Kind::Impossible, format!("{name}: {error}")))
     }
 
-    /// Takes a number, or returns `default` if it is absent.
+    /// Removes and parses a numeric parameter, or returns `default` if it is absent.
     ///
     /// # Errors
     ///
@@ -145,14 +146,16 @@ impl Query {
         Ok(self.optional(name)?.unwrap_or(default))
     }
 
-    /// Takes `max`, the number of messages, within the limits of [`check_count`].
+    /// Removes and parses the `max` parameter: the number of messages to return, within the limits
+    /// of [`check_count`].
     pub(crate) fn max(&mut self) -> Result<usize, Problem> {
         let max = self.number("max", MESSAGES_DEFAULT)?;
         check_count(max)?;
         Ok(max)
     }
 
-    /// Takes `wait`, the time to wait for the first message, up to [`WAIT_MAX`]. Defaults to zero.
+    /// Removes and parses the `wait` parameter: the time to wait for the first message, up to
+    /// [`WAIT_MAX`]. Defaults to zero.
     pub(crate) fn wait(&mut self) -> Result<Duration, Problem> {
         let Some(value) = self.take("wait") else { return Ok(Duration::ZERO) };
         let wait = duration::parse(&value)

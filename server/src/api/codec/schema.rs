@@ -1,7 +1,7 @@
 //! OpenAPI schemas of names, durations, offsets and other scalar values.
 //!
-//! A value that matches its schema can still be invalid (422). A value that does not match is
-//! malformed (400) or violates a naming rule.
+//! Matching a schema does not make a value valid: the server may still reject it with 422. A value
+//! that does not match is malformed (400) or violates a naming rule.
 
 use std::time::Duration;
 

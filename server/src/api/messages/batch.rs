@@ -59,7 +59,8 @@ pub(crate) async fn publish_batch(
     Ok(batch_response(&outcomes))
 }
 
-/// Publishes the messages that parse. The others get their parse error as their outcome.
+/// Publishes the valid messages of a batch. A message that fails to parse gets the parse error as
+/// its outcome.
 async fn publish_all(
     service: &Service,
     caller: &Caller,

@@ -66,7 +66,8 @@ pub(crate) async fn publish(
     Ok(json(StatusCode::OK, &publish_json(&service, &caller, &buffered).await?))
 }
 
-/// Marks a problem as a publish that was rejected before its id was known.
+/// Marks a publish error as "not stored", for a request that was rejected before its message id was
+/// known.
 fn not_stored(problem: Problem) -> Problem {
     problem.of_publish(None, Stored::No)
 }
@@ -80,7 +81,8 @@ pub(crate) async fn publish_json(
     publish_json_after(service, caller, buffered, async {}).await
 }
 
-/// Like `publish_json`, but enqueues the message only in the poll in which `turn` completes.
+/// Like `publish_json`, but enqueues the message only when `turn` completes, in the same poll. This
+/// keeps the publishes of a WebSocket in order.
 pub(crate) async fn publish_json_after(
     service: &Service,
     caller: &Caller,

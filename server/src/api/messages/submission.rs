@@ -167,8 +167,8 @@ fn base64_payload(value: &RawValue) -> Result<Bytes, Problem> {
     Ok(Bytes::from(bytes))
 }
 
-/// Returns the id to report for a rejected message: the client's if it can be read, a generated one
-/// for a valid object without an id, and otherwise `None`.
+/// Returns the id to report for a rejected message: the client's id if it is readable, a generated
+/// id if the message is a valid object without one, and otherwise `None`.
 pub(crate) fn rejected_id(json: &[u8], service: &Service) -> Option<String> {
     let (id, is_object) = decode::message_id(json);
     let id = id.filter(|id| id.len() <= MESSAGE_ID_BYTES_MAX);

@@ -36,8 +36,9 @@ use crate::service::{Caller, ErrorKind, ServiceError};
 const EVENTS_MAX: usize = 1_000;
 /// Bytes of events after which a stream ends.
 const EVENTS_BYTES_MAX: usize = 16 << 20;
-/// A stream ends when its oldest unacknowledged event reaches the age `ack_wait /
-/// ACK_WAIT_DIVISOR`. The rest of `ack_wait` is left for the client to reconnect.
+/// Limits how long a stream stays open: it ends when its oldest unacknowledged event is `ack_wait /
+/// ACK_WAIT_DIVISOR` old. The client has the rest of `ack_wait` to reconnect, which acknowledges
+/// the events.
 const ACK_WAIT_DIVISOR: u32 = 3;
 /// Idle time after which a keepalive comment is sent.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
@@ -165,7 +166,7 @@ struct EventStream {
     subscription: SubscriptionId,
     session: SessionGuard,
     consumer: Consumer,
-    /// The scope of the tokens in `batch`.
+    /// The subscription scope to put in the ack tokens of `batch`.
     scope: Option<TokenScope>,
     /// Age of the oldest unacknowledged event at which the stream ends.
     unacked_age_max: Duration,

@@ -51,8 +51,8 @@ impl Sessions {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Opens a session. Returns `false` if the limit is reached and all sessions are still
-    /// connected.
+    /// Opens a session. Returns `false` if the session limit is reached and no closed session can
+    /// be evicted.
     pub(crate) fn open(&self, id: &str, subscription: &SubscriptionId, now: Instant) -> bool {
         let mut table = self.lock();
         table.evict_expired(now);
@@ -96,8 +96,8 @@ impl Sessions {
         Some(*since)
     }
 
-    /// Returns the tokens that a session sent up to and including event `number`. Returns none if
-    /// the session is unknown or belongs to another subscription.
+    /// Returns the ack tokens of the messages that a session sent up to and including event
+    /// `number`. The result is empty if the session is unknown or belongs to another subscription.
     pub(crate) fn tokens_up_to(
         &self,
         id: &str,

@@ -38,7 +38,7 @@ struct ArchivedCluster {
     is_own: bool,
     /// Names of the cluster's nodes.
     nodes: Vec<String>,
-    /// Archived topics. Those that do not exist in this cluster can be restored.
+    /// Archived topics. An archived topic can be restored if it does not exist in this cluster.
     topics: Vec<String>,
     /// Archived subscriptions.
     subscriptions: Vec<String>,
@@ -133,9 +133,9 @@ pub(crate) struct Check {
 pub(crate) struct Checked {
     /// Number of objects read.
     objects: u64,
-    /// Number of messages in these objects.
+    /// Number of messages in the objects that were read.
     messages: u64,
-    /// Number of bytes in these objects.
+    /// Number of bytes in the objects that were read.
     bytes: u64,
     /// The first few problems found.
     problems: Vec<String>,

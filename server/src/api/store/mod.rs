@@ -65,7 +65,7 @@ struct Tier {
 /// Progress of archiving to the object store.
 #[derive(Default, Serialize, ToSchema)]
 struct Archive {
-    /// Bytes not yet uploaded. They wait until a segment is full or old enough.
+    /// Bytes not yet uploaded. Data is uploaded once its segment is full or old enough.
     waiting_bytes: u64,
     /// A sample of the errors from the partitions' last archive attempts. Failed attempts are
     /// retried.
@@ -77,9 +77,9 @@ struct Archive {
 pub(super) struct Compaction {
     /// Whether a compaction is running.
     running: bool,
-    /// Parts completed in the current or last compaction.
+    /// Number of finished steps in the current or last compaction, out of `parts`.
     done: usize,
-    /// Total parts in that compaction.
+    /// Total number of steps in the current or last compaction.
     parts: usize,
     /// Highest compaction request number that has completed.
     completed: u64,

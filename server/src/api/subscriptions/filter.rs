@@ -90,7 +90,8 @@ impl<'de> Visitor<'de> for TestVisitor {
     }
 }
 
-/// Reads one condition more than a filter may have, so that the service rejects it. Skips the rest.
+/// Deserializes the header conditions of a filter. Keeps at most one more than the limit, which
+/// bounds memory and still lets the service reject the filter.
 fn header_conditions<'de, D: Deserializer<'de>>(
     from: D,
 ) -> Result<BTreeMap<String, Test>, D::Error> {

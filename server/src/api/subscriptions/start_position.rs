@@ -11,7 +11,8 @@ use crate::duration;
 use crate::problem::{Kind, Problem};
 use crate::service::start_position::TIME_HINT;
 
-/// The value of `from` as text; empty for a JSON type that it cannot have.
+/// The `from` field of a subscribe request, as text. Empty if the field has an unsupported JSON
+/// type.
 pub(crate) struct StartText(String);
 
 impl<'de> Deserialize<'de> for StartText {
@@ -59,11 +60,11 @@ impl<'de> Visitor<'de> for StartVisitor {
 }
 
 impl StartText {
-    /// Parses the position.
+    /// Parses the start position of a subscription.
     ///
     /// # Errors
     ///
-    /// 422, which lists the forms.
+    /// 422, which lists the accepted formats.
     pub(crate) fn parse(self) -> Result<StartFrom, Problem> {
         let Self(text) = self;
         if text.eq_ignore_ascii_case("latest") {

@@ -85,7 +85,7 @@ struct Partition {
     replicas: Vec<String>,
     /// The in-sync replica set (ISR): the nodes that a commit waits for.
     in_sync: Vec<String>,
-    /// ISR members that no longer hold data that they acknowledged.
+    /// ISR members that have lost data that they had acknowledged.
     lost: Vec<String>,
     /// ISR members that have the newest entries and are still backfilling older ones. They take
     /// part in commits, but cannot lead.
@@ -95,8 +95,9 @@ struct Partition {
     /// Whether commits are blocked, because an ISR member is unresponsive and removing it would go
     /// below `min_in_sync`.
     frozen: bool,
-    /// Number of times that a possibly incomplete replica was trusted because every ISR member had
-    /// crashed. Messages that were acknowledged before they were synced may have been lost.
+    /// Number of times that every ISR member had crashed, so that a possibly incomplete replica had
+    /// to be treated as complete. Messages that were acknowledged before they were synced to disk
+    /// may have been lost.
     trusted: u64,
     /// Whether the leader is serving. The statistics of the partition come from the leader; if it
     /// is unavailable, they come from the responding node's replica, or are `null`.

@@ -41,7 +41,7 @@ use transport::{Outgoing, TransportEvent, WsTransport};
 
 /// Maximum number of in-flight publishes and settlements per socket. At the limit, reading pauses.
 const IN_FLIGHT_MAX: usize = 64;
-/// Number of frames queued for a slow client at which reading from it pauses.
+/// Send queue length at which the server stops reading frames from a slow client.
 const SEND_QUEUE_MAX: usize = IN_FLIGHT_MAX + PULL_MAX;
 const PING_INTERVAL: Duration = Duration::from_secs(20);
 /// Time without any frame from the client after which the socket is closed.
@@ -141,7 +141,8 @@ struct WsSession {
     quota: Arc<ClientQuota>,
     /// In-flight publishes and settlements. Each resolves to its response frame.
     in_flight: FuturesUnordered<Task<Frame>>,
-    /// Closes when the newest publish has been enqueued or rejected.
+    /// Signals, by closing, that the newest publish has been enqueued or rejected. The next publish
+    /// waits for it.
     last_publish: Option<oneshot::Receiver<()>>,
     consumer: Consumer,
     last_received: Instant,
@@ -273,8 +274,9 @@ impl WsSession {
         }
     }
 
-    /// Returns a future that completes after those of all earlier publishes. One task polls all
-    /// publishes, so they are enqueued in frame order, whichever is admitted first.
+    /// Returns a future that completes once all earlier publishes on this socket have been enqueued
+    /// or rejected. One task polls all publishes, so they are enqueued in frame order even if they
+    /// are admitted out of order.
     fn next_turn(&mut self) -> impl Future<Output = ()> + Send + use<> {
         let (done, next) = oneshot::channel();
         let previous = self.last_publish.replace(next);

@@ -37,14 +37,14 @@ use tracing_subscriber::EnvFilter;
 
 /// Listen backlog. The kernel may cap it at a lower value.
 const ACCEPT_QUEUE_MAX: u32 = 1_024;
-/// Maximum time that a starting node keeps clients waiting until it can serve. A node that is
-/// waiting for peers reports that instead.
+/// Maximum time for which a starting node delays clients until it is ready. After that it responds
+/// anyway, so that a node that is waiting for peers can report it.
 const STARTUP_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The pause between attempts to resolve the advertised name.
 const RESOLVE_RETRY: Duration = Duration::from_secs(1);
 /// Maximum number of threads for blocking disk reads.
 const READERS_MAX: usize = 32;
-/// The descriptor limit to ask for where an unlimited one is rejected, as on macOS.
+/// The file descriptor limit to request if the system rejects an unlimited one, as macOS does.
 const DESCRIPTORS_FALLBACK: u64 = 10_240;
 /// Exit code after a second stop signal.
 const FORCED_EXIT_CODE: i32 = 130;
@@ -192,8 +192,8 @@ fn listen(what: &str, at: SocketAddr) -> anyhow::Result<TcpListener> {
     })
 }
 
-/// Raises the soft limit of file descriptors as far as the system allows. The database and the
-/// listeners size themselves by it, so this comes first.
+/// Raises the soft limit on file descriptors as far as the system allows. Must run before the
+/// database and the listeners are set up, because they derive their own limits from it.
 fn raise_descriptor_limit() {
     let Rlimit { current, maximum } = rustix::process::getrlimit(Resource::Nofile);
     let raise = |current| rustix::process::setrlimit(Resource::Nofile, Rlimit { current, maximum });
@@ -216,8 +216,8 @@ fn limits(config: &Config) -> Limits {
     Limits { body_bytes_max: config.body_max_bytes, bodies_bytes_max, connections_max, ..default }
 }
 
-/// Scales a request memory budget down to the cgroup memory limit. One client may use half of the
-/// budget, so it stays above twice the largest body, with a margin.
+/// Scales a memory budget for requests down to fit the cgroup memory limit. Does not scale it below
+/// three times the largest body, because one client may use only half of the budget.
 fn within_memory_limit(default_bytes: usize, config: &Config) -> usize {
     cgroup::scaled(default_bytes).max(3 * config.body_max_bytes).min(default_bytes)
 }
@@ -280,8 +280,8 @@ fn cluster_key(config: &Config) -> anyhow::Result<Option<ClusterKey>> {
     Ok(config.cluster_key.as_ref().and_then(|key| ClusterKey::new(key.0.as_bytes())))
 }
 
-/// Resolves the advertised name, and waits until it has an address. Of several addresses it prefers
-/// the one that the node listens on, then one of the same family.
+/// Resolves the advertised host name, retrying until it succeeds. Prefers the address that the node
+/// listens on, then one of the same IP version.
 async fn advertised_address(config: &Config, resolver: &dyn Resolver) -> SocketAddr {
     let ((host, port), bind) = (&config.advertise, config.bind);
     let rank = |one: &SocketAddr| (one.ip() != bind.ip(), one.is_ipv4() != bind.is_ipv4());
@@ -314,7 +314,8 @@ const TMPFS_ROOT: &str = "/dev/shm";
 /// this process alone.
 struct TmpfsDir(PathBuf);
 
-/// Removes a tmpfs directory. After a kill, the next process with the same bind address removes it.
+/// Removes the data directory of an in-memory node. If the process is killed first, the next
+/// process with the same bind address removes the directory.
 fn remove_tmpfs_dir(memory: &Path) {
     if let Err(error) = std::fs::remove_dir_all(memory) {
         eprintln!("sprawl: cannot remove {}: {error}", memory.display());

@@ -18,7 +18,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 /// Maximum backoff, unless a node sends a longer `Retry-After`.
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
-/// Time of retrying after which the cause is printed for the user.
+/// Time after which a request that is still being retried prints the cause of its failures.
 const RETRY_NOTICE_AFTER: Duration = Duration::from_secs(2);
 /// Upper limit on a node's `Retry-After`.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
@@ -135,8 +135,8 @@ impl Client {
         })
     }
 
-    /// Whether no node has accepted a connection, and none is being waited for. A retry is then
-    /// pointless, and no request has had an effect.
+    /// Whether no node has ever accepted a connection and the user did not ask to wait for one. If
+    /// so, retrying is pointless, and no request has had an effect.
     pub(crate) fn found_no_node(&self) -> bool {
         !self.expects_node.load(Ordering::Relaxed)
     }

@@ -60,7 +60,7 @@ pub(crate) struct Selection {
 /// A dead-letter topic, and which of its messages are selected.
 struct DeadLetterQueue {
     topic: TopicName,
-    /// Zero until the first dead letter creates the topic.
+    /// The partition count of the dead-letter topic; zero until the first dead letter creates it.
     partitions: u32,
     /// The original topic; `None` if the dead-letter topic itself was named.
     source: Option<TopicName>,
@@ -163,8 +163,9 @@ impl DeadLetterQueue {
         if format == Format::Text { output::table(&rows) } else { Ok(()) }
     }
 
-    /// Reads the whole topic; returns the number of messages and a reader at each partition's end.
-    /// Fails on a message that is not selected, because a log is only removed from its start.
+    /// Reads the whole dead-letter topic, and returns the message count and a reader at the end of
+    /// each partition. Fails if any message is outside the selection, because messages can be
+    /// removed only from the start of a log, not individually.
     async fn scan(&self, node: &RetryingClient) -> anyhow::Result<(u64, Vec<Reader>)> {
         let (mut count, mut readers) = (0, self.readers());
         for reader in &mut readers {

@@ -49,8 +49,9 @@ pub(crate) fn warn(text: &str) {
     eprintln!("sprawlctl: {text}");
 }
 
-/// Escapes invalid UTF-8, overrides of the text direction, and control characters other than line
-/// feed and tab. JSON stays valid: it has no raw characters below the space.
+/// Escapes text for a terminal: invalid UTF-8, text direction overrides, and control characters
+/// other than line feed and tab. Valid JSON stays valid, because it has no raw characters below
+/// U+0020.
 fn escape(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {

@@ -207,7 +207,8 @@ fn payloads(arguments: &Arguments) -> anyhow::Result<BoxStream<'static, Numbered
     Ok(stream::poll_fn(move |context| receiver.poll_recv(context)).boxed())
 }
 
-/// Opens a file for `--lines`. A regular file is checked first, so that it is not half published.
+/// Opens a file for `--lines`. Validates a regular file in full first, so that a bad line does not
+/// leave it partly published.
 fn open_text(path: &Path) -> anyhow::Result<File> {
     let mut file = File::open(path)?;
     if !file.metadata()?.file_type().is_file() {

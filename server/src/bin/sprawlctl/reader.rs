@@ -21,7 +21,8 @@ pub(crate) struct Reader {
     pub(crate) next: u64,
     /// The end of the partition when the first page was read.
     end: Option<u64>,
-    /// The partition id. The node rejects it if the topic has since been deleted and recreated.
+    /// The partition id from the previous page. It is sent with each read, so that the read fails
+    /// if the topic has been deleted and re-created.
     partition_id: Option<u64>,
 }
 

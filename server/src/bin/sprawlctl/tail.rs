@@ -16,11 +16,12 @@ use crate::output::Format;
 use crate::reader::Reader;
 use crate::topics::TopicArgument;
 
-/// The most requests in flight. With more partitions than that, they take turns.
+/// Maximum number of fetches in flight. If a topic has more partitions, they are polled
+/// round-robin.
 const REQUESTS_MAX: usize = 64;
-/// The wait of one request.
+/// The long-poll wait of one fetch.
 const WAIT: Duration = Duration::from_secs(20);
-/// The wait of one request when partitions take turns.
+/// The shorter long-poll wait that is used when partitions are polled round-robin.
 const TURN_WAIT: Duration = Duration::from_millis(200);
 /// The time for which a failed request is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -30,7 +31,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct Arguments {
     #[command(flatten)]
     topic: TopicArgument,
-    /// The position to start at
+    /// The position at which to start reading each partition
     #[arg(long, value_enum, ignore_case = true, default_value_t = Start::Latest)]
     from: Start,
     /// Stop after this many messages

@@ -22,7 +22,7 @@ pub(crate) struct TopicArgument {
     /// The topic
     #[arg(value_name = "TOPIC")]
     name: Option<TopicName>,
-    /// The topic, as a flag
+    /// The topic, as an alternative to the positional argument
     #[arg(short, long)]
     topic: Option<TopicName>,
 }
@@ -78,7 +78,8 @@ pub(crate) struct Settings {
     /// The number of replicas of each partition
     #[arg(long, value_name = "COUNT")]
     replication: Option<u32>,
-    /// The in-sync replicas that a publish needs; none means half of the replicas, rounded up
+    /// The minimum number of in-sync replicas needed to acknowledge a publish; none means half of
+    /// the replicas, rounded up
     #[arg(long, value_name = "COUNT", value_parser = values::number_or_none)]
     min_in_sync: Option<Value>,
     /// The point at which a publish is acknowledged: fsync, replicated or leader
@@ -102,7 +103,7 @@ pub(crate) struct Settings {
     /// Keep only the newest archived message of each key
     #[arg(long, value_name = "BOOL")]
     compaction: Option<bool>,
-    /// Pin the messages to memory, disk or cloud; none moves them by age
+    /// Pin the messages to memory, disk or cloud; none lets them move between tiers by age
     #[arg(long, value_parser = values::text_or_none)]
     tier: Option<Value>,
 }

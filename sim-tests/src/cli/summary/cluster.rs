@@ -7,17 +7,18 @@ use super::{percentile, speed_line, summary_line};
 use crate::cli::exit;
 use crate::worlds::cluster::{Outcome, classes};
 
-/// Number of seeds from which every counted event and fault class must occur.
+/// Minimum sweep size, in seeds, at which every counted event and fault class must have occurred.
 const SEEDS_FOR_ALL: u64 = 100;
 
-/// Counts messages that were lost together with all their replicas.
+/// Name of the counter of messages that were lost together with all their replicas.
 const LOST: &str = "messages lost with all their replicas";
-/// Counts messages that need not be delivered, because the subscription's start position is
-/// uncertain.
+/// Name of the counter of messages that need not be delivered, because the subscription's start
+/// position is uncertain.
 const EXEMPT: &str = "messages exempt from delivery";
-/// Counts runs with too few deliveries to test subscriptions.
+/// Name of the counter of runs with too few deliveries to test subscriptions.
 const FEW_DELIVERIES: &str = "runs with few deliveries";
-/// Runs in which only the post-recovery checks stored messages, so that faults threatened no data.
+/// Name of the counter of runs in which only the post-recovery checks stored messages, so that
+/// faults threatened no data.
 const IDLE: &str = "runs with nothing stored before healing";
 /// Limit on the 99th percentile of the time until a metadata leader is elected.
 const ELECTION_P99_MAX: Duration = Duration::from_secs(2);

@@ -2,7 +2,7 @@
 
 use crate::coverage::{CoverageCounts, Phase, exemption};
 
-/// Maximum number of missing pairs named in the summary line.
+/// Maximum number of missing (fault class, phase) pairs named in the summary line.
 const NAMED_MAX: usize = 5;
 
 /// The coverage matrix of one world.
@@ -21,8 +21,8 @@ impl CoverageMatrix {
         self.counts.add(counts);
     }
 
-    /// Prints the summary line. With `require_full`, also prints the matrix and the missing pairs,
-    /// and returns their number; otherwise returns 0.
+    /// Prints the summary line. With `require_full`, also prints the matrix and the missing (fault
+    /// class, phase) pairs, and returns how many are missing; otherwise returns 0.
     pub(super) fn report(&self, require_full: bool) -> usize {
         let missing = self.missing();
         if require_full {
@@ -35,7 +35,7 @@ impl CoverageMatrix {
         if require_full { missing.len() } else { 0 }
     }
 
-    /// Returns the pairs that were never hit.
+    /// Returns each fault class and protocol phase that never coincided.
     fn uncovered(&self) -> impl Iterator<Item = (&'static str, Phase)> {
         let all = self
             .classes
@@ -44,7 +44,7 @@ impl CoverageMatrix {
         all.filter(|&(class, phase)| self.counts.hits(class, phase) == 0)
     }
 
-    /// Returns the uncovered pairs that have no exemption.
+    /// Returns the uncovered (fault class, phase) pairs that have no exemption.
     fn missing(&self) -> Vec<(&'static str, Phase)> {
         self.uncovered().filter(|&(class, phase)| exemption(class, phase).is_none()).collect()
     }

@@ -8,7 +8,7 @@ use crate::cli::exit;
 use crate::history::KINDS;
 use crate::worlds::single_node::Outcome;
 
-/// Number of seeds from which every kind of client activity must occur.
+/// Minimum sweep size, in seeds, at which every kind of client activity must have occurred.
 const SEEDS_FOR_ALL_KINDS: u64 = 50;
 
 /// The statistics of the single-node runs so far.

@@ -19,7 +19,7 @@ const SHORT_RUNS_MAX: usize = 40;
 struct Hit {
     seed: u64,
     short: bool,
-    /// Whether it was the first run, of the recorded seed.
+    /// Whether the recorded seed caught the bug on the first run, with no retry or search.
     as_recorded: bool,
 }
 
@@ -70,7 +70,8 @@ impl ZooArgs {
     }
 }
 
-/// Tries short plans if one is recorded, then full plans.
+/// Searches for a run that catches the bug: in short plans if a short seed is recorded, then in
+/// full plans.
 fn catch(bug: &PlantedBug, short_seed: Option<u64>, full_seed: u64, retries: u64) -> Option<Hit> {
     let search = |short| BugSearch { bug, short, with: &[] };
     let short = short_seed.and_then(|seed| catch_from(search(true), seed, retries, SHORT_RUNS_MAX));
@@ -80,7 +81,8 @@ fn catch(bug: &PlantedBug, short_seed: Option<u64>, full_seed: u64, retries: u64
     })
 }
 
-/// Tries the recorded seed, then its plan with other timings, then the seeds after it.
+/// Tries to catch the bug with the recorded seed, then with the same plan under other timings, then
+/// with the following seeds.
 fn catch_from(search: BugSearch<'_>, seed: u64, retries: u64, runs_max: usize) -> Option<Hit> {
     let hit = Hit { seed, short: search.short, as_recorded: false };
     if search.catches(seed) == Some(true) {

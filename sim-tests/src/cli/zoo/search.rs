@@ -17,7 +17,7 @@ pub(super) const STRIDE: u64 = 100_000;
 #[derive(Clone, Copy)]
 pub(super) struct Caught {
     pub(super) seed: u64,
-    /// Number of seeds covered, and the number of those that were run.
+    /// Number of seeds examined, including skipped ones, and the number actually run.
     pub(super) seeds: u64,
     pub(super) runs: u64,
 }
@@ -27,7 +27,7 @@ pub(super) struct Caught {
 pub(super) struct BugSearch<'a> {
     pub(super) bug: &'a PlantedBug,
     pub(super) short: bool,
-    /// Conditions that replace the bug's own, unless empty.
+    /// Plan conditions that override the bug's required conditions. Empty means no override.
     pub(super) with: &'a [String],
 }
 
@@ -40,7 +40,8 @@ impl BugSearch<'_> {
         Some(Caught { seed: by, seeds: by - from + 1, runs })
     }
 
-    /// Runs one seed. Returns `None`, without running it, if its plan lacks a required condition.
+    /// Runs one seed, and returns whether it catches the bug. Returns `None`, without running it,
+    /// if its plan lacks a required condition.
     pub(super) fn catches(self, seed: u64) -> Option<bool> {
         let PlantedBug { bug, invariant, world, .. } = *self.bug;
         Some(match world {
@@ -74,7 +75,8 @@ impl BugSearch<'_> {
         })
     }
 
-    /// Returns the plan of a seed, if the bug's world has plans and this one meets the conditions.
+    /// Returns the plan of a seed, or `None` if the bug's world has no plans or the plan lacks a
+    /// required condition.
     fn case(self, seed: u64) -> Option<TestCase> {
         let kind = match self.bug.world {
             SearchWorld::Node => WorldKind::Node,

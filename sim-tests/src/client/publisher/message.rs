@@ -47,8 +47,8 @@ impl OutgoingMessage {
         Self { id, json, raw, renamed: 0 }
     }
 
-    /// Gives the message a new id. It keeps its send time, because it may be stored under the first
-    /// id.
+    /// Gives the message a new id. The original send time is kept, because the message may already
+    /// be stored under its first id.
     pub(super) fn rename(&mut self, ctx: &ClientContext) {
         self.renamed += 1;
         let id = format!("{}-again-{}", self.id, self.renamed);

@@ -226,7 +226,7 @@ impl PublisherClient {
 }
 
 impl MessageResult {
-    /// Whether the message had been stored before.
+    /// Whether the node reported the message as a duplicate of one already stored.
     fn is_duplicate(&self) -> bool {
         match self.outcome {
             AttemptOutcome::Acknowledged { duplicate, .. } => duplicate,
@@ -277,8 +277,9 @@ fn build_request(
     }
 }
 
-/// Parses the result for the message at index `at` of a request. Anything unclear is `Unknown`. A
-/// duplicate sequence number may be stored under another id.
+/// Parses the publish result for the message at index `at` of a request. A missing or unrecognised
+/// result is `Unknown`. With `numbered`, a duplicate proves only that the sequence number is
+/// stored, possibly under another id.
 fn parse_result(response: &HttpResult, at: usize, numbered: bool) -> MessageResult {
     let unknown = MessageResult {
         outcome: AttemptOutcome::Unknown,

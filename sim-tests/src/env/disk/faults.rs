@@ -29,8 +29,8 @@ pub(crate) enum Corruption {
 }
 
 impl DiskState {
-    /// Reports a written batch, synced or not, to the checkers. From now on, each epoch and index
-    /// in it must always denote the same entry.
+    /// Reports a written batch, synced or not, to the checkers, which verify that an epoch and
+    /// index always denote the same entry.
     pub(super) fn on_write(&mut self, batch: &Batch) {
         for store in &batch.stores {
             for record in &store.records {
@@ -134,7 +134,7 @@ impl SimDisk {
         }
     }
 
-    /// Ends a full disk, a pending sync error and a stall.
+    /// Clears the disk's active faults: lack of space, a pending sync error and a stall.
     pub(crate) fn heal(&self) {
         let mut state = self.lock();
         (state.full, state.fail_next_sync, state.stalled_until) = (false, false, None);
@@ -219,7 +219,7 @@ impl SimDisk {
     }
 }
 
-/// Picks the entry that a misdirected write puts at `key`.
+/// Picks the wrong entry that a simulated misdirected write stores at `key`.
 fn misdirected_entry(log: &BTreeMap<EntryKey, Bytes>, key: EntryKey, pick: u64) -> Option<Bytes> {
     let (others, own): (Vec<_>, Vec<_>) = log
         .iter()

@@ -58,13 +58,13 @@ pub(crate) struct DurableState {
 /// A disk and its active faults, shared by the world and the process that has it open.
 pub(crate) struct DiskState {
     pub(crate) durable: DurableState,
-    /// Cached recovery results of trimmed but otherwise complete partitions. Appends do not
-    /// invalidate an entry; truncation, trimming and corruption do.
+    /// Cached recovery results of trimmed but otherwise complete partitions. A cached result
+    /// survives appends, but not truncation, trimming or corruption.
     recovered: BTreeMap<PartitionId, Arc<Replica>>,
     pub(crate) damage_log: DamageLog,
     pub(crate) findings: Findings,
-    /// Whether other disks hold replicas of its partitions. Its logs may then be truncated, so a
-    /// synced entry is not necessarily committed.
+    /// Whether other disks hold replicas of this disk's partitions. If so, logs may be truncated,
+    /// and a synced entry is not necessarily committed.
     is_replicated: bool,
     /// Called for each metadata write, once when it is written and once when it is synced.
     observer: Option<MetadataObserver>,
@@ -224,7 +224,8 @@ impl SimDisk {
 }
 
 impl DiskState {
-    /// Checks that data formats up to feature level `level` may be written to this disk.
+    /// Checks that the cluster's feature level and the directory's format both allow a write with
+    /// encodings up to `level`.
     fn check_level(&self, level: u32) {
         if level == BASE_LEVEL {
             return;
@@ -244,7 +245,8 @@ impl DiskState {
 }
 
 impl SimStorage {
-    /// Returns at once if the calling process is alive, and never if it is dead.
+    /// Returns immediately if the calling process is alive, and hangs forever if it has been
+    /// killed.
     async fn hang_if_dead(&self) {
         if self.disk.lock().generation != self.generation {
             std::future::pending::<()>().await;

@@ -9,9 +9,9 @@ use super::SimNetwork;
 /// The machines that have changed their address.
 #[derive(Default)]
 pub(super) struct Addresses {
-    /// Current address by first address.
+    /// The current address of each moved machine, keyed by its original address.
     current: BTreeMap<IpAddr, IpAddr>,
-    /// First address of the machine that was last assigned an address.
+    /// For each assigned address, the original address of the machine that received it last.
     owners: BTreeMap<IpAddr, IpAddr>,
 }
 
@@ -40,7 +40,7 @@ impl SimNetwork {
         self.lock().addresses.current.values().copied().collect()
     }
 
-    /// Whether a machine has ever moved to an address.
+    /// Whether any machine has ever moved to `address`.
     pub(crate) fn was_assigned(&self, address: IpAddr) -> bool {
         self.lock().addresses.owners.contains_key(&address)
     }

@@ -10,20 +10,21 @@ use tokio::time::{Instant, Sleep};
 /// Timer resolution, as in Tokio. Events due within it are processed together.
 const RESOLUTION: Duration = Duration::from_millis(1);
 
-/// Events ordered by due time, and then by insertion.
+/// Network events ordered by due time, and then by insertion.
 ///
-/// `add` sets the timer itself: waking the task just to do that would double its polls.
+/// `add` sets the timer directly, because waking the delivery task just to set it would double the
+/// task's polls.
 pub(super) struct EventQueue<E> {
     events: BTreeMap<(Instant, u64), Box<E>>,
     added: u64,
     timer: Sleep,
-    /// Whether the task will be woken at or before the timer's deadline.
+    /// Whether the delivery task will be woken at or before the timer's deadline.
     is_armed: bool,
     task: Waker,
 }
 
 impl<E> EventQueue<E> {
-    /// Creates an empty queue whose task has not been polled yet.
+    /// Creates an empty queue. Its delivery task has not been polled yet.
     pub(super) fn new() -> Self {
         let (timer, task) = (tokio::time::sleep(RESOLUTION), Waker::noop().clone());
         Self { events: BTreeMap::new(), added: 0, timer, is_armed: true, task }

@@ -19,7 +19,7 @@ const OPEN_RETRY: Duration = Duration::from_secs(1);
 /// Time without progress after which a connection fails.
 pub(super) const CONNECTION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A segment sent from one end to the other.
+/// A simulated TCP segment.
 #[derive(Clone, Debug)]
 pub(super) enum Segment {
     /// Requests a connection (SYN).
@@ -35,7 +35,7 @@ pub(super) enum Segment {
     Finish,
 }
 
-/// The retransmission state of an end whose link is cut, or whose peer has no power.
+/// The retransmission state of a connection end whose link is cut, or whose peer has no power.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Stall {
     pub(super) since: Instant,

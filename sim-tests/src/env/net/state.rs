@@ -67,11 +67,11 @@ enum Event {
         to: SocketAddr,
         body: Bytes,
     },
-    /// Segments sent by an end are due.
+    /// Segments sent by this connection end are due for delivery.
     Arrive(EndId),
-    /// A stalled end retransmits.
+    /// A stalled connection end retransmits its segments.
     Retry(EndId),
-    /// An end learns that the other end is closed.
+    /// A connection end receives a reset, because the other end is closed.
     Reset(EndId, ErrorKind),
 }
 
@@ -124,8 +124,8 @@ impl NetworkState {
         self.links.get(&link).copied().unwrap_or(self.default_link)
     }
 
-    /// Restores all links to their initial settings, and caps the extra latency so that no node is
-    /// suspected. Releases the segments queued on bandwidth-limited links.
+    /// Restores all links to their initial settings, and caps tail latency so that gossip suspects
+    /// no live node. Releases the segments queued on bandwidth-limited links.
     pub(super) fn heal(&mut self) {
         self.links.clear();
         self.default_link.tail_us_max = self.default_link.tail_us_max.min(HEALED_TAIL_US_MAX);
@@ -248,7 +248,7 @@ impl NetworkState {
         number
     }
 
-    /// Sends a segment, to arrive after all earlier segments of the same end.
+    /// Sends a segment, which arrives after all earlier segments from the same connection end.
     pub(super) fn send(&mut self, end_id: EndId, segment: Segment) {
         let Some(connection) = &mut self.connections[end_id.0] else { return };
         let (from, to) =
@@ -311,7 +311,7 @@ impl NetworkState {
         }
     }
 
-    /// Handles a segment from `sender` at the other end.
+    /// Handles the arrival of a segment that `sender` sent to the opposite end of its connection.
     fn on_segment(&mut self, sender: EndId, segment: Segment) {
         let end_id = (sender.0, sender.1.other());
         let Some(at) = self.end(end_id).map(|end| end.address) else { return };
@@ -357,7 +357,7 @@ impl NetworkState {
         }
     }
 
-    /// Sends a reset to an end, unless the link is cut.
+    /// Sends a TCP reset to a connection end, unless the link is cut.
     fn reset(&mut self, to: EndId, kind: ErrorKind) {
         let Some(connection) = &mut self.connections[to.0] else { return };
         let (from, at) = (connection.end(to.1.other()).address, connection.end(to.1).address);
@@ -368,7 +368,7 @@ impl NetworkState {
         }
     }
 
-    /// Closes an end that its process has dropped.
+    /// Closes a connection end that its process has dropped.
     pub(super) fn close(&mut self, end_id: EndId) {
         let Some(end) = self.end(end_id) else { return };
         let finished = std::mem::replace(&mut end.finish_sent, true);

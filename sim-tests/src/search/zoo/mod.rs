@@ -21,7 +21,8 @@ pub(crate) struct PlantedBug {
     pub(crate) rule: &'static str,
     pub(crate) invariant: &'static str,
     pub(crate) world: SearchWorld,
-    /// Seeds whose plans lack one of these conditions are skipped, and count as misses.
+    /// Conditions that a plan must meet to expose the bug. Other seeds are skipped, and count as
+    /// misses.
     pub(crate) needs: RequiredConditions,
 }
 

@@ -53,8 +53,8 @@ impl World {
     }
 }
 
-/// Whether the machine runs a process that has not joined yet. Seeds are fixed for the life of a
-/// simulated process, so it could never join if they moved.
+/// Whether the machine runs a process that has not joined the cluster yet. A simulated process
+/// never updates its seed addresses, so it could never join if the seed nodes moved.
 fn needs_its_seeds(machine: &Machine) -> bool {
     match machine.handle() {
         Some(node) => node.waits().is_some(),

@@ -32,8 +32,9 @@ impl Endpoints {
 
     /// Returns the running machines that a fault may target.
     ///
-    /// Returns none while a machine has a rolled-back disk and has not been rejected yet. The nodes
-    /// that would reject it must stay up, and it must not restart with a fresh boot number.
+    /// Returns none while the cluster has yet to reject a machine with a rolled-back disk: the
+    /// nodes that would reject that machine must stay up, and the machine must not restart with a
+    /// fresh boot number.
     pub(super) fn up(&self) -> Vec<Machine> {
         let mut all = self.all();
         if all.iter().any(Machine::is_rolled_back) {

@@ -1,9 +1,9 @@
 //! Fault injection for clusters, and the fault budget: a fault that the protocol is not meant to
 //! survive is skipped and counted.
 //!
-//! Only the disks of a minority of voters may be destroyed, in every voter set whose quorum may
-//! still matter, until those voters are replaced. No disk is destroyed, and no node is
-//! decommissioned at once, if a partition would lose its last electable replica.
+//! In every voter set whose quorum may still matter, only a minority of voters may have destroyed
+//! disks at a time; a voter counts until it is replaced. No disk is destroyed, and no node is
+//! decommissioned without draining, if a partition would lose its last electable replica.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -26,7 +26,7 @@ const NODES_MAX: usize = 15;
 /// Maximum number of destroyed disks whose nodes the metadata has not yet marked down. Less than a
 /// topic's replication factor.
 const UNNOTICED_MAX: usize = 2;
-/// Time for which a grey disk stalls in each period.
+/// Time for which a grey (intermittently stalling) disk stalls in each period.
 const GREY_STALL: Duration = Duration::from_millis(1_400);
 const GREY_PERIOD: Duration = Duration::from_secs(2);
 
@@ -149,7 +149,8 @@ impl World {
         });
     }
 
-    /// Cuts the power of some machines right after a message that may be unsynced is acknowledged.
+    /// Cuts the power of some machines right after an early acknowledgement, when the message may
+    /// not be synced yet.
     fn power_off_after_early_ack(&mut self, class: &'static str, draw: u64, down_ms: u64) {
         let (some, answered) = (self.subset(draw), self.messages.next_early_ack());
         let (endpoints, observer) = (self.endpoints.clone(), self.observer.clone());
@@ -235,9 +236,9 @@ impl World {
         up
     }
 
-    /// Moves a wall clock, if at most a third of the machines are then far off. A majority of the
-    /// voters' clocks must be right when all nodes start; with fewer than three nodes, the only
-    /// voter's clock must be.
+    /// Makes a machine's wall clock jump, unless more than a third of the machines would then be
+    /// far off true time. A majority of the voters' clocks must be correct when all nodes start;
+    /// with fewer than three nodes, that means the only voter's clock.
     fn jump_clock(&self, machine: &Machine, by_ms: i64) -> Option<()> {
         let others = self.machines.iter().filter(|other| other.state() != MachineState::Gone);
         let mut others: Vec<&Machine> = others.collect();
@@ -246,8 +247,8 @@ impl World {
         (!machine.is_far_off(by_ms) || others.len() < wrong_max).then(|| machine.jump_clock(by_ms))
     }
 
-    /// Corrupts partition data that another electable replica, which will stay in the ISR, also
-    /// holds.
+    /// Corrupts a partition's data on a machine, provided that another electable replica holds the
+    /// data and will stay in the ISR.
     ///
     /// At most one replica per partition is corrupted, and only if the minimum ISR is at least two.
     /// In a topic that acknowledges early, a power failure can remove all other replicas from the
@@ -286,12 +287,13 @@ impl World {
     }
 
     /// Whether another machine holds an intact copy of all committed entries of a partition and
-    /// will stay in its ISR. A pending change may be about to remove it, and so may a crash that
-    /// has not been detected yet.
+    /// will stay in its ISR. A machine does not count if a pending change or an undetected crash
+    /// may be about to remove it.
     ///
-    /// If the partition is corrupt somewhere, or is about to be, that machine must be running and
-    /// registered, and before healing there must be two. The corrupt replica may be the leader, and
-    /// removes unresponsive followers from the ISR even if they are intact (P7).
+    /// If a replica of the partition is corrupt, or is about to be, the other machine must be
+    /// running and registered, and before healing two such machines are required. This is because
+    /// the corrupt replica may be the leader, which removes unresponsive followers from the ISR
+    /// even if they are intact (P7).
     fn is_held_elsewhere(&self, partition: PartitionId, machine: usize, is_corrupt: bool) -> bool {
         let view = self.observer.newest_view();
         let Some(known) = view.partitions.get(&partition) else { return true };
@@ -325,8 +327,8 @@ impl World {
         self.machines.iter().filter(|other| holds(other)).count() >= wanted
     }
 
-    /// Whether every partition that a machine holds, and every corrupt partition, is also held
-    /// elsewhere.
+    /// Whether the fault budget allows losing a machine's disk: every partition that it holds, and
+    /// every corrupt partition, must also be held elsewhere.
     ///
     /// False while partitions are being created, because their placement is not known yet. Also
     /// false below the replication feature level, where a partition's only replica may be placed on
@@ -342,9 +344,9 @@ impl World {
             && corrupt.iter().all(|partition| self.is_held_elsewhere(*partition, machine, true))
     }
 
-    /// Whether a process may do a controlled shutdown, which removes its replicas from their ISRs.
-    /// It may not if the remaining replica is destroyed or corrupt and this has not been detected
-    /// yet.
+    /// Whether the fault budget allows a controlled shutdown, which removes the node's replicas
+    /// from their ISRs. False if that would leave a partition with only a replica whose destruction
+    /// or corruption is still undetected.
     pub(super) fn may_shut_down(&self, machine: &Machine) -> bool {
         let view = self.observer.newest_view();
         let disk = self.observer.raft_id(machine.number).and_then(|member| view.disk_of(member));
@@ -431,8 +433,8 @@ impl World {
         Some(())
     }
 
-    /// Whether another seed is a cluster member and will stay one. If all seeds are gone or empty,
-    /// a node with an empty disk waits until it is given other seeds.
+    /// Whether a seed node other than `machine` is a cluster member and will stay one. If all seed
+    /// nodes are gone or empty, a node with an empty disk waits until it is given other seeds.
     fn has_other_seed(&self, machine: usize) -> bool {
         let mut seeds = self.machines.iter().take(self.plan.starts_ms.len());
         seeds.any(|seed| {

@@ -70,17 +70,18 @@ pub(super) fn ip_in(subnet: u8, number: usize) -> IpAddr {
 #[derive(Clone)]
 pub(super) struct Machine {
     pub(super) number: usize,
-    /// The number in its node's name. Differs from `number` if the disk was cloned.
+    /// The number used in the node's name. Differs from `number` if the disk was cloned from
+    /// another machine.
     name: usize,
     plan: Arc<ClusterPlan>,
     pub(super) net: SimNetwork,
     object_store: Option<SimObjectStore>,
     pub(super) observer: ClusterObserver,
     began: tokio::time::Instant,
-    /// The trigger that cuts its power before a sync.
+    /// The trigger that cuts this machine's power between a Raft write and its sync.
     pub(super) sync_trigger: SyncTrigger,
     wall_error: WallClockOffset,
-    /// Whether it has no seeds and bootstraps its own cluster.
+    /// Whether the node has no seed nodes and bootstraps its own cluster.
     bootstraps: bool,
     inner: Arc<Mutex<Inner>>,
 }
@@ -91,8 +92,8 @@ struct Inner {
     disk: SimDisk,
     /// The contents of the disk when the latest process started.
     disk_at_boot: DurableState,
-    /// Whether it was the only voter at that boot. A rollback would then rewrite the cluster's
-    /// history, like rolling back most disks of a larger cluster.
+    /// Whether the node was the only voter when its latest process started. A rollback would then
+    /// rewrite the cluster's history, like rolling back most disks of a larger cluster.
     was_sole_voter: bool,
     rng: SimRng,
     handle: Option<NodeHandle>,
@@ -103,7 +104,8 @@ struct Inner {
     decommissioning: bool,
     /// Whether the process was asked to shut down, and no new one has started.
     shutting_down: bool,
-    /// Whether the running process, and the next one to start, use an older version.
+    /// Whether an older software version is used by (the running process, the next process to
+    /// start).
     old: (bool, bool),
     /// Number of starts, kills, exits, pauses and resumes.
     disruptions: u64,
@@ -348,8 +350,9 @@ impl Machine {
         inner.disk_defect = Some(DiskDefect::NO_IDENTITY);
     }
 
-    /// Returns the current disk and boot if the cluster would detect a rollback: this boot is
-    /// registered, there was an earlier one, and the node was not the only voter then.
+    /// Returns the node's disk id and boot number if the cluster would detect a rollback of the
+    /// disk. That requires a registered current boot, an earlier boot to roll back to, and that the
+    /// node did not start as the only voter.
     pub(super) fn rollback_candidate(&self) -> Option<(DiskId, Boot)> {
         let inner = self.lock();
         let node = inner.handle.as_ref()?;
@@ -423,7 +426,7 @@ impl Machine {
         (self.wall_error.load(Ordering::Relaxed) + by_ms).unsigned_abs() > FAR_OFF_MS
     }
 
-    /// Returns how fast the machine's clocks run, in parts per million.
+    /// Returns the drift of the machine's clocks in parts per million; positive means fast.
     fn drift(&self) -> i64 {
         let most = self.plan.drift_ppm;
         let mut rng = SimRng::new(self.plan.seed, RngStream::Drift as u64 + self.number as u64);

@@ -34,7 +34,7 @@ use crate::invariants::{
 };
 use crate::time::elapsed;
 
-/// Counts of moves between live nodes.
+/// Counts of replicas and leaderships moved between live nodes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Moves {
     pub(super) replicas: u64,
@@ -81,16 +81,18 @@ struct ObserverState {
     newest: (Arc<View>, BTreeSet<DiskId>, u64),
     moves: Moves,
     phases: PhaseTriggers,
-    /// The last time that a possibly incomplete replica of each partition was trusted.
+    /// The time of each partition's last election on trust (of a possibly incomplete replica).
     trusted: BTreeMap<PartitionId, Instant>,
     fired: Vec<&'static str>,
     /// Corrupted replicas, as partition and machine.
     corrupt: BTreeSet<(PartitionId, usize)>,
     /// Term and voter sets by log index, from the latest committed configuration on.
     voters: BTreeMap<u64, (u64, Voters)>,
-    /// Term and effect on replicas of the entries that no node has applied yet, by index.
+    /// For each metadata log entry that no node has applied yet, by index: its term and its effect
+    /// on replicas.
     pending: BTreeMap<u64, (u64, PendingEffects)>,
-    /// The ISR removals that each leader has requested, at the newest version that it knew.
+    /// Per partition, the newest version at which its leader requested ISR removals, and the
+    /// replicas to be removed.
     removals: BTreeMap<PartitionId, (u64, BTreeSet<DiskId>)>,
     /// The highest index that any node has applied.
     applied: u64,
@@ -158,7 +160,8 @@ impl ClusterObserver {
         state.log_process(machine, if is_paused { "pauses" } else { "resumes" });
     }
 
-    /// Skips `passes` occurrences of `phase`, then resolves to the machine of the next one.
+    /// Arms a trigger that skips `passes` occurrences of `phase`, then resolves to the next machine
+    /// that enters the phase.
     pub(super) fn arm_phase(&self, phase: Phase, passes: u64) -> oneshot::Receiver<usize> {
         self.lock().phases.arm(phase, passes)
     }
@@ -213,7 +216,7 @@ impl ClusterObserver {
         (state.raft.counts(), state.views.compared)
     }
 
-    /// Returns when a possibly incomplete replica of a partition was last trusted.
+    /// Returns the time of a partition's last election on trust (of a possibly incomplete replica).
     pub(super) fn trusted_at(&self, partition: PartitionId) -> Option<Instant> {
         self.lock().trusted.get(&partition).copied()
     }
@@ -261,7 +264,8 @@ impl ClusterObserver {
         self.lock().newest.0.clone()
     }
 
-    /// Returns every voter set whose quorum may still matter.
+    /// Returns the metadata Raft voter sets whose quorum may still matter: the latest committed
+    /// configuration and all later ones.
     pub(super) fn voters(&self) -> Vec<BTreeSet<NodeId>> {
         self.lock().voters.values().flat_map(|(_, voters)| voters).cloned().collect()
     }
@@ -292,8 +296,8 @@ impl ClusterObserver {
 }
 
 impl ClusterObserver {
-    /// Records an unsafe recovery from one of these machines. The resulting Raft group was not
-    /// elected, so views are compared only from here on.
+    /// Records an unsafe recovery from one of `machines`, and stops checking their Raft events. The
+    /// resulting Raft group was not elected, so later views are not compared with earlier ones.
     pub(super) fn on_unsafe_recovery(&self, machines: impl Iterator<Item = usize>) {
         machines.for_each(|machine| self.ignore(machine));
         let mut state = self.lock();

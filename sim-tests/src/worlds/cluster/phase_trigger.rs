@@ -14,8 +14,8 @@ pub(super) struct PhaseTriggers {
 }
 
 impl PhaseTriggers {
-    /// Arms a trigger that skips `passes` occurrences of `phase`, then resolves to the machine of
-    /// the next one.
+    /// Arms a trigger that skips `passes` occurrences of `phase`, then resolves to the next machine
+    /// that enters the phase.
     pub(super) fn arm(&mut self, phase: Phase, passes: u64) -> oneshot::Receiver<usize> {
         let (armed, fired) = ArmedTrigger::new(phase, passes);
         self.triggers.push(armed);

@@ -1,5 +1,5 @@
-//! The plan of a cluster run, expanded from its seed. Each fault class is off in half of the seeds,
-//! and then samples nothing.
+//! The plan of a cluster run, expanded from its seed. Each fault class is disabled in half of the
+//! seeds, and a disabled class samples no faults.
 
 use std::time::Duration;
 
@@ -23,7 +23,8 @@ pub(super) const BACKFILL_BYTES: u64 = 1 << 20;
 pub(crate) const CHAOS_MS: u64 = 40_000;
 /// Longest local retention of archived data. Longer than any run.
 const KEEP_MS_MAX: u64 = 3_600_000;
-/// Percentage of runs with a rolling upgrade, and the time by which it is due.
+/// Percentage of runs with a rolling upgrade, and the latest time at which a node's upgrade is
+/// scheduled.
 const UPGRADES_PERCENT: u64 = 20;
 const UPGRADED_MS: u64 = 30_000;
 /// Duration of the aging phase before the workload. Longer than the dedup window, so that retention

@@ -33,7 +33,8 @@ struct AppliedState {
     chains: CommittedPrefixAgrees,
     /// The highest index of each partition that any replica has applied.
     committed: BTreeMap<PartitionId, EntryIndex>,
-    /// The entry at such an index, from the disk of the first machine seen to apply it.
+    /// The last committed entries by partition and index, each copied from the disk of the first
+    /// machine seen to apply it.
     entries: BTreeMap<(PartitionId, EntryIndex), Bytes>,
 }
 

@@ -14,11 +14,11 @@ const SPEEDUP: u64 = plan::CHAOS_MS / CHAOS_MS;
 const WARM_UP_MS: u64 = 2_000;
 /// Initial cluster sizes. Small ones are more frequent because cost grows faster than size.
 const NODES: [u32; 8] = [3, 3, 3, 3, 3, 3, 4, 5];
-/// Size beyond which no node joins.
+/// Cluster size beyond which no node joins in a short plan.
 const NODES_MAX: usize = 5;
 /// Share of the full plan's faults that are kept.
 const FAULTS_PERCENT: u64 = 30;
-/// The same share for classes that the fault budget of a small cluster usually rejects.
+/// Percentage of faults kept for the classes that a small cluster's fault budget usually rejects.
 const OFTEN_REJECTED_PERCENT: u64 = 80;
 /// RNG stream that selects the cluster size and the faults.
 const STREAM: u64 = 10_010;

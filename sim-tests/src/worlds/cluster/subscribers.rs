@@ -32,7 +32,7 @@ pub(crate) struct ClusterSubscriber {
     pub(crate) nack_delay_ms: u64,
     /// Percentage of pulls that the client never settles, so that their leases expire.
     pub(crate) forgets_percent: u64,
-    /// Share of deliveries that it sends to the dead-letter topic, in percent.
+    /// Percentage of deliveries that the client sends to the dead-letter topic.
     #[serde(default)]
     pub(crate) rejects_percent: u64,
     #[serde(default)]

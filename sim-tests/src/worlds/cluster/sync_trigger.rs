@@ -11,7 +11,8 @@ use super::event::RaftWriteKind;
 #[derive(Clone, Default)]
 pub(super) struct SyncTrigger(Arc<Mutex<Option<ArmedTrigger<RaftWriteKind>>>>);
 
-/// A trigger that waits for a point, and reports the machine that reached it.
+/// A trigger that waits for a given event (`point`), such as a kind of Raft write or a protocol
+/// phase, and reports the machine on which it occurs.
 pub(super) struct ArmedTrigger<P> {
     pub(super) point: P,
     /// Number of occurrences still to skip.
@@ -26,7 +27,7 @@ impl<P> ArmedTrigger<P> {
         (Self { point, skips, sender }, fired)
     }
 
-    /// Counts an occurrence of the point, and returns whether the trigger should fire.
+    /// Counts an occurrence of the awaited event, and returns whether the trigger should fire.
     pub(super) fn is_due(&mut self) -> bool {
         self.skips.checked_sub(1).map(|left| self.skips = left).is_none()
     }

@@ -19,9 +19,9 @@ pub(crate) struct Workload {
     pub(crate) delays: u64,
     pub(crate) ttls: u64,
     pub(crate) priorities: u64,
-    /// A content type, and the header that filters test.
+    /// Percentage of messages with a content type and the header that filters test.
     pub(crate) headers: u64,
-    /// A header that makes subscribers nack every delivery.
+    /// Percentage of messages with a header that makes subscribers nack every delivery.
     pub(crate) poison: u64,
     pub(crate) pipeline: Option<Pipeline>,
 }
@@ -53,7 +53,7 @@ const FEATURES: [Feature; 8] = [
     pipeline,
 ];
 
-/// Adds the features that are on in the plan's seed.
+/// Adds the message features that the plan's seed enables.
 pub(super) fn add_features(plan: &mut ClusterPlan) {
     for (stream, feature) in (FIRST_STREAM..).zip(FEATURES) {
         let mut rng = SimRng::new(plan.seed, stream);
@@ -63,7 +63,8 @@ pub(super) fn add_features(plan: &mut ClusterPlan) {
     }
 }
 
-/// The first subscriber stays unfiltered, so that the run has enough deliveries to check.
+/// Gives random filters to all subscribers but the first, which stays unfiltered so that the run
+/// has enough deliveries to check.
 fn filters(plan: &mut ClusterPlan, rng: &mut SimRng) {
     plan.workload.headers = rng.pick(&[50, 90]);
     for subscriber in plan.subscribers.iter_mut().skip(1) {

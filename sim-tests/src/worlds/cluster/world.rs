@@ -196,8 +196,8 @@ impl World {
         }
     }
 
-    /// Upgrades each old node whose time has come, by a controlled shutdown as soon as that is
-    /// safe.
+    /// Upgrades each old node whose scheduled upgrade time has passed, using a controlled shutdown
+    /// as soon as that is safe.
     fn upgrade(&self) {
         let passed = self.began.elapsed();
         for (machine, at_ms) in self.machines.iter().zip(&self.plan.upgrades_ms) {

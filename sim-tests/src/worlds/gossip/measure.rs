@@ -105,9 +105,9 @@ pub(super) struct GroundTruth {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Observer {
     pub(super) node: usize,
-    /// Whether the event is about the node itself.
+    /// Whether the event is about the reporting node itself.
     pub(super) own: bool,
-    /// The end of its most recent pause.
+    /// Time at which the reporting node's most recent pause ends.
     pub(super) paused_until: u64,
 }
 
@@ -243,7 +243,8 @@ impl GossipMonitor {
         self.close_changes(member);
     }
 
-    /// Records and removes a member's changes that have reached all nodes.
+    /// Records the propagation time of a member's changes that have reached all nodes, and stops
+    /// tracking them.
     fn close_changes(&mut self, member: DiskId) {
         let Some(open) = self.changes.get_mut(&member) else { return };
         for change in open.extract_if(.., |change| change.missing.is_empty()) {
@@ -309,7 +310,8 @@ impl GossipMonitor {
         }
     }
 
-    /// Stops waiting for a node whose process has exited.
+    /// Stops expecting a node to learn of pending changes and crashes, because its process has
+    /// exited.
     pub(super) fn on_exit(&mut self, node: usize) {
         let changed: Vec<DiskId> = self.changes.keys().copied().collect();
         for member in changed {

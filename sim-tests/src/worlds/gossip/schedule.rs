@@ -9,7 +9,7 @@ use crate::plan::SimRng;
 const SECOND: u64 = 1_000_000;
 /// Time between two changes in a calm run.
 const CALM_STEP: u64 = 5 * SECOND;
-/// Pause between two rounds of four changes.
+/// Pause in a calm run between two rounds of leave, join, crash and restart.
 const CALM_REST: u64 = 40 * SECOND;
 /// Time for which the crashed third stays down, and time from its restart to the next crash.
 const THIRD_DOWNTIME: u64 = 15 * SECOND;
@@ -50,8 +50,8 @@ pub(super) fn expand(settings: &Settings) -> Vec<(u64, ScheduledAction)> {
     actions
 }
 
-/// In each round one node leaves and is replaced, then one crashes and restarts. The steps are far
-/// enough apart to propagate.
+/// Schedules a calm run: in each round one node leaves and is replaced, then one crashes and
+/// restarts. Each change has time to propagate before the next.
 fn calm(rng: &mut SimRng, nodes: usize, from: u64, until: u64) -> Vec<(u64, ScheduledAction)> {
     let mut actions = Vec::new();
     let mut at = from;

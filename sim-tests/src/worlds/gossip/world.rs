@@ -30,7 +30,7 @@ const STREAM_TIMEOUT: u64 = 1_000_000;
 const CONVERGES_MAX: u64 = 60_000_000;
 /// Interval between two convergence checks.
 const POLL_INTERVAL: u64 = 500_000;
-/// Uptime after which a process is expected to learn of changes in time.
+/// Minimum uptime before a process is held to the time limits for learning of membership changes.
 const UPTIME_MIN: u64 = 2_000_000;
 /// Mean time between two pauses of a process.
 const PAUSE_INTERVAL: u64 = 20_000_000;

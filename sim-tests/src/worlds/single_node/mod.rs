@@ -46,10 +46,11 @@ const LATENCY_US: (u64, u64) = (500, 5_000);
 const ACK_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Maximum time from healing until a partition is writable again.
 const WRITABLE_LIMIT: Duration = Duration::from_secs(15);
-/// A run that stores or reads fewer messages than these minimums is vacuous.
+/// Minimum numbers of messages that a run must store and read; with fewer, it is vacuous.
 const STORED_MIN: usize = 50;
 const SEEN_MIN: u64 = 50;
-/// The same minimums for a short plan, which runs for a sixth of the time.
+/// Minimum numbers of messages stored and read for a short plan, which runs for a sixth of the
+/// time.
 const SHORT_MIN: (usize, u64) = (8, 8);
 
 /// The result and statistics of a single-node run.

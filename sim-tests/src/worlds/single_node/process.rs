@@ -38,7 +38,7 @@ pub(super) struct Process {
     starts: Arc<AtomicU64>,
     /// Whether the node has started and read its wall clock. Only then may the clock jump.
     started: Arc<AtomicBool>,
-    /// The reason why the process exited, until the world takes it.
+    /// The reason why the process exited. Cleared by `take_exit`.
     exit: Arc<Mutex<Option<String>>>,
 }
 

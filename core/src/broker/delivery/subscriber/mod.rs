@@ -166,7 +166,7 @@ impl Subscriber {
         self.has_too_many_retries() || self.free_slots() == 0 && self.has_candidate(log)
     }
 
-    /// Whether the window has reached its byte limit.
+    /// Whether the subscription's unacknowledged bytes have reached `WINDOW_BYTES_MAX`.
     pub(crate) fn is_full(&self) -> bool {
         self.leased_bytes >= WINDOW_BYTES_MAX && !planted(Bug::WindowWithoutBound)
     }
@@ -278,13 +278,14 @@ impl Subscriber {
         Some(std::mem::replace(&mut lease.deadline, to))
     }
 
-    /// Moves the deadline of a message that is still being read. Returns `false` for any other.
+    /// Moves the lease deadline of a message that is reserved and still being read. Returns `false`
+    /// if the message has been sent or has no lease.
     pub(super) fn extend_reserved(&mut self, offset: Offset, to: Time) -> bool {
         let lease = self.leases.get_mut(&offset).filter(|lease| !lease.is_sent);
         lease.map(|lease| lease.deadline = to).is_some()
     }
 
-    /// Whether this delivery of the message is leased.
+    /// Whether the message is currently leased under this attempt number.
     pub(crate) fn is_leased(&self, offset: Offset, attempt: u32) -> bool {
         self.leases.get(&offset).is_some_and(|lease| lease.is_sent && lease.attempt == attempt)
     }

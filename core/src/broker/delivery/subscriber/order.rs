@@ -88,7 +88,8 @@ impl Subscriber {
         normal
     }
 
-    /// Picks by offset alone, which closes the gaps between acknowledged ranges.
+    /// Picks the oldest deliverable message regardless of priority, to close the gaps between
+    /// acknowledged ranges.
     fn choose_oldest(
         &mut self,
         scanned: Option<Candidate>,
@@ -147,8 +148,8 @@ impl Subscriber {
         }
     }
 
-    /// The first deliverable message of the highest priority in `numbers` that has one in the
-    /// index.
+    /// Searches the priorities in `numbers` from highest to lowest, and returns the first
+    /// deliverable message in the priority index.
     fn scan_best(&mut self, numbers: std::ops::Range<u8>, log: LogIndex<'_>) -> Option<Candidate> {
         if log.priorities.is_empty() || self.has_too_many_retries() {
             return None;
@@ -166,8 +167,9 @@ impl Subscriber {
         None
     }
 
-    /// Makes a delayed message ready now that it is due. If `READY_MAX` messages are ready and the
-    /// scan has not passed this one, the scan delivers it instead.
+    /// Makes a delayed message ready now that it is due. If `READY_MAX` messages are already ready
+    /// and the log scan has not passed this message, leaves it for the scan to deliver in log
+    /// order.
     pub(in crate::broker::delivery) fn on_due(
         &mut self,
         offset: Offset,

@@ -22,7 +22,8 @@ impl Leader {
             && ctx.now.since(self.local_progress.1) >= SLOW_AFTER
     }
 
-    /// The followers that are about to join the ISR, among those that satisfy `near`.
+    /// The followers that are eligible to join the ISR and are close to catching up, as judged by
+    /// `near`.
     pub(super) fn joining(
         &self,
         near: impl Fn(&Progress) -> bool,
@@ -41,7 +42,8 @@ impl Leader {
     }
 
     /// Whether a follower may join the ISR: it has all committed entries, and has received all that
-    /// were acknowledged on receipt. The rejoin backoff is skipped if nothing commits without it.
+    /// were acknowledged on receipt. The rejoin backoff is skipped while the ISR is below its
+    /// minimum size.
     fn may_join(
         &self,
         partition: &Partition,
@@ -128,8 +130,8 @@ impl Leader {
         members.iter().filter(is_outdated).copied().collect()
     }
 
-    /// Resolves proposals that are no longer wanted: committing an empty change at the same version
-    /// invalidates all of them.
+    /// Cancels outstanding ISR proposals by proposing an empty change at the same partition
+    /// version. Once committed, that change invalidates them all.
     fn cancel_proposals(&mut self, ctx: &mut ReplicationContext<'_>) {
         if !self.proposed.is_empty() {
             self.propose_at = ctx.now + PROPOSE_AGAIN;
@@ -174,7 +176,8 @@ impl Leader {
     }
 }
 
-/// The ISR state that a caught-up follower would get; `None` if it has it already or is ineligible.
+/// The ISR state that a caught-up follower would get; `None` if the follower already has that state
+/// or is ineligible.
 fn state_on_join(
     partition: &Partition,
     (disk, progress): (DiskId, &Progress),

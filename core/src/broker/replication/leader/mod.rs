@@ -27,7 +27,7 @@ use crate::zoo::{Bug, Tally, jumble, planted};
 
 /// Time without progress after which a replica counts as lagging.
 pub const SLOW_AFTER: Duration = Duration::from_secs(1);
-/// Time after which a proposal that no view reflects yet is repeated.
+/// Time after which an ISR proposal is resent if no metadata view reflects it yet.
 pub const PROPOSE_AGAIN: Duration = Duration::from_secs(1);
 
 /// Maximum number of ISRs proposed per partition version.
@@ -62,7 +62,7 @@ pub(crate) struct Leader {
     proposed: Vec<(BTreeSet<DiskId>, IsrChange)>,
     followers: BTreeMap<DiskId, Progress>,
     tally: Tally,
-    /// The last round number allocated to any follower.
+    /// The last round (replication session) number allocated to any follower.
     rounds: u64,
     /// The last entry durable on this node, and when its disk last progressed or was caught up.
     local_progress: (EntryIndex, Time),
@@ -335,7 +335,8 @@ impl Leader {
         }
     }
 
-    /// Records a response and returns the sender's progress, unless the boot or round is stale.
+    /// Records the time of a follower's response and returns the follower's `Progress`; `None` if
+    /// the response is from a stale boot or round.
     fn responder(
         &mut self,
         from: DiskId,
@@ -403,8 +404,8 @@ impl Leader {
         self.followers.get(&of).is_some_and(|progress| progress.backfill_from() == Some(from))
     }
 
-    /// Handles a follower whose next entry was removed here. It gets a snapshot unless it is in the
-    /// ISR, where it may hold the only copy of an entry.
+    /// Handles a follower whose next entry the leader has already removed. The follower gets a
+    /// snapshot only outside the ISR, because an ISR member may hold the only copy of an entry.
     fn on_entries_removed(&mut self, to: DiskId, ctx: &mut ReplicationContext<'_>) {
         let is_relied_on = self.relies_on(to);
         let Some(progress) = self.followers.get_mut(&to) else { return };
@@ -434,7 +435,8 @@ impl Leader {
         followers.into_iter().for_each(|to| self.replicate_to(to, ctx));
     }
 
-    /// Sends a follower entries up to the flow-control limit, or the commit index if it has all.
+    /// Sends entries to a follower, up to the flow-control limit. If there are none to send, sends
+    /// only the commit index.
     fn replicate_to(&mut self, to: DiskId, ctx: &mut ReplicationContext<'_>) {
         while let Some(progress) = self.followers.get_mut(&to).filter(|one| one.can_send()) {
             let next = progress.next;
@@ -551,12 +553,14 @@ impl Leader {
         let (followers, proposals) = (self.followers.len(), self.proposed.len());
         if self.commit > last || self.start > last {
             return Err(format!(
-                "(1) commit {} or start {} is beyond entry {last}",
+                "(1) commit index {} or epoch start {} exceeds the last log index {last}",
                 self.commit, self.start
             ));
         }
         if followers > REPLICAS_MAX || proposals > PROPOSALS_MAX {
-            return Err(format!("(2) {followers} followers and {proposals} proposals"));
+            return Err(format!(
+                "(2) too many followers ({followers}) or ISR proposals ({proposals})"
+            ));
         }
         self.followers.values().try_for_each(Progress::check).map_err(|what| format!("(3) {what}"))
     }

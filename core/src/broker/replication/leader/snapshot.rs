@@ -30,8 +30,9 @@ impl Leader {
         }
     }
 
-    /// Handles a follower whose backfill needs entries that were removed here. It gets a newer
-    /// snapshot only after leaving the ISR, because it may hold the only copy of an entry.
+    /// Handles a follower whose backfill needs entries that the leader has removed. The follower
+    /// gets a newer snapshot only after leaving the ISR, because it may hold the only copy of an
+    /// entry.
     pub(in super::super) fn on_backfill_removed(
         &mut self,
         to: DiskId,
@@ -57,8 +58,9 @@ impl Leader {
         }
     }
 
-    /// Whether a follower's disk is full of entries that the leader has deleted since the
-    /// follower's last snapshot, so that it cannot store the control record that removes them.
+    /// Whether a follower is stuck because its disk is too full to store the control record that
+    /// would free space. A snapshot helps if the leader has deleted entries since the follower's
+    /// last one.
     fn is_stuck_on_full_disk(
         disk: DiskId,
         progress: &Progress,

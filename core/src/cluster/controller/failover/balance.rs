@@ -24,8 +24,8 @@ pub const BALANCE_AFTER: Duration = Duration::from_secs(5);
 pub const BALANCE_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of concurrent replica moves, and of leadership transfers in one step.
 pub const MOVES_MAX: usize = 16;
-/// The time for which a node gets no more leaderships after it reported a slow ISR as leader, or
-/// did not respond as a candidate.
+/// How long a node gets no new leaderships after it reported a slow ISR member while leading, or
+/// failed to respond during an election.
 pub const SLOW_NODE_COOLDOWN: Duration = Duration::from_secs(300);
 
 /// The time for which rebalancing adds no replicas to a node whose disk was full. The disk would
@@ -41,7 +41,8 @@ pub(super) struct Balancer {
     last_step_at: Option<Time>,
     /// The metadata version at which there was nothing to move.
     balanced_at: Option<ChangeIndex>,
-    /// The replica count of each node when no further improvement was possible.
+    /// The replica count of each node when planning last found no replica move that improves the
+    /// balance.
     stuck: Vec<(DiskId, u64)>,
     /// Slow nodes, each with the time until which it gets no more leaderships.
     slow: BTreeMap<DiskId, Time>,
@@ -56,7 +57,7 @@ impl Balancer {
         self.stuck.clear();
     }
 
-    /// Skips the settling delay and the full-disk cooldowns.
+    /// Lets rebalancing start immediately, skipping `BALANCE_AFTER` and the full-disk cooldowns.
     pub(super) fn expedite(&mut self) {
         (self.not_before, self.balanced_at) = (Time(0), None);
         self.stuck.clear();
@@ -68,7 +69,8 @@ impl Balancer {
         self.slow.insert(disk, now + SLOW_NODE_COOLDOWN);
     }
 
-    /// Returns the moves to start now.
+    /// Plans one rebalancing step, and returns the replica moves or leadership transfers to start
+    /// now.
     pub(super) fn plan(
         &mut self,
         elector: &Elector<'_>,
@@ -113,8 +115,8 @@ impl Balancer {
         !self.slow.contains_key(&disk) && !view.is_full(disk)
     }
 
-    /// Moves leadership off nodes with full disks, which reject publishes, wherever the members
-    /// with free space meet the minimum ISR.
+    /// Moves leadership off nodes with full disks, because they reject publishes. A partition's
+    /// leadership moves only if its ISR members with free space meet the minimum ISR.
     fn move_leaders_off_full_disks(
         &self,
         elector: &Elector<'_>,
@@ -145,8 +147,8 @@ impl Balancer {
         preferences.collect()
     }
 
-    /// Plans replicas for zones that lack one and for underloaded nodes, up to the limit on
-    /// concurrent moves.
+    /// Plans new replicas in zones that have none of a partition and on underloaded nodes, up to
+    /// the limit on concurrent moves.
     fn plan_replica_moves(
         &mut self,
         elector: &Elector<'_>,
@@ -236,7 +238,7 @@ fn replace_full_replicas(
     preferences.take(limit).collect()
 }
 
-/// Returns whether no node is down that may return soon.
+/// Returns whether every node is either up or has been down long enough to be replaced.
 fn is_stable(view: &View, time: WallTime) -> bool {
     view.nodes
         .values()

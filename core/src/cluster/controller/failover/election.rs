@@ -11,20 +11,21 @@ use crate::ids::{DiskId, PartitionId};
 use crate::time::WallTime;
 use crate::zoo::{Bug, planted};
 
-/// Requests for a partition beyond what its state requires.
+/// Optional changes to a partition, requested by rebalancing or by its leader rather than forced by
+/// a failure.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Preference {
     /// The leader, if it reported a slow ISR member that cannot be removed. Another replica should
     /// try to lead.
     pub(super) slow_reporter: Option<DiskId>,
-    /// The preferred leader, although the current one could continue.
+    /// The replica to transfer leadership to, even though the current leader is healthy.
     pub(super) leader: Option<DiskId>,
     /// The node for a new replica, which will replace the one on the most loaded node.
     pub(super) new_replica: Option<DiskId>,
 }
 
-/// The inputs of the decision: the metadata with failed nodes marked down, and the ISR members that
-/// have lost acknowledged entries.
+/// Makes failover decisions from the metadata, with failed nodes marked down, and from the set of
+/// ISR members that have lost acknowledged entries.
 pub(super) struct Elector<'a> {
     pub(super) view: &'a View,
     pub(super) corrupt: &'a BTreeSet<(PartitionId, DiskId)>,
@@ -46,7 +47,7 @@ impl Elector<'_> {
         member.is_some_and(|one| self.view.is_live(&one) && self.is_complete(partition, &one))
     }
 
-    /// Returns whether the partition has a leader that can continue.
+    /// Returns whether the partition has a live, in-sync leader.
     pub(super) fn has_leader(&self, partition: &Partition) -> bool {
         partition.led_by().is_some_and(|leader| self.is_in_sync(partition, leader))
     }
@@ -76,10 +77,12 @@ impl Elector<'_> {
         partition.members().any(|disk| self.is_in_sync(partition, disk))
     }
 
-    /// Chooses the leader in an unclean election: the replica with the greatest intact log, if its
-    /// node is up. Every ISR member that is not retired must have responded. One member that has
-    /// synced all committed entries must have an intact log, so that any greater log has those
-    /// entries too.
+    /// Chooses the leader in an unclean election: the replica with the most up-to-date intact log,
+    /// if its node is up.
+    ///
+    /// Every ISR member that is not retired must have responded. At least one member that has
+    /// synced all committed entries must have an intact log, so that any more up-to-date log has
+    /// those entries too.
     fn unclean_leader(&self, partition: &Partition, ends: &ReplicaEnds) -> Option<DiskId> {
         let mut registered = partition.members().filter(|disk| self.view.nodes.contains_key(disk));
         let is_intact = |one: &IsrMember| ends.get(&one.disk).is_some_and(|end| !end.damaged);
@@ -94,7 +97,8 @@ impl Elector<'_> {
         greatest.filter(|disk| partition.replicas.contains(disk) && self.view.is_up(*disk))
     }
 
-    /// Returns whether a partition must be checked again later, even if nothing can be done for it
+    /// Returns whether a partition lacks a healthy leader, has the wrong number of replicas, or has
+    /// a replica out of sync. Such a partition is checked again later, even if nothing can be done
     /// now.
     pub(super) fn is_unhealthy(&self, partition: &Partition) -> bool {
         let wanted = self.view.replicas_wanted(&partition.config);
@@ -111,8 +115,8 @@ impl Elector<'_> {
         crate::cluster::topic::key(&partition.topic, partition.number).slot()
     }
 
-    /// Returns the replicas that the partition should end up with, chosen from those on nodes that
-    /// are up and staying.
+    /// Returns the replicas that the partition should keep, chosen from those on nodes that are up
+    /// and not being decommissioned.
     pub(super) fn replicas_to_keep(
         &self,
         partition: &Partition,
@@ -250,8 +254,8 @@ impl Elector<'_> {
         (has_changes || freezes).then_some(change)
     }
 
-    /// Returns the candidate with the greatest log. Candidates that did not respond rank below
-    /// those that did, and the leader that reported a slow member is never chosen.
+    /// Returns the candidate with the most up-to-date log. Candidates that did not respond rank
+    /// below those that did, and a leader that reported a slow ISR member is never chosen.
     fn best_candidate(
         &self,
         partition: &Partition,
@@ -290,8 +294,8 @@ impl Elector<'_> {
         best.map(|(_, disk)| disk)
     }
 
-    /// Returns the members to remove from the ISR, and those to mark as lost because they cannot be
-    /// removed.
+    /// Returns the members to remove from the ISR, and the corrupt members that cannot be removed
+    /// and are marked as lost instead.
     fn isr_removals(&self, partition: &Partition, leader: DiskId) -> (Vec<DiskId>, Vec<DiskId>) {
         let is_corrupt = |one: &IsrMember| {
             one.holds_committed() && self.corrupt.contains(&(partition.id, one.disk))
@@ -325,9 +329,8 @@ impl Elector<'_> {
         }
     }
 
-    /// Returns the number of replicas to add. If the partition cannot commit, all missing replicas
-    /// count. Otherwise a node that is down gets time to return, but a leaving node is replaced at
-    /// once.
+    /// Returns the number of replicas to add. A replica on a leaving node is replaced at once. A
+    /// node that is down gets time to return first, unless the partition cannot commit.
     fn missing_replicas(&self, partition: &Partition, removed: &[DiskId], time: WallTime) -> usize {
         let wanted = self.view.replicas_wanted(&partition.config);
         let staying = partition.replicas.iter().filter(|disk| self.is_staying(**disk)).count();

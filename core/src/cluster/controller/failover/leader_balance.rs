@@ -60,7 +60,8 @@ impl<'a> LeaderBalancer<'a> {
         self.preferences
     }
 
-    /// Returns a chain that takes one leadership from the most loaded node that has such a chain.
+    /// Returns the next chain of leadership transfers, starting at the most loaded node that can
+    /// shed a leadership.
     fn next_chain(&self) -> Option<Vec<Transfer>> {
         let least = self.loads.iter().filter(|(disk, _)| (self.may_take)(**disk));
         let least = *least.map(|(_, load)| load).min_by(|a, b| a.compare(b))?;
@@ -70,8 +71,8 @@ impl<'a> LeaderBalancer<'a> {
         sources.into_iter().find_map(|(from, source_load)| self.shortest_chain(from, source_load))
     }
 
-    /// Returns the shortest chain from `first` to a less loaded node. Ties go to the least loaded
-    /// one.
+    /// Returns the shortest chain of transfers from `first` to a less loaded node. Ties go to the
+    /// least loaded destination.
     fn shortest_chain(&self, first: DiskId, source_load: WeightedLoad) -> Option<Vec<Transfer>> {
         let (mut predecessors, mut reached) = (BTreeMap::new(), vec![first]);
         while !reached.is_empty() {

@@ -78,8 +78,8 @@ struct QueryRound {
     /// The node and partition pairs that have not responded yet.
     awaited: BTreeSet<(DiskId, PartitionId)>,
     ends: BTreeMap<PartitionId, ReplicaEnds>,
-    /// The highest commit index reported for each partition, before the replicas that ended below
-    /// it were queried again. Empty in the first round.
+    /// The highest commit index that the first round reported for each partition. A replica whose
+    /// log still ends below it when queried again is corrupt. Empty in the first round.
     known_commits: BTreeMap<PartitionId, EntryIndex>,
 }
 
@@ -105,7 +105,8 @@ pub struct Failover {
     recheck_at: Time,
     /// The state of the nodes at the last check of all partitions.
     nodes: Vec<(DiskId, Boot, Option<WallTime>, Option<Leaving>)>,
-    /// The feature level at that check. The replication factor depends on it.
+    /// The cluster's feature level at the last check of all partitions. The replication factor
+    /// depends on the level.
     level: u32,
     /// The partitions at the last scan for changes.
     seen: OrdMap<PartitionId, Arc<Partition>>,
@@ -123,7 +124,7 @@ pub struct Failover {
     timeouts: u32,
     /// Plans replica and leadership moves.
     balance: Balancer,
-    /// The planned moves, until they are decided.
+    /// Planned rebalancing moves that have not been turned into metadata changes yet.
     preferences: BTreeMap<PartitionId, Preference>,
 }
 
@@ -349,8 +350,9 @@ impl Failover {
         true
     }
 
-    /// Queries replicas again whose log ended below another replica's commit index, because they
-    /// may have received the entries since. A replica that still ends below it is corrupt.
+    /// Repeats the query to each replica whose log ended below another replica's commit index,
+    /// because it may have received the entries since. A replica that falls short twice is marked
+    /// corrupt.
     fn requery_short_logs(
         &mut self,
         round: &QueryRound,

@@ -10,7 +10,8 @@ const VALUES_MAX: usize = 20_000;
 /// Maximum length of a string or field name in bytes.
 const STRING_BYTES_MAX: usize = 1 << 20;
 
-/// Walks a document without building it. The top-level `raw_fields` are not counted.
+/// Checks a JSON document against the limits on value count and string length, without building it.
+/// The top-level `raw_fields` are exempt.
 ///
 /// # Errors
 ///
@@ -33,9 +34,9 @@ pub(super) fn check(json: &[u8], raw_fields: &[&str]) -> Result<(), Problem> {
 #[derive(Default)]
 struct Usage {
     values: usize,
-    /// The top-level field that is being walked.
+    /// The top-level field that is being checked, to name in an error.
     field: String,
-    /// The description of the limit that stopped the walk.
+    /// The error message for the limit that was exceeded, if any.
     exceeded: Option<String>,
 }
 
@@ -55,7 +56,7 @@ impl Usage {
 
 struct Counter<'a> {
     usage: &'a mut Usage,
-    /// Present only at the top level.
+    /// The top-level fields that are exempt from the limits; `None` inside nested values.
     raw_fields: Option<&'a [&'a str]>,
 }
 

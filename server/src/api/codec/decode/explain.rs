@@ -6,7 +6,7 @@ use crate::message::IMPOSSIBLE_VALUE;
 use crate::problem::{Kind, Problem};
 use crate::text;
 
-/// Explains an error from decoding `body[start..]`.
+/// Converts an error from decoding `body[start..]` into a problem that names the cause.
 pub(super) fn explain(body: &[u8], start: usize, error: &serde_json::Error) -> Problem {
     let location = format!(" at line {} column {}", error.line(), error.column());
     let message = error.to_string();
@@ -45,7 +45,7 @@ fn offset(json: &[u8], error: &serde_json::Error) -> usize {
     (lines.map(<[u8]>::len).sum::<usize>() + error.column()).saturating_sub(1)
 }
 
-/// Recognizes common mistakes by the text at the error.
+/// Returns advice for a common JSON mistake, recognized from the text at the error position.
 fn hint(rest: &[u8], message: &str) -> Option<&'static str> {
     let character = rest[..rest.len().min(4)].utf8_chunks().next()?.valid().chars().next()?;
     Some(match character {

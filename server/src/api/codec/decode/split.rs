@@ -13,10 +13,11 @@ use crate::text;
 /// The record separator of JSON text sequences (RFC 7464), as `jq --seq` writes them.
 const RECORD_SEPARATOR: u8 = 0x1e;
 
-/// Returns the text of each message.
+/// Splits a batch body into the JSON text of each message.
 ///
-/// In a body with one message per line, a broken line is returned like the others, so that it gets
-/// its own error. In any other layout, a syntax error hides where the later messages begin.
+/// With one message per line, an invalid line is returned like the others, so that only that
+/// message fails. In any other layout, a syntax error fails the batch, because the later messages
+/// cannot be located.
 ///
 /// # Errors
 ///
@@ -128,7 +129,8 @@ fn lines(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
     all.filter(|line| !line.is_empty())
 }
 
-/// A bracket on its own line indicates indented JSON, whose lines are not separate messages.
+/// Returns whether a line is a lone bracket, which indicates indented JSON and not one message per
+/// line.
 fn is_bracket(line: &[u8]) -> bool {
     matches!(line, b"{" | b"}" | b"[" | b"]")
 }

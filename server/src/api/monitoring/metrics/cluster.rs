@@ -143,7 +143,7 @@ impl MetricWriter<'_, '_> {
             ),
             (
                 "sprawl_gossip_late_wakes",
-                "Gossip timers that fired too late to evaluate a probe",
+                "Gossip timers that fired so late that this node extended its timeouts",
                 counters.late_wakes,
             ),
         ] {

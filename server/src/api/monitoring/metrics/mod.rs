@@ -1,6 +1,6 @@
 //! GET /metrics: node metrics in OpenMetrics text for Prometheus, or in JSON.
 //!
-//! Each subject has a module with its part of the JSON response and its OpenMetrics output.
+//! Each submodule covers one group of metrics, in both formats.
 
 mod cluster;
 mod object_store;

@@ -36,7 +36,7 @@ pub(super) struct Router {
     expired: u64,
     /// Messages skipped because they did not match a subscription filter.
     filtered: u64,
-    /// Pulls cut short by a limit on unacknowledged messages.
+    /// Pulls that left messages undelivered because a limit on unacknowledged messages was reached.
     pulls_throttled: u64,
     /// Messages moved to a dead-letter topic.
     dead_lettered: u64,
@@ -44,7 +44,8 @@ pub(super) struct Router {
     dead_letter_failures: u64,
     /// Messages deleted by retention or by a purge.
     trimmed: u64,
-    /// Retention passes that stopped at a delayed message that could not be carried forward.
+    /// Times that size-based retention stopped at a delayed message that it must keep and could not
+    /// set aside.
     retention_blocked: u64,
     /// Reads that hit a corrupt entry.
     unreadable: u64,
@@ -52,9 +53,9 @@ pub(super) struct Router {
     queued: u64,
     /// Publishes rejected because of overload.
     shed: u64,
-    /// Requests rejected.
+    /// Client requests that a shard rejected for any reason, including overload.
     refused: u64,
-    /// Requests that ended with an unknown outcome.
+    /// Requests that ended without confirming whether they took effect.
     unknown: u64,
     /// Requests forwarded between shards of this node.
     forwarded: u64,
@@ -148,7 +149,7 @@ impl MetricWriter<'_, '_> {
         let help = "Failed attempts to store a dead letter";
         self.counter("sprawl_dead_letter_failures", help, router.dead_letter_failures)?;
         self.counter("sprawl_trimmed", "Messages deleted by retention or a purge", router.trimmed)?;
-        let help = "Retention passes blocked by a delayed message";
+        let help = "Times that size-based retention stopped at a delayed message that it must keep";
         self.counter("sprawl_retention_blocked", help, router.retention_blocked)?;
         let help = "Reads that hit a corrupt entry";
         self.counter("sprawl_unreadable", help, router.unreadable)?;

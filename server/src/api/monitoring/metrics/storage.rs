@@ -32,7 +32,7 @@ pub(super) struct Storage {
     serving: u64,
     /// Partitions whose local log is corrupt.
     damaged: u64,
-    /// Messages retained.
+    /// Messages retained in the partitions on this node.
     messages: u64,
     /// Bytes of entries waiting to be written to disk.
     in_flight_bytes: u64,
@@ -40,7 +40,7 @@ pub(super) struct Storage {
     load: &'static str,
     /// Bytes of publishes in the admission queues.
     waiting_bytes: u64,
-    /// Clients with queued publishes, on the shard that has the most.
+    /// Highest number of clients with queued publishes on any one shard.
     waiting_clients: u64,
     /// Size of the admission window: the bytes that may be in flight to the disk.
     window_bytes: u64,

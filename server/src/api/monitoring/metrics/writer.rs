@@ -6,7 +6,8 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
-/// The output of one scrape. Each subject's module adds a method that writes its metrics.
+/// Writes the OpenMetrics text of one scrape. Each metrics module adds a method for its own
+/// metrics.
 pub(super) struct MetricWriter<'a, 'e>(pub(super) &'a mut DescriptorEncoder<'e>);
 
 impl MetricWriter<'_, '_> {

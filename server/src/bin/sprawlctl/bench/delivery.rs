@@ -36,7 +36,7 @@ pub(super) struct Delivery {
 pub(super) struct Received {
     /// Time from a message's scheduled send time to its first delivery.
     pub(super) latencies: Latencies,
-    /// The numbers of the received messages.
+    /// The schedule numbers of the messages received so far.
     pub(super) numbers: MessageSet,
     /// The number of redeliveries.
     pub(super) repeated: u64,
@@ -74,7 +74,8 @@ impl Delivery {
         self.topic_groups().map(|(part, _)| self.messages.subscription(part)).collect()
     }
 
-    /// Spawns one task per subscription, which receives and acknowledges until the set is dropped.
+    /// Spawns one task per subscription. Each receives and acknowledges messages until the returned
+    /// task set is dropped.
     pub(super) fn spawn_consumers(
         self: &Arc<Self>,
         schedule: Schedule,

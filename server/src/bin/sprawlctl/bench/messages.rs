@@ -6,7 +6,8 @@ use serde_json::json;
 
 use crate::random;
 
-/// The number of distinct payload start offsets, which keeps payloads from compressing as repeats.
+/// The number of distinct payloads, each cut from a different offset of a shared buffer, so that
+/// compression gains little from repeats.
 const PAYLOAD_VARIANTS: usize = 64 << 10;
 /// The payload alphabet: 64 characters that JSON does not escape.
 const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+-";
@@ -46,7 +47,7 @@ impl Messages {
         numbers.iter().map(|number| self.body(*number) + "\n").collect()
     }
 
-    /// Returns an unmeasured message that creates `topic`.
+    /// Returns a warm-up message that creates `topic` and is excluded from the results.
     pub(super) fn warm_up(&self, topic: &str) -> serde_json::Value {
         json!({ "topic": topic, "id": format!("{}-first-{topic}", self.run), "payload": "" })
     }

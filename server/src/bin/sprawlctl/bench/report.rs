@@ -11,10 +11,10 @@ use super::stats::{ErrorCounts, Latencies, PublishStats};
 use crate::output;
 use crate::output::Format;
 
-/// A run has kept up if its last batch was late by at most the run's length divided by this number,
-/// or by at most `BEHIND_MIN`.
+/// Sets the tolerated lateness of the last batch: the run's length divided by this number, but at
+/// least `BEHIND_MIN`. A later batch means that the rate was not sustained.
 const BEHIND_DIVISOR: u32 = 100;
-/// Lateness that is tolerated however short the run is.
+/// The minimum tolerated lateness of the last batch, for short runs.
 const BEHIND_MIN: Duration = Duration::from_millis(100);
 
 /// The results of a run.

@@ -50,12 +50,12 @@ impl Schedule {
         self.due(message / self.batch)
     }
 
-    /// Returns the time at which one more message would be due.
+    /// Returns the end of the schedule: one message interval after the last message.
     pub(super) fn end(&self) -> Instant {
         self.after(u128::from(self.messages))
     }
 
-    /// Returns the time needed for `messages` at the rate, added to the start time.
+    /// Returns the time at which `messages` messages have been sent at the scheduled rate.
     fn after(&self, messages: u128) -> Instant {
         let nanos = messages * SECOND / u128::from(self.rate);
         self.began + Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))

@@ -68,7 +68,7 @@ pub(super) struct PublishStats {
     pub(super) retried: ErrorCounts,
     /// Messages that were never acknowledged, by kind.
     pub(super) failed: ErrorCounts,
-    /// The lateness of the latest batch's first attempt.
+    /// The delay between the scheduled time and the first attempt of the most recent batch.
     pub(super) behind: Duration,
     /// The time of the latest acknowledgement.
     pub(super) last: Option<Instant>,
@@ -87,7 +87,7 @@ impl PublishStats {
         }
     }
 
-    /// Records the lateness of a batch's first attempt.
+    /// Records how long after its scheduled time a batch was first sent.
     pub(super) fn record_sent(&mut self, behind: Duration) {
         self.behind = behind;
     }
@@ -106,7 +106,7 @@ impl PublishStats {
         count(&mut self.retried, kind, 1);
     }
 
-    /// Records the wait of a batch that was never sent.
+    /// Records how far behind schedule a batch was when it was abandoned unsent.
     pub(super) fn record_unsent(&mut self, waited: Duration) {
         self.behind = self.behind.max(waited);
     }

@@ -14,8 +14,8 @@ use crate::output::Format;
 /// The endpoint that shows the whole cluster.
 const CLUSTER_STATUS: &str = "/cluster/status";
 
-/// Subjects whose findings fail the diagnosis. `/health` only warns of them, because the node still
-/// serves clients and must stay behind its load balancer.
+/// The `/health` subjects that `diagnose` treats as critical. `/health` reports them only as
+/// warnings, because the node still serves clients and must stay in its load balancer's pool.
 const CRITICAL_SUBJECTS: [&str; 2] = ["archive", "seeds"];
 
 /// The endpoints to check, each with the advice to print if it fails without findings of its own.

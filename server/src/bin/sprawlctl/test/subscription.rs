@@ -19,8 +19,9 @@ const WAIT: Duration = Duration::from_secs(1);
 const PULL_MESSAGES_MAX: usize = 200;
 
 impl Check {
-    /// Subscribes from the earliest offset, then receives and acknowledges every message. Returns
-    /// their number. Redelivery before an acknowledgement is accepted is allowed.
+    /// Subscribes from the earliest offset, receives and acknowledges every message, and returns
+    /// the message count. A redelivery is not an error until the message's acknowledgement has been
+    /// accepted.
     pub(super) async fn receive(&self, positions: &[Position]) -> anyhow::Result<usize> {
         let body = json!({
             "topics": [self.name], "id": self.name, "from": "earliest",

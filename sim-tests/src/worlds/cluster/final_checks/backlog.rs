@@ -10,7 +10,7 @@ use super::goodput_returns::{is_workload_partition, publish};
 use super::running_nodes;
 use crate::worlds::cluster::world::World;
 
-/// Number of sequential publishes. More than may be in flight to one follower.
+/// Number of sequential publishes. Exceeds the limit on data in flight to one follower.
 const MESSAGES: u32 = 80;
 
 /// Publishes to a partition with a follower in `dead`. Stops at the first message that is not
@@ -31,7 +31,8 @@ pub(super) async fn grow(world: &World, dead: &[DiskId]) {
     }
 }
 
-/// Returns the partition's topic, if clients publish to it and one of the disks is a follower.
+/// Returns the partition's topic, if the workload publishes to it and one of `disks` holds a
+/// follower replica.
 fn followed_by(partition: &Partition, disks: &[DiskId]) -> Option<TopicName> {
     let leads = |disk: &DiskId| partition.led_by() == Some(*disk);
     let mut replicas = partition.replicas.iter();

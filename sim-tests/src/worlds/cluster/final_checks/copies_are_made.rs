@@ -12,7 +12,8 @@ use super::{CONVERGE_LIMIT, poll_until, running_nodes};
 use crate::worlds::cluster::messaging;
 use crate::worlds::cluster::world::World;
 
-/// Waits until both invariants hold. Returns whether all partitions are fully replicated.
+/// Waits until CopiesAreMade and CopiesAreSpread hold. Returns whether all partitions are fully
+/// replicated.
 pub(super) async fn await_full_replication(world: &mut World) -> bool {
     let limit = world.began.elapsed() + CONVERGE_LIMIT;
     let unsettled = |world: &World| first_under_replicated(world).or_else(|| first_moving(world));

@@ -19,13 +19,14 @@ const ENTRY_NODES: usize = 3;
 const SEQUENTIAL: u32 = 4;
 /// Number of concurrent publishes.
 const CONCURRENT: u32 = 16;
-/// Limit on the duration of the concurrent publishes, as a multiple of the latency of one. Serving
-/// them sequentially takes twice as long.
+/// Limit on the total duration of the concurrent publishes, as a multiple of one publish's latency.
+/// Serving them sequentially would take twice this limit.
 const SLOWDOWN_MAX: u32 = CONCURRENT / 2;
-/// Number of measurements, because a leadership move or a new replica may disturb one.
+/// Maximum number of measurement attempts, because a leadership move or a new replica may disturb
+/// one.
 const ATTEMPTS: u32 = 3;
 const RETRY_BACKOFF: Duration = Duration::from_millis(5);
-/// The publisher's `Source`.
+/// The client identity (`Source`) of this check's publishes.
 const CLIENT: u64 = 43_000;
 /// Duration of the link cut before the measurement, which happens in one of every few seeds.
 const CUT_DURATION: Duration = Duration::from_secs(7);
@@ -102,9 +103,9 @@ pub(super) fn is_workload_partition(partition: &Partition) -> bool {
     partition.topic.as_str().starts_with("mail.")
 }
 
-/// Returns the latency of one publish, the duration of the concurrent ones and the number
-/// acknowledged, if they were too slow or some failed. Returns `None` if even a single publish
-/// fails, which other checks report.
+/// Measures sequential and concurrent publishes. If the concurrent ones were too slow or some
+/// failed, returns the latency of one publish, their total duration and the number acknowledged.
+/// Otherwise returns `None`, as it does if a sequential publish fails, which other checks report.
 async fn too_slow(
     messages: &MessageHistory,
     entry: &Machine,

@@ -7,24 +7,26 @@ use super::copies_are_made::{await_full_replication, first_under_replicated};
 use super::{poll_until, running_nodes};
 use crate::worlds::cluster::world::World;
 
-/// Shortest local retention for which the check runs. Longer than the check, so that nothing is
+/// Shortest local retention for which the check runs. It outlasts the check, so that nothing is
 /// evicted by age.
 const LOCAL_RETENTION_MIN: Duration = Duration::from_secs(600);
 /// Time limit for freeing space and completing all replicas. The entries needed to rebuild the
 /// dedup window stay for two minutes.
 const FREE_SPACE_LIMIT: Duration = Duration::from_secs(400);
-/// Disk usage in percent: of a full disk that still takes a few entries, and of one that has
-/// recovered.
+/// Disk usage in percent: the starting level of a nearly full disk that still accepts a few
+/// entries, and the level below which a disk has recovered.
 const NEARLY_FULL: usize = 92;
 const RECOVERED: usize = 80;
-/// Usage in percent at which a node considers its disk full. A disk that dropped below this before
-/// the node measured it need not free any more.
+/// Usage in percent at which a node considers its disk full. If the node never reported the disk as
+/// full, dropping below this level counts as recovery.
 const FULL: usize = 90;
-/// Fewest stored bytes for which the check runs. A smaller disk could hold nothing at all.
+/// Minimum log size on a disk, in bytes, for the check to run. A disk capped at less might fit no
+/// data at all.
 const HELD_MIN: usize = 4_000;
 
-/// Limits one disk to its current size, or slightly more. The other replicas must continue without
-/// it, evict archived data, and bring it up to date.
+/// Caps the fullest disk's capacity at its current usage, or slightly more, and checks recovery:
+/// the other replicas must continue without it, archived data must be evicted, and its replicas
+/// must catch up.
 pub(super) async fn fill_a_disk(world: &mut World) {
     let keeps = world.plan.bucket.as_ref().map(|plan| Duration::from_millis(plan.keep_ms));
     let all = running_nodes(world);

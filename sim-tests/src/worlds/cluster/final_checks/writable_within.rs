@@ -12,7 +12,8 @@ use crate::worlds::cluster::world::World;
 /// Time limit for every topic to accept a message.
 const WRITABLE_LIMIT: Duration = Duration::from_secs(15);
 
-/// Waits for the probe that started at healing. Returns whether it completed, even if late.
+/// Waits for the writability probe that started at healing. Returns whether every topic accepted
+/// its message, even if after the time limit.
 pub(super) async fn await_probe(world: &mut World, probe: &Probe) -> bool {
     let limit = world.began.elapsed() + CONVERGE_LIMIT;
     let took = poll_until(world, limit, |_| probe.took()).await;

@@ -32,7 +32,8 @@ use crate::invariants::Findings;
 const CONVERGE_LIMIT: Duration = Duration::from_secs(60);
 /// Longest write outage allowed for a partition with enough survivors.
 const WRITABLE_LIMIT: Duration = Duration::from_secs(5);
-/// Longest wait for a partition that exceeds that limit.
+/// Longest time to keep waiting for a partition to become writable, even after it has exceeded
+/// `WRITABLE_LIMIT`.
 const WAIT_MAX: Duration = Duration::from_secs(20);
 /// Minimum time for which writing continues after the failure.
 const WRITE_AFTER_MIN: Duration = Duration::from_secs(9);
@@ -86,7 +87,7 @@ pub(super) async fn run(
     (world.finish().await, stats)
 }
 
-/// The survivors of each partition, by topic number.
+/// The surviving ISR members of each partition, by topic number.
 type SurvivorsByTopic = BTreeMap<u64, Survivors>;
 
 /// Waits for the cluster to form, starts the writers, and fails a third of the machines. Returns
@@ -161,7 +162,8 @@ fn classify(world: &World, struck: &[(Machine, Duration)], partitions: u64) -> S
     (0..partitions).filter_map(class).collect()
 }
 
-/// Waits for the expected recovery, and reports what did not happen.
+/// Waits for partitions to recover as their surviving replicas allow, and reports a violation for
+/// each unmet expectation.
 async fn check_recovery(
     world: &mut World,
     plan: &MassFailurePlan,

@@ -54,7 +54,7 @@ impl Writers {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Starts the writers, each with a random offset in time.
+    /// Starts one writer per partition, at randomly staggered times.
     pub(super) fn start(&self, partitions: u64, pause: Duration, seed: u64) {
         for number in 0..partitions {
             tokio::spawn(self.clone().write(
@@ -65,7 +65,7 @@ impl Writers {
         }
     }
 
-    /// Records that the machines fail now.
+    /// Records the current time as the moment of the mass failure.
     pub(super) fn on_failure(&self) {
         self.lock().failed_at = Some(Instant::now());
     }

@@ -19,7 +19,7 @@ use crate::time::elapsed;
 use crate::worlds::cluster::plan::ClusterPlan;
 use crate::worlds::cluster::workload::KEYS;
 
-/// Longest delay, and longest time by which a short TTL exceeds the delay.
+/// Maximum delivery delay of a message, and the maximum by which a short TTL exceeds that delay.
 const SHORT_MS_MAX: u64 = 5_000;
 /// A TTL that outlasts every run and every clock jump.
 const LONG_TTL_MS: u64 = 3 * 24 * 3_600_000;
@@ -88,7 +88,8 @@ impl MessageHistory {
         build_request(Source(client), id, topic, &self.history().published[id].attributes)
     }
 
-    /// Records that a message is stored by now, which bounds its expiry.
+    /// Records that a message is now known to be stored, which gives an upper bound on its expiry
+    /// time.
     pub(super) fn mark_stored(&self, id: &str) {
         if let Some(message) = self.history().published.get_mut(id) {
             message.mark_known(now_ms());

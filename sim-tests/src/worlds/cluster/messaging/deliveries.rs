@@ -21,7 +21,7 @@ use crate::plan::Filter;
 use crate::worlds::cluster::machine::Machine;
 use crate::worlds::cluster::subscribers::ClusterSubscriber;
 
-/// Names of counters. A large set of runs fails if one of them stays at zero.
+/// Names of the delivery feature counters. A large sweep fails if any of them stays at zero.
 const DELAYED: &str = "deliveries after a delay";
 const FILTERED: &str = "deliveries through a filter";
 const ORDERED: &str = "deliveries checked for key order";

@@ -35,7 +35,7 @@ use crate::plan::SimRng;
 pub(super) const TOPICS: u64 = 6;
 /// Number of topics with minimal retention, in runs with an aging phase.
 const AGED_TOPICS: u64 = 3;
-/// Interval between two messages to each of those topics during the aging phase.
+/// Interval between two messages to each minimal-retention topic during the aging phase.
 const AGING_PAUSE: Duration = Duration::from_secs(4);
 /// RNG stream and `Source` of the publisher in the aging phase.
 const AGING_STREAM: u64 = 41_000;
@@ -83,7 +83,8 @@ impl Probe {
         self.took.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the time until the last message was acknowledged, once all are.
+    /// Returns the time that the probe took, or `None` until every topic has acknowledged its
+    /// message.
     pub(super) fn took(&self) -> Option<Duration> {
         let took = self.lock();
         (took.len() as u64 == TOPICS).then(|| took.iter().copied().max().unwrap_or_default())
@@ -238,7 +239,7 @@ impl MessageHistory {
         }
     }
 
-    /// Records that a publisher starts on these messages.
+    /// Records that a publisher is about to make its first attempt with the `pending` messages.
     pub(super) fn begin_publish(&self, pending: &[(String, TopicName)]) {
         let mut sent = self.lock();
         sent.busy += 1;
@@ -328,8 +329,8 @@ impl MessageHistory {
         }
     }
 
-    /// Starts publishing one message to every topic, through random machines, until it is
-    /// acknowledged.
+    /// Starts a writability probe: publishes one message to every topic, retrying through random
+    /// machines until each is acknowledged.
     pub(super) fn probe(&self, name: &'static str, seed: u64) -> Arc<Probe> {
         let probe = Arc::new(Probe { begun: Instant::now(), took: Mutex::default() });
         for number in 0..TOPICS {

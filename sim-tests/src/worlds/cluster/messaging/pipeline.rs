@@ -14,9 +14,9 @@ use crate::plan::SimRng;
 use crate::worlds::cluster::machine::Machine;
 use crate::worlds::cluster::workload::Pipeline;
 
-/// The publisher's `Source`.
+/// The client identity (`Source`) of the pipelined publisher.
 const CLIENT: u64 = 46_000;
-/// The key of all its messages.
+/// The key of every message that the pipelined publisher sends.
 const KEY: &str = "k0";
 
 impl MessageHistory {
@@ -62,8 +62,8 @@ impl MessageHistory {
     }
 }
 
-/// Polls a task once before spawning it, which enqueues its request. The scheduler runs spawned
-/// tasks in random order.
+/// Polls a publish task once before spawning it, so that requests are enqueued in submission order.
+/// The scheduler would run spawned tasks in random order.
 async fn spawn_started(task: impl Future<Output = ()> + Send + 'static) -> Option<JoinHandle<()>> {
     let mut task = Box::pin(task);
     let first_poll = poll_fn(|context| Poll::Ready(task.as_mut().poll(context))).await;

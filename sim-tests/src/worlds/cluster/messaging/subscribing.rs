@@ -33,11 +33,11 @@ const CATCH_UP: usize = 500;
 const MAX_DELIVER: u32 = 5;
 /// Size of a fetch of dead letters.
 const PAGE: usize = 500;
-/// Fewest deliveries for which a run says anything about subscriptions.
+/// Minimum number of deliveries for a run to count as a test of subscriptions.
 const DELIVERED_MIN: u64 = 10;
-/// After about this long a node abandons a pull that it has forwarded.
+/// Approximate time after which a node abandons a pull that it has forwarded.
 const FORWARDED_PULL_MS: u64 = 4_900;
-/// For how long a leader may go on working on an abandoned pull.
+/// Longest time for which a leader may keep working on an abandoned pull.
 const ABANDONED_PULL_MS: u64 = 45_000;
 
 /// Dead-lettered messages, each as its subscription and its original position.
@@ -74,8 +74,8 @@ pub(crate) struct SubscriberCounts {
     /// Nacked messages, and dead letters.
     pub(crate) nacked: u64,
     pub(crate) dead_lettered: u64,
-    /// Undelivered messages that are exempt because a possibly incomplete replica of their
-    /// partition was trusted.
+    /// Undelivered messages that are exempt from delivery because their partition had an election
+    /// on trust (of a possibly incomplete replica).
     pub(crate) exempt: u64,
     /// 1 if the run had too few deliveries to prove anything, otherwise 0.
     pub(crate) vacuous: u64,
@@ -157,8 +157,8 @@ impl Subscribers {
     }
 
     /// Returns the read-back messages that subscriptions have not settled, each with the invariant
-    /// that this violates. Undelivered messages of an early-acknowledging topic are exempt if a
-    /// possibly incomplete replica was trusted.
+    /// that it violates. Undelivered messages of an early-acknowledging topic are exempt if their
+    /// partition had an election on trust.
     fn outstanding(&self, dead_lettered: &DeadLettered) -> Vec<(&'static str, String)> {
         let sent = self.messages.lock();
         let mut inner = self.lock();
@@ -226,9 +226,9 @@ impl Subscribers {
         dead_lettered
     }
 
-    /// Returns whether all subscriptions are drained. If so, or if `is_last`, stops the clients;
-    /// with `is_last`, outstanding messages are violations. A single check decides, because a
-    /// message that it exempts may still arrive later.
+    /// Returns whether all subscriptions are drained, and stops the clients if they are or if
+    /// `is_last` is set. With `is_last`, reports outstanding messages as violations. The result is
+    /// not checked again, because an exempt message may still be delivered later.
     pub(crate) async fn check_drained(&self, node: &NodeHandle, is_last: bool) -> bool {
         let dead_lettered = self.read_dead_letters(node).await;
         let outstanding = self.outstanding(&dead_lettered);
@@ -249,7 +249,8 @@ struct SubscriberClient {
     id: SubscriptionId,
     plan: ClusterSubscriber,
     rng: SimRng,
-    /// Until when its pulls may overlap one that was abandoned.
+    /// Time until which this client's pulls may overlap an abandoned pull that a leader is still
+    /// serving.
     overlaps_until_ms: u64,
 }
 
