@@ -16,6 +16,7 @@ mod compat;
 pub mod digest;
 pub mod error;
 pub mod ids;
+pub mod insight;
 pub mod level;
 pub mod limits;
 mod rng;

@@ -1,0 +1,4 @@
+//! Metrics history, forecasts, anomaly detection and advice, as pure and incremental models.
+//!
+//! The server feeds them samples and reads their results. They affect the broker only through the
+//! load reports that the server sends to the controller.
