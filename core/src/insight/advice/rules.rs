@@ -1,0 +1,240 @@
+//! The rules that find reasons for advice in recent load.
+
+use std::collections::BTreeMap;
+
+use super::model::{Action, Advice, Demand, Observation, TopicLoad};
+use super::window::Window;
+use crate::cluster::topic::PARTITIONS_MAX;
+use crate::ids::TopicName;
+use crate::insight::thresholds::{Signal, Threshold, Thresholds};
+
+/// The span over which load is averaged.
+const LOAD_WINDOW_MILLIS: u64 = 30_000;
+/// The span of samples below which a load is not judged.
+const LOAD_SPAN_MILLIS_MIN: u64 = 15_000;
+/// The maximum number of topics whose partitions are judged.
+const TOPICS_MAX: usize = 32;
+/// A partition is hot if it has this many times the mean rate of the topic's other partitions.
+const HOT_RATIO: f64 = 3.0;
+/// The share of a node's message rate threshold above which a partition can be hot.
+const HOT_SHARE: f64 = 0.5;
+/// A smaller cluster loses its metadata quorum with one failure.
+const QUORUM_NODES_MIN: u32 = 3;
+/// The highest mean disk use, in percent, that removing a node may cause.
+const DISK_AFTER_REMOVAL_MAX: f64 = 70.0;
+const DISK_STEP_MILLIS: u64 = 15_000;
+const DISK_WINDOW_MILLIS: u64 = 3_600_000;
+const DISK_SPAN_MILLIS_MIN: u64 = 600_000;
+/// A disk that fills within this many seconds causes advice.
+const DISK_WARNING_SECONDS: f64 = 24.0 * 3_600.0;
+
+/// Advice whose load is past its threshold, or within the hysteresis band before it.
+pub(super) struct Finding {
+    pub(super) advice: Advice,
+    /// Whether the load is past the threshold, so that the advice may be raised.
+    pub(super) is_past: bool,
+}
+
+/// The recent load of the cluster.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Evidence {
+    /// Sums over nodes, which stay comparable when the number of nodes changes.
+    totals: [Window; 3],
+    /// The rate of each topic's busiest partition.
+    topics: BTreeMap<TopicName, Window>,
+    disks: BTreeMap<String, Window>,
+}
+
+impl Evidence {
+    pub(super) fn record(&mut self, seen: &Observation) {
+        for (window, demand) in self.totals.iter_mut().zip(&seen.demands) {
+            let total = demand.map_or(f64::NAN, |demand| demand.measured * f64::from(seen.nodes));
+            window.push(seen.time, total, LOAD_WINDOW_MILLIS);
+        }
+        let mut topics = std::mem::take(&mut self.topics);
+        for load in seen.topics.iter().take(TOPICS_MAX) {
+            let mut window = topics.remove(&load.topic).unwrap_or_default();
+            window.push(seen.time, load.busiest.1, LOAD_WINDOW_MILLIS);
+            self.topics.insert(load.topic.clone(), window);
+        }
+        for (node, percent) in &seen.disks {
+            let window = self.disks.entry(node.clone()).or_default();
+            if window.latest().is_none_or(|(at, _)| at.0.abs_diff(seen.time.0) >= DISK_STEP_MILLIS) {
+                window.push(seen.time, *percent, DISK_WINDOW_MILLIS);
+            }
+        }
+        self.disks.retain(|_, window| {
+            window.latest().is_some_and(|(at, _)| at.0.abs_diff(seen.time.0) < DISK_SPAN_MILLIS_MIN)
+        });
+    }
+
+    pub(super) fn findings(&self, seen: &Observation, limits: &Thresholds) -> Vec<Finding> {
+        let up = Signal::ALL.into_iter().filter_map(|signal| self.scale_up(signal, seen, limits));
+        let topics = seen.topics.iter().filter_map(|load| self.partitions(load, seen, limits));
+        let disks = self.disks.iter().filter_map(|(node, used)| disk(node, used, seen, limits));
+        up.chain(topics).chain(disks).chain(self.scale_down(seen, limits)).collect()
+    }
+
+    /// Returns the signal that is closest to its scale-down threshold, or furthest above it.
+    pub(super) fn tightest(&self, seen: &Observation, limits: &Thresholds) -> Option<Signal> {
+        let shares = Signal::ALL.into_iter().filter_map(|signal| {
+            let (window, demand) = self.load(signal, seen)?;
+            let level = (window.mean() / f64::from(seen.nodes)).max(demand.far_peak);
+            Some((signal, level / limits.get(signal.thresholds().1)))
+        });
+        shares.max_by(|a, b| a.1.total_cmp(&b.1)).map(|(signal, _)| signal)
+    }
+
+    fn load(&self, signal: Signal, seen: &Observation) -> Option<(&Window, Demand)> {
+        let window = &self.totals[signal as usize];
+        let is_known = seen.nodes > 0 && window.span_millis() >= LOAD_SPAN_MILLIS_MIN;
+        Some((window, seen.demands[signal as usize].filter(|_| is_known)?))
+    }
+
+    fn scale_up(&self, signal: Signal, seen: &Observation, limits: &Thresholds) -> Option<Finding> {
+        let (window, demand) = self.load(signal, seen)?;
+        let (nodes, limit) = (f64::from(seen.nodes), limits.get(signal.thresholds().0));
+        let measured = window.mean() / nodes;
+        let is_trusted = demand.confidence >= limits.get(Threshold::MinConfidence);
+        let level = if is_trusted { measured.max(demand.near_peak) } else { measured };
+        let clear_below = limit * (1.0 - hysteresis(limits));
+        if level <= clear_below || (signal != Signal::MessageRate && !seen.is_active) {
+            return None;
+        }
+        let mut confidence = window.share_above(limit * nodes);
+        let mut reason = format!("{} over the last 30 seconds", describe(signal, measured));
+        if level > measured {
+            confidence = confidence.max(demand.confidence);
+            let peak = amount(signal, level);
+            reason.push_str(&format!(", and is forecast to reach {peak} within 5 minutes"));
+        }
+        reason.push_str(&format!("; the scale-up threshold is {}.", amount(signal, limit)));
+        let needed = (level * nodes / clear_below).ceil() as u32;
+        let target = needed.clamp(seen.nodes + 1, seen.nodes * 2);
+        let summary = format!("Scale up from {} to {target} nodes", seen.nodes);
+        let advice = advice(Action::ScaleUp(signal), (summary, reason), confidence, seen);
+        Some(Finding { advice: resized(advice, target, seen), is_past: level > limit })
+    }
+
+    fn scale_down(&self, seen: &Observation, limits: &Thresholds) -> Option<Finding> {
+        if !can_remove_node(seen) {
+            return None;
+        }
+        let (nodes, band) = (f64::from(seen.nodes), hysteresis(limits));
+        let (mut is_past, mut confidence, mut parts) = (true, 1.0_f64, Vec::new());
+        for signal in Signal::ALL {
+            let (window, demand) = self.load(signal, seen)?;
+            let (up, down) = signal.thresholds();
+            let level = (window.mean() / nodes).max(demand.far_peak).max(demand.near_peak);
+            let after = level * nodes / (nodes - 1.0);
+            if level >= limits.get(down) * (1.0 + band) || after >= limits.get(up) * (1.0 - band) {
+                return None;
+            }
+            is_past &= level < limits.get(down);
+            confidence = confidence.min(1.0 - window.share_above(limits.get(down) * nodes));
+            let limit = amount(signal, limits.get(down));
+            parts.push(format!("{} (threshold {limit})", describe(signal, level)));
+        }
+        let target = seen.nodes - 1;
+        let summary = format!("Scale down from {} to {target} nodes", seen.nodes);
+        let reason = format!("At the peak forecast for the next hour: {}.", parts.join("; "));
+        let advice = advice(Action::ScaleDown, (summary, reason), confidence, seen);
+        Some(Finding { advice: resized(advice, target, seen), is_past })
+    }
+
+    fn partitions(&self, load: &TopicLoad, seen: &Observation, limits: &Thresholds) -> Option<Finding> {
+        let TopicLoad { topic, partitions, rate, busiest: (number, busiest) } = load;
+        let window = self.topics.get(topic)?;
+        let others = (rate - busiest).max(0.0) / f64::from(partitions.saturating_sub(1).max(1));
+        let is_hot = *partitions > 1 && *busiest > HOT_RATIO * others;
+        let limit = limits.get(Threshold::RateUp) * if is_hot { HOT_SHARE } else { 1.0 };
+        let (level, clear_below) = (window.mean(), limit * (1.0 - hysteresis(limits)));
+        if window.span_millis() < LOAD_SPAN_MILLIS_MIN || level <= clear_below {
+            return None;
+        }
+        let (action, summary, reason) = if is_hot {
+            let reason = format!(
+                "Partition {number} receives {level:.0} messages/s and the others {others:.0} \
+                 each, so a few keys carry most of the traffic. Use more distinct keys."
+            );
+            let summary = format!("Partition {number} of topic {topic} is hot");
+            (Action::HotPartition(topic.clone(), *number), summary, reason)
+        } else if *partitions < PARTITIONS_MAX {
+            let needed = (level * f64::from(*partitions) / clear_below).ceil() as u32;
+            let target = needed.clamp(partitions + 1, PARTITIONS_MAX);
+            let reason = format!(
+                "Its busiest partition, of {partitions}, receives {level:.0} messages/s; the \
+                 scale-up threshold of a whole node is {limit:.0}."
+            );
+            let summary = format!("Spread topic {topic} over {target} partitions");
+            (Action::AddPartitions(topic.clone()), summary, reason)
+        } else {
+            return None;
+        };
+        let advice = advice(action, (summary, reason), window.share_above(limit), seen);
+        let monthly_cost_change = seen.node_price.map(|_| 0.0);
+        Some(Finding { advice: Advice { monthly_cost_change, ..advice }, is_past: level > limit })
+    }
+}
+
+/// Returns whether replication, the metadata quorum and the disks allow one node less.
+pub(super) fn can_remove_node(seen: &Observation) -> bool {
+    let used: f64 = seen.disks.iter().map(|(_, percent)| percent).sum();
+    !seen.is_partial
+        && seen.nodes > seen.replication.max(QUORUM_NODES_MIN)
+        && used / f64::from(seen.nodes - 1) <= DISK_AFTER_REMOVAL_MAX
+}
+
+fn disk(node: &str, used: &Window, seen: &Observation, limits: &Thresholds) -> Option<Finding> {
+    let (_, percent) = used.latest().filter(|_| used.span_millis() >= DISK_SPAN_MILLIS_MIN)?;
+    let trend = used.trend().filter(|trend| trend.per_second > 0.0)?;
+    let seconds = (100.0 - percent).max(0.0) / trend.per_second;
+    if seconds > DISK_WARNING_SECONDS * (1.0 + hysteresis(limits)) {
+        return None;
+    }
+    let left = match (seconds / 60.0).round() {
+        minutes if minutes < 2.0 => "a minute".to_owned(),
+        minutes if minutes < 90.0 => format!("{minutes} minutes"),
+        minutes => format!("{} hours", (minutes / 60.0).round()),
+    };
+    let summary = format!("Disk of node {node} full in about {left}");
+    let reason = format!(
+        "The disk is {percent:.1} % full and has grown by {:.1} points per hour over the last {} \
+         minutes. Shorten retention, archive to an object store, or add space.",
+        trend.per_second * 3_600.0,
+        used.span_millis() / 60_000,
+    );
+    let advice = advice(Action::DiskFull(node.to_owned()), (summary, reason), trend.fit, seen);
+    Some(Finding { advice, is_past: seconds <= DISK_WARNING_SECONDS })
+}
+
+fn advice(action: Action, text: (String, String), confidence: f64, seen: &Observation) -> Advice {
+    let ((summary, reason), since) = (text, seen.time);
+    Advice { action, summary, reason, confidence, nodes: None, monthly_cost_change: None, since }
+}
+
+fn resized(advice: Advice, target: u32, seen: &Observation) -> Advice {
+    let added = f64::from(target) - f64::from(seen.nodes);
+    let monthly_cost_change = seen.node_price.map(|price| price * added);
+    Advice { nodes: Some(target), monthly_cost_change, ..advice }
+}
+
+fn hysteresis(limits: &Thresholds) -> f64 {
+    limits.get(Threshold::HysteresisPercent) / 100.0
+}
+
+fn describe(signal: Signal, value: f64) -> String {
+    let subject = match signal {
+        Signal::Cpu => "CPU use",
+        Signal::Memory => "Memory use",
+        Signal::MessageRate => "Traffic",
+    };
+    format!("{subject} per node is {}", amount(signal, value))
+}
+
+fn amount(signal: Signal, value: f64) -> String {
+    match signal {
+        Signal::Cpu | Signal::Memory => format!("{value:.0} %"),
+        Signal::MessageRate => format!("{value:.0} messages/s"),
+    }
+}
