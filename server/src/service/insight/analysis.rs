@@ -1,0 +1,255 @@
+//! The coordinator's state: it turns cluster samples into forecasts, anomalies, advice and load
+//! reports. Its methods are synchronous, and run on a blocking thread.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use sprawl_core::cluster::load::LoadReport;
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::ids::{ChangeIndex, DiskId, TopicName};
+use sprawl_core::insight::advice::{
+    AdviceChange, Advisor, Demand, Observation, SCALE_DOWN_HORIZON, SCALE_UP_HORIZON, TopicLoad,
+};
+use sprawl_core::insight::thresholds::Thresholds;
+use sprawl_core::time::WallTime;
+
+use super::detectors::Detectors;
+use super::loads::{PartitionLoads, REPORT_INTERVAL};
+use super::models::{SeriesModel, StoredSeries};
+use super::report::{
+    AnomalyList, AnomalyReport, InsightStatus, ModelState, Prediction, RecommendationList,
+};
+use super::resource::Resource;
+use crate::service::cluster::node_name;
+use crate::service::monitor::ClusterSample;
+use crate::settings::InsightSettings;
+
+/// The messages per second and node, published or delivered, from which a cluster is active.
+const ACTIVE_RATE_MIN: f64 = 10.0;
+/// The same in published bytes per second, for large messages.
+const ACTIVE_BYTE_RATE_MIN: f64 = 1e6;
+/// The time for which a cluster stays active after such traffic, in milliseconds.
+const ACTIVE_MILLIS: u64 = 60_000;
+/// The time for which samples are skipped when a live node does not report, in milliseconds. A
+/// late answer would otherwise look like a drop in traffic.
+const INCOMPLETE_MILLIS_MAX: u64 = 10_000;
+
+/// The results of one sample that leave the coordinator.
+#[derive(Default)]
+pub(super) struct Outcome {
+    pub(super) anomalies: Vec<AnomalyReport>,
+    pub(super) advice: Vec<AdviceChange>,
+    pub(super) load: Option<LoadReport>,
+    pub(super) is_active: bool,
+    pub(super) recommended_nodes: Option<u32>,
+}
+
+/// The models of the cluster. On other nodes than the coordinator it is empty.
+#[derive(Debug, Default)]
+pub(super) struct Analysis {
+    models: BTreeMap<Resource, SeriesModel>,
+    detectors: Detectors,
+    advisor: Advisor,
+    loads: PartitionLoads,
+    missing: Vec<DiskId>,
+    incomplete_since: Option<WallTime>,
+    sampled: WallTime,
+    reported: WallTime,
+    active: WallTime,
+    /// The highest replication factor, and the metadata version that it was read from.
+    replication: (u32, ChangeIndex),
+}
+
+impl Analysis {
+    /// Creates the state of a new coordinator from the cluster's history.
+    pub(super) fn warmed(stored: &BTreeMap<Resource, StoredSeries>) -> Self {
+        let mut analysis = Self { models: fit_all(stored), ..Self::default() };
+        for (resource, [seconds, ..]) in stored.iter().filter(|(one, _)| one.is_traffic()) {
+            analysis.detectors.warm(*resource, seconds);
+        }
+        analysis
+    }
+
+    /// Replaces the forecasters. Anomalies and advice stay.
+    pub(super) fn replace_models(&mut self, models: BTreeMap<Resource, SeriesModel>) {
+        self.models = models;
+    }
+
+    pub(super) fn on_sample(
+        &mut self,
+        mut sample: ClusterSample,
+        view: &View,
+        thresholds: &Thresholds,
+        settings: &InsightSettings,
+    ) -> Option<Outcome> {
+        sample.time.0 -= sample.time.0 % 1_000;
+        if !self.accepts(&sample, view) {
+            return None;
+        }
+        for (resource, model) in &mut self.models {
+            model.observe(sample.time, cluster_value(&sample, *resource));
+        }
+        let topics = topic_loads(&sample, view);
+        let anomalies = self.detectors.observe(&sample, &topics, view);
+        let seen = self.observation(&sample, topics, view, settings.node_price);
+        let advice = self.advisor.observe(&seen, thresholds);
+        let is_due = sample.time.0.abs_diff(self.reported.0) >= REPORT_INTERVAL.as_millis() as u64;
+        // The controller takes absent partitions for idle, so an incomplete report would mislead.
+        let is_complete = self.incomplete_since.is_none();
+        let load = (settings.balances_by_load && is_due && is_complete).then(|| {
+            self.reported = sample.time;
+            let mut rates = BTreeMap::new();
+            for one in sample.nodes.values().flat_map(|node| &node.partitions) {
+                *rates.entry(one.partition).or_default() += one.byte_rate;
+            }
+            self.loads.report(sample.time, rates, |id| view.partitions.contains_key(id))
+        });
+        let recommended_nodes = self.advisor.recommended_nodes();
+        Some(Outcome { anomalies, advice, load, is_active: seen.is_active, recommended_nodes })
+    }
+
+    pub(super) fn state(&self) -> ModelState {
+        ModelState::of(!self.models.is_empty() && self.models.values().all(SeriesModel::is_ready))
+    }
+
+    pub(super) fn status(&self, coordinator: String, view: &View) -> InsightStatus {
+        InsightStatus {
+            status: self.state(),
+            coordinator,
+            partial: self.is_partial(),
+            missing_nodes: self.missing.iter().map(|disk| node_name(view, *disk)).collect(),
+            models: self.models.values().flat_map(SeriesModel::status).collect(),
+        }
+    }
+
+    pub(super) fn predict(&self, resource: Resource, horizon: Duration) -> Prediction {
+        let partial = self.is_partial();
+        match self.models.get(&resource) {
+            Some(model) => model.predict(self.sampled, horizon, partial),
+            None => Prediction { estimate: None, partial, points: Vec::new() },
+        }
+    }
+
+    pub(super) fn anomalies(&self) -> AnomalyList {
+        AnomalyList { anomalies: self.detectors.recent(), partial: self.is_partial() }
+    }
+
+    pub(super) fn recommendations(&self, view: &View) -> RecommendationList {
+        let current_nodes = current_nodes(view);
+        RecommendationList {
+            recommendations: self.advisor.advice().map(Into::into).collect(),
+            recommended_nodes: advised_nodes(self.advisor.recommended_nodes(), view),
+            current_nodes,
+            partial: self.is_partial(),
+        }
+    }
+
+    pub(super) fn effective(&self, configured: &Thresholds) -> Thresholds {
+        self.advisor.effective(configured)
+    }
+
+    fn is_partial(&self) -> bool {
+        !self.missing.is_empty()
+    }
+
+    /// Notes which nodes are missing, and returns whether the models should learn the sample.
+    fn accepts(&mut self, sample: &ClusterSample, view: &View) -> bool {
+        self.missing.clone_from(&sample.missing);
+        let is_up = |disk| view.nodes.get(disk).is_some_and(|node| node.down.is_none());
+        let since = self.incomplete_since.unwrap_or(sample.time);
+        self.incomplete_since = sample.missing.iter().any(is_up).then_some(since);
+        let waits = self.incomplete_since.is_some()
+            && sample.time.0.abs_diff(since.0) < INCOMPLETE_MILLIS_MAX;
+        let is_new = std::mem::replace(&mut self.sampled, sample.time) != sample.time;
+        is_new && !waits && !sample.nodes.is_empty()
+    }
+
+    fn observation(
+        &mut self,
+        sample: &ClusterSample,
+        topics: Vec<TopicLoad>,
+        view: &View,
+        node_price: Option<f64>,
+    ) -> Observation {
+        let nodes = view.nodes.values().filter(|node| node.takes_partitions()).count() as u32;
+        let count = f64::from(nodes.max(1));
+        let rate: f64 = sample.nodes.values().map(|one| one.message_rate + one.delivery_rate).sum();
+        let bytes = cluster_value(sample, Resource::ByteRate);
+        if rate / count >= ACTIVE_RATE_MIN || bytes / count >= ACTIVE_BYTE_RATE_MIN {
+            self.active = sample.time;
+        }
+        if self.replication.1 != view.version {
+            let factors = view.topics.values().map(|topic| topic.config.replication);
+            self.replication = (factors.max().unwrap_or(1), view.version);
+        }
+        let demand = |resource: Resource| {
+            let model = self.models.get(&resource)?;
+            let (near, far) = (model.peak(SCALE_UP_HORIZON)?, model.peak(SCALE_DOWN_HORIZON)?);
+            let shares = if resource.is_percent() { 1.0 } else { count };
+            Some(Demand {
+                measured: cluster_value(sample, resource) / shares,
+                near_peak: near.expected / shares,
+                confidence: near.confidence,
+                far_peak: far.expected / shares,
+            })
+        };
+        let disks = sample.nodes.iter().map(|(disk, node)| (node_name(view, *disk), node.disk));
+        Observation {
+            time: sample.time,
+            nodes,
+            replication: self.replication.0,
+            is_partial: self.is_partial() || nodes as usize != view.nodes.len(),
+            is_active: sample.time.0.abs_diff(self.active.0) < ACTIVE_MILLIS,
+            node_price,
+            demands: [Resource::Cpu, Resource::Memory, Resource::MessageRate].map(demand),
+            topics,
+            disks: disks.collect(),
+        }
+    }
+}
+
+pub(super) fn fit_all(stored: &BTreeMap<Resource, StoredSeries>) -> BTreeMap<Resource, SeriesModel> {
+    stored.iter().map(|(one, series)| (*one, SeriesModel::fit(*one, series))).collect()
+}
+
+/// Returns the number of nodes for autoscalers. A node that is down counts, because it may return,
+/// so advice never asks to remove more than one node.
+pub(super) fn advised_nodes(advised: Option<u32>, view: &View) -> u32 {
+    let down = view.nodes.values().filter(|node| node.leaving.is_none() && node.down.is_some());
+    let (current, has_down) = (current_nodes(view), down.count() > 0);
+    advised.map_or(current, |advised| if has_down { advised.max(current) } else { advised })
+}
+
+fn current_nodes(view: &View) -> u32 {
+    view.nodes.values().filter(|node| node.leaving.is_none()).count() as u32
+}
+
+fn cluster_value(sample: &ClusterSample, resource: Resource) -> f64 {
+    let sum: f64 = sample.nodes.values().map(|node| resource.of_node(node)).sum();
+    if resource.is_percent() { sum / sample.nodes.len() as f64 } else { sum }
+}
+
+/// Returns the load of the active topics, busiest first. System topics are left out, so that events
+/// cause no further events.
+fn topic_loads(sample: &ClusterSample, view: &View) -> Vec<TopicLoad> {
+    let mut loads: BTreeMap<&TopicName, TopicLoad> = BTreeMap::new();
+    for one in sample.nodes.values().flat_map(|node| &node.partitions) {
+        let Some(partition) = view.partitions.get(&one.partition) else { continue };
+        if partition.topic.is_system() || one.message_rate <= 0.0 {
+            continue;
+        }
+        let load = loads.entry(&partition.topic).or_insert_with(|| TopicLoad {
+            topic: partition.topic.clone(),
+            partitions: partition.config.partitions,
+            rate: 0.0,
+            busiest: (partition.number, 0.0),
+        });
+        load.rate += one.message_rate;
+        if one.message_rate > load.busiest.1 {
+            load.busiest = (partition.number, one.message_rate);
+        }
+    }
+    let mut loads: Vec<_> = loads.into_values().collect();
+    loads.sort_by(|a, b| b.rate.total_cmp(&a.rate));
+    loads
+}
