@@ -63,6 +63,7 @@ pub async fn serve_with_origins(
     let shutdown = CancellationToken::new();
     let service = Service::new(node, settings, shutdown.clone());
     let state = ApiState::new(service.clone(), http_port);
+    service.start_insight();
     if let Some(listener) = listeners.health {
         let router = api::health_router(state.clone(), origins.clone());
         let ctx = ConnectionContext { router, limits, stopping: CancellationToken::new() };

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use sprawl_core::insight::thresholds::Thresholds;
+
 use crate::host::Host;
 
 /// Maximum size of a request head (request line and headers) in bytes.
@@ -23,6 +25,8 @@ pub struct Settings {
     pub limits: Limits,
     /// Whether the node stores data only in memory, and loses it on exit.
     pub in_memory: bool,
+    /// Settings of prediction and advice, which need `monitor`; `None` in simulation.
+    pub insight: Option<InsightSettings>,
 }
 
 /// Resource limits and timeouts of the HTTP server.
@@ -56,5 +60,40 @@ impl Default for Limits {
             connections_max: 10_000,
             drain_wait_max: Duration::from_secs(20),
         }
+    }
+}
+
+/// Settings of prediction and advice.
+#[derive(Clone, Debug)]
+pub struct InsightSettings {
+    /// Whether the controller gets load reports. Without them it balances by count.
+    pub balances_by_load: bool,
+    /// The monthly price of one node.
+    pub node_price: Option<f64>,
+    /// The URL to which advice is posted.
+    pub webhook: Option<WebhookUrl>,
+    /// The thresholds from the node's flags, file and variables.
+    pub thresholds: Thresholds,
+    /// The source of new `thresholds` on a reload.
+    pub threshold_source: Option<Arc<dyn ThresholdSource>>,
+}
+
+/// Reads a node's thresholds from its configuration.
+pub trait ThresholdSource: std::fmt::Debug + Send + Sync {
+    /// Returns the current thresholds. It may block on the disk.
+    ///
+    /// # Errors
+    ///
+    /// One line that says why the configuration cannot be read, or is invalid.
+    fn load(&self) -> Result<Thresholds, String>;
+}
+
+/// An `http://` URL. Its `Debug` output is redacted, because it may contain a secret.
+#[derive(Clone, PartialEq, Eq)]
+pub struct WebhookUrl(pub String);
+
+impl std::fmt::Debug for WebhookUrl {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("WebhookUrl")
     }
 }

@@ -228,7 +228,12 @@ impl Thresholds {
     /// # Errors
     ///
     /// Fails without a change if the value is out of range.
-    pub fn set(&mut self, key: Threshold, value: f64, origin: Origin) -> Result<(), ThresholdError> {
+    pub fn set(
+        &mut self,
+        key: Threshold,
+        value: f64,
+        origin: Origin,
+    ) -> Result<(), ThresholdError> {
         key.check(value)?;
         if origin >= self.origin(key) {
             self.0.insert(key, (value, origin));
@@ -432,7 +437,10 @@ mod tests {
         assert_eq!(after(&[], Threshold::RateUp, 3, 1), 5_750.0);
         assert_eq!(after(&[], Threshold::RateDown, 3, 1), 425.0);
         assert_eq!(after(&[], Threshold::CpuUp, 30, 1), 95.0);
-        assert_eq!(after(&[(Threshold::BadAdjustmentFactor, 1.0)], Threshold::RateUp, 3, 1), 7_500.0);
+        assert_eq!(
+            after(&[(Threshold::BadAdjustmentFactor, 1.0)], Threshold::RateUp, 3, 1),
+            7_500.0
+        );
         assert_eq!(after(&[(Threshold::BadDetection, 0.0)], Threshold::RateUp, 3, 1), 5_000.0);
     }
 }

@@ -28,6 +28,7 @@ mod codec;
 #[cfg(not(madsim))]
 mod compress;
 mod cors;
+mod insight;
 mod messages;
 mod monitoring;
 mod openapi;
@@ -76,6 +77,7 @@ fn connection(extensions: &Extensions) -> &ConnectionPermit {
 /// Builds the router for the full API. `openapi::Api` must list the same endpoints.
 pub(crate) fn router(state: Arc<ApiState>, origins: AllowedOrigins) -> Router {
     let router = health_routes()
+        .merge(insight_routes())
         .route("/", get(openapi::index::index))
         .route("/publish", post(messages::publish::publish))
         .route("/publish/batch", post(messages::batch::publish_batch))
@@ -131,6 +133,19 @@ pub(crate) fn router(state: Arc<ApiState>, origins: AllowedOrigins) -> Router {
 /// Builds the router for the separate health port.
 pub(crate) fn health_router(state: Arc<ApiState>, origins: AllowedOrigins) -> Router {
     with_middleware(health_routes().fallback(no_health_endpoint), state, origins)
+}
+
+fn insight_routes() -> Router<Arc<ApiState>> {
+    use insight::thresholds::{get_thresholds, put_thresholds, reload_thresholds};
+    Router::new()
+        .route("/ai", get(insight::insight_overview))
+        .route("/ai/status", get(insight::insight_status))
+        .route("/ai/predictions", get(insight::predictions))
+        .route("/ai/anomalies", get(insight::anomalies))
+        .route("/ai/recommendations", get(insight::recommendations))
+        .route("/ai/train", post(insight::train))
+        .route("/ai/thresholds", get(get_thresholds).put(put_thresholds))
+        .route("/ai/thresholds/reload", post(reload_thresholds))
 }
 
 fn health_routes() -> Router<Arc<ApiState>> {

@@ -25,6 +25,7 @@ mod creation;
 mod environment;
 mod file;
 mod flags;
+mod insight;
 mod options;
 #[cfg(test)]
 mod spelling_tests;
@@ -34,6 +35,7 @@ mod spelling_tests;
 pub use crate::compat::config::*;
 use addresses::{host, seeds};
 pub use archive::{Archive, ObjectStoreConfig};
+pub use insight::InsightConfig;
 use options::{OPTIONS, OptionId};
 
 /// Minimum of `--disk-max-size`. Below it, the database's own files do not fit.
@@ -102,6 +104,8 @@ pub struct Config {
     pub log_format: LogFormat,
     /// The web origins whose pages may use the API.
     pub cors_origins: AllowedOrigins,
+    /// The options of the metrics history, of prediction and of advice.
+    pub insight: InsightConfig,
     /// Settings that have no effect, or probably not the intended one; to be logged at startup.
     pub warnings: Vec<String>,
 }
@@ -235,15 +239,17 @@ pub fn read(
     }
     let mut warnings = Vec::new();
     raw.expand_home(OptionId::Config, &variables, &mut warnings)?;
+    let mut from_file = RawOptions::default();
     if let Some((_, path)) = raw.0.get(&OptionId::Config) {
         for (option, value) in file::read(&PathBuf::from(path), &mut warnings)? {
+            from_file.set_if_absent(option.key, Source::Key(option.key_name), value.clone());
             raw.set_if_absent(option.key, Source::Key(option.key_name), value);
         }
     }
     raw.expand_home(OptionId::DataDir, &variables, &mut warnings)?;
     raw.expand_home(OptionId::ArchiveFolder, &variables, &mut warnings)?;
     raw.default_region(&variables);
-    let config = raw.validate()?;
+    let config = raw.validate(&from_file)?;
     if !matches!(config.archive, Some(Archive { place: ObjectStoreConfig::S3(_), .. })) {
         warnings.extend(raw.unused_minio_variables());
     }
@@ -303,7 +309,7 @@ impl RawOptions {
         })
     }
 
-    fn validate(&self) -> Result<Config, ConfigError> {
+    fn validate(&self, file: &Self) -> Result<Config, ConfigError> {
         let bind_addr = self.address(OptionId::BindAddr)?.unwrap_or(IpAddr::from([127, 0, 0, 1]));
         let bind = SocketAddr::new(bind_addr, self.port(OptionId::BindPort)?.unwrap_or(7946));
         let advertise_addr = self.parsed(OptionId::AdvertiseAddr, host)?;
@@ -347,6 +353,7 @@ impl RawOptions {
             cors_origins: self
                 .parsed(OptionId::CorsOrigins, AllowedOrigins::parse)?
                 .unwrap_or_default(),
+            insight: self.insight(file)?,
             warnings: Vec::new(),
         })
     }

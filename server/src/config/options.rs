@@ -1,6 +1,8 @@
 //! The table of all node options, with the flag, environment variable, file key and help text of
 //! each.
 
+use sprawl_core::insight::thresholds::Threshold;
+
 /// Identifies an option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum OptionId {
@@ -43,12 +45,19 @@ pub(super) enum OptionId {
     Shards,
     LogLevel,
     LogFormat,
+    HistorySize,
+    Interfaces,
+    TopicSeries,
+    BalanceBy,
+    NodePrice,
+    AdviceWebhook,
+    Threshold(Threshold),
 }
 
 impl OptionId {
     /// Returns whether the value must never appear in an error or a log.
     pub(super) fn is_secret(self) -> bool {
-        matches!(self, Self::ClusterKey | Self::S3SecretKey)
+        matches!(self, Self::ClusterKey | Self::S3SecretKey | Self::AdviceWebhook)
     }
 
     /// Returns whether the value is used exactly as given, without trimming white space.
@@ -87,6 +96,16 @@ const fn option(
     help: &'static str,
 ) -> OptionSpec {
     OptionSpec { key, flag, alias: None, variable, key_name, value, help, is_switch: false }
+}
+
+const fn threshold(
+    key: Threshold,
+    flag: &'static str,
+    variable: &'static str,
+    help: &'static str,
+) -> OptionSpec {
+    let value = if key.is_switch() { "true|false" } else { "NUMBER" };
+    option(OptionId::Threshold(key), flag, variable, key.name(), value, help)
 }
 
 /// All options, in the order of `--help`.
@@ -405,6 +424,132 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         "auto_create_topics",
         "true|false",
         "Create a missing topic when a client publishes or subscribes to it [default: true]",
+    ),
+    option(
+        OptionId::HistorySize,
+        "metrics-history-size",
+        "SPRAWL_METRICS_HISTORY_SIZE",
+        "metrics_history_size",
+        "SIZE",
+        "Memory for the history of metrics, 1MiB to 1GiB [default: 32MiB]",
+    ),
+    option(
+        OptionId::Interfaces,
+        "metrics-interfaces",
+        "SPRAWL_METRICS_INTERFACES",
+        "metrics_interfaces",
+        "NAME,...",
+        "Network interfaces that are measured [default: all but loopback]",
+    ),
+    option(
+        OptionId::TopicSeries,
+        "metrics-topic-limit",
+        "SPRAWL_METRICS_TOPIC_LIMIT",
+        "metrics_topic_limit",
+        "N",
+        "Maximum number of topics with their own Prometheus series [default: 100]",
+    ),
+    option(
+        OptionId::BalanceBy,
+        "balance-by",
+        "SPRAWL_BALANCE_BY",
+        "balance_by",
+        "load|count",
+        "Balance partitions by their bytes per second, or only by count [default: load]",
+    ),
+    option(
+        OptionId::NodePrice,
+        "node-price",
+        "SPRAWL_NODE_PRICE",
+        "node_price",
+        "NUMBER",
+        "Monthly price of one node, for the cost of advice [default: none]",
+    ),
+    option(
+        OptionId::AdviceWebhook,
+        "advice-webhook",
+        "SPRAWL_ADVICE_WEBHOOK",
+        "advice_webhook",
+        "URL",
+        "HTTP URL to which advice is posted [default: none]",
+    ),
+    threshold(
+        Threshold::CpuUp,
+        "cpu-scale-up-threshold",
+        "SPRAWL_CPU_SCALE_UP_THRESHOLD",
+        "Mean CPU use, in percent, above which more nodes are advised [default: 80]",
+    ),
+    threshold(
+        Threshold::CpuDown,
+        "cpu-scale-down-threshold",
+        "SPRAWL_CPU_SCALE_DOWN_THRESHOLD",
+        "Mean CPU use, in percent, below which fewer nodes are advised [default: 20]",
+    ),
+    threshold(
+        Threshold::MemoryUp,
+        "mem-scale-up-threshold",
+        "SPRAWL_MEM_SCALE_UP_THRESHOLD",
+        "Mean memory use, in percent, above which more nodes are advised [default: 85]",
+    ),
+    threshold(
+        Threshold::MemoryDown,
+        "mem-scale-down-threshold",
+        "SPRAWL_MEM_SCALE_DOWN_THRESHOLD",
+        "Mean memory use, in percent, below which fewer nodes are advised [default: 30]",
+    ),
+    threshold(
+        Threshold::RateUp,
+        "msg-rate-scale-up-threshold",
+        "SPRAWL_MSG_RATE_SCALE_UP_THRESHOLD",
+        "Messages per second and node above which more nodes are advised [default: 5000]",
+    ),
+    threshold(
+        Threshold::RateDown,
+        "msg-rate-scale-down-threshold",
+        "SPRAWL_MSG_RATE_SCALE_DOWN_THRESHOLD",
+        "Messages per second and node below which fewer nodes are advised [default: 500]",
+    ),
+    threshold(
+        Threshold::MinConfidence,
+        "min-confidence-threshold",
+        "SPRAWL_MIN_CONFIDENCE_THRESHOLD",
+        "Confidence that advice needs, from 0 to 1 [default: 0.7]",
+    ),
+    threshold(
+        Threshold::DynamicAdjustment,
+        "enable-dynamic-adjustment",
+        "SPRAWL_ENABLE_DYNAMIC_ADJUSTMENT",
+        "Lower the scale-up thresholds when load exceeds its forecasts [default: true]",
+    ),
+    threshold(
+        Threshold::AdjustmentFactor,
+        "adjustment-factor",
+        "SPRAWL_ADJUSTMENT_FACTOR",
+        "Strength of the dynamic adjustment, from 0 to 1 [default: 0.5]",
+    ),
+    threshold(
+        Threshold::LearningRate,
+        "learning-rate",
+        "SPRAWL_LEARNING_RATE",
+        "Weight of the latest minute in the dynamic adjustment, from 0 to 1 [default: 0.1]",
+    ),
+    threshold(
+        Threshold::HysteresisPercent,
+        "hysteresis-percent",
+        "SPRAWL_HYSTERESIS_PERCENT",
+        "Margin by which load must recede before advice clears, from 0 to 50 [default: 10]",
+    ),
+    threshold(
+        Threshold::BadDetection,
+        "bad-threshold-detection",
+        "SPRAWL_BAD_THRESHOLD_DETECTION",
+        "Correct thresholds that cause repeated false alarms [default: true]",
+    ),
+    threshold(
+        Threshold::BadAdjustmentFactor,
+        "bad-threshold-adjustment-factor",
+        "SPRAWL_BAD_THRESHOLD_ADJUSTMENT_FACTOR",
+        "Size of one correction of a bad threshold, from 0 to 1 [default: 0.3]",
     ),
     option(
         OptionId::Shards,

@@ -134,7 +134,7 @@ pub(crate) fn node_name(view: &View, disk: DiskId) -> String {
 }
 
 /// Finds a node by its name or disk id.
-fn find_node(view: &View, id: &str) -> Result<DiskId, ServiceError> {
+pub(super) fn find_node(view: &View, id: &str) -> Result<DiskId, ServiceError> {
     let by_disk = || view.nodes.keys().find(|disk| disk.to_string() == id).copied();
     if let Some(disk) = view.named(id).or_else(by_disk) {
         return Ok(disk);

@@ -23,6 +23,7 @@ mod error;
 pub(crate) mod fetch;
 pub(crate) mod health;
 mod id_generator;
+pub(crate) mod insight;
 pub(crate) mod node;
 pub(crate) mod publish;
 pub(crate) mod quota;
@@ -62,12 +63,13 @@ struct Shared {
     gate: AdmissionGate,
     quotas: Arc<ClientQuotas>,
     shutdown: CancellationToken,
+    insight: Option<insight::Insight>,
 }
 
 impl Service {
     /// Creates the service of a running node. Cancelling `shutdown` ends long polls early.
     pub(crate) fn new(node: NodeHandle, settings: Settings, shutdown: CancellationToken) -> Self {
-        let Settings { address, entropy, host, limits, in_memory } = settings;
+        let Settings { address, entropy, host, limits, in_memory, insight } = settings;
         Self(Arc::new(Shared {
             node,
             address,
@@ -79,6 +81,7 @@ impl Service {
             gate: AdmissionGate::new(limits.bodies_bytes_max / 4),
             quotas: ClientQuotas::new(limits.bodies_bytes_max),
             shutdown,
+            insight: insight.map(insight::Insight::new),
         }))
     }
 

@@ -30,6 +30,7 @@ mod many_connections;
 mod nodes;
 mod ordinary_input;
 mod placement;
+mod prediction;
 mod process;
 mod recover;
 mod recreation;

@@ -52,6 +52,9 @@ impl Advisor {
     /// Evaluates an observation, and returns the advice that it raises or clears.
     pub fn observe(&mut self, seen: &Observation, configured: &Thresholds) -> Vec<AdviceChange> {
         self.evidence.record(seen);
+        if seen.is_learning && self.active.is_empty() {
+            return Vec::new();
+        }
         for (signal, demand) in Signal::ALL.into_iter().zip(seen.demands) {
             if let Some(Demand { measured, near_peak, .. }) = demand {
                 self.adaptation.observe(seen.time, signal, (measured, near_peak), configured);
@@ -82,7 +85,8 @@ impl Advisor {
                 }
                 changes.push(AdviceChange::Raised(advice.clone()));
                 let raised_with = (seen.nodes, configured.clone());
-                self.active.insert(action, ActiveAdvice { advice, confirmed: seen.time, raised_with });
+                self.active
+                    .insert(action, ActiveAdvice { advice, confirmed: seen.time, raised_with });
             }
         }
         self.clear_stale(seen, configured, &mut changes);
@@ -98,7 +102,8 @@ impl Advisor {
     #[must_use]
     pub fn recommended_nodes(&self) -> Option<u32> {
         // Scale-up advice that is about to clear must not shrink a cluster that has since grown.
-        let floor = |advice: &Advice| if advice.action == Action::ScaleDown { 0 } else { self.nodes };
+        let floor =
+            |advice: &Advice| if advice.action == Action::ScaleDown { 0 } else { self.nodes };
         self.advice().filter_map(|advice| Some(advice.nodes?.max(floor(advice)))).max()
     }
 

@@ -17,9 +17,11 @@ pub struct Observation {
     pub is_partial: bool,
     /// Whether the cluster carries traffic. Without it, CPU and memory use have other causes.
     pub is_active: bool,
+    /// Whether the forecasts are still learning. Load is then recorded, but not judged.
+    pub is_learning: bool,
     /// The monthly price of one node.
     pub node_price: Option<f64>,
-    /// The mean load of a node for each of [`Signal::ALL`]; `None` while its model is learning.
+    /// The mean load of a node for each of [`Signal::ALL`]; `None` if it is unknown.
     pub demands: [Option<Demand>; 3],
     /// The busiest topics, busiest first.
     pub topics: Vec<TopicLoad>,

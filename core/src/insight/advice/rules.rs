@@ -59,7 +59,8 @@ impl Evidence {
         }
         for (node, percent) in &seen.disks {
             let window = self.disks.entry(node.clone()).or_default();
-            if window.latest().is_none_or(|(at, _)| at.0.abs_diff(seen.time.0) >= DISK_STEP_MILLIS) {
+            if window.latest().is_none_or(|(at, _)| at.0.abs_diff(seen.time.0) >= DISK_STEP_MILLIS)
+            {
                 window.push(seen.time, *percent, DISK_WINDOW_MILLIS);
             }
         }
@@ -142,7 +143,12 @@ impl Evidence {
         Some(Finding { advice: resized(advice, target, seen), is_past })
     }
 
-    fn partitions(&self, load: &TopicLoad, seen: &Observation, limits: &Thresholds) -> Option<Finding> {
+    fn partitions(
+        &self,
+        load: &TopicLoad,
+        seen: &Observation,
+        limits: &Thresholds,
+    ) -> Option<Finding> {
         let TopicLoad { topic, partitions, rate, busiest: (number, busiest) } = load;
         let window = self.topics.get(topic)?;
         let others = (rate - busiest).max(0.0) / f64::from(partitions.saturating_sub(1).max(1));

@@ -127,8 +127,11 @@ fn even_load_needs_partitions_and_skewed_load_is_hot() {
         rate,
         busiest: (1, busiest),
     };
-    cluster.seen.topics =
-        vec![load("even", 12_000.0, 6_000.0), load("skewed", 3_100.0, 3_000.0), load("low", 9.0, 9.0)];
+    cluster.seen.topics = vec![
+        load("even", 12_000.0, 6_000.0),
+        load("skewed", 3_100.0, 3_000.0),
+        load("low", 9.0, 9.0),
+    ];
     assert_eq!(cluster.run(30), ["+add_partitions:even", "+hot_partition:skewed/1"]);
     assert!(cluster.advisor.advice().any(|one| one.summary.ends_with("over 3 partitions")));
     cluster.seen.topics.clear();

@@ -198,7 +198,8 @@ fn parse_query(mut query: Query) -> Result<PredictionQuery, Problem> {
     let horizon = horizon.map_or(Ok(HORIZON_DEFAULT), |text| duration::parse(&text));
     Ok(PredictionQuery {
         resource,
-        horizon: horizon.map_err(|error| Problem::new(Kind::Malformed, format!("horizon: {error}")))?,
+        horizon: horizon
+            .map_err(|error| Problem::new(Kind::Malformed, format!("horizon: {error}")))?,
         topic: topic.map(|name| PathParam(name).parse()).transpose()?,
         node,
     })

@@ -14,6 +14,7 @@ use utoipa::{Modify, OpenApi};
 
 use super::cluster::{admin, dht, membership, status};
 use super::codec::query::NoQuery;
+use super::insight::{self, thresholds};
 use super::messages::{batch, dead_letters, fetch, publish};
 use super::monitoring::{health, metrics};
 use super::store::{archives, tiers};
@@ -77,6 +78,15 @@ const PROBLEM: &str = "ProblemDocument";
         archives::adopt,
         archives::restore,
         archives::check,
+        insight::insight_overview,
+        insight::insight_status,
+        insight::predictions,
+        insight::anomalies,
+        insight::recommendations,
+        insight::train,
+        thresholds::get_thresholds,
+        thresholds::put_thresholds,
+        thresholds::reload_thresholds,
         metrics::metrics,
         openapi,
     ),

@@ -131,6 +131,7 @@ async fn run_node(mut config: Config) -> anyhow::Result<()> {
         host: Some(Arc::new(Machine::new(&data, config.disk_max_bytes))),
         limits: limits(&config),
         in_memory: config.in_memory,
+        insight: Some(config.insight.settings()),
     };
     let ended = node.clone();
     let in_memory = memory.as_ref().map(|memory| memory.0.clone());

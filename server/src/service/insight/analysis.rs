@@ -184,13 +184,14 @@ impl Analysis {
         }
         let demand = |resource: Resource| {
             let model = self.models.get(&resource)?;
-            let (near, far) = (model.peak(SCALE_UP_HORIZON)?, model.peak(SCALE_DOWN_HORIZON)?);
+            let (near, far) = (model.peak(SCALE_UP_HORIZON), model.peak(SCALE_DOWN_HORIZON));
+            let measured = cluster_value(sample, resource);
             let shares = if resource.is_percent() { 1.0 } else { count };
             Some(Demand {
-                measured: cluster_value(sample, resource) / shares,
-                near_peak: near.expected / shares,
-                confidence: near.confidence,
-                far_peak: far.expected / shares,
+                measured: measured / shares,
+                near_peak: near.as_ref().map_or(measured, |peak| peak.expected) / shares,
+                confidence: near.map_or(0.0, |peak| peak.confidence),
+                far_peak: far.map_or(measured, |peak| peak.expected) / shares,
             })
         };
         let disks = sample.nodes.iter().map(|(disk, node)| (node_name(view, *disk), node.disk));
@@ -200,6 +201,7 @@ impl Analysis {
             replication: self.replication.0,
             is_partial: self.is_partial() || nodes as usize != view.nodes.len(),
             is_active: sample.time.0.abs_diff(self.active.0) < ACTIVE_MILLIS,
+            is_learning: self.state() == ModelState::Learning,
             node_price,
             demands: [Resource::Cpu, Resource::Memory, Resource::MessageRate].map(demand),
             topics,
@@ -208,7 +210,9 @@ impl Analysis {
     }
 }
 
-pub(super) fn fit_all(stored: &BTreeMap<Resource, StoredSeries>) -> BTreeMap<Resource, SeriesModel> {
+pub(super) fn fit_all(
+    stored: &BTreeMap<Resource, StoredSeries>,
+) -> BTreeMap<Resource, SeriesModel> {
     stored.iter().map(|(one, series)| (*one, SeriesModel::fit(*one, series))).collect()
 }
 

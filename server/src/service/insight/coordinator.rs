@@ -103,8 +103,9 @@ impl Service {
         let sample = self.cluster_sample().await;
         let (view, thresholds) = (self.view(), self.configured_thresholds()?);
         let settings = insight.settings.clone();
-        let outcome = insight
-            .with_analysis(move |analysis| analysis.on_sample(sample, &view, &thresholds, &settings));
+        let outcome = insight.with_analysis(move |analysis| {
+            analysis.on_sample(sample, &view, &thresholds, &settings)
+        });
         let Some(outcome) = outcome.await? else { return Ok(()) };
         insight.recommended_nodes.store(outcome.recommended_nodes.unwrap_or(0), Ordering::Relaxed);
         for change in &outcome.advice {

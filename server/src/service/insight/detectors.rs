@@ -95,7 +95,9 @@ impl Detectors {
             self.topics.insert(load.topic.clone(), time);
         }
         while self.topics.len() > TOPICS_MAX {
-            let Some((oldest, _)) = self.topics.iter().min_by_key(|(_, busy)| **busy) else { break };
+            let Some((oldest, _)) = self.topics.iter().min_by_key(|(_, busy)| **busy) else {
+                break;
+            };
             self.topics.remove(&oldest.clone());
         }
         self.detectors.retain(|(owner, _), _| match owner {

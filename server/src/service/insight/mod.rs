@@ -73,13 +73,16 @@ impl Service {
         let node = node.map(|name| find_node(&view, &name)).transpose()?;
         match &topic {
             Some(_) if !resource.is_traffic() => {
-                let reason = format!("a topic has message_rate and byte_rate, not {}", resource.name());
+                let reason =
+                    format!("a topic has message_rate and byte_rate, not {}", resource.name());
                 Err(ServiceError::invalid("resource", reason))
             }
             Some(topic) if !view.topics.contains_key(topic) => {
                 Err(Refused::NoTopic(topic.clone()).into())
             }
-            None if node.is_none() => self.ask_coordinator(Call::Predict { resource, horizon }).await,
+            None if node.is_none() => {
+                self.ask_coordinator(Call::Predict { resource, horizon }).await
+            }
             Some(_) | None => self.predict_from_history(resource, horizon, topic, node).await,
         }
     }

@@ -121,7 +121,9 @@ impl SeriesModel {
         let estimate = forecaster.forecast(ahead).map(|forecast| Estimate {
             point: self.point(&forecast),
             peak: self.resource.clamp(
-                forecaster.peak(ahead).map_or(forecast.upper, |peak| peak.upper.max(forecast.upper)),
+                forecaster
+                    .peak(ahead)
+                    .map_or(forecast.upper, |peak| peak.upper.max(forecast.upper)),
             ),
             confidence: forecast.confidence,
             model: forecast.model.to_owned(),

@@ -85,11 +85,16 @@ impl Service {
                 self.read(move |analysis| analysis.status(name, &view)).await
             }
             Call::Predict { resource, horizon } => {
-                self.read(move |analysis| analysis.predict(resource, horizon.min(HORIZON_MAX))).await
+                self.read(move |analysis| analysis.predict(resource, horizon.min(HORIZON_MAX)))
+                    .await
             }
             Call::Anomalies => self.read(Analysis::anomalies).await,
-            Call::Recommendations => self.read(move |analysis| analysis.recommendations(&view)).await,
-            Call::RecommendedNodes => Ok(success(insight.recommended_nodes.load(Ordering::Relaxed))),
+            Call::Recommendations => {
+                self.read(move |analysis| analysis.recommendations(&view)).await
+            }
+            Call::RecommendedNodes => {
+                Ok(success(insight.recommended_nodes.load(Ordering::Relaxed)))
+            }
             Call::Train => self.refit().await.map(success),
             Call::EffectiveThresholds => {
                 let configured = self.configured_thresholds()?;

@@ -93,8 +93,8 @@ impl Service {
 
     async fn fit_permit(&self) -> Result<OwnedSemaphorePermit, ServiceError> {
         let permit = self.insight()?.fits.clone().acquire_owned();
-        tokio::time::timeout(FIT_WAIT_MAX, permit).await.ok().and_then(Result::ok).ok_or_else(|| {
-            ServiceError::Unavailable("too many models are being fitted; try again".to_owned())
-        })
+        tokio::time::timeout(FIT_WAIT_MAX, permit).await.ok().and_then(Result::ok).ok_or_else(
+            || ServiceError::Unavailable("too many models are being fitted; try again".to_owned()),
+        )
     }
 }

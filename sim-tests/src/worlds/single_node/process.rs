@@ -106,6 +106,7 @@ impl Process {
             Err(error) => return format!("failed to listen: {error}"),
         };
         let settings = Settings {
+            insight: None,
             in_memory: false,
             address: ADDRESS.to_string(),
             entropy: self.entropy(),

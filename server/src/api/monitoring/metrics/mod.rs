@@ -3,6 +3,7 @@
 //! Each submodule covers one group of metrics, in both formats.
 
 mod cluster;
+mod insight;
 mod object_store;
 mod requests;
 mod storage;
@@ -172,6 +173,7 @@ impl MetricSource for Sample {
             service.uptime().as_secs_f64(),
         )?;
         out.cluster(cluster, service, &self.caller, &self.raft)?;
+        out.insight(service)?;
         out.router(router)?;
         out.storage(storage)?;
         if let Some(usage) = object_store {
