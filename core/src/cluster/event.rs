@@ -1,9 +1,11 @@
 //! Inputs, effects, requests and responses of the control machine.
 
+use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::liveness::LivenessMap;
+use super::load::{LoadMoves, LoadReport};
 use super::remote::{Origin, StoreMark};
 use crate::cluster::ClusterClock;
 use crate::cluster::consensus::{RaftChange, RaftStatus};
@@ -230,6 +232,9 @@ pub enum ControlRequest {
         /// The settings to change.
         patch: DeliveryPatch,
     },
+    /// Report the cluster's traffic for balancing. Only the active controller uses the report; the
+    /// response is `Done` on every node.
+    ReportLoad(Arc<LoadReport>),
 }
 
 /// The response to a [`ControlRequest`].
@@ -284,7 +289,7 @@ pub enum Report {
 }
 
 /// The status of the control plane, as one node sees it.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ControlStatus {
     /// Whether this boot is registered.
     pub is_registered: bool,
@@ -302,6 +307,21 @@ pub struct ControlStatus {
     pub sessions: Vec<SessionStatus>,
     /// The number of messages from other nodes that were ignored as invalid or stale.
     pub ignored: u64,
+    /// The moves that this node has started to balance load.
+    pub load_moves: LoadMoves,
+}
+
+impl Hash for ControlStatus {
+    /// Leaves out `load_moves` while it is zero, so that the recorded hashes of simulated runs
+    /// without load reports stay valid.
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        let Self { is_registered, acts, raft, time, clock_off, sessions, ignored, load_moves } =
+            self;
+        (is_registered, acts, raft, time, clock_off, sessions, ignored).hash(state);
+        if *load_moves != LoadMoves::default() {
+            load_moves.hash(state);
+        }
+    }
 }
 
 /// A node's status according to its heartbeats.

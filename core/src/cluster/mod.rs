@@ -9,6 +9,7 @@ pub mod dht;
 pub mod event;
 pub mod gossip;
 pub mod liveness;
+pub mod load;
 pub mod message;
 pub mod metadata;
 pub mod pattern;

@@ -162,6 +162,11 @@ impl Control {
                 Err(error) => Some(Refused::Settings(error)),
             },
             ControlRequest::Rebalance => self.rebalance(id, now, effects),
+            ControlRequest::ReportLoad(report) => {
+                self.controller.on_load_report(&report, &self.view, now);
+                effects.push(ControlEffect::Reply { id, response: ControlResponse::Done });
+                None
+            }
             ControlRequest::Farewell => {
                 self.start_shutdown(id, now, effects);
                 None
@@ -410,6 +415,7 @@ impl Control {
             clock_off: self.clock.off(now),
             sessions: self.controller.session_statuses(now),
             ignored: self.ignored,
+            load_moves: self.controller.load_moves(),
         }
     }
 }

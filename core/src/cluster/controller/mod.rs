@@ -28,6 +28,7 @@ pub use voters::{VOTERS_MAX, voters_wanted};
 
 use super::consensus::{RaftChange, RaftStatus};
 use super::event::{ControlEffect, SessionStatus};
+use super::load::{LoadMoves, LoadReport};
 use super::message::{ControlMessage, Heartbeat};
 use super::metadata::{Change, FEATURE_LEVEL, Leaving, NODES_MAX, View};
 use crate::ids::{Boot, ChangeIndex, DiskId, NodeId};
@@ -158,6 +159,18 @@ impl Controller {
         now: Now,
     ) -> bool {
         self.sessions.on_heartbeat(from, heartbeat, now)
+    }
+
+    /// Passes a traffic report to the balancer, if this node is the active controller.
+    pub(super) fn on_load_report(&mut self, report: &LoadReport, view: &View, now: Now) {
+        if self.is_active(view, now) {
+            self.failover.report_load(report, now.since_start);
+        }
+    }
+
+    /// Returns the moves that this node has started to balance load.
+    pub(super) fn load_moves(&self) -> LoadMoves {
+        self.failover.load_moves()
     }
 
     /// Records whether this node's disk is full.

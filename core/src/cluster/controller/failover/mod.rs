@@ -15,6 +15,7 @@ use std::time::Duration;
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 
+use crate::cluster::load::{LoadMoves, LoadReport};
 use crate::cluster::message::{LogEnd, LogEnds, LogEndsQuery};
 use crate::cluster::metadata::{
     Change, Leaving, NODES_MAX, PARTITION_CHANGES_MAX, Partition, PartitionChange, View,
@@ -143,6 +144,15 @@ impl Failover {
     /// Requests an immediate rebalance.
     pub fn rebalance(&mut self) {
         self.balance.expedite();
+    }
+
+    /// Records the cluster's traffic.
+    pub fn report_load(&mut self, _report: &LoadReport, _now: Time) {}
+
+    /// Returns the moves that were started to balance load.
+    #[must_use]
+    pub fn load_moves(&self) -> LoadMoves {
+        LoadMoves::default()
     }
 
     /// Records a leader's report that an ISR member delays commits and cannot be removed.
