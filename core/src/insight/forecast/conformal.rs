@@ -14,7 +14,7 @@ const COVERAGE_MEMORY: f64 = 512.0;
 #[derive(Clone, Debug)]
 pub(super) struct Conformal {
     errors: SortedWindow,
-    rate: f64,
+    delay: f64,
     /// The miss rate asked of the quantiles. Below zero, the interval exceeds all recent errors.
     level: f64,
     outcomes: f64,
@@ -26,7 +26,7 @@ impl Conformal {
     pub(super) fn new(errors_max: usize, delay: f64) -> Self {
         Self {
             errors: SortedWindow::new(errors_max),
-            rate: ADAPTATION_RATE / delay.max(1.0).sqrt(),
+            delay: delay.max(1.0),
             level: MISS_RATE,
             outcomes: 0.0,
             coverage: 0.0,
@@ -38,7 +38,8 @@ impl Conformal {
         self.errors.push(error);
         let Some(was_covered) = was_covered else { return };
         let hit = f64::from(u8::from(was_covered));
-        self.level = (self.level + self.rate * (MISS_RATE - 1.0 + hit)).clamp(-0.1, 0.3);
+        let rate = ADAPTATION_RATE / self.delay.sqrt();
+        self.level = (self.level + rate * (MISS_RATE - 1.0 + hit)).clamp(-0.1, 0.3);
         self.outcomes = (self.outcomes + 1.0).min(COVERAGE_MEMORY);
         self.coverage += (hit - self.coverage) / self.outcomes;
     }
@@ -50,7 +51,9 @@ impl Conformal {
     /// How far the interval reaches below and above the forecast.
     pub(super) fn margins(&self) -> (f64, f64) {
         let tail = self.level.max(0.0) / 2.0;
-        let stretch = 1.0 - self.level.min(0.0) / MISS_RATE;
+        // Forecasts that overlap in time err together, so their errors understate the spread.
+        let independent = (self.errors.len() as f64 / self.delay).max(1.0);
+        let stretch = (1.0 + 0.5 / independent) * (1.0 - self.level.min(0.0) / MISS_RATE);
         let (below, above) = (-self.errors.quantile(tail), self.errors.quantile(1.0 - tail));
         (below.max(0.0) * stretch, above.max(0.0) * stretch)
     }

@@ -223,6 +223,12 @@ impl Forecaster {
             self.horizons.iter_mut().for_each(|horizon| horizon.forget(models.clone()));
         }
         for index in 0..self.horizons.len() {
+            // Outcomes arrive late at long horizons; until then, a shorter one is the best guide.
+            let middle = self.horizons[index].middle();
+            let guides = |other: &&Horizon| other.is_general() && other.middle() < middle;
+            if let Some(losses) = self.horizons.iter().rfind(guides).map(Horizon::losses) {
+                self.horizons[index].set_priors(losses);
+            }
             if let Some(ahead) = self.horizons[index].due(slot) {
                 let predictions = self.predict(ahead);
                 self.horizons[index].track(slot, ahead, &predictions);

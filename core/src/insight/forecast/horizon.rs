@@ -8,10 +8,12 @@ use super::models::{LONG_MEDIAN, MODELS, NAIVE, Predictions};
 
 /// Errors are averaged over about this many forecasts.
 const MEMORY: f64 = 512.0;
-/// A new model starts as if it had matched the reference on this many forecasts.
+/// The loss assumed for a new model weighs as much as this many forecasts.
 const PRIOR_FORECASTS: f64 = 2.0;
 /// A model's weight is (least error / its error) to this power.
 const SHARPNESS: i32 = 8;
+/// One outcome counts for at most this many usual ones, so that a burst cannot set the weights.
+const OUTLIER_RATIO: f64 = 6.0;
 
 /// A forecast whose slot has not arrived. Offsets from `value` keep `f32` precise enough.
 #[derive(Clone, Debug)]
@@ -41,6 +43,7 @@ pub(super) struct Horizon {
     issued: u64,
     pending: VecDeque<Pending>,
     scores: [Score; MODELS],
+    priors: [f64; MODELS],
     conformal: Conformal,
 }
 
@@ -57,6 +60,7 @@ impl Horizon {
             issued: 0,
             pending: VecDeque::with_capacity(delay as usize),
             scores: [Score::default(); MODELS],
+            priors: [1.0; MODELS],
             conformal: Conformal::new(errors_max, delay as f64),
         }
     }
@@ -141,17 +145,31 @@ impl Horizon {
 
     /// Weights that sum to 1; 0 for models without a prediction.
     pub(super) fn weights(&self, predictions: &Predictions) -> [f64; MODELS] {
-        let naive = self.scores[NAIVE];
-        let prior = (PRIOR_FORECASTS * naive.reference / naive.count.max(1.0)).max(1e-100);
-        let losses: [f64; MODELS] = std::array::from_fn(|model| {
-            let score = self.scores[model];
-            let loss = (score.error + prior) / (score.reference + prior);
-            if predictions[model].is_nan() { f64::INFINITY } else { loss }
-        });
+        let mut losses = self.losses();
+        for (loss, prediction) in losses.iter_mut().zip(predictions) {
+            if prediction.is_nan() {
+                *loss = f64::INFINITY;
+            }
+        }
         let least = losses.iter().copied().fold(f64::INFINITY, f64::min);
         let weights = losses.map(|loss| (least / loss).powi(SHARPNESS));
         let total: f64 = weights.iter().sum();
         weights.map(|weight| weight / total)
+    }
+
+    /// Each model's recent error as a multiple of the reference's.
+    pub(super) fn losses(&self) -> [f64; MODELS] {
+        let prior = (PRIOR_FORECASTS * self.usual_error()).max(1e-100);
+        std::array::from_fn(|model| {
+            let score = self.scores[model];
+            let loss = (score.error + prior * self.priors[model]) / (score.reference + prior);
+            loss.clamp(1e-12, 1e12)
+        })
+    }
+
+    /// Sets the losses to assume while a model has few outcomes at this horizon.
+    pub(super) fn set_priors(&mut self, losses: [f64; MODELS]) {
+        self.priors = losses;
     }
 
     /// The recent mean absolute error of `model`, once it has been scored.
@@ -160,15 +178,22 @@ impl Horizon {
         (score.count > 0.0).then(|| score.error / score.count)
     }
 
+    /// The recent mean error of the reference, which is the mean of two plain models' errors.
+    fn usual_error(&self) -> f64 {
+        self.scores[NAIVE].reference / self.scores[NAIVE].count.max(1.0)
+    }
+
     fn score_models(&mut self, pending: &Pending, error: f64) {
         let errors = pending.offsets.map(|offset| (error - f64::from(offset)).abs());
         let reference = f64::midpoint(errors[NAIVE], errors[LONG_MEDIAN]);
+        let limit = OUTLIER_RATIO * self.usual_error();
+        let weight = if limit > 0.0 && reference > limit { limit / reference } else { 1.0 };
         let retention = 1.0 - 1.0 / MEMORY;
         for (score, error) in self.scores.iter_mut().zip(errors) {
             if !error.is_nan() {
                 score.count = score.count * retention + 1.0;
-                score.error = score.error * retention + error;
-                score.reference = score.reference * retention + reference;
+                score.error = score.error * retention + weight * error;
+                score.reference = score.reference * retention + weight * reference;
             }
         }
     }

@@ -83,3 +83,6 @@ pub struct ModelStatus {
 fn is_usable(value: f64) -> bool {
     value.abs() <= MAGNITUDE_MAX
 }
+
+#[cfg(test)]
+mod tests;

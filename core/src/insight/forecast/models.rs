@@ -95,8 +95,9 @@ impl Models {
         changed
     }
 
-    /// Corrects the value of the newest slot for the models that read the window.
+    /// Corrects the value of the newest slot. Levels, medians and trends keep its first value.
     pub(super) fn revise(&mut self, value: f64) {
+        self.seasons.iter_mut().for_each(|season| season.shift += value - self.latest);
         self.latest = value;
         self.window.replace_newest(value);
     }
@@ -121,8 +122,12 @@ impl Models {
         self.samples
     }
 
+    /// The strongest period. An estimate within 2 % of a day or a week is taken to be that.
     pub(super) fn period(&self) -> Option<usize> {
-        self.detector.strongest()
+        let found = self.detector.strongest()?;
+        let [_, _, day, week] = self.seasons.map(|season| season.period);
+        let is_near = |period: &usize| period.abs_diff(found) <= period / 50;
+        Some(day.into_iter().chain(week).find(is_near).unwrap_or(found))
     }
 
     pub(super) fn trend_per_slot(&self) -> f64 {

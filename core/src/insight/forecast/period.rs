@@ -131,12 +131,14 @@ fn detrend(values: &[Option<f64>]) -> Option<Vec<f64>> {
 
 /// The autocorrelation at every lag up to twice the longest period.
 fn autocorrelation(series: &[f64]) -> Vec<f64> {
-    let covariance = |lag: usize| {
-        let sum: f64 = series.iter().zip(&series[lag..]).map(|(a, b)| a * b).sum();
-        sum / (series.len() - lag) as f64
-    };
-    let variance = covariance(0).max(f64::MIN_POSITIVE);
-    (0..=2 * (series.len() / CYCLES_MIN) + 1).map(|lag| covariance(lag) / variance).collect()
+    let len = series.len();
+    let mut sums = vec![0.0; 2 * (len / CYCLES_MIN + 1)];
+    // With the lags in the inner loop, the additions are independent and can be vectorized.
+    for (index, value) in series.iter().enumerate() {
+        sums.iter_mut().zip(&series[index..]).for_each(|(sum, other)| *sum += value * other);
+    }
+    let variance = (sums[0] / len as f64).max(f64::MIN_POSITIVE);
+    sums.iter().enumerate().map(|(lag, sum)| sum / (len - lag) as f64 / variance).collect()
 }
 
 /// The first strong peak that recurs at twice its lag, unless a later one is clearly stronger.

@@ -1,5 +1,7 @@
 //! The recent values of a series, one per slot, and order statistics.
 
+use std::collections::VecDeque;
+
 /// Slots kept: 2.8 hours of seconds, a week of minutes, or five weeks of five-minute steps.
 pub(super) const SLOTS_MAX: usize = 10_240;
 
@@ -59,13 +61,13 @@ impl Window {
 #[derive(Clone, Debug)]
 pub(super) struct SortedWindow {
     limit: usize,
-    arrivals: std::collections::VecDeque<f64>,
+    arrivals: VecDeque<f64>,
     sorted: Vec<f64>,
 }
 
 impl SortedWindow {
     pub(super) fn new(limit: usize) -> Self {
-        Self { limit, arrivals: Default::default(), sorted: Vec::new() }
+        Self { limit, arrivals: VecDeque::with_capacity(limit), sorted: Vec::with_capacity(limit) }
     }
 
     pub(super) fn push(&mut self, value: f64) {
