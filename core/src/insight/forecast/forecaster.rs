@@ -158,7 +158,7 @@ impl Forecaster {
         let last = self.forecast(horizon)?;
         let ahead = slots(horizon, self.step_ms);
         // An even grid alone could step over the narrow peak of a short period.
-        let period = self.models.period().map_or(1, |period| period as u64);
+        let period = self.models.period().map_or(1, |period| period.ceil() as u64);
         let grid = |end: u64| (1..end).step_by(end.div_ceil(PEAK_POINTS_MAX) as usize);
         let forecasts = grid(ahead.min(period + 1))
             .chain(grid(ahead))
@@ -195,7 +195,8 @@ impl Forecaster {
             .collect();
         let total: f64 = models.iter().map(|model| model.weight).sum();
         models.iter_mut().for_each(|model| model.weight /= total.max(f64::MIN_POSITIVE));
-        let duration = |n: usize| Duration::from_millis(self.step_ms.saturating_mul(n as u64));
+        let duration =
+            |slots: f64| Duration::from_millis((slots * self.step_ms as f64).round() as u64);
         ForecasterStatus {
             samples: self.models.samples(),
             period: self.models.period().map(duration),
@@ -280,14 +281,15 @@ impl Forecaster {
     /// recur at irregular times, which no model predicts.
     fn recurring_maximum(&self, ahead: u64) -> f64 {
         let window = self.models.window();
-        let length = ahead.min(window.len() as u64).max(1) as usize;
+        let length = ahead.min(window.len() as u64 / 4).max(1) as usize;
         let mut maxima = SortedWindow::new(PEAK_STRETCHES_MAX);
         (0..window.len())
             .step_by(length)
             .take(PEAK_STRETCHES_MAX)
             .filter_map(|age| (age..age + length).filter_map(|n| window.get(n)).reduce(f64::max))
             .for_each(|maximum| maxima.push(maximum));
-        maxima.quantile(0.75)
+        // Never above the second highest: a burst that happened once does not recur.
+        maxima.quantile((1.0 - 2.0 / (maxima.len() + 1) as f64).min(0.75))
     }
 }
 

@@ -52,7 +52,7 @@ pub(super) struct Models {
 impl Models {
     pub(super) fn new(step_ms: u64) -> Self {
         let calendar = |millis: u64| {
-            Season::new(usize::try_from((millis + step_ms / 2) / step_ms).ok().filter(|n| *n > 1))
+            Season::new(Some(millis as f64 / step_ms as f64).filter(|slots| *slots >= 2.0))
         };
         Self {
             window: Window::default(),
@@ -82,8 +82,8 @@ impl Models {
         let mut changed = Vec::new();
         for (index, period) in self.detector.periods().into_iter().enumerate() {
             let season = &mut self.seasons[index];
-            // An estimate that moves by a few percent is still the same period.
-            if season.period.zip(period).is_some_and(|(old, new)| old.abs_diff(new) <= old / 16) {
+            // An estimate that moves by up to a tenth is still the same period.
+            if season.period.zip(period).is_some_and(|(old, new)| (old - new).abs() <= old / 10.0) {
                 season.period = period;
             } else if season.period != period {
                 *season = Season::new(period);
@@ -123,10 +123,10 @@ impl Models {
     }
 
     /// The strongest period. An estimate within 2 % of a day or a week is taken to be that.
-    pub(super) fn period(&self) -> Option<usize> {
+    pub(super) fn period(&self) -> Option<f64> {
         let found = self.detector.strongest()?;
         let [_, _, day, week] = self.seasons.map(|season| season.period);
-        let is_near = |period: &usize| period.abs_diff(found) <= period / 50;
+        let is_near = |period: &f64| (period - found).abs() <= period / 50.0;
         Some(day.into_iter().chain(week).find(is_near).unwrap_or(found))
     }
 
@@ -255,14 +255,14 @@ impl Line {
 /// Profiles of one period, and how far the series has lately been from them.
 #[derive(Clone, Copy, Debug)]
 struct Season {
-    period: Option<usize>,
+    period: Option<f64>,
     shift: f64,
     fast: Level,
     slow: Level,
 }
 
 impl Season {
-    fn new(period: Option<usize>) -> Self {
+    fn new(period: Option<f64>) -> Self {
         Self { period, shift: 0.0, fast: Level::new(0.3), slow: Level::new(0.05) }
     }
 
@@ -282,12 +282,12 @@ impl Season {
 
     /// The median of past cycles at the phase of `ahead`, without and with neighbouring slots.
     fn profiles(&self, window: &Window, ahead: u64) -> Option<(f64, f64)> {
-        let period = self.period.filter(|period| *period <= window.len())?;
-        let phase = (ahead % period as u64) as usize;
-        let first = if phase == 0 && ahead > 0 { 0 } else { period - phase };
-        let ages = (first..window.len()).step_by(period).take(CYCLES_MAX);
+        let period = self.period.filter(|period| *period <= window.len() as f64)?;
+        let phase = ahead as f64 % period;
+        let first = if phase < 0.5 && ahead > 0 { -phase } else { period - phase };
+        let ages = (0..CYCLES_MAX).map(|cycle| (first + cycle as f64 * period + 0.5) as usize);
         let exact = median_at(window, ages.clone());
-        let radius = (period / 64).min(NEIGHBOURS_MAX);
+        let radius = (period as usize / 64).min(NEIGHBOURS_MAX);
         let smooth = if radius == 0 {
             exact
         } else {

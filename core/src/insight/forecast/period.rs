@@ -13,12 +13,15 @@ const CYCLES_MIN: usize = 3;
 const STRENGTH_MIN: f64 = 0.3;
 /// A longer lag must be stronger by this factor to be preferred; otherwise it is a multiple.
 const MULTIPLE_MARGIN: f64 = 1.15;
+/// The most multiples of a period that its fraction is estimated from.
+const MULTIPLES_MAX: usize = 12;
 /// A period is forgotten after this many searches in a row did not find one.
 const MISSES_MAX: u8 = 4;
 
 #[derive(Clone, Copy, Debug)]
 struct Period {
-    slots: usize,
+    /// Need not be whole: a load generator does not keep step with the sampler.
+    slots: f64,
     strength: f64,
 }
 
@@ -55,12 +58,12 @@ impl PeriodDetector {
     }
 
     /// The short and the long period, in slots.
-    pub(super) fn periods(&self) -> [Option<usize>; 2] {
+    pub(super) fn periods(&self) -> [Option<f64>; 2] {
         let [short, long @ ..] = &self.searches;
         [short.found.map(|period| period.slots), strongest(long)]
     }
 
-    pub(super) fn strongest(&self) -> Option<usize> {
+    pub(super) fn strongest(&self) -> Option<f64> {
         strongest(&self.searches)
     }
 }
@@ -74,7 +77,7 @@ impl Search {
     }
 }
 
-fn strongest(searches: &[Search]) -> Option<usize> {
+fn strongest(searches: &[Search]) -> Option<f64> {
     let periods = searches.iter().filter_map(|search| search.found);
     periods.reduce(prefer_shorter).map(|period| period.slots)
 }
@@ -97,8 +100,11 @@ fn find(window: &Window, scale: usize, points: usize, shortest: usize) -> Option
         .iter()
         .filter_map(|series| best_lag(&autocorrelation(&detrend(series)?), threshold))
         .max_by(|a, b| a.strength.total_cmp(&b.strength))?;
-    let slots = refine(window, period.slots * scale, scale - 1);
-    (slots >= shortest).then_some(Period { slots, ..period })
+    let slots = match scale {
+        1 => period.slots,
+        _ => refine(window, (period.slots * scale as f64).round() as usize, scale - 1) as f64,
+    };
+    (slots >= shortest as f64).then_some(Period { slots, ..period })
 }
 
 fn mean(values: impl Iterator<Item = f64>) -> Option<f64> {
@@ -152,8 +158,27 @@ fn best_lag(correlation: &[f64], threshold: f64) -> Option<Period> {
         .filter(|&lag| correlation[lag] - trough(1, lag) >= threshold)
         .filter(|&lag| correlation[2 * lag] >= threshold / 2.0)
         .filter(|&lag| correlation[2 * lag] - trough(lag, 2 * lag) >= threshold / 2.0)
-        .map(|lag| Period { slots: lag, strength: correlation[lag].min(1.0) })
+        .map(|lag| Period {
+            slots: fractional(correlation, lag),
+            strength: correlation[lag].min(1.0),
+        })
         .reduce(prefer_shorter)
+}
+
+/// Follows the peak at `lag` through its multiples. If they drift clearly away from the whole
+/// multiples, the drift gives the fraction.
+fn fractional(correlation: &[f64], lag: usize) -> f64 {
+    let (mut peak, mut cycles) = (lag, 1);
+    while cycles < MULTIPLES_MAX && peak.max(cycles * lag) + lag + 1 < correlation.len() {
+        let next = peak + lag;
+        let higher = |a: usize, b: usize| if correlation[b] > correlation[a] { b } else { a };
+        peak = higher(higher(next, next - 1), next + 1);
+        cycles += 1;
+    }
+    // Compares the mismatch, 1 - correlation, so that noise needs a larger gain.
+    let gain = correlation[peak] - correlation[cycles * lag];
+    let is_clear = gain > (0.25 * (1.0 - correlation[peak])).max(0.03);
+    if is_clear { (peak as f64 / cycles as f64).max(2.0) } else { lag as f64 }
 }
 
 /// The lag within `radius` of `lag` at which the series differs least from itself.

@@ -80,6 +80,21 @@ fn long_periods_are_found_after_a_few_cycles() {
 }
 
 #[test]
+fn period_need_not_be_a_whole_number_of_steps() {
+    let forecaster = trained(300, |second| wave(4 * second, 49) + 20.0 * noise(second));
+    assert_near(forecaster.status().period.expect("a period").as_secs_f64(), 12.25, 0.05);
+    for (forecast, second) in forecaster.path(30 * SECOND, 30).iter().zip(300..) {
+        assert_near(forecast.value, wave(4 * second, 49), 100.0);
+    }
+}
+
+#[test]
+fn single_burst_stops_raising_the_peak() {
+    let forecaster = trained(500, |n| if n == 100 { 9000.0 } else { 100.0 + noise(n) });
+    assert_near(forecaster.peak(600 * SECOND).expect("enough samples").upper, 100.0, 10.0);
+}
+
+#[test]
 fn period_is_found_under_a_trend_and_a_burst() {
     let burst = |second| if (70..75).contains(&second) { 50_000.0 } else { 0.0 };
     let forecaster = trained(120, |second| wave(second, 10) + 5.0 * second as f64 + burst(second));
