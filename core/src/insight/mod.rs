@@ -4,4 +4,5 @@
 //! load reports that the server sends to the controller.
 
 pub mod advice;
+pub mod forecast;
 pub mod thresholds;
