@@ -4,5 +4,6 @@
 //! load reports that the server sends to the controller.
 
 pub mod advice;
+pub mod anomaly;
 pub mod forecast;
 pub mod thresholds;
