@@ -184,8 +184,7 @@ fn start_load(at: String) -> Sender<usize> {
             last = now;
             let count = burst + ((120.0 + 80.0 * wave(now)) * seconds).round() as usize;
             for batch in vec![json!({"topic": "wave", "payload": "x"}); count].chunks(500) {
-                let reply =
-                    request(&at, "POST", "/publish/batch", &json!({"messages": batch}).to_string());
+                let reply = request(&at, "POST", "/publish/batch", &json!(batch).to_string());
                 assert!(reply.status != 400 && reply.status != 422, "{}", reply.json());
             }
         }
