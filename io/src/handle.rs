@@ -25,6 +25,7 @@ pub use crate::compat::handle::*;
 use crate::data_dir::Identity;
 use crate::entry_pins::EntryPins;
 use crate::membership::Membership;
+use crate::monitoring::MonitorLink;
 use crate::partition_stats::PartitionStats;
 use crate::peer::Counters;
 use crate::reclaim::{ReclaimProgress, Reclaimer};
@@ -46,6 +47,7 @@ pub struct NodeHandle {
     pub(crate) shards: ShardSenders,
     pub(crate) pins: EntryPins,
     pub(crate) stats: mpsc::Sender<Call<Vec<PartitionId>, Vec<PartitionStats>>>,
+    pub(crate) monitor: MonitorLink,
     pub(crate) raft_status: WatchReceiver<RaftStatus>,
     pub(crate) wait_reason: WatchReceiver<Option<String>>,
     pub(crate) membership: WatchReceiver<Arc<Membership>>,
@@ -99,6 +101,12 @@ impl NodeHandle {
     #[must_use]
     pub fn traffic(&self) -> &Counters {
         &self.traffic
+    }
+
+    /// The interface for sampling this node, and for calling the monitors of others.
+    #[must_use]
+    pub fn monitor(&self) -> &MonitorLink {
+        &self.monitor
     }
 
     /// The node's limits on creating topics and subscriptions.

@@ -22,6 +22,7 @@ pub mod handle;
 mod join;
 mod load;
 pub mod membership;
+pub mod monitoring;
 pub mod partition_stats;
 pub mod peer;
 pub mod raft;

@@ -14,6 +14,7 @@ use sprawl_core::wire;
 use tokio::sync::mpsc;
 
 use crate::call::{Call, ExitReason, ShardSenders, describe};
+use crate::monitoring::{MonitorCall, MonitorPort};
 use crate::peer::{Incoming, Lane, Network, Peer};
 use crate::spawn::spawn_task;
 use crate::sync::watch::{WatchReceiver, WatchSender};
@@ -71,7 +72,8 @@ impl PartitionStats {
 /// A local request for the statistics of some partitions.
 type StatsCall = Call<Vec<PartitionId>, Vec<PartitionStats>>;
 
-/// Fetches statistics from other nodes, and serves their requests.
+/// Fetches statistics from other nodes, and serves their requests. Also carries the calls between
+/// monitors, which share the lane.
 pub(crate) struct StatsCollector<N> {
     me: DiskId,
     view: Arc<RwLock<Arc<View>>>,
@@ -80,6 +82,7 @@ pub(crate) struct StatsCollector<N> {
     local_requests: mpsc::Receiver<StatsCall>,
     /// Requests from other nodes.
     incoming: mpsc::Receiver<Incoming>,
+    monitor: MonitorPort,
     stopped: WatchReceiver<Option<ExitReason>>,
 }
 
@@ -89,6 +92,7 @@ impl<N: Network> StatsCollector<N> {
         (me, shared_view): (DiskId, Arc<RwLock<Arc<View>>>),
         (network, incoming): (N, mpsc::Receiver<Incoming>),
         shards: ShardSenders,
+        monitor: MonitorPort,
         stop: &WatchSender<Option<ExitReason>>,
     ) -> mpsc::Sender<StatsCall> {
         let (sender, receiver) = mpsc::channel(QUEUED_REQUESTS_MAX);
@@ -100,6 +104,7 @@ impl<N: Network> StatsCollector<N> {
             network,
             local_requests: receiver,
             incoming,
+            monitor,
             stopped,
         };
         spawn_task(stop, collector.run());
@@ -113,7 +118,9 @@ impl<N: Network> StatsCollector<N> {
                 biased;
                 _ = self.stopped.wait_for(Option::is_some) => return,
                 Some(incoming) = self.incoming.recv() => {
-                    tokio::spawn(on_peer_request(self.shards.clone(), incoming));
+                    if let Some(incoming) = self.monitor.intercept(incoming) {
+                        tokio::spawn(on_peer_request(self.shards.clone(), incoming));
+                    }
                 }
                 Some(Call { request, reply: answer }) = self.local_requests.recv() => {
                     let query = self.query_leaders(&request);
@@ -122,9 +129,21 @@ impl<N: Network> StatsCollector<N> {
                         let _ = answer.send(query.await);
                     });
                 }
+                Some(call) = self.monitor.calls.recv() => self.call_monitor(call),
                 else => return,
             }
         }
+    }
+
+    /// Sends a request to another node's monitor, unless that node is unknown.
+    fn call_monitor(&self, Call { request: (disk, body, wait), reply }: MonitorCall) {
+        let view = self.view.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let Some(node) = view.nodes.get(&disk) else { return };
+        let response = self.network.call((node.address, disk), Lane::Census, body, wait);
+        tokio::spawn(async move {
+            // The caller may have stopped waiting.
+            let _ = reply.send(response.await.ok());
+        });
     }
 
     /// Fetches statistics from the remote leaders of these partitions. Skips leaders that do not

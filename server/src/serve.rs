@@ -62,6 +62,7 @@ pub async fn serve_with_origins(
     let http_port = listeners.api.local_addr().map_or(0, |address| address.port());
     let shutdown = CancellationToken::new();
     let service = Service::new(node, settings, shutdown.clone());
+    service.start_monitor();
     let state = ApiState::new(service.clone(), http_port);
     if let Some(listener) = listeners.health {
         let router = api::health_router(state.clone(), origins.clone());
@@ -78,7 +79,7 @@ pub async fn serve_with_origins(
     tokio::select! {
         biased;
         () = stop => {}
-        never = accept_loop(listeners.api, slots.clone(), service, ctx) => match never {},
+        never = accept_loop(listeners.api, slots.clone(), service.clone(), ctx) => match never {},
     }
     shutdown.cancel();
     let all = u32::try_from(limits.connections_max).unwrap_or(u32::MAX);
@@ -86,6 +87,7 @@ pub async fn serve_with_origins(
     if drained.is_err() {
         tracing::warn!("timed out draining connections; closing the remaining ones");
     }
+    service.save_history().await;
 }
 
 /// Accepts connections and spawns a task for each, until the future is dropped.

@@ -1,5 +1,6 @@
 //! The settings and limits that a server is started with.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +24,32 @@ pub struct Settings {
     pub limits: Limits,
     /// Whether the node stores data only in memory, and loses it on exit.
     pub in_memory: bool,
+    /// Settings of the metrics history; `None` turns it off, as in simulation.
+    pub monitor: Option<MonitorSettings>,
+}
+
+/// Settings of the metrics history.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MonitorSettings {
+    /// Maximum memory of the history in bytes.
+    pub history_bytes_max: usize,
+    /// The network interfaces to measure; empty for all.
+    pub interfaces: Vec<String>,
+    /// Maximum number of topics with their own Prometheus series.
+    pub topic_series_max: usize,
+    /// The directory in which the history is saved; `None` keeps it only in memory.
+    pub directory: Option<PathBuf>,
+}
+
+impl Default for MonitorSettings {
+    fn default() -> Self {
+        Self {
+            history_bytes_max: 32 << 20,
+            interfaces: Vec::new(),
+            topic_series_max: 100,
+            directory: None,
+        }
+    }
 }
 
 /// Resource limits and timeouts of the HTTP server.

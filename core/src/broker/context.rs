@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::activity::ActivityMeter;
 use super::delivery::{DELIVERY_BYTES_MAX, DeadLetter, InputTime, OffsetRange};
 use super::event::ShardEffect;
 use super::log::{PublishRequest, Record};
@@ -143,6 +144,8 @@ pub(crate) struct ShardResources {
     pub(crate) disk: DiskSpace,
     pub(crate) budget: MemoryBudget,
     pub(crate) counters: Counters,
+    /// Set once the shard is first sampled.
+    pub(crate) activity: Option<ActivityMeter>,
     pub(crate) reads: BTreeMap<ReadId, PendingRead>,
     pub(crate) responses: VecDeque<(ReplyTo, Response)>,
     /// Settle requests that no longer wait for a leader handover, each with whether it succeeded
@@ -229,6 +232,13 @@ impl Context<'_> {
 
     pub(crate) fn counters(&mut self) -> &mut Counters {
         &mut self.resources.counters
+    }
+
+    /// Updates the activity meter, if the shard is being sampled.
+    pub(crate) fn meter(&mut self, update: impl FnOnce(&mut ActivityMeter)) {
+        if let Some(meter) = &mut self.resources.activity {
+            update(meter);
+        }
     }
 
     /// The monotonic time and cluster time of the input.

@@ -1,5 +1,6 @@
 //! The data plane: shards that admit, route, store, replicate and deliver messages.
 
+pub mod activity;
 pub mod admission;
 mod context;
 pub mod delivery;

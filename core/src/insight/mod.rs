@@ -2,3 +2,6 @@
 //!
 //! The server feeds them samples and reads their results. They affect the broker only through the
 //! load reports that the server sends to the controller.
+
+pub mod history;
+pub mod series;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sprawl_core::broker::Shard;
+use sprawl_core::broker::activity::Activity;
 use sprawl_core::broker::event::{
     ArchiveDone, ArchiveWork, Message, RemoteRead, ShardEffect, ShardInput,
 };
@@ -55,6 +56,8 @@ pub(crate) enum Completion {
     Archived(PartitionId, u64, Result<ArchiveDone, String>),
     /// Messages were leased for a pull whose client had stopped waiting.
     Undelivered(SubscriptionId, Vec<AckToken>),
+    /// The monitor asks for the activity since its previous request.
+    Sample(oneshot::Sender<Activity>),
 }
 
 /// A client that is waiting for a response.
@@ -263,6 +266,10 @@ where
             Completion::Undelivered(subscription, tokens) => {
                 let (verdict, (discarded_reply, _)) = (Settlement::Release, oneshot::channel());
                 self.on_request(Request::Settle { subscription, tokens, verdict }, discarded_reply);
+            }
+            Completion::Sample(reply) => {
+                // The monitor may have stopped waiting.
+                let _ = reply.send(self.runner.machine.take_activity());
             }
         }
     }

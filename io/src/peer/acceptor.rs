@@ -208,13 +208,15 @@ async fn serve_connection<S: Sockets>(
     hub.on_peer_connected(caller.peer.address);
     let guard = hub.counters.inbound.increment_scoped();
     let outbox = Arc::new(Outbox::new(caller.class.queue_bytes_max()));
-    let frames = FrameReader::new(halves.0, &hub.timeouts, &hub.counters);
+    let peer_bytes = hub.counters.of_peer(caller.peer.disk);
+    let counters = (&*hub.counters, &*peer_bytes);
+    let frames = FrameReader::new(halves.0, &hub.timeouts, counters);
     let (should_send, settings) = (|_: &_| true, (&hub.timeouts, hub.compress));
     let ended = tokio::select! {
         biased;
         _ = close_signal.wait_for(|close| *close) => CloseReason::Replaced,
         ended = read_requests(hub, &caller, frames, &outbox) => ended,
-        ended = framed::write(&outbox, &mut halves.1, settings, &hub.counters, should_send) => {
+        ended = framed::write(&outbox, &mut halves.1, settings, counters, should_send) => {
             ended
         }
     };

@@ -1,6 +1,15 @@
 //! Traffic and error counters of the peer network.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use sprawl_core::ids::DiskId;
+
+use super::lock;
+
+/// The number of peers at which the byte counts of those without a connection are dropped.
+const PEERS_MAX: usize = 4_096;
 
 macro_rules! counters {
     ($($(#[doc = $doc:literal])* $field:ident),* $(,)?) => {
@@ -8,6 +17,7 @@ macro_rules! counters {
         #[derive(Debug, Default)]
         pub struct Counters {
             $($(#[doc = $doc])* pub $field: Counter,)*
+            peers: Mutex<BTreeMap<DiskId, Arc<PeerBytes>>>,
         }
 
         impl Counters {
@@ -64,6 +74,34 @@ counters! {
     datagrams_received,
     /// Datagrams dropped because they were too long, or the system or receiver did not accept them.
     datagrams_dropped,
+}
+
+/// The bytes of frames exchanged with one peer, over all connections.
+#[derive(Debug, Default)]
+pub(super) struct PeerBytes {
+    pub(super) sent: Counter,
+    pub(super) received: Counter,
+}
+
+impl Counters {
+    /// Returns the bytes sent to and received from each peer.
+    #[must_use]
+    pub fn bytes_by_peer(&self) -> BTreeMap<DiskId, (u64, u64)> {
+        let peers = lock(&self.peers);
+        peers
+            .iter()
+            .map(|(disk, bytes)| (*disk, (bytes.sent.get(), bytes.received.get())))
+            .collect()
+    }
+
+    /// Returns the byte counts for a new connection with `peer`.
+    pub(super) fn of_peer(&self, peer: DiskId) -> Arc<PeerBytes> {
+        let mut peers = lock(&self.peers);
+        if peers.len() >= PEERS_MAX {
+            peers.retain(|_, bytes| Arc::strong_count(bytes) > 1);
+        }
+        peers.entry(peer).or_default().clone()
+    }
 }
 
 /// An atomic counter.

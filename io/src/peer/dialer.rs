@@ -269,7 +269,9 @@ async fn run_connection<S: Sockets>(
     identity: &mut WatchReceiver<PeerIdentity>,
 ) -> CloseReason {
     let _guard = hub.counters.outbound.increment_scoped();
-    let frames = FrameReader::new(reader, &hub.timeouts, &hub.counters);
+    let peer_bytes = hub.counters.of_peer(peer.disk);
+    let counters = (&*hub.counters, &*peer_bytes);
+    let frames = FrameReader::new(reader, &hub.timeouts, counters);
     let should_send =
         |item: &QueuedFrame| link.prepare_send(item, peer, &hub.counters.dropped_unreachable);
     let settings = (&hub.timeouts, hub.compress);
@@ -277,7 +279,7 @@ async fn run_connection<S: Sockets>(
         biased;
         _ = identity.changed() => CloseReason::IdentityChanged,
         ended = link.read_responses(frames) => ended,
-        ended = framed::write(&link.outbox, &mut writer, settings, &hub.counters, should_send) => {
+        ended = framed::write(&link.outbox, &mut writer, settings, counters, should_send) => {
             ended
         }
         () = link.wait_until_idle(hub.timeouts.idle_max) => CloseReason::Idle,

@@ -6,7 +6,7 @@ use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::Instant;
 
-use super::counters::Counters;
+use super::counters::{Counters, PeerBytes};
 use super::frame::{Frame, FrameCompressor, HEADER_BYTES, Kind};
 use super::outbox::{Outbox, QueuedFrame};
 use super::{Timeouts, frame};
@@ -65,12 +65,24 @@ pub(super) struct FrameReader<'a, R> {
     /// The read timeout.
     read_deadline: Deadline,
     counters: &'a Counters,
+    peer: &'a PeerBytes,
 }
 
 impl<'a, R: AsyncRead + Unpin> FrameReader<'a, R> {
-    pub(super) fn new(reader: R, timeouts: &Timeouts, counters: &'a Counters) -> Self {
+    pub(super) fn new(
+        reader: R,
+        timeouts: &Timeouts,
+        (counters, peer): (&'a Counters, &'a PeerBytes),
+    ) -> Self {
         let (read, read_deadline) = (BytesMut::new(), Deadline::default());
-        Self { reader, buffer: read, silence_max: timeouts.silence_max, read_deadline, counters }
+        Self {
+            reader,
+            buffer: read,
+            silence_max: timeouts.silence_max,
+            read_deadline,
+            counters,
+            peer,
+        }
     }
 
     /// Returns the next frame that is not a keepalive.
@@ -107,6 +119,7 @@ impl<'a, R: AsyncRead + Unpin> FrameReader<'a, R> {
             Ok(0) => Err(CloseReason::Closed),
             Ok(count) => {
                 self.counters.bytes_received.add(count);
+                self.peer.received.add(count);
                 Ok(())
             }
             Err(error) => Err(CloseReason::Broken(error.to_string())),
@@ -120,7 +133,7 @@ pub(super) async fn write<W: AsyncWrite + Unpin>(
     outbox: &Outbox,
     writer: &mut W,
     (timeouts, compress): (&Timeouts, bool),
-    counters: &Counters,
+    counters: (&Counters, &PeerBytes),
     mut should_send: impl FnMut(&QueuedFrame) -> bool,
 ) -> CloseReason {
     let mut buffer = BytesMut::with_capacity(WRITE_BYTES_MAX);
@@ -150,7 +163,7 @@ async fn write_batch<W: AsyncWrite + Unpin>(
     buffer: &mut BytesMut,
     writer: &mut W,
     mut compressor: Option<&mut FrameCompressor>,
-    counters: &Counters,
+    (counters, peer): (&Counters, &PeerBytes),
 ) -> std::io::Result<()> {
     counters.frames_sent.add(batch.len());
     for QueuedFrame { frame, .. } in batch.drain(..) {
@@ -158,6 +171,7 @@ async fn write_batch<W: AsyncWrite + Unpin>(
         frame.put_header(compressed.as_ref(), buffer);
         let body = compressed.unwrap_or(frame.body);
         counters.bytes_sent.add(HEADER_BYTES + body.len());
+        peer.sent.add(HEADER_BYTES + body.len());
         if body.len() < LARGE_BYTES {
             buffer.extend_from_slice(&body);
         } else {

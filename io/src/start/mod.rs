@@ -36,6 +36,7 @@ use crate::driver::inbound::{InboundLanes, ShardInbound};
 use crate::driver::{ControlLoop, InboundLoop, ShardLoop, control, shard};
 use crate::handle::{INBOX_REQUESTS_MAX, NodeHandle};
 use crate::load::{Gauge, Gauges};
+use crate::monitoring::{ActivitySource, MonitorLink};
 use crate::partition_stats::StatsCollector;
 use crate::peer::{Counters, Inbound, Incoming, Lane, Network, Peers, Sockets};
 use crate::raft::{BadMetadata, EventReporter, RaftHandle, RaftLanes, RaftMember, StoredState};
@@ -349,6 +350,7 @@ struct RunningShards {
     updates: Vec<mpsc::UnboundedSender<control::ControlUpdate>>,
     inbound: Vec<ShardInbound>,
     reports: mpsc::UnboundedReceiver<(ShardId, Report)>,
+    activity: Vec<ActivitySource>,
 }
 
 /// The node's inputs from other nodes, and its handles to Raft, gossip and discovery.
@@ -412,10 +414,11 @@ where
         let client = |archive| ArchiveClient::new(archive, view.clone());
         let archive = options.archive.clone().map(client);
         let running = self.spawn_shards(node, &links, replicas, options, archive.as_ref());
-        let RunningShards { senders: shards, updates, inbound, reports } = running;
+        let RunningShards { senders: shards, updates, inbound, reports, activity } = running;
         let ClusterLinks { network, peers, raft, traffic, gossip, fence, .. } = links;
         let (me, io) = ((identity.disk, view.clone()), (network.clone(), links.stats_requests));
-        let stats = StatsCollector::spawn(me, io, shards.clone(), &self.stop);
+        let (monitor, port) = MonitorLink::new(activity);
+        let stats = StatsCollector::spawn(me, io, shards.clone(), port, &self.stop);
 
         let (control, requests) = mpsc::channel(INBOX_REQUESTS_MAX);
         let GossipHandle { membership, verdicts, retired, is_leaving, registered } = gossip;
@@ -452,6 +455,7 @@ where
             shards,
             pins: crate::entry_pins::EntryPins::default(),
             stats,
+            monitor,
             raft_status,
             wait_reason,
             membership,
@@ -484,7 +488,12 @@ where
             archive: options.archive.as_ref().map(|archive| archive.options),
             ..shard_budget(options.budget, options.shards)
         };
+        let mut activity: Vec<ActivitySource> = Vec::new();
         for (number, (inbox, completions)) in (0..).zip(inboxes) {
+            let samples = completions.clone();
+            // If the shard has stopped, the monitor sees that `reply` is dropped.
+            activity
+                .push(Box::new(move |reply| drop(samples.send(shard::Completion::Sample(reply)))));
             let me = ShardId(number);
             let replicas = replicas.remove(&me).unwrap_or_default();
             let (shards, origin) = (options.shards, self.origin);
@@ -498,7 +507,13 @@ where
             let driver = ShardLoop::new(shard, me, inbox, io, archive.cloned(), writer, outbox);
             spawn_task(&self.stop, driver.run());
         }
-        RunningShards { senders: requests.into(), updates: control_updates, inbound, reports }
+        RunningShards {
+            senders: requests.into(),
+            updates: control_updates,
+            inbound,
+            reports,
+            activity,
+        }
     }
 }
 

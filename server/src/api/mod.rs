@@ -119,6 +119,7 @@ pub(crate) fn router(state: Arc<ApiState>, origins: AllowedOrigins) -> Router {
         .route("/store/archives/adopt", post(store::archives::adopt))
         .route("/store/archives/restore", post(store::archives::restore))
         .route("/store/archives/check", post(store::archives::check))
+        .route("/health/metrics", get(monitoring::history::cluster_metrics))
         .route("/metrics", get(monitoring::metrics::metrics))
         .route("/openapi.json", get(openapi::openapi))
         .fallback(no_endpoint);
@@ -137,6 +138,7 @@ fn health_routes() -> Router<Arc<ApiState>> {
     Router::new()
         .route("/health", get(monitoring::health::health))
         .route("/healthz", get(monitoring::health::healthz))
+        .route("/health/check", get(monitoring::health::load_balancer_check))
         .route("/health/live", get(monitoring::health::live))
         .route("/health/ready", get(monitoring::health::ready))
         .route("/health/membership", get(cluster::membership::membership))
@@ -163,7 +165,7 @@ async fn no_endpoint(request: HttpRequest) -> Problem {
 async fn no_health_endpoint(request: HttpRequest) -> Problem {
     let path = request.uri().path();
     let detail = format!(
-        "'{path}' is not served on the health port, which has only /health and the paths below it"
+        "'{path}' is not served on the health port, which has only /health and the probes below it"
     );
     Problem::new(Kind::NoEndpoint, detail)
 }

@@ -10,7 +10,8 @@ use sprawl_core::broker::ShardOptions;
 use sprawl_io::cgroup;
 use sysinfo::{Networks, Pid, ProcessRefreshKind, ProcessesToUpdate, System};
 
-use super::{Host, Reading};
+use super::sampler::{DataDirectory, MachineSampler};
+use super::{Host, HostSampler, Reading};
 
 /// Maximum depth to which the data directory is walked.
 const WALK_DEPTH_MAX: usize = 4;
@@ -72,6 +73,15 @@ impl Host for Machine {
             data_bytes: disk_usage(&self.data, WALK_DEPTH_MAX),
             data_bytes_max: self.data_bytes_max,
         }
+    }
+
+    fn sampler(&self, interfaces: &[String]) -> Option<Box<dyn HostSampler>> {
+        let data = DataDirectory {
+            path: self.data.clone(),
+            bytes_max: self.data_bytes_max,
+            measure: |path| disk_usage(path, WALK_DEPTH_MAX),
+        };
+        Some(Box::new(MachineSampler::new(data, interfaces)))
     }
 }
 

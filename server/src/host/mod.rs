@@ -7,13 +7,24 @@ use utoipa::ToSchema;
 
 #[cfg(not(madsim))]
 mod machine;
+mod sample;
+#[cfg(not(madsim))]
+mod sampler;
 #[cfg(not(madsim))]
 pub use machine::{Machine, default_cache_bytes};
+pub(crate) use sample::percent;
+pub use sample::{DiskSample, HostSample, HostSampler, InterfaceSample};
 
 /// A source of host statistics.
 pub trait Host: fmt::Debug + Send + Sync + 'static {
     /// Returns the current statistics.
     fn read(&self) -> Reading;
+
+    /// Returns a sampler for the metrics history, if the host has one. It reports the named network
+    /// interfaces, or all if there are no names. May block.
+    fn sampler(&self, _interfaces: &[String]) -> Option<Box<dyn HostSampler>> {
+        None
+    }
 }
 
 /// Host statistics at one point in time.

@@ -56,6 +56,21 @@ impl Service {
         self.exit_reason().map_or(Ok(()), |reason| Err(ServiceError::Unavailable(reason)))
     }
 
+    /// Fails unless the node is running, registered and not shutting down. Unlike
+    /// [`check_ready`](Self::check_ready), its cost does not grow with the number of partitions.
+    pub(crate) fn check_accepting(&self) -> Result<(), ServiceError> {
+        self.check_live()?;
+        let me = self.identity();
+        let reason = if self.0.shutdown.is_cancelled() {
+            "the node is shutting down"
+        } else if !self.view().has_registered(me.disk, me.boot) {
+            "the node is not registered with its cluster yet"
+        } else {
+            return Ok(());
+        };
+        Err(ServiceError::Unavailable(reason.to_owned()))
+    }
+
     /// Fails unless the node is registered and serves every partition that it leads.
     pub(crate) async fn check_ready(&self) -> Result<(), ServiceError> {
         if self.0.shutdown.is_cancelled() {

@@ -23,6 +23,8 @@ mod error;
 pub(crate) mod fetch;
 pub(crate) mod health;
 mod id_generator;
+mod insight;
+pub(crate) mod monitor;
 pub(crate) mod node;
 pub(crate) mod publish;
 pub(crate) mod quota;
@@ -44,6 +46,7 @@ pub(crate) use response::Page;
 
 use admission::AdmissionGate;
 use id_generator::IdGenerator;
+use monitor::Monitor;
 use quota::ClientQuotas;
 
 /// The operations of one node. Clones share their state.
@@ -61,13 +64,14 @@ struct Shared {
     ids: IdGenerator,
     gate: AdmissionGate,
     quotas: Arc<ClientQuotas>,
+    monitor: Option<Arc<Monitor>>,
     shutdown: CancellationToken,
 }
 
 impl Service {
     /// Creates the service of a running node. Cancelling `shutdown` ends long polls early.
     pub(crate) fn new(node: NodeHandle, settings: Settings, shutdown: CancellationToken) -> Self {
-        let Settings { address, entropy, host, limits, in_memory } = settings;
+        let Settings { address, entropy, host, limits, in_memory, monitor } = settings;
         Self(Arc::new(Shared {
             node,
             address,
@@ -78,6 +82,7 @@ impl Service {
             ids: IdGenerator::new(entropy),
             gate: AdmissionGate::new(limits.bodies_bytes_max / 4),
             quotas: ClientQuotas::new(limits.bodies_bytes_max),
+            monitor: monitor.map(Monitor::new),
             shutdown,
         }))
     }

@@ -65,6 +65,12 @@ impl ClientQuotas {
         Arc::new(Self { capacity, reserved: AtomicUsize::new(0), clients: Mutex::default() })
     }
 
+    /// Returns the number of open connections.
+    pub(super) fn connections(&self) -> usize {
+        let clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        clients.values().map(|(connections, _)| connections).sum()
+    }
+
     /// Registers a connection from `address` until the result is dropped.
     fn register(self: &Arc<Self>, address: IpAddr) -> Arc<ClientQuota> {
         let source = source_of(address);

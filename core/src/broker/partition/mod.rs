@@ -30,7 +30,7 @@ use super::log::{
 };
 use super::replication::Replication;
 use super::request::{AckToken, ReplyTo, Settlement};
-use super::status::{PartitionStatus, TierUsage};
+use super::status::{Backlog, PartitionStatus, TierUsage};
 use crate::cluster::event::Report;
 use crate::cluster::metadata;
 use crate::cluster::subscription::{StartFrom, Subscription};
@@ -323,6 +323,9 @@ impl Partition {
             }
             self.write_control_records(records, ctx);
         }
+        if accepted && matches!(settlement, Settlement::Ack) {
+            ctx.meter(|meter| meter.on_acknowledged(self.view.id, id));
+        }
         let counters = ctx.counters();
         match settlement {
             Settlement::Ack => counters.acknowledged += u64::from(accepted),
@@ -402,6 +405,7 @@ impl Partition {
     /// Removes the partition from this shard: responds to all pending requests, returns its memory
     /// to the budget, and erases its log.
     pub(crate) fn remove(mut self, ctx: &mut Context<'_>) {
+        ctx.meter(|meter| meter.on_changed(self.view.id));
         self.publishes.abandon(ctx);
         self.fenced.abandon(ctx);
         self.abandon_handover(ctx);
@@ -439,6 +443,11 @@ impl Partition {
         self.replica.cache.evict(self.replica.commit())
     }
 
+    /// The backlog of each subscription that is served here.
+    pub(crate) fn backlogs(&self) -> Vec<Backlog> {
+        self.deliveries.backlogs(self.replica.state.end)
+    }
+
     pub(crate) fn status(&self) -> PartitionStatus {
         let state = &self.replica.state;
         PartitionStatus {
@@ -460,7 +469,7 @@ impl Partition {
             memory: self.replica.cache.usage(state.time_index.newest()),
             archive: self.archive_status(),
             delayed: state.delayed.len() as u64,
-            backlogs: self.deliveries.backlogs(state.end),
+            backlogs: self.backlogs(),
             window_ids: state.dedup.len() as u64,
             chain: state.chain,
             damaged: self.replica.corruption().cloned(),

@@ -122,6 +122,7 @@ impl Partition {
             DedupStatus::New => {
                 self.validate_publish(source, draft.payload.len(), &options, ctx)?;
                 ctx.counters().published_bytes += draft.payload.len() as u64;
+                ctx.meter(|meter| meter.on_appended(self.view.id, draft.payload.len()));
                 let (ttl, now) = (self.view.config.ttl, ctx.cluster_time);
                 let record = self.replica.append_message(draft, id, &options, ttl, now, buffer);
                 let Header { index, epoch, offset, .. } = *record.header();

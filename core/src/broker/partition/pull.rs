@@ -124,6 +124,8 @@ impl Partition {
         }
         let is_throttled = self.deliveries.is_throttled(&subscription, self.replica.state.end);
         counters.pulls_throttled += u64::from(is_throttled);
+        let delivered = outcome.messages.len() as u64;
+        ctx.meter(|meter| meter.on_delivered(self.view.id, &subscription, delivered));
         self.write_delivery_state(ctx);
         let (topic, partition) = (&self.view.topic, self.view.number);
         let with_token = |(record, attempt): (Record, u32)| {

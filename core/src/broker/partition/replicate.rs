@@ -77,6 +77,9 @@ impl Partition {
                 ctx.resources.budget.uncommitted -= bytes;
             }
         }
+        if !self.replica.leading() {
+            ctx.meter(|meter| meter.on_replicated(store.records.iter().map(Record::len).sum()));
+        }
         // Backfilled entries precede the snapshot. They go only to the disk, so they are not
         // charged.
         let (commit, records) = (self.replica.commit(), store.records.iter());

@@ -28,6 +28,7 @@ mod watchers;
 use std::hash::Hash;
 use std::sync::Arc;
 
+use super::activity::{Activity, ActivityMeter};
 use super::admission::Admission;
 use super::context::{Context, ShardResources};
 use super::event::{ShardEffect, ShardInput};
@@ -186,6 +187,18 @@ impl Shard {
             in_flight_bytes: self.resources.budget.in_flight as u64,
             cached_bytes: self.resources.budget.cached as u64,
         }
+    }
+
+    /// Returns the traffic since the previous call, and the current backlogs. The shard starts
+    /// counting at the first call; later calls visit only the partitions that had work to do.
+    pub fn take_activity(&mut self) -> Activity {
+        let partitions = &self.partitions;
+        let meter = self.resources.activity.get_or_insert_with(|| {
+            let mut meter = ActivityMeter::default();
+            partitions.iter().for_each(|(id, _)| meter.on_changed(id));
+            meter
+        });
+        meter.take(|id| partitions.get(id).map(Partition::backlogs).unwrap_or_default())
     }
 
     /// Runs `work` on a partition, then updates its timer, keepalive and watchers. Returns `None`

@@ -95,6 +95,7 @@ impl Partitions {
         if self.touched.last() != Some(&id) {
             self.touched.push(id);
         }
+        ctx.meter(|meter| meter.on_changed(id));
         let result = work(partition, ctx);
         let wakeup =
             partition.wakeup(ctx.now.since_start, ctx.resources.disk, &ctx.resources.clock);

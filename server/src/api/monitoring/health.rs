@@ -62,7 +62,7 @@ pub(crate) struct Health<'a> {
 /// The response to a successful probe.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Probe {
-    /// `live` or `ready`.
+    /// `ok`, `live` or `ready`.
     status: &'static str,
 }
 
@@ -107,6 +107,23 @@ pub(crate) async fn health(State(service): State<Service>, _: NoQuery) -> Respon
 )]
 pub(crate) async fn healthz(service: State<Service>, query: NoQuery) -> Response {
     health(service, query).await
+}
+
+/// Load balancer check: reports whether the node accepts requests.
+#[utoipa::path(
+    get, path = "/health/check", tag = "health",
+    responses(
+        (status = 200, description = "The node accepts requests", body = Probe),
+        (status = 503, description = "The node is starting or shutting down",
+            body = ProblemDocument),
+    )
+)]
+pub(crate) async fn load_balancer_check(
+    State(service): State<Service>,
+    _: NoQuery,
+) -> Result<Response, Problem> {
+    service.check_accepting()?;
+    Ok(json(StatusCode::OK, &Probe { status: "ok" }))
 }
 
 /// Liveness probe: reports whether the node is running.

@@ -1,5 +1,6 @@
-//! Health probes and Prometheus metrics.
+//! Health probes, the metrics history and Prometheus metrics.
 
 pub(crate) mod health;
+pub(crate) mod history;
 pub(crate) mod http_metrics;
 pub(crate) mod metrics;

@@ -15,7 +15,7 @@ use utoipa::{Modify, OpenApi};
 use super::cluster::{admin, dht, membership, status};
 use super::codec::query::NoQuery;
 use super::messages::{batch, dead_letters, fetch, publish};
-use super::monitoring::{health, metrics};
+use super::monitoring::{health, history, metrics};
 use super::store::{archives, tiers};
 use super::subscriptions::{ack, subscribe};
 use super::topics::config;
@@ -60,6 +60,8 @@ const PROBLEM: &str = "ProblemDocument";
         fetch::fetch,
         health::health,
         health::healthz,
+        health::load_balancer_check,
+        history::cluster_metrics,
         health::live,
         health::ready,
         membership::membership,

@@ -29,7 +29,7 @@ use sprawl_io::storage::rocks::RocksOptions;
 use sprawl_server::config::{CliAction, Config, LogFormat, ObjectStoreConfig};
 use sprawl_server::host::Machine;
 use sprawl_server::serve::{Listeners, serve_with_origins};
-use sprawl_server::settings::{Limits, Settings};
+use sprawl_server::settings::{Limits, MonitorSettings, Settings};
 use sprawl_server::{VERSION, config};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -131,6 +131,10 @@ async fn run_node(mut config: Config) -> anyhow::Result<()> {
         host: Some(Arc::new(Machine::new(&data, config.disk_max_bytes))),
         limits: limits(&config),
         in_memory: config.in_memory,
+        monitor: Some(MonitorSettings {
+            directory: (!config.in_memory).then(|| data.clone()),
+            ..MonitorSettings::default()
+        }),
     };
     let ended = node.clone();
     let in_memory = memory.as_ref().map(|memory| memory.0.clone());

@@ -110,6 +110,7 @@ impl Process {
             address: ADDRESS.to_string(),
             entropy: self.entropy(),
             host: None,
+            monitor: None,
             limits: Limits::default(),
         };
         let listeners = Listeners { api: listener, health: None };

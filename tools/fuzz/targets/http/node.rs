@@ -105,7 +105,8 @@ async fn run_node() {
     let listener = TcpListener::bind("0.0.0.0:9070").await.expect("the port is free");
     let limits = Limits { body_bytes_max: 64 << 10, ..Limits::default() };
     let address = "10.0.0.1:7946".to_owned();
-    let settings = Settings { address, entropy: [2; 32], host: None, limits, in_memory: false };
+    let (host, monitor) = (None, None);
+    let settings = Settings { address, entropy: [2; 32], host, limits, in_memory: false, monitor };
     let listeners = Listeners { api: listener, health: None };
     serve(listeners, node, settings, std::future::pending()).await;
 }

@@ -18,12 +18,15 @@ const BANNED_PATHS: [(&str, &str); 8] = [
 
 /// The files, and optionally single types, in which core may derive serde traits: data that is
 /// stored or sent. Of the time types, only wall-clock time qualifies.
-const SERDE: [(&str, Option<&str>); 36] = [
+const SERDE: [(&str, Option<&str>); 39] = [
     ("core/src/wire.rs", None),
     ("core/src/ids.rs", None),
     ("core/src/time.rs", Some("WallTime")),
     // Partition leaders send a subscription's backlog to the node that received the request.
     ("core/src/broker/status.rs", Some("Backlog")),
+    ("core/src/insight/series.rs", None),
+    ("core/src/insight/history/entry.rs", None),
+    ("core/src/insight/history/ring.rs", None),
     ("core/src/cluster/message.rs", None),
     ("core/src/cluster/metadata/change.rs", None),
     ("core/src/cluster/metadata/nodes.rs", None),

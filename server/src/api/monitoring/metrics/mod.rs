@@ -7,6 +7,7 @@ mod object_store;
 mod requests;
 mod storage;
 mod system;
+mod topics;
 mod writer;
 
 use std::collections::BTreeMap;
@@ -173,6 +174,7 @@ impl MetricSource for Sample {
         )?;
         out.cluster(cluster, service, &self.caller, &self.raft)?;
         out.router(router)?;
+        out.topics(&service.topic_totals())?;
         out.storage(storage)?;
         if let Some(usage) = object_store {
             out.object_store(usage)?;

@@ -1,0 +1,121 @@
+//! The node's interface for the server's monitor: samples of the shards, and calls between the
+//! monitors of different nodes.
+//!
+//! The calls share `Lane::Census` with partition statistics, because an older node closes the
+//! connection on an unknown lane. It cannot decode a body that starts with [`MARKER`], and leaves
+//! the request unanswered.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use sprawl_core::broker::activity::Activity;
+use sprawl_core::ids::DiskId;
+use tokio::sync::{mpsc, oneshot};
+
+use crate::call::Call;
+use crate::peer::{Incoming, Responder};
+
+/// The first byte of a request between monitors. No frame format has this number.
+const MARKER: u8 = 0xff;
+const _: () = assert!(MARKER != sprawl_core::wire::FORMAT);
+/// Maximum number of queued requests from other nodes. Further ones get no response.
+const INCOMING_MAX: usize = 64;
+/// Maximum number of queued requests to other nodes: a few for each node of the largest cluster.
+const OUTGOING_MAX: usize = 4_096;
+
+/// A request from the monitor of another node. Dropping it tells the caller that no response comes.
+#[derive(Debug)]
+pub struct MonitorRequest {
+    /// The request.
+    pub body: Bytes,
+    /// Sends the response, which may have up to 8 MiB.
+    pub responder: Responder,
+}
+
+/// A request to another node: its destination, body and timeout.
+pub(crate) type MonitorCall = Call<(DiskId, Bytes, Duration), Option<Bytes>>;
+/// Asks one shard for its activity.
+pub(crate) type ActivitySource = Box<dyn Fn(oneshot::Sender<Activity>) + Send + Sync>;
+
+/// The monitor's handle on a node. Clones refer to the same node.
+#[derive(Clone)]
+pub struct MonitorLink {
+    shards: Arc<[ActivitySource]>,
+    calls: mpsc::Sender<MonitorCall>,
+    listener: Listener,
+}
+
+/// The channel to the monitor, once it listens.
+type Listener = Arc<OnceLock<mpsc::Sender<MonitorRequest>>>;
+
+/// The network's end of a [`MonitorLink`].
+pub(crate) struct MonitorPort {
+    pub(crate) calls: mpsc::Receiver<MonitorCall>,
+    listener: Listener,
+}
+
+impl MonitorLink {
+    pub(crate) fn new(shards: Vec<ActivitySource>) -> (Self, MonitorPort) {
+        let (sender, calls) = mpsc::channel(OUTGOING_MAX);
+        let listener = Listener::default();
+        let link = Self { shards: shards.into(), calls: sender, listener: listener.clone() };
+        (link, MonitorPort { calls, listener })
+    }
+
+    /// Returns the activity of all shards since the previous call, or `None` if the node has
+    /// stopped. The shards start counting at the first call.
+    ///
+    /// The shards are asked before this returns. Await the result before calling again.
+    pub fn take_activity(&self) -> impl Future<Output = Option<Activity>> + use<> {
+        let ask = |shard: &ActivitySource| {
+            let (reply, pending) = oneshot::channel();
+            shard(reply);
+            pending
+        };
+        let pending: Vec<_> = self.shards.iter().map(ask).collect();
+        async move {
+            let mut all = Activity::default();
+            for activity in pending {
+                all.merge(activity.await.ok()?);
+            }
+            Some(all)
+        }
+    }
+
+    /// Sends a request to the monitor of another node. Returns `None` if that node is unknown or
+    /// unreachable, has no monitor, or does not respond within `wait`.
+    pub async fn call(&self, to: DiskId, request: &[u8], wait: Duration) -> Option<Bytes> {
+        let (reply, pending) = oneshot::channel();
+        let body = [&[MARKER], request].concat().into();
+        self.calls.try_send(Call { request: (to, body, wait), reply }).ok()?;
+        pending.await.ok()?
+    }
+
+    /// Returns the requests of other nodes, or `None` if they already have a receiver.
+    #[must_use]
+    pub fn listen(&self) -> Option<mpsc::Receiver<MonitorRequest>> {
+        let (sender, receiver) = mpsc::channel(INCOMING_MAX);
+        self.listener.set(sender).ok().map(|()| receiver)
+    }
+}
+
+impl std::fmt::Debug for MonitorLink {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("MonitorLink").finish_non_exhaustive()
+    }
+}
+
+impl MonitorPort {
+    /// Passes a request to the monitor if it is meant for it. Returns any other request.
+    pub(crate) fn intercept(&self, incoming: Incoming) -> Option<Incoming> {
+        if incoming.body.first() != Some(&MARKER) {
+            return Some(incoming);
+        }
+        if let (Some(listener), Some(responder)) = (self.listener.get(), incoming.answer) {
+            // If the queue is full, the caller learns that there is no response.
+            let _ = listener.try_send(MonitorRequest { body: incoming.body.slice(1..), responder });
+        }
+        None
+    }
+}

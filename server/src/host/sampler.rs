@@ -1,0 +1,155 @@
+//! Samples the host through sysinfo. It never lists processes, which is slow and takes memory.
+
+use std::path::PathBuf;
+
+use sprawl_io::cgroup;
+use sysinfo::{DiskRefreshKind, Disks, Networks, System};
+
+use super::sample::{DiskSample, HostSample, HostSampler, InterfaceSample, percent};
+
+/// Maximum number of cores, file systems and interfaces that a sample lists.
+const CORES_MAX: usize = 1_024;
+const DISKS_MAX: usize = 16;
+const INTERFACES_MAX: usize = 32;
+/// The number of samples that share one measurement of the data directory's size.
+const SAMPLES_PER_WALK: u64 = 30;
+
+/// The data directory, and the means to measure its size.
+pub(super) struct DataDirectory {
+    pub(super) path: PathBuf,
+    pub(super) bytes_max: Option<u64>,
+    pub(super) measure: fn(&std::path::Path) -> u64,
+}
+
+/// The sampler of the host that this process runs on.
+pub(super) struct MachineSampler {
+    system: System,
+    disks: Disks,
+    networks: Networks,
+    /// The names of the interfaces to report; empty for all.
+    interfaces: Vec<String>,
+    data: DataDirectory,
+    data_bytes: u64,
+    samples: u64,
+}
+
+impl MachineSampler {
+    /// Takes the readings that the first sample's rates start from.
+    pub(super) fn new(data: DataDirectory, interfaces: &[String]) -> Self {
+        let mut system = System::new();
+        system.refresh_cpu_usage();
+        let networks = Networks::new_with_refreshed_list();
+        for name in interfaces.iter().filter(|name| !networks.contains_key(*name)) {
+            tracing::warn!(interface = name, "a selected network interface does not exist");
+        }
+        let disks = Disks::new_with_refreshed_list_specifics(disk_statistics());
+        let interfaces = interfaces.to_vec();
+        Self { system, disks, networks, interfaces, data, data_bytes: 0, samples: 0 }
+    }
+
+    /// Returns the disk usage in percent, and the free bytes.
+    fn data_usage(&mut self) -> (f64, u64) {
+        let (total, free) = rustix::fs::statvfs(&self.data.path)
+            .map_or((0, 0), |disk| (disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize));
+        let usage = percent(total.saturating_sub(free), total);
+        let Some(limit) = self.data.bytes_max else { return (usage, free) };
+        if self.samples.is_multiple_of(SAMPLES_PER_WALK) {
+            self.data_bytes = (self.data.measure)(&self.data.path);
+        }
+        let used = self.data_bytes;
+        (usage.max(percent(used, limit)), free.min(limit.saturating_sub(used)))
+    }
+
+    fn disks(&mut self, seconds: f64) -> Vec<DiskSample> {
+        self.disks.refresh_specifics(true, disk_statistics());
+        // Containers mount single files, such as /etc/hosts.
+        let disks = self.disks.iter().filter(|disk| disk.mount_point().is_dir());
+        // The first reading of a newly mounted disk is its total since the host started.
+        let rate = |new: u64, total: u64| if new == total { 0.0 } else { new as f64 / seconds };
+        let sample = |disk: &sysinfo::Disk| DiskSample {
+            mount: disk.mount_point().to_string_lossy().into_owned(),
+            total_bytes: disk.total_space(),
+            available_bytes: disk.available_space(),
+            read_byte_rate: rate(disk.usage().read_bytes, disk.usage().total_read_bytes),
+            write_byte_rate: rate(disk.usage().written_bytes, disk.usage().total_written_bytes),
+        };
+        let mut disks: Vec<DiskSample> = disks.map(sample).collect();
+        disks.sort_by(|a, b| a.mount.cmp(&b.mount));
+        disks.dedup_by(|a, b| a.mount == b.mount);
+        disks.truncate(DISKS_MAX);
+        disks
+    }
+
+    /// Returns the total byte rate of the selected interfaces, and those with the most traffic.
+    fn interfaces(&mut self, seconds: f64) -> (f64, Vec<InterfaceSample>) {
+        self.networks.refresh(true);
+        let mut selected: Vec<_> = self.networks.iter().collect();
+        selected.retain(|(name, _)| self.interfaces.is_empty() || self.interfaces.contains(name));
+        let bytes: u64 = selected.iter().map(|(_, one)| one.received() + one.transmitted()).sum();
+        selected.sort_by_key(|(_, one)| std::cmp::Reverse(one.total_received()));
+        selected.truncate(INTERFACES_MAX);
+        selected.sort_by_key(|(name, _)| *name);
+        let listed = selected.into_iter().map(|(name, one)| InterfaceSample {
+            name: name.clone(),
+            received_byte_rate: one.received() as f64 / seconds,
+            sent_byte_rate: one.transmitted() as f64 / seconds,
+            errors: one.total_errors_on_received() + one.total_errors_on_transmitted(),
+            drops: dropped_packets(name),
+        });
+        (bytes as f64 / seconds, listed.collect())
+    }
+}
+
+impl HostSampler for MachineSampler {
+    fn sample(&mut self, seconds: f64) -> HostSample {
+        self.system.refresh_cpu_usage();
+        self.system.refresh_memory();
+        let (disk, disk_free_bytes) = self.data_usage();
+        let (disks, (network, interfaces)) = (self.disks(seconds), self.interfaces(seconds));
+        self.samples += 1;
+        let system = &self.system;
+        let cgroup = cgroup::memory().filter(|memory| memory.limit < system.total_memory());
+        let cores = system.cpus().iter().take(CORES_MAX);
+        HostSample {
+            cpu: f64::from(system.global_cpu_usage()),
+            cpu_cores: cores.map(|core| f64::from(core.cpu_usage())).collect(),
+            memory_total_bytes: cgroup.map_or(system.total_memory(), |memory| memory.limit),
+            memory_used_bytes: cgroup.map_or(system.used_memory(), |memory| memory.used),
+            swap_total_bytes: system.total_swap(),
+            swap_used_bytes: system.used_swap(),
+            disk,
+            disk_free_bytes,
+            network,
+            disks,
+            interfaces,
+        }
+    }
+}
+
+fn disk_statistics() -> DiskRefreshKind {
+    DiskRefreshKind::nothing().with_storage().with_io_usage()
+}
+
+/// Reads an interface's dropped packets from Linux's sysfs, because sysinfo does not report them.
+fn dropped_packets(interface: &str) -> Option<u64> {
+    let read = |direction: &str| {
+        let path = format!("/sys/class/net/{interface}/statistics/{direction}_dropped");
+        std::fs::read_to_string(path).ok()?.trim().parse::<u64>().ok()
+    };
+    Some(read("rx")?.saturating_add(read("tx")?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sample_follows_the_size_limit_and_the_selected_interfaces() {
+        let data =
+            DataDirectory { path: std::env::temp_dir(), bytes_max: Some(1_000), measure: |_| 999 };
+        let sample = MachineSampler::new(data, &["absent0".to_owned()]).sample(1.0);
+        assert!(sample.disk >= 99.9 && sample.disk_free_bytes == 1, "{sample:?}");
+        assert!(sample.interfaces.is_empty() && sample.network == 0.0, "{sample:?}");
+        assert!(!sample.cpu_cores.is_empty() && sample.memory_used_bytes > 0, "{sample:?}");
+    }
+}

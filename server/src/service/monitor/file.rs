@@ -1,0 +1,46 @@
+//! Loads and saves the history file. The history is expendable, so a failure is only logged. All
+//! functions block.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _, Write as _};
+use std::path::Path;
+
+use sprawl_core::insight::history::History;
+use sprawl_core::wire::STATE_BYTES_MAX;
+
+const FILE: &str = "metrics-history";
+/// The file that is written and then renamed to [`FILE`].
+const NEXT_FILE: &str = "metrics-history.next";
+
+/// Returns the saved history, or `None` if there is no usable one.
+pub(super) fn load(directory: &Path, bytes_max: usize) -> Option<History> {
+    // A crash during a save leaves this file behind.
+    let _ = fs::remove_file(directory.join(NEXT_FILE));
+    let (path, mut content) = (directory.join(FILE), Vec::new());
+    let read = File::open(&path)
+        .and_then(|file| file.take(STATE_BYTES_MAX as u64).read_to_end(&mut content));
+    let error = match read.map(|_| History::decode(&content, bytes_max)) {
+        Ok(Ok(history)) => return Some(history),
+        Ok(Err(error)) => error.to_string(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
+        Err(error) => error.to_string(),
+    };
+    tracing::warn!(error, path = %path.display(), "ignoring the saved metrics history");
+    None
+}
+
+/// Replaces the file atomically. After a failure the previous file is unchanged.
+pub(super) fn save(directory: &Path, content: &[u8]) {
+    let next = directory.join(NEXT_FILE);
+    let replace = || {
+        let mut file = File::create(&next)?;
+        file.write_all(content)?;
+        file.sync_all()?;
+        fs::rename(&next, directory.join(FILE))
+    };
+    if let Err(error) = replace() {
+        tracing::warn!(%error, "failed to save the metrics history");
+        // Frees the space; the file may not exist.
+        let _ = fs::remove_file(&next);
+    }
+}
