@@ -11,6 +11,7 @@ use sprawl_core::cluster::consensus::RaftStatus;
 use sprawl_core::cluster::control::HANDOVER_TIMEOUT;
 use sprawl_core::cluster::creation::CreationPolicy;
 use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
+pub use sprawl_core::cluster::gossip::PeerLatency;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{PartitionId, ShardId, shard_of};
@@ -49,6 +50,7 @@ pub struct NodeHandle {
     pub(crate) raft_status: WatchReceiver<RaftStatus>,
     pub(crate) wait_reason: WatchReceiver<Option<String>>,
     pub(crate) membership: WatchReceiver<Arc<Membership>>,
+    pub(crate) latencies: WatchReceiver<Arc<[PeerLatency]>>,
     pub(crate) foreign_seeds: WatchReceiver<BTreeSet<std::net::SocketAddr>>,
     pub(crate) traffic: Arc<Counters>,
     pub(crate) reclaimer: Reclaimer,
@@ -87,6 +89,12 @@ impl NodeHandle {
     #[must_use]
     pub fn membership(&self) -> Arc<Membership> {
         self.membership.get()
+    }
+
+    /// The measured latency to every other member, sorted by disk id. Up to a few seconds old.
+    #[must_use]
+    pub fn peer_latencies(&self) -> Vec<PeerLatency> {
+        self.latencies.get().to_vec()
     }
 
     /// The seeds that belong to another cluster.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use sprawl_core::cluster::gossip::{
     EXCHANGE_WAIT, Gossip, GossipEffect, GossipInput, MemberEvent, MemberEventKind, MemberState,
-    Members,
+    Members, PeerLatency,
 };
 use sprawl_core::cluster::liveness::{Liveness, LivenessMap};
 use sprawl_core::ids::{DiskId, ExchangeId, RequestId};
@@ -66,6 +66,7 @@ pub(crate) struct Outputs {
     pub(crate) membership: WatchSender<Arc<Membership>>,
     /// Node liveness, for the control loop. Notifies only when a node's liveness changes.
     pub(crate) verdicts: WatchSender<Arc<LivenessMap>>,
+    pub(crate) latencies: WatchSender<Arc<[PeerLatency]>>,
 }
 
 /// Drives the gossip state machine.
@@ -243,6 +244,7 @@ impl<C: Clock, T: Trace<Gossip>, N: Network> GossipLoop<C, T, N> {
     fn publish_members(&self, members: Arc<Members>) {
         let machine = &self.runner.machine;
         self.outputs.verdicts.set(Arc::new(verdicts(&members)));
+        self.outputs.latencies.set(machine.latencies().into());
         let before = self.outputs.membership.subscribe().get();
         let (counters, slowness) = (machine.counters().clone(), machine.health());
         let events = before.events.clone();

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use sprawl_core::cluster::gossip::{Description, Gossip, GossipInit, Members, Thresholds};
+use sprawl_core::cluster::gossip::{
+    Description, Gossip, GossipInit, Members, PeerLatency, Thresholds,
+};
 use sprawl_core::cluster::liveness::LivenessMap;
 use sprawl_core::cluster::metadata::{Registration, View};
 use sprawl_core::ids::{ClusterId, DiskId};
@@ -25,6 +27,7 @@ use crate::trace::Trace;
 pub(super) struct GossipHandle {
     pub(super) membership: WatchReceiver<Arc<Membership>>,
     pub(super) verdicts: WatchReceiver<Arc<LivenessMap>>,
+    pub(super) latencies: WatchReceiver<Arc<[PeerLatency]>>,
     /// Set by the control loop to the decommissioned nodes.
     pub(super) retired: WatchSender<Arc<BTreeSet<DiskId>>>,
     /// Set by the control loop when this node leaves the cluster permanently.
@@ -88,10 +91,12 @@ pub(super) fn spawn_gossip<C: Clock, T: Trace<Gossip>, S: Sockets>(
     let membership = WatchSender::new(Arc::new(Membership::initial(no_members)));
     let (verdicts, retired) = (WatchSender::new(Arc::default()), WatchSender::new(Arc::default()));
     let (is_leaving, registered) = (WatchSender::new(false), WatchSender::new(false));
+    let latencies = WatchSender::new(Arc::default());
     let (stopped_sender, gossip_stopped) = oneshot::channel();
     let handle = GossipHandle {
         membership: membership.subscribe(),
         verdicts: verdicts.subscribe(),
+        latencies: latencies.subscribe(),
         retired: retired.clone(),
         is_leaving: is_leaving.clone(),
         registered: registered.clone(),
@@ -107,7 +112,7 @@ pub(super) fn spawn_gossip<C: Clock, T: Trace<Gossip>, S: Sockets>(
         stopped: stop.subscribe(),
     };
     let seeds = seed.contacts.clone();
-    let outputs = gossip::Outputs { membership, verdicts };
+    let outputs = gossip::Outputs { membership, verdicts, latencies };
     let io = (clock, trace, network);
     let mut may_gossip = registered.subscribe();
     spawn("sprawl-gossip".to_owned(), stop, async move {

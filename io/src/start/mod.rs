@@ -418,7 +418,8 @@ where
         let stats = StatsCollector::spawn(me, io, shards.clone(), &self.stop);
 
         let (control, requests) = mpsc::channel(INBOX_REQUESTS_MAX);
-        let GossipHandle { membership, verdicts, retired, is_leaving, registered } = gossip;
+        let GossipHandle { membership, verdicts, latencies, retired, is_leaving, registered } =
+            gossip;
         let stopped = self.stop.subscribe();
         let inbox = control::Inbox { reports, requests, peers, verdicts, stopped };
         let outputs = control::Outputs {
@@ -455,6 +456,7 @@ where
             raft_status,
             wait_reason,
             membership,
+            latencies,
             foreign_seeds: links.discovery.foreign_seeds.subscribe(),
             traffic,
             reclaimer: self.to_writer.reclaimer.clone(),

@@ -14,6 +14,7 @@ mod dissemination;
 mod envelope;
 mod event;
 mod exchange;
+mod latency;
 mod member;
 mod members;
 mod probe;
@@ -52,6 +53,7 @@ pub use counters::{DropReason, GossipCounters};
 pub use envelope::{DATAGRAM_BYTES_MAX, EXCHANGE_BYTES_MAX, GOSSIP_VERSION};
 pub use event::{GossipEffect, GossipInput};
 pub use exchange::{EXCHANGE_WAIT, EXCHANGES_MAX};
+pub use latency::PeerLatency;
 pub use member::{
     Description, HISTORY_MAX, Incarnation, Load, MEMBER_NAME_BYTES_MAX, Member, MemberEvent,
     MemberEventKind, MemberState, Transition, ZONE_BYTES_MAX,
@@ -179,6 +181,13 @@ impl Gossip {
     /// Returns all members, sorted by disk id.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
         self.table.all()
+    }
+
+    /// Returns the measured latency to every other member, sorted by disk id.
+    #[must_use]
+    pub fn latencies(&self) -> Vec<PeerLatency> {
+        let others = self.members().filter(|member| member.disk != self.own());
+        others.map(|member| self.probing.round_trips.latency(member)).collect()
     }
 
     fn own(&self) -> DiskId {

@@ -65,7 +65,7 @@ pub(super) struct Prober {
     health: u32,
     /// Indirect probes in progress on behalf of other nodes, sorted by sequence number and by time.
     relays: VecDeque<Relay>,
-    round_trips: RoundTrips,
+    pub(super) round_trips: RoundTrips,
 }
 
 impl Prober {

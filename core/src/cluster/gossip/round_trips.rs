@@ -1,8 +1,10 @@
-//! Round-trip times to distant members, so that probes wait long enough for them.
+//! Round-trip times to members, so that probes wait long enough for distant ones.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use super::latency::{LatencyEstimate, PeerLatency};
+use super::member::Member;
 use super::table::MEMBERS_MAX;
 use crate::ids::DiskId;
 use crate::time::Time;
@@ -19,6 +21,8 @@ pub(super) struct RoundTrips {
     /// The number, target and send time of each recent probe.
     recent: VecDeque<(u64, DiskId, Time)>,
     slow: BTreeMap<DiskId, Duration>,
+    /// The latency of every member that has responded directly.
+    estimates: BTreeMap<DiskId, LatencyEstimate>,
 }
 
 impl RoundTrips {
@@ -34,6 +38,10 @@ impl RoundTrips {
         let at = self.recent.iter().position(|probe| (probe.0, probe.1) == (number, from));
         let Some((_, _, sent)) = at.and_then(|at| self.recent.remove(at)) else { return };
         let round_trip = now.since(sent);
+        if self.estimates.len() >= MEMBERS_MAX && !self.estimates.contains_key(&from) {
+            self.estimates.pop_first();
+        }
+        self.estimates.entry(from).or_default().observe(round_trip, now);
         if round_trip <= timeout {
             self.slow.remove(&from);
         } else if round_trip <= ROUND_TRIP_MAX {
@@ -48,6 +56,15 @@ impl RoundTrips {
     /// was not measured.
     pub(super) fn to(&self, member: DiskId) -> Duration {
         self.slow.get(&member).copied().unwrap_or_default()
+    }
+
+    pub(super) fn latency(&self, member: &Member) -> PeerLatency {
+        let estimate = self.estimates.get(&member.disk).filter(|_| member.state().is_live());
+        PeerLatency {
+            disk: member.disk,
+            round_trip: estimate.and_then(LatencyEstimate::round_trip),
+            is_congested: estimate.is_some_and(LatencyEstimate::is_congested),
+        }
     }
 }
 
