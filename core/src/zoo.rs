@@ -233,6 +233,8 @@ pub enum Bug {
     /// The data directory keeps its old format number when data in a newer format is first written
     /// to it.
     DirectoryFormatNotRaised,
+    /// A leader that delegates a follower's catch-up counts the entries as stored on that follower.
+    DelegatedEntriesCounted,
 }
 
 #[cfg(zoo)]

@@ -10,9 +10,10 @@ use super::delivery::{DELIVERY_BYTES_MAX, DeadLetter, InputTime, OffsetRange};
 use super::event::ShardEffect;
 use super::log::{PublishRequest, Record};
 use super::options::ShardOptions;
-use super::replication::{Action, TransferSlots};
+use super::read_ahead::ReadAhead;
+use super::replication::{Action, SourcePolicy, TransferSlots};
 use super::request::{ReplyTo, Response};
-use super::status::Counters;
+use super::status::{AdaptiveCounters, Counters};
 use crate::cluster::ClusterClock;
 use crate::cluster::metadata::View;
 use crate::error::Refused;
@@ -54,6 +55,8 @@ pub(crate) enum ReadPurpose {
     /// Delayed messages from this offset on, which a trim preserves by copying ("carrying") them
     /// into the partition's state.
     Carry(Offset),
+    /// Messages for the read-ahead stream with this id.
+    Ahead(u64),
     /// Entries for a follower.
     Entries {
         /// The follower.
@@ -143,6 +146,9 @@ pub(crate) struct ShardResources {
     pub(crate) disk: DiskSpace,
     pub(crate) budget: MemoryBudget,
     pub(crate) counters: Counters,
+    /// The adaptive counters, except those that `transfer_slots` keeps.
+    pub(crate) adaptive_counters: AdaptiveCounters,
+    pub(crate) read_ahead: ReadAhead,
     pub(crate) reads: BTreeMap<ReadId, PendingRead>,
     pub(crate) responses: VecDeque<(ReplyTo, Response)>,
     /// Settle requests that no longer wait for a leader handover, each with whether it succeeded
@@ -174,7 +180,22 @@ pub(crate) struct ShardResources {
 
 impl ShardResources {
     pub(crate) fn new(options: ShardOptions, origin: Now) -> Self {
-        Self { options, clock: ClusterClock::new(origin), ..Self::default() }
+        let mut resources = Self { options, clock: ClusterClock::new(origin), ..Self::default() };
+        if let Some(lag_min) = options.adaptive.near_source_lag {
+            resources.transfer_slots.sources = SourcePolicy::near(lag_min);
+        }
+        resources
+    }
+
+    /// Returns all counters of the adaptive behaviours.
+    pub(crate) fn adaptive_status(&self) -> AdaptiveCounters {
+        let sources = &self.transfer_slots.sources;
+        AdaptiveCounters {
+            near_backfill_bytes: sources.backfill_bytes,
+            near_catch_up_bytes: sources.catch_up_bytes,
+            source_fallbacks: sources.fallbacks,
+            ..self.adaptive_counters
+        }
     }
 
     /// Removes and returns the next deferred seek, if a read slot is free.

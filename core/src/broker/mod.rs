@@ -7,6 +7,7 @@ pub mod event;
 pub mod log;
 pub mod options;
 mod partition;
+mod read_ahead;
 pub mod replication;
 pub mod request;
 pub mod routing;
@@ -17,7 +18,7 @@ pub mod status;
 #[cfg(not(no_compat))]
 #[doc(hidden)]
 pub use crate::compat::broker::*;
-pub use options::{ArchiveOptions, ShardOptions};
+pub use options::{AdaptiveOptions, ArchiveOptions, ShardOptions};
 pub use shard::{Shard, ShardSeed};
 
 /// The longest time that the data plane takes to respond to a publish. It is the sum of the waits

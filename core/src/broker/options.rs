@@ -36,6 +36,33 @@ pub struct ShardOptions {
     pub archive: Option<ArchiveOptions>,
     /// The limits on creating topics and subscriptions.
     pub creation: CreationPolicy,
+    /// The behaviours that adapt to measured latency and reads. All are off by default.
+    pub adaptive: AdaptiveOptions,
+}
+
+/// The behaviours of a shard that adapt to measured latency and to how partitions are read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct AdaptiveOptions {
+    /// If set, replicas backfill from the nearest complete replica, and a follower that lacks this
+    /// many committed entries catches up from it. With `None`, the leader is always asked first.
+    pub near_source_lag: Option<u64>,
+    /// Whether the local retention of archived entries depends on reads, for unpinned topics.
+    pub tiers_by_access: bool,
+    /// Whether a full cache evicts the entries of unread partitions first. Has no effect with
+    /// [`ShardOptions::cache_age`], which needs the eviction order to be by age.
+    pub caches_by_access: bool,
+    /// Whether to read ahead for sequential fetches and pulls, using up to a quarter of the cache.
+    pub reads_ahead: bool,
+}
+
+impl AdaptiveOptions {
+    /// All behaviours enabled.
+    pub const ALL: Self = Self {
+        near_source_lag: Some(256),
+        tiers_by_access: true,
+        caches_by_access: true,
+        reads_ahead: true,
+    };
 }
 
 impl ShardOptions {
@@ -59,6 +86,7 @@ impl Default for ShardOptions {
             due_kept: DUE_KEPT,
             archive: None,
             creation: CreationPolicy::default(),
+            adaptive: AdaptiveOptions::default(),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Status reports and counters.
 
+use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -31,6 +32,34 @@ pub struct ShardStatus {
     pub admission: AdmissionStatus,
     /// Bytes of entries in the read cache.
     pub cached_bytes: u64,
+    /// The counters of the adaptive behaviours.
+    pub adaptive: AdaptiveCounters,
+}
+
+/// The counters of a shard's adaptive behaviours since it started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct AdaptiveCounters {
+    /// Bytes of entries backfilled from a follower that was preferred to the leader.
+    pub near_backfill_bytes: u64,
+    /// Bytes of entries with which replicas caught up from another follower.
+    pub near_catch_up_bytes: u64,
+    /// Times that the leader took over after a preferred follower refused or did not respond.
+    pub source_fallbacks: u64,
+    /// Evictions from disk that were postponed because old messages were being read.
+    pub late_evictions: u64,
+    /// Evictions from disk that came early because the partition had no readers.
+    pub early_evictions: u64,
+    /// Times that the cache kept an entry because its partition was being read.
+    pub cache_spared: u64,
+    /// Read-aheads started.
+    pub read_aheads: u64,
+    /// Reads served from a read-ahead buffer.
+    pub read_ahead_hits: u64,
+}
+
+/// Hashes nothing, so that recorded simulation hashes do not depend on these counters.
+impl Hash for AdaptiveCounters {
+    fn hash<H: Hasher>(&self, _: &mut H) {}
 }
 
 /// A shard's load, measured by how full its admission queue is.

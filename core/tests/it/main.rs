@@ -1,5 +1,6 @@
 //! Integration tests of the core crate, built as one binary.
 
+mod access;
 mod admission;
 mod backlogs;
 mod control_plane;

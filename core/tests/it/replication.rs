@@ -7,6 +7,7 @@ mod early_ack;
 mod invariants;
 mod lag;
 mod snapshot;
+mod sources;
 
 use std::time::Duration;
 

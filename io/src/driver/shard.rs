@@ -17,6 +17,7 @@ use sprawl_core::broker::request::{AckToken, Request, Response, Settlement};
 use sprawl_core::broker::routing::wire;
 use sprawl_core::broker::rpc::{CallFailed, PeerRequest, PeerResponse};
 use sprawl_core::cluster::event::Report;
+use sprawl_core::cluster::gossip::PeerLatency;
 use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::{
     ClusterId, DiskId, EntryIndex, Offset, PartitionId, ReadId, RequestId, ShardId, SubscriptionId,
@@ -92,6 +93,9 @@ pub(crate) struct ShardLinks<N, P> {
     pub(crate) network: P,
     /// Counters, used here for responses that fail to decode.
     pub(crate) traffic: Arc<Counters>,
+    /// The latencies to other nodes, and whether the shard uses them.
+    pub(crate) latencies: WatchReceiver<Arc<[PeerLatency]>>,
+    pub(crate) uses_latencies: bool,
 }
 
 /// Drives one shard's state machine.
@@ -178,6 +182,9 @@ where
                     self.handle(ShardInput::Received { from, message });
                 }
                 space = self.writer.space.changed() => self.handle(ShardInput::DiskSpace(space)),
+                all = self.links.latencies.changed(), if self.links.uses_latencies => {
+                    self.handle(ShardInput::Latencies(all));
+                }
                 count = self.inbox.requests.recv_many(&mut requests, INPUTS_MAX) => {
                     if count == 0 {
                         return;

@@ -481,7 +481,10 @@ where
             ShardChannels::open(options.shards, &self.stop);
         let transport = LocalTransport::new(local_messages);
         let (network, traffic) = (links.network.clone(), links.traffic.clone());
-        let shard_links = shard::ShardLinks { transport, network, traffic };
+        let latencies = links.gossip.latencies.clone();
+        let uses_latencies = options.budget.adaptive.near_source_lag.is_some();
+        let shard_links =
+            shard::ShardLinks { transport, network, traffic, latencies, uses_latencies };
         let share = ShardOptions {
             archive: options.archive.as_ref().map(|archive| archive.options),
             ..shard_budget(options.budget, options.shards)

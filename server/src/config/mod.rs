@@ -9,8 +9,8 @@ use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use sprawl_core::broker::ShardOptions;
 use sprawl_core::broker::log::PAYLOAD_BYTES_MAX;
+use sprawl_core::broker::{AdaptiveOptions, ShardOptions};
 use sprawl_core::cluster::creation::CreationPolicy;
 use sprawl_core::cluster::metadata::{CAPACITY_MAX, CAPACITY_NORMAL};
 use sprawl_core::ids::{NAME_BYTES_MAX, SHARDS_MAX};
@@ -19,6 +19,7 @@ use tracing_subscriber::EnvFilter;
 use crate::origins::AllowedOrigins;
 use crate::{size, text};
 
+mod adaptive;
 mod addresses;
 mod archive;
 mod creation;
@@ -90,6 +91,8 @@ pub struct Config {
     pub memory_max_bytes: usize,
     /// Rate limit for backfilling new replicas, in bytes per second; `None` means no limit.
     pub copy_rate: Option<NonZeroU64>,
+    /// The behaviours that adapt to measured latency and reads.
+    pub adaptive: AdaptiveOptions,
     /// Maximum size of a request body in bytes.
     pub body_max_bytes: usize,
     /// The limits on creating topics and subscriptions.
@@ -338,6 +341,7 @@ impl RawOptions {
                 .parsed(OptionId::CopyRate, rate)?
                 .unwrap_or(ShardOptions::default().older_rate),
             body_max_bytes: body_max_bytes.map_or(10 << 20, |bytes| bytes as usize),
+            adaptive: self.adaptive()?,
             creation: self.creation()?,
             shards: self.parsed(OptionId::Shards, shards)?.unwrap_or_else(shards_default),
             log_level: self

@@ -35,6 +35,7 @@ pub(super) enum OptionId {
     MemoryToDiskAge,
     ArchiveRate,
     CopyRate,
+    AdaptivePlacement,
     BodyMaxSize,
     CorsOrigins,
     MaxTopics,
@@ -365,6 +366,18 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         "Rate limit for backfilling new replicas, in bytes per second: at least 64KiB, or 0 for \
          no limit [default: 64MiB]",
     ),
+    OptionSpec {
+        is_switch: true,
+        ..option(
+            OptionId::AdaptivePlacement,
+            "adaptive-placement",
+            "SPRAWL_STORAGE_ADAPTIVE_PLACEMENT",
+            "adaptive_placement",
+            "",
+            "Copy from the nearest replica, place messages in tiers by access, and read ahead \
+             for sequential readers [default: true]",
+        )
+    },
     option(
         OptionId::BodyMaxSize,
         "body-max-size",

@@ -150,3 +150,15 @@ fn unknown_variables_get_a_suggestion() {
     }
     assert_eq!(unknown_variable("SPRAWL_PORT", "tcp://10.0.0.1:9070"), None);
 }
+
+#[test]
+fn configured_local_retention_adapts_only_on_request() {
+    let adapts = |arguments: &[&str]| {
+        let adaptive = start(arguments, &[]).expect("valid options").adaptive;
+        (adaptive.reads_ahead, adaptive.tiers_by_access)
+    };
+    assert_eq!(adapts(&[]), (true, true));
+    assert_eq!(adapts(&["--adaptive-placement=false"]), (false, false));
+    assert_eq!(adapts(&["--disk-to-cloud-age=1h"]), (true, false));
+    assert_eq!(adapts(&["--disk-to-cloud-age=1h", "--adaptive-placement"]), (true, true));
+}

@@ -80,6 +80,9 @@ pub(super) fn nodes(text: &str) -> Result<NodeRange, String> {
 pub(super) struct RunArgs {
     #[command(flatten)]
     sweep: Sweep,
+    /// Let nodes adapt to latency and reads, as with --adaptive-placement
+    #[arg(long)]
+    adaptive: bool,
     /// Fault profile
     #[arg(long, value_enum, default_value = "swarm")]
     profile: Profile,
@@ -119,7 +122,19 @@ impl RunArgs {
     ) -> Self {
         let (profile, scenario) = (Profile::Swarm, None);
         let (with, chaos, short) = (Vec::new(), None, false);
-        Self { sweep, profile, world, scenario, nodes, chaos, short, with, bug, is_measured: true }
+        Self {
+            sweep,
+            adaptive: false,
+            profile,
+            world,
+            scenario,
+            nodes,
+            chaos,
+            short,
+            with,
+            bug,
+            is_measured: true,
+        }
     }
 
     pub(super) fn run(self) -> u8 {
@@ -172,8 +187,15 @@ impl RunArgs {
         // With `--world both`, `--nodes` applies only to the cluster.
         let nodes =
             |kind| nodes.filter(|_| kind != WorldKind::Node || self.world == WorldSelection::Node);
-        let spec =
-            |kind| SeedSpec { seed, kind, calm, nodes: nodes(kind), chaos, short: self.short };
+        let spec = |kind| SeedSpec {
+            seed,
+            kind,
+            adaptive: self.adaptive,
+            calm,
+            nodes: nodes(kind),
+            chaos,
+            short: self.short,
+        };
         kinds.into_iter().map(spec).collect()
     }
 }

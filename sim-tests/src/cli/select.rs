@@ -27,6 +27,9 @@ pub(super) struct SeedOptions {
     /// World in which the seed runs
     #[arg(long, value_enum, default_value = "node")]
     world: WorldArg,
+    /// Let nodes adapt to latency and reads, as with --adaptive-placement
+    #[arg(long)]
+    adaptive: bool,
     /// Fault profile
     #[arg(long, value_enum, default_value = "swarm")]
     profile: Profile,
@@ -70,7 +73,8 @@ impl SeedOptions {
             WorldArg::Third => WorldKind::Third(self.scenario.unwrap_or_default()),
         };
         let calm = self.profile == Profile::Calm;
-        SeedSpec { seed, kind, calm, nodes: self.nodes, chaos: self.chaos, short: self.short }
+        let Self { adaptive, nodes, chaos, short, .. } = *self;
+        SeedSpec { seed, kind, adaptive, calm, nodes, chaos, short }
     }
 }
 

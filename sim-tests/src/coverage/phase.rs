@@ -238,6 +238,7 @@ impl Phase {
             | ShardInput::DiskSpace(_)
             | ShardInput::Viewed(_)
             | ShardInput::Timed(_)
+            | ShardInput::Latencies(_)
             | ShardInput::Received { .. }
             | ShardInput::LogEndsAsked { .. }
             | ShardInput::Sought { .. }

@@ -73,6 +73,7 @@ pub(crate) fn record_shard_input(timeline: &Timeline, at: Lane, input: &ShardInp
         ShardInput::ReadDone { result: Ok(_), .. }
         | ShardInput::Viewed(_)
         | ShardInput::Timed(_)
+        | ShardInput::Latencies(_)
         | ShardInput::Received { .. }
         | ShardInput::LogEndsAsked { .. }
         | ShardInput::Sought { .. }

@@ -125,6 +125,7 @@ fn node_config(rng: &mut SimRng) -> NodeConfig {
         in_flight_bytes: knob(4 << 10, 64 << 20, 64 << 20) as usize,
         checkpoint_entries: knob(1, 4_096, 4_096),
         waiting_bytes: 128 << 20,
+        adaptive: false,
     }
 }
 

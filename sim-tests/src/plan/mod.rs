@@ -12,6 +12,7 @@ mod short;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use sprawl_core::broker::AdaptiveOptions;
 
 pub(crate) use classes::{FaultClass, schedule};
 #[cfg(zoo)]
@@ -70,6 +71,18 @@ pub(crate) struct NodeConfig {
     pub(crate) in_flight_bytes: usize,
     pub(crate) waiting_bytes: usize,
     pub(crate) checkpoint_entries: u64,
+    /// Whether the node adapts to reads.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) adaptive: bool,
+}
+
+/// Returns the adaptive options of a node. The logs of a run are short, so a follower that lacks
+/// only a few entries already catches up from another follower.
+pub(crate) fn adaptive_options(is_adaptive: bool) -> AdaptiveOptions {
+    match is_adaptive {
+        true => AdaptiveOptions { near_source_lag: Some(2), ..AdaptiveOptions::ALL },
+        false => AdaptiveOptions::default(),
+    }
 }
 
 /// A client that publishes sequentially.

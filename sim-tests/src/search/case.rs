@@ -31,6 +31,8 @@ pub(crate) enum WorldKind {
 pub(crate) struct SeedSpec {
     pub(crate) seed: u64,
     pub(crate) kind: WorldKind,
+    /// Whether the nodes adapt to latency and reads.
+    pub(crate) adaptive: bool,
     /// Whether to leave all faults out.
     pub(crate) calm: bool,
     /// Initial number of nodes, overriding the number sampled from the seed.
@@ -49,7 +51,7 @@ const CHAOS_MAX: Duration = Duration::from_millis(cluster::CHAOS_MS);
 impl SeedSpec {
     /// Selects a seed's full plan, with faults and default options.
     pub(crate) fn new(seed: u64, kind: WorldKind) -> Self {
-        Self { seed, kind, calm: false, nodes: None, chaos: None, short: false }
+        Self { seed, kind, adaptive: false, calm: false, nodes: None, chaos: None, short: false }
     }
 
     /// Checks that the options can be combined.
@@ -60,6 +62,9 @@ impl SeedSpec {
             }
             (WorldKind::Third(_), _) if self.short => {
                 Err("--short requires --world node or cluster".to_owned())
+            }
+            (WorldKind::Third(_), _) if self.adaptive => {
+                Err("--adaptive requires --world node or cluster".to_owned())
             }
             _ if self.short && self.chaos.is_some() => {
                 Err("--chaos cannot be combined with --short".to_owned())
@@ -82,7 +87,10 @@ impl SeedSpec {
 
     /// Expands the seed to its plan.
     pub(crate) fn case(self) -> TestCase {
-        let Self { seed, kind, calm, nodes, chaos, short } = self;
+        if self.adaptive {
+            return Self { adaptive: false, ..self }.case().into_adaptive();
+        }
+        let Self { seed, kind, calm, nodes, chaos, short, .. } = self;
         match kind {
             WorldKind::Node if short => TestCase::Node(NodePlan::short_of_seed(seed, calm)),
             WorldKind::Cluster if short => {
@@ -123,6 +131,9 @@ impl fmt::Display for SeedSpec {
         if self.short {
             f.write_str(" --short")?;
         }
+        if self.adaptive {
+            f.write_str(" --adaptive")?;
+        }
         if self.calm {
             f.write_str(" --profile calm")?;
         }
@@ -160,6 +171,18 @@ impl TestCase {
                 }
             }
         })
+    }
+
+    /// Turns on the adaptive behaviours. A cluster without zones gets two, so that some replicas
+    /// share one.
+    fn into_adaptive(mut self) -> Self {
+        match &mut self {
+            Self::Node(plan) => plan.knobs.adaptive = true,
+            Self::Cluster(plan) | Self::Third(MassFailurePlan { cluster: plan, .. }) => {
+                (plan.adaptive, plan.zones) = (true, plan.zones.max(2));
+            }
+        }
+        self
     }
 
     /// Whether a run violates `invariant`. The run stops at the first such violation.

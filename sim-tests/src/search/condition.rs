@@ -41,6 +41,7 @@ const NODE_CONDITIONS: Conditions<NodePlan> = &[
 const CLUSTER_CONDITIONS: Conditions<ClusterPlan> = &[
     ("few-nodes", |plan| (3..=5).contains(&plan.starts_ms.len())),
     ("spare-nodes", |plan| (4..=7).contains(&plan.starts_ms.len())),
+    ("adaptive", |plan| plan.adaptive),
     ("zones", |plan| plan.zones > 1),
     ("snapshots", |plan| plan.snapshot_entries <= 16),
     ("few-faults", |plan| plan.faults.len() < 20),

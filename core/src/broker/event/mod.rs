@@ -17,6 +17,7 @@ use super::request::{Request, Response};
 use super::rpc::{CallFailed, PeerRequest, PeerResponse};
 use crate::cluster::ClusterClock;
 use crate::cluster::event::Report;
+use crate::cluster::gossip::PeerLatency;
 use crate::cluster::message::LogEndsQuery;
 use crate::cluster::metadata::View;
 use crate::cluster::remote::RemotePartition;
@@ -112,6 +113,8 @@ pub enum ShardInput {
     DiskFailed,
     /// The time returned by `wakeup` has come.
     Woke,
+    /// Gossip measured new latencies to the other nodes, sorted by disk id.
+    Latencies(Arc<[PeerLatency]>),
 }
 
 /// An action that a shard asks its driver to perform.

@@ -15,6 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Partition;
+use super::access::plus;
 use crate::backoff::Backoff;
 use crate::broker::context::Context;
 use crate::broker::event::{ArchiveDone, ArchiveWork, ShardEffect};
@@ -23,7 +24,6 @@ use crate::broker::options::ArchiveOptions;
 use crate::broker::replication::needs_restore;
 use crate::broker::status::{ArchiveStatus, TierUsage};
 use crate::cluster::remote::{Origin, RemotePartition, StoreMark};
-use crate::cluster::topic::Tier;
 use crate::ids::{ClusterId, DiskId, EntryIndex};
 use crate::state_machine::DiskSpace;
 use crate::time::{Time, WallTime};
@@ -44,8 +44,6 @@ const COMPACTION_BACKOFF_MAX: Duration = Duration::from_secs(3_600);
 const MARKER_GRACE: Duration = Duration::from_secs(8);
 /// The maximum state uploads in flight per shard.
 const STATE_UPLOADS_MAX: usize = 8;
-/// The local retention of archived entries of a topic that is pinned to memory or disk.
-const FOREVER: Duration = Duration::from_secs(1_000 * 365 * 86_400);
 
 const TOO_MANY_SEGMENTS: &str = "the partition has the maximum number of segments in the object \
      store; reduce its retention or raise --segment-size";
@@ -137,10 +135,6 @@ impl ArchiveState {
     }
 }
 
-fn plus(time: WallTime, duration: Duration) -> WallTime {
-    WallTime(time.0.saturating_add(duration.as_millis() as u64))
-}
-
 fn minus(time: WallTime, duration: Duration) -> WallTime {
     WallTime(time.0.saturating_sub(duration.as_millis() as u64))
 }
@@ -156,7 +150,7 @@ impl Partition {
 
     /// Whether the disk of any replica is full. The leader learns of full followers from the
     /// metadata, and must act for them: they free space only when all replicas evict.
-    fn needs_space(&self, ctx: &Context<'_>) -> bool {
+    pub(super) fn needs_space(&self, ctx: &Context<'_>) -> bool {
         let is_full = |disk: &DiskId| ctx.resources.view.is_full(*disk);
         ctx.resources.disk == DiskSpace::Full
             || !planted(Bug::FullFollowersForgotten) && self.view.replicas.iter().any(is_full)
@@ -168,16 +162,6 @@ impl Partition {
         match self.needs_space(ctx) {
             true => (options.segment_age / PARTIAL_UPLOADS_MAX, true),
             false => (options.segment_age, false),
-        }
-    }
-
-    /// The time for which archived entries stay on local disks.
-    fn local_retention(&self, options: ArchiveOptions, ctx: &Context<'_>) -> Duration {
-        match self.view.config.pinned {
-            _ if self.needs_space(ctx) => Duration::ZERO,
-            Some(Tier::Cloud) => Duration::ZERO,
-            Some(Tier::Memory | Tier::Disk) => FOREVER,
-            None => options.keep,
         }
     }
 
@@ -219,7 +203,7 @@ impl Partition {
             when(plus(since, age)).max(upload_slots[usize::from(is_urgent)].unwrap_or_default())
         });
         let released_at =
-            archive.oldest_local().map(|to| when(plus(to, self.local_retention(options, ctx))));
+            archive.oldest_local().map(|to| when(self.eviction_time(to, options, ctx)));
         if released_at.is_none_or(|at| at > ctx.now.since_start) {
             self.archiving.releases.problem = None;
         }
@@ -504,6 +488,7 @@ impl Partition {
                 self.append_archive_record(ControlRecord::Compacted { segments }, ctx);
             }
             (Operation::Verify(_), ArchiveDone::Seen(below)) => {
+                self.count_eviction(ctx);
                 self.append_archive_record(ControlRecord::Released { below }, ctx);
             }
             (Operation::Remove(until), ArchiveDone::Done) => {

@@ -3,11 +3,13 @@
 //! Each submodule adds one area of behaviour to `Partition`. The shard calls it with a `Context`,
 //! through which it emits effects and responses.
 
+mod access;
 mod archive;
 mod carry;
 mod dead_letter;
 mod fencing;
 mod handover;
+mod local_retention;
 mod publish;
 mod pull;
 mod read;
@@ -63,6 +65,7 @@ pub(crate) struct Partition {
     carrying: carry::CarryState,
     fenced: fencing::FencedResponses,
     archiving: archive::ArchiveState,
+    access: access::AccessHistory,
     /// The time at which to retry a failed seek for the start of a subscription.
     seek_retry_at: Option<Time>,
     /// The time for which the shard has set this partition's timer; never later than `wakeup`.
@@ -90,6 +93,7 @@ impl Partition {
             carrying: carry::CarryState::default(),
             fenced: fencing::FencedResponses::default(),
             archiving: archive::ArchiveState::default(),
+            access: access::AccessHistory::default(),
             seek_retry_at: None,
             timer: None,
         }
@@ -247,6 +251,7 @@ impl Partition {
     fn begin_serving(&mut self, ctx: &mut Context<'_>) {
         self.drop_superseded(ctx);
         self.begin_retention();
+        self.access = access::AccessHistory::new(ctx.cluster_time);
         self.update_unarchived();
         self.deliveries.index_priorities(&self.replica.state.priorities);
         for &(due, offset) in &self.replica.state.delayed {

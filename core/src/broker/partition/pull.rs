@@ -75,7 +75,7 @@ impl Partition {
         while let Some(&range) = pull.ranges.get(pull.ranges_read)
             && pull.remaining_bytes() > 0
         {
-            match self.replica.read(range.from, range.count, pull.remaining_bytes()) {
+            match self.read_memory(range.from, (range.count, pull.remaining_bytes()), ctx) {
                 CacheRead::Hit(found) => {
                     if !pull.add_range(found) {
                         break;
@@ -111,6 +111,7 @@ impl Partition {
         // A message that a trim carried out of the log during the read is not superseded.
         superseded.retain(|offset| !self.replica.state.carried.contains(*offset));
         let (now, ttl_time) = (ctx.input_time(), ctx.ttl_time());
+        self.record_access(&records, ctx);
         let read = (records, superseded);
         let outcome =
             self.deliveries.deliver(&subscription, &ranges, read, round.count_max, now, ttl_time);

@@ -69,7 +69,7 @@ impl Partition {
             if fetch.from >= self.replica.state.end {
                 return self.fetch_at_end(fetch, ctx);
             }
-            match self.replica.read(fetch.from, fetch.count_max, DELIVERY_BYTES_MAX) {
+            match self.read_memory(fetch.from, (fetch.count_max, DELIVERY_BYTES_MAX), ctx) {
                 CacheRead::Hit(records) => {
                     ctx.counters().cache_hits += 1;
                     if self.try_complete_fetch(&mut fetch, records, ctx) {
@@ -108,11 +108,12 @@ impl Partition {
     /// Responds with the records that have not expired. Returns `false` if all have expired; the
     /// fetch then continues after them.
     fn try_complete_fetch(
-        &self,
+        &mut self,
         fetch: &mut Fetch,
         mut records: Vec<Record>,
         ctx: &mut Context<'_>,
     ) -> bool {
+        self.record_access(&records, ctx);
         if fetch.only.is_some() {
             records.retain(|record| record.header().offset == fetch.from);
         }
@@ -172,7 +173,6 @@ impl Partition {
         ctx: &mut Context<'_>,
     ) {
         ctx.counters().cache_misses += 1;
-        let (id, below) = (self.view.id, self.replica.commit().next());
         let bytes_max = match &purpose {
             ReadPurpose::Pull(pull) => pull.remaining_bytes(),
             ReadPurpose::Fetch(_)
@@ -180,12 +180,24 @@ impl Partition {
             | ReadPurpose::CursorSeek(..)
             | ReadPurpose::DeadLetter(_)
             | ReadPurpose::Carry(_)
+            | ReadPurpose::Ahead(_)
             | ReadPurpose::Entries { .. } => DELIVERY_BYTES_MAX,
         };
-        let read = match ctx.register_read(id, purpose) {
-            Ok(read) => read,
-            Err(purpose) => return self.reject_read(purpose, ctx),
-        };
+        if let Err(purpose) = self.start_read(from, (count_max, bytes_max), purpose, ctx) {
+            self.reject_read(purpose, ctx);
+        }
+    }
+
+    /// Emits the effect for a read. Returns the purpose as the error if no read slot is free.
+    pub(super) fn start_read(
+        &self,
+        from: Offset,
+        (count_max, bytes_max): (usize, usize),
+        purpose: ReadPurpose,
+        ctx: &mut Context<'_>,
+    ) -> Result<(), ReadPurpose> {
+        let (id, below) = (self.view.id, self.replica.commit().next());
+        let read = ctx.register_read(id, purpose)?;
         let segment = self.replica.state.archive.evicted_segment_at(from);
         let wanted = RemoteRead::Messages { from, count_max, bytes_max };
         let remote_read = self.remote_read(read, segment, wanted, ctx);
@@ -193,6 +205,7 @@ impl Partition {
         let read =
             || ShardEffect::Read { read, partition: id, from, first, below, count_max, bytes_max };
         ctx.effects.push(remote_read.unwrap_or_else(read));
+        Ok(())
     }
 
     /// Builds the effect that reads from the object store, if an archived segment holds the
@@ -260,6 +273,8 @@ impl Partition {
             ReadPurpose::CursorSeek(..) => {
                 self.seek_retry_at = Some(ctx.now.since_start + SEEK_BACKOFF)
             }
+            // The reader's own read reports the failure.
+            ReadPurpose::Ahead(stream) => ctx.resources.read_ahead.on_read_done(stream, Vec::new()),
             ReadPurpose::Entries { .. } => {
                 panic!("reads for followers are deferred, never rejected")
             }
@@ -277,6 +292,9 @@ impl Partition {
         if let ReadPurpose::Entries { to, from } = purpose {
             return self.on_entries_read((to, from), result, ctx);
         }
+        if let ReadPurpose::Ahead(stream) = purpose {
+            return ctx.resources.read_ahead.on_read_done(stream, result.unwrap_or_default());
+        }
         let wanted = self.first_wanted(&purpose);
         let segment =
             wanted.and_then(|wanted| self.replica.state.archive.evicted_segment_at(wanted));
@@ -292,6 +310,20 @@ impl Partition {
                 return self.fail_read(purpose, refused, ctx);
             }
         };
+        if matches!(purpose, ReadPurpose::Fetch(_) | ReadPurpose::Pull(_)) {
+            self.read_ahead(&records, ctx);
+        }
+        self.use_records(purpose, records, (is_remote, is_sparse), ctx);
+    }
+
+    /// Continues the work that a successful read was started for.
+    fn use_records(
+        &mut self,
+        purpose: ReadPurpose,
+        records: Vec<Record>,
+        (is_remote, is_sparse): (bool, bool),
+        ctx: &mut Context<'_>,
+    ) {
         match purpose {
             ReadPurpose::Fetch(mut fetch) => {
                 if self.try_complete_fetch(&mut fetch, records, ctx) {
@@ -331,8 +363,9 @@ impl Partition {
             ReadPurpose::Carry(from) => self.on_carry_read(from, &records, ctx),
             ReadPurpose::FetchSeek(..)
             | ReadPurpose::CursorSeek(..)
+            | ReadPurpose::Ahead(_)
             | ReadPurpose::Entries { .. } => {
-                panic!("a seek or a read for a follower reached the handler for message reads")
+                panic!("a seek or a background read reached the handler for message reads")
             }
         }
     }
@@ -350,7 +383,7 @@ impl Partition {
                 self.read(dead_letter.offset, 1, ReadPurpose::DeadLetter(dead_letter), ctx)
             }
             ReadPurpose::Carry(from) if self.awaits_carry_read(from) => self.continue_carrying(ctx),
-            ReadPurpose::Carry(_) => {}
+            ReadPurpose::Carry(_) | ReadPurpose::Ahead(_) => {}
             ReadPurpose::FetchSeek(..)
             | ReadPurpose::CursorSeek(..)
             | ReadPurpose::Entries { .. } => {
@@ -371,6 +404,7 @@ impl Partition {
             ReadPurpose::Carry(from) => Some(*from),
             ReadPurpose::FetchSeek(..)
             | ReadPurpose::CursorSeek(..)
+            | ReadPurpose::Ahead(_)
             | ReadPurpose::Entries { .. } => None,
         };
         // Earlier messages may have been trimmed during the read.

@@ -2,8 +2,9 @@
 //! from other replicas. Each shard limits concurrent requests and bytes per second, so that
 //! backfill does not delay new publishes.
 //!
-//! The leader is asked first, but any replica can serve a request, even while there is no leader:
-//! epoch and index identify an entry, and the snapshot records the epochs of committed entries.
+//! A nearer follower (rule P4g) or the leader is asked first, but any replica can serve a request,
+//! even while there is no leader: epoch and index identify an entry, and the snapshot records the
+//! epochs of committed entries.
 
 use std::time::Duration;
 
@@ -38,6 +39,8 @@ pub(crate) struct BackfillFetcher {
     slot_backoff: Duration,
     /// The number of failed requests, which selects the next source in rotation.
     failures: usize,
+    /// The follower that got the latest request, if it was preferred to the leader.
+    preferred: Option<DiskId>,
     /// The transfer slot, held from the request until the received entries are durable.
     slot: Option<TransferSlot>,
 }
@@ -52,6 +55,7 @@ impl Default for BackfillFetcher {
             timed_out,
             slot_backoff: SLOT_BACKOFF.min,
             failures,
+            preferred: None,
             slot,
         }
     }
@@ -104,13 +108,19 @@ fn next_to_fetch(replica: &Replica) -> Option<EntryIndex> {
 }
 
 impl Replication {
-    /// The other live replicas, leader first.
+    /// The follower to ask before the leader, if any.
+    fn preferred_source(&self, ctx: &ReplicationContext<'_>) -> Option<DiskId> {
+        ctx.images.sources.preferred(self.me.0, ctx.view.partitions.get(&self.id)?, ctx.view)
+    }
+
+    /// The other live replicas: a preferred follower, then the leader, then the rest.
     fn backfill_sources(&self, ctx: &ReplicationContext<'_>) -> Vec<DiskId> {
         let Some(partition) = ctx.view.partitions.get(&self.id) else { return Vec::new() };
         let is_there = |disk: &DiskId| *disk != self.me.0 && ctx.view.is_up(*disk);
         let mut sources: Vec<DiskId> =
             partition.replicas.iter().copied().filter(is_there).collect();
-        sources.sort_by_key(|disk| *disk != partition.leader);
+        let preferred = self.preferred_source(ctx);
+        sources.sort_by_key(|disk| (Some(*disk) != preferred, *disk != partition.leader));
         sources
     }
 
@@ -126,6 +136,7 @@ impl Replication {
             return;
         };
         if self.fetcher.requested.is_some() {
+            ctx.images.sources.fallbacks += u64::from(self.fetcher.preferred.is_some());
             return self.fetcher.on_timeout(ctx.now);
         }
         self.fetcher.slot = None;
@@ -138,6 +149,7 @@ impl Replication {
         (self.fetcher.requested, self.fetcher.at, self.fetcher.slot_backoff) =
             (Some(from), at, SLOT_BACKOFF.min);
         self.fetcher.slot = Some(slot);
+        self.fetcher.preferred = self.preferred_source(ctx).filter(|disk| *disk == to);
         let bytes_max = self.thresholds.older_bytes;
         let (partition, message) = (self.id, ReplicaMessage::Lacks { from, bytes_max });
         ctx.duties.push(Action::Send { partition, to, message });
@@ -235,6 +247,11 @@ impl Replication {
                 Ok(false)
             }
         });
+        if self.fetcher.preferred == Some(source) {
+            let sources = &mut ctx.images.sources;
+            sources.backfill_bytes += fresh.iter().map(Record::len).sum::<usize>() as u64;
+            sources.fallbacks += u64::from(fresh.is_empty());
+        }
         if fresh.is_empty() {
             let source_count = self.backfill_sources(ctx).len();
             self.fetcher.on_failure(source_count, ctx.now);

@@ -42,6 +42,18 @@ pub(crate) struct Follower {
     pub(super) stage: FollowerStage,
     /// The highest commit index received from the leader.
     pub(super) commit: EntryIndex,
+    pub(super) catch_up: CatchUp,
+}
+
+/// The state of catching up from another follower (rule P4g).
+#[derive(Debug, Default)]
+pub(super) struct CatchUp {
+    /// The first entry of each epoch in the leader's log, from its `Match`.
+    pub(super) leader_starts: Vec<(Epoch, EntryIndex)>,
+    /// Whether the leader waits for this follower to fetch the committed entries elsewhere.
+    pub(super) is_delegated: bool,
+    /// The first entry of the request in flight, if any.
+    pub(super) requested: Option<EntryIndex>,
 }
 
 impl Follower {
@@ -69,6 +81,14 @@ pub(super) fn append_response(follower: &Follower, gap: bool, replica: &Replica)
     let (Follower { epoch, round, commit, .. }, lacks) = (follower, replica.lacks());
     let (epoch, round, commit) = (*epoch, *round, *commit);
     ReplicaMessage::AppendAnswer { epoch, round, durable, last, commit, gap, lacks }
+}
+
+/// Whether these can be the epoch starts of the log of a leader in `epoch`.
+fn are_valid_starts(starts: &[(Epoch, EntryIndex)], epoch: Epoch) -> bool {
+    let is_increasing =
+        starts.windows(2).all(|pair| pair[0].0 < pair[1].0 && pair[0].1 < pair[1].1);
+    let is_own = starts.last().is_some_and(|(last, _)| *last == epoch);
+    is_increasing && is_own && starts.len() <= EPOCHS_MAX && starts[0].1 > EntryIndex(0)
 }
 
 impl Replication {
@@ -99,12 +119,7 @@ impl Replication {
         starts: &[(Epoch, EntryIndex)],
         ctx: &mut ReplicationContext<'_>,
     ) {
-        let is_increasing =
-            starts.windows(2).all(|pair| pair[0].0 < pair[1].0 && pair[0].1 < pair[1].1);
-        let is_own = starts.last().is_some_and(|(last, _)| *last == epoch);
-        let is_valid =
-            is_increasing && is_own && starts.len() <= EPOCHS_MAX && starts[0].1 > EntryIndex(0);
-        if !is_valid || self.leader_in(epoch).is_some() {
+        if !are_valid_starts(starts, epoch) || self.leader_in(epoch).is_some() {
             self.ignored += 1;
             return;
         }
@@ -168,6 +183,16 @@ impl Replication {
                 self.follow(leader, (epoch, round), FollowerStage::Truncating(number), ctx);
             }
         }
+        self.keep_leader_starts(starts, ctx);
+    }
+
+    /// Keeps the epoch starts of the leader's log, to verify entries from other followers.
+    fn keep_leader_starts(&mut self, starts: &[(Epoch, EntryIndex)], ctx: &ReplicationContext<'_>) {
+        if let ReplicationRole::Follower(follower) = &mut self.role
+            && ctx.images.sources.lag_min().is_some()
+        {
+            follower.catch_up.leader_starts = starts.to_vec();
+        }
     }
 
     /// Whether this replica is in the ISR and not marked as lost.
@@ -185,8 +210,9 @@ impl Replication {
         ctx: &mut ReplicationContext<'_>,
     ) {
         self.step_down(epoch, ctx);
-        let commit = ctx.replica.commit();
-        self.role = ReplicationRole::Follower(Follower { epoch, leader, round, stage, commit });
+        let (commit, catch_up) = (ctx.replica.commit(), CatchUp::default());
+        let follower = Follower { epoch, leader, round, stage, commit, catch_up };
+        self.role = ReplicationRole::Follower(follower);
     }
 
     pub(super) fn truncate_after(&mut self, last: EntryIndex, ctx: &mut ReplicationContext<'_>) {
@@ -322,6 +348,11 @@ impl Replication {
         }
         follower.commit = follower.commit.max(commit);
         let is_empty = records.is_empty();
+        follower.catch_up.is_delegated =
+            is_empty && commit > previous.index && ctx.images.sources.lag_min().is_some();
+        if !is_empty {
+            follower.catch_up.requested = None;
+        }
         let fresh = self.accept_records(records, |record| {
             let is_known = record.header().index <= ctx.replica.last();
             if is_known { Ok(false) } else { ctx.replica.append_replicated(record).map(|()| true) }
@@ -344,6 +375,7 @@ impl Replication {
             ctx.duties.push(Action::Send { partition, to: from, message });
         }
         self.apply(ctx);
+        self.poll_catch_up(ctx);
     }
 
     /// Verifies entries and returns those that `take` accepts, stopping at the first error.

@@ -9,6 +9,7 @@
 
 mod action;
 mod backfill;
+mod catch_up;
 mod follower;
 pub mod frame;
 mod leader;
@@ -16,6 +17,7 @@ pub mod message;
 mod progress;
 mod restore;
 mod snapshot;
+mod sources;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -38,6 +40,7 @@ pub use progress::{IN_FLIGHT_BYTES_MAX, IN_FLIGHT_MAX};
 pub use restore::RestorePoint;
 pub(crate) use restore::needs_restore;
 pub use snapshot::{SNAPSHOT_BYTES_MAX, TransferSlots};
+pub use sources::SourcePolicy;
 
 /// Maximum pending writes per partition; more than a shard ever issues before it waits.
 const PENDING_WRITES_MAX: usize = 1 << 20;
@@ -336,6 +339,7 @@ impl Replication {
                 };
                 ctx.duties.push(Action::Send { partition, to, message });
                 self.apply(ctx);
+                self.poll_catch_up(ctx);
             }
         }
     }
@@ -379,6 +383,9 @@ impl Replication {
             }
             ReplicaMessage::Lacks { from: first, bytes_max } => {
                 self.on_backfill_request(from.0, (first, bytes_max), ctx);
+            }
+            ReplicaMessage::Older { from: first, records } if self.awaits_catch_up(first) => {
+                self.on_catch_up_response(records, ctx);
             }
             ReplicaMessage::Older { from: first, records } => {
                 self.on_backfill_response(from.0, (first, records), ctx);

@@ -29,6 +29,11 @@ const REJOIN_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::f
 /// Time for which a follower counts as nearly caught up after it last had the whole log.
 const CAUGHT_UP_WINDOW: Duration = RETRY_BACKOFF.min;
 
+/// Time without progress after which the leader ends a delegated catch-up.
+const DELEGATION_TIMEOUT: Duration = Duration::from_millis(500);
+/// Time for which the leader sends all entries itself after a delegated catch-up has failed.
+const DELEGATION_BACKOFF: Duration = Duration::from_secs(60);
+
 /// The stage of replication to one follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ProgressStage {
@@ -109,6 +114,11 @@ pub(super) struct Progress {
     rejoin_backoff: Duration,
     /// Whether the follower's node is presumed up; false only if it is known to be down.
     pub(super) is_up: bool,
+    /// While the follower catches up from another follower: the last entry to fetch there, and the
+    /// start time.
+    pub(super) delegated: Option<(EntryIndex, Time)>,
+    /// The earliest time for the next delegation.
+    delegate_at: Time,
 }
 
 impl Progress {
@@ -144,6 +154,8 @@ impl Progress {
             rejoin_at: Time(0),
             rejoin_backoff: Duration::ZERO,
             is_up: true,
+            delegated: None,
+            delegate_at: Time(0),
         }
     }
 
@@ -168,7 +180,7 @@ impl Progress {
     pub(super) fn enter(&mut self, stage: ProgressStage, now: Time) {
         self.previous_backfill = self.backfill.take().or(self.previous_backfill);
         (self.stage, self.round, self.snapshot) = (stage, None, None);
-        (self.arrived, self.caught_up_at) = (EntryIndex(0), None);
+        (self.arrived, self.caught_up_at, self.delegated) = (EntryIndex(0), None, None);
         self.clear_in_flight();
         (self.retry_at, self.retry_backoff) = (now, RETRY_BACKOFF.min);
     }
@@ -373,6 +385,27 @@ impl Progress {
     pub(super) fn rewind(&mut self, last: EntryIndex) {
         self.clear_in_flight();
         self.next = last.max(self.durable).next();
+    }
+
+    /// Whether catch-up may be delegated: the follower is responding, and no recent attempt failed.
+    pub(super) fn may_delegate(&self, now: Time) -> bool {
+        self.delegate_at <= now && now.since(self.responded_at) < RETRY_BACKOFF.min
+    }
+
+    /// Lets the follower fetch the entries up to `target` from another follower.
+    pub(super) fn start_delegation(&mut self, target: EntryIndex, now: Time) {
+        (self.delegated, self.reading) = (Some((target, now)), None);
+        self.retry_backoff = RETRY_BACKOFF.min;
+        self.schedule_retry(now);
+    }
+
+    /// The time at which a delegation fails unless the follower makes progress.
+    pub(super) fn delegation_deadline(&self) -> Option<Time> {
+        self.delegated.map(|(_, since)| since.max(self.progressed_at) + DELEGATION_TIMEOUT)
+    }
+
+    pub(super) fn fail_delegation(&mut self, now: Time) {
+        (self.delegated, self.delegate_at) = (None, now + DELEGATION_BACKOFF);
     }
 
     /// Whether flow control allows sending more entries.

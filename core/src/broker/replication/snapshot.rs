@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 
 use super::message::{APPEND_BYTES_MAX, SnapshotMeta};
+use super::sources::SourcePolicy;
 use crate::broker::log::Checkpoint;
 use crate::ids::EntryIndex;
 use crate::time::Time;
@@ -38,6 +39,8 @@ pub struct TransferSlots {
     /// The time by which the backfill bytes received so far would have arrived at the rate limit.
     /// Used to throttle further requests.
     throttled_until: Time,
+    /// The choice of the replica to copy from.
+    pub sources: SourcePolicy,
 }
 
 /// A permit for one transfer, released on drop.

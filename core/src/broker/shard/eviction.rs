@@ -13,6 +13,8 @@ const SKIPPED_MAX: usize = 64;
 /// The number of entries that one eviction pass skips before a full cache also evicts entries of
 /// topics that are pinned to memory.
 const PINNED_SKIPPED_MAX: usize = 8;
+/// The number of entries that one eviction pass keeps because their partitions are being read.
+const SPARED_MAX: usize = 8;
 /// The number of stale items that the eviction queue may gain, beyond twice its live items,
 /// before it is compacted.
 const STALE_SLACK: usize = 1_024;
@@ -20,15 +22,20 @@ const STALE_SLACK: usize = 1_024;
 impl Partitions {
     /// Evicts entries until the cache is within its size and age limits. `queued_bytes`, the size
     /// of the admission queue, counts against the cache: queued publishes displace cached entries.
+    /// So do the read-ahead buffers.
     pub(super) fn evict(&mut self, resources: &mut ShardResources, queued_bytes: usize, now: Now) {
+        resources.read_ahead.expire(now.since_start);
         let budget = &mut resources.budget;
         if budget.evictions.len() > budget.evictions_max {
             self.compact_eviction_queue(budget);
         }
-        let time = resources.clock.at(now).0;
+        let time = resources.clock.at(now);
         let age_max = resources.options.cache_age;
-        let cutoff = age_max.map(|age| time.saturating_sub(age.as_millis() as u64));
-        let capacity = resources.options.cache_bytes.saturating_sub(queued_bytes);
+        let cutoff = age_max.map(|age| time.0.saturating_sub(age.as_millis() as u64));
+        let displaced = queued_bytes + resources.read_ahead.bytes();
+        let capacity = resources.options.cache_bytes.saturating_sub(displaced);
+        let by_access = resources.options.adaptive.caches_by_access && age_max.is_none();
+        let mut may_spare = if by_access { SPARED_MAX } else { 0 };
         // The oldest entry may be pinned, or wait for an unresponsive replica. Newer entries are
         // then evicted instead.
         let mut skipped = 0;
@@ -43,6 +50,15 @@ impl Partitions {
                 break;
             }
             budget.evictions.pop_front();
+            if may_spare > 0
+                && oldest.is_some()
+                && partition.as_ref().is_some_and(|partition| partition.is_being_read(time))
+            {
+                budget.evictions.push_back(id);
+                resources.adaptive_counters.cache_spared += 1;
+                may_spare -= 1;
+                continue;
+            }
             let keep_pinned = budget.cached <= capacity || skipped < PINNED_SKIPPED_MAX;
             match partition.map_or(EvictOutcome::Empty, |partition| partition.evict(keep_pinned)) {
                 EvictOutcome::Freed(bytes) => {

@@ -185,6 +185,7 @@ impl Shard {
             admission: self.admission.status(),
             in_flight_bytes: self.resources.budget.in_flight as u64,
             cached_bytes: self.resources.budget.cached as u64,
+            adaptive: self.resources.adaptive_status(),
         }
     }
 
@@ -234,6 +235,7 @@ impl Shard {
             ShardInput::DiskSpace(space) => self.on_disk_space(space, ctx),
             ShardInput::DiskFailed => self.failed = true,
             ShardInput::Woke => self.on_timer(ctx),
+            ShardInput::Latencies(all) => self.resources.transfer_slots.sources.set_latencies(all),
         }
     }
 

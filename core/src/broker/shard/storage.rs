@@ -75,6 +75,7 @@ impl Shard {
             ReadPurpose::CursorSeek(..)
             | ReadPurpose::DeadLetter(_)
             | ReadPurpose::Carry(_)
+            | ReadPurpose::Ahead(_)
             | ReadPurpose::Entries { .. } => {}
         }
     }

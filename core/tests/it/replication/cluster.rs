@@ -109,7 +109,7 @@ pub(crate) struct Node {
 /// A replication message in flight.
 #[derive(Clone)]
 pub(crate) struct Packet {
-    from: (DiskId, Boot),
+    pub(crate) from: (DiskId, Boot),
     pub(crate) to: DiskId,
     pub(crate) message: ReplicaMessage,
 }

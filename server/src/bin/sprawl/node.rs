@@ -377,6 +377,7 @@ async fn start_node(
             cache_age: config.memory_max_age,
             older_rate: config.copy_rate,
             creation: config.creation,
+            adaptive: config.adaptive,
             in_flight_bytes: cgroup::scaled(default.in_flight_bytes),
             waiting_bytes: within_memory_limit(default.waiting_bytes, config),
             ..default

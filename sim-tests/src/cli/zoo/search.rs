@@ -83,7 +83,8 @@ impl BugSearch<'_> {
             SearchWorld::Cluster | SearchWorld::Twice => WorldKind::Cluster,
             SearchWorld::Gossip | SearchWorld::Churn => return None,
         };
-        let case = SeedSpec { short: self.short, ..SeedSpec::new(seed, kind) }.case();
+        let adaptive = self.bug.needs.contains(&"adaptive");
+        let case = SeedSpec { adaptive, short: self.short, ..SeedSpec::new(seed, kind) }.case();
         let has_all = match self.with.is_empty() {
             true => self.bug.needs.iter().all(|name| case.has(name)),
             false => self.with.iter().all(|name| case.has(name)),

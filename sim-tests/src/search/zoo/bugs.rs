@@ -171,6 +171,7 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         "DirectoryFormatCoversData",
         &["few-nodes", "snapshots"],
     ),
+    cluster(DelegatedEntriesCounted, "P4g", "InSyncHoldsCommitted", &["few-nodes", "adaptive"]),
 ];
 
 const fn node(

@@ -479,6 +479,7 @@ impl Machine {
             newest_first_bytes: plan.newest_first_bytes,
             older_bytes: plan.older_bytes,
             older_rate: NonZeroU64::new(plan.older_rate),
+            adaptive: crate::plan::adaptive_options(plan.adaptive),
             due_kept: RETENTION_AFTER_DUE,
             ..ShardOptions::default()
         };

@@ -74,6 +74,9 @@ pub(crate) struct ClusterPlan {
     pub(crate) older_bytes: u32,
     /// Backfill rate limit in bytes per second; 0 means unlimited.
     pub(crate) older_rate: u64,
+    /// Whether nodes adapt to latency and reads, and links within a zone are faster.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) adaptive: bool,
     pub(crate) link: LinkPlan,
     pub(crate) disk: DiskLatency,
     /// The object store, if the cluster has one.
@@ -157,6 +160,7 @@ impl ClusterPlan {
             newest_first_bytes: knobs.pick(&NEWEST_FIRST_BYTES),
             older_bytes: knobs.pick(&[1, 1, 1_000, BACKFILL_BYTES]) as u32,
             older_rate: knobs.pick(&[0, 0, 20_000]),
+            adaptive: false,
             link: link(&mut SimRng::new(seed, RngStream::Net as u64), calm),
             disk: disk_latency(&mut SimRng::new(seed, RngStream::Disk as u64)),
             bucket: {

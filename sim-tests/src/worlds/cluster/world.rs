@@ -61,6 +61,17 @@ pub(super) struct World {
     pub(super) began: tokio::time::Instant,
 }
 
+/// Divides the latency between the initial machines of one zone by four, until the faults heal.
+fn shorten_links_within_zones(net: &SimNetwork, plan: &ClusterPlan) {
+    let (count, zones) = (plan.starts_ms.len(), plan.zones.max(1) as usize);
+    let (min, max) = plan.link.latency_us;
+    let pairs = (0..count).flat_map(|from| (0..count).map(move |to| (from, to)));
+    for (from, to) in pairs.filter(|(from, to)| from % zones == to % zones) {
+        let (from, to) = (super::machine::ip(from), super::machine::ip(to));
+        net.set(from, to, |link| link.latency_us = (min / 4, max / 4));
+    }
+}
+
 impl World {
     /// Creates a world with no machines yet.
     pub(super) fn new(plan: ClusterPlan, findings: Findings, observer: ClusterObserver) -> Self {
@@ -74,6 +85,9 @@ impl World {
             ..LinkConfig::reliable(link.latency_us)
         };
         let net = SimNetwork::new(knobs, SimRng::new(plan.seed, RngStream::Net as u64));
+        if plan.adaptive {
+            shorten_links_within_zones(&net, &plan);
+        }
         let rng = SimRng::new(plan.seed, RngStream::Bucket as u64);
         let object_store =
             plan.bucket.clone().map(|plan| SimObjectStore::new(plan, rng, began, findings.clone()));

@@ -78,13 +78,20 @@ impl Process {
     async fn serve(&self) -> String {
         let clock = SimClock::start(self.run_start, self.wall_offset.clone());
         let name = Name::Default("node".to_owned());
-        let NodeConfig { shards, cache_bytes, in_flight_bytes, waiting_bytes, checkpoint_entries } =
-            self.config;
+        let NodeConfig {
+            shards,
+            cache_bytes,
+            in_flight_bytes,
+            waiting_bytes,
+            checkpoint_entries,
+            ..
+        } = self.config;
         let budget = ShardOptions {
             cache_bytes,
             in_flight_bytes,
             waiting_bytes,
             checkpoint_entries,
+            adaptive: crate::plan::adaptive_options(self.config.adaptive),
             due_kept: RETENTION_AFTER_DUE,
             ..ShardOptions::default()
         };

@@ -4,6 +4,7 @@
 //! every proposed ISR whose outcome is unknown. Members are tracked by identity, so no follower
 //! counts twice or in place of another.
 
+mod delegation;
 mod isr;
 mod snapshot;
 
@@ -312,6 +313,10 @@ impl Leader {
         progress.on_received(last);
         progress.commit_acked = progress.commit_acked.max(commit);
         progress.update_backfill(lacks, now);
+        if gap && progress.delegated.is_some() {
+            progress.fail_delegation(now);
+            ctx.images.sources.fallbacks += 1;
+        }
         if gap && last < progress.next && progress.record_gap(last, now) {
             progress.rewind(last);
         }
@@ -438,6 +443,9 @@ impl Leader {
     /// Sends entries to a follower, up to the flow-control limit. If there are none to send, sends
     /// only the commit index.
     fn replicate_to(&mut self, to: DiskId, ctx: &mut ReplicationContext<'_>) {
+        if self.delegate(to, ctx) {
+            return;
+        }
         while let Some(progress) = self.followers.get_mut(&to).filter(|one| one.can_send()) {
             let next = progress.next;
             if next > ctx.replica.last() {
@@ -542,7 +550,8 @@ impl Leader {
             let slow = is_behind.then_some(progress.progressed_at + SLOW_AFTER);
             // Past deadlines were already handled; only a view or a response changes them.
             let slow = slow.map(|at| at.max(self.propose_at)).filter(|at| *at > now);
-            [progress.next_retry(), progress.next_rejoin(now), progress.commit_notify_due(), slow]
+            let (retry, rejoin) = (progress.next_retry(), progress.next_rejoin(now));
+            [retry, rejoin, progress.commit_notify_due(), progress.delegation_deadline(), slow]
         });
         let waits = !self.proposed.is_empty() || self.propose_at > now;
         let pending = waits.then_some(self.propose_at);

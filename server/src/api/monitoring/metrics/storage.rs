@@ -4,18 +4,61 @@ use std::fmt;
 
 use prometheus_client::metrics::gauge::ConstGauge;
 use serde::Serialize;
-use sprawl_core::broker::status::{LoadLevel, ShardStatus};
+use sprawl_core::broker::status::{AdaptiveCounters, LoadLevel, ShardStatus};
 use sprawl_core::state_machine::DiskSpace;
 use utoipa::ToSchema;
 
 use super::writer::MetricWriter;
 use crate::service::status::NodeStats;
 
+/// The name, help text and value of a counter of the adaptive behaviours.
+type AdaptiveMetric = (&'static str, &'static str, fn(&AdaptiveCounters) -> u64);
+
+const ADAPTIVE_METRICS: [AdaptiveMetric; 8] = [
+    (
+        "sprawl_near_backfill_bytes",
+        "Bytes backfilled from a follower that is nearer than the leader",
+        |shard| shard.near_backfill_bytes,
+    ),
+    (
+        "sprawl_near_catch_up_bytes",
+        "Bytes with which replicas caught up from another follower",
+        |shard| shard.near_catch_up_bytes,
+    ),
+    (
+        "sprawl_source_fallbacks",
+        "Times that the leader took over from a nearer source that failed",
+        |shard| shard.source_fallbacks,
+    ),
+    (
+        "sprawl_late_evictions",
+        "Evictions from disk postponed because old messages were read",
+        |shard| shard.late_evictions,
+    ),
+    (
+        "sprawl_early_evictions",
+        "Evictions from disk brought forward because nothing was read",
+        |shard| shard.early_evictions,
+    ),
+    (
+        "sprawl_cache_spared",
+        "Times that the cache kept an entry because its partition is read",
+        |shard| shard.cache_spared,
+    ),
+    ("sprawl_read_aheads", "Read-aheads from disk or the object store", |shard| shard.read_aheads),
+    ("sprawl_read_ahead_hits", "Reads served from a read-ahead buffer", |shard| {
+        shard.read_ahead_hits
+    }),
+];
+
 /// Storage and load statistics of a node.
 #[derive(Debug, Default, Serialize, ToSchema)]
 pub(super) struct Storage {
     #[serde(skip)]
     level: LoadLevel,
+    /// The adaptive counters of each shard.
+    #[serde(skip)]
+    adaptive: Vec<AdaptiveCounters>,
     /// Configured storage type, as in `/store`.
     storage_type: &'static str,
     /// Whether publishes are rejected because the disk is full.
@@ -77,6 +120,7 @@ impl Storage {
         self.waiting_clients = self.waiting_clients.max(admission.waiting_clients);
         self.window_bytes += admission.window_bytes;
         self.commit_seconds = self.commit_seconds.max(admission.commit_latency.as_secs_f64());
+        self.adaptive.push(shard.adaptive);
         self.cached_bytes += shard.cached_bytes;
         self.cache_hits += shard.counters.cache_hits;
         self.cache_misses += shard.counters.cache_misses;
@@ -133,6 +177,9 @@ impl MetricWriter<'_, '_> {
         let help = "Smoothed commit latency of the slowest shard";
         self.float_gauge("sprawl_commit_seconds", help, seconds)?;
         self.gauge("sprawl_cached_bytes", "Bytes in the read cache", storage.cached_bytes)?;
+        for (name, help, value) in ADAPTIVE_METRICS {
+            self.counter(name, help, storage.adaptive.iter().map(value).sum())?;
+        }
         self.counter("sprawl_cache_hits", "Reads served from the cache", storage.cache_hits)?;
         self.counter("sprawl_cache_misses", "Reads served from disk", storage.cache_misses)
     }

@@ -1,0 +1,63 @@
+//! The time for which archived entries stay on local disks: by free space, the topic's pinned tier,
+//! and reads (rule O10).
+
+use std::time::Duration;
+
+use super::Partition;
+use super::access::plus;
+use crate::broker::context::Context;
+use crate::broker::options::ArchiveOptions;
+use crate::cluster::topic::Tier;
+use crate::time::WallTime;
+
+/// The local retention of archived entries of a topic that is pinned to memory or disk.
+const FOREVER: Duration = Duration::from_secs(1_000 * 365 * 86_400);
+
+impl Partition {
+    /// Whether reads determine the local retention.
+    fn is_tiered_by_access(&self, ctx: &Context<'_>) -> bool {
+        ctx.resources.options.adaptive.tiers_by_access
+            && self.view.config.pinned.is_none()
+            && !self.needs_space(ctx)
+    }
+
+    /// The current local retention.
+    pub(super) fn local_retention(&self, options: ArchiveOptions, ctx: &Context<'_>) -> Duration {
+        if self.is_tiered_by_access(ctx) {
+            return self.access.retention(options.keep, ctx.cluster_time);
+        }
+        match self.view.config.pinned {
+            _ if self.needs_space(ctx) => Duration::ZERO,
+            Some(Tier::Cloud) => Duration::ZERO,
+            Some(Tier::Memory | Tier::Disk) => FOREVER,
+            None => options.keep,
+        }
+    }
+
+    /// The time at which a segment that ends at `to` is due for eviction.
+    pub(super) fn eviction_time(
+        &self,
+        to: WallTime,
+        options: ArchiveOptions,
+        ctx: &Context<'_>,
+    ) -> WallTime {
+        match self.is_tiered_by_access(ctx) {
+            true => self.access.eviction_time(options.keep, to),
+            false => plus(to, self.local_retention(options, ctx)),
+        }
+    }
+
+    /// Counts the eviction of the oldest local segments, if reads changed its time.
+    pub(super) fn count_eviction(&self, ctx: &mut Context<'_>) {
+        let options = ctx.resources.options.archive.filter(|_| self.is_tiered_by_access(ctx));
+        let Some((options, to)) = options.zip(self.replica.state.archive.oldest_local()) else {
+            return;
+        };
+        let counters = &mut ctx.resources.adaptive_counters;
+        if ctx.cluster_time < plus(to, options.keep) {
+            counters.early_evictions += 1;
+        } else if self.access.has_kept(options.keep, to) {
+            counters.late_evictions += 1;
+        }
+    }
+}
