@@ -421,7 +421,8 @@ where
         let stats = StatsCollector::spawn(me, io, shards.clone(), port, &self.stop);
 
         let (control, requests) = mpsc::channel(INBOX_REQUESTS_MAX);
-        let GossipHandle { membership, verdicts, retired, is_leaving, registered } = gossip;
+        let GossipHandle { membership, verdicts, latencies, retired, is_leaving, registered } =
+            gossip;
         let stopped = self.stop.subscribe();
         let inbox = control::Inbox { reports, requests, peers, verdicts, stopped };
         let outputs = control::Outputs {
@@ -459,6 +460,7 @@ where
             raft_status,
             wait_reason,
             membership,
+            latencies,
             foreign_seeds: links.discovery.foreign_seeds.subscribe(),
             traffic,
             reclaimer: self.to_writer.reclaimer.clone(),
@@ -483,7 +485,10 @@ where
             ShardChannels::open(options.shards, &self.stop);
         let transport = LocalTransport::new(local_messages);
         let (network, traffic) = (links.network.clone(), links.traffic.clone());
-        let shard_links = shard::ShardLinks { transport, network, traffic };
+        let latencies = links.gossip.latencies.clone();
+        let uses_latencies = options.budget.adaptive.near_source_lag.is_some();
+        let shard_links =
+            shard::ShardLinks { transport, network, traffic, latencies, uses_latencies };
         let share = ShardOptions {
             archive: options.archive.as_ref().map(|archive| archive.options),
             ..shard_budget(options.budget, options.shards)
