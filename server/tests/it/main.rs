@@ -27,6 +27,7 @@ mod kill_nine;
 mod load;
 mod log_redaction;
 mod many_connections;
+mod monitoring;
 mod nodes;
 mod ordinary_input;
 mod placement;

@@ -242,7 +242,7 @@ fn decode(mut query: Query) -> Result<MetricsQuery, Problem> {
     let (resolution, since) = match query.take("resolution").as_deref() {
         None | Some("1s") => (Resolution::Second, "15m"),
         Some("1m") => (Resolution::Minute, "6h"),
-        Some("1h") => (Resolution::Hour, "168h"),
+        Some("1h") => (Resolution::Hour, "7d"),
         Some(other) => {
             let detail = format!("resolution: must be 1s, 1m or 1h, got '{other}'");
             return Err(Problem::new(Kind::Impossible, detail));

@@ -1,0 +1,164 @@
+//! The metrics history: cluster-wide responses, restarts, Prometheus series and invalid queries.
+
+use serde_json::{Value, json};
+
+use crate::failover::start_cluster;
+use crate::http::{get, request};
+use crate::process::{Node, eventually};
+
+#[track_caller]
+fn post(node: &Node, path: &str, body: &Value) -> Value {
+    let reply = request(&node.address, "POST", path, &body.to_string());
+    assert_eq!(reply.status, 200, "{reply:?}");
+    reply.json()
+}
+
+fn publish(node: &Node, topic: &str, count: usize) {
+    for _ in 0..count {
+        post(node, "/publish", &json!({"topic": topic, "payload": "x"}));
+    }
+}
+
+/// Polls `/health/metrics` until `condition` holds.
+fn wait_for(node: &Node, query: &str, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
+    eventually(what, || {
+        let reply = get(&node.address, &format!("/health/metrics?{query}"));
+        (reply.status == 200).then(|| reply.json()).filter(&condition)
+    })
+}
+
+/// Whether a series of seconds adds up to about `count`. A sample is not exactly one second long.
+fn adds_up_to(metrics: &Value, series: &str, count: f64) -> bool {
+    let values = metrics["history"]["series"][series].as_array().expect("a series");
+    let total: f64 = values.iter().filter_map(Value::as_f64).sum();
+    (0.6 * count..1.6 * count).contains(&total)
+}
+
+/// Waits for the first sample, whose length varies.
+fn wait_for_sample(node: &Node) -> Value {
+    wait_for(node, "", "a sample of each node", |metrics| metrics["partial"] == false)
+}
+
+#[test]
+fn any_node_reports_the_cluster_and_marks_a_partial_response() {
+    let mut nodes = start_cluster(3);
+    wait_for_sample(nodes.node(0));
+    publish(nodes.node(0), "orders", 30);
+    for at in 0..3 {
+        let metrics = wait_for(nodes.node(at), "topic=orders", "each message once", |metrics| {
+            metrics["partial"] == false && adds_up_to(metrics, "message_rate", 30.0)
+        });
+        assert_eq!(metrics["topics"][0]["topic"], "orders");
+        let reported = metrics["nodes"].as_array().expect("nodes");
+        assert_eq!(reported.len(), 3, "{metrics}");
+        for node in reported {
+            assert!(node["memory"].as_f64() > Some(0.0), "{node}");
+            assert!(node["cpu_cores"][0].is_number(), "{node}");
+            assert_eq!(node["peers"].as_array().map(Vec::len), Some(2), "{node}");
+        }
+    }
+    wait_for(nodes.node(0), "", "peer traffic and replication", |metrics| {
+        let peer = &metrics["nodes"][0]["peers"][0];
+        let replicated = metrics["history"]["series"]["replica_byte_rate"].as_array();
+        peer["sent_byte_rate"].as_f64() > Some(0.0)
+            && peer["latency_ms"].is_number()
+            && replicated.into_iter().flatten().any(|rate| rate.as_f64() > Some(0.0))
+    });
+    nodes.kill(2);
+    let missing = json!([nodes.name(2)]);
+    let metrics = wait_for(nodes.node(0), "", "a missing node", |metrics| {
+        metrics["missing_nodes"] == missing
+    });
+    assert_eq!(metrics["partial"], true);
+    assert_eq!(metrics["nodes"].as_array().map(Vec::len), Some(2), "{metrics}");
+}
+
+#[test]
+fn backlog_follows_publishes_and_acknowledgements() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let node = Node::start(&folder.path().join("data"));
+    post(&node, "/subscribe", &json!({"id": "billing", "topics": ["orders"], "from": "earliest"}));
+    publish(&node, "orders", 5);
+    let wait_for_backlog = |count: u64| {
+        wait_for(&node, "subscription=billing", "the backlog", |metrics| {
+            metrics["subscriptions"][0]["backlog"] == count
+                && metrics["cluster"]["backlog"] == count
+        })
+    };
+    wait_for_backlog(5);
+    let pulled = get(&node.address, "/subscriptions/billing/messages?max=1&wait=5s").json();
+    post(&node, "/subscriptions/billing/ack", &json!({"tokens": [pulled["messages"][0]["token"]]}));
+    wait_for_backlog(4);
+    wait_for(&node, "subscription=billing", "one delivery and one acknowledgement", |metrics| {
+        adds_up_to(metrics, "delivery_rate", 1.0) && adds_up_to(metrics, "ack_rate", 1.0)
+    });
+    assert!(request(&node.address, "DELETE", "/topics/orders", "").status < 300);
+    wait_for_backlog(0);
+}
+
+#[test]
+fn history_survives_a_restart_and_a_corrupt_file_is_ignored() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let data = folder.path().join("data");
+    let has_messages = |metrics: &Value| adds_up_to(metrics, "message_rate", 20.0);
+    let node = Node::start(&data);
+    wait_for_sample(&node);
+    publish(&node, "orders", 20);
+    wait_for(&node, "topic=orders", "the messages in the history", has_messages);
+    assert!(node.stop().success());
+
+    let node = Node::start(&data);
+    wait_for(&node, "topic=orders", "the saved history", has_messages);
+    assert!(node.stop().success());
+
+    let file = data.join("metrics-history");
+    let content = std::fs::read(&file).expect("the history is saved");
+    std::fs::write(&file, &content[..content.len() - 1]).expect("the file is writable");
+    let node = Node::start(&data);
+    let metrics = wait_for(&node, "topic=orders", "a sample", |one| one["partial"] == false);
+    assert!(!has_messages(&metrics), "{metrics}");
+    assert!(node.log().contains("ignoring the saved metrics history"), "{}", node.log());
+}
+
+#[test]
+fn topics_beyond_the_series_limit_share_one_label() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let node = Node::start(&folder.path().join("data"));
+    (0..110).for_each(|number| publish(&node, &format!("t{number}"), 1));
+    let counts = eventually("all messages in the topic counters", || {
+        let text = String::from_utf8(get(&node.address, "/metrics").body).expect("UTF-8");
+        let lines = text.lines().filter(|line| line.starts_with("sprawl_topic_published_total{"));
+        let counts: Vec<u64> =
+            lines.filter_map(|line| line.rsplit(' ').next()?.parse().ok()).collect();
+        (counts.iter().sum::<u64>() >= 110).then_some(counts)
+    });
+    assert_eq!(counts.len(), 101);
+    assert!(counts[100] >= 10, "{counts:?}");
+}
+
+#[test]
+fn invalid_queries_name_the_problem() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let node = Node::start(&folder.path().join("data"));
+    assert_eq!(get(&node.address, "/health/check").json(), json!({"status": "ok"}));
+    for (query, status, detail) in [
+        ("resolution=5s", 422, "resolution: must be 1s, 1m or 1h"),
+        ("since=soon", 400, "since: invalid duration"),
+        ("limit=-1", 400, "limit:"),
+        ("limit=1001", 422, "limit: 1001 exceeds"),
+        ("topic=a..b", 422, "topic:"),
+        ("topic=a&subscription=b", 422, "cannot be used with"),
+        ("topic=absent", 404, "absent"),
+        ("subscription=absent", 404, "absent"),
+        ("node=absent", 404, "no node 'absent'"),
+        ("step=1", 400, "unknown query parameter 'step'"),
+    ] {
+        let reply = get(&node.address, &format!("/health/metrics?{query}"));
+        let problem = reply.json();
+        assert_eq!(reply.status, status, "{query}: {problem}");
+        assert!(problem["detail"].as_str().is_some_and(|text| text.contains(detail)), "{problem}");
+    }
+    let longest = wait_for(&node, "since=5000w", "a sample", |one| one["partial"] == false);
+    let seconds = longest["history"]["series"]["cpu"].as_array().expect("a series").len();
+    assert!((3_590..3_610).contains(&seconds), "{seconds} values");
+}
