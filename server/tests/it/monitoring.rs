@@ -87,7 +87,11 @@ fn backlog_follows_publishes_and_acknowledgements() {
     };
     wait_for_backlog(5);
     let pulled = get(&node.address, "/subscriptions/billing/messages?max=1&wait=5s").json();
-    post(&node, "/subscriptions/billing/ack", &json!({"tokens": [pulled["messages"][0]["token"]]}));
+    post(
+        &node,
+        "/subscriptions/billing/ack",
+        &json!({"tokens": [pulled["messages"][0]["ack_token"]]}),
+    );
     wait_for_backlog(4);
     wait_for(&node, "subscription=billing", "one delivery and one acknowledgement", |metrics| {
         adds_up_to(metrics, "delivery_rate", 1.0) && adds_up_to(metrics, "ack_rate", 1.0)
