@@ -11,6 +11,7 @@ use sprawl_core::cluster::consensus::RaftStatus;
 use sprawl_core::cluster::control::HANDOVER_TIMEOUT;
 use sprawl_core::cluster::creation::CreationPolicy;
 use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
+pub use sprawl_core::cluster::gossip::PeerLatency;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{PartitionId, ShardId, shard_of};
@@ -25,6 +26,7 @@ pub use crate::compat::handle::*;
 use crate::data_dir::Identity;
 use crate::entry_pins::EntryPins;
 use crate::membership::Membership;
+use crate::monitoring::MonitorLink;
 use crate::partition_stats::PartitionStats;
 use crate::peer::Counters;
 use crate::reclaim::{ReclaimProgress, Reclaimer};
@@ -46,9 +48,11 @@ pub struct NodeHandle {
     pub(crate) shards: ShardSenders,
     pub(crate) pins: EntryPins,
     pub(crate) stats: mpsc::Sender<Call<Vec<PartitionId>, Vec<PartitionStats>>>,
+    pub(crate) monitor: MonitorLink,
     pub(crate) raft_status: WatchReceiver<RaftStatus>,
     pub(crate) wait_reason: WatchReceiver<Option<String>>,
     pub(crate) membership: WatchReceiver<Arc<Membership>>,
+    pub(crate) latencies: WatchReceiver<Arc<[PeerLatency]>>,
     pub(crate) foreign_seeds: WatchReceiver<BTreeSet<std::net::SocketAddr>>,
     pub(crate) traffic: Arc<Counters>,
     pub(crate) reclaimer: Reclaimer,
@@ -89,6 +93,12 @@ impl NodeHandle {
         self.membership.get()
     }
 
+    /// The measured latency to every other member, sorted by disk id. Up to a few seconds old.
+    #[must_use]
+    pub fn peer_latencies(&self) -> Vec<PeerLatency> {
+        self.latencies.get().to_vec()
+    }
+
     /// The seeds that belong to another cluster.
     #[must_use]
     pub fn foreign_seeds(&self) -> BTreeSet<std::net::SocketAddr> {
@@ -99,6 +109,12 @@ impl NodeHandle {
     #[must_use]
     pub fn traffic(&self) -> &Counters {
         &self.traffic
+    }
+
+    /// The interface for sampling this node, and for calling the monitors of others.
+    #[must_use]
+    pub fn monitor(&self) -> &MonitorLink {
+        &self.monitor
     }
 
     /// The node's limits on creating topics and subscriptions.

@@ -6,4 +6,6 @@
 pub mod advice;
 pub mod anomaly;
 pub mod forecast;
+pub mod history;
+pub mod series;
 pub mod thresholds;

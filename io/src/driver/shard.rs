@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sprawl_core::broker::Shard;
+use sprawl_core::broker::activity::Activity;
 use sprawl_core::broker::event::{
     ArchiveDone, ArchiveWork, Message, RemoteRead, ShardEffect, ShardInput,
 };
@@ -17,6 +18,7 @@ use sprawl_core::broker::request::{AckToken, Request, Response, Settlement};
 use sprawl_core::broker::routing::wire;
 use sprawl_core::broker::rpc::{CallFailed, PeerRequest, PeerResponse};
 use sprawl_core::cluster::event::Report;
+use sprawl_core::cluster::gossip::PeerLatency;
 use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::{
     ClusterId, DiskId, EntryIndex, Offset, PartitionId, ReadId, RequestId, ShardId, SubscriptionId,
@@ -55,6 +57,8 @@ pub(crate) enum Completion {
     Archived(PartitionId, u64, Result<ArchiveDone, String>),
     /// Messages were leased for a pull whose client had stopped waiting.
     Undelivered(SubscriptionId, Vec<AckToken>),
+    /// The monitor asks for the activity since its previous request.
+    Sample(oneshot::Sender<Activity>),
 }
 
 /// A client that is waiting for a response.
@@ -92,6 +96,9 @@ pub(crate) struct ShardLinks<N, P> {
     pub(crate) network: P,
     /// Counters, used here for responses that fail to decode.
     pub(crate) traffic: Arc<Counters>,
+    /// The latencies to other nodes, and whether the shard uses them.
+    pub(crate) latencies: WatchReceiver<Arc<[PeerLatency]>>,
+    pub(crate) uses_latencies: bool,
 }
 
 /// Drives one shard's state machine.
@@ -178,6 +185,9 @@ where
                     self.handle(ShardInput::Received { from, message });
                 }
                 space = self.writer.space.changed() => self.handle(ShardInput::DiskSpace(space)),
+                all = self.links.latencies.changed(), if self.links.uses_latencies => {
+                    self.handle(ShardInput::Latencies(all));
+                }
                 count = self.inbox.requests.recv_many(&mut requests, INPUTS_MAX) => {
                     if count == 0 {
                         return;
@@ -263,6 +273,10 @@ where
             Completion::Undelivered(subscription, tokens) => {
                 let (verdict, (discarded_reply, _)) = (Settlement::Release, oneshot::channel());
                 self.on_request(Request::Settle { subscription, tokens, verdict }, discarded_reply);
+            }
+            Completion::Sample(reply) => {
+                // The monitor may have stopped waiting.
+                let _ = reply.send(self.runner.machine.take_activity());
             }
         }
     }

@@ -36,6 +36,7 @@ use crate::driver::inbound::{InboundLanes, ShardInbound};
 use crate::driver::{ControlLoop, InboundLoop, ShardLoop, control, shard};
 use crate::handle::{INBOX_REQUESTS_MAX, NodeHandle};
 use crate::load::{Gauge, Gauges};
+use crate::monitoring::{ActivitySource, MonitorLink};
 use crate::partition_stats::StatsCollector;
 use crate::peer::{Counters, Inbound, Incoming, Lane, Network, Peers, Sockets};
 use crate::raft::{BadMetadata, EventReporter, RaftHandle, RaftLanes, RaftMember, StoredState};
@@ -349,6 +350,7 @@ struct RunningShards {
     updates: Vec<mpsc::UnboundedSender<control::ControlUpdate>>,
     inbound: Vec<ShardInbound>,
     reports: mpsc::UnboundedReceiver<(ShardId, Report)>,
+    activity: Vec<ActivitySource>,
 }
 
 /// The node's inputs from other nodes, and its handles to Raft, gossip and discovery.
@@ -412,13 +414,15 @@ where
         let client = |archive| ArchiveClient::new(archive, view.clone());
         let archive = options.archive.clone().map(client);
         let running = self.spawn_shards(node, &links, replicas, options, archive.as_ref());
-        let RunningShards { senders: shards, updates, inbound, reports } = running;
+        let RunningShards { senders: shards, updates, inbound, reports, activity } = running;
         let ClusterLinks { network, peers, raft, traffic, gossip, fence, .. } = links;
         let (me, io) = ((identity.disk, view.clone()), (network.clone(), links.stats_requests));
-        let stats = StatsCollector::spawn(me, io, shards.clone(), &self.stop);
+        let (monitor, port) = MonitorLink::new(activity);
+        let stats = StatsCollector::spawn(me, io, shards.clone(), port, &self.stop);
 
         let (control, requests) = mpsc::channel(INBOX_REQUESTS_MAX);
-        let GossipHandle { membership, verdicts, retired, is_leaving, registered } = gossip;
+        let GossipHandle { membership, verdicts, latencies, retired, is_leaving, registered } =
+            gossip;
         let stopped = self.stop.subscribe();
         let inbox = control::Inbox { reports, requests, peers, verdicts, stopped };
         let outputs = control::Outputs {
@@ -452,9 +456,11 @@ where
             shards,
             pins: crate::entry_pins::EntryPins::default(),
             stats,
+            monitor,
             raft_status,
             wait_reason,
             membership,
+            latencies,
             foreign_seeds: links.discovery.foreign_seeds.subscribe(),
             traffic,
             reclaimer: self.to_writer.reclaimer.clone(),
@@ -479,12 +485,20 @@ where
             ShardChannels::open(options.shards, &self.stop);
         let transport = LocalTransport::new(local_messages);
         let (network, traffic) = (links.network.clone(), links.traffic.clone());
-        let shard_links = shard::ShardLinks { transport, network, traffic };
+        let latencies = links.gossip.latencies.clone();
+        let uses_latencies = options.budget.adaptive.near_source_lag.is_some();
+        let shard_links =
+            shard::ShardLinks { transport, network, traffic, latencies, uses_latencies };
         let share = ShardOptions {
             archive: options.archive.as_ref().map(|archive| archive.options),
             ..shard_budget(options.budget, options.shards)
         };
+        let mut activity: Vec<ActivitySource> = Vec::new();
         for (number, (inbox, completions)) in (0..).zip(inboxes) {
+            let samples = completions.clone();
+            // If the shard has stopped, the monitor sees that `reply` is dropped.
+            activity
+                .push(Box::new(move |reply| drop(samples.send(shard::Completion::Sample(reply)))));
             let me = ShardId(number);
             let replicas = replicas.remove(&me).unwrap_or_default();
             let (shards, origin) = (options.shards, self.origin);
@@ -498,7 +512,13 @@ where
             let driver = ShardLoop::new(shard, me, inbox, io, archive.cloned(), writer, outbox);
             spawn_task(&self.stop, driver.run());
         }
-        RunningShards { senders: requests.into(), updates: control_updates, inbound, reports }
+        RunningShards {
+            senders: requests.into(),
+            updates: control_updates,
+            inbound,
+            reports,
+            activity,
+        }
     }
 }
 

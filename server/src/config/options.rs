@@ -37,6 +37,7 @@ pub(super) enum OptionId {
     MemoryToDiskAge,
     ArchiveRate,
     CopyRate,
+    AdaptivePlacement,
     BodyMaxSize,
     CorsOrigins,
     MaxTopics,
@@ -384,6 +385,18 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         "Rate limit for backfilling new replicas, in bytes per second: at least 64KiB, or 0 for \
          no limit [default: 64MiB]",
     ),
+    OptionSpec {
+        is_switch: true,
+        ..option(
+            OptionId::AdaptivePlacement,
+            "adaptive-placement",
+            "SPRAWL_STORAGE_ADAPTIVE_PLACEMENT",
+            "adaptive_placement",
+            "",
+            "Copy from the nearest replica, place messages in tiers by access, and read ahead \
+             for sequential readers [default: true]",
+        )
+    },
     option(
         OptionId::BodyMaxSize,
         "body-max-size",
@@ -439,7 +452,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         "SPRAWL_METRICS_INTERFACES",
         "metrics_interfaces",
         "NAME,...",
-        "Network interfaces that are measured [default: all but loopback]",
+        "Network interfaces that are measured [default: all]",
     ),
     option(
         OptionId::TopicSeries,

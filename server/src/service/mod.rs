@@ -24,6 +24,7 @@ pub(crate) mod fetch;
 pub(crate) mod health;
 mod id_generator;
 pub(crate) mod insight;
+pub(crate) mod monitor;
 pub(crate) mod node;
 pub(crate) mod publish;
 pub(crate) mod quota;
@@ -45,6 +46,7 @@ pub(crate) use response::Page;
 
 use admission::AdmissionGate;
 use id_generator::IdGenerator;
+use monitor::Monitor;
 use quota::ClientQuotas;
 
 /// The operations of one node. Clones share their state.
@@ -62,6 +64,7 @@ struct Shared {
     ids: IdGenerator,
     gate: AdmissionGate,
     quotas: Arc<ClientQuotas>,
+    monitor: Option<Arc<Monitor>>,
     shutdown: CancellationToken,
     insight: Option<insight::Insight>,
 }
@@ -69,7 +72,7 @@ struct Shared {
 impl Service {
     /// Creates the service of a running node. Cancelling `shutdown` ends long polls early.
     pub(crate) fn new(node: NodeHandle, settings: Settings, shutdown: CancellationToken) -> Self {
-        let Settings { address, entropy, host, limits, in_memory, insight } = settings;
+        let Settings { address, entropy, host, limits, in_memory, insight, monitor } = settings;
         Self(Arc::new(Shared {
             node,
             address,
@@ -80,6 +83,7 @@ impl Service {
             ids: IdGenerator::new(entropy),
             gate: AdmissionGate::new(limits.bodies_bytes_max / 4),
             quotas: ClientQuotas::new(limits.bodies_bytes_max),
+            monitor: monitor.map(Monitor::new),
             shutdown,
             insight: insight.map(insight::Insight::new),
         }))

@@ -3,11 +3,13 @@
 //! Each submodule adds one area of behaviour to `Partition`. The shard calls it with a `Context`,
 //! through which it emits effects and responses.
 
+mod access;
 mod archive;
 mod carry;
 mod dead_letter;
 mod fencing;
 mod handover;
+mod local_retention;
 mod publish;
 mod pull;
 mod read;
@@ -30,7 +32,7 @@ use super::log::{
 };
 use super::replication::Replication;
 use super::request::{AckToken, ReplyTo, Settlement};
-use super::status::{PartitionStatus, TierUsage};
+use super::status::{Backlog, PartitionStatus, TierUsage};
 use crate::cluster::event::Report;
 use crate::cluster::metadata;
 use crate::cluster::subscription::{StartFrom, Subscription};
@@ -63,6 +65,7 @@ pub(crate) struct Partition {
     carrying: carry::CarryState,
     fenced: fencing::FencedResponses,
     archiving: archive::ArchiveState,
+    access: access::AccessHistory,
     /// The time at which to retry a failed seek for the start of a subscription.
     seek_retry_at: Option<Time>,
     /// The time for which the shard has set this partition's timer; never later than `wakeup`.
@@ -90,6 +93,7 @@ impl Partition {
             carrying: carry::CarryState::default(),
             fenced: fencing::FencedResponses::default(),
             archiving: archive::ArchiveState::default(),
+            access: access::AccessHistory::default(),
             seek_retry_at: None,
             timer: None,
         }
@@ -247,6 +251,7 @@ impl Partition {
     fn begin_serving(&mut self, ctx: &mut Context<'_>) {
         self.drop_superseded(ctx);
         self.begin_retention();
+        self.access = access::AccessHistory::new(ctx.cluster_time);
         self.update_unarchived();
         self.deliveries.index_priorities(&self.replica.state.priorities);
         for &(due, offset) in &self.replica.state.delayed {
@@ -322,6 +327,9 @@ impl Partition {
                 records.push(ControlRecord::Leases { subscription: id.clone(), changes });
             }
             self.write_control_records(records, ctx);
+        }
+        if accepted && matches!(settlement, Settlement::Ack) {
+            ctx.meter(|meter| meter.on_acknowledged(self.view.id, id));
         }
         let counters = ctx.counters();
         match settlement {
@@ -402,6 +410,7 @@ impl Partition {
     /// Removes the partition from this shard: responds to all pending requests, returns its memory
     /// to the budget, and erases its log.
     pub(crate) fn remove(mut self, ctx: &mut Context<'_>) {
+        ctx.meter(|meter| meter.on_changed(self.view.id));
         self.publishes.abandon(ctx);
         self.fenced.abandon(ctx);
         self.abandon_handover(ctx);
@@ -439,6 +448,11 @@ impl Partition {
         self.replica.cache.evict(self.replica.commit())
     }
 
+    /// The backlog of each subscription that is served here.
+    pub(crate) fn backlogs(&self) -> Vec<Backlog> {
+        self.deliveries.backlogs(self.replica.state.end)
+    }
+
     pub(crate) fn status(&self) -> PartitionStatus {
         let state = &self.replica.state;
         PartitionStatus {
@@ -460,7 +474,7 @@ impl Partition {
             memory: self.replica.cache.usage(state.time_index.newest()),
             archive: self.archive_status(),
             delayed: state.delayed.len() as u64,
-            backlogs: self.deliveries.backlogs(state.end),
+            backlogs: self.backlogs(),
             window_ids: state.dedup.len() as u64,
             chain: state.chain,
             damaged: self.replica.corruption().cloned(),

@@ -75,7 +75,7 @@ impl Partition {
         while let Some(&range) = pull.ranges.get(pull.ranges_read)
             && pull.remaining_bytes() > 0
         {
-            match self.replica.read(range.from, range.count, pull.remaining_bytes()) {
+            match self.read_memory(range.from, (range.count, pull.remaining_bytes()), ctx) {
                 CacheRead::Hit(found) => {
                     if !pull.add_range(found) {
                         break;
@@ -111,6 +111,7 @@ impl Partition {
         // A message that a trim carried out of the log during the read is not superseded.
         superseded.retain(|offset| !self.replica.state.carried.contains(*offset));
         let (now, ttl_time) = (ctx.input_time(), ctx.ttl_time());
+        self.record_access(&records, ctx);
         let read = (records, superseded);
         let outcome =
             self.deliveries.deliver(&subscription, &ranges, read, round.count_max, now, ttl_time);
@@ -124,6 +125,8 @@ impl Partition {
         }
         let is_throttled = self.deliveries.is_throttled(&subscription, self.replica.state.end);
         counters.pulls_throttled += u64::from(is_throttled);
+        let delivered = outcome.messages.len() as u64;
+        ctx.meter(|meter| meter.on_delivered(self.view.id, &subscription, delivered));
         self.write_delivery_state(ctx);
         let (topic, partition) = (&self.view.topic, self.view.number);
         let with_token = |(record, attempt): (Record, u32)| {

@@ -28,6 +28,7 @@ mod watchers;
 use std::hash::Hash;
 use std::sync::Arc;
 
+use super::activity::{Activity, ActivityMeter};
 use super::admission::Admission;
 use super::context::{Context, ShardResources};
 use super::event::{ShardEffect, ShardInput};
@@ -185,7 +186,20 @@ impl Shard {
             admission: self.admission.status(),
             in_flight_bytes: self.resources.budget.in_flight as u64,
             cached_bytes: self.resources.budget.cached as u64,
+            adaptive: self.resources.adaptive_status(),
         }
+    }
+
+    /// Returns the traffic since the previous call, and the current backlogs. The shard starts
+    /// counting at the first call; later calls visit only the partitions that had work to do.
+    pub fn take_activity(&mut self) -> Activity {
+        let partitions = &self.partitions;
+        let meter = self.resources.activity.get_or_insert_with(|| {
+            let mut meter = ActivityMeter::default();
+            partitions.iter().for_each(|(id, _)| meter.on_changed(id));
+            meter
+        });
+        meter.take(|id| partitions.get(id).map(Partition::backlogs).unwrap_or_default())
     }
 
     /// Runs `work` on a partition, then updates its timer, keepalive and watchers. Returns `None`
@@ -234,6 +248,7 @@ impl Shard {
             ShardInput::DiskSpace(space) => self.on_disk_space(space, ctx),
             ShardInput::DiskFailed => self.failed = true,
             ShardInput::Woke => self.on_timer(ctx),
+            ShardInput::Latencies(all) => self.resources.transfer_slots.sources.set_latencies(all),
         }
     }
 

@@ -16,7 +16,7 @@ use super::cluster::{admin, dht, membership, status};
 use super::codec::query::NoQuery;
 use super::insight::{self, thresholds};
 use super::messages::{batch, dead_letters, fetch, publish};
-use super::monitoring::{health, metrics};
+use super::monitoring::{health, history, metrics};
 use super::store::{archives, tiers};
 use super::subscriptions::{ack, subscribe};
 use super::topics::config;
@@ -61,6 +61,8 @@ const PROBLEM: &str = "ProblemDocument";
         fetch::fetch,
         health::health,
         health::healthz,
+        health::load_balancer_check,
+        history::cluster_metrics,
         health::live,
         health::ready,
         membership::membership,

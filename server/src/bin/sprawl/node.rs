@@ -29,7 +29,7 @@ use sprawl_io::storage::rocks::RocksOptions;
 use sprawl_server::config::{CliAction, Config, LogFormat, ObjectStoreConfig};
 use sprawl_server::host::Machine;
 use sprawl_server::serve::{Listeners, serve_with_origins};
-use sprawl_server::settings::{Limits, Settings};
+use sprawl_server::settings::{Limits, MonitorSettings, Settings};
 use sprawl_server::{VERSION, config};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -132,6 +132,10 @@ async fn run_node(mut config: Config) -> anyhow::Result<()> {
         limits: limits(&config),
         in_memory: config.in_memory,
         insight: Some(config.insight.settings()),
+        monitor: Some(MonitorSettings {
+            directory: (!config.in_memory).then(|| data.clone()),
+            ..config.insight.monitor()
+        }),
     };
     let ended = node.clone();
     let in_memory = memory.as_ref().map(|memory| memory.0.clone());
@@ -378,6 +382,7 @@ async fn start_node(
             cache_age: config.memory_max_age,
             older_rate: config.copy_rate,
             creation: config.creation,
+            adaptive: config.adaptive,
             in_flight_bytes: cgroup::scaled(default.in_flight_bytes),
             waiting_bytes: within_memory_limit(default.waiting_bytes, config),
             ..default
