@@ -41,6 +41,7 @@ mod shutdown;
 mod slow_network;
 mod sprawlctl;
 mod sprawlctl_admin;
+mod sprawlctl_ai;
 mod sprawlctl_bench;
 mod sprawlctl_test;
 mod sse;

@@ -7,7 +7,7 @@ pub(super) const BLOCK_SAMPLES: u64 = 256;
 /// The number of full blocks that are remembered.
 pub(super) const BLOCKS_MAX: usize = 16;
 /// The number of full blocks for which an extreme counts although no other block has reached it.
-pub(super) const RECENT_BLOCKS: usize = 4;
+pub(super) const RECENT_BLOCKS: usize = 8;
 
 /// The lowest and highest values that are recent or have recurred, and the recent mean.
 #[derive(Clone, Debug, Default)]

@@ -23,14 +23,12 @@ const LEVEL_WINDOW: usize = 16;
 /// The number of changes between samples in the mean that measures volatility.
 const VOLATILITY_WINDOW: usize = 32;
 /// The number of samples in the mean residual against the daily profile.
-const SEASONAL_WINDOW: usize = 4;
+const SEASONAL_WINDOW: usize = 8;
 
 /// The share of its range by which a signal must leave that range, at `MARGIN_STEP_MILLIS`.
-const MARGIN: f64 = 0.12;
+const MARGIN: f64 = 0.05;
 /// The step below which the margin grows, because more samples per day give noise more chances.
 const MARGIN_STEP_MILLIS: f64 = 300_000.0;
-/// The exponent of that growth. It triples the margin at a step of one second.
-const MARGIN_EXPONENT: f64 = 0.2;
 /// The weight of the latest gap between samples in the estimate of the step.
 const STEP_WEIGHT: f64 = 1.0 / 16.0;
 
@@ -111,7 +109,7 @@ impl AnomalyDetector {
             *step += STEP_WEIGHT * (gap - *step);
         }
         let speed = self.step_millis.map_or(1.0, |step| MARGIN_STEP_MILLIS / step);
-        let margin = MARGIN * speed.powf(MARGIN_EXPONENT);
+        let margin = MARGIN * speed.cbrt();
 
         let point = self.value.observe(value, value, margin).map(|novelty| {
             let is_high = novelty.value > novelty.expected;

@@ -11,8 +11,8 @@ use clap_complete::Shell;
 use crate::client::Client;
 use crate::output::Format;
 use crate::{
-    archive, bench, cluster_admin, dead_letters, diagnose, fetch, output, publish, show, store,
-    subscribe, subscriptions, tail, test, topics,
+    ai, archive, bench, cluster_admin, dead_letters, diagnose, fetch, output, publish, show, store,
+    subscribe, subscriptions, tail, test, top, topics,
 };
 
 /// Command-line client for Sprawl: publish, subscribe and administer a cluster.
@@ -82,6 +82,13 @@ enum Command {
     /// Removes nodes, rebalances partitions, or recovers from the loss of a quorum
     #[command(subcommand)]
     Cluster(cluster_admin::Command),
+    /// Shows forecasts, anomalies and scaling advice, or runs the models over a file
+    Ai {
+        #[command(subcommand)]
+        command: Option<ai::Command>,
+    },
+    /// Shows the load of nodes, topics and subscriptions, live
+    Top(top::Arguments),
     /// Checks the endpoints of each node, and reports problems with advice
     Diagnose,
     /// Publishes at a fixed rate and reports throughput and latency
@@ -191,6 +198,8 @@ fn execute(line: Cli, waits_for_node: bool) -> anyhow::Result<bool> {
             Command::Archive { command } => archive::archive(&client, command, format).await,
             Command::Restore(arguments) => archive::restore(&client, arguments, format).await,
             Command::Cluster(command) => cluster_admin::run(&client, command, format).await,
+            Command::Ai { command } => ai::ai(&client, command, format).await,
+            Command::Top(arguments) => top::top(&client, arguments, format).await,
             Command::Diagnose => diagnose::diagnose(&client, format).await,
             Command::Bench(arguments) => bench::bench(client, arguments, format).await,
             Command::Test(arguments) => test::test(client, arguments, format).await,

@@ -2,6 +2,8 @@
 //! HTTP API.
 
 #[cfg(not(madsim))]
+mod ai;
+#[cfg(not(madsim))]
 mod archive;
 #[cfg(not(madsim))]
 mod bench;
@@ -44,7 +46,11 @@ mod tail;
 #[cfg(not(madsim))]
 mod test;
 #[cfg(not(madsim))]
+mod top;
+#[cfg(not(madsim))]
 mod topics;
+#[cfg(not(madsim))]
+mod units;
 #[cfg(not(madsim))]
 mod values;
 

@@ -32,7 +32,7 @@ pub(crate) fn bytes(bytes: &[u8]) -> anyhow::Result<()> {
 }
 
 /// Prints a line. Returns `false` if the reader has closed the pipe.
-fn write(bytes: &[u8]) -> anyhow::Result<bool> {
+pub(crate) fn write(bytes: &[u8]) -> anyhow::Result<bool> {
     let escaped = IS_TERMINAL.then(|| escape(bytes));
     let bytes = escaped.as_ref().map_or(bytes, String::as_bytes);
     let mut out = io::stdout().lock();
@@ -97,22 +97,32 @@ pub(crate) fn message(message: &Value, format: Format) -> anyhow::Result<()> {
 
 /// Prints a table, with each column as wide as its widest cell.
 pub(crate) fn table(rows: &[Vec<String>]) -> anyhow::Result<()> {
-    let cell = |cell: &String| match *IS_TERMINAL {
-        true => escape(cell.as_bytes()).replace('\n', "\\n").replace('\t', "\\t"),
-        false => cell.clone(),
-    };
-    let rows: Vec<Vec<String>> = rows.iter().map(|row| row.iter().map(cell).collect()).collect();
+    table_lines(rows).iter().try_for_each(|text| line(text))
+}
+
+/// Escapes text that must stay on one line, if standard output is a terminal.
+pub(crate) fn cell(text: &str) -> String {
+    match *IS_TERMINAL {
+        true => escape(text.as_bytes()).replace('\n', "\\n").replace('\t', "\\t"),
+        false => text.to_owned(),
+    }
+}
+
+/// Lays out a table, with each column as wide as its widest cell.
+pub(crate) fn table_lines(rows: &[Vec<String>]) -> Vec<String> {
+    let escaped = |row: &Vec<String>| row.iter().map(|text| cell(text)).collect();
+    let rows: Vec<Vec<String>> = rows.iter().map(escaped).collect();
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column));
         cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
     };
     let widths: Vec<usize> = (0..columns).map(width).collect();
-    for row in &rows {
+    let lay_out = |row: &Vec<String>| {
         let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}"));
-        line(cells.collect::<Vec<_>>().join("  ").trim_end())?;
-    }
-    Ok(())
+        cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
+    };
+    rows.iter().map(lay_out).collect()
 }
 
 /// Formats a JSON value for display: strings without quotes, and null as a dash.

@@ -1,0 +1,70 @@
+//! Formats measurements for people. An unknown value is a dash.
+
+use serde_json::Value;
+
+/// Formats a number with at least three significant digits, without trailing zeros.
+pub(crate) fn number(value: f64) -> String {
+    let decimals = match value.abs() {
+        0.0 | 100.0..1e15 => return format!("{:.0}", value + 0.0),
+        10.0..100.0 => 1,
+        1.0..10.0 => 2,
+        0.1..1.0 => 3,
+        0.001..0.1 => 5,
+        _ => return format!("{value:.2e}"),
+    };
+    format!("{value:.decimals$}").trim_end_matches('0').trim_end_matches('.').to_owned()
+}
+
+/// Formats a count or a rate.
+pub(crate) fn amount(value: &Value) -> String {
+    known(value, number)
+}
+
+/// Formats a value from 0 to 100.
+pub(crate) fn percent(value: &Value) -> String {
+    known(value, |percent| format!("{percent:.1}%"))
+}
+
+/// Formats a value from 0 to 1 as a percentage.
+pub(crate) fn share(value: &Value) -> String {
+    known(value, |share| format!("{:.0}%", 100.0 * share))
+}
+
+/// Formats bytes per second in the largest binary unit that fits.
+pub(crate) fn byte_rate(value: &Value) -> String {
+    known(value, |rate| {
+        let units = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
+        match units.into_iter().find(|(_, size)| rate.abs() >= f64::from(*size)) {
+            Some((unit, size)) => format!("{:.1} {unit}/s", rate / f64::from(size)),
+            None => format!("{rate:.0} B/s"),
+        }
+    })
+}
+
+/// Formats a number of seconds in the largest unit that fits.
+pub(crate) fn span(seconds: f64) -> String {
+    let units = [("d", 86_400.0), ("h", 3_600.0), ("m", 60.0)];
+    let (unit, size) = units.into_iter().find(|(_, size)| seconds >= *size).unwrap_or(("s", 1.0));
+    format!("{}{unit}", number(seconds / size))
+}
+
+/// Formats a JSON number with `format`, and anything else as a dash.
+pub(crate) fn known(value: &Value, format: impl Fn(f64) -> String) -> String {
+    value.as_f64().map_or_else(|| "-".to_owned(), format)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn measurements_are_short() {
+        let numbers = [-0.0, 0.00002, 0.0625, 1.5, 10.0, 99.99, 1200.4, -3.0].map(number);
+        assert_eq!(numbers, ["0", "2.00e-5", "0.0625", "1.5", "10", "100", "1200", "-3"]);
+        assert_eq!([0.25, 300.0, 5_400.0].map(span), ["0.25s", "5m", "1.5h"]);
+        let rates = [json!(12), json!(1536), json!(null)].map(|rate| byte_rate(&rate));
+        assert_eq!(rates, ["12 B/s", "1.5 KiB/s", "-"]);
+    }
+}
