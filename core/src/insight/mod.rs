@@ -4,3 +4,4 @@
 //! load reports that the server sends to the controller.
 
 pub mod anomaly;
+pub mod forecast;
