@@ -233,6 +233,8 @@ pub enum Bug {
     /// The data directory keeps its old format number when data in a newer format is first written
     /// to it.
     DirectoryFormatNotRaised,
+    /// Load moves to any less loaded node, even if that node then carries more than the source did.
+    LoadMovesWithoutGain,
 }
 
 #[cfg(zoo)]

@@ -2,6 +2,7 @@
 //! replacement.
 
 mod balance;
+mod load;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

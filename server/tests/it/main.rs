@@ -25,6 +25,7 @@ mod http;
 mod http2;
 mod kill_nine;
 mod load;
+mod load_balancing;
 mod log_redaction;
 mod many_connections;
 mod nodes;

@@ -99,6 +99,9 @@ pub(super) struct RunArgs {
     /// Use short plans: 10s of dense faults, and three to five nodes in a cluster
     #[arg(long)]
     short: bool,
+    /// Send load reports to the controller, so that it balances by load; with --world cluster
+    #[arg(long)]
+    load: bool,
     /// Run only seeds whose plans meet these conditions, such as object-store or clock-jump
     #[arg(long, value_name = "CONDITION", value_delimiter = ',', value_parser = condition::parse)]
     with: Vec<String>,
@@ -118,8 +121,20 @@ impl RunArgs {
         bug: BugArg,
     ) -> Self {
         let (profile, scenario) = (Profile::Swarm, None);
-        let (with, chaos, short) = (Vec::new(), None, false);
-        Self { sweep, profile, world, scenario, nodes, chaos, short, with, bug, is_measured: true }
+        let (with, chaos, short, load) = (Vec::new(), None, false, false);
+        Self {
+            sweep,
+            profile,
+            world,
+            scenario,
+            nodes,
+            chaos,
+            short,
+            load,
+            with,
+            bug,
+            is_measured: true,
+        }
     }
 
     pub(super) fn run(self) -> u8 {
@@ -172,8 +187,15 @@ impl RunArgs {
         // With `--world both`, `--nodes` applies only to the cluster.
         let nodes =
             |kind| nodes.filter(|_| kind != WorldKind::Node || self.world == WorldSelection::Node);
-        let spec =
-            |kind| SeedSpec { seed, kind, calm, nodes: nodes(kind), chaos, short: self.short };
+        let spec = |kind| SeedSpec {
+            seed,
+            kind,
+            calm,
+            nodes: nodes(kind),
+            chaos,
+            short: self.short,
+            load: self.load,
+        };
         kinds.into_iter().map(spec).collect()
     }
 }

@@ -42,6 +42,9 @@ pub(super) struct SeedOptions {
     /// Use short plans: 10s of dense faults, and three to five nodes in a cluster
     #[arg(long)]
     short: bool,
+    /// Send load reports to the controller, so that it balances by load; with --world cluster
+    #[arg(long)]
+    load: bool,
 }
 
 impl SeedOptions {
@@ -70,7 +73,15 @@ impl SeedOptions {
             WorldArg::Third => WorldKind::Third(self.scenario.unwrap_or_default()),
         };
         let calm = self.profile == Profile::Calm;
-        SeedSpec { seed, kind, calm, nodes: self.nodes, chaos: self.chaos, short: self.short }
+        SeedSpec {
+            seed,
+            kind,
+            calm,
+            nodes: self.nodes,
+            chaos: self.chaos,
+            short: self.short,
+            load: self.load,
+        }
     }
 }
 

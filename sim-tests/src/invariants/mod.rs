@@ -94,6 +94,7 @@ pub(crate) fn is_liveness(name: &str) -> bool {
         "Converges",
         "ProposalsAgreed",
         "NoOscillation",
+        "LoadSettles",
         "GoodputReturns",
         "ServesOnWithin",
         "ServesAgainWithin",

@@ -39,6 +39,8 @@ pub(crate) struct SeedSpec {
     pub(crate) chaos: Option<Duration>,
     /// Whether the seed expands to its short plan.
     pub(crate) short: bool,
+    /// Whether a cluster gets load reports.
+    pub(crate) load: bool,
 }
 
 /// Default number of nodes in a mass-failure run.
@@ -49,7 +51,7 @@ const CHAOS_MAX: Duration = Duration::from_millis(cluster::CHAOS_MS);
 impl SeedSpec {
     /// Selects a seed's full plan, with faults and default options.
     pub(crate) fn new(seed: u64, kind: WorldKind) -> Self {
-        Self { seed, kind, calm: false, nodes: None, chaos: None, short: false }
+        Self { seed, kind, calm: false, nodes: None, chaos: None, short: false, load: false }
     }
 
     /// Checks that the options can be combined.
@@ -60,6 +62,9 @@ impl SeedSpec {
             }
             (WorldKind::Third(_), _) if self.short => {
                 Err("--short requires --world node or cluster".to_owned())
+            }
+            (WorldKind::Third(_) | WorldKind::Node, _) if self.load => {
+                Err("--load requires --world cluster".to_owned())
             }
             _ if self.short && self.chaos.is_some() => {
                 Err("--chaos cannot be combined with --short".to_owned())
@@ -82,15 +87,17 @@ impl SeedSpec {
 
     /// Expands the seed to its plan.
     pub(crate) fn case(self) -> TestCase {
-        let Self { seed, kind, calm, nodes, chaos, short } = self;
+        let Self { seed, kind, calm, nodes, chaos, short, load } = self;
         match kind {
             WorldKind::Node if short => TestCase::Node(NodePlan::short_of_seed(seed, calm)),
             WorldKind::Cluster if short => {
-                TestCase::Cluster(ClusterPlan::short_of_seed(seed, nodes.map(u32::from), calm))
+                let plan = ClusterPlan::short_of_seed(seed, nodes.map(u32::from), calm);
+                TestCase::Cluster(ClusterPlan { load, ..plan })
             }
             WorldKind::Node => TestCase::Node(NodePlan::of_seed(seed, calm)),
             WorldKind::Cluster => {
-                let plan = ClusterPlan::of_seed(seed, nodes.map(u32::from), calm);
+                let plan =
+                    ClusterPlan { load, ..ClusterPlan::of_seed(seed, nodes.map(u32::from), calm) };
                 TestCase::Cluster(match chaos {
                     Some(duration) => plan.healed_after(duration),
                     None => plan,
@@ -122,6 +129,9 @@ impl fmt::Display for SeedSpec {
         }
         if self.short {
             f.write_str(" --short")?;
+        }
+        if self.load {
+            f.write_str(" --load")?;
         }
         if self.calm {
             f.write_str(" --profile calm")?;

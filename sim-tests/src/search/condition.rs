@@ -7,6 +7,9 @@ use crate::plan::{NodePlan, ObjectStorePlan};
 use crate::worlds::cluster;
 use crate::worlds::cluster::ClusterPlan;
 
+/// The condition that only plans under `--load` meet.
+pub(crate) const LOAD_REPORTS: &str = "load";
+
 /// Condition names, each with its predicate.
 type Conditions<T> = &'static [(&'static str, fn(&T) -> bool)];
 
@@ -58,6 +61,7 @@ const CLUSTER_CONDITIONS: Conditions<ClusterPlan> = &[
     ("filters", |plan| plan.subscribers.iter().any(|one| one.filter.is_some())),
     ("pipeline", |plan| plan.workload.pipeline.is_some()),
     ("upgrade", |plan| !plan.upgrades_ms.is_empty()),
+    (LOAD_REPORTS, |plan| plan.load),
 ];
 
 /// Returns the condition name of a fault class, such as `clock-jump`.

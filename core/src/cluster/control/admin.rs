@@ -7,6 +7,7 @@ use super::Control;
 use crate::cluster::event::{
     ControlEffect, ControlRequest, ControlResponse, ControlStatus, Report,
 };
+use crate::cluster::load::LoadReport;
 use crate::cluster::metadata::{Change, Partition, Requester, RestoredTopic};
 use crate::cluster::pattern::TopicPattern;
 use crate::cluster::subscription::{Delivery, DeliveryPatch, StartFrom, Subscription};
@@ -162,11 +163,7 @@ impl Control {
                 Err(error) => Some(Refused::Settings(error)),
             },
             ControlRequest::Rebalance => self.rebalance(id, now, effects),
-            ControlRequest::ReportLoad(report) => {
-                self.controller.on_load_report(&report, &self.view, now);
-                effects.push(ControlEffect::Reply { id, response: ControlResponse::Done });
-                None
-            }
+            ControlRequest::ReportLoad(report) => self.report_load(id, &report, now, effects),
             ControlRequest::Farewell => {
                 self.start_shutdown(id, now, effects);
                 None
@@ -193,6 +190,19 @@ impl Control {
         if let Some(refused) = refused {
             reject(id, refused, effects);
         }
+    }
+
+    /// Hands a traffic report to this node's controller. It is never rejected.
+    fn report_load(
+        &mut self,
+        id: RequestId,
+        report: &LoadReport,
+        now: Now,
+        effects: &mut Vec<ControlEffect>,
+    ) -> Option<Refused> {
+        self.controller.on_load_report(report, &self.view, now);
+        effects.push(ControlEffect::Reply { id, response: ControlResponse::Done });
+        None
     }
 
     fn config_error(&self, name: &TopicName, patch: &ConfigPatch, reset: bool) -> Option<Refused> {

@@ -3,26 +3,38 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{Node, View};
+use super::{Node, Pins, View};
 use crate::cluster::placement::{Candidate, Candidates, WeightedLoad, are_even};
 use crate::ids::DiskId;
 
 /// Returns whether replica and leader counts are balanced, to within one, across the nodes that
-/// accept new replicas.
+/// accept new replicas. Partitions that are placed by load do not count.
 #[must_use]
 pub fn is_even(view: &View) -> bool {
-    let candidates = Candidates::of(view);
-    let leads = leads(view, &candidates);
+    let pins = Pins::of(view);
+    let candidates = Candidates::unpinned(view, &pins);
+    let leads = unpinned_leads(view, &candidates, &pins);
     are_even(candidates.nodes().iter().map(Candidate::fill)) && are_even(leads.values().copied())
 }
 
 /// Returns the number of partitions that each candidate leads.
 #[must_use]
 pub fn leads(view: &View, candidates: &Candidates) -> BTreeMap<DiskId, WeightedLoad> {
+    unpinned_leads(view, candidates, &Pins::default())
+}
+
+/// Returns the number of partitions that each candidate leads, without the pinned ones.
+#[must_use]
+pub fn unpinned_leads(
+    view: &View,
+    candidates: &Candidates,
+    pins: &Pins,
+) -> BTreeMap<DiskId, WeightedLoad> {
     let weights = candidates.nodes().iter().map(|node| (node.disk, node.weight));
     let mut loads: BTreeMap<DiskId, WeightedLoad> =
         weights.map(|(disk, weight)| (disk, WeightedLoad { held: 0, weight })).collect();
-    for leader in view.partitions.values().filter_map(|partition| partition.led_by()) {
+    let counted = view.partitions.values().filter(|partition| !pins.contains(partition.id));
+    for leader in counted.filter_map(|partition| partition.led_by()) {
         loads.entry(leader).and_modify(|load| load.held += 1);
     }
     loads
@@ -47,6 +59,15 @@ impl Candidates {
             }
         }
         Self::which(view, |_| true)
+    }
+
+    /// Returns the same nodes as [`Candidates::of`], without counting pinned partitions.
+    #[must_use]
+    pub fn unpinned(view: &View, pins: &Pins) -> Self {
+        let mut candidates = Self::of(view);
+        let pinned = pins.partitions.iter().filter_map(|id| view.partitions.get(id));
+        pinned.flat_map(|one| &one.replicas).for_each(|disk| candidates.give_up(*disk));
+        candidates
     }
 
     /// Returns the nodes that satisfy a predicate.

@@ -11,6 +11,7 @@ mod fingerprint;
 mod legacy_digest;
 mod nodes;
 mod partitions;
+mod pins;
 mod settings;
 mod snapshot;
 mod subscriptions;
@@ -29,6 +30,7 @@ pub use change::{
     RestoredTopic,
 };
 pub use fingerprint::Fingerprint;
+pub use pins::{PINS_MAX, Pins};
 pub use settings::{SettingKey, SettingScope, SettingUpdate, SettingValue};
 pub use snapshot::{BadSnapshot, snapshot_level};
 
@@ -37,7 +39,7 @@ pub use nodes::{CAPACITY_MAX, NODES_MAX, Node, RETIRED_MAX, RegistrationError, R
 #[cfg(not(no_compat))]
 #[doc(hidden)]
 pub use crate::compat::cluster::metadata::*;
-pub use candidates::{is_even, leads, preferred};
+pub use candidates::{is_even, leads, preferred, unpinned_leads};
 pub use partitions::{IsrMember, IsrState, Partition, REPLICAS_MAX, REPLICATION_LEVEL};
 
 use super::remote::StoreMark;

@@ -13,14 +13,14 @@ use super::Harness;
 
 impl Harness {
     /// Returns each node's replica count and leader count, in node order.
-    fn loads(&self) -> Vec<(usize, usize)> {
+    pub(super) fn loads(&self) -> Vec<(usize, usize)> {
         let led = |disk| self.view.partitions.values().filter(|one| one.leader == disk).count();
         self.view.nodes.keys().map(|disk| (self.view.partitions_held(*disk), led(*disk))).collect()
     }
 
     /// Adds every new replica on a disk with free space to the ISR, as its leader would after
     /// catch-up.
-    fn catch_up(&mut self) {
+    pub(super) fn catch_up(&mut self) {
         for partition in self.view.partitions.values().cloned().collect::<Vec<_>>() {
             let Partition { id, epoch, version, leader, .. } = *partition;
             let joining =
@@ -47,12 +47,12 @@ impl Harness {
         }
     }
 
-    fn set_all_log_ends(&mut self) {
+    pub(super) fn set_all_log_ends(&mut self) {
         let disks: Vec<DiskId> = self.view.nodes.keys().copied().collect();
         disks.into_iter().for_each(|disk| self.set_log_end(disk, 1, 5, 5));
     }
 
-    fn set_full(&mut self, disk: u128, is_full: bool) {
+    pub(super) fn set_full(&mut self, disk: u128, is_full: bool) {
         let nodes = vec![(DiskId(disk), self.view.nodes[&DiskId(disk)].boot)];
         self.commit(&Change::Fill { nodes, is_full });
     }

@@ -4,6 +4,7 @@ use sprawl_core::zoo::plant;
 
 use crate::cli::determinism::hash_twice;
 use crate::search::case::{SeedSpec, TestCase, WorldKind};
+use crate::search::condition::LOAD_REPORTS;
 use crate::search::zoo::{PlantedBug, SearchWorld};
 use crate::worlds::gossip::{Profile, Settings};
 use crate::worlds::{gossip, on_new_thread};
@@ -83,7 +84,8 @@ impl BugSearch<'_> {
             SearchWorld::Cluster | SearchWorld::Twice => WorldKind::Cluster,
             SearchWorld::Gossip | SearchWorld::Churn => return None,
         };
-        let case = SeedSpec { short: self.short, ..SeedSpec::new(seed, kind) }.case();
+        let load = self.bug.needs.contains(&LOAD_REPORTS);
+        let case = SeedSpec { short: self.short, load, ..SeedSpec::new(seed, kind) }.case();
         let has_all = match self.with.is_empty() {
             true => self.bug.needs.iter().all(|name| case.has(name)),
             false => self.with.iter().all(|name| case.has(name)),

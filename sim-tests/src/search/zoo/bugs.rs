@@ -171,6 +171,7 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         "DirectoryFormatCoversData",
         &["few-nodes", "snapshots"],
     ),
+    cluster(LoadMovesWithoutGain, "B3", "LoadSettles", &["spare-nodes", "load"]),
 ];
 
 const fn node(

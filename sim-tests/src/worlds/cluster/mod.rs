@@ -9,6 +9,7 @@ mod event;
 mod faults;
 mod final_checks;
 mod links;
+mod load_reports;
 mod machine;
 mod mass_failure;
 mod messaging;

@@ -106,6 +106,9 @@ pub(crate) struct ClusterPlan {
     /// The attributes of messages, and the pipelined publisher.
     #[serde(default)]
     pub(crate) workload: Workload,
+    /// Whether the controller gets traffic reports, and so balances by load. No seed samples this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) load: bool,
     pub(crate) chaos_ms: u64,
     pub(crate) faults: Vec<ClusterFault>,
 }
@@ -177,6 +180,7 @@ impl ClusterPlan {
                 TOPICS,
             ),
             workload: Workload::default(),
+            load: false,
             chaos_ms: CHAOS_MS,
             faults: if calm { Vec::new() } else { faults(seed) },
         };

@@ -13,7 +13,7 @@ use super::metadata_clients::MetadataHistory;
 use super::observer::ClusterObserver;
 use super::plan::ClusterPlan;
 use super::replicas::ReplicaChecker;
-use super::{Outcome, final_checks, metadata_clients};
+use super::{Outcome, final_checks, load_reports, metadata_clients};
 use crate::env::net::{LinkConfig, SimNetwork};
 use crate::env::object_store::SimObjectStore;
 use crate::invariants::{DiskDefect, Findings};
@@ -31,6 +31,7 @@ enum RngStream {
     Bucket = 35_000,
     Attributes = 36_000,
     Pipeline = 37_000,
+    Load = 38_000,
 }
 
 /// Delay before a process that exited on its own is restarted.
@@ -58,6 +59,8 @@ pub(super) struct World {
     pub(super) destroyed: std::collections::BTreeSet<sprawl_core::ids::NodeId>,
     /// The tasks of ongoing faults, which healing aborts.
     pub(super) active_faults: Vec<tokio::task::JoinHandle<()>>,
+    /// The task that sends load reports, while it runs.
+    pub(super) load_reports: Option<tokio::task::JoinHandle<()>>,
     pub(super) began: tokio::time::Instant,
 }
 
@@ -98,6 +101,7 @@ impl World {
             outcome: Outcome::default(),
             destroyed: Default::default(),
             active_faults: Vec::new(),
+            load_reports: None,
             began,
         }
     }
@@ -116,6 +120,10 @@ impl World {
     /// Executes the plan, heals all faults, and runs the final checks.
     async fn execute_plan(&mut self) {
         self.start_machines();
+        if self.plan.load {
+            let rng = SimRng::new(self.plan.seed, RngStream::Load as u64);
+            self.load_reports = Some(tokio::spawn(load_reports::run(self.endpoints.clone(), rng)));
+        }
         let age = Duration::from_millis(self.plan.age_ms);
         if age > Duration::ZERO {
             tokio::spawn(self.messages.clone().run_aging_phase(age, self.plan.seed));

@@ -4,14 +4,18 @@
 //! A move starts by adding a replica. Once that is in sync, the replica on the most loaded node is
 //! dropped (`Elector::replicas_to_keep`). A move therefore has no state of its own, and the next
 //! controller continues it.
+//!
+//! Balancing by load runs when there is nothing to do here. The partitions that it has pinned are
+//! neither counted nor moved, except off full disks and out of crowded zones.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::election::{Elector, Preference};
-use super::is_due_for_replacement;
 use super::leader_balance::LeaderBalancer;
+use super::load_balance::{LoadBalancer, Targets};
+use super::{FailoverAction, is_due_for_replacement};
 use crate::cluster::metadata::{IsrMember, Partition, REPLICATION_LEVEL, View};
 use crate::cluster::placement;
 use crate::cluster::placement::{Candidate, Candidates, moves};
@@ -48,13 +52,26 @@ pub(super) struct Balancer {
     slow: BTreeMap<DiskId, Time>,
     /// Nodes whose disks are or were full, each with the time until which it gets no more replicas.
     full: BTreeMap<DiskId, Time>,
+    /// Plans moves by bytes per second.
+    pub(super) load: LoadBalancer,
 }
 
 impl Balancer {
+    /// Returns the state for a new Raft term.
+    pub(super) fn for_next_term(&self) -> Self {
+        Self { load: self.load.for_next_term(), ..Self::default() }
+    }
+
+    /// Handles a change of the pins, which changes the counts.
+    pub(super) fn on_pins_changed(&mut self) {
+        self.stuck.clear();
+    }
+
     /// Postpones rebalancing after the set of nodes has changed, so that failover goes first.
     pub(super) fn postpone(&mut self, now: Time) {
         self.not_before = now + BALANCE_AFTER;
         self.stuck.clear();
+        self.load.reset();
     }
 
     /// Lets rebalancing start immediately, skipping `BALANCE_AFTER` and the full-disk cooldowns.
@@ -62,6 +79,7 @@ impl Balancer {
         (self.not_before, self.balanced_at) = (Time(0), None);
         self.stuck.clear();
         self.full.clear();
+        self.load.expedite();
     }
 
     /// Excludes a slow or unresponsive node from new leaderships for `SLOW_NODE_COOLDOWN`.
@@ -75,6 +93,7 @@ impl Balancer {
         &mut self,
         elector: &Elector<'_>,
         (now, time): (Time, WallTime),
+        out: &mut Vec<FailoverAction>,
     ) -> BTreeMap<PartitionId, Preference> {
         let view = elector.view;
         if self.last_step_at.is_some_and(|at| now < at + BALANCE_INTERVAL) {
@@ -93,8 +112,11 @@ impl Balancer {
             self.last_step_at = Some(now);
             return transfers;
         }
-        if now < self.not_before || self.balanced_at == Some(view.version) {
+        if now < self.not_before {
             return BTreeMap::new();
+        }
+        if self.balanced_at == Some(view.version) {
+            return self.plan_by_load(elector, now, out);
         }
         self.last_step_at = Some(now);
         if view.level < REPLICATION_LEVEL || !is_stable(view, time) {
@@ -107,7 +129,19 @@ impl Balancer {
             preferences = LeaderBalancer::of(elector, &candidates, &may_take).plan();
         }
         self.balanced_at = preferences.is_empty().then_some(view.version);
-        preferences
+        if preferences.is_empty() { self.plan_by_load(elector, now, out) } else { preferences }
+    }
+
+    /// Plans moves by load, in a stable cluster whose counts are balanced (rule B4).
+    fn plan_by_load(
+        &mut self,
+        elector: &Elector<'_>,
+        now: Time,
+        out: &mut Vec<FailoverAction>,
+    ) -> BTreeMap<PartitionId, Preference> {
+        let may_lead = |disk| !self.slow.contains_key(&disk) && !elector.view.is_full(disk);
+        let may_hold = |disk| !self.full.contains_key(&disk);
+        self.load.plan(elector, &Targets { may_lead: &may_lead, may_hold: &may_hold }, now, out)
     }
 
     /// Returns whether a node may get more leaderships.
@@ -172,9 +206,10 @@ impl Balancer {
             return replaced;
         }
         let has_space = |node: &&Candidate| !self.full.contains_key(&node.disk);
+        let held = candidates.nodes().iter().filter(has_space).map(|node| (node.disk, node.held));
+        let unpinned = Candidates::unpinned(view, elector.pins);
         let candidates =
-            Candidates::new(candidates.nodes().iter().filter(has_space).cloned().collect());
-        let held = candidates.nodes().iter().map(|node| (node.disk, node.held));
+            Candidates::new(unpinned.nodes().iter().filter(has_space).cloned().collect());
         let is_even = placement::are_even(candidates.nodes().iter().map(Candidate::fill));
         if is_even && !candidates.have_zones() || held.clone().eq(self.stuck.iter().copied()) {
             return BTreeMap::new();
@@ -185,7 +220,10 @@ impl Balancer {
             kept.retain(|disk| !self.full.contains_key(disk));
             (partition.id, Elector::key(partition), kept)
         });
-        let owners: Vec<_> = owners.collect();
+        let is_counted = |(id, _, kept): &(PartitionId, u64, Vec<DiskId>)| {
+            !elector.pins.contains(*id) || candidates.neglected(kept).is_some()
+        };
+        let owners: Vec<_> = owners.filter(is_counted).collect();
         // A zone that appears to lack a replica may have one on such a disk.
         let has_full_replica =
             |one: &Partition| one.replicas.iter().any(|disk| self.full.contains_key(disk));

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{ReplicaEnds, is_due_for_replacement};
 use crate::cluster::metadata::{
-    IsrMember, IsrState, Partition, PartitionChange, REPLICAS_MAX, View,
+    IsrMember, IsrState, Partition, PartitionChange, Pins, REPLICAS_MAX, View,
 };
 use crate::cluster::placement::Candidates;
 use crate::ids::{DiskId, PartitionId};
@@ -20,7 +20,7 @@ pub(super) struct Preference {
     pub(super) slow_reporter: Option<DiskId>,
     /// The replica to transfer leadership to, even though the current leader is healthy.
     pub(super) leader: Option<DiskId>,
-    /// The node for a new replica, which will replace the one on the most loaded node.
+    /// The node for a new replica, which will replace the one that `replicas_to_keep` omits.
     pub(super) new_replica: Option<DiskId>,
 }
 
@@ -29,6 +29,8 @@ pub(super) struct Preference {
 pub(super) struct Elector<'a> {
     pub(super) view: &'a View,
     pub(super) corrupt: &'a BTreeSet<(PartitionId, DiskId)>,
+    /// The partitions that are placed by load.
+    pub(super) pins: &'a Pins,
 }
 
 impl Elector<'_> {
@@ -132,8 +134,13 @@ impl Elector<'_> {
         }
         // Drop replicas on full disks first, which frees space there.
         let full = |kept: &[DiskId]| kept.iter().rposition(|disk| self.view.is_full(*disk));
+        let moved = |kept: &[DiskId]| {
+            let source = self.pins.move_source(partition.id, kept)?;
+            kept.iter().position(|disk| *disk == source)
+        };
         while kept.len() > wanted
-            && let Some(at) = full(&kept).or_else(|| candidates.surplus(&kept))
+            && let Some(at) =
+                full(&kept).or_else(|| moved(&kept)).or_else(|| candidates.surplus(&kept))
         {
             kept.remove(at);
         }

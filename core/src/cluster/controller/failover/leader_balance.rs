@@ -37,9 +37,12 @@ impl<'a> LeaderBalancer<'a> {
         candidates: &Candidates,
         may_take: &'a dyn Fn(DiskId) -> bool,
     ) -> Self {
-        let loads = crate::cluster::metadata::leads(elector.view, candidates);
+        let loads =
+            crate::cluster::metadata::unpinned_leads(elector.view, candidates, elector.pins);
         let mut led: BTreeMap<DiskId, Vec<&Partition>> = BTreeMap::new();
-        for partition in elector.view.partitions.values().filter(|one| !elector.is_unhealthy(one)) {
+        let unpinned =
+            elector.view.partitions.values().filter(|one| !elector.pins.contains(one.id));
+        for partition in unpinned.filter(|one| !elector.is_unhealthy(one)) {
             led.entry(partition.leader).or_default().push(partition);
         }
         Self { elector, may_take, loads, led, preferences: BTreeMap::new() }

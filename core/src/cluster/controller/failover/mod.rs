@@ -5,8 +5,11 @@
 //! partitions cost nothing, because partitions are checked only when they or the nodes change.
 
 mod balance;
+mod demand;
 mod election;
 mod leader_balance;
+mod load_balance;
+mod node_loads;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,7 +28,13 @@ use crate::ids::{Boot, DiskId, EntryIndex, Epoch, PartitionId};
 use crate::time::{Time, WallTime};
 use balance::Balancer;
 pub use balance::{BALANCE_AFTER, BALANCE_INTERVAL, MOVES_MAX, SLOW_NODE_COOLDOWN};
+pub use demand::{LOAD_STALE_AFTER, LOAD_TRAFFIC_MIN};
 use election::{Elector, Preference};
+use load_balance::CachedPins;
+pub use load_balance::{
+    LOAD_LEADER_COOLDOWN, LOAD_LEADER_MOVES_MAX, LOAD_REPLICA_COOLDOWN, LOAD_REPLICA_MOVES_MAX,
+    UNPIN_IDLE_AFTER, UNPIN_UNREPORTED_AFTER,
+};
 
 /// The initial timeout for log end responses. It doubles after each round with missing responses,
 /// so that distant nodes are included.
@@ -125,6 +134,8 @@ pub struct Failover {
     timeouts: u32,
     /// Plans replica and leadership moves.
     balance: Balancer,
+    /// The partitions that are placed by load.
+    stored: CachedPins,
     /// Planned rebalancing moves that have not been turned into metadata changes yet.
     preferences: BTreeMap<PartitionId, Preference>,
 }
@@ -132,7 +143,8 @@ pub struct Failover {
 impl Failover {
     /// Discards all state after a change of the Raft leader or term.
     pub fn clear(&mut self) {
-        *self = Self { last_round_number: self.last_round_number, ..Self::default() };
+        let balance = self.balance.for_next_term();
+        *self = Self { last_round_number: self.last_round_number, balance, ..Self::default() };
     }
 
     /// Queues unresponsive boots to be declared failed, together with the resulting partition
@@ -147,12 +159,14 @@ impl Failover {
     }
 
     /// Records the cluster's traffic.
-    pub fn report_load(&mut self, _report: &LoadReport, _now: Time) {}
+    pub fn report_load(&mut self, report: &LoadReport, now: Time) {
+        self.balance.load.report(report, self.nodes.len(), now);
+    }
 
     /// Returns the moves that were started to balance load.
     #[must_use]
     pub fn load_moves(&self) -> LoadMoves {
-        LoadMoves::default()
+        self.balance.load.started()
     }
 
     /// Records a leader's report that an ISR member delays commits and cannot be removed.
@@ -194,6 +208,9 @@ impl Failover {
         out: &mut Vec<FailoverAction>,
     ) {
         self.scan_changes(view, now);
+        if self.stored.update(view) {
+            self.balance.on_pins_changed();
+        }
         if self.recheck_at <= now {
             self.recheck_at = now + RETRY_INTERVAL;
             self.to_check.append(&mut self.unhealthy);
@@ -215,7 +232,7 @@ impl Failover {
                 }
             }
             None => {
-                self.plan_rebalance(&after, (now, time));
+                self.plan_rebalance(&after, (now, time), out);
                 if !self.query_log_ends(&after, now, out) {
                     self.decide_partitions(&after, &QueryRound::default(), (now, time), out);
                 }
@@ -224,10 +241,15 @@ impl Failover {
     }
 
     /// Plans rebalancing moves if no other work is pending.
-    fn plan_rebalance(&mut self, view: &View, (now, time): (Time, WallTime)) {
+    fn plan_rebalance(
+        &mut self,
+        view: &View,
+        (now, time): (Time, WallTime),
+        out: &mut Vec<FailoverAction>,
+    ) {
         if self.to_check.is_empty() && self.failing.is_empty() {
-            let elector = Elector { view, corrupt: &self.corrupt };
-            self.preferences = self.balance.plan(&elector, (now, time));
+            let elector = Elector { view, corrupt: &self.corrupt, pins: &self.stored.pins };
+            self.preferences = self.balance.plan(&elector, (now, time), out);
             self.to_check.extend(self.preferences.keys());
         }
     }
@@ -282,7 +304,7 @@ impl Failover {
     }
 
     fn elector<'a>(&'a self, view: &'a View) -> Elector<'a> {
-        Elector { view, corrupt: &self.corrupt }
+        Elector { view, corrupt: &self.corrupt, pins: &self.stored.pins }
     }
 
     /// Combines a partition's rebalancing move with its leader's report of a slow member, if that
@@ -303,7 +325,8 @@ impl Failover {
         if self.to_check.is_empty() {
             return false;
         }
-        let (elector, candidates) = (self.elector(view), Candidates::of(view));
+        let (elector, candidates) =
+            (self.elector(view), Candidates::unpinned(view, &self.stored.pins));
         let (mut awaited, mut electing) = (BTreeSet::new(), BTreeSet::new());
         for partition in self.to_check.iter().filter_map(|id| view.partitions.get(id)) {
             let is_pending =
@@ -425,7 +448,8 @@ impl Failover {
             return;
         }
         let mut changes = Vec::new();
-        let mut candidates = Candidates::of(view);
+        let mut candidates = Candidates::unpinned(view, &self.stored.pins);
+        let mut with_pinned = Candidates::of(view);
         let none = ReplicaEnds::new();
         let mut retry = BTreeSet::new();
         for id in std::mem::take(&mut self.to_check) {
@@ -455,7 +479,8 @@ impl Failover {
                 retry.insert(id);
                 continue;
             }
-            let change = elector.decide(partition, &preference, &kept, ends, time, &mut candidates);
+            let counts = if elector.pins.contains(id) { &mut with_pinned } else { &mut candidates };
+            let change = elector.decide(partition, &preference, &kept, ends, time, counts);
             if let Some(by) = preference.slow_reporter {
                 self.elected.insert(id, now);
                 self.slow_reports.remove(&id);

@@ -2,11 +2,13 @@
 //!
 //! CopiesAreSpread: no zone has two more replicas of a partition than a zone that could take
 //! another. With a single zone, the replica counts of any two nodes differ by at most one.
+//! Partitions that are placed by load do not count.
 
 use std::sync::Arc;
 
-use sprawl_core::cluster::metadata::{Partition, View};
+use sprawl_core::cluster::metadata::{Partition, Pins, View};
 use sprawl_core::cluster::placement::Candidates;
+use sprawl_core::ids::DiskId;
 
 use super::{CONVERGE_LIMIT, poll_until, running_nodes};
 use crate::worlds::cluster::messaging;
@@ -39,7 +41,9 @@ pub(super) async fn await_full_replication(world: &mut World) -> bool {
 fn imbalance(world: &World) -> Option<String> {
     let all = running_nodes(world);
     let view = all.first()?.1.view();
-    let held: Vec<usize> = view.nodes.keys().map(|disk| view.partitions_held(*disk)).collect();
+    let pins = Pins::of(&view);
+    let unpinned = |disk: &DiskId| view.held_by(*disk).filter(|one| !pins.contains(one.id)).count();
+    let held: Vec<usize> = view.nodes.keys().map(unpinned).collect();
     if world.plan.zones > 1 {
         let places = Candidates::of(&view);
         return view.partitions.values().find_map(|one| {

@@ -7,6 +7,7 @@ mod copies_are_made;
 mod copies_are_refused;
 mod goodput_returns;
 mod leader_within;
+mod load_settles;
 mod no_oscillation;
 mod proposals_agreed;
 mod restore;
@@ -44,6 +45,7 @@ pub(super) async fn run(world: &mut World) {
         return;
     }
     no_oscillation::stay_idle(world).await;
+    load_settles::await_balance(world).await;
     goodput_returns::publish_concurrently(world).await;
     leader_within::kill_leader(world).await;
     serves_on_within::shut_down_one(world).await;

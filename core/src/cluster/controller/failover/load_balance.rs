@@ -1,0 +1,332 @@
+//! Balancing by load: moves leaders and replicas of busy partitions off the nodes that carry more
+//! than their share of bytes per second. `docs/design/balancing.md` has the rules.
+//!
+//! A step first stores its pins in the metadata, and starts its moves once they have committed.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::FailoverAction;
+use super::demand::{Demand, LOAD_STALE_AFTER};
+use super::election::{Elector, Preference};
+use super::node_loads::{Movable, NodeLoads, Overloads};
+use crate::cluster::load::{LoadMoves, LoadReport};
+use crate::cluster::metadata::{PINS_MAX, Partition, Pins, View};
+use crate::cluster::placement::{Candidates, Move};
+use crate::ids::{ChangeIndex, DiskId, PartitionId};
+use crate::level::SETTINGS_LEVEL;
+use crate::time::Time;
+
+/// The maximum number of leadership transfers in one step.
+pub const LOAD_LEADER_MOVES_MAX: usize = 8;
+/// The number of partitions with an incomplete or surplus replica at which load starts no further
+/// replica moves.
+pub const LOAD_REPLICA_MOVES_MAX: usize = 4;
+/// The minimum time between two leadership transfers of a partition.
+pub const LOAD_LEADER_COOLDOWN: Duration = Duration::from_secs(60);
+/// The minimum time between two replica moves of a partition.
+pub const LOAD_REPLICA_COOLDOWN: Duration = Duration::from_secs(120);
+/// The time without any report after which all pins are released.
+pub const UNPIN_UNREPORTED_AFTER: Duration = Duration::from_secs(3_600);
+/// The time for which a partition stays pinned after it was last busy. It outlasts a daily cycle.
+pub const UNPIN_IDLE_AFTER: Duration = Duration::from_secs(25 * 3_600);
+/// The interval between steps.
+const STEP_INTERVAL: Duration = Duration::from_secs(2);
+/// The time for which planned moves wait for their pins to commit.
+const STAGED_WAIT: Duration = Duration::from_secs(5);
+/// A partition is busy if its demand is at least a node's mean demand divided by this.
+const BUSY_DIVISOR: u64 = 500;
+
+/// The nodes that may get more load.
+pub(super) struct Targets<'a> {
+    pub(super) may_lead: &'a dyn Fn(DiskId) -> bool,
+    pub(super) may_hold: &'a dyn Fn(DiskId) -> bool,
+}
+
+/// The moves of one step.
+#[derive(Debug, Default)]
+struct Step {
+    leaders: Vec<Move>,
+    replicas: Vec<Move>,
+}
+
+/// A step that waits for its pins to commit.
+#[derive(Debug)]
+struct StagedStep {
+    step: Step,
+    pins: Pins,
+    deadline: Time,
+}
+
+/// The state of balancing by load.
+#[derive(Debug, Default)]
+pub(super) struct LoadBalancer {
+    demand: Demand,
+    next_step_at: Time,
+    /// The time of this controller's first step, or of its last step with usable reports.
+    active_at: Option<Time>,
+    /// Whether an operator has asked for a rebalance since the last step.
+    is_requested: bool,
+    led: Overloads,
+    replicated: Overloads,
+    /// The end of the cooldown of each recently moved partition. The limits per step bound both.
+    leader_cooldowns: BTreeMap<PartitionId, Time>,
+    replica_cooldowns: BTreeMap<PartitionId, Time>,
+    /// The last time at which each pinned partition was busy, as far as this controller knows.
+    busy_at: BTreeMap<PartitionId, Time>,
+    staged: Option<StagedStep>,
+    started: LoadMoves,
+}
+
+/// The pins of the latest view, which are parsed only when the view changes.
+#[derive(Debug, Default)]
+pub(super) struct CachedPins {
+    version: Option<ChangeIndex>,
+    pub(super) pins: Pins,
+}
+
+impl CachedPins {
+    /// Follows a view. Returns whether the pins have changed.
+    pub(super) fn update(&mut self, view: &View) -> bool {
+        if self.version.replace(view.version) == Some(view.version) {
+            return false;
+        }
+        std::mem::replace(&mut self.pins, Pins::of(view)) != self.pins
+    }
+}
+
+impl LoadBalancer {
+    /// Returns the state for a new Raft term, in which only the counters are kept.
+    pub(super) fn for_next_term(&self) -> Self {
+        Self { started: self.started, ..Self::default() }
+    }
+
+    pub(super) fn report(&mut self, report: &LoadReport, nodes: usize, now: Time) {
+        self.demand.record(report, nodes, now);
+    }
+
+    pub(super) fn started(&self) -> LoadMoves {
+        self.started
+    }
+
+    /// Forgets what was concluded about the nodes, because they have changed.
+    pub(super) fn reset(&mut self) {
+        (self.led, self.replicated, self.staged) = Default::default();
+    }
+
+    /// Notes an operator's request for a rebalance.
+    pub(super) fn expedite(&mut self) {
+        self.is_requested = true;
+    }
+
+    /// Runs a step if one is due, and returns the moves to start now.
+    pub(super) fn plan(
+        &mut self,
+        elector: &Elector<'_>,
+        targets: &Targets<'_>,
+        now: Time,
+        out: &mut Vec<FailoverAction>,
+    ) -> BTreeMap<PartitionId, Preference> {
+        let view = elector.view;
+        if let Some(staged) = self.staged.take().filter(|staged| now < staged.deadline) {
+            if staged.pins == *elector.pins {
+                return self.start(staged.step, elector, targets, now);
+            }
+            self.staged = Some(staged);
+            return BTreeMap::new();
+        }
+        if now < self.next_step_at || view.level < SETTINGS_LEVEL {
+            return BTreeMap::new();
+        }
+        self.next_step_at = now + STEP_INTERVAL;
+        let busy = self.demand.rates(now).map(|rates| busy_partitions(view, rates));
+        let mut pins = self.retained_pins(elector, busy.as_deref(), now);
+        let is_draining = view.nodes.values().any(|node| node.leaving.is_some());
+        let step = match busy.filter(|_| !is_draining) {
+            Some(busy) => {
+                let step = self.choose_moves(elector, targets, &busy, now);
+                pin(&mut pins, &busy, &step);
+                step
+            }
+            None => {
+                self.reset();
+                Step::default()
+            }
+        };
+        if pins == *elector.pins {
+            return self.start(step, elector, targets, now);
+        }
+        out.push(FailoverAction::Decide(pins.to_change()));
+        self.staged = Some(StagedStep { step, pins, deadline: now + STAGED_WAIT });
+        BTreeMap::new()
+    }
+
+    /// Returns the stored pins without finished moves and without released partitions (rule B7).
+    /// `busy` is `None` if there are no usable reports.
+    fn retained_pins(
+        &mut self,
+        elector: &Elector<'_>,
+        busy: Option<&[Movable<'_>]>,
+        now: Time,
+    ) -> Pins {
+        let (view, mut pins) = (elector.view, elector.pins.clone());
+        let active_at = self.active_at.filter(|_| busy.is_none()).unwrap_or(now);
+        self.active_at = Some(active_at);
+        let reported_at = self.demand.reported_at().unwrap_or(active_at);
+        let is_requested = std::mem::take(&mut self.is_requested);
+        if now.since(reported_at) >= UNPIN_UNREPORTED_AFTER
+            || is_requested && now.since(active_at) >= LOAD_STALE_AFTER
+        {
+            pins.partitions.clear();
+        }
+        self.busy_at.retain(|id, _| pins.contains(*id));
+        let busy = busy.into_iter().flatten().map(|(partition, _)| partition.id);
+        self.busy_at.extend(busy.filter(|id| pins.contains(*id)).map(|id| (id, now)));
+        pins.partitions.retain(|id| {
+            let busy_at = *self.busy_at.entry(*id).or_insert(now);
+            view.partitions.contains_key(id) && now.since(busy_at) < UNPIN_IDLE_AFTER
+        });
+        pins.moves.retain(|id, _| {
+            let partition = view.partitions.get(id);
+            partition.is_some_and(|one| elector.pins.move_source(*id, &one.replicas).is_some())
+        });
+        pins
+    }
+
+    /// Plans the moves of one step. A partition gets at most one.
+    fn choose_moves(
+        &mut self,
+        elector: &Elector<'_>,
+        targets: &Targets<'_>,
+        busy: &[Movable<'_>],
+        now: Time,
+    ) -> Step {
+        let (view, candidates) = (elector.view, Candidates::unpinned(elector.view, elector.pins));
+        let (mut led, mut replicated) = (NodeLoads::new(&candidates), NodeLoads::new(&candidates));
+        for (id, &bytes) in self.demand.rates(now).into_iter().flatten() {
+            let partition = view.partitions.get(id).filter(|one| elector.has_leader(one));
+            let Some(partition) = partition else { continue };
+            led.add(partition.leader, bytes);
+            // A replica that is being moved counts at its target.
+            for disk in elector.replicas_to_keep(partition, &candidates) {
+                replicated.add(disk, bytes);
+            }
+        }
+        let (leaders, holders) =
+            (self.led.update(&led, now), self.replicated.update(&replicated, now));
+        self.leader_cooldowns.retain(|_, until| *until > now);
+        self.replica_cooldowns.retain(|_, until| *until > now);
+        if leaders.is_empty() && holders.is_empty() {
+            return Step::default();
+        }
+        let is_settled = |(one, _): &Movable<'_>| {
+            !elector.is_unhealthy(one) && !one.replicas.iter().any(|disk| view.is_full(*disk))
+        };
+        let mut movable: Vec<Movable<'_>> = busy.iter().copied().filter(is_settled).collect();
+        let is_copying = |one: &Partition| elector.has_leader(one) && elector.is_unhealthy(one);
+        let copying = view.partitions.values().filter(|one| is_copying(one));
+        let limit = LOAD_REPLICA_MOVES_MAX - copying.take(LOAD_REPLICA_MOVES_MAX).count();
+        let new_holders = |one: &Partition, from| match self.replica_cooldowns.get(&one.id) {
+            Some(_) => Vec::new(),
+            None => replica_targets(view, &candidates, targets, one, from),
+        };
+        let replicas = replicated.shed(holders, &mut movable, &new_holders, limit);
+        let new_leaders = |one: &Partition, from| {
+            if one.leader != from || self.leader_cooldowns.contains_key(&one.id) {
+                return Vec::new();
+            }
+            one.replicas
+                .iter()
+                .copied()
+                .filter(|to| *to != from && (targets.may_lead)(*to))
+                .collect()
+        };
+        let leaders = led.shed(leaders, &mut movable, &new_leaders, LOAD_LEADER_MOVES_MAX);
+        Step { leaders, replicas }
+    }
+
+    /// Starts the moves of a step that are still possible.
+    fn start(
+        &mut self,
+        step: Step,
+        elector: &Elector<'_>,
+        targets: &Targets<'_>,
+        now: Time,
+    ) -> BTreeMap<PartitionId, Preference> {
+        self.next_step_at = now + STEP_INTERVAL;
+        let is_possible = |planned: &Move| {
+            let partition = elector.view.partitions.get(&planned.partition);
+            partition.is_some_and(|one| {
+                !elector.is_unhealthy(one) && one.replicas.contains(&planned.from)
+            })
+        };
+        let mut preferences = BTreeMap::new();
+        for Move { partition, to, .. } in step.leaders.into_iter().filter(is_possible) {
+            if (targets.may_lead)(to) {
+                self.started.leaders += 1;
+                self.leader_cooldowns.insert(partition, now + LOAD_LEADER_COOLDOWN);
+                preferences
+                    .insert(partition, Preference { leader: Some(to), ..Default::default() });
+            }
+        }
+        for Move { partition, to, .. } in step.replicas.into_iter().filter(is_possible) {
+            if (targets.may_hold)(to) {
+                self.started.replicas += 1;
+                self.replica_cooldowns.insert(partition, now + LOAD_REPLICA_COOLDOWN);
+                let preference = Preference { new_replica: Some(to), ..Default::default() };
+                preferences.insert(partition, preference);
+            }
+        }
+        preferences
+    }
+}
+
+/// Returns the partitions that are worth moving, busiest first, and at most [`PINS_MAX`].
+fn busy_partitions<'a>(view: &'a View, rates: &BTreeMap<PartitionId, u64>) -> Vec<Movable<'a>> {
+    let least = rates.values().sum::<u64>() / view.nodes.len().max(1) as u64 / BUSY_DIVISOR;
+    let busy = rates.iter().filter(|(_, bytes)| **bytes >= least);
+    let mut busy: Vec<Movable<'a>> =
+        busy.filter_map(|(id, bytes)| Some((&**view.partitions.get(id)?, *bytes))).collect();
+    busy.sort_by_key(|(_, bytes)| Reverse(*bytes));
+    busy.truncate(PINS_MAX);
+    busy
+}
+
+/// If a step has moves, records them and pins all busy partitions: moving any of those by count
+/// would upset the result. Older pins are kept as far as there is room.
+fn pin(pins: &mut Pins, busy: &[Movable<'_>], step: &Step) {
+    if step.leaders.is_empty() && step.replicas.is_empty() {
+        return;
+    }
+    let mut partitions: BTreeSet<PartitionId> = busy.iter().map(|(one, _)| one.id).collect();
+    let older = pins.partitions.difference(&partitions).take(PINS_MAX - partitions.len());
+    partitions.extend(older.copied().collect::<Vec<_>>());
+    pins.partitions = partitions;
+    pins.moves.extend(step.replicas.iter().map(|one| (one.partition, (one.from, one.to))));
+}
+
+/// Returns the nodes that may take over a partition's replica on `from` without crowding a zone.
+/// The leader's replica moves only if it is the only one, so that the leader stays where it is.
+fn replica_targets(
+    view: &View,
+    candidates: &Candidates,
+    targets: &Targets<'_>,
+    partition: &Partition,
+    from: DiskId,
+) -> Vec<DiskId> {
+    let replicas = &partition.replicas;
+    let is_leader = partition.leader == from;
+    if !replicas.contains(&from) || is_leader && replicas.len() > 1 {
+        return Vec::new();
+    }
+    let zone = |disk: &DiskId| view.nodes.get(disk).map(|node| node.zone.as_str());
+    let others: Vec<_> = replicas.iter().filter(|disk| **disk != from).map(zone).collect();
+    let crowding = |disk: &DiskId| others.iter().filter(|other| **other == zone(disk)).count();
+    let most = crowding(&from);
+    let fits = |to: &DiskId| {
+        let may_take = (targets.may_hold)(*to) && (!is_leader || (targets.may_lead)(*to));
+        may_take && !replicas.contains(to) && crowding(to) <= most
+    };
+    candidates.nodes().iter().map(|node| node.disk).filter(fits).collect()
+}

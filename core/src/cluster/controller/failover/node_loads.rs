@@ -1,0 +1,141 @@
+//! The bytes per second that each node leads or replicates, and the search for moves that even
+//! them out (rules B2 and B3).
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::cluster::metadata::Partition;
+use crate::cluster::placement::{Candidates, Move};
+use crate::ids::DiskId;
+use crate::time::Time;
+use crate::zoo::{Bug, planted};
+
+/// The level of a node that carries exactly the share of the load that its weight calls for.
+const FAIR: u64 = 10_000;
+/// The level above which a node starts to shed load, and the level at which it stops.
+const SHED_ABOVE: u64 = 11_000;
+const SHED_UNTIL: u64 = 10_500;
+/// The time for which a node must stay above `SHED_ABOVE` before it sheds load.
+const SHED_AFTER: Duration = Duration::from_secs(10);
+/// After a move, the target must be below the source's former level by this much, and by a tenth
+/// of what moved.
+const GAIN_MIN: u64 = 200;
+const GAIN_MIN_OF_MOVED: u64 = 10;
+
+/// A partition that may move, with its demand in bytes per second.
+pub(super) type Movable<'a> = (&'a Partition, u64);
+
+#[derive(Debug)]
+struct NodeLoad {
+    bytes: u64,
+    weight: u32,
+}
+
+/// One kind of load, on the nodes that accept partitions.
+#[derive(Debug)]
+pub(super) struct NodeLoads {
+    nodes: BTreeMap<DiskId, NodeLoad>,
+    bytes: u64,
+    weight: u64,
+}
+
+/// The hysteresis of one kind of load: each overloaded node, with the time at which it starts to
+/// shed load.
+#[derive(Debug, Default)]
+pub(super) struct Overloads(BTreeMap<DiskId, Time>);
+
+impl Overloads {
+    /// Updates the overloaded nodes, and returns those that shed load now.
+    pub(super) fn update(&mut self, loads: &NodeLoads, now: Time) -> BTreeSet<DiskId> {
+        let overloaded = loads.nodes.keys().filter_map(|&disk| {
+            let from = self.0.get(&disk).copied().unwrap_or(now + SHED_AFTER);
+            let limit = if from <= now { SHED_UNTIL } else { SHED_ABOVE };
+            (loads.level(disk) > limit).then_some((disk, from))
+        });
+        self.0 = overloaded.collect();
+        self.0.iter().filter(|(_, from)| **from <= now).map(|(disk, _)| *disk).collect()
+    }
+}
+
+impl NodeLoads {
+    /// Creates the candidates' loads, all zero.
+    pub(super) fn new(candidates: &Candidates) -> Self {
+        let nodes = candidates.nodes().iter();
+        let nodes: BTreeMap<_, _> =
+            nodes.map(|node| (node.disk, NodeLoad { bytes: 0, weight: node.weight })).collect();
+        let weight = nodes.values().map(|node| u64::from(node.weight)).sum();
+        Self { nodes, bytes: 0, weight }
+    }
+
+    /// Adds load to a node, unless it is not a candidate.
+    pub(super) fn add(&mut self, disk: DiskId, bytes: u64) {
+        if let Some(node) = self.nodes.get_mut(&disk) {
+            node.bytes += bytes;
+            self.bytes += bytes;
+        }
+    }
+
+    /// Plans up to `limit` moves away from `sources`, from the most loaded one first. `options`
+    /// returns the nodes to which a partition's load may move from a given node. Partitions that
+    /// get a move are removed from `movable`.
+    pub(super) fn shed(
+        &mut self,
+        mut sources: BTreeSet<DiskId>,
+        movable: &mut Vec<Movable<'_>>,
+        options: &dyn Fn(&Partition, DiskId) -> Vec<DiskId>,
+        limit: usize,
+    ) -> Vec<Move> {
+        let mut moves = Vec::new();
+        while moves.len() < limit
+            && let Some(from) = sources.iter().copied().max_by_key(|disk| self.level(*disk))
+        {
+            let is_overloaded = self.level(from) > SHED_UNTIL;
+            let best = is_overloaded.then(|| self.best_move(from, movable, options)).flatten();
+            let Some((at, to)) = best else {
+                sources.remove(&from);
+                continue;
+            };
+            let (partition, bytes) = movable.remove(at);
+            self.nodes.entry(from).and_modify(|node| node.bytes -= bytes);
+            self.nodes.entry(to).and_modify(|node| node.bytes += bytes);
+            moves.push(Move { partition: partition.id, from, to });
+        }
+        moves
+    }
+
+    /// Returns the index in `movable` and the target of the move that leaves the higher of its two
+    /// nodes lowest. Ties go to the less loaded target.
+    fn best_move(
+        &self,
+        from: DiskId,
+        movable: &[Movable<'_>],
+        options: &dyn Fn(&Partition, DiskId) -> Vec<DiskId>,
+    ) -> Option<(usize, DiskId)> {
+        let source = self.level(from);
+        let moves = movable.iter().enumerate().flat_map(|(at, &(partition, bytes))| {
+            let targets = options(partition, from).into_iter();
+            targets.filter(|to| self.nodes.contains_key(to)).filter_map(move |to| {
+                let (before, moved) = (self.level(to), self.level_of(to, bytes));
+                let is_gain = match planted(Bug::LoadMovesWithoutGain) {
+                    true => before < source,
+                    false => before + moved + GAIN_MIN.max(moved / GAIN_MIN_OF_MOVED) <= source,
+                };
+                let higher =
+                    (before + moved).max(source.saturating_sub(self.level_of(from, bytes)));
+                is_gain.then_some(((higher, before + moved, Reverse(at)), (at, to)))
+            })
+        });
+        moves.min().map(|(_, found)| found)
+    }
+
+    /// Returns a node's load relative to its share, on a scale where the share is `FAIR`.
+    fn level(&self, disk: DiskId) -> u64 {
+        self.level_of(disk, self.nodes[&disk].bytes)
+    }
+
+    fn level_of(&self, disk: DiskId, bytes: u64) -> u64 {
+        let share = u128::from(self.bytes) * u128::from(self.nodes[&disk].weight);
+        (u128::from(bytes) * u128::from(self.weight) * u128::from(FAIR) / share.max(1)) as u64
+    }
+}
