@@ -235,6 +235,8 @@ pub enum Bug {
     DirectoryFormatNotRaised,
     /// A leader that delegates a follower's catch-up counts the entries as stored on that follower.
     DelegatedEntriesCounted,
+    /// Load moves to any less loaded node, even if that node then carries more than the source did.
+    LoadMovesWithoutGain,
 }
 
 #[cfg(zoo)]

@@ -102,6 +102,9 @@ pub(super) struct RunArgs {
     /// Use short plans: 10s of dense faults, and three to five nodes in a cluster
     #[arg(long)]
     short: bool,
+    /// Send load reports to the controller, so that it balances by load; with --world cluster
+    #[arg(long)]
+    load: bool,
     /// Run only seeds whose plans meet these conditions, such as object-store or clock-jump
     #[arg(long, value_name = "CONDITION", value_delimiter = ',', value_parser = condition::parse)]
     with: Vec<String>,
@@ -125,12 +128,16 @@ impl RunArgs {
         Self {
             sweep,
             adaptive: false,
+        let (with, chaos, short, load) = (Vec::new(), None, false, false);
+        Self {
+            sweep,
             profile,
             world,
             scenario,
             nodes,
             chaos,
             short,
+            load,
             with,
             bug,
             is_measured: true,
@@ -195,6 +202,7 @@ impl RunArgs {
             nodes: nodes(kind),
             chaos,
             short: self.short,
+            load: self.load,
         };
         kinds.into_iter().map(spec).collect()
     }

@@ -45,6 +45,9 @@ pub(super) struct SeedOptions {
     /// Use short plans: 10s of dense faults, and three to five nodes in a cluster
     #[arg(long)]
     short: bool,
+    /// Send load reports to the controller, so that it balances by load; with --world cluster
+    #[arg(long)]
+    load: bool,
 }
 
 impl SeedOptions {
@@ -75,6 +78,15 @@ impl SeedOptions {
         let calm = self.profile == Profile::Calm;
         let Self { adaptive, nodes, chaos, short, .. } = *self;
         SeedSpec { seed, kind, adaptive, calm, nodes, chaos, short }
+        SeedSpec {
+            seed,
+            kind,
+            calm,
+            nodes: self.nodes,
+            chaos: self.chaos,
+            short: self.short,
+            load: self.load,
+        }
     }
 }
 

@@ -172,6 +172,7 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         &["few-nodes", "snapshots"],
     ),
     cluster(DelegatedEntriesCounted, "P4g", "InSyncHoldsCommitted", &["few-nodes", "adaptive"]),
+    cluster(LoadMovesWithoutGain, "B3", "LoadSettles", &["spare-nodes", "load"]),
 ];
 
 const fn node(
