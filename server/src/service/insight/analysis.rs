@@ -82,7 +82,10 @@ impl Analysis {
         thresholds: &Thresholds,
         settings: &InsightSettings,
     ) -> Option<Outcome> {
-        sample.time.0 -= sample.time.0 % 1_000;
+        // The second that was measured, as in the history. The median ignores a wrong clock.
+        let mut times: Vec<WallTime> = sample.nodes.values().map(|node| node.time).collect();
+        times.sort_unstable();
+        sample.time = times.get(times.len() / 2).copied().unwrap_or(sample.time);
         if !self.accepts(&sample, view) {
             return None;
         }

@@ -80,9 +80,9 @@ impl Service {
                 let (history, key) = (&histories[at], key(resource));
                 let mut points =
                     if resource.is_percent() { history.mean(&key) } else { history.sum(&key) };
-                // Some nodes may not have recorded the latest step yet, which would lower a sum.
+                // A step that is still in progress is not comparable with the others.
                 let step = SCALES[at].resolution.step().as_millis() as u64;
-                points.retain(|point| point.time.0 + step + 1_000 <= now.0);
+                points.retain(|point| point.time.0 + step <= now.0);
                 points
             });
             (*resource, points)
