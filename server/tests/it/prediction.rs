@@ -214,7 +214,8 @@ fn start_webhook() -> (String, Receiver<Value>) {
 fn read_body(stream: &TcpStream) -> Value {
     let mut reader = BufReader::new(stream);
     let head = (&mut reader).lines().map_while(Result::ok).take_while(|line| !line.is_empty());
-    let lengths = head.filter_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+    let lengths =
+        head.filter_map(|line| line.strip_prefix("content-length: ")?.parse::<usize>().ok());
     let mut body = vec![0; lengths.sum::<usize>()];
     reader.read_exact(&mut body).expect("read the body");
     serde_json::from_slice(&body).expect("the body is JSON")

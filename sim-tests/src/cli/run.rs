@@ -124,13 +124,10 @@ impl RunArgs {
         bug: BugArg,
     ) -> Self {
         let (profile, scenario) = (Profile::Swarm, None);
-        let (with, chaos, short) = (Vec::new(), None, false);
-        Self {
-            sweep,
-            adaptive: false,
         let (with, chaos, short, load) = (Vec::new(), None, false, false);
         Self {
             sweep,
+            adaptive: false,
             profile,
             world,
             scenario,

@@ -76,17 +76,8 @@ impl SeedOptions {
             WorldArg::Third => WorldKind::Third(self.scenario.unwrap_or_default()),
         };
         let calm = self.profile == Profile::Calm;
-        let Self { adaptive, nodes, chaos, short, .. } = *self;
-        SeedSpec { seed, kind, adaptive, calm, nodes, chaos, short }
-        SeedSpec {
-            seed,
-            kind,
-            calm,
-            nodes: self.nodes,
-            chaos: self.chaos,
-            short: self.short,
-            load: self.load,
-        }
+        let Self { adaptive, nodes, chaos, short, load, .. } = *self;
+        SeedSpec { seed, kind, adaptive, calm, nodes, chaos, short, load }
     }
 }
 

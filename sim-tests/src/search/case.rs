@@ -53,8 +53,16 @@ const CHAOS_MAX: Duration = Duration::from_millis(cluster::CHAOS_MS);
 impl SeedSpec {
     /// Selects a seed's full plan, with faults and default options.
     pub(crate) fn new(seed: u64, kind: WorldKind) -> Self {
-        Self { seed, kind, adaptive: false, calm: false, nodes: None, chaos: None, short: false }
-        Self { seed, kind, calm: false, nodes: None, chaos: None, short: false, load: false }
+        Self {
+            seed,
+            kind,
+            adaptive: false,
+            calm: false,
+            nodes: None,
+            chaos: None,
+            short: false,
+            load: false,
+        }
     }
 
     /// Checks that the options can be combined.
@@ -68,6 +76,7 @@ impl SeedSpec {
             }
             (WorldKind::Third(_), _) if self.adaptive => {
                 Err("--adaptive requires --world node or cluster".to_owned())
+            }
             (WorldKind::Third(_) | WorldKind::Node, _) if self.load => {
                 Err("--load requires --world cluster".to_owned())
             }
@@ -95,8 +104,7 @@ impl SeedSpec {
         if self.adaptive {
             return Self { adaptive: false, ..self }.case().into_adaptive();
         }
-        let Self { seed, kind, calm, nodes, chaos, short, .. } = self;
-        let Self { seed, kind, calm, nodes, chaos, short, load } = self;
+        let Self { seed, kind, calm, nodes, chaos, short, load, .. } = self;
         match kind {
             WorldKind::Node if short => TestCase::Node(NodePlan::short_of_seed(seed, calm)),
             WorldKind::Cluster if short => {
@@ -141,6 +149,7 @@ impl fmt::Display for SeedSpec {
         }
         if self.adaptive {
             f.write_str(" --adaptive")?;
+        }
         if self.load {
             f.write_str(" --load")?;
         }

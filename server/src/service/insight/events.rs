@@ -35,7 +35,7 @@ enum Event<'a> {
         state: &'static str,
         recommended_nodes: u32,
         #[serde(flatten)]
-        advice: Recommendation,
+        advice: &'a Recommendation,
     },
     Anomaly(&'a AnomalyReport),
 }
@@ -74,7 +74,7 @@ impl Announcer {
             AdviceChange::Cleared(advice) => ("cleared", advice),
         };
         tracing::info!(state, summary = advice.summary, reason = advice.reason, "advice changed");
-        let event = Event::Advice { state, recommended_nodes, advice: advice.into() };
+        let event = Event::Advice { state, recommended_nodes, advice: &advice.into() };
         for queue in self.webhook.iter().chain([&self.topic]) {
             self.enqueue(queue, &event);
         }

@@ -17,7 +17,7 @@ mod state;
 mod topic_counters;
 mod window;
 
-pub(crate) use merge::{ClusterHistory, HistoryQuery};
+pub(crate) use merge::HistoryQuery;
 pub(crate) use sample::{ClusterSample, NodeSample, PartitionSample};
 pub(super) use state::Monitor;
 use state::{blocking, lock};

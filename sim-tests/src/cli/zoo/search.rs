@@ -85,9 +85,9 @@ impl BugSearch<'_> {
             SearchWorld::Gossip | SearchWorld::Churn => return None,
         };
         let adaptive = self.bug.needs.contains(&"adaptive");
-        let case = SeedSpec { adaptive, short: self.short, ..SeedSpec::new(seed, kind) }.case();
         let load = self.bug.needs.contains(&LOAD_REPORTS);
-        let case = SeedSpec { short: self.short, load, ..SeedSpec::new(seed, kind) }.case();
+        let case =
+            SeedSpec { adaptive, short: self.short, load, ..SeedSpec::new(seed, kind) }.case();
         let has_all = match self.with.is_empty() {
             true => self.bug.needs.iter().all(|name| case.has(name)),
             false => self.with.iter().all(|name| case.has(name)),
