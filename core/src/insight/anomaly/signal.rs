@@ -75,7 +75,7 @@ impl Signal {
             return None;
         }
         // A short history understates the range, so the margin starts wider and shrinks.
-        let margin = margin.max(self.window.isqrt() as f64 * warm_up as f64 / learned as f64);
+        let margin = margin.max((self.window as f64).sqrt() * warm_up as f64 / learned as f64);
         let (low, high) = self.envelope.bounds();
         let range = (high - low).max(RANGE_MIN * sample.abs()).max(f64::MIN_POSITIVE);
         let excess = (value - high).max(low - value) / range;

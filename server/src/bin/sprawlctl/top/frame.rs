@@ -89,14 +89,14 @@ fn items(list: &Value) -> &[Value] {
 
 fn summary(metrics: &Value) -> Vec<Line> {
     let cluster = &metrics["cluster"];
-    let [published, delivered, acknowledged, backlog] =
+    let [published, delivered, acked, backlog] =
         ["message_rate", "delivery_rate", "ack_rate", "backlog"].map(|it| amount(&cluster[it]));
     let [cpu, memory, disk] = ["cpu", "memory", "disk"].map(|it| percent(&cluster[it]));
     let (time, bytes) = (plain(&metrics["time"]), byte_rate(&cluster["byte_rate"]));
     let mut lines = vec![
         Line::new(&format!("{time}  cpu {cpu}  memory {memory}  disk {disk}")),
         Line::new(&format!(
-            "in {published}/s ({bytes})  out {delivered}/s  acked {acknowledged}/s  backlog {backlog}"
+            "in {published}/s ({bytes})  out {delivered}/s  acked {acked}/s  backlog {backlog}"
         )),
     ];
     lines.extend(chart(items(&metrics["history"]["series"]["message_rate"])));
