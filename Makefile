@@ -3,13 +3,14 @@
 # make test      runs the fast tier, as CI does; one area: make test AREA=core/replication
 # make test-all  runs the fast tier and the long suites
 # make lint      checks formatting and lints
+# make console   rebuilds the web console into console/dist; needs Node.js
 # make openapi   checks a node against its own /openapi.json, with schemathesis
 # make fuzz      looks for bytes that break a parser, FUZZ_SECONDS (60) for each
 #
 # Each target first installs what the build needs (.ci/need). The variables at the top of .ci/test
 # and .ci/test-all can be set on the command line: make test CLUSTER_SEEDS=1000
 
-.PHONY: help run release test test-all lint openapi fuzz
+.PHONY: help run release test test-all lint console openapi fuzz
 .DEFAULT_GOAL := help
 
 help:
@@ -30,7 +31,7 @@ ifdef AREA
 	@.ci/need cargo-nextest
 	@.ci/area '$(AREA)'
 else
-	@.ci/need cargo-nextest curl python-schemathesis
+	@.ci/need cargo-nextest curl python-schemathesis nodejs chromium
 	@.ci/test
 endif
 
@@ -38,8 +39,12 @@ test-all: test
 	@.ci/test-all
 
 lint:
-	@.ci/need shellcheck python-ruff
+	@.ci/need shellcheck python-ruff nodejs
 	@.ci/lint
+
+console:
+	@.ci/need nodejs
+	@.ci/console build
 
 openapi:
 	@.ci/need curl python-schemathesis

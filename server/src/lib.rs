@@ -10,6 +10,7 @@ pub mod api;
 mod compat;
 #[cfg(not(madsim))]
 pub mod config;
+mod console;
 pub mod duration;
 pub mod host;
 pub mod message;

@@ -27,6 +27,7 @@ mod cluster;
 mod codec;
 #[cfg(not(madsim))]
 mod compress;
+mod console;
 mod cors;
 mod messages;
 mod monitoring;
@@ -77,6 +78,7 @@ fn connection(extensions: &Extensions) -> &ConnectionPermit {
 pub(crate) fn router(state: Arc<ApiState>, origins: AllowedOrigins) -> Router {
     let router = health_routes()
         .route("/", get(openapi::index::index))
+        .route("/console/{file}", get(console::console_file))
         .route("/publish", post(messages::publish::publish))
         .route("/publish/batch", post(messages::batch::publish_batch))
         .route("/subscribe", post(subscriptions::subscribe::subscribe))

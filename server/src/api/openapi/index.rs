@@ -1,14 +1,15 @@
-//! GET /: lists the endpoints.
+//! GET /: lists the endpoints, or serves the web console to a browser.
 
-use axum::http::StatusCode;
+use axum::http::header::VARY;
+use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::Response;
 use serde::Serialize;
 use utoipa::ToSchema;
 use utoipa::openapi::path::{Operation, PathItem};
 
-use crate::VERSION;
 use crate::api::codec::query::NoQuery;
 use crate::api::{json, openapi};
+use crate::{VERSION, console};
 
 /// An overview of the API.
 #[derive(Serialize, ToSchema)]
@@ -35,11 +36,24 @@ struct Endpoint {
 }
 
 /// Lists the endpoints.
+///
+/// A client that prefers `text/html`, such as a browser, gets the web console instead.
 #[utoipa::path(
     get, path = "/", tag = "status",
-    responses((status = 200, description = "The endpoints", body = Index))
+    responses(
+        (status = 200, description = "The endpoints, or the console",
+            content((Index = "application/json"), (String = "text/html"))),
+        (status = 304, description = "The console matches `If-None-Match`"),
+    )
 )]
-pub(crate) async fn index(_: NoQuery) -> Response {
+pub(crate) async fn index(_: NoQuery, headers: HeaderMap) -> Response {
+    let wants_console = console::prefers_html(&headers);
+    let mut response = if wants_console { console::page().respond(&headers) } else { endpoints() };
+    response.headers_mut().append(VARY, HeaderValue::from_static("accept"));
+    response
+}
+
+fn endpoints() -> Response {
     let document = openapi::document();
     let endpoints = document.paths.paths.iter().flat_map(|(path, item)| {
         operations(item).map(|(method, operation)| Endpoint {

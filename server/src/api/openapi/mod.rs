@@ -14,6 +14,7 @@ use utoipa::{Modify, OpenApi};
 
 use super::cluster::{admin, dht, membership, status};
 use super::codec::query::NoQuery;
+use super::console;
 use super::messages::{batch, dead_letters, fetch, publish};
 use super::monitoring::{health, metrics};
 use super::store::{archives, tiers};
@@ -36,6 +37,7 @@ const PROBLEM: &str = "ProblemDocument";
     ),
     paths(
         index::index,
+        console::console_file,
         publish::publish,
         publish::publish_raw,
         batch::publish_batch,

@@ -1,0 +1,131 @@
+// The fields of the broker's responses that the console uses. /openapi.json describes them.
+
+export interface ClusterNode {
+  node_id: string;
+  disk_id: string;
+  address: string;
+  http_address: string;
+  zone: string;
+  state: string;
+  down_since: string | null;
+  leaving: string | null;
+  role: string;
+  partitions: number;
+  leads: number;
+}
+
+export interface Cluster {
+  node_id: string;
+  leader: string | null;
+  nodes: ClusterNode[];
+  partitions: {
+    count: number;
+    leaderless: number;
+    leaderless_partitions: string[];
+    lost: number;
+    lost_partitions: string[];
+    under_replicated: number;
+    under_replicated_partitions: string[];
+  };
+}
+
+export interface Health {
+  status: string;
+  version: string;
+  findings: { status: string; subject: string; detail: string }[];
+}
+
+export interface TopicSummary {
+  name: string;
+  message_count: number | null;
+  subscriber_count: number;
+  nodes: string[];
+  storage_tier: string;
+  partitions: number;
+}
+
+export interface TopicList {
+  topics: TopicSummary[];
+}
+
+export interface TopicConfig {
+  partitions: number;
+  replication: number;
+  min_in_sync: number | null;
+  durability: string;
+  retention: number | null;
+  retention_bytes: number | null;
+  ttl: number | null;
+  max_message_bytes: number | null;
+  dead_letter_topic: string | null;
+  compaction: boolean;
+  tier: string | null;
+  warnings?: string[];
+}
+
+export interface Partition {
+  partition: number;
+  id: number;
+  leader: string | null;
+  replicas: string[];
+  in_sync: string[];
+  frozen: boolean;
+  serving: boolean;
+  start_offset: number | null;
+  end_offset: number | null;
+  message_count: number | null;
+  bytes: number | null;
+  damaged: string | null;
+}
+
+export interface Topic {
+  name: string;
+  config: TopicConfig;
+  replication_in_effect: number;
+  message_count: number | null;
+  subscribers: string[];
+  storage_tier: string;
+  partitions: Partition[];
+}
+
+export interface Subscription {
+  id: string;
+  topics: string[];
+  from: string;
+  ack_wait: number;
+  max_deliver: number;
+  backoff: number[];
+  expires: number | null;
+  filter?: object | null;
+  matched: string[];
+  pending: number | null;
+  in_flight: number | null;
+}
+
+export interface SubscriptionList {
+  subscriptions: Subscription[];
+}
+
+export interface Message {
+  id: string;
+  partition: number;
+  offset: number;
+  key: string | null;
+  payload?: string;
+  payload_base64?: string;
+  content_type: string | null;
+  headers: Record<string, string>;
+  timestamp: string;
+  expires_at?: string;
+  deliver_at?: string;
+  priority?: number;
+  producer?: string;
+  sequence?: number;
+}
+
+export interface Fetched {
+  messages: Message[];
+  next_offset: number;
+  start_offset: number;
+  end_offset: number;
+}

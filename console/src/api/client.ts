@@ -1,0 +1,65 @@
+// Requests to the node that served the page. Paths are relative, so a proxy may add a prefix.
+
+const TIMEOUT_MS = 30_000;
+
+/** A failed request. `status` is 0 if the node did not respond. */
+export class ApiError extends Error {
+  constructor(
+    readonly status: number,
+    message: string,
+  ) {
+    super(message);
+  }
+}
+
+export function toError(thrown: unknown): ApiError {
+  if (thrown instanceof ApiError) return thrown;
+  return new ApiError(0, thrown instanceof Error ? thrown.message : String(thrown));
+}
+
+/** A template tag that percent-encodes each value. */
+export function path(parts: TemplateStringsArray, ...values: (string | number)[]): string {
+  return String.raw({ raw: parts }, ...values.map((value) => encodeURIComponent(value)));
+}
+
+export type Params = Record<string, string | number | undefined>;
+
+/** Builds a query string, without empty parameters. */
+export function query(params: Params): string {
+  const given = Object.entries(params).filter(([, value]) => value !== undefined && value !== "");
+  const text = given.map(([name, value]) => path`${name}=${value ?? ""}`).join("&");
+  return text && `?${text}`;
+}
+
+export function get<T>(url: string, signal?: AbortSignal): Promise<T> {
+  return send<T>("GET", url, undefined, signal);
+}
+
+export async function send<T>(
+  method: string,
+  url: string,
+  body?: object,
+  signal?: AbortSignal,
+): Promise<T> {
+  const timeout = AbortSignal.timeout(TIMEOUT_MS);
+  let response: Response;
+  try {
+    response = await fetch(url, {
+      method,
+      headers: { accept: "application/json", ...(body && { "content-type": "application/json" }) },
+      body: body && JSON.stringify(body),
+      signal: signal ? AbortSignal.any([signal, timeout]) : timeout,
+      cache: "no-store",
+    });
+  } catch {
+    const outcome = method === "GET" ? "" : " The change may or may not have been applied.";
+    throw new ApiError(0, `The node did not respond.${outcome}`);
+  }
+  const json = (await response.json().catch(() => null)) as { detail?: string } | null;
+  // An unhealthy node answers /health with 503 and its findings, which is not a problem document.
+  if (json && (response.ok || (url === "health" && "findings" in json))) return json as T;
+  throw new ApiError(
+    response.status,
+    json?.detail ?? `Unexpected response (HTTP ${response.status}).`,
+  );
+}

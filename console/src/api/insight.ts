@@ -1,0 +1,132 @@
+// The responses of /health/metrics and /ai/*. A value that a node does not know is null.
+
+export type Value = number | null;
+
+export interface Coverage {
+  partial?: boolean;
+  missing_nodes?: string[];
+}
+
+export type Metric =
+  | "message_rate"
+  | "byte_rate"
+  | "delivery_rate"
+  | "ack_rate"
+  | "backlog"
+  | "cpu"
+  | "memory"
+  | "disk"
+  | "network";
+
+export interface NodeMetrics extends Partial<Record<Metric, Value>> {
+  node: string;
+  connections: Value;
+  cpu_cores: Value[];
+  memory_total_bytes: Value;
+  memory_used_bytes: Value;
+  disks: {
+    mount: string;
+    total_bytes: Value;
+    available_bytes: Value;
+    read_byte_rate: Value;
+    write_byte_rate: Value;
+  }[];
+  interfaces: {
+    name: string;
+    received_byte_rate: Value;
+    sent_byte_rate: Value;
+    errors: Value;
+    drops: Value;
+  }[];
+  peers: {
+    node: string;
+    sent_byte_rate: Value;
+    received_byte_rate: Value;
+    latency_ms: Value;
+    congested: boolean | null;
+  }[];
+}
+
+export interface TopicMetrics {
+  topic: string;
+  message_rate: Value;
+  byte_rate: Value;
+  delivery_rate: Value;
+  partitions: { partition: number; message_rate: Value; byte_rate: Value }[];
+}
+
+export interface History {
+  start: string | null;
+  step_seconds: number;
+  series: Partial<Record<Metric, Value[]>>;
+}
+
+export interface Metrics extends Coverage {
+  cluster: Record<Metric, Value>;
+  nodes: NodeMetrics[];
+  topics: TopicMetrics[];
+  subscriptions: { subscription: string; delivery_rate: Value; ack_rate: Value; backlog: Value }[];
+  history: History;
+}
+
+export interface Prediction extends Coverage {
+  status: "learning" | "ready";
+  value?: Value;
+  lower?: Value;
+  upper?: Value;
+  peak?: Value;
+  confidence?: Value;
+  model?: string | null;
+  period_seconds?: Value;
+  points?: { time: string; value: number; lower: number; upper: number }[];
+}
+
+export interface ModelStatus extends Coverage {
+  models: {
+    resource: string;
+    status: string;
+    samples: number;
+    step_seconds: number;
+    period_seconds: Value;
+    coverage: Value;
+    members: { name: string; weight: number }[];
+  }[];
+}
+
+export interface Anomaly {
+  id: string | number;
+  time: string;
+  resource: string;
+  node: string | null;
+  topic: string | null;
+  kind: string;
+  explanation: string;
+}
+
+export interface Anomalies extends Coverage {
+  anomalies: Anomaly[];
+}
+
+export interface Recommendation {
+  id: string | number;
+  action: string;
+  node: string | null;
+  topic: string | null;
+  summary: string;
+  reason: string;
+  confidence: number;
+  monthly_cost_change: Value;
+  since: string;
+}
+
+export interface Recommendations extends Coverage {
+  recommendations: Recommendation[];
+  recommended_nodes: Value;
+  current_nodes: Value;
+}
+
+/** The configured thresholds are top-level fields, with the names that `sources` lists. */
+export interface Thresholds extends Record<string, unknown> {
+  effective: Record<string, number | boolean>;
+  sources: Record<string, string>;
+}

@@ -1,0 +1,59 @@
+import { useId, useState } from "preact/hooks";
+
+interface Props {
+  name: string;
+  label: string;
+  initial?: string;
+  hint?: string;
+  placeholder?: string;
+  isRequired?: boolean;
+  /** Makes the field a list of choices. */
+  options?: [value: string, label: string][];
+  /** Makes the field a text area. */
+  rows?: number;
+}
+
+export function Field({
+  name,
+  label,
+  initial = "",
+  hint,
+  placeholder,
+  isRequired,
+  options,
+  rows,
+}: Props) {
+  const id = useId();
+  const [value, setValue] = useState(initial);
+  const shared = {
+    id,
+    name,
+    value,
+    required: isRequired,
+    "aria-describedby": hint && `${id}-hint`,
+    onInput: (event: { currentTarget: { value: string } }) => setValue(event.currentTarget.value),
+  };
+  return (
+    <div class="field">
+      <label for={id}>{label}</label>
+      {options ? (
+        <select {...shared}>
+          {options.map(([option, text]) => (
+            <option key={option} value={option}>
+              {text}
+            </option>
+          ))}
+        </select>
+      ) : rows ? (
+        <textarea {...shared} rows={rows} placeholder={placeholder} spellcheck={false} />
+      ) : (
+        <input {...shared} placeholder={placeholder} autocomplete="off" spellcheck={false} />
+      )}
+      {hint && (
+        <small id={`${id}-hint`} class="muted">
+          {hint}
+        </small>
+      )}
+    </div>
+  );
+}

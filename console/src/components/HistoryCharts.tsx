@@ -1,0 +1,35 @@
+import type { Metric, Metrics } from "../api/insight";
+import { METRICS } from "../lib/format";
+import { timesOf } from "../lib/metrics";
+import type { Polled } from "../lib/poll";
+import { Card } from "./Card";
+import { Chart } from "./Chart";
+import { Loaded } from "./States";
+
+/** Chart titles, and the metrics of each chart. The metrics of a chart have the same unit. */
+type Charts = Record<string, [Metric, ...Metric[]]>;
+
+export function HistoryCharts({ from, charts }: { from: Polled<Metrics>; charts: Charts }) {
+  return (
+    <Loaded from={from} what="metrics">
+      {({ history }) => (
+        <div class="grid">
+          {Object.entries(charts).map(([title, metrics]) => (
+            <Card key={title} title={title}>
+              <Chart
+                label={title}
+                times={timesOf(history)}
+                format={METRICS[metrics[0]].format}
+                lines={metrics.map((metric, index) => ({
+                  label: METRICS[metric].label,
+                  values: history.series[metric] ?? [],
+                  color: index + 1,
+                }))}
+              />
+            </Card>
+          ))}
+        </div>
+      )}
+    </Loaded>
+  );
+}

@@ -1,0 +1,25 @@
+const PATHS = {
+  overview: "M3 12h4l3-8 4 16 3-8h4",
+  topology: "M9 3h6v6H9zM2 15h6v6H2zM16 15h6v6h-6zM12 9v3M5 15v-3h14v3",
+  topics: "M12 3l9 5-9 5-9-5zM3 12.5l9 5 9-5M3 17l9 5 9-5",
+  subscriptions: "M4 11a9 9 0 0 1 9 9M4 4a16 16 0 0 1 16 16M4 19h1v1H4z",
+  messages: "M3 5h18v14H3zM3 7l9 6 9-6",
+  "dead-letters": "M3 4h18v4H3zM5 8v12h14V8M10 12l4 4M14 12l-4 4",
+  forecasts: "M3 17l6-6 4 4 8-8M15 7h6v6",
+  anomalies: "M12 3l10 18H2zM12 10v5M12 18v.1",
+  advice: "M9 18h6M10 21h4M9 15c0-2-3-3-3-6a6 6 0 0 1 12 0c0 3-3 4-3 6z",
+  thresholds: "M4 7h16M4 17h16M9 4v6M15 14v6",
+  search: "M4 11a7 7 0 1 0 14 0 7 7 0 1 0-14 0M16 16l5 5",
+  theme: "M20 14a8.5 8.5 0 1 1-10-10 7 7 0 0 0 10 10z",
+  keyboard: "M2 6h20v12H2zM7 14h10M6 10h.1M10 10h.1M14 10h.1M18 10h.1",
+};
+
+export type IconName = keyof typeof PATHS;
+
+export function Icon({ name }: { name: IconName }) {
+  return (
+    <svg class="icon" viewBox="0 0 24 24" aria-hidden="true">
+      <path d={PATHS[name]} />
+    </svg>
+  );
+}

@@ -1,0 +1,33 @@
+import type { ComponentChildren } from "preact";
+import { useEffect } from "preact/hooks";
+
+interface Props {
+  title: string;
+  about?: ComponentChildren;
+  parent?: { label: string; href: string };
+  actions?: ComponentChildren;
+  children: ComponentChildren;
+}
+
+export function Page({ title, about, parent, actions, children }: Props) {
+  useEffect(() => {
+    document.title = `${title} · Sprawl`;
+  }, [title]);
+  return (
+    <>
+      <header class="page-head">
+        <div>
+          {parent && (
+            <a class="crumb" href={parent.href}>
+              ‹ {parent.label}
+            </a>
+          )}
+          <h1>{title}</h1>
+          {about && <p class="muted">{about}</p>}
+        </div>
+        <div class="row">{actions}</div>
+      </header>
+      {children}
+    </>
+  );
+}

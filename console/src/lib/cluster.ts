@@ -1,0 +1,34 @@
+import type { Cluster, ClusterNode } from "../api/broker";
+import type { Tone } from "../components/Badge";
+import type { Polled } from "./poll";
+import { Store } from "./store";
+
+/** The cluster's status. The shell polls it for all pages. */
+export const cluster = new Store<Polled<Cluster>>({});
+
+export function isUp(node: ClusterNode): boolean {
+  return node.state === "healthy" && node.down_since === null;
+}
+
+export function nodeState(node: ClusterNode): { label: string; tone: Tone } {
+  if (node.down_since !== null || node.state === "failed") return { label: "Down", tone: "bad" };
+  if (node.leaving !== null) return { label: "Leaving", tone: "warn" };
+  if (node.state === "healthy") return { label: "Healthy", tone: "good" };
+  if (node.state === "left") return { label: "Stopped", tone: "warn" };
+  return { label: node.state === "suspect" ? "Suspect" : "Unknown", tone: "warn" };
+}
+
+export function clusterState({ leader, nodes, partitions }: Cluster): {
+  label: string;
+  tone: Tone;
+} {
+  if (leader === null) return { label: "No controller", tone: "bad" };
+  if (partitions.leaderless + partitions.lost > 0)
+    return { label: "Partitions offline", tone: "bad" };
+  if (partitions.under_replicated > 0 || !nodes.every(isUp))
+    return { label: "Degraded", tone: "warn" };
+  return { label: "Healthy", tone: "good" };
+}
+
+/** Orders names as people do: `n2` before `n10`. */
+export const byName = new Intl.Collator("en", { numeric: true }).compare;

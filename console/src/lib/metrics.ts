@@ -1,0 +1,39 @@
+import { type Params, query } from "../api/client";
+import type { History, Metrics } from "../api/insight";
+import { type Polled, usePoll } from "./poll";
+import { route } from "./route";
+
+/** The number of busiest topics and subscriptions for which lists show rates. */
+export const RATES_MAX = 100;
+
+export const RANGES = [
+  { since: "5m", resolution: "1s", intervalMs: 1000 },
+  { since: "15m", resolution: "1s", intervalMs: 2000 },
+  { since: "6h", resolution: "1m", intervalMs: 5000 },
+  { since: "24h", resolution: "1m", intervalMs: 5000 },
+  { since: "7d", resolution: "1h", intervalMs: 5000 },
+] as const;
+
+export function useRange(): (typeof RANGES)[number] {
+  const { range } = route.use().params;
+  return RANGES.find(({ since }) => since === range) ?? RANGES[0];
+}
+
+/** Polls current rates, and the history for the selected time range. */
+export function useHistory(scope: Params): Polled<Metrics> {
+  const { since, resolution, intervalMs } = useRange();
+  return usePoll(`health/metrics${query({ since, resolution, ...scope })}`, intervalMs);
+}
+
+/** Polls current rates, with next to no history. */
+export function useRates(scope: Params = {}): Polled<Metrics> {
+  return usePoll(`health/metrics${query({ since: "5s", limit: RATES_MAX, ...scope })}`, 3000);
+}
+
+/** Returns the Unix time in seconds of each point of a history. */
+export function timesOf({ start, step_seconds, series }: History): number[] {
+  if (start === null) return [];
+  const first = Date.parse(start) / 1000;
+  const length = Math.max(0, ...Object.values(series).map((values) => values.length));
+  return Array.from({ length }, (_, index) => first + index * step_seconds);
+}

@@ -1,0 +1,61 @@
+import { useEffect, useState } from "preact/hooks";
+import { type ApiError, get, toError } from "../api/client";
+
+/** A slow endpoint is polled less often: the pause is at least this many times its latency. */
+const PAUSE_PER_LATENCY = 5;
+const PAUSE_MAX_MS = 30_000;
+const REFRESH = "sprawl:refresh";
+
+/** The latest response of an endpoint. After a failure, `data` is the last good response. */
+export interface Polled<T> {
+  data?: T;
+  error?: ApiError;
+}
+
+/** Reloads everything on the page now, such as after a change. */
+export function refreshAll(): void {
+  dispatchEvent(new Event(REFRESH));
+}
+
+/** Polls `url` while the tab is visible, with one request at a time. */
+export function usePoll<T>(url: string, intervalMs: number): Polled<T> {
+  const [state, setState] = useState<Polled<T> & { url?: string }>({});
+  useEffect(() => {
+    let timer: number | undefined;
+    let current: AbortController | undefined;
+    const stop = () => {
+      clearTimeout(timer);
+      current?.abort();
+    };
+    const load = async () => {
+      const { signal } = (current = new AbortController());
+      const began = performance.now();
+      const result: Polled<T> = await get<T>(url, signal).then(
+        (data) => ({ data }),
+        (thrown: unknown) => ({ error: toError(thrown) }),
+      );
+      if (signal.aborted) return;
+      const isGone = result.error?.status === 404;
+      setState((old) => ({
+        url,
+        data: old.url === url && !isGone ? old.data : undefined,
+        ...result,
+      }));
+      const pause = Math.min((performance.now() - began) * PAUSE_PER_LATENCY, PAUSE_MAX_MS);
+      timer = window.setTimeout(restart, Math.max(intervalMs, pause));
+    };
+    const restart = () => {
+      stop();
+      if (!document.hidden) void load();
+    };
+    void load();
+    addEventListener(REFRESH, restart);
+    document.addEventListener("visibilitychange", restart);
+    return () => {
+      stop();
+      removeEventListener(REFRESH, restart);
+      document.removeEventListener("visibilitychange", restart);
+    };
+  }, [url, intervalMs]);
+  return state.url === url ? state : {};
+}

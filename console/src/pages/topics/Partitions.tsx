@@ -1,0 +1,79 @@
+import type { Partition, Topic } from "../../api/broker";
+import { Badge } from "../../components/Badge";
+import { Card } from "../../components/Card";
+import { numberColumn, Table } from "../../components/Table";
+import { byteRate, bytes, UNKNOWN } from "../../lib/format";
+import { useRates } from "../../lib/metrics";
+import { href } from "../../lib/route";
+
+function State({ partition }: { partition: Partition }) {
+  if (partition.damaged !== null)
+    return (
+      <>
+        <Badge tone="bad">Damaged</Badge> {partition.damaged}
+      </>
+    );
+  if (partition.leader === null) return <Badge tone="bad">No leader</Badge>;
+  if (!partition.serving) return <Badge tone="bad">Unavailable</Badge>;
+  if (partition.frozen) return <Badge tone="bad">Commits blocked</Badge>;
+  const isInSync = partition.replicas.every((node) => partition.in_sync.includes(node));
+  return isInSync ? (
+    <Badge tone="good">In sync</Badge>
+  ) : (
+    <Badge tone="warn">Under-replicated</Badge>
+  );
+}
+
+export function Partitions({ topic }: { topic: Topic }) {
+  const metrics = useRates({ topic: topic.name }).data?.topics.find(
+    (one) => one.topic === topic.name,
+  );
+  const rates = new Map(metrics?.partitions.map((one) => [one.partition, one.byte_rate]));
+  return (
+    <Card>
+      <Table<Partition>
+        label="partitions"
+        rows={topic.partitions}
+        id={(row) => row.id}
+        empty={null}
+        sortBy="Partition"
+        columns={[
+          {
+            title: "Partition",
+            value: (row) => row.partition,
+            cell: ({ partition }) => (
+              <a href={href("topics", topic.name, { partition })}>Partition {partition}</a>
+            ),
+          },
+          { title: "State", cell: (row) => <State partition={row} /> },
+          {
+            title: "Leader",
+            value: (row) => row.leader ?? "",
+            cell: ({ leader }) =>
+              leader ? <a href={href("topology", leader)}>{leader}</a> : UNKNOWN,
+          },
+          {
+            title: "Replicas",
+            cell: ({ replicas, in_sync }) => (
+              <span class="links">
+                {replicas.map((node) =>
+                  in_sync.includes(node) ? (
+                    <Badge key={node}>{node}</Badge>
+                  ) : (
+                    <Badge key={node} tone="warn">
+                      {node} (out of sync)
+                    </Badge>
+                  ),
+                )}
+              </span>
+            ),
+          },
+          numberColumn("Start offset", (row) => row.start_offset),
+          numberColumn("End offset", (row) => row.end_offset),
+          numberColumn("Size", (row) => row.bytes, bytes),
+          numberColumn("Published", (row) => rates.get(row.partition), byteRate),
+        ]}
+      />
+    </Card>
+  );
+}

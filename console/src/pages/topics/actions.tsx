@@ -1,0 +1,181 @@
+import type { Topic, TopicConfig } from "../../api/broker";
+import { get, path, send, toError } from "../../api/client";
+import { openDialog } from "../../components/Dialog";
+import { Field } from "../../components/Field";
+import { Form, type Read } from "../../components/Form";
+import { edited, scalar } from "../../lib/fields";
+import { duration, plural } from "../../lib/format";
+import { href, navigate } from "../../lib/route";
+import { reloadMessages } from "../../messages/changes";
+
+const DURABILITY: [string, string][] = [
+  ["fsync", "Synced on all in-sync replicas"],
+  ["replicated", "Received by all in-sync replicas"],
+  ["leader", "Received by the leader"],
+];
+
+function report(sentence: string, { warnings = [] }: TopicConfig): string {
+  return [sentence, ...warnings].join(" ");
+}
+
+async function exists(name: string): Promise<boolean> {
+  try {
+    await get(path`topics/${name}`);
+    return true;
+  } catch (thrown) {
+    if (toError(thrown).status === 404) return false;
+    throw thrown;
+  }
+}
+
+export function openCreateTopic(): void {
+  const action = async (read: Read) => {
+    const name = read("name").trim();
+    // PUT would replace the settings of an existing topic.
+    if (await exists(name)) throw new Error(`Topic ${name} already exists.`);
+    const config = await send<TopicConfig>("PUT", path`topics/${name}`, {
+      partitions: scalar(read("partitions")),
+      replication: scalar(read("replication")),
+      retention: scalar(read("retention")),
+      durability: read("durability"),
+    });
+    navigate(href("topics", name));
+    return report(`Created topic ${name}.`, config);
+  };
+  openDialog(
+    "Create a topic",
+    <Form submit="Create" action={action}>
+      <Field name="name" label="Name" placeholder="orders.paid" isRequired />
+      <div class="fields">
+        <Field
+          name="partitions"
+          label="Partitions"
+          initial="1"
+          hint="Cannot be changed later."
+          isRequired
+        />
+        <Field name="replication" label="Replication factor" initial="3" isRequired />
+        <Field
+          name="retention"
+          label="Retention"
+          initial="7d"
+          placeholder="Forever"
+          hint="Such as 12h or 30d."
+        />
+        <Field name="durability" label="Acknowledge when" initial="fsync" options={DURABILITY} />
+      </div>
+    </Form>,
+  );
+}
+
+export function openEditTopic({ name, config }: Topic): void {
+  const initial = {
+    replication: String(config.replication),
+    min_in_sync: String(config.min_in_sync ?? ""),
+    durability: config.durability,
+    tier: config.tier ?? "",
+    retention: config.retention === null ? "" : duration(config.retention),
+    retention_bytes: String(config.retention_bytes ?? ""),
+    ttl: config.ttl === null ? "" : duration(config.ttl),
+    max_message_bytes: String(config.max_message_bytes ?? ""),
+    dead_letter_topic: config.dead_letter_topic ?? "",
+    compaction: String(config.compaction),
+  };
+  const field = (key: keyof typeof initial) => ({ name: key, initial: initial[key] });
+  const action = async (read: Read) => {
+    const changes = edited(initial, read);
+    // A topic name is text, even if it looks like a number.
+    if ("dead_letter_topic" in changes)
+      changes.dead_letter_topic = read("dead_letter_topic").trim() || null;
+    return report(
+      `Saved the settings of ${name}.`,
+      await send("PATCH", path`topics/${name}`, changes),
+    );
+  };
+  openDialog(
+    `Configure ${name}`,
+    <Form submit="Save" action={action}>
+      <div class="fields">
+        <Field {...field("replication")} label="Replication factor" isRequired />
+        <Field
+          {...field("min_in_sync")}
+          label="Minimum in-sync replicas"
+          placeholder="Half, rounded up"
+        />
+        <Field
+          {...field("retention")}
+          label="Retention"
+          placeholder="Forever"
+          hint="Older messages are deleted."
+        />
+        <Field
+          {...field("retention_bytes")}
+          label="Size limit per partition"
+          placeholder="None"
+          hint="Such as 10GiB."
+        />
+        <Field {...field("ttl")} label="Default time to live" placeholder="None" />
+        <Field
+          {...field("max_message_bytes")}
+          label="Maximum message size"
+          placeholder="The node's limit"
+        />
+        <Field {...field("durability")} label="Acknowledge when" options={DURABILITY} />
+        <Field
+          {...field("tier")}
+          label="Storage tier"
+          options={[
+            ["", "Automatic"],
+            ["memory", "Memory"],
+            ["disk", "Disk"],
+            ["cloud", "Object store"],
+          ]}
+        />
+        <Field
+          {...field("dead_letter_topic")}
+          label="Dead-letter topic"
+          placeholder={`_dead.${name}`}
+        />
+        <Field
+          {...field("compaction")}
+          label="Compaction"
+          options={[
+            ["false", "Off"],
+            ["true", "Keep the newest message per key"],
+          ]}
+        />
+      </div>
+    </Form>,
+  );
+}
+
+export function openPurge(name: string): void {
+  const action = async () => {
+    await send("DELETE", path`topics/${name}/messages`);
+    reloadMessages();
+    return `Purged ${name}.`;
+  };
+  openDialog(
+    `Purge ${name}`,
+    <Form submit="Purge" action={action} confirm={name} isDangerous>
+      <p>Permanently deletes all messages of the topic. Its settings and subscriptions stay.</p>
+    </Form>,
+  );
+}
+
+export function openDeleteTopic({ name, subscribers }: Topic): void {
+  const action = async () => {
+    await send("DELETE", path`topics/${name}`);
+    navigate(href("topics"));
+    return `Deleted topic ${name}.`;
+  };
+  openDialog(
+    `Delete ${name}`,
+    <Form submit="Delete" action={action} confirm={name} isDangerous>
+      <p>
+        Permanently deletes the topic and all its messages. It has{" "}
+        {plural(subscribers.length, "subscription")}.
+      </p>
+    </Form>,
+  );
+}

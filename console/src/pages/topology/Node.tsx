@@ -1,0 +1,147 @@
+import type { ClusterNode } from "../../api/broker";
+import type { NodeMetrics } from "../../api/insight";
+import { Badge } from "../../components/Badge";
+import { Card } from "../../components/Card";
+import { HistoryCharts } from "../../components/HistoryCharts";
+import { Meter } from "../../components/Meter";
+import { Page } from "../../components/Page";
+import { RangePicker } from "../../components/RangePicker";
+import { Empty, Loaded, PartialNotice } from "../../components/States";
+import { Stats } from "../../components/Stats";
+import { numberColumn, Table } from "../../components/Table";
+import { cluster, nodeState } from "../../lib/cluster";
+import { byteRate, bytes, count, dateTime, millis, words } from "../../lib/format";
+import { useHistory } from "../../lib/metrics";
+import { href } from "../../lib/route";
+import { openDecommission } from "./actions";
+
+function Host({ host }: { host: NodeMetrics }) {
+  const none = <Empty title="None reported" />;
+  return (
+    <div class="grid">
+      <Card title="Peers">
+        <Table<NodeMetrics["peers"][number]>
+          label="peers"
+          rows={host.peers}
+          id={(row) => row.node}
+          empty={none}
+          columns={[
+            {
+              title: "Node",
+              cell: (row) => (
+                <>
+                  <a href={href("topology", row.node)}>{row.node}</a>{" "}
+                  {row.congested && <Badge tone="warn">Congested</Badge>}
+                </>
+              ),
+            },
+            numberColumn("Sent", (row) => row.sent_byte_rate, byteRate),
+            numberColumn("Received", (row) => row.received_byte_rate, byteRate),
+            numberColumn("Latency", (row) => row.latency_ms, millis),
+          ]}
+        />
+      </Card>
+      <Card title="Disks">
+        <Table<NodeMetrics["disks"][number]>
+          label="disks"
+          rows={host.disks}
+          id={(row) => row.mount}
+          empty={none}
+          columns={[
+            { title: "Mount", cell: (row) => row.mount },
+            numberColumn("Free", (row) => row.available_bytes, bytes),
+            numberColumn("Size", (row) => row.total_bytes, bytes),
+            numberColumn("Read", (row) => row.read_byte_rate, byteRate),
+            numberColumn("Written", (row) => row.write_byte_rate, byteRate),
+          ]}
+        />
+      </Card>
+      <Card title="Network interfaces">
+        <Table<NodeMetrics["interfaces"][number]>
+          label="interfaces"
+          rows={host.interfaces}
+          id={(row) => row.name}
+          empty={none}
+          columns={[
+            { title: "Name", cell: (row) => row.name },
+            numberColumn("Sent", (row) => row.sent_byte_rate, byteRate),
+            numberColumn("Received", (row) => row.received_byte_rate, byteRate),
+            numberColumn("Errors", (row) => row.errors),
+            numberColumn("Drops", (row) => row.drops),
+          ]}
+        />
+      </Card>
+      <Card title="CPU cores">
+        <div class="cores">
+          {host.cpu_cores.map((value, core) => (
+            <Meter key={core} value={value} />
+          ))}
+        </div>
+      </Card>
+    </div>
+  );
+}
+
+function Details({ node }: { node: ClusterNode }) {
+  const metrics = useHistory({ node: node.node_id, limit: 1 });
+  const host = metrics.data?.nodes.find((one) => one.node === node.node_id);
+  return (
+    <>
+      <PartialNotice of={metrics.data} />
+      <Stats
+        items={[
+          [
+            "State",
+            nodeState(node).label,
+            node.down_since
+              ? `Since ${dateTime(node.down_since)}`
+              : node.zone && `Zone ${node.zone}`,
+          ],
+          ["Raft role", words(node.role), node.address],
+          ["Leads", count(node.leads), `of ${count(node.partitions)} replicas`],
+          ["Connections", count(host?.connections), node.http_address],
+          ["Memory", bytes(host?.memory_used_bytes), `of ${bytes(host?.memory_total_bytes)}`],
+        ]}
+      />
+      <HistoryCharts
+        from={metrics}
+        charts={{
+          Messages: ["message_rate", "delivery_rate"],
+          Resources: ["cpu", "memory", "disk"],
+        }}
+      />
+      {host && <Host host={host} />}
+    </>
+  );
+}
+
+export function NodePage({ name }: { name: string }) {
+  const status = cluster.use();
+  const node = status.data?.nodes.find(({ node_id }) => node_id === name);
+  return (
+    <Page
+      title={name}
+      parent={{ label: "Topology", href: href("topology") }}
+      actions={
+        node && (
+          <>
+            <RangePicker />
+            <button class="danger" onClick={() => openDecommission(node)}>
+              Decommission
+            </button>
+          </>
+        )
+      }
+    >
+      <Loaded from={status} what="the cluster">
+        {() =>
+          node ? (
+            <Details node={node} />
+          ) : (
+            <Empty title="No such node">It may have left the cluster.</Empty>
+          )
+        }
+      </Loaded>
+    </Page>
+  );
+}

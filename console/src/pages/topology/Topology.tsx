@@ -1,0 +1,132 @@
+import type { Cluster, ClusterNode } from "../../api/broker";
+import type { Metrics } from "../../api/insight";
+import { Badge } from "../../components/Badge";
+import { Card } from "../../components/Card";
+import { Meter } from "../../components/Meter";
+import { Page } from "../../components/Page";
+import { Empty, Loaded, Notice, PartialNotice } from "../../components/States";
+import { type Column, numberColumn, Table } from "../../components/Table";
+import { cluster, nodeState } from "../../lib/cluster";
+import { byteRate, plural, UNKNOWN } from "../../lib/format";
+import { useRates } from "../../lib/metrics";
+import { href } from "../../lib/route";
+import { openDecommission, openRebalance } from "./actions";
+import { ClusterMap } from "./ClusterMap";
+
+const PARTITIONS_LISTED_MAX = 8;
+
+function Affected({ state, total, names }: { state: string; total: number; names: string[] }) {
+  if (total === 0) return null;
+  return (
+    <Notice tone={state === "under-replicated" ? "warn" : "bad"}>
+      <strong>{plural(total, `${state} partition`)}:</strong>{" "}
+      <span class="links">
+        {names.slice(0, PARTITIONS_LISTED_MAX).map((name) => (
+          <a
+            key={name}
+            href={href("topics", name.slice(0, name.lastIndexOf("/")), { tab: "partitions" })}
+          >
+            {name}
+          </a>
+        ))}
+        {total > PARTITIONS_LISTED_MAX && "…"}
+      </span>
+    </Notice>
+  );
+}
+
+function Nodes({ status, metrics }: { status: Cluster; metrics: Metrics | undefined }) {
+  const rates = new Map(metrics?.nodes.map((node) => [node.node, node]));
+  const usage = (title: string, metric: "cpu" | "memory" | "disk"): Column<ClusterNode> => {
+    const value = (node: ClusterNode) => rates.get(node.node_id)?.[metric];
+    return { title, value, cell: (node) => <Meter value={value(node)} />, isNumeric: true };
+  };
+  return (
+    <Table<ClusterNode>
+      label="nodes"
+      rows={status.nodes}
+      id={(node) => node.disk_id}
+      sortBy="Node"
+      empty={<Empty title="This node has not joined a cluster yet" />}
+      columns={[
+        {
+          title: "Node",
+          value: (node) => node.node_id,
+          cell: (node) => <a href={href("topology", node.node_id)}>{node.node_id}</a>,
+        },
+        {
+          title: "State",
+          value: (node) => nodeState(node).label,
+          cell: (node) => <Badge tone={nodeState(node).tone}>{nodeState(node).label}</Badge>,
+        },
+        { title: "Zone", value: (node) => node.zone, cell: (node) => node.zone || UNKNOWN },
+        numberColumn("Leads", (node) => node.leads),
+        numberColumn("Replicas", (node) => node.partitions),
+        numberColumn("Published", (node) => rates.get(node.node_id)?.byte_rate, byteRate),
+        usage("CPU", "cpu"),
+        usage("Memory", "memory"),
+        usage("Disk", "disk"),
+        {
+          title: "Actions",
+          isNumeric: true,
+          cell: (node) => (
+            <button
+              class="small"
+              aria-label={`Decommission ${node.node_id}`}
+              onClick={() => openDecommission(node)}
+            >
+              Decommission
+            </button>
+          ),
+        },
+      ]}
+    />
+  );
+}
+
+export function Topology() {
+  const metrics = useRates({ limit: 1 });
+  return (
+    <Page
+      title="Topology"
+      about="Nodes by zone, the partitions that they lead, and the traffic between them."
+      actions={
+        <button class="primary" onClick={openRebalance}>
+          Rebalance
+        </button>
+      }
+    >
+      <PartialNotice of={metrics.data} />
+      {metrics.error && (
+        <Notice tone="warn">
+          <strong>Could not load traffic.</strong> {metrics.error.message}
+        </Notice>
+      )}
+      <Loaded from={cluster.use()} what="the cluster">
+        {(status) => (
+          <>
+            <Affected
+              state="lost"
+              total={status.partitions.lost}
+              names={status.partitions.lost_partitions}
+            />
+            <Affected
+              state="leaderless"
+              total={status.partitions.leaderless}
+              names={status.partitions.leaderless_partitions}
+            />
+            <Affected
+              state="under-replicated"
+              total={status.partitions.under_replicated}
+              names={status.partitions.under_replicated_partitions}
+            />
+            <ClusterMap status={status} metrics={metrics.data} />
+            <Card title="Nodes">
+              <Nodes status={status} metrics={metrics.data} />
+            </Card>
+          </>
+        )}
+      </Loaded>
+    </Page>
+  );
+}

@@ -1,0 +1,55 @@
+import { Fragment } from "preact";
+import { Badge } from "../components/Badge";
+import { Icon } from "../components/Icon";
+import { cluster, clusterState } from "../lib/cluster";
+import { href } from "../lib/route";
+import { theme, toggleTheme } from "../lib/theme";
+import { openSearch } from "./Search";
+import { SECTIONS } from "./sections";
+import { openShortcuts } from "./shortcuts";
+
+export function Sidebar({ current }: { current: string }) {
+  const { data, error } = cluster.use();
+  const state = error ? ({ label: "Unknown", tone: "warn" } as const) : data && clusterState(data);
+  const themeLabel = `Switch to the ${theme.use() === "dark" ? "light" : "dark"} theme`;
+  return (
+    <aside class="sidebar">
+      <a class="brand" href="#/">
+        <img src="console/icon.svg" alt="" width={26} height={26} />
+        Sprawl
+      </a>
+      <button class="search" onClick={openSearch}>
+        <Icon name="search" />
+        Search<kbd>Ctrl K</kbd>
+      </button>
+      <nav aria-label="Pages">
+        {SECTIONS.map(({ id, label, group }, index) => (
+          <Fragment key={id}>
+            {SECTIONS[index - 1]?.group !== group && <span class="group">{group}</span>}
+            <a href={href(id)} aria-current={id === current ? "page" : undefined}>
+              <Icon name={id} />
+              {label}
+            </a>
+          </Fragment>
+        ))}
+      </nav>
+      <div class="sidebar-foot">
+        <div class="status">
+          {state && <Badge tone={state.tone}>{state.label}</Badge>}
+          {data && <small class="muted">via {data.node_id}</small>}
+        </div>
+        <button
+          class="quiet"
+          aria-label="Keyboard shortcuts"
+          title="Keyboard shortcuts"
+          onClick={openShortcuts}
+        >
+          <Icon name="keyboard" />
+        </button>
+        <button class="quiet" aria-label={themeLabel} title={themeLabel} onClick={toggleTheme}>
+          <Icon name="theme" />
+        </button>
+      </div>
+    </aside>
+  );
+}

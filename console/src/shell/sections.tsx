@@ -1,0 +1,67 @@
+import type { ComponentChildren } from "preact";
+import type { IconName } from "../components/Icon";
+import { Advice } from "../pages/insight/Advice";
+import { Anomalies } from "../pages/insight/Anomalies";
+import { Forecasts } from "../pages/insight/Forecasts";
+import { Thresholds } from "../pages/insight/Thresholds";
+import { DeadLetters, DeadLetterTopic } from "../pages/DeadLetters";
+import { Messages } from "../pages/Messages";
+import { Overview } from "../pages/Overview";
+import { Subscription } from "../pages/subscriptions/Subscription";
+import { Subscriptions } from "../pages/subscriptions/Subscriptions";
+import { Topic } from "../pages/topics/Topic";
+import { Topics } from "../pages/topics/Topics";
+import { NodePage } from "../pages/topology/Node";
+import { Topology } from "../pages/topology/Topology";
+
+interface Section {
+  id: IconName;
+  label: string;
+  group: string;
+  /** The key that opens the section after `g`. */
+  key: string;
+  page: (name: string) => ComponentChildren;
+}
+
+export const SECTIONS: Section[] = [
+  { id: "overview", label: "Overview", group: "Cluster", key: "o", page: () => <Overview /> },
+  {
+    id: "topology",
+    label: "Topology",
+    group: "Cluster",
+    key: "n",
+    page: (name) => (name ? <NodePage name={name} /> : <Topology />),
+  },
+  {
+    id: "topics",
+    label: "Topics",
+    group: "Messaging",
+    key: "t",
+    page: (name) => (name ? <Topic name={name} /> : <Topics />),
+  },
+  {
+    id: "subscriptions",
+    label: "Subscriptions",
+    group: "Messaging",
+    key: "s",
+    page: (name) => (name ? <Subscription id={name} /> : <Subscriptions />),
+  },
+  {
+    id: "messages",
+    label: "Messages",
+    group: "Messaging",
+    key: "m",
+    page: (name) => <Messages name={name} />,
+  },
+  {
+    id: "dead-letters",
+    label: "Dead letters",
+    group: "Messaging",
+    key: "d",
+    page: (name) => (name ? <DeadLetterTopic name={name} /> : <DeadLetters />),
+  },
+  { id: "forecasts", label: "Forecasts", group: "Insight", key: "f", page: () => <Forecasts /> },
+  { id: "anomalies", label: "Anomalies", group: "Insight", key: "a", page: () => <Anomalies /> },
+  { id: "advice", label: "Advice", group: "Insight", key: "r", page: () => <Advice /> },
+  { id: "thresholds", label: "Thresholds", group: "Insight", key: "h", page: () => <Thresholds /> },
+];
