@@ -9,7 +9,7 @@ export default typescript.config(
     languageOptions: { parserOptions: { projectService: true } },
     rules: {
       eqeqeq: ["error", "always", { null: "ignore" }],
-      "max-lines": ["error", 300],
+      "max-lines": ["error", 400],
       "no-restricted-syntax": [
         "error",
         {

@@ -93,11 +93,13 @@ export async function openConsole(url) {
         const violations = await page.evaluate(
           "axe.run({ preload: false, resultTypes: ['violations'] }).then((all) => all.violations)",
         );
+        await page.evaluate(() => document.querySelector(".toast")?.setAttribute("hidden", ""));
         await page.screenshot({
           path: join(OUTPUT, `${name}-${colorScheme}.png`),
           fullPage: true,
           caret: "initial",
         });
+        await page.evaluate(() => document.querySelector(".toast")?.removeAttribute("hidden"));
         const serious = violations.filter(
           ({ impact }) => impact === "serious" || impact === "critical",
         );

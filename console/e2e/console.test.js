@@ -1,6 +1,7 @@
 // Drives every page against three real nodes. The tests run in order, and share the cluster.
 
 import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
 import { after, before, test } from "node:test";
 import { openConsole } from "./browser.js";
 import { Cluster, eventually } from "./cluster.js";
@@ -102,6 +103,9 @@ scenario("HTML in a message stays text, and the live tail consumes nothing", asy
   await ui.see('"id": 12345678901234567890,');
   await ui.click("Offset 2 of partition 0");
   await ui.see("ff 00 0a");
+  const downloading = ui.page.waitForEvent("download");
+  await ui.page.getByRole("button", { name: "Download" }).first().click();
+  assert.equal(readFileSync(await (await downloading).path(), "hex"), "ff000a");
   await ui.inspect("messages");
   const { pending, in_flight } = await cluster.call("GET", "/subscriptions/post");
   assert.deepEqual([pending, in_flight], [3, 0]);
@@ -182,9 +186,12 @@ scenario("subscriptions show their lag, and are created, changed and deleted", a
   assert.equal(await row("auditor").count(), 0);
 });
 
-scenario("a topic is deleted only after its name is typed", async () => {
+scenario("a topic is purged and deleted only after its name is typed", async () => {
   ui.expectFailure(/404.*audit/);
   await ui.visit("topics/audit?tab=settings");
+  await ui.click("Purge messages");
+  await ui.submit({ "Type audit to confirm": "audit" });
+  await ui.see(/Messages0Kept/);
   await ui.click("Delete topic");
   assert.ok(await ui.dialog.getByRole("button", { name: "Delete" }).isDisabled());
   await ui.submit({ "Type audit to confirm": "audit" });
@@ -264,8 +271,12 @@ scenario("the overview draws live traffic, also on a phone", async () => {
   await ui.page.setViewportSize({ width: 390, height: 800 });
   await ui.inspect("phone");
   await ui.page.setViewportSize({ width: 1360, height: 860 });
-  await ui.page.locator(".toast").waitFor({ state: "detached" });
+
   await ui.inspect("overview");
+  await ui.click("Switch to the dark theme");
+  await ui.page.reload();
+  await ui.page.locator("html[data-theme=dark]").waitFor();
+  await ui.page.evaluate(() => localStorage.clear());
 });
 
 scenario("a forecast appears with its interval", async () => {

@@ -56,7 +56,7 @@ export interface TopicMetrics {
 }
 
 export interface History {
-  start: string | null;
+  start: string;
   step_seconds: number;
   series: Partial<Record<Metric, Value[]>>;
 }
@@ -127,6 +127,9 @@ export interface Recommendations extends Coverage {
 
 /** The configured thresholds are top-level fields, with the names that `sources` lists. */
 export interface Thresholds extends Record<string, unknown> {
-  effective: Record<string, number | boolean>;
+  /** Null if the controller does not respond. */
+  effective: Record<string, number | boolean> | null;
+  /** After a reload, the nodes that kept their old values. */
+  not_reloaded?: string[];
   sources: Record<string, string>;
 }

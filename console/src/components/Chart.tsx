@@ -1,7 +1,7 @@
 import { useEffect, useRef, useState } from "preact/hooks";
 import uPlot from "uplot";
 import type { Value } from "../api/insight";
-import { dateTime, type Format } from "../lib/format";
+import { byteRate, dateTime, type Format } from "../lib/format";
 import { theme } from "../lib/theme";
 
 export interface Line {
@@ -23,6 +23,14 @@ interface Props {
 
 const DAY_SECONDS = 86_400;
 
+/** Distances between axis ticks that give round labels. */
+const TIME_STEPS = [1, 60]
+  .flatMap((unit) => [1, 2, 5, 10, 15, 30].map((step) => step * unit))
+  .concat([1, 2, 3, 6, 12, 24, 48, 168].map((hours) => hours * 3600));
+const BYTE_STEPS = [0, 1, 2, 3, 4].flatMap((power) =>
+  [1, 2, 5, 10, 20, 50, 100, 200, 512].map((step) => step * 1024 ** power),
+);
+
 function timeTicks(_plot: uPlot, ticks: number[], _axis: number, _space: number, step: number) {
   const [from, to] =
     step >= DAY_SECONDS ? [5, 10] : step >= 6 * 3600 ? [5, 16] : step >= 60 ? [11, 16] : [11, 19];
@@ -41,11 +49,12 @@ function options({ lines, format }: Props, element: HTMLElement): Omit<uPlot.Opt
     cursor: { y: false, drag: { x: false, y: false } },
     scales: { y: { range: (_plot, _min, max) => [0, max > 0 ? max * 1.1 : 1] } },
     axes: [
-      { ...axis, grid: { show: false }, space: 90, size: 30, values: timeTicks },
+      { ...axis, grid: { show: false }, space: 70, size: 30, incrs: TIME_STEPS, values: timeTicks },
       {
         ...axis,
         grid: { stroke: color("line"), width: 1 },
-        size: 74,
+        size: format === byteRate ? 80 : 60,
+        ...(format === byteRate && { incrs: BYTE_STEPS }),
         values: (_plot, ticks) => ticks.map(format),
       },
     ],

@@ -1,6 +1,6 @@
 import type { Metric, Metrics } from "../api/insight";
 import { METRICS } from "../lib/format";
-import { timesOf } from "../lib/metrics";
+import { timesOf, trimmed } from "../lib/metrics";
 import type { Polled } from "../lib/poll";
 import { Card } from "./Card";
 import { Chart } from "./Chart";
@@ -12,24 +12,27 @@ type Charts = Record<string, [Metric, ...Metric[]]>;
 export function HistoryCharts({ from, charts }: { from: Polled<Metrics>; charts: Charts }) {
   return (
     <Loaded from={from} what="metrics">
-      {({ history }) => (
-        <div class="grid">
-          {Object.entries(charts).map(([title, metrics]) => (
-            <Card key={title} title={title}>
-              <Chart
-                label={title}
-                times={timesOf(history)}
-                format={METRICS[metrics[0]].format}
-                lines={metrics.map((metric, index) => ({
-                  label: METRICS[metric].label,
-                  values: history.series[metric] ?? [],
-                  color: index + 1,
-                }))}
-              />
-            </Card>
-          ))}
-        </div>
-      )}
+      {(loaded) => {
+        const history = trimmed(loaded.history);
+        return (
+          <div class="grid">
+            {Object.entries(charts).map(([title, metrics]) => (
+              <Card key={title} title={title}>
+                <Chart
+                  label={title}
+                  times={timesOf(history)}
+                  format={METRICS[metrics[0]].format}
+                  lines={metrics.map((metric, index) => ({
+                    label: METRICS[metric].label,
+                    values: history.series[metric] ?? [],
+                    color: index + 1,
+                  }))}
+                />
+              </Card>
+            ))}
+          </div>
+        );
+      }}
     </Loaded>
   );
 }

@@ -14,9 +14,16 @@ export function Empty({ title, children }: { title: string; children?: Component
   );
 }
 
-export function Notice({ tone, children }: { tone: Tone; children: ComponentChildren }) {
+interface NoticeProps {
+  tone: Tone;
+  /** While a `connection` notice is shown, it stands for all `request` notices. */
+  about?: "connection" | "request";
+  children: ComponentChildren;
+}
+
+export function Notice({ tone, about, children }: NoticeProps) {
   return (
-    <div class={`notice ${tone}`} role={tone === "bad" ? "alert" : "status"}>
+    <div class={`notice ${tone}`} data-about={about} role={tone === "bad" ? "alert" : "status"}>
       {children}
     </div>
   );
@@ -63,7 +70,7 @@ export function Loaded<T>({ from: { data, error }, what, children }: LoadedProps
   return (
     <>
       {error && (
-        <Notice tone="warn">
+        <Notice tone="warn" about="request">
           <strong>Could not refresh {what}.</strong> {error.message} Showing the last response.
         </Notice>
       )}

@@ -30,9 +30,32 @@ export function useRates(scope: Params = {}): Polled<Metrics> {
   return usePoll(`health/metrics${query({ since: "5s", limit: RATES_MAX, ...scope })}`, 3000);
 }
 
+/** Drops the steps before the first sample, so that a short history fills its chart. */
+export function trimmed(history: History): History {
+  const all = Object.entries(history.series);
+  const firsts = all.map(([, values]) => values.findIndex((value) => value !== null));
+  const first = Math.min(...firsts.filter((index) => index >= 0));
+  if (first === Infinity) return history;
+  return {
+    ...history,
+    start: new Date(Date.parse(history.start) + first * history.step_seconds * 1000).toISOString(),
+    series: Object.fromEntries(all.map(([metric, values]) => [metric, values.slice(first)])),
+  };
+}
+
+/**
+ * Returns the rate of a topic, partition or subscription that a response does not list. It is idle
+ * if the list is complete, and otherwise unknown.
+ */
+export function unlistedRate(
+  metrics: Metrics | undefined,
+  list: "topics" | "subscriptions",
+): 0 | null {
+  return metrics && !metrics.partial && metrics[list].length < RATES_MAX ? 0 : null;
+}
+
 /** Returns the Unix time in seconds of each point of a history. */
 export function timesOf({ start, step_seconds, series }: History): number[] {
-  if (start === null) return [];
   const first = Date.parse(start) / 1000;
   const length = Math.max(0, ...Object.values(series).map((values) => values.length));
   return Array.from({ length }, (_, index) => first + index * step_seconds);

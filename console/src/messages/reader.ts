@@ -59,7 +59,9 @@ export class Reader {
       this.cursors.set(number, cursor);
       if (isBackwards) {
         const next = Math.max(first, cursor - PAGE_MESSAGES);
-        const { messages } = await this.range(partition, next, cursor);
+        const { messages, isCut } = await this.range(partition, next, cursor);
+        if (isCut)
+          throw new Error("its messages are too large to list newest first; start from an offset");
         reads.push({ number, messages, next, isLast: next === first });
       } else {
         const read = await this.fetch(partition, { offset: cursor, max: PAGE_MESSAGES });
@@ -119,13 +121,14 @@ export class Reader {
   private async range(partition: Partition, from: number, to: number) {
     const messages: Message[] = [];
     let next = from;
-    for (let round = 0; round < ROUNDS_MAX && next < to; round++) {
+    for (let round = 0; next < to; round++) {
+      if (round === ROUNDS_MAX) return { messages, next, isCut: true };
       const read = await this.fetch(partition, { offset: next, max: to - next });
       messages.push(...read.messages.filter(({ offset }) => offset < to));
       if (read.next_offset <= next) break;
       next = Math.min(read.next_offset, to);
     }
-    return { messages, next };
+    return { messages, next, isCut: false };
   }
 
   private fetch({ partition, id }: Partition, params: Params): Promise<Fetched> {

@@ -27,13 +27,16 @@ const INITIAL: State = {
 };
 
 /** Keeps the front of the list, up to the limits. */
-function bounded(all: Message[]) {
+function bounded(all: Message[], wasFull: boolean) {
   let chars = 0;
   const messages = all.slice(0, MESSAGES_MAX).filter((message, index) => {
     chars += (message.payload ?? message.payload_base64 ?? "").length;
     return index === 0 || chars <= CHARS_MAX;
   });
-  return { messages, isFull: messages.length < all.length || messages.length === MESSAGES_MAX };
+  return {
+    messages,
+    isFull: wasFull || messages.length < all.length || messages.length === MESSAGES_MAX,
+  };
 }
 
 function failed(thrown: unknown): Batch {
@@ -64,7 +67,7 @@ export function useMessages(
       if (signal.aborted) return;
       setState((old) => ({
         ...old,
-        ...bounded([...old.messages, ...messages]),
+        ...bounded([...old.messages, ...messages], old.isFull),
         errors,
         isLoading: false,
         hasMore: reader.hasMore,
@@ -76,7 +79,7 @@ export function useMessages(
       if (batch) {
         setState((old) => ({
           ...old,
-          ...bounded([...batch.messages, ...old.messages]),
+          ...bounded([...batch.messages, ...old.messages], old.isFull),
           errors: batch.errors,
           skipped: old.skipped + (batch.skipped ?? 0),
         }));

@@ -18,8 +18,8 @@ function Connection() {
   if (error?.status !== 0) return null;
   const others = data?.nodes.filter((node) => node.node_id !== data.node_id).slice(0, 5) ?? [];
   return (
-    <Notice tone="bad">
-      <strong>Connection lost.</strong> Retrying.
+    <Notice tone="bad" about="connection">
+      <strong>Connection lost.</strong> Showing the last known state, and retrying.
       {others.length > 0 &&
         ` Other nodes serve the console too: ${others.map((node) => node.http_address).join(", ")}.`}
     </Notice>

@@ -14,7 +14,7 @@ import { usePoll } from "../../lib/poll";
 import { route, setParams } from "../../lib/route";
 import { Models } from "./Models";
 
-const RESOURCES = ["message_rate", "cpu", "memory", "disk", "network"] as const;
+const RESOURCES = ["message_rate", "byte_rate", "cpu", "memory", "disk", "network"] as const;
 
 /** Each horizon, with the history that is drawn before it. */
 const HORIZONS = [
@@ -64,11 +64,13 @@ export function Forecasts() {
   const resource = RESOURCES.find((one) => one === params.resource) ?? RESOURCES[0];
   const { horizon, since, resolution } =
     HORIZONS.find((one) => one.horizon === params.horizon) ?? HORIZONS[1];
-  const topic = resource === "message_rate" ? params.topic : undefined;
+  const hasTopics = resource === "message_rate" || resource === "byte_rate";
+  const topic = hasTopics ? params.topic : undefined;
   const node = topic ? undefined : params.node;
   const polled = usePoll<Prediction>(
     `ai/predictions${query({ resource, horizon, topic, node })}`,
-    5000,
+    // The node fits the model of a topic or a node for each request.
+    topic || node ? 15_000 : 5000,
   );
   const past = usePoll<Metrics>(
     `health/metrics${query({ since, resolution, topic, node, limit: 1 })}`,
@@ -112,7 +114,7 @@ export function Forecasts() {
             </option>
           ))}
         </select>
-        {resource === "message_rate" && (
+        {hasTopics && (
           <TopicPicker
             key={topic}
             initial={topic}
@@ -127,8 +129,8 @@ export function Forecasts() {
             <PartialNotice of={prediction} />
             {prediction.status === "learning" ? (
               <Notice tone="info">
-                <strong>Still learning.</strong> There is too little history for this forecast.
-                Shorter horizons are ready sooner.
+                <strong>Still learning.</strong> There is too little history for this forecast. It
+                appears here when it is ready.
               </Notice>
             ) : (
               <Stats
@@ -138,7 +140,7 @@ export function Forecasts() {
                     format(prediction.value),
                     `${format(prediction.lower)} to ${format(prediction.upper)}`,
                   ],
-                  ["Peak", format(prediction.peak), `Within ${horizon}`],
+                  ["Peak", format(prediction.peak), `Upper estimate within ${horizon}`],
                   [
                     "Confidence",
                     share(prediction.confidence),
@@ -154,7 +156,7 @@ export function Forecasts() {
               />
             )}
             {past.error && (
-              <Notice tone="warn">
+              <Notice tone="warn" about="request">
                 <strong>Could not load the history.</strong> {past.error.message}
               </Notice>
             )}

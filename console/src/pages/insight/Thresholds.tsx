@@ -17,8 +17,8 @@ const LABELS: Record<string, string> = {
   cpu_scale_down_threshold: "Scale down below this CPU use (%)",
   mem_scale_up_threshold: "Scale up above this memory use (%)",
   mem_scale_down_threshold: "Scale down below this memory use (%)",
-  msg_rate_scale_up_threshold: "Scale up above this message rate",
-  msg_rate_scale_down_threshold: "Scale down below this message rate",
+  msg_rate_scale_up_threshold: "Scale up above this message rate per node",
+  msg_rate_scale_down_threshold: "Scale down below this message rate per node",
   min_confidence_threshold: "Minimum confidence for advice",
   hysteresis_percent: "Hysteresis (%)",
   enable_dynamic_adjustment: "Adapt thresholds to the load",
@@ -59,13 +59,18 @@ function openEdit(name: string, value: unknown): void {
 
 function openReload(): void {
   const action = async () => {
-    await send("POST", "ai/thresholds/reload");
+    const { not_reloaded: failed = [] } = await send<ThresholdValues>(
+      "POST",
+      "ai/thresholds/reload",
+    );
+    if (failed.length > 0)
+      throw new Error(`These nodes kept their old values: ${failed.join(", ")}.`);
     return "Reloaded the thresholds.";
   };
   openDialog(
     "Reload the thresholds",
     <Form submit="Reload" action={action}>
-      <p>Reads the thresholds from the configuration file again.</p>
+      <p>Every node reads the thresholds from its configuration file again.</p>
     </Form>,
   );
 }
@@ -101,7 +106,7 @@ export function Thresholds() {
                 {
                   title: "Effective",
                   isNumeric: true,
-                  cell: (name) => show(values.effective[name] ?? values[name]),
+                  cell: (name) => show(values.effective?.[name]),
                 },
                 {
                   title: "Source",

@@ -9,7 +9,7 @@ import { RangePicker } from "../../components/RangePicker";
 import { Loaded, PartialNotice } from "../../components/States";
 import { Stats } from "../../components/Stats";
 import { count, duration, rate } from "../../lib/format";
-import { RATES_MAX, useHistory } from "../../lib/metrics";
+import { RATES_MAX, unlistedRate, useHistory } from "../../lib/metrics";
 import { usePoll } from "../../lib/poll";
 import { href } from "../../lib/route";
 import { openDeleteSubscription, openEditSubscription } from "./actions";
@@ -19,6 +19,7 @@ const TOPICS_LISTED_MAX = 50;
 function Details({ subscription }: { subscription: SubscriptionDetails }) {
   const { id, pending, backoff, expires, filter } = subscription;
   const metrics = useHistory({ subscription: id, limit: RATES_MAX });
+  const idle = unlistedRate(metrics.data, "subscriptions");
   const now = metrics.data?.subscriptions.find((one) => one.subscription === id);
   return (
     <>
@@ -31,8 +32,8 @@ function Details({ subscription }: { subscription: SubscriptionDetails }) {
             pending === null ? "A partition's leader is unavailable" : "Unacknowledged messages",
           ],
           ["In flight", count(subscription.in_flight), "Leased to consumers"],
-          ["Delivered", rate(now?.delivery_rate)],
-          ["Acknowledged", rate(now?.ack_rate)],
+          ["Delivered", rate(now?.delivery_rate ?? idle)],
+          ["Acknowledged", rate(now?.ack_rate ?? idle)],
         ]}
       />
       <HistoryCharts

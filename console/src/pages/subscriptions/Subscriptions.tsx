@@ -5,7 +5,7 @@ import { Page } from "../../components/Page";
 import { Empty, Loaded, PartialNotice } from "../../components/States";
 import { numberColumn, Table } from "../../components/Table";
 import { count, rate } from "../../lib/format";
-import { useRates } from "../../lib/metrics";
+import { unlistedRate, useRates } from "../../lib/metrics";
 import { usePoll } from "../../lib/poll";
 import { href } from "../../lib/route";
 import { openCreateSubscription } from "./actions";
@@ -14,6 +14,7 @@ export function Subscriptions() {
   const list = usePoll<SubscriptionList>("subscriptions", 5000);
   const metrics = useRates().data;
   const rates = new Map(metrics?.subscriptions.map((one) => [one.subscription, one]));
+  const idle = unlistedRate(metrics, "subscriptions");
   const lagMax = list.data?.subscriptions.reduce(
     (max, { pending }) => Math.max(max, pending ?? 0),
     0,
@@ -59,8 +60,8 @@ export function Subscriptions() {
                   cell: (row) => <Meter value={row.pending} max={lagMax} format={count} />,
                 },
                 numberColumn("In flight", (row) => row.in_flight),
-                numberColumn("Delivered", ({ id }) => rates.get(id)?.delivery_rate, rate),
-                numberColumn("Acknowledged", ({ id }) => rates.get(id)?.ack_rate, rate),
+                numberColumn("Delivered", ({ id }) => rates.get(id)?.delivery_rate ?? idle, rate),
+                numberColumn("Acknowledged", ({ id }) => rates.get(id)?.ack_rate ?? idle, rate),
               ]}
             />
           )}

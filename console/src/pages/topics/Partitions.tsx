@@ -3,7 +3,7 @@ import { Badge } from "../../components/Badge";
 import { Card } from "../../components/Card";
 import { numberColumn, Table } from "../../components/Table";
 import { byteRate, bytes, UNKNOWN } from "../../lib/format";
-import { useRates } from "../../lib/metrics";
+import { unlistedRate, useRates } from "../../lib/metrics";
 import { href } from "../../lib/route";
 
 function State({ partition }: { partition: Partition }) {
@@ -25,9 +25,9 @@ function State({ partition }: { partition: Partition }) {
 }
 
 export function Partitions({ topic }: { topic: Topic }) {
-  const metrics = useRates({ topic: topic.name }).data?.topics.find(
-    (one) => one.topic === topic.name,
-  );
+  const { data } = useRates({ topic: topic.name });
+  const idle = unlistedRate(data, "topics");
+  const metrics = data?.topics.find((one) => one.topic === topic.name);
   const rates = new Map(metrics?.partitions.map((one) => [one.partition, one.byte_rate]));
   return (
     <Card>
@@ -71,7 +71,7 @@ export function Partitions({ topic }: { topic: Topic }) {
           numberColumn("Start offset", (row) => row.start_offset),
           numberColumn("End offset", (row) => row.end_offset),
           numberColumn("Size", (row) => row.bytes, bytes),
-          numberColumn("Published", (row) => rates.get(row.partition), byteRate),
+          numberColumn("Published", (row) => rates.get(row.partition) ?? idle, byteRate),
         ]}
       />
     </Card>

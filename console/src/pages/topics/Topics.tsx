@@ -6,7 +6,7 @@ import { Page } from "../../components/Page";
 import { Empty, Loaded, PartialNotice } from "../../components/States";
 import { numberColumn, Table } from "../../components/Table";
 import { byteRate, plural, rate } from "../../lib/format";
-import { useRates } from "../../lib/metrics";
+import { unlistedRate, useRates } from "../../lib/metrics";
 import { usePoll } from "../../lib/poll";
 import { href } from "../../lib/route";
 import { openCreateTopic } from "./actions";
@@ -16,6 +16,7 @@ export function Topics() {
   const metrics = useRates().data;
   const [showsInternal, setShowsInternal] = useState(false);
   const rates = new Map(metrics?.topics.map((topic) => [topic.topic, topic]));
+  const idle = unlistedRate(metrics, "topics");
   const rows = list.data?.topics.filter(({ name }) => showsInternal || !name.startsWith("_")) ?? [];
   const partitions = rows.reduce((sum, topic) => sum + topic.partitions, 0);
   return (
@@ -67,8 +68,12 @@ export function Topics() {
                 },
                 numberColumn("Partitions", (topic) => topic.partitions),
                 numberColumn("Messages", (topic) => topic.message_count),
-                numberColumn("Published", ({ name }) => rates.get(name)?.message_rate, rate),
-                numberColumn("Bytes", ({ name }) => rates.get(name)?.byte_rate, byteRate),
+                numberColumn(
+                  "Published",
+                  ({ name }) => rates.get(name)?.message_rate ?? idle,
+                  rate,
+                ),
+                numberColumn("Bytes", ({ name }) => rates.get(name)?.byte_rate ?? idle, byteRate),
                 numberColumn("Subscriptions", (topic) => topic.subscriber_count),
                 {
                   title: "Tier",

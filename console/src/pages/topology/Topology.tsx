@@ -98,7 +98,7 @@ export function Topology() {
     >
       <PartialNotice of={metrics.data} />
       {metrics.error && (
-        <Notice tone="warn">
+        <Notice tone="warn" about="request">
           <strong>Could not load traffic.</strong> {metrics.error.message}
         </Notice>
       )}
