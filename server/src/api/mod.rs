@@ -27,6 +27,7 @@ mod cluster;
 mod codec;
 #[cfg(not(madsim))]
 mod compress;
+mod console;
 mod cors;
 mod insight;
 mod messages;
@@ -79,6 +80,7 @@ pub(crate) fn router(state: Arc<ApiState>, origins: AllowedOrigins) -> Router {
     let router = health_routes()
         .merge(insight_routes())
         .route("/", get(openapi::index::index))
+        .route("/console/{file}", get(console::console_file))
         .route("/publish", post(messages::publish::publish))
         .route("/publish/batch", post(messages::batch::publish_batch))
         .route("/subscribe", post(subscriptions::subscribe::subscribe))

@@ -15,6 +15,7 @@ use utoipa::{Modify, OpenApi};
 use super::cluster::{admin, dht, membership, status};
 use super::codec::query::NoQuery;
 use super::insight::{self, thresholds};
+use super::console;
 use super::messages::{batch, dead_letters, fetch, publish};
 use super::monitoring::{health, history, metrics};
 use super::store::{archives, tiers};
@@ -37,6 +38,7 @@ const PROBLEM: &str = "ProblemDocument";
     ),
     paths(
         index::index,
+        console::console_file,
         publish::publish,
         publish::publish_raw,
         batch::publish_batch,
