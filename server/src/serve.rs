@@ -19,6 +19,7 @@ pub use crate::compat::serve::*;
 use crate::net::connection::{ConnectionContext, serve_connection};
 use crate::origins::AllowedOrigins;
 use crate::service::Service;
+use crate::settings::Features;
 pub use crate::settings::Settings;
 
 /// Maximum number of concurrent connections on the health port.
@@ -58,10 +59,22 @@ pub async fn serve_with_origins(
     origins: AllowedOrigins,
     stop: impl Future<Output = ()>,
 ) {
-    let limits = settings.limits;
+    let features = Features { origins, ..Features::default() };
+    serve_with_features(listeners, node, settings, features, stop).await;
+}
+
+/// Like [`serve`], with optional features such as the metrics history and prediction.
+pub async fn serve_with_features(
+    listeners: Listeners,
+    node: NodeHandle,
+    settings: Settings,
+    features: Features,
+    stop: impl Future<Output = ()>,
+) {
+    let (limits, origins) = (settings.limits, features.origins.clone());
     let http_port = listeners.api.local_addr().map_or(0, |address| address.port());
     let shutdown = CancellationToken::new();
-    let service = Service::new(node, settings, shutdown.clone());
+    let service = Service::new(node, settings, features, shutdown.clone());
     service.start_monitor();
     let state = ApiState::new(service.clone(), http_port);
     service.start_insight();

@@ -7,6 +7,7 @@ use std::time::Duration;
 use sprawl_core::insight::thresholds::Thresholds;
 
 use crate::host::Host;
+use crate::origins::AllowedOrigins;
 
 /// Maximum size of a request head (request line and headers) in bytes.
 pub const HEAD_BYTES_MAX: usize = 64 << 10;
@@ -26,9 +27,16 @@ pub struct Settings {
     pub limits: Limits,
     /// Whether the node stores data only in memory, and loses it on exit.
     pub in_memory: bool,
-    /// Settings of prediction and advice, which need `monitor`; `None` in simulation.
+}
+
+/// The optional features of a server. By default, all are off.
+#[derive(Clone, Debug, Default)]
+pub struct Features {
+    /// The web origins whose pages may use the API.
+    pub origins: AllowedOrigins,
+    /// Settings of prediction and advice, which need `monitor`; `None` turns them off.
     pub insight: Option<InsightSettings>,
-    /// Settings of the metrics history; `None` turns it off, as in simulation.
+    /// Settings of the metrics history; `None` turns it off.
     pub monitor: Option<MonitorSettings>,
 }
 

@@ -289,7 +289,7 @@ pub enum Report {
 }
 
 /// The status of the control plane, as one node sees it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ControlStatus {
     /// Whether this boot is registered.
     pub is_registered: bool,

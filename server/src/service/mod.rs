@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::host::Host;
-use crate::settings::{Limits, Settings};
+use crate::settings::{Features, Limits, Settings};
 
 pub(crate) mod admission;
 pub(crate) mod archives;
@@ -71,8 +71,14 @@ struct Shared {
 
 impl Service {
     /// Creates the service of a running node. Cancelling `shutdown` ends long polls early.
-    pub(crate) fn new(node: NodeHandle, settings: Settings, shutdown: CancellationToken) -> Self {
-        let Settings { address, entropy, host, limits, in_memory, insight, monitor } = settings;
+    pub(crate) fn new(
+        node: NodeHandle,
+        settings: Settings,
+        features: Features,
+        shutdown: CancellationToken,
+    ) -> Self {
+        let Settings { address, entropy, host, limits, in_memory } = settings;
+        let Features { insight, monitor, .. } = features;
         Self(Arc::new(Shared {
             node,
             address,

@@ -13,6 +13,8 @@ use crate::websocket::python;
 const README: &str = include_str!("../../../README.md");
 const GUIDE: &str = include_str!("../../../docs/guide.md");
 const OPERATIONS: &str = include_str!("../../../docs/operations.md");
+const MONITORING: &str = include_str!("../../../docs/monitoring.md");
+const PREDICTION: &str = include_str!("../../../docs/prediction.md");
 /// The node address that the documents use.
 const DOCUMENTED_ADDRESS: &str = "127.0.0.1:9070";
 /// Matches any text in documented output.
@@ -171,8 +173,17 @@ fn operations_examples_work() {
     run_examples(inspection_section(), 20);
 }
 
-/// The examples of the guide and the operations page run as tests, so together they must cover
-/// every command and endpoint.
+#[test]
+fn monitoring_examples_work() {
+    run_examples(MONITORING, 2);
+}
+
+#[test]
+fn prediction_examples_work() {
+    run_examples(PREDICTION, 5);
+}
+
+/// The examples of the manual run as tests, so together they must cover every command and endpoint.
 #[test]
 fn guide_covers_every_command_and_endpoint() {
     let folder = tempfile::tempdir().expect("create temp dir");
@@ -191,7 +202,8 @@ fn guide_covers_every_command_and_endpoint() {
         let levels = path.split('/').map(|level| if level.starts_with('{') { "…" } else { level });
         uncovered.push(format!("…{DOCUMENTED_ADDRESS}{}…", levels.collect::<Vec<_>>().join("/")));
     }
-    let examples: Vec<_> = [GUIDE, inspection_section()].into_iter().flat_map(examples).collect();
+    let pages = [GUIDE, inspection_section(), MONITORING, PREDICTION];
+    let examples: Vec<_> = pages.into_iter().flat_map(examples).collect();
     uncovered.retain(|pattern| !examples.iter().any(|example| matches(pattern, &example.commands)));
     assert!(uncovered.is_empty(), "the docs have no example for {uncovered:?}");
 }

@@ -14,8 +14,8 @@ use utoipa::{Modify, OpenApi};
 
 use super::cluster::{admin, dht, membership, status};
 use super::codec::query::NoQuery;
-use super::insight::{self, thresholds};
 use super::console;
+use super::insight::{self, thresholds};
 use super::messages::{batch, dead_letters, fetch, publish};
 use super::monitoring::{health, history, metrics};
 use super::store::{archives, tiers};

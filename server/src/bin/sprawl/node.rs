@@ -28,8 +28,8 @@ use sprawl_io::start::{Cluster, Options, start_here};
 use sprawl_io::storage::rocks::RocksOptions;
 use sprawl_server::config::{CliAction, Config, LogFormat, ObjectStoreConfig};
 use sprawl_server::host::Machine;
-use sprawl_server::serve::{Listeners, serve_with_origins};
-use sprawl_server::settings::{Limits, MonitorSettings, Settings};
+use sprawl_server::serve::{Listeners, serve_with_features};
+use sprawl_server::settings::{Features, Limits, MonitorSettings, Settings};
 use sprawl_server::{VERSION, config};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -131,6 +131,9 @@ async fn run_node(mut config: Config) -> anyhow::Result<()> {
         host: Some(Arc::new(Machine::new(&data, config.disk_max_bytes))),
         limits: limits(&config),
         in_memory: config.in_memory,
+    };
+    let features = Features {
+        origins: config.cors_origins.clone(),
         insight: Some(config.insight.settings()),
         monitor: Some(MonitorSettings {
             directory: (!config.in_memory).then(|| data.clone()),
@@ -139,26 +142,20 @@ async fn run_node(mut config: Config) -> anyhow::Result<()> {
     };
     let ended = node.clone();
     let in_memory = memory.as_ref().map(|memory| memory.0.clone());
-    serve_with_origins(
-        listeners,
-        node.clone(),
-        settings,
-        config.cors_origins.clone(),
-        async move {
-            tokio::select! {
-                biased;
-                () = signals.recv() => tracing::info!("received a stop signal; finishing in-flight \
-                     requests"),
-                _ = ended.ended() => {}
-            }
-            tokio::spawn(async move {
-                signals.recv().await;
-                eprintln!("sprawl: received a second stop signal; exiting immediately");
-                in_memory.as_deref().into_iter().for_each(remove_tmpfs_dir);
-                std::process::exit(FORCED_EXIT_CODE);
-            });
-        },
-    )
+    serve_with_features(listeners, node.clone(), settings, features, async move {
+        tokio::select! {
+            biased;
+            () = signals.recv() => tracing::info!("received a stop signal; finishing in-flight \
+                 requests"),
+            _ = ended.ended() => {}
+        }
+        tokio::spawn(async move {
+            signals.recv().await;
+            eprintln!("sprawl: received a second stop signal; exiting immediately");
+            in_memory.as_deref().into_iter().for_each(remove_tmpfs_dir);
+            std::process::exit(FORCED_EXIT_CODE);
+        });
+    })
     .await;
     let ended = node.shutdown().await;
     drop(memory);

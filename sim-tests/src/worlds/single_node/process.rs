@@ -113,12 +113,10 @@ impl Process {
             Err(error) => return format!("failed to listen: {error}"),
         };
         let settings = Settings {
-            insight: None,
             in_memory: false,
             address: ADDRESS.to_string(),
             entropy: self.entropy(),
             host: None,
-            monitor: None,
             limits: Limits::default(),
         };
         let listeners = Listeners { api: listener, health: None };
