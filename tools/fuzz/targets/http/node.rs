@@ -105,9 +105,7 @@ async fn run_node() {
     let listener = TcpListener::bind("0.0.0.0:9070").await.expect("the port is free");
     let limits = Limits { body_bytes_max: 64 << 10, ..Limits::default() };
     let address = "10.0.0.1:7946".to_owned();
-    let (host, monitor, insight, in_memory) = (None, None, None, false);
-    let entropy = [2; 32];
-    let settings = Settings { address, entropy, host, limits, in_memory, monitor, insight };
+    let settings = Settings { address, entropy: [2; 32], host: None, limits, in_memory: false };
     let listeners = Listeners { api: listener, health: None };
     serve(listeners, node, settings, std::future::pending()).await;
 }
