@@ -129,7 +129,7 @@ pub(crate) async fn put_thresholds(
     post, path = "/ai/thresholds/reload", tag = "insight",
     responses(
         (status = 200, description = "The new thresholds", body = ThresholdDocument),
-        (status = 422, description = "The file is invalid; nothing changed", body = ProblemDocument),
+        (status = 422, description = "Invalid file; nothing changed", body = ProblemDocument),
     )
 )]
 pub(crate) async fn reload_thresholds(
