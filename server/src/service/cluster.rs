@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use sprawl_core::cluster::consensus::RaftStatus;
 use sprawl_core::cluster::event::{ControlRequest, ControlStatus};
+use sprawl_core::cluster::load::LoadMoves;
 use sprawl_core::cluster::metadata::{Leaving, View};
 use sprawl_core::ids::{DiskId, SubscriptionId};
 use sprawl_io::membership::Membership;
@@ -50,9 +51,15 @@ impl Service {
     /// Returns the status of the metadata Raft group. It has no leader if the control plane does
     /// not respond in time.
     pub(crate) async fn raft_status(&self) -> RaftStatus {
+        self.raft_status_and_moves().await.0
+    }
+
+    /// Like [`raft_status`](Self::raft_status), with the moves that this node has started to
+    /// balance load. Those are unknown if the control plane does not respond.
+    pub(crate) async fn raft_status_and_moves(&self) -> (RaftStatus, Option<LoadMoves>) {
         match self.try_control_status().await {
-            Some(status) => status.raft,
-            None => RaftStatus { leader: None, ..self.0.node.group() },
+            Some(status) => (status.raft, Some(status.load_moves)),
+            None => (RaftStatus { leader: None, ..self.0.node.group() }, None),
         }
     }
 

@@ -11,9 +11,14 @@ mod system;
 mod topics;
 mod writer;
 
+use cluster::Cluster;
+use object_store::ObjectStore;
+use requests::Router;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+use storage::Storage;
+use writer::MetricWriter;
 
 use axum::extract::State;
 use axum::http::header::{ACCEPT, CONTENT_TYPE};
@@ -24,6 +29,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use serde::Serialize;
 use sprawl_core::cluster::consensus::RaftStatus;
+use sprawl_core::cluster::load::LoadMoves;
 use utoipa::ToSchema;
 
 use super::http_metrics::{MetricSource, Scrape};
@@ -34,11 +40,6 @@ use crate::host::Reading;
 use crate::problem::{Kind, Problem, ProblemDocument};
 use crate::service::Caller;
 use crate::service::status::NodeStats;
-use cluster::Cluster;
-use object_store::ObjectStore;
-use requests::Router;
-use storage::Storage;
-use writer::MetricWriter;
 
 /// The media type of the text format.
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -97,11 +98,11 @@ pub(crate) async fn metrics(
     query.finish("format")?;
     let stats = state.service.node_stats(&caller).await?;
     let metrics = gather(&state, stats);
-    let raft = state.service.raft_status().await;
+    let (raft, moves) = state.service.raft_status_and_moves().await;
     if as_json {
         return Ok(json(StatusCode::OK, &metrics));
     }
-    let text = render(Sample { metrics, raft, state, caller }).map_err(|error| {
+    let text = render(Sample { metrics, raft, moves, state, caller }).map_err(|error| {
         Problem::new(Kind::NotReady, format!("failed to encode the metrics: {error}"))
     })?;
     let mut response = text.into_response();
@@ -131,6 +132,7 @@ fn gather(state: &ApiState, stats: NodeStats) -> Metrics {
 struct Sample {
     metrics: Metrics,
     raft: RaftStatus,
+    moves: Option<LoadMoves>,
     state: Arc<ApiState>,
     caller: Caller,
 }
@@ -174,6 +176,12 @@ impl MetricSource for Sample {
             service.uptime().as_secs_f64(),
         )?;
         out.cluster(cluster, service, &self.caller, &self.raft)?;
+        if let Some(moves) = &self.moves {
+            let help = "Leadership transfers that this node started to balance load";
+            out.counter("sprawl_load_leader_moves", help, moves.leaders)?;
+            let help = "Replica moves that this node started to balance load";
+            out.counter("sprawl_load_replica_moves", help, moves.replicas)?;
+        }
         out.insight(service)?;
         out.router(router)?;
         out.topics(&service.topic_totals())?;
