@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use sprawl_core::insight::history::HISTORY_BYTES_MAX;
 use sprawl_core::insight::thresholds::{Origin, Threshold, Thresholds};
 
 use super::options::OptionId;
@@ -11,8 +12,6 @@ use crate::settings::{InsightSettings, MonitorSettings, ThresholdSource, Webhook
 
 /// Minimum of `--metrics-history-size`.
 const HISTORY_BYTES_MIN: u64 = 1 << 20;
-/// Maximum of `--metrics-history-size`.
-const HISTORY_BYTES_MAX: u64 = 1 << 30;
 /// Maximum of `--metrics-topic-limit`.
 const TOPIC_SERIES_MAX: usize = 100_000;
 /// Maximum of `--node-price`.
@@ -94,7 +93,8 @@ impl RawOptions {
         };
         let thresholds = file.add_thresholds(source.fixed.clone(), |_| true)?;
         thresholds.validate().map_err(|error| ConfigError::CommandLine(error.to_string()))?;
-        let history = self.size(OptionId::HistorySize, HISTORY_BYTES_MIN, HISTORY_BYTES_MAX)?;
+        let history =
+            self.size(OptionId::HistorySize, HISTORY_BYTES_MIN, HISTORY_BYTES_MAX as u64)?;
         Ok(InsightConfig {
             history_bytes_max: history.map(|bytes| bytes as usize),
             interfaces: self.parsed(OptionId::Interfaces, interfaces)?.unwrap_or_default(),
@@ -200,6 +200,7 @@ mod tests {
     fn invalid_options_are_explained_without_secrets() {
         for (flag, wanted) in [
             ("--node-price=NaN", "must be a number"),
+            ("--metrics-history-size=513MiB", "must be between"),
             ("--balance-by=size", "load or count"),
             ("--learning-rate=2", "between 0 and 1"),
             ("--cpu-scale-up-threshold=10", "must be below"),

@@ -444,7 +444,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         "SPRAWL_METRICS_HISTORY_SIZE",
         "metrics_history_size",
         "SIZE",
-        "Memory for the history of metrics, 1MiB to 1GiB [default: 32MiB]",
+        "Memory for the history of metrics, 1MiB to 512MiB [default: 32MiB]",
     ),
     option(
         OptionId::Interfaces,

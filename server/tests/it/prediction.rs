@@ -72,6 +72,7 @@ fn periodic_load_is_forecast_its_burst_is_flagged_and_advice_clears() {
     });
     let trained = request(&all[1], "POST", "/ai/train", "").json();
     assert!(trained["status"] == "ready" && trained["samples"].as_u64() > Some(300), "{trained}");
+    assert!(trained["partial"].is_boolean(), "{trained}");
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! The inputs and outputs of the advisor.
 
+use std::collections::BTreeMap;
+
 use crate::ids::TopicName;
 use crate::insight::thresholds::Signal;
 use crate::time::WallTime;
@@ -51,8 +53,8 @@ pub struct TopicLoad {
     pub partitions: u32,
     /// The rate of all partitions together.
     pub rate: f64,
-    /// The number and the rate of the busiest partition.
-    pub busiest: (u32, f64),
+    /// The rate of each active partition, by its number.
+    pub rates: BTreeMap<u32, f64>,
 }
 
 /// The action that advice asks for, and its subject. At most one advice per value is active.

@@ -18,6 +18,8 @@ const TOPICS_MAX: usize = 32;
 const HOT_RATIO: f64 = 3.0;
 /// The share of a node's message rate threshold above which a partition can be hot.
 const HOT_SHARE: f64 = 0.5;
+/// Advice names the same partition until another has this many times its rate.
+const SUCCESSOR_RATIO: f64 = 1.25;
 /// A smaller cluster loses its metadata quorum with one failure.
 const QUORUM_NODES_MIN: u32 = 3;
 /// The highest mean disk use, in percent, that removing a node may cause.
@@ -40,8 +42,8 @@ pub(super) struct Finding {
 pub(super) struct Evidence {
     /// Sums over nodes, which stay comparable when the number of nodes changes.
     totals: [Window; 3],
-    /// The rate of each topic's busiest partition.
-    topics: BTreeMap<TopicName, Window>,
+    /// For each topic, the partition that advice names, and the rate of the busiest one.
+    topics: BTreeMap<TopicName, (u32, Window)>,
     disks: BTreeMap<String, Window>,
 }
 
@@ -53,9 +55,14 @@ impl Evidence {
         }
         let mut topics = std::mem::take(&mut self.topics);
         for load in seen.topics.iter().take(TOPICS_MAX) {
-            let mut window = topics.remove(&load.topic).unwrap_or_default();
-            window.push(seen.time, load.busiest.1, LOAD_WINDOW_MILLIS);
-            self.topics.insert(load.topic.clone(), window);
+            let Some((number, rate)) = busiest_partition(load) else { continue };
+            let (mut named, mut window) =
+                topics.remove(&load.topic).unwrap_or_else(|| (number, Window::default()));
+            if load.rates.get(&named).is_none_or(|own| rate > own * SUCCESSOR_RATIO) {
+                named = number;
+            }
+            window.push(seen.time, rate, LOAD_WINDOW_MILLIS);
+            self.topics.insert(load.topic.clone(), (named, window));
         }
         for (node, percent) in &seen.disks {
             let window = self.disks.entry(node.clone()).or_default();
@@ -149,19 +156,23 @@ impl Evidence {
         seen: &Observation,
         limits: &Thresholds,
     ) -> Option<Finding> {
-        let TopicLoad { topic, partitions, rate, busiest: (number, busiest) } = load;
-        let window = self.topics.get(topic)?;
-        let others = (rate - busiest).max(0.0) / f64::from(partitions.saturating_sub(1).max(1));
-        let is_hot = *partitions > 1 && *busiest > HOT_RATIO * others;
+        let TopicLoad { topic, partitions, rate, rates } = load;
+        let (number, window) = self.topics.get(topic)?;
+        let (_, busiest) = busiest_partition(load)?;
+        let mean_without =
+            |own: f64| (rate - own).max(0.0) / f64::from(partitions.saturating_sub(1).max(1));
+        let is_hot = *partitions > 1 && busiest > HOT_RATIO * mean_without(busiest);
         let limit = limits.get(Threshold::RateUp) * if is_hot { HOT_SHARE } else { 1.0 };
         let (level, clear_below) = (window.mean(), limit * (1.0 - hysteresis(limits)));
         if window.span_millis() < LOAD_SPAN_MILLIS_MIN || level <= clear_below {
             return None;
         }
         let (action, summary, reason) = if is_hot {
+            let own = *rates.get(number)?;
+            let others = mean_without(own);
             let reason = format!(
-                "Partition {number} receives {level:.0} messages/s and the others {others:.0} \
-                 each, so a few keys carry most of the traffic. Use more distinct keys."
+                "Partition {number} receives {own:.0} messages/s and the others {others:.0} \
+                 on average, so a few keys carry most of the traffic. Use more distinct keys."
             );
             let summary = format!("Partition {number} of topic {topic} is hot");
             (Action::HotPartition(topic.clone(), *number), summary, reason)
@@ -181,6 +192,11 @@ impl Evidence {
         let monthly_cost_change = seen.node_price.map(|_| 0.0);
         Some(Finding { advice: Advice { monthly_cost_change, ..advice }, is_past: level > limit })
     }
+}
+
+/// Returns the number and the rate of a topic's busiest partition.
+fn busiest_partition(load: &TopicLoad) -> Option<(u32, f64)> {
+    load.rates.iter().map(|(number, rate)| (*number, *rate)).max_by(|a, b| a.1.total_cmp(&b.1))
 }
 
 /// Returns whether replication, the metadata quorum and the disks allow one node less.

@@ -121,11 +121,11 @@ fn missing_node_full_disks_or_a_later_peak_prevent_scale_down() {
 #[test]
 fn even_load_needs_partitions_and_skewed_load_is_hot() {
     let mut cluster = Cluster::new(3);
-    let load = |topic: &str, rate, busiest| TopicLoad {
+    let load = |topic: &str, rate: f64, busiest: f64| TopicLoad {
         topic: topic.parse().expect("a topic name"),
         partitions: 2,
         rate,
-        busiest: (1, busiest),
+        rates: [(0, rate - busiest), (1, busiest)].into(),
     };
     cluster.seen.topics = vec![
         load("even", 12_000.0, 6_000.0),
@@ -136,6 +136,28 @@ fn even_load_needs_partitions_and_skewed_load_is_hot() {
     assert!(cluster.advisor.advice().any(|one| one.summary.ends_with("over 3 partitions")));
     cluster.seen.topics.clear();
     assert_eq!(cluster.run(10).len(), 2);
+}
+
+#[test]
+fn hot_partition_stays_named_until_another_clearly_exceeds_it() {
+    let mut cluster = Cluster::new(3);
+    let mut run = |first: f64, second: f64, seconds| {
+        cluster.seen.topics = vec![TopicLoad {
+            topic: "keys".parse().expect("a topic name"),
+            partitions: 16,
+            rate: first + second,
+            rates: [(1, first), (2, second)].into(),
+        }];
+        cluster.run(seconds)
+    };
+    let mut changes = Vec::new();
+    for _ in 0..30 {
+        changes.extend(run(3_100.0, 3_000.0, 1));
+        changes.extend(run(3_000.0, 3_100.0, 1));
+    }
+    assert_eq!(changes, ["+hot_partition:keys/1"]);
+    assert!(run(3_000.0, 3_100.0, 30).is_empty());
+    assert_eq!(run(3_000.0, 4_500.0, 30), ["+hot_partition:keys/2", "-hot_partition:keys/1"]);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The coordinator's state: it turns cluster samples into forecasts, anomalies, advice and load
 //! reports. Its methods are synchronous, and run on a blocking thread.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use sprawl_core::cluster::load::LoadReport;
@@ -33,6 +33,10 @@ const ACTIVE_MILLIS: u64 = 60_000;
 /// The time for which samples are skipped when a live node does not report, in milliseconds. A
 /// late answer would otherwise look like a drop in traffic.
 const INCOMPLETE_MILLIS_MAX: u64 = 10_000;
+/// The time that a new advisor needs to raise the scale-up advice that applies, in milliseconds.
+const EVIDENCE_MILLIS: u64 = 30_000;
+/// The shortest time between automatic refits, in milliseconds.
+const REFIT_MILLIS_MIN: u64 = 30_000;
 
 /// The results of one sample that leave the coordinator.
 #[derive(Default)]
@@ -41,7 +45,13 @@ pub(super) struct Outcome {
     pub(super) advice: Vec<AdviceChange>,
     pub(super) load: Option<LoadReport>,
     pub(super) is_active: bool,
+    /// Whether the cluster has been active at any time under this coordinator.
+    pub(super) was_active: bool,
     pub(super) recommended_nodes: Option<u32>,
+    /// Whether the advisor has run for so long that the absence of advice means something.
+    pub(super) has_evidence: bool,
+    /// Whether the forecasters should be fitted again, because more history is available.
+    pub(super) needs_refit: bool,
 }
 
 /// The models of the cluster. On other nodes than the coordinator it is empty.
@@ -51,7 +61,13 @@ pub(super) struct Analysis {
     detectors: Detectors,
     advisor: Advisor,
     loads: PartitionLoads,
+    /// The nodes that are missing from the latest sample.
     missing: Vec<DiskId>,
+    /// The nodes that are missing from the history that the forecasters were fitted to.
+    unfitted: BTreeSet<DiskId>,
+    refitted: WallTime,
+    /// The first sample that the advisor judged.
+    judged_since: Option<WallTime>,
     incomplete_since: Option<WallTime>,
     sampled: WallTime,
     reported: WallTime,
@@ -61,9 +77,17 @@ pub(super) struct Analysis {
 }
 
 impl Analysis {
-    /// Creates the state of a new coordinator from the cluster's history.
-    pub(super) fn warmed(stored: &BTreeMap<Resource, StoredSeries>) -> Self {
-        let mut analysis = Self { models: fit_all(stored), ..Self::default() };
+    /// Creates the state of a new coordinator from the cluster's history, which lacks the share of
+    /// the nodes in `unfitted`.
+    pub(super) fn warmed(
+        stored: &BTreeMap<Resource, StoredSeries>,
+        unfitted: BTreeSet<DiskId>,
+    ) -> Self {
+        let mut analysis = Self { models: fit_all(stored), unfitted, ..Self::default() };
+        if !analysis.unfitted.is_empty() {
+            // Against a past that is too low, normal traffic would be an anomaly.
+            return analysis;
+        }
         for (resource, [seconds, ..]) in stored.iter().filter(|(one, _)| one.is_traffic()) {
             analysis.detectors.warm(*resource, seconds);
         }
@@ -71,8 +95,13 @@ impl Analysis {
     }
 
     /// Replaces the forecasters. Anomalies and advice stay.
-    pub(super) fn replace_models(&mut self, models: BTreeMap<Resource, SeriesModel>) {
+    pub(super) fn replace_models(
+        &mut self,
+        models: BTreeMap<Resource, SeriesModel>,
+        unfitted: BTreeSet<DiskId>,
+    ) {
         self.models = models;
+        self.unfitted = unfitted;
     }
 
     pub(super) fn on_sample(
@@ -107,8 +136,20 @@ impl Analysis {
             }
             self.loads.report(sample.time, rates, |id| view.partitions.contains_key(id))
         });
-        let recommended_nodes = self.advisor.recommended_nodes();
-        Some(Outcome { anomalies, advice, load, is_active: seen.is_active, recommended_nodes })
+        if !seen.is_learning && self.judged_since.is_none() {
+            self.judged_since = Some(sample.time);
+        }
+        let judged_millis = self.judged_since.map_or(0, |since| sample.time.0.abs_diff(since.0));
+        Some(Outcome {
+            anomalies,
+            advice,
+            load,
+            is_active: seen.is_active,
+            was_active: self.active != WallTime::default(),
+            recommended_nodes: self.advisor.recommended_nodes(),
+            has_evidence: judged_millis >= EVIDENCE_MILLIS,
+            needs_refit: self.claim_refit(sample.time),
+        })
     }
 
     pub(super) fn state(&self) -> ModelState {
@@ -116,11 +157,12 @@ impl Analysis {
     }
 
     pub(super) fn status(&self, coordinator: String, view: &View) -> InsightStatus {
+        let missing: BTreeSet<_> = self.missing.iter().chain(&self.unfitted).copied().collect();
         InsightStatus {
             status: self.state(),
             coordinator,
             partial: self.is_partial(),
-            missing_nodes: self.missing.iter().map(|disk| node_name(view, *disk)).collect(),
+            missing_nodes: missing.into_iter().map(|disk| node_name(view, disk)).collect(),
             models: self.models.values().flat_map(SeriesModel::status).collect(),
         }
     }
@@ -134,7 +176,7 @@ impl Analysis {
     }
 
     pub(super) fn anomalies(&self) -> AnomalyList {
-        AnomalyList { anomalies: self.detectors.recent(), partial: self.is_partial() }
+        AnomalyList { anomalies: self.detectors.recent(), partial: !self.missing.is_empty() }
     }
 
     pub(super) fn recommendations(&self, view: &View) -> RecommendationList {
@@ -152,7 +194,18 @@ impl Analysis {
     }
 
     fn is_partial(&self) -> bool {
-        !self.missing.is_empty()
+        !self.missing.is_empty() || !self.unfitted.is_empty()
+    }
+
+    /// Returns whether a refit is due, and if so delays the next. It is due when a node whose
+    /// history was missing answers again, or has left the cluster.
+    fn claim_refit(&mut self, now: WallTime) -> bool {
+        let is_due = self.unfitted.iter().any(|disk| !self.missing.contains(disk))
+            && now.0.abs_diff(self.refitted.0) >= REFIT_MILLIS_MIN;
+        if is_due {
+            self.refitted = now;
+        }
+        is_due
     }
 
     /// Notes which nodes are missing, and returns whether the models should learn the sample.
@@ -232,8 +285,12 @@ fn current_nodes(view: &View) -> u32 {
 }
 
 fn cluster_value(sample: &ClusterSample, resource: Resource) -> f64 {
-    let sum: f64 = sample.nodes.values().map(|node| resource.of_node(node)).sum();
-    if resource.is_percent() { sum / sample.nodes.len() as f64 } else { sum }
+    let values = sample.nodes.values().map(|node| resource.of_node(node));
+    match resource {
+        Resource::Disk => values.fold(0.0, f64::max),
+        Resource::Cpu | Resource::Memory => values.sum::<f64>() / sample.nodes.len() as f64,
+        Resource::Network | Resource::MessageRate | Resource::ByteRate => values.sum(),
+    }
 }
 
 /// Returns the load of the active topics, busiest first. System topics are left out, so that events
@@ -249,14 +306,93 @@ fn topic_loads(sample: &ClusterSample, view: &View) -> Vec<TopicLoad> {
             topic: partition.topic.clone(),
             partitions: partition.config.partitions,
             rate: 0.0,
-            busiest: (partition.number, 0.0),
+            rates: BTreeMap::new(),
         });
         load.rate += one.message_rate;
-        if one.message_rate > load.busiest.1 {
-            load.busiest = (partition.number, one.message_rate);
-        }
+        *load.rates.entry(partition.number).or_default() += one.message_rate;
     }
     let mut loads: Vec<_> = loads.into_values().collect();
     loads.sort_by(|a, b| b.rate.total_cmp(&a.rate));
     loads
+}
+
+#[cfg(test)]
+mod tests {
+    use sprawl_core::insight::series::Point;
+
+    use super::*;
+    use crate::service::monitor::NodeSample;
+
+    const START: u64 = 1_800_000_000;
+
+    /// Returns a coordinator that has taken over with a steady history of 1000 messages/s.
+    fn warmed(unfitted: &[DiskId]) -> Analysis {
+        let point = |second: u64| Point { time: WallTime(second * 1_000), value: 1_000.0 };
+        let series = [(START - 300..START).map(point).collect(), Vec::new(), Vec::new()];
+        let stored = BTreeMap::from([(Resource::MessageRate, series)]);
+        Analysis::warmed(&stored, unfitted.iter().copied().collect())
+    }
+
+    fn step(
+        analysis: &mut Analysis,
+        second: u64,
+        message_rate: f64,
+        missing: &[DiskId],
+    ) -> Outcome {
+        let time = WallTime((START + second) * 1_000);
+        let node = NodeSample { time, message_rate, ..NodeSample::default() };
+        let sample =
+            ClusterSample { time, nodes: [(DiskId(1), node)].into(), missing: missing.to_vec() };
+        let settings = InsightSettings {
+            balances_by_load: false,
+            node_price: None,
+            webhook: None,
+            thresholds: Thresholds::default(),
+            threshold_source: None,
+        };
+        analysis
+            .on_sample(sample, &View::default(), &settings.thresholds, &settings)
+            .expect("accepted")
+    }
+
+    #[test]
+    fn partial_history_is_reported_until_a_refit_after_the_node_answers() {
+        let dead = [DiskId(2)];
+        let mut analysis = warmed(&dead);
+        assert!(!step(&mut analysis, 0, 1_000.0, &dead).needs_refit);
+        let refits = [1, 2, 31].map(|at| step(&mut analysis, at, 1_000.0, &[]).needs_refit);
+        assert_eq!(refits, [true, false, true]);
+        assert!(analysis.predict(Resource::MessageRate, SCALE_UP_HORIZON).partial);
+        analysis.replace_models(BTreeMap::new(), BTreeSet::new());
+        assert!(!step(&mut analysis, 70, 1_000.0, &[]).needs_refit);
+        assert!(!analysis.is_partial());
+    }
+
+    #[test]
+    fn only_complete_history_warms_the_detectors() {
+        let flags = |mut analysis: Analysis| {
+            (0..10).any(|at| !step(&mut analysis, at, 9_000.0, &[]).anomalies.is_empty())
+        };
+        assert!(flags(warmed(&[])));
+        assert!(!flags(warmed(&[DiskId(2)])));
+    }
+
+    #[test]
+    fn evidence_takes_time_and_activity_is_remembered() {
+        let mut analysis = warmed(&[]);
+        let first = step(&mut analysis, 0, 0.0, &[]);
+        assert!(!first.has_evidence && !first.was_active);
+        assert!(!step(&mut analysis, 29, 1_000.0, &[]).has_evidence);
+        let later = step(&mut analysis, 100, 0.0, &[]);
+        assert!(later.has_evidence && later.was_active && !later.is_active);
+    }
+
+    #[test]
+    fn disk_use_of_the_cluster_is_that_of_its_fullest_node() {
+        let node = |used: f64| NodeSample { cpu: used, disk: used, ..NodeSample::default() };
+        let nodes = [(DiskId(1), node(90.0)), (DiskId(2), node(10.0))].into();
+        let sample = ClusterSample { nodes, ..ClusterSample::default() };
+        assert_eq!(cluster_value(&sample, Resource::Disk), 90.0);
+        assert_eq!(cluster_value(&sample, Resource::Cpu), 50.0);
+    }
 }

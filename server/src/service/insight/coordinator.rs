@@ -10,7 +10,7 @@ use sprawl_core::insight::series::Subject;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::analysis::{Analysis, advised_nodes};
-use super::events::Announcer;
+use super::events::{self, Announcer};
 use super::resource::Resource;
 use super::rpc::Call;
 use super::state::Insight;
@@ -80,11 +80,19 @@ impl Service {
         insight: &Insight,
         announcer: &mut Announcer,
     ) -> Result<(), ServiceError> {
-        let (stored, _) = self.stored_series(&Resource::ALL, Subject::Node, None).await;
-        insight.with_analysis(move |analysis| *analysis = Analysis::warmed(&stored)).await?;
+        let (stored, missing) = self.stored_series(&Resource::ALL, Subject::Node, None).await;
+        insight
+            .with_analysis(move |analysis| *analysis = Analysis::warmed(&stored, missing))
+            .await?;
+        let mut led = Instant::now();
         // An election that this node wins again must not discard its advice.
         while self.is_coordinator() || self.coordinator().is_none() {
-            self.analyse_sample(insight, announcer).await?;
+            if self.is_coordinator() {
+                led = Instant::now();
+                self.analyse_sample(insight, announcer).await?;
+            } else if led.elapsed() >= COPY_AGE_MAX {
+                insight.recommended_nodes.store(0, Ordering::Relaxed);
+            }
             let seconds = (1 + self.view().nodes.len() / NODES_PER_SECOND).min(SAMPLE_SECONDS_MAX);
             let late = (wall_now().0 + 1_000 - SAMPLE_OFFSET_MILLIS) % 1_000;
             sleep(Duration::from_millis(seconds as u64 * 1_000 - late)).await;
@@ -97,9 +105,6 @@ impl Service {
         insight: &Insight,
         announcer: &mut Announcer,
     ) -> Result<(), ServiceError> {
-        if !self.is_coordinator() {
-            return Ok(());
-        }
         let sample = self.cluster_sample().await;
         let (view, thresholds) = (self.view(), self.configured_thresholds()?);
         let settings = insight.settings.clone();
@@ -107,9 +112,23 @@ impl Service {
             analysis.on_sample(sample, &view, &thresholds, &settings)
         });
         let Some(outcome) = outcome.await? else { return Ok(()) };
-        insight.recommended_nodes.store(outcome.recommended_nodes.unwrap_or(0), Ordering::Relaxed);
+        // A new coordinator keeps its copy of the previous one's advice until it can judge.
+        if outcome.has_evidence || outcome.recommended_nodes.is_some() {
+            let nodes = outcome.recommended_nodes.unwrap_or(0);
+            insight.recommended_nodes.store(nodes, Ordering::Relaxed);
+        }
+        if outcome.needs_refit {
+            let service = self.clone();
+            tokio::spawn(async move {
+                if let Err(error) = service.refit().await {
+                    tracing::warn!(%error, "failed to refit the forecasts; will try again");
+                }
+            });
+        }
         for change in &outcome.advice {
-            announcer.advice(change, advised_nodes(outcome.recommended_nodes, &self.view()));
+            let view = self.view();
+            let publishes = outcome.was_active || view.topics.contains_key(&events::topic_name());
+            announcer.advice(change, advised_nodes(outcome.recommended_nodes, &view), publishes);
         }
         for anomaly in &outcome.anomalies {
             announcer.anomaly(anomaly, outcome.is_active);

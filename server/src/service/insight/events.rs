@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use sprawl_core::broker::log::{Draft, Envelope, PublishOptions, PublishRequest};
 use sprawl_core::broker::request::Request;
-use sprawl_core::ids::Source;
+use sprawl_core::ids::{Source, TopicName};
 use sprawl_core::insight::advice::AdviceChange;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio::time::Instant;
@@ -65,7 +65,8 @@ impl Announcer {
         Self { topic, webhook, counters, window: (Instant::now(), 0) }
     }
 
-    pub(super) fn advice(&self, change: &AdviceChange, recommended_nodes: u32) {
+    /// Sends a change to the webhook and, if `publishes`, to the topic, which that may create.
+    pub(super) fn advice(&self, change: &AdviceChange, recommended_nodes: u32, publishes: bool) {
         let (state, advice) = match change {
             AdviceChange::Raised(advice) => {
                 self.counters.advice_raised.fetch_add(1, Ordering::Relaxed);
@@ -75,7 +76,7 @@ impl Announcer {
         };
         tracing::info!(state, summary = advice.summary, reason = advice.reason, "advice changed");
         let event = Event::Advice { state, recommended_nodes, advice: &advice.into() };
-        for queue in self.webhook.iter().chain([&self.topic]) {
+        for queue in self.webhook.iter().chain(publishes.then_some(&self.topic)) {
             self.enqueue(queue, &event);
         }
     }
@@ -106,6 +107,10 @@ impl Announcer {
     }
 }
 
+pub(super) fn topic_name() -> TopicName {
+    TOPIC.parse().expect("the events topic has a valid name")
+}
+
 async fn publish_all(service: Service, mut queue: Receiver<Bytes>, counters: Arc<Counters>) {
     while let Some(payload) = queue.recv().await {
         if !publish(&service, payload).await {
@@ -127,7 +132,7 @@ async fn publish(service: &Service, payload: Bytes) -> bool {
         };
         let request = Request::Publish(PublishRequest {
             source: Source::NODE,
-            topic: TOPIC.parse().expect("the events topic has a valid name"),
+            topic: topic_name(),
             draft: Draft { envelope, payload: payload.clone() },
             terms: PublishOptions { ttl: Some(EVENT_TTL), ..PublishOptions::default() },
         });
@@ -137,4 +142,34 @@ async fn publish(service: &Service, payload: Bytes) -> bool {
         tokio::time::sleep(RETRY_BACKOFF).await;
     }
     false
+}
+
+#[cfg(test)]
+mod tests {
+    use sprawl_core::insight::advice::{Action, Advice};
+    use sprawl_core::time::WallTime;
+
+    use super::*;
+
+    #[test]
+    fn advice_that_is_not_published_still_reaches_the_webhook() {
+        let (topic, mut published) = mpsc::channel(QUEUE_MAX);
+        let (webhook, mut posted) = mpsc::channel(QUEUE_MAX);
+        let (counters, window) = (Arc::default(), (Instant::now(), 0));
+        let announcer = Announcer { topic, webhook: Some(webhook), counters, window };
+        let change = AdviceChange::Raised(Advice {
+            action: Action::ScaleDown,
+            summary: String::new(),
+            reason: String::new(),
+            confidence: 1.0,
+            nodes: Some(3),
+            monthly_cost_change: None,
+            since: WallTime(0),
+        });
+        for publishes in [false, true] {
+            announcer.advice(&change, 3, publishes);
+            assert!(posted.try_recv().is_ok());
+            assert_eq!(published.try_recv().is_ok(), publishes);
+        }
+    }
 }

@@ -33,7 +33,7 @@ pub(super) use state::Insight;
 use super::cluster::{find_node, node_name};
 use super::{Caller, Service, ServiceError};
 use models::HORIZON_MAX;
-use report::{AnomalyList, InsightStatus, Prediction, RecommendationList, TrainingResult};
+use report::{AnomalyList, InsightStatus, Prediction, RecommendationList, Refit, TrainingResult};
 use rpc::Call;
 
 /// A request for a forecast.
@@ -101,8 +101,10 @@ impl Service {
     }
 
     /// Refits the cluster's forecasters from the stored history.
-    pub(crate) async fn train(&self, _: &Caller) -> Result<TrainingResult, ServiceError> {
-        self.ask_coordinator(Call::Train).await
+    pub(crate) async fn train(&self, caller: &Caller) -> Result<TrainingResult, ServiceError> {
+        let Refit { status, series, samples } = self.ask_coordinator::<Refit>(Call::Train).await?;
+        let partial = self.insight_status(caller).await?.partial;
+        Ok(TrainingResult { status, series, samples, partial })
     }
 
     /// Returns the thresholds.

@@ -31,9 +31,9 @@ pub(crate) struct InsightStatus {
     pub(crate) status: ModelState,
     /// The node that runs the models.
     pub(crate) coordinator: String,
-    /// Whether a node is missing from the latest sample.
+    /// Whether a node is missing from the latest sample or from the fitted history.
     pub(crate) partial: bool,
-    /// The nodes that are missing from the latest sample.
+    /// The nodes that are missing from either.
     pub(crate) missing_nodes: Vec<String>,
     /// One model for each resource and step.
     pub(crate) models: Vec<ResourceModel>,
@@ -146,7 +146,7 @@ pub(crate) struct RecommendationList {
     pub(crate) recommended_nodes: u32,
     /// The number of nodes that are not leaving.
     pub(crate) current_nodes: u32,
-    /// Whether a node is missing from the latest sample.
+    /// Whether a node is missing from the latest sample or from the fitted history.
     pub(crate) partial: bool,
 }
 
@@ -198,8 +198,16 @@ impl From<&Advice> for Recommendation {
     }
 }
 
+/// The coordinator's part of a [`TrainingResult`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Refit {
+    pub(super) status: ModelState,
+    pub(super) series: u64,
+    pub(super) samples: u64,
+}
+
 /// The result of refitting the models.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct TrainingResult {
     /// `ready` if every resource now has a forecast.
     pub(crate) status: ModelState,
@@ -207,4 +215,6 @@ pub(crate) struct TrainingResult {
     pub(crate) series: u64,
     /// Number of samples in them.
     pub(crate) samples: u64,
+    /// Whether the data of a node is missing.
+    pub(crate) partial: bool,
 }

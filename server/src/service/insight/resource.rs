@@ -40,7 +40,7 @@ impl Resource {
         }
     }
 
-    /// Returns whether the cluster's value is the mean over nodes. Rates are sums.
+    /// Returns whether the resource is a share of a node's capacity, and not a rate.
     pub(super) fn is_percent(self) -> bool {
         matches!(self, Self::Cpu | Self::Memory | Self::Disk)
     }

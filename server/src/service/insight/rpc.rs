@@ -31,7 +31,7 @@ pub(super) enum Call {
     Recommendations,
     /// Returns a `u32`, which is 0 without scaling advice.
     RecommendedNodes,
-    /// Returns a `TrainingResult`.
+    /// Returns a `Refit`.
     Train,
     /// Returns the name and the effective value of each threshold, as `Vec<(String, f64)>`.
     EffectiveThresholds,

@@ -1,16 +1,16 @@
 //! Fits models from the cluster's stored history.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use sprawl_core::ids::{DiskId, TopicName};
-use sprawl_core::insight::series::{SeriesKey, Subject};
+use sprawl_core::insight::series::{Point, SeriesKey, Subject};
 use sprawl_core::time::WallTime;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::analysis::fit_all;
 use super::models::{SCALES, SeriesModel, StoredSeries};
-use super::report::{Prediction, TrainingResult};
+use super::report::{Prediction, Refit};
 use super::resource::Resource;
 use super::state::run_blocking;
 use crate::duration::wall_now;
@@ -22,18 +22,18 @@ const FIT_WAIT_MAX: Duration = Duration::from_secs(5);
 
 impl Service {
     /// Refits the coordinator's forecasters. The old ones keep working meanwhile.
-    pub(super) async fn refit(&self) -> Result<TrainingResult, ServiceError> {
+    pub(super) async fn refit(&self) -> Result<Refit, ServiceError> {
         let permit = self.fit_permit().await?;
-        let (stored, _) = self.stored_series(&Resource::ALL, Subject::Node, None).await;
+        let (stored, missing) = self.stored_series(&Resource::ALL, Subject::Node, None).await;
         let lengths = || stored.values().flatten().map(|points| points.len() as u64);
         let series = lengths().filter(|length| *length > 0).count() as u64;
         let samples = lengths().sum();
         let (models, _permit) = run_blocking(move || (fit_all(&stored), permit)).await?;
         let status = self.insight()?.with_analysis(|analysis| {
-            analysis.replace_models(models);
+            analysis.replace_models(models, missing);
             analysis.state()
         });
-        Ok(TrainingResult { status: status.await?, series, samples })
+        Ok(Refit { status: status.await?, series, samples })
     }
 
     /// Fits a model to the history of a topic, of a node, or of a topic on a node, and forecasts.
@@ -46,24 +46,24 @@ impl Service {
     ) -> Result<Prediction, ServiceError> {
         let permit = self.fit_permit().await?;
         let subject = topic.map_or(Subject::Node, Subject::Topic);
-        let (mut stored, partial) = self.stored_series(&[resource], subject, node).await;
+        let (mut stored, missing) = self.stored_series(&[resource], subject, node).await;
         let series = stored.remove(&resource).unwrap_or_default();
         let now = wall_now();
         run_blocking(move || {
             // The permit outlives a request that the client abandons.
             let _permit = permit;
-            SeriesModel::fit(resource, &series).predict(now, horizon, partial)
+            SeriesModel::fit(resource, &series).predict(now, horizon, !missing.is_empty())
         })
         .await
     }
 
-    /// Returns the merged history of resources at every scale, and whether a node is missing.
+    /// Returns the merged history of resources at every scale, and the nodes that it lacks.
     pub(super) async fn stored_series(
         &self,
         resources: &[Resource],
         subject: Subject,
         node: Option<DiskId>,
-    ) -> (BTreeMap<Resource, StoredSeries>, bool) {
+    ) -> (BTreeMap<Resource, StoredSeries>, BTreeSet<DiskId>) {
         let key = |one: &Resource| SeriesKey { subject: subject.clone(), metric: one.metric() };
         let now = wall_now();
         let queries = SCALES.iter().map(|scale| {
@@ -78,8 +78,16 @@ impl Service {
         let series = |resource: &Resource| {
             let points = std::array::from_fn(|at| {
                 let (history, key) = (&histories[at], key(resource));
-                let mut points =
-                    if resource.is_percent() { history.mean(&key) } else { history.sum(&key) };
+                let mut points = match resource {
+                    Resource::Disk => history.max(&key),
+                    Resource::Cpu | Resource::Memory => history.mean(&key),
+                    Resource::Network | Resource::MessageRate | Resource::ByteRate => {
+                        history.sum(&key)
+                    }
+                };
+                if matches!(subject, Subject::Topic(_)) {
+                    drop_leading_zeros(&mut points);
+                }
                 // A step that is still in progress is not comparable with the others.
                 let step = SCALES[at].resolution.step().as_millis() as u64;
                 points.retain(|point| point.time.0 + step <= now.0);
@@ -87,8 +95,8 @@ impl Service {
             });
             (*resource, points)
         };
-        let partial = histories.iter().any(|history| !history.missing.is_empty());
-        (resources.iter().map(series).collect(), partial)
+        let missing = histories.iter().flat_map(|history| &history.missing).copied().collect();
+        (resources.iter().map(series).collect(), missing)
     }
 
     async fn fit_permit(&self) -> Result<OwnedSemaphorePermit, ServiceError> {
@@ -96,5 +104,29 @@ impl Service {
         tokio::time::timeout(FIT_WAIT_MAX, permit).await.ok().and_then(Result::ok).ok_or_else(
             || ServiceError::Unavailable("too many models are being fitted; try again".to_owned()),
         )
+    }
+}
+
+/// Drops the points before a topic's first traffic. The history has zeros even for the time before
+/// the topic existed.
+fn drop_leading_zeros(points: &mut Vec<Point>) {
+    let zeros = points.iter().take_while(|point| point.value <= 0.0).count();
+    points.drain(..zeros);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn history_of_a_topic_starts_with_its_first_traffic() {
+        let kept = |values: &[f64]| {
+            let point = |value: &f64| Point { time: WallTime(0), value: *value };
+            let mut points: Vec<Point> = values.iter().map(point).collect();
+            drop_leading_zeros(&mut points);
+            points.iter().map(|point| point.value).collect::<Vec<_>>()
+        };
+        assert_eq!(kept(&[0.0, 0.0, 5.0, 0.0, 2.0]), [5.0, 0.0, 2.0]);
+        assert!(kept(&[0.0, 0.0]).is_empty());
     }
 }

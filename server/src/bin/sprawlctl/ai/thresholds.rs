@@ -43,7 +43,20 @@ pub(super) async fn run(
         Format::Json => output::line(&response.to_string())?,
         Format::Text => print_table(&response)?,
     }
+    check_reloaded(&response)?;
     Ok(true)
+}
+
+/// Fails with the names of the nodes that did not reload, if there are any.
+fn check_reloaded(response: &Value) -> anyhow::Result<()> {
+    let nodes = response["not_reloaded"].as_array().into_iter().flatten();
+    let nodes: Vec<String> = nodes.map(plain).collect();
+    anyhow::ensure!(
+        nodes.is_empty(),
+        "these nodes did not confirm the reload: {}",
+        nodes.join(", ")
+    );
+    Ok(())
 }
 
 fn print_table(response: &Value) -> anyhow::Result<()> {
@@ -75,4 +88,19 @@ fn parse_assignment(text: &str) -> Result<(String, Value), String> {
         }
     };
     Ok((name.trim().to_ascii_lowercase().replace('-', "_"), value))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn reload_fails_with_the_nodes_that_did_not_reload() {
+        assert!(check_reloaded(&json!({})).is_ok());
+        assert!(check_reloaded(&json!({"not_reloaded": []})).is_ok());
+        let error = check_reloaded(&json!({"not_reloaded": ["b", "c"]})).expect_err("two failed");
+        assert!(error.to_string().ends_with(": b, c"), "{error}");
+    }
 }
