@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use sprawl_core::cluster::consensus::RaftStatus;
 use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
-use sprawl_core::cluster::metadata::View;
+use sprawl_core::cluster::metadata::{Pins, View};
 use sprawl_core::ids::{Boot, ClusterId, DiskId};
 use tokio::sync::{mpsc, oneshot};
 
@@ -33,8 +33,8 @@ pub(super) fn prefix(cluster: ClusterId) -> String {
 /// Background task that maintains this node's marker in the object store.
 ///
 /// On the leader of the metadata Raft group, it also proposes the cluster's object store, and
-/// uploads the metadata whenever topics, subscriptions or settings change. A version has the same
-/// content on every node, and the highest version wins.
+/// uploads the metadata whenever topics, subscriptions or settings change, except for the pins of
+/// load balancing. A version has the same content on every node, and the highest version wins.
 pub(crate) struct MetadataUploader {
     pub(crate) client: ArchiveClient,
     /// This node's disk and current boot.
@@ -61,7 +61,7 @@ impl MetadataUploader {
             let is_same = uploaded.as_ref().is_some_and(|uploaded| {
                 uploaded.topics.ptr_eq(&view.topics)
                     && uploaded.subscriptions.ptr_eq(&view.subscriptions)
-                    && uploaded.settings.ptr_eq(&view.settings)
+                    && Pins::are_other_settings_equal(uploaded, &view)
                     && uploaded.store == view.store
             });
             let Some(cluster) = view.cluster else { continue };

@@ -8,6 +8,8 @@ use crate::ids::{DiskId, PartitionId};
 /// The maximum number of pinned partitions. Their ids fit in one setting.
 pub const PINS_MAX: usize = 2_048;
 
+/// The prefix of the names of both settings.
+const PREFIX: &str = "balance.";
 /// The setting that lists the pinned partitions: decimal ids, separated by spaces.
 const PINNED: &str = "balance.pinned";
 /// The setting that lists the replica moves as `partition:from:to`, separated by spaces.
@@ -47,17 +49,32 @@ impl Pins {
         }
     }
 
-    /// Returns the change that stores these pins.
+    /// Returns the change that replaces `stored` with these pins. It writes only the settings that
+    /// differ.
     #[must_use]
-    pub fn to_change(&self) -> Change {
+    pub fn change_from(&self, stored: &Self) -> Change {
         let update = |name, items: Vec<String>| {
             (key(name), (!items.is_empty()).then(|| SettingValue::Text(items.join(" "))))
         };
         let partitions = self.partitions.iter().map(|id| id.0.to_string());
         let moves =
             self.moves.iter().map(|(id, (from, to))| format!("{}:{}:{}", id.0, from.0, to.0));
-        let updates = vec![update(PINNED, partitions.collect()), update(MOVES, moves.collect())];
+        let mut updates = Vec::new();
+        if self.partitions != stored.partitions {
+            updates.push(update(PINNED, partitions.collect()));
+        }
+        if self.moves != stored.moves {
+            updates.push(update(MOVES, moves.collect()));
+        }
         Change::Set { updates }
+    }
+
+    /// Returns whether two views have the same settings, apart from those of load balancing.
+    #[must_use]
+    pub fn are_other_settings_equal(one: &View, other: &View) -> bool {
+        let ours = one.settings.iter().filter(|(key, _)| !is_balance_key(key));
+        let theirs = other.settings.iter().filter(|(key, _)| !is_balance_key(key));
+        one.settings.ptr_eq(&other.settings) || ours.eq(theirs)
     }
 
     /// Returns whether a partition is pinned.
@@ -72,6 +89,10 @@ impl Pins {
         let (from, to) = self.moves.get(&partition)?;
         (replicas.contains(from) && replicas.contains(to)).then_some(*from)
     }
+}
+
+fn is_balance_key(key: &SettingKey) -> bool {
+    key.scope == SettingScope::Cluster && key.name.as_str().starts_with(PREFIX)
 }
 
 fn key(name: &str) -> SettingKey {
@@ -97,10 +118,28 @@ mod tests {
             partitions: (0..PINS_MAX as u64).map(|at| PartitionId(u64::MAX - at)).collect(),
             moves: [(PartitionId(7), (DiskId(u128::MAX), DiskId(1)))].into(),
         };
-        let mut view = view_after(&pins.to_change());
+        let mut view = view_after(&pins.change_from(&Pins::default()));
         assert_eq!(Pins::of(&view), pins);
-        view.apply(view.version.next(), &Pins::default().to_change());
+        view.apply(view.version.next(), &Pins::default().change_from(&pins));
         assert!(view.settings.is_empty());
+    }
+
+    #[test]
+    fn only_the_changed_setting_is_written() {
+        let stored = Pins { partitions: [PartitionId(7)].into(), ..Pins::default() };
+        let moves = [(PartitionId(7), (DiskId(1), DiskId(2)))].into();
+        let pins = Pins { moves, ..stored.clone() };
+        let updates = vec![(key(MOVES), Some(SettingValue::Text("7:1:2".to_owned())))];
+        assert_eq!(pins.change_from(&stored), Change::Set { updates });
+    }
+
+    #[test]
+    fn comparison_of_settings_ignores_only_pins() {
+        let view_with = |name| {
+            view_after(&Change::Set { updates: vec![(key(name), Some(SettingValue::Number(1)))] })
+        };
+        assert!(Pins::are_other_settings_equal(&view_with(PINNED), &view_with(MOVES)));
+        assert!(!Pins::are_other_settings_equal(&view_with(PINNED), &view_with("other")));
     }
 
     #[test]

@@ -101,6 +101,18 @@ impl Cluster {
         self.run(seconds, || Some(report(rates, &Rates::new())));
     }
 
+    /// Runs until the first step has stored its pins, and has not started its moves yet.
+    fn run_until_pinned(&mut self, rates: &Rates) -> Pins {
+        for _ in 0..400 {
+            self.harness.failover.report_load(&report(rates, &Rates::new()), self.harness.now);
+            self.tick();
+            if !self.harness.view.settings.is_empty() {
+                return Pins::of(&self.harness.view);
+            }
+        }
+        panic!("nothing was pinned");
+    }
+
     fn moves(&self) -> LoadMoves {
         self.harness.failover.load_moves()
     }
@@ -329,6 +341,70 @@ fn new_node_gets_load_and_idle_partitions() {
     cluster.assert_balanced(&rates);
     assert!(is_even(&cluster.harness.view), "the idle partitions are balanced by count");
     cluster.assert_still(|cluster| cluster.run_steady(600, &rates));
+}
+
+#[test]
+fn thirteenth_node_takes_load_although_no_node_is_overloaded() {
+    let mut cluster = Cluster::new(&[("", 1); 12], 312, 3);
+    let rates: Rates = cluster.harness.view.partitions.keys().map(|id| (*id, 10_000)).collect();
+    let pins = Pins { partitions: rates.keys().copied().collect(), ..Pins::default() };
+    cluster.harness.commit(&pins.change_from(&Pins::default()));
+    cluster.assert_still(|cluster| cluster.run_steady(60, &rates));
+    cluster.harness.commit(&Change::Register(registration(DiskId(13), Boot(1))));
+    cluster.harness.set_all_log_ends();
+    cluster.run_steady(600, &rates);
+    // A share is 72 replicas and 24 leaderships.
+    let (held, led) = cluster.harness.loads()[12];
+    assert!(held >= 62 && led >= 21, "{held} replicas and {led} leaderships");
+    cluster.assert_still(|cluster| cluster.run_steady(600, &rates));
+}
+
+#[test]
+fn quiet_cluster_releases_pins_only_after_a_change_of_nodes_or_controller() {
+    let idle = || Some(LoadReport::default());
+    let changes: [fn(&mut Harness); 2] = [
+        |harness| harness.failover.clear(),
+        |harness| harness.commit(&Change::Register(registration(DiskId(7), Boot(1)))),
+    ];
+    for change in changes {
+        let (mut cluster, _) = Cluster::balanced();
+        cluster.run(600, idle);
+        change(&mut cluster.harness);
+        cluster.harness.set_all_log_ends();
+        cluster.run(50, idle);
+        assert!(!Pins::of(&cluster.harness.view).partitions.is_empty());
+        cluster.run(300, idle);
+        assert!(cluster.harness.view.settings.is_empty() && is_even(&cluster.harness.view));
+    }
+}
+
+#[test]
+fn step_starts_before_the_count_moves_that_its_pins_cause() {
+    let mut cluster = Cluster::new(&SIX, 200, 3);
+    let led = cluster.harness.view.partitions.values().filter(|one| one.leader == DiskId(1));
+    let rates: Rates = led.map(|one| (one.id, 50_000)).collect();
+    cluster.run_until_pinned(&rates);
+    assert_eq!(cluster.moves().leaders, 0);
+    cluster.run(2, || None);
+    assert!(cluster.moves().leaders > 0);
+}
+
+#[test]
+fn record_of_an_uncommitted_move_is_kept_for_the_cooldown() {
+    let mut cluster = Cluster::new(&SIX, 200, 3);
+    let mut rates: Rates = cluster.harness.view.partitions.keys().map(|id| (*id, 10_000)).collect();
+    rates.extend(cluster.harness.view.held_by(DiskId(1)).map(|one| (one.id, 50_000)));
+    let planned = cluster.run_until_pinned(&rates).moves;
+    let before_moves = cluster.harness.view.clone();
+    cluster.run(1, || None);
+    assert!(!planned.is_empty() && cluster.moves().replicas > 0);
+    // The changes that start the moves do not commit.
+    cluster.harness.view = before_moves;
+    cluster.run(30, || None);
+    let stored = Pins::of(&cluster.harness.view).moves;
+    assert!(planned.iter().all(|(id, ends)| stored.get(id) == Some(ends)), "{stored:?}");
+    cluster.run(LOAD_REPLICA_COOLDOWN.as_secs() as usize, || None);
+    assert_eq!(Pins::of(&cluster.harness.view).moves, BTreeMap::new());
 }
 
 #[test]

@@ -71,7 +71,7 @@ impl Balancer {
     pub(super) fn postpone(&mut self, now: Time) {
         self.not_before = now + BALANCE_AFTER;
         self.stuck.clear();
-        self.load.reset();
+        self.load.on_nodes_changed(now);
     }
 
     /// Lets rebalancing start immediately, skipping `BALANCE_AFTER` and the full-disk cooldowns.
@@ -122,6 +122,10 @@ impl Balancer {
         if view.level < REPLICATION_LEVEL || !is_stable(view, time) {
             return BTreeMap::new();
         }
+        // New pins change the counts. Their step goes first, or it would expire meanwhile.
+        if self.load.has_committed_step(elector.pins, now) {
+            return self.plan_by_load(elector, now, out);
+        }
         let candidates = Candidates::of(view);
         let mut preferences = self.plan_replica_moves(elector, &candidates);
         if preferences.is_empty() {
@@ -132,7 +136,7 @@ impl Balancer {
         if preferences.is_empty() { self.plan_by_load(elector, now, out) } else { preferences }
     }
 
-    /// Plans moves by load, in a stable cluster whose counts are balanced (rule B4).
+    /// Plans moves by load, in a stable cluster (rule B4).
     fn plan_by_load(
         &mut self,
         elector: &Elector<'_>,

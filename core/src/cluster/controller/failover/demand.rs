@@ -31,6 +31,8 @@ pub(super) struct Demand {
     /// The number of reports in the average, up to `SMOOTHING`.
     reports: u64,
     reported_at: Option<Time>,
+    /// The time of the first of the consecutive reports that left the demand below the minimum.
+    quiet_since: Option<Time>,
 }
 
 impl Demand {
@@ -58,6 +60,9 @@ impl Demand {
             // Start afresh, so that idle time does not dilute the average when traffic begins.
             self.rates.clear();
             self.reports = 0;
+            self.quiet_since = self.quiet_since.or(Some(now));
+        } else {
+            self.quiet_since = None;
         }
     }
 
@@ -69,6 +74,14 @@ impl Demand {
     /// Returns the time of the last report, however little traffic it had.
     pub(super) fn reported_at(&self) -> Option<Time> {
         self.reported_at
+    }
+
+    /// Returns for how long after `start` the latest reports have shown less than the minimum.
+    pub(super) fn quiet_after(&self, start: Time) -> Duration {
+        let Some((first, last)) = self.quiet_since.zip(self.reported_at) else {
+            return Duration::ZERO;
+        };
+        last.since(first.max(start))
     }
 
     fn is_stale(&self, now: Time) -> bool {

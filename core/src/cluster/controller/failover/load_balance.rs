@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::FailoverAction;
 use super::demand::{Demand, LOAD_STALE_AFTER};
 use super::election::{Elector, Preference};
-use super::node_loads::{Movable, NodeLoads, Overloads};
+use super::node_loads::{Hysteresis, Movable, NodeLoads};
 use crate::cluster::load::{LoadMoves, LoadReport};
 use crate::cluster::metadata::{PINS_MAX, Partition, Pins, View};
 use crate::cluster::placement::{Candidates, Move};
@@ -31,6 +31,11 @@ pub const LOAD_REPLICA_COOLDOWN: Duration = Duration::from_secs(120);
 pub const UNPIN_UNREPORTED_AFTER: Duration = Duration::from_secs(3_600);
 /// The time for which a partition stays pinned after it was last busy. It outlasts a daily cycle.
 pub const UNPIN_IDLE_AFTER: Duration = Duration::from_secs(25 * 3_600);
+/// The time of reports below the minimum demand after which all pins are released, if the nodes or
+/// the controller have changed.
+const UNPIN_QUIET_AFTER: Duration = Duration::from_secs(60);
+/// The time after such a change from which demand shows that the pins are still in use.
+const PINS_CONFIRMED_AFTER: Duration = Duration::from_secs(300);
 /// The interval between steps.
 const STEP_INTERVAL: Duration = Duration::from_secs(2);
 /// The time for which planned moves wait for their pins to commit.
@@ -68,8 +73,10 @@ pub(super) struct LoadBalancer {
     active_at: Option<Time>,
     /// Whether an operator has asked for a rebalance since the last step.
     is_requested: bool,
-    led: Overloads,
-    replicated: Overloads,
+    /// The time at which the nodes or the controller changed, until demand confirms the pins.
+    changed_at: Option<Time>,
+    led: Hysteresis,
+    replicated: Hysteresis,
     /// The end of the cooldown of each recently moved partition. The limits per step bound both.
     leader_cooldowns: BTreeMap<PartitionId, Time>,
     replica_cooldowns: BTreeMap<PartitionId, Time>,
@@ -110,8 +117,19 @@ impl LoadBalancer {
         self.started
     }
 
-    /// Forgets what was concluded about the nodes, because they have changed.
-    pub(super) fn reset(&mut self) {
+    /// Handles a change of the nodes. A new controller's first view counts as one.
+    pub(super) fn on_nodes_changed(&mut self, now: Time) {
+        self.changed_at = Some(now);
+        self.reset();
+    }
+
+    /// Returns whether a step can start, because its pins have committed in time.
+    pub(super) fn has_committed_step(&self, pins: &Pins, now: Time) -> bool {
+        self.staged.as_ref().is_some_and(|staged| now < staged.deadline && staged.pins == *pins)
+    }
+
+    /// Forgets what was concluded about the nodes.
+    fn reset(&mut self) {
         (self.led, self.replicated, self.staged) = Default::default();
     }
 
@@ -140,6 +158,8 @@ impl LoadBalancer {
             return BTreeMap::new();
         }
         self.next_step_at = now + STEP_INTERVAL;
+        self.leader_cooldowns.retain(|_, until| *until > now);
+        self.replica_cooldowns.retain(|_, until| *until > now);
         let busy = self.demand.rates(now).map(|rates| busy_partitions(view, rates));
         let mut pins = self.retained_pins(elector, busy.as_deref(), now);
         let is_draining = view.nodes.values().any(|node| node.leaving.is_some());
@@ -157,7 +177,7 @@ impl LoadBalancer {
         if pins == *elector.pins {
             return self.start(step, elector, targets, now);
         }
-        out.push(FailoverAction::Decide(pins.to_change()));
+        out.push(FailoverAction::Decide(pins.change_from(elector.pins)));
         self.staged = Some(StagedStep { step, pins, deadline: now + STAGED_WAIT });
         BTreeMap::new()
     }
@@ -175,7 +195,10 @@ impl LoadBalancer {
         self.active_at = Some(active_at);
         let reported_at = self.demand.reported_at().unwrap_or(active_at);
         let is_requested = std::mem::take(&mut self.is_requested);
+        self.changed_at =
+            self.changed_at.filter(|at| busy.is_none() || now.since(*at) < PINS_CONFIRMED_AFTER);
         if now.since(reported_at) >= UNPIN_UNREPORTED_AFTER
+            || self.changed_at.is_some_and(|at| self.demand.quiet_after(at) >= UNPIN_QUIET_AFTER)
             || is_requested && now.since(active_at) >= LOAD_STALE_AFTER
         {
             pins.partitions.clear();
@@ -187,9 +210,11 @@ impl LoadBalancer {
             let busy_at = *self.busy_at.entry(*id).or_insert(now);
             view.partitions.contains_key(id) && now.since(busy_at) < UNPIN_IDLE_AFTER
         });
-        pins.moves.retain(|id, _| {
-            let partition = view.partitions.get(id);
-            partition.is_some_and(|one| elector.pins.move_source(*id, &one.replicas).is_some())
+        pins.moves.retain(|id, (from, to)| {
+            let Some(partition) = view.partitions.get(id) else { return false };
+            // The change that adds the target of a recent move may not have committed yet.
+            partition.replicas.contains(from)
+                && (partition.replicas.contains(to) || self.replica_cooldowns.contains_key(id))
         });
         pins
     }
@@ -213,10 +238,8 @@ impl LoadBalancer {
                 replicated.add(disk, bytes);
             }
         }
-        let (leaders, holders) =
-            (self.led.update(&led, now), self.replicated.update(&replicated, now));
-        self.leader_cooldowns.retain(|_, until| *until > now);
-        self.replica_cooldowns.retain(|_, until| *until > now);
+        let leaders = self.led.update(&led, targets.may_lead, now);
+        let holders = self.replicated.update(&replicated, targets.may_hold, now);
         if leaders.is_empty() && holders.is_empty() {
             return Step::default();
         }
@@ -231,7 +254,7 @@ impl LoadBalancer {
             Some(_) => Vec::new(),
             None => replica_targets(view, &candidates, targets, one, from),
         };
-        let replicas = replicated.shed(holders, &mut movable, &new_holders, limit);
+        let replicas = replicated.shed(&holders, &mut movable, &new_holders, limit);
         let new_leaders = |one: &Partition, from| {
             if one.leader != from || self.leader_cooldowns.contains_key(&one.id) {
                 return Vec::new();
@@ -242,7 +265,7 @@ impl LoadBalancer {
                 .filter(|to| *to != from && (targets.may_lead)(*to))
                 .collect()
         };
-        let leaders = led.shed(leaders, &mut movable, &new_leaders, LOAD_LEADER_MOVES_MAX);
+        let leaders = led.shed(&leaders, &mut movable, &new_leaders, LOAD_LEADER_MOVES_MAX);
         Step { leaders, replicas }
     }
 

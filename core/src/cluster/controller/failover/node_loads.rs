@@ -16,8 +16,12 @@ const FAIR: u64 = 10_000;
 /// The level above which a node starts to shed load, and the level at which it stops.
 const SHED_ABOVE: u64 = 11_000;
 const SHED_UNTIL: u64 = 10_500;
-/// The time for which a node must stay above `SHED_ABOVE` before it sheds load.
-const SHED_AFTER: Duration = Duration::from_secs(10);
+/// The level below which a node starts to take load from those above `FAIR`, and the level at which
+/// it stops.
+const TAKE_BELOW: u64 = 8_500;
+const TAKE_UNTIL: u64 = 9_000;
+/// The time for which a node must stay above `SHED_ABOVE` or below `TAKE_BELOW` before load moves.
+const MOVE_AFTER: Duration = Duration::from_secs(10);
 /// After a move, the target must be below the source's former level by this much, and by a tenth
 /// of what moved.
 const GAIN_MIN: u64 = 200;
@@ -40,22 +44,60 @@ pub(super) struct NodeLoads {
     weight: u64,
 }
 
-/// The hysteresis of one kind of load: each overloaded node, with the time at which it starts to
-/// shed load.
+/// The hysteresis of one kind of load: each overloaded and each underloaded node, with the time at
+/// which it starts to cause moves.
 #[derive(Debug, Default)]
-pub(super) struct Overloads(BTreeMap<DiskId, Time>);
+pub(super) struct Hysteresis {
+    overloaded: BTreeMap<DiskId, Time>,
+    underloaded: BTreeMap<DiskId, Time>,
+}
 
-impl Overloads {
-    /// Updates the overloaded nodes, and returns those that shed load now.
-    pub(super) fn update(&mut self, loads: &NodeLoads, now: Time) -> BTreeSet<DiskId> {
-        let overloaded = loads.nodes.keys().filter_map(|&disk| {
-            let from = self.0.get(&disk).copied().unwrap_or(now + SHED_AFTER);
-            let limit = if from <= now { SHED_UNTIL } else { SHED_ABOVE };
-            (loads.level(disk) > limit).then_some((disk, from))
-        });
-        self.0 = overloaded.collect();
-        self.0.iter().filter(|(_, from)| **from <= now).map(|(disk, _)| *disk).collect()
+/// The nodes that cause moves now.
+#[derive(Debug)]
+pub(super) struct Imbalance {
+    shedding: BTreeSet<DiskId>,
+    taking: BTreeSet<DiskId>,
+}
+
+impl Imbalance {
+    pub(super) fn is_empty(&self) -> bool {
+        self.shedding.is_empty() && self.taking.is_empty()
     }
+}
+
+impl Hysteresis {
+    /// Follows the loads. Only a node that `may_take` load counts as underloaded.
+    pub(super) fn update(
+        &mut self,
+        loads: &NodeLoads,
+        may_take: &dyn Fn(DiskId) -> bool,
+        now: Time,
+    ) -> Imbalance {
+        let shedding = track(&mut self.overloaded, loads, now, |disk, has_started| {
+            loads.level(disk) > if has_started { SHED_UNTIL } else { SHED_ABOVE }
+        });
+        let taking = track(&mut self.underloaded, loads, now, |disk, has_started| {
+            let limit = if has_started { TAKE_UNTIL } else { TAKE_BELOW };
+            may_take(disk) && loads.level(disk) < limit
+        });
+        Imbalance { shedding, taking }
+    }
+}
+
+/// Keeps in `starts` the nodes that are beyond a limit, and returns those whose time has come.
+/// `is_beyond` is told whether the node already causes moves.
+fn track(
+    starts: &mut BTreeMap<DiskId, Time>,
+    loads: &NodeLoads,
+    now: Time,
+    is_beyond: impl Fn(DiskId, bool) -> bool,
+) -> BTreeSet<DiskId> {
+    let beyond = loads.nodes.keys().filter_map(|&disk| {
+        let from = starts.get(&disk).copied().unwrap_or(now + MOVE_AFTER);
+        is_beyond(disk, from <= now).then_some((disk, from))
+    });
+    *starts = beyond.collect();
+    starts.iter().filter(|(_, from)| **from <= now).map(|(disk, _)| *disk).collect()
 }
 
 impl NodeLoads {
@@ -76,22 +118,27 @@ impl NodeLoads {
         }
     }
 
-    /// Plans up to `limit` moves away from `sources`, from the most loaded one first. `options`
-    /// returns the nodes to which a partition's load may move from a given node. Partitions that
-    /// get a move are removed from `movable`.
+    /// Plans up to `limit` moves that reduce `imbalance`, from the most loaded node first.
+    /// `options` returns the nodes to which a partition's load may move from a given node.
+    /// Partitions that get a move are removed from `movable`.
     pub(super) fn shed(
         &mut self,
-        mut sources: BTreeSet<DiskId>,
+        imbalance: &Imbalance,
         movable: &mut Vec<Movable<'_>>,
         options: &dyn Fn(&Partition, DiskId) -> Vec<DiskId>,
         limit: usize,
     ) -> Vec<Move> {
+        let mut sources: BTreeSet<DiskId> =
+            self.nodes.keys().copied().filter(|disk| self.level(*disk) > FAIR).collect();
         let mut moves = Vec::new();
         while moves.len() < limit
             && let Some(from) = sources.iter().copied().max_by_key(|disk| self.level(*disk))
         {
-            let is_overloaded = self.level(from) > SHED_UNTIL;
-            let best = is_overloaded.then(|| self.best_move(from, movable, options)).flatten();
+            let targets = self.targets(from, imbalance);
+            let best = match targets.is_empty() {
+                true => None,
+                false => self.best_move(from, &targets, movable, options),
+            };
             let Some((at, to)) = best else {
                 sources.remove(&from);
                 continue;
@@ -104,18 +151,30 @@ impl NodeLoads {
         moves
     }
 
+    /// Returns the nodes that may get load from `from`: all if it sheds load, or else the
+    /// underloaded ones if it has more than its share.
+    fn targets(&self, from: DiskId, imbalance: &Imbalance) -> BTreeSet<DiskId> {
+        let level = self.level(from);
+        if imbalance.shedding.contains(&from) && level > SHED_UNTIL {
+            return self.nodes.keys().copied().collect();
+        }
+        let taking = imbalance.taking.iter().copied();
+        taking.filter(|to| level > FAIR && self.level(*to) < TAKE_UNTIL).collect()
+    }
+
     /// Returns the index in `movable` and the target of the move that leaves the higher of its two
     /// nodes lowest. Ties go to the less loaded target.
     fn best_move(
         &self,
         from: DiskId,
+        targets: &BTreeSet<DiskId>,
         movable: &[Movable<'_>],
         options: &dyn Fn(&Partition, DiskId) -> Vec<DiskId>,
     ) -> Option<(usize, DiskId)> {
         let source = self.level(from);
         let moves = movable.iter().enumerate().flat_map(|(at, &(partition, bytes))| {
-            let targets = options(partition, from).into_iter();
-            targets.filter(|to| self.nodes.contains_key(to)).filter_map(move |to| {
+            let possible = options(partition, from).into_iter();
+            possible.filter(|to| targets.contains(to)).filter_map(move |to| {
                 let (before, moved) = (self.level(to), self.level_of(to, bytes));
                 let is_gain = match planted(Bug::LoadMovesWithoutGain) {
                     true => before < source,
