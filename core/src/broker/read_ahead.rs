@@ -150,9 +150,21 @@ impl ReadAhead {
                 break;
             }
             room -= record.footprint();
-            stream.records.push_back(record);
+            // A record may be a slice of a much larger block, which its footprint does not count.
+            stream.records.push_back(record.detached());
         }
         self.bytes -= room;
+    }
+
+    /// Drops the streams of a partition that belong to another version of its log than `current`.
+    pub(crate) fn drop_outdated(&mut self, current: LogVersion) {
+        self.streams.retain(|stream| {
+            let is_outdated = stream.log.0 == current.0 && stream.log != current;
+            if is_outdated {
+                self.bytes -= stream.reserved + footprint(&stream.records);
+            }
+            !is_outdated
+        });
     }
 
     /// Drops the streams that have been unused for `IDLE_MAX`.
@@ -198,6 +210,37 @@ mod tests {
         assert_eq!(ahead.bytes(), footprint(&records(4..7)));
         ahead.expire(NOW + IDLE_MAX);
         assert_eq!(ahead.bytes(), 0);
+    }
+
+    /// Reads two pages, which starts a read-ahead from offset 4.
+    fn start_stream(ahead: &mut ReadAhead, log: LogVersion) -> Prefetch {
+        ahead.on_page(log, &records(0..2), usize::MAX, NOW);
+        ahead.on_page(log, &records(2..4), usize::MAX, NOW).expect("sequential")
+    }
+
+    #[test]
+    fn new_log_version_frees_the_buffers_and_reservations_of_its_partition() {
+        let (mut ahead, current) = (ReadAhead::default(), (LOG.0, LOG.1, 2));
+        for log in [LOG, current, (PartitionId(2), LOG.1, 0)] {
+            let prefetch = start_stream(&mut ahead, log);
+            ahead.on_read_done(prefetch.stream, records(4..8));
+        }
+        let in_flight = start_stream(&mut ahead, (LOG.0, LOG.1, 1));
+        ahead.drop_outdated(current);
+        ahead.on_read_done(in_flight.stream, records(4..8));
+        assert_eq!(ahead.bytes(), 2 * footprint(&records(4..8)));
+        assert!(ahead.page(LOG, Offset(4), (2, usize::MAX)).is_none());
+        assert!(ahead.page(current, Offset(4), (2, usize::MAX)).is_some());
+    }
+
+    #[test]
+    fn buffered_records_do_not_share_memory_with_the_read() {
+        let (mut ahead, read) = (ReadAhead::default(), records(4..5));
+        let prefetch = start_stream(&mut ahead, LOG);
+        ahead.on_read_done(prefetch.stream, read.clone());
+        let page = ahead.page(LOG, Offset(4), (1, usize::MAX)).expect("buffered");
+        assert_eq!(page[0].bytes(), read[0].bytes());
+        assert_ne!(page[0].bytes().as_ptr(), read[0].bytes().as_ptr());
     }
 
     #[test]

@@ -439,6 +439,11 @@ impl Record {
         Self { header: self.header, bytes: bytes.freeze() }
     }
 
+    /// Copies the entry, so that it does not keep a larger shared buffer allocated.
+    pub(crate) fn detached(&self) -> Self {
+        Self { header: self.header, bytes: Bytes::copy_from_slice(&self.bytes) }
+    }
+
     /// The entry's header.
     #[must_use]
     pub fn header(&self) -> &Header {

@@ -89,13 +89,18 @@ impl Partition {
         self.access.read_at.is_some_and(|at| now < plus(at, CACHE_PREFERENCE))
     }
 
+    /// The version of the log for which read-ahead buffers are valid.
+    pub(crate) fn log_version(&self) -> LogVersion {
+        (self.view.id, self.replica.epoch(), self.replica.state.archive.version())
+    }
+
     /// The version of the log, if messages from `from` on may be read ahead.
     fn read_ahead_log(&self, from: Offset, ctx: &Context<'_>) -> Option<LogVersion> {
         let replica = &self.replica;
         let is_allowed = ctx.resources.options.adaptive.reads_ahead
             && replica.serving()
             && from >= replica.state.start;
-        is_allowed.then(|| (self.view.id, replica.epoch(), replica.state.archive.version()))
+        is_allowed.then(|| self.log_version())
     }
 
     /// Reads messages from the cache or a read-ahead buffer.

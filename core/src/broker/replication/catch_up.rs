@@ -1,8 +1,8 @@
 //! The follower side of delegated catch-up (rule P4g): fetches committed entries from another
 //! follower, one chunk at a time, and checks each against the leader's log.
 //!
-//! The follower keeps no timer. The leader resumes sending if the follower reports a gap or makes
-//! no progress.
+//! The follower keeps no timer. The leader resumes sending if the follower reports a gap, makes
+//! no progress or does not reduce its lag.
 
 use bytes::Bytes;
 

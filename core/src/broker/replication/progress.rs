@@ -31,6 +31,8 @@ const CAUGHT_UP_WINDOW: Duration = RETRY_BACKOFF.min;
 
 /// Time without progress after which the leader ends a delegated catch-up.
 const DELEGATION_TIMEOUT: Duration = Duration::from_millis(500);
+/// Time within which a delegated catch-up must reduce the follower's lag.
+const DELEGATION_LAG_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for which the leader sends all entries itself after a delegated catch-up has failed.
 const DELEGATION_BACKOFF: Duration = Duration::from_secs(60);
 
@@ -117,6 +119,8 @@ pub(super) struct Progress {
     /// While the follower catches up from another follower: the last entry to fetch there, and the
     /// start time.
     pub(super) delegated: Option<(EntryIndex, Time)>,
+    /// The follower's lag in entries at the start or last check of the delegation, and its time.
+    delegation_lag: (u64, Time),
     /// The earliest time for the next delegation.
     delegate_at: Time,
 }
@@ -155,6 +159,7 @@ impl Progress {
             rejoin_backoff: Duration::ZERO,
             is_up: true,
             delegated: None,
+            delegation_lag: (0, now),
             delegate_at: Time(0),
         }
     }
@@ -395,6 +400,7 @@ impl Progress {
     /// Lets the follower fetch the entries up to `target` from another follower.
     pub(super) fn start_delegation(&mut self, target: EntryIndex, now: Time) {
         (self.delegated, self.reading) = (Some((target, now)), None);
+        self.delegation_lag = (target.0.saturating_sub(self.durable.0), now);
         self.retry_backoff = RETRY_BACKOFF.min;
         self.schedule_retry(now);
     }
@@ -402,6 +408,19 @@ impl Progress {
     /// The time at which a delegation fails unless the follower makes progress.
     pub(super) fn delegation_deadline(&self) -> Option<Time> {
         self.delegated.map(|(_, since)| since.max(self.progressed_at) + DELEGATION_TIMEOUT)
+    }
+
+    /// Returns `false` if the delegation has not reduced the follower's lag behind `commit` since
+    /// the last check. Checks once per `DELEGATION_LAG_INTERVAL`, and when the target is reached.
+    pub(super) fn poll_delegation_lag(&mut self, commit: EntryIndex, now: Time) -> bool {
+        let (lag_before, checked_at) = self.delegation_lag;
+        let is_done = self.delegated.is_some_and(|(target, _)| self.durable >= target);
+        if !is_done && now.since(checked_at) < DELEGATION_LAG_INTERVAL {
+            return true;
+        }
+        let lag = commit.0.saturating_sub(self.durable.0);
+        self.delegation_lag = (lag, now);
+        lag < lag_before
     }
 
     pub(super) fn fail_delegation(&mut self, now: Time) {

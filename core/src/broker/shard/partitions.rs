@@ -96,7 +96,11 @@ impl Partitions {
             self.touched.push(id);
         }
         ctx.meter(|meter| meter.on_changed(id));
+        let log_version = partition.log_version();
         let result = work(partition, ctx);
+        if partition.log_version() != log_version {
+            ctx.resources.read_ahead.drop_outdated(partition.log_version());
+        }
         let wakeup =
             partition.wakeup(ctx.now.since_start, ctx.resources.disk, &ctx.resources.clock);
         self.timers.arm(id, &mut partition.timer, wakeup);

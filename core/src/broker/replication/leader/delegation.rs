@@ -23,11 +23,15 @@ impl Leader {
                 && !progress.is_nearly_caught_up(now)
         });
         if let Some((target, _)) = progress.delegated {
-            if partition.is_none() || progress.durable >= target {
-                progress.delegated = None;
-            } else if progress.delegation_deadline().is_some_and(|at| at <= now) {
+            let is_done = progress.durable >= target;
+            let is_stalled = !is_done && progress.delegation_deadline().is_some_and(|at| at <= now);
+            if partition.is_some()
+                && (is_stalled || !progress.poll_delegation_lag(self.commit, now))
+            {
                 progress.fail_delegation(now);
                 ctx.images.sources.fallbacks += 1;
+            } else if partition.is_none() || is_done {
+                progress.delegated = None;
             } else {
                 return true;
             }
@@ -46,5 +50,39 @@ impl Leader {
             self.send_append(to, Vec::new(), ctx);
         }
         is_worthwhile
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use crate::broker::replication::progress::Progress;
+    use crate::ids::EntryIndex;
+    use crate::time::Time;
+
+    /// Delegates up to entry 1,000, and checks the lag after each step: the milliseconds since the
+    /// start, the follower's durable index and the commit index.
+    fn checks<const N: usize>(steps: [(u64, u64, u64); N]) -> [bool; N] {
+        let mut progress = Progress::new(Time(0));
+        progress.start_delegation(EntryIndex(1_000), Time(0));
+        steps.map(|(millis, durable, commit)| {
+            let now = Time(0) + Duration::from_millis(millis);
+            progress.on_durable(EntryIndex(durable), now);
+            progress.poll_delegation_lag(EntryIndex(commit), now)
+        })
+    }
+
+    #[test]
+    fn delegation_must_reduce_the_lag_every_second() {
+        assert_eq!(checks([(400, 100, 1_200), (1_000, 300, 1_300)]), [true, false]);
+        let steps = [(1_000, 500, 1_100), (1_400, 600, 1_300), (2_000, 700, 1_400)];
+        assert_eq!(checks(steps), [true, true, false]);
+    }
+
+    #[test]
+    fn delegation_must_have_reduced_the_lag_at_its_target() {
+        assert_eq!(checks([(300, 1_000, 1_999)]), [true]);
+        assert_eq!(checks([(300, 1_000, 2_000)]), [false]);
     }
 }
