@@ -97,11 +97,12 @@ pub async fn serve_with_features(
     }
     shutdown.cancel();
     let all = u32::try_from(limits.connections_max).unwrap_or(u32::MAX);
-    let drained = tokio::time::timeout(limits.drain_wait_max, slots.acquire_many(all)).await;
+    let drain = tokio::time::timeout(limits.drain_wait_max, slots.acquire_many(all));
+    // The handover of leadership waits for both, so they overlap.
+    let (drained, ()) = futures_util::future::join(drain, service.save_history()).await;
     if drained.is_err() {
         tracing::warn!("timed out draining connections; closing the remaining ones");
     }
-    service.save_history().await;
 }
 
 /// Accepts connections and spawns a task for each, until the future is dropped.

@@ -142,3 +142,23 @@ pub struct Point {
     /// The mean of the samples in the step.
     pub value: f64,
 }
+
+/// One node's samples of a series in one step. Unlike means, these can be added over nodes that ran
+/// for different parts of the step.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct StepSum {
+    /// The start of the step.
+    pub time: WallTime,
+    /// The sum of the samples.
+    pub sum: f32,
+    /// The number of sampled seconds, which is above zero.
+    pub samples: f32,
+}
+
+impl StepSum {
+    /// The mean of the samples.
+    #[must_use]
+    pub fn mean(self) -> f64 {
+        f64::from(self.sum) / f64::from(self.samples)
+    }
+}

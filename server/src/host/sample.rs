@@ -14,7 +14,7 @@ pub trait HostSampler: Send + 'static {
 /// The statistics of the host over one interval.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct HostSample {
-    /// Usage of all CPUs, in percent.
+    /// Usage of the cgroup CPU quota, or of all CPUs if there is none, in percent.
     pub cpu: f64,
     /// Usage of each core, in percent.
     pub cpu_cores: Vec<f64>,

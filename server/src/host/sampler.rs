@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use sprawl_io::cgroup;
+use sprawl_io::cgroup::{self, CgroupCpu};
 use sysinfo::{DiskRefreshKind, Disks, Networks, System};
 
 use super::sample::{DiskSample, HostSample, HostSampler, InterfaceSample, percent};
@@ -31,6 +31,8 @@ pub(super) struct MachineSampler {
     data: DataDirectory,
     data_bytes: u64,
     samples: u64,
+    /// The previous reading of the cgroup's CPU, if it has a quota.
+    quota: Option<CgroupCpu>,
 }
 
 impl MachineSampler {
@@ -44,7 +46,17 @@ impl MachineSampler {
         }
         let disks = Disks::new_with_refreshed_list_specifics(disk_statistics());
         let interfaces = interfaces.to_vec();
-        Self { system, disks, networks, interfaces, data, data_bytes: 0, samples: 0 }
+        let quota = cgroup::cpu();
+        Self { system, disks, networks, interfaces, data, data_bytes: 0, samples: 0, quota }
+    }
+
+    /// Returns the usage of the cgroup's CPU quota, or else of all cores, in percent.
+    fn cpu_usage(&mut self, seconds: f64) -> f64 {
+        let before = std::mem::replace(&mut self.quota, cgroup::cpu());
+        match before.zip(self.quota) {
+            Some((before, now)) => quota_usage(before, now, self.system.cpus().len(), seconds),
+            None => f64::from(self.system.global_cpu_usage()),
+        }
     }
 
     /// Returns the disk usage in percent, and the free bytes.
@@ -104,6 +116,7 @@ impl HostSampler for MachineSampler {
     fn sample(&mut self, seconds: f64) -> HostSample {
         self.system.refresh_cpu_usage();
         self.system.refresh_memory();
+        let cpu = self.cpu_usage(seconds);
         let (disk, disk_free_bytes) = self.data_usage();
         let (disks, (network, interfaces)) = (self.disks(seconds), self.interfaces(seconds));
         self.samples += 1;
@@ -111,7 +124,7 @@ impl HostSampler for MachineSampler {
         let cgroup = cgroup::memory().filter(|memory| memory.limit < system.total_memory());
         let cores = system.cpus().iter().take(CORES_MAX);
         HostSample {
-            cpu: f64::from(system.global_cpu_usage()),
+            cpu,
             cpu_cores: cores.map(|core| f64::from(core.cpu_usage())).collect(),
             memory_total_bytes: cgroup.map_or(system.total_memory(), |memory| memory.limit),
             memory_used_bytes: cgroup.map_or(system.used_memory(), |memory| memory.used),
@@ -124,6 +137,14 @@ impl HostSampler for MachineSampler {
             interfaces,
         }
     }
+}
+
+/// Returns the percentage of a quota that was used between two readings. A quota above the host's
+/// number of cores counts as that number.
+fn quota_usage(before: CgroupCpu, now: CgroupCpu, host_cores: usize, seconds: f64) -> f64 {
+    let used = now.used.saturating_sub(before.used).as_secs_f64();
+    let available = now.cores.min(host_cores.max(1) as f64) * seconds;
+    (100.0 * used / available).min(100.0)
 }
 
 fn disk_statistics() -> DiskRefreshKind {
@@ -151,5 +172,14 @@ mod tests {
         assert!(sample.disk >= 99.9 && sample.disk_free_bytes == 1, "{sample:?}");
         assert!(sample.interfaces.is_empty() && sample.network == 0.0, "{sample:?}");
         assert!(!sample.cpu_cores.is_empty() && sample.memory_used_bytes > 0, "{sample:?}");
+    }
+
+    #[test]
+    fn cpu_usage_is_relative_to_the_quota() {
+        let usage = |cores, millis: u64| {
+            let at = |millis| CgroupCpu { cores, used: std::time::Duration::from_millis(millis) };
+            quota_usage(at(1_000), at(1_000 + millis), 4, 2.0)
+        };
+        assert_eq!([usage(0.5, 500), usage(0.5, 1_500), usage(16.0, 2_000)], [50.0, 100.0, 25.0]);
     }
 }

@@ -64,6 +64,11 @@ fn any_node_reports_the_cluster_and_marks_a_partial_response() {
             && peer["latency_ms"].is_number()
             && replicated.into_iter().flatten().any(|rate| rate.as_f64() > Some(0.0))
     });
+    let (name, peer) = (nodes.name(0), nodes.name(1));
+    wait_for(nodes.node(2), &format!("node={name}&peer={peer}"), "a peer's history", |metrics| {
+        let sent = metrics["history"]["series"]["output_byte_rate"].as_array();
+        sent.into_iter().flatten().any(|rate| rate.as_f64() > Some(0.0))
+    });
     nodes.kill(2);
     let missing = json!([nodes.name(2)]);
     let metrics = wait_for(nodes.node(0), "", "a missing node", |metrics| {
@@ -71,6 +76,46 @@ fn any_node_reports_the_cluster_and_marks_a_partial_response() {
     });
     assert_eq!(metrics["partial"], true);
     assert_eq!(metrics["nodes"].as_array().map(Vec::len), Some(2), "{metrics}");
+}
+
+#[test]
+fn partitions_and_parts_of_a_host_have_a_history() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let node = Node::start(&folder.path().join("data"));
+    let own = wait_for_sample(&node)["nodes"][0].clone();
+    publish(&node, "orders", 1);
+    let topic = wait_for(&node, "topic=orders", "an active partition", |metrics| {
+        metrics["topics"][0]["partitions"][0].is_object()
+    });
+    let number = &topic["topics"][0]["partitions"][0]["partition"];
+    wait_for(&node, &format!("topic=orders&partition={number}"), "its history", |metrics| {
+        adds_up_to(metrics, "message_rate", 1.0)
+    });
+    let name = own["node"].as_str().expect("a name");
+    for (selector, part, series) in [
+        ("core", Some("0"), "cpu"),
+        ("mount", own["disks"][0]["mount"].as_str(), "disk"),
+        ("interface", own["interfaces"][0]["name"].as_str(), "input_byte_rate"),
+    ] {
+        // A container may list no file system or interface.
+        let Some(part) = part else { continue };
+        wait_for(&node, &format!("node={name}&{selector}={part}"), selector, |metrics| {
+            let values = metrics["history"]["series"][series].as_array();
+            values.into_iter().flatten().any(Value::is_number)
+        });
+    }
+    for (query, status, detail) in [
+        ("topic=orders&partition=99999", 404, "no partition 99999"),
+        ("core=65535", 404, "no core 65535"),
+        ("mount=absent", 404, "no mount point 'absent'"),
+        ("interface=absent", 404, "no interface 'absent'"),
+        ("peer=absent", 404, "no node 'absent'"),
+    ] {
+        let reply = get(&node.address, &format!("/health/metrics?node={name}&{query}"));
+        let problem = reply.json();
+        assert_eq!(reply.status, status, "{query}: {problem}");
+        assert!(problem["detail"].as_str().is_some_and(|text| text.contains(detail)), "{problem}");
+    }
 }
 
 #[test]
@@ -152,6 +197,11 @@ fn invalid_queries_name_the_problem() {
         ("limit=1001", 422, "limit: 1001 exceeds"),
         ("topic=a..b", 422, "topic:"),
         ("topic=a&subscription=b", 422, "cannot be used with"),
+        ("partition=0", 422, "partition: requires 'topic'"),
+        ("core=0", 422, "core: requires 'node'"),
+        ("node=a&core=first", 400, "core:"),
+        ("node=a&core=0&mount=b", 422, "mount: cannot be used with 'core'"),
+        ("node=a&peer=a", 422, "peer: must differ"),
         ("topic=absent", 404, "absent"),
         ("subscription=absent", 404, "absent"),
         ("node=absent", 404, "no node 'absent'"),

@@ -10,7 +10,7 @@ mod ring;
 
 use std::collections::BTreeMap;
 
-use super::series::{Metric, Point, Resolution, SeriesKey, Subject};
+use super::series::{Metric, Point, Resolution, SeriesKey, StepSum, Subject};
 use crate::time::WallTime;
 use entry::{Entry, Usefulness, is_stored, is_traffic, steps_max};
 pub use file::BadHistory;
@@ -106,11 +106,15 @@ impl History {
     /// last step may be incomplete; its value is the mean so far.
     #[must_use]
     pub fn points(&self, key: &SeriesKey, resolution: Resolution, since: WallTime) -> Vec<Point> {
+        let sums = self.sums(key, resolution, since);
+        sums.into_iter().map(|step| Point { time: step.time, value: step.mean() }).collect()
+    }
+
+    /// Like [`points`](Self::points), but returns the sum and the number of each step's samples.
+    #[must_use]
+    pub fn sums(&self, key: &SeriesKey, resolution: Resolution, since: WallTime) -> Vec<StepSum> {
         let entry = self.entries.get(&key.subject);
-        let complete_since = match key.subject == Subject::Node {
-            true => 0,
-            false => entry.map_or(self.complete_since, |entry| entry.complete_since),
-        };
+        let complete_since = (self.complete_since(&key.subject).0 / 1_000) as u32;
         let step_seconds = resolution.step().as_secs();
         let kept = steps_max(&key.subject)[resolution as usize];
         let first = step_of(u32::try_from(since.0 / 1_000).unwrap_or(u32::MAX), resolution)
@@ -122,9 +126,19 @@ impl History {
         let point = |(step, samples): (u32, f32)| {
             let sum = sums.next_if(|(at, _)| *at == step).map_or(0.0, |(_, sum)| sum);
             let time = WallTime(u64::from(step) * step_seconds * 1_000);
-            Point { time, value: f64::from(sum) / f64::from(samples) }
+            StepSum { time, sum, samples }
         };
         self.sampled.since(resolution, first).map(point).collect()
+    }
+
+    /// The time from which no sample of a subject was evicted or rejected.
+    #[must_use]
+    pub fn complete_since(&self, subject: &Subject) -> WallTime {
+        let second = match *subject == Subject::Node {
+            true => 0,
+            false => self.entries.get(subject).map_or(self.complete_since, |e| e.complete_since),
+        };
+        WallTime(u64::from(second) * 1_000)
     }
 
     /// The start of the latest sampled second.
@@ -236,6 +250,9 @@ mod tests {
         assert_eq!(read(&history, topic(1), Resolution::Second), [(0, 6.0), (1, 0.0), (130, 9.0)]);
         assert_eq!(read(&history, topic(1), Resolution::Minute), [(0, 3.0), (120, 9.0)]);
         assert_eq!(read(&history, topic(1), Resolution::Hour), [(0, 5.0)]);
+        let key = SeriesKey { subject: topic(1), metric: Metric::MessageRate };
+        let hour = StepSum { time: WallTime(START * 1_000), sum: 15.0, samples: 3.0 };
+        assert_eq!(history.sums(&key, Resolution::Hour, WallTime(0)), [hour]);
     }
 
     #[test]
@@ -275,6 +292,8 @@ mod tests {
         }
         assert!(read(&history, topic(0), Resolution::Second).len() >= 599);
         assert_eq!(read(&history, topic(1), Resolution::Second), []);
+        assert!(history.complete_since(&topic(1)) > history.latest());
+        assert_eq!(history.complete_since(&Subject::Node), WallTime(0));
     }
 
     #[test]

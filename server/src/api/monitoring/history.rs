@@ -26,7 +26,7 @@ const LIMIT_DEFAULT: usize = 20;
 /// The metrics of the cluster. Rates are per second.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct ClusterMetrics {
-    /// Time of the response (RFC 3339).
+    /// Time at which the current rates were collected (RFC 3339).
     time: String,
     /// Whether the share of any node is absent.
     partial: bool,
@@ -40,7 +40,7 @@ pub(crate) struct ClusterMetrics {
     topics: Vec<TopicMetrics>,
     /// The subscriptions that are active or have a backlog, busiest first.
     subscriptions: Vec<SubscriptionMetrics>,
-    /// The history of the cluster, or of the selected node, topic or subscription.
+    /// The history of the cluster, or of what the query selects.
     history: MetricsHistory,
 }
 
@@ -187,13 +187,22 @@ struct MetricsHistory {
             description = "Length of the history; by default `15m`, `6h` or `7d`, by resolution"),
         ("node" = Option<String>, Query, description = "Selects one node's share"),
         ("topic" = Option<String>, Query, description = "Selects one topic"),
+        ("partition" = Option<u32>, Query, description = "Selects one partition of `topic`"),
         ("subscription" = Option<String>, Query, description = "Selects one subscription"),
+        ("peer" = Option<String>, Query,
+            description = "Selects the traffic between `node` and this node"),
+        ("core" = Option<u16>, Query, maximum = 65535,
+            description = "Selects one CPU core of `node`, from 0"),
+        ("mount" = Option<String>, Query,
+            description = "Selects one file system of `node`, by mount point"),
+        ("interface" = Option<String>, Query,
+            description = "Selects one network interface of `node`"),
         ("limit" = Option<u32>, Query, maximum = 1000,
             description = "Maximum number of topics and of subscriptions; 20 by default"),
     ),
     responses(
         (status = 200, description = "The metrics", body = ClusterMetrics),
-        (status = 404, description = "No such node, topic or subscription", body = ProblemDocument),
+        (status = 404, description = "A selector matches nothing", body = ProblemDocument),
     )
 )]
 pub(crate) async fn cluster_metrics(
@@ -255,10 +264,18 @@ fn decode(mut query: Query) -> Result<MetricsQuery, Problem> {
         since,
         node: query.take("node"),
         topic: take_name(&mut query, "topic")?,
+        partition: query.optional("partition")?,
         subscription: take_name(&mut query, "subscription")?,
+        peer: query.take("peer"),
+        core: query.optional("core")?,
+        mount: query.take("mount"),
+        interface: query.take("interface"),
         limit: query.number("limit", LIMIT_DEFAULT)?,
     };
-    query.finish("resolution, since, node, topic, subscription, limit")?;
+    query.finish(
+        "resolution, since, node, topic, partition, subscription, peer, core, mount, interface, \
+         limit",
+    )?;
     Ok(decoded)
 }
 

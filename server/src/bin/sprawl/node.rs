@@ -44,6 +44,8 @@ const STARTUP_WAIT_MAX: Duration = Duration::from_secs(2);
 const RESOLVE_RETRY: Duration = Duration::from_secs(1);
 /// Maximum number of threads for blocking disk reads.
 const READERS_MAX: usize = 32;
+/// The longest wait for blocking tasks after the node has stopped. One may hang on a failed disk.
+const EXIT_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The file descriptor limit to request if the system rejects an unlimited one, as macOS does.
 const DESCRIPTORS_FALLBACK: u64 = 10_240;
 /// Exit code after a second stop signal.
@@ -86,7 +88,9 @@ fn start_runtime(config: Config) -> anyhow::Result<()> {
         .enable_all()
         .build()
         .context("cannot start the runtime")?;
-    runtime.block_on(run_node(config))
+    let ended = runtime.block_on(run_node(config));
+    runtime.shutdown_timeout(EXIT_WAIT_MAX);
+    ended
 }
 
 fn init_logging(config: &Config) -> anyhow::Result<()> {

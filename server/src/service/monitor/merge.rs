@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use sprawl_core::ids::DiskId;
-use sprawl_core::insight::series::{Point, Resolution, SeriesKey};
+use sprawl_core::insight::series::{Point, Resolution, SeriesKey, StepSum};
 use sprawl_core::time::WallTime;
 
 /// The furthest that a node's latest sample may trail the newest one for the others to wait for it,
@@ -26,7 +26,15 @@ pub(crate) struct HistoryQuery {
 pub(super) struct NodeHistory {
     /// The start of the node's latest sampled second.
     pub(super) latest: WallTime,
-    pub(super) series: BTreeMap<SeriesKey, Vec<Point>>,
+    pub(super) series: BTreeMap<SeriesKey, NodeSeries>,
+}
+
+/// One node's share of a series. It is sent between nodes, so its fields must not change.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct NodeSeries {
+    /// The time before which the node may have evicted samples.
+    pub(super) complete_since: WallTime,
+    pub(super) steps: Vec<StepSum>,
 }
 
 /// The series of the nodes that responded.
@@ -48,27 +56,38 @@ impl ClusterHistory {
     }
 
     /// The sum over the nodes, at each time for which any has a point.
+    ///
+    /// The traffic of a node that is down moves to the others, so a sum of each node's mean would
+    /// count it twice. All nodes therefore share one divisor.
     pub(crate) fn sum(&self, key: &SeriesKey) -> Vec<Point> {
-        self.combine(key, |values| values.iter().sum())
+        self.combine(key, |steps| {
+            let samples = steps.iter().map(|step| step.samples).fold(1.0, f32::max);
+            steps.iter().map(|step| f64::from(step.sum)).sum::<f64>() / f64::from(samples)
+        })
     }
 
     /// The mean over the nodes that have a point.
     pub(crate) fn mean(&self, key: &SeriesKey) -> Vec<Point> {
-        self.combine(key, |values| values.iter().sum::<f64>() / values.len() as f64)
+        self.combine(key, |steps| {
+            steps.iter().map(|step| step.mean()).sum::<f64>() / steps.len() as f64
+        })
     }
 
     /// The maximum over the nodes.
     pub(crate) fn max(&self, key: &SeriesKey) -> Vec<Point> {
-        self.combine(key, |values| values.iter().copied().fold(0.0, f64::max))
+        self.combine(key, |steps| steps.iter().map(|step| step.mean()).fold(0.0, f64::max))
     }
 
-    fn combine(&self, key: &SeriesKey, combine: impl Fn(&[f64]) -> f64) -> Vec<Point> {
-        let mut by_time: BTreeMap<WallTime, Vec<f64>> = BTreeMap::new();
-        let points = self.nodes.values().filter_map(|node| node.series.get(key)).flatten();
-        for point in points.filter(|point| point.time <= self.until) {
-            by_time.entry(point.time).or_default().push(point.value);
+    /// Combines the steps from the time at which the share of every node is complete.
+    fn combine(&self, key: &SeriesKey, combine: impl Fn(&[StepSum]) -> f64) -> Vec<Point> {
+        let shares = || self.nodes.values().filter_map(|node| node.series.get(key));
+        let since = shares().map(|share| share.complete_since).max().unwrap_or_default();
+        let mut by_time: BTreeMap<WallTime, Vec<StepSum>> = BTreeMap::new();
+        let steps = shares().flat_map(|share| &share.steps);
+        for step in steps.filter(|step| (since..=self.until).contains(&step.time)) {
+            by_time.entry(step.time).or_default().push(*step);
         }
-        by_time.into_iter().map(|(time, values)| Point { time, value: combine(&values) }).collect()
+        by_time.into_iter().map(|(time, steps)| Point { time, value: combine(&steps) }).collect()
     }
 }
 
@@ -78,19 +97,46 @@ mod tests {
 
     use super::*;
 
+    const KEY: SeriesKey = SeriesKey { subject: Subject::Node, metric: Metric::MessageRate };
+
+    /// A share that has one step in each of `seconds`, and has evicted nothing.
+    fn share(seconds: std::ops::RangeInclusive<u64>, sum: f32, samples: f32) -> NodeHistory {
+        let latest = WallTime(seconds.end() * 1_000);
+        let steps = seconds.map(|second| StepSum { time: WallTime(second * 1_000), sum, samples });
+        let series = NodeSeries { complete_since: WallTime(0), steps: steps.collect() };
+        NodeHistory { latest, series: [(KEY, series)].into() }
+    }
+
+    fn merge(shares: Vec<NodeHistory>) -> ClusterHistory {
+        ClusterHistory::new((1..).map(DiskId).zip(shares).collect(), Vec::new())
+    }
+
+    fn values(points: Vec<Point>) -> Vec<f64> {
+        points.iter().map(|point| point.value).collect()
+    }
+
+    #[test]
+    fn traffic_that_moves_during_an_outage_counts_once() {
+        // One node takes 10 per second for half a minute and stops; the other takes over.
+        let history = merge(vec![share(60..=60, 300.0, 30.0), share(60..=60, 300.0, 60.0)]);
+        assert_eq!(values(history.sum(&KEY)), [10.0]);
+        assert_eq!(values(history.mean(&KEY)), [7.5]);
+    }
+
+    #[test]
+    fn series_is_unknown_where_any_node_evicted_it() {
+        let mut evicted = share(12..=12, 5.0, 1.0);
+        evicted.series.get_mut(&KEY).expect("a series").complete_since = WallTime(12_000);
+        let history = merge(vec![evicted, share(10..=12, 0.0, 1.0)]);
+        assert_eq!(history.sum(&KEY), [Point { time: WallTime(12_000), value: 5.0 }]);
+    }
+
     #[test]
     fn series_end_at_the_last_second_that_all_current_nodes_have_sampled() {
-        let key = SeriesKey { subject: Subject::Node, metric: Metric::MessageRate };
-        let node = |disk, seconds: std::ops::RangeInclusive<u64>, value| {
-            let latest = WallTime(seconds.end() * 1_000);
-            let points = seconds.map(|second| Point { time: WallTime(second * 1_000), value });
-            (DiskId(disk), NodeHistory { latest, series: [(key.clone(), points.collect())].into() })
-        };
-        let nodes = [node(1, 10..=12, 1.0), node(2, 10..=11, 3.0), node(3, 2..=2, 7.0)];
-        let history = ClusterHistory::new(nodes.into(), Vec::new());
-        let values = |points: Vec<Point>| points.iter().map(|one| one.value).collect::<Vec<_>>();
-        assert_eq!(values(history.sum(&key)), [7.0, 4.0, 4.0]);
-        assert_eq!(values(history.mean(&key)), [7.0, 2.0, 2.0]);
-        assert_eq!(values(history.max(&key)), [7.0, 3.0, 3.0]);
+        let history =
+            merge(vec![share(10..=12, 1.0, 1.0), share(10..=11, 3.0, 1.0), share(2..=2, 7.0, 1.0)]);
+        assert_eq!(values(history.sum(&KEY)), [7.0, 4.0, 4.0]);
+        assert_eq!(values(history.mean(&KEY)), [7.0, 2.0, 2.0]);
+        assert_eq!(values(history.max(&KEY)), [7.0, 3.0, 3.0]);
     }
 }

@@ -8,6 +8,7 @@ use futures_util::{StreamExt as _, stream};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sprawl_core::ids::DiskId;
+use sprawl_core::insight::history::History;
 use sprawl_core::insight::series::{Resolution, SeriesKey};
 use sprawl_core::time::WallTime;
 use sprawl_core::wire;
@@ -15,9 +16,9 @@ use sprawl_io::monitoring::MonitorRequest;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::merge::{ClusterHistory, HistoryQuery, NodeHistory};
+use super::merge::{ClusterHistory, HistoryQuery, NodeHistory, NodeSeries};
 use super::sample::{ClusterSample, NodeSample};
-use super::state::{Monitor, blocking, lock};
+use super::state::{Monitor, lock};
 use crate::duration::wall_now;
 use crate::service::Service;
 
@@ -158,15 +159,14 @@ impl Service {
         resolution: Resolution,
         since: WallTime,
     ) -> Option<NodeHistory> {
-        let monitor = self.sampled_monitor().await?.clone();
-        blocking(move || {
-            let history = lock(&monitor.history);
+        let query = move |history: &History| {
             let read = |key: SeriesKey| {
-                let points = history.points(&key, resolution, since);
-                (key, points)
+                let complete_since = history.complete_since(&key.subject);
+                let steps = history.sums(&key, resolution, since);
+                (key, NodeSeries { complete_since, steps })
             };
             NodeHistory { latest: history.latest(), series: keys.into_iter().map(read).collect() }
-        })
-        .await
+        };
+        self.sampled_monitor().await?.read_history(query).await
     }
 }
