@@ -56,7 +56,7 @@ impl RaftNode {
     }
 }
 
-/// A placeholder that refers to no real member. Openraft requires a default value.
+/// Openraft requires a default value. This one refers to no real member.
 impl Default for RaftNode {
     fn default() -> Self {
         Self { disk: DiskId(0), address: SocketAddr::from(([0, 0, 0, 0], 0)) }

@@ -154,7 +154,9 @@ fn unknown_variables_get_a_suggestion() {
 #[test]
 fn configured_local_retention_adapts_only_on_request() {
     let adapts = |arguments: &[&str]| {
-        let adaptive = start(arguments, &[]).expect("valid options").adaptive;
+        let arguments =
+            [&["--storage-type=folder", "--archive-folder=objects"], arguments].concat();
+        let adaptive = start(&arguments, &[]).expect("valid options").adaptive;
         (adaptive.reads_ahead, adaptive.tiers_by_access)
     };
     assert_eq!(adapts(&[]), (true, true));

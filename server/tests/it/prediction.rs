@@ -71,7 +71,9 @@ fn periodic_load_is_forecast_its_burst_is_flagged_and_advice_clears() {
         (states(&received) == ["raised", "cleared"]).then_some(())
     });
     let trained = request(&all[1], "POST", "/ai/train", "").json();
-    assert!(trained["status"] == "ready" && trained["samples"].as_u64() > Some(300), "{trained}");
+    // Each of the six resources had 35 samples before the advice was raised.
+    let has_history = trained["samples"].as_u64() >= Some(6 * 35);
+    assert!(trained["status"] == "ready" && has_history, "{trained}");
     assert!(trained["partial"].is_boolean(), "{trained}");
 }
 

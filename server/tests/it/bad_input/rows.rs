@@ -252,6 +252,13 @@ impl Rows {
         if !template.contains('{') {
             return;
         }
+        if template.ends_with("{file}") {
+            for name in ["none", "..%2FCargo.toml", "console.js%00"] {
+                let path = template.replace("{file}", name);
+                self.add(operation, path, b"", (404, "the console has no file"));
+            }
+            return;
+        }
         let long = "x".repeat(250);
         for (name, status, detail) in NAMES.into_iter().chain([(&*long, 422, "1 to 249")]) {
             self.add(operation, fill_template(template, name, name), b"x", (status, detail));
