@@ -11,6 +11,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::api::codec::query::{NoQuery, PathParam, Query};
+use crate::api::codec::schema;
 use crate::api::json;
 use crate::duration;
 use crate::problem::{Kind, Problem, ProblemDocument};
@@ -98,7 +99,8 @@ pub(crate) async fn insight_status(
     params(
         ("resource" = String, Query, description = "The resource",
             pattern = "^(cpu|memory|network|disk|message_rate|byte_rate)$"),
-        ("horizon" = Option<String>, Query, description = "From `1s` to `7d`; default `1h`"),
+        ("horizon" = inline(Option<schema::SpanText>), Query,
+            description = "From `1s` to `7d`; default `1h`"),
         ("topic" = Option<String>, Query, description = "A topic, for its message or byte rate"),
         ("node" = Option<String>, Query, description = "The name of a node"),
     ),

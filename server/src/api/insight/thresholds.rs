@@ -7,7 +7,8 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use sprawl_core::insight::thresholds::Threshold;
-use utoipa::ToSchema;
+use utoipa::openapi::{RefOr, Schema};
+use utoipa::{PartialSchema, ToSchema};
 
 use crate::api::codec::query::NoQuery;
 use crate::api::codec::schema::given;
@@ -75,11 +76,29 @@ pub(crate) struct ThresholdValues {
     bad_threshold_adjustment_factor: Option<Option<f64>>,
 }
 
+/// The configured values in a response. Unlike a request, its schema allows further fields.
+#[derive(Serialize)]
+#[serde(transparent)]
+struct ConfiguredThresholds(ThresholdValues);
+
+impl PartialSchema for ConfiguredThresholds {
+    fn schema() -> RefOr<Schema> {
+        let mut schema = ThresholdValues::schema();
+        if let RefOr::T(Schema::Object(object)) = &mut schema {
+            object.additional_properties = None;
+            object.description = Some("The configured thresholds.".to_owned());
+        }
+        schema
+    }
+}
+
+impl ToSchema for ConfiguredThresholds {}
+
 /// The thresholds as configured and as applied.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct ThresholdDocument {
     #[serde(flatten)]
-    configured: ThresholdValues,
+    configured: ConfiguredThresholds,
     /// The values that the leader applies after adaptation; `null` if it does not answer.
     effective: Option<ThresholdValues>,
     /// The origin of each value: `api`, `flag`, `file`, `variable` or `default`.
@@ -144,7 +163,7 @@ fn respond(report: ThresholdReport) -> Response {
     let ThresholdReport { configured, effective, not_reloaded } = report;
     let effective = effective.map(BTreeMap::from_iter);
     let document = ThresholdDocument {
-        configured: ThresholdValues::of(|one| Some(configured.get(one))),
+        configured: ConfiguredThresholds(ThresholdValues::of(|one| Some(configured.get(one)))),
         effective: effective.map(|all| ThresholdValues::of(|one| all.get(one.name()).copied())),
         sources: Threshold::ALL.map(|one| (one.name(), configured.origin(one).name())).into(),
         not_reloaded,

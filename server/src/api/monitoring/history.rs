@@ -12,6 +12,7 @@ use sprawl_core::insight::series::Resolution;
 use utoipa::ToSchema;
 
 use crate::api::codec::query::Query;
+use crate::api::codec::schema;
 use crate::api::json;
 use crate::duration;
 use crate::host::{DiskSample, InterfaceSample};
@@ -183,7 +184,7 @@ struct MetricsHistory {
     params(
         ("resolution" = Option<String>, Query, pattern = "^(1s|1m|1h)$",
             description = "Step of the history: `1s` (default), `1m` or `1h`"),
-        ("since" = Option<String>, Query,
+        ("since" = inline(Option<schema::SpanText>), Query,
             description = "Length of the history; by default `15m`, `6h` or `7d`, by resolution"),
         ("node" = Option<String>, Query, description = "Selects one node's share"),
         ("topic" = Option<String>, Query, description = "Selects one topic"),
