@@ -220,8 +220,10 @@ pub(crate) async fn cluster_metrics(
         None if disk == service.identity().disk => service.node_id().to_owned(),
         None => disk.to_string(),
     };
+    // The sample is cached, so it may include a node that has stopped responding since.
+    let responding = sample.nodes.iter().filter(|(disk, _)| !missing.contains(disk));
     let mut nodes: Vec<NodeMetrics> =
-        sample.nodes.iter().map(|(&disk, one)| node_metrics(disk, one, &view, &name)).collect();
+        responding.map(|(&disk, one)| node_metrics(disk, one, &view, &name)).collect();
     nodes.sort_by(|a, b| a.node.cmp(&b.node));
     let mut missing_nodes: Vec<String> = missing.into_iter().map(name).collect();
     missing_nodes.sort();
