@@ -57,11 +57,7 @@ impl World {
                 self.may_shut_down(&machine).then(|| machine.stop(ms(down_ms)))?;
             }
             Event::PowerFailure { node, down_ms } => self.pick(node)?.restart(true, ms(down_ms)),
-            Event::PowerSome { draw, down_ms } => {
-                for machine in self.subset(draw) {
-                    machine.restart(true, ms(down_ms + 97 * machine.number as u64));
-                }
-            }
+            Event::PowerSome { draw, down_ms } => self.power_off_subset(draw, down_ms),
             Event::PowerAll { down_ms } => {
                 self.subset(u64::MAX).iter().for_each(|machine| machine.restart(true, ms(down_ms)));
             }
@@ -69,18 +65,12 @@ impl World {
                 self.power_off_after_early_ack(what.class(), draw, down_ms);
             }
             Event::PowerAt { node, point, passes, down_ms } => {
-                self.power_off_on_trigger(
-                    what,
-                    self.pick(node)?.sync_trigger.arm(point, passes),
-                    ms(down_ms),
-                );
+                let fired = self.pick(node)?.sync_trigger.arm(point, passes);
+                self.power_off_on_trigger(what, fired, ms(down_ms));
             }
             Event::PowerIn { phase, passes, down_ms } => {
-                self.power_off_on_trigger(
-                    what,
-                    self.observer.arm_phase(phase, passes),
-                    ms(down_ms),
-                );
+                let fired = self.observer.arm_phase(phase, passes);
+                self.power_off_on_trigger(what, fired, ms(down_ms));
             }
             Event::PowerAgain { times, each_ms } => self.power_cycle_all(times, ms(each_ms)),
             Event::PowerMeanwhile { draw, node, for_ms } => {
@@ -89,9 +79,7 @@ impl World {
             Event::AllAtOnce { draw, for_ms } => self.all_at_once(draw, ms(for_ms))?,
             Event::Pause { node, for_ms } => pause(self.pick(node)?, ms(for_ms)),
             Event::Wipe { node, down_ms } => {
-                let machine = self.pick(node)?;
-                self.wipe(&machine)?;
-                machine.start_after(ms(down_ms));
+                self.wipe_and_restart(&self.pick(node)?, ms(down_ms))?
             }
             Event::Spoil { node, draw, down_ms } => {
                 self.corrupt_metadata(&self.pick(node)?, draw, ms(down_ms))?
@@ -128,6 +116,19 @@ impl World {
             Event::Leave { node, at_once } => self.decommission(&self.pick(node)?, at_once)?,
             Event::Readdress { .. } | Event::ReaddressAll { .. } => self.readdress(what)?,
         }
+        Some(())
+    }
+
+    /// Cuts the power of the machines that `draw` selects. They return at different times.
+    fn power_off_subset(&self, draw: u64, down_ms: u64) {
+        for machine in self.subset(draw) {
+            machine.restart(true, Duration::from_millis(down_ms + 97 * machine.number as u64));
+        }
+    }
+
+    fn wipe_and_restart(&mut self, machine: &Machine, down: Duration) -> Option<()> {
+        self.wipe(machine)?;
+        machine.start_after(down);
         Some(())
     }
 
