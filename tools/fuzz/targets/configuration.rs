@@ -2,11 +2,14 @@
 //! produce a configuration or a one-line error.
 #![no_main]
 
+// The included module uses only `reqwest::Url`, which is the `url` crate's.
+extern crate url as reqwest;
+
 use std::path::PathBuf;
 use std::sync::LazyLock;
 
 use libfuzzer_sys::fuzz_target;
-use sprawl_server::{VERSION, duration, origins, size, text};
+use sprawl_server::{VERSION, duration, origins, settings, size, text};
 use tempfile::TempDir;
 
 #[path = "../../../server/src/config/mod.rs"]
