@@ -180,7 +180,7 @@ impl Forecaster {
         })
     }
 
-    /// What has been learned so far.
+    /// Returns the sample count, period, trend and model weights learned so far.
     #[must_use]
     pub fn status(&self) -> ForecasterStatus {
         let one_step = &self.horizons[0];

@@ -51,7 +51,7 @@ pub struct Peak {
     pub confidence: f64,
 }
 
-/// What a [`Forecaster`] has learned.
+/// The period, trend and model weights that a [`Forecaster`] has learned.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ForecasterStatus {
     /// The number of slots that have had a sample.
