@@ -45,7 +45,7 @@ pub enum Threshold {
     AdjustmentFactor,
     /// The weight of the latest minute in the typical unforeseen load.
     LearningRate,
-    /// How far back past its threshold the load must go before advice clears, in percent.
+    /// The margin, in percent, by which load must recede past its threshold to clear advice.
     HysteresisPercent,
     /// Whether thresholds that cause repeated false alarms are corrected.
     BadDetection,

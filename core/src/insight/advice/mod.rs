@@ -18,9 +18,9 @@ use super::thresholds::{Adaptation, Signal, Threshold, Thresholds};
 use crate::time::WallTime;
 use rules::{Evidence, Finding};
 
-/// How far ahead a forecast peak causes scale-up advice.
+/// The horizon within which a forecast peak causes scale-up advice.
 pub const SCALE_UP_HORIZON: Duration = Duration::from_secs(300);
-/// How far ahead a forecast peak prevents scale-down advice.
+/// The horizon within which a forecast peak prevents scale-down advice.
 pub const SCALE_DOWN_HORIZON: Duration = Duration::from_secs(3_600);
 /// The time for which a rule must hold before its advice is raised.
 const RAISE_MILLIS: u64 = 5_000;

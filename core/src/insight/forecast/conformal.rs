@@ -6,7 +6,7 @@ use super::window::SortedWindow;
 const MISS_RATE: f64 = 0.1;
 /// Errors needed before an interval is given.
 const ERRORS_MIN: usize = 16;
-/// How far one outcome moves the level, when outcomes arrive without delay.
+/// The step by which one outcome moves the level, when outcomes arrive without delay.
 const ADAPTATION_RATE: f64 = 0.02;
 /// Coverage is averaged over about this many outcomes.
 const COVERAGE_MEMORY: f64 = 512.0;
@@ -48,7 +48,7 @@ impl Conformal {
         self.errors.len() >= ERRORS_MIN
     }
 
-    /// How far the interval reaches below and above the forecast.
+    /// The distances from the forecast to the lower and upper bound of the interval.
     pub(super) fn margins(&self) -> (f64, f64) {
         let tail = self.level.max(0.0) / 2.0;
         // Forecasts that overlap in time err together, so their errors understate the spread.

@@ -84,7 +84,7 @@ impl Horizon {
         &self.conformal
     }
 
-    /// How far ahead to forecast at `slot`, if a forecast is due.
+    /// Returns the distance ahead to forecast at `slot`, if a forecast is due.
     pub(super) fn due(&self, slot: u64) -> Option<u64> {
         // Multiples of the golden ratio spread evenly over the band.
         let position = (self.issued as f64 * 0.618_033_988_749_895).fract();

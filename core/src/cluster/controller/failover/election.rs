@@ -207,8 +207,8 @@ impl Elector<'_> {
             // complete replica.
             removed.clear();
         } else if self.suffices(partition, kept) && kept.contains(&leads) {
-            // The outgoing leader keeps its replica for now. It responds to its in-flight requests
-            // once it learns their outcome from the new leader.
+            // The outgoing leader keeps its replica in this change. It responds to its in-flight
+            // requests once it learns their outcome from the new leader.
             let steps_down = leader.map(|_| partition.leader).filter(|disk| self.view.is_up(*disk));
             let is_dropped = |disk: &&DiskId| {
                 !kept.contains(disk) && !lost.contains(disk) && Some(**disk) != steps_down
