@@ -12,6 +12,9 @@ pub const NAME_BYTES_MAX: usize = 249;
 /// Maximum length of a client-supplied message id, in bytes.
 pub const MESSAGE_ID_BYTES_MAX: usize = 256;
 
+/// The character between the group and the member in a member's id.
+const MEMBER_SEPARATOR: char = '~';
+
 /// The largest number that is stored or sent: 2⁶³ − 1. Counting a billion per second takes three
 /// centuries to reach it, so a larger value is treated as corruption. Incrementing a decoded number
 /// therefore never overflows.
@@ -112,6 +115,15 @@ number! {
     ReadId
 }
 
+number! {
+    /// The version of a consumer group's membership and assignment. An empty new group has 0.
+    Generation
+}
+number! {
+    /// A member of a consumer group: a random number, chosen when it joins.
+    MemberId
+}
+
 impl Epoch {
     /// Number of leader epochs in a line, the block of epochs used between two unsafe recoveries.
     /// It is more than a partition ever uses.
@@ -198,6 +210,9 @@ fn check_name(text: &str) -> Result<(), BadName> {
 
 macro_rules! name {
     ($(#[$doc:meta])* $name:ident) => {
+        name! { $(#[$doc])* $name, decoded by str::parse }
+    };
+    ($(#[$doc:meta])* $name:ident, decoded by $decode:path) => {
         $(#[$doc])*
         #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
         #[serde(try_from = "String")]
@@ -222,7 +237,7 @@ macro_rules! name {
         impl TryFrom<String> for $name {
             type Error = BadName;
             fn try_from(text: String) -> Result<Self, BadName> {
-                text.parse()
+                $decode(&text)
             }
         }
 
@@ -257,6 +272,12 @@ impl TopicName {
     pub fn is_system(&self) -> bool {
         self.0.starts_with('_')
     }
+
+    /// Whether this topic holds the state of tasks. Clients cannot change or delete it.
+    #[must_use]
+    pub fn is_internal(&self) -> bool {
+        self.0.starts_with("_sys.")
+    }
 }
 
 impl Source {
@@ -266,7 +287,38 @@ impl Source {
 
 name! {
     /// The name of a durable subscription, under the same rules as a topic name.
-    SubscriptionId
+    ///
+    /// A member of a consumer group has an id of the form `GROUP~MEMBER`. `FromStr` rejects that
+    /// form, so no subscription can have it; deserialization accepts it.
+    SubscriptionId, decoded by SubscriptionId::parse_consumer
+}
+
+impl SubscriptionId {
+    /// Parses the id of a subscription or of a group member.
+    ///
+    /// # Errors
+    ///
+    /// [`BadName`] if the text is neither.
+    pub fn parse_consumer(text: &str) -> Result<Self, BadName> {
+        let Some((group, member)) = text.split_once(MEMBER_SEPARATOR) else { return text.parse() };
+        let member = u64::from_str_radix(member, 16).map_err(|_| BadName::Character)?;
+        let member = MemberId::try_from(member).map_err(|_| BadName::Character)?;
+        let id = group.parse::<Self>()?.member(member);
+        if id.as_str() == text { Ok(id) } else { Err(BadName::Character) }
+    }
+
+    /// The id under which a member of this group pulls and settles messages.
+    #[must_use]
+    pub fn member(&self, member: MemberId) -> Self {
+        Self(format!("{self}{MEMBER_SEPARATOR}{:016x}", member.0).into())
+    }
+
+    /// The group and member that this id names; `None` for a subscription.
+    #[must_use]
+    pub fn split_member(&self) -> Option<(Self, MemberId)> {
+        let (group, member) = self.0.split_once(MEMBER_SEPARATOR)?;
+        Some((Self(group.into()), MemberId(u64::from_str_radix(member, 16).ok()?)))
+    }
 }
 
 name! {

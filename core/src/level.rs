@@ -10,6 +10,9 @@ pub const BASE_LEVEL: u32 = 0;
 /// The feature level that adds the settings map, metadata snapshots that end in a CRC, and
 /// multi-part checkpoints.
 pub const SETTINGS_LEVEL: u32 = 3;
+/// The feature level that adds partition commands, extended messages, local compaction, consumer
+/// groups and key range moves.
+pub const GROUPS_LEVEL: u32 = 4;
 
 /// A value that is stored on disk or sent to another node.
 pub trait Versioned {

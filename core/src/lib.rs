@@ -21,6 +21,7 @@ pub mod level;
 pub mod limits;
 mod rng;
 pub mod state_machine;
+pub mod tasks;
 pub mod testing;
 pub mod time;
 pub mod wire;

@@ -232,6 +232,7 @@ impl NodeHandle {
                 other @ (Response::Published { .. }
                 | Response::Fetched { .. }
                 | Response::Trimmed { .. }
+                | Response::Command(_)
                 | Response::Pulled(_)
                 | Response::Settled { .. }
                 | Response::Available(_)

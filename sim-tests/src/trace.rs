@@ -150,6 +150,7 @@ impl TraceState {
             Request::PublishBatch(..)
             | Request::Fetch { .. }
             | Request::Trim { .. }
+            | Request::Command(_)
             | Request::Settle { .. }
             | Request::Await { .. }
             | Request::Describe => {}

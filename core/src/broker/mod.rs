@@ -2,6 +2,7 @@
 
 pub mod activity;
 pub mod admission;
+pub mod command;
 mod context;
 pub mod delivery;
 pub mod event;

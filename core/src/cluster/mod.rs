@@ -8,6 +8,7 @@ pub mod creation;
 pub mod dht;
 pub mod event;
 pub mod gossip;
+pub mod group;
 pub mod liveness;
 pub mod load;
 pub mod message;

@@ -116,6 +116,9 @@ fn classify(refused: &Refused) -> ErrorKind {
         | Refused::TooManyTopics(_)
         | Refused::TooManySubscriptions(_)
         | Refused::LastNode
+        | Refused::Append(_)
+        | Refused::Group(_)
+        | Refused::Resize(_)
         | Refused::FeatureLevel { .. }
         | Refused::Changed(_)
         | Refused::OffsetMoved { .. }

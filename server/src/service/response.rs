@@ -74,6 +74,7 @@ fn into_error(response: Response) -> ServiceError {
         | Response::Batch(_)
         | Response::Fetched { .. }
         | Response::Trimmed { .. }
+        | Response::Command(_)
         | Response::Pulled(_)
         | Response::Settled { .. }
         | Response::Available(_)

@@ -9,6 +9,7 @@ mod token;
 use std::hash::Hash;
 use std::time::Duration;
 
+use super::command::{CommandResponse, PartitionCommand};
 use super::log::{PublishRequest, Record};
 use super::status::ShardStatus;
 use crate::error::Refused;
@@ -74,6 +75,8 @@ pub enum Request {
     },
     /// Return the shard's status and counters.
     Describe,
+    /// Execute a command at the leader of one partition.
+    Command(Box<PartitionCommand>),
 }
 
 /// The start position of a fetch.
@@ -159,6 +162,8 @@ pub enum Response {
     Refused(Refused),
     /// The outcome is unknown. Retry with the same message id to find out.
     Unknown,
+    /// The command succeeded.
+    Command(Box<CommandResponse>),
 }
 
 /// The destination of a response.

@@ -26,6 +26,9 @@ pub fn target(view: &View, request: &Request) -> Option<PartitionId> {
             view.partitions_of(subscription).next().map(|partition| partition.id)
         }
         Request::Settle { tokens, .. } => tokens.first().map(|token| token.partition),
+        Request::Command(command) => {
+            view.partition_number(&command.topic, command.partition).map(|partition| partition.id)
+        }
         Request::Describe => None,
     }
 }

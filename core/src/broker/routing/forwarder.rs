@@ -249,6 +249,7 @@ pub(super) fn bytes_of(request: &Request) -> (usize, usize) {
     match request {
         Request::Publish(submission) => of(std::slice::from_ref(submission)),
         Request::PublishBatch(items, _) => of(items),
+        Request::Command(request) => (request.command.bytes(), request.command.bytes()),
         Request::Fetch { .. }
         | Request::Trim { .. }
         | Request::Pull { .. }
@@ -267,6 +268,7 @@ pub(super) fn is_idempotent(request: &Request) -> bool {
         | Request::Settle { verdict: Settlement::Ack, .. } => true,
         // A repeated purge of everything would also remove the messages published since.
         Request::Trim { below, .. } => below.0 < NUMBER_MAX,
+        Request::Command(request) => request.command.is_idempotent(),
         Request::Settle {
             verdict: Settlement::Nack { .. } | Settlement::Extend { .. } | Settlement::Release,
             ..
@@ -287,6 +289,9 @@ pub(super) fn is_valid_response(request: &Request, response: &Response) -> bool 
         Response::Pulled(_) => matches!(request, Request::Pull { .. }),
         Response::Settled { .. } => matches!(request, Request::Settle { .. }),
         Response::Available(_) => matches!(request, Request::Await { .. }),
+        Response::Command(response) => {
+            matches!(request, Request::Command(request) if request.command.is_answered_by(response))
+        }
         Response::Refused(_) | Response::Unknown => true,
         Response::Described(_) => false,
     }
@@ -302,6 +307,7 @@ pub(super) fn wait_of(request: &Request) -> Duration {
         | Request::Trim { .. }
         | Request::Pull { .. }
         | Request::Settle { .. }
+        | Request::Command(_)
         | Request::Describe => Duration::ZERO,
     }
 }

@@ -7,6 +7,7 @@ use crate::broker::event::{Message, ShardEffect};
 use crate::broker::request::{ReplyTo, Request, Response, target};
 use crate::error::Refused;
 use crate::ids::{ChangeIndex, PartitionId, TopicName};
+use crate::level::GROUPS_LEVEL;
 
 impl Shard {
     /// Serves a request in this shard, or forwards it to the shard or node that can.
@@ -40,6 +41,12 @@ impl Shard {
             Request::Await { subscription, lasts } => {
                 self.serve_remote_watch(reply, subscription, lasts, ctx);
             }
+            Request::Command(_) if self.view.level < GROUPS_LEVEL => {
+                let error =
+                    Refused::FeatureLevel { needed: GROUPS_LEVEL, current: self.view.level };
+                self.reject(reply, error, ctx);
+            }
+            Request::Command(_) => self.serve_partition(reply, request, ctx),
             Request::Describe => {
                 let status = Box::new(self.status());
                 self.respond(reply, Response::Described(status), ctx);
@@ -104,9 +111,7 @@ impl Shard {
     /// Routes a request that names one partition by topic and number.
     fn serve_partition(&mut self, reply: ReplyTo, request: Request, ctx: &mut InputContext<'_>) {
         let Some(id) = target(&self.view, &request) else {
-            if let Request::Fetch { topic, partition, .. }
-            | Request::Trim { topic, partition, .. } = request
-            {
+            if let Some((topic, partition)) = named_partition(request) {
                 let error = match self.peer_request_of(reply) {
                     None => self.missing_partition_error(topic, partition),
                     // The peer has a newer view, or will soon learn that the partition is deleted.
@@ -126,7 +131,7 @@ impl Shard {
         }
     }
 
-    /// Serves a fetch or trim in this shard. Rejects it if no view has opened the partition yet.
+    /// Serves a fetch, trim or command in this shard. Rejects it if no view has opened the partition yet.
     fn serve_local_partition(
         &mut self,
         id: PartitionId,
@@ -134,6 +139,9 @@ impl Shard {
         request: Request,
         ctx: &mut InputContext<'_>,
     ) {
+        if let Request::Command(request) = request {
+            return self.execute(id, reply, request.command, ctx);
+        }
         let served = self.with_partition(id, ctx, |partition, ctx| match request {
             Request::Fetch { from, count_max, wait, .. } => {
                 partition.fetch(reply, from, count_max, wait, ctx);
@@ -144,6 +152,7 @@ impl Shard {
             | Request::Pull { .. }
             | Request::Settle { .. }
             | Request::Await { .. }
+            | Request::Command(_)
             | Request::Describe => panic!("only fetch and trim requests name a partition"),
         });
         if served.is_none() {
@@ -157,5 +166,21 @@ impl Shard {
         } else {
             Refused::NoTopic(topic)
         }
+    }
+}
+
+/// The topic and partition number that a request names.
+fn named_partition(request: Request) -> Option<(TopicName, u32)> {
+    match request {
+        Request::Fetch { topic, partition, .. } | Request::Trim { topic, partition, .. } => {
+            Some((topic, partition))
+        }
+        Request::Command(command) => Some((command.topic, command.partition)),
+        Request::Publish(_)
+        | Request::PublishBatch(..)
+        | Request::Pull { .. }
+        | Request::Settle { .. }
+        | Request::Await { .. }
+        | Request::Describe => None,
     }
 }

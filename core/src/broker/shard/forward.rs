@@ -60,6 +60,7 @@ impl Shard {
             Request::Publish(_)
             | Request::PublishBatch(..)
             | Request::Trim { .. }
+            | Request::Command(_)
             | Request::Pull { .. }
             | Request::Settle { .. }
             | Request::Await { .. }

@@ -6,6 +6,7 @@
 
 mod auto_create;
 mod batch;
+mod command;
 mod dead_letter;
 mod dispatch;
 mod eviction;

@@ -84,6 +84,7 @@ impl Shard {
             request @ (Request::Publish(_)
             | Request::PublishBatch(..)
             | Request::Trim { .. }
+            | Request::Command(_)
             | Request::Settle { .. }) => self.serve(reply, request, ctx),
         }
     }

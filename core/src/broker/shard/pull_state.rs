@@ -208,6 +208,7 @@ impl Pulls {
             | Response::Batch(_)
             | Response::Fetched { .. }
             | Response::Trimmed { .. }
+            | Response::Command(_)
             | Response::Settled { .. }
             | Response::Available(_)
             | Response::Described(_)

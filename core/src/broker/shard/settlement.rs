@@ -193,6 +193,7 @@ impl SettleRequests {
             | Response::Batch(_)
             | Response::Fetched { .. }
             | Response::Trimmed { .. }
+            | Response::Command(_)
             | Response::Pulled(_)
             | Response::Available(_)
             | Response::Described(_)

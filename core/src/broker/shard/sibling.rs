@@ -91,6 +91,7 @@ impl Shard {
             | Request::PublishBatch(..)
             | Request::Fetch { .. }
             | Request::Trim { .. }
+            | Request::Command(_)
             | Request::Settle { .. }
             | Request::Await { .. }
             | Request::Describe) => self.serve(reply, request, ctx),

@@ -18,7 +18,7 @@ const BANNED_PATHS: [(&str, &str); 8] = [
 
 /// The files, and optionally single types, in which core may derive serde traits: data that is
 /// stored or sent. Of the time types, only wall-clock time qualifies.
-const SERDE: [(&str, Option<&str>); 39] = [
+const SERDE: &[(&str, Option<&str>)] = &[
     ("core/src/wire.rs", None),
     ("core/src/ids.rs", None),
     ("core/src/time.rs", Some("WallTime")),
@@ -45,6 +45,17 @@ const SERDE: [(&str, Option<&str>); 39] = [
     ("core/src/cluster/pattern.rs", None),
     ("core/src/cluster/subscription.rs", None),
     ("core/src/cluster/topic.rs", None),
+    ("core/src/cluster/group.rs", None),
+    ("core/src/error/append.rs", None),
+    ("core/src/error/group.rs", None),
+    ("core/src/broker/command/mod.rs", None),
+    ("core/src/broker/command/append.rs", None),
+    ("core/src/broker/command/cursor.rs", None),
+    ("core/src/broker/command/range.rs", None),
+    ("core/src/broker/command/task.rs", None),
+    ("core/src/broker/log/message.rs", None),
+    ("core/src/tasks/groups/protocol.rs", None),
+    ("core/src/broker/routing/wire/error.rs", None),
     ("core/src/broker/routing/wire/mod.rs", None),
     ("core/src/broker/log/entry.rs", None),
     ("core/src/broker/log/epoch_cache.rs", Some("LeaderEpochCache")),

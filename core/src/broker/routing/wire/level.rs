@@ -4,7 +4,7 @@ use super::{
     PeerRequest, PeerResponse, RequestHead, ResponseHead, WireError, WireOutcome, split_request,
     split_response,
 };
-use crate::level::{BASE_LEVEL, Versioned};
+use crate::level::{BASE_LEVEL, GROUPS_LEVEL, Versioned};
 
 impl Versioned for PeerRequest {
     fn level(&self) -> u32 {
@@ -16,6 +16,7 @@ impl Versioned for PeerRequest {
             | RequestHead::Pull { .. }
             | RequestHead::Settle { .. }
             | RequestHead::Await { .. } => BASE_LEVEL,
+            RequestHead::Command(_) => GROUPS_LEVEL,
         }
     }
 }
@@ -30,6 +31,7 @@ impl Versioned for PeerResponse {
             | ResponseHead::Settled { .. }
             | ResponseHead::Available(..)
             | ResponseHead::Unknown => BASE_LEVEL,
+            ResponseHead::Command(_) => GROUPS_LEVEL,
             ResponseHead::Batch(outcomes) => outcomes.level(),
             ResponseHead::Refused(error) => error.level(),
         }
@@ -65,6 +67,7 @@ impl Versioned for WireError {
             | Self::Frozen
             | Self::Damaged(..)
             | Self::Unread(..) => BASE_LEVEL,
+            Self::Append(_) | Self::Group(_) => GROUPS_LEVEL,
         }
     }
 }

@@ -8,6 +8,7 @@
 //! The frame holds the length of each payload or record. They bypass the codec, and are sliced out
 //! of the received buffer without a copy.
 
+mod error;
 mod level;
 
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use bytes::{Buf, BufMut, Bytes};
 use serde::{Deserialize, Serialize};
 
 use super::{BATCH_ITEMS_MAX, Routed};
+use crate::broker::command::{CommandResponse, PartitionCommand};
 use crate::broker::log::{
     Draft, Envelope, PublishOptions, PublishRequest, RECORD_BYTES_MAX, Record,
 };
@@ -26,14 +28,14 @@ use crate::cluster::dht::Route;
 #[cfg(not(no_compat))]
 #[doc(hidden)]
 pub use crate::compat::broker::routing::wire::*;
-use crate::error::{ReadFailure, Refused};
 use crate::ids::{
-    EntryIndex, Epoch, MessageId, Offset, PartitionId, Priority, Source, SubscriptionId, TopicName,
+    Epoch, MessageId, Offset, PartitionId, Priority, Source, SubscriptionId, TopicName,
 };
 use crate::time::WallTime;
 use crate::wire;
 use crate::wire::BadFrame;
 use crate::zoo::{Bug, planted};
+use error::WireError;
 
 /// The maximum size of a request or response between nodes, in bytes. It fits an almost full
 /// delivery, one more message of the maximum size, and their metadata.
@@ -70,6 +72,7 @@ enum RequestHead {
     Pull { subscription: SubscriptionId, count_max: u32 },
     Settle { subscription: SubscriptionId, tokens: Vec<WireToken>, verdict: WireSettlement },
     Await { subscription: SubscriptionId, lasts: Duration },
+    Command(Box<PartitionCommand>),
 }
 
 /// A message without its payload.
@@ -125,6 +128,7 @@ enum ResponseHead {
     Available(bool),
     Refused(WireError),
     Unknown,
+    Command(Box<CommandResponse>),
 }
 
 /// The outcome of one message of a batch.
@@ -141,28 +145,6 @@ struct WireDelivery {
     partition: u32,
     token: WireToken,
     record_bytes: u32,
-}
-
-/// The wire form of `Refused`.
-#[derive(Serialize, Deserialize)]
-enum WireError {
-    Topic(TopicName),
-    Partition(TopicName, u32),
-    Subscription(SubscriptionId),
-    OffsetMoved(Offset, Offset),
-    NumberPassed(u64, u64),
-    PayloadTooLarge(TopicName, u32),
-    TooLargeToForward,
-    ExpiresBeforeDue,
-    Message(MessageId),
-    Overloaded,
-    OverShare(Duration),
-    Busy(Duration),
-    NotReady,
-    DiskFull,
-    Frozen,
-    Damaged(PartitionId, EntryIndex, String),
-    Unread(String),
 }
 
 /// The unread bytes after a frame.
@@ -260,6 +242,7 @@ fn split_request(peer_request: &PeerRequest) -> (RequestFrame, Vec<&Bytes>) {
         Request::Await { subscription, lasts } => {
             RequestHead::Await { subscription: subscription.clone(), lasts: *lasts }
         }
+        Request::Command(command) => RequestHead::Command(command.clone()),
         Request::Describe => panic!("a describe request is never forwarded"),
     };
     let (left, taken, lasts, believed) = (hops.left, hops.taken, *lasts, believed.clone());
@@ -309,6 +292,7 @@ pub fn decode_request(bytes: Bytes) -> Result<PeerRequest, BadFrame> {
             let tokens = tokens.into_iter().map(WireToken::decode).collect();
             Request::Settle { subscription, tokens, verdict }
         }
+        RequestHead::Command(command) => Request::Command(command),
         RequestHead::Await { subscription, lasts } => {
             Request::Await { subscription, lasts: cap_wait(lasts) }
         }
@@ -425,6 +409,7 @@ fn split_response(peer_response: &PeerResponse) -> (ResponseFrame, Vec<&Bytes>) 
         Response::Available(some) => ResponseHead::Available(*some),
         Response::Refused(refused) => ResponseHead::Refused(WireError::of(refused)),
         Response::Unknown => ResponseHead::Unknown,
+        Response::Command(response) => ResponseHead::Command(response.clone()),
         Response::Described(_) => panic!("a describe response is never forwarded"),
     };
     let route = |hint: &RouteHint| (hint.topic.clone(), hint.number, hint.route.clone());
@@ -467,6 +452,7 @@ pub fn decode_response(bytes: Bytes) -> Result<PeerResponse, BadFrame> {
         ResponseHead::Available(some) => Response::Available(some),
         ResponseHead::Refused(error) => Response::Refused(error.decode()),
         ResponseHead::Unknown => Response::Unknown,
+        ResponseHead::Command(response) => Response::Command(response),
     };
     let hint = |(topic, number, route)| RouteHint { topic, number, route };
     Ok(PeerResponse { routes: routes.into_iter().map(hint).collect(), response })
@@ -493,6 +479,7 @@ fn outcome(response: &Response) -> WireOutcome {
         Response::Batch(_)
         | Response::Fetched { .. }
         | Response::Trimmed { .. }
+        | Response::Command(_)
         | Response::Pulled(_)
         | Response::Settled { .. }
         | Response::Available(_)
@@ -509,72 +496,6 @@ impl WireOutcome {
             }
             Self::Refused(error) => Response::Refused(error.decode()),
             Self::Unknown => Response::Unknown,
-        }
-    }
-}
-
-impl WireError {
-    fn of(refused: &Refused) -> Self {
-        match refused {
-            Refused::NoTopic(topic) => Self::Topic(topic.clone()),
-            Refused::NoPartition(topic, number) => Self::Partition(topic.clone(), *number),
-            Refused::NoSubscription(id) => Self::Subscription(id.clone()),
-            Refused::OffsetMoved { expected, end } => Self::OffsetMoved(*expected, *end),
-            Refused::NumberPassed { number, newest } => Self::NumberPassed(*number, *newest),
-            Refused::PayloadTooLarge(topic, max) => Self::PayloadTooLarge(topic.clone(), *max),
-            Refused::TooLargeToForward => Self::TooLargeToForward,
-            Refused::ExpiresBeforeDue => Self::ExpiresBeforeDue,
-            Refused::NoMessage(id) => Self::Message(id.clone()),
-            Refused::Overloaded(_) => Self::Overloaded,
-            Refused::OverShare { retry_after } => Self::OverShare(*retry_after),
-            Refused::Busy { retry_after } => Self::Busy(*retry_after),
-            // Only the control plane returns the errors after `NotReady`, so they have no wire
-            // form.
-            Refused::NotReady
-            | Refused::SubscriptionDiffers(..)
-            | Refused::AutoCreateDisabled(_)
-            | Refused::TooManyTopics(_)
-            | Refused::TooManySubscriptions(_)
-            | Refused::MinInSyncAboveReplication { .. }
-            | Refused::PartitionsFixed(..)
-            | Refused::TopicExists(_)
-            | Refused::Changed(_)
-            | Refused::NoNode(_)
-            | Refused::FeatureLevel { .. }
-            | Refused::Settings(_)
-            | Refused::LastNode => Self::NotReady,
-            Refused::DiskFull => Self::DiskFull,
-            Refused::Frozen => Self::Frozen,
-            Refused::Unread(why) => Self::Unread(why.clone()),
-            Refused::Damaged(ReadFailure { partition, index, reason }) => {
-                Self::Damaged(*partition, *index, reason.clone())
-            }
-        }
-    }
-
-    fn decode(self) -> Refused {
-        match self {
-            Self::Topic(topic) => Refused::NoTopic(topic),
-            Self::Partition(topic, number) => Refused::NoPartition(topic, number),
-            Self::Subscription(id) => Refused::NoSubscription(id),
-            Self::OffsetMoved(expected, end) => Refused::OffsetMoved { expected, end },
-            Self::NumberPassed(number, newest) => Refused::NumberPassed { number, newest },
-            Self::PayloadTooLarge(topic, max) => Refused::PayloadTooLarge(topic, max),
-            Self::TooLargeToForward => Refused::TooLargeToForward,
-            Self::ExpiresBeforeDue => Refused::ExpiresBeforeDue,
-            Self::Message(id) => Refused::NoMessage(id),
-            Self::Overloaded => {
-                Refused::Overloaded("the node that leads the partition is overloaded; retry later")
-            }
-            Self::OverShare(duration) => Refused::OverShare { retry_after: cap_wait(duration) },
-            Self::Busy(duration) => Refused::Busy { retry_after: cap_wait(duration) },
-            Self::NotReady => Refused::NotReady,
-            Self::DiskFull => Refused::DiskFull,
-            Self::Frozen => Refused::Frozen,
-            Self::Unread(why) => Refused::Unread(why),
-            Self::Damaged(partition, index, reason) => {
-                Refused::Damaged(ReadFailure { partition, index, reason })
-            }
         }
     }
 }

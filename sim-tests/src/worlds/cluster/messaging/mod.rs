@@ -318,6 +318,7 @@ impl MessageHistory {
                 | Response::Batch(_)
                 | Response::Fetched { .. }
                 | Response::Trimmed { .. }
+                | Response::Command(_)
                 | Response::Pulled(_)
                 | Response::Settled { .. }
                 | Response::Available(_)

@@ -153,6 +153,7 @@ impl MessageHistory {
                     | Response::Published { .. }
                     | Response::Batch(_)
                     | Response::Trimmed { .. }
+                    | Response::Command(_)
                     | Response::Pulled(_)
                     | Response::Settled { .. }
                     | Response::Available(_)

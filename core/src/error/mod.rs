@@ -1,5 +1,9 @@
 //! Errors for rejected requests. A rejected request has no effect.
 
+mod append;
+mod group;
+mod resize;
+
 use std::hash::Hash;
 use std::time::Duration;
 
@@ -7,6 +11,9 @@ use crate::ids::{
     DiskId, EntryIndex, MessageId, Offset, PartitionId, SettingName, SubscriptionId, TopicName,
 };
 use crate::limits::{CHANGE_SETTINGS_BYTES_MAX, SETTING_BYTES_MAX, SETTINGS_BYTES_MAX};
+pub use append::AppendError;
+pub use group::GroupError;
+pub use resize::ResizeError;
 
 /// The reason why a request was rejected. Nothing was stored.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
@@ -149,6 +156,15 @@ pub enum Refused {
     /// A change of settings is invalid.
     #[error(transparent)]
     Settings(SettingsError),
+    /// An atomic append was rejected.
+    #[error(transparent)]
+    Append(AppendError),
+    /// A request of a consumer group or one of its members was rejected.
+    #[error(transparent)]
+    Group(GroupError),
+    /// A topic cannot grow, split or merge as requested.
+    #[error(transparent)]
+    Resize(ResizeError),
 }
 
 /// Error for a stored entry that is corrupt or could not be read.

@@ -1,0 +1,101 @@
+//! Commands on a subscription's cursor: reading it, moving it, and assigning it to a group member.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{ChangeIndex, Generation, MemberId, Offset, SubscriptionId};
+use crate::time::WallTime;
+
+/// A command on the cursor of a subscription or consumer group. The response follows the commit.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct CursorCommand {
+    /// The subscription, or the group.
+    pub subscription: SubscriptionId,
+    /// The metadata change that created it. The command does not apply to a re-created one.
+    pub created: ChangeIndex,
+    /// The action.
+    pub action: CursorAction,
+}
+
+/// The action of a [`CursorCommand`].
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum CursorAction {
+    /// Changes nothing.
+    Read,
+    /// Makes `offset` the committed offset: acknowledges everything below it, or rewinds to it.
+    Commit {
+        /// The next offset to deliver.
+        offset: Offset,
+        /// The committer's generation. The commit is refused if the partition was assigned in a
+        /// later one.
+        generation: Option<Generation>,
+        /// The committing member. The commit is refused unless it owns the partition.
+        member: Option<MemberId>,
+    },
+    /// Restarts delivery at a position. Forgets acknowledgements, attempts and leases, and
+    /// invalidates all ack tokens.
+    Reset(CursorTarget),
+    /// Assigns the partition to a member of the group. Only the group coordinator sends this.
+    Assign {
+        /// The generation of the assignment. A lower one than the partition's has no effect.
+        generation: Generation,
+        /// The new owner, or `None` if the group is empty.
+        owner: Option<MemberId>,
+        /// The treatment of the current owner's leases, if the owner changes.
+        handoff: Handoff,
+    },
+}
+
+/// The position to which a cursor is reset.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum CursorTarget {
+    /// The oldest retained message.
+    Earliest,
+    /// The next message.
+    Latest,
+    /// This offset, limited to the retained range.
+    Offset(Offset),
+}
+
+/// The treatment of the previous owner's leases when a partition changes owner.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Handoff {
+    /// The previous owner is still a member. The new owner starts once its leases have ended.
+    Drain,
+    /// The previous owner left. Its leases end at once, and do not count as attempts.
+    Release,
+    /// The previous owner's session expired. Its leases end at once, and count as attempts.
+    Expire,
+}
+
+/// The committed position of a cursor, and its lag.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct CursorPosition {
+    /// The first unacknowledged offset.
+    pub committed: Offset,
+    /// The first retained offset.
+    pub start: Offset,
+    /// The offset of the next message.
+    pub end: Offset,
+    /// The number of unacknowledged messages.
+    pub lag: u64,
+    /// The time at which the oldest unacknowledged message was stored; `None` without lag.
+    pub oldest: Option<WallTime>,
+    /// The leader's cluster time at the response.
+    pub now: WallTime,
+    /// The number of leased messages.
+    pub in_flight: u64,
+    /// The generation of the latest assignment; 0 if there was none.
+    pub generation: Generation,
+    /// The member that may settle messages. During a drain, it is the previous owner.
+    pub owner: Option<MemberId>,
+}
+
+impl CursorCommand {
+    pub(super) fn is_idempotent(&self) -> bool {
+        match self.action {
+            CursorAction::Read | CursorAction::Commit { .. } | CursorAction::Assign { .. } => true,
+            // A second reset to the end would also skip the messages published since the first.
+            CursorAction::Reset(target) => target != CursorTarget::Latest,
+        }
+    }
+}

@@ -1,0 +1,30 @@
+//! Executes commands on the partitions that this shard leads.
+
+use super::{InputContext, Shard};
+use crate::broker::command::Command;
+use crate::broker::request::ReplyTo;
+use crate::error::Refused;
+use crate::ids::PartitionId;
+
+impl Shard {
+    pub(super) fn execute(
+        &mut self,
+        id: PartitionId,
+        reply: ReplyTo,
+        command: Command,
+        ctx: &mut InputContext<'_>,
+    ) {
+        if !self.partitions.contains(id) {
+            return self.reject(reply, Refused::NotReady, ctx);
+        }
+        match command {
+            Command::Append(_) => self.reject(reply, Refused::NotReady, ctx),
+
+            Command::Cursor(_) => self.reject(reply, Refused::NotReady, ctx),
+
+            Command::Range(_) => self.reject(reply, Refused::NotReady, ctx),
+
+            Command::Task(_) => self.reject(reply, Refused::NotReady, ctx),
+        }
+    }
+}

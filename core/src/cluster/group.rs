@@ -1,0 +1,32 @@
+//! The metadata of consumer groups. A group is a subscription of the same name, with settings.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+/// The default time without a heartbeat after which a member is removed.
+pub const SESSION_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
+/// The shortest session timeout.
+pub const SESSION_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+/// The longest session timeout.
+pub const SESSION_TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
+/// The maximum total size of a group's metadata keys and values, in bytes.
+pub const GROUP_METADATA_BYTES_MAX: usize = 16 << 10;
+
+/// The settings that make a subscription a consumer group.
+///
+/// This is a stored form: it cannot gain fields.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct GroupConfig {
+    /// The session timeout of members that do not set their own.
+    pub session_timeout: Duration,
+    /// Labels for the group's users. The broker does not interpret them.
+    pub metadata: BTreeMap<String, String>,
+}
+
+impl Default for GroupConfig {
+    fn default() -> Self {
+        Self { session_timeout: SESSION_TIMEOUT_DEFAULT, metadata: BTreeMap::new() }
+    }
+}
