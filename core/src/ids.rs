@@ -313,6 +313,13 @@ impl SubscriptionId {
         Self(format!("{self}{MEMBER_SEPARATOR}{:016x}", member.0).into())
     }
 
+    /// The id of the group if this is a member's id, and otherwise this id.
+    #[must_use]
+    pub fn without_member(&self) -> Self {
+        let group = self.0.split_once(MEMBER_SEPARATOR);
+        group.map_or_else(|| self.clone(), |(group, _)| Self(group.into()))
+    }
+
     /// The group and member that this id names; `None` for a subscription.
     #[must_use]
     pub fn split_member(&self) -> Option<(Self, MemberId)> {

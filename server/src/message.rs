@@ -132,7 +132,7 @@ impl Message {
         let message = Self::of(&delivered.topic, delivered.partition, &delivered.record)?;
         let token = delivered.token;
         let ack_token = Some(ClientToken { token, scope }.to_string());
-        Ok(Self { attempt: Some(token.attempt), ack_token, ..message })
+        Ok(Self { attempt: Some(token.attempt_number()), ack_token, ..message })
     }
 }
 

@@ -233,7 +233,9 @@ where
 
     fn on_request(&mut self, request: Request, reply: oneshot::Sender<Response>) {
         let mut pulled_subscription = None;
-        if let Request::Pull { subscription, .. } = &request {
+        if let Request::Pull { subscription, .. } | Request::PullAfter { subscription, .. } =
+            &request
+        {
             pulled_subscription = Some(subscription.clone());
         }
         let id = self.clients.insert(WaitingClient { reply, pulled_subscription });

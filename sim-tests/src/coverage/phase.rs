@@ -280,7 +280,7 @@ impl Phase {
             },
             ShardEffect::Reply { response: Response::Pulled(all), .. } => {
                 for one in all {
-                    if one.token.attempt > 1 {
+                    if one.token.attempt_number() > 1 {
                         report(Self::Redelivery);
                     }
                     if one.record.header().timing.due.0 > 0 {

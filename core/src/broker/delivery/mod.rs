@@ -63,6 +63,8 @@ pub(crate) struct DeliveryOutcome {
 #[derive(Debug, Default)]
 pub(crate) struct Deliveries {
     subscribers: BTreeMap<SubscriptionId, Subscriber>,
+    /// The first offset that is withheld from a subscription. It outlasts the subscriber.
+    limits: BTreeMap<SubscriptionId, Offset>,
     /// The deadline of each lease.
     deadlines: BTreeSet<(Time, SubscriptionId, Offset)>,
     /// The time at which each waiting retry becomes ready.
@@ -104,6 +106,7 @@ impl Deliveries {
         if !self.subscribers.contains_key(id) {
             let mut subscriber =
                 Subscriber::new(subscription.clone(), cursor.clone(), can_dead_letter);
+            subscriber.set_limit(self.limits.get(id).copied());
             for (offset, next) in subscriber.resume(&self.priorities, now) {
                 self.schedule(id, offset, next);
             }
@@ -121,6 +124,19 @@ impl Deliveries {
     pub(crate) fn update(&mut self, subscription: &Arc<Subscription>) {
         if let Some(subscriber) = self.subscribers.get_mut(&subscription.id) {
             subscriber.update(subscription);
+        }
+    }
+
+    /// Withholds the messages at or above `limit` from a subscription or group, whether or not it
+    /// is served yet. The limit survives a rewind. It ends with the subscription or the leadership.
+    pub(crate) fn set_limit(&mut self, id: &SubscriptionId, limit: Option<Offset>) {
+        match limit {
+            Some(limit) => self.limits.insert(id.clone(), limit),
+            None => self.limits.remove(id),
+        };
+        if let Some(subscriber) = self.subscribers.get_mut(id) {
+            subscriber.set_limit(limit);
+            self.touched.insert(id.clone());
         }
     }
 
@@ -143,6 +159,7 @@ impl Deliveries {
             }
         }
         self.dirty.remove(id);
+        self.limits.remove(id);
         self.touched.insert(id.clone());
     }
 
@@ -228,7 +245,7 @@ impl Deliveries {
         };
         for record in records {
             let offset = record.header().offset;
-            if !unread.contains(&offset) {
+            if !unread.contains(&offset) || subscriber.is_beyond_limit(offset) {
                 continue;
             }
             if record.header().timing.is_over(ttl_time) {

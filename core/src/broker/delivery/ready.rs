@@ -3,7 +3,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::ops::Range;
 
 use crate::ids::{Offset, Priority};
 
@@ -39,22 +39,17 @@ impl ReadyQueue {
         self.by_offset.contains_key(&offset)
     }
 
-    /// The first message with a priority above normal.
-    pub(crate) fn first_urgent(&self) -> Option<(Reverse<Priority>, Offset)> {
-        let normal = (Reverse(Priority::NORMAL), Offset(0));
-        self.order.range(..normal).next().copied()
-    }
-
-    /// The first message with normal priority.
-    pub(crate) fn first_normal(&self) -> Option<(Reverse<Priority>, Offset)> {
-        let of = |offset| (Reverse(Priority::NORMAL), offset);
-        self.order.range(of(Offset(0))..=of(Offset(u64::MAX))).next().copied()
-    }
-
-    /// The first message with a priority below normal.
-    pub(crate) fn first_low(&self) -> Option<(Reverse<Priority>, Offset)> {
-        let normal = (Reverse(Priority::NORMAL), Offset(u64::MAX));
-        self.order.range((Bound::Excluded(normal), Bound::Unbounded)).next().copied()
+    /// The first message below `limit`, of the highest of the priorities in `numbers` that has one.
+    pub(crate) fn first(
+        &self,
+        numbers: Range<u8>,
+        limit: Offset,
+    ) -> Option<(Reverse<Priority>, Offset)> {
+        if self.order.is_empty() {
+            return None;
+        }
+        let mut priorities = numbers.rev().filter_map(Priority::new).map(Reverse);
+        priorities.find_map(|at| self.order.range((at, Offset(0))..(at, limit)).next().copied())
     }
 
     /// The message with the lowest offset.

@@ -268,6 +268,8 @@ impl Partition {
         }
     }
 
+    /// Starts delivery from the committed cursor: at the start of a leader epoch, for a new cursor,
+    /// and after every reset or rewind of the cursor.
     fn serve(&mut self, id: &SubscriptionId, inherited_end: Option<Offset>, ctx: &mut Context<'_>) {
         let (Some(cursor), Some(subscription)) =
             (self.replica.state.cursors.get(id), ctx.resources.view.subscriptions.get(id).cloned())

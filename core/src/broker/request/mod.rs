@@ -77,6 +77,36 @@ pub enum Request {
     Describe,
     /// Execute a command at the leader of one partition.
     Command(Box<PartitionCommand>),
+    /// A [`Pull`](Self::Pull) by a group member that pipelines its pulls. In each partition where
+    /// `received` names the last message sent, it continues the previous pull, whose leases then do
+    /// not hold back later messages of their keys. For a plain subscription it is an ordinary pull.
+    PullAfter {
+        /// The member.
+        subscription: SubscriptionId,
+        /// Maximum number of messages.
+        count_max: usize,
+        /// Maximum time to wait for the first message.
+        wait: Duration,
+        /// The token of the last message that the member received from each partition.
+        received: Vec<AckToken>,
+    },
+}
+
+impl Request {
+    /// Builds a pull, which is a [`Self::PullAfter`] only if `received` is not empty.
+    #[must_use]
+    pub fn pull_after(
+        subscription: SubscriptionId,
+        count_max: usize,
+        wait: Duration,
+        received: Vec<AckToken>,
+    ) -> Self {
+        if received.is_empty() {
+            Self::Pull { subscription, count_max, wait }
+        } else {
+            Self::PullAfter { subscription, count_max, wait, received }
+        }
+    }
 }
 
 /// The start position of a fetch.

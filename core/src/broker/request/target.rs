@@ -21,8 +21,10 @@ pub fn target(view: &View, request: &Request) -> Option<PartitionId> {
         Request::Fetch { topic, partition, .. } | Request::Trim { topic, partition, .. } => {
             view.partition_number(topic, *partition).map(|partition| partition.id)
         }
-        Request::Pull { subscription, .. } | Request::Await { subscription, .. } => {
-            let subscription = view.subscriptions.get(subscription)?;
+        Request::Pull { subscription, .. }
+        | Request::PullAfter { subscription, .. }
+        | Request::Await { subscription, .. } => {
+            let subscription = view.subscriptions.get(&subscription.without_member())?;
             view.partitions_of(subscription).next().map(|partition| partition.id)
         }
         Request::Settle { tokens, .. } => tokens.first().map(|token| token.partition),

@@ -8,6 +8,11 @@ use crate::cluster::metadata::View;
 use crate::ids::{IdHash, Offset, PartitionId, SubscriptionId, TopicName};
 use crate::level::SETTINGS_LEVEL;
 
+/// The bits of [`AckToken::attempt`] that hold the attempt number.
+const ATTEMPT_BITS: u32 = 20;
+/// The highest attempt number. Further redeliveries of a message repeat it.
+pub(crate) const ATTEMPT_MAX: u32 = (1 << ATTEMPT_BITS) - 1;
+
 /// Identifies one delivery of one message. Clients treat it as opaque text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AckToken {
@@ -15,8 +20,17 @@ pub struct AckToken {
     pub partition: PartitionId,
     /// The offset of the message.
     pub offset: Offset,
-    /// The delivery attempt, starting at 1.
+    /// The delivery attempt, starting at 1, with the cursor's epoch in the top 12 bits. The epoch
+    /// is 0 until the cursor is rewound or assigned. See [`Self::attempt_number`].
     pub attempt: u32,
+}
+
+impl AckToken {
+    /// The number of the delivery attempt, starting at 1.
+    #[must_use]
+    pub fn attempt_number(&self) -> u32 {
+        self.attempt & ATTEMPT_MAX
+    }
 }
 
 /// Identifies the subscription that a token was issued to. A subscription that is deleted and
@@ -25,9 +39,10 @@ pub struct AckToken {
 pub struct TokenScope(u32);
 
 impl TokenScope {
-    /// The scope of the subscription that has this id in `view`.
+    /// The scope of the subscription that has this id in `view`. Members share their group's scope.
     #[must_use]
     pub fn of(view: &View, id: &SubscriptionId) -> Self {
+        let id = &id.without_member();
         let cluster = view.cluster.map_or(0, |cluster| cluster.0);
         let created = view.subscriptions.get(id).map_or(0, |held| held.created.0);
         Self(IdHash::of(format!("{cluster} {created} {id}").as_bytes()).0 as u32)

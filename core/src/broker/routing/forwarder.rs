@@ -253,6 +253,7 @@ pub(super) fn bytes_of(request: &Request) -> (usize, usize) {
         Request::Fetch { .. }
         | Request::Trim { .. }
         | Request::Pull { .. }
+        | Request::PullAfter { .. }
         | Request::Settle { .. }
         | Request::Await { .. }
         | Request::Describe => (0, 0),
@@ -274,6 +275,7 @@ pub(super) fn is_idempotent(request: &Request) -> bool {
             ..
         }
         | Request::Pull { .. }
+        | Request::PullAfter { .. }
         | Request::Await { .. }
         | Request::Describe => false,
     }
@@ -286,7 +288,7 @@ pub(super) fn is_valid_response(request: &Request, response: &Response) -> bool 
         Response::Batch(_) => matches!(request, Request::PublishBatch(..)),
         Response::Fetched { .. } => matches!(request, Request::Fetch { .. }),
         Response::Trimmed { .. } => matches!(request, Request::Trim { .. }),
-        Response::Pulled(_) => matches!(request, Request::Pull { .. }),
+        Response::Pulled(_) => matches!(request, Request::Pull { .. } | Request::PullAfter { .. }),
         Response::Settled { .. } => matches!(request, Request::Settle { .. }),
         Response::Available(_) => matches!(request, Request::Await { .. }),
         Response::Command(response) => {
@@ -306,6 +308,7 @@ pub(super) fn wait_of(request: &Request) -> Duration {
         | Request::PublishBatch(..)
         | Request::Trim { .. }
         | Request::Pull { .. }
+        | Request::PullAfter { .. }
         | Request::Settle { .. }
         | Request::Command(_)
         | Request::Describe => Duration::ZERO,

@@ -1,6 +1,7 @@
 //! Dispatches requests to their handlers, and responses to their receivers.
 
 use super::peer_request::Location;
+use super::pull_state::Poll;
 use super::sibling::SiblingPurpose;
 use super::{Completion, InputContext, Shard};
 use crate::broker::event::{Message, ShardEffect};
@@ -29,11 +30,10 @@ impl Shard {
                 self.serve_partition(reply, request, ctx);
             }
             Request::Pull { subscription, count_max, wait } => {
-                if self.view.subscriptions.contains_key(&subscription) {
-                    self.pull(reply, subscription, count_max, wait, ctx);
-                } else {
-                    self.reject(reply, Refused::NoSubscription(subscription), ctx);
-                }
+                self.serve_pull(reply, Poll::first(subscription, count_max), wait, ctx);
+            }
+            Request::PullAfter { subscription, count_max, wait, received } => {
+                self.serve_pull(reply, Poll { subscription, count_max, received }, wait, ctx);
             }
             Request::Settle { subscription, tokens, verdict } => {
                 self.settle(reply, &subscription, tokens, verdict, ctx);
@@ -150,6 +150,7 @@ impl Shard {
             Request::Publish(_)
             | Request::PublishBatch(..)
             | Request::Pull { .. }
+            | Request::PullAfter { .. }
             | Request::Settle { .. }
             | Request::Await { .. }
             | Request::Command(_)
@@ -179,6 +180,7 @@ fn named_partition(request: Request) -> Option<(TopicName, u32)> {
         Request::Publish(_)
         | Request::PublishBatch(..)
         | Request::Pull { .. }
+        | Request::PullAfter { .. }
         | Request::Settle { .. }
         | Request::Await { .. }
         | Request::Describe => None,

@@ -62,6 +62,7 @@ impl Shard {
             | Request::Trim { .. }
             | Request::Command(_)
             | Request::Pull { .. }
+            | Request::PullAfter { .. }
             | Request::Settle { .. }
             | Request::Await { .. }
             | Request::Describe => ROUTE_WAIT,

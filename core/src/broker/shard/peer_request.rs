@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::pull_state::Poll;
 use super::{InputContext, Shard, check_limit};
 use crate::broker::event::ShardEffect;
 use crate::broker::request::{ReplyTo, Request, Response};
@@ -70,7 +71,10 @@ impl Shard {
         let reply = ReplyTo::Peer(id);
         match request {
             Request::Pull { subscription, count_max, .. } => {
-                self.pull(reply, subscription, count_max, Duration::ZERO, ctx);
+                self.pull(reply, Poll::first(subscription, count_max), Duration::ZERO, ctx);
+            }
+            Request::PullAfter { subscription, count_max, received, .. } => {
+                self.pull(reply, Poll { subscription, count_max, received }, Duration::ZERO, ctx);
             }
             Request::Await { subscription, lasts } => {
                 self.serve_remote_watch(reply, subscription, lasts.min(INBOUND_WAIT_MAX), ctx);

@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::pull_state::{ActivePull, PullSource, PullStep};
+use super::pull_state::{ActivePull, Poll, PullSource, PullStep};
 use super::watchers::WatcherId;
 use super::{InputContext, Shard};
 use crate::broker::event::{Message, ShardEffect};
@@ -26,16 +26,30 @@ const REMOTE_POLL_WAIT: Duration = Duration::from_secs(5);
 const EXACT_SOURCES_TOPICS_MAX: usize = 16;
 
 impl Shard {
+    /// Starts a client's pull, if its subscription exists.
+    pub(super) fn serve_pull(
+        &mut self,
+        reply: ReplyTo,
+        poll: Poll,
+        wait: Duration,
+        ctx: &mut InputContext<'_>,
+    ) {
+        if self.view.subscriptions.contains_key(&poll.subscription) {
+            self.pull(reply, poll, wait, ctx);
+        } else {
+            self.reject(reply, Refused::NoSubscription(poll.subscription), ctx);
+        }
+    }
+
     /// Starts a pull with this shard as its entry shard.
     pub(super) fn pull(
         &mut self,
         reply: ReplyTo,
-        subscription: SubscriptionId,
-        count_max: usize,
+        poll: Poll,
         wait: Duration,
         ctx: &mut InputContext<'_>,
     ) {
-        let pull = ActivePull::new(reply, subscription, count_max, ctx.now.since_start + wait);
+        let pull = ActivePull::new(reply, poll, ctx.now.since_start + wait);
         self.start_pull(pull, ctx);
     }
 
@@ -131,13 +145,8 @@ impl Shard {
     }
 
     /// Responds with messages from the first partition of this shard that has any.
-    pub(super) fn poll_local(
-        &mut self,
-        reply: ReplyTo,
-        subscription: &SubscriptionId,
-        count_max: usize,
-        ctx: &mut InputContext<'_>,
-    ) {
+    pub(super) fn poll_local(&mut self, reply: ReplyTo, poll: &Poll, ctx: &mut InputContext<'_>) {
+        let (subscription, count_max) = (&poll.subscription, poll.count_max);
         if !self.view.subscriptions.contains_key(subscription) {
             return self.reject(reply, Refused::NoSubscription(subscription.clone()), ctx);
         }
@@ -195,9 +204,7 @@ impl Shard {
 
     fn run_pull_step(&mut self, id: RequestId, step: Option<PullStep>, ctx: &mut InputContext<'_>) {
         match step {
-            Some(PullStep::Poll { source, subscription, count_max }) => {
-                self.poll_source(id, source, subscription, count_max, ctx);
-            }
+            Some(PullStep::Poll(source, poll)) => self.poll_source(id, source, poll, ctx),
             Some(PullStep::Watch { subscription, is_from_peer, duration }) => {
                 for source in self.sources_of(&subscription, is_from_peer) {
                     self.watch_source(id, source, subscription.clone(), duration, ctx);
@@ -212,22 +219,23 @@ impl Shard {
         &mut self,
         id: RequestId,
         source: PullSource,
-        subscription: SubscriptionId,
-        count_max: usize,
+        poll: Poll,
         ctx: &mut InputContext<'_>,
     ) {
-        let wait = Duration::ZERO;
+        let request = |Poll { subscription, count_max, received }| {
+            Request::pull_after(subscription, count_max, Duration::ZERO, received)
+        };
         match source {
             PullSource::Shard(shard) if shard == self.id => {
-                self.poll_local(ReplyTo::Pull(id), &subscription, count_max, ctx);
+                self.poll_local(ReplyTo::Pull(id), &poll, ctx);
             }
             PullSource::Shard(to) => {
-                let request = Request::Pull { subscription, count_max, wait };
+                let request = request(poll);
                 let message = Message::Forward { id, request };
                 ctx.effects.push(ShardEffect::Send { to, message });
             }
             PullSource::Node(disk) => {
-                let request = Request::Pull { subscription, count_max, wait };
+                let request = request(poll);
                 let leader = ForwardTarget { disk, epochs: Vec::new() };
                 let retry = RetryState::new(ctx.now.since_start + REMOTE_POLL_WAIT);
                 self.start_forward(ForwardPurpose::Pull(id), request, leader, retry, ctx);

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::{Completion, check_limit};
 use crate::broker::delivery::DELIVERY_BYTES_MAX;
-use crate::broker::request::{Delivered, ReplyTo, Response};
+use crate::broker::request::{AckToken, Delivered, ReplyTo, Response};
 use crate::broker::routing::PULLS_MAX;
 use crate::cluster::metadata::View;
 use crate::error::Refused;
@@ -29,10 +29,27 @@ pub(super) enum PullSource {
     Node(DiskId),
 }
 
+/// A request for messages, to one source or to all.
+#[derive(Debug)]
+pub(super) struct Poll {
+    /// The subscription or group member.
+    pub(super) subscription: SubscriptionId,
+    pub(super) count_max: usize,
+    /// The last token that a group member received from each partition.
+    pub(super) received: Vec<AckToken>,
+}
+
+impl Poll {
+    /// Creates a poll that continues no earlier pull.
+    pub(super) fn first(subscription: SubscriptionId, count_max: usize) -> Self {
+        Self { subscription, count_max, received: Vec::new() }
+    }
+}
+
 /// The next action that the shard takes for a pull.
 pub(super) enum PullStep {
-    /// Request up to `count_max` messages from one source.
-    Poll { source: PullSource, subscription: SubscriptionId, count_max: usize },
+    /// Request messages from one source.
+    Poll(PullSource, Poll),
     /// Watch all sources, because none has messages.
     Watch { subscription: SubscriptionId, is_from_peer: bool, duration: Duration },
     /// Send the final response. The pull has been removed.
@@ -52,6 +69,7 @@ pub(super) struct ActivePull {
     /// The sources left to poll in this round; empty while the pull waits for a notification.
     pub(super) sources: VecDeque<PullSource>,
     count_max: usize,
+    received: Vec<AckToken>,
     /// The time at which an empty pull responds, or at which a pull that has messages stops
     /// searching for more.
     deadline: Time,
@@ -68,12 +86,8 @@ pub(super) struct ActivePull {
 }
 
 impl ActivePull {
-    pub(super) fn new(
-        reply: ReplyTo,
-        subscription: SubscriptionId,
-        count_max: usize,
-        deadline: Time,
-    ) -> Self {
+    pub(super) fn new(reply: ReplyTo, poll: Poll, deadline: Time) -> Self {
+        let Poll { subscription, count_max, received } = poll;
         Self {
             reply,
             subscription,
@@ -81,6 +95,7 @@ impl ActivePull {
             is_watch_only: false,
             sources: VecDeque::new(),
             count_max,
+            received,
             deadline,
             is_polling: false,
             last_source: None,
@@ -93,7 +108,7 @@ impl ActivePull {
 
     /// Creates a pull that responds when messages are available, without leasing any.
     pub(super) fn watch_only(reply: ReplyTo, subscription: SubscriptionId, deadline: Time) -> Self {
-        Self { is_watch_only: true, ..Self::new(reply, subscription, 0, deadline) }
+        Self { is_watch_only: true, ..Self::new(reply, Poll::first(subscription, 0), deadline) }
     }
 
     /// Returns the response for a pull that ends without messages.
@@ -173,7 +188,8 @@ impl Pulls {
             (pull.is_polling, pull.last_source) = (true, Some(source));
             let subscription = pull.subscription.clone();
             let count_max = pull.count_max - pull.collected.len();
-            return Some(PullStep::Poll { source, subscription, count_max });
+            let received = pull.received.clone();
+            return Some(PullStep::Poll(source, Poll { subscription, count_max, received }));
         }
         if !pull.collected.is_empty() {
             return self.finish_with_collected(id);

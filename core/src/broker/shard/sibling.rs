@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::pull_state::PullSource;
+use super::pull_state::{Poll, PullSource};
 use super::{InputContext, Shard, check_limit};
 use crate::broker::event::{Message, ShardEffect};
 use crate::broker::request::{ReplyTo, Request, Response};
@@ -85,7 +85,10 @@ impl Shard {
     fn on_sibling_request(&mut self, reply: ReplyTo, request: Request, ctx: &mut InputContext<'_>) {
         match request {
             Request::Pull { subscription, count_max, .. } => {
-                self.poll_local(reply, &subscription, count_max, ctx);
+                self.poll_local(reply, &Poll::first(subscription, count_max), ctx);
+            }
+            Request::PullAfter { subscription, count_max, received, .. } => {
+                self.poll_local(reply, &Poll { subscription, count_max, received }, ctx);
             }
             request @ (Request::Publish(_)
             | Request::PublishBatch(..)

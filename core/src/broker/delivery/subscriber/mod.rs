@@ -33,6 +33,8 @@ pub const READY_MAX: usize = 10_000;
 pub const URGENT_RUN_MAX: u32 = 8;
 /// The maximum consecutive messages that overtake low-priority messages.
 pub const NORMAL_RUN_MAX: u32 = 64;
+/// The limit of a subscription that may receive every message.
+const NO_LIMIT: Offset = Offset(u64::MAX);
 
 /// Consecutive messages reserved for one delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,6 +99,8 @@ pub(crate) struct Subscriber {
     /// Whether the topic has a dead letter topic.
     can_dead_letter: bool,
     scans: Scans,
+    /// No message at or above this offset is delivered.
+    limit: Offset,
     /// The end of the log when this leader took the subscription over from an earlier one.
     inherited_end: Offset,
     /// The first message of a read-ahead. Nothing else is leased during that read, because it would
@@ -123,6 +127,7 @@ impl Subscriber {
             cursor,
             can_dead_letter,
             scans: Scans::default(),
+            limit: NO_LIMIT,
             inherited_end: Offset(0),
             read_ahead: None,
             leases: BTreeMap::new(),
@@ -146,6 +151,15 @@ impl Subscriber {
         if self.subscription.created == subscription.created {
             self.subscription = subscription.clone();
         }
+    }
+
+    pub(super) fn set_limit(&mut self, limit: Option<Offset>) {
+        self.limit = limit.unwrap_or(NO_LIMIT);
+    }
+
+    /// Whether the message is at or above the subscription's limit.
+    pub(super) fn is_beyond_limit(&self, offset: Offset) -> bool {
+        offset >= self.limit
     }
 
     pub(crate) fn ack_wait(&self) -> Duration {

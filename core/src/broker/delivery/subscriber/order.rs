@@ -39,7 +39,7 @@ type Candidate = (Reverse<Priority>, Offset);
 impl Subscriber {
     /// Whether a message could be delivered if the window had space.
     pub(super) fn has_candidate(&mut self, log: LogIndex<'_>) -> bool {
-        self.ready.len() > 0
+        self.oldest_ready().is_some()
             || self.scan_normal(log).is_some()
             || self.scan_best(0..PRIORITIES as u8, log).is_some()
     }
@@ -64,11 +64,19 @@ impl Subscriber {
     ) -> Option<Candidate> {
         let normal = Priority::NORMAL.number();
         let urgent = self.scan_best(normal + 1..PRIORITIES as u8, log);
-        let urgent = urgent.into_iter().chain(self.ready.first_urgent()).min();
-        let low = self.scan_best(0..normal, log).into_iter().chain(self.ready.first_low()).min();
+        let urgent = urgent
+            .into_iter()
+            .chain(self.ready.first(normal + 1..PRIORITIES as u8, self.limit))
+            .min();
+        let low = self
+            .scan_best(0..normal, log)
+            .into_iter()
+            .chain(self.ready.first(0..normal, self.limit))
+            .min();
+        let ready = self.ready.first(normal..normal + 1, self.limit);
         let normal = match planted(Bug::ReadyBehindTheLog) {
-            false => self.ready.first_normal().or(scanned),
-            true => scanned.or(self.ready.first_normal()),
+            false => ready.or(scanned),
+            true => scanned.or(ready),
         };
         if urgent.is_some() {
             let overtakes = normal.is_some() || low.is_some();
@@ -95,9 +103,13 @@ impl Subscriber {
         scanned: Option<Candidate>,
         log: LogIndex<'_>,
     ) -> Option<Candidate> {
-        let ready = self.ready.oldest();
+        let ready = self.oldest_ready();
         let indexed = (0..PRIORITIES as u8).filter_map(|at| self.scan_best(at..at + 1, log));
         indexed.chain(scanned).chain(ready).min_by_key(|&(_, offset)| offset)
+    }
+
+    fn oldest_ready(&self) -> Option<Candidate> {
+        self.ready.oldest().filter(|&(_, offset)| offset < self.limit)
     }
 
     /// Whether the cursor has too many ranges. Gaps left by delayed messages and waiting retries
@@ -125,6 +137,9 @@ impl Subscriber {
         while self.scans.unindexed < horizon {
             let offset = self.cursor.first_unacked(self.scans.unindexed);
             self.scans.unindexed = offset;
+            if offset >= self.limit {
+                return None;
+            }
             if offset < horizon {
                 if self.is_deliverable(offset, log) {
                     return Some(offset);
@@ -137,7 +152,7 @@ impl Subscriber {
         loop {
             offset = self.cursor.first_unacked(offset);
             self.scans.by_priority[lane] = offset;
-            if offset >= log.end {
+            if offset >= log.end.min(self.limit) {
                 return None;
             }
             offset = match log.priorities.range_end(offset) {
@@ -156,7 +171,9 @@ impl Subscriber {
         }
         for priority in numbers.rev().filter_map(Priority::new) {
             let lane = usize::from(priority.number());
-            while let Some(offset) = log.priorities.first(priority, self.scans.by_priority[lane]) {
+            while let Some(offset) = log.priorities.first(priority, self.scans.by_priority[lane])
+                && offset < self.limit
+            {
                 let open = self.cursor.first_unacked(offset);
                 if open == offset && self.is_deliverable(offset, log) {
                     return Some((Reverse(priority), offset));

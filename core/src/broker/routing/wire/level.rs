@@ -9,6 +9,14 @@ use crate::level::{BASE_LEVEL, GROUPS_LEVEL, Versioned};
 impl Versioned for PeerRequest {
     fn level(&self) -> u32 {
         match split_request(self).0.request {
+            // Below this level, a member's id does not decode.
+            RequestHead::Pull { subscription, .. }
+            | RequestHead::Settle { subscription, .. }
+            | RequestHead::Await { subscription, .. }
+                if subscription.split_member().is_some() =>
+            {
+                GROUPS_LEVEL
+            }
             RequestHead::Publish(..)
             | RequestHead::Batch(..)
             | RequestHead::Fetch { .. }
@@ -16,7 +24,7 @@ impl Versioned for PeerRequest {
             | RequestHead::Pull { .. }
             | RequestHead::Settle { .. }
             | RequestHead::Await { .. } => BASE_LEVEL,
-            RequestHead::Command(_) => GROUPS_LEVEL,
+            RequestHead::Command(_) | RequestHead::PullAfter { .. } => GROUPS_LEVEL,
         }
     }
 }

@@ -73,6 +73,7 @@ enum RequestHead {
     Settle { subscription: SubscriptionId, tokens: Vec<WireToken>, verdict: WireSettlement },
     Await { subscription: SubscriptionId, lasts: Duration },
     Command(Box<PartitionCommand>),
+    PullAfter { subscription: SubscriptionId, count_max: u32, received: Vec<WireToken> },
 }
 
 /// A message without its payload.
@@ -227,6 +228,11 @@ fn split_request(peer_request: &PeerRequest) -> (RequestFrame, Vec<&Bytes>) {
             let (subscription, count_max) = (subscription.clone(), saturating_u32(*count_max));
             RequestHead::Pull { subscription, count_max }
         }
+        Request::PullAfter { subscription, count_max, received, wait: _ } => {
+            let (subscription, count_max) = (subscription.clone(), saturating_u32(*count_max));
+            let received = received.iter().map(WireToken::of).collect();
+            RequestHead::PullAfter { subscription, count_max, received }
+        }
         Request::Settle { subscription, tokens, verdict } => {
             let verdict = match *verdict {
                 Settlement::Ack => WireSettlement::Ack,
@@ -277,6 +283,11 @@ pub fn decode_request(bytes: Bytes) -> Result<PeerRequest, BadFrame> {
         RequestHead::Trim { topic, partition, below } => Request::Trim { topic, partition, below },
         RequestHead::Pull { subscription, count_max } => {
             Request::Pull { subscription, count_max: count_max as usize, wait: Duration::ZERO }
+        }
+        RequestHead::PullAfter { subscription, count_max, received } => {
+            let received = received.into_iter().map(WireToken::decode).collect();
+            let (count_max, wait) = (count_max as usize, Duration::ZERO);
+            Request::PullAfter { subscription, count_max, wait, received }
         }
         RequestHead::Settle { subscription, tokens, verdict } => {
             let verdict = match verdict {

@@ -93,7 +93,7 @@ impl MessageHistory {
         let seen =
             self.check_record((&one.topic, one.partition), &one.record, pull.asked_ms, found);
         let Some(seen) = seen else { return };
-        let seen = ObservedMessage { attempt: u64::from(one.token.attempt), ..seen };
+        let seen = ObservedMessage { attempt: u64::from(one.token.attempt_number()), ..seen };
         let (partition, newest) = (one.token.partition, self.observer.newest_view());
         let asked = RequestWindow {
             from_ms: pull.asked_ms,

@@ -356,7 +356,7 @@ impl SubscriberClient {
                 );
             }
             let (position, attempt) =
-                ((one.topic.clone(), one.partition, *offset), one.token.attempt);
+                ((one.topic.clone(), one.partition, *offset), one.token.attempt_number());
             messages.observer.log_client(&format!(
                 "{}: {id} at {}/{offset}, attempt {attempt}",
                 self.name, one.partition
