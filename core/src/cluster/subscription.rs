@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use imbl::OrdSet;
 use serde::{Deserialize, Serialize};
 
@@ -137,10 +138,14 @@ impl Condition {
     /// Returns whether a value, which may be absent, meets the condition.
     #[must_use]
     pub fn passes(&self, text: Option<&str>) -> bool {
-        match (self, text) {
-            (Self::OneOf(texts), Some(text)) => texts.iter().any(|one| one == text),
-            (Self::Prefix(prefix), Some(text)) => text.starts_with(prefix),
-            (Self::Exists(wanted), text) => *wanted == text.is_some(),
+        self.passes_binary(text.map(str::as_bytes))
+    }
+
+    fn passes_binary(&self, value: Option<&[u8]>) -> bool {
+        match (self, value) {
+            (Self::OneOf(texts), Some(value)) => texts.iter().any(|one| one.as_bytes() == value),
+            (Self::Prefix(prefix), Some(value)) => value.starts_with(prefix.as_bytes()),
+            (Self::Exists(wanted), value) => *wanted == value.is_some(),
             (Self::OneOf(_) | Self::Prefix(_), None) => false,
         }
     }
@@ -170,14 +175,29 @@ impl Filter {
     /// Returns whether a message with this key and these headers passes the filter.
     #[must_use]
     pub fn passes(&self, key: Option<&str>, headers: &[(String, String)]) -> bool {
+        self.passes_with(key.map(str::as_bytes), headers, |value| Some(value.as_bytes()))
+    }
+
+    /// Like [`Filter::passes`], for an extended message. A null header value counts as absent.
+    #[must_use]
+    pub fn passes_binary(&self, key: Option<&[u8]>, headers: &[(String, Option<Bytes>)]) -> bool {
+        self.passes_with(key, headers, |value| value.as_deref())
+    }
+
+    fn passes_with<V>(
+        &self,
+        key: Option<&[u8]>,
+        headers: &[(String, V)],
+        bytes: fn(&V) -> Option<&[u8]>,
+    ) -> bool {
         let header = |name: &str| {
             let exact = headers.iter().find(|(header_name, _)| header_name == name);
             let any_case =
                 || headers.iter().find(|(header_name, _)| header_name.eq_ignore_ascii_case(name));
-            exact.or_else(any_case).map(|(_, value)| value.as_str())
+            exact.or_else(any_case).and_then(|(_, value)| bytes(value))
         };
-        self.key.as_ref().is_none_or(|test| test.passes(key))
-            && self.headers.iter().all(|(name, test)| test.passes(header(name)))
+        self.key.as_ref().is_none_or(|test| test.passes_binary(key))
+            && self.headers.iter().all(|(name, test)| test.passes_binary(header(name)))
     }
 }
 

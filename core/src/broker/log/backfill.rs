@@ -183,8 +183,8 @@ impl Replica {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::broker::log::entry::{Body, ControlRecord, Header, Timing};
     use crate::broker::log::recovery::Recovery;
+    use crate::broker::log::{Body, ControlRecord, Header, Timing};
 
     const PARTITION: PartitionId = PartitionId(7);
 

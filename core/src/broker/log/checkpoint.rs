@@ -2,7 +2,8 @@
 //!
 //! A checkpoint is a frame, an eight-byte backfill marker and a CRC32C. Frame format 1 holds the
 //! fixed fields. Format 2 adds tagged parts, and is written only when there are any, because
-//! checkpoints are also sent to peers and to the object store.
+//! checkpoints are also sent to peers and to the object store. Format 3 has the layout of format 2,
+//! and marks a checkpoint with a part of feature level 4.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -18,7 +19,7 @@ use super::remote::RemoteLog;
 use super::state::{State, first_local};
 use super::time_index::TimeIndex;
 use crate::ids::{EntryIndex, Epoch, Offset, PartitionId, Priority, ProducerId, SubscriptionId};
-use crate::level::{BASE_LEVEL, SETTINGS_LEVEL, Versioned};
+use crate::level::{BASE_LEVEL, GROUPS_LEVEL, SETTINGS_LEVEL, Versioned};
 use crate::time::WallTime;
 use crate::wire;
 use crate::wire::BadFrame;
@@ -26,6 +27,10 @@ use crate::zoo::{Bug, planted};
 
 /// The frame format of a checkpoint that has tagged [`Parts`].
 const FORMAT_WITH_PARTS: u8 = 2;
+/// The frame format of a checkpoint that has a part of feature level 4.
+const FORMAT_WITH_GROUPS_PARTS: u8 = 3;
+/// The lowest tag of a part of feature level 4. Such a part is written only if it holds any state.
+const GROUPS_PART_MIN: u32 = 17;
 
 /// The tag of the part that holds the carried messages.
 const CARRIED_PART: u32 = 15;
@@ -46,7 +51,11 @@ pub struct Checkpoint {
 
 impl Versioned for Checkpoint {
     fn level(&self) -> u32 {
-        if self.bytes.first() == Some(&FORMAT_WITH_PARTS) { SETTINGS_LEVEL } else { BASE_LEVEL }
+        match self.bytes.first() {
+            Some(&FORMAT_WITH_GROUPS_PARTS) => GROUPS_LEVEL,
+            Some(&FORMAT_WITH_PARTS) => SETTINGS_LEVEL,
+            _ => BASE_LEVEL,
+        }
     }
 }
 
@@ -239,18 +248,21 @@ impl State {
 }
 
 fn encode(stored: &StoredState, parts: &Parts) -> Vec<u8> {
-    if parts.is_empty() {
-        wire::encode_state(stored)
-    } else {
-        wire::encode_state_as(FORMAT_WITH_PARTS, &(stored, parts))
+    match parts.keys().next_back() {
+        None => wire::encode_state(stored),
+        Some(GROUPS_PART_MIN..) => {
+            wire::encode_state_as(FORMAT_WITH_GROUPS_PARTS, &(stored, parts))
+        }
+        Some(_) => wire::encode_state_as(FORMAT_WITH_PARTS, &(stored, parts)),
     }
 }
 
 fn decode(frame: &[u8]) -> Result<(StoredState, Parts), BadFrame> {
-    if frame.first() == Some(&FORMAT_WITH_PARTS) {
-        wire::decode_state_as(FORMAT_WITH_PARTS, frame)
-    } else {
-        Ok((wire::decode_state(frame)?, Parts::new()))
+    match frame.first() {
+        Some(&format @ (FORMAT_WITH_PARTS | FORMAT_WITH_GROUPS_PARTS)) => {
+            wire::decode_state_as(format, frame)
+        }
+        _ => Ok((wire::decode_state(frame)?, Parts::new())),
     }
 }
 
@@ -308,11 +320,14 @@ mod tests {
     fn parts_round_trip_and_raise_the_level() {
         let mut state = State::default();
         assert_eq!(state.checkpoint(PARTITION).level(), BASE_LEVEL);
-        state.parts.insert(7, Bytes::from_static(b"part"));
-        let checkpoint = state.checkpoint(PARTITION);
-        assert_eq!(checkpoint.level(), SETTINGS_LEVEL);
-        let (opened, _) = State::open(PARTITION, &checkpoint.bytes).expect("a valid checkpoint");
-        assert_eq!(opened.parts, state.parts);
+        for (tag, level) in [(7, SETTINGS_LEVEL), (99, GROUPS_LEVEL)] {
+            state.parts.insert(tag, Bytes::from_static(b"part"));
+            let checkpoint = state.checkpoint(PARTITION);
+            assert_eq!(checkpoint.level(), level);
+            let (opened, _) =
+                State::open(PARTITION, &checkpoint.bytes).expect("a valid checkpoint");
+            assert_eq!(opened.parts, state.parts);
+        }
     }
 
     #[test]
@@ -345,10 +360,19 @@ mod tests {
             ControlRecord::CursorFixed { subscription, created: ChangeIndex(3), at: Offset(0) };
         let sequence = Sequence { producer: "p".parse().expect("a name"), number: 4 };
         let timing = Timing { due: WallTime(5_000), expires: None, priority: Priority::MAX };
-        let message = DeltaKind::Message(IdHash::of(b"id"), timing, Some(sequence));
+        let message = DeltaKind::Message(Some(IdHash::of(b"id")), timing, Some(sequence));
         for kind in [DeltaKind::Control(cursor), message] {
             let (index, offset) = (state.applied.next(), state.end);
-            state.apply(&StateDelta { index, epoch, offset, time, checksum: 6, bytes: 70, kind });
+            state.apply(&StateDelta {
+                index,
+                epoch,
+                offset,
+                time,
+                checksum: 6,
+                bytes: 70,
+                kind,
+                batch: None,
+            });
         }
         let plain = state.checkpoint(PARTITION).bytes;
         state.parts.insert(7, Bytes::from_static(b"part"));

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::entry::{BadEntry, Body, Record};
+use super::entry::{BadEntry, Record};
 use crate::ids::{IdHash, Offset};
 use crate::time::WallTime;
 use crate::zoo::{Bug, planted};
@@ -86,18 +86,13 @@ impl Compaction {
     }
 }
 
-/// Returns a message's key hash, and whether the message is a tombstone (has no payload).
+/// Returns a message's key hash, and whether the message is a tombstone.
 fn key(record: &Record) -> Result<Option<(IdHash, bool)>, BadEntry> {
-    if !record.header().is_message {
-        return Ok(None);
-    }
-    let Body::Message(draft) = record.body()? else { return Ok(None) };
-    let hash = |key: String| match IdHash::of(key.as_bytes()) {
+    let hash = |key: &[u8]| match IdHash::of(key) {
         IdHash(hash) if planted(Bug::KeysByShortHash) => IdHash(hash % 4),
         hash => hash,
     };
-    let key = draft.envelope.key.map(hash);
-    Ok(key.map(|key| (key, draft.payload.is_empty())))
+    Ok(record.key()?.map(|one| (hash(&one.key), one.is_tombstone)))
 }
 
 #[cfg(test)]
@@ -105,7 +100,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::broker::log::entry::{Draft, Envelope, Header, Timing};
+    use crate::broker::log::entry::{Body, Draft, Envelope, Header, Timing};
     use crate::ids::{EntryIndex, Epoch, PartitionId, Priority};
 
     fn message(offset: u64, key: &str, payload: &'static str, timing: Timing) -> Record {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::entry::Attempt;
+use super::control::Attempt;
 use super::leases::{LeaseChange, LeaseState};
 use super::range_set::RangeSet;
 use crate::ids::{ChangeIndex, Offset};

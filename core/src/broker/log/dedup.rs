@@ -1,7 +1,7 @@
 //! The dedup window: the message ids that a partition remembers, derived from its entries alone.
 
+use super::control::ControlRecord;
 use super::delta::{DeltaKind, StateDelta};
-use super::entry::ControlRecord;
 use super::id_queue::IdQueue;
 use crate::ids::{EntryIndex, IdHash, Offset};
 use crate::time::WallTime;
@@ -59,7 +59,7 @@ impl DedupWindow {
         }
         self.time = delta.time;
         self.expire();
-        if let DeltaKind::Message(id, ..) = &delta.kind {
+        if let DeltaKind::Message(Some(id), ..) = &delta.kind {
             self.insert(*id, delta.offset, delta.index);
         }
     }
@@ -131,11 +131,20 @@ mod tests {
     /// The delta of a message with this id, or of a `Start` entry for `None`.
     fn entry_delta(index: u64, time: u64, message: Option<u64>) -> StateDelta {
         let kind = match message {
-            Some(number) => DeltaKind::Message(id(number), Timing::default(), None),
+            Some(number) => DeltaKind::Message(Some(id(number)), Timing::default(), None),
             None => DeltaKind::Control(ControlRecord::Start { leader: DiskId(1), boot: Boot(1) }),
         };
         let (index, offset, time) = (EntryIndex(index), Offset(index), WallTime(time));
-        StateDelta { index, epoch: Epoch(1), offset, time, checksum: 0, bytes: 1, kind }
+        StateDelta {
+            index,
+            epoch: Epoch(1),
+            offset,
+            time,
+            checksum: 0,
+            bytes: 1,
+            kind,
+            batch: None,
+        }
     }
 
     fn window_of(deltas: &[StateDelta], after: u64) -> DedupWindow {

@@ -1,6 +1,8 @@
 //! State deltas: the effect of one committed entry on the state of its partition.
 
-use super::entry::{BadEntry, Body, ControlRecord, Record, Timing};
+use super::control::ControlRecord;
+use super::entry::{BadEntry, Body, Record, Timing};
+use super::message::WriterBatch;
 use crate::ids::{EntryIndex, Epoch, IdHash, Offset, Sequence};
 use crate::time::WallTime;
 
@@ -15,26 +17,34 @@ pub(crate) struct StateDelta {
     pub(crate) checksum: u32,
     pub(crate) bytes: u32,
     pub(crate) kind: DeltaKind,
+    /// The writer's batch that the entry ends, if any.
+    pub(crate) batch: Option<Box<WriterBatch>>,
 }
 
 /// The part of a [`StateDelta`] that differs between messages and control records.
 #[derive(Clone, Debug)]
 pub(crate) enum DeltaKind {
-    Message(IdHash, Timing, Option<Sequence>),
+    /// A message of any kind. Only an extended message may lack an id.
+    Message(Option<IdHash>, Timing, Option<Sequence>),
     Control(ControlRecord),
 }
 
 impl StateDelta {
     /// Decodes the delta of an entry read from disk or received from another node.
     pub(crate) fn read(record: &Record) -> Result<Self, BadEntry> {
-        let kind = match record.body()? {
+        let body = record.body()?;
+        let batch = body.writer_batch();
+        let kind = match body {
             Body::Message(draft) => {
                 let (id, sequence) = (draft.envelope.id.hash(), draft.envelope.sequence);
-                DeltaKind::Message(id, record.header().timing, sequence)
+                DeltaKind::Message(Some(id), record.header().timing, sequence)
+            }
+            Body::Extended(message, _) => {
+                DeltaKind::Message(message.id.map(|id| id.hash()), record.header().timing, None)
             }
             Body::Note(note) => DeltaKind::Control(note),
         };
-        Ok(Self::of(record, kind))
+        Ok(Self::of(record, kind, batch))
     }
 
     /// The offset of the next message after this entry.
@@ -46,7 +56,7 @@ impl StateDelta {
     }
 
     /// Builds the delta of an entry whose kind is already known.
-    pub(crate) fn of(record: &Record, kind: DeltaKind) -> Self {
+    pub(crate) fn of(record: &Record, kind: DeltaKind, batch: Option<Box<WriterBatch>>) -> Self {
         let header = record.header();
         Self {
             index: header.index,
@@ -56,6 +66,7 @@ impl StateDelta {
             checksum: record.checksum(),
             bytes: record.len() as u32,
             kind,
+            batch,
         }
     }
 }

@@ -14,12 +14,13 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use super::{CarriedMessage, LeaseChange, Segment};
+use super::control::ControlRecord;
+use super::message::{BatchPosition, ExtendedFrame, ExtendedMessage, MessageKey, WriterBatch};
 use crate::ids::{
-    BadNumber, Boot, ChangeIndex, DiskId, EntryIndex, Epoch, MessageId, NUMBER_MAX, Offset,
-    PartitionId, Priority, Sequence, Source, SubscriptionId, TopicName,
+    BadNumber, EntryIndex, Epoch, MessageId, NUMBER_MAX, Offset, PartitionId, Priority, Sequence,
+    Source, TopicName,
 };
-use crate::level::{BASE_LEVEL, SETTINGS_LEVEL, Versioned};
+use crate::level::{BASE_LEVEL, GROUPS_LEVEL, Versioned};
 use crate::time::WallTime;
 use crate::wire;
 use crate::wire::BadFrame;
@@ -42,6 +43,10 @@ const ENVELOPE_BYTES: usize = 48;
 const FORMAT: u8 = 1;
 const KIND_MESSAGE: u8 = 1;
 const KIND_CONTROL: u8 = 2;
+/// An extended message that ends its batch.
+const KIND_EXTENDED: u8 = 3;
+/// An extended message whose batch continues with the next entry.
+const KIND_CONTINUED: u8 = 4;
 
 /// A message as published by a client, before it is appended.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -61,6 +66,16 @@ impl Draft {
         let of = |(name, value): &(String, String)| name.len() + value.len() + 10;
         let envelope = id.as_str().len() + texts + producer + headers.iter().map(of).sum::<usize>();
         HEADER_BYTES + 4 + ENVELOPE_BYTES + envelope + self.payload.len()
+    }
+}
+
+impl From<Draft> for ExtendedMessage {
+    /// Converts a message without loss, except for its producer's sequence number.
+    fn from(draft: Draft) -> Self {
+        let Envelope { id, key, sequence: _, content_type, headers } = draft.envelope;
+        let headers = headers.into_iter().map(|(name, value)| (name, Some(value.into()))).collect();
+        let (key, payload) = (key.map(Bytes::from), Some(draft.payload));
+        Self { id: Some(id), key, content_type, headers, created: None, payload }
     }
 }
 
@@ -106,121 +121,6 @@ pub struct Envelope {
     pub headers: Vec<(String, String)>,
 }
 
-/// A log entry that is not a message, but a change to the partition's own state.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum ControlRecord {
-    /// A leader's first entry in its epoch. Nothing is acknowledged until it is committed.
-    Start {
-        /// The leader.
-        leader: DiskId,
-        /// The leader's boot, which distinguishes restarts of its node.
-        boot: Boot,
-    },
-    /// Creates a subscription's cursor in this partition, at its start offset.
-    CursorFixed {
-        /// The subscription.
-        subscription: SubscriptionId,
-        /// The metadata change that created the subscription.
-        created: ChangeIndex,
-        /// The first offset to deliver.
-        at: Offset,
-    },
-    /// Removes the cursor of a deleted subscription.
-    CursorDropped {
-        /// The subscription.
-        subscription: SubscriptionId,
-    },
-    /// A subscription's new acknowledgements.
-    Progress {
-        /// The subscription.
-        subscription: SubscriptionId,
-        /// Half-open ranges of acknowledged offsets, ascending.
-        acked: Vec<(Offset, Offset)>,
-    },
-    /// Schedules redeliveries. The record is committed before the messages are redelivered.
-    Attempts {
-        /// The subscription.
-        subscription: SubscriptionId,
-        /// The messages to redeliver.
-        attempts: Vec<Attempt>,
-    },
-    /// Removes the oldest messages.
-    Trim {
-        /// The first offset to keep.
-        below: Offset,
-    },
-    /// Adds a segment that was uploaded to the object store and verified.
-    Archived {
-        /// The segment.
-        segment: Box<Segment>,
-    },
-    /// Evicts archived entries from the disks of all replicas.
-    Released {
-        /// The first entry to keep on disk.
-        below: EntryIndex,
-    },
-    /// Replaces segments with their compacted form, which was uploaded and verified.
-    Compacted {
-        /// The new segments: consecutive, and covering the same entries as the old ones.
-        segments: Vec<Segment>,
-    },
-    /// Records that the objects of retired segments were deleted.
-    Forgotten {
-        /// The objects of all segments retired at or before this time were deleted.
-        until: WallTime,
-    },
-    /// Removes the oldest messages like `Trim`, but keeps carried delayed messages.
-    TrimCarrying {
-        /// The first offset that stays in the log.
-        below: Offset,
-        /// Delayed messages below `below`, which move from the log into the partition's state.
-        carried: Vec<CarriedMessage>,
-        /// Delayed messages to remove: carried ones that have expired, and superseded ones.
-        dropped: Vec<Offset>,
-    },
-    /// Records changes to a subscription's leases, so that the next leader can take them over.
-    Leases {
-        /// The subscription.
-        subscription: SubscriptionId,
-        /// The changes, by offset.
-        changes: Vec<LeaseChange>,
-    },
-}
-
-impl ControlRecord {
-    /// A control record that only advances the log and its time.
-    pub(crate) const NO_OP: Self = Self::Trim { below: Offset(0) };
-}
-
-impl Versioned for ControlRecord {
-    fn level(&self) -> u32 {
-        match self {
-            Self::Start { .. }
-            | Self::CursorFixed { .. }
-            | Self::CursorDropped { .. }
-            | Self::Progress { .. }
-            | Self::Attempts { .. }
-            | Self::Trim { .. }
-            | Self::Archived { .. }
-            | Self::Released { .. }
-            | Self::Compacted { .. }
-            | Self::Forgotten { .. } => BASE_LEVEL,
-            Self::TrimCarrying { .. } | Self::Leases { .. } => SETTINGS_LEVEL,
-        }
-    }
-}
-
-/// A scheduled redelivery.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Attempt {
-    /// The message's offset.
-    pub offset: Offset,
-    /// The number of the next delivery: 2 or more.
-    pub number: u32,
-    /// The earliest cluster time for the delivery.
-    pub due: WallTime,
-}
-
 /// The content of an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Body {
@@ -228,6 +128,18 @@ pub enum Body {
     Message(Draft),
     /// A control record.
     Note(ControlRecord),
+    /// A message of an atomic batch.
+    Extended(ExtendedMessage, BatchPosition),
+}
+
+impl Body {
+    /// The writer's batch that this entry ends, if any.
+    pub(super) fn writer_batch(&self) -> Option<Box<WriterBatch>> {
+        match self {
+            Self::Extended(_, BatchPosition::Last(batch)) => batch.clone(),
+            Self::Extended(_, BatchPosition::Continued) | Self::Message(_) | Self::Note(_) => None,
+        }
+    }
 }
 
 /// An entry's position and time.
@@ -319,10 +231,13 @@ pub struct Record {
 
 impl Versioned for Record {
     fn level(&self) -> u32 {
-        // Messages have one form, so only control records are decoded.
+        if self.is_extended() {
+            return GROUPS_LEVEL;
+        }
+        // The kind gives a message's level, so only control records are decoded.
         match (!self.header.is_message).then(|| self.body()) {
             Some(Ok(Body::Note(note))) => note.level(),
-            Some(Ok(Body::Message(_)) | Err(_)) | None => BASE_LEVEL,
+            Some(Ok(Body::Message(_) | Body::Extended(..)) | Err(_)) | None => BASE_LEVEL,
         }
     }
 }
@@ -350,6 +265,7 @@ impl Record {
         let estimate = match body {
             Body::Message(draft) => draft.estimated_size(),
             Body::Note(_) => CONTROL_BYTES_ESTIMATE,
+            Body::Extended(message, _) => HEADER_BYTES + 4 + ENVELOPE_BYTES + message.bytes(),
         };
         let shared = buffer.capacity() >= estimate;
         let mut own = if shared { BytesMut::new() } else { BytesMut::with_capacity(estimate) };
@@ -360,7 +276,13 @@ impl Record {
 
     /// Writes an entry into an empty buffer.
     fn write(bytes: &mut BytesMut, partition: PartitionId, header: &Header, body: &Body) {
-        let kind = if header.is_message { KIND_MESSAGE } else { KIND_CONTROL };
+        let (kind, payload) = match body {
+            Body::Message(draft) => (KIND_MESSAGE, Some(&draft.payload)),
+            Body::Note(_) => (KIND_CONTROL, None),
+            Body::Extended(last, BatchPosition::Last(_)) => (KIND_EXTENDED, last.payload.as_ref()),
+            Body::Extended(one, BatchPosition::Continued) => (KIND_CONTINUED, one.payload.as_ref()),
+        };
+        assert_eq!(header.is_message, kind != KIND_CONTROL, "header and body kinds differ");
         bytes.extend_from_slice(&[FORMAT, kind, 0, 0, 0, 0]);
         let Timing { due, expires, priority } = header.timing;
         let expires = expires.unwrap_or_default();
@@ -373,17 +295,14 @@ impl Record {
         match body {
             Body::Message(draft) => wire::encode_into(&draft.envelope, bytes),
             Body::Note(note) => wire::encode_into(note, bytes),
+            Body::Extended(message, position) => {
+                wire::encode_into(&ExtendedFrame::of(message, position), bytes)
+            }
         }
         let frame_bytes = bytes.len() - HEADER_BYTES - 4;
         let frame_bytes = u32::try_from(frame_bytes).expect("a frame is shorter than 4 GiB");
         bytes[HEADER_BYTES..HEADER_BYTES + 4].copy_from_slice(&frame_bytes.to_le_bytes());
-        match body {
-            Body::Message(draft) => {
-                assert!(header.is_message, "header and body kinds differ");
-                bytes.extend_from_slice(&draft.payload);
-            }
-            Body::Note(_) => assert!(!header.is_message, "header and body kinds differ"),
-        }
+        bytes.extend_from_slice(payload.map_or(&[][..], |payload| &payload[..]));
         assert!(bytes.len() <= RECORD_BYTES_MAX, "entry of {} bytes is too large", bytes.len());
         let checksum = checksum(partition, bytes);
         bytes[2..6].copy_from_slice(&checksum.to_le_bytes());
@@ -409,7 +328,7 @@ impl Record {
             return Err(BadEntry::Checksum);
         }
         let is_message = match bytes[1] {
-            KIND_MESSAGE => true,
+            KIND_MESSAGE | KIND_EXTENDED | KIND_CONTINUED => true,
             KIND_CONTROL => false,
             other => return Err(BadEntry::Malformed(format!("unknown kind {other}"))),
         };
@@ -492,12 +411,58 @@ impl Record {
             .bytes
             .get(frame_start..frame_end)
             .ok_or_else(|| BadEntry::Malformed(format!("invalid frame length {frame_bytes}")))?;
-        if self.header.is_message {
-            let payload = self.bytes.slice(frame_end..);
-            Ok(Body::Message(Draft { envelope: wire::decode(frame)?, payload }))
-        } else {
-            Ok(Body::Note(wire::decode(frame)?))
+        if !self.header.is_message {
+            return Ok(Body::Note(wire::decode(frame)?));
         }
+        let payload = self.bytes.slice(frame_end..);
+        if !self.is_extended() {
+            return Ok(Body::Message(Draft { envelope: wire::decode(frame)?, payload }));
+        }
+        let frame: ExtendedFrame<'_> = wire::decode(frame)?;
+        let opened = frame.open(payload, self.is_continued(), self.header.offset);
+        let (message, position) =
+            opened.map_err(|reason| BadEntry::Malformed(reason.to_owned()))?;
+        Ok(Body::Extended(message, position))
+    }
+
+    /// Decodes a message of any kind. Returns `None` for a control record.
+    ///
+    /// # Errors
+    ///
+    /// As [`Record::body`].
+    pub fn message(&self) -> Result<Option<ExtendedMessage>, BadEntry> {
+        Ok(match self.body()? {
+            Body::Message(draft) => Some(draft.into()),
+            Body::Extended(message, _) => Some(message),
+            Body::Note(_) => None,
+        })
+    }
+
+    /// Decodes the key of a message of any kind. Returns `None` for a message without a key, and
+    /// for a control record.
+    ///
+    /// # Errors
+    ///
+    /// As [`Record::body`].
+    pub fn key(&self) -> Result<Option<MessageKey>, BadEntry> {
+        let (key, is_tombstone) = match self.header.is_message.then(|| self.body()).transpose()? {
+            Some(Body::Message(one)) => (one.envelope.key.map(Bytes::from), one.payload.is_empty()),
+            Some(Body::Extended(one, _)) => (one.key, one.payload.is_none()),
+            Some(Body::Note(_)) | None => (None, false),
+        };
+        Ok(key.map(|key| MessageKey { key, is_tombstone }))
+    }
+
+    /// Whether the entry is a message of an atomic batch.
+    #[must_use]
+    pub fn is_extended(&self) -> bool {
+        matches!(self.bytes[1], KIND_EXTENDED | KIND_CONTINUED)
+    }
+
+    /// Whether the entry's batch continues with the next entry. No log ends here (rule A1).
+    #[must_use]
+    pub fn is_continued(&self) -> bool {
+        self.bytes[1] == KIND_CONTINUED
     }
 }
 

@@ -60,7 +60,7 @@ impl Replica {
 
     /// Records an uncommitted message's id and sequence number for duplicate checks.
     fn track_uncommitted(&mut self, delta: &StateDelta) {
-        if let DeltaKind::Message(id, _, sequence) = &delta.kind {
+        if let DeltaKind::Message(Some(id), _, sequence) = &delta.kind {
             if let Some(known) = self.uncommitted_ids.push(*id, delta.offset) {
                 *known = delta.offset;
             }

@@ -1,9 +1,11 @@
 //! The extended message: binary keys and headers, a null payload and a create time.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{MessageId, ProducerId};
+use crate::ids::{MessageId, NUMBER_MAX, Offset, ProducerId};
 use crate::time::WallTime;
 
 /// A message in the extended form. Every message that a publish stores can be read in this form.
@@ -32,6 +34,92 @@ pub struct WriterSequence {
     pub epoch: u64,
     /// The sequence number of the first message. Each message takes one number.
     pub sequence: u64,
+}
+
+/// An entry's position in its atomic batch.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum BatchPosition {
+    /// The batch continues with the next entry.
+    Continued,
+    /// The entry ends the batch, and names the batch's writer if it has one.
+    Last(Option<Box<WriterBatch>>),
+}
+
+/// A batch of a writer, as recorded in its last entry.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct WriterBatch {
+    /// The writer, and the sequence number of the first message.
+    pub writer: WriterSequence,
+    /// The number of messages; at least one.
+    pub count: u32,
+}
+
+/// A message's key, for compaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MessageKey {
+    /// The key.
+    pub key: Bytes,
+    /// Whether the message deletes the key: a published message does so with an empty payload, an
+    /// extended message with a null payload.
+    pub is_tombstone: bool,
+}
+
+/// The stored form of an extended message, without its payload.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ExtendedFrame<'a> {
+    id: Cow<'a, Option<MessageId>>,
+    key: Cow<'a, Option<Bytes>>,
+    content_type: Cow<'a, Option<String>>,
+    headers: Cow<'a, [(String, Option<Bytes>)]>,
+    created: Option<WallTime>,
+    has_payload: bool,
+    batch: Option<Cow<'a, WriterBatch>>,
+}
+
+impl<'a> ExtendedFrame<'a> {
+    pub(super) fn of(message: &'a ExtendedMessage, position: &'a BatchPosition) -> Self {
+        Self {
+            id: Cow::Borrowed(&message.id),
+            key: Cow::Borrowed(&message.key),
+            content_type: Cow::Borrowed(&message.content_type),
+            headers: Cow::Borrowed(&message.headers),
+            created: message.created,
+            has_payload: message.payload.is_some(),
+            batch: match position {
+                BatchPosition::Last(batch) => batch.as_deref().map(Cow::Borrowed),
+                BatchPosition::Continued => None,
+            },
+        }
+    }
+
+    /// Combines the frame with the other parts of the entry at `offset`.
+    pub(super) fn open(
+        self,
+        payload: Bytes,
+        is_continued: bool,
+        offset: Offset,
+    ) -> Result<(ExtendedMessage, BatchPosition), &'static str> {
+        if !self.has_payload && !payload.is_empty() {
+            return Err("bytes follow a null payload");
+        }
+        let is_valid = |batch: &WriterBatch| {
+            (1..=offset.0 + 1).contains(&batch.count.into()) && batch.writer.sequence <= NUMBER_MAX
+        };
+        let position = match self.batch.map(Cow::into_owned) {
+            None if is_continued => BatchPosition::Continued,
+            Some(batch) if is_continued || !is_valid(&batch) => return Err("invalid writer batch"),
+            batch => BatchPosition::Last(batch.map(Box::new)),
+        };
+        let message = ExtendedMessage {
+            id: self.id.into_owned(),
+            key: self.key.into_owned(),
+            content_type: self.content_type.into_owned(),
+            headers: self.headers.into_owned(),
+            created: self.created,
+            payload: self.has_payload.then_some(payload),
+        };
+        Ok((message, position))
+    }
 }
 
 impl ExtendedMessage {

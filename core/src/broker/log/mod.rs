@@ -5,12 +5,14 @@
 //! change the state. The ids and offsets of uncommitted entries are tracked separately, and rebuilt
 //! from the log. The `replication` module decides what is committed.
 
+mod append;
 mod backfill;
 mod cache;
 mod carried;
 mod check;
 mod checkpoint;
 mod compaction;
+mod control;
 mod cursor;
 mod dedup;
 mod delta;
@@ -30,33 +32,32 @@ mod state;
 mod time_index;
 mod write_batch;
 
-use std::cmp::Ordering;
 use std::collections::VecDeque;
-use std::time::Duration;
 
+pub(crate) use append::DedupStatus;
 use backfill::BackfillState;
 pub(crate) use cache::{CacheRead, EntryCache, EvictOutcome};
 pub use carried::{CARRIED_BYTES_MAX, CarriedMessage};
 pub use checkpoint::Checkpoint;
 pub use compaction::{Compaction, CompactionOptions};
+pub use control::{Attempt, ControlRecord};
 pub use cursor::CURSOR_RUNS_MAX;
 pub(crate) use cursor::Cursor;
 pub(crate) use dedup::DedupWindow;
 pub use dedup::{WINDOW_IDS_MAX, WINDOW_MILLIS_MAX};
 pub(crate) use delta::{DeltaKind, StateDelta};
 pub use entry::{
-    Attempt, BadEntry, Body, ControlRecord, Draft, Envelope, HEADER_BYTES, Header,
-    PAYLOAD_BYTES_MAX, PublishOptions, PublishRequest, RECORD_BYTES_MAX, Record, Timing,
-    peek_offset,
+    BadEntry, Body, Draft, Envelope, HEADER_BYTES, Header, PAYLOAD_BYTES_MAX, PublishOptions,
+    PublishRequest, RECORD_BYTES_MAX, Record, Timing, peek_offset,
 };
 pub use epoch_cache::EPOCHS_MAX;
 pub(crate) use epoch_cache::{Divergence, find_divergence};
 use id_queue::IdQueue;
 pub use leases::{LeaseChange, LeaseState};
 pub use manifest::Manifest;
-pub use message::{ExtendedMessage, WriterSequence};
+pub use message::{BatchPosition, ExtendedMessage, MessageKey, WriterBatch, WriterSequence};
 pub use producers::PRODUCERS_MAX;
-use producers::{LatestSequence, Producers};
+use producers::Producers;
 pub(crate) use range_set::RangeSet;
 pub use recovery::Recovery;
 pub use remote::{LocalLogStart, SEGMENTS_MAX};
@@ -67,12 +68,10 @@ pub use time_index::BLOCKS_MAX;
 pub(crate) use time_index::TimeIndex;
 pub use write_batch::WriteBatch;
 
-use bytes::BytesMut;
-
 use crate::cluster::metadata::Partition;
 use crate::digest::Digest;
 use crate::error::ReadFailure;
-use crate::ids::{EntryIndex, Epoch, IdHash, Offset, PartitionId, Sequence};
+use crate::ids::{EntryIndex, Epoch, Offset, PartitionId};
 use crate::time::WallTime;
 use crate::zoo::{Bug, planted};
 
@@ -84,17 +83,6 @@ pub(crate) enum Role {
     Idle,
     /// The leader in `epoch`. It serves once the entry `start` is committed.
     Leading { epoch: Epoch, start: EntryIndex },
-}
-
-/// The result of a duplicate check.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum DedupStatus {
-    /// Committed at this offset.
-    Committed(Offset),
-    /// Appended at this offset, but not committed yet.
-    Uncommitted(Offset),
-    /// Never seen, or no longer in the dedup window.
-    New,
 }
 
 /// One partition's log and state.
@@ -166,24 +154,14 @@ impl Replica {
         damaged: Option<ReadFailure>,
         backfill: Option<BackfillState>,
     ) -> Self {
-        let mut next = (state.applied.next(), state.end, state.time);
-        let mut last_epoch = state.epoch;
-        let (mut ids, mut sequences) = (IdQueue::default(), Producers::default());
-        for delta in &deltas {
-            next = (delta.index.next(), delta.offset, delta.time);
-            last_epoch = delta.epoch;
-            if let DeltaKind::Message(id, _, sequence) = &delta.kind {
-                if let Some(known) = ids.push(*id, delta.offset) {
-                    *known = delta.offset;
-                }
-                sequence.iter().for_each(|sequence| sequences.insert(sequence, delta.offset));
-                next.1 = delta.offset.next();
-            }
-        }
+        let (next, last_epoch) = match deltas.last() {
+            Some(last) => ((last.index.next(), last.end(), last.time), last.epoch),
+            None => ((state.applied.next(), state.end, state.time), state.epoch),
+        };
         let last = EntryIndex(next.0.0 - 1);
         let checkpointed = CheckpointTracker { at: state.applied, ..CheckpointTracker::default() };
         let (role, cache, deltas) = (Role::Idle, EntryCache::default(), deltas.into());
-        Self {
+        let mut replica = Self {
             id,
             role,
             state,
@@ -194,13 +172,15 @@ impl Replica {
             next,
             last_epoch,
             uncommitted: deltas,
-            uncommitted_ids: ids,
-            uncommitted_sequences: sequences,
+            uncommitted_ids: IdQueue::default(),
+            uncommitted_sequences: Producers::default(),
             checkpointed,
             deleted_below: EntryIndex(0),
             pinned_from: None,
             backfill,
-        }
+        };
+        replica.rebuild_uncommitted();
+        replica
     }
 
     /// The partition's id.
@@ -287,114 +267,6 @@ impl Replica {
         self.append_note(note, now)
     }
 
-    /// Looks up a message id in the dedup window and the uncommitted entries.
-    pub(crate) fn find(&self, id: IdHash) -> DedupStatus {
-        if let Some(offset) = self.state.dedup.find(id) {
-            return DedupStatus::Committed(offset);
-        }
-        self.uncommitted_ids
-            .find(id)
-            .map_or(DedupStatus::New, |&offset| DedupStatus::Uncommitted(offset))
-    }
-
-    /// Whether a message with this id would be a duplicate.
-    #[must_use]
-    pub fn remembers(&self, id: IdHash) -> bool {
-        self.find(id) != DedupStatus::New
-    }
-
-    /// Checks a producer's sequence number for duplicates: one equal to the producer's latest is a
-    /// duplicate, and a higher one is new.
-    ///
-    /// # Errors
-    ///
-    /// Returns the producer's latest number if the given one is lower. It is then unknown whether
-    /// the message was stored or skipped.
-    pub(crate) fn find_sequence(&self, sequence: &Sequence) -> Result<DedupStatus, u64> {
-        let Sequence { producer, number } = sequence;
-        let known = |newest: LatestSequence, known: fn(Offset) -> DedupStatus| match newest
-            .number
-            .cmp(number)
-        {
-            Ordering::Less => Ok(DedupStatus::New),
-            Ordering::Equal => Ok(known(newest.offset)),
-            Ordering::Greater => Err(newest.number),
-        };
-        if let Some(newest) = self.uncommitted_sequences.find(producer) {
-            return known(newest, DedupStatus::Uncommitted);
-        }
-        let newest = self.state.producers.find(producer);
-        newest.map_or(Ok(DedupStatus::New), |newest| known(newest, DedupStatus::Committed))
-    }
-
-    /// Appends a message in memory; it is not durable yet. `id` is the hash of its id, and `buffer`
-    /// is shared by the entries that are appended together.
-    ///
-    /// # Panics
-    ///
-    /// Panics if this replica is not the leader.
-    pub fn append_message(
-        &mut self,
-        draft: Draft,
-        id: IdHash,
-        options: &PublishOptions,
-        topic_ttl: Option<Duration>,
-        now: WallTime,
-        buffer: &mut BytesMut,
-    ) -> Record {
-        if planted(Bug::OffsetsByCommit) {
-            self.next.1 = self.state.end;
-        }
-        let offset = self.log_end();
-        // Delays and TTLs do not wait for a time that a wrong clock left in the log (rule T6).
-        let is_ahead = crate::cluster::time::is_far_ahead(self.next.2, now);
-        let timing =
-            Timing::of(options, topic_ttl, if is_ahead { now } else { self.next.2.max(now) });
-        let sequence = draft.envelope.sequence.clone();
-        sequence.iter().for_each(|sequence| self.uncommitted_sequences.insert(sequence, offset));
-        let kind = DeltaKind::Message(id, timing, sequence);
-        let record = self.append(&Body::Message(draft), kind, now, buffer);
-        self.next.1 = offset.next();
-        self.uncommitted_ids.push(id, offset);
-        record
-    }
-
-    /// Appends a control record in memory; it is not durable yet.
-    ///
-    /// # Panics
-    ///
-    /// Panics if this replica is not the leader.
-    pub fn append_note(&mut self, note: ControlRecord, now: WallTime) -> Record {
-        let kind = DeltaKind::Control(note.clone());
-        self.append(&Body::Note(note), kind, now, &mut BytesMut::new())
-    }
-
-    fn append(
-        &mut self,
-        body: &Body,
-        kind: DeltaKind,
-        now: WallTime,
-        buffer: &mut BytesMut,
-    ) -> Record {
-        let Role::Leading { epoch, .. } = self.role else {
-            panic!("only the leader may append to partition {}", self.id);
-        };
-        let (index, offset, least) = self.next;
-        let time = least.max(now);
-        let (is_message, timing) = match kind {
-            DeltaKind::Message(_, timing, _) => (true, timing),
-            DeltaKind::Control(_) => (false, Timing::default()),
-        };
-        let header = Header { epoch, index, offset, time, is_message, timing };
-        let record = Record::seal_in(buffer, self.id, header, body);
-        self.next = (index.next(), offset, time);
-        self.last_epoch = epoch;
-        self.checkpointed.bytes_since += record.len();
-        self.uncommitted.push_back(StateDelta::of(&record, kind));
-        self.cache.push(record.clone());
-        record
-    }
-
     /// Records that the log is durable on this node up to `index`.
     pub(crate) fn persist(&mut self, index: EntryIndex) {
         assert!(
@@ -416,7 +288,7 @@ impl Replica {
         self.state.apply(&delta);
         match &delta.kind {
             DeltaKind::Message(id, _, sequence) => {
-                let known = self.uncommitted_ids.pop_if(*id);
+                let known = id.and_then(|id| self.uncommitted_ids.pop_if(id));
                 sequence
                     .iter()
                     .for_each(|one| self.uncommitted_sequences.remove(one, delta.offset));

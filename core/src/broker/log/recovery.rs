@@ -115,7 +115,7 @@ impl Recovery {
         if let DeltaKind::Message(id, _, sequence) = &mut delta.kind {
             if planted(Bug::WindowNotRebuilt) {
                 // Simulate a lost id by substituting one that no client uses.
-                *id = IdHash(self.next.0.into());
+                *id = Some(IdHash(self.next.0.into()));
             }
             if planted(Bug::ProducersNotRebuilt) {
                 *sequence = None;
@@ -177,7 +177,7 @@ impl Recovery {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::broker::log::entry::{Body, ControlRecord, Timing};
+    use crate::broker::log::{Body, ControlRecord, Timing};
     use crate::ids::{Epoch, Offset};
     use crate::time::WallTime;
 

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use super::carried::{Carried, CarriedMessage};
 use super::checkpoint::Parts;
+use super::control::ControlRecord;
 use super::cursor::Cursor;
 use super::dedup::DedupWindow;
 use super::delta::{DeltaKind, StateDelta};
-use super::entry::{ControlRecord, Timing};
+use super::entry::Timing;
 use super::epoch_cache::LeaderEpochCache;
 use super::producers::Producers;
 use super::range_set::RangeSet;

@@ -5,16 +5,17 @@ use super::assert_clean;
 use super::source::{Source, read, words};
 
 /// The files that declare those enums.
-const ENUM_FILES: [&str; 11] = [
+const ENUM_FILES: [&str; 12] = [
     "core/src/broker/event/mod.rs",
     "core/src/broker/request/mod.rs",
     "core/src/broker/event/archive.rs",
-    "core/src/error.rs",
+    "core/src/error/mod.rs",
     "core/src/cluster/event.rs",
     "core/src/cluster/gossip/event.rs",
     "core/src/cluster/message.rs",
     "core/src/cluster/metadata/change.rs",
     "core/src/broker/log/entry.rs",
+    "core/src/broker/log/control.rs",
     "core/src/broker/replication/message.rs",
     "core/src/broker/replication/action.rs",
 ];

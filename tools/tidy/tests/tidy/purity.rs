@@ -58,6 +58,7 @@ const SERDE: &[(&str, Option<&str>)] = &[
     ("core/src/broker/routing/wire/error.rs", None),
     ("core/src/broker/routing/wire/mod.rs", None),
     ("core/src/broker/log/entry.rs", None),
+    ("core/src/broker/log/control.rs", None),
     ("core/src/broker/log/epoch_cache.rs", Some("LeaderEpochCache")),
     ("core/src/broker/replication/frame.rs", None),
     ("core/src/broker/replication/message.rs", None),

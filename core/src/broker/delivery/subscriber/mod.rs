@@ -250,6 +250,9 @@ impl Subscriber {
                 };
                 filter.passes(draft.envelope.key.as_deref(), headers)
             }
+            Ok(Body::Extended(message, _)) => {
+                filter.passes_binary(message.key.as_deref(), &message.headers)
+            }
             // Let an undecodable record through, so that the reader reports the error.
             Ok(Body::Note(_)) | Err(_) => true,
         }

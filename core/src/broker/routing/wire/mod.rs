@@ -473,10 +473,8 @@ fn decode_record(partition: PartitionId, bytes: Bytes) -> Result<Record, BadFram
     let record = Record::open(partition, bytes);
     let record = record.map_err(|error| BadFrame::Malformed(error.to_string()))?;
     match record.body() {
-        Ok(crate::broker::log::Body::Message(_)) => Ok(record),
-        Ok(crate::broker::log::Body::Note(_)) => {
-            Err(malformed("expected a message, found a control record"))
-        }
+        Ok(_) if record.header().is_message => Ok(record),
+        Ok(_) => Err(malformed("expected a message, found a control record")),
         Err(error) => Err(BadFrame::Malformed(error.to_string())),
     }
 }

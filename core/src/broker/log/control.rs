@@ -1,0 +1,123 @@
+//! Control records: the log entries that change a partition's own state.
+
+use serde::{Deserialize, Serialize};
+
+use super::{CarriedMessage, LeaseChange, Segment};
+use crate::ids::{Boot, ChangeIndex, DiskId, EntryIndex, Offset, SubscriptionId};
+use crate::level::{BASE_LEVEL, SETTINGS_LEVEL, Versioned};
+use crate::time::WallTime;
+
+/// A log entry that is not a message, but a change to the partition's own state.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum ControlRecord {
+    /// A leader's first entry in its epoch. Nothing is acknowledged until it is committed.
+    Start {
+        /// The leader.
+        leader: DiskId,
+        /// The leader's boot, which distinguishes restarts of its node.
+        boot: Boot,
+    },
+    /// Creates a subscription's cursor in this partition, at its start offset.
+    CursorFixed {
+        /// The subscription.
+        subscription: SubscriptionId,
+        /// The metadata change that created the subscription.
+        created: ChangeIndex,
+        /// The first offset to deliver.
+        at: Offset,
+    },
+    /// Removes the cursor of a deleted subscription.
+    CursorDropped {
+        /// The subscription.
+        subscription: SubscriptionId,
+    },
+    /// A subscription's new acknowledgements.
+    Progress {
+        /// The subscription.
+        subscription: SubscriptionId,
+        /// Half-open ranges of acknowledged offsets, ascending.
+        acked: Vec<(Offset, Offset)>,
+    },
+    /// Schedules redeliveries. The record is committed before the messages are redelivered.
+    Attempts {
+        /// The subscription.
+        subscription: SubscriptionId,
+        /// The messages to redeliver.
+        attempts: Vec<Attempt>,
+    },
+    /// Removes the oldest messages.
+    Trim {
+        /// The first offset to keep.
+        below: Offset,
+    },
+    /// Adds a segment that was uploaded to the object store and verified.
+    Archived {
+        /// The segment.
+        segment: Box<Segment>,
+    },
+    /// Evicts archived entries from the disks of all replicas.
+    Released {
+        /// The first entry to keep on disk.
+        below: EntryIndex,
+    },
+    /// Replaces segments with their compacted form, which was uploaded and verified.
+    Compacted {
+        /// The new segments: consecutive, and covering the same entries as the old ones.
+        segments: Vec<Segment>,
+    },
+    /// Records that the objects of retired segments were deleted.
+    Forgotten {
+        /// The objects of all segments retired at or before this time were deleted.
+        until: WallTime,
+    },
+    /// Removes the oldest messages like `Trim`, but keeps carried delayed messages.
+    TrimCarrying {
+        /// The first offset that stays in the log.
+        below: Offset,
+        /// Delayed messages below `below`, which move from the log into the partition's state.
+        carried: Vec<CarriedMessage>,
+        /// Delayed messages to remove: carried ones that have expired, and superseded ones.
+        dropped: Vec<Offset>,
+    },
+    /// Records changes to a subscription's leases, so that the next leader can take them over.
+    Leases {
+        /// The subscription.
+        subscription: SubscriptionId,
+        /// The changes, by offset.
+        changes: Vec<LeaseChange>,
+    },
+}
+
+impl ControlRecord {
+    /// A control record that only advances the log and its time.
+    pub(crate) const NO_OP: Self = Self::Trim { below: Offset(0) };
+}
+
+impl Versioned for ControlRecord {
+    fn level(&self) -> u32 {
+        match self {
+            Self::Start { .. }
+            | Self::CursorFixed { .. }
+            | Self::CursorDropped { .. }
+            | Self::Progress { .. }
+            | Self::Attempts { .. }
+            | Self::Trim { .. }
+            | Self::Archived { .. }
+            | Self::Released { .. }
+            | Self::Compacted { .. }
+            | Self::Forgotten { .. } => BASE_LEVEL,
+            Self::TrimCarrying { .. } | Self::Leases { .. } => SETTINGS_LEVEL,
+        }
+    }
+}
+
+/// A scheduled redelivery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Attempt {
+    /// The message's offset.
+    pub offset: Offset,
+    /// The number of the next delivery: 2 or more.
+    pub number: u32,
+    /// The earliest cluster time for the delivery.
+    pub due: WallTime,
+}
