@@ -9,6 +9,7 @@ use super::load::{LoadMoves, LoadReport};
 use super::remote::{Origin, StoreMark};
 use crate::cluster::ClusterClock;
 use crate::cluster::consensus::{RaftChange, RaftStatus};
+use crate::cluster::group::GroupConfig;
 use crate::cluster::message::{
     ControlMessage, JoinError, Joined, LogEnds, LogEndsQuery, ReplicaReport,
 };
@@ -235,6 +236,32 @@ pub enum ControlRequest {
     /// Report the cluster's traffic for balancing. Only the active controller uses the report; the
     /// response is `Done` on every node.
     ReportLoad(Arc<LoadReport>),
+    /// Create a consumer group, and respond as to `Subscribe`. If the group exists, only its topics
+    /// must match.
+    CreateGroup {
+        /// The group's id.
+        id: SubscriptionId,
+        /// The topic patterns to consume.
+        topics: Vec<TopicPattern>,
+        /// The start position in partitions that already exist.
+        from: StartFrom,
+        /// The delivery settings.
+        delivery: DeliveryPatch,
+        /// The group settings.
+        config: GroupConfig,
+    },
+    /// Change the topics and settings of a consumer group. The group loses its position in a topic
+    /// that it no longer consumes.
+    ConfigureGroup {
+        /// The group's id.
+        id: SubscriptionId,
+        /// The new topic patterns.
+        topics: Vec<TopicPattern>,
+        /// The delivery settings to change.
+        delivery: DeliveryPatch,
+        /// The new group settings.
+        config: GroupConfig,
+    },
 }
 
 /// The response to a [`ControlRequest`].

@@ -5,6 +5,13 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::topic::TopicConfig;
+use crate::ids::TopicName;
+
+/// The topic whose partitions hold the state of the group coordinators.
+pub const GROUPS_TOPIC: &str = "_sys.groups";
+/// The number of partitions of [`GROUPS_TOPIC`]. It never changes.
+pub const GROUPS_PARTITIONS: u32 = 4;
 /// The default time without a heartbeat after which a member is removed.
 pub const SESSION_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 /// The shortest session timeout.
@@ -29,4 +36,16 @@ impl Default for GroupConfig {
     fn default() -> Self {
         Self { session_timeout: SESSION_TIMEOUT_DEFAULT, metadata: BTreeMap::new() }
     }
+}
+
+/// Returns [`GROUPS_TOPIC`] as a name.
+#[must_use]
+pub fn groups_topic() -> TopicName {
+    GROUPS_TOPIC.parse().expect("a valid topic name")
+}
+
+/// Returns the configuration of [`GROUPS_TOPIC`]: compacted, and kept forever.
+pub(super) fn groups_topic_config() -> TopicConfig {
+    let partitions = GROUPS_PARTITIONS;
+    TopicConfig { partitions, retention: None, compaction: true, ..TopicConfig::default() }
 }

@@ -11,7 +11,7 @@ use crate::ids::{BadName, NAME_BYTES_MAX, TopicName};
 /// A topic name in which `*` matches any one level and a final `>` matches one or more levels.
 ///
 /// A pattern that starts with a wildcard does not match system topics. To match those, spell out
-/// their first level.
+/// their first level. No pattern matches an internal topic.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct TopicPattern(Arc<str>);
@@ -43,7 +43,7 @@ impl TopicPattern {
     /// Returns whether the pattern matches `topic`.
     #[must_use]
     pub fn matches(&self, topic: &TopicName) -> bool {
-        if topic.is_system() && self.0.starts_with(['*', '>']) {
+        if topic.is_internal() || topic.is_system() && self.0.starts_with(['*', '>']) {
             return false;
         }
         let mut levels = topic.as_str().split('.');
@@ -128,7 +128,7 @@ mod tests {
     #[test]
     fn leading_wildcard_does_not_match_system_topics() {
         assert!(!matches(">", "_dead.orders") && !matches("*.orders", "_dead.orders"));
-        assert!(matches("_dead.>", "_dead.orders"));
+        assert!(matches("_dead.>", "_dead.orders") && !matches("_sys.>", "_sys.groups"));
     }
 
     #[test]

@@ -41,4 +41,13 @@ pub enum GroupError {
         /// The offset of the next message.
         end: Offset,
     },
+    /// The group exists, and consumes other topics than the request names.
+    #[error(
+        "consumer group '{0}' exists with different topics; omit them, or change them with PUT \
+         /consumer-groups/{0}"
+    )]
+    TopicsDiffer(SubscriptionId),
+    /// The group to create exists.
+    #[error("consumer group '{0}' already exists; change it with PUT /consumer-groups/{0}")]
+    Exists(SubscriptionId),
 }

@@ -145,6 +145,8 @@ pub fn pending(step: &MetadataWrite) -> Option<(raft_model::LogId, PendingEffect
             | Change::Regain { .. }
             | Change::ConfigureTopic { .. }
             | Change::Subscribe { .. }
+            | Change::CreateGroup { .. }
+            | Change::ConfigureGroup { .. }
     );
     Some((of_log(entry.log_id), PendingEffects { excluded, creates }))
 }

@@ -260,7 +260,10 @@ impl Partition {
         }
         let ids: Vec<SubscriptionId> = self.replica.state.cursors.keys().cloned().collect();
         for id in &ids {
-            if ctx.resources.view.subscriptions.contains_key(id) {
+            let view = &ctx.resources.view;
+            // A group may have left this topic while the partition had no leader.
+            let found = view.subscriptions.get(id);
+            if found.is_some_and(|it| !view.is_group(id) || it.matched.contains(&self.view.topic)) {
                 self.serve(id, Some(self.replica.state.end), ctx);
             } else {
                 self.drop_cursor(id, ctx);

@@ -98,7 +98,7 @@ impl Shard {
         }
         let policy = &self.resources.options.creation;
         policy.check_auto_create(&message.topic)?;
-        policy.check_topics(self.view.topics.len() + 1)
+        policy.check_topics(self.view.public_topic_count() + 1)
     }
 }
 

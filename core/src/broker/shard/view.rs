@@ -156,8 +156,13 @@ impl Shard {
                     if old.created != new.created {
                         self.remove_subscription(id, old, ctx);
                         self.init_cursors(id, ctx);
-                    } else if old.delivery != new.delivery {
+                        continue;
+                    }
+                    if old.delivery != new.delivery {
                         self.update_subscription(new, ctx);
+                    }
+                    if old.topics != new.topics {
+                        self.replace_topics(old, new, ctx);
                     }
                 }
                 DiffItem::Remove(id, old) => self.remove_subscription(id, old, ctx),
@@ -171,6 +176,21 @@ impl Shard {
                 partition.update_subscription(new);
             });
         }
+    }
+
+    /// Drops a group's cursors in the topics that it left, and creates those in its new topics.
+    fn replace_topics(
+        &mut self,
+        old: &Subscription,
+        new: &Subscription,
+        ctx: &mut InputContext<'_>,
+    ) {
+        let view = self.view.clone();
+        for left in view.partitions_of(old).filter(|one| !new.matched.contains(&one.topic)) {
+            self.with_partition(left.id, ctx, |partition, ctx| partition.drop_cursor(&new.id, ctx));
+        }
+        self.init_cursors(&new.id, ctx);
+        self.restart_pulls(&new.matched.iter().cloned().collect(), ctx);
     }
 
     fn remove_subscription(

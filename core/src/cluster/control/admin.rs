@@ -4,16 +4,15 @@
 use std::time::Duration;
 
 use super::Control;
+use super::subscribe::PendingSubscribe;
 use crate::cluster::event::{
     ControlEffect, ControlRequest, ControlResponse, ControlStatus, Report,
 };
 use crate::cluster::load::LoadReport;
-use crate::cluster::metadata::{Change, Partition, Requester, RestoredTopic};
-use crate::cluster::pattern::TopicPattern;
-use crate::cluster::subscription::{Delivery, DeliveryPatch, StartFrom, Subscription};
+use crate::cluster::metadata::{Change, Requester, RestoredTopic};
 use crate::cluster::topic::{ConfigPatch, KeyRange, TopicConfig};
 use crate::error::Refused;
-use crate::ids::{RequestId, SubscriptionId, TopicName};
+use crate::ids::{RequestId, TopicName};
 use crate::level::Versioned as _;
 use crate::state_machine::DiskSpace;
 use crate::time::{Now, Time};
@@ -33,36 +32,6 @@ pub const CHANGE_WAIT: Duration = Duration::from_secs(10);
 pub const CHANGES_MAX: usize = 4_096;
 /// The maximum number of requests that wait for this boot's registration.
 pub const DEFERRED_REQUESTS_MAX: usize = 4_096;
-
-/// A subscribe request that waits until every partition has committed its start offset.
-#[derive(Debug)]
-pub(super) struct PendingSubscribe {
-    pub(super) subscription: SubscriptionId,
-    pub(super) topics: Vec<TopicPattern>,
-    /// The requested delivery settings.
-    pub(super) delivery: DeliveryPatch,
-    /// The time at which the outcome is reported as unknown.
-    pub(super) deadline: Time,
-    /// The time of the next query to the partition leaders.
-    pub(super) query_at: Time,
-}
-
-impl PendingSubscribe {
-    /// Returns which setting of an existing subscription conflicts with this request, if any.
-    fn mismatch(&self, found: &Subscription) -> Option<&'static str> {
-        if found.topics != self.topics {
-            Some("topics")
-        } else if self.delivery.filter.is_none() && !found.delivery.filter.is_open() {
-            // Other omitted settings keep their values, but an unexpected filter would drop
-            // messages.
-            Some("delivery settings: it has a filter, and this request has none")
-        } else if self.delivery.over(&found.delivery) != found.delivery {
-            Some("delivery settings")
-        } else {
-            None
-        }
-    }
-}
 
 /// A request that waits for its change to commit.
 #[derive(Debug)]
@@ -123,10 +92,16 @@ impl Control {
         let ReceivedRequest { id, request, received_at: since } = received;
         let refused = match request {
             ControlRequest::Subscribe { id: subscription, topics, from, delivery } => {
-                let (deadline, query_at) = (since + SUBSCRIBE_WAIT, since);
-                let requested =
-                    PendingSubscribe { subscription, topics, delivery, deadline, query_at };
+                let requested = PendingSubscribe::new(subscription, topics, delivery, None, since);
                 self.subscribe(id, requested, from, now, effects)
+            }
+            ControlRequest::CreateGroup { id: group, topics, from, delivery, config } => {
+                let requested = PendingSubscribe::new(group, topics, delivery, Some(config), since);
+                self.subscribe(id, requested, from, now, effects)
+            }
+            ControlRequest::ConfigureGroup { id: group, topics, delivery, config } => {
+                let change = self.group_change(group, topics, (delivery, config), now);
+                change.map_or_else(Some, |change| self.propose_change(id, change, since, effects))
             }
             ControlRequest::Unsubscribe { id: subscription } => {
                 match self.view.unsubscription(&subscription, None, self.requester(id)) {
@@ -263,80 +238,6 @@ impl Control {
         None
     }
 
-    fn subscribe(
-        &mut self,
-        id: RequestId,
-        mut requested: PendingSubscribe,
-        from: StartFrom,
-        now: Now,
-        effects: &mut Vec<ControlEffect>,
-    ) -> Option<Refused> {
-        requested.topics.sort();
-        requested.topics.dedup();
-        if let Some(known) = self.view.subscriptions.get(&requested.subscription) {
-            if let Some(what) = requested.mismatch(known) {
-                return Some(Refused::SubscriptionDiffers(requested.subscription, what));
-            }
-            self.record_use(requested.subscription.clone(), now);
-        } else {
-            if let Err(error) = self.check_subscribe(&requested) {
-                return Some(error);
-            }
-            if self.space == DiskSpace::Full {
-                return Some(Refused::DiskFull);
-            }
-            if self.pending_subscribes.len() >= SUBSCRIBES_MAX {
-                return Some(Refused::Overloaded("too many subscriptions are being created"));
-            }
-            let (delivery, at) =
-                (requested.delivery.over(&Delivery::default()), self.clock.at(now));
-            let (id, topics) = (requested.subscription.clone(), requested.topics.clone());
-            let change = Change::Subscribe { id, topics, from, delivery, at };
-            effects.push(ControlEffect::Propose(change));
-        }
-        self.deadlines.insert((requested.deadline, id));
-        self.pending_subscribes.insert(id, requested);
-        self.complete_subscribes(effects);
-        self.query_starts(now, effects);
-        None
-    }
-
-    /// Completes each subscribe request whose start offset is determined in every partition (rule
-    /// S1).
-    pub(super) fn complete_subscribes(&mut self, effects: &mut Vec<ControlEffect>) {
-        let (view, fixed) = (&self.view, &self.committed_starts);
-        let is_ready = |pending: &PendingSubscribe| {
-            let Some(found) = view.subscriptions.get(&pending.subscription) else {
-                return false;
-            };
-            let is_fixed = |partition: &Partition| {
-                fixed.has(found, partition.id)
-                    || !view.is_up(partition.leader) && start_is_time_independent(found, partition)
-            };
-            pending.mismatch(found).is_some()
-                || view.has_started(found)
-                || view.partitions_of(found).all(|partition| is_fixed(partition))
-        };
-        let ready: Vec<_> =
-            self.pending_subscribes.extract_if(.., |_, pending| is_ready(pending)).collect();
-        for (id, pending) in ready {
-            self.deadlines.remove(&(pending.deadline, id));
-            // Two clients may have raced to create the id with different settings. The loser is
-            // rejected.
-            let found = self.view.subscriptions.get(&pending.subscription);
-            let differs = found.and_then(|found| pending.mismatch(found));
-            if differs.is_none() && self.space == DiskSpace::Free {
-                let started = found.and_then(|found| self.view.record_start(found));
-                effects.extend(started.map(ControlEffect::Propose));
-            }
-            let PendingSubscribe { subscription, topics, .. } = pending;
-            let error = differs.map(|what| Refused::SubscriptionDiffers(subscription, what));
-            let response =
-                error.map_or(ControlResponse::Subscribed { topics }, ControlResponse::Refused);
-            effects.push(ControlEffect::Reply { id, response });
-        }
-    }
-
     /// Returns the identity that tags a proposed deletion as this request's. Without the tag,
     /// another client's earlier, identical deletion, followed by a re-creation, would be mistaken
     /// for this request's outcome.
@@ -367,7 +268,15 @@ impl Control {
         {
             return ControlResponse::Refused(refused);
         }
-        if let Change::UpdateSubscription { id, created, .. } = change {
+        if let Change::ConfigureGroup { id, config, .. } = change
+            && self.view.group(id).is_some_and(|stored| stored != *config)
+            && let Err(error) = self.view.validate_group(config)
+        {
+            return ControlResponse::Refused(Refused::Settings(error));
+        }
+        if let Change::UpdateSubscription { id, created, .. }
+        | Change::ConfigureGroup { id, created, .. } = change
+        {
             return match self.view.subscriptions.get(id) {
                 Some(existing) if existing.created == *created => ControlResponse::Done,
                 Some(_) => ControlResponse::Refused(Refused::Changed(id.to_string())),
@@ -428,13 +337,6 @@ impl Control {
             load_moves: self.controller.load_moves(),
         }
     }
-}
-
-/// Returns whether a subscription's start offset in a partition is the same no matter when the
-/// leader resolves it. Timing matters only for "latest", in a partition older than the
-/// subscription.
-fn start_is_time_independent(subscription: &Subscription, partition: &Partition) -> bool {
-    subscription.from != StartFrom::Latest || partition.created >= subscription.created
 }
 
 pub(super) fn reject(id: RequestId, error: Refused, effects: &mut Vec<ControlEffect>) {

@@ -4,7 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use super::admin::{CREATIONS_MAX, PendingSubscribe, propose_default_topic};
+use super::admin::{CREATIONS_MAX, propose_default_topic};
+use super::subscribe::PendingSubscribe;
 use super::{CREATE_RETRY_INTERVAL, Control};
 use crate::cluster::creation::CreationPolicy;
 use crate::cluster::event::ControlEffect;
@@ -49,11 +50,22 @@ impl Control {
 
     /// Checks a new subscription, and the topics that it would create, against the creation policy.
     pub(super) fn check_subscribe(&self, wanted: &PendingSubscribe) -> Result<(), Refused> {
-        let named = wanted.topics.iter().filter_map(TopicPattern::plain);
-        let missing: Vec<_> = named.filter(|name| !self.view.topics.contains_key(name)).collect();
-        missing.iter().try_for_each(|name| self.policy.check_auto_create(name))?;
+        let missing = self.check_auto_creation(&wanted.topics)?;
         self.check_subscriptions([&wanted.subscription])?;
         self.check_topics(missing)
+    }
+
+    /// Checks the topics that a group's new patterns would create against the creation policy.
+    pub(super) fn check_named_topics(&self, topics: &[TopicPattern]) -> Result<(), Refused> {
+        self.check_topics(self.check_auto_creation(topics)?)
+    }
+
+    /// Returns the missing topics that the patterns name, if they may be created implicitly.
+    fn check_auto_creation(&self, topics: &[TopicPattern]) -> Result<Vec<TopicName>, Refused> {
+        let named = topics.iter().filter_map(TopicPattern::plain);
+        let missing: Vec<_> = named.filter(|name| !self.view.topics.contains_key(name)).collect();
+        missing.iter().try_for_each(|name| self.policy.check_auto_create(name))?;
+        Ok(missing)
     }
 
     /// Checks a restored topic and its subscriptions against the creation policy.
@@ -87,7 +99,7 @@ impl Control {
         }
         let patterns = self.uncommitted_subscribes().flat_map(|waiting| &waiting.topics);
         new.extend(patterns.filter_map(TopicPattern::plain).filter(is_new));
-        self.policy.check_topics(self.view.topics.len() + self.creating.len() + new.len())
+        self.policy.check_topics(self.view.public_topic_count() + self.creating.len() + new.len())
     }
 
     /// Checks that creating the missing subscriptions in `ids` would not exceed the subscription

@@ -10,6 +10,7 @@ mod registration;
 mod replicas;
 mod shutdown;
 mod start_offsets;
+mod subscribe;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::Hash;
@@ -38,11 +39,12 @@ use crate::error::Refused;
 use crate::ids::{Boot, ClusterId, DiskId, RequestId, SubscriptionId, TopicName};
 use crate::state_machine::{DiskSpace, InvariantViolation, Machine};
 use crate::time::{Now, Time, WallTime};
-use admin::{PendingChange, PendingSubscribe, ReceivedRequest, propose_default_topic, reject};
+use admin::{PendingChange, ReceivedRequest, propose_default_topic, reject};
 use registration::PendingRegistration;
 use replicas::ReplicaRequests;
 use shutdown::ControlledShutdown;
 use start_offsets::{CommittedStarts, REMOTE_WAITERS_MAX, RemoteWaiter};
+use subscribe::PendingSubscribe;
 
 /// The retry interval for proposing a topic that was requested and does not exist yet.
 const CREATE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -219,6 +221,9 @@ impl Control {
         {
             self.committed_starts.remove(id);
             self.last_used.remove(id);
+        }
+        if let Change::ConfigureGroup { id, .. } = change {
+            self.committed_starts.retain_consumed(id, &self.view);
         }
         let completed = self.pending_changes.extract_if(.., |_, waiting| waiting.change == *change);
         for (id, PendingChange { change, deadline }) in completed.collect::<Vec<_>>() {

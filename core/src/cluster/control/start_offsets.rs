@@ -57,6 +57,16 @@ impl CommittedStarts {
         self.0.remove(id);
     }
 
+    /// Forgets the partitions of topics that the subscription no longer consumes.
+    pub(super) fn retain_consumed(&mut self, id: &SubscriptionId, view: &View) {
+        if let (Some((_, partitions)), Some(found)) =
+            (self.0.get_mut(id), view.subscriptions.get(id))
+        {
+            let topic_of = |partition: &PartitionId| Some(&view.partitions.get(partition)?.topic);
+            partitions.retain(|one| topic_of(one).is_some_and(|name| found.matched.contains(name)));
+        }
+    }
+
     pub(super) fn retain(&mut self, view: &View) {
         self.0.retain(|id, _| view.subscriptions.contains_key(id));
     }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::partitions::IsrState;
 use super::settings;
 use super::settings::{SettingUpdate, SettingValue};
+use crate::cluster::group::GroupConfig;
 use crate::cluster::pattern::TopicPattern;
 use crate::cluster::remote::{Origin, StoreMark};
 use crate::cluster::subscription::{Delivery, DeliveryPatch, StartFrom};
@@ -15,7 +16,7 @@ use crate::ids::{
     Boot, ChangeIndex, ClusterId, DiskId, Epoch, PartitionId, RequestId, SettingName,
     SubscriptionId, TopicName,
 };
-use crate::level::{BASE_LEVEL, SETTINGS_LEVEL, Versioned};
+use crate::level::{BASE_LEVEL, GROUPS_LEVEL, SETTINGS_LEVEL, Versioned};
 use crate::time::WallTime;
 
 /// Identifies the client request that waits for a metadata change, by node, boot and request id.
@@ -348,6 +349,38 @@ pub enum Change {
         /// Cluster time of the request.
         at: WallTime,
     },
+    /// Creates a consumer group: a subscription as by [`Change::Subscribe`], with group settings.
+    /// Does nothing if a subscription of that name exists.
+    CreateGroup {
+        /// The group's id.
+        id: SubscriptionId,
+        /// The topic names and patterns.
+        topics: Vec<TopicPattern>,
+        /// The start position.
+        from: StartFrom,
+        /// The delivery settings.
+        delivery: Delivery,
+        /// The group settings.
+        config: GroupConfig,
+        /// Cluster time of the request.
+        at: WallTime,
+    },
+    /// Changes the topics and settings of a consumer group, which counts as a use of it. Does
+    /// nothing if the group was deleted or re-created meanwhile.
+    ConfigureGroup {
+        /// The group's id.
+        id: SubscriptionId,
+        /// The change that created the group.
+        created: ChangeIndex,
+        /// The new topic names and patterns. Missing topics without wildcards are created.
+        topics: Vec<TopicPattern>,
+        /// The delivery settings to change.
+        delivery: DeliveryPatch,
+        /// The new group settings.
+        config: GroupConfig,
+        /// Cluster time of the request.
+        at: WallTime,
+    },
 }
 
 impl Versioned for Change {
@@ -382,6 +415,7 @@ impl Versioned for Change {
                 settings::level_of([].iter(), settings.iter().map(|(_, value)| value))
             }
             Self::UpdateSubscription { .. } => SETTINGS_LEVEL,
+            Self::CreateGroup { .. } | Self::ConfigureGroup { .. } => GROUPS_LEVEL,
         }
     }
 }

@@ -8,6 +8,7 @@ mod change;
 mod check;
 mod expiry;
 mod fingerprint;
+mod groups;
 mod legacy_digest;
 mod nodes;
 mod partitions;
@@ -94,6 +95,8 @@ pub struct View {
     plain: OrdSet<(TopicName, SubscriptionId)>,
     /// The subscriptions that have a wildcard pattern.
     patterned: OrdSet<SubscriptionId>,
+    /// The subscriptions that are consumer groups.
+    groups: OrdSet<SubscriptionId>,
     /// The subscriptions that can expire.
     expiry: ExpiryIndex,
     /// The disk id of each Raft id, including retired ones.
@@ -127,6 +130,11 @@ impl View {
             // Proposers check the level first. Skipping keeps this view storable at its level.
             return;
         }
+        self.execute(change);
+        self.ensure_groups_topic();
+    }
+
+    fn execute(&mut self, change: &Change) {
         match change {
             Change::Found { cluster } => self.cluster = self.cluster.or(Some(*cluster)),
             Change::Register(registration) => self.register(registration),
@@ -170,6 +178,12 @@ impl View {
             }
             Change::UpdateSubscription { id, created, patch, at } => {
                 self.update_subscription(id, *created, patch, *at);
+            }
+            Change::CreateGroup { id, topics, from, delivery, config, at } => {
+                self.create_group(id, topics, *from, (delivery, config), *at);
+            }
+            Change::ConfigureGroup { id, created, topics, delivery, config, at } => {
+                self.configure_group((id, *created), topics, (delivery, config), *at);
             }
         }
     }

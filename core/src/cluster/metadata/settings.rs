@@ -123,6 +123,7 @@ impl View {
 
     /// Writes or removes one setting, without validation.
     pub(super) fn put_setting(&mut self, key: SettingKey, value: Option<SettingValue>) {
+        self.index_group(&key, value.is_some());
         if let Some(old) = self.settings.remove(&key) {
             self.settings_bytes -= size(&key, &old);
         }

@@ -25,9 +25,7 @@ impl View {
         if self.subscriptions.contains_key(id) {
             return;
         }
-        for name in topics.iter().filter_map(TopicPattern::plain) {
-            self.create_topic(&name, &TopicConfig::default());
-        }
+        self.create_named_topics(topics);
         self.subscribe_only(id, topics, from, delivery, used);
     }
 
@@ -121,10 +119,36 @@ impl View {
         else {
             return;
         };
+        self.remove_subscription(&subscription);
+        self.remove_settings(&SettingScope::Subscription(id.clone()));
+    }
+
+    /// Replaces the topics of a subscription, and creates the missing ones without wildcards.
+    pub(super) fn replace_topics(&mut self, id: &SubscriptionId, topics: &[TopicPattern]) {
+        let mut topics = topics.to_vec();
+        topics.sort();
+        topics.dedup();
+        let found = self.subscriptions.get(id).filter(|found| found.topics != topics);
+        let Some(old) = found.cloned() else { return };
+        self.remove_subscription(&old);
+        self.create_named_topics(&topics);
+        self.insert_subscription(Subscription { topics, ..Subscription::clone(&old) });
+        // The added topics have no cursors yet (rule S1).
+        self.put_setting(started_key(id), None);
+    }
+
+    fn create_named_topics(&mut self, topics: &[TopicPattern]) {
+        for name in topics.iter().filter_map(TopicPattern::plain) {
+            self.create_topic(&name, &TopicConfig::default());
+        }
+    }
+
+    /// Removes a subscription from the view and its indexes. Its settings stay.
+    fn remove_subscription(&mut self, subscription: &Subscription) {
+        let id = &subscription.id;
         self.subscriptions.remove(id);
         self.patterned.remove(id);
-        self.expiry.remove(&subscription);
-        self.remove_settings(&SettingScope::Subscription(id.clone()));
+        self.expiry.remove(subscription);
         for name in subscription.topics.iter().filter_map(TopicPattern::plain) {
             self.plain.remove(&(name, id.clone()));
         }

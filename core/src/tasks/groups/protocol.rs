@@ -6,14 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::broker::command::{Command, PartitionCommand, TaskCall, TaskReply};
 use crate::broker::request::Request;
+pub use crate::cluster::group::{GROUPS_PARTITIONS, GROUPS_TOPIC};
 use crate::error::GroupError;
 use crate::ids::{ChangeIndex, Generation, IdHash, MemberId, SubscriptionId, TopicName};
 use crate::wire::{self, BadFrame};
-
-/// The topic whose partitions hold the state of the group coordinators.
-pub const GROUPS_TOPIC: &str = "_sys.groups";
-/// The number of partitions of [`GROUPS_TOPIC`]. It never changes.
-pub const GROUPS_PARTITIONS: u32 = 4;
 
 /// A request to the coordinator of a group. Every request is idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

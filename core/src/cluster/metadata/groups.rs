@@ -1,0 +1,123 @@
+//! Consumer group metadata. A group is a subscription that has the setting `group`.
+
+use super::{Change, SettingKey, SettingScope, SettingUpdate, SettingValue, View};
+use crate::cluster::group::{GroupConfig, groups_topic, groups_topic_config};
+use crate::cluster::pattern::TopicPattern;
+use crate::cluster::subscription::{Delivery, DeliveryPatch, StartFrom};
+use crate::error::SettingsError;
+use crate::ids::{ChangeIndex, SubscriptionId, TopicName};
+use crate::level::GROUPS_LEVEL;
+use crate::time::WallTime;
+use crate::wire;
+
+/// The name of the subscription setting that holds the encoded [`GroupConfig`].
+const GROUP_SETTING: &str = "group";
+
+impl View {
+    /// Returns the settings of a consumer group; `None` for a plain or missing subscription.
+    #[must_use]
+    pub fn group(&self, id: &SubscriptionId) -> Option<GroupConfig> {
+        let key = config_key(SettingScope::Subscription(id.clone()));
+        let SettingValue::Bytes(bytes) = &**self.settings.get(&key)? else { return None };
+        wire::decode(bytes).ok()
+    }
+
+    /// Returns whether `id` names a consumer group. It does not allocate.
+    #[must_use]
+    pub fn is_group(&self, id: &SubscriptionId) -> bool {
+        self.groups.contains(id)
+    }
+
+    /// Returns the ids of the consumer groups, sorted.
+    pub fn groups(&self) -> impl Iterator<Item = &SubscriptionId> {
+        self.groups.iter()
+    }
+
+    /// Returns the number of topics, without the internal ones.
+    #[must_use]
+    pub fn public_topic_count(&self) -> usize {
+        let first: TopicName = "_sys.-".parse().expect("the smallest internal name");
+        let internal = self.topics.range(first..).take_while(|(name, _)| name.is_internal());
+        self.topics.len() - internal.count()
+    }
+
+    /// Checks that the settings map has room for a group's settings.
+    pub(crate) fn validate_group(&self, config: &GroupConfig) -> Result<(), SettingsError> {
+        // The group may not exist yet, and the cluster scope always does.
+        self.validate_settings(&[config_update(SettingScope::Cluster, config)])
+    }
+
+    /// Returns the change that configures this group, but not a later one with the same id.
+    pub(crate) fn group_update(
+        &self,
+        id: &SubscriptionId,
+        topics: Vec<TopicPattern>,
+        (delivery, config): (DeliveryPatch, GroupConfig),
+        at: WallTime,
+    ) -> Option<Change> {
+        let created = self.subscriptions.get(id).filter(|_| self.is_group(id))?.created;
+        Some(Change::ConfigureGroup { id: id.clone(), created, topics, delivery, config, at })
+    }
+
+    pub(super) fn create_group(
+        &mut self,
+        id: &SubscriptionId,
+        topics: &[TopicPattern],
+        from: StartFrom,
+        (delivery, config): (&Delivery, &GroupConfig),
+        at: WallTime,
+    ) {
+        if !self.subscriptions.contains_key(id) && self.validate_group(config).is_ok() {
+            self.subscribe(id, topics, from, delivery, at);
+            self.put_group_config(id, config);
+        }
+    }
+
+    pub(super) fn configure_group(
+        &mut self,
+        (id, created): (&SubscriptionId, ChangeIndex),
+        topics: &[TopicPattern],
+        (delivery, config): (&DeliveryPatch, &GroupConfig),
+        at: WallTime,
+    ) {
+        let is_target = self.subscriptions.get(id).is_some_and(|found| found.created == created);
+        if is_target && self.is_group(id) && self.validate_group(config).is_ok() {
+            self.update_subscription(id, created, delivery, at);
+            self.replace_topics(id, topics);
+            self.put_group_config(id, config);
+        }
+    }
+
+    fn put_group_config(&mut self, id: &SubscriptionId, config: &GroupConfig) {
+        let (key, value) = config_update(SettingScope::Subscription(id.clone()), config);
+        self.put_setting(key, value);
+    }
+
+    /// Updates the index of groups for a setting that is written or removed.
+    pub(super) fn index_group(&mut self, key: &SettingKey, is_set: bool) {
+        if let SettingScope::Subscription(id) = &key.scope
+            && key.name.as_str() == GROUP_SETTING
+        {
+            if is_set {
+                self.groups.insert(id.clone());
+            } else {
+                self.groups.remove(id);
+            }
+        }
+    }
+
+    /// Creates the coordinators' topic once there is a group, whether created or restored.
+    pub(super) fn ensure_groups_topic(&mut self) {
+        if !self.groups.is_empty() && self.level >= GROUPS_LEVEL {
+            self.create_topic(&groups_topic(), &groups_topic_config());
+        }
+    }
+}
+
+fn config_key(scope: SettingScope) -> SettingKey {
+    SettingKey { scope, name: GROUP_SETTING.parse().expect("a valid name") }
+}
+
+fn config_update(scope: SettingScope, config: &GroupConfig) -> SettingUpdate {
+    (config_key(scope), Some(SettingValue::Bytes(wire::encode(config).into())))
+}
