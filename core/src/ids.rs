@@ -334,6 +334,14 @@ name! {
     ProducerId
 }
 
+impl ProducerId {
+    /// Whether a writer with this id belongs to a task. Clients cannot use such an id.
+    #[must_use]
+    pub fn is_task_writer(&self) -> bool {
+        self.0.starts_with('_')
+    }
+}
+
 name! {
     /// The name of a setting, under the same rules as a topic name.
     SettingName

@@ -237,6 +237,10 @@ pub enum Bug {
     DelegatedEntriesCounted,
     /// Load moves to any less loaded node, even if that node then carries more than the source did.
     LoadMovesWithoutGain,
+    /// Replication splits an atomic batch, so a replica's log may end in the middle of one.
+    BatchCutByReplication,
+    /// A batch is stored although its sequence number is beyond its writer's next one.
+    WriterGapAccepted,
 }
 
 #[cfg(zoo)]

@@ -223,6 +223,8 @@ pub struct Counters {
     pub published: u64,
     /// Payload bytes of the messages committed for clients.
     pub published_bytes: u64,
+    /// Atomic batches committed. Their messages count as published.
+    pub appended_batches: u64,
     /// Publishes that were detected as duplicates.
     pub duplicates: u64,
     /// Messages returned by fetches, without a subscription.

@@ -20,15 +20,13 @@ use std::time::Duration;
 #[doc(hidden)]
 pub use crate::compat::broker::admission::*;
 pub use fair_queue::FairQueue;
-pub(crate) use queue::QueuedPublishes;
+pub(crate) use queue::{QueuedMessages, QueuedPublishes};
 pub use window::AdmissionWindow;
 
 use super::log::PublishRequest;
 use super::options::ShardOptions;
-use super::request::ReplyTo;
 use super::status::{AdmissionStatus, LoadLevel};
 use crate::error::Refused;
-use crate::ids::Source;
 use crate::time::{Now, Time};
 use events::LoadAnnouncer;
 use queue::{AdmissionQueue, QueueLimit};
@@ -79,7 +77,7 @@ impl Admission {
             let rate = rate.unwrap_or(RATE_MIN);
             Duration::from_millis((bytes * client_count) as u64 * 1_000 / rate)
         };
-        let own = self.queue.bytes_of(source(&waiting.messages));
+        let own = self.queue.bytes_of(waiting.messages.source());
         let result = if rate.is_some() && drain_time(own, clients) > ADMISSION_WAIT {
             // The publish would time out in the queue, so reject it now. This needs a measured
             // rate: no publish is rejected on the default estimate.
@@ -153,9 +151,4 @@ impl Admission {
     pub(crate) fn check(&self) -> Result<(), String> {
         self.queue.check()
     }
-}
-
-/// The client that sent `messages`, which all belong to one request.
-pub(crate) fn source(messages: &[(ReplyTo, PublishRequest)]) -> Source {
-    messages.first().map_or(Source::NODE, |(_, submission)| submission.source)
 }

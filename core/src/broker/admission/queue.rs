@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::fair_queue::FairQueue;
-use super::source;
+use crate::broker::command::AppendBatch;
 use crate::broker::log::{Envelope, PublishRequest};
 use crate::broker::request::ReplyTo;
 use crate::ids::{PartitionId, Priority, Source};
@@ -17,26 +17,67 @@ const OVERHEAD_BYTES: usize = 256;
 /// space. Beyond it, clients that already have publishes queued are rejected.
 const TOPIC_SHARE: usize = 2;
 
-/// Publishes of one request to one partition.
+/// The messages of one request to one partition.
 #[derive(Debug)]
 pub(crate) struct QueuedPublishes {
     pub(crate) partition: PartitionId,
-    pub(crate) messages: Vec<(ReplyTo, PublishRequest)>,
+    pub(crate) messages: QueuedMessages,
 }
 
-impl QueuedPublishes {
+/// The messages of a request, with the receivers of their responses.
+#[derive(Debug)]
+pub(crate) enum QueuedMessages {
+    /// Messages that each get their own response.
+    Separate(Vec<(ReplyTo, PublishRequest)>),
+    /// An atomic batch.
+    Atomic(ReplyTo, AppendBatch),
+}
+
+impl QueuedMessages {
+    /// The client that sent the messages.
+    pub(crate) fn source(&self) -> Source {
+        match self {
+            Self::Separate(messages) => messages.first().map_or(Source::NODE, |one| one.1.source),
+            Self::Atomic(_, batch) => batch.source,
+        }
+    }
+
+    /// The number of messages.
+    pub(crate) fn count(&self) -> u64 {
+        match self {
+            Self::Separate(messages) => messages.len() as u64,
+            Self::Atomic(_, batch) => batch.messages.len() as u64,
+        }
+    }
+
+    /// The receivers of the responses.
+    pub(crate) fn replies(&self) -> Vec<ReplyTo> {
+        match self {
+            Self::Separate(messages) => messages.iter().map(|(reply, _)| *reply).collect(),
+            Self::Atomic(reply, _) => vec![*reply],
+        }
+    }
+
     fn bytes(&self) -> usize {
         let of = |(_, submission): &(ReplyTo, PublishRequest)| {
             let Envelope { headers, .. } = &submission.draft.envelope;
             let headers = headers.iter().map(|(name, value)| name.len() + value.len());
             submission.draft.payload.len() + headers.sum::<usize>() + OVERHEAD_BYTES
         };
-        self.messages.iter().map(of).sum()
+        match self {
+            Self::Separate(messages) => messages.iter().map(of).sum(),
+            Self::Atomic(_, batch) => batch.bytes() + batch.messages.len() * OVERHEAD_BYTES,
+        }
     }
 
     fn priority(&self) -> Priority {
-        let all = self.messages.iter().map(|(_, submission)| submission.terms.priority);
-        all.max().unwrap_or_default()
+        match self {
+            Self::Separate(messages) => {
+                let all = messages.iter().map(|(_, submission)| submission.terms.priority);
+                all.max().unwrap_or_default()
+            }
+            Self::Atomic(..) => Priority::NORMAL,
+        }
     }
 }
 
@@ -98,13 +139,13 @@ impl AdmissionQueue {
         waiting: QueuedPublishes,
         deadline: Time,
     ) -> Result<(), (QueuedPublishes, QueueLimit)> {
-        let bytes = waiting.bytes();
+        let bytes = waiting.messages.bytes();
         if let Some(full) = self.exceeded_limit(&waiting, bytes)
             && !planted(Bug::LobbyWithoutBound)
         {
             return Err((waiting, full));
         }
-        let (from, partition) = (source(&waiting.messages), waiting.partition);
+        let (from, partition) = (waiting.messages.source(), waiting.partition);
         let client = self.clients.entry(from).or_default();
         client.bytes += bytes;
         client.schedule.join(partition);
@@ -128,7 +169,7 @@ impl AdmissionQueue {
             return None;
         }
         let free = self.capacity.saturating_sub(self.bytes);
-        let share = match waiting.priority().cmp(&Priority::NORMAL) {
+        let share = match waiting.messages.priority().cmp(&Priority::NORMAL) {
             std::cmp::Ordering::Less => free / 2,
             std::cmp::Ordering::Equal => free,
             std::cmp::Ordering::Greater => free * 2,
@@ -136,7 +177,7 @@ impl AdmissionQueue {
         if planted(Bug::LobbyWithoutShares) {
             return (bytes > free).then_some(QueueLimit::Node(self.bytes));
         }
-        let client = self.bytes_of(source(&waiting.messages));
+        let client = self.bytes_of(waiting.messages.source());
         let topic = self.partitions.get(&waiting.partition).copied().unwrap_or_default();
         if client > 0 && client + bytes > share {
             Some(QueueLimit::Client(client))
@@ -268,7 +309,8 @@ mod tests {
         let options = PublishOptions { priority, ..PublishOptions::default() };
         let topic = "topic".parse().expect("a valid name");
         let submission = PublishRequest { source: Source(from), topic, draft, terms: options };
-        let messages = vec![(ReplyTo::Client(RequestId(number)), submission)];
+        let messages =
+            QueuedMessages::Separate(vec![(ReplyTo::Client(RequestId(number)), submission)]);
         QueuedPublishes { partition: PartitionId(partition), messages }
     }
 
@@ -354,7 +396,10 @@ mod tests {
                 .expect("the queue has space");
         }
         let order: Vec<String> = std::iter::from_fn(|| queue.next())
-            .map(|one| one.messages[0].1.draft.envelope.id.to_string())
+            .map(|one| match one.messages {
+                QueuedMessages::Separate(all) => all[0].1.draft.envelope.id.to_string(),
+                QueuedMessages::Atomic(..) => panic!("no batch was queued"),
+            })
             .collect();
         let first: Vec<&str> = order.iter().take(8).map(|id| &id[..1]).collect();
         assert_eq!(first.iter().filter(|from| **from == "1").count(), 4, "{order:?}");

@@ -1,9 +1,12 @@
 //! The atomic append: a batch that one partition stores whole and contiguously, or not at all.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::broker::log::{ExtendedMessage, WriterSequence};
-use crate::ids::{Epoch, Offset, Source};
+use crate::error::AppendError;
+use crate::ids::{Epoch, NUMBER_MAX, Offset, Source};
 
 /// The maximum size of an atomic batch in bytes, with payloads, keys and headers.
 pub const APPEND_BATCH_BYTES_MAX: usize = 8 << 20;
@@ -41,7 +44,38 @@ impl AppendBatch {
         self.messages.iter().map(ExtendedMessage::bytes).sum()
     }
 
-    pub(super) fn is_idempotent(&self) -> bool {
-        self.writer.is_some()
+    /// Checks the rules that do not depend on the partition.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first rule that the batch breaks.
+    pub fn validate(&self) -> Result<(), AppendError> {
+        let count = self.messages.len();
+        if count == 0 {
+            return Err(AppendError::Empty);
+        }
+        if count > APPEND_BATCH_MESSAGES_MAX {
+            return Err(AppendError::TooManyMessages(APPEND_BATCH_MESSAGES_MAX as u64));
+        }
+        if self.bytes() > APPEND_BATCH_BYTES_MAX {
+            return Err(AppendError::TooLarge(APPEND_BATCH_BYTES_MAX as u64));
+        }
+        let times = self.messages.iter().filter_map(|message| Some(message.created?.0));
+        let next = self.writer.as_ref().map(|writer| writer.sequence.saturating_add(count as u64));
+        if times.chain(next).any(|number| number > NUMBER_MAX) {
+            return Err(AppendError::OutOfRange);
+        }
+        let mut seen = BTreeSet::new();
+        let mut ids = self.messages.iter().filter_map(|message| message.id.as_ref());
+        match ids.find(|id| !seen.insert(id.as_str())) {
+            Some(id) => Err(AppendError::RepeatedId(id.clone())),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether the partition recognizes a retry: by the writer, or else by the ids of all messages.
+    #[must_use]
+    pub fn is_idempotent(&self) -> bool {
+        self.writer.is_some() || self.messages.iter().all(|message| message.id.is_some())
     }
 }

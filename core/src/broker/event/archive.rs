@@ -19,7 +19,8 @@ pub enum ArchiveWork {
         first: EntryIndex,
         /// The entry before which the segment must end.
         below: EntryIndex,
-        /// Maximum bytes of entries. One entry is uploaded even if it is larger.
+        /// Maximum bytes of entries. One entry is uploaded even if it is larger, and the segment
+        /// continues to the end of an atomic batch.
         bytes_max: u64,
     },
     /// Delete the objects of earlier epochs that the log does not reference.

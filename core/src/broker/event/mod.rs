@@ -147,7 +147,8 @@ pub enum ShardEffect {
         partition: PartitionId,
         /// The first entry.
         from: EntryIndex,
-        /// Maximum bytes. One entry is read even if it is larger.
+        /// Maximum bytes. One entry is read even if it is larger, and the read continues to the end
+        /// of an atomic batch.
         bytes_max: usize,
     },
     /// Find the first message at or after a time. Completes with `Sought`.

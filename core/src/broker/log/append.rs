@@ -8,9 +8,12 @@ use bytes::BytesMut;
 use super::control::ControlRecord;
 use super::delta::{DeltaKind, StateDelta};
 use super::entry::{Body, Draft, Header, PublishOptions, Record, Timing};
+use super::message::{BatchPosition, ExtendedMessage, WriterBatch};
 use super::producers::LatestSequence;
+use super::writers::TASK_WRITERS_MAX;
 use super::{Replica, Role};
-use crate::ids::{IdHash, Offset, Sequence};
+use crate::error::AppendError;
+use crate::ids::{IdHash, Offset, ProducerId, Sequence};
 use crate::time::WallTime;
 use crate::zoo::{Bug, planted};
 
@@ -23,6 +26,16 @@ pub(crate) enum DedupStatus {
     Uncommitted(Offset),
     /// Never seen, or no longer in the dedup window.
     New,
+}
+
+impl DedupStatus {
+    /// The offset of the original, if there is one.
+    pub(crate) fn offset(self) -> Option<Offset> {
+        match self {
+            Self::Committed(offset) | Self::Uncommitted(offset) => Some(offset),
+            Self::New => None,
+        }
+    }
 }
 
 impl Replica {
@@ -66,6 +79,95 @@ impl Replica {
         newest.map_or(Ok(DedupStatus::New), |newest| known(newest, DedupStatus::Committed))
     }
 
+    /// Checks a writer's batch against the writer's earlier ones, committed or not. For a
+    /// duplicate, the status holds the offset of the last message.
+    pub(crate) fn find_batch(&self, batch: &WriterBatch) -> Result<DedupStatus, AppendError> {
+        let id = &batch.writer.id;
+        let Some(writer) = self.uncommitted_writers.get(id).or(self.state.writers.get(id)) else {
+            let is_new =
+                |id: &&ProducerId| self.state.writers.get(id).is_none() && id.is_task_writer();
+            let uncommitted = || self.uncommitted_writers.keys().filter(is_new).count();
+            return if batch.writer.sequence > 0 && !planted(Bug::WriterGapAccepted) {
+                Err(AppendError::UnknownWriter)
+            } else if id.is_task_writer()
+                && self.state.writers.tasks() + uncommitted() >= TASK_WRITERS_MAX
+            {
+                Err(AppendError::TooManyWriters(TASK_WRITERS_MAX as u64))
+            } else {
+                Ok(DedupStatus::New)
+            };
+        };
+        Ok(match writer.admit(batch)? {
+            None => DedupStatus::New,
+            Some(last) if last < self.state.end => DedupStatus::Committed(last),
+            Some(last) => DedupStatus::Uncommitted(last),
+        })
+    }
+
+    /// Whether all sequence numbers of a writer's batch are committed.
+    pub(crate) fn has_committed(&self, batch: &WriterBatch) -> bool {
+        let found = self.state.writers.get(&batch.writer.id).map(|writer| writer.admit(batch));
+        matches!(found, Some(Ok(Some(_)) | Err(AppendError::SequencePassed { .. })))
+    }
+
+    /// Adds an uncommitted batch, whose last message is at `last`, to the overlay.
+    pub(super) fn track_writer(&mut self, batch: &WriterBatch, last: Offset) {
+        let id = &batch.writer.id;
+        let committed = || self.state.writers.get(id).cloned().unwrap_or_default();
+        self.uncommitted_writers.entry(id.clone()).or_insert_with(committed).push(batch, last);
+    }
+
+    /// Removes a writer from the overlay if this committed entry ends its latest batch.
+    pub(super) fn untrack_writer(&mut self, delta: &StateDelta) {
+        if let Some(batch) = &delta.batch
+            && let Some(writer) = self.uncommitted_writers.get(&batch.writer.id)
+            && writer.last() == Some(delta.offset)
+        {
+            self.uncommitted_writers.remove(&batch.writer.id);
+        }
+    }
+
+    /// Appends an atomic batch in memory; it is not durable yet. Each message comes with the hash
+    /// of its id. The caller must write the returned entries together (rule A1).
+    ///
+    /// # Panics
+    ///
+    /// Panics if this replica is not the leader.
+    pub fn append_batch(
+        &mut self,
+        messages: Vec<(ExtendedMessage, Option<IdHash>)>,
+        mut writer: Option<WriterBatch>,
+        topic_ttl: Option<Duration>,
+        now: WallTime,
+    ) -> Vec<Record> {
+        let timing = self.timing(&PublishOptions::default(), topic_ttl, now);
+        let (count, mut buffer) = (messages.len(), BytesMut::new());
+        let mut records = Vec::with_capacity(count);
+        for (message, id) in messages {
+            let offset = self.log_end();
+            let position = if records.len() + 1 < count {
+                BatchPosition::Continued
+            } else {
+                writer.iter().for_each(|batch| self.track_writer(batch, offset));
+                BatchPosition::Last(writer.take().map(Box::new))
+            };
+            let kind = DeltaKind::Message(id, timing, None);
+            records.push(self.append(&Body::Extended(message, position), kind, now, &mut buffer));
+            self.next.1 = offset.next();
+            if let Some(id) = id {
+                self.uncommitted_ids.push(id, offset);
+            }
+        }
+        records
+    }
+
+    /// The timing of the next message.
+    fn timing(&self, options: &PublishOptions, ttl: Option<Duration>, now: WallTime) -> Timing {
+        // Delays and TTLs do not wait for a time that a wrong clock left in the log (rule T6).
+        let is_ahead = crate::cluster::time::is_far_ahead(self.next.2, now);
+        Timing::of(options, ttl, if is_ahead { now } else { self.next.2.max(now) })
+    }
+
     /// Appends a message in memory; it is not durable yet. `id` is the hash of its id, and `buffer`
     /// is shared by the entries that are appended together.
     ///
@@ -85,10 +187,7 @@ impl Replica {
             self.next.1 = self.state.end;
         }
         let offset = self.log_end();
-        // Delays and TTLs do not wait for a time that a wrong clock left in the log (rule T6).
-        let is_ahead = crate::cluster::time::is_far_ahead(self.next.2, now);
-        let timing =
-            Timing::of(options, topic_ttl, if is_ahead { now } else { self.next.2.max(now) });
+        let timing = self.timing(options, topic_ttl, now);
         let sequence = draft.envelope.sequence.clone();
         sequence.iter().for_each(|sequence| self.uncommitted_sequences.insert(sequence, offset));
         let kind = DeltaKind::Message(Some(id), timing, sequence);

@@ -75,16 +75,15 @@ impl EntryCache {
         removed.iter().map(|record| self.on_removed(record)).sum()
     }
 
-    /// Returns entries from `from` on, up to `bytes_max` but at least one if there are any. Returns
-    /// `None` if the cache is empty or starts after `from`.
+    /// Returns entries from `from` on, up to `bytes_max` but at least one if there are any, and on
+    /// to the end of an atomic batch. Returns `None` if the cache is empty or starts after `from`.
     pub(crate) fn entries(&self, from: EntryIndex, bytes_max: usize) -> Option<Vec<Record>> {
         let first = self.records.front()?.header().index;
         let skipped = from.0.checked_sub(first.0)? as usize;
-        let mut bytes = 0;
+        let (mut bytes, mut is_required) = (0, true);
         let wanted = self.records.range(skipped.min(self.records.len())..).take_while(|record| {
-            let is_first = bytes == 0;
             bytes += record.len();
-            is_first || bytes <= bytes_max
+            std::mem::replace(&mut is_required, record.is_continued()) || bytes <= bytes_max
         });
         Some(wanted.cloned().collect())
     }

@@ -30,6 +30,7 @@ impl Replica {
         self.uncommitted_ids.check()?;
         self.state.dedup.check()?;
         self.state.producers.check()?;
+        self.state.writers.check()?;
         self.state.time_index.check()?;
         self.state.check_carried()?;
         self.state.cursors.values().try_for_each(Cursor::check)

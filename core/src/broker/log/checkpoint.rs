@@ -18,6 +18,7 @@ use super::producers::{LatestSequence, PRODUCERS_MAX, Producers};
 use super::remote::RemoteLog;
 use super::state::{State, first_local};
 use super::time_index::TimeIndex;
+use super::writers::Writers;
 use crate::ids::{EntryIndex, Epoch, Offset, PartitionId, Priority, ProducerId, SubscriptionId};
 use crate::level::{BASE_LEVEL, GROUPS_LEVEL, SETTINGS_LEVEL, Versioned};
 use crate::time::WallTime;
@@ -34,6 +35,8 @@ const GROUPS_PART_MIN: u32 = 17;
 
 /// The tag of the part that holds the carried messages.
 const CARRIED_PART: u32 = 15;
+/// The tag of the part that holds the writer table.
+const WRITERS_PART: u32 = 17;
 
 /// Additional state, by tag. The feature that owns a tag encodes its part; a tag is never reused.
 pub(crate) type Parts = BTreeMap<u32, Bytes>;
@@ -171,6 +174,9 @@ impl State {
         };
         let from = stored.recovery_start();
         let mut parts = super::leases::pack(&self.cursors, &self.parts);
+        if !self.writers.is_empty() {
+            parts.insert(WRITERS_PART, wire::encode_state(self.writers.stored()).into());
+        }
         if !self.carried.is_empty() {
             let messages: Vec<&CarriedMessage> = self.carried.messages().collect();
             parts.insert(CARRIED_PART, wire::encode_state(&messages).into());
@@ -208,14 +214,8 @@ impl State {
         let (mut stored, mut parts) = decode(&sealed[..sealed.len() - marker.len()])?;
         super::leases::unpack(&mut stored.cursors, &mut parts)?;
         stored.check().map_err(BadCheckpoint::Inconsistent)?;
-        let mut carried = Carried::default();
-        if let Some(part) = parts.remove(&CARRIED_PART) {
-            let messages: Vec<CarriedMessage> = wire::decode_state(&part)?;
-            if messages.iter().any(|message| message.offset() >= stored.start) {
-                return Err(BadCheckpoint::Inconsistent("a carried message is in the log".into()));
-            }
-            messages.into_iter().for_each(|message| carried.insert(message));
-        }
+        let carried = take_carried(&mut parts, stored.start)?;
+        let writers = take_writers(&mut parts, stored.end)?;
         let retained = stored.first_local().filter(|_| needs_backfill);
         let from = retained
             .map_or(stored.recovery_start(), |retained| retained.min(stored.recovery_start()));
@@ -230,6 +230,7 @@ impl State {
             cursors: stored.cursors,
             dedup: DedupWindow::after(stored.time),
             producers: Producers::from_stored(stored.producers),
+            writers,
             delayed: stored.delayed,
             recently_due: stored.lately,
             carried,
@@ -245,6 +246,23 @@ impl State {
         };
         Ok((state, from))
     }
+}
+
+fn take_carried(parts: &mut Parts, start: Offset) -> Result<Carried, BadCheckpoint> {
+    let mut carried = Carried::default();
+    if let Some(part) = parts.remove(&CARRIED_PART) {
+        let messages: Vec<CarriedMessage> = wire::decode_state(&part)?;
+        if messages.iter().any(|message| message.offset() >= start) {
+            return Err(BadCheckpoint::Inconsistent("a carried message is in the log".into()));
+        }
+        messages.into_iter().for_each(|message| carried.insert(message));
+    }
+    Ok(carried)
+}
+
+fn take_writers(parts: &mut Parts, end: Offset) -> Result<Writers, BadCheckpoint> {
+    let Some(part) = parts.remove(&WRITERS_PART) else { return Ok(Writers::default()) };
+    Writers::from_stored(wire::decode_state(&part)?, end).map_err(BadCheckpoint::Inconsistent)
 }
 
 fn encode(stored: &StoredState, parts: &Parts) -> Vec<u8> {

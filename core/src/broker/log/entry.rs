@@ -466,6 +466,11 @@ impl Record {
     }
 }
 
+/// Removes the trailing entries of an atomic batch whose last entry is missing (rule A1).
+pub fn drop_partial_batch(records: &mut Vec<Record>) {
+    while records.pop_if(|last| last.is_continued()).is_some() {}
+}
+
 /// Reads the offset of an encoded entry without verifying it, for storage that seeks by offset.
 ///
 /// Returns `None` if the bytes cannot be an entry; the caller then treats it as corrupt.

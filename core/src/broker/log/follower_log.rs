@@ -58,8 +58,11 @@ impl Replica {
         Ok(())
     }
 
-    /// Records an uncommitted message's id and sequence number for duplicate checks.
+    /// Records an uncommitted message's id, sequence number and writer for duplicate checks.
     fn track_uncommitted(&mut self, delta: &StateDelta) {
+        if let Some(batch) = &delta.batch {
+            self.track_writer(batch, delta.offset);
+        }
         if let DeltaKind::Message(Some(id), _, sequence) = &delta.kind {
             if let Some(known) = self.uncommitted_ids.push(*id, delta.offset) {
                 *known = delta.offset;
@@ -96,6 +99,7 @@ impl Replica {
     pub(super) fn rebuild_uncommitted(&mut self) {
         (self.uncommitted_ids, self.uncommitted_sequences) =
             (IdQueue::default(), Producers::default());
+        self.uncommitted_writers.clear();
         let deltas = std::mem::take(&mut self.uncommitted);
         deltas.iter().for_each(|delta| self.track_uncommitted(delta));
         self.uncommitted = deltas;

@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{MessageId, NUMBER_MAX, Offset, ProducerId};
 use crate::time::WallTime;
 
+/// The bytes charged per header besides its name and value, so that empty headers count too.
+const HEADER_OVERHEAD_BYTES: usize = 4;
+
 /// A message in the extended form. Every message that a publish stores can be read in this form.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ExtendedMessage {
@@ -127,7 +130,11 @@ impl ExtendedMessage {
     #[must_use]
     pub fn bytes(&self) -> usize {
         let len = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
-        let headers: usize = self.headers.iter().map(|(name, value)| name.len() + len(value)).sum();
+        let headers: usize = self
+            .headers
+            .iter()
+            .map(|(name, value)| name.len() + len(value) + HEADER_OVERHEAD_BYTES)
+            .sum();
         let id = self.id.as_ref().map_or(0, |id| id.as_str().len());
         let content_type = self.content_type.as_ref().map_or(0, String::len);
         id + len(&self.key) + content_type + headers + len(&self.payload)

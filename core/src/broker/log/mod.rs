@@ -31,8 +31,9 @@ mod segment;
 mod state;
 mod time_index;
 mod write_batch;
+mod writers;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 pub(crate) use append::DedupStatus;
 use backfill::BackfillState;
@@ -48,7 +49,7 @@ pub use dedup::{WINDOW_IDS_MAX, WINDOW_MILLIS_MAX};
 pub(crate) use delta::{DeltaKind, StateDelta};
 pub use entry::{
     BadEntry, Body, Draft, Envelope, HEADER_BYTES, Header, PAYLOAD_BYTES_MAX, PublishOptions,
-    PublishRequest, RECORD_BYTES_MAX, Record, Timing, peek_offset,
+    PublishRequest, RECORD_BYTES_MAX, Record, Timing, drop_partial_batch, peek_offset,
 };
 pub use epoch_cache::EPOCHS_MAX;
 pub(crate) use epoch_cache::{Divergence, find_divergence};
@@ -67,11 +68,13 @@ pub use state::{DELAYED_MAX, DUE_KEPT, RANKED_MAX};
 pub use time_index::BLOCKS_MAX;
 pub(crate) use time_index::TimeIndex;
 pub use write_batch::WriteBatch;
+use writers::WriterState;
+pub use writers::{TASK_WRITERS_MAX, WRITER_BATCHES_MAX, WRITERS_MAX};
 
 use crate::cluster::metadata::Partition;
 use crate::digest::Digest;
 use crate::error::ReadFailure;
-use crate::ids::{EntryIndex, Epoch, Offset, PartitionId};
+use crate::ids::{EntryIndex, Epoch, Offset, PartitionId, ProducerId};
 use crate::time::WallTime;
 use crate::zoo::{Bug, planted};
 
@@ -109,6 +112,8 @@ pub struct Replica {
     uncommitted_ids: IdQueue<Offset, UNCOMMITTED_CAPACITY>,
     /// Producer sequence numbers of the uncommitted messages.
     uncommitted_sequences: Producers,
+    /// The writers that have uncommitted batches, with those batches included.
+    uncommitted_writers: BTreeMap<ProducerId, WriterState>,
     checkpointed: CheckpointTracker,
     /// Entries below this index were deleted from disk.
     pub(crate) deleted_below: EntryIndex,
@@ -174,6 +179,7 @@ impl Replica {
             uncommitted: deltas,
             uncommitted_ids: IdQueue::default(),
             uncommitted_sequences: Producers::default(),
+            uncommitted_writers: BTreeMap::new(),
             checkpointed,
             deleted_below: EntryIndex(0),
             pinned_from: None,
@@ -286,6 +292,7 @@ impl Replica {
     pub(crate) fn apply_next(&mut self, commit: EntryIndex) -> Option<StateDelta> {
         let delta = self.uncommitted.pop_front_if(|delta| delta.index <= commit)?;
         self.state.apply(&delta);
+        self.untrack_writer(&delta);
         match &delta.kind {
             DeltaKind::Message(id, _, sequence) => {
                 let known = id.and_then(|id| self.uncommitted_ids.pop_if(id));

@@ -16,6 +16,7 @@ use super::producers::Producers;
 use super::range_set::RangeSet;
 use super::remote::{LocalLogStart, RemoteLog};
 use super::time_index::TimeIndex;
+use super::writers::Writers;
 use crate::digest::Digest;
 use crate::ids::{EntryIndex, Epoch, Offset, Priority, SubscriptionId};
 use crate::time::WallTime;
@@ -51,6 +52,7 @@ pub(crate) struct State {
     pub(crate) cursors: BTreeMap<SubscriptionId, Cursor>,
     pub(crate) dedup: DedupWindow,
     pub(crate) producers: Producers,
+    pub(crate) writers: Writers,
     /// Messages that are not due at `time`, ordered by due time.
     pub(crate) delayed: BTreeSet<(WallTime, Offset)>,
     /// Delayed messages that became due shortly before `time`, ordered by due time.
@@ -97,6 +99,7 @@ impl State {
                 self.time_index.on_message(delta.time);
                 sequence.iter().for_each(|one| self.producers.insert(one, delta.offset));
                 self.producers.evict_excess();
+                delta.batch.iter().for_each(|batch| self.writers.apply(batch, delta.offset));
                 self.schedule(delta.offset, timing);
             }
             DeltaKind::Control(note) => self.apply_control(note),
@@ -327,6 +330,9 @@ impl State {
         (self.delayed.len(), self.recently_due.len(), self.priorities.len()).hash(hash);
         self.time_index.bytes().hash(hash);
         (self.dedup.len(), self.producers.len()).hash(hash);
+        if !self.writers.is_empty() {
+            self.writers.hash(hash);
+        }
         self.archive.hash(hash);
         self.carried.messages().for_each(|message| message.offset().hash(hash));
     }

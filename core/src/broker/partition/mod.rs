@@ -4,6 +4,7 @@
 //! through which it emits effects and responses.
 
 mod access;
+mod append;
 mod archive;
 mod carry;
 mod dead_letter;

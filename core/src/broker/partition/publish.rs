@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 
 use super::Partition;
+use crate::broker::command::{Appended, CommandResponse};
 use crate::broker::context::Context;
 use crate::broker::log::{
     DELAYED_MAX, DedupStatus, Draft, Header, PublishOptions, PublishRequest, Record,
@@ -31,9 +32,34 @@ pub(in crate::broker) const DUPLICATES_MAX: usize = 4_096;
 #[derive(Clone, Copy, Debug)]
 struct PendingPublish {
     reply: ReplyTo,
+    /// The offset of the message, or of the last message of an atomic batch.
     offset: Offset,
+    /// The number of messages, if the request is an atomic batch.
+    batch: Option<u64>,
     /// The time at which to respond that the outcome is unknown.
     deadline: Time,
+}
+
+impl PendingPublish {
+    /// Responds that the messages are stored.
+    fn complete(self, partition: u32, duplicate: bool, ctx: &mut Context<'_>) {
+        let Self { reply, offset, batch, .. } = self;
+        let counters = ctx.counters();
+        if duplicate {
+            counters.duplicates += batch.unwrap_or(1);
+        } else {
+            counters.published += batch.unwrap_or(1);
+            counters.appended_batches += u64::from(batch.is_some());
+        }
+        let response = match batch {
+            None => Response::Published { partition, offset, duplicate },
+            Some(count) => {
+                let first = Offset(offset.0 + 1 - count);
+                Response::Command(CommandResponse::Appended(Appended { first, duplicate }).into())
+            }
+        };
+        ctx.respond(reply, response);
+    }
 }
 
 /// The publishes of a partition that wait for a response.
@@ -87,23 +113,12 @@ impl Partition {
         buffer: &mut BytesMut,
         ctx: &mut Context<'_>,
     ) -> Result<Option<Record>, Refused> {
-        if let Some(failure) = &self.replica.damaged {
-            return Err(Refused::Damaged(failure.clone()));
-        }
-        if !self.replica.leading() {
-            return Err(Refused::NotReady);
-        }
+        self.check_leading()?;
         let PublishRequest { source, draft, terms: options, .. } = submission;
         let id = draft.envelope.id.hash();
-        let deadline = ctx.now.since_start + PUBLISH_WAIT;
         match self.find_duplicate(id, &draft)? {
             DedupStatus::Committed(_) if planted(Bug::RepeatAnsweredWithLast) => {
                 ctx.respond(reply, self.published(Offset(self.replica.state.end.0 - 1), true));
-                Ok(None)
-            }
-            DedupStatus::Committed(offset) if self.replica.serving() => {
-                ctx.counters().duplicates += 1;
-                ctx.respond(reply, self.published(offset, true));
                 Ok(None)
             }
             DedupStatus::Uncommitted(offset) if planted(Bug::RepeatAnsweredEarly) => {
@@ -111,12 +126,7 @@ impl Partition {
                 Ok(None)
             }
             DedupStatus::Committed(offset) | DedupStatus::Uncommitted(offset) => {
-                if self.publishes.duplicates_len >= DUPLICATES_MAX {
-                    ctx.counters().unknown += 1;
-                    ctx.respond(reply, Response::Unknown);
-                } else {
-                    self.publishes.push_duplicate(PendingPublish { reply, offset, deadline });
-                }
+                self.await_duplicate(reply, offset, None, ctx);
                 Ok(None)
             }
             DedupStatus::New => {
@@ -125,12 +135,55 @@ impl Partition {
                 ctx.meter(|meter| meter.on_appended(self.view.id, draft.payload.len()));
                 let (ttl, now) = (self.view.config.ttl, ctx.cluster_time);
                 let record = self.replica.append_message(draft, id, &options, ttl, now, buffer);
-                let Header { index, epoch, offset, .. } = *record.header();
-                self.fail_truncated_publishes(index, ctx);
-                let first = (EntryId { epoch, index }, PendingPublish { reply, offset, deadline });
-                self.publishes.originals.push_back(first);
+                self.await_commit(reply, std::slice::from_ref(&record), ctx);
                 Ok(Some(record))
             }
+        }
+    }
+
+    /// Checks that this replica may append entries.
+    pub(super) fn check_leading(&self) -> Result<(), Refused> {
+        match &self.replica.damaged {
+            Some(failure) => Err(Refused::Damaged(failure.clone())),
+            None if self.replica.leading() => Ok(()),
+            None => Err(Refused::NotReady),
+        }
+    }
+
+    /// Responds to a request once `records`, which it has just appended, are stored.
+    pub(super) fn await_commit(
+        &mut self,
+        reply: ReplyTo,
+        records: &[Record],
+        ctx: &mut Context<'_>,
+    ) {
+        let (Some(first), Some(last)) = (records.first(), records.last()) else { return };
+        self.fail_truncated_publishes(first.header().index, ctx);
+        let Header { index, epoch, offset, .. } = *last.header();
+        let batch = last.is_extended().then_some(records.len() as u64);
+        let deadline = ctx.now.since_start + PUBLISH_WAIT;
+        let pending = PendingPublish { reply, offset, batch, deadline };
+        self.publishes.originals.push_back((EntryId { epoch, index }, pending));
+    }
+
+    /// Responds to a duplicate once its original, which ends at `offset`, is committed. `batch` is
+    /// the number of messages of an atomic batch.
+    pub(super) fn await_duplicate(
+        &mut self,
+        reply: ReplyTo,
+        offset: Offset,
+        batch: Option<u64>,
+        ctx: &mut Context<'_>,
+    ) {
+        let deadline = ctx.now.since_start + PUBLISH_WAIT;
+        let pending = PendingPublish { reply, offset, batch, deadline };
+        if self.replica.serving() && offset < self.replica.state.end {
+            pending.complete(self.view.number, true, ctx);
+        } else if self.publishes.duplicates_len >= DUPLICATES_MAX {
+            ctx.counters().unknown += 1;
+            ctx.respond(reply, Response::Unknown);
+        } else {
+            self.publishes.push_duplicate(pending);
         }
     }
 
@@ -146,7 +199,7 @@ impl Partition {
     }
 
     /// Checks whether a new message may be appended.
-    fn validate_publish(
+    pub(super) fn validate_publish(
         &self,
         source: Source,
         bytes: usize,
@@ -226,10 +279,7 @@ impl Partition {
         while let Some((entry, first)) = originals.pop_front_if(|(entry, _)| entry.index <= to) {
             match self.replica.epoch_at(entry.index) {
                 Some(epoch) if epoch == entry.epoch || planted(Bug::DeposedAcknowledges) => {
-                    ctx.counters().published += 1;
-                    let (partition, offset) = (self.view.number, first.offset);
-                    let published = Response::Published { partition, offset, duplicate: false };
-                    ctx.respond(first.reply, published);
+                    first.complete(self.view.number, false, ctx);
                 }
                 Some(_) => ctx.refuse(first.reply, Refused::NotReady),
                 None => {
@@ -272,8 +322,7 @@ impl Partition {
         let committed = std::mem::replace(&mut self.publishes.duplicates, waiting);
         for publish in committed.into_values().flatten() {
             self.publishes.duplicates_len -= 1;
-            ctx.counters().duplicates += 1;
-            ctx.respond(publish.reply, self.published(publish.offset, true));
+            publish.complete(self.view.number, true, ctx);
         }
     }
 }

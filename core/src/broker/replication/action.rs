@@ -32,7 +32,8 @@ pub enum Action {
         to: DiskId,
         /// The first entry.
         from: EntryIndex,
-        /// Maximum bytes to read. One entry is read even if it is larger.
+        /// Maximum bytes to read. One entry is read even if it is larger, and the read continues to
+        /// the end of an atomic batch.
         bytes_max: usize,
         /// Whether the read serves a backfill. Each follower has at most one backfill read and one
         /// other read in progress.

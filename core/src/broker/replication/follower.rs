@@ -8,7 +8,7 @@ use super::snapshot::SnapshotReceiver;
 use super::{Action, Replication, ReplicationContext, ReplicationRole};
 use crate::broker::log::{
     BadEntry, Checkpoint, Divergence, EPOCHS_MAX, Record, Replica, State, WriteBatch,
-    find_divergence,
+    drop_partial_batch, find_divergence,
 };
 use crate::cluster::message::ReplicaReport;
 use crate::cluster::metadata::IsrState;
@@ -378,24 +378,31 @@ impl Replication {
         self.poll_catch_up(ctx);
     }
 
-    /// Verifies entries and returns those that `take` accepts, stopping at the first error.
+    /// Verifies entries and returns those that `take` accepts, stopping at the first error. An
+    /// atomic batch with a corrupt or missing entry is skipped as a whole (rule A1).
     pub(super) fn accept_records(
         &mut self,
         records: Vec<Bytes>,
         mut take: impl FnMut(&Record) -> Result<bool, BadEntry>,
     ) -> Vec<Record> {
-        let mut fresh = Vec::new();
-        for bytes in records {
-            let taken = Record::open(self.id, bytes).and_then(|one| Ok((take(&one)?, one)));
-            match taken {
-                Ok((true, record)) => fresh.push(record),
-                Ok((false, _)) => {}
+        let count = records.len();
+        let open = |bytes| Record::open(self.id, bytes).ok();
+        let mut records: Vec<Record> = records.into_iter().map_while(open).collect();
+        if !planted(Bug::BatchCutByReplication) {
+            drop_partial_batch(&mut records);
+        }
+        let (mut fresh, mut is_valid) = (Vec::new(), records.len() == count);
+        for record in records {
+            match take(&record) {
+                Ok(true) => fresh.push(record),
+                Ok(false) => {}
                 Err(_) => {
-                    self.ignored += 1;
+                    is_valid = false;
                     break;
                 }
             }
         }
+        self.ignored += u64::from(!is_valid);
         fresh
     }
 }

@@ -97,7 +97,8 @@ pub enum ReplicaMessage {
     Lacks {
         /// The first missing entry.
         from: EntryIndex,
-        /// Maximum bytes to return. One entry is returned even if it is larger.
+        /// Maximum bytes to return. One entry is returned even if it is larger, and an atomic
+        /// batch is never split.
         bytes_max: u32,
     },
     /// The response to `Lacks`.
@@ -181,5 +182,6 @@ pub enum MatchOutcome {
     },
 }
 
-/// Maximum bytes of entries per `Append`. A larger entry is sent alone.
+/// Maximum bytes of entries per `Append`. A larger entry is sent alone, and an atomic batch is
+/// never split.
 pub const APPEND_BYTES_MAX: usize = 1 << 20;

@@ -18,7 +18,7 @@ impl Shard {
             return self.reject(reply, Refused::NotReady, ctx);
         }
         match command {
-            Command::Append(_) => self.reject(reply, Refused::NotReady, ctx),
+            Command::Append(batch) => self.admit_append(id, reply, batch, ctx),
 
             Command::Cursor(_) => self.reject(reply, Refused::NotReady, ctx),
 

@@ -3,7 +3,8 @@
 use super::peer_request::Location;
 use super::sibling::SiblingPurpose;
 use super::{InputContext, Shard};
-use crate::broker::admission::{QueuedPublishes, source};
+use crate::broker::admission::{QueuedMessages, QueuedPublishes};
+use crate::broker::command::AppendBatch;
 use crate::broker::log::PublishRequest;
 use crate::broker::request::{ReplyTo, Request, target_of};
 use crate::error::Refused;
@@ -35,22 +36,45 @@ impl Shard {
     }
 
     /// Appends one request's messages to a local partition, or adds them to the admission queue.
-    ///
-    /// The node's own messages bypass the queue, and a full disk rejects messages immediately.
     pub(super) fn admit(
         &mut self,
         partition: PartitionId,
         messages: Vec<(ReplyTo, PublishRequest)>,
         ctx: &mut InputContext<'_>,
     ) {
+        self.admit_messages(partition, QueuedMessages::Separate(messages), ctx);
+    }
+
+    /// Like `admit`, for an atomic batch.
+    pub(super) fn admit_append(
+        &mut self,
+        partition: PartitionId,
+        reply: ReplyTo,
+        batch: AppendBatch,
+        ctx: &mut InputContext<'_>,
+    ) {
+        match batch.validate() {
+            Ok(()) => self.admit_messages(partition, QueuedMessages::Atomic(reply, batch), ctx),
+            Err(error) => self.reject(reply, Refused::Append(error), ctx),
+        }
+    }
+
+    /// Appends or queues messages. The node's own messages bypass the queue, and a full disk
+    /// rejects messages immediately.
+    fn admit_messages(
+        &mut self,
+        partition: PartitionId,
+        messages: QueuedMessages,
+        ctx: &mut InputContext<'_>,
+    ) {
         if self.admission.is_open(self.resources.budget.in_flight)
             || self.resources.disk == DiskSpace::Full
-            || source(&messages) == Source::NODE
+            || messages.source() == Source::NODE
             || !self.partitions.contains(partition)
         {
             return self.append(partition, messages, ctx);
         }
-        self.resources.counters.queued += messages.len() as u64;
+        self.resources.counters.queued += messages.count();
         let queued = QueuedPublishes { partition, messages };
         if let Err((queued, error)) = self.admission.enqueue(queued, ctx.now) {
             self.shed(queued, &error, ctx);
@@ -83,22 +107,20 @@ impl Shard {
     }
 
     fn shed(&mut self, queued: QueuedPublishes, error: &Refused, ctx: &mut InputContext<'_>) {
-        self.resources.counters.shed += queued.messages.len() as u64;
-        for (reply, _) in queued.messages {
+        self.resources.counters.shed += queued.messages.count();
+        for reply in queued.messages.replies() {
             self.reject(reply, error.clone(), ctx);
         }
     }
 
-    fn append(
-        &mut self,
-        id: PartitionId,
-        messages: Vec<(ReplyTo, PublishRequest)>,
-        ctx: &mut InputContext<'_>,
-    ) {
+    fn append(&mut self, id: PartitionId, messages: QueuedMessages, ctx: &mut InputContext<'_>) {
         if self.partitions.contains(id) {
-            self.with_partition(id, ctx, |partition, ctx| partition.publish(messages, ctx));
+            self.with_partition(id, ctx, |partition, ctx| match messages {
+                QueuedMessages::Separate(messages) => partition.publish(messages, ctx),
+                QueuedMessages::Atomic(reply, batch) => partition.append_batch(reply, batch, ctx),
+            });
         } else {
-            for (reply, _) in messages {
+            for reply in messages.replies() {
                 self.reject(reply, Refused::NotReady, ctx);
             }
         }

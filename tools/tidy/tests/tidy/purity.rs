@@ -70,6 +70,7 @@ const SERDE: &[(&str, Option<&str>)] = &[
     ("core/src/broker/log/cursor.rs", None),
     ("core/src/broker/log/leases.rs", None),
     ("core/src/broker/log/producers.rs", None),
+    ("core/src/broker/log/writers.rs", None),
     ("core/src/broker/log/range_set.rs", None),
 ];
 

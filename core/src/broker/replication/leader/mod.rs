@@ -16,7 +16,7 @@ use bytes::Bytes;
 use super::message::{APPEND_BYTES_MAX, EntryId, MatchOutcome, ReplicaMessage};
 use super::progress::{COMMIT_NOTIFY_DELAY, Progress, ProgressStage};
 use super::{Action, ReplicationContext};
-use crate::broker::log::{Header, Record};
+use crate::broker::log::{Header, Record, drop_partial_batch};
 use crate::broker::status::FollowerStatus;
 use crate::cluster::message::ReplicaReport;
 use crate::cluster::metadata::{IsrChange, IsrMember, IsrState, Partition, REPLICAS_MAX};
@@ -378,6 +378,7 @@ impl Leader {
         let result = result.and_then(|mut records| {
             let is_there = records.first().is_some_and(|first| first.header().index == from);
             records.truncate(records.iter().take_while(|record| is_own(record)).count());
+            drop_partial_batch(&mut records);
             let corruption = if is_there { None } else { replica.missing(from) };
             corruption.map_or(Ok((records, is_there)), Err)
         });
@@ -470,7 +471,17 @@ impl Leader {
         }
     }
 
-    fn send_entries(&mut self, to: DiskId, records: Vec<Record>, ctx: &mut ReplicationContext<'_>) {
+    fn send_entries(
+        &mut self,
+        to: DiskId,
+        mut records: Vec<Record>,
+        ctx: &mut ReplicationContext<'_>,
+    ) {
+        if planted(Bug::BatchCutByReplication)
+            && let Some(at) = records.iter().position(Record::is_continued)
+        {
+            records.truncate(at + 1);
+        }
         let bytes = records.iter().map(Record::len).sum();
         let last = records.last().expect("records is not empty").header().index;
         let records = records.iter().map(|record| record.bytes().clone()).collect();

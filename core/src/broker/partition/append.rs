@@ -1,0 +1,105 @@
+//! The leader's path of an atomic batch: checks its conditions, deduplicates it, and appends it.
+//!
+//! The response waits for the batch's last entry, in the same way as that of a publish.
+
+use bytes::Bytes;
+
+use super::Partition;
+use crate::broker::command::AppendBatch;
+use crate::broker::context::Context;
+use crate::broker::log::{DedupStatus, ExtendedMessage, PublishOptions, WriterBatch};
+use crate::broker::request::{ReplyTo, Response};
+use crate::error::{AppendError, Refused};
+use crate::ids::{IdHash, MessageId, Offset};
+
+impl Partition {
+    /// Appends a batch, unless it is a duplicate or is rejected. The batch must be valid.
+    pub(in crate::broker) fn append_batch(
+        &mut self,
+        reply: ReplyTo,
+        batch: AppendBatch,
+        ctx: &mut Context<'_>,
+    ) {
+        match self.accept_batch(reply, batch, ctx) {
+            Ok(()) => {}
+            Err(refused) if may_be_stale(&refused) => {
+                self.respond_fenced(reply, Response::Refused(refused), ctx);
+            }
+            Err(refused) => ctx.refuse(reply, refused),
+        }
+    }
+
+    fn accept_batch(
+        &mut self,
+        reply: ReplyTo,
+        batch: AppendBatch,
+        ctx: &mut Context<'_>,
+    ) -> Result<(), Refused> {
+        self.check_leading()?;
+        let AppendBatch { source, messages, writer, expected_offset, leader_epoch } = batch;
+        if leader_epoch.is_some_and(|epoch| epoch != self.replica.epoch()) {
+            return Err(Refused::Append(AppendError::LeaderEpochChanged));
+        }
+        let count = messages.len() as u32;
+        let writer = writer.map(|writer| WriterBatch { writer, count });
+        let ids: Vec<_> = messages.iter().map(|one| one.id.as_ref().map(MessageId::hash)).collect();
+        if let Some(last) = self.find_original(writer.as_ref(), &messages, &ids)? {
+            self.await_duplicate(reply, last, Some(count.into()), ctx);
+            return Ok(());
+        }
+        let sizes = messages.iter().map(|one| one.payload.as_ref().map_or(0, Bytes::len));
+        let options = PublishOptions { expected: expected_offset, ..PublishOptions::default() };
+        self.validate_publish(source, sizes.clone().max().unwrap_or(0), &options, ctx)?;
+        for bytes in sizes {
+            ctx.counters().published_bytes += bytes as u64;
+            ctx.meter(|meter| meter.on_appended(self.view.id, bytes));
+        }
+        let (messages, ttl) = (messages.into_iter().zip(ids).collect(), self.view.config.ttl);
+        let records = self.replica.append_batch(messages, writer, ttl, ctx.cluster_time);
+        self.await_commit(reply, &records, ctx);
+        self.write(records, ctx);
+        Ok(())
+    }
+
+    /// Looks for an earlier copy of a batch: by its writer if it has one, and otherwise by its ids
+    /// (rule A6). Returns the offset of the copy's last message.
+    fn find_original(
+        &self,
+        writer: Option<&WriterBatch>,
+        messages: &[ExtendedMessage],
+        ids: &[Option<IdHash>],
+    ) -> Result<Option<Offset>, Refused> {
+        if let Some(batch) = writer {
+            match self.replica.find_batch(batch) {
+                Ok(DedupStatus::New) => {}
+                Ok(status) => return Ok(status.offset()),
+                // The sender takes this error as proof that the batch is stored (rule A4).
+                Err(AppendError::SequencePassed { .. }) if !self.replica.has_committed(batch) => {
+                    return Err(Refused::NotReady);
+                }
+                Err(error) => return Err(Refused::Append(error)),
+            }
+        }
+        let offsets = ids.iter().map(|id| self.replica.find((*id)?).offset());
+        let mut known = messages.iter().zip(offsets.clone());
+        let Some((id, first)) = known.find_map(|(one, offset)| one.id.as_ref().zip(offset)) else {
+            return Ok(None);
+        };
+        let end = first.0 + ids.len() as u64;
+        if writer.is_none() && offsets.eq((first.0..end).map(|offset| Some(Offset(offset)))) {
+            Ok(Some(Offset(end - 1)))
+        } else {
+            Err(Refused::Append(AppendError::DuplicateId(id.clone(), first)))
+        }
+    }
+}
+
+/// Whether an error says that the log ends earlier than the client expects. A replaced leader would
+/// say so wrongly (rule R9).
+fn may_be_stale(refused: &Refused) -> bool {
+    matches!(refused, Refused::OffsetMoved { expected, end } if expected > end)
+        || matches!(
+            refused,
+            Refused::Append(AppendError::UnknownWriter | AppendError::OutOfSequence { .. })
+        )
+}
