@@ -4,6 +4,7 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::layout::Transfer;
 use super::liveness::LivenessMap;
 use super::load::{LoadMoves, LoadReport};
 use super::remote::{Origin, StoreMark};
@@ -13,10 +14,12 @@ use crate::cluster::group::GroupConfig;
 use crate::cluster::message::{
     ControlMessage, JoinError, Joined, LogEnds, LogEndsQuery, ReplicaReport,
 };
-use crate::cluster::metadata::{Change, IsrChange, Leaving, RestoredTopic, SettingUpdate, View};
+use crate::cluster::metadata::{
+    Change, IsrChange, Leaving, RestoredTopic, SettingKey, SettingUpdate, SettingValue, View,
+};
 use crate::cluster::pattern::TopicPattern;
 use crate::cluster::subscription::{DeliveryPatch, StartFrom};
-use crate::cluster::topic::ConfigPatch;
+use crate::cluster::topic::{ConfigPatch, RangeMove, Resize, Routing, TopicConfig};
 use crate::error::Refused;
 use crate::ids::{
     Boot, ChangeIndex, DiskId, PartitionId, RequestId, ShardId, SubscriptionId, TopicName,
@@ -262,6 +265,24 @@ pub enum ControlRequest {
         /// The new group settings.
         config: GroupConfig,
     },
+    /// Create a topic with a routing mode. If the topic exists with that mode, nothing changes.
+    CreateTopic {
+        /// The topic's name.
+        name: TopicName,
+        /// The topic's configuration.
+        config: TopicConfig,
+        /// The way in which the topic maps keys to partitions.
+        routing: Routing,
+    },
+    /// Grow a topic, or split or merge a key range. The response comes when the moves are recorded.
+    Resize {
+        /// The topic's name.
+        topic: TopicName,
+        /// The operation.
+        resize: Resize,
+    },
+    /// Restore a topic together with its settings and those of its subscriptions.
+    RestoreTopicWithSettings(RestoredTopic, Vec<(SettingKey, SettingValue)>),
 }
 
 /// The response to a [`ControlRequest`].
@@ -280,6 +301,8 @@ pub enum ControlResponse {
     Refused(Refused),
     /// The request may or may not have taken effect. Repeat it to find out.
     Unknown,
+    /// The resize is committed, and has started these moves.
+    Resized(Vec<RangeMove>),
 }
 
 /// A report from a shard to the control machine.
@@ -313,6 +336,8 @@ pub enum Report {
         /// The log ends.
         ends: LogEnds,
     },
+    /// The receiver of a key range has committed `Acquired`, so the route can switch.
+    RangeAcquired(Transfer),
 }
 
 /// The status of the control plane, as one node sees it.

@@ -9,6 +9,7 @@ pub mod dht;
 pub mod event;
 pub mod gossip;
 pub mod group;
+pub mod layout;
 pub mod liveness;
 pub mod load;
 pub mod message;

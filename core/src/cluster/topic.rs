@@ -69,6 +69,65 @@ impl Tier {
     }
 }
 
+/// The way in which a topic maps keys to partitions. It is fixed when the topic is created.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum Routing {
+    /// Each partition has a range of slots. Ranges can move without breaking key order.
+    #[default]
+    Range,
+    /// Kafka's default partitioner: murmur2 of the key, modulo the partition count. Growth remaps
+    /// keys, without regard to their order or to deduplication.
+    Modulo,
+}
+
+impl Routing {
+    /// All modes with their names.
+    pub const ALL: [(&'static str, Self); 2] = [("range", Self::Range), ("modulo", Self::Modulo)];
+
+    /// Returns the mode's name in the API.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        Self::ALL[self as usize].0
+    }
+}
+
+/// A change to the partitions of a topic.
+///
+/// This is a stored form: append new variants at the end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Resize {
+    /// Raise the partition count, and give every partition an equal key range.
+    Grow {
+        /// The new count. The current count changes nothing.
+        partitions: u32,
+    },
+    /// Move the upper half of a partition's key range to an emptied partition, or to a new one.
+    Split {
+        /// The partition's number.
+        partition: u32,
+    },
+    /// Move a partition's whole key range to a neighbour. The emptied partition keeps its messages.
+    Merge {
+        /// The number of the partition to empty.
+        partition: u32,
+        /// The neighbour; by default, the one with the smaller range.
+        into: Option<u32>,
+    },
+}
+
+/// The move of a range of slots between two partitions of a topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct RangeMove {
+    /// The number of the donor.
+    pub from: u32,
+    /// The number of the receiver.
+    pub to: u32,
+    /// The first slot that moves.
+    pub first: u64,
+    /// The last slot that moves.
+    pub last: u64,
+}
+
 /// The configuration of a topic.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TopicConfig {
@@ -121,7 +180,7 @@ impl Default for TopicConfig {
 /// A change to a topic's configuration. Fields that are `None` keep their value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ConfigPatch {
-    /// See [`TopicConfig::partitions`]. It cannot change after the topic is created.
+    /// See [`TopicConfig::partitions`]. Only a [`Resize`] changes it later.
     pub partitions: Option<u32>,
     /// See [`TopicConfig::replication`].
     pub replication: Option<u32>,
@@ -174,12 +233,12 @@ pub struct Topic {
     pub name: TopicName,
     /// The topic's configuration.
     pub config: TopicConfig,
-    /// The partitions in order of their numbers, each with the start of its key-hash range.
+    /// The partitions in order of their numbers, each with the start of its initial key range.
     pub partitions: Vec<KeyRange>,
 }
 
-/// A partition's range of the key-hash space: from `slot` up to, but excluding, the next
-/// partition's `slot`.
+/// A partition's initial range of the key-hash space: from `slot` up to, but excluding, the next
+/// partition's `slot`. A resize does not update it; `View::key_range` returns the current range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct KeyRange {
     /// The lowest key hash in the range.

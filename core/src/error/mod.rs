@@ -58,8 +58,8 @@ pub enum Refused {
         /// The replication factor.
         replication: u32,
     },
-    /// A topic's partition count cannot be changed.
-    #[error("topic '{0}' has {1} partitions; the partition count cannot be changed")]
+    /// A topic's partition count cannot be lowered, or changed as a setting.
+    #[error("topic '{0}' has {1} partitions; the partition count cannot be lowered")]
     PartitionsFixed(TopicName, u32),
     /// The topic to restore already exists.
     #[error("topic '{0}' already exists; delete it before restoring it")]

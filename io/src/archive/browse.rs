@@ -7,7 +7,9 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use sprawl_core::broker::log::Segment;
 use sprawl_core::broker::replication::RestorePoint;
 use sprawl_core::cluster::event::ControlRequest;
-use sprawl_core::cluster::metadata::{RestoredSubscription, RestoredTopic, View};
+use sprawl_core::cluster::metadata::{
+    RestoredSubscription, RestoredTopic, SettingKey, SettingValue, View,
+};
 use sprawl_core::cluster::remote::{Origin, RemotePartition};
 use sprawl_core::cluster::topic::{Topic, TopicConfig};
 use sprawl_core::ids::{ClusterId, PartitionId, TopicName};
@@ -29,6 +31,8 @@ pub struct ArchivedTopic {
     pub config: TopicConfig,
     /// The highest partition ID of the source cluster.
     last_partition: PartitionId,
+    /// The settings of the topic and of its subscriptions.
+    settings: Vec<(SettingKey, SettingValue)>,
     /// The topic's subscriptions.
     pub subscribers: Vec<RestoredSubscription>,
     /// The restore point of each partition, by partition number. `None` if it archived nothing.
@@ -39,13 +43,17 @@ impl ArchivedTopic {
     /// Builds the request that restores this topic.
     #[must_use]
     pub fn request(&self) -> ControlRequest {
-        ControlRequest::RestoreTopic(RestoredTopic {
+        let topic = RestoredTopic {
             name: self.name.clone(),
             config: self.config.clone(),
             origins: self.left.iter().map(|left| Some(left.as_ref()?.origin)).collect(),
             beyond: self.last_partition,
             subscribers: self.subscribers.clone(),
-        })
+        };
+        match self.settings.is_empty() {
+            true => ControlRequest::RestoreTopic(topic),
+            false => ControlRequest::RestoreTopicWithSettings(topic, self.settings.clone()),
+        }
     }
 }
 
@@ -105,7 +113,8 @@ impl ArchiveClient {
         });
         let (name, config, last_partition) =
             (topic.name.clone(), topic.config.clone(), view.last_partition());
-        Ok(ArchivedTopic { name, config, last_partition, subscribers: subscribers.collect(), left })
+        let (settings, subscribers) = (view.settings_to_restore(&name), subscribers.collect());
+        Ok(ArchivedTopic { name, config, last_partition, settings, subscribers, left })
     }
 
     /// Returns the restore point of a partition of the cluster whose metadata is `view`, or `None`

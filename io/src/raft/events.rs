@@ -142,6 +142,8 @@ pub fn pending(step: &MetadataWrite) -> Option<(raft_model::LogId, PendingEffect
         Change::CreateTopic { .. }
             | Change::CreateTopicWithSettings { .. }
             | Change::RestoreTopic { .. }
+            | Change::RestoreTopicWithSettings { .. }
+            | Change::Resize { .. }
             | Change::Regain { .. }
             | Change::ConfigureTopic { .. }
             | Change::Subscribe { .. }

@@ -64,7 +64,9 @@ impl Service {
         request: ControlRequest,
     ) -> Result<(), ServiceError> {
         match self.control(request).await {
-            ControlResponse::Done | ControlResponse::Subscribed { .. } => Ok(()),
+            ControlResponse::Done
+            | ControlResponse::Subscribed { .. }
+            | ControlResponse::Resized(_) => Ok(()),
             ControlResponse::Status(_) => panic!("wrong response type for a metadata change"),
             ControlResponse::Refused(refused) => Err(refused.into()),
             ControlResponse::Unknown => Err(ServiceError::timed_out()),
@@ -77,7 +79,9 @@ impl Service {
             ControlResponse::Status(status) => Ok(status),
             ControlResponse::Refused(refused) => Err(refused.into()),
             ControlResponse::Unknown => Err(ServiceError::timed_out()),
-            ControlResponse::Done | ControlResponse::Subscribed { .. } => {
+            ControlResponse::Done
+            | ControlResponse::Subscribed { .. }
+            | ControlResponse::Resized(_) => {
                 panic!("wrong response type for a status request")
             }
         }

@@ -67,7 +67,7 @@ impl Service {
         let request = ControlRequest::Subscribe { id: id.clone(), topics, from, delivery };
         match self.control(request).await {
             ControlResponse::Subscribed { topics } => Ok(SubscribeOutcome { id, topics }),
-            ControlResponse::Done | ControlResponse::Status(_) => {
+            ControlResponse::Done | ControlResponse::Status(_) | ControlResponse::Resized(_) => {
                 panic!("wrong response type for a subscribe request")
             }
             ControlResponse::Refused(refused) => Err(refused.into()),

@@ -52,19 +52,16 @@ impl Routed {
     pub fn by(view: &View, items: &[PublishRequest]) -> Self {
         let mut last: Option<(&TopicName, PartitionId)> = None;
         let partitions = items.iter().map(|item| {
-            let PublishRequest { topic, draft, .. } = item;
+            let topic = &item.topic;
             if let Some((same, partition)) = last
                 && same == topic
             {
                 return Some(partition);
             }
-            let mut by_slot = false;
-            let partition = view.partition_at(topic, || {
-                by_slot = true;
-                slot(&draft.envelope)
-            })?;
-            last = (!by_slot).then_some((topic, partition));
-            Some(partition)
+            if let [only] = view.topics.get(topic)?.partitions.as_slice() {
+                last = Some((topic, only.partition));
+            }
+            target_of(view, item)
         });
         Self { version: view.version, partitions: partitions.collect() }
     }
@@ -81,7 +78,8 @@ impl Routed {
 #[must_use]
 pub fn target_of(view: &View, submission: &PublishRequest) -> Option<PartitionId> {
     let PublishRequest { topic, draft, .. } = submission;
-    view.partition_at(topic, || slot(&draft.envelope))
+    let key = draft.envelope.key.as_ref().map(|key| key.as_bytes());
+    view.partition_for(topic, key, || slot(&draft.envelope))
 }
 
 /// Returns the position of a message in the key-hash space. It hashes the key, or else the

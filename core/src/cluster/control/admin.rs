@@ -9,7 +9,7 @@ use crate::cluster::event::{
     ControlEffect, ControlRequest, ControlResponse, ControlStatus, Report,
 };
 use crate::cluster::load::LoadReport;
-use crate::cluster::metadata::{Change, Requester, RestoredTopic};
+use crate::cluster::metadata::{Change, Requester, RestoredTopic, SettingKey, SettingValue};
 use crate::cluster::topic::{ConfigPatch, KeyRange, TopicConfig};
 use crate::error::Refused;
 use crate::ids::{RequestId, TopicName};
@@ -103,11 +103,9 @@ impl Control {
                 let change = self.group_change(group, topics, (delivery, config), now);
                 change.map_or_else(Some, |change| self.propose_change(id, change, since, effects))
             }
-            ControlRequest::Unsubscribe { id: subscription } => {
-                match self.view.unsubscription(&subscription, None, self.requester(id)) {
-                    Some(change) => self.propose_change(id, change, since, effects),
-                    None => Some(Refused::NoSubscription(subscription)),
-                }
+            ControlRequest::Unsubscribe { id: name } => {
+                let change = self.view.unsubscription(&name, None, self.requester(id));
+                self.propose_valid(id, change.ok_or(Refused::NoSubscription(name)), since, effects)
             }
             ControlRequest::ConfigureTopic { name, patch, reset } => {
                 let refused = self.config_error(&name, &patch, reset);
@@ -116,10 +114,17 @@ impl Control {
                 refused.or_else(|| self.propose_change(id, change, since, effects))
             }
             ControlRequest::RestoreTopic(topic) => {
-                let refused = self.restore_conflict(&topic);
-                let refused = refused.or_else(|| self.check_restore(&topic).err());
-                let change = Change::RestoreTopic { topic, at: self.clock.at(now) };
-                refused.or_else(|| self.propose_change(id, change, since, effects))
+                self.propose_valid(id, self.restoration(topic, Vec::new(), now), since, effects)
+            }
+            ControlRequest::RestoreTopicWithSettings(topic, settings) => {
+                self.propose_valid(id, self.restoration(topic, settings, now), since, effects)
+            }
+            ControlRequest::CreateTopic { name, config, routing } => {
+                self.propose_valid(id, self.topic_creation(name, config, routing), since, effects)
+            }
+            ControlRequest::Resize { topic, resize } => {
+                let change = self.view.resizing(&topic, resize, self.requester(id));
+                self.propose_valid(id, change, since, effects)
             }
             ControlRequest::UpdateSubscription { id: subscription, patch } => {
                 match self.view.update_of(&subscription, patch, self.clock.at(now)) {
@@ -199,6 +204,32 @@ impl Control {
         let differs = !existing.iter().map(origin).eq(origins.iter().copied());
         let is_new = origins.iter().all(Option::is_none);
         (differs || is_new).then(|| Refused::TopicExists(name.clone()))
+    }
+
+    /// Checks a request to restore a topic, and returns its change.
+    fn restoration(
+        &self,
+        topic: RestoredTopic,
+        settings: Vec<(SettingKey, SettingValue)>,
+        now: Now,
+    ) -> Result<Change, Refused> {
+        self.restore_conflict(&topic).map_or_else(|| self.check_restore(&topic), Err)?;
+        let at = self.clock.at(now);
+        Ok(match settings.is_empty() {
+            true => Change::RestoreTopic { topic, at },
+            false => Change::RestoreTopicWithSettings { topic, settings, at },
+        })
+    }
+
+    /// Proposes the change of a valid request, or returns the reason why the request is invalid.
+    fn propose_valid(
+        &mut self,
+        id: RequestId,
+        change: Result<Change, Refused>,
+        since: Time,
+        effects: &mut Vec<ControlEffect>,
+    ) -> Option<Refused> {
+        change.map_or_else(Some, |change| self.propose_change(id, change, since, effects))
     }
 
     /// Proposes a change. The client gets its response when the change commits.
@@ -283,7 +314,7 @@ impl Control {
                 None => ControlResponse::Refused(Refused::NoSubscription(id.clone())),
             };
         }
-        if let Change::RestoreTopic { topic, .. } = change
+        if let Some(topic) = change.restored_topic()
             && topic.origins.iter().any(Option::is_some)
             && let Some(refused) = self.restore_conflict(topic)
         {
@@ -299,7 +330,7 @@ impl Control {
         {
             return ControlResponse::Refused(Refused::Settings(error));
         }
-        ControlResponse::Done
+        self.routing_outcome(change).unwrap_or(ControlResponse::Done)
     }
 
     pub(super) fn on_shard_report(
@@ -316,6 +347,7 @@ impl Control {
                 self.notify_remote_waiters(&subscription, effects);
                 self.complete_subscribes(effects);
             }
+            Report::RangeAcquired(transfer) => self.on_range_acquired(transfer, effects),
             Report::Used(subscription) => self.record_use(subscription, now),
             Report::Adjust(isr_change) => self.queue_isr_change(isr_change),
             Report::Complaint(complaint) => self.forward_report(complaint, effects),

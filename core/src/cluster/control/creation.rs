@@ -91,6 +91,9 @@ impl Control {
         }
         for waiting in self.pending_changes.values() {
             if let Change::ConfigureTopic { name, .. }
+            | Change::CreateTopic { name, .. }
+            | Change::CreateTopicWithSettings { name, .. }
+            | Change::RestoreTopicWithSettings { topic: RestoredTopic { name, .. }, .. }
             | Change::RestoreTopic { topic: RestoredTopic { name, .. }, .. } = &waiting.change
                 && is_new(name)
             {
@@ -114,7 +117,7 @@ impl Control {
             return Ok(());
         }
         for waiting in self.pending_changes.values() {
-            if let Change::RestoreTopic { topic, .. } = &waiting.change {
+            if let Some(topic) = waiting.change.restored_topic() {
                 new.extend(topic.subscribers.iter().map(|one| &one.id).filter(is_new));
             }
         }

@@ -8,6 +8,7 @@ mod expiry;
 mod heartbeat;
 mod registration;
 mod replicas;
+mod resize;
 mod shutdown;
 mod start_offsets;
 mod subscribe;

@@ -6,12 +6,13 @@ use serde::{Deserialize, Serialize};
 
 use super::partitions::IsrState;
 use super::settings;
-use super::settings::{SettingUpdate, SettingValue};
+use super::settings::{SettingKey, SettingUpdate, SettingValue};
 use crate::cluster::group::GroupConfig;
+use crate::cluster::layout::Transfer;
 use crate::cluster::pattern::TopicPattern;
 use crate::cluster::remote::{Origin, StoreMark};
 use crate::cluster::subscription::{Delivery, DeliveryPatch, StartFrom};
-use crate::cluster::topic::{ConfigPatch, TopicConfig};
+use crate::cluster::topic::{ConfigPatch, Resize, TopicConfig};
 use crate::ids::{
     Boot, ChangeIndex, ClusterId, DiskId, Epoch, PartitionId, RequestId, SettingName,
     SubscriptionId, TopicName,
@@ -234,8 +235,8 @@ pub enum Change {
         /// Cluster time of the request.
         at: WallTime,
     },
-    /// Creates a topic or changes its configuration. The partition count of an existing topic
-    /// cannot change.
+    /// Creates a topic or changes its configuration. Only [`Change::Resize`] changes the
+    /// partition count of an existing topic.
     ConfigureTopic {
         /// The topic's name.
         name: TopicName,
@@ -381,6 +382,43 @@ pub enum Change {
         /// Cluster time of the request.
         at: WallTime,
     },
+    /// Grows a topic, or starts to split or merge a key range. Does nothing if
+    /// [`View::plan_resize`](super::View::plan_resize) returns an error.
+    Resize {
+        /// The topic's name.
+        name: TopicName,
+        /// The operation.
+        resize: Resize,
+        /// The id of the topic's first partition, and the first and last slot of the range to split
+        /// or merge. The change does nothing if they differ, so a repeated proposal has no effect.
+        basis: (PartitionId, u64, u64),
+        /// The request that waits for the change.
+        asked: Option<Requester>,
+    },
+    /// Routes a moved key range to its receiver. Does nothing unless the transfer is current.
+    SwitchRange(Transfer),
+    /// Restores a topic like [`Change::RestoreTopic`], together with settings.
+    RestoreTopicWithSettings {
+        /// The topic.
+        topic: RestoredTopic,
+        /// The settings of the topic and of its subscriptions. A subscription that already exists
+        /// keeps its own.
+        settings: Vec<(SettingKey, SettingValue)>,
+        /// Cluster time of the request.
+        at: WallTime,
+    },
+}
+
+impl Change {
+    /// Returns the topic that this change restores, if any.
+    pub(in crate::cluster) fn restored_topic(&self) -> Option<&RestoredTopic> {
+        let (Self::RestoreTopic { topic, .. } | Self::RestoreTopicWithSettings { topic, .. }) =
+            self
+        else {
+            return None;
+        };
+        Some(topic)
+    }
 }
 
 impl Versioned for Change {
@@ -407,6 +445,9 @@ impl Versioned for Change {
             | Self::Succeed { .. }
             | Self::Regain { .. }
             | Self::Archive { .. } => BASE_LEVEL,
+            Self::Resize { .. } | Self::SwitchRange(_) => GROUPS_LEVEL,
+            Self::RestoreTopicWithSettings { settings, .. } => GROUPS_LEVEL
+                .max(settings::level_of([].iter(), settings.iter().map(|(_, value)| value))),
             Self::Set { updates } => settings::level_of(
                 updates.iter().map(|(key, _)| &key.scope),
                 updates.iter().filter_map(|(_, value)| value.as_ref()),

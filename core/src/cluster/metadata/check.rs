@@ -32,6 +32,7 @@ impl View {
                 "(11) setting {key:?} belongs to a topic or subscription that does not exist"
             ));
         }
+        self.check_layouts()?;
         self.check_subscriptions()
     }
 

@@ -13,6 +13,7 @@ mod legacy_digest;
 mod nodes;
 mod partitions;
 mod pins;
+mod resize;
 mod settings;
 mod snapshot;
 mod subscriptions;
@@ -65,6 +66,7 @@ use expiry::ExpiryIndex;
 /// 9. An ISR has at least `min_in_sync` members, which is at most the configured minimum.
 /// 10. A partition is frozen only if an ISR member is not live.
 /// 11. The owner of every setting exists.
+/// 12. The key ranges of a topic cover every slot once, and each move starts at the slots' owner.
 #[derive(Clone, Default)]
 pub struct View {
     /// The index of the last applied change.
@@ -91,6 +93,8 @@ pub struct View {
     pub settings: OrdMap<SettingKey, Arc<SettingValue>>,
     /// The encoded size of `settings`.
     settings_bytes: usize,
+    /// The setting that holds the layout of each topic that has one.
+    layouts: OrdMap<TopicName, Arc<SettingValue>>,
     /// The subscriptions that name a topic without wildcards, whether or not the topic exists.
     plain: OrdSet<(TopicName, SubscriptionId)>,
     /// The subscriptions that have a wildcard pattern.
@@ -172,6 +176,11 @@ impl View {
                     self.store = Some(*store);
                 }
             }
+            Change::Resize { name, resize, basis, .. } => self.resize_topic(name, *resize, *basis),
+            Change::SwitchRange(transfer) => self.switch_range(transfer),
+            Change::RestoreTopicWithSettings { topic, settings, at } => {
+                self.restore_topic_with_settings(topic, settings, *at);
+            }
             Change::Set { updates } => self.apply_settings(updates),
             Change::CreateTopicWithSettings { name, config, settings } => {
                 self.create_topic_with_settings(name, config, settings);
@@ -196,14 +205,7 @@ impl View {
         topic: &TopicName,
         slot: impl FnOnce() -> u64,
     ) -> Option<PartitionId> {
-        match self.topics.get(topic)?.partitions.as_slice() {
-            [only] => Some(only.partition),
-            ranges => {
-                let slot = slot();
-                let after = ranges.partition_point(|range| range.slot <= slot);
-                Some(ranges[after - 1].partition)
-            }
-        }
+        self.partition_for(topic, None, slot)
     }
 
     /// Returns the partition of `topic` with this number.

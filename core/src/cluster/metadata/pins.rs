@@ -31,7 +31,12 @@ impl Pins {
         let items = |name| {
             let text = match view.settings.get(&key(name)).map(|value| &**value) {
                 Some(SettingValue::Text(text)) => text.as_str(),
-                Some(SettingValue::Flag(_) | SettingValue::Number(_) | SettingValue::Bytes(_))
+                Some(
+                    SettingValue::Flag(_)
+                    | SettingValue::Number(_)
+                    | SettingValue::Bytes(_)
+                    | SettingValue::Layout(_),
+                )
                 | None => "",
             };
             text.split_whitespace().take(PINS_MAX)

@@ -9,10 +9,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::View;
+use crate::cluster::layout::Layout;
 use crate::cluster::topic::TopicConfig;
 use crate::error::SettingsError;
 use crate::ids::{SettingName, SubscriptionId, TopicName};
-use crate::level::{SETTINGS_LEVEL, Versioned};
+use crate::level::{GROUPS_LEVEL, SETTINGS_LEVEL, Versioned};
 use crate::limits::{CHANGE_SETTINGS_BYTES_MAX, SETTING_BYTES_MAX, SETTINGS_BYTES_MAX};
 use crate::wire;
 
@@ -51,6 +52,8 @@ pub enum SettingValue {
     Text(String),
     /// Opaque bytes.
     Bytes(Bytes),
+    /// The routing of a topic.
+    Layout(Layout),
 }
 
 /// A write to the settings map. A value of `None` removes the key.
@@ -68,6 +71,7 @@ impl Versioned for SettingValue {
     fn level(&self) -> u32 {
         match self {
             Self::Flag(_) | Self::Number(_) | Self::Text(_) | Self::Bytes(_) => SETTINGS_LEVEL,
+            Self::Layout(_) => GROUPS_LEVEL,
         }
     }
 }
@@ -129,8 +133,9 @@ impl View {
         }
         if let Some(value) = value {
             self.settings_bytes += size(&key, &value);
-            self.settings.insert(key, Arc::new(value));
+            self.settings.insert(key.clone(), Arc::new(value));
         }
+        self.index_layout(&key);
     }
 
     /// Creates a topic together with its settings. Does nothing if the topic exists or the settings
@@ -159,12 +164,20 @@ impl View {
 
     /// Removes the settings of a deleted topic or subscription.
     pub(super) fn remove_settings(&mut self, scope: &SettingScope) {
-        let name = "-".parse().expect("the smallest valid name");
-        let from_first = self.settings.range(SettingKey { scope: scope.clone(), name }..);
-        let owned = from_first.map(|(key, _)| key).take_while(|key| key.scope == *scope);
-        for key in owned.cloned().collect::<Vec<_>>() {
+        let owned = self.settings_of(scope.clone()).map(|(key, _)| key.clone());
+        for key in owned.collect::<Vec<_>>() {
             self.put_setting(key, None);
         }
+    }
+
+    /// Returns the settings of one owner.
+    pub(super) fn settings_of(
+        &self,
+        scope: SettingScope,
+    ) -> impl Iterator<Item = (&SettingKey, &Arc<SettingValue>)> {
+        let name = "-".parse().expect("the smallest valid name");
+        let from_first = self.settings.range(SettingKey { scope: scope.clone(), name }..);
+        from_first.take_while(move |(key, _)| key.scope == scope)
     }
 
     pub(super) fn has_scope(&self, scope: &SettingScope) -> bool {

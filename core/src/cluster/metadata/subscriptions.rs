@@ -233,7 +233,7 @@ impl View {
     }
 }
 
-fn started_key(id: &SubscriptionId) -> SettingKey {
+pub(super) fn started_key(id: &SubscriptionId) -> SettingKey {
     let name = "started".parse().expect("a valid name");
     SettingKey { scope: SettingScope::Subscription(id.clone()), name }
 }

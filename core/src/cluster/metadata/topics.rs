@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
+use super::subscriptions::started_key;
 use super::{
-    Change, IsrMember, Partition, Requester, RestoredSubscription, RestoredTopic, SettingScope,
-    View,
+    Change, IsrMember, Partition, Requester, RestoredSubscription, RestoredTopic, SettingKey,
+    SettingScope, SettingValue, View,
 };
+use crate::cluster::layout::even_start;
 use crate::cluster::placement::Candidates;
 use crate::cluster::remote::Origin;
 use crate::cluster::topic::{
@@ -26,7 +28,7 @@ impl View {
         }
         let shared = Arc::new(config.clone());
         let mut make = |number| {
-            let slot = ((u128::from(number) << 64) / u128::from(count)) as u64;
+            let slot = even_start(number, count);
             KeyRange { slot, partition: self.create_partition(name, number, &shared) }
         };
         let partitions = (0..count).map(&mut make).collect();
@@ -109,6 +111,41 @@ impl View {
                 self.set_origin(range.partition, *origin);
             }
         }
+    }
+
+    /// Returns the settings that a restore of this topic carries: its own, and those of its
+    /// subscriptions.
+    #[must_use]
+    pub fn settings_to_restore(&self, name: &TopicName) -> Vec<(SettingKey, SettingValue)> {
+        let ids = self.subscribers.get(name).into_iter().flat_map(|ids| ids.iter());
+        // A restored subscription starts anew (rule S1).
+        let of_subscriptions = ids.flat_map(|id| {
+            let started = started_key(id);
+            self.settings_of(started.scope.clone()).filter(move |(key, _)| **key != started)
+        });
+        let all = self.settings_of(SettingScope::Topic(name.clone())).chain(of_subscriptions);
+        all.map(|(key, value)| (key.clone(), SettingValue::clone(value))).collect()
+    }
+
+    /// Restores a topic, with the settings of the topic and of the subscriptions that this creates.
+    pub(super) fn restore_topic_with_settings(
+        &mut self,
+        topic: &RestoredTopic,
+        settings: &[(SettingKey, SettingValue)],
+        at: WallTime,
+    ) {
+        let ownerless = settings.iter().filter(|(key, _)| !self.has_scope(&key.scope));
+        let ownerless: Vec<_> = ownerless.collect();
+        if self.topics.contains_key(&topic.name) {
+            return;
+        }
+        self.restore_topic(topic, at);
+        for (key, value) in ownerless {
+            if self.has_scope(&key.scope) {
+                self.put_setting(key.clone(), Some(value.clone()));
+            }
+        }
+        self.adopt_layout(&topic.name);
     }
 
     /// Adds a partition to the index of replicas by node.

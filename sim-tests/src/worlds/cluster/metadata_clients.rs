@@ -95,6 +95,7 @@ impl MetadataHistory {
             Ok(
                 ControlResponse::Unknown
                 | ControlResponse::Subscribed { .. }
+                | ControlResponse::Resized(_)
                 | ControlResponse::Status(_),
             ) => ChangeOutcome::Unknown,
         };

@@ -45,6 +45,7 @@ const SERDE: &[(&str, Option<&str>)] = &[
     ("core/src/cluster/pattern.rs", None),
     ("core/src/cluster/subscription.rs", None),
     ("core/src/cluster/topic.rs", None),
+    ("core/src/cluster/layout.rs", None),
     ("core/src/cluster/group.rs", None),
     ("core/src/error/append.rs", None),
     ("core/src/error/group.rs", None),

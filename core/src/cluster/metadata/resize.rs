@@ -1,0 +1,373 @@
+//! The routing of keys to partitions, and the changes that grow, split and merge a topic.
+//!
+//! A topic's [`Layout`] is one of its settings, so snapshots and backups carry it. The view also
+//! indexes layouts by topic, because every publish needs one.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use super::{Change, Requester, SettingKey, SettingScope, SettingValue, View};
+use crate::cluster::layout::{Layout, PendingMove, RangeTable, Transfer, modulo_partition};
+use crate::cluster::topic::{
+    KeyRange, PARTITIONS_MAX, RangeMove, Resize, Routing, Topic, TopicConfig,
+};
+use crate::error::{Refused, ResizeError};
+use crate::ids::{PartitionId, SettingName, TopicName};
+
+/// The name of the setting that holds a topic's layout.
+const LAYOUT: &str = "layout";
+
+impl View {
+    /// Returns the partition of `topic` for a message with this key and slot. Computing `slot`
+    /// requires hashing, so it is called only if needed.
+    #[must_use]
+    pub fn partition_for(
+        &self,
+        topic: &TopicName,
+        key: Option<&[u8]>,
+        slot: impl FnOnce() -> u64,
+    ) -> Option<PartitionId> {
+        let ranges = self.topics.get(topic)?.partitions.as_slice();
+        if let [only] = ranges {
+            return Some(only.partition);
+        }
+        let number = match (self.layout(topic), key) {
+            (None, _) => {
+                let slot = slot();
+                ranges.partition_point(|range| range.slot <= slot).checked_sub(1)?
+            }
+            (Some(Layout::Ranges(table)), _) => table.owner(slot())? as usize,
+            (Some(Layout::Modulo), Some(key)) => {
+                modulo_partition(key, ranges.len() as u32) as usize
+            }
+            (Some(Layout::Modulo), None) => (slot() % ranges.len() as u64) as usize,
+        };
+        Some(ranges.get(number)?.partition)
+    }
+
+    /// Returns the routing mode of a topic; the default if the topic does not exist.
+    #[must_use]
+    pub fn routing(&self, topic: &TopicName) -> Routing {
+        match self.layout(topic) {
+            Some(Layout::Modulo) => Routing::Modulo,
+            Some(Layout::Ranges(_)) | None => Routing::Range,
+        }
+    }
+
+    /// Returns the slots that are routed to a partition. Returns `None` if the partition does not
+    /// exist, was emptied by a merge, has yet to receive its range, or uses modulo routing.
+    ///
+    /// While a topic with uneven ranges grows, a partition can have several; this is the largest.
+    #[must_use]
+    pub fn key_range(&self, topic: &TopicName, number: u32) -> Option<RangeInclusive<u64>> {
+        match self.layout(topic) {
+            Some(Layout::Modulo) => None,
+            Some(Layout::Ranges(table)) => table.range_of(number),
+            None => {
+                let (own, later) =
+                    self.topics.get(topic)?.partitions.get(number as usize..)?.split_first()?;
+                Some(own.slot..=later.first().map_or(u64::MAX, |next| next.slot.saturating_sub(1)))
+            }
+        }
+    }
+
+    /// Returns the unfinished moves of a topic.
+    #[must_use]
+    pub fn range_moves(&self, topic: &TopicName) -> Vec<RangeMove> {
+        self.pending_moves(topic).iter().map(|one| one.range).collect()
+    }
+
+    /// Returns whether any key range of the topic has moved or is moving.
+    #[must_use]
+    pub fn has_moved_ranges(&self, topic: &TopicName) -> bool {
+        matches!(self.layout(topic), Some(Layout::Ranges(_)))
+    }
+
+    /// Returns the move that a partition is to perform now, as the donor.
+    #[must_use]
+    pub fn transfer_from(&self, topic: &TopicName, number: u32) -> Option<Transfer> {
+        let pending = *self.pending_moves(topic).iter().find(|one| one.range.from == number)?;
+        let donor = self.partition_number(topic, number)?.id;
+        let receiver = self.partition_number(topic, pending.range.to)?.id;
+        Some(Transfer { topic: topic.clone(), pending, donor, receiver })
+    }
+
+    /// Returns whether this transfer is its donor's current one.
+    #[must_use]
+    pub fn is_transferring(&self, transfer: &Transfer) -> bool {
+        self.transfer_from(&transfer.topic, transfer.pending.range.from).as_ref() == Some(transfer)
+    }
+
+    /// Returns the moves that a resize would start.
+    ///
+    /// # Errors
+    ///
+    /// The reason why the resize is impossible now.
+    pub fn plan_resize(
+        &self,
+        name: &TopicName,
+        resize: &Resize,
+    ) -> Result<Vec<RangeMove>, Refused> {
+        let topic = self.topics.get(name).ok_or_else(|| Refused::NoTopic(name.clone()))?;
+        let refuse =
+            |error: fn(TopicName) -> ResizeError| Err(Refused::Resize(error(name.clone())));
+        let count = topic.partitions.len() as u32;
+        if name.is_internal() {
+            return refuse(ResizeError::SystemTopic);
+        }
+        match (*resize, self.routing(name)) {
+            (Resize::Grow { partitions }, _) if partitions < count => {
+                return Err(Refused::PartitionsFixed(name.clone(), count));
+            }
+            (Resize::Grow { partitions }, _) if partitions > PARTITIONS_MAX => {
+                return Err(too_many_partitions(name));
+            }
+            (Resize::Grow { partitions }, routing)
+                if partitions == count || routing == Routing::Modulo =>
+            {
+                return Ok(Vec::new());
+            }
+            (_, Routing::Modulo) => return refuse(ResizeError::Modulo),
+            (_, Routing::Range) if topic.config.compaction => {
+                return refuse(ResizeError::Compacted);
+            }
+            (_, Routing::Range) => {}
+        }
+        let planner = Planner { name, table: self.range_table(topic), count };
+        match *resize {
+            Resize::Grow { partitions } => planner.grow(partitions),
+            Resize::Split { partition } => planner.split(partition).map(|one| vec![one]),
+            Resize::Merge { partition, into } => {
+                planner.merge(partition, into).map(|one| vec![one])
+            }
+        }
+    }
+
+    /// Returns the change that resizes this topic, but not a later one with the same name.
+    ///
+    /// # Errors
+    ///
+    /// The reason why the resize is impossible now.
+    pub fn resizing(
+        &self,
+        name: &TopicName,
+        resize: Resize,
+        requester: Option<Requester>,
+    ) -> Result<Change, Refused> {
+        self.plan_resize(name, &resize)?;
+        let basis =
+            self.resize_basis(name, resize).ok_or_else(|| Refused::NoTopic(name.clone()))?;
+        Ok(Change::Resize { name: name.clone(), resize, basis, asked: requester })
+    }
+
+    /// Returns the change that creates a topic with this routing.
+    #[must_use]
+    pub fn creation(name: TopicName, config: TopicConfig, routing: Routing) -> Change {
+        match routing {
+            Routing::Range => Change::CreateTopic { name, config },
+            Routing::Modulo => {
+                let settings = vec![(layout_name(), SettingValue::Layout(Layout::Modulo))];
+                Change::CreateTopicWithSettings { name, config, settings }
+            }
+        }
+    }
+
+    /// Returns the unfinished moves of a topic, each with the change that recorded it.
+    pub(in crate::cluster) fn pending_moves(&self, topic: &TopicName) -> &[PendingMove] {
+        match self.layout(topic) {
+            Some(Layout::Ranges(table)) => table.moves(),
+            Some(Layout::Modulo) | None => &[],
+        }
+    }
+
+    /// Returns the state that a resize refers to; see [`Change::Resize`].
+    fn resize_basis(&self, name: &TopicName, resize: Resize) -> Option<(PartitionId, u64, u64)> {
+        let range = match resize {
+            Resize::Grow { .. } => None,
+            Resize::Split { partition } | Resize::Merge { partition, .. } => {
+                self.key_range(name, partition)
+            }
+        };
+        let (first, last) = range.map_or((0, 0), RangeInclusive::into_inner);
+        Some((self.partition_number(name, 0)?.id, first, last))
+    }
+
+    /// Adds the partitions that a resize needs, and records its moves (rule V1).
+    pub(super) fn resize_topic(
+        &mut self,
+        name: &TopicName,
+        resize: Resize,
+        basis: (PartitionId, u64, u64),
+    ) {
+        let Ok(moves) = self.plan_resize(name, &resize) else { return };
+        if self.resize_basis(name, resize) != Some(basis) {
+            return;
+        }
+        if !moves.is_empty() {
+            let mut table = self.range_table(&self.topics[name]);
+            table.begin(&moves, self.version);
+            self.put_table(name, table);
+        }
+        let count = match resize {
+            Resize::Grow { partitions } => partitions,
+            Resize::Split { .. } | Resize::Merge { .. } => {
+                moves.iter().map(|one| one.to + 1).max().unwrap_or(0)
+            }
+        };
+        self.add_partitions(name, count);
+    }
+
+    /// Routes a moved range to its receiver (rule V5).
+    pub(super) fn switch_range(&mut self, transfer: &Transfer) {
+        if self.is_transferring(transfer) {
+            let mut table = self.range_table(&self.topics[&transfer.topic]);
+            table.switch(&transfer.pending);
+            self.put_table(&transfer.topic, table);
+        }
+    }
+
+    /// Adapts the layout of a restored topic to this cluster. Drops a table that does not fit.
+    pub(super) fn adopt_layout(&mut self, name: &TopicName) {
+        let (Some(Layout::Ranges(table)), Some(topic)) = (self.layout(name), self.topics.get(name))
+        else {
+            return;
+        };
+        if table.is_valid(topic.partitions.len() as u32) {
+            let mut table = table.clone();
+            table.renew(self.version);
+            self.put_table(name, table);
+        } else {
+            self.put_setting(layout_key(name), None);
+        }
+    }
+
+    /// Updates the index of layouts after a setting was written or removed.
+    pub(super) fn index_layout(&mut self, key: &SettingKey) {
+        if let SettingScope::Topic(topic) = &key.scope
+            && key.name.as_str() == LAYOUT
+        {
+            match self.settings.get(key) {
+                Some(value) => self.layouts.insert(topic.clone(), value.clone()),
+                None => self.layouts.remove(topic),
+            };
+        }
+    }
+
+    /// Checks invariant 12 of [`View`].
+    pub(super) fn check_layouts(&self) -> Result<(), String> {
+        for name in self.layouts.keys() {
+            let count = self.topics.get(name).map_or(0, |topic| topic.partitions.len() as u32);
+            if matches!(self.layout(name), Some(Layout::Ranges(table)) if !table.is_valid(count)) {
+                return Err(format!("(12) the key ranges of topic '{name}' are inconsistent"));
+            }
+        }
+        Ok(())
+    }
+
+    fn layout(&self, topic: &TopicName) -> Option<&Layout> {
+        let SettingValue::Layout(layout) = &**self.layouts.get(topic)? else { return None };
+        Some(layout)
+    }
+
+    fn range_table(&self, topic: &Topic) -> RangeTable {
+        match self.layout(&topic.name) {
+            Some(Layout::Ranges(table)) => table.clone(),
+            Some(Layout::Modulo) | None => RangeTable::initial(topic),
+        }
+    }
+
+    fn put_table(&mut self, name: &TopicName, table: RangeTable) {
+        self.put_setting(layout_key(name), Some(SettingValue::Layout(Layout::Ranges(table))));
+    }
+
+    /// Raises the partition count of a topic to `count`, if it is lower.
+    fn add_partitions(&mut self, name: &TopicName, count: u32) {
+        let mut topic = Topic::clone(&self.topics[name]);
+        let before = topic.partitions.len() as u32;
+        if count <= before {
+            return;
+        }
+        topic.config.partitions = count;
+        let config = Arc::new(topic.config.clone());
+        for range in &topic.partitions {
+            if let Some(partition) = self.partitions.get_mut(&range.partition) {
+                Arc::make_mut(partition).config = config.clone();
+            }
+        }
+        for number in before..count {
+            let partition = self.create_partition(name, number, &config);
+            topic.partitions.push(KeyRange { slot: u64::MAX, partition });
+        }
+        self.topics.insert(name.clone(), Arc::new(topic));
+    }
+}
+
+/// Plans the moves of a topic with range routing.
+struct Planner<'a> {
+    name: &'a TopicName,
+    table: RangeTable,
+    /// The current number of partitions.
+    count: u32,
+}
+
+impl Planner<'_> {
+    fn grow(&self, partitions: u32) -> Result<Vec<RangeMove>, Refused> {
+        match self.table.moves().first() {
+            Some(pending) => Err(self.error(ResizeError::Moving, pending.range.from)),
+            None => Ok(self.table.plan_even(partitions)),
+        }
+    }
+
+    /// Moves the upper half of a range to an emptied partition, or else to a new one.
+    fn split(&self, from: u32) -> Result<RangeMove, Refused> {
+        let (first, last) = self.settled_range(from)?.into_inner();
+        if first == last {
+            return Err(self.error(ResizeError::TooSmall, from));
+        }
+        let to = self.table.first_emptied(self.count).unwrap_or(self.count);
+        if to >= PARTITIONS_MAX {
+            return Err(too_many_partitions(self.name));
+        }
+        Ok(RangeMove { from, to, first: first.midpoint(last) + 1, last })
+    }
+
+    /// Moves a whole range to a neighbour; by default, to the one with the smaller range.
+    fn merge(&self, from: u32, into: Option<u32>) -> Result<RangeMove, Refused> {
+        let range = self.settled_range(from)?;
+        let width = |number: &u32| self.table.range_of(*number).map(|one| one.end() - one.start());
+        let to = into.or_else(|| self.table.neighbours(&range).min_by_key(width));
+        let to = to.ok_or_else(|| self.error(ResizeError::OnlyRange, from))?;
+        self.settled_range(to)?;
+        if !self.table.neighbours(&range).any(|number| number == to) {
+            return Err(Refused::Resize(ResizeError::NotAdjacent(self.name.clone(), from, to)));
+        }
+        Ok(RangeMove { from, to, first: *range.start(), last: *range.end() })
+    }
+
+    /// Returns the range of a partition that takes part in no move.
+    fn settled_range(&self, number: u32) -> Result<RangeInclusive<u64>, Refused> {
+        if number >= self.count {
+            return Err(Refused::NoPartition(self.name.clone(), number));
+        }
+        if self.table.is_moving(number) {
+            return Err(self.error(ResizeError::Moving, number));
+        }
+        self.table.range_of(number).ok_or_else(|| self.error(ResizeError::NoRange, number))
+    }
+
+    fn error(&self, kind: fn(TopicName, u32) -> ResizeError, number: u32) -> Refused {
+        Refused::Resize(kind(self.name.clone(), number))
+    }
+}
+
+fn too_many_partitions(name: &TopicName) -> Refused {
+    Refused::Resize(ResizeError::TooManyPartitions(name.clone(), PARTITIONS_MAX))
+}
+
+fn layout_name() -> SettingName {
+    LAYOUT.parse().expect("a valid name")
+}
+
+fn layout_key(topic: &TopicName) -> SettingKey {
+    SettingKey { scope: SettingScope::Topic(topic.clone()), name: layout_name() }
+}
