@@ -1,6 +1,7 @@
 //! The JSON representation of a message, shared by fetch, pull, SSE and WebSocket.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -8,7 +9,7 @@ use bytes::Bytes;
 use serde::de::{MapAccess, Visitor};
 use serde::ser::SerializeMap as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use sprawl_core::broker::log::{BadEntry, Body, Record};
+use sprawl_core::broker::log::{BadEntry, Body, Draft, Envelope, Record};
 use sprawl_core::broker::request::{ClientToken, Delivered, TokenScope};
 use sprawl_core::ids::{MessageId, Priority, TopicName};
 use utoipa::ToSchema;
@@ -22,9 +23,9 @@ pub(crate) const IMPOSSIBLE_VALUE: &str = "impossible value: ";
 /// A message, as returned by every read endpoint.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct Message {
-    /// Message id, used for deduplication.
-    #[schema(value_type = String)]
-    id: MessageId,
+    /// Message id, used for deduplication. `null` if the message was appended without one.
+    #[schema(value_type = Option<String>, required = true)]
+    id: Option<MessageId>,
     /// Topic name.
     #[schema(value_type = String)]
     topic: TopicName,
@@ -34,23 +35,35 @@ pub struct Message {
     offset: u64,
     /// Message key, or `null`.
     key: Option<String>,
+    /// Message key in base64. Present if the key is not valid UTF-8; `key` is then `null`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_base64: Option<String>,
     /// Producer name, if the message was published with a producer and a `sequence`.
     #[serde(skip_serializing_if = "Option::is_none")]
     producer: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     sequence: Option<u64>,
-    /// Payload as text. Present if the payload is valid UTF-8.
+    /// Payload as text. Present if the payload is valid UTF-8, and `null` if the message was
+    /// appended with a null payload.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
-    payload: Option<Utf8Payload>,
+    payload: Option<Option<Utf8Payload>>,
     /// Payload in base64. Present if the payload is not valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     payload_base64: Option<String>,
     /// Media type of the payload, if the publisher set one.
     content_type: Option<String>,
-    /// Message headers.
+    /// Message headers whose values are text.
     #[schema(value_type = std::collections::BTreeMap<String, String>)]
     headers: Headers,
+    /// All headers in their original order. Present if the message was appended with a repeated
+    /// name, or with a value that is null or not valid UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    header_list: Option<Vec<ListedHeader>>,
+    /// Time at which the producer created the message (RFC 3339). Present if it was appended with
+    /// one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    create_time: Option<String>,
     /// Time at which the message was stored (RFC 3339).
     timestamp: String,
     /// Earliest delivery time to subscriptions (RFC 3339). Present if the message was delayed.
@@ -77,29 +90,69 @@ impl Message {
     ///
     /// [`BadEntry`] if the entry does not decode as a message, which means that it is corrupt.
     pub fn of(topic: &TopicName, partition: u32, record: &Record) -> Result<Self, BadEntry> {
-        let Body::Message(draft) = record.body()? else {
-            return Err(BadEntry::Malformed(
-                "expected a message, found a control record".to_owned(),
-            ));
-        };
+        match record.body()? {
+            Body::Message(Draft { envelope, payload }) => {
+                let Envelope { id, key, sequence, content_type, headers } = envelope;
+                Ok(Self {
+                    id: Some(id),
+                    key,
+                    sequence: sequence.as_ref().map(|sequence| sequence.number),
+                    producer: sequence.map(|sequence| sequence.producer.into()),
+                    content_type,
+                    headers: Headers(headers),
+                    ..Self::with_payload(topic, partition, record, Some(payload))
+                })
+            }
+            Body::Extended(message, _) => {
+                let (key, key_base64) =
+                    message.key.map_or((None, None), |key| text_or_base64(&key));
+                let (headers, header_list) = render_headers(message.headers);
+                Ok(Self {
+                    id: message.id,
+                    key,
+                    key_base64,
+                    content_type: message.content_type,
+                    headers,
+                    header_list,
+                    create_time: message.created.map(duration::rfc3339),
+                    ..Self::with_payload(topic, partition, record, message.payload)
+                })
+            }
+            Body::Note(_) => {
+                Err(BadEntry::Malformed("expected a message, found a control record".to_owned()))
+            }
+        }
+    }
+
+    /// Builds a message with only its position, its timing and its payload.
+    fn with_payload(
+        topic: &TopicName,
+        partition: u32,
+        record: &Record,
+        payload: Option<Bytes>,
+    ) -> Self {
         let timing = record.header().timing;
-        let sequence = draft.envelope.sequence;
-        let (payload, payload_base64) = match std::str::from_utf8(&draft.payload) {
-            Ok(_) => (Some(Utf8Payload(draft.payload)), None),
-            Err(_) => (None, Some(STANDARD.encode(&draft.payload))),
+        let (payload, payload_base64) = match payload {
+            Some(bytes) if std::str::from_utf8(&bytes).is_err() => {
+                (None, Some(STANDARD.encode(bytes)))
+            }
+            text => (Some(text.map(Utf8Payload)), None),
         };
-        Ok(Self {
-            id: draft.envelope.id,
+        Self {
+            id: None,
             topic: topic.clone(),
             partition,
             offset: record.header().offset.0,
-            key: draft.envelope.key,
-            sequence: sequence.as_ref().map(|sequence| sequence.number),
-            producer: sequence.map(|sequence| sequence.producer.into()),
+            key: None,
+            key_base64: None,
+            sequence: None,
+            producer: None,
             payload,
             payload_base64,
-            content_type: draft.envelope.content_type,
-            headers: Headers(draft.envelope.headers),
+            content_type: None,
+            headers: Headers::default(),
+            header_list: None,
+            create_time: None,
             timestamp: duration::rfc3339(record.header().time),
             deliver_at: (timing.due.0 > 0).then(|| duration::rfc3339(timing.due)),
             expires_at: timing.expires.map(duration::rfc3339),
@@ -108,7 +161,7 @@ impl Message {
                 .map(Priority::number),
             attempt: None,
             ack_token: None,
-        })
+        }
     }
 
     /// Converts a delivery to a subscription.
@@ -134,6 +187,41 @@ impl Message {
         let ack_token = Some(ClientToken { token, scope }.to_string());
         Ok(Self { attempt: Some(token.attempt_number()), ack_token, ..message })
     }
+}
+
+/// One header of a message.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+struct ListedHeader {
+    /// Header name.
+    name: String,
+    /// Value as text, or `null`. Present unless `value_base64` is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    value: Option<Option<String>>,
+    /// Value in base64. Present if the value is not valid UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_base64: Option<String>,
+}
+
+/// Returns bytes as text if they are valid UTF-8, and otherwise in base64.
+fn text_or_base64(bytes: &[u8]) -> (Option<String>, Option<String>) {
+    match std::str::from_utf8(bytes) {
+        Ok(text) => (Some(text.to_owned()), None),
+        Err(_) => (None, Some(STANDARD.encode(bytes))),
+    }
+}
+
+/// Returns the headers that are text, and the list of all headers if those do not show everything.
+fn render_headers(headers: Vec<(String, Option<Bytes>)>) -> (Headers, Option<Vec<ListedHeader>>) {
+    let listed = |(name, value): (String, Option<Bytes>)| {
+        let (text, value_base64) = value.map_or((None, None), |value| text_or_base64(&value));
+        ListedHeader { name, value: value_base64.is_none().then_some(text), value_base64 }
+    };
+    let list: Vec<ListedHeader> = headers.into_iter().map(listed).collect();
+    let as_text = |one: &ListedHeader| Some((one.name.clone(), one.value.clone().flatten()?));
+    let texts: Vec<(String, String)> = list.iter().filter_map(as_text).collect();
+    let distinct = texts.iter().map(|(name, _)| name).collect::<BTreeSet<_>>().len();
+    (Headers(texts), (distinct < list.len()).then_some(list))
 }
 
 /// A payload that was validated as UTF-8 on construction. Shares the stored entry's buffer.
@@ -235,7 +323,7 @@ impl<'de> Visitor<'de> for HeadersVisitor {
 
 #[cfg(test)]
 mod tests {
-    use sprawl_core::broker::log::{Draft, Envelope, Header, Timing};
+    use sprawl_core::broker::log::{Header, Timing};
     use sprawl_core::ids::{EntryIndex, Epoch, Offset, PartitionId};
     use sprawl_core::time::WallTime;
 

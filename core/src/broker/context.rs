@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::activity::ActivityMeter;
 use super::delivery::{DELIVERY_BYTES_MAX, DeadLetter, InputTime, OffsetRange};
 use super::event::ShardEffect;
-use super::log::{PublishRequest, Record};
+use super::log::{ExtendedMessage, PublishRequest, Record};
 use super::options::ShardOptions;
 use super::read_ahead::ReadAhead;
 use super::replication::{Action, SourcePolicy, TransferSlots};
@@ -74,11 +74,20 @@ pub(crate) struct DeadLetterSource {
     pub(crate) dead_letter: DeadLetter,
 }
 
+/// A dead letter to store.
+#[derive(Debug)]
+pub(crate) struct DeadLetterMessage {
+    /// The publish that stores the dead letter. With `extended`, it only selects the partition.
+    pub(crate) request: PublishRequest,
+    /// The dead letter of an extended message, which is stored by an append.
+    pub(crate) extended: Option<ExtendedMessage>,
+}
+
 /// The dead letters that a shard is publishing.
 #[derive(Debug, Default)]
 pub(crate) struct DeadLetters {
     /// Dead letters that partitions have created and the shard has not routed yet.
-    queued: VecDeque<(DeadLetterSource, PublishRequest)>,
+    queued: VecDeque<(DeadLetterSource, DeadLetterMessage)>,
     in_flight: BTreeMap<RequestId, DeadLetterSource>,
     /// Partitions that wait until fewer dead letters are pending.
     deferred: BTreeSet<PartitionId>,
@@ -95,7 +104,7 @@ impl DeadLetters {
         self.queued.len() + self.in_flight.len()
     }
 
-    pub(crate) fn push(&mut self, source: DeadLetterSource, message: PublishRequest) {
+    pub(crate) fn push(&mut self, source: DeadLetterSource, message: DeadLetterMessage) {
         self.queued.push_back((source, message));
     }
 
@@ -103,7 +112,7 @@ impl DeadLetters {
     pub(crate) fn start_next(
         &mut self,
         allocate_id: impl FnOnce() -> RequestId,
-    ) -> Option<(RequestId, PublishRequest)> {
+    ) -> Option<(RequestId, DeadLetterMessage)> {
         let (source, message) = self.queued.pop_front()?;
         let id = allocate_id();
         self.in_flight.insert(id, source);

@@ -467,13 +467,15 @@ async fn pack<S: Storage>(
 ) -> Result<SegmentBuilder, ReadError> {
     let unreadable = |index, reason| ReadFailure { partition, index, reason };
     let (mut packer, mut next) = (SegmentBuilder::new(partition), first);
+    // A segment has at least one entry, and never ends inside an atomic batch (rule A1).
+    let mut may_end = false;
     loop {
         let part = storage.scan(partition, next, SCAN_BYTES).await?;
         if part.first().is_none_or(|(index, _)| *index != next) {
             return Err(unreadable(next, "the entry is missing".to_owned()).into());
         }
         for (index, bytes) in part {
-            if index >= below || index > first && packer.log_bytes() >= bytes_max {
+            if index >= below || may_end && packer.log_bytes() >= bytes_max {
                 return Ok(packer);
             }
             let record = Record::open(partition, bytes).map_err(|error| error.to_string());
@@ -482,7 +484,7 @@ async fn pack<S: Storage>(
                 found => Err(format!("found entry {found} in its place")),
             });
             let record = record.map_err(|reason| unreadable(next, reason))?;
-            next = next.next();
+            (next, may_end) = (next.next(), !record.is_continued());
             if packer.add(&record) {
                 // Compressing a block is slow: let other tasks run.
                 tokio::task::yield_now().await;

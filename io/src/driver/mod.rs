@@ -4,6 +4,7 @@
 pub(crate) mod control;
 pub(crate) mod gossip;
 pub(crate) mod inbound;
+mod scan;
 pub(crate) mod shard;
 
 use std::collections::BTreeMap;

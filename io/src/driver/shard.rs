@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use sprawl_core::broker::Shard;
 use sprawl_core::broker::activity::Activity;
 use sprawl_core::broker::event::{
@@ -28,7 +27,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::control::ControlUpdate;
 use super::inbound::{PeerCall, ReplicaBatch};
-use super::{INPUTS_MAX, MachineRunner, Responders};
+use super::{INPUTS_MAX, MachineRunner, Responders, scan};
 use crate::archive::{ArchiveClient, SegmentLocation};
 use crate::call::{Call, ExitReason};
 use crate::clock::Clock;
@@ -493,9 +492,8 @@ where
     fn scan(&self, read: ReadId, partition: PartitionId, from: EntryIndex, bytes_max: usize) {
         let (storage, completions) = (self.storage.clone(), self.outbox.completions.clone());
         tokio::spawn(async move {
-            let result = storage.scan(partition, from, bytes_max).await;
+            let result = scan::whole_batches(&storage, partition, from, bytes_max).await;
             let result = result.map_err(|error| read_failure(partition, error));
-            let result = result.and_then(|entries| valid_prefix(partition, entries));
             // The shard stops only when the node does.
             let _ = completions.send(Completion::Read(read, result));
         });
@@ -518,63 +516,10 @@ where
     }
 }
 
-/// Decodes entries up to the first corrupt one. Fails only if the very first entry is corrupt.
-fn valid_prefix(
-    partition: PartitionId,
-    entries: Vec<(EntryIndex, Bytes)>,
-) -> Result<Vec<Record>, ReadFailure> {
-    let mut records = Vec::with_capacity(entries.len());
-    for (index, bytes) in entries {
-        let reason = match Record::open(partition, bytes) {
-            Ok(record) if record.header().index == index => {
-                records.push(record);
-                continue;
-            }
-            Ok(record) => format!("found entry {} instead", record.header().index),
-            Err(error) => error.to_string(),
-        };
-        return match records.is_empty() {
-            true => Err(ReadFailure { partition, index, reason }),
-            false => Ok(records),
-        };
-    }
-    Ok(records)
-}
-
 /// Converts a read error for the core, which treats an I/O failure like corruption.
 fn read_failure(partition: PartitionId, error: ReadError) -> ReadFailure {
     match error {
         ReadError::Unreadable(unreadable) => unreadable,
         ReadError::Failed(reason) => ReadFailure { partition, index: EntryIndex(0), reason },
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use sprawl_core::broker::log::{Body, ControlRecord, Header, Timing};
-    use sprawl_core::ids::Epoch;
-
-    use super::*;
-
-    #[test]
-    fn read_stops_before_a_corrupt_entry() {
-        let partition = PartitionId(1);
-        let entry = |index: u64| {
-            let (epoch, index, offset) = (Epoch(1), EntryIndex(index), Offset(0));
-            let (time, timing) = (WallTime(1), Timing::default());
-            let header = Header { epoch, index, offset, time, is_message: false, timing };
-            let body = Body::Note(ControlRecord::Trim { below: Offset(0) });
-            (index, Record::seal(partition, header, &body).bytes().clone())
-        };
-        let (first, misplaced) = (entry(1), (EntryIndex(2), entry(3).1));
-        let read = |entries: Vec<(EntryIndex, Bytes)>| {
-            valid_prefix(partition, entries)
-                .map(|records| records.len())
-                .map_err(|damage| damage.index)
-        };
-        assert_eq!(read(vec![first.clone(), entry(2), entry(3)]), Ok(3));
-        assert_eq!(read(vec![first.clone(), misplaced.clone(), entry(3)]), Ok(1));
-        assert_eq!(read(vec![misplaced, entry(3)]), Err(EntryIndex(2)));
-        assert_eq!(read(vec![(EntryIndex(1), first.1.slice(1..))]), Err(EntryIndex(1)));
     }
 }

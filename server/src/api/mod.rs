@@ -103,6 +103,7 @@ pub(crate) fn router(state: Arc<ApiState>, origins: AllowedOrigins) -> Router {
                 .patch(topics::config::patch)
                 .delete(topics::config::delete),
         )
+        .route("/topics/{topic}/partitions/{partition}/append", post(messages::append::append))
         .route("/topics/{topic}/redrive", post(messages::dead_letters::redrive))
         .route(
             "/topics/{topic}/messages",

@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use sprawl_core::broker::log::BadEntry;
-use sprawl_core::error::Refused;
+use sprawl_core::error::{AppendError, Refused};
 use sprawl_io::archive::ArchiveReadError;
 
 /// The reason why an operation failed, or may have failed.
@@ -88,7 +88,14 @@ impl ServiceError {
     /// Returns whether a failed publish may still have stored its message: after a timeout, or if
     /// its sequence number is too old to check for a duplicate.
     pub(crate) fn may_be_stored(&self) -> bool {
-        matches!(self, Self::OutcomeUnknown(_) | Self::Refused(Refused::NumberPassed { .. }))
+        matches!(
+            self,
+            Self::OutcomeUnknown(_)
+                | Self::Refused(
+                    Refused::NumberPassed { .. }
+                        | Refused::Append(AppendError::SequencePassed { .. })
+                )
+        )
     }
 
     /// Returns the node's estimate of when a retry can succeed, if it gave one.
@@ -116,7 +123,6 @@ fn classify(refused: &Refused) -> ErrorKind {
         | Refused::TooManyTopics(_)
         | Refused::TooManySubscriptions(_)
         | Refused::LastNode
-        | Refused::Append(_)
         | Refused::Group(_)
         | Refused::Resize(_)
         | Refused::FeatureLevel { .. }
@@ -127,11 +133,28 @@ fn classify(refused: &Refused) -> ErrorKind {
         Refused::ExpiresBeforeDue
         | Refused::Settings(_)
         | Refused::MinInSyncAboveReplication { .. } => ErrorKind::Invalid,
+        Refused::Append(error) => classify_append(error),
         Refused::OverShare { .. } => ErrorKind::OverQuota,
         Refused::Overloaded(_) | Refused::Busy { .. } => ErrorKind::Overloaded,
         Refused::NotReady | Refused::Frozen | Refused::Unread(_) => ErrorKind::Unavailable,
         Refused::DiskFull => ErrorKind::DiskFull,
         Refused::Damaged(_) => ErrorKind::Corrupt,
+    }
+}
+
+fn classify_append(error: &AppendError) -> ErrorKind {
+    match error {
+        AppendError::Empty | AppendError::OutOfRange | AppendError::RepeatedId(_) => {
+            ErrorKind::Invalid
+        }
+        AppendError::TooManyMessages(_) | AppendError::TooLarge(_) => ErrorKind::TooLarge,
+        AppendError::LeaderEpochChanged
+        | AppendError::DuplicateId(..)
+        | AppendError::UnknownWriter
+        | AppendError::WriterFenced { .. }
+        | AppendError::OutOfSequence { .. }
+        | AppendError::SequencePassed { .. }
+        | AppendError::TooManyWriters(_) => ErrorKind::Conflict,
     }
 }
 

@@ -14,6 +14,7 @@ use crate::host::Host;
 use crate::settings::{Features, Limits, Settings};
 
 pub(crate) mod admission;
+pub(crate) mod append;
 pub(crate) mod archives;
 mod caller;
 pub(crate) mod cluster;

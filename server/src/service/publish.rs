@@ -172,7 +172,7 @@ pub(crate) fn parse_priority(number: u64) -> Result<Priority, ServiceError> {
 }
 
 /// Parses the name of a topic that clients may publish to.
-fn parse_topic(name: &str) -> Result<TopicName, ServiceError> {
+pub(super) fn parse_topic(name: &str) -> Result<TopicName, ServiceError> {
     let topic: TopicName = name.parse().map_err(|error| ServiceError::invalid("topic", error))?;
     if topic.is_system() {
         return Err(ServiceError::invalid("topic", RESERVED_NAME));
@@ -181,23 +181,33 @@ fn parse_topic(name: &str) -> Result<TopicName, ServiceError> {
 }
 
 fn check_envelope(envelope: &Envelope) -> Result<(), ServiceError> {
+    let headers = envelope.headers.iter().map(|(name, value)| name.len() + value.len());
+    let key = envelope.key.as_deref().map(str::as_bytes);
+    check_metadata(key, envelope.content_type.as_deref(), headers)
+}
+
+/// Checks the limits on a message's metadata. `headers` yields the size of each header.
+pub(super) fn check_metadata(
+    key: Option<&[u8]>,
+    content_type: Option<&str>,
+    headers: impl ExactSizeIterator<Item = usize>,
+) -> Result<(), ServiceError> {
     let too_long = |field, max: usize| {
         Err(ServiceError::invalid(field, format!("must not be longer than {max} bytes")))
     };
-    if envelope.key.as_ref().is_some_and(|key| key.len() > KEY_BYTES_MAX) {
+    if key.is_some_and(|key| key.len() > KEY_BYTES_MAX) {
         return too_long("key", KEY_BYTES_MAX);
     }
-    if envelope.content_type.as_ref().is_some_and(|kind| kind.len() > CONTENT_TYPE_BYTES_MAX) {
+    if content_type.is_some_and(|kind| kind.len() > CONTENT_TYPE_BYTES_MAX) {
         return too_long("content_type", CONTENT_TYPE_BYTES_MAX);
     }
-    if envelope.headers.len() > HEADERS_MAX {
+    if headers.len() > HEADERS_MAX {
         return Err(ServiceError::invalid(
             "headers",
             format!("a message can have at most {HEADERS_MAX} headers"),
         ));
     }
-    let bytes: usize = envelope.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
-    if bytes > HEADERS_BYTES_MAX {
+    if headers.sum::<usize>() > HEADERS_BYTES_MAX {
         return too_long("headers", HEADERS_BYTES_MAX);
     }
     Ok(())

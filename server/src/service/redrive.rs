@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use sprawl_core::broker::log::{Body, Draft, Envelope, PublishOptions, PublishRequest, Record};
+use sprawl_core::broker::command::AppendBatch;
+use sprawl_core::broker::log::{
+    Body, Draft, Envelope, ExtendedMessage, PublishOptions, PublishRequest, Record,
+};
 use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::ids::{IdHash, MessageId, Offset, Source, TopicName};
 
@@ -16,6 +19,8 @@ const REDRIVE_MAX: usize = 1_000;
 const ORIGIN_PREFIX: &str = "Sprawl-Dead-";
 /// The header with the original topic.
 const ORIGIN_TOPIC: &str = "Sprawl-Dead-Topic";
+/// The header with the original partition.
+const ORIGIN_PARTITION: &str = "Sprawl-Dead-Partition";
 /// The header with the original TTL, which restarts on redrive.
 const ORIGIN_TTL: &str = "Sprawl-Dead-Ttl";
 /// The dead-letter headers that a redriven message keeps, with their new names: the original id, by
@@ -84,12 +89,10 @@ impl Service {
         }
         // Count only the stored prefix, so that every trimmed message has been republished.
         let mut redriven = 0;
-        for response in self.submit_batch(items).await {
-            match response::published(response) {
-                Ok(_) => redriven += 1,
-                Err(error) if redriven == 0 => return Err(error),
-                Err(_) => break,
-            }
+        if let Err(error) = self.store_originals(items, &mut redriven).await
+            && redriven == 0
+        {
+            return Err(error);
         }
         let outcome = |start: Offset| RedriveOutcome {
             redriven,
@@ -106,6 +109,47 @@ impl Service {
         }
         self.trim(topic, partition, below).await.map(outcome)
     }
+
+    /// Stores messages in order up to the first failure, and counts them in `stored`.
+    async fn store_originals(
+        &self,
+        items: Vec<Original>,
+        stored: &mut usize,
+    ) -> Result<(), ServiceError> {
+        let mut published = Vec::new();
+        for item in items {
+            match item {
+                Original::Published(request) => published.push(request),
+                Original::Appended(topic, partition, batch) => {
+                    self.republish(std::mem::take(&mut published), stored).await?;
+                    // The topic may have been created again with fewer partitions.
+                    let partition = partition % self.partition_count(&topic);
+                    self.submit_append(topic, partition, batch).await?;
+                    *stored += 1;
+                }
+            }
+        }
+        self.republish(published, stored).await
+    }
+
+    async fn republish(
+        &self,
+        items: Vec<PublishRequest>,
+        stored: &mut usize,
+    ) -> Result<(), ServiceError> {
+        for response in self.submit_batch(items).await {
+            response::published(response)?;
+            *stored += 1;
+        }
+        Ok(())
+    }
+}
+
+/// The request that stores the original of a dead letter again.
+enum Original {
+    Published(PublishRequest),
+    /// An extended message, which returns to its partition.
+    Appended(TopicName, u32, AppendBatch),
 }
 
 /// Rebuilds the original message of a dead letter. The new id derives from the dead letter's
@@ -115,39 +159,55 @@ fn restore_original(
     topic: &TopicName,
     partition: u32,
     record: &Record,
-) -> Result<PublishRequest, ServiceError> {
-    let body = record.body()?;
+) -> Result<Original, ServiceError> {
     let offset = record.header().offset;
     let not_dead = || {
         let detail = format!("the message at offset {offset} of '{topic}' is not a dead letter");
         ServiceError::Invalid(detail)
     };
-    let Body::Message(Draft { envelope, payload }) = body else { return Err(not_dead()) };
-    let origin = envelope.headers.iter().find(|(name, _)| name == ORIGIN_TOPIC);
-    let origin = origin.and_then(|(_, topic)| topic.parse::<TopicName>().ok());
+    let mut message = record.message()?.ok_or_else(not_dead)?;
+    let origin = header(&message, ORIGIN_TOPIC).and_then(|topic| topic.parse::<TopicName>().ok());
     // A client may have forged the header, which must not give it access to system topics.
     let origin = origin.filter(|topic| !topic.is_system() || is_dead_letter_topic(topic));
     let origin = origin.ok_or_else(not_dead)?;
-    let ttl = envelope.headers.iter().find(|(name, _)| name == ORIGIN_TTL);
-    let ttl = ttl.and_then(|(_, ttl)| duration::parse(ttl).ok()).filter(|ttl| ttl.as_millis() > 0);
+    let position = format!("{topic} {partition} {offset} {}", record.header().time.0);
+    let id = format!("redriven-{:032x}", IdHash::of(position.as_bytes()).0);
+    let id: MessageId = id.parse().map_err(|_| not_dead())?;
+    let Body::Message(Draft { mut envelope, payload }) = record.body()? else {
+        let number = header(&message, ORIGIN_PARTITION).and_then(|number| number.parse().ok());
+        let number = number.ok_or_else(not_dead)?;
+        restore_headers(&mut message.headers);
+        let messages = vec![ExtendedMessage { id: Some(id), ..message }];
+        let (writer, expected_offset, leader_epoch) = (None, None, None);
+        let batch = AppendBatch { source, messages, writer, expected_offset, leader_epoch };
+        return Ok(Original::Appended(origin, number, batch));
+    };
+    let ttl = header(&message, ORIGIN_TTL).and_then(|ttl| duration::parse(ttl).ok());
     let terms = PublishOptions {
-        ttl,
+        ttl: ttl.filter(|ttl| ttl.as_millis() > 0),
         priority: record.header().timing.priority,
         ..PublishOptions::default()
     };
-    let mut headers = envelope.headers;
+    restore_headers(&mut envelope.headers);
+    let draft = Draft { envelope: Envelope { id, sequence: None, ..envelope }, payload };
+    Ok(Original::Published(PublishRequest { source, topic: origin, draft, terms }))
+}
+
+/// The first header with this name, if its value is text.
+fn header<'a>(message: &'a ExtendedMessage, name: &str) -> Option<&'a str> {
+    let (_, value) = message.headers.iter().find(|(one, _)| one == name)?;
+    std::str::from_utf8(value.as_deref()?).ok()
+}
+
+/// Renames the dead-letter headers that a redriven message keeps, and removes the others.
+fn restore_headers<V>(headers: &mut Vec<(String, V)>) {
     headers.retain(|(name, _)| RENAMED_HEADERS.iter().all(|(_, new)| name != new));
-    for (name, _) in &mut headers {
+    for (name, _) in &mut *headers {
         if let Some((_, new)) = RENAMED_HEADERS.iter().find(|(old, _)| name == old) {
             *name = (*new).to_owned();
         }
     }
     headers.retain(|(name, _)| !name.starts_with(ORIGIN_PREFIX));
-    let position = format!("{topic} {partition} {offset} {}", record.header().time.0);
-    let id = format!("redriven-{:032x}", IdHash::of(position.as_bytes()).0);
-    let id: MessageId = id.parse().map_err(|_| not_dead())?;
-    let draft = Draft { envelope: Envelope { id, headers, sequence: None, ..envelope }, payload };
-    Ok(PublishRequest { source, topic: origin, draft, terms })
 }
 
 #[cfg(test)]
@@ -183,7 +243,9 @@ mod tests {
         let draft = Draft { envelope: envelope.clone(), payload: Bytes::new() };
         let record = Record::seal(PartitionId(1), header, &Body::Message(draft));
         let topic = "_dead.mail".parse().expect("a name");
-        let back = restore_original(Source(1), &topic, 0, &record).expect("a dead letter");
+        let Ok(Original::Published(back)) = restore_original(Source(1), &topic, 0, &record) else {
+            panic!("expected a publish");
+        };
         let ttl = Some(Duration::from_secs(90));
         assert_eq!(back.terms, PublishOptions { ttl, priority, ..PublishOptions::default() });
         let headers = pairs(&[("Region", "eu"), ("Sprawl-Redriven-Sequence", "7")]);

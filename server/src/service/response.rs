@@ -1,5 +1,6 @@
 //! Conversion of data plane responses to results. A response of the wrong type is a bug.
 
+use sprawl_core::broker::command::{Appended, CommandResponse};
 use sprawl_core::broker::log::Record;
 use sprawl_core::broker::request::{AckToken, Delivered, Response};
 use sprawl_core::ids::{Offset, PartitionId};
@@ -33,6 +34,15 @@ pub(super) fn published(response: Response) -> Result<StoredAt, ServiceError> {
     } else {
         Err(into_error(response))
     }
+}
+
+pub(super) fn appended(response: Response) -> Result<Appended, ServiceError> {
+    if let Response::Command(command) = &response
+        && let CommandResponse::Appended(appended) = **command
+    {
+        return Ok(appended);
+    }
+    Err(into_error(response))
 }
 
 pub(super) fn fetched(response: Response) -> Result<Page, ServiceError> {

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use crate::http::{Connection, Reply, get, read_all, request};
 use crate::process::Node;
 
+mod append;
 mod rows;
 mod slow;
 
@@ -69,7 +70,7 @@ fn send(at: &str, row: &Row) {
     let reply = connection.send(method, path, body);
     let reply = reply.unwrap_or_else(|error| panic!("{what}: {error}"));
     let document = assert_problem(&reply, row.status, &row.detail, &what);
-    let publish = ["/publish", "/publish/batch", "/topics/{topic}/messages"];
+    let publish = ["/publish", "/publish/batch", "/topics/{topic}/messages", append::APPEND_PATH];
     if method == "POST" && publish.contains(&&*row.template) {
         assert_eq!(document["stored"], "no", "{what}: {document}");
     }

@@ -30,7 +30,7 @@ pub(crate) enum QueuedMessages {
     /// Messages that each get their own response.
     Separate(Vec<(ReplyTo, PublishRequest)>),
     /// An atomic batch.
-    Atomic(ReplyTo, AppendBatch),
+    Atomic(ReplyTo, Box<AppendBatch>),
 }
 
 impl QueuedMessages {

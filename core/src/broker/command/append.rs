@@ -12,6 +12,9 @@ use crate::ids::{Epoch, NUMBER_MAX, Offset, Source};
 pub const APPEND_BATCH_BYTES_MAX: usize = 8 << 20;
 /// The maximum number of messages in an atomic batch.
 pub const APPEND_BATCH_MESSAGES_MAX: usize = 10_000;
+/// The extra bytes that the node's own batches may have, so that every dead letter fits with its
+/// origin headers.
+const NODE_HEADROOM_BYTES: usize = 4 << 10;
 
 /// A batch to append atomically.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -57,7 +60,8 @@ impl AppendBatch {
         if count > APPEND_BATCH_MESSAGES_MAX {
             return Err(AppendError::TooManyMessages(APPEND_BATCH_MESSAGES_MAX as u64));
         }
-        if self.bytes() > APPEND_BATCH_BYTES_MAX {
+        let headroom = if self.source == Source::NODE { NODE_HEADROOM_BYTES } else { 0 };
+        if self.bytes() > APPEND_BATCH_BYTES_MAX + headroom {
             return Err(AppendError::TooLarge(APPEND_BATCH_BYTES_MAX as u64));
         }
         let times = self.messages.iter().filter_map(|message| Some(message.created?.0));

@@ -466,8 +466,15 @@ impl Record {
     }
 }
 
-/// Removes the trailing entries of an atomic batch whose last entry is missing (rule A1).
+/// Truncates entries before the first atomic batch that has a gap or lacks its end (rule A1).
 pub fn drop_partial_batch(records: &mut Vec<Record>) {
+    let is_broken = |pair: &[Record]| {
+        let (one, next) = (pair[0].header, pair[1].header);
+        pair[0].is_continued() && (one.epoch, one.index.next()) != (next.epoch, next.index)
+    };
+    if let Some(at) = records.windows(2).position(is_broken) {
+        records.truncate(at);
+    }
     while records.pop_if(|last| last.is_continued()).is_some() {}
 }
 

@@ -1,14 +1,17 @@
 //! Dead letters: an undeliverable message is published to another topic, and is acknowledged only
 //! after that publish is committed.
 
+use bytes::Bytes;
+
 use super::Partition;
-use crate::broker::context::{Context, DeadLetterSource, ReadPurpose};
+use crate::broker::context::{Context, DeadLetterMessage, DeadLetterSource, ReadPurpose};
 use crate::broker::delivery::DeadLetter;
 use crate::broker::log::{
-    Body, CacheRead, Draft, Envelope, Header, PublishOptions, PublishRequest, Record,
+    Body, CacheRead, Draft, Envelope, ExtendedMessage, Header, PublishOptions, PublishRequest,
+    Record,
 };
 use crate::cluster::topic::dead_letters;
-use crate::ids::{IdHash, MessageId, Source, TopicName};
+use crate::ids::{IdHash, MessageId, Sequence, Source, TopicName};
 use crate::zoo::{Bug, planted};
 
 /// The maximum dead letters in flight per shard. Further ones wait.
@@ -66,52 +69,80 @@ impl Partition {
         let now = ctx.now.since_start;
         let original = record.filter(|record| record.header().offset == dead_letter.offset);
         let body = original.map(|record| (*record.header(), record.body()));
-        let (Some((header, Ok(Body::Message(draft)))), Some(topic)) =
-            (body, self.dead_letter_topic())
+        let made = body.and_then(|(header, body)| {
+            Some((header, self.dead_letter_of(&dead_letter, &header, body.ok()?)?))
+        });
+        let (Some((header, (draft, extended))), Some(topic)) = (made, self.dead_letter_topic())
         else {
             return self.deliveries.on_dead_letter_done(&dead_letter, false, now);
         };
-        let draft = self.dead_letter_draft(&dead_letter, &header, draft);
         if planted(Bug::BuriedAfterDone) {
             self.deliveries.on_dead_letter_done(&dead_letter, true, now);
         }
         let origin = DeadLetterSource { partition: self.view.id, dead_letter };
         let options =
             PublishOptions { priority: header.timing.priority, ..PublishOptions::default() };
-        let message = PublishRequest { source: Source::NODE, topic, draft, terms: options };
-        ctx.resources.dead_letters.push(origin, message);
+        let request = PublishRequest { source: Source::NODE, topic, draft, terms: options };
+        ctx.resources.dead_letters.push(origin, DeadLetterMessage { request, extended });
     }
 
-    /// Builds the dead letter for a message. Its id is derived from its origin, so that retries are
-    /// deduplicated.
-    fn dead_letter_draft(&self, dead_letter: &DeadLetter, header: &Header, draft: Draft) -> Draft {
-        let Draft { envelope, payload } = draft;
+    /// Builds the dead letter for a message, in the message's own form. Its id is derived from its
+    /// origin, so that retries are deduplicated. For an extended message, the draft only has the id
+    /// and key that select the partition.
+    fn dead_letter_of(
+        &self,
+        dead_letter: &DeadLetter,
+        header: &Header,
+        body: Body,
+    ) -> Option<(Draft, Option<ExtendedMessage>)> {
+        match body {
+            Body::Message(Draft { mut envelope, payload }) => {
+                let (original, sequence) = (Some(&envelope.id), envelope.sequence.take());
+                let origin = self.origin_headers(dead_letter, header, original, sequence);
+                add_origin(&mut envelope.headers, origin);
+                envelope.id = self.dead_letter_id(dead_letter, header, original);
+                Some((Draft { envelope, payload }, None))
+            }
+            Body::Extended(mut message, _) => {
+                let origin = self.origin_headers(dead_letter, header, message.id.as_ref(), None);
+                let origin = origin.map(|(name, value)| (name, Some(Bytes::from(value))));
+                add_origin(&mut message.headers, origin);
+                let id = self.dead_letter_id(dead_letter, header, message.id.as_ref());
+                message.id = Some(id.clone());
+                let key = message.key.as_ref().map(|key| String::from_utf8_lossy(key).into_owned());
+                let envelope =
+                    Envelope { id, key, sequence: None, content_type: None, headers: Vec::new() };
+                Some((Draft { envelope, payload: Bytes::new() }, Some(message)))
+            }
+            Body::Note(_) => None,
+        }
+    }
+
+    /// The headers that describe the origin of a dead letter.
+    fn origin_headers(
+        &self,
+        dead_letter: &DeadLetter,
+        header: &Header,
+        id: Option<&MessageId>,
+        sequence: Option<Sequence>,
+    ) -> impl Iterator<Item = (String, String)> + use<> {
         let reason = if dead_letter.rejected { "rejected" } else { "max_deliver" };
         let values = [
-            reason.to_owned(),
-            self.view.topic.to_string(),
-            self.view.number.to_string(),
-            dead_letter.offset.to_string(),
-            envelope.id.to_string(),
-            dead_letter.subscription.to_string(),
-            dead_letter.attempts.to_string(),
+            Some(reason.to_owned()),
+            Some(self.view.topic.to_string()),
+            Some(self.view.number.to_string()),
+            Some(dead_letter.offset.to_string()),
+            id.map(MessageId::to_string),
+            Some(dead_letter.subscription.to_string()),
+            Some(dead_letter.attempts.to_string()),
         ];
-        let sequence = envelope.sequence.as_ref();
         let attributes = [
             header.timing.expires.map(|at| format!("{}ms", at.0.saturating_sub(header.time.0))),
-            sequence.map(|sequence| sequence.producer.as_str().to_owned()),
+            sequence.as_ref().map(|sequence| sequence.producer.as_str().to_owned()),
             sequence.map(|sequence| sequence.number.to_string()),
         ];
-        let id = self.dead_letter_id(dead_letter, header, &envelope.id);
-        let mut headers = envelope.headers;
-        // A message that is already a dead letter keeps the headers of its first origin.
-        if !headers.iter().any(|(name, _)| name == HEADERS[1]) {
-            headers.retain(|(name, _)| HEADERS.iter().chain(&ATTRIBUTES).all(|own| own != name));
-            headers.extend(HEADERS.map(str::to_owned).into_iter().zip(values));
-            let attributes = ATTRIBUTES.into_iter().zip(attributes);
-            headers.extend(attributes.filter_map(|(name, value)| Some((name.to_owned(), value?))));
-        }
-        Draft { envelope: Envelope { id, headers, sequence: None, ..envelope }, payload }
+        let all = HEADERS.into_iter().zip(values).chain(ATTRIBUTES.into_iter().zip(attributes));
+        all.filter_map(|(name, value)| Some((name.to_owned(), value?)))
     }
 
     /// Derives the message id of a dead letter. Names can be reused, so the id covers the metadata
@@ -121,8 +152,9 @@ impl Partition {
         &self,
         dead_letter: &DeadLetter,
         header: &Header,
-        original: &MessageId,
+        original: Option<&MessageId>,
     ) -> MessageId {
+        let original = original.map_or("", MessageId::as_str);
         let DeadLetter { subscription, created, offset, .. } = dead_letter;
         let (created, partition, time) = (created.0, self.view.id, header.time.0);
         let mut origin = format!("{subscription} {created} {partition} {offset} {time} {original}");
@@ -144,5 +176,14 @@ impl Partition {
         ctx.counters().dead_letter_failures += u64::from(!stored);
         let now = ctx.now.since_start;
         self.deliveries.on_dead_letter_done(&origin.dead_letter, stored, now);
+    }
+}
+
+/// Adds the origin headers. A message that is already a dead letter keeps those of its first
+/// origin.
+fn add_origin<V>(headers: &mut Vec<(String, V)>, origin: impl Iterator<Item = (String, V)>) {
+    if !headers.iter().any(|(name, _)| name == HEADERS[1]) {
+        headers.retain(|(name, _)| HEADERS.iter().chain(&ATTRIBUTES).all(|own| own != name));
+        headers.extend(origin);
     }
 }

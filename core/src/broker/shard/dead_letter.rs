@@ -1,8 +1,13 @@
 //! Publishes the dead letters that partitions have queued, and reports the results back.
 
 use super::{InputContext, Shard};
+use crate::broker::command::{AppendBatch, Command, PartitionCommand};
+use crate::broker::event::ShardEffect;
+use crate::broker::log::{ExtendedMessage, PublishRequest};
 use crate::broker::partition::DEAD_LETTERS_MAX;
-use crate::broker::request::{ReplyTo, Response};
+use crate::broker::request::{ReplyTo, Request, Response, target_of};
+use crate::cluster::event::Report;
+use crate::error::Refused;
 use crate::ids::RequestId;
 
 impl Shard {
@@ -10,8 +15,37 @@ impl Shard {
         while let Some((id, message)) =
             self.resources.dead_letters.start_next(|| self.request_ids.allocate())
         {
-            self.publish(ReplyTo::DeadLetter(id), message, ctx);
+            let (reply, request) = (ReplyTo::DeadLetter(id), message.request);
+            match message.extended {
+                None => self.publish(reply, request, ctx),
+                Some(message) => self.append_dead_letter(reply, request, message, ctx),
+            }
         }
+    }
+
+    /// Appends an extended dead letter to the partition that `route` selects (rule A7). If the topic
+    /// does not exist, requests its creation and fails, so that the source partition retries.
+    fn append_dead_letter(
+        &mut self,
+        reply: ReplyTo,
+        route: PublishRequest,
+        message: ExtendedMessage,
+        ctx: &mut InputContext<'_>,
+    ) {
+        let target = target_of(&self.view, &route).and_then(|id| self.view.partitions.get(&id));
+        let Some(partition) = target.map(|partition| partition.number) else {
+            ctx.effects.push(ShardEffect::Report(Report::InternalTopicWanted(route.topic)));
+            return self.reject(reply, Refused::NotReady, ctx);
+        };
+        let command = Command::Append(AppendBatch {
+            source: route.source,
+            messages: vec![message],
+            writer: None,
+            expected_offset: None,
+            leader_epoch: None,
+        });
+        let command = PartitionCommand { topic: route.topic, partition, command };
+        self.serve(reply, Request::Command(command.into()), ctx);
     }
 
     /// Passes the result of a dead letter's publish to its source partition, and resumes the
@@ -22,7 +56,7 @@ impl Shard {
         response: &Response,
         ctx: &mut InputContext<'_>,
     ) {
-        let is_stored = matches!(response, Response::Published { .. });
+        let is_stored = matches!(response, Response::Published { .. } | Response::Command(_));
         if let Some(source) = self.resources.dead_letters.finish(id) {
             self.with_partition(source.partition, ctx, |partition, ctx| {
                 partition.on_dead_letter_done(&source, is_stored, ctx);

@@ -54,7 +54,9 @@ impl Shard {
         ctx: &mut InputContext<'_>,
     ) {
         match batch.validate() {
-            Ok(()) => self.admit_messages(partition, QueuedMessages::Atomic(reply, batch), ctx),
+            Ok(()) => {
+                self.admit_messages(partition, QueuedMessages::Atomic(reply, batch.into()), ctx)
+            }
             Err(error) => self.reject(reply, Refused::Append(error), ctx),
         }
     }
@@ -117,7 +119,7 @@ impl Shard {
         if self.partitions.contains(id) {
             self.with_partition(id, ctx, |partition, ctx| match messages {
                 QueuedMessages::Separate(messages) => partition.publish(messages, ctx),
-                QueuedMessages::Atomic(reply, batch) => partition.append_batch(reply, batch, ctx),
+                QueuedMessages::Atomic(reply, batch) => partition.append_batch(reply, *batch, ctx),
             });
         } else {
             for reply in messages.replies() {

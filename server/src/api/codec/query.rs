@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::extract::{FromRequestParts, RawPathParams};
 use axum::http::request::Parts;
-use sprawl_core::ids::Offset;
+use sprawl_core::ids::{Offset, TopicName};
 
 use crate::problem::{Kind, Problem};
 use crate::service::fetch::{WAIT_MAX, check_count};
@@ -46,6 +46,24 @@ impl PathParam {
     {
         let Self(name) = self;
         name.parse().map_err(|error| Problem::new(Kind::Impossible, format!("'{name}': {error}")))
+    }
+}
+
+/// The parameters of a route below `/topics/{topic}/partitions/{partition}`.
+pub(crate) struct PartitionPath {
+    pub(crate) topic: TopicName,
+    pub(crate) partition: u32,
+}
+
+impl<S: Send + Sync> FromRequestParts<S> for PartitionPath {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
+        let topic = PathParam::from_request_parts(parts, state).await?.parse()?;
+        let params = RawPathParams::from_request_parts(parts, state).await.ok();
+        let number = params.and_then(|params| params.iter().nth(1)?.1.parse().ok());
+        let detail = "partition: must be a whole number from 0 to 4294967295";
+        Ok(Self { topic, partition: number.ok_or_else(|| Problem::new(Kind::Malformed, detail))? })
     }
 }
 

@@ -1,5 +1,6 @@
 //! Routes that publish messages, read them by offset, and redrive dead letters.
 
+pub(crate) mod append;
 pub(crate) mod batch;
 pub(crate) mod dead_letters;
 pub(crate) mod fetch;

@@ -68,7 +68,7 @@ pub(crate) async fn publish(
 
 /// Marks a publish error as "not stored", for a request that was rejected before its message id was
 /// known.
-fn not_stored(problem: Problem) -> Problem {
+pub(super) fn not_stored(problem: Problem) -> Problem {
     problem.of_publish(None, Stored::No)
 }
 

@@ -83,7 +83,7 @@ fn given<'de: 'a, 'a, D: Deserializer<'de>>(from: D) -> Result<Option<&'a RawVal
     <&RawValue>::deserialize(from).map(Some)
 }
 
-fn invalid_field(field: &str, why: &dyn Display) -> Problem {
+pub(super) fn invalid_field(field: &str, why: &dyn Display) -> Problem {
     Problem::new(Kind::Impossible, format!("{field}: {why}"))
 }
 
@@ -98,7 +98,7 @@ pub(crate) fn parse(
     let publish: Publish<'_> = decode::parse_with_raw_fields(json, &["payload", "payload_base64"])?;
     let payload = match (publish.payload, publish.payload_base64) {
         (Some(value), None) => json_payload(body, value)?,
-        (None, Some(value)) => base64_payload(value)?,
+        (None, Some(value)) => base64_field("payload_base64", value)?,
         (Some(_), Some(_)) => {
             let detail = "payload and payload_base64 cannot be used together";
             return Err(Problem::new(Kind::Impossible, detail));
@@ -129,7 +129,7 @@ pub(crate) fn parse(
 
 /// Returns the bytes of a JSON payload: the content of a string, or the JSON text of any other
 /// value. Copies only if it has to unescape.
-fn json_payload(body: &Bytes, value: &RawValue) -> Result<Bytes, Problem> {
+pub(super) fn json_payload(body: &Bytes, value: &RawValue) -> Result<Bytes, Problem> {
     let raw = value.get();
     let Some(inner) = raw.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) else {
         return Ok(body.slice_ref(raw.as_bytes()));
@@ -143,9 +143,10 @@ fn json_payload(body: &Bytes, value: &RawValue) -> Result<Bytes, Problem> {
     Ok(Bytes::from(unescaped))
 }
 
-fn base64_payload(value: &RawValue) -> Result<Bytes, Problem> {
+/// Decodes the base64 string in `field`.
+pub(super) fn base64_field(field: &str, value: &RawValue) -> Result<Bytes, Problem> {
     let mut text = decode::string(value)
-        .ok_or_else(|| Problem::new(Kind::Malformed, "payload_base64: must be a string"))?;
+        .ok_or_else(|| Problem::new(Kind::Malformed, format!("{field}: must be a string")))?;
     let bytes = STANDARD.decode(&text).or_else(|_| {
         // Spaces stay invalid: they may be `+` signs that URL decoding has replaced.
         text.retain(|c| c != '\r' && c != '\n');
@@ -160,9 +161,9 @@ fn base64_payload(value: &RawValue) -> Result<Bytes, Problem> {
         base64::DecodeError::InvalidByte(_, byte) => {
             let why =
                 format!("the value is not base64: unexpected character '{}'", byte.escape_ascii());
-            invalid_field("payload_base64", &why)
+            invalid_field(field, &why)
         }
-        _ => invalid_field("payload_base64", &"the value is not base64, or is truncated"),
+        _ => invalid_field(field, &"the value is not base64, or is truncated"),
     })?;
     Ok(Bytes::from(bytes))
 }
@@ -203,7 +204,8 @@ mod tests {
 
     #[test]
     fn common_base64_variants_are_accepted() {
-        let decode = |json: &str| base64_payload(serde_json::from_str(json).expect("JSON"));
+        let decode =
+            |json: &str| base64_field("payload_base64", serde_json::from_str(json).expect("JSON"));
         for json in [r#""+/8=""#, r#""+/\r\n8=\n""#, r#""+/8""#, r#""-_8=""#, r#""-_8""#] {
             assert_eq!(decode(json), Ok(Bytes::from_static(b"\xfb\xff")), "{json}");
         }

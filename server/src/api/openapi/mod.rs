@@ -16,7 +16,7 @@ use super::cluster::{admin, dht, membership, status};
 use super::codec::query::NoQuery;
 use super::console;
 use super::insight::{self, thresholds};
-use super::messages::{batch, dead_letters, fetch, publish};
+use super::messages::{append, batch, dead_letters, fetch, publish};
 use super::monitoring::{health, history, metrics};
 use super::store::{archives, tiers};
 use super::subscriptions::{ack, subscribe};
@@ -42,6 +42,7 @@ const PROBLEM: &str = "ProblemDocument";
         publish::publish,
         publish::publish_raw,
         batch::publish_batch,
+        append::append,
         subscribe::subscribe,
         subscriptions::list,
         subscriptions::one,

@@ -225,7 +225,8 @@ impl DeadLetterQueue {
 fn row(message: &Value) -> Vec<String> {
     let origin = ["Topic", "Id", "Subscription", "Reason", "Attempts"];
     let origin = origin.map(|name| plain(&message["headers"][format!("Sprawl-Dead-{name}")]));
-    let payload = message["payload"].as_str().unwrap_or("(binary)");
+    let other = if message["payload_base64"].is_string() { "(binary)" } else { "(null)" };
+    let payload = message["payload"].as_str().unwrap_or(other);
     let mut preview: String =
         payload.lines().next().unwrap_or_default().chars().take(PREVIEW_CHARS).collect();
     if preview.len() < payload.len() {

@@ -87,6 +87,8 @@ pub(crate) fn message(message: &Value, format: Format) -> anyhow::Result<()> {
         (Format::Text, None, Some(encoded)) => {
             write(&STANDARD.decode(encoded).context("the node sent an invalid payload_base64")?)
         }
+        // A null payload prints like an empty one.
+        (Format::Text, None, None) if message.get("payload").is_some() => write(b""),
         (Format::Text, None, None) => bail!("the node sent a message without a payload"),
     }?;
     if !is_open {

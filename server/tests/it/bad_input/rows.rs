@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
+use super::append::{APPEND, APPEND_PATH};
+
 /// An invalid request and the problem that it must produce.
 #[derive(Clone, Debug)]
 pub(super) struct Row {
@@ -230,7 +232,7 @@ const FIELDS: [FieldCase; 43] = [
 
 /// Fills a path template with a topic name and a subscription name.
 fn fill_template(template: &str, topic: &str, subscription: &str) -> String {
-    template.replace("{topic}", topic).replace("{id}", subscription)
+    template.replace("{topic}", topic).replace("{id}", subscription).replace("{partition}", "0")
 }
 
 struct Rows(Vec<Row>);
@@ -267,6 +269,7 @@ impl Rows {
         if !creates.contains(&&*format!("{method} {template}")) && !template.ends_with("/ws") {
             let body = match (method, template) {
                 ("DELETE", MESSAGES) => "",
+                (_, APPEND_PATH) => r#"{"messages":[{}]}"#,
                 _ if template.contains("{id}") => r#"{"tokens":["1-0-1"]}"#,
                 _ => "{}",
             };
@@ -314,6 +317,7 @@ pub(super) fn rows(document: &Value) -> Vec<Row> {
     }
     let tables = [
         ("POST", "/publish", &PUBLISH[..]),
+        ("POST", APPEND_PATH, &APPEND),
         ("POST", "/subscribe", &SUBSCRIBE),
         ("POST", "/subscriptions/{id}/ack", &SETTLE),
         ("POST", "/subscriptions/{id}/nack", &SETTLE),

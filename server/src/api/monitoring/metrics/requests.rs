@@ -18,6 +18,8 @@ pub(super) struct Router {
     published: u64,
     /// Payload bytes committed.
     published_bytes: u64,
+    /// Atomic batches committed.
+    appended_batches: u64,
     /// Publishes that were recognized as duplicates.
     duplicates: u64,
     /// Messages read without a subscription.
@@ -92,6 +94,7 @@ impl Router {
     fn add(&mut self, counters: &Counters) {
         self.published += counters.published;
         self.published_bytes += counters.published_bytes;
+        self.appended_batches += counters.appended_batches;
         self.duplicates += counters.duplicates;
         self.fetched += counters.fetched;
         self.delivered += counters.delivered;
@@ -129,6 +132,8 @@ impl MetricWriter<'_, '_> {
     pub(super) fn router(&mut self, router: &Router) -> fmt::Result {
         self.counter("sprawl_published", "Messages committed", router.published)?;
         self.counter("sprawl_published_bytes", "Payload bytes committed", router.published_bytes)?;
+        let help = "Atomic batches committed";
+        self.counter("sprawl_appended_batches", help, router.appended_batches)?;
         self.counter("sprawl_duplicates", "Publishes recognized as duplicates", router.duplicates)?;
         self.counter("sprawl_fetched", "Messages read without a subscription", router.fetched)?;
         let help = "Messages delivered to subscribers, including redeliveries";

@@ -1,0 +1,102 @@
+//! Reads verified entries for other replicas, and never ends inside an atomic batch (rule A1).
+
+use bytes::Bytes;
+use sprawl_core::broker::log::{Record, drop_partial_batch};
+use sprawl_core::error::ReadFailure;
+use sprawl_core::ids::{EntryIndex, PartitionId};
+
+use crate::storage::{ReadError, Storage};
+
+/// The size of each further read that looks for the end of a batch.
+const CONTINUATION_BYTES: usize = 256 << 10;
+
+/// Reads about `bytes_max` bytes of entries from `from` on, and then to the end of the last batch.
+/// A batch that cannot be read whole is left out. Fails only if no entry precedes the error.
+pub(super) async fn whole_batches<S: Storage>(
+    storage: &S,
+    partition: PartitionId,
+    from: EntryIndex,
+    bytes_max: usize,
+) -> Result<Vec<Record>, ReadError> {
+    let mut records = read(storage, partition, from, bytes_max).await?;
+    let mut failure = None;
+    while let Some(last) = records.last().filter(|last| last.is_continued()) {
+        let next = last.header().index.next();
+        match read(storage, partition, next, CONTINUATION_BYTES).await {
+            Ok(more) if more.first().is_some_and(|first| first.header().index == next) => {
+                let rest = more.iter().take_while(|record| record.is_continued()).count();
+                records.extend(more.into_iter().take(rest + 1));
+            }
+            Ok(_) => break,
+            Err(error) => {
+                failure = Some(error);
+                break;
+            }
+        }
+    }
+    drop_partial_batch(&mut records);
+    failure.filter(|_| records.is_empty()).map_or(Ok(records), Err)
+}
+
+async fn read<S: Storage>(
+    storage: &S,
+    partition: PartitionId,
+    from: EntryIndex,
+    bytes_max: usize,
+) -> Result<Vec<Record>, ReadError> {
+    Ok(valid_prefix(partition, storage.scan(partition, from, bytes_max).await?)?)
+}
+
+/// Decodes entries up to the first corrupt one. Fails only if the very first entry is corrupt.
+fn valid_prefix(
+    partition: PartitionId,
+    entries: Vec<(EntryIndex, Bytes)>,
+) -> Result<Vec<Record>, ReadFailure> {
+    let mut records = Vec::with_capacity(entries.len());
+    for (index, bytes) in entries {
+        let reason = match Record::open(partition, bytes) {
+            Ok(record) if record.header().index == index => {
+                records.push(record);
+                continue;
+            }
+            Ok(record) => format!("found entry {} instead", record.header().index),
+            Err(error) => error.to_string(),
+        };
+        return match records.is_empty() {
+            true => Err(ReadFailure { partition, index, reason }),
+            false => Ok(records),
+        };
+    }
+    Ok(records)
+}
+
+#[cfg(test)]
+mod tests {
+    use sprawl_core::broker::log::{Body, ControlRecord, Header, Timing};
+    use sprawl_core::ids::{Epoch, Offset};
+    use sprawl_core::time::WallTime;
+
+    use super::*;
+
+    #[test]
+    fn read_stops_before_a_corrupt_entry() {
+        let partition = PartitionId(1);
+        let entry = |index: u64| {
+            let (epoch, index, offset) = (Epoch(1), EntryIndex(index), Offset(0));
+            let (time, timing) = (WallTime(1), Timing::default());
+            let header = Header { epoch, index, offset, time, is_message: false, timing };
+            let body = Body::Note(ControlRecord::Trim { below: Offset(0) });
+            (index, Record::seal(partition, header, &body).bytes().clone())
+        };
+        let (first, misplaced) = (entry(1), (EntryIndex(2), entry(3).1));
+        let read = |entries: Vec<(EntryIndex, Bytes)>| {
+            valid_prefix(partition, entries)
+                .map(|records| records.len())
+                .map_err(|damage| damage.index)
+        };
+        assert_eq!(read(vec![first.clone(), entry(2), entry(3)]), Ok(3));
+        assert_eq!(read(vec![first.clone(), misplaced.clone(), entry(3)]), Ok(1));
+        assert_eq!(read(vec![misplaced, entry(3)]), Err(EntryIndex(2)));
+        assert_eq!(read(vec![(EntryIndex(1), first.1.slice(1..))]), Err(EntryIndex(1)));
+    }
+}

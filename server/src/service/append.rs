@@ -1,0 +1,80 @@
+//! Atomic appends to one partition. Like a publish, an append is admitted before it is decoded.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use sprawl_core::broker::command::{AppendBatch, Appended, Command, PartitionCommand};
+use sprawl_core::broker::log::{ExtendedMessage, WriterSequence};
+use sprawl_core::broker::request::Request;
+use sprawl_core::error::Refused;
+use sprawl_core::ids::{NUMBER_MAX, Offset, TopicName};
+
+use super::admission::Permit;
+use super::publish::{check_metadata, parse_topic};
+use super::{Caller, Service, ServiceError, response};
+
+/// A batch as a client sent it.
+pub(crate) struct NewBatch {
+    pub(crate) topic: TopicName,
+    pub(crate) partition: u32,
+    pub(crate) messages: Vec<ExtendedMessage>,
+    pub(crate) writer: Option<WriterSequence>,
+    /// The offset that the first message must get; otherwise the append fails.
+    pub(crate) expected_offset: Option<u64>,
+}
+
+impl Service {
+    /// Validates a batch and stores it as a whole. An error means that none of it was stored, unless
+    /// [`ServiceError::may_be_stored`] is true.
+    pub(crate) async fn append(
+        &self,
+        caller: &Caller,
+        _permit: &Permit,
+        batch: NewBatch,
+    ) -> Result<Appended, ServiceError> {
+        let NewBatch { topic, partition, messages, writer, expected_offset } = batch;
+        let topic = parse_topic(topic.as_str())?;
+        for (at, message) in messages.iter().enumerate() {
+            check_message(message)
+                .map_err(|error| ServiceError::invalid(&format!("messages[{at}]"), error))?;
+        }
+        writer.iter().try_for_each(check_writer)?;
+        let expected_offset = expected_offset.map(Offset::try_from).transpose();
+        let expected_offset =
+            expected_offset.map_err(|error| ServiceError::invalid("expected_offset", error))?;
+        let source = caller.source;
+        let batch = AppendBatch { source, messages, writer, expected_offset, leader_epoch: None };
+        self.submit_append(topic, partition, batch).await
+    }
+
+    /// Submits a batch to the leader of a partition.
+    pub(super) async fn submit_append(
+        &self,
+        topic: TopicName,
+        partition: u32,
+        batch: AppendBatch,
+    ) -> Result<Appended, ServiceError> {
+        // The leader checks this too, but an invalid batch need not be forwarded.
+        batch.validate().map_err(Refused::Append)?;
+        let command = PartitionCommand { topic, partition, command: Command::Append(batch) };
+        response::appended(self.request(Request::Command(command.into()), Duration::ZERO).await)
+    }
+}
+
+fn check_message(message: &ExtendedMessage) -> Result<(), ServiceError> {
+    let headers = message.headers.iter();
+    let headers = headers.map(|(name, value)| name.len() + value.as_ref().map_or(0, Bytes::len));
+    check_metadata(message.key.as_deref(), message.content_type.as_deref(), headers)
+}
+
+fn check_writer(writer: &WriterSequence) -> Result<(), ServiceError> {
+    if writer.id.is_task_writer() {
+        let reason = "names that start with '_' are reserved for the system";
+        return Err(ServiceError::invalid("writer: id", reason));
+    }
+    if writer.epoch > NUMBER_MAX {
+        let reason = format!("must be at most {NUMBER_MAX}, got {}", writer.epoch);
+        return Err(ServiceError::invalid("writer: epoch", reason));
+    }
+    Ok(())
+}
