@@ -283,6 +283,8 @@ impl TopicName {
 impl Source {
     /// The source of the node's own publishes, which bypass the admission queue.
     pub const NODE: Self = Self(0);
+    /// The source of the appends of tasks, which share the admission queue with clients.
+    pub const TASKS: Self = Self(1);
 }
 
 name! {

@@ -241,6 +241,11 @@ pub enum Bug {
     BatchCutByReplication,
     /// A batch is stored although its sequence number is beyond its writer's next one.
     WriterGapAccepted,
+    /// A task's appends do not depend on its leader epoch, so a deposed task commits its last
+    /// batch under the next leader.
+    DeposedTaskCommits,
+    /// The group coordinator accepts an offset commit of an old generation.
+    StaleGenerationCommits,
 }
 
 #[cfg(zoo)]

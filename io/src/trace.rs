@@ -9,6 +9,7 @@ use sprawl_core::cluster::Control;
 use sprawl_core::cluster::gossip::Gossip;
 use sprawl_core::ids::NodeId;
 use sprawl_core::state_machine::Machine;
+use sprawl_core::tasks::TaskHost;
 use sprawl_core::testing::raft_model::RaftEvent;
 use sprawl_core::time::Now;
 
@@ -25,13 +26,22 @@ pub trait Trace<M: Machine>: Send + Sync + 'static {
     fn handled(&self, machine: &M, effects: &[M::Effect]);
 }
 
-/// Observes the node's member of the metadata Raft group.
+/// Provides the optional observers: of the node's Raft member, and of its task host.
 pub trait TraceRaft {
     /// Returns the observer of Raft events. The default ignores them.
     fn raft(&self) -> Observer {
         Observer::default()
     }
+
+    /// Returns the observer of the task host. It is called at most once per boot, when the node
+    /// first serves a `_sys` partition. The default observes nothing.
+    fn tasks(&self) -> TaskObserver {
+        None
+    }
 }
+
+/// An optional observer of the node's task host.
+pub type TaskObserver = Option<Arc<dyn Trace<TaskHost>>>;
 
 /// Observes all state machines of a node, and its Raft member.
 pub trait NodeObserver: Trace<Control> + Trace<Shard> + Trace<Gossip> + TraceRaft {}
@@ -51,6 +61,24 @@ impl<M: Machine, T: Trace<M> + ?Sized> Trace<M> for Arc<T> {
 impl<T: TraceRaft + ?Sized> TraceRaft for Arc<T> {
     fn raft(&self) -> Observer {
         T::raft(self)
+    }
+
+    fn tasks(&self) -> TaskObserver {
+        T::tasks(self)
+    }
+}
+
+impl<M: Machine, T: Trace<M>> Trace<M> for Option<T> {
+    fn input(&self, machine: &M, now: Now, input: &M::Input) {
+        if let Some(trace) = self {
+            trace.input(machine, now, input);
+        }
+    }
+
+    fn handled(&self, machine: &M, effects: &[M::Effect]) {
+        if let Some(trace) = self {
+            trace.handled(machine, effects);
+        }
     }
 }
 

@@ -1,4 +1,22 @@
 //! Tasks: state machines that run where a partition of a `_sys` topic is led, and keep their state
-//! in its log.
+//! in its log. The rules are in `docs/design/tasks.md`.
+//!
+//! A [`Task`] holds only its own logic. The [`TaskHost`] loads its table, commits its writes, and
+//! holds back its replies and requests until then.
 
 pub mod groups;
+mod runtime;
+
+use crate::cluster::metadata::Partition;
+pub use runtime::{
+    CallId, INPUTS_MAX, KEY_BYTES_MAX, LimitExceeded, REQUESTS_MAX, ROW_BYTES_MAX, STEP_BYTES_MAX,
+    STEP_ROWS_MAX, TABLE_BYTES_MAX, Table, Task, TaskContext, TaskEffect, TaskEvent, TaskFactory,
+    TaskHost, TaskInput, TaskStatus, TopicPartition, batch_epoch,
+};
+
+/// Creates the broker's own task for a partition; `None` if its topic has none.
+#[must_use]
+pub fn builtin_task(partition: &Partition) -> Option<Box<dyn Task>> {
+    let is_groups = partition.topic.as_str() == groups::GROUPS_TOPIC;
+    is_groups.then(|| Box::new(groups::Coordinator::default()) as Box<dyn Task>)
+}

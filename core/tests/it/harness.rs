@@ -332,6 +332,7 @@ impl Node {
             | ShardEffect::Scan { .. } => {
                 panic!("unexpected effect on a single node: {effect:?}")
             }
+            ShardEffect::Task(_) => {}
             ShardEffect::Report(report) => {
                 self.control(ControlInput::Reported { from: at, report });
             }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use sprawl_core::broker::Shard;
 use sprawl_core::broker::activity::Activity;
 use sprawl_core::broker::event::{
-    ArchiveDone, ArchiveWork, Message, RemoteRead, ShardEffect, ShardInput,
+    ArchiveDone, ArchiveWork, Message, RemoteRead, ShardEffect, ShardInput, TaskOutcome,
 };
 use sprawl_core::broker::log::{Record, WriteBatch};
 use sprawl_core::broker::replication::frame;
@@ -27,6 +27,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::control::ControlUpdate;
 use super::inbound::{PeerCall, ReplicaBatch};
+use super::tasks::TaskLink;
 use super::{INPUTS_MAX, MachineRunner, Responders, scan};
 use crate::archive::{ArchiveClient, SegmentLocation};
 use crate::call::{Call, ExitReason};
@@ -58,6 +59,8 @@ pub(crate) enum Completion {
     Undelivered(SubscriptionId, Vec<AckToken>),
     /// The monitor asks for the activity since its previous request.
     Sample(oneshot::Sender<Activity>),
+    /// A call to a task finished.
+    Task(RequestId, TaskOutcome),
 }
 
 /// A client that is waiting for a response.
@@ -86,6 +89,7 @@ pub(crate) struct Outbox {
     /// The sender for the shard's own `completions` channel, cloned into its I/O tasks.
     pub(crate) completions: mpsc::UnboundedSender<Completion>,
     pub(crate) gauge: Arc<Gauge>,
+    pub(crate) tasks: TaskLink,
 }
 
 /// A shard's links to other shards, on this node and on others.
@@ -275,6 +279,7 @@ where
                 let (verdict, (discarded_reply, _)) = (Settlement::Release, oneshot::channel());
                 self.on_request(Request::Settle { subscription, tokens, verdict }, discarded_reply);
             }
+            Completion::Task(id, outcome) => self.handle(ShardInput::TaskDone { id, outcome }),
             Completion::Sample(reply) => {
                 // The monitor may have stopped waiting.
                 let _ = reply.send(self.runner.machine.take_activity());
@@ -332,6 +337,7 @@ where
                 ShardEffect::Call { call, to, address, ask, wait } => {
                     self.call(call, (address, to), &ask, wait);
                 }
+                ShardEffect::Task(message) => self.outbox.tasks.send(self.me, message),
                 ShardEffect::Report(report) => {
                     // The control loop stops only when the node does.
                     let _ = self.outbox.reports.send((self.me, report));

@@ -7,6 +7,7 @@ use tokio::sync::mpsc;
 
 use crate::call::{Call, ExitReason};
 use crate::driver::inbound::{PEER_REQUESTS_MAX, ShardInbound};
+use crate::driver::tasks::AnswerSink;
 use crate::driver::{control, shard};
 use crate::handle::INBOX_REQUESTS_MAX;
 use crate::sync::watch::WatchSender;
@@ -59,4 +60,15 @@ impl ShardChannels {
             inboxes,
         }
     }
+}
+
+/// Returns the function through which the task loop answers the shards.
+pub(super) fn task_answers(
+    inboxes: &[(shard::Inbox, mpsc::UnboundedSender<shard::Completion>)],
+) -> AnswerSink {
+    let shards: Vec<_> = inboxes.iter().map(|(_, completions)| completions.clone()).collect();
+    Box::new(move |to, id, outcome| {
+        // A shard stops only when the node does.
+        let _ = shards[usize::from(to.0)].send(shard::Completion::Task(id, outcome));
+    })
 }

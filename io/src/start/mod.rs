@@ -33,6 +33,7 @@ use crate::clock::Clock;
 use crate::data_dir::{Directory, Identity, IdentityError, Name};
 use crate::discovery::Discovery;
 use crate::driver::inbound::{InboundLanes, ShardInbound};
+use crate::driver::tasks::TaskLink;
 use crate::driver::{ControlLoop, InboundLoop, ShardLoop, control, shard};
 use crate::handle::{INBOX_REQUESTS_MAX, NodeHandle};
 use crate::load::{Gauge, Gauges};
@@ -47,7 +48,7 @@ use crate::trace::NodeObserver;
 use crate::transport::LocalTransport;
 use crate::writer::{Writer, WriterHandle};
 use crate::{contacts, peer};
-use channels::ShardChannels;
+use channels::{ShardChannels, task_answers};
 pub use cluster::Cluster;
 use cluster::spawn_discovery;
 use membership::GossipHandle;
@@ -493,6 +494,9 @@ where
             archive: options.archive.as_ref().map(|archive| archive.options),
             ..shard_budget(options.budget, options.shards)
         };
+        let (senders, io) =
+            (ShardSenders::from(requests), (self.clock.clone(), self.trace.clone()));
+        let tasks = TaskLink::new(io, senders.clone(), task_answers(&inboxes), self.stop.clone());
         let mut activity: Vec<ActivitySource> = Vec::new();
         for (number, (inbox, completions)) in (0..).zip(inboxes) {
             let samples = completions.clone();
@@ -507,18 +511,13 @@ where
             let io =
                 (self.storage.clone(), self.clock.clone(), self.trace.clone(), shard_links.clone());
             let gauge = self.gauges[usize::from(number)].clone();
-            let outbox = shard::Outbox { reports: report_sender.clone(), completions, gauge };
+            let (reports, tasks) = (report_sender.clone(), tasks.clone());
+            let outbox = shard::Outbox { reports, completions, gauge, tasks };
             let (shard, writer) = (Shard::recover(seed), self.to_writer.clone());
             let driver = ShardLoop::new(shard, me, inbox, io, archive.cloned(), writer, outbox);
             spawn_task(&self.stop, driver.run());
         }
-        RunningShards {
-            senders: requests.into(),
-            updates: control_updates,
-            inbound,
-            reports,
-            activity,
-        }
+        RunningShards { senders, updates: control_updates, inbound, reports, activity }
     }
 }
 

@@ -239,6 +239,7 @@ impl Phase {
             | ShardInput::Viewed(_)
             | ShardInput::Timed(_)
             | ShardInput::Latencies(_)
+            | ShardInput::TaskDone { .. }
             | ShardInput::Received { .. }
             | ShardInput::LogEndsAsked { .. }
             | ShardInput::Sought { .. }
@@ -310,6 +311,7 @@ impl Phase {
             | ShardEffect::Call { .. }
             | ShardEffect::Erase { .. }
             | ShardEffect::Report(_)
+            | ShardEffect::Task(_)
             | ShardEffect::Read { .. }
             | ShardEffect::Scan { .. }
             | ShardEffect::Seek { .. }

@@ -74,6 +74,7 @@ pub(crate) fn record_shard_input(timeline: &Timeline, at: Lane, input: &ShardInp
         | ShardInput::Viewed(_)
         | ShardInput::Timed(_)
         | ShardInput::Latencies(_)
+        | ShardInput::TaskDone { .. }
         | ShardInput::Received { .. }
         | ShardInput::LogEndsAsked { .. }
         | ShardInput::Sought { .. }
@@ -130,6 +131,7 @@ pub(crate) fn record_shard_effects(timeline: &Timeline, at: Lane, effects: &[Sha
             ShardEffect::Read { .. }
             | ShardEffect::Scan { .. }
             | ShardEffect::Seek { .. }
+            | ShardEffect::Task(_)
             | ShardEffect::Send { .. } => {}
         }
     }

@@ -67,6 +67,7 @@ impl FeatureLevels {
             | ShardEffect::Erase { .. }
             | ShardEffect::Send { .. }
             | ShardEffect::Reply { .. }
+            | ShardEffect::Task(_)
             | ShardEffect::Report(_) => BASE_LEVEL,
         };
         if let Some(used) = effects.iter().map(level).max().filter(|used| *used > BASE_LEVEL) {

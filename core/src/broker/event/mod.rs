@@ -2,9 +2,11 @@
 //!
 //! The driver performs effects in order, and reports each result as the input that the effect's
 //! documentation names. This module also defines the messages between the shards of a node
-//! ([`Message`]) and the object store operations ([`ArchiveWork`]).
+//! ([`Message`]), those to the task host ([`TaskMessage`]), and the object store operations
+//! ([`ArchiveWork`]).
 
 mod archive;
+mod task;
 
 use core::net::SocketAddr;
 use std::hash::Hash;
@@ -29,6 +31,7 @@ use crate::ids::{
 use crate::state_machine::DiskSpace;
 use crate::time::WallTime;
 pub use archive::{ArchiveDone, ArchiveWork, RemoteRead};
+pub use task::{Freshness, TaskMessage, TaskOutcome};
 
 /// An input to a shard.
 #[derive(Clone, Debug, Hash)]
@@ -115,6 +118,13 @@ pub enum ShardInput {
     Woke,
     /// Gossip measured new latencies to the other nodes, sorted by disk id.
     Latencies(Arc<[PeerLatency]>),
+    /// A call to a task completed.
+    TaskDone {
+        /// The call's id.
+        id: RequestId,
+        /// The result.
+        outcome: TaskOutcome,
+    },
 }
 
 /// An action that a shard asks its driver to perform.
@@ -240,6 +250,8 @@ pub enum ShardEffect {
     },
     /// Send a report to the control machine.
     Report(Report),
+    /// Send a message to the task host.
+    Task(TaskMessage),
 }
 
 /// A message between shards of one node.

@@ -12,7 +12,7 @@ use crate::broker::context::Context;
 use crate::broker::log::ControlRecord;
 use crate::broker::request::{ReplyTo, Response};
 use crate::error::Refused;
-use crate::ids::EntryIndex;
+use crate::ids::{EntryIndex, Epoch};
 use crate::time::Time;
 
 /// The longest wait for the commit that confirms leadership. The request is then rejected as not
@@ -49,8 +49,13 @@ impl FencedResponses {
 }
 
 impl Partition {
+    /// The leader epoch in which this partition's task runs on this node, if it does (rule J1).
+    pub(in crate::broker) fn task_epoch(&self) -> Option<Epoch> {
+        (self.view.topic.is_internal() && self.replica.serving()).then(|| self.replica.epoch())
+    }
+
     /// Sends a response once this node is confirmed to be the leader.
-    pub(super) fn respond_fenced(
+    pub(in crate::broker) fn respond_fenced(
         &mut self,
         reply: ReplyTo,
         response: Response,

@@ -24,7 +24,7 @@ impl Shard {
 
             Command::Range(_) => self.reject(reply, Refused::NotReady, ctx),
 
-            Command::Task(_) => self.reject(reply, Refused::NotReady, ctx),
+            Command::Task(call) => self.call_task(id, reply, call, ctx),
         }
     }
 }

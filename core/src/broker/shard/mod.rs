@@ -23,6 +23,7 @@ mod remote_watch;
 mod settlement;
 mod sibling;
 mod storage;
+mod task;
 mod view;
 mod watchers;
 
@@ -56,6 +57,7 @@ use peer_request::InboundRequests;
 use pull_state::Pulls;
 use settlement::SettleRequests;
 use sibling::SiblingRequests;
+use task::TaskLinks;
 use watchers::Watchers;
 
 /// The initial state and configuration of a shard.
@@ -98,6 +100,7 @@ pub struct Shard {
     sibling_requests: SiblingRequests,
     forwarder: Forwarder,
     inbound_requests: InboundRequests,
+    tasks: TaskLinks,
     /// Set when a disk sync fails. The shard then ignores all inputs.
     failed: bool,
 }
@@ -148,6 +151,7 @@ impl Shard {
             sibling_requests: SiblingRequests::default(),
             forwarder: Forwarder::new(seed),
             inbound_requests: InboundRequests::default(),
+            tasks: TaskLinks::default(),
             failed: false,
         }
     }
@@ -213,6 +217,7 @@ impl Shard {
     ) -> Option<R> {
         let mut context = self.resources.context(ctx.now, ctx.effects);
         let (result, partition) = self.partitions.update(id, &mut context, work)?;
+        self.tasks.set_epoch(id, partition.task_epoch(), &self.view, ctx.effects);
         if partition.has_leases() {
             self.keepalive.track(id);
         }
@@ -250,6 +255,7 @@ impl Shard {
             ShardInput::DiskFailed => self.failed = true,
             ShardInput::Woke => self.on_timer(ctx),
             ShardInput::Latencies(all) => self.resources.transfer_slots.sources.set_latencies(all),
+            ShardInput::TaskDone { id, outcome } => self.on_task_done(id, outcome, ctx),
         }
     }
 
@@ -314,6 +320,7 @@ impl Shard {
         self.settle_requests.check()?;
         self.batches.check()?;
         self.inbound_requests.check()?;
+        self.tasks.check()?;
         self.forwarder.check()
     }
 }

@@ -49,6 +49,7 @@ impl Shard {
         self.retry_stranded(&changes.new_epochs, ctx);
         self.restart_pulls(&changes.moved_topics, ctx);
         self.resume_topic_waiters(&old, ctx);
+        self.tasks.send_view(&view, ctx.effects);
     }
 
     /// Returns whether a view contains this node's current boot.
@@ -131,6 +132,7 @@ impl Shard {
     /// Removes a partition whose topic was deleted, or whose replica was moved to another node.
     fn remove_partition(&mut self, id: PartitionId, ctx: &mut InputContext<'_>) {
         self.watchers.remove_partition(id);
+        self.tasks.set_epoch(id, None, &self.view, ctx.effects);
         if let Some(partition) = self.partitions.remove(id) {
             partition.remove(&mut self.resources.context(ctx.now, ctx.effects));
         }

@@ -37,7 +37,7 @@ pub enum GroupAction {
     },
     /// Renews a member's session, and replies with [`GroupReply::Member`].
     Heartbeat(MemberId),
-    /// Removes a member, and replies with [`GroupReply::Done`].
+    /// Removes a member, and replies with [`GroupReply::Done`]. A repeat finds no member.
     Leave(MemberId),
     /// Replies with [`GroupReply::Done`] if the generation is current and the member exists.
     Validate {

@@ -354,7 +354,7 @@ impl Nodes {
             ShardEffect::Tell { to, partition, message, .. } => {
                 self.in_flight.push_back((disk, to, (partition, message)));
             }
-            ShardEffect::Report(_) => {}
+            ShardEffect::Report(_) | ShardEffect::Task(_) => {}
             ShardEffect::Seek { .. }
             | ShardEffect::Scan { .. }
             | ShardEffect::Archive { .. }

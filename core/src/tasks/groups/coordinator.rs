@@ -1,0 +1,112 @@
+//! The group coordinator as a task: its start, and the dispatch of its events.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::group::Group;
+use super::protocol::{GroupAction, GroupReply, GroupRequest};
+use super::rows::{GroupRow, Row};
+use super::state::Groups;
+use crate::broker::command::TaskReply;
+use crate::broker::event::Freshness;
+use crate::error::Refused;
+use crate::ids::{ChangeIndex, SubscriptionId};
+use crate::state_machine::InvariantViolation;
+use crate::tasks::runtime::{CallId, Task, TaskContext, TaskEvent};
+use crate::time::Time;
+use crate::wire;
+
+/// The longest wait for the view that the previous coordinator had. After an unsafe recovery of the
+/// metadata, that version may be far ahead.
+const VIEW_WAIT: Duration = Duration::from_secs(10);
+
+/// The coordinator of the groups that map to one partition of `_sys.groups`.
+#[derive(Debug, Default)]
+pub struct Coordinator {
+    /// The loaded table, until the coordinator serves.
+    loaded: Option<LoadedGroups>,
+    serving: Option<Groups>,
+}
+
+/// Groups that wait for the node's view to catch up with their rows. An older view would lack their
+/// newest partitions, or a whole group.
+#[derive(Debug)]
+struct LoadedGroups {
+    by_id: BTreeMap<SubscriptionId, Group>,
+    view: ChangeIndex,
+    deadline: Time,
+}
+
+impl Task for Coordinator {
+    fn handle(&mut self, event: TaskEvent<'_>, ctx: &mut TaskContext<'_>) {
+        if matches!(event, TaskEvent::Loaded) {
+            self.loaded = Some(LoadedGroups::read(ctx));
+        }
+        let is_ready = |loaded: &mut LoadedGroups| {
+            loaded.view <= ctx.view.version || loaded.deadline <= ctx.now.since_start
+        };
+        if let Some(loaded) = self.loaded.take_if(is_ready) {
+            self.serving = Some(Groups::start(loaded.by_id, ctx));
+        }
+        let Some(groups) = &mut self.serving else {
+            if let TaskEvent::Called { call, .. } = event {
+                ctx.refuse(call, Refused::NotReady);
+            }
+            return;
+        };
+        match event {
+            TaskEvent::Loaded | TaskEvent::Consumed { .. } => {}
+            TaskEvent::ViewChanged => groups.on_view(ctx.view),
+            TaskEvent::Called { call, request } => on_call(groups, call, request, ctx),
+            TaskEvent::Responded { id, response } => {
+                groups.transfers.on_response(id, &response, &mut groups.by_id, ctx);
+            }
+            TaskEvent::Woke => groups.on_timer(ctx),
+        }
+    }
+
+    fn wakeup(&self) -> Option<Time> {
+        let deadline = self.loaded.as_ref().map(|loaded| loaded.deadline);
+        deadline.or_else(|| self.serving.as_ref()?.wakeup())
+    }
+
+    fn check(&self) -> Result<(), InvariantViolation> {
+        self.serving.as_ref().map_or(Ok(()), Groups::check)
+    }
+}
+
+impl LoadedGroups {
+    fn read(ctx: &TaskContext<'_>) -> Self {
+        let (mut by_id, mut view) = (BTreeMap::new(), ChangeIndex(0));
+        for row in ctx.scan(&[]).filter_map(|(key, value)| Row::decode(key, value)) {
+            match row {
+                Row::Group(id, row) => {
+                    view = view.max(row.view);
+                    by_id.insert(id.clone(), Group::new(id, row.created, row.generation));
+                }
+                Row::Member(id, member, row) => {
+                    if let Some(group) = by_id.get_mut(&id) {
+                        group.load_member(member, row);
+                    }
+                }
+            }
+        }
+        Self { by_id, view, deadline: ctx.now.since_start + VIEW_WAIT }
+    }
+}
+
+fn on_call(groups: &mut Groups, call: CallId, request: &[u8], ctx: &mut TaskContext<'_>) {
+    // Only nodes build these requests, so a malformed one comes from a newer version.
+    let request = wire::decode::<GroupRequest>(request).map_err(|_| Refused::NotReady);
+    let result = request.and_then(|request| Ok((groups.execute(&request, ctx)?, request)));
+    let (reply, request) = match result {
+        Ok(done) => done,
+        Err(error) => return ctx.refuse(call, error),
+    };
+    // A replaced coordinator must not approve a commit or declare a member gone (rule N5).
+    let is_report = matches!(request.action, GroupAction::Heartbeat(_) | GroupAction::Describe)
+        && !matches!(reply, GroupReply::Refused(_));
+    let freshness = if is_report { Freshness::Recent } else { Freshness::Current };
+    let reply = TaskReply(wire::encode(&reply).into());
+    ctx.reply_from(GroupRow::key(&request.group), call, reply, freshness);
+}

@@ -1,0 +1,194 @@
+//! Executes the requests of members and of the service layer (rules N1, N2, N5).
+
+use std::time::Duration;
+
+use super::group::{Group, MEMBERS_MAX};
+use super::protocol::{GroupAction, GroupDescription, GroupReply, GroupRequest, MemberDescription};
+use super::rows::MemberRow;
+use super::state::Groups;
+use crate::broker::command::Handoff;
+use crate::cluster::group::{SESSION_TIMEOUT_MAX, SESSION_TIMEOUT_MIN};
+use crate::cluster::metadata::View;
+use crate::error::{GroupError, Refused};
+use crate::ids::{ChangeIndex, Generation, MemberId, SubscriptionId};
+use crate::tasks::runtime::TaskContext;
+use crate::zoo::{Bug, planted};
+
+impl Groups {
+    /// Executes a request.
+    ///
+    /// # Errors
+    ///
+    /// A temporary condition. The errors of the group protocol are replies.
+    pub(super) fn execute(
+        &mut self,
+        request: &GroupRequest,
+        ctx: &mut TaskContext<'_>,
+    ) -> Result<GroupReply, Refused> {
+        let id = &request.group;
+        if request.created > ctx.view.version {
+            return Err(Refused::NotReady);
+        }
+        if let Err(error) = check_group(request, ctx.view) {
+            return Ok(GroupReply::Refused(error));
+        }
+        self.refresh(id, ctx);
+        match &request.action {
+            GroupAction::Join { member, instance, session_timeout } => {
+                if !self.has_member(id, *member) {
+                    let settings = (instance.clone(), *session_timeout);
+                    if let Some(error) = self.join((id, request.created), *member, settings, ctx)? {
+                        return Ok(GroupReply::Refused(error));
+                    }
+                }
+                Ok(self.heartbeat(id, *member, ctx))
+            }
+            GroupAction::Heartbeat(member) => Ok(self.heartbeat(id, *member, ctx)),
+            GroupAction::Leave(member) => self.leave(id, *member, ctx),
+            GroupAction::Validate { generation, member } => {
+                Ok(self.validate(id, *generation, *member, ctx))
+            }
+            GroupAction::Describe => Ok(GroupReply::Group(self.describe(id, ctx))),
+        }
+    }
+
+    fn has_member(&self, id: &SubscriptionId, member: MemberId) -> bool {
+        self.by_id.get(id).is_some_and(|group| group.members.contains_key(&member))
+    }
+
+    /// Adds a new member, or returns the reason why the group does not take it.
+    fn join(
+        &mut self,
+        (id, created): (&SubscriptionId, ChangeIndex),
+        member: MemberId,
+        (instance, timeout): (Option<SubscriptionId>, Option<Duration>),
+        ctx: &mut TaskContext<'_>,
+    ) -> Result<Option<GroupError>, Refused> {
+        // A delayed copy of a join must not bring a member back, or replace its successor.
+        if self.sessions.ended(&(id.clone(), member)).is_some() {
+            return Ok(Some(GroupError::NoMember(id.member(member))));
+        }
+        let group = self.by_id.get(id);
+        let replaces = group.zip(instance.as_ref()).and_then(|(all, one)| all.find_instance(one));
+        let is_full = group.is_some_and(|group| group.members.len() >= MEMBERS_MAX as usize);
+        if is_full && replaces.is_none() {
+            return Ok(Some(GroupError::TooManyMembers(MEMBERS_MAX)));
+        }
+        ctx.check_writable()?;
+        if ctx.is_table_full() {
+            return Err(Refused::Overloaded("the group coordinator has too many members"));
+        }
+        let timeout =
+            timeout.unwrap_or_else(|| ctx.view.group(id).unwrap_or_default().session_timeout);
+        let timeout = timeout.clamp(SESSION_TIMEOUT_MIN, SESSION_TIMEOUT_MAX);
+        let new_group = || Group::new(id.clone(), created, Generation(0));
+        let group = self.by_id.entry(id.clone()).or_insert_with(new_group);
+        group.add(member, instance, timeout, replaces);
+        if let Some(replaced) = replaces {
+            self.sessions.end((id.clone(), replaced), Handoff::Release);
+        }
+        self.sessions.begin((id.clone(), member), timeout, ctx.now.since_start);
+        self.rebalance(id, ctx);
+        Ok(None)
+    }
+
+    fn heartbeat(
+        &mut self,
+        id: &SubscriptionId,
+        member: MemberId,
+        ctx: &TaskContext<'_>,
+    ) -> GroupReply {
+        let found = self.by_id.get(id).and_then(|group| Some((group, group.members.get(&member)?)));
+        let Some((group, row)) = found else { return no_member(id, member) };
+        let now = ctx.now.since_start;
+        if self.sessions.renew(&(id.clone(), member), now) {
+            // A partition loses its owner if its topic leaves the group and returns between two
+            // views that the coordinator sees.
+            for &partition in &row.partitions {
+                self.transfers.verify((id.clone(), partition), true, now);
+            }
+        }
+        GroupReply::Member(group.generation, describe_member(member, row, Duration::ZERO, ctx.view))
+    }
+
+    fn leave(
+        &mut self,
+        id: &SubscriptionId,
+        member: MemberId,
+        ctx: &mut TaskContext<'_>,
+    ) -> Result<GroupReply, Refused> {
+        let group = self.by_id.get_mut(id).filter(|group| group.members.contains_key(&member));
+        let Some(group) = group else { return Ok(no_member(id, member)) };
+        ctx.check_writable()?;
+        group.remove(member);
+        self.sessions.end((id.clone(), member), Handoff::Release);
+        self.rebalance(id, ctx);
+        Ok(GroupReply::Done)
+    }
+
+    fn validate(
+        &mut self,
+        id: &SubscriptionId,
+        generation: Option<Generation>,
+        member: Option<MemberId>,
+        ctx: &TaskContext<'_>,
+    ) -> GroupReply {
+        let current = self.by_id.get(id).map_or(Generation(0), |group| group.generation);
+        let is_accepted = |given: Generation| {
+            given == current || given < current && planted(Bug::StaleGenerationCommits)
+        };
+        if let Some(given) = generation.filter(|&given| !is_accepted(given)) {
+            return GroupReply::Refused(GroupError::StaleGeneration { given, current });
+        }
+        match member.map(|member| self.heartbeat(id, member, ctx)) {
+            Some(refusal @ GroupReply::Refused(_)) => refusal,
+            Some(_) | None => GroupReply::Done,
+        }
+    }
+
+    fn describe(&self, id: &SubscriptionId, ctx: &TaskContext<'_>) -> GroupDescription {
+        let Some(group) = self.by_id.get(id) else { return GroupDescription::default() };
+        let members = group.by_seniority().into_iter().map(|(member, row)| {
+            let idle = self.sessions.idle(&(id.clone(), member), ctx.now.since_start);
+            describe_member(member, row, idle, ctx.view)
+        });
+        GroupDescription {
+            generation: group.generation,
+            members: members.collect(),
+            is_rebalancing: self.transfers.is_rebalancing(id),
+        }
+    }
+}
+
+/// Checks that the view has the group that a request names.
+fn check_group(request: &GroupRequest, view: &View) -> Result<(), GroupError> {
+    let id = &request.group;
+    if view.subscriptions.get(id).is_some_and(|found| found.created == request.created) {
+        return if view.is_group(id) { Ok(()) } else { Err(GroupError::NotAGroup(id.clone())) };
+    }
+    Err(match request.action {
+        GroupAction::Heartbeat(member) | GroupAction::Leave(member) => {
+            GroupError::NoMember(id.member(member))
+        }
+        GroupAction::Join { .. } | GroupAction::Validate { .. } | GroupAction::Describe => {
+            GroupError::NoGroup(id.clone())
+        }
+    })
+}
+
+fn no_member(id: &SubscriptionId, member: MemberId) -> GroupReply {
+    GroupReply::Refused(GroupError::NoMember(id.member(member)))
+}
+
+fn describe_member(
+    id: MemberId,
+    row: &MemberRow,
+    idle: Duration,
+    view: &View,
+) -> MemberDescription {
+    let assigned = row.partitions.iter().filter_map(|partition| view.partitions.get(partition));
+    let mut partitions: Vec<_> = assigned.map(|one| (one.topic.clone(), one.number)).collect();
+    partitions.sort_unstable();
+    let (instance, session_timeout) = (row.instance.clone(), row.session_timeout);
+    MemberDescription { id, instance, session_timeout, idle, partitions }
+}

@@ -1,0 +1,139 @@
+//! The groups of one coordinator, kept in step with the metadata and with the members' sessions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::changes::Affected;
+use super::group::{GROUP_PARTITIONS_MAX, Group, MEMBERS_MAX};
+use super::sessions::Sessions;
+use super::transfers::Transfers;
+use crate::broker::command::Handoff;
+use crate::cluster::metadata::View;
+use crate::ids::{PartitionId, SubscriptionId};
+use crate::state_machine::InvariantViolation;
+use crate::tasks::runtime::TaskContext;
+use crate::time::Time;
+
+/// The state of a coordinator that serves.
+#[derive(Debug, Default)]
+pub(super) struct Groups {
+    pub(super) by_id: BTreeMap<SubscriptionId, Group>,
+    pub(super) sessions: Sessions,
+    pub(super) transfers: Transfers,
+    /// The view that `outdated` is based on.
+    view: Arc<View>,
+    /// The groups whose assignment may not match the view.
+    outdated: BTreeSet<SubscriptionId>,
+    /// The outdated groups whose partitions must all confirm their owners again.
+    unconfirmed: BTreeSet<SubscriptionId>,
+    /// The groups that have unassigned partitions because the table is full.
+    starved: BTreeSet<SubscriptionId>,
+}
+
+impl Groups {
+    /// Gives every member a fresh session, and schedules every group for a check.
+    pub(super) fn start(by_id: BTreeMap<SubscriptionId, Group>, ctx: &TaskContext<'_>) -> Self {
+        let mut sessions = Sessions::default();
+        for (id, group) in &by_id {
+            for (&member, row) in &group.members {
+                sessions.begin((id.clone(), member), row.session_timeout, ctx.now.since_start);
+            }
+        }
+        let outdated: BTreeSet<SubscriptionId> = by_id.keys().cloned().collect();
+        let (view, unconfirmed) = (ctx.view.clone(), outdated.clone());
+        Self { by_id, sessions, view, outdated, unconfirmed, ..Self::default() }
+    }
+
+    pub(super) fn on_view(&mut self, view: &Arc<View>) {
+        let old = std::mem::replace(&mut self.view, view.clone());
+        if self.by_id.is_empty() {
+            return;
+        }
+        let Affected { changed, mut unconfirmed } = Affected::between(&old, view);
+        unconfirmed.retain(|id| self.by_id.contains_key(id));
+        self.outdated.extend(changed.into_iter().filter(|id| self.by_id.contains_key(id)));
+        self.outdated.extend(unconfirmed.iter().cloned());
+        self.unconfirmed.extend(unconfirmed);
+    }
+
+    /// Rebalances at most one group, so that the step stays within its limits.
+    pub(super) fn on_timer(&mut self, ctx: &mut TaskContext<'_>) {
+        if let Some((id, members)) = self.sessions.expire_group(ctx.now.since_start) {
+            let group = self.by_id.get_mut(&id).expect("every session has a group");
+            for member in members {
+                group.remove(member);
+            }
+            self.rebalance(&id, ctx);
+        } else if let Some(id) = self.outdated.first().cloned() {
+            self.rebalance(&id, ctx);
+        }
+        self.transfers.send_due(&self.by_id, &self.sessions, ctx);
+    }
+
+    /// Brings a group up to date with the view, if it is not.
+    pub(super) fn refresh(&mut self, id: &SubscriptionId, ctx: &mut TaskContext<'_>) {
+        if self.outdated.contains(id) {
+            self.rebalance(id, ctx);
+        }
+    }
+
+    /// Stores the changes of a group's members and partitions as a new generation, and schedules
+    /// the transfers. Removes a group that was deleted or re-created.
+    pub(super) fn rebalance(&mut self, id: &SubscriptionId, ctx: &mut TaskContext<'_>) {
+        self.outdated.remove(id);
+        self.starved.remove(id);
+        let is_unconfirmed = self.unconfirmed.remove(id);
+        let Some(group) = self.by_id.get_mut(id) else { return };
+        if let Some(mut partitions) = partitions_of(group, ctx.view) {
+            if ctx.is_table_full() && !group.members.is_empty() {
+                partitions.retain(|partition| group.owners.contains_key(partition));
+                self.starved.insert(id.clone());
+            }
+            for &partition in partitions.iter().filter(|_| is_unconfirmed) {
+                self.transfers.verify((id.clone(), partition), false, ctx.now.since_start);
+            }
+            for (partition, previous) in group.rebalance(&partitions, ctx) {
+                self.transfers.on_moved((id.clone(), partition), previous);
+            }
+            self.transfers.on_rebalanced(group, &partitions);
+        } else if let Some(group) = self.by_id.remove(id) {
+            for &member in group.members.keys() {
+                self.sessions.end((id.clone(), member), Handoff::Release);
+            }
+            self.transfers.on_rebalanced(&group, &BTreeSet::new());
+            group.delete(ctx);
+        }
+        if !ctx.is_table_full() {
+            self.outdated.extend(std::mem::take(&mut self.starved));
+        }
+    }
+
+    pub(super) fn wakeup(&self) -> Option<Time> {
+        let outdated = self.outdated.first().map(|_| Time(0));
+        [outdated, self.sessions.wakeup(), self.transfers.wakeup()].into_iter().flatten().min()
+    }
+
+    pub(super) fn check(&self) -> Result<(), InvariantViolation> {
+        let shared = |detail| InvariantViolation { invariant: "OneAssigneePerPartition", detail };
+        self.by_id.values().try_for_each(Group::check_assignment).map_err(shared)?;
+        let unbounded = |detail| InvariantViolation { invariant: "BoundsHold", detail };
+        let sizes = || self.by_id.values().map(|group| group.members.len());
+        if let Some(size) = sizes().find(|&size| size > MEMBERS_MAX as usize) {
+            return Err(unbounded(format!("a group has {size} members")));
+        }
+        self.sessions.check(sizes().sum()).and_then(|()| self.transfers.check()).map_err(unbounded)
+    }
+}
+
+/// The partitions that a group consumes; `None` if it was deleted or re-created.
+fn partitions_of(group: &Group, view: &View) -> Option<BTreeSet<PartitionId>> {
+    let subscription = view.subscriptions.get(&group.id)?;
+    if subscription.created != group.created || !view.is_group(&group.id) {
+        return None;
+    }
+    let mut partitions: BTreeSet<_> = view.partitions_of(subscription).map(|one| one.id).collect();
+    while partitions.len() > GROUP_PARTITIONS_MAX {
+        partitions.pop_last();
+    }
+    Some(partitions)
+}

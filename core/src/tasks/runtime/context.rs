@@ -1,0 +1,186 @@
+//! The operations that a task can perform during a step.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::calls::{CallId, Calls};
+use super::inputs::Inputs;
+use super::journal::{BatchNumber, Journal, LimitExceeded};
+use super::outbox::Outbox;
+use super::port::{Outgoing, Purpose, TopicPartition};
+use super::table::Section;
+use crate::broker::command::TaskReply;
+use crate::broker::event::Freshness;
+use crate::broker::log::ExtendedMessage;
+use crate::broker::request::Request;
+use crate::cluster::metadata::View;
+use crate::error::Refused;
+use crate::ids::{PartitionId, RequestId};
+use crate::state_machine::DiskSpace;
+use crate::time::Now;
+
+/// The maximum number of a task's own requests that have no response yet.
+pub const REQUESTS_MAX: usize = 1_024;
+
+/// The runtime's state of a loaded task.
+#[derive(Debug)]
+pub(super) struct TaskState {
+    pub(super) partition: PartitionId,
+    pub(super) journal: Journal,
+    pub(super) calls: Calls,
+    pub(super) inputs: Inputs,
+    pub(super) outbox: Outbox,
+    pub(super) requests: TaskRequests,
+    /// The state of the disk at the latest call.
+    pub(super) disk: DiskSpace,
+}
+
+/// The task's own requests.
+#[derive(Debug, Default)]
+pub(super) struct TaskRequests {
+    last_id: RequestId,
+    /// The number of requests without a response, including the held ones.
+    pub(super) pending: usize,
+    /// The requests that wait for the commit of a batch, in order.
+    held: VecDeque<(BatchNumber, RequestId, Request)>,
+}
+
+/// A task's access to its table, its callers and the cluster, for one step.
+#[derive(Debug)]
+pub struct TaskContext<'a> {
+    /// The time of the step.
+    pub now: Now,
+    /// The node's metadata view.
+    pub view: &'a Arc<View>,
+    pub(super) state: &'a mut TaskState,
+}
+
+impl TaskContext<'_> {
+    /// Returns the value of a row.
+    #[must_use]
+    pub fn get(&self, key: &[u8]) -> Option<&Bytes> {
+        self.state.journal.staged.get(&Section::Task.key(key))
+    }
+
+    /// Returns the rows whose keys start with `prefix`, sorted by key.
+    pub fn scan(&self, prefix: &[u8]) -> impl Iterator<Item = (&[u8], &Bytes)> {
+        let rows = self.state.journal.staged.scan(Section::Task.key(prefix));
+        rows.map(|(key, value)| (&key[1..], value))
+    }
+
+    /// Writes a row.
+    ///
+    /// # Errors
+    ///
+    /// [`LimitExceeded`] if the row, the step or the table would be too large.
+    pub fn put(&mut self, key: &[u8], value: impl Into<Bytes>) -> Result<(), LimitExceeded> {
+        let (key, value) = (Section::Task.key(key), value.into());
+        self.state.journal.check_put(&key, &value)?;
+        self.state.journal.write(key, Some(value));
+        Ok(())
+    }
+
+    /// Deletes a row, if it exists.
+    ///
+    /// # Errors
+    ///
+    /// [`LimitExceeded`] if the key or the step would be too large.
+    pub fn delete(&mut self, key: &[u8]) -> Result<(), LimitExceeded> {
+        let key = Section::Task.key(key);
+        self.state.journal.check_write(&key, &[])?;
+        self.state.journal.write(key, None);
+        Ok(())
+    }
+
+    /// Whether the table is close to its limit. The task must then stop growing it, and gets no
+    /// input messages. Otherwise no write of this step exceeds the table's limit.
+    #[must_use]
+    pub fn is_table_full(&self) -> bool {
+        self.state.journal.is_table_full()
+    }
+
+    /// Checks that a write would commit soon. A task calls this before it writes for a call.
+    ///
+    /// # Errors
+    ///
+    /// The error with which to refuse the call: the disk is full, the partition is below its
+    /// minimum ISR, or too many writes are waiting.
+    pub fn check_writable(&self) -> Result<(), Refused> {
+        if self.state.disk == DiskSpace::Full {
+            Err(Refused::DiskFull)
+        } else if self.view.partitions.get(&self.state.partition).is_some_and(|own| own.frozen) {
+            Err(Refused::Frozen)
+        } else if self.state.journal.is_backlogged() {
+            Err(Refused::Overloaded("too many writes of a task are waiting; retry later"))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Replies to a call once all writes so far are committed, and the node is confirmed to lead.
+    pub fn reply(&mut self, call: CallId, reply: TaskReply) {
+        let batch = self.state.journal.last_batch();
+        self.state.calls.hold(call, (reply, Freshness::Current), batch, self.now.since_start);
+    }
+
+    /// Replies to a call once the row `key` is committed, without waiting for later writes. The
+    /// reply must reveal nothing that was written after that row.
+    pub fn reply_from(&mut self, key: &[u8], call: CallId, reply: TaskReply, freshness: Freshness) {
+        let batch = self.state.journal.batch_of(&Section::Task.key(key));
+        self.state.calls.hold(call, (reply, freshness), batch, self.now.since_start);
+    }
+
+    /// Rejects a call at once. The task must not have written anything for it.
+    pub fn refuse(&mut self, call: CallId, error: Refused) {
+        self.state.calls.refuse(call, error);
+    }
+
+    /// Sends a request to the shards once all writes so far are committed. A deposed task can
+    /// still send requests, so their receivers must fence them. Returns `None` if
+    /// [`REQUESTS_MAX`] requests have no response yet.
+    pub fn request(&mut self, request: Request) -> Option<RequestId> {
+        let requests = &mut self.state.requests;
+        if requests.pending >= REQUESTS_MAX {
+            return None;
+        }
+        requests.pending += 1;
+        requests.last_id = requests.last_id.next();
+        requests.held.push_back((self.state.journal.last_batch(), requests.last_id, request));
+        Some(requests.last_id)
+    }
+
+    /// Starts to consume a partition, from its stored position or else from its first message.
+    ///
+    /// # Errors
+    ///
+    /// [`LimitExceeded::Inputs`] if the task has too many inputs.
+    pub fn consume(&mut self, input: TopicPartition) -> Result<(), LimitExceeded> {
+        self.state.inputs.add(input, &self.state.journal)
+    }
+
+    /// Puts a message in the outbox. If the step commits, the partition stores the message exactly
+    /// once, after the task's earlier messages to it. A message that the partition rejects, for
+    /// example because its topic is missing, stays in the table and is retried.
+    ///
+    /// # Errors
+    ///
+    /// [`LimitExceeded`] if the message, the step or the table would be too large.
+    pub fn emit(
+        &mut self,
+        to: &TopicPartition,
+        message: &ExtendedMessage,
+    ) -> Result<(), LimitExceeded> {
+        self.state.outbox.push(to, message, &mut self.state.journal)
+    }
+}
+
+impl TaskRequests {
+    /// Sends the requests whose batches are committed.
+    pub(super) fn poll(&mut self, committed: BatchNumber, outgoing: &mut Outgoing) {
+        while let Some((_, id, request)) = self.held.pop_front_if(|held| held.0 <= committed) {
+            outgoing.push((Purpose::Task(id), request));
+        }
+    }
+}

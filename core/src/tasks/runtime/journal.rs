@@ -1,0 +1,245 @@
+//! Stages a task's writes, and commits them in batches, one at a time (rules J3, J4).
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+
+use super::port::{Outgoing, Purpose, Retry, TopicPartition};
+use super::table::{Table, row_bytes};
+use crate::broker::command::CommandResponse;
+use crate::broker::log::{ExtendedMessage, WriterSequence};
+use crate::broker::request::{Request, Response};
+use crate::ids::{Epoch, Offset};
+use crate::time::Time;
+use crate::zoo::{Bug, planted};
+
+/// The maximum size of a task's table in bytes. A failover takes as long as loading it.
+pub const TABLE_BYTES_MAX: usize = 64 << 20;
+/// The maximum size of a row's key in bytes.
+pub const KEY_BYTES_MAX: usize = 1_000;
+/// The maximum size of a row's value, or of an encoded outbox message, in bytes.
+pub const ROW_BYTES_MAX: usize = 2 << 20;
+/// The maximum bytes that one step writes.
+pub const STEP_BYTES_MAX: usize = 4 << 20;
+/// The maximum number of writes in one step.
+pub const STEP_ROWS_MAX: usize = 5_000;
+
+/// The size from which a batch takes no further steps. With one more step, it fits an append.
+const BATCH_BYTES: usize = 1 << 20;
+/// The number of rows from which a batch takes no further steps.
+const BATCH_ROWS: usize = 2_000;
+/// The number of waiting batches from which the task gets no timers and no input messages.
+const BACKLOG_BATCHES: usize = 8;
+/// The writer of a task's own log. Its epoch is the leader epoch.
+const WRITER: &str = "_task";
+
+/// The limit that a write would exceed. The write has no effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LimitExceeded {
+    /// The key or the value is too large.
+    #[error("a row may have a key of {KEY_BYTES_MAX} bytes and a value of {ROW_BYTES_MAX}")]
+    Row,
+    /// The step has written too much.
+    #[error("a step may write {STEP_ROWS_MAX} rows and {STEP_BYTES_MAX} bytes")]
+    Step,
+    /// The table is too large.
+    #[error("a task's table may have {TABLE_BYTES_MAX} bytes")]
+    Table,
+    /// The task has too many inputs.
+    #[error("the task has the maximum number of inputs")]
+    Inputs,
+}
+
+/// The number of a batch within a leader epoch, from 1. The loaded table is batch 0.
+pub(super) type BatchNumber = u64;
+
+/// The newest write of each key, where `None` deletes the row.
+#[derive(Debug, Default)]
+struct Batch {
+    writes: BTreeMap<Bytes, Option<Bytes>>,
+    /// An upper bound: overwritten values are not subtracted.
+    bytes: usize,
+}
+
+/// A task's table, and the writes that are on their way to its log.
+#[derive(Debug)]
+pub(super) struct Journal {
+    log: TopicPartition,
+    epoch: Epoch,
+    /// The fold of the log below `end`.
+    pub(super) committed: Table,
+    pub(super) end: Offset,
+    pub(super) committed_batch: BatchNumber,
+    /// The table after all uncommitted batches.
+    pub(super) staged: Table,
+    /// Batches that no longer change, so that a retry repeats the first one exactly.
+    sealed: VecDeque<Batch>,
+    open: Batch,
+    /// The writer's sequence number for the first sealed batch.
+    sequence: u64,
+    retry: Retry,
+    step_rows: usize,
+    step_bytes: usize,
+}
+
+impl Journal {
+    pub(super) fn new(log: TopicPartition, epoch: Epoch, table: Table, end: Offset) -> Self {
+        Self {
+            log,
+            epoch,
+            committed: table.clone(),
+            end,
+            committed_batch: 0,
+            staged: table,
+            sealed: VecDeque::new(),
+            open: Batch::default(),
+            sequence: 0,
+            retry: Retry::default(),
+            step_rows: 0,
+            step_bytes: 0,
+        }
+    }
+
+    /// Checks that the current step may make a write.
+    pub(super) fn check_write(&self, key: &[u8], value: &[u8]) -> Result<(), LimitExceeded> {
+        let bytes = row_bytes(key, value);
+        if key.len() > KEY_BYTES_MAX + 1 || value.len() > ROW_BYTES_MAX {
+            Err(LimitExceeded::Row)
+        } else if self.step_rows >= STEP_ROWS_MAX || self.step_bytes + bytes > STEP_BYTES_MAX {
+            Err(LimitExceeded::Step)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Checks that the current step may write a row, and that the table has space for it.
+    pub(super) fn check_put(&self, key: &Bytes, value: &[u8]) -> Result<(), LimitExceeded> {
+        self.check_write(key, value)?;
+        let old = self.staged.get(key).map_or(0, |old| row_bytes(key, old));
+        let growth = row_bytes(key, value).saturating_sub(old);
+        let fits = growth == 0 || self.staged.bytes() + growth <= TABLE_BYTES_MAX;
+        if fits { Ok(()) } else { Err(LimitExceeded::Table) }
+    }
+
+    /// Stages a write. A write that changes nothing is dropped.
+    pub(super) fn write(&mut self, key: Bytes, value: Option<Bytes>) {
+        if self.staged.get(&key) == value.as_ref() {
+            return;
+        }
+        let bytes = row_bytes(&key, value.as_deref().unwrap_or_default());
+        self.step_rows += 1;
+        self.step_bytes += bytes;
+        self.open.bytes += bytes;
+        self.staged.set(key.clone(), value.clone());
+        self.open.writes.insert(key, value);
+    }
+
+    /// Ends a step. Returns whether it wrote anything.
+    pub(super) fn end_step(&mut self) -> bool {
+        if self.open.bytes >= BATCH_BYTES || self.open.writes.len() >= BATCH_ROWS {
+            self.seal();
+        }
+        self.step_bytes = 0;
+        std::mem::take(&mut self.step_rows) > 0
+    }
+
+    /// The batch that takes the writes of the current step.
+    pub(super) fn open_batch(&self) -> BatchNumber {
+        self.committed_batch + self.sealed.len() as u64 + 1
+    }
+
+    /// The batch that holds the newest write.
+    pub(super) fn last_batch(&self) -> BatchNumber {
+        self.open_batch() - u64::from(self.open.writes.is_empty())
+    }
+
+    /// A batch after whose commit the row `key` has its staged value.
+    pub(super) fn batch_of(&self, key: &Bytes) -> BatchNumber {
+        if self.open.writes.contains_key(key) {
+            return self.open_batch();
+        }
+        let newest = self.sealed.iter().rposition(|batch| batch.writes.contains_key(key));
+        self.committed_batch + newest.map_or(0, |index| index as u64 + 1)
+    }
+
+    pub(super) fn is_backlogged(&self) -> bool {
+        self.sealed.len() >= BACKLOG_BATCHES
+    }
+
+    /// Whether the table is within two steps of its limit.
+    pub(super) fn is_table_full(&self) -> bool {
+        self.staged.bytes() + 2 * STEP_BYTES_MAX > TABLE_BYTES_MAX
+    }
+
+    /// Appends the oldest uncommitted batch, if that is due.
+    pub(super) fn poll(&mut self, now: Time, outgoing: &mut Outgoing) {
+        if self.last_batch() > self.committed_batch && self.retry.try_begin(now) {
+            outgoing.extend(self.append_request().map(|request| (Purpose::Commit, request)));
+        }
+    }
+
+    /// Builds the append of the oldest uncommitted batch.
+    pub(super) fn append_request(&mut self) -> Option<Request> {
+        if self.sealed.is_empty() {
+            self.seal();
+        }
+        let message = |(key, value): (&Bytes, &Option<Bytes>)| ExtendedMessage {
+            key: Some(key.clone()),
+            payload: value.clone(),
+            ..ExtendedMessage::default()
+        };
+        let messages = self.sealed.front()?.writes.iter().map(message).collect();
+        let (id, leader_epoch) = match planted(Bug::DeposedTaskCommits) {
+            true => (format!("{WRITER}.{}", self.epoch).parse(), None),
+            false => (WRITER.parse(), Some(self.epoch)),
+        };
+        let id = id.expect("a valid writer id");
+        let writer = WriterSequence { id, epoch: self.epoch.0, sequence: self.sequence };
+        Some(self.log.append(messages, writer, leader_epoch))
+    }
+
+    /// Handles the response to an append. Every failure leads to a retry, because the task has
+    /// already built on the batch. If the task is deposed, its shard stops it.
+    pub(super) fn on_response(&mut self, response: &Response, now: Time) {
+        if let Response::Command(response) = response
+            && let CommandResponse::Appended(appended) = **response
+            && let Some(batch) = self.sealed.pop_front()
+        {
+            let count = batch.writes.len() as u64;
+            batch.writes.into_iter().for_each(|(key, value)| self.committed.set(key, value));
+            self.end = Offset(appended.first.0 + count);
+            self.sequence += count;
+            self.committed_batch += 1;
+            self.retry.on_success();
+        } else {
+            self.retry.on_failure(now);
+        }
+    }
+
+    pub(super) fn wakeup(&self) -> Option<Time> {
+        self.retry.wakeup().filter(|_| self.last_batch() > self.committed_batch)
+    }
+
+    pub(super) fn check(&self) -> Result<(), String> {
+        // The runtime's own rows are small, and are written without a check.
+        let bytes = self.staged.bytes();
+        if bytes > TABLE_BYTES_MAX + BATCH_BYTES {
+            return Err(format!("a table of {bytes} bytes, the limit is {TABLE_BYTES_MAX}"));
+        }
+        let is_idle = self.last_batch() == self.committed_batch;
+        if is_idle && self.staged.checksum() != self.committed.checksum() {
+            return Err("the staged table differs although every batch is committed".to_owned());
+        }
+        Ok(())
+    }
+
+    fn seal(&mut self) {
+        if self.open.writes.is_empty() {
+            return;
+        }
+        let (key, value) = self.staged.seal(self.epoch);
+        self.staged.set(key.clone(), Some(value.clone()));
+        self.open.writes.insert(key, Some(value));
+        self.sealed.push_back(std::mem::take(&mut self.open));
+    }
+}

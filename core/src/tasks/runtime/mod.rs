@@ -1,0 +1,25 @@
+//! The task runtime. It is a client of the node's shards: it fetches a task's table, and changes it
+//! by atomic appends.
+
+mod calls;
+mod context;
+mod host;
+mod inputs;
+mod journal;
+mod load;
+mod outbox;
+mod port;
+mod runner;
+mod table;
+mod task;
+
+pub use calls::CallId;
+pub use context::{REQUESTS_MAX, TaskContext};
+pub use host::{TaskEffect, TaskFactory, TaskHost, TaskInput, TaskStatus};
+pub use inputs::INPUTS_MAX;
+pub use journal::{
+    KEY_BYTES_MAX, LimitExceeded, ROW_BYTES_MAX, STEP_BYTES_MAX, STEP_ROWS_MAX, TABLE_BYTES_MAX,
+};
+pub use port::TopicPartition;
+pub use table::{Table, batch_epoch};
+pub use task::{Task, TaskEvent};

@@ -1,0 +1,175 @@
+//! The outbox: messages that commit with a task's state, and are then appended to other partitions
+//! exactly once (rule J7).
+//!
+//! A message's key holds its destination, its *chunk* and its sequence number. A chunk is the unit
+//! of an append, and is named by its first sequence number. Chunks are fixed when they are written,
+//! so every leader sends the same appends.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::journal::{BatchNumber, Journal, LimitExceeded};
+use super::port::{Outgoing, Purpose, Retry, TopicPartition};
+use super::table::Section;
+use crate::broker::log::{ExtendedMessage, WriterSequence};
+use crate::broker::request::Response;
+use crate::error::{AppendError, Refused};
+use crate::ids::ProducerId;
+use crate::time::Time;
+use crate::wire;
+
+/// The maximum number of messages in a chunk.
+const CHUNK_MESSAGES_MAX: u64 = 1_024;
+
+/// The destinations that have messages in the outbox.
+#[derive(Debug)]
+pub(super) struct Outbox {
+    /// The writer id for new destinations. It is unique to the task's log.
+    writer: ProducerId,
+    destinations: BTreeMap<TopicPartition, Destination>,
+}
+
+#[derive(Debug, Default)]
+struct Destination {
+    /// The newest chunk, and the batch that holds it.
+    newest: Option<(u64, BatchNumber)>,
+    /// The batch that must commit before the next append.
+    awaited: BatchNumber,
+    retry: Retry,
+}
+
+/// The stored state of the writer for one destination.
+#[derive(Debug, Serialize, Deserialize)]
+struct WriterRow {
+    id: ProducerId,
+    epoch: u64,
+    /// The message that has sequence number 0 in this epoch.
+    base: u64,
+    /// The number of messages so far.
+    count: u64,
+}
+
+impl Outbox {
+    pub(super) fn load(writer: ProducerId, journal: &Journal) -> Self {
+        let rows = journal.staged.scan(Section::Destination.key(&[]));
+        let names = rows.filter_map(|(key, _)| TopicPartition::decode(&key[1..]));
+        Self { writer, destinations: names.map(|name| (name, Destination::default())).collect() }
+    }
+
+    /// Stages a message for a destination.
+    pub(super) fn push(
+        &mut self,
+        to: &TopicPartition,
+        message: &ExtendedMessage,
+        journal: &mut Journal,
+    ) -> Result<(), LimitExceeded> {
+        let new_writer = || WriterRow { id: self.writer.clone(), epoch: 0, base: 0, count: 0 };
+        let mut writer = WriterRow::read(to, journal).unwrap_or_else(new_writer);
+        let batch = journal.open_batch();
+        let newest = self.destinations.get(to).and_then(|destination| destination.newest);
+        let open = newest.filter(|&(chunk, chunk_batch)| {
+            chunk_batch == batch && writer.count - chunk < CHUNK_MESSAGES_MAX
+        });
+        let chunk = open.map_or(writer.count, |(chunk, _)| chunk);
+        let (key, value) = (message_key(to, &[chunk, writer.count]), wire::encode(message));
+        journal.check_put(&key, &value)?;
+        journal.write(key, Some(value.into()));
+        writer.count += 1;
+        writer.write(to, journal);
+        self.destinations.entry(to.clone()).or_default().newest = Some((chunk, batch));
+        Ok(())
+    }
+
+    /// Appends each destination's oldest chunk, if it is committed and an attempt is due.
+    pub(super) fn poll(&mut self, journal: &Journal, now: Time, outgoing: &mut Outgoing) {
+        self.destinations.retain(|to, destination| {
+            if destination.wakeup(journal).is_none_or(|at| at > now) {
+                return true;
+            }
+            let Some((chunk, writer)) = oldest_chunk(to, journal).zip(WriterRow::read(to, journal))
+            else {
+                return false;
+            };
+            destination.awaited = journal.batch_of(&message_key(to, &[chunk, chunk]));
+            if destination.awaited <= journal.committed_batch && destination.retry.try_begin(now) {
+                let rows = journal.staged.scan(message_key(to, &[chunk]));
+                let messages = rows.filter_map(|(_, row)| wire::decode(row).ok()).collect();
+                let sequence = chunk.saturating_sub(writer.base);
+                let writer = WriterSequence { id: writer.id, epoch: writer.epoch, sequence };
+                outgoing.push((Purpose::Forward(to.clone()), to.append(messages, writer, None)));
+            }
+            true
+        });
+    }
+
+    /// Handles the response to the append of a destination's oldest chunk.
+    pub(super) fn on_response(
+        &mut self,
+        to: &TopicPartition,
+        response: &Response,
+        journal: &mut Journal,
+        now: Time,
+    ) {
+        let Some((destination, chunk)) =
+            self.destinations.get_mut(to).zip(oldest_chunk(to, journal))
+        else {
+            return;
+        };
+        let error = if let Response::Refused(Refused::Append(error)) = response {
+            Some(error)
+        } else {
+            None
+        };
+        let is_passed = matches!(error, Some(AppendError::SequencePassed { .. }));
+        if is_passed || matches!(response, Response::Command(_)) {
+            let rows = journal.staged.scan(message_key(to, &[chunk]));
+            let keys: Vec<Bytes> = rows.map(|(key, _)| key.clone()).collect();
+            keys.into_iter().for_each(|key| journal.write(key, None));
+            return destination.retry.on_success();
+        }
+        if matches!(error, Some(AppendError::UnknownWriter | AppendError::OutOfSequence { .. }))
+            && let Some(writer) = WriterRow::read(to, journal)
+        {
+            // The destination was re-created, or lost its newest messages. Start a new epoch there.
+            WriterRow { epoch: writer.epoch + 1, base: chunk, ..writer }.write(to, journal);
+            destination.awaited = journal.last_batch();
+        }
+        destination.retry.on_failure(now);
+    }
+
+    /// The time of the next append.
+    pub(super) fn wakeup(&self, journal: &Journal) -> Option<Time> {
+        self.destinations.values().filter_map(|destination| destination.wakeup(journal)).min()
+    }
+}
+
+impl Destination {
+    fn wakeup(&self, journal: &Journal) -> Option<Time> {
+        self.retry.wakeup().filter(|_| self.awaited <= journal.committed_batch)
+    }
+}
+
+impl WriterRow {
+    fn read(to: &TopicPartition, journal: &Journal) -> Option<Self> {
+        wire::decode(journal.staged.get(&Section::Destination.key(&to.encode()))?).ok()
+    }
+
+    fn write(&self, to: &TopicPartition, journal: &mut Journal) {
+        journal.write(Section::Destination.key(&to.encode()), Some(wire::encode(self).into()));
+    }
+}
+
+/// The key of a message, given its chunk and sequence number, or a prefix of such keys.
+fn message_key(to: &TopicPartition, numbers: &[u64]) -> Bytes {
+    let mut name = to.encode();
+    name.extend(numbers.iter().flat_map(|number| number.to_be_bytes()));
+    Section::Outbox.key(&name)
+}
+
+fn oldest_chunk(to: &TopicPartition, journal: &Journal) -> Option<u64> {
+    let prefix = message_key(to, &[]);
+    let (key, _) = journal.staged.scan(prefix.clone()).next()?;
+    key[prefix.len()..].first_chunk().copied().map(u64::from_be_bytes)
+}

@@ -1,0 +1,205 @@
+//! Runs one task for one leader epoch.
+
+use std::sync::Arc;
+
+use super::calls::{CallId, Calls};
+use super::context::{TaskContext, TaskRequests, TaskState};
+use super::inputs::Inputs;
+use super::journal::Journal;
+use super::load::Loader;
+use super::outbox::Outbox;
+use super::port::{Outgoing, Purpose, TopicPartition};
+use super::table::Table;
+use super::task::{Task, TaskEvent};
+use crate::broker::event::TaskOutcome;
+use crate::broker::request::Response;
+use crate::cluster::metadata::{Partition, View};
+use crate::error::Refused;
+use crate::ids::{Epoch, Offset, PartitionId};
+use crate::state_machine::{DiskSpace, InvariantViolation};
+use crate::time::{Now, Time};
+use crate::zoo::{Bug, planted};
+
+/// The maximum rounds of timer and input steps before other tasks and calls get their turn.
+const ROUNDS_MAX: usize = 256;
+
+/// A task, and the runtime's state for it.
+#[derive(Debug)]
+pub(super) struct Runner {
+    partition: PartitionId,
+    log: TopicPartition,
+    pub(super) epoch: Epoch,
+    task: Box<dyn Task>,
+    loader: Loader,
+    /// `None` until the table is loaded.
+    state: Option<TaskState>,
+}
+
+/// The time and view of the host's current input, and the sink for a runner's output.
+pub(super) struct RunContext<'a> {
+    pub(super) now: Now,
+    pub(super) view: &'a Arc<View>,
+    pub(super) requests: Outgoing,
+    pub(super) answers: Vec<(CallId, TaskOutcome)>,
+}
+
+impl Runner {
+    pub(super) fn new(partition: &Partition, epoch: Epoch, task: Box<dyn Task>) -> Self {
+        let log = TopicPartition { topic: partition.topic.clone(), number: partition.number };
+        Self { partition: partition.id, log, epoch, task, loader: Loader::default(), state: None }
+    }
+
+    /// The committed table, and the offset below which it is the fold of the log.
+    pub(super) fn committed(&self) -> Option<(&Table, Offset)> {
+        self.state.as_ref().map(|state| (&state.journal.committed, state.journal.end))
+    }
+
+    pub(super) fn on_view(&mut self, ctx: &RunContext<'_>) {
+        self.step(TaskEvent::ViewChanged, ctx);
+    }
+
+    pub(super) fn on_call(
+        &mut self,
+        call: CallId,
+        request: &[u8],
+        disk: DiskSpace,
+        ctx: &mut RunContext<'_>,
+    ) {
+        let Some(state) = &mut self.state else {
+            return ctx.answers.push((call, TaskOutcome::Refused(Refused::NotReady)));
+        };
+        state.disk = disk;
+        state.calls.begin(call);
+        let batch = state.journal.open_batch();
+        let has_written = self.step(TaskEvent::Called { call, request }, ctx);
+        if let Some(state) = &mut self.state {
+            state.calls.end_step(call, has_written.then_some(batch));
+        }
+    }
+
+    pub(super) fn on_response(
+        &mut self,
+        purpose: Purpose,
+        response: Response,
+        ctx: &RunContext<'_>,
+    ) {
+        let now = ctx.now.since_start;
+        let Some(state) = &mut self.state else {
+            if let Some((table, end)) = self.loader.on_response(response, now) {
+                self.start(table, end, ctx);
+            }
+            return;
+        };
+        match purpose {
+            Purpose::Load => unreachable!("a loaded task has no page of its log in flight"),
+            Purpose::Commit => state.journal.on_response(&response, now),
+            Purpose::Input(name) => state.inputs.on_response(&name, response, ctx.view, now),
+            Purpose::Forward(to) => {
+                state.outbox.on_response(&to, &response, &mut state.journal, now);
+                state.journal.end_step();
+            }
+            Purpose::Task(id) => {
+                state.requests.pending -= 1;
+                self.step(TaskEvent::Responded { id, response }, ctx);
+            }
+        }
+    }
+
+    /// Runs the steps that are due, and sends everything that may leave.
+    pub(super) fn advance(&mut self, ctx: &mut RunContext<'_>) {
+        for _ in 0..ROUNDS_MAX {
+            if !self.run_round(ctx) {
+                break;
+            }
+        }
+        let now = ctx.now.since_start;
+        let Some(state) = &mut self.state else {
+            return self.loader.poll(&self.log, now, &mut ctx.requests);
+        };
+        state.journal.poll(now, &mut ctx.requests);
+        state.requests.poll(state.journal.committed_batch, &mut ctx.requests);
+        state.outbox.poll(&state.journal, now, &mut ctx.requests);
+        state.inputs.poll(now, &mut ctx.requests);
+        state.calls.poll(state.journal.committed_batch, now);
+        ctx.answers.append(&mut state.calls.answers);
+    }
+
+    /// Drops the task with its uncommitted writes, and answers its calls.
+    pub(super) fn stop(&mut self, ctx: &mut RunContext<'_>) {
+        let Some(mut state) = self.state.take() else { return };
+        state.calls.abandon_all();
+        ctx.answers.append(&mut state.calls.answers);
+        if planted(Bug::DeposedTaskCommits) {
+            let request = state.journal.append_request();
+            ctx.requests.extend(request.map(|request| (Purpose::Commit, request)));
+        }
+    }
+
+    pub(super) fn wakeup(&self) -> Option<Time> {
+        let Some(state) = &self.state else { return self.loader.retry.wakeup() };
+        let journal = &state.journal;
+        let has_input = !journal.is_table_full() && state.inputs.ready().next().is_some();
+        let step = if has_input { Some(Time(0)) } else { self.task.wakeup() };
+        let wakeups = [
+            step.filter(|_| !journal.is_backlogged()),
+            journal.wakeup(),
+            state.outbox.wakeup(journal),
+            state.inputs.wakeup(),
+            state.calls.wakeup(),
+        ];
+        wakeups.into_iter().flatten().min()
+    }
+
+    pub(super) fn check(&self) -> Result<(), InvariantViolation> {
+        let Some(state) = &self.state else { return Ok(()) };
+        let violation = |detail| InvariantViolation { invariant: "BoundsHold", detail };
+        state.journal.check().map_err(violation)?;
+        self.task.check()
+    }
+
+    fn start(&mut self, table: Table, end: Offset, ctx: &RunContext<'_>) {
+        let journal = Journal::new(self.log.clone(), self.epoch, table, end);
+        let cluster = ctx.view.cluster.map_or(0, |cluster| cluster.0);
+        let writer = format!("_task.{cluster:x}.{}", self.partition).parse();
+        self.state = Some(TaskState {
+            partition: self.partition,
+            outbox: Outbox::load(writer.expect("a valid writer id"), &journal),
+            journal,
+            calls: Calls::default(),
+            inputs: Inputs::default(),
+            requests: TaskRequests::default(),
+            disk: DiskSpace::Free,
+        });
+        self.step(TaskEvent::Loaded, ctx);
+    }
+
+    /// Runs the task's timer if it is due, and one message of each input. Returns whether there
+    /// was such work.
+    fn run_round(&mut self, ctx: &RunContext<'_>) -> bool {
+        let Some(state) = self.state.as_ref().filter(|state| !state.journal.is_backlogged()) else {
+            return false;
+        };
+        let ready: Vec<TopicPartition> = state.inputs.ready().cloned().collect();
+        let mut has_run = self.task.wakeup().is_some_and(|at| at <= ctx.now.since_start);
+        if has_run {
+            self.step(TaskEvent::Woke, ctx);
+        }
+        for input in &ready {
+            if let Some(TaskState { inputs, journal, .. }) = &mut self.state
+                && !journal.is_table_full()
+                && let Some((record, lost)) = inputs.take(input, journal)
+            {
+                self.step(TaskEvent::Consumed { input, record: &record, lost }, ctx);
+                has_run = true;
+            }
+        }
+        has_run
+    }
+
+    /// Runs one step of a loaded task. Returns whether it wrote anything.
+    fn step(&mut self, event: TaskEvent<'_>, ctx: &RunContext<'_>) -> bool {
+        let Some(state) = &mut self.state else { return false };
+        self.task.handle(event, &mut TaskContext { now: ctx.now, view: ctx.view, state });
+        state.journal.end_step()
+    }
+}

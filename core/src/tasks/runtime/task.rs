@@ -1,0 +1,68 @@
+//! The interface that a task implements.
+
+use std::fmt;
+
+use super::calls::CallId;
+use super::context::TaskContext;
+use super::port::TopicPartition;
+use crate::broker::log::Record;
+use crate::broker::request::Response;
+use crate::ids::RequestId;
+use crate::state_machine::InvariantViolation;
+use crate::time::Time;
+
+/// A deterministic state machine that lives for one leader epoch of one `_sys` partition.
+///
+/// The handling of one event is a *step*. A step sees the writes of all earlier steps. Its own
+/// writes commit together or not at all, and nothing that it sends leaves the node before they have
+/// committed (rule J3). A task therefore never handles a failed write: it is dropped, and the next
+/// leader creates a new one from the committed table.
+pub trait Task: fmt::Debug + Send {
+    /// Runs one step.
+    fn handle(&mut self, event: TaskEvent<'_>, ctx: &mut TaskContext<'_>);
+
+    /// The time at which the task needs [`TaskEvent::Woke`]. A task with more work than fits in one
+    /// step returns a time in the past.
+    fn wakeup(&self) -> Option<Time>;
+
+    /// Checks the task's invariants and limits.
+    ///
+    /// # Errors
+    ///
+    /// Returns the violated invariant and the offending values.
+    fn check(&self) -> Result<(), InvariantViolation>;
+}
+
+/// The cause of a step.
+#[derive(Debug)]
+pub enum TaskEvent<'a> {
+    /// The table is loaded. This is the first event.
+    Loaded,
+    /// The node has a newer metadata view.
+    ViewChanged,
+    /// A call arrived. The task answers it once, in this step or a later one.
+    Called {
+        /// The id to use in the answer.
+        call: CallId,
+        /// The request, which may be malformed.
+        request: &'a [u8],
+    },
+    /// A request of the task completed.
+    Responded {
+        /// The id that [`TaskContext::request`] returned.
+        id: RequestId,
+        /// The response.
+        response: Response,
+    },
+    /// The next message of an input. The input's position commits with the step's writes.
+    Consumed {
+        /// The input.
+        input: &'a TopicPartition,
+        /// The message.
+        record: &'a Record,
+        /// The number of offsets before this message that were trimmed before the task read them.
+        lost: u64,
+    },
+    /// The time returned by [`Task::wakeup`] has come.
+    Woke,
+}

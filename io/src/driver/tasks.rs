@@ -1,0 +1,112 @@
+//! The driver loop of the task host. It starts when the node first serves a `_sys` partition.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use sprawl_core::broker::event::{TaskMessage, TaskOutcome};
+use sprawl_core::broker::request::{Request, entry_shard};
+use sprawl_core::ids::{RequestId, ShardId};
+use sprawl_core::tasks::{TaskEffect, TaskHost, TaskInput, builtin_task};
+use tokio::sync::mpsc;
+
+use super::{INPUTS_MAX, MachineRunner};
+use crate::call::{ExitReason, ShardSenders, enqueue};
+use crate::clock::Clock;
+use crate::spawn::spawn;
+use crate::sync::watch::{WatchReceiver, WatchSender};
+use crate::trace::{TaskObserver, TraceRaft};
+
+/// A function that passes the result of a call to a shard.
+pub(crate) type AnswerSink = Box<dyn Fn(ShardId, RequestId, TaskOutcome) + Send>;
+
+/// A function that spawns the loop.
+type Starter = Box<dyn FnOnce() + Send>;
+
+/// The shards' link to the task loop.
+#[derive(Clone)]
+pub(crate) struct TaskLink {
+    inputs: mpsc::UnboundedSender<TaskInput>,
+    /// `None` once the loop has been spawned.
+    starter: Arc<Mutex<Option<Starter>>>,
+}
+
+/// Drives the task host.
+struct TaskLoop<C> {
+    runner: MachineRunner<TaskHost, C, TaskObserver>,
+    inputs: mpsc::UnboundedReceiver<TaskInput>,
+    /// The sender of `inputs`, cloned for each request.
+    responses: mpsc::UnboundedSender<TaskInput>,
+    shards: ShardSenders,
+    answers: AnswerSink,
+    stopped: WatchReceiver<Option<ExitReason>>,
+}
+
+impl TaskLink {
+    /// Prepares the loop without spawning it.
+    pub(crate) fn new<C: Clock, T: TraceRaft + Send + 'static>(
+        (clock, trace): (C, T),
+        shards: ShardSenders,
+        answers: AnswerSink,
+        stop: WatchSender<Option<ExitReason>>,
+    ) -> Self {
+        // Bounded by the calls and requests in flight (core's `*_MAX`), and by the rate of views.
+        let (sender, inputs) = mpsc::unbounded_channel();
+        let responses = sender.clone();
+        let starter: Starter = Box::new(move || {
+            let runner = MachineRunner::new(TaskHost::new(builtin_task), clock, trace.tasks());
+            let stopped = stop.subscribe();
+            let driver = TaskLoop { runner, inputs, responses, shards, answers, stopped };
+            if let Err(error) = spawn("sprawl-tasks".to_owned(), &stop, driver.run()) {
+                let why = format!("cannot start the thread for tasks: {error}");
+                stop.set_if(Option::is_none, Some(ExitReason::Halted(why)));
+            }
+        });
+        Self { inputs: sender, starter: Arc::new(Mutex::new(Some(starter))) }
+    }
+
+    /// Sends a shard's message to the loop. The first message spawns it.
+    pub(crate) fn send(&self, from: ShardId, message: TaskMessage) {
+        // The loop stops only when the node does.
+        let _ = self.inputs.send(TaskInput::Received { from, message });
+        let starter = self.starter.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some(start) = starter {
+            start();
+        }
+    }
+}
+
+impl<C: Clock> TaskLoop<C> {
+    /// Runs until the node stops.
+    async fn run(mut self) {
+        loop {
+            self.runner.update_deadline();
+            let mut inputs = Vec::new();
+            tokio::select! {
+                biased;
+                _ = self.stopped.wait_for(Option::is_some) => return,
+                _ = self.inputs.recv_many(&mut inputs, INPUTS_MAX) => {}
+                () = &mut self.runner.deadline => {}
+            }
+            for input in inputs {
+                let now = self.runner.clock.now();
+                self.runner.handle(now, input);
+            }
+            self.runner.wake_if_due(TaskInput::Woke);
+            for effect in std::mem::take(&mut self.runner.effects) {
+                match effect {
+                    TaskEffect::Request { id, request } => self.submit(id, request),
+                    TaskEffect::Answer { to, id, outcome } => (self.answers)(to, id, outcome),
+                }
+            }
+        }
+    }
+
+    fn submit(&self, id: RequestId, request: Request) {
+        let shards = u16::try_from(self.shards.len()).expect("the shard count fits in u16");
+        let entry = entry_shard(self.runner.machine.view(), shards, &request);
+        let (pending, responses) = (enqueue(&self.shards, entry, request), self.responses.clone());
+        tokio::spawn(async move {
+            // The loop stops only when the node does.
+            let _ = responses.send(TaskInput::Responded { id, response: pending.await });
+        });
+    }
+}
