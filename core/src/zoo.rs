@@ -246,6 +246,10 @@ pub enum Bug {
     DeposedTaskCommits,
     /// The group coordinator accepts an offset commit of an old generation.
     StaleGenerationCommits,
+    /// A partition serves a previous owner, and accepts its settlements.
+    ZombieSettles,
+    /// A group receives later messages of a key while an earlier one awaits its retry.
+    RetryOvertaken,
 }
 
 #[cfg(zoo)]

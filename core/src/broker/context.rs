@@ -7,7 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::activity::ActivityMeter;
-use super::delivery::{DELIVERY_BYTES_MAX, DeadLetter, InputTime, OffsetRange};
+use super::command::{CommandResponse, CursorPosition};
+use super::delivery::{
+    DELIVERY_BYTES_MAX, DeadLetter, InputTime, OffsetRange, PullOrigin, Reservation,
+};
 use super::event::ShardEffect;
 use super::log::{ExtendedMessage, PublishRequest, Record};
 use super::options::ShardOptions;
@@ -58,6 +61,8 @@ pub(crate) enum ReadPurpose {
     Carry(Offset),
     /// Messages for the read-ahead stream with this id.
     Ahead(u64),
+    /// The oldest unacknowledged message of a cursor, for its time.
+    Position(Box<PendingPosition>),
     /// Entries for a follower.
     Entries {
         /// The follower.
@@ -372,11 +377,25 @@ pub(in crate::broker) struct Fetch {
     pub(in crate::broker) until: Time,
 }
 
+/// The response to a cursor command, in which the time of the oldest message is still an estimate.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PendingPosition {
+    pub(crate) reply: ReplyTo,
+    pub(crate) position: CursorPosition,
+}
+
+impl PendingPosition {
+    pub(crate) fn response(&self) -> Response {
+        Response::Command(Box::new(CommandResponse::Cursor(self.position)))
+    }
+}
+
 /// A pull whose reserved messages are being read.
 #[derive(Clone, Debug)]
 pub(in crate::broker) struct PendingPull {
     pub(in crate::broker) reply: ReplyTo,
     pub(super) subscription: SubscriptionId,
+    pub(super) reservation: Reservation,
     /// The messages leased for this pull.
     pub(super) ranges: Vec<OffsetRange>,
     /// The number of `ranges` that have been read.
@@ -435,6 +454,7 @@ pub(crate) struct PullRound {
     pub(crate) read_max: usize,
     /// The time after which the pull starts no further round.
     pub(crate) until: Time,
+    pub(crate) origin: PullOrigin,
 }
 
 impl PullRound {

@@ -78,7 +78,8 @@ pub struct CursorPosition {
     pub end: Offset,
     /// The number of unacknowledged messages.
     pub lag: u64,
-    /// The time at which the oldest unacknowledged message was stored; `None` without lag.
+    /// The time at which the oldest unacknowledged message was stored; `None` without lag. It is
+    /// an estimate after `Commit` and `Assign`, and if the message cannot be read.
     pub oldest: Option<WallTime>,
     /// The leader's cluster time at the response.
     pub now: WallTime,

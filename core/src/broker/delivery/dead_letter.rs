@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::Deliveries;
+use super::{Deliveries, Subscriber};
 use crate::ids::{ChangeIndex, Offset, SubscriptionId};
 use crate::time::Time;
 
@@ -15,6 +15,8 @@ pub(crate) struct DeadLetter {
     pub(crate) subscription: SubscriptionId,
     /// The metadata change that created the subscription.
     pub(crate) created: ChangeIndex,
+    /// The number of times that its cursor was rewound or reset.
+    pub(crate) restarts: u32,
     pub(crate) offset: Offset,
     /// The number of deliveries.
     pub(crate) attempts: u32,
@@ -31,7 +33,15 @@ impl Deliveries {
             if let Some((rejected, subscriber)) = dead_lettering {
                 let attempts = subscriber.cursor().attempts(offset).saturating_sub(1);
                 let created = subscriber.subscription().created;
-                return Some(DeadLetter { subscription, created, offset, attempts, rejected });
+                let restarts = subscriber.cursor().ownership().restarts;
+                return Some(DeadLetter {
+                    subscription,
+                    created,
+                    restarts,
+                    offset,
+                    attempts,
+                    rejected,
+                });
             }
         }
         None
@@ -43,15 +53,17 @@ impl Deliveries {
     }
 
     /// Acknowledges the original of a stored dead letter, or schedules a retry if storing failed.
-    /// Does nothing if the subscription has since been recreated under the same id.
+    /// Does nothing if the subscription has since been rewound, or recreated under the same id.
     pub(crate) fn on_dead_letter_done(
         &mut self,
         dead_letter: &DeadLetter,
         stored: bool,
         now: Time,
     ) {
-        let DeadLetter { subscription: id, created, offset, .. } = dead_letter;
-        if self.served(id).is_none_or(|served| served.created != *created) {
+        let DeadLetter { subscription: id, created, restarts, offset, .. } = dead_letter;
+        let cursor = self.subscribers.get(id).map(Subscriber::cursor);
+        if cursor.is_none_or(|it| it.created() != *created || it.ownership().restarts != *restarts)
+        {
             return;
         }
         if stored {

@@ -22,7 +22,7 @@ impl Deliveries {
     /// Stops leasing messages for the rest of this leader epoch.
     pub(crate) fn pause(&mut self) {
         self.is_paused = true;
-        self.touched.extend(self.available.iter().cloned());
+        self.touched.extend(self.available.keys().cloned());
     }
 
     pub(super) fn lease_changed(&mut self, id: &SubscriptionId, offset: Offset) {

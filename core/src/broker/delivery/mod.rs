@@ -4,20 +4,24 @@
 //! leader. After a crash, leased messages are redelivered and none is skipped. A planned handover
 //! writes the state to the log first.
 
+mod consumer;
+mod cursor;
 mod dead_letter;
 mod delays;
 mod handover;
+mod key_order;
 mod priorities;
+mod pull;
 mod ready;
+mod settle;
 mod subscriber;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::log::{Attempt, ControlRecord, Cursor, RangeSet, Record};
+use super::log::{Attempt, ControlRecord, Cursor, RangeSet};
 pub use super::request::AckToken;
-use super::request::Settlement;
 use super::status::Backlog;
 use crate::cluster::subscription::Subscription;
 #[cfg(not(no_compat))]
@@ -26,9 +30,12 @@ pub use crate::compat::broker::delivery::*;
 use crate::ids::{Offset, Priority, SubscriptionId};
 use crate::time::{Time, WallTime};
 use crate::zoo::{Bug, planted};
+pub(crate) use consumer::ConsumerId;
 pub(crate) use dead_letter::DeadLetter;
 use delays::DelayQueue;
+pub use key_order::KEY_HELD_MAX;
 use priorities::PriorityIndex;
+pub(crate) use pull::{PullOrigin, Reservation};
 use subscriber::LogIndex;
 pub use subscriber::{
     NORMAL_RUN_MAX, READY_MAX, RETRIES_MAX, URGENT_RUN_MAX, WINDOW_BYTES_MAX, WINDOW_MESSAGES_MAX,
@@ -49,20 +56,16 @@ pub(crate) struct InputTime {
     pub(crate) cluster: WallTime,
 }
 
-#[derive(Debug, Default)]
-pub(crate) struct DeliveryOutcome {
-    /// The messages to send, each with its attempt number.
-    pub(crate) messages: Vec<(Record, u32)>,
-    /// The number of messages skipped because their TTL expired.
-    pub(crate) expired: u64,
-    /// The number of messages skipped by the subscription's filter.
-    pub(crate) filtered: u64,
-}
-
 /// All subscriptions of one partition, while this node leads it.
 #[derive(Debug, Default)]
 pub(crate) struct Deliveries {
     subscribers: BTreeMap<SubscriptionId, Subscriber>,
+    /// The number of subscribers started so far, also in earlier leader epochs.
+    started: u64,
+    /// Subscriptions with an uncommitted cursor change.
+    changing: BTreeSet<SubscriptionId>,
+    /// Groups that wait for the leases of the partition's previous owner to end.
+    draining: BTreeSet<SubscriptionId>,
     /// The first offset that is withheld from a subscription. It outlasts the subscriber.
     limits: BTreeMap<SubscriptionId, Offset>,
     /// The deadline of each lease.
@@ -80,8 +83,9 @@ pub(crate) struct Deliveries {
     dead_letter_retries: BTreeSet<(Time, SubscriptionId, Offset)>,
     /// Subscriptions whose availability may have changed since the last `refresh`.
     touched: BTreeSet<SubscriptionId>,
-    /// Subscriptions that had a deliverable message at the last `refresh`.
-    available: BTreeSet<SubscriptionId>,
+    /// Subscriptions that had a deliverable message at the last `refresh`, each with the id under
+    /// which it is pulled.
+    available: BTreeMap<SubscriptionId, SubscriptionId>,
     /// Subscriptions that are below their limit of unacknowledged messages and have nothing to
     /// deliver. A new message changes the availability of no other subscription.
     caught_up: BTreeSet<SubscriptionId>,
@@ -103,9 +107,14 @@ impl Deliveries {
         now: InputTime,
     ) {
         let id = &subscription.id;
-        if !self.subscribers.contains_key(id) {
+        if !self.subscribers.contains_key(id) && !self.changing.contains(id) {
             let mut subscriber =
                 Subscriber::new(subscription.clone(), cursor.clone(), can_dead_letter);
+            self.started += 1;
+            subscriber.serial = self.started;
+            if subscriber.is_draining() {
+                self.draining.insert(id.clone());
+            }
             subscriber.set_limit(self.limits.get(id).copied());
             for (offset, next) in subscriber.resume(&self.priorities, now) {
                 self.schedule(id, offset, next);
@@ -153,13 +162,19 @@ impl Deliveries {
 
     /// Drops the state of a deleted subscription.
     pub(crate) fn remove_subscription(&mut self, id: &SubscriptionId) {
+        self.remove_subscriber(id);
+        self.limits.remove(id);
+        self.changing.remove(id);
+    }
+
+    fn remove_subscriber(&mut self, id: &SubscriptionId) {
         if let Some(subscriber) = self.subscribers.remove(id) {
             for (deadline, offset) in subscriber.deadlines() {
                 self.deadlines.remove(&(deadline, id.clone(), offset));
             }
         }
         self.dirty.remove(id);
-        self.limits.remove(id);
+        self.draining.remove(id);
         self.touched.insert(id.clone());
     }
 
@@ -170,7 +185,8 @@ impl Deliveries {
     /// Drops all state on loss of leadership. `refresh` then reports no subscription as available.
     pub(crate) fn stop(&mut self) {
         let available = std::mem::take(&mut self.available);
-        *self = Self { touched: available.clone(), available, ..Self::default() };
+        let (touched, started) = (available.keys().cloned().collect(), self.started);
+        *self = Self { touched, available, started, ..Self::default() };
     }
 
     fn schedule(&mut self, id: &SubscriptionId, offset: Offset, next: RetryStep) {
@@ -199,79 +215,6 @@ impl Deliveries {
         }
     }
 
-    /// Leases the next messages for a pull. A read-ahead reserves more than the pull will deliver.
-    pub(crate) fn reserve(
-        &mut self,
-        id: &SubscriptionId,
-        end: Offset,
-        (count_max, is_read_ahead): (usize, bool),
-        now: Time,
-    ) -> Vec<OffsetRange> {
-        let Some(subscriber) = self.subscribers.get_mut(id).filter(|_| !self.is_paused) else {
-            return Vec::new();
-        };
-        let log = LogIndex { end, delayed: self.delays.offsets(), priorities: &self.priorities };
-        let ranges = subscriber.reserve(log, count_max, now);
-        if let Some(first) = ranges.first() {
-            subscriber.read_ahead(is_read_ahead.then_some(first.from));
-        }
-        let deadline = now + subscriber.ack_wait();
-        for offset in ranges.iter().flat_map(|range| range.offsets()) {
-            self.deadlines.insert((deadline, id.clone(), offset));
-        }
-        self.touched.insert(id.clone());
-        ranges
-    }
-
-    /// Completes the read of `ranges`, and pairs each message with its attempt number. Releases
-    /// messages that were not read, exceed the window or `count_max`, or were acknowledged
-    /// meanwhile. Acknowledges those that are expired, filtered out or superseded by compaction.
-    pub(crate) fn deliver(
-        &mut self,
-        id: &SubscriptionId,
-        ranges: &[OffsetRange],
-        (records, superseded): (Vec<Record>, BTreeSet<Offset>),
-        count_max: usize,
-        now: InputTime,
-        ttl_time: WallTime,
-    ) -> DeliveryOutcome {
-        let mut outcome = DeliveryOutcome::default();
-        let mut unread: BTreeSet<Offset> =
-            ranges.iter().flat_map(|range| range.offsets()).collect();
-        unread.retain(|offset| !superseded.contains(offset));
-        let mut unwanted: Vec<Offset> = superseded.into_iter().collect();
-        let Some(subscriber) = self.subscribers.get_mut(id) else {
-            return outcome;
-        };
-        for record in records {
-            let offset = record.header().offset;
-            if !unread.contains(&offset) || subscriber.is_beyond_limit(offset) {
-                continue;
-            }
-            if record.header().timing.is_over(ttl_time) {
-                outcome.expired += 1;
-                unwanted.push(offset);
-            } else if !subscriber.passes_filter(&record) {
-                outcome.filtered += 1;
-                unwanted.push(offset);
-            } else if subscriber.is_full() || outcome.messages.len() >= count_max {
-                continue;
-            } else if let Some(attempt) = subscriber.mark_sent(offset, record.len()) {
-                outcome.messages.push((record, attempt));
-            }
-            unread.remove(&offset);
-        }
-        for offset in unread {
-            self.release(id, offset);
-        }
-        for offset in unwanted {
-            self.acknowledge(id, offset, now.time);
-        }
-        outcome.messages.iter().for_each(|(one, _)| self.lease_changed(id, one.header().offset));
-        self.touched.insert(id.clone());
-        outcome
-    }
-
     /// Whether a limit keeps a subscription from receiving more messages.
     pub(crate) fn is_throttled(&mut self, id: &SubscriptionId, end: Offset) -> bool {
         let log = LogIndex { end, delayed: self.delays.offsets(), priorities: &self.priorities };
@@ -288,7 +231,7 @@ impl Deliveries {
     }
 
     /// Ends a lease without counting an attempt, and makes the message ready again.
-    pub(crate) fn release(&mut self, id: &SubscriptionId, offset: Offset) {
+    fn release(&mut self, id: &SubscriptionId, offset: Offset) {
         self.touched.insert(id.clone());
         if let Some(subscriber) = self.subscribers.get_mut(id)
             && let Some(deadline) = subscriber.release(offset)
@@ -309,67 +252,6 @@ impl Deliveries {
         self.touched.insert(id.clone());
     }
 
-    /// Applies a settlement. Returns whether it was accepted, and the attempt to commit, if any. An
-    /// ack is accepted if the message may have been delivered to the subscription in any attempt
-    /// (rule S5). Other settlements need the token's attempt to be leased.
-    pub(crate) fn settle(
-        &mut self,
-        id: &SubscriptionId,
-        token: AckToken,
-        settlement: Settlement,
-        end: Offset,
-        now: InputTime,
-    ) -> (bool, Option<Attempt>) {
-        let AckToken { offset, attempt, .. } = token;
-        let Some(subscriber) = self.subscribers.get_mut(id).filter(|_| offset < end) else {
-            return (false, None);
-        };
-        match settlement {
-            Settlement::Ack => {
-                let is_late = !subscriber.is_leased(offset, attempt);
-                if subscriber.cursor().contains(offset) || is_late && planted(Bug::LateAckDropped) {
-                    return (true, None);
-                }
-                let (delayed, priorities) = (self.delays.offsets(), &self.priorities);
-                // An ack next to an acknowledged range does not fragment the cursor further.
-                let fits = subscriber.cursor().touches(offset)
-                    || !subscriber.is_fragmented(LogIndex { end, delayed, priorities });
-                let is_accepted =
-                    subscriber.was_delivered(offset) || subscriber.is_inherited(offset) && fits;
-                if !is_accepted {
-                    return (false, None);
-                }
-                self.acknowledge(id, offset, now.time);
-                (true, None)
-            }
-            Settlement::Nack { delay, dead_letter } => {
-                if !subscriber.is_leased(offset, attempt) {
-                    return (false, None);
-                }
-                let retried = self.retry(id, offset, (delay, dead_letter), now.cluster);
-                (retried.is_some(), retried)
-            }
-            Settlement::Extend { by } => {
-                let to = now.time + by.unwrap_or_else(|| subscriber.ack_wait());
-                let Some(before) = subscriber.extend(offset, attempt, to) else {
-                    return (false, None);
-                };
-                self.deadlines.remove(&(before, id.clone(), offset));
-                self.deadlines.insert((to, id.clone(), offset));
-                self.lease_changed(id, offset);
-                (true, None)
-            }
-            Settlement::Release => {
-                let is_leased = subscriber.is_leased(offset, attempt);
-                if is_leased {
-                    self.release(id, offset);
-                    self.lease_changed(id, offset);
-                }
-                (is_leased, None)
-            }
-        }
-    }
-
     fn retry(
         &mut self,
         id: &SubscriptionId,
@@ -380,8 +262,18 @@ impl Deliveries {
         let subscriber = self.subscribers.get_mut(id)?;
         let (deadline, attempt) = subscriber.retry(offset, backoff, rejected, now)?;
         self.deadlines.remove(&(deadline, id.clone(), offset));
+        self.revoke_after(id, offset);
         self.touched.insert(id.clone());
         Some(attempt)
+    }
+
+    /// Revokes a group's later leases of the key of a message that will be sent again.
+    fn revoke_after(&mut self, id: &SubscriptionId, offset: Offset) {
+        let Some(subscriber) = self.subscribers.get_mut(id) else { return };
+        for (deadline, offset) in subscriber.revoke_after(offset) {
+            self.deadlines.remove(&(deadline, id.clone(), offset));
+            self.lease_changed(id, offset);
+        }
     }
 
     /// Ends expired leases. Returns the attempts to commit before the messages are redelivered.
@@ -508,28 +400,31 @@ impl Deliveries {
         self.subscribers.iter().map(backlog).collect()
     }
 
-    /// Returns the subscriptions whose availability changed since the last call, with the new
-    /// value.
+    /// Returns the subscriptions and group members whose availability changed since the last call,
+    /// with the new value.
     pub(crate) fn refresh(&mut self, end: Offset) -> Vec<(SubscriptionId, bool)> {
         let log = LogIndex { end, delayed: self.delays.offsets(), priorities: &self.priorities };
         let mut changed = Vec::new();
         for id in std::mem::take(&mut self.touched) {
-            let entry = self.subscribers.get_mut(&id).filter(|_| !self.is_paused);
+            let mut entry = self.subscribers.get_mut(&id).filter(|_| !self.is_paused);
             let (has_room, has_message) = entry
+                .as_mut()
                 .map_or((false, false), |one| (one.free_slots() > 0, one.has_deliverable(log)));
             if has_room && !has_message {
                 self.caught_up.insert(id.clone());
             } else {
                 self.caught_up.remove(&id);
             }
-            let before = self.available.contains(&id);
-            if has_message != before {
-                if has_message {
-                    self.available.insert(id.clone());
-                } else {
-                    self.available.remove(&id);
-                }
-                changed.push((id, has_message));
+            let consumer = entry.as_deref().filter(|_| has_message).map(Subscriber::consumer);
+            if consumer != self.available.get(&id) {
+                let is_changing = self.changing.contains(&id);
+                let before = match consumer {
+                    Some(consumer) => self.available.insert(id, consumer.clone()),
+                    None => self.available.remove(&id),
+                };
+                let is_kept = planted(Bug::ZombieSettles) && is_changing;
+                changed.extend(before.filter(|_| !is_kept).map(|before| (before, false)));
+                changed.extend(consumer.map(|consumer| (consumer.clone(), true)));
             }
         }
         changed

@@ -177,6 +177,7 @@ impl State {
         if !self.writers.is_empty() {
             parts.insert(WRITERS_PART, wire::encode_state(self.writers.stored()).into());
         }
+        super::cursor_change::pack(&self.cursors, &mut parts);
         if !self.carried.is_empty() {
             let messages: Vec<&CarriedMessage> = self.carried.messages().collect();
             parts.insert(CARRIED_PART, wire::encode_state(&messages).into());
@@ -213,6 +214,7 @@ impl State {
         };
         let (mut stored, mut parts) = decode(&sealed[..sealed.len() - marker.len()])?;
         super::leases::unpack(&mut stored.cursors, &mut parts)?;
+        super::cursor_change::unpack(&mut stored.cursors, &mut parts)?;
         stored.check().map_err(BadCheckpoint::Inconsistent)?;
         let carried = take_carried(&mut parts, stored.start)?;
         let writers = take_writers(&mut parts, stored.end)?;

@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{CarriedMessage, LeaseChange, Segment};
+use super::{CarriedMessage, CursorChange, LeaseChange, Segment};
 use crate::ids::{Boot, ChangeIndex, DiskId, EntryIndex, Offset, SubscriptionId};
-use crate::level::{BASE_LEVEL, SETTINGS_LEVEL, Versioned};
+use crate::level::{BASE_LEVEL, GROUPS_LEVEL, SETTINGS_LEVEL, Versioned};
 use crate::time::WallTime;
 
 /// A log entry that is not a message, but a change to the partition's own state.
@@ -86,6 +86,8 @@ pub enum ControlRecord {
         /// The changes, by offset.
         changes: Vec<LeaseChange>,
     },
+    /// Rewinds a cursor, or assigns it to a member of its group.
+    CursorChanged(Box<CursorChange>),
 }
 
 impl ControlRecord {
@@ -107,6 +109,7 @@ impl Versioned for ControlRecord {
             | Self::Compacted { .. }
             | Self::Forgotten { .. } => BASE_LEVEL,
             Self::TrimCarrying { .. } | Self::Leases { .. } => SETTINGS_LEVEL,
+            Self::CursorChanged(_) => GROUPS_LEVEL,
         }
     }
 }

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::control::Attempt;
 use super::leases::{LeaseChange, LeaseState};
+use super::ownership::Ownership;
 use super::range_set::RangeSet;
 use crate::ids::{ChangeIndex, Offset};
 use crate::time::WallTime;
@@ -30,6 +31,9 @@ pub(crate) struct Cursor {
     /// tagged part of the checkpoint.
     #[serde(skip)]
     leases: BTreeMap<Offset, LeaseChange>,
+    /// The epoch and owner. They are stored in another tagged part.
+    #[serde(skip)]
+    ownership: Ownership,
 }
 
 impl Cursor {
@@ -41,6 +45,14 @@ impl Cursor {
     /// The metadata change that created the subscription.
     pub(crate) fn created(&self) -> ChangeIndex {
         self.created
+    }
+
+    pub(crate) fn ownership(&self) -> &Ownership {
+        &self.ownership
+    }
+
+    pub(crate) fn set_ownership(&mut self, ownership: Ownership) {
+        self.ownership = ownership;
     }
 
     /// The first unacknowledged offset.
@@ -82,6 +94,11 @@ impl Cursor {
         self.attempts.get(&offset).map_or(1, |&(number, _)| number)
     }
 
+    /// The number and due time of the message's next attempt, if it was delivered before.
+    pub(crate) fn redelivery(&self, offset: Offset) -> Option<(u32, WallTime)> {
+        self.attempts.get(&offset).copied()
+    }
+
     /// The messages that were delivered before, each with its next attempt.
     pub(crate) fn redeliveries(&self) -> impl Iterator<Item = Attempt> {
         let tried = self.attempts.iter();
@@ -101,6 +118,10 @@ impl Cursor {
             if self.leases.get(&offset).is_some_and(|lease| lease.attempt < number) {
                 self.leases.remove(&offset);
             }
+            if self.ownership.assignment.owner.is_some() {
+                // The retry revoked the later leases of its key, which is not recorded (rule N12).
+                self.drop_held_leases(offset.next());
+            }
         }
     }
 
@@ -117,6 +138,12 @@ impl Cursor {
             LeaseState::Held(_) | LeaseState::Rejected => self.leases.insert(offset, *change),
             LeaseState::Released => self.leases.remove(&offset),
         };
+    }
+
+    /// Drops the recorded leases from `from` on. Rejections stay.
+    pub(crate) fn drop_held_leases(&mut self, from: Offset) {
+        let is_held = |_: &Offset, lease: &mut LeaseChange| lease.state != LeaseState::Rejected;
+        self.leases.extract_if(from.., is_held).for_each(drop);
     }
 
     /// The recorded leases, by offset.
@@ -146,7 +173,8 @@ impl Cursor {
         self.leases.extract_if(first..end, |_, _| true).for_each(drop);
     }
 
-    /// Copies the cursor, truncated at `end`, for the subscription of a restored partition.
+    /// Copies the cursor, truncated at `end`, for the subscription of a restored partition. The
+    /// copy has no owner, because generations and members belong to the source cluster.
     pub(crate) fn inherit(&self, created: ChangeIndex, end: Offset) -> Self {
         let mut cursor = Self::at(created, self.floor.min(end));
         self.above

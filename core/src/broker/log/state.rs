@@ -8,10 +8,12 @@ use super::carried::{Carried, CarriedMessage};
 use super::checkpoint::Parts;
 use super::control::ControlRecord;
 use super::cursor::Cursor;
+use super::cursor_change::{self, RetainedLog};
 use super::dedup::DedupWindow;
 use super::delta::{DeltaKind, StateDelta};
 use super::entry::Timing;
 use super::epoch_cache::LeaderEpochCache;
+use super::ownership::CursorChange;
 use super::producers::Producers;
 use super::range_set::RangeSet;
 use super::remote::{LocalLogStart, RemoteLog};
@@ -194,6 +196,7 @@ impl State {
                     changes.iter().for_each(|change| cursor.change_lease(change));
                 }
             }
+            ControlRecord::CursorChanged(change) => self.change_cursor(change),
             ControlRecord::Trim { below }
                 if *below >= self.end && planted(Bug::EmptiedLogBeginsAnew) =>
             {
@@ -220,6 +223,12 @@ impl State {
                 self.archive.trim(self.start, self.time, self.time_index.bytes());
             }
         }
+    }
+
+    fn change_cursor(&mut self, change: &CursorChange) {
+        let first_ranked = self.priorities.keys().next().copied().unwrap_or(self.end);
+        let log = RetainedLog { start: self.start, carried: &self.carried, first_ranked };
+        cursor_change::apply(&mut self.cursors, change, &log);
     }
 
     pub(crate) fn trim(&mut self, below: Offset) {

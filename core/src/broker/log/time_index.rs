@@ -102,6 +102,12 @@ impl TimeIndex {
         self.blocks.get(behind.saturating_sub(1)).map(|block| block.from)
     }
 
+    /// The start time of the block that contains this message.
+    pub(crate) fn time_of(&self, offset: Offset) -> Option<WallTime> {
+        let behind = self.blocks.partition_point(|block| block.offset <= offset);
+        self.blocks.get(behind.saturating_sub(1)).map(|block| block.from)
+    }
+
     /// The first retained entry, if any.
     pub(crate) fn first(&self) -> Option<EntryIndex> {
         self.blocks.front().map(|block| block.first)

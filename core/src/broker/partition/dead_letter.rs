@@ -158,6 +158,10 @@ impl Partition {
         let DeadLetter { subscription, created, offset, .. } = dead_letter;
         let (created, partition, time) = (created.0, self.view.id, header.time.0);
         let mut origin = format!("{subscription} {created} {partition} {offset} {time} {original}");
+        if dead_letter.restarts > 0 {
+            // A message that fails again after a rewind is a new dead letter.
+            origin += &format!(" {}", dead_letter.restarts);
+        }
         if planted(Bug::DeadLettersRenamed) {
             origin += &self.replica.last().to_string();
         }

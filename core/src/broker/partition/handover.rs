@@ -85,6 +85,10 @@ impl Partition {
     ) -> bool {
         self.write_delivery_state(ctx);
         let last = self.replica.last();
+        if self.hold_nack(request, ctx) {
+            self.handover.iter_mut().for_each(|handover| handover.written = last);
+            return true;
+        }
         let is_pending = last > self.replica.commit();
         let Some(handover) = self.handover.as_mut().filter(|_| is_pending) else { return false };
         handover.written = last;

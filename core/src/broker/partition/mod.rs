@@ -7,10 +7,12 @@ mod access;
 mod append;
 mod archive;
 mod carry;
+mod cursor;
 mod dead_letter;
 mod fencing;
 mod handover;
 mod local_retention;
+mod position;
 mod publish;
 mod pull;
 mod read;
@@ -26,7 +28,7 @@ pub(super) use publish::PUBLISH_WAIT;
 use publish::PendingPublishes;
 pub(super) use read::FETCHES_MAX;
 
-use super::delivery::{Deliveries, attempt_records};
+use super::delivery::{ConsumerId, Deliveries, attempt_records};
 use super::event::ShardEffect;
 use super::log::{
     ControlRecord, DeltaKind, EvictOutcome, LeaseChange, LeaseState, Replica, StateDelta,
@@ -52,6 +54,7 @@ pub(crate) struct Partition {
     view: Arc<metadata::Partition>,
     pub(super) replica: Replica,
     deliveries: Deliveries,
+    cursor_requests: cursor::CursorRequests,
     handover: Option<handover::Handover>,
     publishes: PendingPublishes,
     /// Waiting fetches, keyed by the deadline at which they get an empty response.
@@ -84,6 +87,7 @@ impl Partition {
             view,
             replica,
             deliveries: Deliveries::default(),
+            cursor_requests: cursor::CursorRequests::default(),
             handover: None,
             publishes: PendingPublishes::default(),
             fetches: BTreeMap::new(),
@@ -221,6 +225,12 @@ impl Partition {
                 let now = ctx.cluster_time;
                 self.deliveries.on_attempts_committed(subscription, attempts, now);
             }
+            DeltaKind::Control(ControlRecord::CursorChanged(change)) => {
+                self.on_cursor_changed(change, ctx);
+            }
+            DeltaKind::Control(ControlRecord::CursorDropped { subscription }) => {
+                self.on_cursor_dropped(subscription, ctx);
+            }
             DeltaKind::Control(ControlRecord::Trim { .. }) => self.on_trim_committed(&[], ctx),
             DeltaKind::Control(ControlRecord::TrimCarrying { dropped, .. }) => {
                 self.on_trim_committed(dropped, ctx)
@@ -230,7 +240,6 @@ impl Partition {
             DeltaKind::Control(
                 ControlRecord::Start { .. }
                 | ControlRecord::CursorFixed { .. }
-                | ControlRecord::CursorDropped { .. }
                 | ControlRecord::Progress { .. }
                 | ControlRecord::Leases { .. }
                 | ControlRecord::Released { .. }
@@ -308,7 +317,7 @@ impl Partition {
     /// which messages are settled.
     pub(crate) fn settle(
         &mut self,
-        id: &SubscriptionId,
+        consumer: &ConsumerId,
         token: AckToken,
         settlement: Settlement,
         ctx: &mut Context<'_>,
@@ -320,8 +329,10 @@ impl Partition {
             return Ok(false);
         }
         let (end, now) = (self.replica.state.end, ctx.input_time());
-        let (accepted, attempt) = self.deliveries.settle(id, token, settlement, end, now);
+        let (accepted, attempt) = self.deliveries.settle(consumer, token, settlement, end, now);
+        let id = &consumer.subscription;
         if let Some(attempt) = attempt {
+            self.cursor_requests.has_new_nack |= consumer.member.is_some();
             let mut records = attempt_records(id, &[attempt]);
             // The next leader must not mistake a rejection for an ordinary retry.
             if matches!(settlement, Settlement::Nack { dead_letter: true, .. })
@@ -371,6 +382,7 @@ impl Partition {
             self.start_dead_letters(ctx);
         }
         self.enforce_retention(ctx);
+        self.on_cursor_timer(ctx);
         self.on_fence_timer(ctx);
         self.archive(ctx);
         self.on_replication_timer(ctx);
@@ -391,7 +403,8 @@ impl Partition {
         let others = [self.publishes.wakeup(), self.retention.wakeup(), archiving, replication];
         let fenced = self.fenced.wakeup(self.replica.last());
         let handover = self.handover.as_ref().and_then(handover::Handover::wakeup);
-        [fetch, fenced, delivery, due, handover, self.seek_retry_at]
+        let cursors = self.cursor_wakeup(now, disk == DiskSpace::Free);
+        [fetch, fenced, cursors, delivery, due, handover, self.seek_retry_at]
             .into_iter()
             .chain(others)
             .flatten()
@@ -419,6 +432,7 @@ impl Partition {
         ctx.meter(|meter| meter.on_changed(self.view.id));
         self.publishes.abandon(ctx);
         self.fenced.abandon(ctx);
+        self.cursor_requests.abandon(ctx);
         self.abandon_handover(ctx);
         self.expire_trims(Time(u64::MAX), ctx);
         for fetch in std::mem::take(&mut self.fetches).into_values() {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::Partition;
 use crate::broker::context::{Context, PendingPull, PullRound, ReadPurpose};
+use crate::broker::delivery::{ConsumerId, PullOrigin};
 use crate::broker::log::{CacheRead, Record};
 use crate::broker::request::{AckToken, Delivered, ReplyTo, Response};
 use crate::ids::SubscriptionId;
@@ -17,16 +18,21 @@ const SCAN_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Partition {
     /// Leases the next messages of a subscription and responds with them. Returns `false`, without
-    /// responding, if there are none.
+    /// responding, if there are none for this consumer.
     pub(in crate::broker) fn pull(
         &mut self,
         reply: ReplyTo,
-        id: &SubscriptionId,
+        consumer: &ConsumerId,
         count_max: usize,
+        received: &[AckToken],
         ctx: &mut Context<'_>,
     ) -> bool {
         let until = ctx.now.since_start + SCAN_TIMEOUT;
-        self.pull_rounds(reply, id, PullRound { count_max, read_max: count_max, until }, ctx)
+        let received = received.iter().find(|token| token.partition == self.view.id);
+        let received = received.map(|token| (token.offset, token.attempt));
+        let origin = PullOrigin { member: consumer.member, received };
+        let round = PullRound { count_max, read_max: count_max, until, origin };
+        self.pull_rounds(reply, &consumer.subscription, round, ctx)
     }
 
     /// Reads growing batches until a message is deliverable or a disk read is needed.
@@ -40,13 +46,13 @@ impl Partition {
         loop {
             let end = self.replica.state.end;
             let amount = (round.read_max, round.read_max > round.count_max);
-            let ranges = self.deliveries.reserve(id, end, amount, ctx.now.since_start);
-            if ranges.is_empty() {
-                return false;
-            }
+            let reserved =
+                self.deliveries.reserve((id, round.origin), end, amount, ctx.now.since_start);
+            let Some((reservation, ranges)) = reserved else { return false };
             let pull = PendingPull {
                 reply,
                 subscription: id.clone(),
+                reservation,
                 ranges,
                 ranges_read: 0,
                 reads: 0,
@@ -113,13 +119,18 @@ impl Partition {
         let (now, ttl_time) = (ctx.input_time(), ctx.ttl_time());
         self.record_access(&records, ctx);
         let read = (records, superseded);
+        let reserved = (&subscription, pull.reservation);
         let outcome =
-            self.deliveries.deliver(&subscription, &ranges, read, round.count_max, now, ttl_time);
+            self.deliveries.deliver(reserved, &ranges, read, round.count_max, now, ttl_time);
+        if round.origin.member.is_some() {
+            // A group resumes its dead letters when it reads them.
+            self.start_dead_letters(ctx);
+        }
         let counters = ctx.counters();
         counters.expired += outcome.expired;
         counters.filtered += outcome.filtered;
         counters.delivered += outcome.messages.len() as u64;
-        counters.redelivered += outcome.messages.iter().filter(|(_, n)| *n > 1).count() as u64;
+        counters.redelivered += outcome.redelivered;
         if outcome.messages.is_empty() {
             return false;
         }

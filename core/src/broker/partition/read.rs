@@ -181,6 +181,7 @@ impl Partition {
             | ReadPurpose::DeadLetter(_)
             | ReadPurpose::Carry(_)
             | ReadPurpose::Ahead(_)
+            | ReadPurpose::Position(_)
             | ReadPurpose::Entries { .. } => DELIVERY_BYTES_MAX,
         };
         if let Err(purpose) = self.start_read(from, (count_max, bytes_max), purpose, ctx) {
@@ -254,10 +255,8 @@ impl Partition {
                 ctx.refuse(fetch.reply, refused);
             }
             ReadPurpose::Pull(pull) if pull.records.is_empty() => {
-                let crate::broker::context::PendingPull { reply, subscription, ranges, .. } = *pull;
-                let offsets = ranges.iter().flat_map(|range| range.offsets());
-                offsets.for_each(|offset| self.deliveries.release(&subscription, offset));
-                ctx.refuse(reply, refused);
+                self.deliveries.cancel((&pull.subscription, pull.reservation), &pull.ranges);
+                ctx.refuse(pull.reply, refused);
             }
             ReadPurpose::Pull(pull) => {
                 // Deliver what has been read, because a retry would fail at the same point.
@@ -273,6 +272,7 @@ impl Partition {
             ReadPurpose::CursorSeek(..) => {
                 self.seek_retry_at = Some(ctx.now.since_start + SEEK_BACKOFF)
             }
+            ReadPurpose::Position(pending) => self.on_position_read(*pending, &[], ctx),
             // The reader's own read reports the failure.
             ReadPurpose::Ahead(stream) => ctx.resources.read_ahead.on_read_done(stream, Vec::new()),
             ReadPurpose::Entries { .. } => {
@@ -294,6 +294,9 @@ impl Partition {
         }
         if let ReadPurpose::Ahead(stream) = purpose {
             return ctx.resources.read_ahead.on_read_done(stream, result.unwrap_or_default());
+        }
+        if let ReadPurpose::Position(pending) = purpose {
+            return self.on_position_read(*pending, &result.unwrap_or_default(), ctx);
         }
         let wanted = self.first_wanted(&purpose);
         let segment =
@@ -364,6 +367,7 @@ impl Partition {
             ReadPurpose::FetchSeek(..)
             | ReadPurpose::CursorSeek(..)
             | ReadPurpose::Ahead(_)
+            | ReadPurpose::Position(_)
             | ReadPurpose::Entries { .. } => {
                 panic!("a seek or a background read reached the handler for message reads")
             }
@@ -383,7 +387,7 @@ impl Partition {
                 self.read(dead_letter.offset, 1, ReadPurpose::DeadLetter(dead_letter), ctx)
             }
             ReadPurpose::Carry(from) if self.awaits_carry_read(from) => self.continue_carrying(ctx),
-            ReadPurpose::Carry(_) | ReadPurpose::Ahead(_) => {}
+            ReadPurpose::Carry(_) | ReadPurpose::Ahead(_) | ReadPurpose::Position(_) => {}
             ReadPurpose::FetchSeek(..)
             | ReadPurpose::CursorSeek(..)
             | ReadPurpose::Entries { .. } => {
@@ -405,6 +409,7 @@ impl Partition {
             ReadPurpose::FetchSeek(..)
             | ReadPurpose::CursorSeek(..)
             | ReadPurpose::Ahead(_)
+            | ReadPurpose::Position(_)
             | ReadPurpose::Entries { .. } => None,
         };
         // Earlier messages may have been trimmed during the read.

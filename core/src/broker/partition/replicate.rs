@@ -261,6 +261,7 @@ impl Partition {
             self.resume_fetches(ctx);
             self.complete_trims(ctx);
             self.release_fenced(ctx);
+            self.advance_cursor_requests(ctx);
         }
         self.start_dead_letters(ctx);
     }
@@ -275,6 +276,7 @@ impl Partition {
             ctx.refuse(fetch.reply, Refused::NotReady);
         }
         self.abandon_handover(ctx);
+        self.cursor_requests.abandon(ctx);
         self.deliveries.stop();
         self.retention = super::retention::Retention::default();
         self.carrying = super::carry::CarryState::default();

@@ -11,7 +11,7 @@ use crate::level::SETTINGS_LEVEL;
 /// The bits of [`AckToken::attempt`] that hold the attempt number.
 const ATTEMPT_BITS: u32 = 20;
 /// The highest attempt number. Further redeliveries of a message repeat it.
-pub(crate) const ATTEMPT_MAX: u32 = (1 << ATTEMPT_BITS) - 1;
+const ATTEMPT_MAX: u32 = (1 << ATTEMPT_BITS) - 1;
 
 /// Identifies one delivery of one message. Clients treat it as opaque text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -30,6 +30,16 @@ impl AckToken {
     #[must_use]
     pub fn attempt_number(&self) -> u32 {
         self.attempt & ATTEMPT_MAX
+    }
+
+    /// Builds the `attempt` field of a delivery in a cursor's epoch.
+    pub(crate) fn encode_attempt(epoch: u32, number: u32) -> u32 {
+        epoch << ATTEMPT_BITS | number.min(ATTEMPT_MAX)
+    }
+
+    /// Whether the token was issued in this epoch of its cursor.
+    pub(crate) fn is_of_epoch(&self, epoch: u32) -> bool {
+        self.attempt == Self::encode_attempt(epoch, self.attempt_number())
     }
 }
 

@@ -20,7 +20,11 @@ impl Shard {
         match command {
             Command::Append(batch) => self.admit_append(id, reply, batch, ctx),
 
-            Command::Cursor(_) => self.reject(reply, Refused::NotReady, ctx),
+            Command::Cursor(command) => {
+                self.with_partition(id, ctx, |partition, ctx| {
+                    partition.on_cursor_command(reply, command, ctx);
+                });
+            }
 
             Command::Range(_) => self.reject(reply, Refused::NotReady, ctx),
 

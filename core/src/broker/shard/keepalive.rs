@@ -34,6 +34,7 @@ impl Shard {
     /// expire.
     pub(super) fn keep_alive(&mut self, ctx: &mut InputContext<'_>) {
         let now = ctx.now.since_start;
+        self.watchers.sweep_members(now);
         if self.keepalive.due.take_if(|due| *due <= now).is_some() {
             let mut used: BTreeSet<SubscriptionId> =
                 self.pulls.client_pulls().map(|(_, subscription)| subscription.clone()).collect();

@@ -12,11 +12,12 @@ use std::time::Duration;
 use super::pull_state::{ActivePull, Poll, PullSource, PullStep};
 use super::watchers::WatcherId;
 use super::{InputContext, Shard};
+use crate::broker::delivery::ConsumerId;
 use crate::broker::event::{Message, ShardEffect};
 use crate::broker::request::{ReplyTo, Request, Response};
 use crate::broker::routing::forwarder::{ForwardPurpose, ForwardTarget, RetryState};
 use crate::cluster::event::Report;
-use crate::error::Refused;
+use crate::error::{GroupError, Refused};
 use crate::ids::{RequestId, ShardId, SubscriptionId, TopicName, shard_of};
 use crate::zoo::{Bug, planted};
 
@@ -34,10 +35,22 @@ impl Shard {
         wait: Duration,
         ctx: &mut InputContext<'_>,
     ) {
-        if self.view.subscriptions.contains_key(&poll.subscription) {
-            self.pull(reply, poll, wait, ctx);
-        } else {
-            self.reject(reply, Refused::NoSubscription(poll.subscription), ctx);
+        match self.check_consumer(&ConsumerId::of(&poll.subscription)) {
+            Ok(()) => self.pull(reply, poll, wait, ctx),
+            Err(refused) => self.reject(reply, refused, ctx),
+        }
+    }
+
+    /// Checks that a consumer's subscription exists, and is a group if the consumer is a member.
+    pub(super) fn check_consumer(&self, consumer: &ConsumerId) -> Result<(), Refused> {
+        let id = &consumer.subscription;
+        if !self.view.subscriptions.contains_key(id) {
+            return Err(Refused::NoSubscription(id.clone()));
+        }
+        match (self.view.is_group(id), consumer.member) {
+            (true, None) => Err(Refused::Group(GroupError::IsAGroup(id.clone()))),
+            (false, Some(_)) => Err(Refused::Group(GroupError::NotAGroup(id.clone()))),
+            (true, Some(_)) | (false, None) => Ok(()),
         }
     }
 
@@ -77,8 +90,9 @@ impl Shard {
     }
 
     /// Reports to the control machine that a subscription is in use, so that it does not expire.
-    /// Reports are rate-limited.
+    /// Reports are rate-limited. A member's use counts for its group.
     pub(super) fn report_use(&mut self, id: &SubscriptionId, ctx: &mut InputContext<'_>) {
+        let id = &id.without_member();
         if self.view.subscriptions.contains_key(id)
             && self.watchers.claim_use_report(id, ctx.now.since_start)
         {
@@ -119,7 +133,8 @@ impl Shard {
         let subscribers = topics.iter().filter_map(|topic| self.view.subscribers.get(topic));
         let affected: BTreeSet<&SubscriptionId> =
             subscribers.flat_map(|subscriptions| subscriptions.iter()).collect();
-        let idle = self.pulls.idle_ids(|subscription| affected.contains(subscription));
+        let idle =
+            self.pulls.idle_ids(|subscription| affected.contains(&subscription.without_member()));
         for id in idle {
             let Some(pull) = self.pulls.get_idle(id) else { continue };
             let sources = self.sources_of(&pull.subscription, pull.is_from_peer);
@@ -130,7 +145,7 @@ impl Shard {
 
     /// Rejects the idle pulls of a deleted subscription.
     pub(super) fn reject_pulls_of(&mut self, deleted: &SubscriptionId, ctx: &mut InputContext<'_>) {
-        for id in self.pulls.idle_ids(|subscription| subscription == deleted) {
+        for id in self.pulls.idle_ids(|subscription| subscription.without_member() == *deleted) {
             let response = Response::Refused(Refused::NoSubscription(deleted.clone()));
             let step = self.pulls.finish(id, response);
             self.run_pull_step(id, step, ctx);
@@ -147,15 +162,16 @@ impl Shard {
     /// Responds with messages from the first partition of this shard that has any.
     pub(super) fn poll_local(&mut self, reply: ReplyTo, poll: &Poll, ctx: &mut InputContext<'_>) {
         let (subscription, count_max) = (&poll.subscription, poll.count_max);
-        if !self.view.subscriptions.contains_key(subscription) {
-            return self.reject(reply, Refused::NoSubscription(subscription.clone()), ctx);
+        let consumer = ConsumerId::of(subscription);
+        if let Err(refused) = self.check_consumer(&consumer) {
+            return self.reject(reply, refused, ctx);
         }
         if planted(Bug::LatestAtFirstPull) {
-            self.init_cursors_late(subscription, ctx);
+            self.init_cursors_late(&consumer.subscription, ctx);
         }
         for id in self.watchers.poll_order(subscription) {
             let is_served = self.with_partition(id, ctx, |partition, ctx| {
-                partition.pull(reply, subscription, count_max, ctx)
+                partition.pull(reply, &consumer, count_max, &poll.received, ctx)
             });
             if is_served == Some(true) {
                 return self.watchers.set_last_polled(subscription, id);
@@ -266,7 +282,7 @@ impl Shard {
     /// Returns the distinct sources of a subscription. For one with many topics, returns all shards
     /// and live nodes: polling them is cheaper than computing the exact set.
     fn sources_of(&self, id: &SubscriptionId, is_from_peer: bool) -> Vec<PullSource> {
-        let Some(subscription) = self.view.subscriptions.get(id) else {
+        let Some(subscription) = self.view.subscriptions.get(&id.without_member()) else {
             return Vec::new();
         };
         let this_node = self.node.0;

@@ -111,6 +111,17 @@ impl ActivePull {
         Self { is_watch_only: true, ..Self::new(reply, Poll::first(subscription, 0), deadline) }
     }
 
+    /// Makes the further polls of a member's pull continue after `messages`: the member receives
+    /// all of them in one response, or none.
+    fn continue_after(&mut self, messages: &[Delivered]) {
+        let by_partition =
+            messages.chunk_by(|one, next| one.token.partition == next.token.partition);
+        for last in by_partition.filter_map(<[Delivered]>::last) {
+            self.received.retain(|token| token.partition != last.token.partition);
+            self.received.push(last.token);
+        }
+    }
+
     /// Returns the response for a pull that ends without messages.
     fn empty_response(&self) -> Response {
         if self.is_watch_only {
@@ -293,12 +304,16 @@ impl Pulls {
         let pull = self.active.get_mut(&id)?;
         let is_first = pull.collected.is_empty();
         pull.collected_bytes += messages.iter().map(|message| message.record.len()).sum::<usize>();
+        let id_in_view = pull.subscription.without_member();
+        if id_in_view != pull.subscription {
+            pull.continue_after(&messages);
+        }
         pull.collected.extend(messages);
         let has_space =
             pull.collected.len() < pull.count_max && pull.collected_bytes < DELIVERY_BYTES_MAX;
         let subscription = view
             .subscriptions
-            .get(&pull.subscription)
+            .get(&id_in_view)
             .filter(|subscription| has_space && view.partitions_of(subscription).nth(1).is_some());
         let Some(subscription) = subscription else {
             return self.finish_with_collected(id);

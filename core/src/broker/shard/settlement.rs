@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::peer_request::Location;
 use super::sibling::SiblingPurpose;
 use super::{Completion, InputContext, Shard, check_limit};
+use crate::broker::delivery::ConsumerId;
 use crate::broker::request::{AckToken, ReplyTo, Request, Response, Settlement};
 use crate::broker::routing::forwarder::{ForwardPurpose, ForwardTarget, RetryState};
 use crate::broker::routing::{ROUTE_WAIT, SETTLEMENTS_MAX};
@@ -64,6 +65,13 @@ impl Shard {
             return self.reject(reply, error, ctx);
         }
         if matches!(reply, ReplyTo::Client(_)) {
+            let consumer = ConsumerId::of(subscription);
+            // The tokens of a plain subscription that no longer exists are reported as expired.
+            if (consumer.member.is_some() || self.view.is_group(subscription))
+                && let Err(refused) = self.check_consumer(&consumer)
+            {
+                return self.reject(reply, refused, ctx);
+            }
             self.report_use(subscription, ctx);
         }
         let id = self.request_ids.allocate();
@@ -120,7 +128,7 @@ impl Shard {
         ctx: &mut InputContext<'_>,
     ) -> RoutedTokens {
         let is_forwarded = retry.is_none_or(|retry| retry.is_from_peer);
-        let mut routed = RoutedTokens::default();
+        let (consumer, mut routed) = (ConsumerId::of(subscription), RoutedTokens::default());
         for token in tokens {
             let location = self.locate(token.partition, reply);
             match location {
@@ -141,7 +149,7 @@ impl Shard {
                 }
                 Some(Location::Local) | None => {
                     let result = self.with_partition(token.partition, ctx, |partition, ctx| {
-                        partition.settle(subscription, token, settlement, ctx)
+                        partition.settle(&consumer, token, settlement, ctx)
                     });
                     match result {
                         Some(Ok(true)) => {

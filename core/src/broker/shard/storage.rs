@@ -72,6 +72,7 @@ impl Shard {
                 self.reject(fetch.reply, Refused::NotReady, ctx);
             }
             ReadPurpose::Pull(pull) => self.respond(pull.reply, Response::Pulled(Vec::new()), ctx),
+            ReadPurpose::Position(pending) => self.respond(pending.reply, pending.response(), ctx),
             ReadPurpose::CursorSeek(..)
             | ReadPurpose::DeadLetter(_)
             | ReadPurpose::Carry(_)

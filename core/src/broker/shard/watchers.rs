@@ -15,14 +15,18 @@ use crate::time::Time;
 const WATCHERS_MAX: usize = 2 * PULLS_MAX;
 /// The minimum interval between two reports that a subscription is in use.
 const USE_REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// The fewest entries at which those of idle group members are removed.
+const MEMBER_SWEEP_MIN: usize = 1_024;
 
 /// A waiting pull: its entry shard, and its id there.
 pub(super) type WatcherId = (ShardId, RequestId);
 
-/// The watch state of all subscriptions in a shard.
+/// The watch state of all subscriptions and group members in a shard.
 #[derive(Debug, Default)]
 pub(super) struct Watchers {
     by_subscription: BTreeMap<SubscriptionId, SubscriptionWatch>,
+    /// The number of entries at which those of idle group members are next removed.
+    sweep_at: usize,
     /// Watched subscriptions that have received messages since the last notification round.
     ready: Vec<SubscriptionId>,
 }
@@ -68,6 +72,20 @@ impl Watchers {
         for watch in self.by_subscription.values_mut() {
             watch.available.remove(&partition);
         }
+    }
+
+    /// Removes the entries of members that have neither messages nor a watcher, whenever the number
+    /// of entries has doubled. A shard does not learn that a member has left.
+    pub(super) fn sweep_members(&mut self, now: Time) {
+        if self.by_subscription.len() < self.sweep_at.max(MEMBER_SWEEP_MIN) {
+            return;
+        }
+        self.by_subscription.retain(|id, watch| {
+            id.split_member().is_none()
+                || !watch.available.is_empty()
+                || watch.watchers.values().any(|expiry| *expiry > now)
+        });
+        self.sweep_at = 2 * self.by_subscription.len();
     }
 
     pub(super) fn remove_subscription(&mut self, id: &SubscriptionId) {

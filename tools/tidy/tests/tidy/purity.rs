@@ -72,6 +72,7 @@ const SERDE: &[(&str, Option<&str>)] = &[
     ("core/src/broker/log/carried.rs", Some("CarriedMessage")),
     ("core/src/broker/log/cursor.rs", None),
     ("core/src/broker/log/leases.rs", None),
+    ("core/src/broker/log/ownership.rs", None),
     ("core/src/broker/log/producers.rs", None),
     ("core/src/broker/log/writers.rs", None),
     ("core/src/broker/log/range_set.rs", None),

@@ -1,5 +1,6 @@
 //! The leader's delivery state for one subscription in one partition.
 
+mod member;
 mod order;
 mod resume;
 
@@ -10,10 +11,12 @@ use std::time::Duration;
 pub(super) use order::LogIndex;
 use order::Scans;
 
+use super::key_order::{DeliveryId, KeyOrder};
 use super::ready::ReadyQueue;
 use crate::broker::log::{Attempt, Cursor, RangeSet, Record};
+use crate::broker::request::AckToken;
 use crate::cluster::subscription::Subscription;
-use crate::ids::{Offset, Priority};
+use crate::ids::{Offset, Priority, SubscriptionId};
 use crate::time::{Time, WallTime};
 use crate::zoo::{Bug, planted};
 
@@ -87,13 +90,20 @@ pub(crate) enum RetryStep {
     DeadLetter,
 }
 
-/// The leased, ready, parked and dead-lettering messages of a subscription, and its log position.
+/// The leased, ready, parked, held and dead-lettering messages of a subscription, and its log
+/// position.
 ///
 /// Invariants, checked by [`Subscriber::check`]: (1) no acknowledged message is in any of these
 /// states; (2) no message is in two of them; (3) the window limits hold.
 #[derive(Debug)]
 pub(crate) struct Subscriber {
     subscription: Arc<Subscription>,
+    /// The id of the member that owns the partition, or else of the subscription.
+    consumer: SubscriptionId,
+    /// The number of this subscriber among all that the partition has had on this node.
+    pub(super) serial: u64,
+    /// The key order; only while a group member owns the partition.
+    keys: Option<Box<KeyOrder>>,
     /// The committed cursor, plus the acknowledgements that are not yet committed.
     cursor: Cursor,
     /// Whether the topic has a dead letter topic.
@@ -122,7 +132,11 @@ impl Subscriber {
         cursor: Cursor,
         can_dead_letter: bool,
     ) -> Self {
+        let (id, owner) = (&subscription.id, cursor.ownership().assignment.owner);
         Self {
+            consumer: owner.map_or_else(|| id.clone(), |owner| id.member(owner)),
+            serial: 0,
+            keys: owner.map(|_| Box::default()),
             subscription,
             cursor,
             can_dead_letter,
@@ -157,9 +171,16 @@ impl Subscriber {
         self.limit = limit.unwrap_or(NO_LIMIT);
     }
 
-    /// Whether the message is at or above the subscription's limit.
-    pub(super) fn is_beyond_limit(&self, offset: Offset) -> bool {
-        offset >= self.limit
+    /// The first offset that may not be delivered. A lease of an earlier leader withholds all
+    /// later messages of a group, because its key is unknown.
+    pub(super) fn limit(&self) -> Offset {
+        let inherited = self.keys.as_ref().and_then(|keys| keys.inherited.first());
+        inherited.map_or(self.limit, |first| self.limit.min(*first))
+    }
+
+    /// The `attempt` field of the token for an attempt number.
+    pub(super) fn token_attempt(&self, number: u32) -> u32 {
+        AckToken::encode_attempt(self.cursor.ownership().epoch, number)
     }
 
     pub(crate) fn ack_wait(&self) -> Duration {
@@ -177,7 +198,7 @@ impl Subscriber {
 
     /// Whether a limit keeps the subscription from receiving more messages.
     pub(super) fn is_throttled(&mut self, log: LogIndex<'_>) -> bool {
-        self.has_too_many_retries() || self.free_slots() == 0 && self.has_candidate(log)
+        self.has_too_many_waiting() || self.free_slots() == 0 && self.has_candidate(log)
     }
 
     /// Whether the subscription's unacknowledged bytes have reached `WINDOW_BYTES_MAX`.
@@ -187,7 +208,9 @@ impl Subscriber {
 
     /// The number of further messages that may be leased now.
     pub(super) fn free_slots(&self) -> usize {
-        if self.is_full() || self.read_ahead.is_some_and(|first| self.is_reserved(first)) {
+        let is_reading = self.read_ahead.is_some_and(|first| self.is_reserved(first))
+            || self.keys.as_ref().is_some_and(|keys| keys.is_reading());
+        if self.is_full() || is_reading || self.is_draining() {
             return 0;
         }
         let tracked = self.leases.len() + self.retrying.len() + self.dead_lettering.len();
@@ -204,26 +227,36 @@ impl Subscriber {
         self.read_ahead = first;
     }
 
-    /// Whether a message is leased, ready, parked or being dead-lettered.
+    /// Whether a message is leased, ready, parked, held or being dead-lettered.
     fn is_tracked(&self, offset: Offset) -> bool {
         self.leases.contains_key(&offset)
             || self.ready.contains(offset)
             || self.parked.contains_key(&offset)
             || self.dead_lettering.contains_key(&offset)
+            || self.keys.as_ref().is_some_and(|keys| keys.is_held(offset))
     }
 
     /// Leases the next messages, and returns them as ranges in delivery order.
     pub(super) fn reserve(
         &mut self,
         log: LogIndex<'_>,
-        count_max: usize,
+        (count_max, received): (usize, Option<DeliveryId>),
         now: Time,
     ) -> Vec<OffsetRange> {
         let deadline = now + self.ack_wait();
         let mut ranges: Vec<OffsetRange> = Vec::new();
-        for _ in 0..count_max.min(self.free_slots()) {
+        let mut left = count_max.min(self.free_slots());
+        if left == 0 {
+            return ranges;
+        }
+        self.begin_pull(received);
+        while left > 0 {
             let Some((offset, priority)) = self.choose(log) else { break };
             let ready = self.ready.remove(offset);
+            if !self.may_reserve(offset, priority) {
+                continue;
+            }
+            left -= 1;
             let attempt = ready.map_or_else(|| self.cursor.attempts(offset), |(_, number)| number);
             let lease = Lease { deadline, attempt, priority, bytes: 0, is_sent: false };
             self.leases.insert(offset, lease);
@@ -231,6 +264,9 @@ impl Subscriber {
                 Some(range) if range.from.0 + range.count as u64 == offset.0 => range.count += 1,
                 Some(_) | None => ranges.push(OffsetRange { from: offset, count: 1 }),
             }
+        }
+        if ranges.is_empty() {
+            self.end_pull(None);
         }
         ranges
     }
@@ -272,13 +308,16 @@ impl Subscriber {
     /// of the lease.
     pub(crate) fn release(&mut self, offset: Offset) -> Option<Time> {
         let lease = self.end_lease(offset)?;
-        self.ready.insert(offset, lease.priority, lease.attempt);
+        if !self.disinherit(offset) {
+            self.ready.insert(offset, lease.priority, lease.attempt);
+        }
         Some(lease.deadline)
     }
 
     /// Acknowledges a message. Returns the deadline of its lease, if it had one.
     pub(crate) fn acknowledge(&mut self, offset: Offset) -> Option<Time> {
         self.cursor.acknowledge(offset);
+        self.forget_key(offset);
         self.ready.remove(offset);
         self.unpark(offset);
         self.dead_lettering.remove(&offset);
@@ -286,12 +325,10 @@ impl Subscriber {
     }
 
     /// Moves the deadline of a lease. Returns the old deadline, or `None` if there is no such
-    /// lease.
+    /// lease or the partition drains.
     pub(crate) fn extend(&mut self, offset: Offset, attempt: u32, to: Time) -> Option<Time> {
-        let lease = self
-            .leases
-            .get_mut(&offset)
-            .filter(|lease| lease.is_sent && lease.attempt == attempt)?;
+        let is_extensible = self.is_leased(offset, attempt) && !self.is_draining();
+        let lease = self.leases.get_mut(&offset).filter(|_| is_extensible)?;
         Some(std::mem::replace(&mut lease.deadline, to))
     }
 
@@ -302,9 +339,10 @@ impl Subscriber {
         lease.map(|lease| lease.deadline = to).is_some()
     }
 
-    /// Whether the message is currently leased under this attempt number.
+    /// Whether the message is currently leased under a token with this `attempt` field.
     pub(crate) fn is_leased(&self, offset: Offset, attempt: u32) -> bool {
-        self.leases.get(&offset).is_some_and(|lease| lease.is_sent && lease.attempt == attempt)
+        let lease = self.leases.get(&offset);
+        lease.is_some_and(|lease| lease.is_sent && self.token_attempt(lease.attempt) == attempt)
     }
 
     /// Ends a lease and parks the message. Returns the lease's deadline and the next attempt, which
@@ -350,6 +388,11 @@ impl Subscriber {
         parked.committed = true;
         self.cursor.record_attempt(attempt);
         let rejected = parked.rejected;
+        if self.disinherit(offset) {
+            self.unpark(offset);
+            self.defer_rejection(offset, rejected);
+            return None;
+        }
         if rejected || self.exceeds_max_deliver(number) {
             self.unpark(offset);
             self.dead_lettering.insert(offset, rejected);
@@ -386,6 +429,7 @@ impl Subscriber {
     /// Drops the messages below `below`. Returns the deadlines of the leases that this ends.
     pub(crate) fn trim(&mut self, below: Offset) -> Vec<(Time, Offset)> {
         self.cursor.acknowledge_range(Offset(0), below);
+        self.forget_keys(Offset(0)..below);
         self.retrying = self.retrying.split_off(&below);
         self.ready.trim(below);
         self.parked = self.parked.split_off(&below);
@@ -398,6 +442,7 @@ impl Subscriber {
     /// Treats removed messages as acknowledged; returns the deadlines of the leases that this ends.
     pub(crate) fn discard(&mut self, removed: &RangeSet) -> Vec<(Time, Offset)> {
         removed.iter().for_each(|(first, end)| self.cursor.acknowledge_range(first, end));
+        removed.iter().for_each(|(first, end)| self.forget_keys(first..end));
         let tracked =
             self.leases.keys().chain(self.parked.keys()).chain(self.dead_lettering.keys());
         let tracked = tracked.copied().chain(self.ready.offsets());
@@ -431,6 +476,10 @@ impl Subscriber {
         let waiting = self.parked.keys().chain(self.dead_lettering.keys()).copied();
         let tracked = self.leases.keys().copied().chain(self.ready.offsets()).chain(waiting);
         let mut tracked: Vec<Offset> = tracked.collect();
+        if let Some(keys) = &self.keys {
+            keys.check()?;
+            tracked.extend(keys.held());
+        }
         if let Some(offset) = tracked.iter().find(|offset| self.cursor.contains(**offset)) {
             return Err(format!("message {offset} is acknowledged but still tracked for delivery"));
         }

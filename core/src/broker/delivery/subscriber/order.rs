@@ -6,6 +6,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use super::{NORMAL_RUN_MAX, READY_MAX, RETRIES_MAX, Subscriber, URGENT_RUN_MAX};
+use crate::broker::delivery::key_order::KEY_HELD_MAX;
 use crate::broker::delivery::priorities::{PRIORITIES, PriorityIndex};
 use crate::broker::log::CURSOR_RUNS_MAX;
 use crate::ids::{Offset, Priority};
@@ -49,7 +50,7 @@ impl Subscriber {
     /// order.
     pub(super) fn choose(&mut self, log: LogIndex<'_>) -> Option<(Offset, Priority)> {
         let scanned = self.scan_normal(log).map(|offset| (Reverse(Priority::NORMAL), offset));
-        let chosen = if self.is_fragmented(log) {
+        let chosen = if self.is_fragmented(log) || self.may_lack_priorities() {
             self.choose_oldest(scanned, log)
         } else {
             self.choose_by_priority(scanned, log)
@@ -66,14 +67,14 @@ impl Subscriber {
         let urgent = self.scan_best(normal + 1..PRIORITIES as u8, log);
         let urgent = urgent
             .into_iter()
-            .chain(self.ready.first(normal + 1..PRIORITIES as u8, self.limit))
+            .chain(self.ready.first(normal + 1..PRIORITIES as u8, self.limit()))
             .min();
         let low = self
             .scan_best(0..normal, log)
             .into_iter()
-            .chain(self.ready.first(0..normal, self.limit))
+            .chain(self.ready.first(0..normal, self.limit()))
             .min();
-        let ready = self.ready.first(normal..normal + 1, self.limit);
+        let ready = self.ready.first(normal..normal + 1, self.limit());
         let normal = match planted(Bug::ReadyBehindTheLog) {
             false => ready.or(scanned),
             true => scanned.or(ready),
@@ -109,7 +110,7 @@ impl Subscriber {
     }
 
     fn oldest_ready(&self) -> Option<Candidate> {
-        self.ready.oldest().filter(|&(_, offset)| offset < self.limit)
+        self.ready.oldest().filter(|&(_, offset)| offset < self.limit())
     }
 
     /// Whether the cursor has too many ranges. Gaps left by delayed messages and waiting retries
@@ -118,9 +119,17 @@ impl Subscriber {
         self.cursor.range_count() >= CURSOR_RUNS_MAX + log.delayed.len() + self.parked.len()
     }
 
-    /// Whether the waiting retries have reached `RETRIES_MAX`, which stops new deliveries.
-    pub(super) fn has_too_many_retries(&self) -> bool {
+    /// Whether a group replays messages whose priorities were dropped. They count as normal, so a
+    /// later message of their key and priority would overtake them.
+    fn may_lack_priorities(&self) -> bool {
+        self.keys.is_some() && self.cursor.floor() < self.cursor.ownership().ranked_from
+    }
+
+    /// Whether the waiting retries have reached `RETRIES_MAX` or the held messages `KEY_HELD_MAX`,
+    /// which stops new deliveries.
+    pub(super) fn has_too_many_waiting(&self) -> bool {
         self.parked.len() >= RETRIES_MAX
+            || self.keys.as_ref().is_some_and(|keys| keys.held().len() >= KEY_HELD_MAX)
     }
 
     fn is_deliverable(&self, offset: Offset, log: LogIndex<'_>) -> bool {
@@ -130,14 +139,14 @@ impl Subscriber {
 
     /// The first deliverable message of normal priority.
     fn scan_normal(&mut self, log: LogIndex<'_>) -> Option<Offset> {
-        if self.has_too_many_retries() {
+        if self.has_too_many_waiting() {
             return None;
         }
         let horizon = log.priorities.horizon();
         while self.scans.unindexed < horizon {
             let offset = self.cursor.first_unacked(self.scans.unindexed);
             self.scans.unindexed = offset;
-            if offset >= self.limit {
+            if offset >= self.limit() {
                 return None;
             }
             if offset < horizon {
@@ -152,7 +161,7 @@ impl Subscriber {
         loop {
             offset = self.cursor.first_unacked(offset);
             self.scans.by_priority[lane] = offset;
-            if offset >= log.end.min(self.limit) {
+            if offset >= log.end.min(self.limit()) {
                 return None;
             }
             offset = match log.priorities.range_end(offset) {
@@ -166,13 +175,13 @@ impl Subscriber {
     /// Searches the priorities in `numbers` from highest to lowest, and returns the first
     /// deliverable message in the priority index.
     fn scan_best(&mut self, numbers: std::ops::Range<u8>, log: LogIndex<'_>) -> Option<Candidate> {
-        if log.priorities.is_empty() || self.has_too_many_retries() {
+        if log.priorities.is_empty() || self.has_too_many_waiting() {
             return None;
         }
         for priority in numbers.rev().filter_map(Priority::new) {
             let lane = usize::from(priority.number());
             while let Some(offset) = log.priorities.first(priority, self.scans.by_priority[lane])
-                && offset < self.limit
+                && offset < self.limit()
             {
                 let open = self.cursor.first_unacked(offset);
                 if open == offset && self.is_deliverable(offset, log) {
@@ -262,7 +271,7 @@ mod tests {
             let (mut delivered, mut below) = (Vec::new(), 0);
             for trim in trims {
                 let log = LogIndex { end, delayed, priorities: &priorities };
-                for range in subscriber.reserve(log, 1, Time(0)) {
+                for range in subscriber.reserve(log, (1, None), Time(0)) {
                     delivered.push(range.from.0);
                     subscriber.acknowledge(range.from);
                 }

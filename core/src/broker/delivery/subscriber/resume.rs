@@ -10,7 +10,8 @@ use crate::ids::Offset;
 use crate::time::WallTime;
 
 impl Subscriber {
-    /// Restores the committed leases and retries, and returns the next step of each retry.
+    /// Restores the committed leases and retries, and returns the next step of each retry. A
+    /// group's retries resume when they are read, because their keys are unknown until then.
     pub(in crate::broker::delivery) fn resume(
         &mut self,
         priorities: &PriorityIndex,
@@ -24,6 +25,12 @@ impl Subscriber {
                     let (deadline, priority) = (now.time + left, priorities.priority_of(offset));
                     let lease = Lease { deadline, attempt, priority, bytes: 0, is_sent: true };
                     self.leases.insert(offset, lease);
+                    if let Some(keys) = &mut self.keys {
+                        keys.inherited.insert(offset);
+                    }
+                }
+                LeaseState::Rejected if self.keys.is_some() => {
+                    self.defer_rejection(offset, self.can_dead_letter);
                 }
                 LeaseState::Rejected if self.can_dead_letter => {
                     self.dead_lettering.insert(offset, true);
@@ -31,6 +38,9 @@ impl Subscriber {
                 }
                 LeaseState::Held(_) | LeaseState::Rejected | LeaseState::Released => {}
             }
+        }
+        if self.keys.is_some() {
+            return steps;
         }
         let tried: Vec<Attempt> =
             self.cursor.redeliveries().filter(|at| !self.is_tracked(at.offset)).collect();
@@ -70,7 +80,9 @@ impl Subscriber {
 
     /// Records that an earlier leader may have delivered any message below `end`.
     pub(in crate::broker::delivery) fn inherit(&mut self, end: Offset) {
-        self.inherited_end = end;
+        // In a group, a retry may have revoked any later delivery.
+        let retried = self.cursor.redeliveries().next().filter(|_| self.keys.is_some());
+        self.inherited_end = retried.map_or(end, |first| end.min(first.offset.next()));
     }
 
     /// Whether an earlier leader may have delivered the message.

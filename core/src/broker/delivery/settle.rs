@@ -1,0 +1,97 @@
+//! Settlements: acks, nacks, extensions and releases of delivered messages.
+
+use super::{ConsumerId, Deliveries, InputTime, LogIndex};
+use crate::broker::log::Attempt;
+use crate::broker::request::{AckToken, Settlement};
+use crate::ids::{Offset, SubscriptionId};
+use crate::time::Time;
+use crate::zoo::{Bug, planted};
+
+impl Deliveries {
+    /// Applies a settlement. Returns whether it was accepted, and the attempt to commit, if any.
+    /// The token must be of the cursor's epoch, and a member must own the partition. Settlements
+    /// other than an ack also need the token's attempt to be leased.
+    pub(crate) fn settle(
+        &mut self,
+        consumer: &ConsumerId,
+        token: AckToken,
+        settlement: Settlement,
+        end: Offset,
+        now: InputTime,
+    ) -> (bool, Option<Attempt>) {
+        let (id, AckToken { offset, attempt, .. }) = (&consumer.subscription, token);
+        let Some(subscriber) = self.subscribers.get_mut(id).filter(|_| offset < end) else {
+            return (false, None);
+        };
+        if !subscriber.is_owned_by(consumer.member) {
+            let is_accepted = planted(Bug::ZombieSettles) && settlement == Settlement::Ack;
+            if is_accepted {
+                self.acknowledge(id, offset, now.time);
+            }
+            return (is_accepted, None);
+        }
+        if !token.is_of_epoch(subscriber.cursor().ownership().epoch) {
+            return (false, None);
+        }
+        match settlement {
+            Settlement::Ack => (self.settle_ack(id, token, end, now.time), None),
+            Settlement::Nack { .. } | Settlement::Release
+                if !subscriber.is_leased(offset, attempt) =>
+            {
+                (false, None)
+            }
+            Settlement::Nack { delay, dead_letter } => {
+                let retried = self.retry(id, offset, (delay, dead_letter), now.cluster);
+                (retried.is_some(), retried)
+            }
+            Settlement::Extend { by } => {
+                let to = now.time + by.unwrap_or_else(|| subscriber.ack_wait());
+                let Some(before) = subscriber.extend(offset, attempt, to) else {
+                    return (false, None);
+                };
+                self.deadlines.remove(&(before, id.clone(), offset));
+                self.deadlines.insert((to, id.clone(), offset));
+                self.lease_changed(id, offset);
+                (true, None)
+            }
+            Settlement::Release => {
+                self.take_back(id, offset);
+                (true, None)
+            }
+        }
+    }
+
+    /// Accepts an ack if the message may have been delivered to the subscription in any attempt
+    /// (rule S5), and if a group's keys stay in order (rule N12).
+    fn settle_ack(&mut self, id: &SubscriptionId, token: AckToken, end: Offset, now: Time) -> bool {
+        let (Some(subscriber), offset) = (self.subscribers.get(id), token.offset) else {
+            return false;
+        };
+        let is_dropped =
+            planted(Bug::LateAckDropped) && !subscriber.is_leased(offset, token.attempt);
+        if subscriber.cursor().contains(offset) || is_dropped {
+            return true;
+        }
+        let is_accepted = subscriber.accepts_member_ack(offset).unwrap_or_else(|| {
+            let (delayed, priorities) = (self.delays.offsets(), &self.priorities);
+            // An ack next to an acknowledged range does not fragment the cursor further.
+            let fits = subscriber.cursor().touches(offset)
+                || !subscriber.is_fragmented(LogIndex { end, delayed, priorities });
+            subscriber.was_delivered(offset) || subscriber.is_inherited(offset) && fits
+        });
+        if is_accepted {
+            self.acknowledge(id, offset, now);
+        } else if subscriber.is_inherited_lease(offset) {
+            // The member will not settle it again, and it withholds all later messages.
+            self.take_back(id, offset);
+        }
+        is_accepted
+    }
+
+    /// Ends the lease of a sent message without counting an attempt.
+    fn take_back(&mut self, id: &SubscriptionId, offset: Offset) {
+        self.revoke_after(id, offset);
+        self.release(id, offset);
+        self.lease_changed(id, offset);
+    }
+}

@@ -1,0 +1,363 @@
+//! Cursor commands: reading, committing, resetting and assigning a cursor (rules N7 to N10).
+//!
+//! A cursor has at most one uncommitted change, and further commands wait for it. Every response
+//! waits for the commit of an entry that was appended after the command was decided, which also
+//! confirms that this node still leads (rule R9).
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use super::Partition;
+use super::position::OldestTimes;
+use crate::broker::command::{CursorAction, CursorCommand, CursorTarget, Handoff};
+use crate::broker::context::Context;
+use crate::broker::log::{Assignment, ControlRecord, CursorChange, CursorChangeKind};
+use crate::broker::request::{ReplyTo, Response};
+use crate::error::{GroupError, Refused};
+use crate::ids::{EntryIndex, Generation, MemberId, Offset, RequestId, SubscriptionId};
+use crate::time::Time;
+
+/// The longest wait of a cursor command, for an earlier change and then for its own commit.
+const CURSOR_WAIT: Duration = Duration::from_secs(3);
+/// The maximum cursor commands in progress per partition.
+const CURSOR_COMMANDS_MAX: usize = 4_096;
+
+/// The leader's cursor commands in progress, and the nacks of members that await their commit.
+#[derive(Debug, Default)]
+pub(super) struct CursorRequests {
+    /// Commands that wait for their cursor to be created or changed, each with its deadline.
+    queued: VecDeque<(Time, ReplyTo, CursorCommand)>,
+    decided: VecDeque<DecidedCommand>,
+    /// The last entry that a decided command waits for. It may not be appended yet.
+    awaited: EntryIndex,
+    /// Settle requests with a member's nack, each with the entry that records it and its deadline.
+    nacks: VecDeque<(EntryIndex, Time, RequestId)>,
+    /// Whether the current settle request has written a member's nack.
+    pub(super) has_new_nack: bool,
+    pub(super) oldest: OldestTimes,
+}
+
+/// A command whose response waits for the commit of an entry.
+#[derive(Debug)]
+struct DecidedCommand {
+    index: EntryIndex,
+    deadline: Time,
+    reply: ReplyTo,
+    command: CursorCommand,
+    /// Whether the command changed the cursor, or the reason for its rejection.
+    outcome: Result<bool, Refused>,
+}
+
+impl DecidedCommand {
+    /// Responds without the commit.
+    fn abandon(self, ctx: &mut Context<'_>) {
+        match self.outcome {
+            Ok(true) => ctx.respond(self.reply, Response::Unknown),
+            Ok(false) | Err(_) => ctx.refuse(self.reply, Refused::NotReady),
+        }
+    }
+}
+
+impl CursorRequests {
+    /// Ends the requests whose deadline is at or before `now`.
+    fn expire(&mut self, now: Time, ctx: &mut Context<'_>) {
+        while let Some((_, reply, _)) = self.queued.pop_front_if(|(until, ..)| *until <= now) {
+            ctx.refuse(reply, Refused::NotReady);
+        }
+        while let Some(decided) = self.decided.pop_front_if(|one| one.deadline <= now) {
+            decided.abandon(ctx);
+        }
+        while let Some((.., request)) = self.nacks.pop_front_if(|(_, until, _)| *until <= now) {
+            ctx.resources.settlements.push_back((request, false));
+        }
+    }
+
+    /// Ends all requests, because this node no longer leads the partition.
+    pub(super) fn abandon(&mut self, ctx: &mut Context<'_>) {
+        std::mem::take(self).expire(Time(u64::MAX), ctx);
+    }
+
+    fn len(&self) -> usize {
+        self.queued.len() + self.decided.len()
+    }
+}
+
+impl Partition {
+    /// Executes a cursor command, and responds once its effect is committed.
+    pub(in crate::broker) fn on_cursor_command(
+        &mut self,
+        reply: ReplyTo,
+        command: CursorCommand,
+        ctx: &mut Context<'_>,
+    ) {
+        if self.cursor_requests.len() >= CURSOR_COMMANDS_MAX {
+            let why = "4096 offset requests are in progress in this partition; retry later";
+            return ctx.refuse(reply, Refused::Overloaded(why));
+        }
+        self.start_cursor_command(ctx.now.since_start + CURSOR_WAIT, reply, command, ctx);
+        self.complete_cursor_requests(ctx);
+    }
+
+    /// Starts the commands whose cursor has become available, and responds to committed ones.
+    pub(super) fn advance_cursor_requests(&mut self, ctx: &mut Context<'_>) {
+        // Responses go first, because they report the cursor before any later change.
+        self.complete_cursor_requests(ctx);
+        if !self.cursor_requests.queued.is_empty() {
+            for (deadline, reply, command) in std::mem::take(&mut self.cursor_requests.queued) {
+                self.start_cursor_command(deadline, reply, command, ctx);
+            }
+            self.complete_cursor_requests(ctx);
+        }
+    }
+
+    /// Ends overdue requests, completes drains, and appends the entry that responses wait for.
+    pub(super) fn on_cursor_timer(&mut self, ctx: &mut Context<'_>) {
+        self.cursor_requests.expire(ctx.now.since_start, ctx);
+        while ctx.may_write()
+            && let Some(id) = self.deliveries.next_drained().cloned()
+        {
+            let current = self.assignment(&id);
+            let granted = Assignment { owner: current.target, ..current };
+            self.start_epoch(&id, CursorChangeKind::Assign(granted), ctx);
+        }
+        if !self.replica.leading() {
+            self.cursor_requests.abandon(ctx);
+        } else if self.cursor_requests.awaited > self.replica.last() {
+            self.write_control_records(vec![ControlRecord::NO_OP], ctx);
+        }
+    }
+
+    /// The next time at which `on_cursor_timer` has work to do.
+    pub(super) fn cursor_wakeup(&self, now: Time, may_write: bool) -> Option<Time> {
+        let CursorRequests { queued, decided, awaited, nacks, .. } = &self.cursor_requests;
+        if *awaited > self.replica.last() || may_write && self.deliveries.next_drained().is_some() {
+            return Some(now);
+        }
+        let deadlines = [
+            queued.front().map(|&(deadline, ..)| deadline),
+            decided.front().map(|one| one.deadline),
+            nacks.front().map(|&(_, deadline, _)| deadline),
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+
+    /// Serves a subscription again once the change that suspended it is committed.
+    pub(super) fn on_cursor_changed(&mut self, change: &CursorChange, ctx: &mut Context<'_>) {
+        if self.deliveries.on_change_committed(&change.subscription) {
+            self.serve(&change.subscription, None, ctx);
+        }
+    }
+
+    /// Creates a group's cursor anew if the group took the topic back before the drop committed.
+    pub(super) fn on_cursor_dropped(&mut self, id: &SubscriptionId, ctx: &mut Context<'_>) {
+        let view = &ctx.resources.view;
+        let group = view.subscriptions.get(id).filter(|_| view.is_group(id));
+        if let Some(group) = group.filter(|it| it.matched.contains(&self.view.topic)).cloned() {
+            self.ensure_cursor(&group, ctx);
+        }
+    }
+
+    /// Defers the response to a settle request until the member's nack in it is committed (rule
+    /// N12). Returns `false` if the request has none.
+    pub(super) fn hold_nack(&mut self, request: RequestId, ctx: &Context<'_>) -> bool {
+        let has_nack = std::mem::take(&mut self.cursor_requests.has_new_nack);
+        if has_nack {
+            let deadline = ctx.now.since_start + CURSOR_WAIT;
+            self.cursor_requests.nacks.push_back((self.replica.last(), deadline, request));
+        }
+        has_nack
+    }
+
+    fn complete_cursor_requests(&mut self, ctx: &mut Context<'_>) {
+        let commit = self.replica.commit();
+        while let Some(done) = self.cursor_requests.decided.pop_front_if(|one| one.index <= commit)
+        {
+            match done.outcome {
+                Ok(_) => self.respond_with_position(done.reply, &done.command, ctx),
+                Err(refused) => ctx.refuse(done.reply, refused),
+            }
+        }
+        let nacks = &mut self.cursor_requests.nacks;
+        while let Some((.., request)) = nacks.pop_front_if(|(index, ..)| *index <= commit) {
+            ctx.resources.settlements.push_back((request, true));
+        }
+    }
+
+    fn start_cursor_command(
+        &mut self,
+        deadline: Time,
+        reply: ReplyTo,
+        command: CursorCommand,
+        ctx: &mut Context<'_>,
+    ) {
+        if let Err(refused) = self.check_cursor_command(&command, ctx) {
+            return ctx.refuse(reply, refused);
+        }
+        if self.deliveries.settled_cursor(&command.subscription).is_none() {
+            return self.cursor_requests.queued.push_back((deadline, reply, command));
+        }
+        // Without other replicas, no other node can have taken over.
+        let last = self.replica.last();
+        let fence = if self.view.replicas.len() > 1 { last.next() } else { last };
+        let outcome = self.decide(&command, ctx);
+        if ctx.may_write() && self.deliveries.has_unwritten_acks(&command.subscription) {
+            self.write_acks(ctx);
+        }
+        let (index, deadline) = (fence.max(self.replica.last()), ctx.now.since_start + CURSOR_WAIT);
+        let requests = &mut self.cursor_requests;
+        requests.awaited = requests.awaited.max(index);
+        requests.decided.push_back(DecidedCommand { index, deadline, reply, command, outcome });
+    }
+
+    /// Checks a command against this node's role and view.
+    fn check_cursor_command(
+        &self,
+        command: &CursorCommand,
+        ctx: &Context<'_>,
+    ) -> Result<(), Refused> {
+        let (view, id) = (&ctx.resources.view, &command.subscription);
+        if !self.replica.serving() {
+            return Err(self.not_serving());
+        }
+        if view.version < command.created {
+            return Err(Refused::NotReady);
+        }
+        let subscription = view.subscriptions.get(id).filter(|it| it.created == command.created);
+        match subscription.map(|it| it.matched.contains(&self.view.topic)) {
+            // The sender's view may be the first to show the group's new topic.
+            Some(false) if view.is_group(id) => Err(Refused::NotReady),
+            None | Some(false) => Err(Refused::NoSubscription(id.clone())),
+            Some(true) if self.view.frozen => Err(Refused::Frozen),
+            Some(true) => Ok(()),
+        }
+    }
+
+    /// Applies a command to its cursor, and returns whether it changed anything.
+    fn decide(&mut self, command: &CursorCommand, ctx: &mut Context<'_>) -> Result<bool, Refused> {
+        let id = &command.subscription;
+        match command.action {
+            CursorAction::Read => Ok(false),
+            CursorAction::Commit { offset, generation, member } => {
+                self.check_committer(id, generation, member).map_err(Refused::Group)?;
+                self.commit_offset(id, offset, ctx)
+            }
+            CursorAction::Reset(target) => {
+                require_space(ctx)?;
+                let at = match target {
+                    CursorTarget::Earliest => Offset(0),
+                    CursorTarget::Latest => self.replica.log_end(),
+                    CursorTarget::Offset(offset) => offset.min(self.replica.log_end()),
+                };
+                self.start_epoch(id, CursorChangeKind::Restart(at), ctx);
+                Ok(true)
+            }
+            CursorAction::Assign { .. } if !ctx.resources.view.is_group(id) => {
+                Err(Refused::Group(GroupError::NotAGroup(id.clone())))
+            }
+            CursorAction::Assign { generation, owner, handoff } => {
+                self.assign(id, (generation, owner), handoff, ctx)
+            }
+        }
+    }
+
+    fn assignment(&self, id: &SubscriptionId) -> Assignment {
+        let cursor = self.deliveries.settled_cursor(id);
+        cursor.map(|cursor| cursor.ownership().assignment).unwrap_or_default()
+    }
+
+    fn check_committer(
+        &self,
+        id: &SubscriptionId,
+        generation: Option<Generation>,
+        member: Option<MemberId>,
+    ) -> Result<(), GroupError> {
+        let Assignment { generation: current, owner, .. } = self.assignment(id);
+        if let Some(given) = generation.filter(|given| *given < current) {
+            return Err(GroupError::StaleGeneration { given, current });
+        }
+        if member.is_some() && member != owner {
+            return Err(GroupError::NotOwner(self.view.number));
+        }
+        Ok(())
+    }
+
+    fn commit_offset(
+        &mut self,
+        id: &SubscriptionId,
+        offset: Offset,
+        ctx: &mut Context<'_>,
+    ) -> Result<bool, Refused> {
+        let (state, end) = (&self.replica.state, self.replica.log_end());
+        if offset > end {
+            return Err(Refused::Group(GroupError::OffsetBeyondEnd { offset, end }));
+        }
+        let removed = state.carried.gaps(offset, state.start).at(offset);
+        let offset = removed.map_or(offset, |(_, next_retained)| next_retained);
+        let floor = self.deliveries.settled_cursor(id).map_or(offset, |cursor| cursor.floor());
+        if offset != floor || self.deliveries.has_unwritten_acks(id) {
+            require_space(ctx)?;
+        }
+        if offset > floor {
+            self.deliveries.acknowledge_below(id, offset, ctx.now.since_start);
+        } else if offset < floor {
+            self.start_epoch(id, CursorChangeKind::Restart(offset), ctx);
+        }
+        Ok(offset != floor)
+    }
+
+    fn assign(
+        &mut self,
+        id: &SubscriptionId,
+        (generation, target): (Generation, Option<MemberId>),
+        handoff: Handoff,
+        ctx: &mut Context<'_>,
+    ) -> Result<bool, Refused> {
+        let current = self.assignment(id);
+        let drains = handoff == Handoff::Drain && self.deliveries.leases_of(id) > 0;
+        let owner = if drains { current.owner } else { target };
+        let assignment = Assignment { generation, owner, target };
+        if generation < current.generation || assignment == current {
+            return Ok(false);
+        }
+        require_space(ctx)?;
+        let change = CursorChangeKind::Assign(assignment);
+        if owner == current.owner {
+            self.deliveries.reassign(id, assignment);
+            self.write_cursor_change(id, change, ctx);
+            return Ok(true);
+        }
+        if handoff == Handoff::Expire {
+            let attempts = self.deliveries.expire_all(id, ctx.input_time());
+            self.write_control_records(attempts, ctx);
+        }
+        self.start_epoch(id, change, ctx);
+        Ok(true)
+    }
+
+    /// Writes the acknowledgements of the current epoch, and then the change that ends it.
+    fn start_epoch(&mut self, id: &SubscriptionId, kind: CursorChangeKind, ctx: &mut Context<'_>) {
+        self.write_acks(ctx);
+        self.write_cursor_change(id, kind, ctx);
+        self.deliveries.suspend(id);
+    }
+
+    fn write_acks(&mut self, ctx: &mut Context<'_>) {
+        let records = self.deliveries.flush_now();
+        self.write_control_records(records, ctx);
+    }
+
+    fn write_cursor_change(
+        &mut self,
+        id: &SubscriptionId,
+        kind: CursorChangeKind,
+        ctx: &mut Context<'_>,
+    ) {
+        let Some(created) = self.deliveries.served(id).map(|served| served.created) else { return };
+        let change = CursorChange { subscription: id.clone(), created, kind };
+        self.write_control_records(vec![ControlRecord::CursorChanged(Box::new(change))], ctx);
+    }
+}
+
+fn require_space(ctx: &Context<'_>) -> Result<(), Refused> {
+    if ctx.may_write() { Ok(()) } else { Err(Refused::DiskFull) }
+}
