@@ -1,7 +1,7 @@
 //! Cursor commands: reading, committing, resetting and assigning a cursor (rules N7 to N10).
 //!
-//! A cursor has at most one uncommitted change, and further commands wait for it. Every response
-//! waits for the commit of an entry that was appended after the command was decided, which also
+//! A cursor has at most one uncommitted change, and further commands wait for it. A response to a
+//! client waits for the commit of an entry that was appended after the command arrived, which also
 //! confirms that this node still leads (rule R9).
 
 use std::collections::VecDeque;
@@ -196,9 +196,12 @@ impl Partition {
         if self.deliveries.settled_cursor(&command.subscription).is_none() {
             return self.cursor_requests.queued.push_back((deadline, reply, command));
         }
-        // Without other replicas, no other node can have taken over.
+        // Without other replicas, no other node can have taken over. A repeated assignment is
+        // already committed, so the coordinator's polls write nothing.
+        let is_assignment = matches!(command.action, CursorAction::Assign { .. });
         let last = self.replica.last();
-        let fence = if self.view.replicas.len() > 1 { last.next() } else { last };
+        let needs_fence = self.view.replicas.len() > 1 && !is_assignment;
+        let fence = if needs_fence { last.next() } else { last };
         let outcome = self.decide(&command, ctx);
         if ctx.may_write() && self.deliveries.has_unwritten_acks(&command.subscription) {
             self.write_acks(ctx);
