@@ -250,6 +250,10 @@ pub enum Bug {
     ZombieSettles,
     /// A group receives later messages of a key while an earlier one awaits its retry.
     RetryOvertaken,
+    /// A subscription receives the messages of a moved key range before the donor's older ones.
+    BarrierIgnored,
+    /// A key range moves without its message ids.
+    MovedIdsForgotten,
 }
 
 #[cfg(zoo)]

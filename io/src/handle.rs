@@ -5,7 +5,7 @@ use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 use sprawl_core::broker::log::PublishRequest;
-use sprawl_core::broker::request::{Request, Response, Routed, entry_shard};
+use sprawl_core::broker::request::{Request, Response, Routed, entry_partition, entry_shard};
 use sprawl_core::broker::status::ShardStatus;
 use sprawl_core::cluster::consensus::RaftStatus;
 use sprawl_core::cluster::control::HANDOVER_TIMEOUT;
@@ -208,10 +208,10 @@ impl NodeHandle {
         let empty_routing = Routed { version, partitions: Vec::new() };
         let mut parts = vec![(Vec::new(), Vec::new(), empty_routing); shards.into()];
         for (at, (item, partition)) in items.into_iter().zip(partitions).enumerate() {
-            // The entry shard does not depend on the leader, so that a failover keeps the order.
+            // The entry shard does not depend on leaders or moves, so that the order is kept.
             let is_pinned = pinned.as_ref().is_some_and(|pinned| pinned.holds(&item.topic));
-            let entry =
-                partition.filter(|_| !is_pinned).map_or(ShardId(0), |id| shard_of(id, shards));
+            let entry = entry_partition(&view, &item).or(partition);
+            let entry = entry.filter(|_| !is_pinned).map_or(ShardId(0), |id| shard_of(id, shards));
             let (positions, part, routed) = &mut parts[usize::from(entry.0)];
             positions.push(at);
             part.push(item);

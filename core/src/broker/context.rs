@@ -14,6 +14,7 @@ use super::delivery::{
 use super::event::ShardEffect;
 use super::log::{ExtendedMessage, PublishRequest, Record};
 use super::options::ShardOptions;
+use super::range_calls::RangeCalls;
 use super::read_ahead::ReadAhead;
 use super::replication::{Action, SourcePolicy, TransferSlots};
 use super::request::{ReplyTo, Response};
@@ -192,6 +193,7 @@ pub(crate) struct ShardResources {
     /// The latest cluster metadata.
     pub(crate) view: Arc<View>,
     pub(crate) dead_letters: DeadLetters,
+    pub(crate) range_calls: RangeCalls,
     pub(crate) clock: ClusterClock,
 }
 

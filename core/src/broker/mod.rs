@@ -9,6 +9,7 @@ pub mod event;
 pub mod log;
 pub mod options;
 mod partition;
+mod range_calls;
 mod read_ahead;
 pub mod replication;
 pub mod request;

@@ -6,7 +6,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use sprawl_core::broker::replication::frame;
 use sprawl_core::broker::replication::message::ReplicaMessage;
-use sprawl_core::broker::request::{Response, entry_shard};
+use sprawl_core::broker::request::{Response, peer_entry_shard};
 use sprawl_core::broker::routing::wire;
 use sprawl_core::broker::rpc::{PeerRequest, PeerResponse};
 use sprawl_core::cluster::metadata::View;
@@ -96,7 +96,7 @@ impl InboundLoop {
             }
         };
         let view = self.view.read().unwrap_or_else(PoisonError::into_inner).clone();
-        let entry = entry_shard(&view, self.shard_count(), &request.request);
+        let entry = peer_entry_shard(&view, self.shard_count(), &request.request);
         let requests = &self.shards[usize::from(entry.0)].requests;
         let sent = requests.try_send(PeerCall { from, request, responder });
         if let Err(mpsc::error::TrySendError::Full(PeerCall { responder, .. })) = sent {

@@ -121,6 +121,11 @@ impl Admission {
         self.announcer.announce(now, &status)
     }
 
+    /// Whether every publish that was queued at or before `time` has left the queue.
+    pub(crate) fn has_dequeued_until(&self, time: Time) -> bool {
+        self.queue.wakeup().is_none_or(|earliest| earliest > time + ADMISSION_WAIT)
+    }
+
     /// The bytes in the queue.
     pub(crate) fn waiting_bytes(&self) -> usize {
         self.queue.bytes()

@@ -1,17 +1,40 @@
-//! Commands between the partitions of a topic while a key range moves.
+//! Commands between the partitions of a topic while a key range moves, and afterwards.
 
 use serde::{Deserialize, Serialize};
 
-/// A step of a key range move.
+use crate::broker::log::{Cession, Inheritance};
+use crate::cluster::layout::Transfer;
+use crate::ids::{ChangeIndex, NAME_BYTES_MAX, SubscriptionId};
+
+/// A step of a key range move. Every step may be repeated.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct RangeCommand;
+pub enum RangeCommand {
+    /// The donor asks whether the receiver can take the range now.
+    Prepare(Transfer),
+    /// The donor sends some of the message ids and producer sequences of the range.
+    Inherit(Transfer, Inheritance),
+    /// The donor has sent everything, and the receiver is to commit its barrier.
+    Acquire(Transfer, Cession),
+    /// The receiver asks which of these subscriptions have consumed the donor's messages up to a
+    /// cession. Each is named with the metadata change that created it.
+    Passed(Cession, Vec<(SubscriptionId, ChangeIndex)>),
+}
 
 /// The result of a [`RangeCommand`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct RangeResponse;
+pub enum RangeResponse {
+    /// The step is done, and its record is committed.
+    Done,
+    /// The subscriptions that have passed the cession.
+    Passed(Vec<SubscriptionId>),
+}
 
 impl RangeCommand {
     pub(super) fn bytes(&self) -> usize {
-        size_of_val(self)
+        match self {
+            Self::Prepare(_) | Self::Acquire(..) => 0,
+            Self::Inherit(_, inheritance) => inheritance.bytes(),
+            Self::Passed(_, subscriptions) => subscriptions.len() * NAME_BYTES_MAX,
+        }
     }
 }

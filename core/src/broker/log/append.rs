@@ -228,7 +228,7 @@ impl Replica {
         self.next = (index.next(), offset, time);
         self.last_epoch = epoch;
         self.checkpointed.bytes_since += record.len();
-        self.uncommitted.push_back(StateDelta::of(&record, kind, body.writer_batch()));
+        self.uncommitted.push_back(StateDelta::of(&record, kind, body));
         self.cache.push(record.clone());
         record
     }

@@ -30,6 +30,7 @@ impl Replica {
         self.uncommitted_ids.check()?;
         self.state.dedup.check()?;
         self.state.producers.check()?;
+        self.state.ranges.check(self.state.end)?;
         self.state.writers.check()?;
         self.state.time_index.check()?;
         self.state.check_carried()?;

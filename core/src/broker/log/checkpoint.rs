@@ -15,6 +15,7 @@ use super::cursor::Cursor;
 use super::dedup::DedupWindow;
 use super::epoch_cache::LeaderEpochCache;
 use super::producers::{LatestSequence, PRODUCERS_MAX, Producers};
+use super::ranges::RangeState;
 use super::remote::RemoteLog;
 use super::state::{State, first_local};
 use super::time_index::TimeIndex;
@@ -37,6 +38,8 @@ const GROUPS_PART_MIN: u32 = 17;
 const CARRIED_PART: u32 = 15;
 /// The tag of the part that holds the writer table.
 const WRITERS_PART: u32 = 17;
+/// The tag of the part that holds the state of key range moves.
+const RANGES_PART: u32 = 20;
 
 /// Additional state, by tag. The feature that owns a tag encodes its part; a tag is never reused.
 pub(crate) type Parts = BTreeMap<u32, Bytes>;
@@ -174,6 +177,9 @@ impl State {
         };
         let from = stored.recovery_start();
         let mut parts = super::leases::pack(&self.cursors, &self.parts);
+        if !self.ranges.is_empty() {
+            parts.insert(RANGES_PART, wire::encode_state(&self.ranges).into());
+        }
         if !self.writers.is_empty() {
             parts.insert(WRITERS_PART, wire::encode_state(self.writers.stored()).into());
         }
@@ -233,6 +239,7 @@ impl State {
             dedup: DedupWindow::after(stored.time),
             producers: Producers::from_stored(stored.producers),
             writers,
+            ranges: take_ranges(&mut parts, stored.end)?,
             delayed: stored.delayed,
             recently_due: stored.lately,
             carried,
@@ -260,6 +267,12 @@ fn take_carried(parts: &mut Parts, start: Offset) -> Result<Carried, BadCheckpoi
         messages.into_iter().for_each(|message| carried.insert(message));
     }
     Ok(carried)
+}
+
+fn take_ranges(parts: &mut Parts, end: Offset) -> Result<RangeState, BadCheckpoint> {
+    let Some(part) = parts.remove(&RANGES_PART) else { return Ok(RangeState::default()) };
+    let ranges: RangeState = wire::decode_state(&part)?;
+    ranges.check(end).map(|()| ranges).map_err(BadCheckpoint::Inconsistent)
 }
 
 fn take_writers(parts: &mut Parts, end: Offset) -> Result<Writers, BadCheckpoint> {
@@ -392,6 +405,7 @@ mod tests {
                 bytes: 70,
                 kind,
                 batch: None,
+                slot_prefix: 0,
             });
         }
         let plain = state.checkpoint(PARTITION).bytes;

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::ranges::RangeRecord;
 use super::{CarriedMessage, CursorChange, LeaseChange, Segment};
 use crate::ids::{Boot, ChangeIndex, DiskId, EntryIndex, Offset, SubscriptionId};
 use crate::level::{BASE_LEVEL, GROUPS_LEVEL, SETTINGS_LEVEL, Versioned};
@@ -88,6 +89,8 @@ pub enum ControlRecord {
     },
     /// Rewinds a cursor, or assigns it to a member of its group.
     CursorChanged(Box<CursorChange>),
+    /// A step of a key range move.
+    Range(Box<RangeRecord>),
 }
 
 impl ControlRecord {
@@ -109,6 +112,7 @@ impl Versioned for ControlRecord {
             | Self::Compacted { .. }
             | Self::Forgotten { .. } => BASE_LEVEL,
             Self::TrimCarrying { .. } | Self::Leases { .. } => SETTINGS_LEVEL,
+            Self::Range(_) => GROUPS_LEVEL,
             Self::CursorChanged(_) => GROUPS_LEVEL,
         }
     }

@@ -1,8 +1,11 @@
 //! The dedup window: the message ids that a partition remembers, derived from its entries alone.
 
+use std::ops::RangeInclusive;
+
 use super::control::ControlRecord;
-use super::delta::{DeltaKind, StateDelta};
+use super::delta::{DeltaKind, StateDelta, slot_prefix};
 use super::id_queue::IdQueue;
+use super::ranges::{MovedId, Original, RangeRecord};
 use crate::ids::{EntryIndex, IdHash, Offset};
 use crate::time::WallTime;
 use crate::zoo::{Bug, planted};
@@ -13,6 +16,8 @@ pub const WINDOW_IDS_MAX: usize = 1_000_000;
 pub const WINDOW_MILLIS_MAX: u64 = 120_000;
 /// Capacity that the window keeps when it shrinks.
 const CAPACITY_MIN: usize = 256;
+/// The `partition` of a message that is stored in this partition.
+const HERE: u16 = u16::MAX;
 
 /// The ids and offsets of the newest messages, used to detect duplicate publishes.
 ///
@@ -27,7 +32,8 @@ pub(crate) struct DedupWindow {
     ids: IdQueue<DedupEntry, CAPACITY_MIN>,
     /// The time of the newest entry.
     time: WallTime,
-    /// Milliseconds during which the partition has had a leader since the window was created.
+    /// Milliseconds during which the partition has had a leader since the window was created. A gap
+    /// between entries counts only until it expires every id, so ages stay small.
     elapsed: u64,
 }
 
@@ -35,9 +41,19 @@ pub(crate) struct DedupWindow {
 #[derive(Clone, Copy, Debug)]
 struct DedupEntry {
     offset: Offset,
-    /// The window's `elapsed` when the message was added.
-    elapsed: u64,
+    /// The low bits of the window's `elapsed` when the message was added.
+    elapsed: u32,
+    slot_prefix: u16,
+    /// The number of the partition that stores an inherited message, or [`HERE`].
+    partition: u16,
     at: EntryIndex,
+}
+
+impl DedupEntry {
+    /// The age in milliseconds when the window's `elapsed` is `now`.
+    fn age(&self, now: u64) -> u64 {
+        (now as u32).wrapping_sub(self.elapsed).into()
+    }
 }
 
 impl DedupWindow {
@@ -46,40 +62,89 @@ impl DedupWindow {
         Self { time, ..Self::default() }
     }
 
-    /// The offset of the message with this id, if it is in the window.
+    /// The offset of the message with this id, if it is in the window and stored here.
     pub(crate) fn find(&self, id: IdHash) -> Option<Offset> {
-        self.ids.find(id).map(|known| known.offset)
+        self.ids.find(id).filter(|known| known.partition == HERE).map(|known| known.offset)
+    }
+
+    /// The message with this id, if the id moved here with a key range.
+    pub(crate) fn find_inherited(&self, id: IdHash) -> Option<Original> {
+        let known = self.ids.find(id).filter(|known| known.partition != HERE)?;
+        Some(Original { partition: known.partition, offset: known.offset })
+    }
+
+    /// Whether the id is in the window, inherited or not.
+    pub(crate) fn contains(&self, id: IdHash) -> bool {
+        self.ids.find(id).is_some()
+    }
+
+    /// The ids in a range of slots, newest first, and possibly some from just outside it. `number`
+    /// is this partition's.
+    pub(crate) fn newest_in(
+        &self,
+        slots: RangeInclusive<u64>,
+        number: u16,
+    ) -> impl Iterator<Item = MovedId> {
+        let prefixes = slot_prefix(*slots.start())..=slot_prefix(*slots.end());
+        let all = self.ids.iter().rev();
+        all.filter(move |(_, one)| prefixes.contains(&one.slot_prefix)).map(move |(id, one)| {
+            let partition = if one.partition == HERE { number } else { one.partition };
+            let original = Original { partition, offset: one.offset };
+            MovedId { id, slot_prefix: one.slot_prefix, original }
+        })
     }
 
     /// Applies a committed entry: advances the time, expires old ids, and adds a message's id.
     pub(super) fn apply(&mut self, delta: &StateDelta) {
         let starts_epoch = matches!(delta.kind, DeltaKind::Control(ControlRecord::Start { .. }));
         if !starts_epoch || planted(Bug::IdsAgeWhileNobodyLeads) {
-            self.elapsed += delta.time.0.saturating_sub(self.time.0);
+            self.elapsed += delta.time.0.saturating_sub(self.time.0).min(WINDOW_MILLIS_MAX + 1);
         }
         self.time = delta.time;
         self.expire();
+        let (elapsed, at) = (self.elapsed as u32, delta.index);
         if let DeltaKind::Message(Some(id), ..) = &delta.kind {
-            self.insert(*id, delta.offset, delta.index);
+            let StateDelta { offset, slot_prefix, .. } = *delta;
+            self.insert(*id, DedupEntry { offset, elapsed, slot_prefix, partition: HERE, at });
+        } else if let DeltaKind::Control(ControlRecord::Range(record)) = &delta.kind
+            && let RangeRecord::Inherited(inheritance) = &**record
+        {
+            for &MovedId { id, slot_prefix, original } in &inheritance.ids {
+                let (offset, partition) = (original.offset, original.partition.min(HERE - 1));
+                self.insert(id, DedupEntry { offset, elapsed, slot_prefix, partition, at });
+            }
         }
     }
 
     /// Appends a window that starts where this one ends.
     pub(super) fn extend(&mut self, newer: Self) {
         let before = self.elapsed;
-        for (id, DedupEntry { offset, elapsed, at }) in newer.ids {
-            self.elapsed = before + elapsed;
+        if newer.elapsed > 2 * WINDOW_MILLIS_MAX {
+            // Every older id expired before the first of the newer ones, and its age may not fit.
+            self.ids = IdQueue::default();
+        }
+        for (id, entry) in newer.ids {
+            self.elapsed = before + newer.elapsed - entry.age(newer.elapsed);
             self.expire();
-            self.insert(id, offset, at);
+            self.insert(id, DedupEntry { elapsed: self.elapsed as u32, ..entry });
         }
         (self.time, self.elapsed) = (newer.time, before + newer.elapsed);
         self.expire();
     }
 
-    fn insert(&mut self, id: IdHash, offset: Offset, at: EntryIndex) {
-        let elapsed = self.elapsed;
-        if let Some(known) = self.ids.push(id, DedupEntry { offset, elapsed, at }) {
-            known.offset = offset;
+    fn insert(&mut self, id: IdHash, entry: DedupEntry) {
+        match self.ids.push(id, entry) {
+            None => {}
+            Some(known) if known.partition == HERE && entry.partition == HERE => {
+                known.offset = entry.offset;
+            }
+            // Recovery may replay the new entry without the old one, and must get the same window.
+            // So both stay, the old one under an id that no message has.
+            Some(known) => {
+                let unused = IdHash::of(&[id.0, known.at.0.into()].map(u128::to_le_bytes).concat());
+                self.ids.rename(id, unused);
+                self.ids.push(id, entry);
+            }
         }
         if self.ids.len() > WINDOW_IDS_MAX {
             self.ids.pop();
@@ -88,7 +153,7 @@ impl DedupWindow {
 
     fn expire(&mut self) {
         let elapsed = self.elapsed;
-        let is_old = |first: &DedupEntry| first.elapsed + WINDOW_MILLIS_MAX < elapsed;
+        let is_old = |first: &DedupEntry| first.age(elapsed) > WINDOW_MILLIS_MAX;
         while self.ids.front().is_some_and(is_old) {
             self.ids.pop();
         }
@@ -144,6 +209,7 @@ mod tests {
             bytes: 1,
             kind,
             batch: None,
+            slot_prefix: 0,
         }
     }
 
@@ -197,7 +263,7 @@ mod tests {
     fn full_window_evicts_the_oldest_id() {
         let mut window = DedupWindow::default();
         for number in 0..=WINDOW_IDS_MAX as u64 {
-            window.insert(id(number), Offset(number), EntryIndex(number + 1));
+            window.apply(&entry_delta(number, 0, Some(number)));
         }
         assert_eq!(window.len(), WINDOW_IDS_MAX);
         assert_eq!(window.find(id(0)), None);

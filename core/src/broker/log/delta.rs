@@ -1,7 +1,7 @@
 //! State deltas: the effect of one committed entry on the state of its partition.
 
 use super::control::ControlRecord;
-use super::entry::{BadEntry, Body, Record, Timing};
+use super::entry::{BadEntry, Body, Envelope, Record, Timing};
 use super::message::WriterBatch;
 use crate::ids::{EntryIndex, Epoch, IdHash, Offset, Sequence};
 use crate::time::WallTime;
@@ -19,6 +19,9 @@ pub(crate) struct StateDelta {
     pub(crate) kind: DeltaKind,
     /// The writer's batch that the entry ends, if any.
     pub(crate) batch: Option<Box<WriterBatch>>,
+    /// The highest 16 bits of the slot of a message that has an id. They select the ids that move
+    /// with a key range.
+    pub(crate) slot_prefix: u16,
 }
 
 /// The part of a [`StateDelta`] that differs between messages and control records.
@@ -33,18 +36,19 @@ impl StateDelta {
     /// Decodes the delta of an entry read from disk or received from another node.
     pub(crate) fn read(record: &Record) -> Result<Self, BadEntry> {
         let body = record.body()?;
-        let batch = body.writer_batch();
-        let kind = match body {
+        let kind = match &body {
             Body::Message(draft) => {
-                let (id, sequence) = (draft.envelope.id.hash(), draft.envelope.sequence);
+                let (id, sequence) = (draft.envelope.id.hash(), draft.envelope.sequence.clone());
                 DeltaKind::Message(Some(id), record.header().timing, sequence)
             }
-            Body::Extended(message, _) => {
-                DeltaKind::Message(message.id.map(|id| id.hash()), record.header().timing, None)
-            }
-            Body::Note(note) => DeltaKind::Control(note),
+            Body::Extended(message, _) => DeltaKind::Message(
+                message.id.as_ref().map(|id| id.hash()),
+                record.header().timing,
+                None,
+            ),
+            Body::Note(note) => DeltaKind::Control(note.clone()),
         };
-        Ok(Self::of(record, kind, batch))
+        Ok(Self::of(record, kind, &body))
     }
 
     /// The offset of the next message after this entry.
@@ -56,7 +60,16 @@ impl StateDelta {
     }
 
     /// Builds the delta of an entry whose kind is already known.
-    pub(crate) fn of(record: &Record, kind: DeltaKind, batch: Option<Box<WriterBatch>>) -> Self {
+    pub(crate) fn of(record: &Record, kind: DeltaKind, body: &Body) -> Self {
+        let slot = match (&kind, body) {
+            (DeltaKind::Message(Some(id), ..), Body::Message(draft)) => {
+                ordered_slot(&draft.envelope).unwrap_or(id.slot())
+            }
+            (DeltaKind::Message(Some(id), ..), Body::Extended(message, _)) => {
+                message.key.as_deref().map_or(*id, IdHash::of).slot()
+            }
+            (DeltaKind::Message(..) | DeltaKind::Control(_), _) => 0,
+        };
         let header = record.header();
         Self {
             index: header.index,
@@ -66,7 +79,19 @@ impl StateDelta {
             checksum: record.checksum(),
             bytes: record.len() as u32,
             kind,
-            batch,
+            batch: body.writer_batch(),
+            slot_prefix: slot_prefix(slot),
         }
     }
+}
+
+/// Returns the slot of a message's key, or else of its producer; `None` if it has neither.
+pub(crate) fn ordered_slot(envelope: &Envelope) -> Option<u64> {
+    let producer = || envelope.sequence.as_ref().map(|sequence| sequence.producer.as_str());
+    Some(IdHash::of(envelope.key.as_deref().or_else(producer)?.as_bytes()).slot())
+}
+
+/// Returns the highest 16 bits of a slot.
+pub(super) fn slot_prefix(slot: u64) -> u16 {
+    (slot >> 48) as u16
 }

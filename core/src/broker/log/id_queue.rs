@@ -112,6 +112,20 @@ impl<T, const KEPT: usize> IdQueue<T, KEPT> {
         None
     }
 
+    /// All ids with their values, in insertion order.
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = (IdHash, &T)> {
+        self.entries.iter().map(|entry| (id_of(entry.id), &entry.value))
+    }
+
+    /// Gives an entry another id, which must be absent. The entry keeps its position.
+    pub(crate) fn rename(&mut self, old: IdHash, new: IdHash) {
+        if let Some(at) = self.position(old) {
+            self.spilled.remove(&old);
+            self.entries[at].id = words(new);
+            self.index_entry(self.first + at as u64);
+        }
+    }
+
     /// Removes the first id.
     pub(crate) fn pop(&mut self) -> Option<T> {
         let entry = self.entries.pop_front()?;

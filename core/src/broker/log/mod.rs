@@ -27,6 +27,7 @@ mod message;
 mod ownership;
 mod producers;
 mod range_set;
+mod ranges;
 mod recovery;
 mod remote;
 mod segment;
@@ -48,7 +49,7 @@ pub use cursor::CURSOR_RUNS_MAX;
 pub(crate) use cursor::Cursor;
 pub(crate) use dedup::DedupWindow;
 pub use dedup::{WINDOW_IDS_MAX, WINDOW_MILLIS_MAX};
-pub(crate) use delta::{DeltaKind, StateDelta};
+pub(crate) use delta::{DeltaKind, StateDelta, ordered_slot};
 pub use entry::{
     BadEntry, Body, Draft, Envelope, HEADER_BYTES, Header, PAYLOAD_BYTES_MAX, PublishOptions,
     PublishRequest, RECORD_BYTES_MAX, Record, Timing, drop_partial_batch, peek_offset,
@@ -64,6 +65,10 @@ pub use ownership::{Assignment, CursorChange, CursorChangeKind};
 pub use producers::PRODUCERS_MAX;
 use producers::Producers;
 pub(crate) use range_set::RangeSet;
+pub(crate) use ranges::{Barrier, INHERITANCE_IDS_MAX, INHERITANCE_PRODUCERS_MAX};
+pub use ranges::{
+    Cession, Inheritance, MovedId, MovedSequence, Original, RangeRecord, UNPASSED_BARRIERS_MAX,
+};
 pub use recovery::Recovery;
 pub use remote::{LocalLogStart, SEGMENTS_MAX};
 pub use segment::Segment;

@@ -50,6 +50,11 @@ impl Producers {
         self.newest.get(producer).copied()
     }
 
+    /// All producers with their latest messages, the least recently active first.
+    pub(crate) fn least_recent_first(&self) -> impl Iterator<Item = (&ProducerId, LatestSequence)> {
+        self.order.values().filter_map(|producer| Some((producer, self.find(producer)?)))
+    }
+
     /// Records a producer's sequence number and its message's offset, if the number is above the
     /// producer's latest.
     pub(crate) fn insert(&mut self, sequence: &Sequence, offset: Offset) {

@@ -16,6 +16,7 @@ use super::epoch_cache::LeaderEpochCache;
 use super::ownership::CursorChange;
 use super::producers::Producers;
 use super::range_set::RangeSet;
+use super::ranges::RangeState;
 use super::remote::{LocalLogStart, RemoteLog};
 use super::time_index::TimeIndex;
 use super::writers::Writers;
@@ -55,6 +56,7 @@ pub(crate) struct State {
     pub(crate) dedup: DedupWindow,
     pub(crate) producers: Producers,
     pub(crate) writers: Writers,
+    pub(crate) ranges: RangeState,
     /// Messages that are not due at `time`, ordered by due time.
     pub(crate) delayed: BTreeSet<(WallTime, Offset)>,
     /// Delayed messages that became due shortly before `time`, ordered by due time.
@@ -162,6 +164,7 @@ impl State {
     fn apply_control(&mut self, note: &ControlRecord) {
         match note {
             ControlRecord::Start { .. } => {}
+            ControlRecord::Range(record) => self.ranges.apply(record, self.end),
             ControlRecord::CursorFixed { subscription, created, at } => {
                 // The start offset may have been trimmed before this record was committed. The
                 // leader decides which subscription is current: after an unsafe recovery it may be
@@ -273,6 +276,7 @@ impl State {
         if below > self.start {
             self.start = below;
             self.time_index.trim(below);
+            self.ranges.trim(below);
             self.archive.trim(below, self.time, self.time_index.bytes());
         }
     }
@@ -339,6 +343,9 @@ impl State {
         (self.delayed.len(), self.recently_due.len(), self.priorities.len()).hash(hash);
         self.time_index.bytes().hash(hash);
         (self.dedup.len(), self.producers.len()).hash(hash);
+        if !self.ranges.is_empty() {
+            self.ranges.hash(hash);
+        }
         if !self.writers.is_empty() {
             self.writers.hash(hash);
         }

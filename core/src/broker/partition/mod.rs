@@ -6,6 +6,7 @@
 mod access;
 mod append;
 mod archive;
+mod barrier;
 mod carry;
 mod cursor;
 mod dead_letter;
@@ -18,6 +19,7 @@ mod pull;
 mod read;
 mod replicate;
 mod retention;
+mod transfer;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -68,6 +70,8 @@ pub(crate) struct Partition {
     retention: retention::Retention,
     carrying: carry::CarryState,
     fenced: fencing::FencedResponses,
+    transfers: transfer::Transfers,
+    barriers: barrier::Barriers,
     archiving: archive::ArchiveState,
     access: access::AccessHistory,
     /// The time at which to retry a failed seek for the start of a subscription.
@@ -97,6 +101,8 @@ impl Partition {
             retention: retention::Retention::default(),
             carrying: carry::CarryState::default(),
             fenced: fencing::FencedResponses::default(),
+            transfers: transfer::Transfers::default(),
+            barriers: barrier::Barriers::default(),
             archiving: archive::ArchiveState::default(),
             access: access::AccessHistory::default(),
             seek_retry_at: None,
@@ -192,6 +198,7 @@ impl Partition {
 
     /// Removes the cursor of a deleted subscription.
     pub(crate) fn drop_cursor(&mut self, id: &SubscriptionId, ctx: &mut Context<'_>) {
+        self.barriers.remove(id);
         self.deliveries.remove_subscription(id);
         if self.replica.leading() {
             self.write_control_records(
@@ -235,6 +242,9 @@ impl Partition {
             DeltaKind::Control(ControlRecord::TrimCarrying { dropped, .. }) => {
                 self.on_trim_committed(dropped, ctx)
             }
+            DeltaKind::Control(ControlRecord::Range(record)) => {
+                self.on_range_committed(delta.index, record, ctx);
+            }
             DeltaKind::Control(ControlRecord::Archived { .. }) => self.update_unarchived(),
             DeltaKind::Control(ControlRecord::Compacted { .. }) => self.drop_superseded(ctx),
             DeltaKind::Control(
@@ -261,6 +271,7 @@ impl Partition {
     fn begin_serving(&mut self, ctx: &mut Context<'_>) {
         self.drop_superseded(ctx);
         self.begin_retention();
+        self.advance_transfer(ctx);
         self.access = access::AccessHistory::new(ctx.cluster_time);
         self.update_unarchived();
         self.deliveries.index_priorities(&self.replica.state.priorities);
@@ -298,6 +309,7 @@ impl Partition {
         }
         let (can_dead_letter, now) = (self.dead_letter_topic().is_some(), ctx.input_time());
         self.deliveries.serve(&subscription, cursor, can_dead_letter, inherited_end, now);
+        self.reset_barriers(id, ctx);
         self.report_cursor_created(&subscription, ctx);
     }
 
@@ -384,6 +396,8 @@ impl Partition {
         self.enforce_retention(ctx);
         self.on_cursor_timer(ctx);
         self.on_fence_timer(ctx);
+        self.on_transfer_timer(ctx);
+        self.poll_donors(ctx);
         self.archive(ctx);
         self.on_replication_timer(ctx);
     }
@@ -407,6 +421,7 @@ impl Partition {
         [fetch, fenced, cursors, delivery, due, handover, self.seek_retry_at]
             .into_iter()
             .chain(others)
+            .chain([self.transfers.wakeup(), self.barriers.wakeup()])
             .flatten()
             .min()
     }
@@ -432,6 +447,7 @@ impl Partition {
         ctx.meter(|meter| meter.on_changed(self.view.id));
         self.publishes.abandon(ctx);
         self.fenced.abandon(ctx);
+        self.transfers.abandon(ctx);
         self.cursor_requests.abandon(ctx);
         self.abandon_handover(ctx);
         self.expire_trims(Time(u64::MAX), ctx);

@@ -7,10 +7,11 @@ use std::time::Duration;
 use bytes::BytesMut;
 
 use super::Partition;
+use super::transfer::SlotFilter;
 use crate::broker::command::{Appended, CommandResponse};
 use crate::broker::context::Context;
 use crate::broker::log::{
-    DELAYED_MAX, DedupStatus, Draft, Header, PublishOptions, PublishRequest, Record,
+    DELAYED_MAX, DedupStatus, Draft, Header, Original, PublishOptions, PublishRequest, Record,
 };
 use crate::broker::replication::message::EntryId;
 use crate::broker::request::{ReplyTo, Response};
@@ -86,13 +87,14 @@ impl Partition {
         let drafts = messages.iter().map(|(_, submission)| &submission.draft);
         let mut remaining: usize = drafts.map(Draft::estimated_size).sum();
         let mut buffer = BytesMut::new();
+        let filter = self.slot_filter(&ctx.resources.view);
         for (reply, submission) in messages {
             let bytes = submission.draft.estimated_size();
             if buffer.capacity() < bytes {
                 buffer = BytesMut::with_capacity(remaining.min(SHARED_BUFFER_BYTES_MAX));
             }
             remaining -= bytes;
-            match self.accept(reply, submission, &mut buffer, ctx) {
+            match self.accept(reply, submission, filter.as_ref(), &mut buffer, ctx) {
                 Ok(record) => records.extend(record),
                 Err(refused @ Refused::OffsetMoved { expected, end }) if expected > end => {
                     self.respond_fenced(reply, Response::Refused(refused), ctx);
@@ -110,12 +112,21 @@ impl Partition {
         &mut self,
         reply: ReplyTo,
         submission: PublishRequest,
+        filter: Option<&SlotFilter>,
         buffer: &mut BytesMut,
         ctx: &mut Context<'_>,
     ) -> Result<Option<Record>, Refused> {
         self.check_leading()?;
         let PublishRequest { source, draft, terms: options, .. } = submission;
         let id = draft.envelope.id.hash();
+        if let Some(filter) = filter {
+            self.check_slot(filter, &draft.envelope, &ctx.resources.view)?;
+            if let Some(Original { partition, offset }) = self.find_moved(id, &draft.envelope)? {
+                let original = PendingPublish { reply, offset, batch: None, deadline: Time(0) };
+                original.complete(partition.into(), true, ctx);
+                return Ok(None);
+            }
+        }
         match self.find_duplicate(id, &draft)? {
             DedupStatus::Committed(_) if planted(Bug::RepeatAnsweredWithLast) => {
                 ctx.respond(reply, self.published(Offset(self.replica.state.end.0 - 1), true));

@@ -281,6 +281,8 @@ impl Partition {
         self.retention = super::retention::Retention::default();
         self.carrying = super::carry::CarryState::default();
         self.fenced.abandon(ctx);
+        self.transfers.abandon(ctx);
+        self.barriers = super::barrier::Barriers::default();
         self.stop_archiving();
     }
 }

@@ -53,6 +53,7 @@ impl State {
         });
         self.cursors = cursors.collect();
         self.producers.truncate(end);
+        self.ranges.restore(end);
         self.writers.truncate(end);
         self.delayed.retain(|(_, offset)| *offset < end);
         self.recently_due.retain(|(_, offset)| *offset < end);

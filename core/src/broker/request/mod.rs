@@ -15,7 +15,7 @@ use super::status::ShardStatus;
 use crate::error::Refused;
 use crate::ids::{MessageId, Offset, PartitionId, RequestId, ShardId, SubscriptionId, TopicName};
 use crate::time::WallTime;
-pub use target::{Routed, entry_shard, slot, target, target_of};
+pub use target::{Routed, entry_partition, entry_shard, peer_entry_shard, slot, target, target_of};
 pub use token::{AckToken, BadToken, ClientToken, Delivered, TokenScope};
 
 /// A client request to a shard.
@@ -217,4 +217,6 @@ pub(crate) enum ReplyTo {
     Forwarded(RequestId),
     /// A group of ordered publishes of this shard.
     Group(RequestId),
+    /// A command of a key range move that a partition of this shard sent.
+    Range(RequestId),
 }

@@ -1,15 +1,44 @@
 //! Maps a request to its partition and to the shard that should receive it.
 
 use super::Request;
-use crate::broker::log::{Envelope, PublishRequest};
+use crate::broker::log::{Envelope, PublishRequest, ordered_slot};
 use crate::cluster::metadata::View;
-use crate::ids::{ChangeIndex, IdHash, PartitionId, ShardId, TopicName, shard_of};
+use crate::ids::{ChangeIndex, PartitionId, ShardId, TopicName, shard_of};
 
 /// Returns the best shard to receive a request. Every shard accepts every request, but the returned
-/// shard avoids a forward between shards.
+/// shard avoids a forward between shards, unless a publish must enter elsewhere to keep its order.
 #[must_use]
 pub fn entry_shard(view: &View, shards: u16, request: &Request) -> ShardId {
+    let first = if let Request::PublishBatch(items, _) = request {
+        items.first()
+    } else if let Request::Publish(item) = request {
+        Some(item)
+    } else {
+        None
+    };
+    match first.and_then(|item| entry_partition(view, item)) {
+        Some(partition) => shard_of(partition, shards),
+        None => peer_entry_shard(view, shards, request),
+    }
+}
+
+/// Returns the best shard to receive a request from another node, which keeps its order itself.
+#[must_use]
+pub fn peer_entry_shard(view: &View, shards: u16, request: &Request) -> ShardId {
     target(view, request).map_or(ShardId(0), |partition| shard_of(partition, shards))
+}
+
+/// Returns the partition at whose shard a client's message must enter, if a move may have made that
+/// differ from the message's partition. The entry shard orders the publishes of a key or producer,
+/// so it never changes (rule V6).
+#[must_use]
+pub fn entry_partition(view: &View, message: &PublishRequest) -> Option<PartitionId> {
+    let PublishRequest { topic, draft, .. } = message;
+    let is_ordered = draft.envelope.key.is_some() || draft.envelope.sequence.is_some();
+    if !is_ordered || !view.has_moved_ranges(topic) {
+        return None;
+    }
+    view.initial_partition(topic, slot(&draft.envelope))
 }
 
 /// Returns the partition whose shard should receive a request; `None` if any shard will do.
@@ -86,11 +115,7 @@ pub fn target_of(view: &View, submission: &PublishRequest) -> Option<PartitionId
 /// producer, so that a producer's sequence stays in one partition, or else the message id.
 #[must_use]
 pub fn slot(envelope: &Envelope) -> u64 {
-    match (&envelope.key, &envelope.sequence) {
-        (Some(key), _) => IdHash::of(key.as_bytes()).slot(),
-        (None, Some(sequence)) => IdHash::of(sequence.producer.as_str().as_bytes()).slot(),
-        (None, None) => envelope.id.hash().slot(),
-    }
+    ordered_slot(envelope).unwrap_or_else(|| envelope.id.hash().slot())
 }
 
 #[cfg(test)]

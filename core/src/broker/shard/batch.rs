@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::peer_request::Location;
+use super::ranges::PublishRoute;
 use super::sibling::{SIBLINGS_OVERLOADED, SiblingPurpose};
 use super::{Completion, InputContext, Shard, check_limit};
 use crate::broker::log::PublishRequest;
@@ -87,7 +88,8 @@ impl Shard {
         let mut local: Vec<(PartitionId, u32, PublishRequest)> = Vec::with_capacity(items.len());
         let mut siblings: BTreeMap<ShardId, BatchPart> = BTreeMap::new();
         let mut nodes: BTreeMap<DiskId, BatchPart> = BTreeMap::new();
-        let mut locations: BTreeMap<PartitionId, Location> = BTreeMap::new();
+        let mut retried = BatchPart::default();
+        let mut routes: BTreeMap<PartitionId, PublishRoute> = BTreeMap::new();
         for (position, message) in items {
             let reply = ReplyTo::BatchItem(batch, position);
             let partition =
@@ -96,9 +98,12 @@ impl Shard {
                 self.await_topic(reply, message, ctx);
                 continue;
             };
-            let location = locations
-                .entry(partition)
-                .or_insert_with(|| self.locate(partition, reply).unwrap_or(Location::Unknown));
+            let route = || self.publish_route(partition, &message.topic, reply);
+            let PublishRoute::Direct(location) = routes.entry(partition).or_insert_with(route)
+            else {
+                retried.push(position, message);
+                continue;
+            };
             match location {
                 Location::Local => local.push((partition, position, message)),
                 Location::Sibling(shard) => {
@@ -115,19 +120,19 @@ impl Shard {
             }
         }
         self.admit_batch(batch, local, ctx);
+        if !retried.messages.is_empty() {
+            let purpose = ForwardPurpose::Items(batch, retried.positions);
+            let request = Request::PublishBatch(retried.messages, Routed::default());
+            self.serve_with_retries(purpose, request, retry, ctx);
+        }
         for (shard, part) in siblings {
             self.forward_batch_part(batch, shard, part, ctx);
         }
         for (disk, BatchPart { positions, messages, epochs }) in nodes {
             let request = Request::PublishBatch(messages, Routed::default());
             let leader = ForwardTarget { disk, epochs: epochs.into_iter().collect() };
-            self.start_forward(
-                ForwardPurpose::Items(batch, positions),
-                request,
-                leader,
-                retry,
-                ctx,
-            );
+            let purpose = ForwardPurpose::Items(batch, positions);
+            self.start_forward(purpose, request, leader, retry, ctx);
         }
         let completion = self.batches.take_completed(batch);
         self.complete(completion, ctx);

@@ -26,7 +26,9 @@ impl Shard {
                 });
             }
 
-            Command::Range(_) => self.reject(reply, Refused::NotReady, ctx),
+            Command::Range(command) => {
+                self.with_partition(id, ctx, |it, ctx| it.on_range_command(reply, command, ctx));
+            }
 
             Command::Task(call) => self.call_task(id, reply, call, ctx),
         }

@@ -93,6 +93,7 @@ impl Shard {
                 }
                 ReplyTo::Group(id) => self.on_group_done(id, &response, ctx),
                 ReplyTo::Discard => {}
+                ReplyTo::Range(id) => self.on_range_response(id, &response, ctx),
                 ReplyTo::DeadLetter(id) => self.on_dead_letter_done(id, &response, ctx),
                 ReplyTo::Peer(id) => {
                     if let Some(answer) = self.inbound_requests.finish(id, response) {

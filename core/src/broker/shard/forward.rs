@@ -38,9 +38,11 @@ impl Shard {
                 Some(RetryState::new(self.sequencer.deadline(id)?.min(now + wait)))
             }
             ReplyTo::Shard(..) => None,
-            ReplyTo::Client(_) | ReplyTo::Pull(_) | ReplyTo::DeadLetter(_) | ReplyTo::Discard => {
-                Some(RetryState::new(now + wait))
-            }
+            ReplyTo::Client(_)
+            | ReplyTo::Pull(_)
+            | ReplyTo::DeadLetter(_)
+            | ReplyTo::Range(_)
+            | ReplyTo::Discard => Some(RetryState::new(now + wait)),
         }
     }
 
@@ -211,7 +213,7 @@ impl Shard {
     }
 
     /// Passes the final response of a forwarded request to its receiver.
-    fn on_forward_done(&mut self, result: ForwardResult, ctx: &mut InputContext<'_>) {
+    pub(super) fn on_forward_done(&mut self, result: ForwardResult, ctx: &mut InputContext<'_>) {
         let ForwardResult { purpose, response } = result;
         let completion = match purpose {
             ForwardPurpose::Whole(reply) => Some((reply, response)),

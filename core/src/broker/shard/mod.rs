@@ -19,6 +19,7 @@ mod peer_request;
 mod publish;
 mod pull;
 mod pull_state;
+mod ranges;
 mod remote_watch;
 mod settlement;
 mod sibling;
@@ -301,9 +302,14 @@ impl Shard {
             if !planted(Bug::BuriedAfterDone) || self.resources.dead_letters.queued() >= 4 {
                 self.publish_dead_letters(ctx);
             }
+            let has_sent = self.send_range_calls(ctx);
             let has_notified = self.notify_watchers(ctx);
             let resources = &self.resources;
-            if !has_notified && resources.responses.is_empty() && resources.settlements.is_empty() {
+            if !has_sent
+                && !has_notified
+                && resources.responses.is_empty()
+                && resources.settlements.is_empty()
+            {
                 break;
             }
         }

@@ -1,8 +1,8 @@
 //! Keeps a client's publishes of one key or producer in submission order across retries (rule R8).
 //!
 //! This layer sits above routing and sees only final responses, so it covers every retry path.
-//! Publishes to a partition that this node leads are never retried, and bypass it unless an earlier
-//! publish is still unfinished.
+//! Publishes to a partition that this node leads are not retried, and bypass it unless an earlier
+//! publish is still unfinished or their key range may be moving.
 
 use std::collections::BTreeMap;
 
@@ -24,8 +24,8 @@ impl Shard {
         message: PublishRequest,
         ctx: &mut InputContext<'_>,
     ) {
-        let is_local = || self.leader_of(target_of(&self.view, &message)) == Some(self.node.0);
-        if needs_order(&message) && (self.sequencer.blocks(&message) || !is_local()) {
+        let may_retry = || self.may_retry(target_of(&self.view, &message), &message);
+        if needs_order(&message) && (self.sequencer.blocks(&message) || may_retry()) {
             let arrived = ctx.now.since_start;
             self.sequence(vec![QueuedMessage { reply, submission: message, arrived }], ctx);
         } else {
@@ -48,22 +48,18 @@ impl Shard {
         if !items.iter().any(|(_, message)| needs_order(message)) {
             return items;
         }
-        let mut parts: BTreeMap<Option<DiskId>, BatchItems> = BTreeMap::new();
+        let mut parts: BTreeMap<Option<DiskId>, (BatchItems, bool)> = BTreeMap::new();
         for (position, message) in items {
             let partition =
                 routed.of(&self.view, position).or_else(|| target_of(&self.view, &message));
-            parts.entry(self.leader_of(partition)).or_default().push((position, message));
+            let (part, needs_sequencing) = parts.entry(self.leader_of(partition)).or_default();
+            *needs_sequencing =
+                *needs_sequencing || is_ordered(&message) && self.may_retry(partition, &message);
+            part.push((position, message));
         }
         let mut direct = Vec::new();
-        for (leader, part) in parts {
-            let needs_sequencing = |(_, message): &(u32, PublishRequest)| {
-                if leader == Some(self.node.0) {
-                    self.sequencer.blocks(message)
-                } else {
-                    is_ordered(message)
-                }
-            };
-            if part.iter().any(needs_sequencing) {
+        for (part, needs_sequencing) in parts.into_values() {
+            if needs_sequencing || part.iter().any(|(_, message)| self.sequencer.blocks(message)) {
                 let arrived = ctx.now.since_start;
                 let to_queued = |(position, message)| QueuedMessage {
                     reply: ReplyTo::BatchItem(batch, position),
@@ -92,6 +88,12 @@ impl Shard {
         for id in unblocked {
             self.send_group(id, ctx);
         }
+    }
+
+    /// Whether a message for this partition may be retried if it is sent now.
+    fn may_retry(&self, partition: Option<PartitionId>, message: &PublishRequest) -> bool {
+        self.leader_of(partition) != Some(self.node.0)
+            || partition.is_some_and(|id| self.may_move_away(id, &message.topic))
     }
 
     fn leader_of(&self, partition: Option<PartitionId>) -> Option<DiskId> {

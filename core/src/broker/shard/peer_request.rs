@@ -109,6 +109,7 @@ impl Shard {
             | ReplyTo::BatchItem(..)
             | ReplyTo::Shard(..)
             | ReplyTo::Group(_)
+            | ReplyTo::Range(_)
             | ReplyTo::Forwarded(_) => None,
         }
     }

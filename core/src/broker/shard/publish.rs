@@ -1,12 +1,15 @@
 //! The path of a publish: routing to its partition, admission control, and the append.
 
 use super::peer_request::Location;
+use super::ranges::PublishRoute;
 use super::sibling::SiblingPurpose;
 use super::{InputContext, Shard};
 use crate::broker::admission::{QueuedMessages, QueuedPublishes};
 use crate::broker::command::AppendBatch;
 use crate::broker::log::PublishRequest;
 use crate::broker::request::{ReplyTo, Request, target_of};
+use crate::broker::routing::ROUTE_WAIT;
+use crate::broker::routing::forwarder::{ForwardPurpose, RetryState};
 use crate::error::Refused;
 use crate::ids::{PartitionId, Source};
 use crate::state_machine::DiskSpace;
@@ -22,16 +25,22 @@ impl Shard {
         let Some(id) = target_of(&self.view, &message) else {
             return self.await_topic(reply, message, ctx);
         };
-        match self.locate(id, reply) {
-            Some(Location::Local) => self.admit(id, vec![(reply, message)], ctx),
-            Some(Location::Sibling(shard)) => {
+        let PublishRoute::Direct(location) = self.publish_route(id, &message.topic, reply) else {
+            let now = ctx.now.since_start;
+            let retry = self.retry_state(reply, ROUTE_WAIT, now).unwrap_or(RetryState::new(now));
+            let (purpose, request) = (ForwardPurpose::Whole(reply), Request::Publish(message));
+            return self.serve_with_retries(purpose, request, retry, ctx);
+        };
+        match location {
+            Location::Local => self.admit(id, vec![(reply, message)], ctx),
+            Location::Sibling(shard) => {
                 let purpose = SiblingPurpose::Whole(reply);
                 self.forward_to_sibling(shard, purpose, Request::Publish(message), ctx);
             }
-            Some(Location::Remote(leader)) => {
+            Location::Remote(leader) => {
                 self.forward_to_leader(reply, Request::Publish(message), leader, ctx);
             }
-            Some(Location::Unknown) | None => self.reject(reply, Refused::NotReady, ctx),
+            Location::Unknown => self.reject(reply, Refused::NotReady, ctx),
         }
     }
 

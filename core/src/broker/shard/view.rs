@@ -45,6 +45,7 @@ impl Shard {
         }
         self.partitions.prune_early_messages(&view);
         self.apply_subscription_changes(&old, &view, ctx);
+        self.apply_range_changes(&old, ctx);
         self.forwarder.reset_breakers(&old, &view);
         self.retry_stranded(&changes.new_epochs, ctx);
         self.restart_pulls(&changes.moved_topics, ctx);

@@ -6,6 +6,8 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use imbl::ordmap::DiffItem;
+
 use super::{Change, Requester, SettingKey, SettingScope, SettingValue, View};
 use crate::cluster::layout::{Layout, PendingMove, RangeTable, Transfer, modulo_partition};
 use crate::cluster::topic::{
@@ -16,6 +18,8 @@ use crate::ids::{PartitionId, SettingName, TopicName};
 
 /// The name of the setting that holds a topic's layout.
 const LAYOUT: &str = "layout";
+/// The `slot` of a partition that was added after its topic was created.
+const NO_INITIAL_RANGE: u64 = u64::MAX;
 
 impl View {
     /// Returns the partition of `topic` for a message with this key and slot. Computing `slot`
@@ -32,10 +36,7 @@ impl View {
             return Some(only.partition);
         }
         let number = match (self.layout(topic), key) {
-            (None, _) => {
-                let slot = slot();
-                ranges.partition_point(|range| range.slot <= slot).checked_sub(1)?
-            }
+            (None, _) => initial_owner(ranges, slot())?,
             (Some(Layout::Ranges(table)), _) => table.owner(slot())? as usize,
             (Some(Layout::Modulo), Some(key)) => {
                 modulo_partition(key, ranges.len() as u32) as usize
@@ -43,6 +44,13 @@ impl View {
             (Some(Layout::Modulo), None) => (slot() % ranges.len() as u64) as usize,
         };
         Some(ranges.get(number)?.partition)
+    }
+
+    /// Returns the partition that had `slot` when the topic was created.
+    #[must_use]
+    pub fn initial_partition(&self, topic: &TopicName, slot: u64) -> Option<PartitionId> {
+        let ranges = &self.topics.get(topic)?.partitions;
+        Some(ranges.get(initial_owner(ranges, slot)?)?.partition)
     }
 
     /// Returns the routing mode of a topic; the default if the topic does not exist.
@@ -81,6 +89,17 @@ impl View {
     #[must_use]
     pub fn has_moved_ranges(&self, topic: &TopicName) -> bool {
         matches!(self.layout(topic), Some(Layout::Ranges(_)))
+    }
+
+    /// Returns the topics whose layout was added or changed since the `old` view.
+    pub fn topics_with_new_layout<'a>(
+        &'a self,
+        old: &'a Self,
+    ) -> impl Iterator<Item = &'a TopicName> {
+        old.layouts.diff(&self.layouts).filter_map(|item| match item {
+            DiffItem::Add(name, _) | DiffItem::Update { new: (name, _), .. } => Some(name),
+            DiffItem::Remove(..) => None,
+        })
     }
 
     /// Returns the move that a partition is to perform now, as the donor.
@@ -296,7 +315,7 @@ impl View {
         }
         for number in before..count {
             let partition = self.create_partition(name, number, &config);
-            topic.partitions.push(KeyRange { slot: u64::MAX, partition });
+            topic.partitions.push(KeyRange { slot: NO_INITIAL_RANGE, partition });
         }
         self.topics.insert(name.clone(), Arc::new(topic));
     }
@@ -358,6 +377,11 @@ impl Planner<'_> {
     fn error(&self, kind: fn(TopicName, u32) -> ResizeError, number: u32) -> Refused {
         Refused::Resize(kind(self.name.clone(), number))
     }
+}
+
+fn initial_owner(ranges: &[KeyRange], slot: u64) -> Option<usize> {
+    let slot = slot.min(NO_INITIAL_RANGE - 1);
+    ranges.partition_point(|range| range.slot <= slot).checked_sub(1)
 }
 
 fn too_many_partitions(name: &TopicName) -> Refused {

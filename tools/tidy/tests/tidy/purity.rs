@@ -76,6 +76,7 @@ const SERDE: &[(&str, Option<&str>)] = &[
     ("core/src/broker/log/producers.rs", None),
     ("core/src/broker/log/writers.rs", None),
     ("core/src/broker/log/range_set.rs", None),
+    ("core/src/broker/log/ranges.rs", None),
 ];
 
 fn in_core(source: &Source) -> bool {

@@ -1,0 +1,258 @@
+//! Barriers: a subscription receives the messages after `Acquired` only when it has consumed the
+//! donor's messages before `Ceded` (rules V7 and V8).
+//!
+//! Passing a barrier is not stored. A new leader asks the donors again, unless the cursor is
+//! already beyond the barrier.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::time::Duration;
+
+use super::Partition;
+use crate::backoff::Backoff;
+use crate::broker::command::{RangeCommand, RangeResponse};
+use crate::broker::context::Context;
+use crate::broker::log::{Barrier, Cession, UNPASSED_BARRIERS_MAX};
+use crate::ids::{ChangeIndex, Offset, RequestId, SubscriptionId};
+use crate::time::Time;
+use crate::zoo::{Bug, planted};
+
+/// The wait after the first poll of a donor. It doubles with each poll.
+const POLL_BACKOFF_MIN: Duration = Duration::from_millis(10);
+/// The longest wait between polls of a donor.
+const POLL_BACKOFF_MAX: Duration = Duration::from_millis(200);
+/// The maximum number of subscriptions in one poll.
+const POLL_SUBSCRIPTIONS_MAX: usize = 1_024;
+/// The wait after a reset of a cursor, in which the same reset reaches the donors.
+const RESET_WAIT: Duration = Duration::from_millis(500);
+/// The maximum number of delayed messages that the donor skips while it answers one poll.
+const SKIPPED_MAX: usize = 100_000;
+
+/// The progress of subscriptions through the barriers of a partition, while this node leads it.
+#[derive(Debug, Default)]
+pub(super) struct Barriers {
+    /// The served subscriptions, once the partition has a barrier.
+    subscriptions: BTreeMap<SubscriptionId, Passage>,
+    /// A poll for each barrier at which subscriptions wait, by the barrier's number.
+    polls: BTreeMap<u64, Poll>,
+    /// As the donor: the offset below which a subscription had only delayed messages left.
+    skipped: BTreeMap<SubscriptionId, Offset>,
+}
+
+#[derive(Debug)]
+struct Passage {
+    /// The metadata change that created the subscription.
+    created: ChangeIndex,
+    /// The number of the barrier at which the subscription waits.
+    waits_at: Option<u64>,
+    /// The time before which no donor is asked about the subscription.
+    not_before: Time,
+}
+
+/// The repeated question to the donor of one barrier.
+#[derive(Debug, Default)]
+struct Poll {
+    waiting: BTreeSet<SubscriptionId>,
+    /// The command in flight, and the subscriptions to which its response still applies.
+    call: Option<(RequestId, BTreeSet<SubscriptionId>)>,
+    /// The subscription after which the next command continues, if the last one was full.
+    resume_after: Option<SubscriptionId>,
+    at: Time,
+    backoff: Duration,
+}
+
+impl Barriers {
+    pub(super) fn wakeup(&self) -> Option<Time> {
+        self.polls.values().filter(|poll| poll.call.is_none()).map(|poll| poll.at).min()
+    }
+
+    /// Forgets a subscription, and returns its state.
+    fn take(&mut self, id: &SubscriptionId) -> Option<Passage> {
+        let passage = self.subscriptions.remove(id)?;
+        if let Some(number) = passage.waits_at
+            && let Some(poll) = self.polls.get_mut(&number)
+        {
+            poll.waiting.remove(id);
+            if let Some((_, asked)) = &mut poll.call {
+                asked.remove(id);
+            }
+            if poll.waiting.is_empty() {
+                self.polls.remove(&number);
+            }
+        }
+        Some(passage)
+    }
+
+    /// Forgets a deleted subscription.
+    pub(super) fn remove(&mut self, id: &SubscriptionId) {
+        self.skipped.remove(id);
+        self.take(id);
+    }
+
+    fn waits_at(&self, id: &SubscriptionId) -> Option<u64> {
+        self.subscriptions.get(id)?.waits_at
+    }
+}
+
+impl Partition {
+    /// Stops a subscription at the first barrier that its new or reset cursor has not passed.
+    pub(super) fn reset_barriers(&mut self, id: &SubscriptionId, ctx: &Context<'_>) {
+        if self.replica.state.ranges.is_empty() {
+            return;
+        }
+        self.barriers.skipped.remove(id);
+        let created = self.replica.state.cursors.get(id).map(|cursor| cursor.created());
+        let is_reset = self.barriers.subscriptions.get(id).map(|known| known.created) == created;
+        let wait = if is_reset { RESET_WAIT } else { Duration::ZERO };
+        self.stop_at_barrier(id, 0, ctx.now.since_start + wait);
+    }
+
+    /// Stops the subscriptions that have passed all earlier barriers at a new one.
+    pub(super) fn on_barrier_committed(&mut self, cession: &Cession, ctx: &Context<'_>) {
+        let state = &self.replica.state;
+        let barrier = state.ranges.barriers_from(0).find(|barrier| barrier.cession == *cession);
+        let Some(number) = barrier.map(|barrier| barrier.number) else { return };
+        let is_free = |id: &&SubscriptionId| self.barriers.waits_at(id).is_none();
+        for id in state.cursors.keys().filter(is_free).cloned().collect::<Vec<_>>() {
+            self.stop_at_barrier(&id, number, ctx.now.since_start);
+        }
+    }
+
+    /// Whether every subscription is far enough for the partition to receive another range.
+    pub(super) fn has_room_for_barrier(&self) -> bool {
+        let oldest = self.barriers.polls.keys().next();
+        let unpassed = |number: &u64| self.replica.state.ranges.barriers_from(*number).len();
+        oldest.map_or(0, unpassed) < UNPASSED_BARRIERS_MAX
+    }
+
+    /// Sends the polls that are due.
+    pub(super) fn poll_donors(&mut self, ctx: &mut Context<'_>) {
+        let now = ctx.now.since_start;
+        let polls = self.barriers.polls.iter();
+        let due = polls.filter(|(_, poll)| poll.call.is_none() && poll.at <= now);
+        for number in due.map(|(number, _)| *number).collect::<Vec<_>>() {
+            self.poll_donor(number, ctx);
+        }
+    }
+
+    /// Handles the response to a poll; `None` if the poll failed.
+    pub(super) fn on_barrier_response(
+        &mut self,
+        call: RequestId,
+        response: Option<&RangeResponse>,
+        ctx: &mut Context<'_>,
+    ) {
+        let now = ctx.now.since_start;
+        let answered = self.barriers.polls.iter_mut().find_map(|(number, poll)| {
+            let (_, asked) = poll.call.take_if(|(id, _)| *id == call)?;
+            Some((*number, poll, asked))
+        });
+        let Some((number, poll, asked)) = answered else { return };
+        poll.backoff = Backoff::new(POLL_BACKOFF_MIN, POLL_BACKOFF_MAX).after(poll.backoff);
+        poll.at = now + if poll.resume_after.is_some() { POLL_BACKOFF_MIN } else { poll.backoff };
+        if let Some(RangeResponse::Passed(passed)) = response {
+            for id in passed.iter().filter(|id| asked.contains(id)) {
+                self.stop_at_barrier(id, number.saturating_add(1), now);
+            }
+        }
+    }
+
+    /// As the donor, returns the subscriptions that have consumed everything before a cession.
+    pub(super) fn subscriptions_past(
+        &mut self,
+        cession: Cession,
+        subscriptions: Vec<(SubscriptionId, ChangeIndex)>,
+    ) -> Vec<SubscriptionId> {
+        // In a restored log the cession may be missing, and later barriers may precede its offset.
+        // Waiting only for lower stamps excludes cycles even then (rule V8).
+        let is_earlier =
+            |one: &&Barrier| one.cession.stamp < cession.stamp && one.offset <= cession.offset;
+        let state = &self.replica.state;
+        let later = state.ranges.barriers_from(0).find(|one| !is_earlier(one)).copied();
+        let target = cession.offset.min(later.map_or(state.end, |later| later.offset));
+        let mut budget = SKIPPED_MAX;
+        let passed = subscriptions.into_iter().filter(|(id, created)| {
+            let is_later = |number| later.is_some_and(|later| number >= later.number);
+            self.deliveries.served(id).is_some_and(|served| served.created == *created)
+                && self.barriers.waits_at(id).is_none_or(is_later)
+                && self.has_consumed(id, target, &mut budget)
+        });
+        passed.map(|(id, _)| id).collect()
+    }
+
+    /// Whether the committed cursor covers every message below `target` that is due.
+    fn has_consumed(&mut self, id: &SubscriptionId, target: Offset, budget: &mut usize) -> bool {
+        let Some(cursor) = self.replica.state.cursors.get(id) else { return false };
+        let from = self.barriers.skipped.get(id).copied().unwrap_or_default();
+        let (mut next, before) = (cursor.first_unacked(from), *budget);
+        while next < target
+            && *budget > 0
+            && self.deliveries.delayed_from(next).next() == Some(next)
+        {
+            (next, *budget) = (cursor.first_unacked(next.next()), *budget - 1);
+        }
+        if *budget < before {
+            self.barriers.skipped.insert(id.clone(), next);
+        }
+        next >= target
+    }
+
+    /// Limits a subscription to the first barrier from number `first` on that its cursor is not
+    /// beyond, and asks that barrier's donor from `not_before` on.
+    fn stop_at_barrier(&mut self, id: &SubscriptionId, first: u64, not_before: Time) {
+        self.barriers.take(id);
+        let state = &self.replica.state;
+        let Some(cursor) = state.cursors.get(id).filter(|_| self.deliveries.served(id).is_some())
+        else {
+            return;
+        };
+        let mut barriers = state.ranges.barriers_from(first);
+        let barrier = barriers.find(|barrier| barrier.offset >= cursor.floor());
+        let barrier = barrier.filter(|_| !planted(Bug::BarrierIgnored));
+        self.deliveries.set_limit(id, barrier.map(|barrier| barrier.offset));
+        let waits_at = barrier.map(|barrier| barrier.number);
+        let passage = Passage { created: cursor.created(), waits_at, not_before };
+        self.barriers.subscriptions.insert(id.clone(), passage);
+        if let Some(number) = waits_at {
+            let new = || Poll { at: not_before, ..Poll::default() };
+            let poll = self.barriers.polls.entry(number).or_insert_with(new);
+            poll.waiting.insert(id.clone());
+            (poll.at, poll.backoff) = (poll.at.min(not_before), Duration::ZERO);
+        }
+    }
+
+    /// Asks the donor of one barrier about the next of the subscriptions that wait there.
+    fn poll_donor(&mut self, number: u64, ctx: &mut Context<'_>) {
+        let (now, state) = (ctx.now.since_start, &self.replica.state);
+        let Some(poll) = self.barriers.polls.get_mut(&number) else { return };
+        // Retention may have removed the barrier, and restored metadata may predate its donor.
+        let barrier = state.ranges.barriers_from(number).next().copied().filter(|barrier| {
+            let donor =
+                ctx.resources.view.partition_number(&self.view.topic, barrier.cession.donor);
+            barrier.number == number && donor.is_some()
+        });
+        let after = poll.resume_after.take().map_or(Bound::Unbounded, Bound::Excluded);
+        let page = poll.waiting.range((after, Bound::Unbounded)).take(POLL_SUBSCRIPTIONS_MAX);
+        let page: Vec<SubscriptionId> = page.cloned().collect();
+        poll.resume_after = page.get(POLL_SUBSCRIPTIONS_MAX - 1).cloned();
+        poll.at = now + POLL_BACKOFF_MIN;
+        let (mut asked, mut beyond) = (Vec::new(), Vec::new());
+        for id in page {
+            let floor = state.cursors.get(&id).map(|cursor| cursor.floor());
+            let is_held =
+                barrier.zip(floor).is_some_and(|(barrier, floor)| floor <= barrier.offset);
+            match self.barriers.subscriptions.get(&id).filter(|_| is_held) {
+                Some(passage) if passage.not_before > now => {}
+                Some(passage) => asked.push((id, passage.created)),
+                None => beyond.push(id),
+            }
+        }
+        if let Some(Barrier { cession, .. }) = barrier.filter(|_| !asked.is_empty()) {
+            let ids = asked.iter().map(|(id, _)| id.clone()).collect();
+            let command = RangeCommand::Passed(cession, asked);
+            let call = ctx.resources.range_calls.push(&self.view, cession.donor, command, now);
+            poll.call = Some((call, ids));
+        }
+        beyond.iter().for_each(|id| self.stop_at_barrier(id, number.saturating_add(1), now));
+    }
+}

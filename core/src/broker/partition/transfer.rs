@@ -1,0 +1,345 @@
+//! The move of a key range, as the leaders of its donor and its receiver perform it.
+//!
+//! The donor asks whether the receiver is ready, commits `Ceded`, sends its deduplication state and
+//! then `Acquire`, and reports to control until the metadata shows the switch. Only `Ceded` is
+//! durable progress: a new leader of the donor repeats every later step.
+
+use std::collections::VecDeque;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use super::Partition;
+use crate::broker::command::{CommandResponse, RangeCommand, RangeResponse};
+use crate::broker::context::Context;
+use crate::broker::event::ShardEffect;
+use crate::broker::log::{
+    Cession, ControlRecord, Envelope, INHERITANCE_IDS_MAX, INHERITANCE_PRODUCERS_MAX, Inheritance,
+    MovedId, MovedSequence, Original, RangeRecord, WINDOW_IDS_MAX,
+};
+use crate::broker::request::{ReplyTo, Response, slot};
+use crate::cluster::event::Report;
+use crate::cluster::layout::Transfer;
+use crate::cluster::metadata::View;
+use crate::error::Refused;
+use crate::ids::{EntryIndex, IdHash, RequestId};
+use crate::time::Time;
+use crate::zoo::{Bug, planted};
+
+/// The maximum number of ids that move with a range; the newest are chosen. The other half of the
+/// receiver's dedup window remains for its own newest ids.
+const MOVED_IDS_MAX: usize = WINDOW_IDS_MAX / 2;
+/// The wait before the donor repeats a step that failed.
+const STEP_BACKOFF: Duration = Duration::from_millis(20);
+/// The longest wait between attempts to prepare a receiver that is not ready.
+const PREPARE_BACKOFF_MAX: Duration = Duration::from_millis(500);
+/// The interval at which the donor repeats its report, because a proposal can be lost.
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+/// The maximum number of commands per receiver that wait for a commit.
+const COMMITTING_MAX: usize = 64;
+
+/// The leader's part in the moves of its partition.
+#[derive(Debug, Default)]
+pub(super) struct Transfers {
+    donation: Option<Box<Donation>>,
+    /// The commands of donors that wait for the commit of an entry, in log order.
+    committing: VecDeque<(EntryIndex, ReplyTo)>,
+}
+
+/// The transfer that this partition is performing as the donor.
+#[derive(Debug)]
+struct Donation {
+    transfer: Transfer,
+    step: Step,
+    /// The command that awaits its response.
+    call: Option<RequestId>,
+    /// The time at which to repeat the step.
+    retry_at: Option<Time>,
+    started: Time,
+}
+
+#[derive(Debug)]
+enum Step {
+    /// The receiver has yet to say that it is ready.
+    Preparing,
+    /// `Ceded` is appended, and not committed yet.
+    Ceding,
+    /// The receiver has yet to confirm these commands. Once it has, the donor reports to control.
+    Sending(VecDeque<RangeCommand>),
+}
+
+/// The slots for which a leader accepts publishes, in a topic whose ranges have moved (rule V3).
+pub(super) struct SlotFilter {
+    /// The slots that are still routed here, but that the partition has ceded.
+    ceded: Option<RangeInclusive<u64>>,
+}
+
+impl Transfers {
+    pub(super) fn wakeup(&self) -> Option<Time> {
+        self.donation.as_ref()?.retry_at
+    }
+
+    /// Drops the leader's state. The donors repeat the commands whose outcome is unknown.
+    pub(super) fn abandon(&mut self, ctx: &mut Context<'_>) {
+        self.donation = None;
+        self.committing.drain(..).for_each(|(_, reply)| ctx.respond(reply, Response::Unknown));
+    }
+}
+
+impl Partition {
+    /// Whether a publish that is admitted now cannot be rejected because of a move.
+    pub(in crate::broker) fn keeps_its_range(&self, view: &View) -> bool {
+        self.replica.serving() && view.transfer_from(&self.view.topic, self.view.number).is_none()
+    }
+
+    /// Returns the filter for publishes, or `None` if no range of the topic has ever moved.
+    pub(super) fn slot_filter(&self, view: &View) -> Option<SlotFilter> {
+        view.has_moved_ranges(&self.view.topic).then(|| {
+            let is_ceded = |transfer: &Transfer| {
+                let is_ceding = |donation: &Donation| {
+                    donation.transfer == *transfer && matches!(donation.step, Step::Ceding)
+                };
+                self.transfers.donation.as_deref().is_some_and(is_ceding)
+                    || self.replica.state.ranges.cession_of(transfer).is_some()
+            };
+            let transfer = view.transfer_from(&self.view.topic, self.view.number).filter(is_ceded);
+            SlotFilter { ceded: transfer.map(|one| one.pending.range).map(|it| it.first..=it.last) }
+        })
+    }
+
+    /// Checks that a message belongs in this partition now. The entry shard retries it otherwise.
+    pub(super) fn check_slot(
+        &self,
+        filter: &SlotFilter,
+        envelope: &Envelope,
+        view: &View,
+    ) -> Result<(), Refused> {
+        if !self.replica.serving() {
+            // The uncommitted end of the log may hold `Ceded`, or inherited ids.
+            return Err(if self.view.frozen { Refused::Frozen } else { Refused::NotReady });
+        }
+        let slot = slot(envelope);
+        let is_routed_here = view.partition_at(&self.view.topic, || slot) == Some(self.view.id);
+        let is_ceded = filter.ceded.as_ref().is_some_and(|range| range.contains(&slot));
+        if is_routed_here && !is_ceded { Ok(()) } else { Err(Refused::NotReady) }
+    }
+
+    /// Looks for a copy of a message that was stored before its range moved here (rule V4).
+    ///
+    /// # Errors
+    ///
+    /// [`Refused::NumberPassed`] if the producer had a higher sequence number there.
+    pub(super) fn find_moved(
+        &self,
+        id: IdHash,
+        envelope: &Envelope,
+    ) -> Result<Option<Original>, Refused> {
+        let state = &self.replica.state;
+        if state.ranges.is_empty() || state.dedup.find(id).is_some() {
+            return Ok(None);
+        }
+        if let Some(original) = state.dedup.find_inherited(id) {
+            return Ok(Some(original));
+        }
+        let Some(sequence) = &envelope.sequence else { return Ok(None) };
+        let (number, latest) = (sequence.number, state.ranges.producer(&sequence.producer));
+        match latest {
+            // A retry of a message that is still uncommitted here is a duplicate of that one.
+            Some(_) if self.replica.remembers(id) => Ok(None),
+            Some(latest) if latest.number == number => Ok(Some(latest.original)),
+            Some(MovedSequence { number: newest, .. }) if newest > number => {
+                Err(Refused::NumberPassed { number, newest })
+            }
+            Some(_) | None => Ok(None),
+        }
+    }
+
+    /// Takes the next step of the move that the metadata assigns to this partition as the donor.
+    pub(in crate::broker) fn advance_transfer(&mut self, ctx: &mut Context<'_>) {
+        let now = ctx.now.since_start;
+        let current = ctx.resources.view.transfer_from(&self.view.topic, self.view.number);
+        let Some(transfer) = current.filter(|_| self.replica.serving()) else {
+            self.transfers.donation = None;
+            return;
+        };
+        let known = self.transfers.donation.take().filter(|known| known.transfer == transfer);
+        let mut donation = known.unwrap_or_else(|| {
+            let step = Step::Preparing;
+            Box::new(Donation { transfer, step, call: None, retry_at: None, started: now })
+        });
+        let transfer = &donation.transfer;
+        if !matches!(donation.step, Step::Sending(_))
+            && let Some(cession) = self.replica.state.ranges.cession_of(transfer)
+        {
+            donation.step = Step::Sending(self.commands_after(transfer, cession));
+        }
+        donation.retry_at.take_if(|at| *at <= now);
+        if donation.call.is_none() && donation.retry_at.is_none() {
+            let command = match &donation.step {
+                Step::Preparing => Some(RangeCommand::Prepare(transfer.clone())),
+                Step::Ceding => None,
+                Step::Sending(commands) if commands.is_empty() => {
+                    ctx.effects.push(ShardEffect::Report(Report::RangeAcquired(transfer.clone())));
+                    donation.retry_at = Some(now + REPORT_INTERVAL);
+                    None
+                }
+                Step::Sending(commands) => commands.front().cloned(),
+            };
+            let (calls, to) = (&mut ctx.resources.range_calls, transfer.pending.range.to);
+            donation.call = command.map(|command| calls.push(&self.view, to, command, now));
+        }
+        self.transfers.donation = Some(donation);
+    }
+
+    /// Repeats the donor's step if its backoff has ended.
+    pub(super) fn on_transfer_timer(&mut self, ctx: &mut Context<'_>) {
+        if self.transfers.wakeup().is_some_and(|at| at <= ctx.now.since_start) {
+            self.advance_transfer(ctx);
+        }
+    }
+
+    /// Handles the response to a command that this partition sent.
+    pub(in crate::broker) fn on_range_response(
+        &mut self,
+        call: RequestId,
+        response: &Response,
+        ctx: &mut Context<'_>,
+    ) {
+        let result = if let Response::Command(response) = response
+            && let CommandResponse::Range(result) = &**response
+        {
+            Some(result)
+        } else {
+            None
+        };
+        let donation = self.transfers.donation.as_mut();
+        let Some(donation) = donation.filter(|donation| donation.call == Some(call)) else {
+            return self.on_barrier_response(call, result, ctx);
+        };
+        donation.call = None;
+        let (now, is_done) = (ctx.now.since_start, result == Some(&RangeResponse::Done));
+        match &mut donation.step {
+            Step::Preparing if is_done && ctx.may_write() && !self.view.frozen => {
+                if ctx.resources.view.is_transferring(&donation.transfer) {
+                    donation.step = Step::Ceding;
+                    let record = RangeRecord::Ceded(donation.transfer.clone());
+                    self.write_control_records(vec![ControlRecord::Range(record.into())], ctx);
+                }
+            }
+            Step::Preparing => {
+                let backoff = now.since(donation.started) / 4;
+                donation.retry_at = Some(now + backoff.clamp(STEP_BACKOFF, PREPARE_BACKOFF_MAX));
+            }
+            Step::Sending(commands) if is_done => drop(commands.pop_front()),
+            Step::Sending(_) | Step::Ceding => donation.retry_at = Some(now + STEP_BACKOFF),
+        }
+        self.advance_transfer(ctx);
+    }
+
+    /// Executes a command from another partition of the topic.
+    pub(in crate::broker) fn on_range_command(
+        &mut self,
+        reply: ReplyTo,
+        command: RangeCommand,
+        ctx: &mut Context<'_>,
+    ) {
+        let record = match command {
+            _ if !self.replica.serving() => Err(self.not_serving()),
+            RangeCommand::Passed(cession, subscriptions) => {
+                let passed = self.subscriptions_past(cession, subscriptions);
+                return ctx.respond(reply, range_response(RangeResponse::Passed(passed)));
+            }
+            RangeCommand::Prepare(transfer) => {
+                let is_ready = !self.view.frozen && ctx.may_write() && self.has_room_for_barrier();
+                let ready = is_ready.then_some(None).ok_or(Refused::NotReady);
+                self.check_receiver(&transfer, ctx).and(ready)
+            }
+            RangeCommand::Inherit(transfer, inheritance) => {
+                self.check_receiver(&transfer, ctx).and_then(|()| self.inherited(inheritance))
+            }
+            RangeCommand::Acquire(transfer, cession) => {
+                let is_new = !self.replica.state.ranges.has_acquired(&cession);
+                let record = is_new.then_some(RangeRecord::Acquired(cession));
+                self.check_receiver(&transfer, ctx).map(|()| record)
+            }
+        };
+        match record {
+            Err(refused) => ctx.refuse(reply, refused),
+            Ok(None) => ctx.respond(reply, range_response(RangeResponse::Done)),
+            Ok(Some(record)) => {
+                self.transfers.committing.push_back((self.replica.last().next(), reply));
+                self.write_control_records(vec![ControlRecord::Range(record.into())], ctx);
+            }
+        }
+    }
+
+    /// Continues a move after the commit of one of its records, which is entry `index`.
+    pub(super) fn on_range_committed(
+        &mut self,
+        index: EntryIndex,
+        record: &RangeRecord,
+        ctx: &mut Context<'_>,
+    ) {
+        if !self.replica.serving() {
+            return;
+        }
+        match record {
+            RangeRecord::Ceded(_) => self.advance_transfer(ctx),
+            RangeRecord::Inherited(_) => {}
+            RangeRecord::Acquired(cession) => self.on_barrier_committed(cession, ctx),
+        }
+        while let Some((_, reply)) = self.transfers.committing.pop_front_if(|one| one.0 <= index) {
+            ctx.respond(reply, range_response(RangeResponse::Done));
+        }
+    }
+
+    /// Checks that this partition's own view shows it as the receiver of the transfer.
+    fn check_receiver(&self, transfer: &Transfer, ctx: &Context<'_>) -> Result<(), Refused> {
+        let is_current =
+            transfer.receiver == self.view.id && ctx.resources.view.is_transferring(transfer);
+        let has_room =
+            self.transfers.committing.len() < COMMITTING_MAX && !ctx.is_write_backlog_full();
+        if is_current && has_room { Ok(()) } else { Err(Refused::NotReady) }
+    }
+
+    /// Returns the record for the part of an inheritance that is new here, if any.
+    fn inherited(&self, mut inheritance: Inheritance) -> Result<Option<RangeRecord>, Refused> {
+        if !inheritance.is_within_limits() {
+            return Err(Refused::TooLargeToForward);
+        }
+        let dedup = &self.replica.state.dedup;
+        inheritance.ids.retain(|moved| !dedup.contains(moved.id));
+        Ok((inheritance != Inheritance::default()).then_some(RangeRecord::Inherited(inheritance)))
+    }
+
+    /// Builds the commands that follow a committed `Ceded`.
+    fn commands_after(&self, transfer: &Transfer, cession: Cession) -> VecDeque<RangeCommand> {
+        let (state, range) = (&self.replica.state, transfer.pending.range);
+        let number = self.view.number as u16;
+        let ids = state.dedup.newest_in(range.first..=range.last, number);
+        let mut ids: Vec<MovedId> = ids.take(MOVED_IDS_MAX).collect();
+        ids.reverse();
+        if planted(Bug::MovedIdsForgotten) {
+            ids.clear();
+        }
+        // A producer may use any key, so all of them are sent. The receiver keeps the last ones.
+        let own = state.producers.least_recent_first().map(|(id, latest)| {
+            let original = Original { partition: number, offset: latest.offset };
+            (id, MovedSequence { number: latest.number, original })
+        });
+        let producers = state.ranges.producers().chain(own);
+        let producers: Vec<_> = producers.map(|(id, latest)| (id.clone(), latest)).collect();
+        let mut ids = ids.chunks(INHERITANCE_IDS_MAX);
+        let mut producers = producers.chunks(INHERITANCE_PRODUCERS_MAX);
+        let parts = std::iter::from_fn(|| {
+            let ids = ids.next().unwrap_or_default().to_vec();
+            let part =
+                Inheritance { ids, producers: producers.next().unwrap_or_default().to_vec() };
+            (part != Inheritance::default()).then(|| RangeCommand::Inherit(transfer.clone(), part))
+        });
+        parts.chain([RangeCommand::Acquire(transfer.clone(), cession)]).collect()
+    }
+}
+
+fn range_response(response: RangeResponse) -> Response {
+    Response::Command(CommandResponse::Range(response).into())
+}
