@@ -11,8 +11,8 @@ use clap_complete::Shell;
 use crate::client::Client;
 use crate::output::Format;
 use crate::{
-    ai, archive, bench, cluster_admin, dead_letters, diagnose, fetch, output, publish, show, store,
-    subscribe, subscriptions, tail, test, top, topics,
+    ai, archive, bench, cluster_admin, dead_letters, diagnose, fetch, groups, offsets, output,
+    publish, show, store, subscribe, subscriptions, tail, test, top, topics,
 };
 
 /// Command-line client for Sprawl: publish, subscribe and administer a cluster.
@@ -58,6 +58,13 @@ enum Command {
         #[command(subcommand)]
         command: Option<subscriptions::Command>,
     },
+    /// Lists and manages consumer groups
+    Groups {
+        #[command(subcommand)]
+        command: Option<groups::Command>,
+    },
+    /// Shows the offsets and lag of consumer groups, and commits or resets offsets
+    Offsets(offsets::Arguments),
     /// Lists, redrives or purges a topic's undeliverable messages
     #[command(subcommand)]
     DeadLetters(dead_letters::Command),
@@ -188,6 +195,8 @@ fn execute(line: Cli, waits_for_node: bool) -> anyhow::Result<bool> {
             Command::Subscriptions { command } => {
                 subscriptions::subscriptions(&client, command, format).await
             }
+            Command::Groups { command } => groups::groups(&client, command, format).await,
+            Command::Offsets(arguments) => offsets::offsets(&client, arguments, format).await,
             Command::DeadLetters(command) => {
                 dead_letters::dead_letters(&client, command, format).await
             }

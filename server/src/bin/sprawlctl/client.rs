@@ -58,7 +58,10 @@ pub(crate) enum RequestError {
         /// The root cause.
         why: String,
     },
-    /// The node responded with an error status.
+    /// The node responded that the resource does not exist.
+    #[error("{0}")]
+    NotFound(String),
+    /// The node responded with another error status.
     #[error("{0}")]
     Rejected(String),
 }
@@ -74,6 +77,8 @@ impl NodeResponse {
     fn into_body(self) -> Result<Value, RequestError> {
         if self.status.is_success() {
             Ok(self.body)
+        } else if self.status == StatusCode::NOT_FOUND {
+            Err(RequestError::NotFound(self.detail()))
         } else {
             Err(RequestError::Rejected(self.detail()))
         }

@@ -20,7 +20,11 @@ mod diagnose;
 #[cfg(not(madsim))]
 mod fetch;
 #[cfg(not(madsim))]
+mod groups;
+#[cfg(not(madsim))]
 mod lines;
+#[cfg(not(madsim))]
+mod offsets;
 #[cfg(not(madsim))]
 mod output;
 #[cfg(not(madsim))]

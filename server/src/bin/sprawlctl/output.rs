@@ -81,7 +81,15 @@ pub(crate) fn result(response: &Value, text: &str, format: Format) -> anyhow::Re
 /// Prints a message: only its payload as text, or all of it as JSON. Exits the process if the
 /// reader has closed the pipe.
 pub(crate) fn message(message: &Value, format: Format) -> anyhow::Result<()> {
-    let is_open = match (format, message["payload"].as_str(), message["payload_base64"].as_str()) {
+    if !write_message(message, format)? {
+        std::process::exit(0);
+    }
+    Ok(())
+}
+
+/// Prints a message like [`message`]. Returns `false` if the reader has closed the pipe.
+pub(crate) fn write_message(message: &Value, format: Format) -> anyhow::Result<bool> {
+    match (format, message["payload"].as_str(), message["payload_base64"].as_str()) {
         (Format::Json, _, _) => write(message.to_string().as_bytes()),
         (Format::Text, Some(text), _) => write(text.as_bytes()),
         (Format::Text, None, Some(encoded)) => {
@@ -90,11 +98,7 @@ pub(crate) fn message(message: &Value, format: Format) -> anyhow::Result<()> {
         // A null payload prints like an empty one.
         (Format::Text, None, None) if message.get("payload").is_some() => write(b""),
         (Format::Text, None, None) => bail!("the node sent a message without a payload"),
-    }?;
-    if !is_open {
-        std::process::exit(0);
     }
-    Ok(())
 }
 
 /// Prints a table, with each column as wide as its widest cell.

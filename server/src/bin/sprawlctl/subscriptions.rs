@@ -1,15 +1,15 @@
-//! `sprawlctl subscriptions`: lists, describes, updates and deletes durable subscriptions.
+//! `sprawlctl subscriptions`: lists, describes, updates, moves and deletes subscriptions.
 
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use reqwest::Method;
-use serde_json::Value;
-use sprawl_core::ids::SubscriptionId;
+use serde_json::{Map, Value};
+use sprawl_core::ids::{SubscriptionId, TopicName};
 
 use crate::client::Client;
 use crate::output::Format;
-use crate::{output, show, values};
+use crate::{offsets, output, show, values};
 
 /// The time for which a failed request is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -30,6 +30,16 @@ pub(crate) enum Command {
         id: SubscriptionId,
         #[command(flatten)]
         settings: Settings,
+    },
+    /// Moves a subscription back to receive messages again, or forward to skip them
+    Seek {
+        /// The subscription
+        id: SubscriptionId,
+        /// Move only in this topic
+        #[arg(short, long)]
+        topic: Option<TopicName>,
+        #[command(flatten)]
+        target: offsets::Target,
     },
     /// Deletes a subscription and its position; the messages stay
     Delete {
@@ -58,6 +68,19 @@ pub(crate) struct Settings {
     expires: Option<Value>,
 }
 
+impl Settings {
+    /// Returns the fields that were given.
+    pub(crate) fn fields(self) -> Map<String, Value> {
+        values::object([
+            ("ack_wait", self.ack_wait),
+            ("max_deliver", self.max_deliver.map(Value::from)),
+            ("backoff", self.backoff),
+            ("filter", self.filter),
+            ("expires", self.expires),
+        ])
+    }
+}
+
 fn backoff(text: &str) -> Result<Value, String> {
     if values::is_none(text) {
         return Ok(Value::Array(Vec::new()));
@@ -78,23 +101,21 @@ pub(crate) async fn subscriptions(
     command: Option<Command>,
     format: Format,
 ) -> anyhow::Result<bool> {
+    let node = client.with_retries(RETRY_TIMEOUT);
     let (method, id, body, done) = match command.unwrap_or(Command::List) {
         Command::List => return show::subscriptions(client, format).await,
         Command::Describe { id } => (Method::GET, id, None, None),
         Command::Update { id, settings } => {
-            let fields = values::object([
-                ("ack_wait", settings.ack_wait),
-                ("max_deliver", settings.max_deliver.map(Value::from)),
-                ("backoff", settings.backoff),
-                ("filter", settings.filter),
-                ("expires", settings.expires),
-            ]);
+            let fields = settings.fields();
             anyhow::ensure!(!fields.is_empty(), "no setting was given; try --help");
             (Method::PATCH, id, Some(Value::Object(fields)), Some("updated"))
         }
+        Command::Seek { id, topic, target } => {
+            return offsets::seek(&node, &id, topic.as_ref(), target, format).await;
+        }
         Command::Delete { id } => (Method::DELETE, id, None, Some("deleted")),
     };
-    let (node, path) = (client.with_retries(RETRY_TIMEOUT), format!("/subscriptions/{id}"));
+    let path = format!("/subscriptions/{id}");
     let response = node.request(method, &path, body.as_ref(), Duration::ZERO).await?;
     match (done, format) {
         (Some(done), _) => output::result(&response, &format!("{done} subscription {id}"), format)?,

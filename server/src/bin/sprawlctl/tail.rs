@@ -9,6 +9,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use reqwest::Method;
 use sprawl_core::ids::TopicName;
+use tokio::time::{Instant, timeout_at};
 
 use crate::client::{Client, RetryingClient};
 use crate::output;
@@ -23,6 +24,8 @@ const REQUESTS_MAX: usize = 64;
 const WAIT: Duration = Duration::from_secs(20);
 /// The shorter long-poll wait that is used when partitions are polled round-robin.
 const TURN_WAIT: Duration = Duration::from_millis(200);
+/// The time between checks for partitions that the topic has gained.
+const GROWTH_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The time for which a failed request is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -67,17 +70,27 @@ pub(crate) async fn tail(
 
 async fn follow(node: &RetryingClient, arguments: Arguments, output: Format) -> anyhow::Result<()> {
     let format = arguments.format.unwrap_or(output);
-    let mut idle = open(node, &arguments.topic.name()?, arguments.from).await?;
-    let wait = if idle.len() <= REQUESTS_MAX { WAIT } else { TURN_WAIT };
+    let topic = arguments.topic.name()?;
+    let mut idle = open(node, &topic, arguments.from, 0).await?;
+    let (mut partitions, mut checked) = (idle.len(), Instant::now());
     let mut left = arguments.max.unwrap_or(u64::MAX);
     let mut requests = FuturesUnordered::new();
     while left > 0 {
+        if checked.elapsed() >= GROWTH_CHECK_INTERVAL {
+            let added = open(node, &topic, Start::Earliest, partitions).await?;
+            (partitions, checked) = (partitions + added.len(), Instant::now());
+            idle.extend(added);
+        }
+        let wait = if partitions <= REQUESTS_MAX { WAIT } else { TURN_WAIT };
         while requests.len() < REQUESTS_MAX
             && let Some(mut reader) = idle.pop_front()
         {
             requests.push(async move { (reader.read(node, left, wait).await, reader) });
         }
-        let (messages, reader) = requests.next().await.context("the topic has no partitions")?;
+        let Ok(next) = timeout_at(checked + GROWTH_CHECK_INTERVAL, requests.next()).await else {
+            continue;
+        };
+        let (messages, reader) = next.context("the topic has no partitions")?;
         for message in messages?.iter().take(usize::try_from(left).unwrap_or(usize::MAX)) {
             output::message(message, format)?;
             left -= 1;
@@ -87,16 +100,18 @@ async fn follow(node: &RetryingClient, arguments: Arguments, output: Format) -> 
     Ok(())
 }
 
-/// Creates a reader for each partition.
+/// Creates a reader for each partition, except for the first `known`.
 async fn open(
     node: &RetryingClient,
     topic: &TopicName,
     from: Start,
+    known: usize,
 ) -> anyhow::Result<VecDeque<Reader>> {
     let described =
         node.request(Method::GET, &format!("/topics/{topic}"), None, Duration::ZERO).await?;
     let mut readers = VecDeque::new();
-    for (number, partition) in (0..).zip(described["partitions"].as_array().into_iter().flatten()) {
+    let partitions = described["partitions"].as_array().into_iter().flatten();
+    for (number, partition) in (0..).zip(partitions).skip(known) {
         let end = partition["end_offset"].as_u64().filter(|_| partition["serving"] == true);
         readers.push_back(match (from, end) {
             (Start::Earliest, _) => Reader::new(topic, number, 0),

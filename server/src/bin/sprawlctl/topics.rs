@@ -1,15 +1,15 @@
-//! `sprawlctl topics`: lists, creates, describes, updates, purges and deletes topics.
+//! `sprawlctl topics`: lists, creates, describes, updates, resizes, purges and deletes topics.
 
 use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use reqwest::Method;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use sprawl_core::ids::TopicName;
 
 use crate::client::{Client, RetryingClient};
-use crate::output::Format;
+use crate::output::{Format, plain};
 use crate::{output, show, values};
 
 /// The time for which a failed request is retried.
@@ -42,9 +42,10 @@ pub(crate) enum Command {
     Create {
         #[command(flatten)]
         topic: TopicArgument,
-        /// The number of partitions, which cannot be changed later
-        #[arg(long, value_name = "COUNT")]
-        partitions: Option<u32>,
+        /// The mapping of keys to partitions, for the life of the topic: range (the default), or
+        /// modulo as in Kafka
+        #[arg(long, value_name = "MODE")]
+        routing: Option<String>,
         #[command(flatten)]
         settings: Settings,
     },
@@ -56,6 +57,25 @@ pub(crate) enum Command {
         topic: TopicArgument,
         #[command(flatten)]
         settings: Settings,
+    },
+    /// Moves half of a partition's key range to a new or emptied partition
+    Split {
+        #[command(flatten)]
+        topic: TopicArgument,
+        /// The partition to split
+        #[arg(long)]
+        partition: u32,
+    },
+    /// Moves a partition's whole key range to a neighbour; its messages stay readable
+    Merge {
+        #[command(flatten)]
+        topic: TopicArgument,
+        /// The partition that gives up its key range
+        #[arg(long)]
+        partition: u32,
+        /// The partition that takes the key range; defaults to the neighbour with the smaller one
+        #[arg(long, value_name = "PARTITION")]
+        into: Option<u32>,
     },
     /// Removes a topic's messages and keeps the topic
     Purge {
@@ -75,6 +95,13 @@ pub(crate) enum Command {
 /// The settings of a topic that can be changed.
 #[derive(Debug, Args)]
 pub(crate) struct Settings {
+    /// The number of partitions, which can only be raised
+    #[arg(long, value_name = "COUNT")]
+    partitions: Option<u32>,
+    /// Split hot partitions and merge cold ones: true, false, or limits such as
+    /// {"max_partitions":16}
+    #[arg(long, value_name = "BOOL|JSON", value_parser = auto_split)]
+    auto_split: Option<Value>,
     /// The number of replicas of each partition
     #[arg(long, value_name = "COUNT")]
     replication: Option<u32>,
@@ -111,6 +138,8 @@ pub(crate) struct Settings {
 impl Settings {
     fn fields(self) -> Map<String, Value> {
         values::object([
+            ("partitions", self.partitions.map(Value::from)),
+            ("auto_split", self.auto_split),
             ("replication", self.replication.map(Value::from)),
             ("min_in_sync", self.min_in_sync),
             ("durability", self.durability.map(Value::from)),
@@ -125,6 +154,15 @@ impl Settings {
     }
 }
 
+fn auto_split(text: &str) -> Result<Value, String> {
+    if values::is_none(text) {
+        return Ok(false.into());
+    }
+    let value = serde_json::from_str::<Value>(text).ok();
+    let value = value.filter(|value| value.is_boolean() || value.is_object());
+    value.ok_or_else(|| "expected true, false, or a JSON object".to_owned())
+}
+
 /// Runs a subcommand of `topics`.
 pub(crate) async fn topics(
     client: &Client,
@@ -135,7 +173,7 @@ pub(crate) async fn topics(
     let (method, topic, suffix, body, done) = match command.unwrap_or(Command::List) {
         Command::List => return show::topics(client, format).await,
         Command::Describe(topic) => return describe(&node, &topic.name()?, format).await,
-        Command::Create { topic, partitions, settings } => {
+        Command::Create { topic, routing, settings } => {
             let topic = topic.name()?;
             // PUT would reset the settings of an existing topic.
             let exists = node.find(&format!("/topics/{topic}")).await?.is_some();
@@ -144,13 +182,21 @@ pub(crate) async fn topics(
                 "topic '{topic}' already exists; change it with `topics update`"
             );
             let mut fields = settings.fields();
-            fields.extend(values::object([("partitions", partitions.map(Value::from))]));
+            fields.extend(values::object([("routing", routing.map(Value::from))]));
             (Method::PUT, topic, String::new(), Some(Value::Object(fields)), "created")
         }
         Command::Update { topic, settings } => {
             let fields = settings.fields();
             anyhow::ensure!(!fields.is_empty(), "no setting was given; try --help");
             (Method::PATCH, topic.name()?, String::new(), Some(Value::Object(fields)), "updated")
+        }
+        Command::Split { topic, partition } => {
+            let path = format!("/topics/{}/partitions/{partition}/split", topic.name()?);
+            return move_range(client, &path, None, format).await;
+        }
+        Command::Merge { topic, partition, into } => {
+            let path = format!("/topics/{}/partitions/{partition}/merge", topic.name()?);
+            return move_range(client, &path, into.map(|into| json!({"into": into})), format).await;
         }
         Command::Purge { topic, partition, before } => {
             let partition = partition.map(|one| format!("?partition={one}")).unwrap_or_default();
@@ -165,12 +211,36 @@ pub(crate) async fn topics(
     Ok(true)
 }
 
+/// Requests a split or merge, without retries: a repeated split would split again.
+async fn move_range(
+    client: &Client,
+    path: &str,
+    body: Option<Value>,
+    format: Format,
+) -> anyhow::Result<bool> {
+    let node = client.with_retries(Duration::ZERO);
+    let response = node.request(Method::POST, path, body.as_ref(), Duration::ZERO).await?;
+    let verb = if response["state"] == "done" { "moved" } else { "moving" };
+    output::result(&response, &format!("{verb} {}", describe_move(&response)), format)?;
+    Ok(true)
+}
+
+fn describe_move(range_move: &Value) -> String {
+    let (from, to) = (plain(&range_move["from"]), plain(&range_move["to"]));
+    format!("keys {} from partition {from} to {to}", key_range(&range_move["key_range"]))
+}
+
+fn key_range(range: &Value) -> String {
+    let ends = range["first"].as_str().zip(range["last"].as_str());
+    ends.map_or_else(|| "-".to_owned(), |(first, last)| format!("{first}-{last}"))
+}
+
 async fn describe(
     node: &RetryingClient,
     topic: &TopicName,
     format: Format,
 ) -> anyhow::Result<bool> {
-    let described =
+    let mut described =
         node.request(Method::GET, &format!("/topics/{topic}"), None, Duration::ZERO).await?;
     if format == Format::Json {
         output::line(&described.to_string())?;
@@ -180,17 +250,25 @@ async fn describe(
     let config = described["config"].as_object().into_iter().flatten();
     show::fields(summary.into_iter().chain(config.map(|(name, value)| (name.as_str(), value))))?;
     output::line("")?;
-    let titles = ["PARTITION", "LEADER", "REPLICAS", "IN SYNC", "START", "END", "BYTES", "DELAYED"];
-    let fields = [
-        "partition",
-        "leader",
-        "replicas",
-        "in_sync",
-        "start_offset",
-        "end_offset",
-        "bytes",
-        "delayed",
+    let partitions = described.get_mut("partitions").and_then(Value::as_array_mut);
+    for range in partitions.into_iter().flatten().filter_map(|one| one.get_mut("key_range")) {
+        *range = key_range(range).into();
+    }
+    let columns = [
+        ("PARTITION", "partition"),
+        ("LEADER", "leader"),
+        ("REPLICAS", "replicas"),
+        ("IN SYNC", "in_sync"),
+        ("START", "start_offset"),
+        ("END", "end_offset"),
+        ("BYTES", "bytes"),
+        ("DELAYED", "delayed"),
+        ("HOT", "hot"),
+        ("KEY RANGE", "key_range"),
     ];
-    show::items(&described["partitions"], titles, fields)?;
+    show::items(&described["partitions"], columns.map(|one| one.0), columns.map(|one| one.1))?;
+    for range_move in described["moves"].as_array().into_iter().flatten() {
+        output::line(&format!("moving {}", describe_move(range_move)))?;
+    }
     Ok(true)
 }

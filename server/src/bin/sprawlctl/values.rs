@@ -40,6 +40,14 @@ pub(crate) fn text_or_none(text: &str) -> Result<Value, String> {
     Ok(if is_none(text) { Value::Null } else { text.into() })
 }
 
+/// Parses a position in a partition. An offset becomes a number; the node checks anything else.
+pub(crate) fn position(text: &str) -> Result<Value, String> {
+    match text.trim() {
+        "" => Err("expected earliest, latest, an offset, or an RFC 3339 time".to_owned()),
+        text => Ok(text.parse::<u64>().map_or_else(|_| text.into(), Value::from)),
+    }
+}
+
 /// Builds an object of the fields that were given.
 pub(crate) fn object<const N: usize>(fields: [(&str, Option<Value>); N]) -> Map<String, Value> {
     fields.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()

@@ -202,7 +202,9 @@ fn response_outcome(result: &Result<NodeResponse, RequestError>) -> Outcome {
         Err(RequestError::Unreachable { why, .. }) => {
             Outcome::Retry { kind: why.clone(), after: None }
         }
-        Err(RequestError::Rejected(why)) => Outcome::Failed { kind: why.clone() },
+        Err(RequestError::Rejected(why) | RequestError::NotFound(why)) => {
+            Outcome::Failed { kind: why.clone() }
+        }
     }
 }
 

@@ -1,6 +1,8 @@
 //! `sprawlctl publish`: publishes messages. Each keeps its id across retries, so that the node can
 //! deduplicate it.
 
+mod atomic;
+
 use std::fs::File;
 use std::io::{self, BufReader, IsTerminal as _, Read as _, Seek as _};
 use std::path::{Path, PathBuf};
@@ -78,6 +80,15 @@ pub(crate) struct Arguments {
     /// A header; repeat the flag for more
     #[arg(short = 'H', long = "header", value_name = "NAME=VALUE")]
     headers: Vec<String>,
+    /// Append all messages to one partition in one batch, which is stored whole or not at all
+    #[arg(long, conflicts_with_all = ["parallel", "interval", "ttl", "delay", "priority"])]
+    atomic: bool,
+    /// The partition of an atomic batch, whatever its keys; defaults to 0
+    #[arg(long, requires = "atomic")]
+    partition: Option<u32>,
+    /// Store an atomic batch only if its first message gets this offset
+    #[arg(long, value_name = "OFFSET", requires = "atomic")]
+    expected_offset: Option<u64>,
     /// Retry for this long; if given, also wait this long for a node to start listening
     #[arg(long, default_value = "30s", value_parser = duration::parse)]
     patience: Duration,
@@ -92,6 +103,9 @@ pub(crate) async fn publish(
     arguments: Arguments,
     format: Format,
 ) -> anyhow::Result<bool> {
+    if arguments.atomic {
+        return atomic::append(&client, &arguments, format).await;
+    }
     let (client, arguments, template) = (&client, &arguments, &template(&arguments)?);
     let payloads = payloads(arguments)?;
     let bar = progress::bar(arguments.count);
@@ -111,7 +125,8 @@ pub(crate) async fn publish(
                 tokio::time::sleep_until(start).await;
             }
             let message = message(template, arguments, number, payload)?;
-            let sent = send(client, &message, arguments.patience).await;
+            let subject = format!("message {}", output::plain(&message["id"]));
+            let sent = send(client, ("/publish", &message), &subject, arguments.patience).await;
             if arguments.lines { sent.with_context(|| format!("line {number}")) } else { sent }
         }
     };
@@ -239,14 +254,17 @@ fn payload(arguments: &Arguments) -> anyhow::Result<Vec<u8>> {
     Ok(payload)
 }
 
-/// Publishes one message, with retries for up to `retry_timeout`.
-async fn send(client: &Client, message: &Value, retry_timeout: Duration) -> anyhow::Result<Value> {
-    let id = output::plain(&message["id"]);
-    let result =
-        client.request(Method::POST, "/publish", Some(message), Duration::ZERO, retry_timeout);
+/// Posts a message or a batch, with retries for up to `retry_timeout`. Errors name `subject`.
+async fn send(
+    client: &Client,
+    (path, body): (&str, &Value),
+    subject: &str,
+    retry_timeout: Duration,
+) -> anyhow::Result<Value> {
+    let result = client.request(Method::POST, path, Some(body), Duration::ZERO, retry_timeout);
     let response = match result.await {
         Err(failure) if client.found_no_node() => return Err(failure.into()),
-        result => result.with_context(|| format!("message {id} may not have been stored"))?,
+        result => result.with_context(|| format!("{subject} may not have been stored"))?,
     };
     if response.status.is_success() {
         return Ok(response.body);
@@ -255,7 +273,7 @@ async fn send(client: &Client, message: &Value, retry_timeout: Duration) -> anyh
         Some("no") => "was not stored",
         Some(_) | None => "may not have been stored",
     };
-    Err(anyhow::anyhow!("message {id} {stored}: {}", response.detail()))
+    Err(anyhow::anyhow!("{subject} {stored}: {}", response.detail()))
 }
 
 fn print(response: &Value, format: Format) -> anyhow::Result<()> {
