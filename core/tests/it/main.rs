@@ -2,6 +2,7 @@
 
 mod access;
 mod admission;
+mod auto_split;
 mod backlogs;
 mod control_plane;
 mod creation_limits;

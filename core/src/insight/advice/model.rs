@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::ids::TopicName;
+use crate::insight::partitions::HotPartition;
 use crate::insight::thresholds::Signal;
 use crate::time::WallTime;
 
@@ -27,6 +28,8 @@ pub struct Observation {
     pub demands: [Option<Demand>; 3],
     /// The busiest topics, busiest first.
     pub topics: Vec<TopicLoad>,
+    /// The partitions that have exceeded their topic's limit for its sustain time.
+    pub hot_partitions: Vec<HotPartition>,
     /// The name of each node, with its disk use in percent.
     pub disks: Vec<(String, f64)>,
 }

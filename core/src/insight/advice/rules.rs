@@ -1,11 +1,12 @@
 //! The rules that find reasons for advice in recent load.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::model::{Action, Advice, Demand, Observation, TopicLoad};
 use super::window::Window;
 use crate::cluster::topic::PARTITIONS_MAX;
 use crate::ids::TopicName;
+use crate::insight::partitions::HotPartition;
 use crate::insight::thresholds::{Signal, Threshold, Thresholds};
 
 /// The span over which load is averaged.
@@ -78,7 +79,15 @@ impl Evidence {
 
     pub(super) fn findings(&self, seen: &Observation, limits: &Thresholds) -> Vec<Finding> {
         let up = Signal::ALL.into_iter().filter_map(|signal| self.scale_up(signal, seen, limits));
-        let topics = seen.topics.iter().filter_map(|load| self.partitions(load, seen, limits));
+        let (mut topics, mut advised) = (Vec::new(), BTreeSet::new());
+        for load in &seen.topics {
+            let Some(finding) = self.partitions(load, seen, limits) else { continue };
+            advised.extend(finding.is_past.then_some(&load.topic));
+            topics.push(finding);
+        }
+        // One advice per topic is enough.
+        let hot = seen.hot_partitions.iter().filter(|hot| advised.insert(&hot.topic));
+        topics.extend(hot.take(TOPICS_MAX).map(|hot| hot_partition(hot, seen)));
         let disks = self.disks.iter().filter_map(|(node, used)| disk(node, used, seen, limits));
         up.chain(topics).chain(disks).chain(self.scale_down(seen, limits)).collect()
     }
@@ -172,7 +181,8 @@ impl Evidence {
             let others = mean_without(own);
             let reason = format!(
                 "Partition {number} receives {own:.0} messages/s and the others {others:.0} \
-                 on average, so a few keys carry most of the traffic. Use more distinct keys."
+                 on average, so a few keys carry most of the traffic. Use more distinct keys, \
+                 or split the partition."
             );
             let summary = format!("Partition {number} of topic {topic} is hot");
             (Action::HotPartition(topic.clone(), *number), summary, reason)
@@ -192,6 +202,23 @@ impl Evidence {
         let monthly_cost_change = seen.node_price.map(|_| 0.0);
         Some(Finding { advice: Advice { monthly_cost_change, ..advice }, is_past: level > limit })
     }
+}
+
+fn hot_partition(hot: &HotPartition, seen: &Observation) -> Finding {
+    let HotPartition { topic, number, rate, limit, has_hot_key } = hot;
+    let remedy = match has_hot_key {
+        true => "Splitting it has not spread the load, so use more distinct keys.",
+        false => "Split it, or give the topic more partitions.",
+    };
+    let reason = format!(
+        "Partition {number} receives {:.0} messages/s and {:.0} bytes/s; the limits are {:.0} and \
+         {:.0}. {remedy}",
+        rate.messages, rate.bytes, limit.messages, limit.bytes,
+    );
+    let summary = format!("Partition {number} of topic {topic} is hot");
+    let advice = advice(Action::HotPartition(topic.clone(), *number), (summary, reason), 1.0, seen);
+    let monthly_cost_change = seen.node_price.map(|_| 0.0);
+    Finding { advice: Advice { monthly_cost_change, ..advice }, is_past: true }
 }
 
 /// Returns the number and the rate of a topic's busiest partition.
