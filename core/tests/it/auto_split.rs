@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use sprawl_core::cluster::ranges::Resize;
+use sprawl_core::cluster::topic::Resize;
 use sprawl_core::insight::advice::{Advisor, Observation};
 use sprawl_core::insight::partitions::{
     AutoSplit, FUTILE_SPLITS_MAX, HotPartition, PartitionScaler, PartitionTraffic, PublishRate,

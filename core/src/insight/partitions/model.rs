@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use super::auto_split::AutoSplit;
-use crate::cluster::ranges::Resize;
+use crate::cluster::topic::Resize;
 use crate::ids::TopicName;
 
 /// A rate of publishes, per second.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::auto_split::{AutoSplit, SUSTAIN_DEFAULT};
 use super::model::{HotPartition, PublishRate, ScalingPlan, TopicTraffic};
-use crate::cluster::ranges::Resize;
+use crate::cluster::topic::Resize;
 
 /// The maximum number of splits or merges that a topic starts at once.
 pub const ROUND_RESIZES_MAX: usize = 8;
