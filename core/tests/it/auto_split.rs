@@ -99,9 +99,12 @@ impl Model {
             Resize::Split { partition } => {
                 let (first, last) = take(partition).into_inner();
                 let middle = first.midpoint(last);
-                match self.ranges.iter().enumerate().position(|(number, range)| {
-                    range.is_none() && number != partition as usize
-                }) {
+                match self
+                    .ranges
+                    .iter()
+                    .enumerate()
+                    .position(|(number, range)| range.is_none() && number != partition as usize)
+                {
                     Some(emptied) => self.ranges[emptied] = Some(middle + 1..=last),
                     None => self.ranges.push(Some(middle + 1..=last)),
                 }
@@ -255,9 +258,13 @@ fn pending_move_defers_changes_and_a_rejected_one_is_repeated_slowly() {
 #[test]
 fn other_topics_are_reported_with_hysteresis_and_never_changed() {
     let mut model = Model::new(2, None);
-    for (rate, seconds, hot) in
-        [(90.0, 600, false), (150.0, 25, false), (150.0, 15, true), (90.0, 600, true), (70.0, 6, false)]
-    {
+    for (rate, seconds, hot) in [
+        (90.0, 600, false),
+        (150.0, 25, false),
+        (150.0, 15, true),
+        (90.0, 600, true),
+        (70.0, 6, false),
+    ] {
         model.keys = vec![(u64::MAX, rate)];
         assert_eq!(model.run(seconds), []);
         assert_eq!(model.hot_numbers(), if hot { vec![1] } else { vec![] }, "{rate}");

@@ -22,6 +22,7 @@ use crate::problem::{Kind, Problem};
 use crate::service::quota::ConnectionPermit;
 use crate::service::{Caller, Protocol, Service};
 use monitoring::http_metrics::HttpMetrics;
+use topics::resize;
 
 mod cluster;
 mod codec;
@@ -104,6 +105,8 @@ pub(crate) fn router(state: Arc<ApiState>, origins: AllowedOrigins) -> Router {
                 .delete(topics::config::delete),
         )
         .route("/topics/{topic}/partitions/{partition}/append", post(messages::append::append))
+        .route("/topics/{topic}/partitions/{partition}/split", post(resize::split_partition))
+        .route("/topics/{topic}/partitions/{partition}/merge", post(resize::merge_partition))
         .route("/topics/{topic}/redrive", post(messages::dead_letters::redrive))
         .route(
             "/topics/{topic}/messages",

@@ -16,6 +16,7 @@ use crate::settings::{Features, Limits, Settings};
 pub(crate) mod admission;
 pub(crate) mod append;
 pub(crate) mod archives;
+pub(crate) mod auto_split;
 mod caller;
 pub(crate) mod cluster;
 pub(crate) mod consumer;
@@ -30,12 +31,14 @@ pub(crate) mod node;
 pub(crate) mod publish;
 pub(crate) mod quota;
 pub(crate) mod redrive;
+pub(crate) mod resize;
 mod response;
 pub(crate) mod restore;
 pub(crate) mod settle;
 pub(crate) mod start_position;
 pub(crate) mod status;
 pub(crate) mod subscriptions;
+mod topic_change;
 pub(crate) mod topic_settings;
 pub(crate) mod topics;
 
@@ -67,6 +70,7 @@ struct Shared {
     quotas: Arc<ClientQuotas>,
     monitor: Option<Arc<Monitor>>,
     shutdown: CancellationToken,
+    resizes: resize::ResizeCounters,
     insight: Option<insight::Insight>,
 }
 
@@ -92,6 +96,7 @@ impl Service {
             quotas: ClientQuotas::new(limits.bodies_bytes_max),
             monitor: monitor.map(Monitor::new),
             shutdown,
+            resizes: resize::ResizeCounters::default(),
             insight: insight.map(insight::Insight::new),
         }))
     }

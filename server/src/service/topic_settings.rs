@@ -5,10 +5,13 @@ use std::time::Duration;
 
 use sprawl_core::broker::log::PAYLOAD_BYTES_MAX;
 use sprawl_core::cluster::placement::OWNERS_MAX;
-use sprawl_core::cluster::topic::{ConfigPatch, DEAD_LETTERS, Durability, PARTITIONS_MAX, Tier};
+use sprawl_core::cluster::topic::{
+    ConfigPatch, DEAD_LETTERS, Durability, PARTITIONS_MAX, Routing, Tier,
+};
 use sprawl_core::ids::{NUMBER_MAX, TopicName};
 
 use super::ServiceError;
+use super::auto_split::AutoSplitSettings;
 
 /// The allowed size limits of a partition, in bytes.
 pub(crate) const RETENTION_BYTES: RangeInclusive<u64> = 1 << 20..=NUMBER_MAX;
@@ -33,6 +36,14 @@ pub(crate) struct TopicSettings {
     pub(crate) compaction: Option<bool>,
     /// The storage tier to pin messages to: `memory`, `disk` or `cloud`.
     pub(crate) tier: Option<Option<String>>,
+}
+
+/// The settings that govern how keys map to partitions, before validation.
+pub(crate) struct PartitioningSettings {
+    /// The routing mode: `range` or `modulo`.
+    pub(crate) routing: Option<String>,
+    /// `None` omits the setting, and `Some(None)` turns it off.
+    pub(crate) auto_split: Option<Option<AutoSplitSettings>>,
 }
 
 impl TopicSettings {
@@ -78,6 +89,13 @@ pub(crate) fn parse_tier(name: &str) -> Result<Tier, ServiceError> {
     let known = Tier::ALL.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
     let unknown = || ServiceError::invalid("tier", "must be memory, disk or cloud");
     known.map(|(_, tier)| *tier).ok_or_else(unknown)
+}
+
+/// Parses the name of a routing mode.
+pub(super) fn parse_routing(name: &str) -> Result<Routing, ServiceError> {
+    let known = Routing::ALL.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
+    let unknown = || ServiceError::invalid("routing", "must be range or modulo");
+    known.map(|(_, routing)| *routing).ok_or_else(unknown)
 }
 
 /// Checks a retention time or a TTL.

@@ -7,13 +7,14 @@ use std::time::Duration;
 use sprawl_core::broker::request::Request;
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{Partition, View};
-use sprawl_core::cluster::topic::{ConfigPatch, Tier, Topic, TopicConfig};
+use sprawl_core::cluster::topic::{ConfigPatch, Tier, Topic};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{DiskId, NUMBER_MAX, Offset, SubscriptionId, TopicName};
 use sprawl_io::partition_stats::PartitionStats;
 
 use super::node::StatsByPartition;
-use super::topic_settings::{TopicSettings, is_dead_letter_topic};
+use super::topic_change::TopicChange;
+use super::topic_settings::{PartitioningSettings, TopicSettings, is_dead_letter_topic};
 use super::{Caller, Service, ServiceError, response};
 
 /// The reason for rejecting the name of a system topic.
@@ -52,6 +53,8 @@ pub(crate) struct ConfigureTarget {
 
 /// A topic after a change of its settings.
 pub(crate) struct ConfigureOutcome {
+    /// The metadata from which the topic was read.
+    pub(crate) view: Arc<View>,
     pub(crate) topic: Arc<Topic>,
     /// Descriptions of settings that are stored but cannot take full effect at present.
     pub(crate) warnings: Vec<String>,
@@ -105,12 +108,13 @@ impl Service {
         Ok(ConfigureTarget { name, mode })
     }
 
-    /// Creates a topic or changes its settings.
+    /// Creates a topic, or changes its settings and grows it. A rejected request changes nothing.
     pub(crate) async fn configure_topic(
         &self,
         _caller: &Caller,
         target: ConfigureTarget,
         settings: TopicSettings,
+        partitioning: PartitioningSettings,
     ) -> Result<ConfigureOutcome, ServiceError> {
         let ConfigureTarget { name, mode } = target;
         let patch = settings.validate()?;
@@ -121,12 +125,12 @@ impl Service {
             check_dead_letter_route(&self.view(), &name, target)?;
         }
         let reset = mode == ConfigureMode::Replace;
-        let request = ControlRequest::ConfigureTopic { name: name.clone(), patch, reset };
-        self.change_metadata(request).await?;
+        let change = TopicChange::plan(&self.view(), name.clone(), (patch, partitioning), reset)?;
+        self.change_topic(change).await?;
         let view = self.view();
         let topic = find_topic(&view, &name)?.clone();
-        let warnings = warnings(&view, &topic.config, self.0.limits.body_bytes_max);
-        Ok(ConfigureOutcome { topic, warnings })
+        let warnings = warnings(&view, &topic, self.0.limits.body_bytes_max);
+        Ok(ConfigureOutcome { view, topic, warnings })
     }
 
     /// Pins the messages of a topic to a storage tier. With `None`, they move by age again.
@@ -269,8 +273,13 @@ fn check_dead_letter_route(
 
 /// Describes the settings that cannot take full effect in the current cluster. They are still
 /// saved, because nodes may be added or restarted with other options.
-fn warnings(view: &View, config: &TopicConfig, body_bytes_max: usize) -> Vec<String> {
-    let mut warnings = Vec::new();
+fn warnings(view: &View, topic: &Topic, body_bytes_max: usize) -> Vec<String> {
+    let (config, mut warnings) = (&topic.config, Vec::new());
+    if config.compaction && view.has_moved_ranges(&topic.name) {
+        let warning = "keys of this topic have moved between partitions; compaction keeps a key's \
+             newest message in each partition that has held the key";
+        warnings.push(warning.to_owned());
+    }
     let in_effect = view.min_in_sync_wanted(config);
     if let Some(wanted) = config.min_in_sync.filter(|wanted| *wanted > in_effect) {
         warnings.push(format!(

@@ -15,6 +15,7 @@ const GUIDE: &str = include_str!("../../../docs/guide.md");
 const OPERATIONS: &str = include_str!("../../../docs/operations.md");
 const MONITORING: &str = include_str!("../../../docs/monitoring.md");
 const PREDICTION: &str = include_str!("../../../docs/prediction.md");
+const PARTITIONS: &str = include_str!("../../../docs/partitions.md");
 /// The node address that the documents use.
 const DOCUMENTED_ADDRESS: &str = "127.0.0.1:9070";
 /// Matches any text in documented output.
@@ -174,6 +175,11 @@ fn operations_examples_work() {
 }
 
 #[test]
+fn partition_examples_work() {
+    run_examples(PARTITIONS, 9);
+}
+
+#[test]
 fn monitoring_examples_work() {
     run_examples(MONITORING, 2);
 }
@@ -202,7 +208,7 @@ fn guide_covers_every_command_and_endpoint() {
         let levels = path.split('/').map(|level| if level.starts_with('{') { "…" } else { level });
         uncovered.push(format!("…{DOCUMENTED_ADDRESS}{}…", levels.collect::<Vec<_>>().join("/")));
     }
-    let pages = [GUIDE, inspection_section(), MONITORING, PREDICTION];
+    let pages = [GUIDE, inspection_section(), MONITORING, PARTITIONS, PREDICTION];
     let examples: Vec<_> = pages.into_iter().flat_map(examples).collect();
     uncovered.retain(|pattern| !examples.iter().any(|example| matches(pattern, &example.commands)));
     assert!(uncovered.is_empty(), "the docs have no example for {uncovered:?}");

@@ -70,7 +70,7 @@ fn skew(nodes: &Nodes, bytes_of: impl Fn(u64) -> u64) -> f64 {
 }
 
 /// Stops the publishers when dropped, so that a failed assertion does not wait for them forever.
-struct StopOnDrop<'a>(&'a AtomicBool);
+pub(crate) struct StopOnDrop<'a>(pub(crate) &'a AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {

@@ -6,7 +6,7 @@ use crate::http::{get, read_all, request};
 use crate::process::{Node, SPRAWLCTL, command, eventually, free_port, run};
 use crate::sprawlctl::{ctl, lines, stderr_of};
 
-fn start() -> (tempfile::TempDir, Node) {
+pub(crate) fn start() -> (tempfile::TempDir, Node) {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     (folder, node)
@@ -14,14 +14,14 @@ fn start() -> (tempfile::TempDir, Node) {
 
 /// Runs a command whose arguments have no spaces; returns its output lines.
 #[track_caller]
-fn succeeds(at: &str, arguments: &str) -> Vec<String> {
+pub(crate) fn succeeds(at: &str, arguments: &str) -> Vec<String> {
     let output = run(ctl(at).args(arguments.split(' ')));
     assert!(output.status.success(), "{arguments}: {}", stderr_of(&output));
     lines(&output)
 }
 
 #[track_caller]
-fn fails(at: &str, arguments: &str, cause: &str) {
+pub(crate) fn fails(at: &str, arguments: &str, cause: &str) {
     let output = run(ctl(at).args(arguments.split(' ')));
     assert!(
         !output.status.success() && stderr_of(&output).contains(cause),
@@ -30,7 +30,7 @@ fn fails(at: &str, arguments: &str, cause: &str) {
 }
 
 #[track_caller]
-fn json_output(at: &str, arguments: &str) -> Value {
+pub(crate) fn json_output(at: &str, arguments: &str) -> Value {
     serde_json::from_str(&succeeds(at, &format!("{arguments} --output json"))[0]).expect("JSON")
 }
 

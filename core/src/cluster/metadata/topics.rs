@@ -192,7 +192,8 @@ impl View {
     /// Returns the resulting `(min_in_sync, replication)` if a patch would leave `min_in_sync`
     /// above `replication`. A patch that sets neither is never a conflict, because older versions
     /// stored such configurations.
-    pub(crate) fn min_in_sync_conflict(
+    #[must_use]
+    pub fn min_in_sync_conflict(
         &self,
         name: &TopicName,
         patch: &ConfigPatch,

@@ -7,6 +7,8 @@ use crate::ids::TopicName;
 
 /// The default of [`AutoSplit::partitions_max`].
 pub const PARTITIONS_DEFAULT: u32 = 64;
+/// The default of [`AutoSplit::message_rate`].
+pub const MESSAGE_RATE_DEFAULT: u64 = 5_000;
 /// The default number of payload bytes per second above which a partition is hot.
 pub const BYTE_RATE_DEFAULT: u64 = 8 << 20;
 /// The default time for which a partition must exceed its limit to be hot.

@@ -10,7 +10,9 @@ mod topic;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-pub use auto_split::{AutoSplit, BYTE_RATE_DEFAULT, PARTITIONS_DEFAULT, SUSTAIN_DEFAULT};
+pub use auto_split::{
+    AutoSplit, BYTE_RATE_DEFAULT, MESSAGE_RATE_DEFAULT, PARTITIONS_DEFAULT, SUSTAIN_DEFAULT,
+};
 pub use model::{HotPartition, PartitionTraffic, PublishRate, ScalingPlan, TopicTraffic};
 pub use topic::{FUTILE_SPLITS_MAX, ROUND_RESIZES_MAX};
 

@@ -201,6 +201,8 @@ impl PartitionState {
 
 impl SplitRange {
     fn contains(&self, part: Option<&RangeInclusive<u64>>) -> bool {
-        part.is_some_and(|part| self.range.contains(part.start()) && self.range.contains(part.end()))
+        part.is_some_and(|part| {
+            self.range.contains(part.start()) && self.range.contains(part.end())
+        })
     }
 }

@@ -61,6 +61,8 @@ pub(crate) fn size_or_null<'de, T: TryFrom<u64>, D: Deserializer<'de>>(
 pub(crate) enum RetentionSize {}
 /// The OpenAPI schema of the topic setting `max_message_bytes`.
 pub(crate) enum MessageSize {}
+/// The OpenAPI schema of a number of bytes per second.
+pub(crate) enum ByteRate {}
 
 fn or_text(number: RefOr<Schema>) -> RefOr<Schema> {
     let text = ObjectBuilder::new().schema_type(Type::String);
@@ -81,5 +83,12 @@ impl PartialSchema for MessageSize {
     }
 }
 
+impl PartialSchema for ByteRate {
+    fn schema() -> RefOr<Schema> {
+        or_text(schema::Position::schema())
+    }
+}
+
+impl ToSchema for ByteRate {}
 impl ToSchema for RetentionSize {}
 impl ToSchema for MessageSize {}

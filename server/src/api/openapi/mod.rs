@@ -20,7 +20,7 @@ use super::messages::{append, batch, dead_letters, fetch, publish};
 use super::monitoring::{health, history, metrics};
 use super::store::{archives, tiers};
 use super::subscriptions::{ack, subscribe};
-use super::topics::config;
+use super::topics::{config, resize};
 use super::{cluster, json, sse, store, subscriptions, topics, ws};
 use crate::problem;
 
@@ -60,6 +60,8 @@ const PROBLEM: &str = "ProblemDocument";
         config::patch,
         config::delete,
         config::purge,
+        resize::split_partition,
+        resize::merge_partition,
         dead_letters::redrive,
         fetch::fetch,
         health::health,
@@ -114,9 +116,10 @@ impl Modify for CommonRules {
             for parameter in operation.parameters.iter_mut().flatten() {
                 parameter.schema = parameter.schema.take().map(remove_null);
             }
-            // Only the body of a redrive is optional.
+            // Only the bodies of a redrive and a merge are optional.
             if let Some(body) = &mut operation.request_body {
-                let optional = body.content.values().any(|content| refers_to(content, "Redrive"));
+                let is_optional = |one| refers_to(one, "Redrive") || refers_to(one, "MergeOptions");
+                let optional = body.content.values().any(is_optional);
                 body.required = Some(if optional { Required::False } else { Required::True });
             }
             let responses = &mut operation.responses.responses;

@@ -5,17 +5,20 @@ use axum::extract::{Request as HttpRequest, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
-use sprawl_core::cluster::topic::{Tier, TopicConfig};
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::cluster::topic::{Tier, Topic};
 use sprawl_core::ids::TopicName;
+use sprawl_core::insight::partitions::AutoSplit;
 use utoipa::ToSchema;
 
+use super::auto_split::{AutoSplitField, AutoSplitState};
 use crate::api::codec::query::{NoQuery, PathParam, Query};
 use crate::api::codec::schema::{Deleted, given, nullable_duration};
 use crate::api::codec::{body, byte_size, decode, integer, schema};
 use crate::api::json;
 use crate::duration::Span;
 use crate::problem::{Kind, Problem, ProblemDocument};
-use crate::service::topic_settings::TopicSettings;
+use crate::service::topic_settings::{PartitioningSettings, TopicSettings};
 use crate::service::topics::{ConfigureMode, ConfigureOutcome};
 use crate::service::{Caller, Service};
 
@@ -23,7 +26,8 @@ use crate::service::{Caller, Service};
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Wishes {
-    /// Number of partitions. Cannot be changed after the topic is created.
+    /// Number of partitions. A higher number grows the topic, and a lower one is rejected. An
+    /// existing topic keeps its number if this is omitted.
     #[serde(default, deserialize_with = "integer::optional")]
     #[schema(minimum = 1, maximum = 1024)]
     partitions: Option<u32>,
@@ -73,12 +77,22 @@ pub(crate) struct Wishes {
     #[serde(default, deserialize_with = "given")]
     #[schema(value_type = Option<String>, pattern = "^(memory|disk|cloud)$")]
     tier: Option<Option<String>>,
+    /// The mapping of keys to partitions: by `range` of their hash, which allows splits and merges,
+    /// or by `modulo` as in Kafka. It is fixed when the topic is created.
+    #[serde(default)]
+    #[schema(pattern = "^(range|modulo)$")]
+    routing: Option<String>,
+    /// Whether hot partitions are split and cold ones merged automatically. An object turns this on
+    /// with other limits than the defaults.
+    #[serde(default, deserialize_with = "given")]
+    #[schema(value_type = Option<AutoSplitField>, inline)]
+    auto_split: Option<Option<AutoSplitField>>,
 }
 
 /// The settings of a topic.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Config {
-    /// Number of partitions.
+    /// Number of partitions, including those that a merge has emptied.
     partitions: u32,
     /// Replication factor: the number of replicas of each partition.
     replication: u32,
@@ -101,6 +115,10 @@ pub(crate) struct Config {
     compaction: bool,
     /// Storage tier to which messages are pinned. `null` moves messages between tiers by age.
     tier: Option<&'static str>,
+    /// The mapping of keys to partitions: `range` or `modulo`.
+    routing: &'static str,
+    /// `false`, or the limits within which partitions are split and merged automatically.
+    auto_split: AutoSplitState,
     /// Settings that were saved but cannot take full effect at present. Only in responses to PUT
     /// and PATCH.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -108,7 +126,8 @@ pub(crate) struct Config {
 }
 
 impl Config {
-    pub(crate) fn of(config: &TopicConfig) -> Self {
+    pub(crate) fn of(view: &View, topic: &Topic) -> Self {
+        let config = &topic.config;
         Self {
             partitions: config.partitions,
             replication: config.replication,
@@ -121,6 +140,8 @@ impl Config {
             dead_letter_topic: config.dead_letter_topic.as_ref().map(ToString::to_string),
             compaction: config.compaction,
             tier: config.pinned.map(Tier::name),
+            routing: view.routing(&topic.name).name(),
+            auto_split: AutoSplitState::of(AutoSplit::of(view, &topic.name)),
             warnings: Vec::new(),
         }
     }
@@ -146,7 +167,7 @@ impl From<Wishes> for TopicSettings {
 
 /// Creates a topic or replaces its settings.
 ///
-/// Omitted settings take their defaults.
+/// Omitted settings take their defaults, except for `partitions` and `routing`.
 #[utoipa::path(
     put, path = "/topics/{topic}", tag = "topics",
     params(("topic" = inline(schema::Name), Path, description = "Topic name")),
@@ -201,10 +222,14 @@ async fn configure(
 ) -> Result<Response, Problem> {
     let target = service.prepare_configure(caller, topic, mode)?;
     let buffered = body::read(service, request).await?;
-    let settings = decode::parse::<Wishes>(&buffered.bytes)?.into();
-    let ConfigureOutcome { topic, warnings } =
-        service.configure_topic(caller, target, settings).await?;
-    Ok(json(StatusCode::OK, &Config { warnings, ..Config::of(&topic.config) }))
+    let mut body = decode::parse::<Wishes>(&buffered.bytes)?;
+    let partitioning = PartitioningSettings {
+        routing: body.routing.take(),
+        auto_split: body.auto_split.take().map(|field| field?.0),
+    };
+    let ConfigureOutcome { view, topic, warnings } =
+        service.configure_topic(caller, target, body.into(), partitioning).await?;
+    Ok(json(StatusCode::OK, &Config { warnings, ..Config::of(&view, &topic) }))
 }
 
 /// Deletes a topic and all its messages.

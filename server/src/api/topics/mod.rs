@@ -1,6 +1,8 @@
 //! GET /topics and /topics/{topic}: the settings, partitions and subscribers of topics.
 
+mod auto_split;
 pub(crate) mod config;
+pub(crate) mod resize;
 
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -9,6 +11,7 @@ use serde::Serialize;
 use sprawl_core::cluster::metadata;
 use sprawl_core::cluster::metadata::{IsrState, View};
 use sprawl_core::ids::{DiskId, TopicName};
+use sprawl_core::insight::partitions::AutoSplit;
 use utoipa::ToSchema;
 
 use super::codec::query::{NoQuery, PathParam, Query};
@@ -18,7 +21,9 @@ use crate::problem::{Problem, ProblemDocument};
 use crate::service::cluster::node_name;
 use crate::service::topics::{PartitionInfo, TopicInfo};
 use crate::service::{Caller, Service};
+use auto_split::AutoSplitState;
 use config::Config;
+use resize::{KeyRange, PendingRangeMove};
 
 /// A list of topics.
 #[derive(Serialize, ToSchema)]
@@ -66,6 +71,12 @@ pub(super) struct Topic {
     subscribers: Vec<String>,
     /// `cloud` if some messages are only in the object store, otherwise `disk`.
     storage_tier: &'static str,
+    /// The mapping of keys to partitions: `range` or `modulo`.
+    routing: &'static str,
+    /// `false`, or the limits within which partitions are split and merged automatically.
+    auto_split: AutoSplitState,
+    /// The key ranges that are moving between partitions.
+    moves: Vec<PendingRangeMove>,
     /// The partitions, in order.
     partitions: Vec<Partition>,
 }
@@ -116,6 +127,11 @@ struct Partition {
     window_ids: Option<u64>,
     /// Description of the corruption in the log, or `null` if there is none.
     damaged: Option<String>,
+    /// The keys that are routed to the partition. `null` if a merge has emptied it, if it has yet
+    /// to receive its range, or with `modulo` routing.
+    key_range: Option<KeyRange>,
+    /// Whether the partition's publish rate has stayed above the topic's limit.
+    hot: bool,
 }
 
 /// Lists all topics.
@@ -154,14 +170,20 @@ pub(super) async fn one(
 ) -> Result<Response, Problem> {
     let name: TopicName = topic.parse()?;
     let info = service.describe_topic(&caller, &name).await?;
+    let (view, hot) = (&info.view, service.hot_partitions());
+    let describe =
+        |one: &PartitionInfo| describe_partition(view, one, hot.contains(&one.metadata.id));
     let shown = Topic {
         name: name.to_string(),
-        config: Config::of(&info.topic.config),
+        config: Config::of(view, &info.topic),
         replication_in_effect: info.replication_in_effect(),
         message_count: info.message_count(),
         subscribers: info.subscribers().iter().map(ToString::to_string).collect(),
         storage_tier: info.oldest_tier().name(),
-        partitions: info.partitions.iter().map(|one| describe_partition(&info.view, one)).collect(),
+        routing: view.routing(&name).name(),
+        auto_split: AutoSplitState::of(AutoSplit::of(view, &name)),
+        moves: view.range_moves(&name).into_iter().map(PendingRangeMove::of).collect(),
+        partitions: info.partitions.iter().map(describe).collect(),
     };
     Ok(json(StatusCode::OK, &shown))
 }
@@ -179,7 +201,7 @@ fn summary(info: &TopicInfo) -> Summary {
     }
 }
 
-fn describe_partition(view: &View, info: &PartitionInfo) -> Partition {
+fn describe_partition(view: &View, info: &PartitionInfo, hot: bool) -> Partition {
     let (part, stats) = (&info.metadata, info.stats.as_ref());
     let members = |predicate: fn(&metadata::IsrMember) -> bool| {
         let members = part.in_sync.iter().filter(|one| predicate(one)).map(|one| one.disk);
@@ -206,5 +228,7 @@ fn describe_partition(view: &View, info: &PartitionInfo) -> Partition {
         delayed: stats.map(|stats| stats.delayed),
         window_ids: stats.map(|stats| stats.window_ids),
         damaged: stats.and_then(|stats| stats.damaged.clone()),
+        key_range: view.key_range(&part.topic, part.number).map(KeyRange::of),
+        hot,
     }
 }

@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use sprawl_core::cluster::load::LoadReport;
 use sprawl_core::cluster::metadata::View;
-use sprawl_core::ids::{ChangeIndex, DiskId, TopicName};
+use sprawl_core::cluster::topic::Resize;
+use sprawl_core::ids::{ChangeIndex, DiskId, PartitionId, TopicName};
 use sprawl_core::insight::advice::{
     AdviceChange, Advisor, Demand, Observation, SCALE_DOWN_HORIZON, SCALE_UP_HORIZON, TopicLoad,
 };
-use sprawl_core::insight::thresholds::Thresholds;
+use sprawl_core::insight::partitions::{BYTE_RATE_DEFAULT, PartitionScaler, PublishRate};
+use sprawl_core::insight::thresholds::{Threshold, Thresholds};
 use sprawl_core::time::WallTime;
 
 use super::detectors::Detectors;
@@ -20,6 +22,7 @@ use super::report::{
     AnomalyList, AnomalyReport, InsightStatus, ModelState, Prediction, RecommendationList,
 };
 use super::resource::Resource;
+use super::traffic;
 use crate::service::cluster::node_name;
 use crate::service::monitor::ClusterSample;
 use crate::settings::InsightSettings;
@@ -44,6 +47,9 @@ pub(super) struct Outcome {
     pub(super) anomalies: Vec<AnomalyReport>,
     pub(super) advice: Vec<AdviceChange>,
     pub(super) load: Option<LoadReport>,
+    pub(super) hot: BTreeSet<PartitionId>,
+    /// The automatic splits and merges that are due.
+    pub(super) resizes: Vec<(TopicName, Resize)>,
     pub(super) is_active: bool,
     /// Whether the cluster has been active at any time under this coordinator.
     pub(super) was_active: bool,
@@ -61,6 +67,7 @@ pub(super) struct Analysis {
     detectors: Detectors,
     advisor: Advisor,
     loads: PartitionLoads,
+    scaler: PartitionScaler,
     /// The nodes that are missing from the latest sample.
     missing: Vec<DiskId>,
     /// The nodes that are missing from the history that the forecasters were fitted to.
@@ -123,7 +130,11 @@ impl Analysis {
         }
         let topics = topic_loads(&sample, view);
         let anomalies = self.detectors.observe(&sample, &topics, view);
-        let seen = self.observation(&sample, topics, view, settings.node_price);
+        let messages = thresholds.get(Threshold::RateUp);
+        let limit = PublishRate { messages, bytes: BYTE_RATE_DEFAULT as f64 };
+        let plan = self.scaler.observe(sample.time, &traffic::topic_traffic(&sample, view), limit);
+        let mut seen = self.observation(&sample, topics, view, settings.node_price);
+        seen.hot_partitions = plan.hot;
         let advice = self.advisor.observe(&seen, thresholds);
         let is_due = sample.time.0.abs_diff(self.reported.0) >= REPORT_INTERVAL.as_millis() as u64;
         // The controller takes absent partitions for idle, so an incomplete report would mislead.
@@ -144,6 +155,8 @@ impl Analysis {
             anomalies,
             advice,
             load,
+            hot: traffic::hot_ids(&seen.hot_partitions, &self.advisor, view),
+            resizes: plan.resizes,
             is_active: seen.is_active,
             was_active: self.active != WallTime::default(),
             recommended_nodes: self.advisor.recommended_nodes(),
@@ -261,6 +274,7 @@ impl Analysis {
             node_price,
             demands: [Resource::Cpu, Resource::Memory, Resource::MessageRate].map(demand),
             topics,
+            hot_partitions: Vec::new(),
             disks: disks.collect(),
         }
     }

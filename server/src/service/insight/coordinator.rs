@@ -1,5 +1,5 @@
 //! The background loop. The coordinator samples the cluster and acts on the results; the other
-//! nodes keep a copy of the advised number of nodes.
+//! nodes keep a copy of the advised number of nodes and of the hot partitions.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::insight::series::Subject;
+use sprawl_core::level::GROUPS_LEVEL;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::analysis::{Analysis, advised_nodes};
@@ -66,8 +67,13 @@ impl Service {
                 if let Ok(nodes) = self.ask_coordinator(Call::RecommendedNodes).await {
                     answered = Instant::now();
                     insight.recommended_nodes.store(nodes, Ordering::Relaxed);
+                    if self.view().level >= GROUPS_LEVEL
+                        && let Ok(hot) = self.ask_coordinator(Call::HotPartitions).await
+                    {
+                        insight.hot.send_replace(Arc::new(hot));
+                    }
                 } else if answered.elapsed() >= COPY_AGE_MAX {
-                    insight.recommended_nodes.store(0, Ordering::Relaxed);
+                    insight.discard_advice();
                 }
             }
             sleep(Duration::from_secs(1)).await;
@@ -91,7 +97,7 @@ impl Service {
                 led = Instant::now();
                 self.analyse_sample(insight, announcer).await?;
             } else if led.elapsed() >= COPY_AGE_MAX {
-                insight.recommended_nodes.store(0, Ordering::Relaxed);
+                insight.discard_advice();
             }
             let seconds = (1 + self.view().nodes.len() / NODES_PER_SECOND).min(SAMPLE_SECONDS_MAX);
             let late = (wall_now().0 + 1_000 - SAMPLE_OFFSET_MILLIS) % 1_000;
@@ -117,6 +123,8 @@ impl Service {
             let nodes = outcome.recommended_nodes.unwrap_or(0);
             insight.recommended_nodes.store(nodes, Ordering::Relaxed);
         }
+        insight.hot.send_replace(Arc::new(outcome.hot));
+        self.resize_automatically(outcome.resizes);
         if outcome.needs_refit {
             let service = self.clone();
             tokio::spawn(async move {

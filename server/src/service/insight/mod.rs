@@ -1,4 +1,4 @@
-//! Forecasts, anomalies, advice and thresholds.
+//! Forecasts, anomalies, advice, thresholds, and automatic splits and merges.
 //!
 //! The leader of the metadata Raft group is the coordinator: it runs the models of the cluster, and
 //! other nodes forward requests to it. A forecast for one topic or node is fitted on demand, by the
@@ -14,7 +14,9 @@ mod models;
 pub(crate) mod report;
 mod resource;
 mod rpc;
+mod scaling;
 mod state;
+mod traffic;
 mod training;
 #[cfg(not(madsim))]
 mod webhook;

@@ -37,6 +37,8 @@ pub(super) enum Call {
     EffectiveThresholds,
     /// Makes any node read its configuration file again. Returns `()`.
     ReloadThresholds,
+    /// Returns a `BTreeSet<PartitionId>`. Sent only from feature level 4.
+    HotPartitions,
 }
 
 impl Service {
@@ -104,6 +106,7 @@ impl Service {
                 })
                 .await
             }
+            Call::HotPartitions => Ok(success(&*self.hot_partitions())),
             Call::ReloadThresholds => self.reload_local_thresholds().await.map(success),
         }
     }

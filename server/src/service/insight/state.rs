@@ -1,9 +1,10 @@
 //! The state that the insight operations of one node share.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-use sprawl_core::ids::DiskId;
+use sprawl_core::ids::{DiskId, PartitionId};
 use sprawl_core::insight::thresholds::Thresholds;
 use tokio::sync::{Mutex, Semaphore, watch};
 
@@ -23,6 +24,8 @@ pub(in crate::service) struct Insight {
     pub(super) fits: Arc<Semaphore>,
     /// The advised number of nodes, or 0 without scaling advice.
     pub(super) recommended_nodes: AtomicU32,
+    /// The hot partitions, as the coordinator last reported them.
+    pub(super) hot: watch::Sender<Arc<BTreeSet<PartitionId>>>,
     pub(super) counters: Arc<Counters>,
     analysis: Arc<Mutex<Analysis>>,
 }
@@ -43,9 +46,16 @@ impl Insight {
             settings,
             fits: Arc::new(Semaphore::new(FITS_MAX)),
             recommended_nodes: AtomicU32::new(0),
+            hot: watch::channel(Arc::default()).0,
             counters: Arc::default(),
             analysis: Arc::default(),
         }
+    }
+
+    /// Forgets the advised number of nodes and the hot partitions, which have become too old.
+    pub(super) fn discard_advice(&self) {
+        self.recommended_nodes.store(0, Ordering::Relaxed);
+        self.hot.send_replace(Arc::default());
     }
 
     /// Runs `work` on a blocking thread. Callers wait their turn without occupying one.

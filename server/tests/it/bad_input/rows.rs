@@ -145,13 +145,20 @@ const SETTLE: [(&str, u16, &str); 5] = [
     (r#"{"tokens":["1-10000000000000000-1"]}"#, 422, "tokens: "),
 ];
 
-const CONFIGURE: [(&str, u16, &str); 19] = [
+const CONFIGURE: [(&str, u16, &str); 26] = [
     ("", 400, "the body is empty"),
     (r#"{"partitions":0}"#, 422, "partitions: "),
     (r#"{"partitions":1025}"#, 422, "partitions: "),
     (r#"{"partitions":4294967296}"#, 400, "partitions: "),
     (r#"{"partitions":"2"}"#, 400, "partitions: "),
-    (r#"{"partitions":2}"#, 409, "partition"),
+    (r#"{"routing":"random"}"#, 422, "routing: "),
+    (r#"{"routing":"modulo"}"#, 409, "routing is fixed"),
+    (r#"{"auto_split":"yes"}"#, 400, "auto_split: "),
+    (r#"{"auto_split":[]}"#, 400, "auto_split: "),
+    (r#"{"auto_split":{"colour":"red"}}"#, 400, "field 'colour'"),
+    (r#"{"auto_split":{"max_partitions":1025}}"#, 422, "auto_split.max_partitions: "),
+    (r#"{"auto_split":{"min_partitions":3,"max_partitions":2}}"#, 422, "min_partitions: "),
+    (r#"{"auto_split":{"split_messages_per_second":0}}"#, 422, "per_second: "),
     (r#"{"replication":6}"#, 422, "replication: "),
     (r#"{"min_in_sync":6}"#, 422, "min_in_sync: "),
     (r#"{"replication":-1}"#, 400, "replication: "),

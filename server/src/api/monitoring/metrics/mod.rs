@@ -6,6 +6,7 @@ mod cluster;
 mod insight;
 mod object_store;
 mod requests;
+mod resize;
 mod storage;
 mod system;
 mod topics;
@@ -183,6 +184,7 @@ impl MetricSource for Sample {
             out.counter("sprawl_load_replica_moves", help, moves.replicas)?;
         }
         out.insight(service)?;
+        out.resizes(service)?;
         out.router(router)?;
         out.topics(&service.topic_totals())?;
         out.storage(storage)?;

@@ -4,14 +4,14 @@ use anyhow::{Context as _, ensure};
 use futures_util::StreamExt as _;
 use serde_json::{Value, json};
 use sprawl_core::broker::command::{APPEND_BATCH_BYTES_MAX, APPEND_BATCH_MESSAGES_MAX};
-use sprawl_core::ids::{IdHash, TopicName};
+use sprawl_core::ids::TopicName;
 
 use super::{Arguments, message, payloads, send, template};
 use crate::client::Client;
+use crate::output;
 use crate::output::Format;
-use crate::{output, random};
 
-/// Reads the whole input, and appends it as one batch.
+/// Reads the whole input, and appends it as one batch. The message ids make retries safe.
 pub(super) async fn append(
     client: &Client,
     arguments: &Arguments,
@@ -20,15 +20,8 @@ pub(super) async fn append(
     let topic: TopicName =
         arguments.topic.parse().with_context(|| format!("topic '{}'", arguments.topic))?;
     let messages = batch(arguments).await?;
-    // The partition recognizes a repeated batch by its writer, so `--id` determines the writer.
-    let writer = match &arguments.id {
-        Some(id) => format!("{:032x}", IdHash::of(id.as_bytes()).0),
-        None => random::id()?,
-    };
-    let writer = json!({"id": format!("sprawlctl-{writer}"), "epoch": 0, "sequence": 0});
     let (count, partition) = (messages.len() as u64, arguments.partition.unwrap_or(0));
-    let mut body = json!({"writer": writer});
-    body["messages"] = Value::Array(messages);
+    let mut body = json!({"messages": messages});
     if let Some(offset) = arguments.expected_offset {
         body["expected_offset"] = offset.into();
     }

@@ -32,7 +32,7 @@ const PARALLEL_MAX: u64 = 1_000;
 /// The arguments of `publish`.
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
-    /// The topic, which is created if it does not exist
+    /// The topic, which is created if it does not exist, except with --atomic
     #[arg(short, long)]
     topic: String,
     /// The payload; read from standard input if neither this nor --file is given

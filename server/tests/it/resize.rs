@@ -1,0 +1,242 @@
+//! Growth, splits and merges over HTTP: by request, and automatically under load.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::bad_input::assert_problem;
+use crate::failover::start_cluster;
+use crate::forwarding::expect_ok;
+use crate::http::{Connection, get, request};
+use crate::load_balancing::StopOnDrop;
+use crate::process::{Node, eventually};
+use crate::sprawlctl_admin::start;
+
+/// The number of keys that the load is spread over.
+const KEYS: usize = 50;
+
+#[track_caller]
+fn send(at: &str, method: &str, path: &str, body: &str) -> Value {
+    expect_ok(&request(at, method, path, body))
+}
+
+#[track_caller]
+fn describe(at: &str) -> Value {
+    expect_ok(&get(at, "/topics/t"))
+}
+
+/// Returns the key ranges in order of their hashes. Checks that each hash is in exactly one.
+#[track_caller]
+fn key_ranges(topic: &Value) -> Vec<(u64, u64)> {
+    let hash = |text: &Value| u64::from_str_radix(text.as_str()?, 16).ok();
+    let partitions = topic["partitions"].as_array().expect("partitions").iter();
+    let ranges = partitions.map(|one| &one["key_range"]);
+    let mut ranges: Vec<_> =
+        ranges.filter_map(|range| hash(&range["first"]).zip(hash(&range["last"]))).collect();
+    ranges.sort_unstable();
+    assert_eq!((ranges[0].0, ranges[ranges.len() - 1].1), (0, u64::MAX), "{topic}");
+    assert!(ranges.windows(2).all(|pair| pair[0].1 + 1 == pair[1].0), "{topic}");
+    ranges
+}
+
+/// Waits until topic `t` has no pending move and satisfies `condition`.
+#[track_caller]
+fn settled(at: &str, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
+    eventually(what, || {
+        Some(get(at, "/topics/t").json()).filter(|t| t["moves"] == json!([]) && condition(t))
+    })
+}
+
+#[track_caller]
+fn metric(at: &str, name: &str) -> u64 {
+    let text = String::from_utf8(get(at, "/metrics").body).expect("valid text");
+    let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    value.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no metric {name}"))
+}
+
+/// Runs `check` while batches with one message for each of [`KEYS`] keys go to topic `t`.
+fn under_load(at: &str, check: impl FnOnce()) {
+    let message = |key| json!({"topic": "t", "key": format!("k{key}"), "payload": "x"});
+    let (batch, stop) = (Value::from_iter((0..KEYS).map(message)), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        let _stop = StopOnDrop(&stop);
+        scope.spawn(|| {
+            let mut connection = Connection::open(at).expect("the node listens");
+            while !stop.load(Ordering::Relaxed) {
+                let reply = connection.send("POST", "/publish/batch", batch.to_string().as_bytes());
+                expect_ok(&reply.expect("the node responds"));
+                std::thread::park_timeout(Duration::from_millis(100));
+            }
+        });
+        check();
+    });
+}
+
+#[test]
+fn keys_stay_in_order_and_deduplicated_through_growth_splits_and_merges() {
+    let (_folder, node) = start();
+    let at = &node.address;
+    send(at, "POST", "/subscribe", r#"{"id":"s","topics":["t"]}"#);
+    let publish = |round: usize| {
+        let message = |key| {
+            let (id, key) = (format!("{key}-{round}"), format!("k{key}"));
+            json!({"topic": "t", "id": id, "key": key, "payload": round.to_string()})
+        };
+        send(at, "POST", "/publish/batch", &Value::from_iter((0..KEYS).map(message)).to_string())
+    };
+    let steps = [
+        ("POST", "/topics/t/partitions/0/split", "", 2, 2),
+        ("POST", "/topics/t/partitions/1/merge", "", 2, 1),
+        ("POST", "/topics/t/partitions/0/split", "{}", 2, 2),
+        ("PATCH", "/topics/t", r#"{"partitions":5,"retention":"1h"}"#, 5, 5),
+    ];
+    for (round, (method, path, body, partitions, ranges)) in steps.into_iter().enumerate() {
+        let first = publish(round);
+        assert_eq!(send(at, method, path, body)["partitions"], partitions, "{path}");
+        assert_eq!(key_ranges(&settled(at, "the moves end", |_| true)).len(), ranges, "{path}");
+        let again = publish(round);
+        for key in 0..KEYS {
+            let position = |all: &Value| json!([all[key]["partition"], all[key]["offset"]]);
+            assert_eq!(again[key]["duplicate"], true, "{path}: {}", again[key]);
+            assert_eq!(position(&again), position(&first), "{path}");
+        }
+    }
+    publish(steps.len());
+    assert_eq!(describe(at)["config"]["retention"], 3_600.0);
+    let counters = ["partition_splits", "partition_merges", "topic_growths"];
+    assert_eq!(counters.map(|name| metric(at, &format!("sprawl_{name}_total"))), [2, 1, 1]);
+
+    let mut next = [0; KEYS];
+    eventually("all messages", || {
+        let page = expect_ok(&get(at, "/subscriptions/s/messages?max=1000&wait=1s"));
+        for message in page["messages"].as_array().expect("messages") {
+            let key: usize =
+                message["key"].as_str().expect("a key")[1..].parse().expect("a number");
+            assert_eq!(message["payload"], next[key].to_string(), "{message}");
+            next[key] += 1;
+            let ack = json!({"tokens": [message["ack_token"]]}).to_string();
+            send(at, "POST", "/subscriptions/s/ack", &ack);
+        }
+        (next == [steps.len() + 1; KEYS]).then_some(())
+    });
+}
+
+#[test]
+fn rejected_changes_give_the_reason_and_change_nothing() {
+    let (_folder, node) = start();
+    let at = &node.address;
+    send(at, "PUT", "/topics/t", r#"{"partitions":4}"#);
+    send(at, "POST", "/topics/t/partitions/3/merge", "");
+    send(at, "PUT", "/topics/one", "{}");
+    send(at, "PUT", "/topics/kafka", r#"{"partitions":2,"routing":"modulo"}"#);
+    let before = settled(at, "the merge ends", |_| true);
+    for (path, body, status, detail) in [
+        ("t/partitions/4/split", "", 404, "partition"),
+        ("t/partitions/x/split", "", 400, "partition: "),
+        ("t/partitions/0/split", r#"{"into":1}"#, 400, "field 'into'"),
+        ("t/partitions/3/split", "", 409, "no key range"),
+        ("t/partitions/0/merge", r#"{"into":2}"#, 409, "not adjacent"),
+        ("t/partitions/0/merge", r#"{"into":0}"#, 409, "not adjacent"),
+        ("t/partitions/2/merge", r#"{"into":3}"#, 409, "no key range"),
+        ("t/partitions/0/merge", r#"{"into":-1}"#, 400, "into: "),
+        ("one/partitions/0/merge", "", 409, "has all keys"),
+        ("kafka/partitions/0/split", "", 409, "modulo"),
+    ] {
+        assert_problem(
+            &request(at, "POST", &format!("/topics/{path}"), body),
+            status,
+            detail,
+            path,
+        );
+    }
+    for (body, status, detail) in [
+        (r#"{"partitions":3,"ttl":60}"#, 409, "cannot be lowered"),
+        (r#"{"partitions":8,"ttl":"1ms"}"#, 422, "ttl: "),
+        (r#"{"partitions":8,"replication":1,"min_in_sync":2}"#, 422, "min_in_sync"),
+        (r#"{"partitions":8,"dead_letter_topic":"t"}"#, 422, "dead_letter_topic: "),
+        (r#"{"partitions":8,"routing":"modulo"}"#, 409, "routing is fixed"),
+        (r#"{"partitions":8,"auto_split":{"sustain":0}}"#, 422, "auto_split.sustain: "),
+    ] {
+        for method in ["PUT", "PATCH"] {
+            assert_problem(&request(at, method, "/topics/t", body), status, detail, body);
+        }
+    }
+    let after = describe(at);
+    assert_eq!((&after["config"], key_ranges(&after)), (&before["config"], key_ranges(&before)));
+    let both = request(at, "PUT", "/topics/new", r#"{"routing":"modulo","auto_split":true}"#);
+    assert_problem(&both, 409, "modulo", "a new topic");
+    assert_eq!(get(at, "/topics/new").status, 404);
+}
+
+#[test]
+fn compacted_topic_grows_only_with_modulo_routing() {
+    let (_folder, node) = start();
+    let at = &node.address;
+    send(at, "PUT", "/topics/ranged", "{}");
+    for body in
+        [r#"{"compaction":true,"partitions":2}"#, r#"{"compaction":true,"auto_split":true}"#]
+    {
+        assert_problem(&request(at, "PATCH", "/topics/ranged", body), 409, "compacted", body);
+    }
+    send(at, "PUT", "/topics/t", r#"{"compaction":true,"routing":"modulo"}"#);
+    send(at, "PUT", "/topics/t", r#"{"compaction":true,"partitions":3}"#);
+    let topic = describe(at);
+    let shown = [&topic["routing"], &topic["moves"], &topic["partitions"][2]["key_range"]];
+    assert_eq!(json!(shown), json!(["modulo", [], null]));
+    assert_eq!(topic["partitions"][2]["partition"], 2);
+}
+
+#[test]
+fn auto_split_is_kept_by_patch_and_a_restart_and_reset_by_put() {
+    let (folder, node) = start();
+    let at = &node.address;
+    let body = r#"{"partitions":3,"auto_split":{"split_bytes_per_second":"1MiB","sustain":"1m"}}"#;
+    let expected = json!({"min_partitions": 3, "max_partitions": 64,
+        "split_messages_per_second": 5_000, "split_bytes_per_second": 1 << 20,
+        "sustain": 60.0, "merge_after": 600.0});
+    let config = send(at, "PUT", "/topics/t", body);
+    assert_eq!(config["auto_split"], expected);
+    assert_eq!(send(at, "PUT", "/topics/t", &config.to_string()), config);
+    assert_eq!(send(at, "PATCH", "/topics/t", r#"{"partitions":4}"#)["auto_split"], expected);
+    node.kill();
+
+    let node = Node::start(&folder.path().join("data"));
+    let at = &node.address;
+    assert_eq!(describe(at)["auto_split"], expected);
+    let defaults = send(at, "PATCH", "/topics/t", r#"{"auto_split":true}"#)["auto_split"].take();
+    assert_eq!(json!([defaults["min_partitions"], defaults["sustain"]]), json!([3, 30.0]));
+    let reset = send(at, "PUT", "/topics/t", "{}");
+    assert_eq!(json!([reset["partitions"], reset["auto_split"]]), json!([4, false]));
+}
+
+#[test]
+fn busy_topic_splits_to_its_limit_and_merges_when_idle() {
+    let nodes = start_cluster(3);
+    let at = &nodes.node(0).address;
+    let limits = json!({"max_partitions": 3, "split_messages_per_second": 5, "sustain": "2s",
+        "merge_after": "3s"});
+    let body = json!({"auto_split": limits}).to_string();
+    eventually("feature level 4", || {
+        (request(at, "PUT", "/topics/t", &body).status == 200).then_some(())
+    });
+    under_load(at, || {
+        settled(at, "three partitions", |topic| key_ranges(topic).len() == 3);
+        for node in nodes.live() {
+            let at = &nodes.node(node).address;
+            settled(at, "a hot partition", |topic| {
+                topic["partitions"][0]["hot"] == true && metric(at, "sprawl_hot_partitions") > 0
+            });
+        }
+        eventually("advice", || {
+            let advice = get(at, "/ai/recommendations").json();
+            let all = advice["recommendations"].as_array()?;
+            all.iter()
+                .any(|one| one["action"] == "hot_partition" && one["topic"] == "t")
+                .then_some(())
+        });
+    });
+    let topic = settled(at, "one key range", |topic| key_ranges(topic).len() == 1);
+    assert_eq!(topic["config"]["partitions"], 3);
+    eventually("no hot partition", || (metric(at, "sprawl_hot_partitions") == 0).then_some(()));
+}
