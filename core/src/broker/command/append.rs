@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::broker::log::{ExtendedMessage, WriterSequence};
 use crate::error::AppendError;
@@ -20,6 +20,7 @@ const NODE_HEADROOM_BYTES: usize = 4 << 10;
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct AppendBatch {
     /// The appending client.
+    #[serde(deserialize_with = "decode_source")]
     pub source: Source,
     /// The messages; at least one.
     pub messages: Vec<ExtendedMessage>,
@@ -82,4 +83,9 @@ impl AppendBatch {
     pub fn is_idempotent(&self) -> bool {
         self.writer.is_some() || self.messages.iter().all(|message| message.id.is_some())
     }
+}
+
+/// Decodes a source. It is a hash, so unlike a counter it may exceed [`NUMBER_MAX`].
+fn decode_source<'de, D: Deserializer<'de>>(from: D) -> Result<Source, D::Error> {
+    u64::deserialize(from).map(Source)
 }
