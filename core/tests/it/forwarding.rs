@@ -3,7 +3,7 @@
 mod fencing;
 mod handover;
 mod leader_change;
-mod nodes;
+pub(crate) mod nodes;
 mod ordering;
 
 use std::time::Duration;

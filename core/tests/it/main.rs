@@ -25,5 +25,6 @@ mod retention;
 mod settings_changes;
 mod single_node;
 mod subscriptions;
+mod tasks;
 mod tiering;
 mod wrong_clock;

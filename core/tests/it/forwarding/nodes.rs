@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sprawl_core::broker::event::{ShardEffect, ShardInput};
+use sprawl_core::broker::event::{ShardEffect, ShardInput, TaskMessage};
 use sprawl_core::broker::log::{PublishOptions, PublishRequest, Record, WriteBatch};
 use sprawl_core::broker::replication::message::ReplicaMessage;
 use sprawl_core::broker::request::{FetchFrom, Request, Response, entry_shard};
 use sprawl_core::broker::routing::wire;
-use sprawl_core::broker::rpc::{CallFailed, PeerResponse};
+use sprawl_core::broker::rpc::{CallFailed, PeerRequest, PeerResponse};
 use sprawl_core::broker::status::Counters;
 use sprawl_core::broker::{Shard, ShardOptions, ShardSeed};
 use sprawl_core::cluster::message::LogEndsQuery;
@@ -28,7 +28,7 @@ const SHARDS: u16 = 2;
 
 /// The fate of calls to a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Link {
+pub(crate) enum Link {
     /// The request and its response arrive.
     #[default]
     Good,
@@ -54,25 +54,29 @@ struct Member {
     callers: BTreeMap<RequestId, (DiskId, ShardId, RequestId)>,
 }
 
-pub(super) struct Nodes {
-    pub(super) now: Now,
+pub(crate) struct Nodes {
+    pub(crate) now: Now,
     members: BTreeMap<DiskId, Member>,
     log: Vec<Change>,
     last_id: RequestId,
-    pub(super) responses: BTreeMap<RequestId, Response>,
+    pub(crate) responses: BTreeMap<RequestId, Response>,
     /// Replication messages in flight: sender, receiver and message.
     in_flight: VecDeque<(DiskId, DiskId, (PartitionId, ReplicaMessage))>,
     /// Whether the delivery of replication messages is paused.
-    pub(super) partitioned: bool,
+    pub(crate) partitioned: bool,
     /// Every forwarded call: sender, receiver and hop count.
-    pub(super) calls: Vec<(DiskId, DiskId, u8)>,
+    pub(crate) calls: Vec<(DiskId, DiskId, u8)>,
+    /// A node whose replication messages are lost, in both directions.
+    pub(crate) isolated: Option<DiskId>,
+    /// The shards' messages to their task hosts.
+    pub(crate) task_messages: VecDeque<(DiskId, ShardId, TaskMessage)>,
 }
 
-pub(super) fn name(text: &str) -> TopicName {
+pub(crate) fn name(text: &str) -> TopicName {
     text.parse().expect("valid name")
 }
 
-pub(super) fn message(topic: &str, id: &str) -> PublishRequest {
+pub(crate) fn message(topic: &str, id: &str) -> PublishRequest {
     let source = Source(u64::MAX);
     PublishRequest {
         source,
@@ -84,7 +88,7 @@ pub(super) fn message(topic: &str, id: &str) -> PublishRequest {
 
 impl Nodes {
     /// Creates a cluster of nodes 1 to `count`.
-    pub(super) fn new(count: u128) -> Self {
+    pub(crate) fn new(count: u128) -> Self {
         let now = Now { since_start: Time(1), wall: WallTime(1_000_000) };
         let options = ShardOptions::default();
         let member = |disk| {
@@ -115,6 +119,8 @@ impl Nodes {
             in_flight: VecDeque::new(),
             partitioned: false,
             calls: Vec::new(),
+            isolated: None,
+            task_messages: VecDeque::new(),
         };
         nodes.commit(Change::Found { cluster: ClusterId(7) });
         for disk in 1..=count {
@@ -124,12 +130,12 @@ impl Nodes {
     }
 
     /// Appends a change to the metadata log, without applying it on any node.
-    pub(super) fn append(&mut self, change: Change) {
+    pub(crate) fn append(&mut self, change: Change) {
         self.log.push(change);
     }
 
     /// Appends a change and applies it on all nodes.
-    pub(super) fn commit(&mut self, change: Change) {
+    pub(crate) fn commit(&mut self, change: Change) {
         self.append(change);
         for disk in self.disks() {
             self.catch_up(disk);
@@ -138,12 +144,12 @@ impl Nodes {
     }
 
     /// Applies all changes on a node.
-    pub(super) fn catch_up(&mut self, disk: DiskId) {
+    pub(crate) fn catch_up(&mut self, disk: DiskId) {
         self.apply_up_to(disk, self.log.len());
     }
 
     /// Applies the first `count` changes on a node.
-    pub(super) fn apply_up_to(&mut self, disk: DiskId, count: usize) {
+    pub(crate) fn apply_up_to(&mut self, disk: DiskId, count: usize) {
         let member = self.members.get_mut(&disk).expect("known node");
         for (at, change) in self.log.iter().enumerate().take(count).skip(member.applied) {
             member.view.apply(ChangeIndex(at as u64 + 1), change);
@@ -156,13 +162,13 @@ impl Nodes {
     }
 
     /// Returns the number of changes in the metadata log.
-    pub(super) fn log_len(&self) -> usize {
+    pub(crate) fn log_len(&self) -> usize {
         self.log.len()
     }
 
     /// Appends the changes that create or recreate a topic with this leader. No node applies them
     /// yet.
-    pub(super) fn append_topic(&mut self, topic: &str, leader: DiskId) {
+    pub(crate) fn append_topic(&mut self, topic: &str, leader: DiskId) {
         let others = self.disks().into_iter().filter(|disk| *disk != leader);
         let nodes: Vec<_> = others.map(|disk| (disk, Boot(1))).collect();
         let mut newest = View::default();
@@ -176,7 +182,7 @@ impl Nodes {
     }
 
     /// Like `append_topic`, but also applies the changes on all nodes.
-    pub(super) fn create_topic(&mut self, topic: &str, leader: DiskId) {
+    pub(crate) fn create_topic(&mut self, topic: &str, leader: DiskId) {
         self.append_topic(topic, leader);
         for disk in self.disks() {
             self.catch_up(disk);
@@ -187,22 +193,22 @@ impl Nodes {
         assert_eq!(led, Some(leader));
     }
 
-    pub(super) fn disks(&self) -> Vec<DiskId> {
+    pub(crate) fn disks(&self) -> Vec<DiskId> {
         self.members.keys().copied().collect()
     }
 
-    pub(super) fn set_link(&mut self, disk: u128, link: Link) {
+    pub(crate) fn set_link(&mut self, disk: u128, link: Link) {
         self.members.get_mut(&DiskId(disk)).expect("known node").link = link;
     }
 
-    pub(super) fn disk_space(&mut self, disk: u128, space: DiskSpace) {
+    pub(crate) fn disk_space(&mut self, disk: u128, space: DiskSpace) {
         for shard in 0..SHARDS {
             self.shard(DiskId(disk), ShardId(shard), ShardInput::DiskSpace(space));
         }
     }
 
     /// Sends a client request to a node.
-    pub(super) fn send(&mut self, disk: u128, request: Request) -> RequestId {
+    pub(crate) fn send(&mut self, disk: u128, request: Request) -> RequestId {
         self.last_id = self.last_id.next();
         let (id, disk) = (self.last_id, DiskId(disk));
         let entry = entry_shard(&self.members[&disk].view, SHARDS, &request);
@@ -211,12 +217,12 @@ impl Nodes {
         id
     }
 
-    pub(super) fn publish(&mut self, disk: u128, topic: &str, id: &str) -> RequestId {
+    pub(crate) fn publish(&mut self, disk: u128, topic: &str, id: &str) -> RequestId {
         self.send(disk, Request::Publish(message(topic, id)))
     }
 
     /// Syncs all disks and delivers replication messages until none are left.
-    pub(super) fn run(&mut self) {
+    pub(crate) fn run(&mut self) {
         self.sync();
         while !self.partitioned
             && let Some((from, to, message)) = self.in_flight.pop_front()
@@ -228,7 +234,7 @@ impl Nodes {
     }
 
     /// Delivers the replication messages in flight, and drops the responses.
-    pub(super) fn replicate_once(&mut self) {
+    pub(crate) fn replicate_once(&mut self) {
         for (from, to, message) in std::mem::take(&mut self.in_flight) {
             let (at, from) = (shard_of(message.0, SHARDS), (from, Boot(1)));
             self.shard(to, at, ShardInput::Replicated { from, messages: vec![message] });
@@ -238,13 +244,13 @@ impl Nodes {
     }
 
     /// Drops the replication messages in flight.
-    pub(super) fn drop_replication(&mut self) {
+    pub(crate) fn drop_replication(&mut self) {
         self.in_flight.clear();
     }
 
     /// Queries a node for the log end of a topic's first partition, as the controller does before a
     /// move.
-    pub(super) fn query_log_end(&mut self, disk: u128, topic: &str) {
+    pub(crate) fn query_log_end(&mut self, disk: u128, topic: &str) {
         let id = self.partition(topic).id;
         let (by, ask) = (DiskId(1), LogEndsQuery { number: 1, partitions: vec![id] });
         self.shard(DiskId(disk), shard_of(id, SHARDS), ShardInput::LogEndsAsked { by, ask });
@@ -252,7 +258,7 @@ impl Nodes {
     }
 
     /// Returns the metadata of a topic's first partition, as node 1 sees it.
-    pub(super) fn partition(&self, topic: &str) -> Partition {
+    pub(crate) fn partition(&self, topic: &str) -> Partition {
         let view = &self.members[&DiskId(1)].view;
         Partition::clone(view.partition_number(&name(topic), 0).expect("topic exists"))
     }
@@ -272,7 +278,7 @@ impl Nodes {
     }
 
     /// Advances time in steps of one millisecond.
-    pub(super) fn advance(&mut self, duration: Duration) {
+    pub(crate) fn advance(&mut self, duration: Duration) {
         for _ in 0..duration.as_millis() {
             self.now.since_start = self.now.since_start + Duration::from_millis(1);
             for disk in self.disks() {
@@ -287,7 +293,18 @@ impl Nodes {
         }
     }
 
-    fn shard(&mut self, disk: DiskId, at: ShardId, input: ShardInput) {
+    /// Returns a node's metadata view.
+    pub(crate) fn view(&self, disk: u128) -> &View {
+        &self.members[&DiskId(disk)].view
+    }
+
+    /// Returns the entries of a partition that a node has synced.
+    pub(crate) fn entries(&self, disk: DiskId, id: PartitionId) -> impl Iterator<Item = Record> {
+        let log = self.members[&disk].logs.get(&id).into_iter().flatten();
+        log.map(move |bytes| Record::open(id, bytes.clone()).expect("record verifies"))
+    }
+
+    pub(crate) fn shard(&mut self, disk: DiskId, at: ShardId, input: ShardInput) {
         let mut effects = Vec::new();
         let shard = &mut self.members.get_mut(&disk).expect("known node").shards[usize::from(at.0)];
         shard.handle(self.now, input, &mut effects);
@@ -302,15 +319,16 @@ impl Nodes {
         match effect {
             ShardEffect::Store(store) => member.unsynced.push_back((at, store)),
             ShardEffect::Read { read, partition, from, below, count_max, .. } => {
-                let log = member.logs.get(&partition).into_iter().flatten();
-                let open = |bytes: &Bytes| {
-                    Record::open(partition, bytes.clone()).expect("record verifies")
-                };
                 let wanted = |record: &Record| {
                     let header = record.header();
                     header.is_message && header.offset >= from && header.index < below
                 };
-                let result = Ok(log.map(open).filter(wanted).take(count_max).collect());
+                let result =
+                    Ok(self.entries(disk, partition).filter(wanted).take(count_max).collect());
+                self.shard(disk, at, ShardInput::ReadDone { read, result });
+            }
+            ShardEffect::Scan { read, partition, from, .. } => {
+                let result = Ok(self.entries(disk, partition).skip(from.0 as usize - 1).collect());
                 self.shard(disk, at, ShardInput::ReadDone { read, result });
             }
             ShardEffect::Erase { partition } => {
@@ -330,40 +348,48 @@ impl Nodes {
                     if is_lost { Err(CallFailed::Unknown) } else { Ok(round_trip(&answer)) };
                 self.shard(to, shard, ShardInput::Called { call, result });
             }
-            ShardEffect::Call { call, to, ask, .. } => {
-                self.calls.push((disk, to, ask.hops.taken));
-                self.last_id = self.last_id.next();
-                let id = self.last_id;
-                let target = self.members.get_mut(&to).expect("known node");
-                let failed = match target.link {
-                    Link::Good | Link::ResponseLost => None,
-                    Link::Down => Some(CallFailed::NotDelivered),
-                    Link::Lossy => Some(CallFailed::Unknown),
-                    Link::Blackhole => return,
-                };
-                if let Some(failed) = failed {
-                    let result = Err(failed);
-                    return self.shard(disk, at, ShardInput::Called { call, result });
-                }
-                target.callers.insert(id, (disk, at, call));
-                let ask =
-                    wire::decode_request(wire::encode_request(&ask)).expect("round trip decodes");
-                let entry = entry_shard(&target.view, SHARDS, &ask.request);
-                self.shard(to, entry, ShardInput::Asked { id, from: disk, ask });
-            }
+            ShardEffect::Call { call, to, ask, .. } => self.call((disk, at, call), to, &ask),
+            ShardEffect::Tell { to, .. } if [Some(disk), Some(to)].contains(&self.isolated) => {}
             ShardEffect::Tell { to, partition, message, .. } => {
                 self.in_flight.push_back((disk, to, (partition, message)));
             }
-            ShardEffect::Report(_) | ShardEffect::Task(_) => {}
-            ShardEffect::Seek { .. }
-            | ShardEffect::Scan { .. }
-            | ShardEffect::Archive { .. }
-            | ShardEffect::Recall { .. } => panic!("unexpected effect: {effect:?}"),
+            ShardEffect::Task(message) => self.task_messages.push_back((disk, at, message)),
+            ShardEffect::Report(_) => {}
+            ShardEffect::Seek { .. } | ShardEffect::Archive { .. } | ShardEffect::Recall { .. } => {
+                panic!("unexpected effect: {effect:?}")
+            }
         }
     }
 
+    /// Passes a shard's call to another node, as far as that node's link allows.
+    fn call(
+        &mut self,
+        (disk, at, call): (DiskId, ShardId, RequestId),
+        to: DiskId,
+        ask: &PeerRequest,
+    ) {
+        self.calls.push((disk, to, ask.hops.taken));
+        self.last_id = self.last_id.next();
+        let id = self.last_id;
+        let target = self.members.get_mut(&to).expect("known node");
+        let failed = match target.link {
+            Link::Good | Link::ResponseLost => None,
+            Link::Down => Some(CallFailed::NotDelivered),
+            Link::Lossy => Some(CallFailed::Unknown),
+            Link::Blackhole => return,
+        };
+        if let Some(failed) = failed {
+            let result = Err(failed);
+            return self.shard(disk, at, ShardInput::Called { call, result });
+        }
+        target.callers.insert(id, (disk, at, call));
+        let ask = wire::decode_request(wire::encode_request(ask)).expect("round trip decodes");
+        let entry = entry_shard(&target.view, SHARDS, &ask.request);
+        self.shard(to, entry, ShardInput::Asked { id, from: disk, ask });
+    }
+
     /// Returns the forwarding counters of a node, summed over its shards.
-    pub(super) fn counters(&self, disk: u128) -> Counters {
+    pub(crate) fn counters(&self, disk: u128) -> Counters {
         let mut all = Counters::default();
         for shard in &self.members[&DiskId(disk)].shards {
             let Counters { calls, call_retries, asked, breakers_opened, .. } =
@@ -377,12 +403,12 @@ impl Nodes {
     }
 
     /// Returns the number of responses that redirected the node to a newer leader.
-    pub(super) fn redirects(&self, disk: u128) -> u64 {
+    pub(crate) fn redirects(&self, disk: u128) -> u64 {
         self.members[&DiskId(disk)].shards.iter().map(|one| one.status().lookups.redirects).sum()
     }
 
     /// Fetches a topic's message ids through a node.
-    pub(super) fn read(&mut self, disk: u128, topic: &str) -> Vec<String> {
+    pub(crate) fn read(&mut self, disk: u128, topic: &str) -> Vec<String> {
         let (from, count_max, wait) = (FetchFrom::Offset(Offset(0)), 1_000, Duration::ZERO);
         let topic = name(topic);
         let id = self.send(disk, Request::Fetch { topic, partition: 0, from, count_max, wait });
@@ -393,12 +419,12 @@ impl Nodes {
     }
 
     /// Returns the targets of the calls made since the last use of this method.
-    pub(super) fn take_calls(&mut self) -> Vec<u128> {
+    pub(crate) fn take_calls(&mut self) -> Vec<u128> {
         std::mem::take(&mut self.calls).into_iter().map(|(_, to, _)| to.0).collect()
     }
 }
 
-pub(super) fn id_of(record: &Record) -> String {
+pub(crate) fn id_of(record: &Record) -> String {
     match record.body() {
         Ok(sprawl_core::broker::log::Body::Message(draft)) => draft.envelope.id.to_string(),
         other => panic!("expected a message, got {other:?}"),
@@ -406,7 +432,7 @@ pub(super) fn id_of(record: &Record) -> String {
 }
 
 /// Returns the disk ids with these numbers.
-pub(super) fn disks(numbers: &[u128]) -> BTreeSet<DiskId> {
+pub(crate) fn disks(numbers: &[u128]) -> BTreeSet<DiskId> {
     numbers.iter().copied().map(DiskId).collect()
 }
 
