@@ -75,10 +75,14 @@ impl Inputs {
     }
 
     /// Fetches the next page of each input whose buffer is empty.
-    pub(super) fn poll(&mut self, now: Time, outgoing: &mut Outgoing) {
+    pub(super) fn poll(&mut self, view: &View, now: Time, outgoing: &mut Outgoing) {
         for (name, input) in &mut self.0 {
             if input.page.is_empty() && input.retry.try_begin(now) {
-                let request = name.fetch(input.next, PAGE_MESSAGES_MAX, FETCH_WAIT);
+                // The position in a replaced partition may be the end of the new one.
+                let is_replaced =
+                    input.partition.is_some_and(|id| !view.partitions.contains_key(&id));
+                let wait = if is_replaced { Duration::ZERO } else { FETCH_WAIT };
+                let request = name.fetch(input.next, PAGE_MESSAGES_MAX, wait);
                 outgoing.push((Purpose::Input(name.clone()), request));
             }
         }

@@ -119,7 +119,7 @@ impl Runner {
         state.journal.poll(now, &mut ctx.requests);
         state.requests.poll(state.journal.committed_batch, &mut ctx.requests);
         state.outbox.poll(&state.journal, now, &mut ctx.requests);
-        state.inputs.poll(now, &mut ctx.requests);
+        state.inputs.poll(ctx.view, now, &mut ctx.requests);
         state.calls.poll(state.journal.committed_batch, now);
         ctx.answers.append(&mut state.calls.answers);
     }

@@ -67,7 +67,7 @@ impl Cluster {
     }
 
     /// Returns the election of a partition's next replica.
-    fn election(partition: &Partition, removed: Vec<DiskId>) -> PartitionChange {
+    pub(super) fn election(partition: &Partition, removed: Vec<DiskId>) -> PartitionChange {
         let position = partition.replicas.iter().position(|disk| *disk == partition.leader);
         let next = (position.expect("the leader has a replica") + 1) % partition.replicas.len();
         PartitionChange {

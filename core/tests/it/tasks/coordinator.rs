@@ -1,17 +1,19 @@
 //! The group coordinator: membership, sessions, and the transfer of partitions.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use sprawl_core::broker::command::{
     Command, CommandResponse, CursorAction, CursorCommand, Handoff, PartitionCommand, TaskCall,
 };
+use sprawl_core::broker::event::TaskMessage;
 use sprawl_core::broker::request::{Request, Response, Settlement};
 use sprawl_core::cluster::group::GroupConfig;
 use sprawl_core::cluster::metadata::Change;
 use sprawl_core::cluster::subscription::{Delivery, DeliveryPatch, StartFrom};
 use sprawl_core::cluster::topic::Resize;
 use sprawl_core::error::{GroupError, Refused};
-use sprawl_core::ids::{Generation, MemberId, SubscriptionId};
+use sprawl_core::ids::{Generation, MemberId, ShardId, SubscriptionId};
 use sprawl_core::state_machine::DiskSpace;
 use sprawl_core::tasks::builtin_task;
 use sprawl_core::tasks::groups::{
@@ -426,6 +428,32 @@ fn partition_with_a_lagging_view_gets_its_owner_once_it_catches_up() {
     fixture.cluster.nodes.disks().into_iter().for_each(|disk| fixture.cluster.nodes.catch_up(disk));
     fixture.cluster.advance(SECOND * 2);
     assert_eq!(fixture.settled(), [(1, 7)]);
+}
+
+/// The old coordinator gets a view from one shard while another has yet to see its replacement.
+#[test]
+fn new_coordinator_waits_for_the_view_of_its_predecessor() {
+    let mut fixture = Fixture::new(3, 1);
+    fixture.cluster.create_topic("u", 1);
+    fixture.join(1);
+    let log = fixture.cluster.partition(GROUPS_TOPIC, fixture.log_number());
+    let election = Change::Rule { rulings: vec![Cluster::election(&log, Vec::new())] };
+    let mut view = fixture.cluster.nodes.view(1).clone();
+    for change in [election, fixture.configuration(&["t", "u"])] {
+        view.apply(view.version.next(), &change);
+        fixture.cluster.nodes.append(change);
+    }
+    let message = (log.leader, ShardId(0), TaskMessage::View(Arc::new(view)));
+    fixture.cluster.nodes.task_messages.push_back(message);
+    assert_eq!(fixture.describe().generation, Generation(2));
+
+    let (disks, elected) = (fixture.cluster.nodes.disks(), fixture.cluster.nodes.log_len() - 1);
+    disks.iter().for_each(|&disk| fixture.cluster.nodes.apply_up_to(disk, elected));
+    fixture.cluster.advance(SECOND);
+    assert!(is_not_ready(&fixture.send(fixture.coordinator(), heartbeat(1))));
+    disks.iter().for_each(|&disk| fixture.cluster.nodes.catch_up(disk));
+    assert_eq!(fixture.settled(), [(1, 2)]);
+    assert_eq!(fixture.describe().generation, Generation(2));
 }
 
 /// A restored cursor keeps the generation and the owner that it had in its old cluster.
