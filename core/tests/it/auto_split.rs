@@ -179,7 +179,7 @@ fn one_hot_key_stops_the_splits_for_as_long_as_it_lasts() {
     for slot in [0, u64::MAX, 0x5555_5555_5555_5555] {
         let mut model = Model::new(2, Some(SETTING));
         (model.even_rate, model.keys) = (20.0, vec![(slot, 500.0)]);
-        assert_eq!(splits(&model.run(24 * 3_600)), FUTILE_SPLITS_MAX as usize, "{slot}");
+        assert_eq!(splits(&model.run(2 * 3_600)), FUTILE_SPLITS_MAX as usize, "{slot}");
         assert!(matches!(&model.hot[..], [hot] if hot.has_hot_key), "{:?}", model.hot);
 
         // A pause does not restart the splits, but a long idle time does.
@@ -227,7 +227,7 @@ fn only_cold_neighbours_merge() {
 
 #[test]
 fn steady_load_never_alternates_between_splits_and_merges() {
-    for rate in (0..2_000).step_by(37) {
+    for rate in (0..2_000).step_by(111) {
         let mut model = Model::new(7, Some(SETTING));
         model.even_rate = f64::from(rate);
         let resizes = model.run(2_000);

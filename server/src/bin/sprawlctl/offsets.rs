@@ -175,7 +175,7 @@ pub(crate) async fn seek(
     print(&node.request(Method::POST, &path, Some(&body), Duration::ZERO).await?, "offsets", format)
 }
 
-/// Prints the array `list` of a response. Returns whether every partition in it answered.
+/// Prints the array `list` of a response. Returns whether it covers every partition.
 fn print(response: &Value, list: &str, format: Format) -> anyhow::Result<bool> {
     let partitions = response[list].as_array().context("the node's response has no offsets")?;
     // A response about one topic and group names them once.
@@ -207,7 +207,10 @@ fn print(response: &Value, list: &str, format: Format) -> anyhow::Result<bool> {
             output::line(&format!("total lag {}, at most {} behind", plain(lag), age(response)))?;
         }
     }
-    let mut is_complete = true;
+    let mut is_complete = response["truncated"] != true;
+    if !is_complete {
+        output::warn("the list is incomplete; narrow it with --group or --topic");
+    }
     for one in partitions.iter().filter(|one| !one["error"].is_null()) {
         let (topic, partition) = (field(one, "topic"), plain(&one["partition"]));
         output::warn(&format!("{topic}/{partition}: {}", plain(&one["error"])));
