@@ -107,11 +107,12 @@ export interface SubscriptionList {
 }
 
 export interface Message {
-  id: string;
+  id: string | null;
   partition: number;
   offset: number;
   key: string | null;
-  payload?: string;
+  key_base64?: string;
+  payload?: string | null;
   payload_base64?: string;
   content_type: string | null;
   headers: Record<string, string>;

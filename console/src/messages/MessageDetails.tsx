@@ -49,8 +49,9 @@ export function MessageDetails({ topic, message }: { topic: string; message: Mes
       <div>
         <Facts
           items={[
-            ["Id", <code>{message.id}</code>],
+            ["Id", message.id && <code>{message.id}</code>],
             ["Key", message.key],
+            ["Key in base64", message.key_base64],
             ["Size", size(bytes.length)],
             ["Content type", message.content_type],
             ["Priority", message.priority],

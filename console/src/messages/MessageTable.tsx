@@ -30,11 +30,12 @@ function Row({ topic, message }: { topic: string; message: Message }) {
           </time>
         </td>
         <td>
-          <code class="clip">{message.key ?? UNKNOWN}</code>
+          <code class="clip">{message.key ?? message.key_base64 ?? UNKNOWN}</code>
         </td>
         <td class="preview" onClick={() => setOpen(!isOpen)}>
           {reason && <Badge tone="bad">{words(reason)}</Badge>}
           {payload === undefined && <Badge>Binary</Badge>}
+          {payload === null && <Badge>Null</Badge>}
           {payload === "" && <Badge>Empty</Badge>}
           <code>{(payload ?? message.payload_base64)?.slice(0, PREVIEW_CHARS_MAX)}</code>
         </td>

@@ -21,7 +21,7 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Starts a node with a write in flight, so that new publishes are queued. Each sync admits the
 /// next one.
-fn busy_node(waiting_bytes: usize) -> (Node, RequestId) {
+pub(crate) fn busy_node(waiting_bytes: usize) -> (Node, RequestId) {
     let options = ShardOptions { in_flight_bytes: 1, waiting_bytes, ..ShardOptions::default() };
     let mut node = Node::start_with(Disk::default(), options);
     node.publish("first");

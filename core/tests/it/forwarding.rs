@@ -1,5 +1,6 @@
 //! Forwarding of requests that arrive at a node that does not lead their partition.
 
+mod appends;
 mod fencing;
 mod handover;
 mod leader_change;

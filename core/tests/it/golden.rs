@@ -1,6 +1,7 @@
 //! Golden tests that pin the stored and wire encodings byte for byte. A change to a snapshot
 //! requires a new format version.
 
+mod appends;
 mod peer_requests;
 
 use std::time::Duration;
@@ -83,7 +84,7 @@ impl Encodings {
     }
 
     fn entry(&mut self, name: &str, body: Body) {
-        let is_message = matches!(body, Body::Message(_));
+        let is_message = !matches!(body, Body::Note(_));
         let record = Record::seal(PartitionId(1), header(is_message), &body);
         self.add(name, record.bytes());
         let opened = Record::open(PartitionId(1), record.bytes().clone());

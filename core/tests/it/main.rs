@@ -2,6 +2,7 @@
 
 mod access;
 mod admission;
+mod appends;
 mod auto_split;
 mod backlogs;
 mod control_plane;

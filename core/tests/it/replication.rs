@@ -1,6 +1,7 @@
 //! Replication under message loss, duplication, reordering and crashes: committed entries are never
 //! lost, and the partition makes progress once the faults stop.
 
+mod batches;
 mod cluster;
 mod corruption;
 mod early_ack;

@@ -20,7 +20,7 @@ use sprawl_core::time::WallTime;
 
 use crate::harness::{Disk, Node, draft, published, subscription, topic};
 
-fn options() -> ShardOptions {
+pub(crate) fn options() -> ShardOptions {
     let archive = ArchiveOptions {
         segment_bytes: 2_000,
         segment_age: Duration::from_secs(60),
@@ -40,7 +40,7 @@ fn publish(node: &mut Node, ids: std::ops::Range<u32>) {
     }
 }
 
-fn advance(node: &mut Node, seconds: u64) {
+pub(crate) fn advance(node: &mut Node, seconds: u64) {
     for _ in 0..seconds {
         node.advance(Duration::from_secs(1));
         node.sync();
@@ -406,7 +406,7 @@ fn failed_compaction_is_retried_with_backoff() {
 }
 
 /// Simulates the loss of all nodes and their disks: only the object store remains.
-fn only_objects(disk: Disk) -> Disk {
+pub(crate) fn only_objects(disk: Disk) -> Disk {
     let (cluster, wall) = (ClusterId(disk.cluster.0 + 1), disk.wall);
     Disk {
         objects: disk.objects,
@@ -418,7 +418,7 @@ fn only_objects(disk: Disk) -> Disk {
 }
 
 /// Restores the topic from the latest checkpoint that `cluster` uploaded for its only partition.
-fn restore(node: &mut Node, cluster: ClusterId) -> RestorePoint {
+pub(crate) fn restore(node: &mut Node, cluster: ClusterId) -> RestorePoint {
     let checkpoints = node
         .disk
         .remote_checkpoints

@@ -495,3 +495,21 @@ async fn pack<S: Storage>(
         }
     }
 }
+
+#[cfg(test)]
+#[cfg(not(madsim))]
+mod tests {
+    use super::*;
+    use crate::storage::sample;
+
+    #[tokio::test]
+    async fn segment_continues_to_the_end_of_a_batch() {
+        let (storage, _folder) = sample::batches(1..=15).await;
+        for (bytes_max, last) in [(0, 5), (1_000_000, 5), (1_100_000, 10), (u64::MAX, 15)] {
+            let range = (EntryIndex(1), EntryIndex(16));
+            let packed = pack(&storage, sample::PARTITION, range, bytes_max).await;
+            let end = packed.expect("a segment").end.map(|end| end.entry);
+            assert_eq!(end, Some(EntryIndex(last)), "{bytes_max} bytes");
+        }
+    }
+}

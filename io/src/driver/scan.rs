@@ -71,12 +71,26 @@ fn valid_prefix(
 }
 
 #[cfg(test)]
+#[cfg(not(madsim))]
 mod tests {
     use sprawl_core::broker::log::{Body, ControlRecord, Header, Timing};
     use sprawl_core::ids::{Epoch, Offset};
     use sprawl_core::time::WallTime;
 
     use super::*;
+    use crate::storage::sample;
+
+    #[tokio::test]
+    async fn read_continues_to_the_end_of_a_batch_and_omits_an_incomplete_one() {
+        let (storage, _folder) = sample::batches((1..=20).filter(|index| *index != 13)).await;
+        for (from, bytes_max, count) in
+            [(1, 1, 5), (1, 1 << 20, 5), (1, 3 << 19, 10), (1, usize::MAX, 10), (11, 1, 0)]
+        {
+            let read =
+                whole_batches(&storage, sample::PARTITION, EntryIndex(from), bytes_max).await;
+            assert_eq!(read.expect("a read").len(), count, "{bytes_max} bytes from {from}");
+        }
+    }
 
     #[test]
     fn read_stops_before_a_corrupt_entry() {

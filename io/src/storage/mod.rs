@@ -19,6 +19,9 @@ pub use crate::compat::storage::*;
 
 #[cfg(not(madsim))]
 pub mod rocks;
+#[cfg(test)]
+#[cfg(not(madsim))]
+pub(crate) mod sample;
 
 /// A set of writes that becomes durable atomically.
 #[derive(Clone, Debug, Default)]

@@ -24,8 +24,8 @@ pub(crate) struct NewBatch {
 }
 
 impl Service {
-    /// Validates a batch and stores it as a whole. An error means that none of it was stored, unless
-    /// [`ServiceError::may_be_stored`] is true.
+    /// Validates a batch and stores it as a whole. An error means that none of it was stored,
+    /// unless [`ServiceError::may_be_stored`] is true.
     pub(crate) async fn append(
         &self,
         caller: &Caller,

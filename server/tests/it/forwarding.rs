@@ -13,7 +13,7 @@ const TOPICS: usize = 20;
 /// Messages per topic.
 const MESSAGES: usize = 3;
 
-fn start_three_voters() -> Nodes {
+pub(crate) fn start_three_voters() -> Nodes {
     let mut nodes = Nodes::new(3);
     nodes.start_all(&[0, 1, 2]);
     let voting = |status: &Value| all_healthy(status, 3) && has_voters(status, 3);

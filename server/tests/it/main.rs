@@ -3,6 +3,7 @@
 
 mod ack_tokens;
 mod addresses;
+mod appends;
 mod archive_verification;
 mod backfill;
 mod bad_input;

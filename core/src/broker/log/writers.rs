@@ -79,8 +79,7 @@ impl WriterState {
 
 /// The writers of a partition's committed batches.
 ///
-/// Invariant, checked by [`Writers::check`]: `order` holds exactly the client writers, and at most
-/// [`WRITERS_MAX`] of them.
+/// Invariant, checked by [`Writers::check`]: there are at most [`WRITERS_MAX`] client writers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Writers {
     states: BTreeMap<ProducerId, WriterState>,
@@ -160,12 +159,10 @@ impl Writers {
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
-        let clients = self.states.keys().filter(|id| !id.is_task_writer()).count();
-        if clients != self.order.len() || clients > WRITERS_MAX {
+        let (clients, all) = (self.order.len(), self.states.len());
+        if clients > WRITERS_MAX.min(all) {
             return Err(format!(
-                "the writer table has {clients} client writers and {} in its eviction order; the \
-                 limit is {WRITERS_MAX}",
-                self.order.len()
+                "{clients} of {all} writers are clients; the limit is {WRITERS_MAX}"
             ));
         }
         Ok(())

@@ -23,8 +23,8 @@ impl Shard {
         }
     }
 
-    /// Appends an extended dead letter to the partition that `route` selects (rule A7). If the topic
-    /// does not exist, requests its creation and fails, so that the source partition retries.
+    /// Appends an extended dead letter to the partition that `route` selects (rule A7). If the
+    /// topic is missing, requests its creation and fails, so that the source partition retries.
     fn append_dead_letter(
         &mut self,
         reply: ReplyTo,

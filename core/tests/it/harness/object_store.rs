@@ -17,12 +17,13 @@ impl Disk {
         (first, below): (EntryIndex, EntryIndex),
         bytes_max: u64,
     ) -> Segment {
-        let mut log_bytes = 0;
+        let (mut log_bytes, mut is_continued) = (0, false);
         let entries = self.entries(partition, below);
         let records = entries.skip_while(|record| record.header().index < first);
         let records: Vec<Record> = records
             .take_while(|record| {
-                let is_wanted = log_bytes < bytes_max;
+                let is_wanted = log_bytes < bytes_max || is_continued;
+                is_continued = record.is_continued();
                 log_bytes += record.len() as u64;
                 is_wanted
             })

@@ -287,9 +287,15 @@ impl Cluster {
         let log = &self.nodes[node].storage.log;
         let corrupt =
             self.corrupt_entry.filter(|(disk, _)| *disk == owner.0).map(|(_, index)| index);
-        let intact = log.range(from.0..).take(2).take_while(|(index, _)| Some(**index) != corrupt);
+        let intact = log.range(from.0..).take_while(|(index, _)| Some(**index) != corrupt);
         let records = intact
             .map(|(_, bytes)| Record::open(PARTITION, bytes.clone()).expect("record verifies"));
+        // Two entries, and then the rest of their batch.
+        let mut is_continued = false;
+        let records = records.enumerate().map_while(|(at, record)| {
+            (std::mem::replace(&mut is_continued, record.is_continued()) || at < 2)
+                .then_some(record)
+        });
         let unreadable = |index, reason: &str| {
             Err(ReadFailure { partition: PARTITION, index, reason: reason.to_owned() })
         };

@@ -1,0 +1,73 @@
+//! Filters, dead letters and compaction on extended messages.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use sprawl_core::broker::command::APPEND_BATCH_BYTES_MAX;
+use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::request::{FetchFrom, Request, Response, Settlement};
+use sprawl_core::cluster::subscription::{Condition, DeliveryPatch, Filter};
+use sprawl_core::ids::Offset;
+
+use super::{append, batch, binary_message, messages, prepared, sized, started};
+use crate::delivery::{offsets, settle, subscribed, tokens};
+use crate::tiering::advance;
+
+#[test]
+fn filters_compare_bytes_and_take_a_null_header_as_absent() {
+    let key = Some(Condition::Prefix("eu".to_owned()));
+    let filter = Filter { key, headers: vec![("h".to_owned(), Condition::Exists(true))] };
+    let mut node =
+        prepared(subscribed(DeliveryPatch { filter: Some(filter), ..Default::default() }));
+    let message = |key: &'static [u8], value: Option<&'static [u8]>| ExtendedMessage {
+        key: Some(key.into()),
+        headers: vec![("h".to_owned(), value.map(Bytes::from))],
+        ..ExtendedMessage::default()
+    };
+    let all = vec![
+        message(b"\xffeu", Some(b"")),
+        message(b"eu\xff", Some(b"\xff")),
+        message(b"eu", None),
+    ];
+    assert_eq!(append(&mut node, batch(all)), Ok((0, false)));
+    assert_eq!(offsets(&mut node), [1]);
+}
+
+#[test]
+fn dead_letter_keeps_an_extended_message_of_any_size() {
+    for original in [binary_message(), sized(APPEND_BATCH_BYTES_MAX)] {
+        let mut node = prepared(subscribed(DeliveryPatch::default()));
+        assert_eq!(append(&mut node, batch(vec![original.clone()])), Ok((0, false)));
+        let leased = tokens(&mut node);
+        assert_eq!(
+            settle(&mut node, leased, Settlement::Nack { delay: None, dead_letter: true }),
+            1
+        );
+        advance(&mut node, 10);
+        let (topic, from) =
+            ("_dead.orders".parse().expect("valid name"), FetchFrom::Offset(Offset(0)));
+        let wait = Duration::ZERO;
+        let id = node.request(Request::Fetch { topic, partition: 0, from, count_max: 9, wait });
+        let [mut dead] = messages(node.responses.remove(&id)).try_into().expect("one dead letter");
+        let origin = dead.headers.split_off(original.headers.len());
+        assert!(origin.contains(&("Sprawl-Dead-Topic".to_owned(), Some("orders".into()))));
+        assert!(origin.iter().all(|(name, _)| name != "Sprawl-Dead-Id"), "{origin:?}");
+        assert!(dead.id.take().is_some_and(|id| id.as_str().starts_with("dead-")));
+        assert!(dead == original, "the dead letter differs from its original");
+        assert_eq!(offsets(&mut node), [], "the original is settled");
+    }
+}
+
+#[test]
+fn only_a_null_payload_is_a_tombstone() {
+    let mut node = started();
+    let empty = ExtendedMessage { payload: Some(Bytes::new()), ..binary_message() };
+    let all = vec![binary_message(), empty, ExtendedMessage::default()];
+    assert_eq!(append(&mut node, batch(all)), Ok((0, false)));
+    let Some(Response::Fetched { records, .. }) = node.fetch(Offset(0)) else {
+        panic!("expected a fetch response");
+    };
+    let keys = records.iter().map(|record| record.key().expect("a valid entry"));
+    let tombstones: Vec<_> = keys.map(|key| key.map(|key| key.is_tombstone)).collect();
+    assert_eq!(tombstones, [Some(true), Some(false), None]);
+}

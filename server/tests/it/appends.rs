@@ -1,0 +1,117 @@
+//! Atomic appends over HTTP, and extended messages in reads, dead letters and `sprawlctl`.
+
+use serde_json::{Value, json};
+
+use crate::forwarding::{expect_ok, start_three_voters};
+use crate::http::{Reply, get, read_all, request};
+use crate::process::{Node, eventually, run};
+use crate::sprawlctl::{ctl, lines};
+
+fn append(at: &str, body: &Value) -> Reply {
+    request(at, "POST", "/topics/t/partitions/0/append", &body.to_string())
+}
+
+/// Appends an idempotent batch, and retries until the partition has a leader that stores it.
+fn append_eventually(at: &str, body: &Value) -> Value {
+    let stored = || Some(append(at, body)).filter(|reply| reply.status == 200);
+    eventually("the batch to be stored", stored).json()
+}
+
+fn written(sequence: usize, messages: &[Value]) -> Value {
+    json!({"writer": {"id": "w", "epoch": 1, "sequence": sequence}, "messages": messages})
+}
+
+/// Starts a node whose topic `t` has these messages.
+fn start_with(folder: &tempfile::TempDir, messages: &[Value]) -> Node {
+    let node = Node::start(&folder.path().join("data"));
+    assert!(request(&node.address, "PUT", "/topics/t", "{}").status < 300);
+    append_eventually(&node.address, &written(0, messages));
+    node
+}
+
+/// A message that a publish cannot express. Reads return the same fields.
+fn binary_message() -> Value {
+    json!({
+        "key_base64": "/wA=", "payload": null, "create_time": "2020-01-02T03:04:05.006Z",
+        "header_list": [
+            {"name": "a", "value": "1"}, {"name": "a", "value_base64": "/w=="},
+            {"name": "b", "value": null},
+        ],
+    })
+}
+
+#[test]
+fn reads_show_extended_fields_only_when_needed() {
+    let folder = tempfile::tempdir().expect("create temp dir");
+    let plain = json!({"id": "m", "key": "k", "payload": "", "headers": {"h": "v"}});
+    let node = start_with(&folder, &[binary_message(), plain]);
+    let mut messages = read_all(&node.address, "t");
+    for message in &mut messages {
+        assert!(message.as_object_mut().expect("an object").remove("timestamp").is_some());
+    }
+    let mut binary = binary_message();
+    let rest = json!({"id": null, "topic": "t", "partition": 0, "offset": 0, "key": null,
+        "content_type": null, "headers": {"a": "1"}});
+    binary.as_object_mut().expect("an object").extend(rest.as_object().expect("an object").clone());
+    let plain = json!({"id": "m", "topic": "t", "partition": 0, "offset": 1, "key": "k",
+        "payload": "", "content_type": null, "headers": {"h": "v"}});
+    assert_eq!(messages, [binary, plain]);
+    let output = run(ctl(&node.address).args(["fetch", "-t", "t"]));
+    assert_eq!(lines(&output), ["", ""], "a null payload prints like an empty one");
+}
+
+#[test]
+fn writer_is_deduplicated_after_a_crash() {
+    let folder = tempfile::tempdir().expect("create temp dir");
+    let two = [json!({"payload": "a"}), json!({"payload": "b"})];
+    start_with(&folder, &two).kill();
+    let node = Node::start(&folder.path().join("data"));
+    let expected = json!({"topic": "t", "partition": 0, "first_offset": 0, "count": 2,
+        "duplicate": true, "stored": "yes"});
+    assert_eq!(append_eventually(&node.address, &written(0, &two)), expected);
+    for (body, stored) in [(written(3, &two), "no"), (written(0, &two[..1]), "unknown")] {
+        let reply = append(&node.address, &body);
+        assert_eq!((reply.status, &reply.json()["stored"]), (409, &json!(stored)), "{body}");
+    }
+    assert_eq!(expect_ok(&append(&node.address, &written(2, &two)))["first_offset"], 2);
+}
+
+#[test]
+fn redrive_restores_an_extended_message() {
+    let folder = tempfile::tempdir().expect("create temp dir");
+    let node = start_with(&folder, &[binary_message()]);
+    let at = &node.address;
+    expect_ok(&request(at, "POST", "/subscribe", r#"{"id":"s","topics":["t"],"from":"earliest"}"#));
+    let pulled = expect_ok(&get(at, "/subscriptions/s/messages?wait=10"));
+    let nack = json!({"tokens": [pulled["messages"][0]["ack_token"]], "dead_letter": true});
+    expect_ok(&request(at, "POST", "/subscriptions/s/nack", &nack.to_string()));
+    eventually("the dead letter", || {
+        (get(at, "/topics/_dead.t/messages").json()["end_offset"] == 1).then_some(())
+    });
+    assert_eq!(expect_ok(&request(at, "POST", "/topics/_dead.t/redrive", "{}"))["redriven"], 1);
+    let (redriven, mut expected) = (read_all(at, "t").remove(1), binary_message());
+    let headers = expected["header_list"].as_array_mut().expect("a list");
+    headers.push(json!({"name": "Sprawl-Redriven-Subscription", "value": "s"}));
+    for (field, value) in expected.as_object().expect("an object") {
+        assert_eq!(redriven.get(field), Some(value), "{field}");
+    }
+}
+
+#[test]
+fn large_batches_are_stored_once_while_each_node_restarts() {
+    let mut nodes = start_three_voters();
+    assert!(request(&nodes.node(0).address, "PUT", "/topics/t", "{}").status < 300);
+    let messages = vec![json!({"payload": "x".repeat(300_000)}); 8];
+    for at in 0..3 {
+        let (batch, other) = (written(8 * at, &messages), nodes.node((at + 1) % 3).address.clone());
+        let appended = std::thread::scope(|scope| {
+            let client = scope.spawn(|| append_eventually(&other, &batch));
+            nodes.kill(at);
+            nodes.start(at);
+            client.join().expect("the client finishes")
+        });
+        assert_eq!(appended["first_offset"], 8 * at);
+    }
+    let end = append_eventually(&nodes.node(0).address, &written(24, &[json!({})]));
+    assert_eq!(end["first_offset"], 24);
+}
