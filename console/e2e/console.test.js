@@ -2,41 +2,13 @@
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
-import { after, before, test } from "node:test";
-import { openConsole } from "./browser.js";
-import { Cluster, eventually } from "./cluster.js";
+import { eventually } from "./cluster.js";
+import { groupScenarios } from "./groups.js";
+import { partitionScenarios } from "./partitions.js";
+import { cluster, HTML, row, scenario, ui } from "./session.js";
 
-const HTML = `<img src="x" onerror="document.title='ran'"><script>document.title='ran'</script><b>bold</b>`;
 const FIRST_FORECAST_MS = 120_000;
 
-const cluster = new Cluster();
-/** @type {Awaited<ReturnType<typeof openConsole>>} */
-let ui;
-
-before(async () => {
-  await cluster.start();
-  ui = await openConsole(cluster.url);
-});
-
-after(async () => {
-  await ui?.close();
-  await cluster.stop();
-});
-
-/** @param {string} name @param {() => Promise<void>} body */
-function scenario(name, body) {
-  test(name, async () => {
-    try {
-      await body();
-    } finally {
-      await ui.page.keyboard.press("Escape");
-      ui.assertClean();
-    }
-  });
-}
-
-/** @param {string | RegExp} hasText */
-const row = (hasText) => ui.page.locator("tbody tr", { hasText });
 const offsets = async () => (await ui.page.locator("button.expand").allTextContents()).map(Number);
 
 scenario("a new cluster explains its empty pages", async () => {
@@ -48,6 +20,8 @@ scenario("a new cluster explains its empty pages", async () => {
   await ui.inspect("empty");
   await ui.visit("subscriptions");
   await ui.see("No subscriptions yet");
+  await ui.visit("consumer-groups");
+  await ui.see("No consumer groups yet");
   await ui.visit("dead-letters");
   await ui.see("No dead letters");
   await cluster.startTraffic();
@@ -186,6 +160,9 @@ scenario("subscriptions show their lag, and are created, changed and deleted", a
   assert.equal(await row("auditor").count(), 0);
 });
 
+groupScenarios();
+partitionScenarios();
+
 scenario("a topic is purged and deleted only after its name is typed", async () => {
   ui.expectFailure(/404.*audit/);
   await ui.visit("topics/audit?tab=settings");
@@ -224,7 +201,7 @@ scenario("a list of 10,000 topics is paged and filtered", async () => {
   // Only this response is substituted, because creating the topics would take too long.
   const [sample] = (await cluster.call("GET", "/topics")).topics;
   const topics = Array.from({ length: 10_000 }, (_, n) => ({ ...sample, name: `device.${n}` }));
-  await ui.page.route("**/topics", (route) => route.fulfill({ json: { topics } }));
+  await ui.page.route("**/topics?internal=true", (route) => route.fulfill({ json: { topics } }));
   try {
     await ui.visit("topics");
     await ui.click("Next");
@@ -233,7 +210,7 @@ scenario("a list of 10,000 topics is paged and filtered", async () => {
     await ui.page.getByLabel("Filter topics").fill("9999");
     await row("device.9999").waitFor();
   } finally {
-    await ui.page.unroute("**/topics");
+    await ui.page.unroute("**/topics?internal=true");
   }
 });
 

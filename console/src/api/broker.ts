@@ -48,6 +48,15 @@ export interface TopicList {
   topics: TopicSummary[];
 }
 
+export interface AutoSplit {
+  min_partitions: number;
+  max_partitions: number;
+  split_messages_per_second: number;
+  split_bytes_per_second: number;
+  sustain: number;
+  merge_after: number;
+}
+
 export interface TopicConfig {
   partitions: number;
   replication: number;
@@ -60,7 +69,14 @@ export interface TopicConfig {
   dead_letter_topic: string | null;
   compaction: boolean;
   tier: string | null;
+  routing: "range" | "modulo";
+  auto_split: AutoSplit | false;
   warnings?: string[];
+}
+
+export interface KeyRange {
+  first: string;
+  last: string;
 }
 
 export interface Partition {
@@ -76,6 +92,8 @@ export interface Partition {
   message_count: number | null;
   bytes: number | null;
   damaged: string | null;
+  key_range: KeyRange | null;
+  hot: boolean;
 }
 
 export interface Topic {
@@ -86,9 +104,11 @@ export interface Topic {
   subscribers: string[];
   storage_tier: string;
   partitions: Partition[];
+  moves: { from: number; to: number; key_range: KeyRange }[];
 }
 
-export interface Subscription {
+/** The fields that a subscription and a consumer group have in common. */
+export interface SubscriptionSettings {
   id: string;
   topics: string[];
   from: string;
@@ -98,12 +118,23 @@ export interface Subscription {
   expires: number | null;
   filter?: object | null;
   matched: string[];
+}
+
+export interface Subscription extends SubscriptionSettings {
+  /** `true` for a consumer group, and the group's id for one of its members. */
+  group?: true | string;
   pending: number | null;
   in_flight: number | null;
 }
 
 export interface SubscriptionList {
   subscriptions: Subscription[];
+}
+
+export interface Header {
+  name: string;
+  value?: string | null;
+  value_base64?: string;
 }
 
 export interface Message {
@@ -116,6 +147,8 @@ export interface Message {
   payload_base64?: string;
   content_type: string | null;
   headers: Record<string, string>;
+  header_list?: Header[];
+  create_time?: string;
   timestamp: string;
   expires_at?: string;
   deliver_at?: string;

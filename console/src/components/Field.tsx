@@ -11,6 +11,9 @@ interface Props {
   options?: [value: string, label: string][];
   /** Makes the field a text area. */
   rows?: number;
+  /** Makes the field a local date and time. */
+  isTime?: boolean;
+  onChange?: (value: string) => void;
 }
 
 export function Field({
@@ -22,6 +25,8 @@ export function Field({
   isRequired,
   options,
   rows,
+  isTime,
+  onChange,
 }: Props) {
   const id = useId();
   const [value, setValue] = useState(initial);
@@ -31,7 +36,10 @@ export function Field({
     value,
     required: isRequired,
     "aria-describedby": hint && `${id}-hint`,
-    onInput: (event: { currentTarget: { value: string } }) => setValue(event.currentTarget.value),
+    onInput: (event: { currentTarget: { value: string } }) => {
+      setValue(event.currentTarget.value);
+      onChange?.(event.currentTarget.value);
+    },
   };
   return (
     <div class="field">
@@ -46,6 +54,8 @@ export function Field({
         </select>
       ) : rows ? (
         <textarea {...shared} rows={rows} placeholder={placeholder} spellcheck={false} />
+      ) : isTime ? (
+        <input {...shared} type="datetime-local" step={1} />
       ) : (
         <input {...shared} placeholder={placeholder} autocomplete="off" spellcheck={false} />
       )}

@@ -3,6 +3,8 @@ const PATHS = {
   topology: "M9 3h6v6H9zM2 15h6v6H2zM16 15h6v6h-6zM12 9v3M5 15v-3h14v3",
   topics: "M12 3l9 5-9 5-9-5zM3 12.5l9 5 9-5M3 17l9 5 9-5",
   subscriptions: "M4 11a9 9 0 0 1 9 9M4 4a16 16 0 0 1 16 16M4 19h1v1H4z",
+  "consumer-groups":
+    "M5 8a4 4 0 1 0 8 0 4 4 0 1 0-8 0M2 21a7 7 0 0 1 14 0M16 4.5a4 4 0 0 1 0 7M18 15a7 7 0 0 1 4 6",
   messages: "M3 5h18v14H3zM3 7l9 6 9-6",
   "dead-letters": "M3 4h18v4H3zM5 8v12h14V8M10 12l4 4M14 12l-4 4",
   forecasts: "M3 17l6-6 4 4 8-8M15 7h6v6",

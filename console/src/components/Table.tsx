@@ -39,7 +39,10 @@ interface Props<T> {
 function sorted<T>(rows: T[], column: Column<T> | undefined, isDescending: boolean): T[] {
   const value = column?.value;
   if (!value) return rows;
-  const keyed = rows.map((row) => ({ row, key: value(row) ?? -1 }));
+  const keyed = rows.map((row) => {
+    const key = value(row) ?? NaN;
+    return { row, key: Number.isNaN(key) ? -1 : key };
+  });
   keyed.sort(({ key: a }, { key: b }) => {
     const order =
       typeof a === "number" && typeof b === "number" ? a - b : byName(String(a), String(b));

@@ -51,6 +51,13 @@ export const duration = known((seconds) => {
   return text || "0s";
 });
 
+/** Formats elapsed seconds with at most two units, such as `0.4s`, `12s` or `3h5m`. */
+export const age = known((seconds) => {
+  if (seconds < 10) return `${Number(seconds.toFixed(1))}s`;
+  const step = seconds < 3600 ? 1 : seconds < 86_400 ? 60 : 3600;
+  return duration(Math.floor(seconds / step) * step);
+});
+
 /** Formats a time in the browser's zone, as `2026-01-31 14:05:09`. */
 export function dateTime(time: string | number): string {
   return new Date(time).toLocaleString("sv-SE");

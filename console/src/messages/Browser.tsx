@@ -12,8 +12,8 @@ import { useMessages } from "./useMessages";
 
 const ERRORS_SHOWN_MAX = 3;
 
-function contains({ id, key, payload, headers }: Message, needle: string): boolean {
-  return [id, key, payload, ...Object.values(headers)].some((text) =>
+function contains({ id, key, key_base64, payload, headers }: Message, needle: string): boolean {
+  return [id, key, key_base64, payload, ...Object.values(headers)].some((text) =>
     text?.toLowerCase().includes(needle),
   );
 }

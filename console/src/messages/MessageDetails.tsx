@@ -1,13 +1,28 @@
 import { useMemo, useState } from "preact/hooks";
-import type { Message } from "../api/broker";
-import { Facts } from "../components/Facts";
+import type { Header, Message } from "../api/broker";
+import { Badge } from "../components/Badge";
+import { type Fact, Facts } from "../components/Facts";
 import { Segments } from "../components/Segments";
 import { bytes as size, dateTime } from "../lib/format";
 import { href } from "../lib/route";
 import { bytesOf, download, HEX_BYTES_MAX, hexDump, indentJson, SHOWN_CHARS_MAX } from "./payload";
 
+function Base64({ text }: { text: string }) {
+  return (
+    <>
+      <Badge>Base64</Badge> <code>{text}</code>
+    </>
+  );
+}
+
+function headerFact({ name, value, value_base64 }: Header): Fact {
+  if (value_base64 !== undefined) return [name, <Base64 text={value_base64} />];
+  return [name, value ?? <Badge>Null</Badge>];
+}
+
 export function MessageDetails({ topic, message }: { topic: string; message: Message }) {
-  const { partition, offset, payload, headers } = message;
+  const { id, partition, offset, key_base64, payload } = message;
+  const headers = message.header_list?.map(headerFact) ?? Object.entries(message.headers);
   const { bytes, views } = useMemo(() => {
     const bytes = bytesOf(message);
     const all = {
@@ -24,22 +39,32 @@ export function MessageDetails({ topic, message }: { topic: string; message: Mes
     <div class="details">
       <div class="stack">
         <div class="row">
-          <Segments
-            label="Payload view"
-            value={view}
-            options={views.map(([name]) => [name, name])}
-            onChange={setView}
-          />
-          <button onClick={() => download(`${topic}-${partition}-${offset}.bin`, bytes)}>
-            Download
-          </button>
+          {payload !== null && (
+            <>
+              <Segments
+                label="Payload view"
+                value={view}
+                options={views.map(([name]) => [name, name])}
+                onChange={setView}
+              />
+              <button onClick={() => download(`${topic}-${partition}-${offset}.bin`, bytes)}>
+                Download
+              </button>
+            </>
+          )}
           <a href={href("messages", topic, { partition, from: "offset", offset })}>
             Link to this message
           </a>
         </div>
-        <pre tabIndex={0} role="group" aria-label="Payload">
-          {views.find(([name]) => name === view)?.[1]}
-        </pre>
+        {payload === null ? (
+          <p class="muted">
+            The payload is null. On a compacted topic, this is a tombstone, which deletes its key.
+          </p>
+        ) : (
+          <pre tabIndex={0} role="group" aria-label="Payload">
+            {views.find(([name]) => name === view)?.[1]}
+          </pre>
+        )}
         {isCut && (
           <small class="muted">
             Only the beginning is shown. Download the payload to see all of it.
@@ -49,22 +74,22 @@ export function MessageDetails({ topic, message }: { topic: string; message: Mes
       <div>
         <Facts
           items={[
-            ["Id", message.id && <code>{message.id}</code>],
-            ["Key", message.key],
-            ["Key in base64", message.key_base64],
-            ["Size", size(bytes.length)],
+            ["Id", id && <code>{id}</code>],
+            ["Key", key_base64 === undefined ? message.key : <Base64 text={key_base64} />],
+            ["Size", payload === null ? null : size(bytes.length)],
             ["Content type", message.content_type],
             ["Priority", message.priority],
             ["Producer", message.producer],
             ["Sequence", message.sequence],
+            ["Created", message.create_time && dateTime(message.create_time)],
             ["Delivery from", message.deliver_at && dateTime(message.deliver_at)],
             ["Expires", message.expires_at && dateTime(message.expires_at)],
           ]}
         />
-        {Object.keys(headers).length > 0 && (
+        {headers.length > 0 && (
           <>
             <strong class="subhead">Headers</strong>
-            <Facts items={Object.entries(headers)} />
+            <Facts items={headers} />
           </>
         )}
       </div>

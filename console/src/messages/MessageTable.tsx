@@ -30,7 +30,14 @@ function Row({ topic, message }: { topic: string; message: Message }) {
           </time>
         </td>
         <td>
-          <code class="clip">{message.key ?? message.key_base64 ?? UNKNOWN}</code>
+          {message.key_base64 === undefined ? (
+            <code class="clip">{message.key ?? UNKNOWN}</code>
+          ) : (
+            <span class="links">
+              <Badge>Binary</Badge>
+              <code class="clip">{message.key_base64}</code>
+            </span>
+          )}
         </td>
         <td class="preview" onClick={() => setOpen(!isOpen)}>
           {reason && <Badge tone="bad">{words(reason)}</Badge>}

@@ -7,7 +7,7 @@ export const HEX_BYTES_MAX = 4096;
 const INDENT_LEVELS_MAX = 32;
 
 export function bytesOf({ payload, payload_base64 = "" }: Message): Uint8Array<ArrayBuffer> {
-  if (payload !== undefined) return new TextEncoder().encode(payload ?? "");
+  if (typeof payload === "string") return new TextEncoder().encode(payload);
   return Uint8Array.from(atob(payload_base64), (char) => char.charCodeAt(0));
 }
 

@@ -35,7 +35,8 @@ export class Reader {
   /** For each partition, the offset up to which the tail has read. */
   private readonly tails = new Map<number, number>();
   private readonly finished = new Set<number>();
-  private ids: string | undefined;
+  /** The ids of the selected partitions, in order. */
+  private ids: number[] | undefined;
 
   constructor(
     private readonly topic: string,
@@ -137,6 +138,22 @@ export class Reader {
     return get(url, this.signal);
   }
 
+  /** Detects a re-created topic, and takes in the partitions that were added since the last read. */
+  private track(partitions: Partition[]): void {
+    const ids = partitions.map(({ id }) => id);
+    const known = this.ids ?? ids;
+    if (known.some((id, index) => id !== ids[index]))
+      throw new Error("The topic was deleted and created again.");
+    this.ids = ids;
+    if (this.start.from !== "newest") return;
+    // All messages of a new partition are newer than the first page, so only the tail reads them.
+    for (const { partition } of partitions.slice(known.length)) {
+      this.tails.set(partition, 0);
+      this.cursors.set(partition, 0);
+      this.finished.add(partition);
+    }
+  }
+
   /** Visits each selected partition with its current offsets, and returns the failures. */
   private async each(
     visit: (partition: Partition, first: number, end: number) => Promise<void>,
@@ -146,8 +163,7 @@ export class Reader {
       .filter(({ partition }) => partition === (this.partition ?? partition))
       .slice(0, PARTITIONS_MAX);
     if (queue.length === 0) throw new Error(`The topic has no partition ${this.partition ?? 0}.`);
-    const ids = queue.map(({ id }) => id).join();
-    if ((this.ids ??= ids) !== ids) throw new Error("The topic was deleted and created again.");
+    this.track(queue);
     const errors: string[] = [];
     const work = async () => {
       for (let next = queue.shift(); next; next = queue.shift()) {

@@ -27,8 +27,10 @@ function Search() {
     ...SECTIONS.map(({ id, label }) => ({ kind: "Page", name: label, target: href(id) })),
     ...(cluster.use().data?.nodes ?? []).map((node) => entry("Node", "topology", node.node_id)),
     ...(topics.data?.topics ?? []).map(({ name }) => entry("Topic", "topics", name)),
-    ...(subscriptions.data?.subscriptions ?? []).map(({ id }) =>
-      entry("Subscription", "subscriptions", id),
+    ...(subscriptions.data?.subscriptions ?? []).map(({ id, group }) =>
+      group
+        ? entry("Consumer group", "consumer-groups", id)
+        : entry("Subscription", "subscriptions", id),
     ),
   ].filter(({ name }) => name.toLowerCase().includes(needle));
   // The shorter a matching name is, the closer the match.
@@ -58,7 +60,7 @@ function Search() {
         aria-expanded
         aria-controls="results"
         aria-activedescendant={active < 0 ? undefined : `result-${active}`}
-        placeholder="Pages, nodes, topics and subscriptions"
+        placeholder="Pages, nodes, topics, subscriptions and groups"
         value={text}
         onKeyDown={onKeyDown}
         onInput={(event) => {

@@ -1,5 +1,7 @@
 import type { ComponentChildren } from "preact";
 import type { IconName } from "../components/Icon";
+import { Group } from "../pages/groups/Group";
+import { Groups } from "../pages/groups/Groups";
 import { Advice } from "../pages/insight/Advice";
 import { Anomalies } from "../pages/insight/Anomalies";
 import { Forecasts } from "../pages/insight/Forecasts";
@@ -45,6 +47,13 @@ export const SECTIONS: Section[] = [
     group: "Messaging",
     key: "s",
     page: (name) => (name ? <Subscription id={name} /> : <Subscriptions />),
+  },
+  {
+    id: "consumer-groups",
+    label: "Consumer groups",
+    group: "Messaging",
+    key: "c",
+    page: (name) => (name ? <Group id={name} /> : <Groups />),
   },
   {
     id: "messages",

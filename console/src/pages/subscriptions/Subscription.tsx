@@ -1,23 +1,26 @@
+import { useEffect } from "preact/hooks";
 import type { Subscription as SubscriptionDetails } from "../../api/broker";
 import { path } from "../../api/client";
 import { Card } from "../../components/Card";
 import { Facts } from "../../components/Facts";
 import { HistoryCharts } from "../../components/HistoryCharts";
-import { Links } from "../../components/Links";
 import { Page } from "../../components/Page";
 import { RangePicker } from "../../components/RangePicker";
 import { Loaded, PartialNotice } from "../../components/States";
 import { Stats } from "../../components/Stats";
-import { count, duration, rate } from "../../lib/format";
+import { count, rate } from "../../lib/format";
 import { RATES_MAX, unlistedRate, useHistory } from "../../lib/metrics";
+import { useOffsets } from "../../lib/offsets";
 import { usePoll } from "../../lib/poll";
 import { href } from "../../lib/route";
 import { openDeleteSubscription, openEditSubscription } from "./actions";
-
-const TOPICS_LISTED_MAX = 50;
+import { Offsets } from "./Offsets";
+import { openSeek } from "./seek";
+import { settingFacts } from "./settings";
 
 function Details({ subscription }: { subscription: SubscriptionDetails }) {
-  const { id, pending, backoff, expires, filter } = subscription;
+  const { id, pending } = subscription;
+  const offsets = useOffsets({ group_id: id });
   const metrics = useHistory({ subscription: id, limit: RATES_MAX });
   const idle = unlistedRate(metrics.data, "subscriptions");
   const now = metrics.data?.subscriptions.find((one) => one.subscription === id);
@@ -40,22 +43,9 @@ function Details({ subscription }: { subscription: SubscriptionDetails }) {
         from={metrics}
         charts={{ Lag: ["backlog"], Deliveries: ["delivery_rate", "ack_rate"] }}
       />
+      <Offsets subscription={subscription} from={offsets} />
       <Card title="Settings">
-        <Facts
-          items={[
-            ["Topics and patterns", <code>{subscription.topics.join(", ")}</code>],
-            [
-              "Matching topics",
-              <Links section="topics" names={subscription.matched} max={TOPICS_LISTED_MAX} />,
-            ],
-            ["Filter", filter ? <code>{JSON.stringify(filter)}</code> : "None"],
-            ["Started from", subscription.from],
-            ["Acknowledgement deadline", duration(subscription.ack_wait)],
-            ["Maximum deliveries", subscription.max_deliver],
-            ["Redelivery delays", backoff.map(duration).join(", ") || "None"],
-            ["Expires when idle for", expires === null ? "Never" : duration(expires)],
-          ]}
-        />
+        <Facts items={settingFacts(subscription)} />
       </Card>
     </>
   );
@@ -64,6 +54,12 @@ function Details({ subscription }: { subscription: SubscriptionDetails }) {
 export function Subscription({ id }: { id: string }) {
   const polled = usePoll<SubscriptionDetails>(path`subscriptions/${id}`, 2000);
   const subscription = polled.data;
+  // A topic lists groups among its subscriptions. They and their members have the group's page.
+  const group = subscription?.group === true ? id : subscription?.group;
+  useEffect(() => {
+    if (group) location.replace(href("consumer-groups", group));
+  }, [group]);
+  if (group) return null;
   return (
     <Page
       title={id}
@@ -72,6 +68,7 @@ export function Subscription({ id }: { id: string }) {
         subscription && (
           <>
             <RangePicker />
+            <button onClick={() => openSeek({ subscription, verb: "Seek" })}>Seek</button>
             <button onClick={() => openEditSubscription(subscription)}>Configure</button>
             <button class="danger" onClick={() => openDeleteSubscription(id)}>
               Delete

@@ -1,4 +1,5 @@
 import type { Subscription, SubscriptionList } from "../../api/broker";
+import { Badge } from "../../components/Badge";
 import { Card } from "../../components/Card";
 import { Meter } from "../../components/Meter";
 import { Page } from "../../components/Page";
@@ -49,7 +50,12 @@ export function Subscriptions() {
                 {
                   title: "Subscription",
                   value: ({ id }) => id,
-                  cell: ({ id }) => <a href={href("subscriptions", id)}>{id}</a>,
+                  cell: ({ id, group }) => (
+                    <>
+                      <a href={href(group ? "consumer-groups" : "subscriptions", id)}>{id}</a>{" "}
+                      {group && <Badge tone="info">Group</Badge>}
+                    </>
+                  ),
                 },
                 {
                   title: "Topics",

@@ -5,6 +5,7 @@ import { numberColumn, Table } from "../../components/Table";
 import { byteRate, bytes, UNKNOWN } from "../../lib/format";
 import { unlistedRate, useRates } from "../../lib/metrics";
 import { href } from "../../lib/route";
+import { openGrow } from "./resize";
 
 function State({ partition }: { partition: Partition }) {
   if (partition.damaged !== null)
@@ -24,13 +25,35 @@ function State({ partition }: { partition: Partition }) {
   );
 }
 
-export function Partitions({ topic }: { topic: Topic }) {
-  const { data } = useRates({ topic: topic.name });
-  const idle = unlistedRate(data, "topics");
-  const metrics = data?.topics.find((one) => one.topic === topic.name);
-  const rates = new Map(metrics?.partitions.map((one) => [one.partition, one.byte_rate]));
+/** Marks a partition that is hot, takes part in a move, or has no keys. */
+export function KeyBadges({ topic, partition }: { topic: Topic; partition: Partition }) {
+  const isMoving = topic.moves.some(({ from, to }) => [from, to].includes(partition.partition));
+  const isEmptied = topic.config.routing === "range" && !partition.key_range && !isMoving;
   return (
-    <Card>
+    <span class="links">
+      {partition.hot && <Badge tone="warn">Hot</Badge>}
+      {isMoving && <Badge tone="info">Moving keys</Badge>}
+      {isEmptied && <Badge>Emptied</Badge>}
+    </span>
+  );
+}
+
+/** Polls the bytes per second that are published to each partition of a topic. */
+export function usePartitionRates(topic: string): (partition: Partition) => number | null {
+  const { data } = useRates({ topic });
+  const idle = unlistedRate(data, "topics");
+  const metrics = data?.topics.find((one) => one.topic === topic);
+  const rates = new Map(metrics?.partitions.map((one) => [one.partition, one.byte_rate]));
+  return ({ partition }) => rates.get(partition) ?? idle;
+}
+
+export function Partitions({ topic }: { topic: Topic }) {
+  const rateOf = usePartitionRates(topic.name);
+  return (
+    <Card
+      title="Partitions"
+      actions={<button onClick={() => openGrow(topic)}>Add partitions</button>}
+    >
       <Table<Partition>
         label="partitions"
         rows={topic.partitions}
@@ -45,7 +68,14 @@ export function Partitions({ topic }: { topic: Topic }) {
               <a href={href("topics", topic.name, { partition })}>Partition {partition}</a>
             ),
           },
-          { title: "State", cell: (row) => <State partition={row} /> },
+          {
+            title: "State",
+            cell: (row) => (
+              <>
+                <State partition={row} /> <KeyBadges topic={topic} partition={row} />
+              </>
+            ),
+          },
           {
             title: "Leader",
             value: (row) => row.leader ?? "",
@@ -71,7 +101,7 @@ export function Partitions({ topic }: { topic: Topic }) {
           numberColumn("Start offset", (row) => row.start_offset),
           numberColumn("End offset", (row) => row.end_offset),
           numberColumn("Size", (row) => row.bytes, bytes),
-          numberColumn("Published", (row) => rates.get(row.partition) ?? idle, byteRate),
+          numberColumn("Published", rateOf, byteRate),
         ]}
       />
     </Card>

@@ -1,8 +1,13 @@
-import type { Topic } from "../../api/broker";
+import type { AutoSplit, Topic } from "../../api/broker";
 import { Card } from "../../components/Card";
 import { Facts } from "../../components/Facts";
-import { bytes, duration } from "../../lib/format";
+import { byteRate, bytes, duration, rate } from "../../lib/format";
 import { openDeleteTopic, openPurge } from "./actions";
+
+function describe(limits: AutoSplit): string {
+  const rates = `${rate(limits.split_messages_per_second)} or ${byteRate(limits.split_bytes_per_second)}`;
+  return `${limits.min_partitions} to ${limits.max_partitions} partitions; split above ${rates}`;
+}
 
 export function Settings({ topic }: { topic: Topic }) {
   const { name, config } = topic;
@@ -11,6 +16,8 @@ export function Settings({ topic }: { topic: Topic }) {
       <Card title="Settings">
         <Facts
           items={[
+            ["Routing", config.routing === "range" ? "By key range" : "Modulo, as in Kafka"],
+            ["Automatic splits", config.auto_split ? describe(config.auto_split) : "Off"],
             ["Replication factor", config.replication],
             ["Minimum in-sync replicas", config.min_in_sync ?? "Half, rounded up"],
             ["Durability", config.durability],

@@ -14,12 +14,16 @@ import { href, route, setParams } from "../../lib/route";
 import { Browser } from "../../messages/Browser";
 import { openPublish } from "../../messages/publish";
 import { openEditTopic } from "./actions";
+import { KeyRanges } from "./KeyRanges";
 import { Partitions } from "./Partitions";
 import { Settings } from "./Settings";
+import { TopicGroups } from "./TopicGroups";
 
 const TABS: [string, string][] = [
   ["messages", "Messages"],
   ["partitions", "Partitions"],
+  ["ranges", "Key ranges"],
+  ["groups", "Consumer groups"],
   ["traffic", "Traffic"],
   ["settings", "Settings"],
 ];
@@ -75,6 +79,8 @@ function Details({ topic }: { topic: TopicDetails }) {
       </div>
       {tab === "messages" && <Browser topic={topic} />}
       {tab === "partitions" && <Partitions topic={topic} />}
+      {tab === "ranges" && <KeyRanges topic={topic} />}
+      {tab === "groups" && <TopicGroups topic={topic.name} />}
       {tab === "traffic" && <Traffic name={topic.name} />}
       {tab === "settings" && <Settings topic={topic} />}
     </>

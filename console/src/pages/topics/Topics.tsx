@@ -12,7 +12,7 @@ import { href } from "../../lib/route";
 import { openCreateTopic } from "./actions";
 
 export function Topics() {
-  const list = usePoll<TopicList>("topics", 10_000);
+  const list = usePoll<TopicList>("topics?internal=true", 10_000);
   const metrics = useRates().data;
   const [showsInternal, setShowsInternal] = useState(false);
   const rates = new Map(metrics?.topics.map((topic) => [topic.topic, topic]));

@@ -38,6 +38,8 @@ export function openCreateTopic(): void {
       replication: scalar(read("replication")),
       retention: scalar(read("retention")),
       durability: read("durability"),
+      // The default is left out, so that a cluster with nodes of an older release accepts it.
+      routing: read("routing") || undefined,
     });
     navigate(href("topics", name));
     return report(`Created topic ${name}.`, config);
@@ -51,7 +53,7 @@ export function openCreateTopic(): void {
           name="partitions"
           label="Partitions"
           initial="1"
-          hint="Cannot be changed later."
+          hint="You can add more later."
           isRequired
         />
         <Field name="replication" label="Replication factor" initial="3" isRequired />
@@ -64,6 +66,15 @@ export function openCreateTopic(): void {
         />
         <Field name="durability" label="Acknowledge when" initial="fsync" options={DURABILITY} />
       </div>
+      <Field
+        name="routing"
+        label="Routing"
+        options={[
+          ["", "By key range: partitions can split and merge"],
+          ["modulo", "Modulo, as in Kafka: the topic can only grow"],
+        ]}
+        hint="Maps keys to partitions. Cannot be changed later."
+      />
     </Form>,
   );
 }

@@ -1,0 +1,36 @@
+// The cluster and the browser that all scenarios share.
+
+import { after, before, test } from "node:test";
+import { openConsole } from "./browser.js";
+import { Cluster } from "./cluster.js";
+
+export const HTML = `<img src="x" onerror="document.title='ran'"><script>document.title='ran'</script><b>bold</b>`;
+
+export const cluster = new Cluster();
+/** @type {Awaited<ReturnType<typeof openConsole>>} */
+export let ui;
+
+before(async () => {
+  await cluster.start();
+  ui = await openConsole(cluster.url);
+});
+
+after(async () => {
+  await ui?.close();
+  await cluster.stop();
+});
+
+/** @param {string} name @param {() => Promise<void>} body */
+export function scenario(name, body) {
+  test(name, async () => {
+    try {
+      await body();
+    } finally {
+      await ui.page.keyboard.press("Escape");
+      ui.assertClean();
+    }
+  });
+}
+
+/** @param {string | RegExp} hasText */
+export const row = (hasText) => ui.page.locator("tbody tr", { hasText });

@@ -1,0 +1,102 @@
+import { path } from "../../api/client";
+import type { Group as GroupDetails } from "../../api/groups";
+import { Card } from "../../components/Card";
+import { Facts } from "../../components/Facts";
+import { HistoryCharts } from "../../components/HistoryCharts";
+import { Page } from "../../components/Page";
+import { RangePicker } from "../../components/RangePicker";
+import { Empty, Loaded, PartialNotice } from "../../components/States";
+import { Stats } from "../../components/Stats";
+import { age, count, duration, UNKNOWN } from "../../lib/format";
+import { useHistory } from "../../lib/metrics";
+import { totals, useOffsets } from "../../lib/offsets";
+import { usePoll } from "../../lib/poll";
+import { href } from "../../lib/route";
+import { Offsets } from "../subscriptions/Offsets";
+import { openSeek } from "../subscriptions/seek";
+import { settingFacts } from "../subscriptions/settings";
+import { openDeleteGroup, openEditGroup } from "./actions";
+import { GroupState, memberCount } from "./GroupState";
+import { Members } from "./Members";
+
+function Details({ group }: { group: GroupDetails }) {
+  const { id, lag, coordinator } = group;
+  const metrics = useHistory({ subscription: id, limit: 1 });
+  const offsets = useOffsets({ group_id: id });
+  const total = offsets.data && !offsets.data.truncated ? totals(offsets.data.offsets) : undefined;
+  const metadata = Object.entries(group.metadata);
+  return (
+    <>
+      <PartialNotice of={metrics.data} />
+      <Stats
+        items={[
+          ["Members", count(memberCount(group)), `Generation ${count(group.generation)}`],
+          [
+            "Lag",
+            count(lag),
+            lag === null ? "A partition's leader is unavailable" : "Unacknowledged messages",
+          ],
+          ["Lag time", age(total?.lagSeconds), "Age of the oldest of them"],
+          ["In flight", count(total?.inFlight), "Leased to members"],
+        ]}
+      />
+      <Members group={group} />
+      <Offsets subscription={group} from={offsets} members={group.assignments} />
+      <HistoryCharts
+        from={metrics}
+        charts={{ Lag: ["backlog"], Deliveries: ["delivery_rate", "ack_rate"] }}
+      />
+      <div class="grid">
+        <Card title="Settings">
+          <Facts
+            items={[
+              ...settingFacts(group),
+              ["Session timeout", duration(group.session_timeout)],
+              [
+                "Coordinator",
+                coordinator ? <a href={href("topology", coordinator)}>{coordinator}</a> : UNKNOWN,
+              ],
+            ]}
+          />
+        </Card>
+        <Card title="Metadata">
+          {metadata.length > 0 ? (
+            <Facts items={metadata} />
+          ) : (
+            <Empty title="No metadata">Configure the group to add labels, such as its owner.</Empty>
+          )}
+        </Card>
+      </div>
+    </>
+  );
+}
+
+export function Group({ id }: { id: string }) {
+  const polled = usePoll<GroupDetails>(path`consumer-groups/${id}`, 2000);
+  const group = polled.data;
+  return (
+    <Page
+      title={id}
+      parent={{ label: "Consumer groups", href: href("consumer-groups") }}
+      about={group && <GroupState group={group} />}
+      actions={
+        group && (
+          <>
+            <RangePicker />
+            <button onClick={() => openSeek({ subscription: group, verb: "Reset" })}>
+              Reset offsets
+            </button>
+            <button onClick={() => openEditGroup(group)}>Configure</button>
+            <button class="danger" onClick={() => openDeleteGroup(id)}>
+              Delete
+            </button>
+          </>
+        )
+      }
+    >
+      <Loaded from={polled} what="the consumer group">
+        {(loaded) => <Details group={loaded} />}
+      </Loaded>
+    </Page>
+  );
+}
