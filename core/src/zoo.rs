@@ -254,6 +254,8 @@ pub enum Bug {
     BarrierIgnored,
     /// A key range moves without its message ids.
     MovedIdsForgotten,
+    /// Local compaction drops the survivors of earlier rounds whose keys have no newer message.
+    LocalCompactionDropsNewest,
 }
 
 #[cfg(zoo)]

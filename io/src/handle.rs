@@ -25,12 +25,12 @@ use crate::call::{Call, ShardSenders, describe, enqueue};
 pub use crate::compat::handle::*;
 use crate::data_dir::Identity;
 use crate::entry_pins::EntryPins;
+use crate::key_compaction::KeyCompactor;
 use crate::membership::Membership;
 use crate::monitoring::MonitorLink;
 use crate::partition_stats::PartitionStats;
 use crate::peer::Counters;
 use crate::reclaim::{ReclaimProgress, Reclaimer};
-use crate::storage::Reclaim;
 use crate::sync::watch::WatchReceiver;
 
 /// Maximum number of requests queued for one state machine. Further requests are rejected.
@@ -129,11 +129,13 @@ impl NodeHandle {
         self.archive.as_ref()
     }
 
-    /// Requests a full compaction of this node's database. Returns the request's number. The
-    /// compaction is done when `ReclaimProgress::completed` reaches that number.
+    /// Requests a full compaction of this node's database, after compacting by key the partitions
+    /// that do so without an object store. Returns the request's number. The compaction is done
+    /// when `ReclaimProgress::completed` reaches that number.
     #[must_use]
     pub fn compact(&self) -> u64 {
-        self.reclaimer.request(Reclaim::All)
+        let (view, shards) = (self.view.clone(), self.shards.clone());
+        KeyCompactor { disk: self.identity.disk, view, shards }.compact(&self.reclaimer)
     }
 
     /// The progress of compaction.

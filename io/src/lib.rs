@@ -20,6 +20,7 @@ mod driver;
 mod entry_pins;
 pub mod handle;
 mod join;
+mod key_compaction;
 mod load;
 pub mod membership;
 pub mod monitoring;

@@ -27,11 +27,16 @@ pub struct ReclaimProgress {
     pub completed: u64,
 }
 
-/// The next pass to run, and the number of full compaction requests so far.
+/// The next pass to run, and the full compaction requests so far.
 #[derive(Debug, Default)]
 struct PendingPass {
     scope: Option<Reclaim>,
+    /// The number of the latest full request.
     full_requests: u64,
+    /// The number of the latest full request that the next full pass completes.
+    released: u64,
+    /// Whether full requests are held until [`Reclaimer::release`].
+    is_held: bool,
 }
 
 /// A handle for requesting compaction and reading its progress.
@@ -78,7 +83,7 @@ impl Reclaimer {
 
     fn take(&self) -> Option<(Reclaim, u64)> {
         let mut pending = self.pending.0.lock().unwrap_or_else(PoisonError::into_inner);
-        pending.scope.take().map(|scope| (scope, pending.full_requests))
+        pending.scope.take().map(|scope| (scope, pending.released))
     }
 
     /// Requests a pass, unless one of at least this scope is pending. Returns the number of the
@@ -87,8 +92,29 @@ impl Reclaimer {
         let mut pending = self.pending.0.lock().unwrap_or_else(PoisonError::into_inner);
         pending.scope = pending.scope.max(Some(scope));
         pending.full_requests += u64::from(scope == Reclaim::All);
+        if !pending.is_held {
+            pending.released = pending.full_requests;
+        }
         self.pending.1.notify_one();
         pending.full_requests
+    }
+
+    /// Numbers a full request whose pass must wait for other work. Also returns whether it is the
+    /// only such request; the caller must then do that work, and call [`Self::release`].
+    pub(crate) fn hold(&self) -> (u64, bool) {
+        let mut pending = self.pending.0.lock().unwrap_or_else(PoisonError::into_inner);
+        pending.full_requests += 1;
+        (pending.full_requests, !std::mem::replace(&mut pending.is_held, true))
+    }
+
+    /// Requests the pass for the held requests up to `number`. Returns the latest request's number
+    /// if there are later ones; the caller must then repeat its work for those.
+    pub(crate) fn release(&self, number: u64) -> Option<u64> {
+        let mut pending = self.pending.0.lock().unwrap_or_else(PoisonError::into_inner);
+        (pending.scope, pending.released) = (Some(Reclaim::All), number);
+        pending.is_held = pending.full_requests > number;
+        self.pending.1.notify_one();
+        pending.is_held.then_some(pending.full_requests)
     }
 
     pub(crate) fn progress(&self) -> ReclaimProgress {

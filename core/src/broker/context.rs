@@ -11,7 +11,7 @@ use super::command::{CommandResponse, CursorPosition};
 use super::delivery::{
     DELIVERY_BYTES_MAX, DeadLetter, InputTime, OffsetRange, PullOrigin, Reservation,
 };
-use super::event::ShardEffect;
+use super::event::{RemoteRead, ShardEffect};
 use super::log::{ExtendedMessage, PublishRequest, Record};
 use super::options::ShardOptions;
 use super::range_calls::RangeCalls;
@@ -40,6 +40,15 @@ pub(crate) struct PendingRead {
     pub(crate) purpose: ReadPurpose,
     /// Whether the read goes to the object store instead of the disk.
     pub(crate) is_remote: bool,
+    /// Set if the read goes to a block of survivors.
+    pub(crate) block: Option<BlockRead>,
+}
+
+/// A read or seek in the block of survivors that this entry holds.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BlockRead {
+    pub(crate) index: EntryIndex,
+    pub(crate) wanted: RemoteRead,
 }
 
 /// The purpose of a read, which determines how its result is handled.
@@ -60,6 +69,8 @@ pub(crate) enum ReadPurpose {
     /// Delayed messages from this offset on, which a trim preserves by copying ("carrying") them
     /// into the partition's state.
     Carry(Offset),
+    /// A page of messages from this offset on, for a round of local compaction.
+    Compaction(Offset),
     /// Messages for the read-ahead stream with this id.
     Ahead(u64),
     /// The oldest unacknowledged message of a cursor, for its time.
@@ -177,6 +188,8 @@ pub(crate) struct ShardResources {
     archive_operations: u64,
     /// A counting semaphore: each state upload in flight holds one clone.
     pub(crate) state_uploads: Arc<()>,
+    /// Counting semaphores for the small and the large rounds of local compaction.
+    pub(crate) compaction_rounds: [Arc<()>; 2],
     /// The earliest time for the next upload of a partial segment: one for normal uploads, and one
     /// for urgent uploads that free disk space.
     next_upload_slots: [Time; 2],
@@ -310,7 +323,7 @@ impl Context<'_> {
             return Err(purpose);
         }
         self.resources.next_read = self.resources.next_read.next();
-        let pending = PendingRead { partition, purpose, is_remote: false };
+        let pending = PendingRead { partition, purpose, is_remote: false, block: None };
         self.resources.reads.insert(self.resources.next_read, pending);
         Ok(self.resources.next_read)
     }

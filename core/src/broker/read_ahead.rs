@@ -20,8 +20,8 @@ const PAGES_MIN: usize = 2;
 /// The maximum bytes of one read-ahead.
 const READ_BYTES_MAX: usize = 2 * DELIVERY_BYTES_MAX;
 
-/// A partition, its leader epoch and the version of its archive. Buffered messages are valid only
-/// while these are unchanged, because compaction removes messages.
+/// A partition, its leader epoch and the version of its archive and survivors. Buffered messages
+/// are valid only while these are unchanged, because compaction removes messages.
 pub(crate) type LogVersion = (PartitionId, Epoch, u64);
 
 /// A read-ahead to perform.

@@ -62,6 +62,22 @@ impl Hash for AdaptiveCounters {
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }
 
+/// A shard's counters of compaction without an object store.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CompactionCounters {
+    /// Rounds completed.
+    pub rounds: u64,
+    /// Messages that completed rounds removed.
+    pub removed: u64,
+    /// Rounds abandoned because a message could not be read.
+    pub failures: u64,
+}
+
+/// Hashes nothing, like [`AdaptiveCounters`].
+impl Hash for CompactionCounters {
+    fn hash<H: Hasher>(&self, _: &mut H) {}
+}
+
 /// A shard's load, measured by how full its admission queue is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum LoadLevel {
@@ -279,4 +295,6 @@ pub struct Counters {
     pub cache_hits: u64,
     /// Reads that went to the disk.
     pub cache_misses: u64,
+    /// The counters of local compaction.
+    pub compaction: CompactionCounters,
 }

@@ -150,7 +150,7 @@ pub struct TopicConfig {
     pub message_bytes_max: Option<u32>,
     /// The topic for undeliverable messages; `None` selects the default from [`dead_letters`].
     pub dead_letter_topic: Option<TopicName>,
-    /// Whether archived messages are compacted: only the newest message of each key is kept, and
+    /// Whether the topic is compacted: only the newest message of each key is kept, and
     /// none if that one is empty.
     pub compaction: bool,
     /// Pins messages to a tier regardless of age: in memory while there is space, on disk even

@@ -1,6 +1,7 @@
 //! Forwarding of requests that arrive at a node that does not lead their partition.
 
 mod appends;
+mod compaction;
 mod fencing;
 mod handover;
 mod leader_change;

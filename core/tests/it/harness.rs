@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sprawl_core::broker::event::{RemoteRead, ShardEffect, ShardInput};
+use sprawl_core::broker::event::{ShardEffect, ShardInput};
 use sprawl_core::broker::log::{
     Body, Draft, Envelope, PublishOptions, PublishRequest, Record, Recovery, WriteBatch,
 };
@@ -83,6 +83,11 @@ impl Disk {
         below: EntryIndex,
     ) -> impl Iterator<Item = Record> {
         self.entries(id, below).filter(|record| record.header().is_message)
+    }
+
+    /// Returns a partition's first entry at or after an index.
+    fn entry_from(&self, id: PartitionId, from: EntryIndex) -> Option<Record> {
+        self.entries(id, EntryIndex(NUMBER_MAX)).find(|record| record.header().index >= from)
     }
 
     /// Returns a partition's entries below an index.
@@ -288,28 +293,16 @@ impl Node {
                 let result = Ok(found.map(|record| record.header().offset));
                 self.shard(at, ShardInput::Sought { read, result });
             }
+            ShardEffect::Scan { read, partition, from, .. } => {
+                let result = Ok(self.disk.entry_from(partition, from).into_iter().collect());
+                self.shard(at, ShardInput::ReadDone { read, result });
+            }
             ShardEffect::Archive { partition, number, cluster, work } => {
                 let result = self.disk.archive((cluster, partition), (number, work));
                 self.shard(at, ShardInput::Archived { partition, number, result });
             }
             ShardEffect::Recall { read, home, segment, wanted, .. } => {
-                let name = segment.name(home.cluster, home.partition);
-                let records = self.disk.objects.get(&name).expect("segment exists");
-                let input = match wanted {
-                    RemoteRead::Messages { from, count_max, .. } => {
-                        let is_wanted = |record: &&Record| {
-                            record.header().is_message && record.header().offset >= from
-                        };
-                        let found = records.iter().filter(is_wanted).take(count_max);
-                        ShardInput::ReadDone { read, result: Ok(found.cloned().collect()) }
-                    }
-                    RemoteRead::Since(time) => {
-                        let found = records.iter().find(|one| one.header().time >= time);
-                        let result = Ok(found.map(|one| one.header().offset));
-                        ShardInput::Sought { read, result }
-                    }
-                };
-                self.shard(at, input);
+                self.shard(at, self.disk.recall(read, (home, segment), wanted));
             }
             ShardEffect::Erase { partition } => {
                 let is_erased = |one: &Unsynced| match one {
@@ -326,10 +319,7 @@ impl Node {
             ShardEffect::Reply { id, response } => {
                 assert!(self.responses.insert(id, response).is_none(), "two responses to {id}");
             }
-            ShardEffect::Answer { .. }
-            | ShardEffect::Call { .. }
-            | ShardEffect::Tell { .. }
-            | ShardEffect::Scan { .. } => {
+            ShardEffect::Answer { .. } | ShardEffect::Call { .. } | ShardEffect::Tell { .. } => {
                 panic!("unexpected effect on a single node: {effect:?}")
             }
             ShardEffect::Task(_) => {}

@@ -5,6 +5,7 @@ mod admission;
 mod appends;
 mod auto_split;
 mod backlogs;
+mod compaction;
 mod control_plane;
 mod creation_limits;
 mod dead_letters;

@@ -62,7 +62,7 @@ fn read_from(node: &mut Node, mut from: Offset) -> Vec<Offset> {
     }
 }
 
-fn status(node: &Node) -> PartitionStatus {
+pub(crate) fn status(node: &Node) -> PartitionStatus {
     let mut all = node.shards.iter().flat_map(|shard| shard.status().partitions);
     all.find(|one| one.topic == topic()).expect("topic exists")
 }

@@ -22,6 +22,7 @@ pub mod s3;
 mod s3_http;
 mod segment;
 mod store_marker;
+mod survivors;
 mod verify;
 
 use std::collections::BTreeSet;
@@ -256,6 +257,10 @@ impl ArchiveClient {
                 let generation = (RemotePartition { cluster, partition }, (epoch, number));
                 self.verify((storage, start), generation, segments, &runs).await
             }
+            ArchiveWork::PutSurvivors { blocks, bounds, runs } => {
+                let home = RemotePartition { cluster, partition };
+                self.put_survivors(storage, (home, number), (&blocks, &bounds), &runs).await
+            }
             ArchiveWork::Remove { segments } => {
                 let names = segments.iter().map(|one| one.name(cluster, partition));
                 self.remove(names.collect()).await.map(|()| ArchiveDone::Done)
@@ -270,29 +275,31 @@ impl ArchiveClient {
                     .await
                     .map(|()| ArchiveDone::Done)
             }
-            ArchiveWork::Restore { origin } => {
-                let mut name = origin.name();
-                let mut state = self.download(&name, STATE_BYTES_MAX).await;
-                if state == Err(ObjectError::Absent) {
-                    // The source's leader may have replaced that state before it learned of the
-                    // restore.
-                    let newer = self.list_all(&Origin::prefix(origin.home)).await;
-                    let newer = newer
-                        .map_err(|error| format!("object store request failed: {error}"))?
-                        .pop();
-                    name = newer.unwrap_or(name);
-                    state = self.download(&name, STATE_BYTES_MAX).await;
-                }
-                state
-                    .map(ArchiveDone::State)
-                    .map_err(|error| format!("failed to read the object {name}: {error}"))
-            }
+            ArchiveWork::Restore { origin } => self.download_state(origin).await,
             // Uploads that are still in flight are left to garbage collection.
             ArchiveWork::Abandon => {
                 let removed = self.delete_partition(RemotePartition { cluster, partition }).await;
                 removed.map(|()| ArchiveDone::Done)
             }
         }
+    }
+
+    /// Downloads the state that a partition is restored from.
+    async fn download_state(&self, origin: Origin) -> Result<ArchiveDone, String> {
+        let mut name = origin.name();
+        let mut state = self.download(&name, STATE_BYTES_MAX).await;
+        if state == Err(ObjectError::Absent) {
+            // The source's leader may have replaced that state before it learned of the
+            // restore.
+            let newer = self.list_all(&Origin::prefix(origin.home)).await;
+            let newer =
+                newer.map_err(|error| format!("object store request failed: {error}"))?.pop();
+            name = newer.unwrap_or(name);
+            state = self.download(&name, STATE_BYTES_MAX).await;
+        }
+        state
+            .map(ArchiveDone::State)
+            .map_err(|error| format!("failed to read the object {name}: {error}"))
     }
 
     async fn remove(&self, names: Vec<String>) -> Result<(), String> {

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::topic::Topic;
+use sprawl_core::error::Refused;
 use sprawl_core::ids::{ClusterId, NUMBER_MAX, SubscriptionId, TopicName};
+use sprawl_core::level::GROUPS_LEVEL;
 use sprawl_io::archive::{ArchiveClient, ArchiveReadError};
 use tokio::time::Instant;
 
@@ -131,6 +133,19 @@ impl Service {
             let detail = "this node has no object store; start it with --storage-type s3 or folder";
             ServiceError::Conflict(detail.to_owned())
         })
+    }
+
+    /// Checks that topics can be compacted: in the cluster's object store, or else on the disks.
+    pub(super) fn check_compaction(&self) -> Result<(), ServiceError> {
+        let view = self.view();
+        if view.store.is_some() || self.0.node.archive().is_some() {
+            return self.archive().map(drop);
+        }
+        if view.level < GROUPS_LEVEL {
+            let refused = Refused::FeatureLevel { needed: GROUPS_LEVEL, current: view.level };
+            return Err(ServiceError::Refused(refused));
+        }
+        Ok(())
     }
 }
 

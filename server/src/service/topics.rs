@@ -118,8 +118,11 @@ impl Service {
     ) -> Result<ConfigureOutcome, ServiceError> {
         let ConfigureTarget { name, mode } = target;
         let patch = settings.validate()?;
-        if patch.compaction == Some(true) || patch.pinned == Some(Some(Tier::Cloud)) {
+        if patch.pinned == Some(Some(Tier::Cloud)) {
             self.archive()?;
+        }
+        if patch.compaction == Some(true) {
+            self.check_compaction()?;
         }
         if let Some(Some(target)) = &patch.dead_letter_topic {
             check_dead_letter_route(&self.view(), &name, target)?;

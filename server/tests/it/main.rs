@@ -11,6 +11,7 @@ mod bootstrap;
 mod browsers;
 mod cloned_dirs;
 mod cluster;
+mod compaction;
 mod compat;
 mod compression;
 mod configuration;

@@ -5,6 +5,7 @@
 //! new variants at the end, and never add a field.
 
 mod append;
+mod compact;
 mod cursor;
 mod range;
 mod task;
@@ -13,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::TopicName;
 pub use append::{APPEND_BATCH_BYTES_MAX, APPEND_BATCH_MESSAGES_MAX, AppendBatch, Appended};
+pub use compact::CompactCommand;
 pub use cursor::{CursorAction, CursorCommand, CursorPosition, CursorTarget, Handoff};
 pub use range::{RangeCommand, RangeResponse};
 pub use task::{TaskCall, TaskReply};
@@ -39,6 +41,8 @@ pub enum Command {
     Range(RangeCommand),
     /// Call the task that runs on this partition.
     Task(TaskCall),
+    /// Compact the partition by key, if it does so without an object store.
+    Compact(CompactCommand),
 }
 
 /// The result of a successful [`Command`].
@@ -52,6 +56,8 @@ pub enum CommandResponse {
     Range(RangeResponse),
     /// The task's reply.
     Task(TaskReply),
+    /// Whether a requested compaction is in progress.
+    Compacting(bool),
 }
 
 impl Command {
@@ -59,7 +65,7 @@ impl Command {
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Append(batch) => batch.bytes(),
-            Self::Cursor(_) => 0,
+            Self::Cursor(_) | Self::Compact(_) => 0,
             Self::Range(command) => command.bytes(),
             Self::Task(call) => call.request.len(),
         }
@@ -70,7 +76,7 @@ impl Command {
         match self {
             Self::Append(batch) => batch.is_idempotent(),
             Self::Cursor(command) => command.is_idempotent(),
-            Self::Range(_) => true,
+            Self::Range(_) | Self::Compact(_) => true,
             Self::Task(call) => call.is_idempotent,
         }
     }
@@ -82,6 +88,7 @@ impl Command {
             CommandResponse::Cursor(_) => matches!(self, Self::Cursor(_)),
             CommandResponse::Range(_) => matches!(self, Self::Range(_)),
             CommandResponse::Task(_) => matches!(self, Self::Task(_)),
+            CommandResponse::Compacting(_) => matches!(self, Self::Compact(_)),
         }
     }
 }

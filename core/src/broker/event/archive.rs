@@ -76,6 +76,16 @@ pub enum ArchiveWork {
     },
     /// Delete all of the partition's objects, because its topic was deleted.
     Abandon,
+    /// Upload survivors of local compaction as one segment, and verify it as `Confirm` does. The
+    /// result is `Put`.
+    PutSurvivors {
+        /// The entries that hold the blocks, in the order of their offsets.
+        blocks: Vec<EntryIndex>,
+        /// The segment's epoch and bounds. Messages below its start are left out.
+        bounds: Segment,
+        /// The disk id and boot of each running node that has a replica.
+        runs: Vec<(DiskId, Boot)>,
+    },
 }
 
 /// The result of an [`ArchiveWork`] operation.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 
+use super::compaction_round::NewBlock;
 use super::control::ControlRecord;
 use super::delta::{DeltaKind, StateDelta};
 use super::entry::{Body, Draft, Header, PublishOptions, Record, Timing};
@@ -207,12 +208,31 @@ impl Replica {
         self.append(&Body::Note(note), kind, now, &mut BytesMut::new())
     }
 
+    /// Appends a block of survivors in memory, with its payload; it is not durable yet.
+    pub(crate) fn append_block(&mut self, (block, payload): NewBlock, now: WallTime) -> Record {
+        let (id, note) = (self.id, ControlRecord::Compaction(Box::new(block)));
+        let (kind, body) = (DeltaKind::Control(note.clone()), Body::Note(note));
+        let seal = |header| Record::seal(id, header, &body).with_payload(id, &payload);
+        self.append_sealed(&body, kind, now, seal)
+    }
+
     fn append(
         &mut self,
         body: &Body,
         kind: DeltaKind,
         now: WallTime,
         buffer: &mut BytesMut,
+    ) -> Record {
+        let id = self.id;
+        self.append_sealed(body, kind, now, |header| Record::seal_in(buffer, id, header, body))
+    }
+
+    fn append_sealed(
+        &mut self,
+        body: &Body,
+        kind: DeltaKind,
+        now: WallTime,
+        seal: impl FnOnce(Header) -> Record,
     ) -> Record {
         let Role::Leading { epoch, .. } = self.role else {
             panic!("only the leader may append to partition {}", self.id);
@@ -224,7 +244,7 @@ impl Replica {
             DeltaKind::Control(_) => (false, Timing::default()),
         };
         let header = Header { epoch, index, offset, time, is_message, timing };
-        let record = Record::seal_in(buffer, self.id, header, body);
+        let record = seal(header);
         self.next = (index.next(), offset, time);
         self.last_epoch = epoch;
         self.checkpointed.bytes_since += record.len();

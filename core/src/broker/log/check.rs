@@ -34,6 +34,7 @@ impl Replica {
         self.state.writers.check()?;
         self.state.time_index.check()?;
         self.state.check_carried()?;
+        self.state.survivors.check(self.commit(), self.state.end)?;
         self.state.cursors.values().try_for_each(Cursor::check)
     }
 }

@@ -18,6 +18,7 @@ use super::producers::{LatestSequence, PRODUCERS_MAX, Producers};
 use super::ranges::RangeState;
 use super::remote::RemoteLog;
 use super::state::{State, first_local};
+use super::survivors::Survivors;
 use super::time_index::TimeIndex;
 use super::writers::Writers;
 use crate::ids::{EntryIndex, Epoch, Offset, PartitionId, Priority, ProducerId, SubscriptionId};
@@ -40,6 +41,8 @@ const CARRIED_PART: u32 = 15;
 const WRITERS_PART: u32 = 17;
 /// The tag of the part that holds the state of key range moves.
 const RANGES_PART: u32 = 20;
+/// The tag of the part that lists the survivors of local compaction.
+const SURVIVORS_PART: u32 = 18;
 
 /// Additional state, by tag. The feature that owns a tag encodes its part; a tag is never reused.
 pub(crate) type Parts = BTreeMap<u32, Bytes>;
@@ -184,6 +187,9 @@ impl State {
             parts.insert(WRITERS_PART, wire::encode_state(self.writers.stored()).into());
         }
         super::cursor_change::pack(&self.cursors, &mut parts);
+        if self.survivors.end().is_some() {
+            parts.insert(SURVIVORS_PART, wire::encode_state(&self.survivors).into());
+        }
         if !self.carried.is_empty() {
             let messages: Vec<&CarriedMessage> = self.carried.messages().collect();
             parts.insert(CARRIED_PART, wire::encode_state(&messages).into());
@@ -224,7 +230,8 @@ impl State {
         stored.check().map_err(BadCheckpoint::Inconsistent)?;
         let carried = take_carried(&mut parts, stored.start)?;
         let writers = take_writers(&mut parts, stored.end)?;
-        let retained = stored.first_local().filter(|_| needs_backfill);
+        let survivors = take_survivors(&mut parts, &stored)?;
+        let retained = stored.first_local().max(survivors.released()).filter(|_| needs_backfill);
         let from = retained
             .map_or(stored.recovery_start(), |retained| retained.min(stored.recovery_start()));
         let state = Self {
@@ -243,6 +250,7 @@ impl State {
             delayed: stored.delayed,
             recently_due: stored.lately,
             carried,
+            survivors,
             priorities: stored.ranked,
             time_index: stored.blocks,
             archive: if planted(Bug::ManifestNotRebuilt) {
@@ -273,6 +281,13 @@ fn take_ranges(parts: &mut Parts, end: Offset) -> Result<RangeState, BadCheckpoi
     let Some(part) = parts.remove(&RANGES_PART) else { return Ok(RangeState::default()) };
     let ranges: RangeState = wire::decode_state(&part)?;
     ranges.check(end).map(|()| ranges).map_err(BadCheckpoint::Inconsistent)
+}
+
+fn take_survivors(parts: &mut Parts, stored: &StoredState) -> Result<Survivors, BadCheckpoint> {
+    let Some(part) = parts.remove(&SURVIVORS_PART) else { return Ok(Survivors::default()) };
+    let survivors: Survivors = wire::decode_state(&part)?;
+    survivors.check(stored.applied, stored.end).map_err(BadCheckpoint::Inconsistent)?;
+    Ok(survivors)
 }
 
 fn take_writers(parts: &mut Parts, end: Offset) -> Result<Writers, BadCheckpoint> {

@@ -1,7 +1,8 @@
 //! Compaction by key: keeps only the newest message of each key.
 //!
 //! This is Kafka's log compaction (`cleanup.policy=compact`), applied to the archived part of a
-//! log. Offsets do not change; a removed message leaves a gap.
+//! log, or to the log itself where there is no object store. Offsets do not change; a removed
+//! message leaves a gap.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,14 +58,39 @@ impl Compaction {
         Ok(())
     }
 
+    /// Whether [`Compaction::see`] has recorded a due message with this message's key.
+    pub(super) fn has_seen_key(&self, record: &Record) -> Result<bool, BadEntry> {
+        Ok(key(record)?.is_some_and(|(key, _)| self.newest.contains_key(&key)))
+    }
+
+    /// The number of keys for which a due message has been recorded.
+    pub(super) fn keys(&self) -> usize {
+        self.newest.len()
+    }
+
+    /// Sets the offset after the last message, when the first pass stops early.
+    pub(super) fn end_at(&mut self, end: Offset) {
+        self.options.end = end;
+    }
+
     /// Whether to keep an entry. Control records are never kept.
     ///
     /// # Errors
     ///
     /// Returns [`BadEntry`] if the body cannot be decoded.
     pub fn keeps(&self, record: &Record) -> Result<bool, BadEntry> {
+        self.keeps_with_cutoff(record, self.options.forgets)
+    }
+
+    /// Like `keeps`, with another cutoff for tombstones and expired messages. A message whose key
+    /// the first pass did not record is the newest of its key.
+    pub(super) fn keeps_with_cutoff(
+        &self,
+        record: &Record,
+        forgets: Option<WallTime>,
+    ) -> Result<bool, BadEntry> {
         let header = record.header();
-        let CompactionOptions { by_key, end, forgets, .. } = self.options;
+        let CompactionOptions { by_key, end, .. } = self.options;
         if !header.is_message || !by_key || header.offset.next() == end {
             return Ok(header.is_message);
         }
@@ -72,7 +98,10 @@ impl Compaction {
         let Some((key, is_tombstone)) = key(record)?.filter(|_| !self.is_delayed(record)) else {
             return Ok(!is_expired);
         };
-        let is_newest = self.newest.get(&key) == Some(&header.offset);
+        let is_newest = match self.newest.get(&key) {
+            Some(newest) => *newest <= header.offset,
+            None => !planted(Bug::LocalCompactionDropsNewest),
+        };
         // Keep a tombstone while its key has a delayed message, which may be older.
         let is_old_tombstone = is_tombstone
             && forgets.is_some_and(|until| header.time <= until)

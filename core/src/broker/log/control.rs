@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::ranges::RangeRecord;
+use super::survivors::CompactionRecord;
 use super::{CarriedMessage, CursorChange, LeaseChange, Segment};
 use crate::ids::{Boot, ChangeIndex, DiskId, EntryIndex, Offset, SubscriptionId};
 use crate::level::{BASE_LEVEL, GROUPS_LEVEL, SETTINGS_LEVEL, Versioned};
@@ -91,6 +92,8 @@ pub enum ControlRecord {
     CursorChanged(Box<CursorChange>),
     /// A step of a key range move.
     Range(Box<RangeRecord>),
+    /// Records a step of compaction without an object store.
+    Compaction(Box<CompactionRecord>),
 }
 
 impl ControlRecord {
@@ -112,8 +115,7 @@ impl Versioned for ControlRecord {
             | Self::Compacted { .. }
             | Self::Forgotten { .. } => BASE_LEVEL,
             Self::TrimCarrying { .. } | Self::Leases { .. } => SETTINGS_LEVEL,
-            Self::Range(_) => GROUPS_LEVEL,
-            Self::CursorChanged(_) => GROUPS_LEVEL,
+            Self::CursorChanged(_) | Self::Range(_) | Self::Compaction(_) => GROUPS_LEVEL,
         }
     }
 }

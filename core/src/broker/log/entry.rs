@@ -352,10 +352,15 @@ impl Record {
     /// entry's original partition.
     #[must_use]
     pub fn moved_to(&self, partition: PartitionId) -> Self {
-        let mut bytes = BytesMut::from(&self.bytes[..]);
+        self.with_payload(partition, &[])
+    }
+
+    /// Copies the entry with `payload` appended, and computes its checksum for `partition`.
+    pub(super) fn with_payload(&self, partition: PartitionId, payload: &[u8]) -> Self {
+        let mut bytes = [&self.bytes[..], payload].concat();
         let checksum = checksum(partition, &bytes);
         bytes[2..6].copy_from_slice(&checksum.to_le_bytes());
-        Self { header: self.header, bytes: bytes.freeze() }
+        Self { header: self.header, bytes: bytes.into() }
     }
 
     /// Copies the entry, so that it does not keep a larger shared buffer allocated.

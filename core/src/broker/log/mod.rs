@@ -11,7 +11,9 @@ mod cache;
 mod carried;
 mod check;
 mod checkpoint;
+mod compacted_state;
 mod compaction;
+mod compaction_round;
 mod control;
 mod cursor;
 mod cursor_change;
@@ -32,6 +34,8 @@ mod recovery;
 mod remote;
 mod segment;
 mod state;
+mod survivor_block;
+mod survivors;
 mod time_index;
 mod write_batch;
 mod writers;
@@ -44,6 +48,7 @@ pub(crate) use cache::{CacheRead, EntryCache, EvictOutcome};
 pub use carried::{CARRIED_BYTES_MAX, CarriedMessage};
 pub use checkpoint::Checkpoint;
 pub use compaction::{Compaction, CompactionOptions};
+pub(crate) use compaction_round::CompactionRound;
 pub use control::{Attempt, ControlRecord};
 pub use cursor::CURSOR_RUNS_MAX;
 pub(crate) use cursor::Cursor;
@@ -74,6 +79,9 @@ pub use remote::{LocalLogStart, SEGMENTS_MAX};
 pub use segment::Segment;
 pub(crate) use state::State;
 pub use state::{DELAYED_MAX, DUE_KEPT, RANKED_MAX};
+pub use survivor_block::read_survivors;
+pub use survivors::{BlockSummary, CompactionRecord};
+pub(crate) use survivors::{SurvivorBlock, Survivors};
 pub use time_index::BLOCKS_MAX;
 pub(crate) use time_index::TimeIndex;
 pub use write_batch::WriteBatch;
@@ -424,12 +432,22 @@ impl Replica {
 
     /// The next entry to upload to the object store.
     pub(crate) fn next_archived(&self) -> EntryIndex {
-        self.state.archive.next(self.state.time_index.first().unwrap_or(EntryIndex(1)))
+        self.state.archive.next(self.state.first_retained())
     }
 
     /// Approximate bytes of entries retained on disk.
     pub(crate) fn local_bytes(&self) -> u64 {
-        self.state.time_index.bytes_from(self.first())
+        self.state.time_index.bytes_from(self.first()) + self.state.survivors.bytes()
+    }
+
+    /// The approximate time of the oldest message on disk.
+    pub(crate) fn oldest_local_time(&self) -> Option<WallTime> {
+        let has_survivors = self.state.survivors.has_blocks();
+        self.state.time_index.time_at(if has_survivors {
+            self.next_archived()
+        } else {
+            self.first()
+        })
     }
 
     /// Whether no retained entry is older than `at`.

@@ -18,6 +18,7 @@ use super::producers::Producers;
 use super::range_set::RangeSet;
 use super::ranges::RangeState;
 use super::remote::{LocalLogStart, RemoteLog};
+use super::survivors::Survivors;
 use super::time_index::TimeIndex;
 use super::writers::Writers;
 use crate::digest::Digest;
@@ -67,6 +68,8 @@ pub(crate) struct State {
     pub(crate) priorities: BTreeMap<Offset, Priority>,
     pub(crate) time_index: TimeIndex,
     pub(crate) archive: RemoteLog,
+    /// The part of the log that was compacted without an object store.
+    pub(crate) survivors: Survivors,
     /// Whether the state came from a snapshot and the entries below it are still missing.
     pub(crate) needs_backfill: bool,
     /// Tagged state for features above the base feature level. Empty until the cluster enables such
@@ -94,8 +97,7 @@ impl State {
             chain.write_u64(word);
         }
         self.chain = chain.finish();
-        self.time_index.add(delta.index, delta.offset, delta.time, delta.bytes.into());
-        self.archive.on_commit(delta.bytes.into());
+        self.account_entry(delta);
         self.dedup.apply(delta);
         match &delta.kind {
             DeltaKind::Message(_, timing, sequence) => {
@@ -211,8 +213,7 @@ impl State {
             }
             // The segment's messages may have been trimmed during the upload.
             ControlRecord::Archived { segment } => {
-                let retained = self.time_index.first().unwrap_or(EntryIndex(1));
-                self.archive.add(segment, self.epoch, retained);
+                self.archive.add(segment, self.epoch, self.first_retained());
                 self.archive.trim(self.start, self.time, self.time_index.bytes());
             }
             ControlRecord::Released { .. } if planted(Bug::ReleasesWhatIsOld) => {
@@ -220,6 +221,7 @@ impl State {
                 self.archive.advance_local_start(LocalLogStart { first, offset, time });
             }
             ControlRecord::Released { below } => self.archive.evict_below(*below),
+            ControlRecord::Compaction(record) => self.apply_compaction(record),
             ControlRecord::Forgotten { until } => self.archive.drop_retired(*until),
             ControlRecord::Compacted { segments } => {
                 self.archive.replace(segments, self.epoch, self.time);
@@ -277,6 +279,7 @@ impl State {
             self.start = below;
             self.time_index.trim(below);
             self.ranges.trim(below);
+            self.survivors.trim(below);
             self.archive.trim(below, self.time, self.time_index.bytes());
         }
     }
@@ -320,7 +323,7 @@ impl State {
 
     /// The first entry that is retained on disk.
     pub(crate) fn first_local(&self) -> Option<EntryIndex> {
-        first_local(&self.time_index, &self.archive)
+        first_local(&self.time_index, &self.archive).max(self.survivors.released())
     }
 
     /// The offset of the first message retained on disk, or of the next message if there is none.
@@ -350,6 +353,7 @@ impl State {
             self.writers.hash(hash);
         }
         self.archive.hash(hash);
+        self.survivors.end().iter().for_each(|end| (end, self.survivors.bytes()).hash(hash));
         self.carried.messages().for_each(|message| message.offset().hash(hash));
     }
 }

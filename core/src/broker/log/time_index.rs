@@ -43,15 +43,27 @@ pub(crate) struct TimeIndex {
 impl TimeIndex {
     /// Adds a committed entry. For a control record, `offset` is that of the next message.
     pub(crate) fn add(&mut self, index: EntryIndex, offset: Offset, time: WallTime, bytes: u64) {
-        self.bytes += bytes;
         if let Some(last) = self.blocks.back_mut()
             && last.bytes < BLOCK_BYTES
             && time.0 < last.from.0 + BLOCK_MILLIS
         {
+            self.bytes += bytes;
             last.bytes += bytes;
             last.to = time;
             return;
         }
+        self.start_block(index, offset, time, bytes);
+    }
+
+    /// Adds a committed entry as the first of a new block.
+    pub(super) fn start_block(
+        &mut self,
+        index: EntryIndex,
+        offset: Offset,
+        time: WallTime,
+        bytes: u64,
+    ) {
+        self.bytes += bytes;
         self.blocks.push_back(Block { first: index, offset, from: time, to: time, bytes });
         if self.blocks.len() > BLOCKS_MAX {
             self.merge_blocks();
@@ -81,6 +93,23 @@ impl TimeIndex {
             if self.blocks.len() <= BLOCKS_MAX / 4 * 3 {
                 return;
             }
+        }
+    }
+
+    /// Sets the size of the blocks that end before entry `first` to 0. Their times still apply.
+    pub(super) fn clear_bytes_below(&mut self, first: EntryIndex) {
+        let before = self.blocks.partition_point(|block| block.first <= first).saturating_sub(1);
+        for block in self.blocks.range_mut(..before) {
+            self.bytes -= std::mem::take(&mut block.bytes);
+        }
+    }
+
+    /// Adds to the size of the block that contains this entry, if it is retained.
+    pub(super) fn add_bytes_at(&mut self, index: EntryIndex, bytes: u64) {
+        let at = self.blocks.partition_point(|block| block.first <= index).checked_sub(1);
+        if let Some(block) = at.and_then(|at| self.blocks.get_mut(at)) {
+            block.bytes += bytes;
+            self.bytes += bytes;
         }
     }
 

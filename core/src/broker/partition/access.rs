@@ -91,7 +91,9 @@ impl Partition {
 
     /// The version of the log for which read-ahead buffers are valid.
     pub(crate) fn log_version(&self) -> LogVersion {
-        (self.view.id, self.replica.epoch(), self.replica.state.archive.version())
+        let state = &self.replica.state;
+        let version = state.archive.version() + state.survivors.end_offset().0;
+        (self.view.id, self.replica.epoch(), version)
     }
 
     /// The version of the log, if messages from `from` on may be read ahead.
@@ -131,6 +133,7 @@ impl Partition {
         // Half of the read slots stay free for reads that a client is waiting for.
         let is_useful = matches!(self.replica.read(from, 1, 0), CacheRead::Miss)
             && !self.replica.state.archive.evicted_segment_at(from).is_some_and(Segment::is_sparse)
+            && self.replica.state.survivor_block_at(from).is_none()
             && ctx.resources.reads.len() < READS_MAX / 2;
         let purpose = ReadPurpose::Ahead(stream);
         if is_useful && self.start_read(from, (count_max, bytes_max), purpose, ctx).is_ok() {

@@ -19,7 +19,9 @@ use super::access::plus;
 use crate::backoff::Backoff;
 use crate::broker::context::Context;
 use crate::broker::event::{ArchiveDone, ArchiveWork, ShardEffect};
-use crate::broker::log::{CompactionOptions, ControlRecord, DeltaKind, StateDelta};
+use crate::broker::log::{
+    CompactionOptions, CompactionRecord, ControlRecord, DeltaKind, StateDelta,
+};
 use crate::broker::options::ArchiveOptions;
 use crate::broker::replication::needs_restore;
 use crate::broker::status::{ArchiveStatus, TierUsage};
@@ -189,7 +191,8 @@ impl Partition {
             self.archiving.check_at = is_free.then_some(self.archiving.others.not_before);
             return;
         }
-        let Some(options) = ctx.resources.options.archive else { return };
+        let is_archived = !self.view.topic.is_internal();
+        let Some(options) = ctx.resources.options.archive.filter(|_| is_archived) else { return };
         let ArchiveState { in_flight, waiting_since, last_record, upload_slots, .. } =
             self.archiving;
         let not_before = self.archiving.others.not_before;
@@ -202,8 +205,10 @@ impl Partition {
             let (age, is_urgent) = self.upload_age(&options, ctx);
             when(plus(since, age)).max(upload_slots[usize::from(is_urgent)].unwrap_or_default())
         });
-        let released_at =
-            archive.oldest_local().map(|to| when(self.eviction_time(to, options, ctx)));
+        let released_at = match self.replica.state.survivors.has_blocks() {
+            true => Some(ctx.now.since_start),
+            false => archive.oldest_local().map(|to| when(self.eviction_time(to, options, ctx))),
+        };
         if released_at.is_none_or(|at| at > ctx.now.since_start) {
             self.archiving.releases.problem = None;
         }
@@ -281,6 +286,7 @@ impl Partition {
     }
 
     /// The operation that verifies the segments that are due for local eviction, if there are any.
+    /// The survivors of local compaction are uploaded and verified in one operation (rule K6).
     fn verification(
         &self,
         options: ArchiveOptions,
@@ -288,15 +294,20 @@ impl Partition {
     ) -> Option<(Operation, ArchiveWork)> {
         let until = minus(ctx.cluster_time, self.local_retention(options, ctx));
         let is_allowed = self.archiving.releases.not_before <= ctx.now.since_start;
-        let segments = self.replica.state.archive.evictable(until);
-        segments.first().filter(|_| is_allowed)?;
+        let (state, epoch) = (&self.replica.state, self.replica.epoch());
+        let segments = state.archive.evictable(until);
+        let survivors = state.next_survivor_segment(epoch, options.segment_bytes);
+        let survivors = survivors.filter(|_| state.archive.can_add_segment());
+        (is_allowed && (survivors.is_some() || !segments.is_empty())).then_some(())?;
         let boot = |disk: &DiskId| {
             let node = ctx.resources.view.nodes.get(disk).filter(|node| node.down.is_none())?;
             Some((*disk, node.boot))
         };
         let runs = self.view.replicas.iter().filter_map(boot).collect();
-        let (epoch, begins) = (self.replica.epoch(), self.replica.begins());
-        let work = ArchiveWork::Confirm { epoch, begins, segments, runs };
+        let work = match survivors {
+            Some((blocks, bounds)) => ArchiveWork::PutSurvivors { blocks, bounds, runs },
+            None => ArchiveWork::Confirm { epoch, begins: self.replica.begins(), segments, runs },
+        };
         Some((Operation::Verify(ctx.resources.view.store), work))
     }
 
@@ -352,7 +363,8 @@ impl Partition {
         cluster: ClusterId,
         ctx: &mut Context<'_>,
     ) -> Option<(Operation, ArchiveWork)> {
-        let is_segment_due = self.is_segment_due(options, ctx);
+        let has_survivors = self.replica.state.survivors.has_blocks();
+        let is_segment_due = !has_survivors && self.is_segment_due(options, ctx);
         let (archive, epoch) = (&self.replica.state.archive, self.replica.epoch());
         if self.needs_state_upload(ctx) {
             let home = RemotePartition { cluster, partition: self.view.id };
@@ -487,6 +499,10 @@ impl Partition {
             (Operation::Verify(_), ArchiveDone::Compacted(segments)) => {
                 self.append_archive_record(ControlRecord::Compacted { segments }, ctx);
             }
+            (Operation::Verify(_), ArchiveDone::Put(segment)) => {
+                let record = Box::new(CompactionRecord::Archived { segment: *segment });
+                self.append_archive_record(ControlRecord::Compaction(record), ctx);
+            }
             (Operation::Verify(_), ArchiveDone::Seen(below)) => {
                 self.count_eviction(ctx);
                 self.append_archive_record(ControlRecord::Released { below }, ctx);
@@ -560,12 +576,12 @@ impl Partition {
     pub(super) fn archive_status(&self) -> ArchiveStatus {
         let ArchiveState { others, releases, compactions, .. } = &self.archiving;
         let problem = [others, releases, compactions].iter().find_map(|one| one.problem.clone());
+        let (state, superseded) = (&self.replica.state, self.replica.state.removed_locally());
         if !self.replica.serving() {
-            return ArchiveStatus { problem, ..ArchiveStatus::default() };
+            return ArchiveStatus { problem, superseded, ..ArchiveStatus::default() };
         }
-        let state = &self.replica.state;
         let held: TierUsage = state.archive.usage(state.start);
-        let superseded = state.archive.superseded(state.start);
+        let superseded = superseded + state.archive.superseded(state.start);
         ArchiveStatus { held, superseded, waiting_bytes: state.archive.waiting_bytes(), problem }
     }
 }

@@ -8,6 +8,7 @@ mod append;
 mod archive;
 mod barrier;
 mod carry;
+mod compaction;
 mod cursor;
 mod dead_letter;
 mod fencing;
@@ -19,6 +20,7 @@ mod pull;
 mod read;
 mod replicate;
 mod retention;
+mod survivor_read;
 mod transfer;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -69,6 +71,7 @@ pub(crate) struct Partition {
     uncommitted_bytes: usize,
     retention: retention::Retention,
     carrying: carry::CarryState,
+    compaction: compaction::LocalCompaction,
     fenced: fencing::FencedResponses,
     transfers: transfer::Transfers,
     barriers: barrier::Barriers,
@@ -100,6 +103,7 @@ impl Partition {
             uncommitted_bytes: 0,
             retention: retention::Retention::default(),
             carrying: carry::CarryState::default(),
+            compaction: compaction::LocalCompaction::default(),
             fenced: fencing::FencedResponses::default(),
             transfers: transfer::Transfers::default(),
             barriers: barrier::Barriers::default(),
@@ -247,6 +251,7 @@ impl Partition {
             }
             DeltaKind::Control(ControlRecord::Archived { .. }) => self.update_unarchived(),
             DeltaKind::Control(ControlRecord::Compacted { .. }) => self.drop_superseded(ctx),
+            DeltaKind::Control(ControlRecord::Compaction(_)) => self.on_compaction_committed(ctx),
             DeltaKind::Control(
                 ControlRecord::Start { .. }
                 | ControlRecord::CursorFixed { .. }
@@ -255,15 +260,6 @@ impl Partition {
                 | ControlRecord::Released { .. }
                 | ControlRecord::Forgotten { .. },
             ) => {}
-        }
-    }
-
-    /// Evicts cached entries that compaction of the archive may have superseded, including
-    /// compactions under another leader.
-    fn drop_superseded(&mut self, ctx: &mut Context<'_>) {
-        let last = self.replica.state.archive.compacted();
-        while let EvictOutcome::Freed(bytes) = self.replica.cache.evict(last) {
-            ctx.resources.budget.cached -= bytes;
         }
     }
 
@@ -421,7 +417,7 @@ impl Partition {
         [fetch, fenced, cursors, delivery, due, handover, self.seek_retry_at]
             .into_iter()
             .chain(others)
-            .chain([self.transfers.wakeup(), self.barriers.wakeup()])
+            .chain([self.transfers.wakeup(), self.barriers.wakeup(), self.compaction.wakeup()])
             .flatten()
             .min()
     }
@@ -502,9 +498,9 @@ impl Partition {
             start: state.start,
             end: state.end,
             disk: TierUsage {
-                messages: state.end.0 - state.first_local_offset().0,
+                messages: state.end.0 - state.first_local_offset().0 - state.removed_locally(),
                 bytes: self.replica.local_bytes(),
-                oldest: state.time_index.time_at(self.replica.first()),
+                oldest: self.replica.oldest_local_time(),
                 newest: state.time_index.newest(),
             },
             memory: self.replica.cache.usage(state.time_index.newest()),

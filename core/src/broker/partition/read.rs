@@ -12,6 +12,7 @@ use crate::broker::request::{FetchFrom, ReplyTo, Response};
 use crate::cluster::remote::RemotePartition;
 use crate::error::{ReadFailure, Refused};
 use crate::ids::{Offset, ReadId};
+use crate::time::WallTime;
 use crate::zoo::{Bug, planted};
 
 /// The backoff after a failed seek for the start of a subscription.
@@ -180,6 +181,7 @@ impl Partition {
             | ReadPurpose::CursorSeek(..)
             | ReadPurpose::DeadLetter(_)
             | ReadPurpose::Carry(_)
+            | ReadPurpose::Compaction(_)
             | ReadPurpose::Ahead(_)
             | ReadPurpose::Position(_)
             | ReadPurpose::Entries { .. } => DELIVERY_BYTES_MAX,
@@ -210,7 +212,7 @@ impl Partition {
     }
 
     /// Builds the effect that reads from the object store, if an archived segment holds the
-    /// messages.
+    /// messages, or else from the block of survivors that does.
     fn remote_read(
         &self,
         read: ReadId,
@@ -218,7 +220,8 @@ impl Partition {
         wanted: RemoteRead,
         ctx: &mut Context<'_>,
     ) -> Option<ShardEffect> {
-        let (segment, partition) = (*holder?, self.view.id);
+        let Some(&segment) = holder else { return self.block_read(read, wanted, ctx) };
+        let partition = self.view.id;
         let own = ctx.resources.view.cluster.map(|cluster| RemotePartition { cluster, partition });
         let home = self.replica.state.archive.home(&segment).or(own)?;
         ctx.resources.reads.get_mut(&read)?.is_remote = true;
@@ -228,7 +231,7 @@ impl Partition {
     /// Starts a search of the disk or the object store for the first message at or after `at`.
     pub(super) fn seek(
         &mut self,
-        at: crate::time::WallTime,
+        at: WallTime,
         purpose: ReadPurpose,
         ctx: &mut Context<'_>,
     ) -> Result<(), ReadPurpose> {
@@ -269,6 +272,7 @@ impl Partition {
                 self.deliveries.on_dead_letter_done(&dead_letter, false, ctx.now.since_start);
             }
             ReadPurpose::Carry(from) => self.on_carry_read(from, &[], ctx),
+            ReadPurpose::Compaction(from) => self.on_compaction_read(from, None, ctx),
             ReadPurpose::CursorSeek(..) => {
                 self.seek_retry_at = Some(ctx.now.since_start + SEEK_BACKOFF)
             }
@@ -281,7 +285,8 @@ impl Partition {
         }
     }
 
-    /// Handles the result of a read from the disk or the object store.
+    /// Handles the result of a read. `was_remote` means that it went to the object store or to a
+    /// block of survivors, and not to the messages' own entries.
     pub(in crate::broker) fn on_read_done(
         &mut self,
         purpose: ReadPurpose,
@@ -301,7 +306,10 @@ impl Partition {
         let wanted = self.first_wanted(&purpose);
         let segment =
             wanted.and_then(|wanted| self.replica.state.archive.evicted_segment_at(wanted));
-        let (is_remote, is_sparse) = (segment.is_some(), segment.is_some_and(Segment::is_sparse));
+        let is_in_block =
+            wanted.is_some_and(|at| self.replica.state.survivor_block_at(at).is_some());
+        let is_remote = is_in_block || segment.is_some();
+        let is_sparse = is_in_block || segment.is_some_and(Segment::is_sparse);
         if is_remote && !was_remote {
             return self.restart_read(purpose, ctx);
         }
@@ -364,6 +372,7 @@ impl Partition {
                 self.publish_dead_letter(dead_letter, record, ctx);
             }
             ReadPurpose::Carry(from) => self.on_carry_read(from, &records, ctx),
+            ReadPurpose::Compaction(from) => self.on_compaction_read(from, Some(&records), ctx),
             ReadPurpose::FetchSeek(..)
             | ReadPurpose::CursorSeek(..)
             | ReadPurpose::Ahead(_)
@@ -374,8 +383,8 @@ impl Partition {
         }
     }
 
-    /// Repeats a read whose messages were evicted to the object store while it was in flight.
-    fn restart_read(&mut self, purpose: ReadPurpose, ctx: &mut Context<'_>) {
+    /// Repeats a read whose messages were evicted or compacted while it was in flight.
+    pub(super) fn restart_read(&mut self, purpose: ReadPurpose, ctx: &mut Context<'_>) {
         match purpose {
             ReadPurpose::Fetch(fetch) => self.fetch_now(fetch, ctx),
             ReadPurpose::Pull(pull) => {
@@ -387,7 +396,12 @@ impl Partition {
                 self.read(dead_letter.offset, 1, ReadPurpose::DeadLetter(dead_letter), ctx)
             }
             ReadPurpose::Carry(from) if self.awaits_carry_read(from) => self.continue_carrying(ctx),
-            ReadPurpose::Carry(_) | ReadPurpose::Ahead(_) | ReadPurpose::Position(_) => {}
+            ReadPurpose::Carry(_) | ReadPurpose::Ahead(_) => {}
+            ReadPurpose::Position(pending) => self.on_position_read(*pending, &[], ctx),
+            ReadPurpose::Compaction(from) => {
+                self.take_compaction_read(from);
+                self.continue_compaction(ctx);
+            }
             ReadPurpose::FetchSeek(..)
             | ReadPurpose::CursorSeek(..)
             | ReadPurpose::Entries { .. } => {
@@ -405,7 +419,7 @@ impl Partition {
             ReadPurpose::Fetch(fetch) => Some(fetch.from),
             ReadPurpose::Pull(pull) => pull.ranges.get(pull.ranges_read).map(|range| range.from),
             ReadPurpose::DeadLetter(dead_letter) => Some(dead_letter.offset),
-            ReadPurpose::Carry(from) => Some(*from),
+            ReadPurpose::Carry(from) | ReadPurpose::Compaction(from) => Some(*from),
             ReadPurpose::FetchSeek(..)
             | ReadPurpose::CursorSeek(..)
             | ReadPurpose::Ahead(_)
@@ -436,6 +450,18 @@ impl Partition {
         }
     }
 
+    /// Repeats a seek whose messages were evicted or compacted while it was in flight.
+    pub(super) fn restart_seek(
+        &mut self,
+        at: WallTime,
+        purpose: ReadPurpose,
+        ctx: &mut Context<'_>,
+    ) {
+        if let Err(purpose) = self.seek(at, purpose, ctx) {
+            self.reject_read(purpose, ctx);
+        }
+    }
+
     /// Handles the result of a seek by time.
     pub(in crate::broker) fn on_seek_done(
         &mut self,
@@ -446,13 +472,10 @@ impl Partition {
     ) {
         if let ReadPurpose::FetchSeek(_, at) | ReadPurpose::CursorSeek(.., at) = purpose
             && !was_remote
-            && self.replica.state.archive.evicted_segment_since(at).is_some()
+            && (self.replica.state.archive.evicted_segment_since(at).is_some()
+                || self.replica.state.survivor_block_since(at).is_some())
         {
-            // The messages were evicted to the object store during the seek.
-            if let Err(purpose) = self.seek(at, purpose, ctx) {
-                self.reject_read(purpose, ctx);
-            }
-            return;
+            return self.restart_seek(at, purpose, ctx);
         }
         match (purpose, result) {
             (ReadPurpose::FetchSeek(fetch, _), Ok(from)) => {

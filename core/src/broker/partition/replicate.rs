@@ -241,6 +241,7 @@ impl Partition {
         if self.replica.is_checkpoint_due() {
             self.write_checkpoint(ctx);
         }
+        self.continue_compaction(ctx);
         self.plan_retention(ctx);
         self.plan_archiving(ctx);
     }
@@ -284,5 +285,6 @@ impl Partition {
         self.transfers.abandon(ctx);
         self.barriers = super::barrier::Barriers::default();
         self.stop_archiving();
+        self.compaction = super::compaction::LocalCompaction::default();
     }
 }

@@ -65,8 +65,8 @@ impl Partition {
             let until = state.time_index.next_expiry(age.as_millis() as u64)?;
             Some(ctx.resources.clock.when(until))
         });
-        let is_over_size = has_messages
-            && config.retention_bytes.is_some_and(|max| state.time_index.bytes() > max);
+        let bytes = state.time_index.bytes() + state.survivors.bytes();
+        let is_over_size = has_messages && config.retention_bytes.is_some_and(|max| bytes > max);
         let by_size = is_over_size.then_some(self.retention.not_before);
         let reclaim_at = self
             .replica
@@ -130,9 +130,13 @@ impl Partition {
         let bytes_max =
             config.retention_bytes.map(|max| max.saturating_add(state.superseded_bytes()));
         let start = state.start.max(self.retention.trimming);
-        let keep = state.time_index.keep_from(oldest, bytes_max, state.end).unwrap_or(start);
+        let keep_from = |oldest, bytes_max| {
+            let keep = state.time_index.keep_from(oldest, bytes_max, state.end);
+            keep.max(self.keep_survivors_from(bytes_max)).unwrap_or(start)
+        };
+        let keep = keep_from(oldest, bytes_max);
         let carry_above = bytes_max.map(|max| max.saturating_add(CARRY_SLACK_BYTES));
-        let by_size = state.time_index.keep_from(None, carry_above, state.end).unwrap_or(start);
+        let by_size = keep_from(None, carry_above);
         let mut delayed = self.protected(start..keep, time, ctx);
         // Age alone does not justify a copy: such a message is protected for minutes at most.
         let may_carry = ctx.resources.view.level >= SETTINGS_LEVEL && ctx.may_write();

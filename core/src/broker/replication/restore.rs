@@ -7,7 +7,9 @@
 use bytes::Bytes;
 
 use super::{Replication, ReplicationContext};
-use crate::broker::log::{DedupWindow, LocalLogStart, Replica, Segment, State, TimeIndex};
+use crate::broker::log::{
+    DedupWindow, LocalLogStart, Replica, Segment, State, Survivors, TimeIndex,
+};
 use crate::cluster::metadata::{Partition, View};
 use crate::cluster::remote::{Origin, RemotePartition};
 use crate::ids::{ChangeIndex, EntryIndex, Offset, SubscriptionId};
@@ -44,6 +46,8 @@ impl State {
                 self.time_index = TimeIndex::default();
             }
         }
+        // Blocks of survivors were on the lost disks.
+        self.survivors = Survivors::default();
         let (first, end, time) = (self.applied.next(), self.end, self.time);
         self.archive.inherit(home, LocalLogStart { first, offset: end, time });
         let cursors = std::mem::take(&mut self.cursors).into_iter();

@@ -18,6 +18,11 @@ impl Shard {
             return self.reject(reply, Refused::NotReady, ctx);
         }
         match command {
+            Command::Compact(command) => {
+                self.with_partition(id, ctx, |partition, ctx| {
+                    partition.compact(reply, command, ctx)
+                });
+            }
             Command::Append(batch) => self.admit_append(id, reply, batch, ctx),
 
             Command::Cursor(command) => {

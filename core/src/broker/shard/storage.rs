@@ -29,8 +29,10 @@ impl Shard {
         result: Result<Vec<Record>, ReadFailure>,
         ctx: &mut InputContext<'_>,
     ) {
-        self.finish_read(read, ctx, |partition, purpose, is_remote, ctx| {
-            partition.on_read_done(purpose, is_remote, result, ctx);
+        let block = self.resources.reads.get(&read).and_then(|pending| pending.block);
+        self.finish_read(read, ctx, |partition, purpose, is_remote, ctx| match block {
+            Some(block) => partition.on_block_read(block, purpose, result, ctx),
+            None => partition.on_read_done(purpose, is_remote, result, ctx),
         });
     }
 
@@ -53,7 +55,7 @@ impl Shard {
         deliver: impl FnOnce(&mut Partition, ReadPurpose, bool, &mut Context<'_>),
     ) {
         let pending = self.resources.reads.remove(&read).expect("a read or seek completes once");
-        let PendingRead { partition: id, purpose, is_remote } = pending;
+        let PendingRead { partition: id, purpose, is_remote, .. } = pending;
         if self.partitions.contains(id) {
             self.with_partition(id, ctx, |partition, ctx| {
                 deliver(partition, purpose, is_remote, ctx);
@@ -76,6 +78,7 @@ impl Shard {
             ReadPurpose::CursorSeek(..)
             | ReadPurpose::DeadLetter(_)
             | ReadPurpose::Carry(_)
+            | ReadPurpose::Compaction(_)
             | ReadPurpose::Ahead(_)
             | ReadPurpose::Entries { .. } => {}
         }

@@ -14,10 +14,18 @@ use crate::cluster::topic::{
     ConfigPatch, Durability, KeyRange, PARTITIONS_MAX, Topic, TopicConfig,
 };
 use crate::ids::{Epoch, PartitionId, SubscriptionId, TopicName};
-use crate::level::SETTINGS_LEVEL;
+use crate::level::{GROUPS_LEVEL, SETTINGS_LEVEL};
 use crate::time::WallTime;
 
 impl View {
+    /// Returns whether a partition is compacted by key in its own log, instead of in an object
+    /// store (rule K1).
+    #[must_use]
+    pub fn compacts_locally(&self, partition: &Partition) -> bool {
+        let has_no_store = partition.config.compaction && self.store.is_none();
+        (has_no_store || partition.topic.is_internal()) && self.level >= GROUPS_LEVEL
+    }
+
     pub(super) fn create_topic(&mut self, name: &TopicName, config: &TopicConfig) {
         if self.topics.contains_key(name) {
             return;

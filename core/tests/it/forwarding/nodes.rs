@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use sprawl_core::broker::event::{ShardEffect, ShardInput, TaskMessage};
 use sprawl_core::broker::log::{PublishOptions, PublishRequest, Record, WriteBatch};
 use sprawl_core::broker::replication::message::ReplicaMessage;
@@ -14,8 +13,9 @@ use sprawl_core::broker::routing::wire;
 use sprawl_core::broker::rpc::{CallFailed, PeerRequest, PeerResponse};
 use sprawl_core::broker::status::Counters;
 use sprawl_core::broker::{Shard, ShardOptions, ShardSeed};
+use sprawl_core::cluster::event::Report;
 use sprawl_core::cluster::message::LogEndsQuery;
-use sprawl_core::cluster::metadata::{Change, Partition, View};
+use sprawl_core::cluster::metadata::{Change, IsrChange, Partition, View};
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::ids::shard_of;
 use sprawl_core::ids::*;
@@ -47,7 +47,7 @@ struct Member {
     view: View,
     /// The number of metadata changes that the node has applied.
     applied: usize,
-    logs: BTreeMap<PartitionId, Vec<Bytes>>,
+    logs: BTreeMap<PartitionId, BTreeMap<EntryIndex, Record>>,
     unsynced: VecDeque<(ShardId, WriteBatch)>,
     link: Link,
     /// The callers of the peer requests in progress, by local request id.
@@ -56,6 +56,8 @@ struct Member {
 
 pub(crate) struct Nodes {
     pub(crate) now: Now,
+    /// The ISR changes that leaders have proposed.
+    isr_changes: Vec<(DiskId, IsrChange)>,
     members: BTreeMap<DiskId, Member>,
     log: Vec<Change>,
     last_id: RequestId,
@@ -119,6 +121,7 @@ impl Nodes {
             in_flight: VecDeque::new(),
             partitioned: false,
             calls: Vec::new(),
+            isr_changes: Vec::new(),
             isolated: None,
             task_messages: VecDeque::new(),
         };
@@ -233,14 +236,26 @@ impl Nodes {
         }
     }
 
+    /// Commits the ISR changes that leaders have proposed.
+    pub(crate) fn commit_isr_changes(&mut self) {
+        for (disk, change) in std::mem::take(&mut self.isr_changes) {
+            self.commit(Change::Adjust { by: (disk, Boot(1)), adjustments: vec![change] });
+        }
+    }
+
     /// Delivers the replication messages in flight, and drops the responses.
     pub(crate) fn replicate_once(&mut self) {
+        self.replicate_step();
+        self.in_flight.clear();
+    }
+
+    /// Delivers the replication messages in flight. The responses stay in flight.
+    pub(crate) fn replicate_step(&mut self) {
         for (from, to, message) in std::mem::take(&mut self.in_flight) {
             let (at, from) = (shard_of(message.0, SHARDS), (from, Boot(1)));
             self.shard(to, at, ShardInput::Replicated { from, messages: vec![message] });
         }
         self.sync();
-        self.in_flight.clear();
     }
 
     /// Drops the replication messages in flight.
@@ -271,8 +286,9 @@ impl Nodes {
             let partition = store.partition;
             let member = self.members.get_mut(&disk).expect("known node");
             let log = member.logs.entry(partition).or_default();
-            store.cut_after.into_iter().for_each(|last| log.truncate(last.0 as usize));
-            log.extend(store.records.iter().map(|record| record.bytes().clone()));
+            store.cut_after.into_iter().for_each(|last| drop(log.split_off(&last.next())));
+            log.extend(store.records.iter().map(|record| (record.header().index, record.clone())));
+            store.cut.into_iter().for_each(|cut| *log = log.split_off(&cut));
             self.shard(disk, at, ShardInput::Stored(vec![(partition, store.number)]));
         }
     }
@@ -300,8 +316,7 @@ impl Nodes {
 
     /// Returns the entries of a partition that a node has synced.
     pub(crate) fn entries(&self, disk: DiskId, id: PartitionId) -> impl Iterator<Item = Record> {
-        let log = self.members[&disk].logs.get(&id).into_iter().flatten();
-        log.map(move |bytes| Record::open(id, bytes.clone()).expect("record verifies"))
+        self.members[&disk].logs.get(&id).into_iter().flat_map(BTreeMap::values).cloned()
     }
 
     pub(crate) fn shard(&mut self, disk: DiskId, at: ShardId, input: ShardInput) {
@@ -328,7 +343,8 @@ impl Nodes {
                 self.shard(disk, at, ShardInput::ReadDone { read, result });
             }
             ShardEffect::Scan { read, partition, from, .. } => {
-                let result = Ok(self.entries(disk, partition).skip(from.0 as usize - 1).collect());
+                let is_wanted = |record: &Record| record.header().index >= from;
+                let result = Ok(self.entries(disk, partition).filter(is_wanted).collect());
                 self.shard(disk, at, ShardInput::ReadDone { read, result });
             }
             ShardEffect::Erase { partition } => {
@@ -354,6 +370,7 @@ impl Nodes {
                 self.in_flight.push_back((disk, to, (partition, message)));
             }
             ShardEffect::Task(message) => self.task_messages.push_back((disk, at, message)),
+            ShardEffect::Report(Report::Adjust(change)) => self.isr_changes.push((disk, change)),
             ShardEffect::Report(_) => {}
             ShardEffect::Seek { .. } | ShardEffect::Archive { .. } | ShardEffect::Recall { .. } => {
                 panic!("unexpected effect: {effect:?}")

@@ -1,7 +1,7 @@
 //! The harness's in-memory object store, which performs `ArchiveWork`.
 
-use sprawl_core::broker::event::{ArchiveDone, ArchiveWork};
-use sprawl_core::broker::log::{Compaction, CompactionOptions, Record, Segment};
+use sprawl_core::broker::event::{ArchiveDone, ArchiveWork, RemoteRead, ShardInput};
+use sprawl_core::broker::log::{Compaction, CompactionOptions, Record, Segment, read_survivors};
 use sprawl_core::cluster::remote::{Origin, RemotePartition};
 use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::*;
@@ -72,6 +72,50 @@ impl Disk {
         segment
     }
 
+    /// Uploads blocks of survivors as one segment.
+    fn put_survivors(
+        &mut self,
+        (cluster, partition): (ClusterId, PartitionId),
+        blocks: &[EntryIndex],
+        bounds: Segment,
+    ) -> ArchiveDone {
+        let mut records: Vec<Record> = Vec::new();
+        for &index in blocks {
+            let block = self.entry_from(partition, index).expect("the block is on disk");
+            let from = records.last().map_or(bounds.start, |last| last.header().offset.next());
+            let all = (usize::MAX, usize::MAX);
+            records.extend(read_survivors(partition, &block, from, all).expect("a valid block"));
+        }
+        let log_bytes = records.iter().map(|record| record.len() as u64).sum();
+        let segment = Segment { log_bytes, messages: records.len() as u64, ..bounds };
+        self.objects.insert(segment.name(cluster, partition), records);
+        ArchiveDone::Put(Box::new(segment))
+    }
+
+    /// Reads from a segment, and returns the input that reports the result.
+    pub(super) fn recall(
+        &self,
+        read: ReadId,
+        (home, segment): (RemotePartition, Segment),
+        wanted: RemoteRead,
+    ) -> ShardInput {
+        let name = segment.name(home.cluster, home.partition);
+        let records = self.objects.get(&name).expect("segment exists");
+        match wanted {
+            RemoteRead::Messages { from, count_max, .. } => {
+                let is_wanted =
+                    |record: &&Record| record.header().is_message && record.header().offset >= from;
+                let found = records.iter().filter(is_wanted).take(count_max);
+                ShardInput::ReadDone { read, result: Ok(found.cloned().collect()) }
+            }
+            RemoteRead::Since(time) => {
+                let found = records.iter().find(|one| one.header().time >= time);
+                let result = Ok(found.map(|one| one.header().offset));
+                ShardInput::Sought { read, result }
+            }
+        }
+    }
+
     /// Performs one object store operation.
     pub(super) fn archive(
         &mut self,
@@ -129,6 +173,10 @@ impl Disk {
                 let existing = segments.iter().take_while(|one| exists(one));
                 let seen = existing.last().map(|last| ArchiveDone::Seen(last.last.next()));
                 seen.ok_or_else(|| format!("{:?} is gone", segments[0]))
+            }
+            ArchiveWork::PutSurvivors { blocks, bounds, .. } => {
+                let bounds = Segment { compaction: number, ..bounds };
+                Ok(self.put_survivors((cluster, partition), &blocks, bounds))
             }
             ArchiveWork::Remove { segments } => {
                 for segment in segments {

@@ -171,7 +171,8 @@ pub(super) async fn store(
 
 /// Compacts this node's database to reclaim the disk space of deleted data.
 ///
-/// The node also does this automatically when the disk fills up. `/store` shows the progress.
+/// Without an object store, the node's compacted topics are first compacted by key. The node also
+/// does both automatically. `/store` shows the progress.
 #[utoipa::path(
     post, path = "/store/compact", tag = "store",
     responses(

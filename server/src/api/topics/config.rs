@@ -68,8 +68,8 @@ pub(crate) struct Wishes {
     #[serde(default, deserialize_with = "given")]
     #[schema(value_type = Option<schema::Name>, inline)]
     dead_letter_topic: Option<Option<String>>,
-    /// Whether to compact archived messages: only the newest message of each key is kept, and a key
-    /// is removed if its newest message is empty. Requires an object store.
+    /// Whether to compact the topic: only the newest message of each key is kept, and a key
+    /// is removed if its newest message is a tombstone.
     #[serde(default)]
     compaction: Option<bool>,
     /// Pins messages to a storage tier regardless of age: `memory` (while there is space), `disk`,
@@ -111,7 +111,7 @@ pub(crate) struct Config {
     max_message_bytes: Option<u32>,
     /// Topic that receives undeliverable messages. `null` means `_dead.<topic>`.
     dead_letter_topic: Option<String>,
-    /// Whether archived messages are compacted to the newest message of each key.
+    /// Whether the topic is compacted to the newest message of each key.
     compaction: bool,
     /// Storage tier to which messages are pinned. `null` moves messages between tiers by age.
     tier: Option<&'static str>,

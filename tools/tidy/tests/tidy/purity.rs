@@ -68,6 +68,8 @@ const SERDE: &[(&str, Option<&str>)] = &[
     ("core/src/broker/log/checkpoint.rs", None),
     ("core/src/broker/log/remote.rs", None),
     ("core/src/broker/log/segment.rs", None),
+    ("core/src/broker/log/survivors.rs", None),
+    ("core/src/broker/command/compact.rs", None),
     ("core/src/broker/log/time_index.rs", None),
     ("core/src/broker/log/carried.rs", Some("CarriedMessage")),
     ("core/src/broker/log/cursor.rs", None),

@@ -4,7 +4,7 @@ use std::fmt;
 
 use prometheus_client::metrics::gauge::ConstGauge;
 use serde::Serialize;
-use sprawl_core::broker::status::{AdaptiveCounters, LoadLevel, ShardStatus};
+use sprawl_core::broker::status::{AdaptiveCounters, CompactionCounters, LoadLevel, ShardStatus};
 use sprawl_core::state_machine::DiskSpace;
 use utoipa::ToSchema;
 
@@ -59,6 +59,8 @@ pub(super) struct Storage {
     /// The adaptive counters of each shard.
     #[serde(skip)]
     adaptive: Vec<AdaptiveCounters>,
+    #[serde(skip)]
+    compaction: CompactionCounters,
     /// Configured storage type, as in `/store`.
     storage_type: &'static str,
     /// Whether publishes are rejected because the disk is full.
@@ -121,6 +123,9 @@ impl Storage {
         self.window_bytes += admission.window_bytes;
         self.commit_seconds = self.commit_seconds.max(admission.commit_latency.as_secs_f64());
         self.adaptive.push(shard.adaptive);
+        self.compaction.rounds += shard.counters.compaction.rounds;
+        self.compaction.removed += shard.counters.compaction.removed;
+        self.compaction.failures += shard.counters.compaction.failures;
         self.cached_bytes += shard.cached_bytes;
         self.cache_hits += shard.counters.cache_hits;
         self.cache_misses += shard.counters.cache_misses;
@@ -177,6 +182,13 @@ impl MetricWriter<'_, '_> {
         let help = "Smoothed commit latency of the slowest shard";
         self.float_gauge("sprawl_commit_seconds", help, seconds)?;
         self.gauge("sprawl_cached_bytes", "Bytes in the read cache", storage.cached_bytes)?;
+        let CompactionCounters { rounds, removed, failures } = storage.compaction;
+        let help = "Rounds of compaction by key completed without an object store";
+        self.counter("sprawl_local_compactions", help, rounds)?;
+        let help = "Messages removed by local compaction";
+        self.counter("sprawl_local_compaction_removed", help, removed)?;
+        let help = "Rounds of local compaction abandoned because a message was unreadable";
+        self.counter("sprawl_local_compaction_failures", help, failures)?;
         for (name, help, value) in ADAPTIVE_METRICS {
             self.counter(name, help, storage.adaptive.iter().map(value).sum())?;
         }

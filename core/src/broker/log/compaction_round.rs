@@ -1,0 +1,243 @@
+//! One round of local compaction: turns pages of messages into blocks of survivors.
+//!
+//! The first pass finds the newest offset of each key among the messages that no round has
+//! compacted. The second pass rewrites the earlier survivors and those messages. Memory therefore
+//! depends on the keys that changed, and not on the size of the table.
+
+use std::time::Duration;
+
+use super::compaction::{Compaction, CompactionOptions};
+use super::entry::{BadEntry, Header, RECORD_BYTES_MAX, Record};
+use super::remote::LocalLogStart;
+use super::state::State;
+use super::survivor_block::{LENGTH_BYTES, pack_survivor};
+use super::survivors::{BlockSummary, CompactionRecord, TombstoneHorizon};
+use crate::ids::Offset;
+use crate::time::WallTime;
+
+/// The size of a block of survivors. A larger message gets a block of its own.
+const BLOCK_BYTES: usize = 256 << 10;
+/// Maximum size of a block's payload. The rest of an entry holds its header and control record.
+const BLOCK_BYTES_MAX: usize = RECORD_BYTES_MAX - 512;
+/// Maximum distinct keys and bytes that one round takes from the uncompacted log.
+const ROUND_INPUT_MAX: (usize, u64) = (1_000_000, 8 << 30);
+/// Maximum messages and bytes of one page, which bounds the work per input.
+const PAGE_MAX: (usize, usize) = (4_096, 2 * BLOCK_BYTES);
+
+/// A block to append: its control record and its payload.
+pub(crate) type NewBlock = (CompactionRecord, Vec<u8>);
+
+/// The survivors that have not filled a block yet.
+#[derive(Debug, Default)]
+struct OpenBlock {
+    from: Offset,
+    payload: Vec<u8>,
+    messages: u32,
+    has_delayed: bool,
+    /// The position after the last message.
+    end: Option<LocalLogStart>,
+}
+
+/// A round in progress.
+#[derive(Debug)]
+pub(crate) struct CompactionRound {
+    rules: Compaction,
+    now: WallTime,
+    /// The end of the entries to compact.
+    end: LocalLogStart,
+    /// The tombstone horizon, if it is old enough for its tombstones to be removed.
+    horizon: Option<TombstoneHorizon>,
+    moves_horizon: bool,
+    /// The next offset to read in the current pass.
+    next: Offset,
+    is_rewriting: bool,
+    /// The limits on the keys and bytes of the first pass, and its bytes so far.
+    input_max: (usize, u64),
+    input_bytes: u64,
+    open: OpenBlock,
+    /// The number of messages that the round has removed.
+    pub(crate) removed: u64,
+}
+
+/// The position in the log after a message.
+fn after(header: &Header) -> LocalLogStart {
+    LocalLogStart { first: header.index.next(), offset: header.offset.next(), time: header.time }
+}
+
+impl CompactionRound {
+    /// Starts a round over the committed entries before `end`. Tombstones stay for at least
+    /// `tombstone_retention` after the round that removed their keys' values.
+    pub(crate) fn new(
+        state: &State,
+        end: LocalLogStart,
+        now: WallTime,
+        tombstone_retention: Duration,
+    ) -> Self {
+        let survivors = &state.survivors;
+        let is_old = |horizon: &TombstoneHorizon| {
+            now.0.saturating_sub(horizon.since.0) >= tombstone_retention.as_millis() as u64
+        };
+        let horizon = survivors.horizon().filter(is_old);
+        // A survivor that was delayed has yet to supersede others, or to be superseded (rule K3).
+        let settled = survivors.blocks().take_while(|block| block.summary.delayed_after.is_none());
+        let options = CompactionOptions { by_key: true, end: end.offset, now, forgets: None };
+        Self {
+            rules: Compaction::new(options),
+            now,
+            end,
+            horizon,
+            moves_horizon: horizon == survivors.horizon(),
+            next: settled.last().map_or(Offset(0), |block| block.end()),
+            is_rewriting: false,
+            input_max: ROUND_INPUT_MAX,
+            input_bytes: 0,
+            open: OpenBlock::default(),
+            removed: 0,
+        }
+    }
+
+    /// The first offset and the limits of the next page, or `None` if the round is over. `start` is
+    /// the first retained offset.
+    pub(crate) fn next_page(&mut self, start: Offset) -> Option<(Offset, (usize, usize))> {
+        self.next = self.next.max(start);
+        if !self.is_rewriting && self.next >= self.end.offset {
+            (self.is_rewriting, self.next) = (true, start);
+        }
+        let left = self.end.offset.0.checked_sub(self.next.0).filter(|left| *left > 0)?;
+        Some((self.next, (left.min(PAGE_MAX.0 as u64) as usize, PAGE_MAX.1)))
+    }
+
+    /// Processes the page that [`Self::next_page`] asked for, and returns the blocks that it fills.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`BadEntry`] if a message cannot be decoded or copied. The round cannot continue.
+    pub(crate) fn on_page(
+        &mut self,
+        page: &[Record],
+        state: &State,
+    ) -> Result<Vec<NewBlock>, BadEntry> {
+        let (range, mut blocks) = (self.next..self.end.offset, Vec::new());
+        let old = state.survivor_block_at(self.next).map(|block| block.summary);
+        for message in page.iter().filter(|message| range.contains(&message.header().offset)) {
+            self.next = message.header().offset.next();
+            match old {
+                _ if self.is_rewriting => self.rewrite(message, &mut blocks)?,
+                Some(block) => self.see_survivor(message, &block)?,
+                None if self.see_new(message)? => {}
+                None => break,
+            }
+        }
+        if self.next.max(state.start) == range.start {
+            return Err(BadEntry::Malformed(format!("no message from offset {}", range.start)));
+        }
+        Ok(blocks)
+    }
+
+    /// Tracks a survivor's key if it, or an earlier message of that key, was delayed.
+    fn see_survivor(&mut self, message: &Record, block: &BlockSummary) -> Result<(), BadEntry> {
+        let was_delayed = block.delayed_after.is_some_and(|at| message.header().timing.due > at);
+        if was_delayed || self.rules.has_seen_key(message)? {
+            self.rules.see(message)?;
+        }
+        Ok(())
+    }
+
+    /// Tracks an uncompacted message. At a limit, ends the round's range there and returns `false`.
+    fn see_new(&mut self, message: &Record) -> Result<bool, BadEntry> {
+        self.rules.see(message)?;
+        self.input_bytes += message.len() as u64;
+        let has_room = self.rules.keys() < self.input_max.0 && self.input_bytes < self.input_max.1;
+        if !has_room && self.next < self.end.offset {
+            self.end = after(message.header());
+            self.rules.end_at(self.end.offset);
+        }
+        Ok(has_room)
+    }
+
+    fn rewrite(&mut self, message: &Record, blocks: &mut Vec<NewBlock>) -> Result<(), BadEntry> {
+        let header = message.header();
+        let has_passed =
+            |one: &TombstoneHorizon| header.offset < one.below && header.timing.due <= one.cutoff;
+        let forgets = self.horizon.filter(has_passed).map(|horizon| horizon.cutoff);
+        if !self.rules.keeps_with_cutoff(message, forgets)? {
+            self.removed += 1;
+            return Ok(());
+        }
+        let bytes = LENGTH_BYTES + message.len();
+        if bytes > BLOCK_BYTES_MAX {
+            return Err(BadEntry::Length(message.len()));
+        }
+        if let Some(end) = self.open.end.filter(|_| self.open.payload.len() + bytes > BLOCK_BYTES) {
+            blocks.push(self.close_block(end));
+        }
+        pack_survivor(&mut self.open.payload, message);
+        self.open.messages += 1;
+        self.open.has_delayed |= header.timing.due > self.now;
+        self.open.end = Some(after(header));
+        if self.next == self.end.offset {
+            blocks.push(self.close_block(self.end));
+        }
+        Ok(())
+    }
+
+    fn close_block(&mut self, end: LocalLogStart) -> NewBlock {
+        let next = OpenBlock { from: end.offset, ..OpenBlock::default() };
+        let OpenBlock { from, payload, messages, has_delayed, .. } =
+            std::mem::replace(&mut self.open, next);
+        let (bytes, delayed_after) = (payload.len() as u32, has_delayed.then_some(self.now));
+        let summary = BlockSummary { end, messages, bytes, delayed_after };
+        let is_last = end == self.end;
+        let horizon = (is_last && self.moves_horizon).then_some(self.now);
+        (CompactionRecord::Block { from, summary, is_last, horizon }, payload)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::broker::log::{Body, ControlRecord, Draft, Envelope, Timing, read_survivors};
+    use crate::ids::{EntryIndex, Epoch, PartitionId};
+
+    const PARTITION: PartitionId = PartitionId(1);
+
+    fn header(offset: u64, is_message: bool) -> Header {
+        let (epoch, index, time) = (Epoch(1), EntryIndex(offset + 1), WallTime(offset));
+        Header { epoch, index, offset: Offset(offset), time, is_message, timing: Timing::default() }
+    }
+
+    fn message((offset, key): (u64, &str)) -> Record {
+        let (id, key) = ("id".parse().expect("an id"), Some(key.to_owned()));
+        let envelope = Envelope { id, key, sequence: None, content_type: None, headers: vec![] };
+        let body = Body::Message(Draft { envelope, payload: "value".into() });
+        Record::seal(PARTITION, header(offset, true), &body)
+    }
+
+    #[test]
+    fn round_ends_early_at_the_key_limit() {
+        let log: Vec<Record> = (0..).zip(["a", "a", "b", "c", "a", "d"]).map(message).collect();
+        let (state, end) = (State::default(), after(log[5].header()));
+        let mut round = CompactionRound::new(&state, end, WallTime(9), Duration::ZERO);
+        round.input_max.0 = 3;
+        let mut blocks = Vec::new();
+        while let Some((from, _)) = round.next_page(Offset(0)) {
+            blocks.extend(round.on_page(&log[from.0 as usize..], &state).expect("valid messages"));
+        }
+        let [(record @ CompactionRecord::Block { summary, is_last: true, .. }, payload)] =
+            &blocks[..]
+        else {
+            panic!("expected one last block, got {blocks:?}")
+        };
+        assert_eq!((summary.end, round.removed), (after(log[3].header()), 1));
+        let body = Body::Note(ControlRecord::Compaction(Box::new(record.clone())));
+        let bare = Record::seal(PARTITION, header(6, false), &body);
+        assert!(bare.len() + BLOCK_BYTES_MAX <= RECORD_BYTES_MAX, "{} bytes", bare.len());
+        let read = |payload: &[u8]| {
+            let block = bare.with_payload(PARTITION, payload);
+            read_survivors(PARTITION, &block, Offset(0), (usize::MAX, usize::MAX))
+        };
+        assert_eq!(read(payload).as_deref(), Ok(&log[1..4]));
+        assert!(read(&payload[..payload.len() - 1]).is_err(), "a truncated block is corrupt");
+        assert!(read(&[]).is_err(), "a block is never empty");
+    }
+}

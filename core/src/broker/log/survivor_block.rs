@@ -1,0 +1,56 @@
+//! The payload of a block of survivors: original entries, each preceded by its length.
+
+use super::entry::{BadEntry, HEADER_BYTES, Record, peek_offset};
+use crate::ids::{Offset, PartitionId};
+
+/// The bytes that precede each message in a block's payload.
+pub(super) const LENGTH_BYTES: usize = 4;
+
+/// Adds a message to a block's payload.
+pub(super) fn pack_survivor(payload: &mut Vec<u8>, message: &Record) {
+    let length = u32::try_from(message.len()).expect("an entry is shorter than 4 GiB");
+    payload.extend_from_slice(&length.to_le_bytes());
+    payload.extend_from_slice(message.bytes());
+}
+
+/// Verifies and returns the messages of a block from offset `from` on, up to `count_max` messages
+/// and `bytes_max` bytes. One message is returned even if it is larger.
+///
+/// # Errors
+///
+/// Returns [`BadEntry`] if `block` is not a valid block of `partition`, or has no such message.
+pub fn read_survivors(
+    partition: PartitionId,
+    block: &Record,
+    from: Offset,
+    (count_max, bytes_max): (usize, usize),
+) -> Result<Vec<Record>, BadEntry> {
+    let malformed = |reason: &str| BadEntry::Malformed(format!("survivor block: {reason}"));
+    let mut rest = control_payload(block).ok_or_else(|| malformed("no payload"))?;
+    let (mut messages, mut bytes) = (Vec::new(), 0);
+    while let Some((length, entries)) = rest.split_first_chunk::<LENGTH_BYTES>() {
+        let length = u32::from_le_bytes(*length) as usize;
+        let entry;
+        (entry, rest) = entries.split_at_checked(length).ok_or_else(|| malformed("truncated"))?;
+        if peek_offset(entry).is_some_and(|offset| offset < from) {
+            continue;
+        }
+        bytes += length;
+        if !messages.is_empty() && (messages.len() >= count_max || bytes > bytes_max) {
+            break;
+        }
+        let message = Record::open(partition, block.bytes().slice_ref(entry))?;
+        if !message.header().is_message {
+            return Err(malformed("holds a control record"));
+        }
+        messages.push(message);
+    }
+    if messages.is_empty() { Err(malformed("the last message is missing")) } else { Ok(messages) }
+}
+
+/// The bytes that follow the frame of a control record.
+fn control_payload(record: &Record) -> Option<&[u8]> {
+    let body = record.bytes().get(HEADER_BYTES..).filter(|_| !record.header().is_message)?;
+    let (frame_bytes, rest) = body.split_first_chunk::<4>()?;
+    rest.get(u32::from_le_bytes(*frame_bytes) as usize..)
+}

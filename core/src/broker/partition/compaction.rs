@@ -1,0 +1,304 @@
+//! Local compaction: the leader schedules rounds, reads their pages and appends their blocks
+//! (`docs/design/compaction.md`).
+//!
+//! Each committed block stands on its own, so a round may be abandoned at any point. A new leader
+//! starts another.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Partition;
+use crate::broker::command::{CommandResponse, CompactCommand};
+use crate::broker::context::{Context, ReadPurpose};
+use crate::broker::log::{
+    CompactionRecord, CompactionRound, ControlRecord, EvictOutcome, LocalLogStart, Record,
+};
+use crate::broker::request::{ReplyTo, Response};
+use crate::ids::{EntryIndex, Offset};
+use crate::time::Time;
+
+/// The size of the uncompacted log from which a round starts at once, unless the survivors are
+/// larger.
+const UNCOMPACTED_BYTES_MIN: u64 = 1 << 20;
+/// The size of the survivors at which a partition is no longer compacted.
+const SURVIVOR_BYTES_MAX: u64 = 8 << 30;
+/// The shortest and longest time for which a new message waits for a round.
+const DELAY_MIN: Duration = Duration::from_secs(10);
+const DELAY_MAX: Duration = Duration::from_secs(86_400);
+/// The wait in milliseconds, per byte of survivors for each byte of uncompacted log.
+const DELAY_MILLIS_PER_RATIO: u64 = 60_000;
+/// The size of survivors that adds nothing to the wait.
+const SMALL_TABLE_BYTES: u64 = 64 << 10;
+/// The time between a round's `Begin` and its first read, in which consumers can reach its end.
+const READER_GRACE: Duration = Duration::from_secs(2);
+/// The minimum time for which a tombstone stays once it has taken effect.
+const TOMBSTONE_RETENTION: Duration = Duration::from_secs(86_400);
+/// As `TOMBSTONE_RETENTION`, for internal topics. Their only readers are tasks that load a table.
+const INTERNAL_TOMBSTONE_RETENTION: Duration = Duration::from_secs(600);
+/// The size of the input up to which a round is small.
+const SMALL_ROUND_BYTES: u64 = 4 << 20;
+/// The maximum rounds in progress per shard: small ones, and large ones.
+const ROUNDS_MAX: [usize; 2] = [32, 1];
+/// The number of uncommitted blocks at which a round stops reading.
+const UNCOMMITTED_BLOCKS_MAX: usize = 4;
+/// The interval at which a blocked round is checked again.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The backoff after a failed round.
+const FAILURE_BACKOFF: Duration = Duration::from_secs(60);
+
+/// The leader's progress and schedule of local compaction.
+#[derive(Debug, Default)]
+pub(super) struct LocalCompaction {
+    phase: Phase,
+    check_at: Option<Time>,
+    /// The earliest time for a round that no client requested.
+    not_before: Time,
+    /// The time since which some message has waited for a round.
+    waiting_since: Option<Time>,
+    /// The offset below which a client has asked for compaction.
+    requested: Option<Offset>,
+    /// The entry whose commit completes the last request.
+    completes_at: EntryIndex,
+}
+
+#[derive(Debug, Default)]
+enum Phase {
+    #[default]
+    Idle,
+    /// `Begin` was appended at this position. The round may start at this time.
+    Begun(LocalLogStart, Time),
+    Running(Box<RunningRound>),
+    /// The round's last block was appended at or before this entry.
+    Committing(EntryIndex),
+}
+
+#[derive(Debug)]
+struct RunningRound {
+    round: CompactionRound,
+    /// The first offset of the read in flight.
+    reading: Option<Offset>,
+    /// The entries of the blocks that are not known to be committed.
+    uncommitted: VecDeque<EntryIndex>,
+    /// Counts towards `ROUNDS_MAX`.
+    _permit: Arc<()>,
+}
+
+impl LocalCompaction {
+    pub(super) fn wakeup(&self) -> Option<Time> {
+        self.check_at
+    }
+}
+
+impl Partition {
+    /// Whether this replica leads a partition that is compacted in its own log (rule K1).
+    fn compacts_locally(&self, ctx: &Context<'_>) -> bool {
+        ctx.resources.view.compacts_locally(&self.view)
+            // The metadata records a new store only after a node has started with it.
+            && (ctx.resources.options.archive.is_none() || self.view.topic.is_internal())
+            && self.replica.serving()
+            && self.replica.state.archive.segments().next().is_none()
+    }
+
+    /// Handles a client's request to compact now, or to report on that request.
+    pub(in crate::broker) fn compact(
+        &mut self,
+        reply: ReplyTo,
+        command: CompactCommand,
+        ctx: &mut Context<'_>,
+    ) {
+        if !self.replica.serving() {
+            return ctx.refuse(reply, self.not_serving());
+        }
+        if command == CompactCommand::Start {
+            self.compaction.requested = Some(self.replica.state.end);
+            self.continue_compaction(ctx);
+        }
+        let LocalCompaction { requested, completes_at, .. } = self.compaction;
+        let is_pending = requested.is_some() || self.replica.commit() < completes_at;
+        ctx.respond(reply, Response::Command(Box::new(CommandResponse::Compacting(is_pending))));
+    }
+
+    /// Takes the next step of local compaction, if one is due. Cheap enough to call after every
+    /// input.
+    pub(super) fn continue_compaction(&mut self, ctx: &mut Context<'_>) {
+        if !self.compacts_locally(ctx) || self.view.frozen || self.handover.is_some() {
+            self.compaction = LocalCompaction::default();
+            return;
+        }
+        if !ctx.may_write() {
+            let check_at = Some(ctx.now.since_start + DELAY_MIN);
+            self.compaction = LocalCompaction { check_at, ..LocalCompaction::default() };
+            return;
+        }
+        self.compaction.check_at = None;
+        match self.compaction.phase {
+            Phase::Idle => self.begin_round_if_due(ctx),
+            Phase::Begun(end, at) => self.start_round(end, at, ctx),
+            Phase::Running(_) => self.read_page(ctx),
+            Phase::Committing(last) if last <= self.replica.commit() => self.end_round(ctx),
+            Phase::Committing(_) => {}
+        }
+    }
+
+    /// The time at which the next round is due. The wait grows with the ratio of survivors to new
+    /// entries, which limits how often a large table is rewritten (rule K5).
+    fn round_due_at(&mut self, now: Time) -> Option<Time> {
+        let (state, compaction) = (&self.replica.state, &mut self.compaction);
+        let (old, new) = (state.survivors.bytes(), state.time_index.bytes());
+        if state.start == state.end || old >= SURVIVOR_BYTES_MAX {
+            (compaction.requested, compaction.waiting_since) = (None, None);
+            return None;
+        }
+        if compaction.requested.is_some() {
+            return Some(now);
+        }
+        if new >= old.max(UNCOMPACTED_BYTES_MIN) {
+            return Some(compaction.not_before);
+        }
+        if state.survivors.end_offset() == state.end {
+            return None;
+        }
+        let millis = old.saturating_sub(SMALL_TABLE_BYTES) * DELAY_MILLIS_PER_RATIO / new.max(1);
+        let delay = Duration::from_millis(millis).clamp(DELAY_MIN, DELAY_MAX);
+        Some((*compaction.waiting_since.get_or_insert(now) + delay).max(compaction.not_before))
+    }
+
+    fn begin_round_if_due(&mut self, ctx: &mut Context<'_>) {
+        let now = ctx.now.since_start;
+        self.compaction.check_at = self.round_due_at(now);
+        if self.compaction.check_at.take_if(|at| *at <= now).is_none() {
+            return;
+        }
+        let begin = ControlRecord::Compaction(Box::new(CompactionRecord::Begin));
+        self.write_control_records(vec![begin], ctx);
+        let replica = &self.replica;
+        let (first, offset, time) = (replica.last(), replica.log_end(), replica.time());
+        let end = LocalLogStart { first, offset, time };
+        self.compaction.phase = Phase::Begun(end, now + READER_GRACE);
+        self.compaction.waiting_since = None;
+    }
+
+    /// Starts the round that ends at `end`, once its `Begin` is committed, the time `at` has come
+    /// and the shard has room for it.
+    fn start_round(&mut self, end: LocalLogStart, at: Time, ctx: &mut Context<'_>) {
+        let (state, now) = (&self.replica.state, ctx.now.since_start);
+        if state.applied < end.first {
+            return;
+        }
+        if now < at && self.compaction.requested.is_none() {
+            self.compaction.check_at = Some(at);
+            return;
+        }
+        let is_large = state.survivors.bytes() + state.time_index.bytes() > SMALL_ROUND_BYTES;
+        let permits = &ctx.resources.compaction_rounds[usize::from(is_large)];
+        if Arc::strong_count(permits) > ROUNDS_MAX[usize::from(is_large)] {
+            self.compaction.check_at = Some(now + POLL_INTERVAL);
+            return;
+        }
+        let retention = match self.view.topic.is_internal() {
+            true => INTERNAL_TOMBSTONE_RETENTION,
+            false => TOMBSTONE_RETENTION,
+        };
+        // A wrong clock may have left a later time in the log (rule T6).
+        let round = CompactionRound::new(state, end, end.time.min(ctx.cluster_time), retention);
+        let (reading, uncommitted, _permit) = (None, VecDeque::new(), permits.clone());
+        let running = RunningRound { round, reading, uncommitted, _permit };
+        self.compaction.phase = Phase::Running(Box::new(running));
+        self.read_page(ctx);
+    }
+
+    /// Starts the round's next read. Every page takes a disk read, and so an input of its own.
+    fn read_page(&mut self, ctx: &mut Context<'_>) {
+        let Phase::Running(running) = &mut self.compaction.phase else { return };
+        let commit = self.replica.commit();
+        while running.uncommitted.pop_front_if(|block| *block <= commit).is_some() {}
+        if running.reading.is_some() || running.uncommitted.len() >= UNCOMMITTED_BLOCKS_MAX {
+            return;
+        }
+        let Some((from, limits)) = running.round.next_page(self.replica.state.start) else {
+            ctx.counters().compaction.removed += running.round.removed;
+            let last = running.uncommitted.back().copied().unwrap_or(commit);
+            self.compaction.phase = Phase::Committing(last);
+            return self.continue_compaction(ctx);
+        };
+        running.reading = Some(from);
+        if self.start_read(from, limits, ReadPurpose::Compaction(from), ctx).is_err() {
+            self.take_compaction_read(from);
+            self.compaction.check_at = Some(ctx.now.since_start + POLL_INTERVAL);
+        }
+    }
+
+    /// Marks the read that began at `from` as ended. Returns `false` if no round waits for it.
+    pub(super) fn take_compaction_read(&mut self, from: Offset) -> bool {
+        let Phase::Running(running) = &mut self.compaction.phase else { return false };
+        running.reading.take_if(|reading| *reading == from).is_some()
+    }
+
+    /// Handles the end of the read that began at `from`. `page` is `None` if the read failed.
+    pub(super) fn on_compaction_read(
+        &mut self,
+        from: Offset,
+        page: Option<&[Record]>,
+        ctx: &mut Context<'_>,
+    ) {
+        let is_awaited = self.take_compaction_read(from);
+        let (Phase::Running(running), true) = (&mut self.compaction.phase, is_awaited) else {
+            return;
+        };
+        match page.map(|page| running.round.on_page(page, &self.replica.state)) {
+            Some(Ok(blocks)) => {
+                let append = |block| self.replica.append_block(block, ctx.cluster_time);
+                let records: Vec<Record> = blocks.into_iter().map(append).collect();
+                running.uncommitted.extend(records.iter().map(|record| record.header().index));
+                if !records.is_empty() {
+                    self.write(records, ctx);
+                }
+            }
+            Some(Err(_)) | None => {
+                ctx.counters().compaction.failures += 1;
+                let not_before = ctx.now.since_start + FAILURE_BACKOFF;
+                self.compaction = LocalCompaction { not_before, ..LocalCompaction::default() };
+            }
+        }
+        self.continue_compaction(ctx);
+    }
+
+    fn end_round(&mut self, ctx: &mut Context<'_>) {
+        ctx.counters().compaction.rounds += 1;
+        self.compaction.phase = Phase::Idle;
+        let compacted = self.replica.state.survivors.end_offset();
+        if self.compaction.requested.take_if(|below| *below <= compacted).is_some() {
+            // Writes become durable in order. So once this entry is committed, the checkpoint that
+            // deletes the compacted entries is durable too.
+            self.write_control_records(vec![ControlRecord::NO_OP], ctx);
+            self.compaction.completes_at = self.replica.last();
+        }
+        self.begin_round_if_due(ctx);
+    }
+
+    pub(super) fn on_compaction_committed(&mut self, ctx: &mut Context<'_>) {
+        self.drop_superseded(ctx);
+        self.update_unarchived();
+    }
+
+    /// Evicts cached entries that compaction of the log or the archive may have superseded,
+    /// including compactions under another leader.
+    pub(super) fn drop_superseded(&mut self, ctx: &mut Context<'_>) {
+        let state = &self.replica.state;
+        let local = state.survivors.end().map_or(0, |end| end.first.0.saturating_sub(1));
+        let last = state.archive.compacted().max(EntryIndex(local));
+        while let EvictOutcome::Freed(bytes) = self.replica.cache.evict(last) {
+            ctx.resources.budget.cached -= bytes;
+        }
+    }
+
+    /// The first offset to retain, if the survivors must shrink for the log to fit in `bytes_max`.
+    /// During a round, sizes are too high and nothing is trimmed.
+    pub(super) fn keep_survivors_from(&self, bytes_max: Option<u64>) -> Option<Offset> {
+        let state = &self.replica.state;
+        let room = bytes_max?.saturating_sub(state.time_index.bytes());
+        let is_exact = matches!(self.compaction.phase, Phase::Idle | Phase::Begun(..));
+        state.survivors.keep_from(room, state.end).filter(|_| is_exact)
+    }
+}

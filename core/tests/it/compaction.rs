@@ -1,0 +1,396 @@
+//! Compaction by key without an object store, on a single node.
+
+mod model;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use sprawl_core::broker::ShardOptions;
+use sprawl_core::broker::command::{
+    AppendBatch, Command, CommandResponse, CompactCommand, PartitionCommand,
+};
+use sprawl_core::broker::event::{ShardEffect, ShardInput};
+use sprawl_core::broker::log::{ExtendedMessage, PublishOptions, PublishRequest, Record};
+use sprawl_core::broker::request::{FetchFrom, Request, Response, Settlement};
+use sprawl_core::cluster::event::ControlRequest;
+use sprawl_core::cluster::metadata::Change;
+use sprawl_core::cluster::topic::{ConfigPatch, TopicConfig};
+use sprawl_core::ids::*;
+use sprawl_core::level::GROUPS_LEVEL;
+use sprawl_core::state_machine::DiskSpace;
+use sprawl_core::time::WallTime;
+
+use crate::harness::{Disk, Node, SHARDS, Unsynced, draft, published, subscription, topic};
+use crate::tiering::{self, advance, status};
+
+const DAY: Duration = Duration::from_secs(86_400);
+/// A payload size of which two fit in a block.
+const LARGE: usize = 100_000;
+
+fn configure(node: &mut Node, patch: ConfigPatch) {
+    node.request_control(ControlRequest::ConfigureTopic { name: topic(), patch, reset: false });
+    node.sync();
+}
+
+/// Starts a node with a compacted topic that has no retention.
+fn start() -> Node {
+    let mut node = Node::start(Disk::default());
+    node.unsynced.push_back(Unsynced::Change(Change::Raise { level: GROUPS_LEVEL }));
+    node.sync();
+    let (compaction, retention) = (Some(true), Some(None));
+    configure(&mut node, ConfigPatch { compaction, retention, ..ConfigPatch::default() });
+    node
+}
+
+pub(crate) fn command(topic: TopicName, command: Command) -> Request {
+    Request::Command(Box::new(PartitionCommand { topic, partition: 0, command }))
+}
+
+/// An append of one message without an id. `bytes` is the size of its payload, if it has one.
+pub(crate) fn value(key: &str, bytes: Option<usize>) -> Command {
+    let key = Some(Bytes::from(key.to_owned())).filter(|key| !key.is_empty());
+    let payload = bytes.map(|bytes| vec![7; bytes].into());
+    let messages = vec![ExtendedMessage { key, payload, ..ExtendedMessage::default() }];
+    let (writer, expected_offset, leader_epoch) = (None, None, None);
+    Command::Append(AppendBatch {
+        source: Source(1),
+        messages,
+        writer,
+        expected_offset,
+        leader_epoch,
+    })
+}
+
+fn put(node: &mut Node, key: &str, bytes: Option<usize>) {
+    let id = node.request(command(topic(), value(key, bytes)));
+    node.sync();
+    let response = node.responses.remove(&id);
+    assert!(matches!(response, Some(Response::Command(_))), "{response:?}");
+}
+
+fn put_all(node: &mut Node, keys: &str, bytes: usize) {
+    keys.chars().for_each(|key| put(node, &key.to_string(), Some(bytes)));
+}
+
+/// Publishes a message that has an id, and returns its offset and whether it is a duplicate.
+fn publish(node: &mut Node, (id, key): (&str, &str), bytes: usize, delay: Duration) -> (u64, bool) {
+    let mut draft = draft(id);
+    (draft.envelope.key, draft.payload) = (Some(key.to_owned()), vec![7; bytes].into());
+    let (source, terms) = (Source(1), PublishOptions { delay, ..PublishOptions::default() });
+    let id =
+        node.request(Request::Publish(PublishRequest { source, topic: topic(), draft, terms }));
+    node.sync();
+    published(node.responses.get(&id)).expect("the message is stored")
+}
+
+/// Sends a compaction command, and returns whether a requested compaction is in progress.
+fn ask(node: &mut Node, step: CompactCommand) -> bool {
+    let id = node.request(command(topic(), Command::Compact(step)));
+    match node.responses.remove(&id) {
+        Some(Response::Command(response)) => *response == CommandResponse::Compacting(true),
+        other => panic!("expected a command response, got {other:?}"),
+    }
+}
+
+fn compact(node: &mut Node) {
+    ask(node, CompactCommand::Start);
+    node.sync();
+    assert!(!ask(node, CompactCommand::Poll), "the compaction has ended");
+}
+
+fn read(node: &mut Node) -> Vec<Record> {
+    let (mut all, mut from) = (Vec::new(), Offset(0));
+    loop {
+        match node.fetch(from) {
+            Some(Response::Fetched { records, next, end, .. }) => {
+                all.extend(records);
+                if next >= end {
+                    return all;
+                }
+                from = next;
+            }
+            other => panic!("cannot fetch from {from}: {other:?}"),
+        }
+    }
+}
+
+fn offsets(node: &mut Node) -> Vec<u64> {
+    read(node).iter().map(|record| record.header().offset.0).collect()
+}
+
+/// The size of the entries that have not been deleted from the disk.
+fn disk_bytes(node: &Node) -> usize {
+    let id = status(node).partition;
+    let start = node.disk.log_starts.get(&id).map_or(0, |start| start.0 as usize - 1);
+    node.disk.logs[&id][start..].iter().map(Bytes::len).sum()
+}
+
+fn rounds(node: &Node) -> u64 {
+    node.shards.iter().map(|shard| shard.status().counters.compaction.rounds).sum()
+}
+
+/// Pulls and acknowledges until nothing is left, and returns the offsets.
+fn consume(node: &mut Node) -> Vec<u64> {
+    let mut all = Vec::new();
+    loop {
+        let (pulled, tokens): (Vec<u64>, _) =
+            node.pull().into_iter().map(|(offset, _, token)| (offset, token)).unzip();
+        if pulled.is_empty() {
+            return all;
+        }
+        all.extend(pulled);
+        let (subscription, verdict) = (subscription(), Settlement::Ack);
+        node.request(Request::Settle { subscription, tokens, verdict });
+    }
+}
+
+#[test]
+fn small_topic_is_compacted_by_itself_and_survives_a_restart() {
+    let mut node = start();
+    put_all(&mut node, "abababab", 1_000);
+    put(&mut node, "", Some(1));
+    put(&mut node, "empty", Some(0));
+    put(&mut node, "b", None);
+    advance(&mut node, 9);
+    assert_eq!(offsets(&mut node).len(), 11, "recent history is complete");
+    advance(&mut node, 4);
+    assert_eq!(offsets(&mut node), [6, 8, 9, 10]);
+    assert_eq!((status(&node).messages(), status(&node).disk.messages), (4, 4));
+    assert!(disk_bytes(&node) < 2_000 && status(&node).disk.bytes < 2_000);
+    advance(&mut node, 600);
+    assert_eq!(rounds(&node), 1, "an unchanged topic is not compacted again");
+    let mut node = node.crash();
+    assert_eq!(offsets(&mut node), [6, 8, 9, 10]);
+    put(&mut node, "empty", Some(1));
+    advance(&mut node, 13);
+    assert_eq!(offsets(&mut node), [6, 8, 10, 11]);
+}
+
+#[test]
+fn busy_topic_stays_small_and_a_large_table_is_rewritten_rarely() {
+    let mut node = start();
+    for _ in 0..20 {
+        put_all(&mut node, "abcdefghijkl", LARGE);
+        advance(&mut node, 1);
+        assert!(disk_bytes(&node) < 6 * 12 * LARGE, "{}", disk_bytes(&node));
+    }
+    compact(&mut node);
+    assert_eq!(offsets(&mut node), (228..240).collect::<Vec<_>>());
+    assert!(disk_bytes(&node) < 13 * LARGE, "{}", disk_bytes(&node));
+    let before = rounds(&node);
+    put(&mut node, "a", Some(10));
+    advance(&mut node, 3_600);
+    assert_eq!(rounds(&node), before);
+    node.advance(DAY);
+    advance(&mut node, 5);
+    assert_eq!(offsets(&mut node), (229..241).collect::<Vec<_>>());
+}
+
+#[test]
+fn topic_without_compaction_is_left_alone() {
+    let mut node = start();
+    put_all(&mut node, "aaa", 10);
+    assert!(ask(&mut node, CompactCommand::Start));
+    node.sync();
+    configure(&mut node, ConfigPatch { compaction: Some(false), ..ConfigPatch::default() });
+    put_all(&mut node, "aa", 10);
+    assert!(!ask(&mut node, CompactCommand::Start));
+    advance(&mut node, 60);
+    assert_eq!(offsets(&mut node), [2, 3, 4]);
+}
+
+#[test]
+fn subscriptions_and_seeks_skip_removed_messages() {
+    let mut node = start();
+    node.subscribe();
+    node.sync();
+    for key in "abacdceffg".chars() {
+        put(&mut node, &key.to_string(), Some(10 + LARGE * usize::from(key > 'b')));
+        node.advance(Duration::from_millis(100));
+    }
+    let times: Vec<WallTime> = read(&mut node).iter().map(|one| one.header().time).collect();
+    compact(&mut node);
+    put_all(&mut node, "z", 10);
+    let left = [1, 2, 4, 5, 6, 8, 9, 10];
+    assert_eq!(consume(&mut node), left);
+    assert_eq!(status(&node).backlogs[0].pending, 0);
+    let after_all = WallTime(times[9].0 + 1);
+    for (offset, at) in (0..).zip(times.into_iter().chain([after_all])) {
+        let (from, wait) = (FetchFrom::Time(at), Duration::ZERO);
+        let fetch = Request::Fetch { topic: topic(), partition: 0, from, count_max: 1, wait };
+        let id = node.request(fetch);
+        let Response::Fetched { records, .. } = &node.responses[&id] else { panic!("at {offset}") };
+        let expected = left.iter().find(|left| **left >= offset);
+        assert_eq!(records.first().map(|first| &first.header().offset.0), expected);
+    }
+}
+
+#[test]
+fn reads_that_a_round_overtakes_are_repeated() {
+    let options = ShardOptions { cache_bytes: 0, ..ShardOptions::default() };
+    let mut node = start().crash_with(options);
+    put_all(&mut node, "aab", 10);
+    for expected in [[1, 2], [2, 3]] {
+        node.defer_if =
+            Some(|effect| matches!(effect, ShardEffect::Read { .. } | ShardEffect::Scan { .. }));
+        assert!(node.fetch(Offset(0)).is_none(), "the read is in flight");
+        let id = node.last_id;
+        node.defer_if = None;
+        compact(&mut node);
+        node.perform_deferred();
+        let Response::Fetched { records, .. } = &node.responses[&id] else { panic!("no page") };
+        assert!(records.iter().map(|record| record.header().offset.0).eq(expected));
+        put_all(&mut node, "a", 10);
+    }
+}
+
+#[test]
+fn tombstone_stays_for_a_day_after_it_took_effect() {
+    let mut node = start();
+    configure(&mut node, ConfigPatch { compaction: Some(false), ..ConfigPatch::default() });
+    put(&mut node, "a", Some(1));
+    put(&mut node, "a", None);
+    put(&mut node, "b", Some(1));
+    node.advance(3 * DAY);
+    configure(&mut node, ConfigPatch { compaction: Some(true), ..ConfigPatch::default() });
+    for _ in 0..2 {
+        compact(&mut node);
+        assert_eq!(offsets(&mut node), [1, 2], "a reader may have just seen the value");
+    }
+    node.advance(DAY);
+    let mut node = node.crash();
+    compact(&mut node);
+    assert_eq!(offsets(&mut node), [2]);
+}
+
+#[test]
+fn delayed_messages_take_effect_in_the_first_round_after_they_are_due() {
+    let mut node = start();
+    publish(&mut node, ("1", "a"), LARGE, Duration::ZERO);
+    put_all(&mut node, "uvw", LARGE);
+    publish(&mut node, ("2", "a"), 1, 2 * DAY);
+    publish(&mut node, ("3", "b"), 1, 2 * DAY);
+    put_all(&mut node, "xy", LARGE);
+    put(&mut node, "b", None);
+    put(&mut node, "z", Some(1));
+    for _ in 0..2 {
+        compact(&mut node);
+        assert_eq!(offsets(&mut node), (0..10).collect::<Vec<_>>());
+        node.advance(DAY + Duration::from_secs(1));
+    }
+    compact(&mut node);
+    assert_eq!(offsets(&mut node), [1, 2, 3, 4, 6, 7, 9]);
+}
+
+#[test]
+fn ids_are_remembered_and_their_entries_are_deleted_with_the_dedup_window() {
+    let mut node = start();
+    for id in ["1", "2", "3"] {
+        publish(&mut node, (id, "a"), LARGE, Duration::ZERO);
+    }
+    compact(&mut node);
+    let mut node = node.crash();
+    assert_eq!(publish(&mut node, ("1", "a"), LARGE, Duration::ZERO), (0, true));
+    assert_eq!(offsets(&mut node), [2]);
+    advance(&mut node, 125);
+    assert!(disk_bytes(&node) < 2 * LARGE, "{}", disk_bytes(&node));
+}
+
+#[test]
+fn retention_applies_to_survivors_by_their_own_size_and_age() {
+    let mut node = start();
+    put_all(&mut node, "abc", LARGE);
+    advance(&mut node, 100);
+    put_all(&mut node, "dddddde", LARGE);
+    compact(&mut node);
+    let limit = |bytes| ConfigPatch { retention_bytes: Some(Some(bytes)), ..Default::default() };
+    configure(&mut node, limit(6 * LARGE as u64));
+    advance(&mut node, 5);
+    assert_eq!(offsets(&mut node), [0, 1, 2, 8, 9], "removed messages do not count");
+    configure(&mut node, limit(4 * LARGE as u64));
+    advance(&mut node, 5);
+    assert_eq!(offsets(&mut node), [2, 8, 9]);
+    let retention = Some(Some(Duration::from_secs(60)));
+    configure(&mut node, ConfigPatch { retention, ..ConfigPatch::default() });
+    advance(&mut node, 5);
+    assert_eq!(offsets(&mut node), [8, 9]);
+    advance(&mut node, 100);
+    assert_eq!((offsets(&mut node), status(&node).messages()), (vec![], 0));
+    assert!(disk_bytes(&node) < 4 * LARGE, "{}", disk_bytes(&node));
+}
+
+#[test]
+fn internal_topic_is_compacted_locally_despite_an_object_store() {
+    let mut node = start().crash_with(tiering::options());
+    let name: TopicName = "_sys.table".parse().expect("a valid name");
+    let create = Change::CreateTopic { name: name.clone(), config: TopicConfig::default() };
+    node.unsynced.push_back(Unsynced::Change(create));
+    node.sync();
+    let write = |node: &mut Node, values: &[(&str, Option<usize>)], seconds| {
+        for &(key, bytes) in values {
+            node.request(command(name.clone(), value(key, bytes)));
+        }
+        advance(node, seconds);
+        let mut all = node.shards.iter().flat_map(|shard| shard.status().partitions);
+        all.find(|one| one.topic == name).expect("the topic exists").messages()
+    };
+    assert_eq!(write(&mut node, &[("a", Some(1)), ("a", None), ("b", Some(1))], 620), 2);
+    assert_eq!(write(&mut node, &[("b", Some(2))], 15), 1, "the tombstone is removed");
+    assert!(node.disk.objects.is_empty(), "{:?}", node.disk.objects.keys());
+}
+
+#[test]
+fn full_disk_postpones_compaction() {
+    let mut node = start();
+    let set = |node: &mut Node, space| {
+        (0..SHARDS).for_each(|at| node.shard(ShardId(at), ShardInput::DiskSpace(space)));
+    };
+    put_all(&mut node, "aa", 10);
+    set(&mut node, DiskSpace::Full);
+    assert!(!ask(&mut node, CompactCommand::Start));
+    advance(&mut node, 60);
+    assert_eq!(offsets(&mut node), [0, 1]);
+    set(&mut node, DiskSpace::Free);
+    advance(&mut node, 25);
+    assert_eq!(offsets(&mut node), [1]);
+}
+
+#[test]
+fn lost_block_is_reported_and_never_compacted_away() {
+    let mut node = start();
+    put_all(&mut node, "abcde", LARGE);
+    compact(&mut node);
+    let log = node.disk.logs.values_mut().next().expect("the partition exists");
+    let at = log.iter().position(|entry| entry.len() > 2 * LARGE).expect("a block");
+    let block = std::mem::take(&mut log[at]);
+    assert!(matches!(node.fetch(Offset(0)), Some(Response::Refused(_))));
+    compact(&mut node);
+    let failures = node.shards.iter().map(|shard| shard.status().counters.compaction.failures);
+    assert_eq!((failures.sum::<u64>(), rounds(&node)), (1, 1));
+    node.disk.logs.values_mut().next().expect("the partition exists")[at] = block;
+    assert_eq!(offsets(&mut node), [0, 1, 2, 3, 4]);
+}
+
+#[test]
+fn object_store_that_is_added_later_takes_over_the_survivors() {
+    let mut node = start();
+    put_all(&mut node, "aabbcdeffg", LARGE);
+    compact(&mut node);
+    node.request(Request::Trim { topic: topic(), partition: 0, below: Offset(2) });
+    put_all(&mut node, "ch", 10);
+    let disk = Disk { store_is_down: true, ..node.disk };
+    let mut node = Node::start_with(disk, tiering::options());
+    advance(&mut node, 100);
+    assert_eq!(offsets(&mut node), [3, 4, 5, 6, 8, 9, 10, 11]);
+    node.disk.store_is_down = false;
+    advance(&mut node, 400);
+    let left = offsets(&mut node);
+    assert!(left.ends_with(&[5, 6, 8, 9, 10, 11]) && left[0] == 3, "{left:?}");
+    let held = (status(&node).archive.held.messages, status(&node).disk.messages);
+    assert_eq!(held, (left.len() as u64, 0));
+    assert!(disk_bytes(&node) < LARGE, "{}", disk_bytes(&node));
+    let cluster = node.disk.cluster;
+    let mut node = Node::start_with(tiering::only_objects(node.disk), tiering::options());
+    tiering::restore(&mut node, cluster);
+    assert_eq!(offsets(&mut node), left);
+}

@@ -1,0 +1,124 @@
+//! Compaction without an object store on three replicas: failover and snapshot install.
+
+use std::time::Duration;
+
+use sprawl_core::broker::command::{Command, CompactCommand};
+use sprawl_core::broker::request::{FetchFrom, Request, Response};
+use sprawl_core::cluster::metadata::{Change, PartitionChange};
+use sprawl_core::cluster::topic::TopicConfig;
+use sprawl_core::ids::*;
+use sprawl_core::level::GROUPS_LEVEL;
+
+use super::nodes::{Nodes, name};
+use crate::compaction::{command, value};
+
+/// A payload size of which two fit in a block.
+const LARGE: usize = 100_000;
+const TOPIC: &str = "table";
+
+/// Creates three nodes with a compacted topic, and returns its replicas, the leader first.
+fn cluster() -> (Nodes, Vec<DiskId>) {
+    let mut nodes = Nodes::new(3);
+    nodes.commit(Change::Raise { level: GROUPS_LEVEL });
+    let config = TopicConfig { compaction: true, ..TopicConfig::default() };
+    nodes.commit(Change::CreateTopic { name: name(TOPIC), config });
+    let replicas = nodes.partition(TOPIC).replicas;
+    (nodes, replicas)
+}
+
+fn put_all(nodes: &mut Nodes, via: DiskId, keys: &str) {
+    for key in keys.chars() {
+        let id = nodes.send(via.0, command(name(TOPIC), value(&key.to_string(), Some(LARGE))));
+        assert!(matches!(nodes.responses.get(&id), Some(Response::Command(_))));
+    }
+}
+
+fn start_compaction(nodes: &mut Nodes, via: DiskId) {
+    nodes.send(via.0, command(name(TOPIC), Command::Compact(CompactCommand::Start)));
+}
+
+fn offsets(nodes: &mut Nodes, via: DiskId) -> Vec<u64> {
+    let (mut all, mut from, wait) = (Vec::new(), FetchFrom::Offset(Offset(0)), Duration::ZERO);
+    loop {
+        let fetch = Request::Fetch { topic: name(TOPIC), partition: 0, from, count_max: 9, wait };
+        let id = nodes.send(via.0, fetch);
+        let Response::Fetched { records, next, end, .. } = &nodes.responses[&id] else {
+            panic!("expected a page, got {:?}", nodes.responses[&id])
+        };
+        all.extend(records.iter().map(|record| record.header().offset.0));
+        if next >= end {
+            return all;
+        }
+        from = FetchFrom::Offset(*next);
+    }
+}
+
+fn log_bytes(nodes: &Nodes, disk: DiskId) -> usize {
+    nodes.entries(disk, nodes.partition(TOPIC).id).map(|record| record.len()).sum()
+}
+
+/// Commits a change of the partition that `fill` describes.
+fn rule(nodes: &mut Nodes, fill: impl FnOnce(&mut PartitionChange)) {
+    let before = nodes.partition(TOPIC);
+    let mut change = PartitionChange {
+        partition: before.id,
+        epoch: before.epoch,
+        version: before.version,
+        leader: None,
+        filled: Vec::new(),
+        removed: Vec::new(),
+        lost: Vec::new(),
+        placed: Vec::new(),
+        dropped: Vec::new(),
+    };
+    fill(&mut change);
+    nodes.commit(Change::Rule { rulings: vec![change] });
+}
+
+#[test]
+fn new_leader_serves_the_table_wherever_a_round_was_interrupted() {
+    for exchanges in 0..12 {
+        let (mut nodes, replicas) = cluster();
+        put_all(&mut nodes, replicas[0], "abcdefghijklmnop");
+        start_compaction(&mut nodes, replicas[0]);
+        put_all(&mut nodes, replicas[0], "acegik");
+        nodes.partitioned = true;
+        start_compaction(&mut nodes, replicas[0]);
+        (0..exchanges).for_each(|_| nodes.replicate_step());
+        nodes.drop_replication();
+        nodes.partitioned = false;
+        rule(&mut nodes, |change| change.leader = Some(replicas[1]));
+        let newest: Vec<u64> = [1, 3, 5, 7, 9].into_iter().chain(11..22).collect();
+        let found = offsets(&mut nodes, replicas[1]);
+        assert!(newest.iter().all(|at| found.contains(at)), "after {exchanges}: {found:?}");
+        // The request is forwarded to the leader.
+        start_compaction(&mut nodes, replicas[2]);
+        assert_eq!(offsets(&mut nodes, replicas[2]), newest, "after {exchanges}");
+        for disk in replicas {
+            let bytes = log_bytes(&nodes, disk);
+            assert!(bytes < 17 * LARGE, "{disk} holds {bytes} bytes after {exchanges}");
+        }
+    }
+}
+
+#[test]
+fn new_replica_backfills_the_survivors_and_can_lead() {
+    let (mut nodes, replicas) = cluster();
+    let (leader, late) = (replicas[0], replicas[2]);
+    rule(&mut nodes, |change| (change.removed, change.dropped) = (vec![late], vec![late]));
+    put_all(&mut nodes, leader, "aabbccddee");
+    start_compaction(&mut nodes, leader);
+    put_all(&mut nodes, leader, "a");
+    assert_eq!(log_bytes(&nodes, late), 0);
+    rule(&mut nodes, |change| change.placed = vec![late]);
+    for _ in 0..4 {
+        nodes.advance(Duration::from_millis(500));
+        nodes.commit_isr_changes();
+    }
+    assert!(log_bytes(&nodes, late) < 7 * LARGE);
+    rule(&mut nodes, |change| change.leader = Some(late));
+    assert_eq!(nodes.partition(TOPIC).led_by(), Some(late));
+    assert_eq!(offsets(&mut nodes, late), [1, 3, 5, 7, 9, 10]);
+    start_compaction(&mut nodes, late);
+    assert_eq!(offsets(&mut nodes, late), [3, 5, 7, 9, 10]);
+}
