@@ -33,7 +33,9 @@ proptest! {
         let held = |owned: &Vec<u32>| owned.iter().filter(|id| partitions.contains(id)).count();
         let most = current.iter().map(|owned| held(owned).min(quota)).sum::<usize>()
             + current.iter().filter(|owned| held(owned) > quota).count().min(larger);
-        let kept = |(old, new): (&Vec<u32>, &Vec<u32>)| old.iter().filter(|id| new.contains(id)).count();
+        let kept = |(old, new): (&Vec<u32>, &Vec<u32>)| {
+            old.iter().filter(|id| new.contains(id)).count()
+        };
         prop_assert_eq!(current.iter().zip(&next).map(kept).sum::<usize>(), most);
         prop_assert_eq!(&reassign(&partitions, &next), &next);
     }

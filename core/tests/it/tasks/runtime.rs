@@ -333,6 +333,6 @@ proptest! {
         cluster.advance(SECOND * 3);
         prop_assert_eq!(output(&cluster), expected);
         let table = cluster.table(LOG, 0);
-        prop_assert!(table.iter().all(|(key, _)| !key.starts_with(b"o")), "the outbox is not empty");
+        prop_assert!(table.iter().all(|(key, _)| !key.starts_with(b"o")), "outbox not empty");
     }
 }
