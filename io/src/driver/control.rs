@@ -123,7 +123,7 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
                 }
                 Some(decision) = self.raft.decisions.recv() => Some(match decision {
                     Decision::Change { index, change, view } => {
-                        ControlInput::Decided { index, change, view }
+                        ControlInput::Decided { index, change: *change, view }
                     }
                     Decision::Installed(view) => ControlInput::Installed { view },
                 }),

@@ -24,7 +24,7 @@ use super::type_config::{LogId, Members, Snapshot, SnapshotMeta, TypeConfig};
 #[derive(Debug)]
 pub(crate) enum Decision {
     /// A change, and the metadata after it.
-    Change { index: ChangeIndex, change: Change, view: Arc<View> },
+    Change { index: ChangeIndex, change: Box<Change>, view: Arc<View> },
     /// A snapshot from the leader, installed because this node was too far behind.
     Installed(Arc<View>),
 }
@@ -125,7 +125,7 @@ impl RaftStateMachine<TypeConfig> for MetadataStateMachine {
                 self.events.on_applied(entry.log_id, &applied.view);
                 command.map(|command| Decision::Change {
                     index: ChangeIndex(entry.log_id.index),
-                    change: command.0.clone(),
+                    change: Box::new(command.0.clone()),
                     view: Arc::new(applied.view.clone()),
                 })
             };

@@ -30,6 +30,7 @@ mod codec;
 mod compress;
 mod console;
 mod cors;
+mod groups;
 mod insight;
 mod messages;
 mod monitoring;
@@ -80,6 +81,7 @@ fn connection(extensions: &Extensions) -> &ConnectionPermit {
 pub(crate) fn router(state: Arc<ApiState>, origins: AllowedOrigins) -> Router {
     let router = health_routes()
         .merge(insight_routes())
+        .merge(group_routes())
         .route("/", get(openapi::index::index))
         .route("/console/{file}", get(console::console_file))
         .route("/publish", post(messages::publish::publish))
@@ -140,6 +142,20 @@ pub(crate) fn router(state: Arc<ApiState>, origins: AllowedOrigins) -> Router {
 /// Builds the router for the separate health port.
 pub(crate) fn health_router(state: Arc<ApiState>, origins: AllowedOrigins) -> Router {
     with_middleware(health_routes().fallback(no_health_endpoint), state, origins)
+}
+
+fn group_routes() -> Router<Arc<ApiState>> {
+    use groups::offsets;
+    Router::new()
+        .route("/consumer-groups", get(groups::list_groups).post(groups::create_group))
+        .route(
+            "/consumer-groups/{id}",
+            get(groups::get_group).put(groups::put_group).delete(groups::delete_group),
+        )
+        .route("/offsets", get(offsets::list_offsets).post(offsets::commit_offset))
+        .route("/offsets/{topic}/{group}", get(offsets::get_offsets).put(offsets::reset_offsets))
+        .route("/subscriptions/{id}/heartbeat", post(subscriptions::member::heartbeat))
+        .route("/subscriptions/{id}/seek", post(offsets::seek))
 }
 
 fn insight_routes() -> Router<Arc<ApiState>> {

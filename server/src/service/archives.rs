@@ -158,7 +158,7 @@ impl ArchiveContents {
             .flat_map(|view| view.partitions.values().filter(|partition| view.is_lost(partition)));
         Self {
             nodes: backup.nodes.values().map(|node| node.name.clone()).collect(),
-            topics: backup.topics.keys().cloned().collect(),
+            topics: backup.topics.keys().filter(|name| !name.is_internal()).cloned().collect(),
             subscriptions: backup.subscriptions.keys().cloned().collect(),
             lost: lost.map(|partition| partition.topic.clone()).collect(),
         }
@@ -206,5 +206,10 @@ pub(super) fn archived_topic<'a>(
 ) -> Result<&'a Topic, ServiceError> {
     let not_found =
         || ServiceError::NotFound(format!("the archived cluster has no topic '{name}'"));
-    backup.topics.get(name).map(|topic| &**topic).ok_or_else(not_found)
+    backup
+        .topics
+        .get(name)
+        .filter(|_| !name.is_internal())
+        .map(|topic| &**topic)
+        .ok_or_else(not_found)
 }

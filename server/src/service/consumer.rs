@@ -1,13 +1,21 @@
 //! Receiving from a subscription: single pulls, and the credit-based pull loop behind streams.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use sprawl_core::broker::request::{Delivered, Request, Settlement, TokenScope};
-use sprawl_core::ids::SubscriptionId;
+use sprawl_core::broker::request::{AckToken, Delivered, Request, TokenScope};
+use sprawl_core::cluster::subscription::Subscription;
+use sprawl_core::error::Refused;
+use sprawl_core::ids::{Generation, PartitionId, SubscriptionId};
+use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use super::fetch::{check_count, check_wait};
+use super::groups::members::member_gone;
+use super::groups::sessions::MemberSession;
 use super::{Caller, Service, ServiceError, response};
 
 /// The maximum number of messages in one pull of a [`Consumer`].
@@ -22,24 +30,51 @@ const PULL_BACKOFF: Duration = Duration::from_secs(1);
 /// Interval at which an open consumer marks its subscription as in use, so that it does not expire.
 /// Far below the minimum `expires`.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+/// The maximum number of partitions in which a member's stream pipelines its pulls.
+const PIPELINED_PARTITIONS_MAX: usize = 1_024;
+
+type PendingPull = BoxFuture<'static, Result<Vec<Delivered>, ServiceError>>;
 
 /// Leased messages. Each is redelivered unless it is acknowledged in time.
 pub(crate) struct Deliveries {
     pub(crate) messages: Vec<Delivered>,
     /// The subscription scope to put in the ack tokens of the messages.
     pub(crate) scope: Option<TokenScope>,
+    /// The generation of a member's group, if this node knows it.
+    pub(crate) generation: Option<Generation>,
+}
+
+/// A plain subscription or group member that exists, and can be consumed from.
+pub(crate) struct ConsumerSource {
+    /// The subscription, or the member's group.
+    pub(crate) subscription: Arc<Subscription>,
+    id: SubscriptionId,
+    session: Option<MemberSession>,
 }
 
 /// The pull loop of one stream. It leases no more messages than the client has granted credit
-/// for, and keeps the subscription from expiring until it is dropped.
+/// for. Until it is dropped, it keeps the subscription from expiring, and a member in its group.
 pub(crate) struct Consumer {
     service: Service,
     subscription: SubscriptionId,
     credit: usize,
     /// The pull in flight; at most one.
-    pull: Option<BoxFuture<'static, Result<Vec<Delivered>, ServiceError>>>,
+    pull: Option<PendingPull>,
     last_pull_failed: bool,
     keepalive: JoinHandle<()>,
+    member: Option<MemberStream>,
+}
+
+/// The state that only the stream of a group member has.
+struct MemberStream {
+    session: MemberSession,
+    /// The token of the last message that the stream got from each partition.
+    received: BTreeMap<PartitionId, AckToken>,
+    /// The deliveries that the stream will not pass on to its client.
+    unsent: Vec<AckToken>,
+    /// Passes the unsent deliveries and the pull in flight to the keepalive task, which releases
+    /// them. `Drop` cannot wait for that itself.
+    on_close: oneshot::Sender<(Vec<AckToken>, Option<PendingPull>)>,
 }
 
 impl Service {
@@ -53,39 +88,86 @@ impl Service {
     ) -> Result<Deliveries, ServiceError> {
         check_count(count_max)?;
         check_wait(wait)?;
+        let session = self.member_session(subscription).await?;
         // During shutdown, do not wait for messages that might be leased but never delivered.
         let wait = if self.0.shutdown.is_cancelled() { Duration::ZERO } else { wait };
+        let request = Request::Pull { subscription: subscription.clone(), count_max, wait };
         let messages = tokio::select! {
             biased;
-            messages = self.lease(subscription.clone(), count_max, wait) => messages?,
+            messages = self.lease(subscription, session.as_ref(), request, wait) => messages?,
             () = self.shutting_down(), if !wait.is_zero() => Vec::new(),
         };
-        Ok(self.deliveries(subscription, messages))
+        Ok(self.deliveries(subscription, session.as_ref(), messages))
     }
 
-    /// Opens a consumer without credit. If the subscription does not exist, its pulls fail.
-    pub(crate) fn consume(&self, _caller: &Caller, subscription: SubscriptionId) -> Consumer {
+    /// Checks that `id` names a plain subscription or a current member of a group.
+    pub(crate) async fn consumer_source(
+        &self,
+        caller: &Caller,
+        id: &SubscriptionId,
+    ) -> Result<ConsumerSource, ServiceError> {
+        let session = self.member_session(id).await?;
+        let subscription = self.subscription(caller, &id.without_member())?;
+        Ok(ConsumerSource { subscription, id: id.clone(), session })
+    }
+
+    /// Opens a consumer without credit. Once its source is gone, its pulls fail.
+    pub(crate) fn consume(&self, _caller: &Caller, source: ConsumerSource) -> Consumer {
+        let ConsumerSource { id, session, .. } = source;
+        let (keepalive, member) = match session {
+            None => (tokio::spawn(keep_alive(self.clone(), id.clone())), None),
+            Some(session) => {
+                let (on_close, closed) = oneshot::channel();
+                let (received, unsent) = (BTreeMap::new(), Vec::new());
+                let task = tokio::spawn(keep_alive_and_release(self.clone(), id.clone(), closed));
+                (task, Some(MemberStream { session, received, unsent, on_close }))
+            }
+        };
         Consumer {
-            keepalive: tokio::spawn(keep_alive(self.clone(), subscription.clone())),
+            keepalive,
             service: self.clone(),
-            subscription,
+            subscription: id,
             credit: 0,
             pull: None,
             last_pull_failed: false,
+            member,
         }
     }
 
+    /// Runs a pull request. That of a member fails as soon as the member is gone.
     async fn lease(
         &self,
-        subscription: SubscriptionId,
-        count_max: usize,
+        id: &SubscriptionId,
+        session: Option<&MemberSession>,
+        request: Request,
         wait: Duration,
     ) -> Result<Vec<Delivered>, ServiceError> {
-        response::pulled(self.request(Request::Pull { subscription, count_max, wait }, wait).await)
+        let pull = self.request(request, wait).map(response::pulled);
+        let Some(session) = session else { return pull.await };
+        let pulled = tokio::select! {
+            biased;
+            pulled = pull => pulled,
+            error = session.ended() => Err(error),
+        };
+        if !matches!(pulled, Err(ServiceError::Refused(Refused::NoSubscription(_)))) {
+            return pulled;
+        }
+        // A shard gets a new view a moment after the service.
+        if self.view().is_group(&id.without_member()) {
+            Ok(Vec::new())
+        } else {
+            Err(member_gone(id))
+        }
     }
 
-    fn deliveries(&self, subscription: &SubscriptionId, messages: Vec<Delivered>) -> Deliveries {
-        Deliveries { messages, scope: TokenScope::to_issue(&self.view(), subscription) }
+    fn deliveries(
+        &self,
+        subscription: &SubscriptionId,
+        session: Option<&MemberSession>,
+        messages: Vec<Delivered>,
+    ) -> Deliveries {
+        let scope = TokenScope::to_issue(&self.view(), subscription);
+        Deliveries { messages, scope, generation: session.and_then(MemberSession::generation) }
     }
 }
 
@@ -95,37 +177,83 @@ impl Consumer {
         self.credit = self.credit.saturating_add(messages).min(CREDIT_MAX);
     }
 
+    /// Returns whether the consumer is a member of a group.
+    pub(crate) fn is_member(&self) -> bool {
+        self.member.is_some()
+    }
+
+    /// Returns the generation of a member's group, if this node knows it.
+    pub(crate) fn generation(&self) -> Option<Generation> {
+        self.member.as_ref()?.session.generation()
+    }
+
     /// Prepares a pull that waits up to `wait`, unless there is one already or no credit is left.
-    /// [`next_batch`](Self::next_batch) runs it.
+    /// [`next_batch`](Self::next_batch) runs it. The messages of earlier pulls must have been sent.
     pub(crate) fn start_pull(&mut self, wait: Duration) {
         if self.credit == 0 || self.pull.is_some() {
             return;
         }
-        let (service, subscription) = (self.service.clone(), self.subscription.clone());
-        let count_max = self.credit.min(PULL_MAX);
+        let (service, id) = (self.service.clone(), self.subscription.clone());
+        let (count_max, wait) = (self.credit.min(PULL_MAX), wait.min(PULL_WAIT_MAX));
+        let session = self.member.as_ref().map(|member| member.session.clone());
+        let received = self.member.iter().flat_map(|member| member.received.values().copied());
+        let request = Request::pull_after(id.clone(), count_max, wait, received.collect());
         let backs_off = self.last_pull_failed;
         self.pull = Some(Box::pin(async move {
             if backs_off {
                 tokio::time::sleep(PULL_BACKOFF).await;
             }
-            service.lease(subscription, count_max, wait.min(PULL_WAIT_MAX)).await
+            service.lease(&id, session.as_ref(), request, wait).await
         }));
     }
 
-    /// Returns the result of the started pull, and never completes if there is none. Cancel safe.
+    /// Returns the result of the started pull. If there is none, completes only with the error that
+    /// a member is gone. Cancel safe.
     pub(crate) async fn next_batch(&mut self) -> Result<Deliveries, ServiceError> {
-        let Some(pull) = self.pull.as_mut() else { return std::future::pending().await };
+        let Some(pull) = self.pull.as_mut() else {
+            let Some(member) = &self.member else { return std::future::pending().await };
+            return Err(member.session.ended().await);
+        };
         let result = pull.await;
         self.pull = None;
         self.last_pull_failed = result.is_err();
         let messages = result?;
         self.credit = self.credit.saturating_sub(messages.len());
-        Ok(self.service.deliveries(&self.subscription, messages))
+        if let Some(member) = &mut self.member {
+            member.record_received(&messages);
+        }
+        let session = self.member.as_ref().map(|member| &member.session);
+        Ok(self.service.deliveries(&self.subscription, session, messages))
+    }
+
+    /// Records deliveries that the client will never get. Those of a member are released when the
+    /// consumer is dropped, because they hold back later messages of their keys.
+    pub(crate) fn abandon(&mut self, tokens: impl Iterator<Item = AckToken>) {
+        if let Some(member) = &mut self.member {
+            member.unsent.extend(tokens);
+        }
+    }
+}
+
+impl MemberStream {
+    fn record_received(&mut self, messages: &[Delivered]) {
+        for Delivered { token, .. } in messages {
+            let is_full = self.received.len() >= PIPELINED_PARTITIONS_MAX;
+            if is_full && !self.received.contains_key(&token.partition) {
+                self.received.pop_first();
+            }
+            self.received.insert(token.partition, *token);
+        }
     }
 }
 
 impl Drop for Consumer {
     fn drop(&mut self) {
+        if let Some(MemberStream { unsent, on_close, .. }) = self.member.take() {
+            // An error means that the task has ended with its runtime.
+            let _ = on_close.send((unsent, self.pull.take()));
+            return;
+        }
         // Both steps can wake other tasks, so their order is part of a simulation's trace.
         self.pull = None;
         self.keepalive.abort();
@@ -134,13 +262,27 @@ impl Drop for Consumer {
 
 async fn keep_alive(service: Service, id: SubscriptionId) {
     loop {
-        // A settle request without tokens counts as use, and has no other effect.
-        let release = Request::Settle {
-            subscription: id.clone(),
-            tokens: Vec::new(),
-            verdict: Settlement::Release,
-        };
-        service.0.node.request(release).await;
+        service.record_use(&id).await;
         tokio::time::sleep(KEEPALIVE_INTERVAL).await;
+    }
+}
+
+/// Keeps a group from expiring until its member's stream closes, and then releases the messages
+/// that the stream did not send.
+async fn keep_alive_and_release(
+    service: Service,
+    id: SubscriptionId,
+    closed: oneshot::Receiver<(Vec<AckToken>, Option<PendingPull>)>,
+) {
+    let (mut tokens, pull) = tokio::select! {
+        biased;
+        leftovers = closed => leftovers.unwrap_or_default(),
+        () = keep_alive(service.clone(), id.clone()) => return,
+    };
+    // The node itself releases the messages of a pull that is dropped before its response.
+    let unread = pull.and_then(|pull| pull.now_or_never()?.ok()).unwrap_or_default();
+    tokens.extend(unread.iter().map(|one| one.token));
+    if !tokens.is_empty() {
+        service.release(&id, tokens).await;
     }
 }

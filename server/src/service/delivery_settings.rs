@@ -76,7 +76,7 @@ fn resolve<T, U>(
     given.map(|value| value.map_or(Ok(reset), check)).transpose()
 }
 
-fn check_duration(
+pub(super) fn check_duration(
     field: &str,
     given: Duration,
     range: &RangeInclusive<Duration>,

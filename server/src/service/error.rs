@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use sprawl_core::broker::log::BadEntry;
-use sprawl_core::error::{AppendError, Refused};
+use sprawl_core::error::{AppendError, GroupError, Refused};
 use sprawl_io::archive::ArchiveReadError;
 
 /// The reason why an operation failed, or may have failed.
@@ -123,7 +123,6 @@ fn classify(refused: &Refused) -> ErrorKind {
         | Refused::TooManyTopics(_)
         | Refused::TooManySubscriptions(_)
         | Refused::LastNode
-        | Refused::Group(_)
         | Refused::Resize(_)
         | Refused::FeatureLevel { .. }
         | Refused::Changed(_)
@@ -139,6 +138,27 @@ fn classify(refused: &Refused) -> ErrorKind {
         Refused::NotReady | Refused::Frozen | Refused::Unread(_) => ErrorKind::Unavailable,
         Refused::DiskFull => ErrorKind::DiskFull,
         Refused::Damaged(_) => ErrorKind::Corrupt,
+        Refused::Group(error) => classify_group(error),
+    }
+}
+
+fn classify_group(error: &GroupError) -> ErrorKind {
+    match error {
+        GroupError::NoGroup(_) | GroupError::NoMember(_) => ErrorKind::NotFound,
+        GroupError::NotAGroup(_)
+        | GroupError::IsAGroup(_)
+        | GroupError::StaleGeneration { .. }
+        | GroupError::NotOwner(_)
+        | GroupError::TooManyMembers(_)
+        | GroupError::TopicsDiffer(_)
+        | GroupError::Exists(_) => ErrorKind::Conflict,
+        GroupError::OffsetBeyondEnd { .. } => ErrorKind::Invalid,
+    }
+}
+
+impl From<GroupError> for ServiceError {
+    fn from(error: GroupError) -> Self {
+        Refused::Group(error).into()
     }
 }
 

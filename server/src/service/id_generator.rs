@@ -19,6 +19,11 @@ impl IdGenerator {
         let mut rng = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         format!("{:016x}{:016x}", rng.next_u64(), rng.next_u64())
     }
+
+    /// Returns 64 random bits.
+    pub(super) fn number(&self) -> u64 {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).next_u64()
+    }
 }
 
 #[cfg(test)]

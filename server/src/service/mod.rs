@@ -23,6 +23,7 @@ pub(crate) mod consumer;
 pub(crate) mod delivery_settings;
 mod error;
 pub(crate) mod fetch;
+pub(crate) mod groups;
 pub(crate) mod health;
 mod id_generator;
 pub(crate) mod insight;
@@ -49,6 +50,7 @@ pub use node::SHARDS_WAIT_MAX;
 pub(crate) use response::Page;
 
 use admission::AdmissionGate;
+use groups::sessions::MemberSessions;
 use id_generator::IdGenerator;
 use monitor::Monitor;
 use quota::ClientQuotas;
@@ -66,6 +68,7 @@ struct Shared {
     limits: Limits,
     in_memory: bool,
     ids: IdGenerator,
+    members: MemberSessions,
     gate: AdmissionGate,
     quotas: Arc<ClientQuotas>,
     monitor: Option<Arc<Monitor>>,
@@ -92,6 +95,7 @@ impl Service {
             limits,
             in_memory,
             ids: IdGenerator::new(entropy),
+            members: MemberSessions::default(),
             gate: AdmissionGate::new(limits.bodies_bytes_max / 4),
             quotas: ClientQuotas::new(limits.bodies_bytes_max),
             monitor: monitor.map(Monitor::new),

@@ -51,6 +51,7 @@ impl Service {
         topic: &TopicName,
         max: usize,
     ) -> Result<RedriveOutcome, ServiceError> {
+        super::topics::check_not_internal(topic)?;
         if !(1..=REDRIVE_MAX).contains(&max) {
             let reason = format!("{max} is not from 1 to {REDRIVE_MAX}");
             return Err(ServiceError::invalid("max", reason));

@@ -76,6 +76,10 @@ pub(super) fn settled(response: Response) -> Result<(u32, Vec<AckToken>), Servic
     }
 }
 
+pub(super) fn command(response: Response) -> Result<CommandResponse, ServiceError> {
+    if let Response::Command(result) = response { Ok(*result) } else { Err(into_error(response)) }
+}
+
 fn into_error(response: Response) -> ServiceError {
     match response {
         Response::Refused(refused) => refused.into(),

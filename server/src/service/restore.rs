@@ -50,6 +50,9 @@ impl Service {
         retention: Option<Option<Duration>>,
     ) -> Result<RestoreOutcome, ServiceError> {
         check_lifetime("retention", retention)?;
+        if name.is_internal() && self.view().cluster == Some(cluster) {
+            return self.replace_lost_internal(name).await;
+        }
         let archive = self.archive()?;
         if self.view().cluster == Some(cluster) {
             if retention.is_some() {
@@ -74,6 +77,22 @@ impl Service {
         let (subscriptions, names_taken) =
             topic.subscribers.iter().map(|one| one.id.clone()).partition(|id| current.contains(id));
         Ok(RestoreOutcome { names_taken, ..RestoreOutcome::new(&points, subscriptions) })
+    }
+
+    /// Replaces the lost partitions of an internal topic, which is not archived, with empty ones.
+    async fn replace_lost_internal(
+        &self,
+        name: &TopicName,
+    ) -> Result<RestoreOutcome, ServiceError> {
+        let view = self.view();
+        let all: Vec<_> = partitions_of(&view, find_topic(&view, name)?).collect();
+        let lost = all.iter().filter(|partition| view.is_lost(partition));
+        let partitions: Vec<_> = lost.map(|partition| (partition.id, None)).collect();
+        if partitions.is_empty() {
+            return Err(nothing_to_restore(&view, name, all));
+        }
+        self.change_metadata(ControlRequest::Regain { topic: name.clone(), partitions }).await?;
+        Ok(RestoreOutcome::new(&[], Vec::new()))
     }
 
     /// Re-creates the partitions that have no complete replica from their archived segments.

@@ -81,6 +81,7 @@ impl Service {
         request: SettleRequest,
     ) -> Result<SettleOutcome, ServiceError> {
         let SettleRequest { mut tokens, settlement } = request;
+        let _session = self.member_session(subscription).await?;
         let scope = self.token_scope(subscription);
         let in_scope = |one: &ClientToken| one.scope.is_none_or(|its| its == scope);
         let own: Vec<_> = tokens.iter().filter(|one| in_scope(one)).map(|one| one.token).collect();
@@ -91,7 +92,8 @@ impl Service {
         };
         let (accepted, rejected) = response::settled(self.request(request, Duration::ZERO).await)?;
         // A partition cannot tell an unknown subscription from one without leases.
-        if accepted == 0 && !self.view().subscriptions.contains_key(subscription) {
+        if accepted == 0 && !self.view().subscriptions.contains_key(&subscription.without_member())
+        {
             return Err(Refused::NoSubscription(subscription.clone()).into());
         }
         let rejected: BTreeSet<AckToken> = rejected.into_iter().collect();
@@ -101,6 +103,19 @@ impl Service {
             Settlement::Extend { .. } | Settlement::Release => Vec::new(),
         };
         Ok(SettleOutcome { accepted, expired: tokens, finished })
+    }
+
+    /// Makes leased messages available again at once, without counting an attempt. If this fails,
+    /// they are redelivered when their leases expire.
+    pub(crate) async fn release(&self, subscription: &SubscriptionId, tokens: Vec<AckToken>) {
+        let (subscription, verdict) = (subscription.clone(), Settlement::Release);
+        self.0.node.request(Request::Settle { subscription, tokens, verdict }).await;
+    }
+
+    /// Postpones the expiry of a subscription, or of a member's group.
+    pub(super) async fn record_use(&self, subscription: &SubscriptionId) {
+        // A settle request without tokens counts as use, and has no other effect.
+        self.release(subscription, Vec::new()).await;
     }
 
     /// Returns the scope of a subscription's tokens. It changes when the subscription is deleted

@@ -31,6 +31,7 @@ pub(crate) struct SubscribeOutcome {
 /// A subscription and its backlog. The counts are `None` if a partition leader did not report.
 pub(crate) struct SubscriptionInfo {
     pub(crate) subscription: Arc<Subscription>,
+    pub(crate) is_group: bool,
     /// The number of unacknowledged messages, including filtered and delayed ones.
     pub(crate) pending: Option<u64>,
     /// The number of messages that are leased to consumers.
@@ -65,13 +66,23 @@ impl Service {
             self.check_start_position(from, &topics).await?;
         }
         let request = ControlRequest::Subscribe { id: id.clone(), topics, from, delivery };
+        let topics = self.await_subscribed(&id, request).await?;
+        Ok(SubscribeOutcome { id, topics })
+    }
+
+    /// Sends a request that creates a subscription or group, and returns its topic patterns.
+    pub(super) async fn await_subscribed(
+        &self,
+        id: &SubscriptionId,
+        request: ControlRequest,
+    ) -> Result<Vec<TopicPattern>, ServiceError> {
         match self.control(request).await {
-            ControlResponse::Subscribed { topics } => Ok(SubscribeOutcome { id, topics }),
+            ControlResponse::Subscribed { topics } => Ok(topics),
             ControlResponse::Done | ControlResponse::Status(_) | ControlResponse::Resized(_) => {
                 panic!("wrong response type for a subscribe request")
             }
             ControlResponse::Refused(refused) => Err(refused.into()),
-            ControlResponse::Unknown => Err(subscribe_timeout(&self.view(), &id)),
+            ControlResponse::Unknown => Err(subscribe_timeout(&self.view(), id)),
         }
     }
 
@@ -90,11 +101,19 @@ impl Service {
         _caller: &Caller,
     ) -> Result<Vec<SubscriptionInfo>, ServiceError> {
         let view = self.view();
-        let all = || view.subscriptions.values();
+        self.describe_subscriptions(&view, view.subscriptions.values().cloned().collect()).await
+    }
+
+    /// Adds the backlog to each of these subscriptions.
+    pub(super) async fn describe_subscriptions(
+        &self,
+        view: &View,
+        all: Vec<Arc<Subscription>>,
+    ) -> Result<Vec<SubscriptionInfo>, ServiceError> {
         let partitions: BTreeSet<PartitionId> =
-            all().flat_map(|one| view.partitions_of(one)).map(|partition| partition.id).collect();
+            all.iter().flat_map(|one| view.partitions_of(one)).map(|one| one.id).collect();
         let stats = self.partition_stats(partitions.into_iter().collect()).await?;
-        Ok(all().map(|one| SubscriptionInfo::new(&view, &stats, one)).collect())
+        Ok(all.iter().map(|one| SubscriptionInfo::new(view, &stats, one)).collect())
     }
 
     /// Describes one subscription.
@@ -122,12 +141,15 @@ impl Service {
         self.describe_subscription(caller, id).await
     }
 
-    /// Deletes a subscription and its position.
+    /// Deletes a subscription and its position, or removes a member from its group.
     pub(crate) async fn delete_subscription(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         id: &SubscriptionId,
     ) -> Result<(), ServiceError> {
+        if id.split_member().is_some() {
+            return self.leave_group(caller, id).await;
+        }
         self.change_metadata(ControlRequest::Unsubscribe { id: id.clone() }).await
     }
 }
@@ -145,6 +167,7 @@ impl SubscriptionInfo {
         };
         Self {
             subscription: subscription.clone(),
+            is_group: view.is_group(&subscription.id),
             pending: sum(|one| one.pending),
             in_flight: sum(|one| one.in_flight),
         }
@@ -155,7 +178,10 @@ fn find<'a>(view: &'a View, id: &SubscriptionId) -> Result<&'a Arc<Subscription>
     view.subscriptions.get(id).ok_or_else(|| Refused::NoSubscription(id.clone()).into())
 }
 
-fn parse_patterns(view: &View, names: &[String]) -> Result<Vec<TopicPattern>, ServiceError> {
+pub(super) fn parse_patterns(
+    view: &View,
+    names: &[String],
+) -> Result<Vec<TopicPattern>, ServiceError> {
     if !(1..=SUBSCRIPTION_TOPICS_MAX).contains(&names.len()) {
         let reason = format!("a subscription needs 1 to {SUBSCRIPTION_TOPICS_MAX} topics");
         return Err(ServiceError::invalid("topics", reason));
@@ -164,7 +190,8 @@ fn parse_patterns(view: &View, names: &[String]) -> Result<Vec<TopicPattern>, Se
         let pattern: TopicPattern = name
             .parse()
             .map_err(|error| ServiceError::invalid("topics", format!("'{name}': {error}")))?;
-        if pattern.plain().is_some_and(|topic| is_reserved(view, &topic)) {
+        let is_internal = name.starts_with("_sys.");
+        if is_internal || pattern.plain().is_some_and(|topic| is_reserved(view, &topic)) {
             return Err(ServiceError::invalid("topics", format!("'{name}': {RESERVED_NAME}")));
         }
         Ok(pattern)

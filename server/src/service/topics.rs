@@ -68,14 +68,16 @@ pub(crate) struct PurgedPartition {
 }
 
 impl Service {
-    /// Describes all topics, ordered by name.
+    /// Describes all topics, ordered by name. Internal topics are included only on request.
     pub(crate) async fn list_topics(
         &self,
         _caller: &Caller,
+        with_internal: bool,
     ) -> Result<Vec<TopicInfo>, ServiceError> {
         let view = self.view();
         let mut stats = self.partition_stats(view.partitions.keys().copied().collect()).await?;
-        Ok(view.topics.values().map(|topic| TopicInfo::new(&view, topic, &mut stats)).collect())
+        let topics = view.topics.values().filter(|one| with_internal || !one.name.is_internal());
+        Ok(topics.map(|topic| TopicInfo::new(&view, topic, &mut stats)).collect())
     }
 
     /// Describes one topic.
@@ -99,6 +101,7 @@ impl Service {
         name: TopicName,
         mode: ConfigureMode,
     ) -> Result<ConfigureTarget, ServiceError> {
+        check_not_internal(&name)?;
         let view = self.view();
         if mode == ConfigureMode::Update {
             find_topic(&view, &name)?;
@@ -143,6 +146,7 @@ impl Service {
         name: &TopicName,
         tier: Option<Tier>,
     ) -> Result<(), ServiceError> {
+        check_not_internal(name)?;
         find_topic(&self.view(), name)?;
         if tier == Some(Tier::Cloud) {
             self.archive()?;
@@ -158,6 +162,7 @@ impl Service {
         _caller: &Caller,
         name: &TopicName,
     ) -> Result<(), ServiceError> {
+        check_not_internal(name)?;
         self.change_metadata(ControlRequest::DeleteTopic { name: name.clone() }).await
     }
 
@@ -170,6 +175,7 @@ impl Service {
         partition: Option<u32>,
         before: Option<Offset>,
     ) -> Result<Vec<PurgedPartition>, ServiceError> {
+        check_not_internal(topic)?;
         if before.is_some() && partition.is_none() {
             let reason = "offsets are per partition; specify the partition";
             return Err(ServiceError::invalid("before", reason));
@@ -250,6 +256,15 @@ pub(super) fn partitions_of<'a>(
 /// system topic other than a dead-letter topic.
 pub(super) fn is_reserved(view: &View, topic: &TopicName) -> bool {
     topic.is_system() && !is_dead_letter_topic(topic) && !view.topics.contains_key(topic)
+}
+
+/// Rejects a client's change to a topic that holds the state of the broker's own tasks.
+pub(super) fn check_not_internal(topic: &TopicName) -> Result<(), ServiceError> {
+    if topic.is_internal() {
+        let reason = format!("'{topic}' is reserved for the system, and cannot be changed");
+        return Err(ServiceError::invalid("topic", reason));
+    }
+    Ok(())
 }
 
 /// Checks that the dead letters of `topic` cannot return to it through a chain of dead-letter

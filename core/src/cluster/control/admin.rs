@@ -101,17 +101,14 @@ impl Control {
             }
             ControlRequest::ConfigureGroup { id: group, topics, delivery, config } => {
                 let change = self.group_change(group, topics, (delivery, config), now);
-                change.map_or_else(Some, |change| self.propose_change(id, change, since, effects))
+                self.propose_valid(id, change, since, effects)
             }
             ControlRequest::Unsubscribe { id: name } => {
                 let change = self.view.unsubscription(&name, None, self.requester(id));
                 self.propose_valid(id, change.ok_or(Refused::NoSubscription(name)), since, effects)
             }
             ControlRequest::ConfigureTopic { name, patch, reset } => {
-                let refused = self.config_error(&name, &patch, reset);
-                let refused = refused.or_else(|| self.check_topics([name.clone()]).err());
-                let change = Change::ConfigureTopic { name, patch, reset };
-                refused.or_else(|| self.propose_change(id, change, since, effects))
+                self.propose_valid(id, self.topic_change(name, patch, reset), since, effects)
             }
             ControlRequest::RestoreTopic(topic) => {
                 self.propose_valid(id, self.restoration(topic, Vec::new(), now), since, effects)
@@ -126,11 +123,9 @@ impl Control {
                 let change = self.view.resizing(&topic, resize, self.requester(id));
                 self.propose_valid(id, change, since, effects)
             }
-            ControlRequest::UpdateSubscription { id: subscription, patch } => {
-                match self.view.update_of(&subscription, patch, self.clock.at(now)) {
-                    Some(change) => self.propose_change(id, change, since, effects),
-                    None => Some(Refused::NoSubscription(subscription)),
-                }
+            ControlRequest::UpdateSubscription { id: name, patch } => {
+                let change = self.view.update_of(&name, patch, self.clock.at(now));
+                self.propose_valid(id, change.ok_or(Refused::NoSubscription(name)), since, effects)
             }
             ControlRequest::Regain { topic, partitions } => {
                 self.propose_change(id, Change::Regain { topic, partitions }, since, effects)
@@ -144,27 +139,18 @@ impl Control {
             },
             ControlRequest::Rebalance => self.rebalance(id, now, effects),
             ControlRequest::ReportLoad(report) => self.report_load(id, &report, now, effects),
-            ControlRequest::Farewell => {
-                self.start_shutdown(id, now, effects);
-                None
-            }
+            ControlRequest::Farewell => return self.start_shutdown(id, now, effects),
             ControlRequest::Status => {
                 let response = ControlResponse::Status(self.status(now));
-                effects.push(ControlEffect::Reply { id, response });
-                None
+                return effects.push(ControlEffect::Reply { id, response });
             }
             ControlRequest::Decommission { disk, how } => {
-                if self.view.nodes.contains_key(&disk) {
-                    self.propose_change(id, Change::Decommission { disk, how }, since, effects)
-                } else {
-                    Some(Refused::NoNode(disk))
-                }
+                let change = self.view.nodes.get(&disk).map(|_| Change::Decommission { disk, how });
+                self.propose_valid(id, change.ok_or(Refused::NoNode(disk)), since, effects)
             }
             ControlRequest::DeleteTopic { name } => {
-                match self.view.deletion(&name, self.requester(id)) {
-                    Some(change) => self.propose_change(id, change, since, effects),
-                    None => Some(Refused::NoTopic(name)),
-                }
+                let change = self.view.deletion(&name, self.requester(id));
+                self.propose_valid(id, change.ok_or(Refused::NoTopic(name)), since, effects)
             }
         };
         if let Some(refused) = refused {
@@ -183,6 +169,18 @@ impl Control {
         self.controller.on_load_report(report, &self.view, now);
         effects.push(ControlEffect::Reply { id, response: ControlResponse::Done });
         None
+    }
+
+    /// Returns the change that creates or configures a topic.
+    fn topic_change(
+        &self,
+        name: TopicName,
+        patch: ConfigPatch,
+        reset: bool,
+    ) -> Result<Change, Refused> {
+        self.config_error(&name, &patch, reset).map_or(Ok(()), Err)?;
+        self.check_topics([name.clone()])?;
+        Ok(Change::ConfigureTopic { name, patch, reset })
     }
 
     fn config_error(&self, name: &TopicName, patch: &ConfigPatch, reset: bool) -> Option<Refused> {

@@ -72,7 +72,8 @@ pub(crate) async fn dht(
     } else {
         (None, service.metadata(&caller))
     };
-    let topics = topic_map(&view).map(|(key, topic, routes)| {
+    let public = topic_map(&view).filter(|(_, topic, _)| !topic.name.is_internal());
+    let topics = public.map(|(key, topic, routes)| {
         let routes = routes.into_iter().enumerate();
         let owned =
             routes.map(|(number, route)| Owned::of(&view, topic.name.as_str(), number, &route));
@@ -82,7 +83,7 @@ pub(crate) async fn dht(
         node_id: service.node_id().to_owned(),
         version: view.version.0,
         node_count: view.nodes.len(),
-        topic_count: view.topics.len(),
+        topic_count: view.public_topic_count(),
         topic_map: topics.collect(),
         nodes,
     };

@@ -102,7 +102,7 @@ pub(crate) async fn status(
         leader: leader.map(|(_, node)| node.name.clone()),
         is_leader: leader.is_some_and(|(disk, _)| *disk == identity.disk),
         metadata_version: view.version.0,
-        topics: view.topics.len(),
+        topics: view.public_topic_count(),
         subscriptions: view.subscriptions.len(),
         shards: shards.len(),
         partitions,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::extract::{FromRequestParts, RawPathParams};
 use axum::http::request::Parts;
-use sprawl_core::ids::{Offset, TopicName};
+use sprawl_core::ids::{Offset, SubscriptionId, TopicName};
 
 use crate::problem::{Kind, Problem};
 use crate::service::fetch::{WAIT_MAX, check_count};
@@ -46,6 +46,15 @@ impl PathParam {
     {
         let Self(name) = self;
         name.parse().map_err(|error| Problem::new(Kind::Impossible, format!("'{name}': {error}")))
+    }
+
+    /// Parses the parameter as the id of a subscription or of a group member.
+    ///
+    /// # Errors
+    ///
+    /// 422, with the naming rule that it violates.
+    pub(crate) fn consumer(&self) -> Result<SubscriptionId, Problem> {
+        SubscriptionId::parse_consumer(&self.0).or_else(|_| self.parse())
     }
 }
 

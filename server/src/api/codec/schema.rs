@@ -16,6 +16,10 @@ use crate::service::topic_settings::RETENTION_BYTES;
 
 /// A topic name or subscription id.
 pub(crate) enum Name {}
+/// The id of a subscription or of a group member.
+pub(crate) enum Consumer {}
+/// The id of a group member.
+pub(crate) enum Member {}
 /// A topic name or wildcard pattern.
 pub(crate) enum Pattern {}
 /// A message id.
@@ -66,6 +70,8 @@ impl_schema!(
         .min_length(Some(1))
         .max_length(Some(NAME_BYTES_MAX))
 );
+impl_schema!(Member, text(r"^[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*~[0-7][0-9a-f]{15}$"));
+impl_schema!(Consumer, text(r"^[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*(~[0-7][0-9a-f]{15})?$"));
 impl_schema!(
     Pattern,
     text(r"^(>|([A-Za-z0-9_-]+|\*)(\.([A-Za-z0-9_-]+|\*))*(\.>)?)$")

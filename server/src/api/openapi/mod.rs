@@ -15,11 +15,13 @@ use utoipa::{Modify, OpenApi};
 use super::cluster::{admin, dht, membership, status};
 use super::codec::query::NoQuery;
 use super::console;
+use super::groups::{self, offsets};
 use super::insight::{self, thresholds};
 use super::messages::{append, batch, dead_letters, fetch, publish};
 use super::monitoring::{health, history, metrics};
 use super::store::{archives, tiers};
-use super::subscriptions::{ack, subscribe};
+use super::subscriptions::subscribe::RequireTopicsOrGroup;
+use super::subscriptions::{ack, member, subscribe};
 use super::topics::{config, resize};
 use super::{cluster, json, sse, store, subscriptions, topics, ws};
 use crate::problem;
@@ -54,6 +56,17 @@ const PROBLEM: &str = "ProblemDocument";
         ack::acknowledge,
         ack::give_back,
         ack::extend,
+        member::heartbeat,
+        groups::list_groups,
+        groups::create_group,
+        groups::get_group,
+        groups::put_group,
+        groups::delete_group,
+        offsets::list_offsets,
+        offsets::commit_offset,
+        offsets::get_offsets,
+        offsets::reset_offsets,
+        offsets::seek,
         topics::list,
         topics::one,
         config::put,
@@ -97,7 +110,7 @@ const PROBLEM: &str = "ProblemDocument";
         metrics::metrics,
         openapi,
     ),
-    modifiers(&CommonRules)
+    modifiers(&CommonRules, &RequireTopicsOrGroup)
 )]
 struct Api;
 

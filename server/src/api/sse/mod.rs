@@ -18,7 +18,7 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use sprawl_core::broker::request::{Delivered, TokenScope};
-use sprawl_core::ids::SubscriptionId;
+use sprawl_core::ids::{Generation, SubscriptionId};
 use tokio::time::Instant;
 
 use super::ApiState;
@@ -29,6 +29,7 @@ use super::subscriptions::ack;
 use crate::message::Message;
 use crate::problem::{Kind, Problem, ProblemDocument};
 use crate::service::consumer::{Consumer, Deliveries, PULL_WAIT_MAX};
+use crate::service::groups::sessions::HEARTBEAT_INTERVAL_MAX;
 use crate::service::settle::SettleRequest;
 use crate::service::{Caller, ErrorKind, ServiceError};
 
@@ -49,7 +50,7 @@ const RETRY_DIRECTIVE: &[u8] = b"retry: 100\n\n";
 #[utoipa::path(
     get, path = "/subscriptions/{id}/stream", tag = "subscriptions",
     params(
-        ("id" = inline(schema::Name), Path, description = "Subscription id"),
+        ("id" = inline(schema::Consumer), Path, description = "Subscription or member id"),
         ("Last-Event-ID" = Option<String>, Header,
             description = "Id of the last event received. Acknowledges all messages that the \
                  previous stream sent up to and including that event"),
@@ -75,19 +76,28 @@ pub(super) async fn stream(
     mut query: Query,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
-    let subscription: SubscriptionId = id.parse()?;
+    let subscription = id.consumer()?;
     let last_in_query = query.take("lastEventId");
     query.finish("lastEventId")?;
-    let known = state.service.subscription(&caller, &subscription)?;
-    let unacked_age_max = known.delivery.ack_wait / ACK_WAIT_DIVISOR;
+    let source = state.service.consumer_source(&caller, &subscription).await?;
+    let unacked_age_max = source.subscription.delivery.ack_wait / ACK_WAIT_DIVISOR;
     let last = request.headers().get("last-event-id").and_then(|last| last.to_str().ok());
     // A browser that reconnects repeats its first URL, and sends the newer id as the header.
     let last = last.filter(|last| !last.is_empty()).or(last_in_query.as_deref());
+    let last = last.and_then(|last| last.rsplit_once('-'));
+    let last = last.and_then(|(session, number)| Some((session, number.parse().ok()?)));
     resume(&state, &caller, &subscription, last).await;
     let session = SessionGuard::open(&state, &subscription)?;
-    let mut consumer = state.service.consume(&caller, subscription.clone());
+    let mut consumer = state.service.consume(&caller, source);
+    if let Some(last) = last.filter(|_| consumer.is_member()) {
+        let lost = state.sessions.replace(last, &subscription, &session.id);
+        if !lost.is_empty() {
+            state.service.release(&subscription, lost).await;
+        }
+    }
     consumer.add_credit(EVENTS_MAX);
     let stream = EventStream {
+        generation: consumer.generation(),
         consumer,
         scope: None,
         state,
@@ -116,10 +126,9 @@ async fn resume(
     state: &ApiState,
     caller: &Caller,
     subscription: &SubscriptionId,
-    last: Option<&str>,
+    last: Option<(&str, u64)>,
 ) {
-    let Some((session, number)) = last.and_then(|last| last.rsplit_once('-')) else { return };
-    let Ok(number) = number.parse() else { return };
+    let Some((session, number)) = last else { return };
     if !SessionGuard::is_current(session, state, subscription) {
         return;
     }
@@ -168,6 +177,8 @@ struct EventStream {
     consumer: Consumer,
     /// The subscription scope to put in the ack tokens of `batch`.
     scope: Option<TokenScope>,
+    /// The generation of a member's group when the stream last had no unacknowledged event.
+    generation: Option<Generation>,
     /// Age of the oldest unacknowledged event at which the stream ends.
     unacked_age_max: Duration,
     /// Messages that were pulled but not yet sent.
@@ -191,6 +202,9 @@ impl EventStream {
             return Some(Bytes::from_static(RETRY_DIRECTIVE));
         };
         loop {
+            if self.consumer.is_member() && self.state.sessions.is_replaced(&self.session.id) {
+                return None;
+            }
             // Pulled messages are leased, so send them even if the stream is about to end.
             if let Some(delivered) = self.batch.pop_front() {
                 return Some(self.event(&delivered));
@@ -201,7 +215,12 @@ impl EventStream {
                 return Some(Bytes::from_static(b":\n\n"));
             }
             match self.pull(PULL_WAIT_MAX.min(until_heartbeat).min(left)).await? {
-                Ok(Deliveries { messages, scope }) => {
+                Ok(Deliveries { messages, scope, generation }) => {
+                    if self.generation != generation
+                        && self.state.sessions.oldest_unacked(&self.session.id).is_none()
+                    {
+                        self.generation = generation;
+                    }
                     self.batch = messages.into();
                     self.scope = scope;
                 }
@@ -213,7 +232,7 @@ impl EventStream {
         }
     }
 
-    /// Returns the time until the stream must end, or `None` if it must end now.
+    /// Returns the time until the stream must check again whether to end, or `None` if it must end now.
     fn time_left(&self) -> Option<Duration> {
         if self.events >= EVENTS_MAX
             || self.bytes >= EVENTS_BYTES_MAX
@@ -224,7 +243,14 @@ impl EventStream {
         let Some(since) = self.state.sessions.oldest_unacked(&self.session.id) else {
             return Some(Duration::MAX);
         };
-        let left = self.unacked_age_max.saturating_sub(since.elapsed());
+        // A partition moves to another member only after the reconnect acknowledges its events.
+        if self.generation.is_some() && self.generation != self.consumer.generation() {
+            return None;
+        }
+        let mut left = self.unacked_age_max.saturating_sub(since.elapsed());
+        if self.consumer.is_member() {
+            left = left.min(HEARTBEAT_INTERVAL_MAX);
+        }
         (!left.is_zero()).then_some(left)
     }
 
@@ -252,6 +278,12 @@ impl EventStream {
         self.events += 1;
         self.bytes += chunk.len();
         chunk
+    }
+}
+
+impl Drop for EventStream {
+    fn drop(&mut self) {
+        self.consumer.abandon(self.batch.iter().map(|delivered| delivered.token));
     }
 }
 

@@ -44,6 +44,10 @@ struct Session {
     sent: BTreeMap<u64, (AckToken, Instant)>,
     /// The latest event number of each sent message.
     numbers: BTreeMap<(PartitionId, Offset), u64>,
+    /// Whether the member has reconnected, so that this session's connection is dead.
+    is_replaced: bool,
+    /// The latest session that a member opened with an event id of this one.
+    successor: Option<String>,
 }
 
 impl Sessions {
@@ -64,6 +68,8 @@ impl Sessions {
             next: 1,
             sent: BTreeMap::new(),
             numbers: BTreeMap::new(),
+            is_replaced: false,
+            successor: None,
         };
         table.sessions.insert(id.to_owned(), session);
         table.by_subscription.entry(subscription.clone()).or_default().insert(id.to_owned());
@@ -112,6 +118,31 @@ impl Sessions {
         sent.into_iter().flatten().map(|(_, (token, _))| *token).collect()
     }
 
+    /// Records that a member reconnected as session `by` after the event `last`. Returns the tokens
+    /// of the events that it missed: the later ones, and those of an earlier such reconnect.
+    pub(crate) fn replace(
+        &self,
+        (id, last): (&str, u64),
+        subscription: &SubscriptionId,
+        by: &str,
+    ) -> Vec<AckToken> {
+        let mut table = self.lock();
+        let session = table.sessions.get_mut(id).filter(|one| one.subscription == *subscription);
+        let Some(session) = session else { return Vec::new() };
+        let earlier = session.successor.replace(by.to_owned());
+        let mut missed = session.abandon_after(last);
+        if let Some(earlier) = earlier.and_then(|earlier| table.sessions.get_mut(&earlier)) {
+            missed.extend(earlier.abandon_after(0));
+        }
+        table.tokens -= missed.len();
+        missed
+    }
+
+    /// Returns whether the session's client has reconnected.
+    pub(crate) fn is_replaced(&self, id: &str) -> bool {
+        self.lock().sessions.get(id).is_some_and(|session| session.is_replaced)
+    }
+
     /// Removes settled messages from all sessions of the subscription.
     pub(crate) fn on_settled(&self, subscription: &SubscriptionId, tokens: &[AckToken]) {
         let mut table = self.lock();
@@ -135,6 +166,16 @@ impl Sessions {
 }
 
 impl Session {
+    /// Marks the session as replaced, and removes the messages that it sent after event `number`.
+    fn abandon_after(&mut self, number: u64) -> Vec<AckToken> {
+        self.is_replaced = true;
+        let later = self.sent.split_off(&number.saturating_add(1));
+        for (token, _) in later.values() {
+            self.numbers.remove(&(token.partition, token.offset));
+        }
+        later.into_values().map(|(token, _)| token).collect()
+    }
+
     fn forget(&mut self, token: AckToken) -> bool {
         let number = self.numbers.remove(&(token.partition, token.offset));
         number.is_some_and(|number| self.sent.remove(&number).is_some())
@@ -191,6 +232,22 @@ mod tests {
         sessions.on_settled(&s, &[token(0, 1), token(9, 1)]);
         assert_eq!(sessions.tokens_up_to("a", &s, u64::MAX, now), [token(1, 1), token(2, 1)]);
         assert_eq!(sessions.lock().tokens, 2);
+    }
+
+    #[test]
+    fn reconnect_returns_the_events_that_the_client_missed() {
+        let (sessions, now, s) = (Sessions::default(), Instant::now(), subscription("s"));
+        assert!(sessions.open("a", &s, now) && sessions.open("b", &s, now));
+        for offset in 0..3 {
+            sessions.record_sent("a", token(offset, 1), now);
+        }
+        assert_eq!(sessions.replace(("a", 1), &subscription("other"), "b"), []);
+        assert!(!sessions.is_replaced("a"));
+        assert_eq!(sessions.replace(("a", 1), &s, "b"), [token(1, 1), token(2, 1)]);
+        assert!(sessions.is_replaced("a") && !sessions.is_replaced("b"));
+        sessions.record_sent("b", token(1, 1), now);
+        assert_eq!(sessions.replace(("a", 1), &s, "c"), [token(1, 1)], "b delivered nothing");
+        assert_eq!((sessions.is_replaced("b"), sessions.lock().tokens), (true, 1));
     }
 
     #[test]

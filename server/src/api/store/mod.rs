@@ -112,7 +112,7 @@ impl Tier {
             enabled: true,
             message_count: all.messages,
             used_bytes: all.bytes,
-            topics: topics.len(),
+            topics: topics.iter().filter(|topic| !topic.is_internal()).count(),
             oldest_message: all.oldest.map(duration::rfc3339),
             newest_message: all.newest.map(duration::rfc3339),
         }

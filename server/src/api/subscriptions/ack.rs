@@ -93,7 +93,7 @@ impl TryFrom<Extend> for SettleRequest {
 /// Acknowledges messages, so that they are not redelivered.
 #[utoipa::path(
     post, path = "/subscriptions/{id}/ack", tag = "subscriptions",
-    params(("id" = inline(schema::Name), Path, description = "Subscription id")),
+    params(("id" = inline(schema::Consumer), Path, description = "Subscription or member id")),
     request_body = Acknowledge,
     responses(
         (status = 200, description = "The request was processed; `expired` lists the rejected \
@@ -116,7 +116,7 @@ pub(crate) async fn acknowledge(
 /// Nacks messages, so that they are redelivered after a delay, or dead-lettered.
 #[utoipa::path(
     post, path = "/subscriptions/{id}/nack", tag = "subscriptions",
-    params(("id" = inline(schema::Name), Path, description = "Subscription id")),
+    params(("id" = inline(schema::Consumer), Path, description = "Subscription or member id")),
     request_body = GiveBack,
     responses(
         (status = 200, description = "The request was processed; `expired` lists the rejected \
@@ -141,7 +141,7 @@ pub(crate) async fn give_back(
 /// Extends the ack deadlines of messages that are still being processed.
 #[utoipa::path(
     post, path = "/subscriptions/{id}/extend", tag = "subscriptions",
-    params(("id" = inline(schema::Name), Path, description = "Subscription id")),
+    params(("id" = inline(schema::Consumer), Path, description = "Subscription or member id")),
     request_body = Extend,
     responses(
         (status = 200, description = "The request was processed; `expired` lists the rejected \
@@ -171,7 +171,7 @@ where
     T: serde::de::DeserializeOwned,
     SettleRequest: TryFrom<T, Error = Problem>,
 {
-    let subscription: SubscriptionId = id.parse()?;
+    let subscription = id.consumer()?;
     let buffered = body::read(&state.service, request).await?;
     let settlement = decode::parse::<T>(&buffered.bytes)?.try_into()?;
     Ok(json(StatusCode::OK, &settle_request(state, caller, &subscription, settlement).await?))

@@ -4,6 +4,7 @@
 pub(crate) mod ack;
 pub(crate) mod delivery_settings;
 pub(crate) mod filter;
+pub(crate) mod member;
 pub(crate) mod start_position;
 pub(crate) mod subscribe;
 
@@ -13,7 +14,6 @@ use axum::extract::{Request as HttpRequest, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde::Serialize;
-use sprawl_core::cluster::subscription::StartFrom;
 use sprawl_core::ids::SubscriptionId;
 use utoipa::ToSchema;
 
@@ -22,7 +22,6 @@ use super::codec::schema::Deleted;
 use super::codec::{body, decode, schema};
 use super::json;
 use super::messages::fetch;
-use crate::duration;
 use crate::message::Message;
 use crate::problem::{Problem, ProblemDocument};
 use crate::service::consumer::Deliveries;
@@ -30,6 +29,7 @@ use crate::service::subscriptions::SubscriptionInfo;
 use crate::service::{Caller, Service};
 use delivery_settings::SubscriptionPatch;
 use filter::Filter;
+use member::{AssignedPartition, GroupLink};
 
 /// A durable subscription.
 #[derive(Serialize, ToSchema)]
@@ -59,6 +59,18 @@ pub(super) struct Subscription {
     pending: Option<u64>,
     /// Number of messages that are currently leased to consumers.
     in_flight: Option<u64>,
+    /// `true` for a consumer group, and the group's id for a member. Omitted otherwise.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    group: Option<GroupLink>,
+    /// The group's generation. Only for a member.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    generation: Option<u64>,
+    /// Seconds without a request after which the member is removed. Only for a member.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    session_timeout: Option<f64>,
+    /// The assigned partitions. Only for a member.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    partitions: Option<Vec<AssignedPartition>>,
 }
 
 impl Subscription {
@@ -68,12 +80,7 @@ impl Subscription {
         Self {
             id: subscription.id.to_string(),
             topics: subscription.topics.iter().map(ToString::to_string).collect(),
-            from: match subscription.from {
-                StartFrom::Latest => "latest".to_owned(),
-                StartFrom::Earliest => "earliest".to_owned(),
-                StartFrom::Offset(offset) => offset.to_string(),
-                StartFrom::Time(time) => duration::rfc3339(time),
-            },
+            from: start_position::format(subscription.from),
             ack_wait: delivery.ack_wait.as_secs_f64(),
             max_deliver: delivery.max_deliver,
             backoff: delivery.backoff.iter().map(Duration::as_secs_f64).collect(),
@@ -82,6 +89,10 @@ impl Subscription {
             matched: subscription.matched.iter().map(ToString::to_string).collect(),
             pending: info.pending,
             in_flight: info.in_flight,
+            group: info.is_group.then_some(GroupLink::IsGroup(true)),
+            generation: None,
+            session_timeout: None,
+            partitions: None,
         }
     }
 }
@@ -116,9 +127,11 @@ pub(super) async fn list(
 }
 
 /// Returns the settings and backlog of a subscription.
+///
+/// For a member, they are those of its group, and its assignment is added.
 #[utoipa::path(
     get, path = "/subscriptions/{id}", tag = "subscriptions",
-    params(("id" = inline(schema::Name), Path, description = "Subscription id")),
+    params(("id" = inline(schema::Consumer), Path, description = "Subscription or member id")),
     responses(
         (status = 200, description = "The subscription", body = Subscription),
         (status = 404, description = "The subscription does not exist", body = ProblemDocument),
@@ -131,8 +144,22 @@ pub(super) async fn one(
     id: PathParam,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    let info = service.describe_subscription(&caller, &id.parse()?).await?;
-    Ok(json(StatusCode::OK, &Subscription::of(&info)))
+    let id = id.consumer()?;
+    if id.split_member().is_none() {
+        let info = service.describe_subscription(&caller, &id).await?;
+        return Ok(json(StatusCode::OK, &Subscription::of(&info)));
+    }
+    let info = service.describe_member(&caller, &id).await?;
+    let group = service.describe_subscription(&caller, &info.group.id).await?;
+    let member = Subscription {
+        id: id.into(),
+        group: Some(GroupLink::MemberOf(info.group.id.to_string())),
+        generation: Some(info.generation.0),
+        session_timeout: Some(info.member.session_timeout.as_secs_f64()),
+        partitions: Some(AssignedPartition::all_of(&info.member)),
+        ..Subscription::of(&group)
+    };
+    Ok(json(StatusCode::OK, &member))
 }
 
 /// Updates the delivery settings of a subscription, without changing its position.
@@ -167,10 +194,10 @@ pub(super) async fn update(
     Ok(json(StatusCode::OK, &Subscription::of(&info)))
 }
 
-/// Deletes a subscription and its position.
+/// Deletes a subscription and its position, or removes a member from its group.
 #[utoipa::path(
     delete, path = "/subscriptions/{id}", tag = "subscriptions",
-    params(("id" = inline(schema::Name), Path, description = "Subscription id")),
+    params(("id" = inline(schema::Consumer), Path, description = "Subscription or member id")),
     responses(
         (status = 200, description = "The subscription was deleted", body = Deleted),
         (status = 404, description = "The subscription does not exist", body = ProblemDocument),
@@ -187,7 +214,7 @@ pub(super) async fn delete(
     id: PathParam,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    let id: SubscriptionId = id.parse()?;
+    let id = id.consumer()?;
     service.delete_subscription(&caller, &id).await?;
     Ok(json(StatusCode::OK, &Deleted::named(id)))
 }
@@ -197,6 +224,9 @@ pub(super) async fn delete(
 pub(super) struct Pulled {
     /// The messages, each with `attempt` and `ack_token`. Empty if none arrived within `wait`.
     messages: Vec<Message>,
+    /// The generation of a member's group, up to a second old. Omitted while it is unknown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    generation: Option<u64>,
 }
 
 /// Pulls messages from a subscription.
@@ -205,7 +235,7 @@ pub(super) struct Pulled {
 #[utoipa::path(
     get, path = "/subscriptions/{id}/messages", tag = "subscriptions",
     params(
-        ("id" = inline(schema::Name), Path, description = "Subscription id"),
+        ("id" = inline(schema::Consumer), Path, description = "Subscription or member id"),
         ("max" = Option<usize>, Query, minimum = 1, maximum = 1000,
             description = "Maximum number of messages, from 1 to 1000. Defaults to 100"),
         ("wait" = inline(Option<schema::SpanText>), Query,
@@ -225,11 +255,13 @@ pub(super) async fn pull(
     id: PathParam,
     mut query: Query,
 ) -> Result<Response, Problem> {
-    let id: SubscriptionId = id.parse()?;
+    let id = id.consumer()?;
     let (count_max, wait) = (query.max()?, query.wait()?);
     query.finish("max, wait")?;
-    let Deliveries { messages, scope } = service.pull(&caller, &id, count_max, wait).await?;
+    let Deliveries { messages, scope, generation } =
+        service.pull(&caller, &id, count_max, wait).await?;
     let messages = messages.iter().map(|one| Message::delivered_in(one, scope));
     let messages = messages.collect::<Result<_, _>>().map_err(fetch::corrupt_entry)?;
-    Ok(json(StatusCode::OK, &Pulled { messages }))
+    let generation = generation.map(|known| known.0);
+    Ok(json(StatusCode::OK, &Pulled { messages, generation }))
 }

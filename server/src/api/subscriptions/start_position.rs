@@ -1,4 +1,4 @@
-//! Parses `from`, the start position of a subscription.
+//! Parses and formats positions: `from` of a subscription, and `to` of a reset.
 
 use std::fmt;
 
@@ -66,6 +66,15 @@ impl StartText {
     ///
     /// 422, which lists the accepted formats.
     pub(crate) fn parse(self) -> Result<StartFrom, Problem> {
+        self.parse_field("from")
+    }
+
+    /// Parses a position in the request field `field`.
+    ///
+    /// # Errors
+    ///
+    /// 422, which lists the accepted formats.
+    pub(crate) fn parse_field(self, field: &str) -> Result<StartFrom, Problem> {
         let Self(text) = self;
         if text.eq_ignore_ascii_case("latest") {
             return Ok(StartFrom::Latest);
@@ -74,17 +83,27 @@ impl StartText {
             return Ok(StartFrom::Earliest);
         }
         if let Ok(offset) = text.parse::<u64>() {
-            let offset = Offset::try_from(offset).map_err(|error| invalid_field("from", &error))?;
+            let offset = Offset::try_from(offset).map_err(|error| invalid_field(field, &error))?;
             return Ok(StartFrom::Offset(offset));
         }
         duration::parse_time(&text).map(StartFrom::Time).map_err(|error| {
             if text.starts_with(|first: char| first.is_ascii_digit()) {
-                return invalid_field("from", &format!("{error}; {TIME_HINT}"));
+                return invalid_field(field, &format!("{error}; {TIME_HINT}"));
             }
             let why =
                 format!("must be \"latest\", \"earliest\", an offset, or a time; {TIME_HINT}");
-            invalid_field("from", &why)
+            invalid_field(field, &why)
         })
+    }
+}
+
+/// Formats a position in a form that [`StartText`] accepts.
+pub(crate) fn format(position: StartFrom) -> String {
+    match position {
+        StartFrom::Latest => "latest".to_owned(),
+        StartFrom::Earliest => "earliest".to_owned(),
+        StartFrom::Offset(offset) => offset.to_string(),
+        StartFrom::Time(time) => duration::rfc3339(time),
     }
 }
 

@@ -137,6 +137,8 @@ struct Partition {
 /// Lists all topics.
 #[utoipa::path(
     get, path = "/topics", tag = "topics",
+    params(("internal" = Option<bool>, Query,
+        description = "If `true`, also list the broker's own `_sys` topics")),
     responses(
         (status = 200, description = "The topics", body = Topics),
         (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
@@ -145,10 +147,12 @@ struct Partition {
 pub(super) async fn list(
     State(service): State<Service>,
     caller: Caller,
-    query: Query,
+    mut query: Query,
 ) -> Result<Response, Problem> {
-    query.finish("")?;
-    let topics: Vec<Summary> = service.list_topics(&caller).await?.iter().map(summary).collect();
+    let with_internal = query.boolean("internal")?;
+    query.finish("internal")?;
+    let topics: Vec<Summary> =
+        service.list_topics(&caller, with_internal).await?.iter().map(summary).collect();
     Ok(json(StatusCode::OK, &Topics { count: topics.len(), topics }))
 }
 

@@ -52,7 +52,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Opens a WebSocket to consume from a subscription and to publish.
 #[utoipa::path(
     get, path = "/subscriptions/{id}/ws", tag = "subscriptions",
-    params(("id" = inline(schema::Name), Path, description = "Subscription id")),
+    params(("id" = inline(schema::Consumer), Path, description = "Subscription or member id")),
     responses(
         (status = 101, description = "Frames are JSON objects with a `type`. The client sends \
              `credit`, `ack`, `nack`, `extend` and `publish`; the server sends `message`, \
@@ -70,10 +70,10 @@ pub(super) async fn socket(
     query: Query,
     mut request: HttpRequest,
 ) -> Result<Response, Problem> {
-    let subscription: SubscriptionId = id.parse()?;
+    let subscription = id.consumer()?;
     query.finish("")?;
     let accept = handshake(request.version(), request.headers())?;
-    state.service.subscription(&caller, &subscription)?;
+    let source = state.service.consumer_source(&caller, &subscription).await?;
     // The WebSocket keeps the slot of the HTTP connection that it replaces.
     let permit = connection(request.extensions()).clone();
     let reservation = permit.quota.reserve(0)?;
@@ -82,7 +82,7 @@ pub(super) async fn socket(
         match upgraded.await {
             Ok(stream) => {
                 let caller = permit.caller(Protocol::WebSocket);
-                let consumer = state.service.consume(&caller, subscription.clone());
+                let consumer = state.service.consume(&caller, source);
                 let transport =
                     WsTransport::new(stream, reservation, state.service.limits().body_bytes_max)
                         .await;
@@ -175,6 +175,10 @@ impl WsSession {
     async fn run(mut self, mut transport: WsTransport) {
         let (code, reason) = self.event_loop(&mut transport).await;
         tracing::debug!(subscription = %self.subscription, reason, "closing WebSocket");
+        if self.consumer.is_member() {
+            // A client cannot acknowledge messages on a closing socket.
+            self.consumer.abandon(transport.take_unsent().into_iter());
+        }
         if code == Some(CloseCode::Away) {
             // Respond to the requests that arrived before the shutdown.
             let finish = async {
@@ -185,6 +189,10 @@ impl WsSession {
             // For requests that take longer, the outcome is unknown to the client, as after any
             // disconnect.
             let _ = tokio::time::timeout(DRAIN_TIMEOUT, finish).await;
+        }
+        if self.consumer.is_member() {
+            // Release the unsent messages before the closing handshake, which may take seconds.
+            drop(self.consumer);
         }
         transport.close(code, reason).await;
     }
@@ -245,14 +253,19 @@ impl WsSession {
         transport: &mut WsTransport,
     ) -> Option<CloseReason> {
         match pulled {
-            Ok(Deliveries { messages, scope }) => {
+            Ok(Deliveries { messages, scope, .. }) => {
                 messages.into_iter().for_each(|one| transport.push(Outgoing::Message(one, scope)));
                 None
             }
             Err(error) => {
                 let gone = error.kind() == ErrorKind::NotFound;
                 transport.push(Outgoing::Frame(frame::problem(None, &error.into())));
-                gone.then_some((Some(CloseCode::Normal), "the subscription was deleted"))
+                let reason = if self.consumer.is_member() {
+                    "the member is no longer in its group"
+                } else {
+                    "the subscription was deleted"
+                };
+                gone.then_some((Some(CloseCode::Normal), reason))
             }
         }
     }

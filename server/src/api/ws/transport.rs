@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::{SinkExt as _, StreamExt as _};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use sprawl_core::broker::request::{Delivered, TokenScope};
+use sprawl_core::broker::request::{AckToken, Delivered, TokenScope};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Error;
@@ -127,6 +127,19 @@ impl WsTransport {
     /// Appends an item to the send queue.
     pub(super) fn push(&mut self, item: Outgoing) {
         self.send_queue.push_back(item);
+    }
+
+    /// Removes the deliveries from the send queue, and returns their tokens.
+    pub(super) fn take_unsent(&mut self) -> Vec<AckToken> {
+        let mut tokens = Vec::new();
+        self.send_queue.retain(|item| match item {
+            Outgoing::Message(delivered, _) => {
+                tokens.push(delivered.token);
+                false
+            }
+            Outgoing::Frame(_) => true,
+        });
+        tokens
     }
 
     /// Sends queued items and, if `can_read`, reads a frame. Returns the first event. Cancel-safe.

@@ -105,6 +105,7 @@ impl Service {
         let partitions = selected.iter().flat_map(|node| &node.partitions);
         let partitions: Vec<(&TopicName, &PartitionSample)> = partitions
             .filter_map(|one| Some((&view.partitions.get(&one.partition)?.topic, one)))
+            .filter(|(topic, _)| !topic.is_internal())
             .collect();
         let topics = busiest_topics(&partitions, query.topic.as_ref(), query.limit);
         Ok(MetricsReport {

@@ -74,7 +74,8 @@ impl Sampler {
         let mut sample = self.node_sample(time, &activity, &view, seconds);
         let mut topics: BTreeMap<TopicName, Traffic> = BTreeMap::new();
         for (id, &traffic) in &activity.partitions {
-            if let Some(partition) = view.partitions.get(id) {
+            if let Some(partition) = view.partitions.get(id).filter(|one| !one.topic.is_internal())
+            {
                 *topics.entry(partition.topic.clone()).or_default() += traffic;
             }
         }

@@ -38,7 +38,7 @@ impl Cluster {
     pub(super) fn of(view: &View) -> Self {
         Self {
             nodes: view.nodes.len(),
-            topics: view.topics.len(),
+            topics: view.public_topic_count(),
             partitions: view.partitions.len(),
             subscriptions: view.subscriptions.len(),
             metadata_version: view.version.0,

@@ -3,6 +3,7 @@
 //! Each submodule covers one group of metrics, in both formats.
 
 mod cluster;
+mod groups;
 mod insight;
 mod object_store;
 mod requests;
@@ -40,6 +41,7 @@ use crate::api::{ApiState, json};
 use crate::host::Reading;
 use crate::problem::{Kind, Problem, ProblemDocument};
 use crate::service::Caller;
+use crate::service::groups::metrics::GroupMetrics;
 use crate::service::status::NodeStats;
 
 /// The media type of the text format.
@@ -98,12 +100,15 @@ pub(crate) async fn metrics(
     };
     query.finish("format")?;
     let stats = state.service.node_stats(&caller).await?;
+    let groups = if as_json {
+        None
+    } else {
+        Some(state.service.group_metrics(&caller, &stats.shards).await)
+    };
     let metrics = gather(&state, stats);
     let (raft, moves) = state.service.raft_status_and_moves().await;
-    if as_json {
-        return Ok(json(StatusCode::OK, &metrics));
-    }
-    let text = render(Sample { metrics, raft, moves, state, caller }).map_err(|error| {
+    let Some(groups) = groups else { return Ok(json(StatusCode::OK, &metrics)) };
+    let text = render(Sample { metrics, groups, raft, moves, state, caller }).map_err(|error| {
         Problem::new(Kind::NotReady, format!("failed to encode the metrics: {error}"))
     })?;
     let mut response = text.into_response();
@@ -132,6 +137,7 @@ fn gather(state: &ApiState, stats: NodeStats) -> Metrics {
 #[derive(Debug)]
 struct Sample {
     metrics: Metrics,
+    groups: GroupMetrics,
     raft: RaftStatus,
     moves: Option<LoadMoves>,
     state: Arc<ApiState>,
@@ -187,6 +193,7 @@ impl MetricSource for Sample {
         out.resizes(service)?;
         out.router(router)?;
         out.topics(&service.topic_totals())?;
+        out.groups(&self.groups)?;
         out.storage(storage)?;
         if let Some(usage) = object_store {
             out.object_store(usage)?;
