@@ -14,6 +14,7 @@ mod failover;
 mod forwarding;
 mod golden;
 mod gossip;
+mod group_metadata;
 mod harness;
 mod leases;
 mod many_topics;

@@ -13,7 +13,9 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::process::{SPRAWL, command};
+use crate::bad_input::assert_problem;
+use crate::http::{get, request};
+use crate::process::{SPRAWL, command, eventually};
 use stored::Fixture;
 
 /// Returns the entries of the fixtures folder whose names start with `prefix`; at least one.
@@ -39,13 +41,35 @@ fn binary(name: &str) -> Command {
     command(path.to_str().expect("the path is UTF-8"))
 }
 
-#[test]
-fn stored_data_of_every_format_reopens() {
-    // The peer ports are part of the stored metadata, so test runs on one machine take turns.
+/// Locks the fixtures' peer ports. They are part of the stored metadata, so tests take turns.
+fn lock_fixture_ports() -> File {
     let lock = std::env::temp_dir().join("sprawl-fixture-ports.lock");
     let lock = File::open(&lock).or_else(|_| File::create(&lock)).expect("the lock file opens");
     lock.lock().expect("the lock is acquired");
+    lock
+}
 
+#[test]
+fn groups_are_refused_until_every_node_is_upgraded() {
+    let _ports = lock_fixture_ports();
+    // The oldest fixture: its nodes last registered without support for groups.
+    let fixture = Fixture::unpack(fixtures("format-").first().expect("a fixture"));
+    let upgraded =
+        [("node-1", "7101"), ("node-2", "7102")].map(|(name, port)| fixture.launch(name, port));
+    let at = &upgraded[0].address;
+    let join = || request(at, "POST", "/subscribe", r#"{"group":"g","topics":["new"]}"#);
+    let refused =
+        eventually("a node that serves", || Some(join()).filter(|reply| reply.status < 500));
+    assert_problem(&refused, 409, "feature level 4", "a join");
+    assert_problem(&get(at, "/offsets"), 409, "feature level 4", "the offsets");
+    assert_eq!((get(at, "/topics/new").status, get(at, "/topics/_sys.groups").status), (404, 404));
+    let _last = fixture.launch("node-3", "7103");
+    eventually("a join in the upgraded cluster", || (join().status == 200).then_some(()));
+}
+
+#[test]
+fn stored_data_of_every_format_reopens() {
+    let _ports = lock_fixture_ports();
     for path in fixtures("format-") {
         let fixture = Fixture::unpack(&path);
         let mut expected = fixture.expected("reopened");

@@ -12,6 +12,7 @@ use crate::websocket::python;
 
 const README: &str = include_str!("../../../README.md");
 const GUIDE: &str = include_str!("../../../docs/guide.md");
+const GROUPS: &str = include_str!("../../../docs/groups.md");
 const OPERATIONS: &str = include_str!("../../../docs/operations.md");
 const MONITORING: &str = include_str!("../../../docs/monitoring.md");
 const PREDICTION: &str = include_str!("../../../docs/prediction.md");
@@ -170,6 +171,11 @@ fn guide_examples_work() {
 }
 
 #[test]
+fn group_examples_work() {
+    run_examples(GROUPS, 14);
+}
+
+#[test]
 fn operations_examples_work() {
     run_examples(inspection_section(), 20);
 }
@@ -208,7 +214,7 @@ fn guide_covers_every_command_and_endpoint() {
         let levels = path.split('/').map(|level| if level.starts_with('{') { "…" } else { level });
         uncovered.push(format!("…{DOCUMENTED_ADDRESS}{}…", levels.collect::<Vec<_>>().join("/")));
     }
-    let pages = [GUIDE, inspection_section(), MONITORING, PARTITIONS, PREDICTION];
+    let pages = [GUIDE, GROUPS, inspection_section(), MONITORING, PARTITIONS, PREDICTION];
     let examples: Vec<_> = pages.into_iter().flat_map(examples).collect();
     uncovered.retain(|pattern| !examples.iter().any(|example| matches(pattern, &example.commands)));
     assert!(uncovered.is_empty(), "the docs have no example for {uncovered:?}");

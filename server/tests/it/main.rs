@@ -23,6 +23,7 @@ mod failover;
 mod fault_proxy;
 mod first_message;
 mod forwarding;
+mod groups;
 mod http;
 mod http2;
 mod kill_nine;

@@ -11,10 +11,10 @@ use crate::http::{get, request};
 use crate::process::{Node, eventually, wait_for_exit};
 
 /// One event: its id and its data.
-type Event = (String, Value);
+pub(crate) type Event = (String, Value);
 
 /// A stream that curl reads into a file.
-struct Stream {
+pub(crate) struct Stream {
     curl: Child,
     output: PathBuf,
 }
@@ -22,6 +22,18 @@ struct Stream {
 impl Stream {
     #[track_caller]
     fn open(node: &Node, folder: &Path, last: Option<&str>, flags: &[&str]) -> Self {
+        Self::of(node, "s", folder, last, flags)
+    }
+
+    /// Opens the stream of a subscription or group member.
+    #[track_caller]
+    pub(crate) fn of(
+        node: &Node,
+        id: &str,
+        folder: &Path,
+        last: Option<&str>,
+        flags: &[&str],
+    ) -> Self {
         let output = tempfile::Builder::new().tempfile_in(folder).expect("a file");
         let (file, output) = output.keep().expect("keep the temp file");
         let mut curl = Command::new("curl");
@@ -29,7 +41,7 @@ impl Stream {
         if let Some(last) = last {
             curl.args(["-H", &format!("last-event-id: {last}")]);
         }
-        curl.arg(format!("http://{}/subscriptions/s/stream", node.address));
+        curl.arg(format!("http://{}/subscriptions/{id}/stream", node.address));
         let curl = curl.stdin(Stdio::null()).stdout(file).spawn().expect("curl runs");
         Self { curl, output }
     }
@@ -57,12 +69,12 @@ impl Stream {
     }
 
     #[track_caller]
-    fn wait_for(&self, count: usize) -> Vec<Event> {
+    pub(crate) fn wait_for(&self, count: usize) -> Vec<Event> {
         eventually("events", || Some(self.events()).filter(|events| events.len() >= count))
     }
 
     #[track_caller]
-    fn wait_for_exit(&mut self) -> ExitStatus {
+    pub(crate) fn wait_for_exit(&mut self) -> ExitStatus {
         wait_for_exit(&mut self.curl)
     }
 }

@@ -84,6 +84,28 @@ def pipelined(address):
         assert offsets == {str(number): number for number in range(500)}, offsets
 
 
+def member(address):
+    joined = post(address, "/subscribe", {"group": "g", "topics": ["t"], "ack_wait": "1h"})
+    with dial(address, joined["id"]) as ws:
+        # Each message is pulled while the earlier ones of its key are unacknowledged.
+        got = []
+        for number in range(3):
+            post(address, "/publish", {"topic": "t", "key": "k", "payload": f"p{number}"})
+            say(ws, "credit", messages=1)
+            got.append(hear(ws, "message"))
+        assert [one["payload"] for one in got] == ["p0", "p1", "p2"], got
+        say(ws, "ack", tokens=[one["ack_token"] for one in got])
+        assert hear(ws, "acked")["acked"] == 3
+        # The socket has no credit left, and still learns that its member is gone.
+        leave = urllib.request.Request(
+            f"http://{address}/subscriptions/{joined['id']}", method="DELETE"
+        )
+        urllib.request.urlopen(leave, timeout=LIMIT).close()
+        problem = hear(ws, "problem")["problem"]
+        assert problem["status"] == 404 and "join again" in problem["detail"], problem
+        assert closed(ws) == 1000
+
+
 def malformed(address):
     subscribe(address, "s")
     with dial(address, "s") as ws:

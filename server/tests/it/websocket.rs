@@ -62,6 +62,11 @@ fn publishes_are_pipelined() {
 }
 
 #[test]
+fn group_member_pipelines_a_key_and_is_closed_when_it_leaves() {
+    run_scenario("member");
+}
+
+#[test]
 fn malformed_frames_get_problems() {
     run_scenario("malformed");
 }

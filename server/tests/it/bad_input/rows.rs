@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::append::{APPEND, APPEND_PATH};
+use super::groups::{COMMIT, CREATE_GROUP, FieldCase, GROUP_FIELDS, JOIN, RESET};
 
 /// An invalid request and the problem that it must produce.
 #[derive(Clone, Debug)]
@@ -57,9 +58,6 @@ const BODIES: [(&[u8], &str); 12] = [
 
 /// Paths whose body is not a single JSON object.
 const OTHER_BODIES: [&str; 2] = ["/publish/batch", "/topics/{topic}/messages"];
-
-/// Method, path template, query string, body, expected status and expected detail.
-type FieldCase = (&'static str, &'static str, &'static str, &'static str, u16, &'static str);
 
 const PUBLISH: [(&str, u16, &str); 43] = [
     (r#"{"payload":"x"}"#, 400, "missing field `topic`"),
@@ -122,7 +120,7 @@ const SUBSCRIBE: [(&str, u16, &str); 27] = [
     (r#"{"topics":["t"],"from":-1}"#, 422, "from: "),
     (r#"{"topics":["t"],"from":{}}"#, 422, "from: "),
     (r#"{"topics":["t"],"from":18446744073709551615}"#, 422, "from: "),
-    (r#"{"topics":["t"],"group":"g"}"#, 400, "field 'group'"),
+    (r#"{"topics":["t"],"group":7}"#, 400, "group: "),
     (r#"{"topics":["t"],"ack_wait":"0"}"#, 422, "ack_wait: must be from"),
     (r#"{"topics":["t"],"ack_wait":"soon"}"#, 400, "ack_wait: "),
     (r#"{"topics":["t"],"ack_wait":"99999d"}"#, 400, "ack_wait: "),
@@ -239,6 +237,7 @@ const FIELDS: [FieldCase; 43] = [
 
 /// Fills a path template with a topic name and a subscription name.
 fn fill_template(template: &str, topic: &str, subscription: &str) -> String {
+    let template = template.replace("{group}", subscription);
     template.replace("{topic}", topic).replace("{id}", subscription).replace("{partition}", "0")
 }
 
@@ -326,6 +325,11 @@ pub(super) fn rows(document: &Value) -> Vec<Row> {
         ("POST", "/publish", &PUBLISH[..]),
         ("POST", APPEND_PATH, &APPEND),
         ("POST", "/subscribe", &SUBSCRIBE),
+        ("POST", "/subscribe", &JOIN),
+        ("POST", "/consumer-groups", &CREATE_GROUP),
+        ("POST", "/offsets", &COMMIT),
+        ("PUT", "/offsets/{topic}/{group}", &RESET),
+        ("POST", "/subscriptions/{id}/seek", &RESET),
         ("POST", "/subscriptions/{id}/ack", &SETTLE),
         ("POST", "/subscriptions/{id}/nack", &SETTLE),
         ("POST", "/subscriptions/{id}/extend", &SETTLE),
@@ -338,7 +342,7 @@ pub(super) fn rows(document: &Value) -> Vec<Row> {
             rows.add((method, template), path, body.as_bytes(), (*status, detail));
         }
     }
-    for (method, template, query, body, status, detail) in FIELDS {
+    for (method, template, query, body, status, detail) in FIELDS.into_iter().chain(GROUP_FIELDS) {
         let path = format!("{}{query}", fill_template(template, "t", "s"));
         rows.add((method, template), path, body.as_bytes(), (status, detail));
     }

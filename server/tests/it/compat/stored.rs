@@ -75,7 +75,7 @@ impl Fixture {
         node
     }
 
-    fn launch(&self, name: &str, port: &str) -> Node {
+    pub(super) fn launch(&self, name: &str, port: &str) -> Node {
         let mut command = binary("sprawl");
         command.current_dir(&self.folder).args(list(&self.recording["flags"]).iter().map(text));
         command.args(["--data-dir", name, "--bind-port", port, "--http-port", "0"]);
