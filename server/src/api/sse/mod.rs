@@ -232,7 +232,7 @@ impl EventStream {
         }
     }
 
-    /// Returns the time until the stream must check again whether to end, or `None` if it must end now.
+    /// Returns the time for which the stream may wait, or `None` if it must end now.
     fn time_left(&self) -> Option<Duration> {
         if self.events >= EVENTS_MAX
             || self.bytes >= EVENTS_BYTES_MAX

@@ -1,5 +1,5 @@
-//! POST /subscribe: creates a durable subscription, or joins a consumer group. The start position is
-//! fixed before the response is sent.
+//! POST /subscribe: creates a durable subscription, or joins a consumer group. The start
+//! position is fixed before the response is sent.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,8 @@ use crate::service::{Caller, Service};
 pub(crate) struct Subscribe {
     /// Topic names and patterns. `*` matches one level, and a final `>` matches all remaining
     /// levels. Named topics are created if they are missing, unless auto-creation is disabled.
-    /// Patterns also match topics that are created later. Required, except to join an existing group.
+    /// Patterns also match topics that are created later. Required, except to join an existing
+    /// group.
     #[serde(default)]
     #[schema(value_type = Option<Vec<schema::Pattern>>, inline, min_items = 1, max_items = 1000)]
     topics: Option<BoundedList<String, SUBSCRIPTION_TOPICS_MAX>>,
