@@ -2,6 +2,7 @@
 
 mod appends;
 mod compaction;
+mod cursors;
 mod fencing;
 mod handover;
 mod leader_change;

@@ -8,6 +8,7 @@ mod backlogs;
 mod compaction;
 mod control_plane;
 mod creation_limits;
+mod cursors;
 mod dead_letters;
 mod delivery;
 mod failover;

@@ -36,7 +36,7 @@ fn take(nodes: &mut Nodes, disk: u128) -> Vec<AckToken> {
     pulled(nodes, id).into_iter().map(|one| one.token).collect()
 }
 
-fn move_leader(nodes: &mut Nodes, to: u128) {
+pub(super) fn move_leader(nodes: &mut Nodes, to: u128) {
     let Partition { id: partition, epoch, version, .. } = nodes.partition("t");
     let [filled, removed, lost, placed, dropped] = [const { Vec::new() }; 5];
     let leader = Some(DiskId(to));
