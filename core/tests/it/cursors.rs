@@ -15,7 +15,6 @@ use sprawl_core::broker::log::{PublishOptions, PublishRequest};
 use sprawl_core::broker::request::{AckToken, Request, Response, Routed, Settlement};
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::group::GroupConfig;
-use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::*;
@@ -32,8 +31,11 @@ const ACK: Settlement = Settlement::Ack;
 const REJECT: Settlement = Settlement::Nack { delay: None, dead_letter: true };
 
 /// Builds a command for the first partition of `topic` and the test subscription.
-pub(crate) fn cursor_request(view: &View, topic: TopicName, action: CursorAction) -> Request {
-    let created = view.subscriptions[&subscription()].created;
+pub(crate) fn cursor_request(
+    topic: TopicName,
+    created: ChangeIndex,
+    action: CursorAction,
+) -> Request {
     let command = Command::Cursor(CursorCommand { subscription: subscription(), created, action });
     Request::Command(Box::new(PartitionCommand { topic, partition: 0, command }))
 }
@@ -79,29 +81,29 @@ impl Fixture {
         Self::group_with(keys, DeliveryPatch::default(), usize::MAX)
     }
 
-    fn group_with(keys: &str, mut delivery: DeliveryPatch, cache_bytes: usize) -> Self {
-        let mut fixture = Self::start(keys, cache_bytes);
+    fn group_with(keys: &str, delivery: DeliveryPatch, cache_bytes: usize) -> Self {
+        Self::start(keys, options(cache_bytes)).with_group(delivery)
+    }
+
+    fn with_group(mut self, mut delivery: DeliveryPatch) -> Self {
         delivery.ack_wait = Some(ACK_WAIT);
         let (id, topics, from) = (subscription(), vec![topic().into()], StartFrom::Earliest);
         let config = GroupConfig::default();
         let request = ControlRequest::CreateGroup { id, topics, from, delivery, config };
-        fixture.node.request_control(request);
-        fixture.node.sync();
-        assert_eq!(fixture.run(assignment(1, A, Handoff::Drain)).owner, Some(A));
-        fixture
+        self.node.request_control(request);
+        self.node.sync();
+        assert_eq!(self.run(assignment(1, A, Handoff::Drain)).owner, Some(A));
+        self
     }
 
     fn plain(keys: &str, cache_bytes: usize) -> Self {
-        let mut fixture = Self::start(keys, cache_bytes);
+        let mut fixture = Self::start(keys, options(cache_bytes));
         fixture.node.subscribe();
         fixture.node.sync();
         fixture
     }
 
-    fn start(keys: &str, cache_bytes: usize) -> Self {
-        let defaults = ShardOptions::default();
-        let cache_bytes = cache_bytes.min(defaults.cache_bytes);
-        let options = ShardOptions { checkpoint_entries: 7, cache_bytes, ..defaults };
+    fn start(keys: &str, options: ShardOptions) -> Self {
         let node = Node::start_with(Disk::default(), options);
         let mut fixture = Self { node, options, published: 0 };
         fixture.publish(keys);
@@ -132,13 +134,17 @@ impl Fixture {
         self.node.responses.remove(&id)
     }
 
+    fn command(&self, action: CursorAction) -> Request {
+        cursor_request(topic(), self.node.view.subscriptions[&subscription()].created, action)
+    }
+
     /// Sends a command without syncing the disk.
     fn send(&mut self, action: CursorAction) -> RequestId {
-        self.node.request(cursor_request(&self.node.view, topic(), action))
+        self.node.request(self.command(action))
     }
 
     fn try_run(&mut self, action: CursorAction) -> Result<CursorPosition, Refused> {
-        position_of(self.call(cursor_request(&self.node.view, topic(), action)))
+        position_of(self.call(self.command(action)))
     }
 
     fn run(&mut self, action: CursorAction) -> CursorPosition {
@@ -213,6 +219,12 @@ impl Fixture {
         let all = self.node.shards.iter().flat_map(|shard| shard.status().partitions);
         all.filter(|one| one.topic.as_str() == "_dead.orders").map(|one| one.end.0).sum()
     }
+}
+
+fn options(cache_bytes: usize) -> ShardOptions {
+    let defaults = ShardOptions::default();
+    let cache_bytes = cache_bytes.min(defaults.cache_bytes);
+    ShardOptions { checkpoint_entries: 7, cache_bytes, ..defaults }
 }
 
 fn consumer(member: impl Into<Option<MemberId>>) -> SubscriptionId {

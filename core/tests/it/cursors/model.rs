@@ -10,9 +10,18 @@ use super::*;
 #[derive(Clone, Debug)]
 enum Step {
     Publish(String),
-    Pull { member: usize, count_max: usize, continues: bool, is_lost: bool },
+    Pull {
+        member: usize,
+        count_max: usize,
+        continues: bool,
+        is_lost: bool,
+    },
     /// A member settles its oldest unsettled messages.
-    Settle { member: usize, count: usize, verdict: Settlement },
+    Settle {
+        member: usize,
+        count: usize,
+        verdict: Settlement,
+    },
     /// A member forgets all that it has received.
     CrashMember(usize),
     Assign(usize, Handoff),
@@ -110,7 +119,8 @@ impl Model {
             self.received.remove(&offset);
             for at in self.earlier(offset) {
                 let is_done = self.acked.contains(&at) || self.maybe_lost.contains(&at);
-                let is_ahead = in_response.contains(&at) || continues && self.received.contains(&at);
+                let is_ahead =
+                    in_response.contains(&at) || continues && self.received.contains(&at);
                 assert!(is_done || is_ahead, "{offset} overtakes {at}");
             }
             in_response.insert(offset);

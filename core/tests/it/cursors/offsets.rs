@@ -195,17 +195,14 @@ fn full_disk_allows_reads_but_no_changes() {
 #[test]
 fn command_applies_only_to_the_subscription_that_it_names() {
     let mut it = plain("-");
-    let mut view = it.node.view.clone();
-    let old = cursor_request(&view, topic(), commit(1));
+    let old = it.command(commit(1));
     it.node.request_control(ControlRequest::Unsubscribe { id: subscription() });
     it.node.sync();
     it.node.subscribe();
     it.node.sync();
     assert_eq!(position_of(it.call(old)), Err(Refused::NoSubscription(subscription())));
 
-    let known = view.subscriptions.get_mut(&subscription()).expect("a subscription");
-    std::sync::Arc::make_mut(known).created = it.node.view.version.next();
-    let early = cursor_request(&view, topic(), commit(1));
+    let early = cursor_request(topic(), it.node.view.version.next(), commit(1));
     assert_eq!(position_of(it.call(early)), Err(Refused::NotReady), "the leader's view lags");
     assert_eq!(offsets(&it.pull(None)), [0]);
 }

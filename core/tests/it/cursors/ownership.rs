@@ -3,6 +3,7 @@
 use sprawl_core::error::GroupError;
 
 use super::*;
+use crate::tiering;
 
 #[test]
 fn only_the_owner_pulls_and_settles() {
@@ -40,7 +41,10 @@ fn new_owner_starts_when_the_previous_one_has_settled() {
     let leased = it.pull(A);
     let waiting = it.start_pull(B, 30 * SECOND);
     let draining = it.run(assignment(2, B, Handoff::Drain));
-    assert_eq!((draining.owner, draining.generation, draining.in_flight), (Some(A), Generation(2), 2));
+    assert_eq!(
+        (draining.owner, draining.generation, draining.in_flight),
+        (Some(A), Generation(2), 2)
+    );
     it.publish("c");
     assert_eq!(it.pull(A), []);
     assert_eq!(it.settle(A, &leased, Settlement::Extend { by: None }), 0);
@@ -105,7 +109,11 @@ fn old_or_repeated_assignment_writes_nothing() {
 fn empty_group_serves_nobody() {
     let mut it = Fixture::group("a");
     let leased = it.pull(A);
-    it.run(CursorAction::Assign { generation: Generation(2), owner: None, handoff: Handoff::Release });
+    it.run(CursorAction::Assign {
+        generation: Generation(2),
+        owner: None,
+        handoff: Handoff::Release,
+    });
     assert_eq!((it.pull(A), it.settle(A, &leased, ACK)), (vec![], 0));
 }
 
@@ -183,4 +191,16 @@ fn deleting_a_group_ends_the_pulls_of_its_members() {
     it.node.sync();
     let response = it.node.responses.remove(&waiting);
     assert_eq!(position_of(response), Err(Refused::NoSubscription(subscription())));
+}
+
+#[test]
+fn restored_cursor_keeps_its_offset_but_not_its_owner() {
+    let mut it = Fixture::start("ab", tiering::options()).with_group(DeliveryPatch::default());
+    it.run(commit(1));
+    tiering::advance(&mut it.node, 200);
+    let source = it.node.disk.cluster;
+    it.node = Node::start_with(tiering::only_objects(it.node.disk), it.options);
+    tiering::restore(&mut it.node, source);
+    let CursorPosition { committed, generation, owner, .. } = it.run(CursorAction::Read);
+    assert_eq!((committed, generation, owner), (Offset(1), Generation(0), None));
 }

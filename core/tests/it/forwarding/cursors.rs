@@ -21,6 +21,8 @@ use crate::delivery::NACK;
 use crate::harness::subscription;
 
 const MOMENT: Duration = Duration::from_millis(5);
+/// The index of the metadata change that creates the group.
+const GROUP_CREATED: ChangeIndex = ChangeIndex(7);
 
 /// A replicated partition that belongs to `A`, with one message per key. Returns its replicas, the
 /// leader first.
@@ -31,6 +33,7 @@ fn group(keys: &str) -> (Nodes, [u128; 3]) {
     let (id, topics, from) = (subscription(), vec![name("t").into()], StartFrom::Earliest);
     let (delivery, config, at) = (Delivery::default(), GroupConfig::default(), WallTime(1));
     nodes.commit(Change::CreateGroup { id, topics, from, delivery, config, at });
+    assert_eq!(ChangeIndex(nodes.log_len() as u64), GROUP_CREATED);
     let replicas: Vec<u128> = nodes.partition("t").replicas.iter().map(|disk| disk.0).collect();
     for (number, key) in keys.chars().enumerate() {
         let mut message = message("t", &number.to_string());
@@ -43,7 +46,7 @@ fn group(keys: &str) -> (Nodes, [u128; 3]) {
 }
 
 fn send(nodes: &mut Nodes, disk: u128, action: CursorAction) -> RequestId {
-    let request = cursor_request(nodes.view(disk), name("t"), action);
+    let request = cursor_request(name("t"), GROUP_CREATED, action);
     let id = nodes.send(disk, request);
     nodes.advance(MOMENT);
     id
@@ -56,7 +59,8 @@ fn pull(
     received: &[AckToken],
 ) -> Vec<AckToken> {
     let member = subscription().member(member);
-    let id = nodes.send(disk, Request::pull_after(member, count_max, Duration::ZERO, received.into()));
+    let id =
+        nodes.send(disk, Request::pull_after(member, count_max, Duration::ZERO, received.into()));
     pulled(nodes, id).into_iter().map(|one| one.token).collect()
 }
 
