@@ -33,6 +33,10 @@ impl Deliveries {
         if !token.is_of_epoch(subscriber.cursor().ownership().epoch) {
             return (false, None);
         }
+        if consumer.member.is_some() && matches!(settlement, Settlement::Nack { .. }) {
+            // The nack ends this lease at once, so it needs no deadline.
+            subscriber.adopt_lease(token, self.priorities.priority_of(offset), now.time);
+        }
         match settlement {
             Settlement::Ack => (self.settle_ack(id, token, end, now.time), None),
             Settlement::Nack { .. } | Settlement::Release

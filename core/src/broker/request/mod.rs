@@ -87,7 +87,8 @@ pub enum Request {
         count_max: usize,
         /// Maximum time to wait for the first message.
         wait: Duration,
-        /// The token of the last message that the member received from each partition.
+        /// The token of the last message that the member received from each partition. A stream
+        /// must name it in every pull, because a redelivery may repeat a token.
         received: Vec<AckToken>,
     },
 }

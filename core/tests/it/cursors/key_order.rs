@@ -110,6 +110,17 @@ fn new_leader_accepts_earlier_deliveries_only_in_order() {
 }
 
 #[test]
+fn new_leader_accepts_a_nack_of_an_earlier_delivery() {
+    let mut it = Fixture::group("aab");
+    let leased = it.pull(A);
+    it.crash();
+    assert_eq!(it.settle(A, &leased[..1], NACK), 1);
+    assert_eq!(it.settle(A, &leased[..1], NACK), 0);
+    assert_eq!(attempts(&it.pull(A)), [(0, 2), (2, 1)]);
+    assert_eq!(it.settle(A, &leased[1..2], ACK), 0);
+}
+
+#[test]
 fn nack_of_a_member_is_answered_after_its_commit() {
     let mut it = Fixture::group("a");
     let tokens = it.pull(A);

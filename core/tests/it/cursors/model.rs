@@ -4,8 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use proptest::prelude::*;
+use proptest::test_runner::{Config, FileFailurePersistence};
 
 use super::*;
+
+const REGRESSIONS: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/../proptest-regressions/group_members.txt");
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -72,8 +76,10 @@ struct Model {
     /// leader, which may be delivered again.
     acked: BTreeSet<u64>,
     maybe_lost: BTreeSet<u64>,
-    /// The messages that the owner has received, and that were not returned to the partition since.
+    /// The messages whose latest delivery reached the owner.
     received: BTreeSet<u64>,
+    /// The messages that the owner has received, and has not nacked or released since.
+    processed: BTreeSet<u64>,
     /// The epoch of the latest delivery, and the member that received it.
     latest: (u32, usize),
 }
@@ -93,6 +99,7 @@ impl Model {
             acked: BTreeSet::new(),
             maybe_lost: BTreeSet::new(),
             received: BTreeSet::new(),
+            processed: BTreeSet::new(),
             latest: (0, 0),
         }
     }
@@ -104,8 +111,11 @@ impl Model {
     }
 
     fn pull(&mut self, member: usize, count_max: usize, continues: bool, is_lost: bool) {
-        let last = if continues { &self.members[member].last[..] } else { &[] };
-        let tokens = self.it.pull_after(MEMBERS[member], count_max, last);
+        if !continues {
+            // The member opens a new stream.
+            self.members[member].last.clear();
+        }
+        let tokens = self.it.pull_after(MEMBERS[member], count_max, &self.members[member].last);
         let mut in_response = BTreeSet::new();
         for token in &tokens {
             let offset = token.offset.0;
@@ -113,6 +123,7 @@ impl Model {
                 assert!(epoch(token) > self.latest.0, "two owners in one epoch: {token:?}");
                 self.latest = (epoch(token), member);
                 self.received.clear();
+                self.processed.clear();
             }
             assert!(!self.acked.contains(&offset), "{offset} is acknowledged");
             self.maybe_lost.remove(&offset);
@@ -126,6 +137,7 @@ impl Model {
             in_response.insert(offset);
         }
         if !is_lost && !tokens.is_empty() {
+            self.processed.extend(&in_response);
             self.received.extend(in_response);
             self.members[member].unsettled.extend(&tokens);
             self.members[member].last = tokens;
@@ -141,12 +153,13 @@ impl Model {
         assert_eq!((epoch(&token), member), self.latest, "a zombie settled {offset}");
         if verdict != ACK {
             self.received.remove(&offset);
+            self.processed.remove(&offset);
             return;
         }
         for at in self.earlier(offset) {
             let is_done = self.acked.contains(&at) || self.maybe_lost.contains(&at);
             // An ack may also pass a message that its member received, and then forgot.
-            assert!(is_done || self.received.contains(&at), "the ack of {offset} overtakes {at}");
+            assert!(is_done || self.processed.contains(&at), "the ack of {offset} overtakes {at}");
         }
         self.acked.insert(offset);
     }
@@ -161,6 +174,9 @@ impl Model {
                 self.pull(member, count_max, continues, is_lost);
             }
             Step::Settle { member, count, verdict } => {
+                // A release returns messages that no consumer has seen, so it covers all of them.
+                let all = self.members[member].unsettled.len();
+                let count = if verdict == Settlement::Release { all } else { count };
                 (0..count).for_each(|_| self.settle(member, verdict));
             }
             Step::CrashMember(member) => self.members[member] = Member::default(),
@@ -203,6 +219,11 @@ impl Model {
 }
 
 proptest! {
+    #![proptest_config(Config {
+        failure_persistence: Some(Box::new(FileFailurePersistence::Direct(REGRESSIONS))),
+        ..Config::default()
+    })]
+
     #[test]
     fn group_keeps_key_order_and_skips_nothing(
         steps in prop::collection::vec(step(), 1..150),

@@ -2,9 +2,10 @@
 
 use std::ops::Range;
 
-use super::{ParkedRetry, RetryStep, Subscriber};
+use super::{Lease, ParkedRetry, RetryStep, Subscriber};
 use crate::broker::delivery::key_order::DeliveryId;
 use crate::broker::log::{Assignment, Ownership, Record};
+use crate::broker::request::AckToken;
 use crate::ids::{Generation, MemberId, Offset, Priority, SubscriptionId};
 use crate::time::{Time, WallTime};
 use crate::zoo::{Bug, planted};
@@ -150,6 +151,26 @@ impl Subscriber {
             Some((lease.deadline, offset))
         };
         later.into_iter().filter_map(revoke).collect()
+    }
+
+    /// Restores the lease of a delivery by an earlier leader, if this one has not read the message.
+    /// A nack can then keep the later messages of its key behind the retry.
+    pub(in crate::broker::delivery) fn adopt_lease(
+        &mut self,
+        token: AckToken,
+        priority: Priority,
+        deadline: Time,
+    ) {
+        let (offset, attempt) = (token.offset, self.cursor.attempts(token.offset));
+        let is_unread = self.is_inherited(offset)
+            && !self.cursor.contains(offset)
+            && !self.is_tracked(offset)
+            && token.attempt == self.token_attempt(attempt);
+        if let Some(keys) = self.keys.as_mut().filter(|_| is_unread) {
+            keys.inherited.insert(offset);
+            self.leases
+                .insert(offset, Lease { deadline, attempt, priority, bytes: 0, is_sent: true });
+        }
     }
 
     /// Leaves an inherited message to the scan, which learns its key. Returns `false` if the
