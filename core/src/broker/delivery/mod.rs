@@ -27,7 +27,7 @@ use crate::cluster::subscription::Subscription;
 #[cfg(not(no_compat))]
 #[doc(hidden)]
 pub use crate::compat::broker::delivery::*;
-use crate::ids::{Offset, Priority, SubscriptionId};
+use crate::ids::{Epoch, Offset, Priority, SubscriptionId};
 use crate::time::{Time, WallTime};
 use crate::zoo::{Bug, planted};
 pub(crate) use consumer::ConsumerId;
@@ -60,6 +60,7 @@ pub(crate) struct InputTime {
 #[derive(Debug, Default)]
 pub(crate) struct Deliveries {
     subscribers: BTreeMap<SubscriptionId, Subscriber>,
+    leader_epoch: Epoch,
     /// The number of subscribers started so far, also in earlier leader epochs.
     started: u64,
     /// Subscriptions with an uncommitted cursor change.
@@ -108,8 +109,12 @@ impl Deliveries {
     ) {
         let id = &subscription.id;
         if !self.subscribers.contains_key(id) && !self.changing.contains(id) {
-            let mut subscriber =
-                Subscriber::new(subscription.clone(), cursor.clone(), can_dead_letter);
+            let mut subscriber = Subscriber::new(
+                subscription.clone(),
+                cursor.clone(),
+                can_dead_letter,
+                self.leader_epoch,
+            );
             self.started += 1;
             subscriber.serial = self.started;
             if subscriber.is_draining() {
@@ -149,8 +154,9 @@ impl Deliveries {
         }
     }
 
-    /// Indexes the priorities of the messages that were committed before this leader epoch.
-    pub(crate) fn index_priorities(&mut self, ranked: &BTreeMap<Offset, Priority>) {
+    /// Begins a leader epoch, and indexes the priorities of the messages committed before it.
+    pub(crate) fn start(&mut self, leader_epoch: Epoch, ranked: &BTreeMap<Offset, Priority>) {
+        self.leader_epoch = leader_epoch;
         ranked.iter().for_each(|(&offset, &priority)| self.priorities.insert(offset, priority));
     }
 

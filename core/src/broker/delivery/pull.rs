@@ -120,7 +120,7 @@ impl Deliveries {
                 resumed.extend(withheld.next.map(|next| (offset, next)));
             } else if let Some(number) = subscriber.mark_sent(offset, record.len()) {
                 outcome.redelivered += u64::from(number > 1);
-                outcome.messages.push((record, subscriber.token_attempt(number)));
+                outcome.messages.push((record, subscriber.stamp.attempt(number)));
             }
             unread.remove(&offset);
         }

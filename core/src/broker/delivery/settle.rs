@@ -19,7 +19,7 @@ impl Deliveries {
         end: Offset,
         now: InputTime,
     ) -> (bool, Option<Attempt>) {
-        let (id, AckToken { offset, attempt, .. }) = (&consumer.subscription, token);
+        let (id, offset) = (&consumer.subscription, token.offset);
         let Some(subscriber) = self.subscribers.get_mut(id).filter(|_| offset < end) else {
             return (false, None);
         };
@@ -30,7 +30,7 @@ impl Deliveries {
             }
             return (is_accepted, None);
         }
-        if !token.is_of_epoch(subscriber.cursor().ownership().epoch) {
+        if !subscriber.stamp.is_epoch_of(token) {
             return (false, None);
         }
         if consumer.member.is_some() && matches!(settlement, Settlement::Nack { .. }) {
@@ -39,9 +39,7 @@ impl Deliveries {
         }
         match settlement {
             Settlement::Ack => (self.settle_ack(id, token, end, now.time), None),
-            Settlement::Nack { .. } | Settlement::Release
-                if !subscriber.is_leased(offset, attempt) =>
-            {
+            Settlement::Nack { .. } | Settlement::Release if !subscriber.is_leased(token) => {
                 (false, None)
             }
             Settlement::Nack { delay, dead_letter } => {
@@ -50,7 +48,7 @@ impl Deliveries {
             }
             Settlement::Extend { by } => {
                 let to = now.time + by.unwrap_or_else(|| subscriber.ack_wait());
-                let Some(before) = subscriber.extend(offset, attempt, to) else {
+                let Some(before) = subscriber.extend(token, to) else {
                     return (false, None);
                 };
                 self.deadlines.remove(&(before, id.clone(), offset));
@@ -71,12 +69,11 @@ impl Deliveries {
         let (Some(subscriber), offset) = (self.subscribers.get(id), token.offset) else {
             return false;
         };
-        let is_dropped =
-            planted(Bug::LateAckDropped) && !subscriber.is_leased(offset, token.attempt);
+        let is_dropped = planted(Bug::LateAckDropped) && !subscriber.is_leased(token);
         if subscriber.cursor().contains(offset) || is_dropped {
             return true;
         }
-        let is_accepted = subscriber.accepts_member_ack(offset).unwrap_or_else(|| {
+        let is_accepted = subscriber.accepts_member_ack(token).unwrap_or_else(|| {
             let (delayed, priorities) = (self.delays.offsets(), &self.priorities);
             // An ack next to an acknowledged range does not fragment the cursor further.
             let fits = subscriber.cursor().touches(offset)

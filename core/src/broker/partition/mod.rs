@@ -270,7 +270,7 @@ impl Partition {
         self.advance_transfer(ctx);
         self.access = access::AccessHistory::new(ctx.cluster_time);
         self.update_unarchived();
-        self.deliveries.index_priorities(&self.replica.state.priorities);
+        self.deliveries.start(self.replica.epoch(), &self.replica.state.priorities);
         for &(due, offset) in &self.replica.state.delayed {
             let priority = self.replica.state.priorities.get(&offset).copied().unwrap_or_default();
             self.deliveries.on_message_committed(offset, due, priority, ctx.cluster_time);

@@ -16,6 +16,7 @@ use crate::error::Refused;
 use crate::ids::{MessageId, Offset, PartitionId, RequestId, ShardId, SubscriptionId, TopicName};
 use crate::time::WallTime;
 pub use target::{Routed, entry_partition, entry_shard, peer_entry_shard, slot, target, target_of};
+pub(crate) use token::TokenStamp;
 pub use token::{AckToken, BadToken, ClientToken, Delivered, TokenScope};
 
 /// A client request to a shard.

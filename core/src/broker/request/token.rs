@@ -5,13 +5,21 @@ use std::str::FromStr;
 
 use crate::broker::log::Record;
 use crate::cluster::metadata::View;
-use crate::ids::{IdHash, Offset, PartitionId, SubscriptionId, TopicName};
+use crate::ids::{Epoch, IdHash, Offset, PartitionId, SubscriptionId, TopicName};
 use crate::level::SETTINGS_LEVEL;
 
-/// The bits of [`AckToken::attempt`] that hold the attempt number.
-const ATTEMPT_BITS: u32 = 20;
-/// The highest attempt number. Further redeliveries of a message repeat it.
-const ATTEMPT_MAX: u32 = (1 << ATTEMPT_BITS) - 1;
+// The layout of `AckToken::attempt`:
+//
+// bits      31 to 20       19   18 to 15       14 to 0
+// plain     cursor epoch   0    attempt number
+// member    cursor epoch   1    leader epoch   attempt number
+const EPOCH_SHIFT: u32 = 20;
+const MEMBER_FLAG: u32 = 1 << 19;
+const LEADER_SHIFT: u32 = 15;
+const LEADER_EPOCHS: u64 = 16;
+/// The highest attempt numbers in a token. Further redeliveries repeat them.
+const PLAIN_ATTEMPT_MAX: u32 = MEMBER_FLAG - 1;
+const MEMBER_ATTEMPT_MAX: u32 = (1 << LEADER_SHIFT) - 1;
 
 /// Identifies one delivery of one message. Clients treat it as opaque text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -29,18 +37,45 @@ impl AckToken {
     /// The number of the delivery attempt, starting at 1.
     #[must_use]
     pub fn attempt_number(&self) -> u32 {
-        self.attempt & ATTEMPT_MAX
+        self.attempt & number_mask(self.attempt)
+    }
+}
+
+/// The bits of [`AckToken::attempt`] other than the attempt number: all zero for a plain
+/// subscription that was never rewound.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct TokenStamp(u32);
+
+impl TokenStamp {
+    /// The stamp of a cursor's epoch. A group's tokens also name the leader that issues them.
+    pub(crate) fn new(cursor_epoch: u32, leader: Option<Epoch>) -> Self {
+        let tag = |leader: Epoch| MEMBER_FLAG | ((leader.0 % LEADER_EPOCHS) as u32) << LEADER_SHIFT;
+        Self(cursor_epoch << EPOCH_SHIFT | leader.map_or(0, tag))
     }
 
-    /// Builds the `attempt` field of a delivery in a cursor's epoch.
-    pub(crate) fn encode_attempt(epoch: u32, number: u32) -> u32 {
-        epoch << ATTEMPT_BITS | number.min(ATTEMPT_MAX)
+    /// Builds the `attempt` field of a token.
+    pub(crate) fn attempt(self, number: u32) -> u32 {
+        self.0 | number.min(number_mask(self.0))
     }
 
-    /// Whether the token was issued in this epoch of its cursor.
-    pub(crate) fn is_of_epoch(&self, epoch: u32) -> bool {
-        self.attempt == Self::encode_attempt(epoch, self.attempt_number())
+    /// Whether any leader issued the token in this epoch of the cursor.
+    pub(crate) fn is_epoch_of(self, token: AckToken) -> bool {
+        self.0 >> EPOCH_SHIFT == token.attempt >> EPOCH_SHIFT
     }
+
+    /// Whether the token has this stamp.
+    pub(crate) fn is_on(self, token: AckToken) -> bool {
+        self.0 == token.attempt - token.attempt_number()
+    }
+
+    /// Whether the token is for this attempt number.
+    pub(crate) fn is_attempt(self, token: AckToken, number: u32) -> bool {
+        token.attempt_number() == number.min(number_mask(self.0))
+    }
+}
+
+fn number_mask(attempt: u32) -> u32 {
+    if attempt & MEMBER_FLAG == 0 { PLAIN_ATTEMPT_MAX } else { MEMBER_ATTEMPT_MAX }
 }
 
 /// Identifies the subscription that a token was issued to. A subscription that is deleted and
@@ -156,6 +191,21 @@ mod tests {
         assert_eq!(token.to_string().parse(), Ok(token));
         for bad in ["", "1-2", "1-2-3-4", "1-2-x", "+1-2-3", "1--3", "1-2-100000000"] {
             assert_eq!(bad.parse::<AckToken>(), Err(BadToken), "{bad:?}");
+        }
+    }
+
+    #[test]
+    fn attempt_number_is_independent_of_the_stamp() {
+        let token = |attempt| AckToken { partition: PartitionId(1), offset: Offset(0), attempt };
+        assert_eq!(TokenStamp::new(0, None).attempt(7), 7);
+        for (leader, max) in [(None, PLAIN_ATTEMPT_MAX), (Some(Epoch(31)), MEMBER_ATTEMPT_MAX)] {
+            let stamp = TokenStamp::new(u32::MAX, leader);
+            for number in [1, max, u32::MAX] {
+                let token = token(stamp.attempt(number));
+                assert_eq!(token.attempt_number(), number.min(max));
+                assert!(stamp.is_on(token) && stamp.is_attempt(token, number));
+                assert!(!TokenStamp::new(0, leader).is_epoch_of(token));
+            }
         }
     }
 

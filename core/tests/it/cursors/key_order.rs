@@ -35,7 +35,7 @@ fn pull_continues_only_after_the_last_message_sent() {
 fn token_that_was_sent_twice_does_not_continue_a_pull() {
     let mut it = Fixture::group("aaa");
     let first = it.pull_after(A, 2, &[]);
-    it.crash();
+    it.settle(A, &first, Settlement::Release);
     let lost = it.pull_after(A, 2, &first);
     assert_eq!(lost, first);
     assert_eq!(it.pull_after(A, 2, &first), []);
@@ -106,6 +106,8 @@ fn new_leader_accepts_earlier_deliveries_only_in_order() {
     it.settle(A, &leased[..1], ACK);
     it.crash();
     assert_eq!(it.settle(A, &leased[1..], ACK), 0, "the first ack was lost");
+    assert_eq!(offsets(&it.pull(A)), [0, 1, 2]);
+    assert_eq!(it.settle(A, &leased[1..], ACK), 0, "the new leases have other tokens");
     assert_eq!(it.settle(A, &leased, ACK), 3);
 }
 

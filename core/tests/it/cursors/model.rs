@@ -85,7 +85,7 @@ struct Model {
 }
 
 fn epoch(token: &AckToken) -> u32 {
-    token.attempt - token.attempt_number()
+    token.attempt >> 20
 }
 
 impl Model {

@@ -131,7 +131,7 @@ fn inherited_lease_that_is_acknowledged_out_of_order_is_redelivered() {
     let leased = pull(&mut nodes, (other, A), 9, &[]);
     hand_over(&mut nodes, first, next);
     assert_eq!(settle(&mut nodes, other, &[leased[1], leased[0], leased[2]], Settlement::Ack), 1);
-    assert_eq!(pull(&mut nodes, (other, A), 9, &[]), leased[1..]);
+    assert_eq!(attempts(&pull(&mut nodes, (other, A), 9, &[])), [(1, 1), (2, 1)]);
 }
 
 #[test]

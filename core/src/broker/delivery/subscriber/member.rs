@@ -165,7 +165,7 @@ impl Subscriber {
         let is_unread = self.is_inherited(offset)
             && !self.cursor.contains(offset)
             && !self.is_tracked(offset)
-            && token.attempt == self.token_attempt(attempt);
+            && self.stamp.is_attempt(token, attempt);
         if let Some(keys) = self.keys.as_mut().filter(|_| is_unread) {
             keys.inherited.insert(offset);
             self.leases
@@ -187,16 +187,17 @@ impl Subscriber {
     }
 
     /// Whether a member may acknowledge the message; `None` outside a group.
-    pub(in crate::broker::delivery) fn accepts_member_ack(&self, offset: Offset) -> Option<bool> {
-        let keys = self.keys.as_deref()?;
+    pub(in crate::broker::delivery) fn accepts_member_ack(&self, token: AckToken) -> Option<bool> {
+        let (keys, offset) = (self.keys.as_deref()?, token.offset);
         if keys.inherited.contains(&offset) {
             return Some(keys.inherited.first() == Some(&offset));
         }
+        if !self.stamp.is_on(token) {
+            // Acks of earlier messages may have been lost with the leader that issued the token.
+            return Some(offset == self.cursor.floor() && self.is_inherited(offset));
+        }
         let is_leased = self.leases.get(&offset).is_some_and(|lease| lease.is_sent);
-        let is_late = || self.was_delivered(offset) && keys.allows_late_ack(offset);
-        // Acks of earlier messages may have been lost with the earlier leader.
-        let is_next_inherited = offset == self.cursor.floor() && self.is_inherited(offset);
-        Some(is_leased || is_late() || is_next_inherited)
+        Some(is_leased || self.was_delivered(offset) && keys.allows_late_ack(offset))
     }
 
     /// Whether an earlier leader leased the message, and its key is still unknown.

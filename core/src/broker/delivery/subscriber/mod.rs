@@ -14,9 +14,9 @@ use order::Scans;
 use super::key_order::{DeliveryId, KeyOrder};
 use super::ready::ReadyQueue;
 use crate::broker::log::{Attempt, Cursor, RangeSet, Record};
-use crate::broker::request::AckToken;
+use crate::broker::request::{AckToken, TokenStamp};
 use crate::cluster::subscription::Subscription;
-use crate::ids::{Offset, Priority, SubscriptionId};
+use crate::ids::{Epoch, Offset, Priority, SubscriptionId};
 use crate::time::{Time, WallTime};
 use crate::zoo::{Bug, planted};
 
@@ -102,6 +102,8 @@ pub(crate) struct Subscriber {
     consumer: SubscriptionId,
     /// The number of this subscriber among all that the partition has had on this node.
     pub(super) serial: u64,
+    /// The stamp of the tokens that this subscriber issues.
+    pub(super) stamp: TokenStamp,
     /// The key order; only while a group member owns the partition.
     keys: Option<Box<KeyOrder>>,
     /// The committed cursor, plus the acknowledgements that are not yet committed.
@@ -131,11 +133,13 @@ impl Subscriber {
         subscription: Arc<Subscription>,
         cursor: Cursor,
         can_dead_letter: bool,
+        leader_epoch: Epoch,
     ) -> Self {
         let (id, owner) = (&subscription.id, cursor.ownership().assignment.owner);
         Self {
             consumer: owner.map_or_else(|| id.clone(), |owner| id.member(owner)),
             serial: 0,
+            stamp: TokenStamp::new(cursor.ownership().epoch, owner.map(|_| leader_epoch)),
             keys: owner.map(|_| Box::default()),
             subscription,
             cursor,
@@ -176,11 +180,6 @@ impl Subscriber {
     pub(super) fn limit(&self) -> Offset {
         let inherited = self.keys.as_ref().and_then(|keys| keys.inherited.first());
         inherited.map_or(self.limit, |first| self.limit.min(*first))
-    }
-
-    /// The `attempt` field of the token for an attempt number.
-    pub(super) fn token_attempt(&self, number: u32) -> u32 {
-        AckToken::encode_attempt(self.cursor.ownership().epoch, number)
     }
 
     pub(crate) fn ack_wait(&self) -> Duration {
@@ -326,9 +325,9 @@ impl Subscriber {
 
     /// Moves the deadline of a lease. Returns the old deadline, or `None` if there is no such
     /// lease or the partition drains.
-    pub(crate) fn extend(&mut self, offset: Offset, attempt: u32, to: Time) -> Option<Time> {
-        let is_extensible = self.is_leased(offset, attempt) && !self.is_draining();
-        let lease = self.leases.get_mut(&offset).filter(|_| is_extensible)?;
+    pub(crate) fn extend(&mut self, token: AckToken, to: Time) -> Option<Time> {
+        let is_extensible = self.is_leased(token) && !self.is_draining();
+        let lease = self.leases.get_mut(&token.offset).filter(|_| is_extensible)?;
         Some(std::mem::replace(&mut lease.deadline, to))
     }
 
@@ -339,10 +338,10 @@ impl Subscriber {
         lease.map(|lease| lease.deadline = to).is_some()
     }
 
-    /// Whether the message is currently leased under a token with this `attempt` field.
-    pub(crate) fn is_leased(&self, offset: Offset, attempt: u32) -> bool {
-        let lease = self.leases.get(&offset);
-        lease.is_some_and(|lease| lease.is_sent && self.token_attempt(lease.attempt) == attempt)
+    /// Whether the message is currently leased under the token's attempt number.
+    pub(crate) fn is_leased(&self, token: AckToken) -> bool {
+        let lease = self.leases.get(&token.offset);
+        lease.is_some_and(|lease| lease.is_sent && self.stamp.is_attempt(token, lease.attempt))
     }
 
     /// Ends a lease and parks the message. Returns the lease's deadline and the next attempt, which

@@ -222,7 +222,7 @@ mod tests {
     use super::*;
     use crate::broker::log::Cursor;
     use crate::cluster::subscription::{Delivery, StartFrom, Subscription};
-    use crate::ids::ChangeIndex;
+    use crate::ids::{ChangeIndex, Epoch};
     use crate::time::{Time, WallTime};
 
     fn subscriber(cursor: Cursor) -> Subscriber {
@@ -235,7 +235,7 @@ mod tests {
             delivery: Delivery::default(),
             used: WallTime(0),
         };
-        Subscriber::new(Arc::new(subscription), cursor, true)
+        Subscriber::new(Arc::new(subscription), cursor, true, Epoch(1))
     }
 
     #[test]
