@@ -144,6 +144,10 @@ impl Partition {
     /// Serves a subscription again once the change that suspended it is committed.
     pub(super) fn on_cursor_changed(&mut self, change: &CursorChange, ctx: &mut Context<'_>) {
         if self.deliveries.on_change_committed(&change.subscription) {
+            if matches!(change.kind, CursorChangeKind::Assign(_)) {
+                // A new owner asks the donors at once: no reset is on its way to them.
+                self.barriers.remove(&change.subscription);
+            }
             self.serve(&change.subscription, None, ctx);
         }
     }
