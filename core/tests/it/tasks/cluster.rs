@@ -11,7 +11,9 @@ use sprawl_core::cluster::metadata::{Change, FEATURE_LEVEL, Partition, Partition
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::ids::{Boot, DiskId, RequestId};
 use sprawl_core::state_machine::Machine;
-use sprawl_core::tasks::{Table, TaskEffect, TaskFactory, TaskHost, TaskInput, batch_epoch};
+use sprawl_core::tasks::{
+    Table, TaskEffect, TaskFactory, TaskHost, TaskInput, TaskStatus, batch_epoch,
+};
 use sprawl_core::time::WallTime;
 
 use crate::forwarding::nodes::{Nodes, name};
@@ -139,12 +141,17 @@ impl Cluster {
         entries.filter_map(|one| Some((*one.header(), one.message().expect("decodes")?))).collect()
     }
 
+    /// Returns the state of the task on a partition's leader.
+    pub(super) fn loaded(&self, topic: &str, number: u32) -> TaskStatus<'_> {
+        let partition = self.partition(topic, number);
+        let mut tasks = self.hosts[&partition.leader].tasks();
+        tasks.find(|task| task.partition == partition.id).expect("a loaded task")
+    }
+
     /// Returns the table of a partition's task, after checking that it is the fold of the log, and
     /// that each batch was committed in the leader epoch of the task that wrote it.
     pub(super) fn table(&self, topic: &str, number: u32) -> Table {
-        let partition = self.partition(topic, number);
-        let mut tasks = self.hosts[&partition.leader].tasks();
-        let task = tasks.find(|task| task.partition == partition.id).expect("a loaded task");
+        let (partition, task) = (self.partition(topic, number), self.loaded(topic, number));
         let mut fold = Table::default();
         for (header, message) in self.messages(&partition) {
             assert!(header.offset < task.end, "offset {} is not in the table", header.offset);

@@ -255,6 +255,23 @@ fn failover_keeps_the_assignment_and_starts_fresh_sessions() {
 }
 
 #[test]
+fn coordinator_loads_its_groups_from_a_compacted_log() {
+    let mut fixture = Fixture::new(3, 4);
+    for member in 1..=50 {
+        fixture.ask(join(member, None, Some(SECOND * 600)));
+    }
+    (1..=48).for_each(|member| assert_eq!(fixture.ask(leave(member)), GroupReply::Done));
+    let table = fixture.cluster.table(GROUPS_TOPIC, fixture.log_number());
+    fixture.cluster.advance(SECOND * 20);
+    let log = fixture.cluster.partition(GROUPS_TOPIC, fixture.log_number());
+    assert_eq!(fixture.cluster.messages(&log).len(), 0, "the messages are not compacted");
+    fixture.fail_over();
+    assert_eq!(fixture.settled(), [(49, 2), (50, 2)]);
+    assert_eq!(fixture.cluster.loaded(GROUPS_TOPIC, fixture.log_number()).table, &table);
+    assert_eq!(fixture.join(51).0, Generation(99));
+}
+
+#[test]
 fn static_member_replaces_its_predecessor() {
     let mut fixture = Fixture::new(3, 4);
     fixture.ask(join(1, Some("a"), None));
