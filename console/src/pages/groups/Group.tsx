@@ -36,7 +36,7 @@ function Details({ group }: { group: GroupDetails }) {
             count(lag),
             lag === null ? "A partition's leader is unavailable" : "Unacknowledged messages",
           ],
-          ["Lag time", age(total?.lagSeconds), "Age of the oldest of them"],
+          ["Lag time", age(total?.lagSeconds), "Oldest unacknowledged message"],
           ["In flight", count(total?.inFlight), "Leased to members"],
         ]}
       />

@@ -79,12 +79,7 @@ function SeekForm({ subscription: { id, matched }, verb, only }: Props) {
           onChange={(value) => setPosition(value as Position)}
         />
         {position === "offset" && (
-          <Field
-            name="offset"
-            label="Offset"
-            hint="A partition that ends earlier moves to its end."
-            isRequired
-          />
+          <Field name="offset" label="Offset" hint="The next offset to deliver." isRequired />
         )}
         {position === "time" && (
           <Field
