@@ -137,6 +137,16 @@ impl ArchiveState {
     }
 }
 
+/// The problem to report for a replica's node that has no marker in the object store.
+fn unmarked(disk: DiskId, ctx: &Context<'_>) -> String {
+    let node = ctx.resources.view.nodes.get(&disk);
+    let name = node.map_or_else(|| disk.to_string(), |node| node.name.clone());
+    format!(
+        "archived entries stay on disk because {name} does not archive here (it has a different \
+         object store, none, or no access)"
+    )
+}
+
 fn minus(time: WallTime, duration: Duration) -> WallTime {
     WallTime(time.0.saturating_sub(duration.as_millis() as u64))
 }
@@ -482,14 +492,7 @@ impl Partition {
                     "the cluster switched to another object store during verification".to_owned()
                 );
             }
-            (Operation::Verify(_), ArchiveDone::Unseen(disk)) => {
-                let node = ctx.resources.view.nodes.get(&disk);
-                let name = node.map_or_else(|| disk.to_string(), |node| node.name.clone());
-                return Err(format!(
-                    "archived entries stay on disk because {name} does not archive here (it has \
-                     a different object store, none, or no access)"
-                ));
-            }
+            (Operation::Verify(_), ArchiveDone::Unseen(disk)) => return Err(unmarked(disk, ctx)),
             (Operation::Verify(_), ArchiveDone::Compacted(segments))
                 if !self.replica.state.archive.has_room_for(segments.len()) =>
             {

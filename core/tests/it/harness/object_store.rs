@@ -116,6 +116,23 @@ impl Disk {
         }
     }
 
+    /// Deletes the segments of earlier epochs that are not named.
+    fn sweep(
+        &mut self,
+        (cluster, partition): (ClusterId, PartitionId),
+        epoch: Epoch,
+        named: &[Segment],
+    ) -> ArchiveDone {
+        let named: Vec<String> = named.iter().map(|one| one.name(cluster, partition)).collect();
+        let prefix = Segment::prefix(cluster, partition);
+        let is_orphan = |name: &String| {
+            let is_older = Segment::epoch_of(name).is_some_and(|of| of < epoch);
+            is_older && name.starts_with(&prefix)
+        };
+        self.objects.retain(|name, _| !is_orphan(name) || named.contains(name));
+        ArchiveDone::Done
+    }
+
     /// Performs one object store operation.
     pub(super) fn archive(
         &mut self,
@@ -150,15 +167,7 @@ impl Disk {
                 Ok(ArchiveDone::Compacted(vec![segment]))
             }
             ArchiveWork::Sweep { epoch, named } => {
-                let named: Vec<String> =
-                    named.iter().map(|one| one.name(cluster, partition)).collect();
-                let prefix = Segment::prefix(cluster, partition);
-                let is_orphan = |name: &String| {
-                    let is_older = Segment::epoch_of(name).is_some_and(|of| of < epoch);
-                    is_older && name.starts_with(&prefix)
-                };
-                self.objects.retain(|name, _| !is_orphan(name) || named.contains(name));
-                Ok(ArchiveDone::Done)
+                Ok(self.sweep((cluster, partition), epoch, &named))
             }
             ArchiveWork::Abandon => {
                 let home = RemotePartition { cluster, partition };
