@@ -153,12 +153,14 @@ fn invalid_batch_stores_nothing() {
     let (count_max, bytes_max) = (APPEND_BATCH_MESSAGES_MAX, APPEND_BATCH_BYTES_MAX);
     let late = ExtendedMessage { created: Some(WallTime(NUMBER_MAX + 1)), ..sized(1) };
     let headers = vec![(String::new(), None)];
-    let with_header = ExtendedMessage { headers, ..sized(bytes_max) };
+    let with_header = batch(vec![ExtendedMessage { headers, ..sized(bytes_max) }]);
+    assert_eq!(with_header.validate_new(), Err(AppendError::TooLarge(bytes_max as u64)));
+    assert_eq!(batch(vec![sized(bytes_max)]).validate_new(), Ok(()));
     for (batch, error) in [
         (batch(Vec::new()), AppendError::Empty),
         (batch(vec![sized(0); count_max + 1]), AppendError::TooManyMessages(count_max as u64)),
         (batch(vec![sized(bytes_max), sized(1)]), AppendError::TooLarge(bytes_max as u64)),
-        (batch(vec![with_header]), AppendError::TooLarge(bytes_max as u64)),
+        (batch(vec![sized(bytes_max + 4_097)]), AppendError::TooLarge(bytes_max as u64)),
         (batch(vec![late]), AppendError::OutOfRange),
         (by("w", 0, u64::MAX, 2), AppendError::OutOfRange),
         (with_ids(&["a", "b", "a"]), AppendError::RepeatedId("a".parse().expect("valid id"))),

@@ -44,6 +44,7 @@ impl Service {
             expected_offset.map_err(|error| ServiceError::invalid("expected_offset", error))?;
         let source = caller.source;
         let batch = AppendBatch { source, messages, writer, expected_offset, leader_epoch: None };
+        batch.validate_new().map_err(Refused::Append)?;
         self.submit_append(topic, partition, batch).await
     }
 
@@ -54,8 +55,6 @@ impl Service {
         partition: u32,
         batch: AppendBatch,
     ) -> Result<Appended, ServiceError> {
-        // The leader checks this too, but an invalid batch need not be forwarded.
-        batch.validate().map_err(Refused::Append)?;
         let command = PartitionCommand { topic, partition, command: Command::Append(batch) };
         response::appended(self.request(Request::Command(command.into()), Duration::ZERO).await)
     }

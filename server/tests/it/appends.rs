@@ -76,19 +76,35 @@ fn writer_is_deduplicated_after_a_crash() {
     assert_eq!(expect_ok(&append(&node.address, &written(2, &two)))["first_offset"], 2);
 }
 
+/// Dead-letters the only message of `t` and redrives it, `times` times.
+fn reject_and_redrive(at: &str, times: u64) {
+    expect_ok(&request(at, "POST", "/subscribe", r#"{"id":"s","topics":["t"],"from":"earliest"}"#));
+    for round in 1..=times {
+        let pulled = expect_ok(&get(at, "/subscriptions/s/messages?wait=10"));
+        let nack = json!({"tokens": [pulled["messages"][0]["ack_token"]], "dead_letter": true});
+        expect_ok(&request(at, "POST", "/subscriptions/s/nack", &nack.to_string()));
+        eventually("the dead letter", || {
+            (get(at, "/topics/_dead.t/messages").json()["end_offset"] == round).then_some(())
+        });
+        assert_eq!(expect_ok(&request(at, "POST", "/topics/_dead.t/redrive", "{}"))["redriven"], 1);
+    }
+}
+
+#[test]
+fn largest_message_can_be_redriven_repeatedly() {
+    let folder = tempfile::tempdir().expect("create temp dir");
+    let sized = |bytes| [json!({"payload": "x".repeat(bytes)})];
+    let node = start_with(&folder, &sized(8 << 20));
+    assert_eq!(append(&node.address, &written(1, &sized((8 << 20) + 1))).status, 413);
+    reject_and_redrive(&node.address, 2);
+}
+
 #[test]
 fn redrive_restores_an_extended_message() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = start_with(&folder, &[binary_message()]);
     let at = &node.address;
-    expect_ok(&request(at, "POST", "/subscribe", r#"{"id":"s","topics":["t"],"from":"earliest"}"#));
-    let pulled = expect_ok(&get(at, "/subscriptions/s/messages?wait=10"));
-    let nack = json!({"tokens": [pulled["messages"][0]["ack_token"]], "dead_letter": true});
-    expect_ok(&request(at, "POST", "/subscriptions/s/nack", &nack.to_string()));
-    eventually("the dead letter", || {
-        (get(at, "/topics/_dead.t/messages").json()["end_offset"] == 1).then_some(())
-    });
-    assert_eq!(expect_ok(&request(at, "POST", "/topics/_dead.t/redrive", "{}"))["redriven"], 1);
+    reject_and_redrive(at, 1);
     let (redriven, mut expected) = (read_all(at, "t").remove(1), binary_message());
     let headers = expected["header_list"].as_array_mut().expect("a list");
     headers.push(json!({"name": "Sprawl-Redriven-Subscription", "value": "s"}));

@@ -12,9 +12,9 @@ use crate::ids::{Epoch, NUMBER_MAX, Offset, Source};
 pub const APPEND_BATCH_BYTES_MAX: usize = 8 << 20;
 /// The maximum number of messages in an atomic batch.
 pub const APPEND_BATCH_MESSAGES_MAX: usize = 10_000;
-/// The extra bytes that the node's own batches may have, so that every dead letter fits with its
-/// origin headers.
-const NODE_HEADROOM_BYTES: usize = 4 << 10;
+/// The extra bytes that a partition accepts in a batch of one message. Dead-lettering and redrive
+/// replace the id and their own headers, so repeating them adds less than this in total.
+const HEADROOM_BYTES: usize = 4 << 10;
 
 /// A batch to append atomically.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -48,12 +48,26 @@ impl AppendBatch {
         self.messages.iter().map(ExtendedMessage::bytes).sum()
     }
 
+    /// Checks a batch of new messages. Unlike [`Self::validate`], it allows no headroom, so that
+    /// each message can later be dead-lettered and redriven (rule A7).
+    ///
+    /// # Errors
+    ///
+    /// Returns the first rule that the batch breaks.
+    pub fn validate_new(&self) -> Result<(), AppendError> {
+        self.validate_with(0)
+    }
+
     /// Checks the rules that do not depend on the partition.
     ///
     /// # Errors
     ///
     /// Returns the first rule that the batch breaks.
     pub fn validate(&self) -> Result<(), AppendError> {
+        self.validate_with(if self.messages.len() == 1 { HEADROOM_BYTES } else { 0 })
+    }
+
+    fn validate_with(&self, headroom: usize) -> Result<(), AppendError> {
         let count = self.messages.len();
         if count == 0 {
             return Err(AppendError::Empty);
@@ -61,7 +75,6 @@ impl AppendBatch {
         if count > APPEND_BATCH_MESSAGES_MAX {
             return Err(AppendError::TooManyMessages(APPEND_BATCH_MESSAGES_MAX as u64));
         }
-        let headroom = if self.source == Source::NODE { NODE_HEADROOM_BYTES } else { 0 };
         if self.bytes() > APPEND_BATCH_BYTES_MAX + headroom {
             return Err(AppendError::TooLarge(APPEND_BATCH_BYTES_MAX as u64));
         }

@@ -7,11 +7,19 @@ use sprawl_core::broker::command::APPEND_BATCH_BYTES_MAX;
 use sprawl_core::broker::log::ExtendedMessage;
 use sprawl_core::broker::request::{FetchFrom, Request, Response, Settlement};
 use sprawl_core::cluster::subscription::{Condition, DeliveryPatch, Filter};
-use sprawl_core::ids::Offset;
+use sprawl_core::ids::{MESSAGE_ID_BYTES_MAX, NAME_BYTES_MAX, Offset};
 
 use super::{append, batch, binary_message, messages, prepared, sized, started};
 use crate::delivery::{offsets, settle, subscribed, tokens};
+use crate::harness::Node;
 use crate::tiering::advance;
+
+fn dead_letters(node: &mut Node) -> Vec<ExtendedMessage> {
+    let (topic, from) = ("_dead.orders".parse().expect("valid name"), FetchFrom::Offset(Offset(0)));
+    let wait = Duration::ZERO;
+    let id = node.request(Request::Fetch { topic, partition: 0, from, count_max: 9, wait });
+    messages(node.responses.remove(&id))
+}
 
 #[test]
 fn filters_compare_bytes_and_take_a_null_header_as_absent() {
@@ -44,11 +52,7 @@ fn dead_letter_keeps_an_extended_message_of_any_size() {
             1
         );
         advance(&mut node, 10);
-        let (topic, from) =
-            ("_dead.orders".parse().expect("valid name"), FetchFrom::Offset(Offset(0)));
-        let wait = Duration::ZERO;
-        let id = node.request(Request::Fetch { topic, partition: 0, from, count_max: 9, wait });
-        let [mut dead] = messages(node.responses.remove(&id)).try_into().expect("one dead letter");
+        let [mut dead] = dead_letters(&mut node).try_into().expect("one dead letter");
         let origin = dead.headers.split_off(original.headers.len());
         assert!(origin.contains(&("Sprawl-Dead-Topic".to_owned(), Some("orders".into()))));
         assert!(origin.iter().all(|(name, _)| name != "Sprawl-Dead-Id"), "{origin:?}");
@@ -56,6 +60,25 @@ fn dead_letter_keeps_an_extended_message_of_any_size() {
         assert!(dead == original, "the dead letter differs from its original");
         assert_eq!(offsets(&mut node), [], "the original is settled");
     }
+}
+
+#[test]
+fn largest_message_can_be_redriven_and_dead_lettered_again() {
+    let mut node = prepared(subscribed(DeliveryPatch::default()));
+    let header = |name: &str, bytes| (name.to_owned(), Some(Bytes::from(vec![b'x'; bytes])));
+    let redriven = ExtendedMessage {
+        id: Some(format!("redriven-{:032x}", 1).parse().expect("valid id")),
+        headers: vec![
+            header("Sprawl-Redriven-Id", MESSAGE_ID_BYTES_MAX),
+            header("Sprawl-Redriven-Subscription", NAME_BYTES_MAX),
+        ],
+        ..sized(APPEND_BATCH_BYTES_MAX)
+    };
+    assert_eq!(append(&mut node, batch(vec![redriven])), Ok((0, false)));
+    let leased = tokens(&mut node);
+    assert_eq!(settle(&mut node, leased, Settlement::Nack { delay: None, dead_letter: true }), 1);
+    advance(&mut node, 10);
+    assert_eq!(dead_letters(&mut node).len(), 1);
 }
 
 #[test]
