@@ -119,10 +119,10 @@ impl Group {
         }
     }
 
-    /// Deletes the group's rows.
+    /// Deletes the group's rows, including those of members removed since the latest generation.
     pub(super) fn delete(self, ctx: &mut TaskContext<'_>) {
         ctx.delete(GroupRow::key(&self.id)).expect(FITS);
-        for &id in self.members.keys() {
+        for &id in self.members.keys().chain(&self.changed) {
             ctx.delete(&MemberRow::key(&self.id, id)).expect(FITS);
         }
     }

@@ -420,6 +420,16 @@ fn rows_of_a_deleted_or_re_created_group_are_removed() {
 }
 
 #[test]
+fn member_that_expires_as_its_group_is_deleted_leaves_no_row() {
+    let mut fixture = Fixture::new(1, 2);
+    fixture.ask(join(1, None, Some(SECOND * 6)));
+    // The task host is not polled, so it finds the expiry and the deletion together.
+    fixture.cluster.nodes.advance(SECOND * 7);
+    fixture.cluster.commit(fixture.deletion());
+    assert_eq!(fixture.row_count(), 0);
+}
+
+#[test]
 fn coordinator_with_an_older_view_or_a_malformed_request_is_not_ready() {
     let mut fixture = Fixture::new(1, 1);
     let mut early = fixture.group_request(join(1, None, None));
