@@ -23,6 +23,7 @@ mod failover;
 mod fault_proxy;
 mod first_message;
 mod forwarding;
+mod group_failover;
 mod groups;
 mod http;
 mod http2;

@@ -140,7 +140,8 @@ pub(crate) fn put(path: &str, body: &[u8]) -> Vec<u8> {
     with_body("PUT", path, body)
 }
 
-fn with_body(method: &str, path: &str, body: &[u8]) -> Vec<u8> {
+/// Builds a request with any method and a JSON body.
+pub(crate) fn with_body(method: &str, path: &str, body: &[u8]) -> Vec<u8> {
     let len = body.len();
     let head = format!(
         "{method} {path} HTTP/1.1\r\nhost: node\r\ncontent-type: application/json\r\n\

@@ -4,8 +4,8 @@
 //!
 //! The directory selects the disk. The suite is one of `batches` (the default; a number runs that
 //! batch size only), `nats`, `topics`, `trio` (`trio BATCH` for one batch size), `sizes`,
-//! `latency`, `delays`, `overload`, `archive`, `cost` and `idle`. `docs/benchmarks.md` explains the
-//! tables.
+//! `latency`, `delays`, `overload`, `archive`, `cost`, `idle` and `groups`. `docs/benchmarks.md`
+//! explains the tables.
 
 mod append;
 mod archive;
@@ -14,6 +14,7 @@ mod connection;
 mod cost;
 mod delays;
 mod delivery;
+mod groups;
 mod idle;
 mod jetstream;
 mod latency;
@@ -70,11 +71,12 @@ fn measure(folder: &std::path::Path, suite: &str) -> anyhow::Result<()> {
         "archive" => archive::run(folder),
         "cost" => cost::run(folder),
         "idle" => idle::run(folder),
+        "groups" => groups::run(folder),
         batch => match batch.parse() {
             Ok(batch) => batches::run(folder, Some(batch)),
             Err(_) => anyhow::bail!(
                 "unknown suite '{suite}'; expected batches, nats, topics, trio, sizes, latency, \
-                 delays, overload, archive, cost or idle"
+                 delays, overload, archive, cost, idle or groups"
             ),
         },
     }

@@ -1,0 +1,94 @@
+#!/usr/bin/env python3
+"""Upgrades a cluster node by node from released binaries, while a client publishes and consumes.
+
+Usage: upgrade.py RELEASED_BINARIES CURRENT_BINARIES
+"""
+
+import http.client
+import itertools
+import json
+import re
+import sys
+from pathlib import Path
+
+sys.dont_write_bytecode = True
+sys.path.insert(0, str(Path(__file__).parent / "fixtures"))
+from generate import NODES, PORTS, running, wait_for  # noqa: E402
+
+SEEDS = ["--seeds", ",".join(f"127.0.0.1:{PORTS[name]}" for name in NODES)]
+NEW_FEATURES = [
+    ("POST", "/subscribe", {"topics": ["orders"], "group": "billing", "from": "earliest"}),
+    ("POST", "/topics/prices/partitions/0/append", {"messages": [{"key": "k", "payload": None}]}),
+    ("POST", "/topics/orders/partitions/0/split", None),
+    ("POST", "/subscriptions/audit/seek", {"to": "earliest"}),
+]
+
+
+def status(cluster, node, method, path, body):
+    client = http.client.HTTPConnection(cluster.addresses[node], timeout=60)
+    client.request(method, path, None if body is None else json.dumps(body))
+    return client.getresponse().status
+
+
+def directory_format(cluster, node):
+    return int(re.search(r"format\D+(\d+)", (cluster.folder / node / "identity").read_text())[1])
+
+
+def exchange_messages(cluster, numbers):
+    """Publishes through every running node, and receives all of it through each in turn."""
+    sent = []
+    for node in cluster.processes:
+        for number in itertools.islice(numbers, 20):
+            message = {"id": str(number), "key": f"key-{number % 7}", "payload": "x" * 500}
+            for topic in ["orders", "prices"]:
+                cluster.call("POST", "/publish", {"topic": topic, **message}, node)
+            sent.append(message["id"])
+    missing, nodes = set(sent), itertools.cycle(cluster.processes)
+
+    def receive():
+        page = cluster.call("GET", "/subscriptions/audit/messages?wait=1s", node=next(nodes))
+        cluster.respond("audit", "ack", page["messages"])
+        missing.difference_update(message["id"] for message in page["messages"])
+        return not missing
+
+    wait_for("every message", receive)
+    return sent
+
+
+def main():
+    released, current = (Path(argument).resolve() for argument in sys.argv[1:])
+    numbers, sent = itertools.count(), []
+    with running(released) as cluster:
+
+        def restart(node, binaries):
+            cluster.stop(node)
+            sent.extend(exchange_messages(cluster, numbers))
+            cluster.binaries = binaries
+            cluster.start([node], SEEDS)
+            cluster.settle()
+            sent.extend(exchange_messages(cluster, numbers))
+
+        cluster.start(NODES, SEEDS)
+        wait_for("three nodes", lambda: len(cluster.get("/cluster/status")["nodes"]) == 3)
+        cluster.create_topic("orders", {"partitions": 4})
+        cluster.create_topic("prices", {"compaction": True})
+        cluster.subscribe("audit", {"topics": ["orders"], "ack_wait": "5s"})
+        cluster.settle()
+
+        for node in NODES[:2]:
+            restart(node, current)
+            for request in NEW_FEATURES:
+                assert status(cluster, node, *request) == 409, f"{request} beside a released node"
+            assert [directory_format(cluster, name) for name in NODES] == [1, 1, 1]
+        # Until the last node is upgraded, a node can go back.
+        for node, binaries in [(NODES[0], released), (NODES[0], current), (NODES[2], current)]:
+            restart(node, binaries)
+
+        for request in NEW_FEATURES:
+            wait_for(str(request), lambda r=request: status(cluster, NODES[0], *r) == 200)
+        wait_for("format 3", lambda: all(directory_format(cluster, name) >= 3 for name in NODES))
+        assert {message["id"] for message in cluster.pull("audit")} == set(sent)
+        print(f"upgraded three nodes; all {len(sent)} messages were delivered")
+
+
+main()
