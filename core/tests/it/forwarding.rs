@@ -8,6 +8,7 @@ mod handover;
 mod leader_change;
 pub(crate) mod nodes;
 mod ordering;
+mod ranges;
 
 use std::time::Duration;
 

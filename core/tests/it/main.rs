@@ -25,6 +25,7 @@ mod partitions;
 mod placement;
 mod raft_model;
 mod replication;
+mod resize;
 mod retention;
 mod settings_changes;
 mod single_node;

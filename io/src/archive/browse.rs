@@ -40,6 +40,12 @@ pub struct ArchivedTopic {
 }
 
 impl ArchivedTopic {
+    /// Returns the encoded size of the subscriptions and settings that a restore carries.
+    #[must_use]
+    pub fn subscribers_bytes(&self) -> usize {
+        sprawl_core::wire::length(&(&self.subscribers, &self.settings))
+    }
+
     /// Builds the request that restores this topic.
     #[must_use]
     pub fn request(&self) -> ControlRequest {

@@ -11,7 +11,6 @@ use sprawl_core::cluster::metadata::{IsrMember, Partition, View};
 use sprawl_core::cluster::remote::RemotePartition;
 use sprawl_core::ids::{ClusterId, SubscriptionId, TopicName};
 use sprawl_core::time::WallTime;
-use sprawl_core::wire;
 use sprawl_io::archive::{ArchiveClient, ArchiveReadError};
 
 use super::archives::{archived_topic, read_backup};
@@ -65,7 +64,7 @@ impl Service {
         let topic = archive.archived_topic(&backup, archived_topic(&backup, name)?).await;
         let mut topic = topic.map_err(|error| read_error(name, error))?;
         topic.config.retention = retention.unwrap_or(topic.config.retention);
-        if wire::length(&topic.subscribers) > SUBSCRIBERS_BYTES_MAX {
+        if topic.subscribers_bytes() > SUBSCRIBERS_BYTES_MAX {
             let detail =
                 format!("'{name}' has more subscriptions than can be restored with a topic");
             return Err(ServiceError::Conflict(detail));

@@ -73,11 +73,13 @@ impl Replica {
             Ordering::Equal => Ok(known(newest.offset)),
             Ordering::Greater => Err(newest.number),
         };
-        if let Some(newest) = self.uncommitted_sequences.find(producer) {
+        let committed = self.state.producers.find(producer);
+        // After a key range move, an uncommitted number can be the lower one (rule V4).
+        let is_newest = |one: &LatestSequence| committed.is_none_or(|it| it.number <= one.number);
+        if let Some(newest) = self.uncommitted_sequences.find(producer).filter(is_newest) {
             return known(newest, DedupStatus::Uncommitted);
         }
-        let newest = self.state.producers.find(producer);
-        newest.map_or(Ok(DedupStatus::New), |newest| known(newest, DedupStatus::Committed))
+        committed.map_or(Ok(DedupStatus::New), |newest| known(newest, DedupStatus::Committed))
     }
 
     /// Checks a writer's batch against the writer's earlier ones, committed or not. For a

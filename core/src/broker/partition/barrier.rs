@@ -83,6 +83,13 @@ impl Barriers {
         Some(passage)
     }
 
+    /// Postpones the polls for a subscription whose cursor was reset.
+    pub(super) fn on_cursor_reset(&mut self, id: &SubscriptionId, now: Time) {
+        if let Some(passage) = self.subscriptions.get_mut(id) {
+            passage.not_before = now + RESET_WAIT;
+        }
+    }
+
     /// Forgets a deleted subscription.
     pub(super) fn remove(&mut self, id: &SubscriptionId) {
         self.skipped.remove(id);
@@ -101,10 +108,7 @@ impl Partition {
             return;
         }
         self.barriers.skipped.remove(id);
-        let created = self.replica.state.cursors.get(id).map(|cursor| cursor.created());
-        let is_reset = self.barriers.subscriptions.get(id).map(|known| known.created) == created;
-        let wait = if is_reset { RESET_WAIT } else { Duration::ZERO };
-        self.stop_at_barrier(id, 0, ctx.now.since_start + wait);
+        self.stop_at_barrier(id, 0, ctx.now.since_start);
     }
 
     /// Stops the subscriptions that have passed all earlier barriers at a new one.
@@ -198,9 +202,9 @@ impl Partition {
     }
 
     /// Limits a subscription to the first barrier from number `first` on that its cursor is not
-    /// beyond, and asks that barrier's donor from `not_before` on.
-    fn stop_at_barrier(&mut self, id: &SubscriptionId, first: u64, not_before: Time) {
-        self.barriers.take(id);
+    /// beyond, and schedules a poll of that barrier's donor.
+    fn stop_at_barrier(&mut self, id: &SubscriptionId, first: u64, now: Time) {
+        let not_before = self.barriers.take(id).map_or(now, |known| known.not_before.max(now));
         let state = &self.replica.state;
         let Some(cursor) = state.cursors.get(id).filter(|_| self.deliveries.served(id).is_some())
         else {

@@ -143,6 +143,9 @@ impl Partition {
 
     /// Serves a subscription again once the change that suspended it is committed.
     pub(super) fn on_cursor_changed(&mut self, change: &CursorChange, ctx: &mut Context<'_>) {
+        if matches!(change.kind, CursorChangeKind::Restart(_)) {
+            self.barriers.on_cursor_reset(&change.subscription, ctx.now.since_start);
+        }
         if self.deliveries.on_change_committed(&change.subscription) {
             if matches!(change.kind, CursorChangeKind::Assign(_)) {
                 // A new owner asks the donors at once: no reset is on its way to them.

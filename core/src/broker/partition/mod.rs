@@ -13,6 +13,7 @@ mod cursor;
 mod dead_letter;
 mod fencing;
 mod handover;
+mod late_sequences;
 mod local_retention;
 mod position;
 mod publish;

@@ -145,6 +145,7 @@ impl Partition {
                 ctx.counters().published_bytes += draft.payload.len() as u64;
                 ctx.meter(|meter| meter.on_appended(self.view.id, draft.payload.len()));
                 let (ttl, now) = (self.view.config.ttl, ctx.cluster_time);
+                self.transfers.late_sequences.record(&draft.envelope, ctx.now.since_start);
                 let record = self.replica.append_message(draft, id, &options, ttl, now, buffer);
                 self.await_commit(reply, std::slice::from_ref(&record), ctx);
                 Ok(Some(record))
@@ -201,10 +202,13 @@ impl Partition {
     /// Looks for an earlier copy of a message: by id, and then by producer sequence number.
     fn find_duplicate(&self, id: IdHash, draft: &Draft) -> Result<DedupStatus, Refused> {
         match (self.replica.find(id), &draft.envelope.sequence) {
-            (DedupStatus::New, Some(sequence)) => self
-                .replica
-                .find_sequence(sequence)
-                .map_err(|newest| Refused::NumberPassed { number: sequence.number, newest }),
+            (DedupStatus::New, Some(sequence)) => match self.replica.find_sequence(sequence) {
+                Ok(status) => Ok(status),
+                Err(_) if self.transfers.late_sequences.is_new(&draft.envelope) => {
+                    Ok(DedupStatus::New)
+                }
+                Err(newest) => Err(Refused::NumberPassed { number: sequence.number, newest }),
+            },
             (known, _) => Ok(known),
         }
     }

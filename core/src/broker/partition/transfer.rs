@@ -9,6 +9,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::Partition;
+use super::late_sequences::LateSequences;
 use crate::broker::command::{CommandResponse, RangeCommand, RangeResponse};
 use crate::broker::context::Context;
 use crate::broker::event::ShardEffect;
@@ -43,6 +44,7 @@ pub(super) struct Transfers {
     donation: Option<Box<Donation>>,
     /// The commands of donors that wait for the commit of an entry, in log order.
     committing: VecDeque<(EntryIndex, ReplyTo)>,
+    pub(super) late_sequences: LateSequences,
 }
 
 /// The transfer that this partition is performing as the donor.
@@ -80,7 +82,7 @@ impl Transfers {
 
     /// Drops the leader's state. The donors repeat the commands whose outcome is unknown.
     pub(super) fn abandon(&mut self, ctx: &mut Context<'_>) {
-        self.donation = None;
+        (self.donation, self.late_sequences) = (None, LateSequences::default());
         self.committing.drain(..).for_each(|(_, reply)| ctx.respond(reply, Response::Unknown));
     }
 }
@@ -257,9 +259,12 @@ impl Partition {
                 self.check_receiver(&transfer, ctx).and_then(|()| self.inherited(inheritance))
             }
             RangeCommand::Acquire(transfer, cession) => {
-                let is_new = !self.replica.state.ranges.has_acquired(&cession);
-                let record = is_new.then_some(RangeRecord::Acquired(cession));
-                self.check_receiver(&transfer, ctx).map(|()| record)
+                self.check_receiver(&transfer, ctx).map(|()| {
+                    (!self.replica.state.ranges.has_acquired(&cession)).then(|| {
+                        self.transfers.late_sequences.track(transfer.pending, ctx.now.since_start);
+                        RangeRecord::Acquired(cession)
+                    })
+                })
             }
         };
         match record {
@@ -279,10 +284,9 @@ impl Partition {
         record: &RangeRecord,
         ctx: &mut Context<'_>,
     ) {
-        if !self.replica.serving() {
-            return;
-        }
         match record {
+            // The partition starts from its whole state when it begins to serve.
+            _ if !self.replica.serving() => {}
             RangeRecord::Ceded(_) => self.advance_transfer(ctx),
             RangeRecord::Inherited(_) => {}
             RangeRecord::Acquired(cession) => self.on_barrier_committed(cession, ctx),

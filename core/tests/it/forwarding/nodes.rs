@@ -72,6 +72,8 @@ pub(crate) struct Nodes {
     pub(crate) isolated: Option<DiskId>,
     /// The shards' messages to their task hosts.
     pub(crate) task_messages: VecDeque<(DiskId, ShardId, TaskMessage)>,
+    /// The reports of all shards to their control machines.
+    pub(super) reports: Vec<Report>,
 }
 
 pub(crate) fn name(text: &str) -> TopicName {
@@ -124,6 +126,7 @@ impl Nodes {
             isr_changes: Vec::new(),
             isolated: None,
             task_messages: VecDeque::new(),
+            reports: Vec::new(),
         };
         nodes.commit(Change::Found { cluster: ClusterId(7) });
         for disk in 1..=count {
@@ -164,6 +167,15 @@ impl Nodes {
         }
     }
 
+    /// Returns the metadata after all changes, whether or not any node has applied them.
+    pub(super) fn newest_view(&self) -> View {
+        let mut view = self.members[&DiskId(1)].view.clone();
+        for change in &self.log[view.version.0 as usize..] {
+            view.apply(view.version.next(), change);
+        }
+        view
+    }
+
     /// Returns the number of changes in the metadata log.
     pub(crate) fn log_len(&self) -> usize {
         self.log.len()
@@ -174,11 +186,7 @@ impl Nodes {
     pub(crate) fn append_topic(&mut self, topic: &str, leader: DiskId) {
         let others = self.disks().into_iter().filter(|disk| *disk != leader);
         let nodes: Vec<_> = others.map(|disk| (disk, Boot(1))).collect();
-        let mut newest = View::default();
-        for (index, change) in (1..).zip(&self.log) {
-            newest.apply(ChangeIndex(index), change);
-        }
-        self.log.extend(newest.deletion(&name(topic), None));
+        self.log.extend(self.newest_view().deletion(&name(topic), None));
         self.append(Change::Fail { nodes: nodes.clone(), at: WallTime(1), rulings: Vec::new() });
         self.append(Change::CreateTopic { name: name(topic), config: TopicConfig::default() });
         self.append(Change::Revive { nodes });
@@ -227,9 +235,14 @@ impl Nodes {
     /// Syncs all disks and delivers replication messages until none are left.
     pub(crate) fn run(&mut self) {
         self.sync();
-        while !self.partitioned
-            && let Some((from, to, message)) = self.in_flight.pop_front()
-        {
+        while !self.partitioned && !self.in_flight.is_empty() {
+            self.replicate_next();
+        }
+    }
+
+    /// Delivers the oldest replication message in flight, if there is one.
+    pub(super) fn replicate_next(&mut self) {
+        if let Some((from, to, message)) = self.in_flight.pop_front() {
             let (at, from) = (shard_of(message.0, SHARDS), (from, Boot(1)));
             self.shard(to, at, ShardInput::Replicated { from, messages: vec![message] });
             self.sync();
@@ -371,7 +384,7 @@ impl Nodes {
             }
             ShardEffect::Task(message) => self.task_messages.push_back((disk, at, message)),
             ShardEffect::Report(Report::Adjust(change)) => self.isr_changes.push((disk, change)),
-            ShardEffect::Report(_) => {}
+            ShardEffect::Report(report) => self.reports.push(report),
             ShardEffect::Seek { .. } | ShardEffect::Archive { .. } | ShardEffect::Recall { .. } => {
                 panic!("unexpected effect: {effect:?}")
             }
