@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use sprawl_core::broker::log::{PublishOptions, PublishRequest};
+use sprawl_core::broker::log::{PublishOptions, PublishRequest, UNPASSED_BARRIERS_MAX};
 use sprawl_core::broker::request::{Request, Response, Settlement};
 use sprawl_core::broker::{ArchiveOptions, ShardOptions};
 use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
@@ -209,7 +209,7 @@ fn even_ranges_stay_contiguous_while_they_grow() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..Default::default() })]
+    #![proptest_config(ProptestConfig { failure_persistence: None, ..Default::default() })]
 
     #[test]
     fn ranges_cover_every_slot_once_and_growth_evens_them(
@@ -380,6 +380,27 @@ fn many_ids_move_in_several_records() {
     assert_eq!(publish(&mut node, message(36_000)), (1, 0, false));
 }
 
+#[test]
+fn move_waits_while_a_subscription_has_too_many_barriers_ahead() {
+    let mut node = subscribed(ShardOptions::default());
+    publish(&mut node, keyed("unconsumed", &key_in(3)));
+    let mut moves = 0;
+    for resize in [SPLIT, MERGE_BACK].into_iter().cycle().take(3 * UNPASSED_BARRIERS_MAX) {
+        node.request_control(ControlRequest::Resize { topic: topic(), resize });
+        run(&mut node, Duration::from_millis(30), 3);
+        if !node.view.range_moves(&topic()).is_empty() {
+            break;
+        }
+        moves += 1;
+    }
+    assert_eq!(moves, 2 * UNPASSED_BARRIERS_MAX);
+    assert_eq!(publish(&mut node, keyed("meanwhile", &key_in(3))), (0, 1, false));
+    assert_eq!(consume(&mut node), [0]);
+    assert_eq!(node.view.range_moves(&topic()), []);
+    run(&mut node, Duration::from_millis(10), 3 * UNPASSED_BARRIERS_MAX as u32);
+    assert_eq!(consume(&mut node), [0], "the second message is behind all barriers");
+}
+
 fn archiving() -> ShardOptions {
     let (segment_age, long) = (Duration::from_secs(5), Duration::from_secs(1_000));
     let archive =
@@ -436,12 +457,14 @@ fn barriers_do_not_deadlock_when_the_donor_lost_its_cession() {
     let (mut node, key) = (subscribed(archiving()), key_in(3));
     publish(&mut node, keyed("kept", &key));
     let donor = archived(&mut node)[0];
+    let early_checkpoints = node.disk.remote_checkpoints.clone();
     for number in 0..5 {
         publish(&mut node, keyed(&format!("lost-{number}"), &key));
     }
     resize(&mut node, SPLIT);
     publish(&mut node, keyed("moved", &key));
     let receiver = archived(&mut node)[1];
+    node.disk.remote_checkpoints.extend(early_checkpoints);
     let mut node = restored(node, vec![donor, receiver]);
     resize(&mut node, MERGE_BACK);
     assert_eq!(publish(&mut node, keyed("back", &key)), (0, 1, false));

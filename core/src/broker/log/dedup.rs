@@ -187,6 +187,7 @@ impl DedupWindow {
 mod tests {
     use super::*;
     use crate::broker::log::entry::Timing;
+    use crate::broker::log::ranges::Inheritance;
     use crate::ids::{Boot, DiskId, Epoch};
 
     fn id(number: u64) -> IdHash {
@@ -257,6 +258,30 @@ mod tests {
             assert!((1..=3).all(|one| window.find(id(one)) == whole.find(id(one))));
             assert_eq!(window.check(), Ok(()));
         }
+    }
+
+    #[test]
+    fn window_with_inherited_ids_is_rebuilt_from_its_first_entry() {
+        let original = Original { partition: 3, offset: Offset(7) };
+        let ids = (1..30).map(|one| MovedId { id: id(one), slot_prefix: 9, original }).collect();
+        let record = RangeRecord::Inherited(Inheritance { ids, producers: Vec::new() });
+        let kind = DeltaKind::Control(ControlRecord::Range(record.into()));
+        let deltas = [
+            entry_delta(1, 1_000, Some(1)),
+            StateDelta { kind, ..entry_delta(2, 2_000, None) },
+            entry_delta(3, 3_000, Some(2)),
+            entry_delta(4, 1_001 + WINDOW_MILLIS_MAX, Some(40)),
+        ];
+        let whole = window_of(&deltas, 0);
+        assert_eq!(whole.first(), Some(EntryIndex(2)));
+        let mut joined = window_of(&deltas[..2], 0);
+        joined.extend(window_of(&deltas[2..], 2_000));
+        for window in [whole, joined, window_of(&deltas[1..], 0)] {
+            assert_eq!((window.len(), window.check()), (31, Ok(())));
+            assert_eq!((window.find(id(1)), window.find_inherited(id(1))), (None, Some(original)));
+            assert_eq!((window.find(id(2)), window.find_inherited(id(2))), (Some(Offset(3)), None));
+        }
+        assert_eq!(size_of::<DedupEntry>(), 24, "inherited ids cost no extra memory");
     }
 
     #[test]

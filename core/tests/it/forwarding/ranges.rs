@@ -6,17 +6,20 @@ mod random;
 use std::time::Duration;
 
 use sprawl_core::broker::command::{
-    Command, CursorAction, CursorCommand, CursorTarget, PartitionCommand,
+    Command, CursorAction, CursorCommand, CursorTarget, Handoff, PartitionCommand,
 };
 use sprawl_core::broker::log::PublishRequest;
 use sprawl_core::broker::request::{Delivered, Request, Response, Routed, Settlement};
 use sprawl_core::cluster::event::Report;
+use sprawl_core::cluster::group::GroupConfig;
 use sprawl_core::cluster::metadata::{Change, Partition, PartitionChange};
+use sprawl_core::cluster::subscription::{Delivery, StartFrom};
 use sprawl_core::cluster::topic::{Durability, Resize, TopicConfig};
 use sprawl_core::error::Refused;
-use sprawl_core::ids::{DiskId, RequestId, Sequence};
+use sprawl_core::ids::{DiskId, Generation, MemberId, RequestId, Sequence};
 use sprawl_core::level::GROUPS_LEVEL;
 use sprawl_core::state_machine::DiskSpace;
+use sprawl_core::time::WallTime;
 
 use super::nodes::{Link, Nodes, id_of};
 use super::{pull, pulled, settle, subscribe};
@@ -128,6 +131,12 @@ fn consume(nodes: &mut Nodes) -> Vec<String> {
     let messages = receive(nodes);
     settle(nodes, 2, messages.iter().map(|one| one.token).collect(), Settlement::Ack);
     messages.iter().map(|one| id_of(&one.record)).collect()
+}
+
+fn change_cursor(nodes: &mut Nodes, partition: u32, action: CursorAction) {
+    let created = nodes.newest_view().subscriptions[&subscription()].created;
+    let command = Command::Cursor(CursorCommand { subscription: subscription(), created, action });
+    nodes.send(1, Request::Command(PartitionCommand { topic: topic(), partition, command }.into()));
 }
 
 #[test]
@@ -317,15 +326,8 @@ fn new_and_reset_subscriptions_replay_in_key_order() {
     subscribe(&mut nodes, &["orders"]);
     let in_order = [["a"], ["b"], ["c"], ["d"]];
     assert_eq!([(); 4].map(|()| consume(&mut nodes)), in_order);
-    let created = nodes.newest_view().subscriptions[&subscription()].created;
     for partition in [1, 0] {
-        let action = CursorAction::Reset(CursorTarget::Earliest);
-        let command =
-            Command::Cursor(CursorCommand { subscription: subscription(), created, action });
-        nodes.send(
-            1,
-            Request::Command(PartitionCommand { topic: topic(), partition, command }.into()),
-        );
+        change_cursor(&mut nodes, partition, CursorAction::Reset(CursorTarget::Earliest));
         nodes.advance(Duration::from_millis(100));
     }
     assert_eq!([(); 4].map(|()| consume(&mut nodes)), in_order);
@@ -348,4 +350,35 @@ fn passed_barrier_needs_no_donor_after_a_failover() {
     let id = pull(&mut nodes, via, A_WHILE);
     nodes.advance(A_WHILE);
     assert_eq!(pulled(&mut nodes, id).len(), 1);
+}
+
+#[test]
+fn group_member_waits_for_the_member_that_owns_the_donor() {
+    let mut nodes = cluster_with(TopicConfig::default());
+    nodes.commit(Change::CreateGroup {
+        id: subscription(),
+        topics: vec![topic().into()],
+        from: StartFrom::Earliest,
+        delivery: Delivery::default(),
+        config: GroupConfig::default(),
+        at: WallTime(1),
+    });
+    publish(&mut nodes, "old", 3);
+    resize(&mut nodes, SPLIT);
+    publish(&mut nodes, "new", 3);
+    let members = [MemberId(1), MemberId(2)];
+    for (partition, member) in (0..).zip(members) {
+        let (generation, owner, handoff) = (Generation(1), Some(member), Handoff::Drain);
+        change_cursor(&mut nodes, partition, CursorAction::Assign { generation, owner, handoff });
+    }
+    let received = [1, 0, 1].map(|at| {
+        nodes.advance(A_WHILE);
+        let (member, wait) = (subscription().member(members[at]), Duration::ZERO);
+        let id = nodes.send(1, Request::Pull { subscription: member.clone(), count_max: 9, wait });
+        let messages = pulled(&mut nodes, id);
+        let tokens = messages.iter().map(|one| one.token).collect();
+        nodes.send(1, Request::Settle { subscription: member, tokens, verdict: Settlement::Ack });
+        messages.iter().map(|one| id_of(&one.record)).collect::<Vec<_>>()
+    });
+    assert_eq!(received, [vec![], vec!["old"], vec!["new"]]);
 }

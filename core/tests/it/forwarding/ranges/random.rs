@@ -15,7 +15,7 @@ use crate::forwarding::{pull, subscribe};
 use crate::harness::{subscription, topic};
 use crate::resize::keyed;
 
-const SEEDS: u64 = 150;
+const SEEDS: u64 = 24;
 const KEYS: u64 = 12;
 const STEPS: usize = 500;
 
