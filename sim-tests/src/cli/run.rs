@@ -105,6 +105,9 @@ pub(super) struct RunArgs {
     /// Send load reports to the controller, so that it balances by load; with --world cluster
     #[arg(long)]
     load: bool,
+    /// Add consumer groups, splits and merges, atomic appends and compaction; with --world cluster
+    #[arg(long)]
+    groups: bool,
     /// Run only seeds whose plans meet these conditions, such as object-store or clock-jump
     #[arg(long, value_name = "CONDITION", value_delimiter = ',', value_parser = condition::parse)]
     with: Vec<String>,
@@ -135,6 +138,7 @@ impl RunArgs {
             chaos,
             short,
             load,
+            groups: false,
             with,
             bug,
             is_measured: true,
@@ -200,6 +204,7 @@ impl RunArgs {
             chaos,
             short: self.short,
             load: self.load,
+            groups: self.groups,
         };
         kinds.into_iter().map(spec).collect()
     }

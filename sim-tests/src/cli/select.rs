@@ -48,6 +48,9 @@ pub(super) struct SeedOptions {
     /// Send load reports to the controller, so that it balances by load; with --world cluster
     #[arg(long)]
     load: bool,
+    /// Add consumer groups, splits and merges, atomic appends and compaction; with --world cluster
+    #[arg(long)]
+    groups: bool,
 }
 
 impl SeedOptions {
@@ -76,8 +79,8 @@ impl SeedOptions {
             WorldArg::Third => WorldKind::Third(self.scenario.unwrap_or_default()),
         };
         let calm = self.profile == Profile::Calm;
-        let Self { adaptive, nodes, chaos, short, load, .. } = *self;
-        SeedSpec { seed, kind, adaptive, calm, nodes, chaos, short, load }
+        let Self { adaptive, nodes, chaos, short, load, groups, .. } = *self;
+        SeedSpec { seed, kind, adaptive, calm, nodes, chaos, short, load, groups }
     }
 }
 

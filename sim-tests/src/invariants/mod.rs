@@ -19,6 +19,7 @@ mod dead_letters;
 mod feature_levels;
 #[cfg(test)]
 mod fixtures;
+pub(crate) mod groups;
 mod in_sync_holds_committed;
 mod key_order;
 mod light_load;
@@ -87,6 +88,8 @@ pub(crate) fn is_liveness(name: &str) -> bool {
     [
         "WritableWithin",
         "GroupsDrain",
+        "GroupsSettle",
+        "MovesFinish",
         "EveryRequestResolves",
         "ChangeKnownWithin",
         "FailureDetectedWithin",

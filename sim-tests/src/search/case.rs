@@ -43,6 +43,8 @@ pub(crate) struct SeedSpec {
     pub(crate) short: bool,
     /// Whether a cluster gets load reports.
     pub(crate) load: bool,
+    /// Whether a cluster gets the clients of groups, moves, appends and compaction.
+    pub(crate) groups: bool,
 }
 
 /// Default number of nodes in a mass-failure run.
@@ -62,6 +64,7 @@ impl SeedSpec {
             chaos: None,
             short: false,
             load: false,
+            groups: false,
         }
     }
 
@@ -79,6 +82,9 @@ impl SeedSpec {
             }
             (WorldKind::Third(_) | WorldKind::Node, _) if self.load => {
                 Err("--load requires --world cluster".to_owned())
+            }
+            (WorldKind::Third(_) | WorldKind::Node, _) if self.groups => {
+                Err("--groups requires --world cluster".to_owned())
             }
             _ if self.short && self.chaos.is_some() => {
                 Err("--chaos cannot be combined with --short".to_owned())
@@ -104,17 +110,20 @@ impl SeedSpec {
         if self.adaptive {
             return Self { adaptive: false, ..self }.case().into_adaptive();
         }
-        let Self { seed, kind, calm, nodes, chaos, short, load, .. } = self;
+        let Self { seed, kind, calm, nodes, chaos, short, load, groups, .. } = self;
+        let extend = |plan| {
+            let plan = ClusterPlan { load, ..plan };
+            if groups { plan.with_groups() } else { plan }
+        };
         match kind {
             WorldKind::Node if short => TestCase::Node(NodePlan::short_of_seed(seed, calm)),
             WorldKind::Cluster if short => {
                 let plan = ClusterPlan::short_of_seed(seed, nodes.map(u32::from), calm);
-                TestCase::Cluster(ClusterPlan { load, ..plan })
+                TestCase::Cluster(extend(plan))
             }
             WorldKind::Node => TestCase::Node(NodePlan::of_seed(seed, calm)),
             WorldKind::Cluster => {
-                let plan =
-                    ClusterPlan { load, ..ClusterPlan::of_seed(seed, nodes.map(u32::from), calm) };
+                let plan = extend(ClusterPlan::of_seed(seed, nodes.map(u32::from), calm));
                 TestCase::Cluster(match chaos {
                     Some(duration) => plan.healed_after(duration),
                     None => plan,
@@ -152,6 +161,9 @@ impl fmt::Display for SeedSpec {
         }
         if self.load {
             f.write_str(" --load")?;
+        }
+        if self.groups {
+            f.write_str(" --groups")?;
         }
         if self.calm {
             f.write_str(" --profile calm")?;

@@ -9,6 +9,8 @@ use crate::worlds::cluster::ClusterPlan;
 
 /// The condition that only plans under `--load` meet.
 pub(crate) const LOAD_REPORTS: &str = "load";
+/// The condition that only plans under `--groups` meet.
+pub(crate) const GROUPS: &str = "groups";
 
 /// Condition names, each with its predicate.
 type Conditions<T> = &'static [(&'static str, fn(&T) -> bool)];
@@ -63,6 +65,9 @@ const CLUSTER_CONDITIONS: Conditions<ClusterPlan> = &[
     ("pipeline", |plan| plan.workload.pipeline.is_some()),
     ("upgrade", |plan| !plan.upgrades_ms.is_empty()),
     (LOAD_REPORTS, |plan| plan.load),
+    (GROUPS, |plan| plan.groups.is_some()),
+    ("large-batches", |plan| plan.groups.as_ref().is_some_and(|one| one.large_batches > 0)),
+    ("no-object-store", |plan| plan.bucket.is_none()),
 ];
 
 /// Returns the condition name of a fault class, such as `clock-jump`.

@@ -9,6 +9,8 @@ use crate::worlds::cluster::{Outcome, classes};
 
 /// Minimum sweep size, in seeds, at which every counted event and fault class must have occurred.
 const SEEDS_FOR_ALL: u64 = 100;
+/// Minimum sweep size at which every event of `--groups` plans must have occurred.
+const SEEDS_FOR_GROUPS: u64 = 10;
 
 /// Name of the counter of messages that were lost together with all their replicas.
 const LOST: &str = "messages lost with all their replicas";
@@ -36,6 +38,7 @@ pub(super) struct ClusterSummary {
     durations: Vec<Duration>,
     events: u64,
     counts: BTreeMap<&'static str, u64>,
+    groups: BTreeMap<&'static str, u64>,
     faults: BTreeMap<&'static str, u64>,
     faults_rejected: u64,
     violations: BTreeMap<&'static str, u64>,
@@ -110,8 +113,10 @@ impl ClusterSummary {
         ] {
             *self.counts.entry(what).or_insert(0) += count;
         }
-        for &(feature, count) in &outcome.features {
-            *self.counts.entry(feature).or_insert(0) += count;
+        for (totals, counts) in
+            [(&mut self.counts, &outcome.features), (&mut self.groups, &outcome.groups)]
+        {
+            counts.iter().for_each(|&(what, count)| *totals.entry(what).or_insert(0) += count);
         }
         for (&class, count) in &outcome.faults {
             *self.faults.entry(class).or_insert(0) += count;
@@ -124,8 +129,12 @@ impl ClusterSummary {
     /// Returns the events and fault classes that never occurred, if enough seeds ran to expect them
     /// all.
     fn missing(&self) -> Vec<&'static str> {
-        if self.seeds < SEEDS_FOR_ALL || !self.has_faults {
+        if self.seeds < SEEDS_FOR_GROUPS || !self.has_faults {
             return Vec::new();
+        }
+        let idle = self.groups.iter().filter(|(_, count)| **count == 0).map(|(what, _)| *what);
+        if self.seeds < SEEDS_FOR_ALL {
+            return idle.collect();
         }
         // These counts may be zero.
         let optional = [LOST, EXEMPT, FEW_DELIVERIES, IDLE];
@@ -133,7 +142,7 @@ impl ClusterSummary {
         let never = required.filter(|(_, count)| **count == 0).map(|(what, _)| *what);
         let never_injected =
             |class: &&'static str| self.faults.get(class).is_none_or(|count| *count == 0);
-        never.chain(classes().into_iter().filter(never_injected)).collect()
+        never.chain(idle).chain(classes().into_iter().filter(never_injected)).collect()
     }
 
     /// The kinds of uninformative runs that make up more than a tenth of all runs.
@@ -162,6 +171,9 @@ impl ClusterSummary {
         println!("events: {}, nodes: {}", self.events, self.nodes);
         println!("per seed: {}", self.averages());
         println!("total: {}", list(&self.counts));
+        if !self.groups.is_empty() {
+            println!("groups: {}", list(&self.groups));
+        }
         println!(
             "faults: {}; rejected by the fault budget: {}",
             list(&self.faults),

@@ -4,7 +4,7 @@ use sprawl_core::zoo::plant;
 
 use crate::cli::determinism::hash_twice;
 use crate::search::case::{SeedSpec, TestCase, WorldKind};
-use crate::search::condition::LOAD_REPORTS;
+use crate::search::condition::{GROUPS, LOAD_REPORTS};
 use crate::search::zoo::{PlantedBug, SearchWorld};
 use crate::worlds::gossip::{Profile, Settings};
 use crate::worlds::{gossip, on_new_thread};
@@ -86,8 +86,10 @@ impl BugSearch<'_> {
         };
         let adaptive = self.bug.needs.contains(&"adaptive");
         let load = self.bug.needs.contains(&LOAD_REPORTS);
+        let groups = self.bug.needs.contains(&GROUPS);
         let case =
-            SeedSpec { adaptive, short: self.short, load, ..SeedSpec::new(seed, kind) }.case();
+            SeedSpec { adaptive, short: self.short, load, groups, ..SeedSpec::new(seed, kind) }
+                .case();
         let has_all = match self.with.is_empty() {
             true => self.bug.needs.iter().all(|name| case.has(name)),
             false => self.with.iter().all(|name| case.has(name)),

@@ -77,7 +77,7 @@ impl World {
                 self.power_off_during_pause(draw, &self.pick(node)?, ms(for_ms));
             }
             Event::AllAtOnce { draw, for_ms } => self.all_at_once(draw, ms(for_ms))?,
-            Event::Pause { node, for_ms } => pause(self.pick(node)?, ms(for_ms)),
+            Event::Pause { node, for_ms } => self.pick(node)?.pause_for(ms(for_ms)),
             Event::Wipe { node, down_ms } => {
                 self.wipe_and_restart(&self.pick(node)?, ms(down_ms))?
             }
@@ -183,7 +183,7 @@ impl World {
     fn power_off_during_pause(&mut self, draw: u64, victim: &Machine, duration: Duration) {
         let mut others = self.subset(draw);
         others.retain(|other| other.number != victim.number);
-        others.into_iter().for_each(|other| pause(other, duration));
+        others.into_iter().for_each(|other| other.pause_for(duration));
         victim.restart(true, duration / 2);
     }
 
@@ -467,16 +467,4 @@ impl World {
         tokio::spawn(async move { node.control(request).await });
         Some(())
     }
-}
-
-fn pause(machine: Machine, duration: Duration) {
-    machine.set_state(MachineState::Faulted);
-    machine.pause(true);
-    tokio::spawn(async move {
-        tokio::time::sleep(duration).await;
-        if machine.state() == MachineState::Faulted {
-            machine.pause(false);
-            machine.set_state(MachineState::Up);
-        }
-    });
 }

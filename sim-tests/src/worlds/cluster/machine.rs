@@ -12,6 +12,7 @@ use sprawl_core::broker::ShardOptions;
 use sprawl_core::broker::log::Replica;
 use sprawl_core::cluster::metadata::FEATURE_LEVEL;
 use sprawl_core::ids::{Boot, DiskId, EntryIndex, PartitionId};
+use sprawl_core::level::{GROUPS_LEVEL, SETTINGS_LEVEL};
 use sprawl_io::call::ExitReason;
 use sprawl_io::data_dir::{IDENTITY_FILE, Name};
 use sprawl_io::handle::NodeHandle;
@@ -416,6 +417,19 @@ impl Machine {
         }
     }
 
+    /// Pauses the process, and resumes it after `duration` unless healing has done so.
+    pub(super) fn pause_for(self, duration: Duration) {
+        self.set_state(MachineState::Faulted);
+        self.pause(true);
+        tokio::spawn(async move {
+            tokio::time::sleep(duration).await;
+            if self.state() == MachineState::Faulted {
+                self.pause(false);
+                self.set_state(MachineState::Up);
+            }
+        });
+    }
+
     pub(super) fn jump_clock(&self, by_ms: i64) {
         self.wall_error.fetch_add(by_ms, Ordering::Relaxed);
     }
@@ -457,7 +471,10 @@ impl Machine {
         let seeds = if self.bootstraps { BTreeSet::new() } else { self.seeds() };
         let alone = Cluster::alone(address, (address.ip(), HTTP_PORT).into());
         // Each earlier level is the starting point of some upgrades.
-        let old_level = 1 + (self.plan.seed % u64::from(FEATURE_LEVEL - 1)) as u32;
+        let old_level = match self.plan.groups {
+            Some(_) => GROUPS_LEVEL - 1,
+            None => 1 + (self.plan.seed % u64::from(SETTINGS_LEVEL - 1)) as u32,
+        };
         let cluster = Cluster {
             seeds,
             zone: format!("z{}", self.number % self.plan.zones.max(1) as usize),

@@ -8,6 +8,8 @@ mod endpoints;
 mod event;
 mod faults;
 mod final_checks;
+mod groups;
+mod groups_plan;
 mod links;
 mod load_reports;
 mod machine;
@@ -77,6 +79,8 @@ pub(crate) struct Outcome {
     pub(crate) lost_unsynced: u64,
     /// How often each message feature was exercised.
     pub(crate) features: Vec<(&'static str, u64)>,
+    /// How often each event of a `--groups` plan occurred.
+    pub(crate) groups: Vec<(&'static str, u64)>,
     /// Delivery statistics of all subscriptions.
     pub(crate) subscribers: SubscriberCounts,
     /// Replicas and leaderships moved between live nodes, and replicas that joined an ISR while

@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::event::{CLASSES, Event};
+use super::groups_plan::GroupsPlan;
 use super::messaging::TOPICS;
 use super::subscribers::ClusterSubscriber;
 use super::workload::Workload;
@@ -112,6 +113,9 @@ pub(crate) struct ClusterPlan {
     /// Whether the controller gets traffic reports, and so balances by load. No seed samples this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) load: bool,
+    /// The clients of groups, moves, appends and compaction. No seed samples this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) groups: Option<GroupsPlan>,
     pub(crate) chaos_ms: u64,
     pub(crate) faults: Vec<ClusterFault>,
 }
@@ -185,6 +189,7 @@ impl ClusterPlan {
             ),
             workload: Workload::default(),
             load: false,
+            groups: None,
             chaos_ms: CHAOS_MS,
             faults: if calm { Vec::new() } else { faults(seed) },
         };
@@ -198,6 +203,15 @@ impl ClusterPlan {
         plan
     }
 
+    /// Adds the clients of groups, moves, appends and compaction.
+    pub(crate) fn with_groups(mut self) -> Self {
+        self.groups = Some(GroupsPlan::of_seed(self.seed, !self.faults.is_empty()));
+        // These logs are a hundred times larger, and must be backfilled within the same limits.
+        (self.older_bytes, self.older_rate) =
+            (self.older_bytes.max(1_000) * 10, self.older_rate * 100);
+        self
+    }
+
     /// Shortens the fault phase to at most the given duration, and drops the later faults.
     pub(crate) fn healed_after(mut self, duration: Duration) -> Self {
         self.chaos_ms = self.chaos_ms.min(duration.as_millis() as u64);
@@ -209,7 +223,15 @@ impl ClusterPlan {
 impl ClusterPlan {
     /// The parts of the plan that the shrinker may reduce.
     pub(crate) const PARTS: ShrinkableParts = ShrinkableParts {
-        lists: &[("/faults", 0), ("/subscribers", 0), ("/starts_ms", 1), ("/upgrades_ms", 0)],
+        lists: &[
+            ("/faults", 0),
+            ("/subscribers", 0),
+            ("/starts_ms", 1),
+            ("/upgrades_ms", 0),
+            ("/groups/members", 1),
+            ("/groups/committers", 1),
+            ("/groups/plain", 1),
+        ],
         options: &["/bucket", "/workload/pipeline"],
         numbers: &[
             ("/age_ms", 0),
@@ -223,12 +245,16 @@ impl ClusterPlan {
             ("/workload/priorities", 0),
             ("/workload/headers", 0),
             ("/workload/poison", 0),
+            ("/groups/publishers", 0),
+            ("/groups/appenders", 0),
+            ("/groups/large_batches", 0),
+            ("/groups/aimed_percent", 0),
             ("/link/tail_permille", 0),
             ("/link/loss_permille", 0),
             ("/link/duplicate_permille", 0),
         ],
         magnitudes: &["/faults", "/starts_ms"],
-        pauses: &["/pause_ms", "/change_pause_ms"],
+        pauses: &["/pause_ms", "/change_pause_ms", "/groups/pause_ms", "/groups/resize_pause_ms"],
     };
 
     /// Checks that this build can run the plan.

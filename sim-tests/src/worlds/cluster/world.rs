@@ -7,6 +7,7 @@ use std::time::Duration;
 use madsim::runtime::Handle;
 
 use super::endpoints::Endpoints;
+use super::groups::GroupWorkload;
 use super::machine::{Machine, MachineState};
 use super::messaging::{MessageHistory, SubscriberCounts, Subscribers};
 use super::metadata_clients::MetadataHistory;
@@ -53,6 +54,7 @@ pub(super) struct World {
     pub(super) metadata: MetadataHistory,
     pub(super) messages: MessageHistory,
     pub(super) subscribers: Subscribers,
+    pub(super) groups: Option<GroupWorkload>,
     pub(super) replicas: ReplicaChecker,
     pub(super) outcome: Outcome,
     /// Raft members whose disks were destroyed.
@@ -100,6 +102,9 @@ impl World {
         let messages = MessageHistory::new(endpoints.clone(), findings.clone(), observer.clone());
         let subscribers = Subscribers::new(messages.clone(), began, object_store.is_some());
         let replicas = ReplicaChecker::new(findings.clone(), observer.clone());
+        let groups = plan.groups.as_ref().map(|plan| {
+            GroupWorkload::new(plan, endpoints.clone(), findings.clone(), observer.clone())
+        });
         Self {
             plan,
             net,
@@ -111,6 +116,7 @@ impl World {
             metadata,
             messages,
             subscribers,
+            groups,
             replicas,
             outcome: Outcome::default(),
             destroyed: Default::default(),
@@ -207,6 +213,7 @@ impl World {
             let rng = SimRng::new(self.plan.seed, RngStream::Subscribers as u64 + number as u64);
             tokio::spawn(self.subscribers.clone().subscribe(number, plan.clone(), rng));
         }
+        self.groups.iter().for_each(|groups| groups.start(self.plan.seed));
     }
 
     /// Advances to `time`, restarting any process that exits in the meantime.
@@ -331,6 +338,7 @@ impl World {
         self.outcome.messages = self.messages.counts();
         self.outcome.subscribers = self.subscribers.counts();
         self.outcome.features = self.messages.feature_counts();
+        self.outcome.groups = self.groups.iter().flat_map(GroupWorkload::counts).collect();
         self.outcome.observed = self.messages.observed();
         (self.outcome.removed, self.outcome.lost_unsynced) = self.messages.removed();
         self.outcome.snapshots_installed =

@@ -6,6 +6,7 @@ mod converges;
 mod copies_are_made;
 mod copies_are_refused;
 mod goodput_returns;
+mod groups_settle;
 mod leader_within;
 mod load_settles;
 mod no_oscillation;
@@ -44,6 +45,7 @@ pub(super) async fn run(world: &mut World) {
     if !has_converged || !writable_within::await_probe(world, &probe).await {
         return;
     }
+    groups_settle::drain_workload(world).await;
     no_oscillation::stay_idle(world).await;
     load_settles::await_balance(world).await;
     goodput_returns::publish_concurrently(world).await;
@@ -55,6 +57,9 @@ pub(super) async fn run(world: &mut World) {
     proposals_agreed::propose_everywhere(world).await;
     world.repeat_corruptions();
     world.messages.verify_all(&running_nodes(world), &BTreeSet::new(), CONVERGE_LIMIT).await;
+    if let Some(groups) = &world.groups {
+        groups.read_back(world.plan.seed).await;
+    }
     drain(world).await;
     for (machine, node) in running_nodes(world) {
         world.replicas.poll_node(machine.number, &node).await;

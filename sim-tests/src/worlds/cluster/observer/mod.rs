@@ -1,36 +1,31 @@
 //! Observes every state machine step and every Raft event of a cluster. Each one is added to the
 //! run's hash chain and passed to the invariant checkers.
 
+mod node_trace;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use sprawl_core::broker::Shard;
-use sprawl_core::broker::event::{ShardEffect, ShardInput};
-use sprawl_core::cluster::Control;
-use sprawl_core::cluster::event::{ControlEffect, ControlInput, Report};
-use sprawl_core::cluster::gossip::{Gossip, GossipEffect, GossipInput};
-use sprawl_core::cluster::message::ControlMessage;
 use sprawl_core::cluster::metadata::{IsrMember, IsrState, View};
 use sprawl_core::ids::{DiskId, NodeId, PartitionId};
 use sprawl_core::state_machine::InvariantViolation;
 use sprawl_core::testing::placement_checker::PlacementChecker;
 use sprawl_core::testing::raft_model::{RaftCounts, RaftEvent, RaftModel, Voters};
-use sprawl_core::time::Now;
-use sprawl_io::raft;
 use sprawl_io::raft::PendingEffects;
-use sprawl_io::storage::MetadataWrite;
-use sprawl_io::trace::{Observer, Trace, TraceRaft};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
+
+pub(super) use node_trace::NodeTrace;
 
 use super::event::Event;
 use super::phase_trigger::PhaseTriggers;
 use crate::coverage::{CoverageCounts, Phase};
 use crate::event_log::{EventLog, MachineStatus};
 use crate::explain;
-use crate::explain::{EventCategory, Lane, Timeline, machine_at};
+use crate::explain::{EventCategory, Lane, Timeline};
+use crate::invariants::groups::GroupChecks;
 use crate::invariants::{
-    BoundsHold, FeatureLevels, Findings, OneClusterPerSeeds, OneLeaderPerEpoch, ViewsArePrefixes,
+    BoundsHold, Findings, OneClusterPerSeeds, OneLeaderPerEpoch, ViewsArePrefixes,
 };
 use crate::time::elapsed;
 
@@ -100,6 +95,8 @@ struct ObserverState {
     members: BTreeMap<usize, NodeId>,
     /// Machines with a cloned or rolled-back disk. Their Raft events are not checked.
     ignored: BTreeSet<usize>,
+    /// The checkers of a `--groups` plan.
+    groups: Option<GroupChecks>,
 }
 
 impl ClusterObserver {
@@ -125,6 +122,7 @@ impl ClusterObserver {
             applied: 0,
             members: BTreeMap::new(),
             ignored: BTreeSet::new(),
+            groups: None,
         };
         Self { inner: Arc::new(Mutex::new(state)) }
     }
@@ -135,6 +133,11 @@ impl ClusterObserver {
 
     pub(super) fn for_machine(&self, machine: usize) -> NodeTrace {
         NodeTrace { observer: self.clone(), machine }
+    }
+
+    /// Starts the checkers of a `--groups` plan, and returns them.
+    pub(super) fn enable_group_checks(&self) -> GroupChecks {
+        self.lock().groups.get_or_insert_default().clone()
     }
 
     /// Records an action of the simulator. The text is part of the run's hash.
@@ -407,6 +410,7 @@ impl ObserverState {
             let found: BTreeSet<DiskId> = found.map(|(disk, _)| *disk).collect();
             *verdicts += found.symmetric_difference(down).count() as u64;
             self.findings.tiers(|tiers| tiers.on_view(view));
+            self.groups.iter().for_each(|groups| groups.lock().on_view(view, &self.findings));
             self.moves.record(newest, view);
             Phase::of_views(newest, view, |phase| self.phases.on_phase(machine, phase));
             let is_logged = self.timeline.is_enabled() || self.event_log.prints_changes();
@@ -426,162 +430,5 @@ impl ObserverState {
             }
             (*newest, *down) = (view.clone(), found);
         }
-    }
-}
-
-/// Observes one machine.
-#[derive(Clone)]
-pub(super) struct NodeTrace {
-    observer: ClusterObserver,
-    pub(super) machine: usize,
-}
-
-impl NodeTrace {
-    /// Handles a write to the metadata log, before it is synced.
-    pub(super) fn on_write(&self, step: &MetadataWrite) {
-        let mut state = self.observer.lock();
-        if let Some((id, pending)) = raft::pending(step)
-            && id.index > state.applied
-            && (pending.creates || !pending.excluded.is_empty())
-        {
-            state.pending.insert(id.index, (id.term, pending));
-        }
-    }
-
-    /// Handles a synced write to the metadata log.
-    pub(super) fn on_sync(&self, step: &MetadataWrite) {
-        let mut state = self.observer.lock();
-        let member = state.members.get(&self.machine).copied();
-        if let (Some(event), Some(node)) = (raft::synced(step), member) {
-            state.on_raft_event(self.machine, node, &event);
-        }
-    }
-}
-
-impl NodeTrace {
-    fn lane(&self) -> Lane {
-        Lane::Machine(self.machine)
-    }
-
-    pub(super) fn findings(&self) -> Findings {
-        self.observer.lock().findings.clone()
-    }
-}
-
-impl TraceRaft for NodeTrace {
-    fn raft(&self) -> Observer {
-        let Self { observer, machine } = self.clone();
-        Observer::new(move |node, event| observer.lock().on_raft_event(machine, node, &event))
-    }
-}
-
-impl Trace<Control> for NodeTrace {
-    fn input(&self, _: &Control, now: Now, input: &ControlInput) {
-        let mut state = self.observer.lock();
-        state.event_log.record((self.machine, now, input));
-        if state.event_log.prints_all() {
-            state.event_log.print(&format!("control {}", self.machine), &format!("<- {input:?}"));
-        }
-        if let ControlInput::Heard { message, .. } = input {
-            state.timeline.on_receive(self.lane(), message);
-        }
-    }
-
-    fn handled(&self, control: &Control, effects: &[ControlEffect]) {
-        let mut state = self.observer.lock();
-        state.event_log.record(effects);
-        for effect in effects {
-            match effect {
-                ControlEffect::Show(view) | ControlEffect::Meet(view) => {
-                    state.on_view(self.machine, view);
-                }
-                ControlEffect::Halt(_)
-                | ControlEffect::Decide(_)
-                | ControlEffect::Reconfigure(_)
-                | ControlEffect::Joined(_) => {
-                    if state.event_log.prints_all() {
-                        state
-                            .event_log
-                            .print(&format!("control {}", self.machine), &format!("{effect:?}"));
-                    }
-                }
-                // Heartbeats, sent every 200 ms, would flood the timeline.
-                ControlEffect::Send {
-                    message: ControlMessage::Heartbeat(_) | ControlMessage::HeartbeatAnswer(_),
-                    ..
-                } => {}
-                ControlEffect::Send { to, message, .. } => {
-                    let node = state.newest.0.nodes.get(to);
-                    if let Some(to) = node.and_then(|node| machine_at(node.address)) {
-                        state.timeline.on_send(
-                            (self.lane(), to),
-                            EventCategory::Control,
-                            None,
-                            message,
-                        );
-                    }
-                }
-                ControlEffect::Propose(_)
-                | ControlEffect::AskShards { .. }
-                | ControlEffect::Tell(_)
-                | ControlEffect::Reply { .. } => {}
-            }
-        }
-        FeatureLevels::on_control_effects(effects, &state.findings);
-        BoundsHold::on_step(control, &state.findings);
-    }
-}
-
-impl Trace<Gossip> for NodeTrace {
-    fn input(&self, _: &Gossip, now: Now, input: &GossipInput) {
-        let mut state = self.observer.lock();
-        state.event_log.record((self.machine, now, input));
-        if state.event_log.prints_all() {
-            state.event_log.print(&format!("gossip {}", self.machine), &format!("<- {input:?}"));
-        }
-    }
-
-    fn handled(&self, gossip: &Gossip, effects: &[GossipEffect]) {
-        let mut state = self.observer.lock();
-        state.event_log.record(effects);
-        BoundsHold::on_step(gossip, &state.findings);
-    }
-}
-
-impl Trace<Shard> for NodeTrace {
-    fn input(&self, shard: &Shard, now: Now, input: &ShardInput) {
-        let mut state = self.observer.lock();
-        state.event_log.record((self.machine, now, input));
-        if state.event_log.prints_all() {
-            state.event_log.print(&format!("shard {}", self.machine), &format!("<- {input:?}"));
-        }
-        let true_time = crate::env::clock::wall(elapsed().as_millis() as u64);
-        state.findings.lock().skew.sample(shard.cluster_time(now), true_time);
-        if let Some(phase) = Phase::of_input(input) {
-            state.phases.on_phase(self.machine, phase);
-        }
-        explain::record_shard_input(&state.timeline, self.lane(), input);
-    }
-
-    fn handled(&self, shard: &Shard, effects: &[ShardEffect]) {
-        let mut state = self.observer.lock();
-        state.event_log.record(effects);
-        let ObserverState { phases, newest, removals, leaders, findings, .. } = &mut *state;
-        for effect in effects {
-            if let ShardEffect::Tell { partition, message, .. } = effect {
-                leaders.on_send(self.machine, *partition, message, findings);
-            }
-            if let ShardEffect::Report(Report::Adjust(wanted)) = effect {
-                let entry = removals.entry(wanted.partition).or_default();
-                if entry.0 < wanted.version {
-                    *entry = (wanted.version, BTreeSet::new());
-                }
-                entry.1.extend(&wanted.removed);
-            }
-            Phase::of_effect(effect, &newest.0, |phase| phases.on_phase(self.machine, phase));
-        }
-        explain::record_shard_effects(&state.timeline, self.lane(), effects);
-        FeatureLevels::on_shard_effects(effects, &state.findings);
-        state.findings.on_shard_step(shard);
     }
 }

@@ -1,0 +1,159 @@
+//! RangesCoverSlots, OnePartitionPerSlot and MoveKeepsDedup, checked on the committed messages of
+//! the topic that grows, splits and merges. A message's payload identifies it.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use sprawl_core::broker::log::{Body, Record};
+use sprawl_core::broker::request::slot;
+use sprawl_core::cluster::topic::RangeMove;
+use sprawl_core::ids::{Offset, PartitionId};
+
+use super::Position;
+use crate::invariants::Findings;
+
+/// The key ranges of a topic, and the order in which the messages of each key were committed.
+#[derive(Debug, Default)]
+pub(crate) struct KeyedLog {
+    /// The slots of each partition in the newest view.
+    ranges: Vec<Option<RangeInclusive<u64>>>,
+    /// The pending moves, each with whether its receiver has stored a message of the range.
+    moves: Vec<(RangeMove, bool)>,
+    pub(crate) finished_moves: u64,
+    /// The partition number and offset of each message, and its rank in the commit order.
+    stored: BTreeMap<Bytes, (u32, Offset, usize)>,
+    keys: BTreeMap<Position, String>,
+    by_key: BTreeMap<String, Vec<Position>>,
+}
+
+impl KeyedLog {
+    /// Checks the ranges of the newest view.
+    pub(super) fn on_ranges(
+        &mut self,
+        ranges: Vec<Option<RangeInclusive<u64>>>,
+        moves: Vec<RangeMove>,
+        findings: &Findings,
+    ) {
+        let mut sorted: Vec<_> = ranges.iter().flatten().collect();
+        sorted.sort_by_key(|range| range.start());
+        let end = sorted.iter().try_fold(0, |next, range| {
+            (u128::from(*range.start()) == next).then(|| u128::from(*range.end()) + 1)
+        });
+        if end != Some(1 << 64) || ranges.len() < self.ranges.len() {
+            let detail = format!("the ranges {:x?} became {ranges:x?}", self.ranges);
+            findings.violated("RangesCoverSlots", detail);
+        }
+        let before = std::mem::take(&mut self.moves);
+        self.finished_moves += before.iter().filter(|(one, _)| !moves.contains(one)).count() as u64;
+        self.moves = moves.into_iter().map(|one| (one, before.contains(&(one, true)))).collect();
+        self.ranges = ranges;
+    }
+
+    pub(super) fn on_commit(
+        &mut self,
+        (partition, number): (PartitionId, u32),
+        record: &Record,
+        findings: &Findings,
+    ) {
+        let Ok(Body::Message(draft)) = record.body() else { return };
+        let (id, offset) = (&draft.envelope.id, record.header().offset);
+        if !self.accept(number, slot(&draft.envelope)) {
+            let Self { ranges, moves, .. } = self;
+            let detail = format!("partition {number} stored {id}, with {ranges:x?} and {moves:x?}");
+            findings.violated("OnePartitionPerSlot", detail);
+        }
+        let position = (number, offset, self.stored.len());
+        let first = *self.stored.entry(draft.payload).or_insert(position);
+        if first != position {
+            let detail = format!("{id} is stored at {}/{} and {number}/{offset}", first.0, first.1);
+            findings.violated("MoveKeepsDedup", detail);
+        }
+        if let Some(key) = draft.envelope.key {
+            self.keys.insert((partition, offset), key.clone());
+            self.by_key.entry(key).or_default().push((partition, offset));
+        }
+    }
+
+    /// Records that a partition stored a message of `slot`, and returns whether it was allowed to.
+    /// During a move, the donor is allowed to until the receiver has stored one.
+    fn accept(&mut self, number: u32, slot: u64) -> bool {
+        let moving = self.moves.iter_mut().find(|(one, _)| (one.first..=one.last).contains(&slot));
+        match moving {
+            Some((one, is_taken)) if one.to == number => *is_taken = true,
+            Some((_, true)) => return false,
+            Some((_, false)) | None => {
+                let range = self.ranges.get(number as usize).and_then(Option::as_ref);
+                return range.is_some_and(|range| range.contains(&slot));
+            }
+        }
+        true
+    }
+
+    /// Checks the position that a publisher was given.
+    pub(crate) fn on_published(&self, payload: &Bytes, at: (u32, Offset), findings: &Findings) {
+        let stored = self.stored.get(payload).map(|(number, offset, _)| (*number, *offset));
+        if stored != Some(at) {
+            let detail = format!("{payload:?} was acknowledged at {at:?}, but is at {stored:?}");
+            findings.violated("AckBindsContent", detail);
+        }
+    }
+
+    /// Checks two acknowledged messages of one key that a client submitted in this order.
+    pub(crate) fn check_order(&self, first: &Bytes, second: &Bytes, findings: &Findings) {
+        let rank = |payload| self.stored.get(payload).map(|(.., rank)| *rank);
+        if rank(first) > rank(second) {
+            let detail = format!("{second:?} was committed before {first:?}");
+            findings.violated("PipelineKeepsOrder", detail);
+        }
+    }
+
+    /// Returns the earlier messages with the key of the message at `position`.
+    pub(super) fn before(&self, position: Position) -> impl Iterator<Item = Position> {
+        let all = self.keys.get(&position).map(|key| &self.by_key[key]);
+        all.into_iter().flatten().copied().take_while(move |other| *other != position)
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use crate::invariants::fixtures::{HOLDS, draft, sealed, violations_of};
+
+    const ALL: RangeInclusive<u64> = 0..=u64::MAX;
+    const MOVE: RangeMove = RangeMove { from: 0, to: 1, first: 0, last: u64::MAX };
+
+    /// Commits messages of one key, each given as its partition and id, while all slots move from
+    /// partition 0 to partition 1.
+    pub(crate) fn committed(messages: &[(u32, &str)], findings: &Findings) -> KeyedLog {
+        let mut log = KeyedLog::default();
+        log.on_ranges(vec![Some(ALL), None, None], vec![MOVE], findings);
+        for (offset, &(number, id)) in (0..).zip(messages) {
+            let mut message = draft(id, None, id);
+            message.envelope.key = Some("key".to_owned());
+            let record = sealed(1, offset + 1, offset, message);
+            log.on_commit((PartitionId(number.into()), number), &record, findings);
+        }
+        log
+    }
+
+    #[test]
+    fn slot_passes_once_from_donor_to_receiver() {
+        let found = |messages: &[_]| violations_of(|findings| committed(messages, findings));
+        assert_eq!(found(&[(0, "a"), (1, "b")]), HOLDS);
+        assert_eq!(found(&[(1, "a"), (0, "b")]), ["OnePartitionPerSlot"]);
+        assert_eq!(found(&[(2, "a")]), ["OnePartitionPerSlot"]);
+        assert_eq!(found(&[(0, "a"), (1, "a")]), ["MoveKeepsDedup"]);
+    }
+
+    #[test]
+    fn ranges_have_no_gap_or_overlap_and_partitions_stay() {
+        let found = |ranges: &[Option<RangeInclusive<u64>>]| {
+            violations_of(|found| committed(&[], found).on_ranges(ranges.to_vec(), vec![], found))
+        };
+        assert_eq!(found(&[Some(8..=u64::MAX), None, Some(0..=7)]), HOLDS);
+        assert_eq!(found(&[Some(9..=u64::MAX), None, Some(0..=7)]), ["RangesCoverSlots"]);
+        assert_eq!(found(&[Some(ALL), None, Some(0..=7)]), ["RangesCoverSlots"]);
+        assert_eq!(found(&[Some(ALL), None]), ["RangesCoverSlots"]);
+    }
+}

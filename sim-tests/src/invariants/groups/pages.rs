@@ -1,0 +1,92 @@
+//! CompactionKeepsNewest: a read returns the committed messages at their offsets, and leaves out
+//! only those that compaction may remove.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use bytes::Bytes;
+use sprawl_core::broker::log::{MessageKey, Record};
+use sprawl_core::ids::Offset;
+
+use crate::invariants::Findings;
+
+fn key_of(record: &Record) -> Option<MessageKey> {
+    record.key().ok().flatten()
+}
+
+/// Returns the offset of each key's newest message, and whether that is a tombstone.
+pub(crate) fn newest_offsets(committed: &[Record]) -> BTreeMap<Bytes, (Offset, bool)> {
+    let entry = |record: &Record| {
+        key_of(record).map(|one| (one.key, (record.header().offset, one.is_tombstone)))
+    };
+    committed.iter().filter_map(entry).collect()
+}
+
+/// Checks the messages that a read of `range` returned against the committed ones. Returns the
+/// number of messages that were left out.
+pub(crate) fn check_page(
+    name: &str,
+    (committed, is_compacted): (&[Record], bool),
+    (range, page): (Range<Offset>, &[Record]),
+    findings: &Findings,
+) -> u64 {
+    let newest = if is_compacted { newest_offsets(committed) } else { BTreeMap::new() };
+    let (mut page, mut keys, mut removed) = (page.iter().peekable(), BTreeSet::new(), 0);
+    for original in committed.iter().take(range.end.0 as usize).skip(range.start.0 as usize) {
+        let (offset, key) = (original.header().offset, key_of(original).map(|one| one.key));
+        if let Some(read) = page.next_if(|read| read.header().offset == offset) {
+            if read.message() != original.message() {
+                let detail = format!("{name}: offset {offset} differs from the committed message");
+                findings.violated("CommittedIsImmutable", detail);
+            }
+            keys.extend(key);
+            continue;
+        }
+        removed += 1;
+        // A tombstone may go only with all earlier messages of its key.
+        let may_go = key.is_some_and(|key| {
+            let newest = newest.get(&key);
+            newest.is_some_and(|&(at, deletes)| at > offset || deletes && !keys.contains(&key))
+        });
+        let detail = || format!("{name}: a read of {range:?} lacks offset {offset}");
+        if !is_compacted {
+            findings.violated("NothingAckedIsLost", detail());
+        } else if !may_go {
+            findings.violated("CompactionKeepsNewest", detail());
+        }
+    }
+    if let Some(extra) = page.next() {
+        let offset = extra.header().offset;
+        let detail = format!("{name}: a read of {range:?} has an unexpected offset {offset}");
+        findings.violated("NoPhantom", detail);
+    }
+    removed
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::invariants::fixtures::{HOLDS, draft, sealed, violations_of};
+
+    /// Reads the given offsets of a log in which `a` is overwritten and `b` is deleted.
+    fn read(offsets: &[usize], is_compacted: bool) -> Vec<&'static str> {
+        let keyed = |(offset, (key, payload)): (u64, (&str, &str))| {
+            let mut message = draft("id", None, payload);
+            message.envelope.key = Some(key.to_owned());
+            sealed(1, offset + 1, offset, message)
+        };
+        let log: Vec<_> =
+            (0..).zip([("a", "1"), ("b", "1"), ("a", "2"), ("b", "")]).map(keyed).collect();
+        let page: Vec<_> = offsets.iter().map(|&offset| log[offset].clone()).collect();
+        let range = Offset(0)..Offset(4);
+        violations_of(|findings| check_page("t", (&log, is_compacted), (range, &page), findings))
+    }
+
+    #[test]
+    fn only_superseded_messages_and_final_tombstones_may_be_missing() {
+        assert_eq!([read(&[2, 3], true), read(&[2], true), read(&[0, 1, 2, 3], false)], [HOLDS; 3]);
+        assert_eq!([read(&[0, 3], true), read(&[1, 2], true)], [["CompactionKeepsNewest"]; 2]);
+        assert_eq!(read(&[2, 3], false), ["NothingAckedIsLost"]);
+        assert_eq!(read(&[2, 3, 3], true), ["NoPhantom"]);
+    }
+}

@@ -1,0 +1,38 @@
+//! GroupsSettle and MovesFinish: after healing, the workload of a `--groups` plan comes to rest,
+//! with every message stored and consumed.
+
+use std::time::Duration;
+
+use super::{CONVERGE_LIMIT, DRAIN_LIMIT, poll_until};
+use crate::worlds::cluster::groups::Stage;
+use crate::worlds::cluster::world::World;
+
+/// Time for which the workload goes on in the healed cluster.
+const HEALED_ACTIVITY: Duration = Duration::from_secs(4);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+pub(super) async fn drain_workload(world: &mut World) {
+    let Some(groups) = world.groups.clone() else { return };
+    let (findings, limit) = (world.findings.clone(), world.began.elapsed() + CONVERGE_LIMIT);
+    if poll_until(world, limit, |_| groups.is_set_up().then_some(())).await.is_none() {
+        findings.violated("GroupsSettle", "the groups were never created".to_owned());
+        return groups.enter(Stage::Finished);
+    }
+    world.run_until(world.began.elapsed() + HEALED_ACTIVITY).await;
+    groups.enter(Stage::Draining);
+    let limit = world.began.elapsed() + DRAIN_LIMIT;
+    loop {
+        world.run_until(world.began.elapsed() + POLL_INTERVAL).await;
+        let is_late = world.began.elapsed() >= limit;
+        let unsettled = groups.unsettled_group(world.plan.seed).await;
+        let (moving, stuck) = (groups.pending_move(), groups.stuck_producer());
+        let outstanding = groups.outstanding_message();
+        if is_late || [&unsettled, &moving, &stuck, &outstanding].iter().all(|one| one.is_none()) {
+            unsettled.into_iter().for_each(|detail| findings.violated("GroupsSettle", detail));
+            moving.into_iter().for_each(|detail| findings.violated("MovesFinish", detail));
+            stuck.into_iter().for_each(|detail| findings.violated("WritableWithin", detail));
+            outstanding.into_iter().for_each(|detail| findings.violated("AtLeastOnce", detail));
+            return groups.enter(Stage::Finished);
+        }
+    }
+}

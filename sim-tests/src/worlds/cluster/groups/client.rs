@@ -1,0 +1,145 @@
+//! The requests that all clients of the workload share.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use sprawl_core::broker::command::{Command, CommandResponse, PartitionCommand};
+use sprawl_core::broker::request::{Request, Response};
+use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
+use sprawl_core::cluster::metadata::Partition;
+use sprawl_core::error::Refused;
+use sprawl_core::ids::{Epoch, PartitionId};
+use sprawl_io::handle::NodeHandle;
+
+use super::{GroupWorkload, Stage};
+use crate::invariants::groups::{Exchange, is_checked};
+use crate::plan::SimRng;
+use crate::time::elapsed;
+use crate::worlds::cluster::machine::{Machine, MachineState};
+
+/// Time within which a node that no fault affects must respond.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Mean backoff after a failed request.
+pub(super) const BACKOFF_MS: u64 = 100;
+
+/// A client. It sends each request through a random node.
+pub(super) struct Client {
+    pub(super) shared: GroupWorkload,
+    /// The client's identity and RNG stream.
+    pub(super) number: u64,
+    pub(super) rng: SimRng,
+}
+
+impl Client {
+    pub(super) fn is_active(&self) -> bool {
+        self.shared.progress().stage == Stage::Active
+    }
+
+    pub(super) fn is_finished(&self) -> bool {
+        self.shared.progress().stage == Stage::Finished
+    }
+
+    /// Returns a client with the same identity, for requests that run concurrently.
+    pub(super) fn fork(&mut self) -> Self {
+        let rng = SimRng::new(self.rng.range(0, u64::MAX - 1), self.number);
+        Self { shared: self.shared.clone(), number: self.number, rng }
+    }
+
+    /// Waits for a random time with the given mean. Returns whether the workload is still active.
+    pub(super) async fn pause(&mut self, mean_ms: u64) -> bool {
+        tokio::time::sleep(Duration::from_millis(self.rng.range(1, mean_ms.max(1) * 2))).await;
+        self.is_active()
+    }
+
+    pub(super) fn log(&self, event: &str) {
+        self.shared.observer.log_client(&format!("client {}: {event}", self.number));
+    }
+
+    /// Picks a random machine that runs a node.
+    pub(super) fn pick_node(&mut self) -> Option<(Machine, NodeHandle)> {
+        let mut all = self.shared.endpoints.all();
+        all.retain(|machine| machine.state() != MachineState::Gone && machine.handle().is_some());
+        let last = all.len().checked_sub(1)?;
+        let machine = all.swap_remove(self.rng.range(0, last as u64) as usize);
+        machine.handle().map(|node| (machine, node))
+    }
+
+    /// Sends a request. If no node is running, it is rejected as not ready.
+    pub(super) async fn request(&mut self, request: Request) -> (Response, Exchange) {
+        let (sent, mut leaders) = (elapsed(), self.sole_leaders());
+        let response = match self.pick_node() {
+            Some((machine, node)) => self
+                .await_response(&machine, node.request(request))
+                .await
+                .unwrap_or(Response::Unknown),
+            None => Response::Refused(Refused::NotReady),
+        };
+        let still = self.sole_leaders();
+        leaders.retain(|partition, epoch| still.get(partition) == Some(epoch));
+        (response, Exchange { sent, answered: elapsed(), leaders })
+    }
+
+    /// Sends a command. The error is the reason for a rejection, or `None` for an unknown outcome.
+    pub(super) async fn command(
+        &mut self,
+        partition: &Partition,
+        command: Command,
+    ) -> (Result<CommandResponse, Option<Refused>>, Exchange) {
+        let (topic, partition) = (partition.topic.clone(), partition.number);
+        let request = Request::Command(Box::new(PartitionCommand { topic, partition, command }));
+        let (response, exchange) = self.request(request).await;
+        let result = match response {
+            Response::Command(response) => Ok(*response),
+            Response::Refused(refused) => Err(Some(refused)),
+            _ => Err(None),
+        };
+        (result, exchange)
+    }
+
+    pub(super) async fn control(&mut self, request: ControlRequest) -> ControlResponse {
+        let Some((machine, node)) = self.pick_node() else {
+            return ControlResponse::Refused(Refused::NotReady);
+        };
+        let response = self.await_response(&machine, node.control(request)).await;
+        response.unwrap_or(ControlResponse::Unknown)
+    }
+
+    async fn await_response<T>(
+        &self,
+        machine: &Machine,
+        response: impl Future<Output = T>,
+    ) -> Option<T> {
+        let (disruptions, began) = (machine.disruptions(), elapsed());
+        let mut response = std::pin::pin!(response);
+        while elapsed() - began < RESPONSE_TIMEOUT {
+            if let Ok(done) = tokio::time::timeout(RESPONSE_TIMEOUT / 40, &mut response).await {
+                return Some(done);
+            }
+            // A client's connection breaks when the node's process ends.
+            machine.handle()?;
+        }
+        if machine.disruptions() == disruptions {
+            let detail = format!("machine {} did not respond to {}", machine.number, self.number);
+            self.shared.findings.violated("EveryRequestResolves", detail);
+        }
+        None
+    }
+
+    /// Returns the leader epoch of each partition that no running node leads in an earlier one.
+    fn sole_leaders(&self) -> BTreeMap<PartitionId, Epoch> {
+        let newest = self.shared.observer.newest_view();
+        let checked = newest.partitions.values().filter(|one| is_checked(&one.topic));
+        let mut leaders: BTreeMap<_, _> = checked.map(|one| (one.id, one.epoch)).collect();
+        for node in self.shared.endpoints.all().iter().filter_map(Machine::handle) {
+            let (view, disk) = (node.view(), node.identity().disk);
+            if view.version < newest.version {
+                leaders.retain(|id, epoch| {
+                    view.partitions
+                        .get(id)
+                        .is_none_or(|old| old.epoch == *epoch || old.leader != disk)
+                });
+            }
+        }
+        leaders
+    }
+}
