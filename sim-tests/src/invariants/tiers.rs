@@ -121,7 +121,11 @@ impl TierChecker {
         segments: impl Iterator<Item = (Segment, Option<RemotePartition>)> + Clone,
     ) {
         let Manifest { partition, applied, version, .. } = manifest;
-        let cluster = self.view.cluster.filter(|_| !self.view.has_deleted(partition));
+        // Internal topics are compacted in their own logs, and never archived.
+        let known = self.view.partitions.get(&partition);
+        let is_exempt =
+            self.view.has_deleted(partition) || known.is_some_and(|one| one.topic.is_internal());
+        let cluster = self.view.cluster.filter(|_| !is_exempt);
         let Some(cluster) = cluster else { return };
         let named = |(segment, home): (Segment, Option<RemotePartition>)| {
             let home = home.unwrap_or(RemotePartition { cluster, partition });

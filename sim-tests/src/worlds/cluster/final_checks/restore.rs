@@ -148,7 +148,8 @@ async fn restore_and_compare(
         Ok(Some(view)) => view,
         other => return Some(format!("failed to read the archived metadata: {other:?}")),
     };
-    for topic in view.topics.values().filter(|topic| topic.name.as_str().starts_with("mail.")) {
+    let is_workload = |name: &str| name.starts_with("mail.") || name.starts_with("groups.");
+    for topic in view.topics.values().filter(|topic| is_workload(topic.name.as_str())) {
         let archived_topic = match archive.archived_topic(&view, topic).await {
             Ok(archived_topic) => archived_topic,
             Err(error) => return Some(error.to_string()),
@@ -177,7 +178,9 @@ async fn restore_and_compare(
             }
         }
     }
-    None
+    let compared = world.groups.as_ref()?.compare_restored(&view, node);
+    let late = "failed to read and consume the restored topics of the groups workload";
+    tokio::time::timeout(RESTORE_LIMIT * 4, compared).await.unwrap_or(Some(late.to_owned()))
 }
 
 impl World {

@@ -11,6 +11,7 @@ mod consuming;
 mod membership;
 mod offsets;
 mod publishing;
+mod restored;
 mod settling;
 mod setup;
 

@@ -1,0 +1,103 @@
+//! The workload's topics in a cluster that was restored from the object store.
+
+use std::time::Duration;
+
+use sprawl_core::broker::command::{
+    Command, CommandResponse, CursorAction, CursorCommand, PartitionCommand,
+};
+use sprawl_core::broker::log::Record;
+use sprawl_core::broker::request::{Request, Response, Settlement};
+use sprawl_core::cluster::metadata::{Partition, View};
+use sprawl_core::ids::Offset;
+use sprawl_io::handle::NodeHandle;
+
+use super::{GroupWorkload, ORDERED, PLAIN, SEEKING, name};
+use crate::invariants::groups::{BATCH_TOPIC, KEYED_TOPIC, TABLE_TOPIC, check_page};
+use crate::worlds::cluster::messaging::fetch;
+
+/// Size of a fetch or a pull.
+const PAGE: usize = 500;
+const BACKOFF: Duration = Duration::from_millis(100);
+
+impl GroupWorkload {
+    /// Describes the first difference between the restored topics and those of the `archived` view.
+    /// Does not return while a partition cannot be read or consumed.
+    pub(crate) async fn compare_restored(
+        &self,
+        archived: &View,
+        node: &NodeHandle,
+    ) -> Option<String> {
+        let (view, keyed) = (node.view(), name(KEYED_TOPIC));
+        for group in [ORDERED, SEEKING].map(|group| group.id()) {
+            if view.group(&group) != archived.group(&group) {
+                return Some(format!("the group {group} has other settings after the restore"));
+            }
+        }
+        let topics = [KEYED_TOPIC, BATCH_TOPIC, TABLE_TOPIC];
+        for old in archived.partitions.values().filter(|one| topics.contains(&one.topic.as_str())) {
+            let Partition { topic, number, .. } = &**old;
+            let is_at_rest = archived.range_moves(topic).is_empty();
+            if is_at_rest && view.key_range(topic, *number) != archived.key_range(topic, *number) {
+                return Some(format!("{topic}/{number} has another key range after the restore"));
+            }
+            let (records, end) = read_all(node, old).await;
+            let history = self.checks.lock();
+            let log = history.logs.messages(old.id);
+            let (name, page) =
+                (format!("restored {topic}/{number}"), (Offset(0)..end, &records[..]));
+            check_page(&name, (log, old.config.compaction), page, &self.findings);
+            if log.iter().take(end.0 as usize).next_back().is_some_and(Record::is_continued) {
+                self.findings.violated("BatchIsAtomic", format!("{name} ends inside a batch"));
+            }
+        }
+        for partition in view.partitions.values().filter(|one| one.topic == keyed) {
+            consume(node, partition).await;
+        }
+        None
+    }
+}
+
+/// Returns the messages of a partition, and its end offset.
+async fn read_all(node: &NodeHandle, partition: &Partition) -> (Vec<Record>, Offset) {
+    let (mut all, mut from) = (Vec::new(), Offset(0));
+    loop {
+        let request = fetch(&partition.topic, partition.number, from, PAGE, Duration::ZERO);
+        let Response::Fetched { records, next, end, .. } = node.request(request).await else {
+            tokio::time::sleep(BACKOFF).await;
+            continue;
+        };
+        all.extend(records);
+        from = next;
+        if next >= end {
+            return (all, end);
+        }
+    }
+}
+
+/// Consumes the plain subscription until it has no lag in a partition. The partitions were archived
+/// up to different times, and their barriers must still not block it.
+async fn consume(node: &NodeHandle, partition: &Partition) {
+    let subscription = PLAIN.id();
+    let Some(created) = node.view().subscriptions.get(&subscription).map(|one| one.created) else {
+        return;
+    };
+    let read =
+        CursorCommand { subscription: subscription.clone(), created, action: CursorAction::Read };
+    let (topic, command) = (partition.topic.clone(), Command::Cursor(read));
+    let read = Box::new(PartitionCommand { topic, partition: partition.number, command });
+    loop {
+        if let Response::Command(response) = node.request(Request::Command(read.clone())).await
+            && matches!(*response, CommandResponse::Cursor(cursor) if cursor.lag == 0)
+        {
+            return;
+        }
+        tokio::time::sleep(BACKOFF).await;
+        let pull =
+            Request::Pull { subscription: subscription.clone(), count_max: PAGE, wait: BACKOFF };
+        if let Response::Pulled(batch) = node.request(pull).await {
+            let (subscription, tokens) =
+                (subscription.clone(), batch.iter().map(|one| one.token).collect());
+            node.request(Request::Settle { subscription, tokens, verdict: Settlement::Ack }).await;
+        }
+    }
+}
