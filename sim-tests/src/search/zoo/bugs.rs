@@ -173,6 +173,25 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     ),
     cluster(DelegatedEntriesCounted, "P4g", "InSyncHoldsCommitted", &["few-nodes", "adaptive"]),
     cluster(LoadMovesWithoutGain, "B3", "LoadSettles", &["spare-nodes", "load"]),
+    cluster(
+        BatchCutByReplication,
+        "A1",
+        "BatchIsAtomic",
+        &["few-nodes", "groups", "large-batches"],
+    ),
+    cluster(WriterGapAccepted, "A3", "WriterHasNoGap", &["few-nodes", "groups"]),
+    cluster(
+        LocalCompactionDropsNewest,
+        "K2",
+        "CompactionKeepsNewest",
+        &["few-nodes", "groups", "no-object-store"],
+    ),
+    cluster(DeposedTaskCommits, "J4", "DeposedTaskCommitsNothing", &["few-nodes", "groups"]),
+    cluster(StaleGenerationCommits, "N5", "StaleCommitIsRefused", &["few-nodes", "groups"]),
+    cluster(ZombieSettles, "N6", "StaleAckIsRefused", &["few-nodes", "groups"]),
+    cluster(RetryOvertaken, "N11", "GroupKeyOrder", &["few-nodes", "groups"]),
+    cluster(BarrierIgnored, "V7", "MoveKeepsKeyOrder", &["few-nodes", "groups"]),
+    cluster(MovedIdsForgotten, "V4", "MoveKeepsDedup", &["few-nodes", "groups"]),
 ];
 
 const fn node(
