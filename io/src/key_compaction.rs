@@ -4,7 +4,7 @@
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use futures_util::{StreamExt as _, stream};
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 use sprawl_core::broker::command::{Command, CommandResponse, CompactCommand, PartitionCommand};
 use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::cluster::metadata::{Partition, View};
@@ -47,7 +47,8 @@ impl KeyCompactor {
         while let Some(number) = next {
             let partitions = stream::iter(self.partitions());
             let all = partitions.for_each_concurrent(CONCURRENCY, |one| self.compact_one(one));
-            if tokio::time::timeout(TIMEOUT, all).await.is_err() {
+            // Unboxed, the future cannot be proved `Send` inside the simulator's `timeout`.
+            if tokio::time::timeout(TIMEOUT, all.boxed()).await.is_err() {
                 tracing::warn!("compaction by key is slow; reclaiming disk space without waiting");
             }
             next = reclaimer.release(number);
