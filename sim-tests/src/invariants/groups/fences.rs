@@ -23,9 +23,9 @@ pub(crate) struct Fences {
     held: BTreeMap<PartitionId, (MemberId, Exchange, Duration)>,
 }
 
-/// Returns the bits of a token that hold its cursor's epoch.
+/// Returns the epoch of a token's cursor, which is in the top 12 bits of its attempt.
 fn cursor_epoch(token: &AckToken) -> u32 {
-    token.attempt - token.attempt_number()
+    token.attempt >> 20
 }
 
 impl Fences {
