@@ -159,6 +159,15 @@ fn cursors_follow_the_topics_of_a_group() {
 }
 
 #[test]
+fn topic_that_is_removed_before_its_cursor_commits_has_no_backlog() {
+    let mut node = upgraded();
+    assert_eq!(errors(&mut node, [create(&["a"], labelled("x"))]), [None]);
+    let changes = [configure(&["a", "b"], labelled("x")), configure(&["a"], labelled("x"))];
+    assert_eq!(errors(&mut node, changes), [None, None]);
+    assert_eq!(backlogs(&mut node), BTreeMap::from([("a".to_owned(), 0)]));
+}
+
+#[test]
 fn coordinators_topic_does_not_count_towards_the_topic_limit() {
     let mut node = start(GROUPS_LEVEL, CreationPolicy { topics_max: 2, ..Default::default() });
     assert_eq!(errors(&mut node, [create(&["a"], labelled("x"))]), [None]);

@@ -297,7 +297,10 @@ impl Partition {
         else {
             return;
         };
-        if cursor.created() != subscription.created {
+        // A group may have left this topic before its cursor was committed.
+        let has_left =
+            ctx.resources.view.is_group(id) && !subscription.matched.contains(&self.view.topic);
+        if cursor.created() != subscription.created || has_left {
             return;
         }
         let served = self.deliveries.served(id);
