@@ -1,8 +1,10 @@
 //! Commands to group coordinators and cursors, retried while views lag or a leader is starting.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use sprawl_core::broker::command::CommandResponse;
 use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::cluster::group::groups_topic;
@@ -30,17 +32,24 @@ const BACKOFF_MIN: Duration = Duration::from_millis(5);
 const BACKOFF_MAX: Duration = Duration::from_millis(200);
 
 impl Service {
-    /// Returns the view once it meets a condition, or after [`VIEW_LAG_WAIT`].
+    /// Returns the view once it meets a condition, or has every change that any node confirmed
+    /// before the call. If some node does not report its version, waits up to [`VIEW_LAG_WAIT`].
     pub(super) async fn await_view(&self, condition: impl Fn(&View) -> bool) -> Arc<View> {
         let deadline = Instant::now() + VIEW_LAG_WAIT;
+        let (mut query, mut newest) = (pin!(self.newest_view_version().fuse()), None);
         loop {
             let view = self.view();
             // A single node has every change, but raises its feature level just after it starts.
             let may_lag = view.nodes.len() > 1 || view.level < GROUPS_LEVEL;
-            if condition(&view) || !may_lag || Instant::now() >= deadline {
+            let is_current = !may_lag || newest.is_some_and(|newest| view.version >= newest);
+            if is_current || condition(&view) || Instant::now() >= deadline {
                 return view;
             }
-            sleep(BACKOFF_MIN).await;
+            tokio::select! {
+                biased;
+                () = sleep(BACKOFF_MIN) => {}
+                version = &mut query => newest = version,
+            }
         }
     }
 

@@ -7,9 +7,10 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use sprawl_core::ids::DiskId;
+use sprawl_core::ids::{ChangeIndex, DiskId};
 use sprawl_core::insight::history::History;
 use sprawl_core::insight::series::{Resolution, SeriesKey};
+use sprawl_core::level::GROUPS_LEVEL;
 use sprawl_core::time::WallTime;
 use sprawl_core::wire;
 use sprawl_io::monitoring::MonitorRequest;
@@ -39,8 +40,14 @@ const CONCURRENT_CALLS_MAX: usize = 64;
 #[derive(Debug, Serialize, Deserialize)]
 enum PeerQuery {
     Sample,
-    History { keys: Vec<SeriesKey>, resolution: Resolution, since: WallTime },
+    History {
+        keys: Vec<SeriesKey>,
+        resolution: Resolution,
+        since: WallTime,
+    },
     Insight(Vec<u8>),
+    /// Returns the version of the node's view. Sent only from feature level 4.
+    ViewVersion,
 }
 
 impl Service {
@@ -55,6 +62,19 @@ impl Service {
         let ask = |disk| self.history_of(disk, &query);
         let (nodes, missing) = self.ask_nodes(query.node, ask).await;
         ClusterHistory::new(nodes, missing)
+    }
+
+    /// Returns the highest version of any node's view; `None` unless every node reports its own.
+    ///
+    /// A node runs one such query at a time, so that clients cannot crowd out the monitors' calls.
+    pub(in crate::service) async fn newest_view_version(&self) -> Option<ChangeIndex> {
+        let view = self.view();
+        if view.level < GROUPS_LEVEL || view.nodes.values().any(|node| node.down.is_some()) {
+            return None;
+        }
+        let _turn = self.0.monitor.as_ref()?.version_query.lock().await;
+        let (versions, missing) = self.ask_nodes(None, |disk| self.view_version_of(disk)).await;
+        versions.into_values().max().filter(|_| missing.is_empty())
     }
 
     /// Runs `on_insight_call` on a node. Returns `None` if it gives no response in time.
@@ -83,6 +103,7 @@ impl Service {
                 Some(wire::encode(&self.own_history(keys, resolution, since).await?).into())
             }
             PeerQuery::Insight(request) => self.on_insight_call(request.into()).await,
+            PeerQuery::ViewVersion => Some(wire::encode(&self.view().version).into()),
         }
     }
 
@@ -116,6 +137,13 @@ impl Service {
         match disk == self.identity().disk {
             true => self.own_sample().await,
             false => self.call_monitor(disk, PeerQuery::Sample).await,
+        }
+    }
+
+    async fn view_version_of(&self, disk: DiskId) -> Option<ChangeIndex> {
+        match disk == self.identity().disk {
+            true => Some(self.view().version),
+            false => self.call_monitor(disk, PeerQuery::ViewVersion).await,
         }
     }
 

@@ -32,6 +32,8 @@ pub(in crate::service) struct Monitor {
     pub(super) saving: Mutex<()>,
     /// Cancelled once the saved history is loaded and the first sample is taken.
     pub(super) sampled: CancellationToken,
+    /// Held while this node asks the others for the versions of their views.
+    pub(super) version_query: tokio::sync::Mutex<()>,
     queries: Arc<Semaphore>,
     /// The last sample of the cluster for a client, and the time at which it was complete.
     shared_sample: tokio::sync::Mutex<Option<(Arc<ClusterSample>, Instant)>>,
@@ -45,6 +47,7 @@ impl Monitor {
             topics: Mutex::new(TopicCounters::new(settings.topic_series_max)),
             saving: Mutex::default(),
             sampled: CancellationToken::new(),
+            version_query: tokio::sync::Mutex::default(),
             queries: Arc::new(Semaphore::new(QUERIES_MAX)),
             shared_sample: tokio::sync::Mutex::new(None),
             settings,

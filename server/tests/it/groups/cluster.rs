@@ -1,6 +1,7 @@
 //! Groups on three nodes: any node serves any member, also while the coordinator fails over.
 
 use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
@@ -37,6 +38,18 @@ fn new_member_works_at_once_through_every_node() {
         assert_eq!(member.through(third).partitions(), [0, 1, 2]);
         assert_eq!(expect_ok(&get(second, "/offsets/t/g"))["lag"], 0);
         expect_ok(&request(first, "DELETE", "/consumer-groups/g", ""));
+    }
+}
+
+#[test]
+fn unknown_group_is_reported_without_the_wait_for_a_lagging_view() {
+    let (_nodes, addresses) = start(1);
+    for at in &addresses {
+        eventually("a 404 well before the wait of 2 s ends", || {
+            let started = Instant::now();
+            assert_problem(&get(at, "/consumer-groups/g"), 404, "group 'g'", at);
+            (started.elapsed() < Duration::from_secs(1)).then_some(())
+        });
     }
 }
 
