@@ -19,7 +19,7 @@ pub struct CursorCommand {
 /// The action of a [`CursorCommand`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum CursorAction {
-    /// Changes nothing.
+    /// Changes nothing. The leader confirms that it still leads, which may cost an empty entry.
     Read,
     /// Makes `offset` the committed offset: acknowledges everything below it, or rewinds to it.
     Commit {
@@ -43,6 +43,9 @@ pub enum CursorAction {
         /// The treatment of the current owner's leases, if the owner changes.
         handoff: Handoff,
     },
+    /// Reads without confirming the leadership, so an idle partition writes nothing. An isolated
+    /// leader may report an old position.
+    Report,
 }
 
 /// The position to which a cursor is reset.
@@ -94,7 +97,10 @@ pub struct CursorPosition {
 impl CursorCommand {
     pub(super) fn is_idempotent(&self) -> bool {
         match self.action {
-            CursorAction::Read | CursorAction::Commit { .. } | CursorAction::Assign { .. } => true,
+            CursorAction::Read
+            | CursorAction::Report
+            | CursorAction::Commit { .. }
+            | CursorAction::Assign { .. } => true,
             // A second reset to the end would also skip the messages published since the first.
             CursorAction::Reset(target) => target != CursorTarget::Latest,
         }

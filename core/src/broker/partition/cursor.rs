@@ -1,8 +1,8 @@
 //! Cursor commands: reading, committing, resetting and assigning a cursor (rules N7 to N10).
 //!
-//! A cursor has at most one uncommitted change, and further commands wait for it. A response to a
-//! client waits for the commit of an entry that was appended after the command arrived, which also
-//! confirms that this node still leads (rule R9).
+//! A cursor has at most one uncommitted change, and further commands wait for it. Except for a
+//! report, a response to a client waits for the commit of an entry that was appended after the
+//! command arrived, which also confirms that this node still leads (rule R9).
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -204,10 +204,10 @@ impl Partition {
             return self.cursor_requests.queued.push_back((deadline, reply, command));
         }
         // Without other replicas, no other node can have taken over. A repeated assignment is
-        // already committed, so the coordinator's polls write nothing.
-        let is_assignment = matches!(command.action, CursorAction::Assign { .. });
+        // already committed, so the coordinator's polls write nothing. Nor do those of a monitor.
+        let is_poll = matches!(command.action, CursorAction::Assign { .. } | CursorAction::Report);
         let last = self.replica.last();
-        let needs_fence = self.view.replicas.len() > 1 && !is_assignment;
+        let needs_fence = self.view.replicas.len() > 1 && !is_poll;
         let fence = if needs_fence { last.next() } else { last };
         let outcome = self.decide(&command, ctx);
         if ctx.may_write() && self.deliveries.has_unwritten_acks(&command.subscription) {
@@ -246,7 +246,7 @@ impl Partition {
     fn decide(&mut self, command: &CursorCommand, ctx: &mut Context<'_>) -> Result<bool, Refused> {
         let id = &command.subscription;
         match command.action {
-            CursorAction::Read => Ok(false),
+            CursorAction::Read | CursorAction::Report => Ok(false),
             CursorAction::Commit { offset, generation, member } => {
                 self.check_committer(id, generation, member).map_err(Refused::Group)?;
                 self.commit_offset(id, offset, ctx)

@@ -35,7 +35,10 @@ impl Partition {
             CacheRead::Hit(records) => records.first().map(|record| record.header().time),
             CacheRead::Miss => self.cursor_requests.oldest.0.get(&floor).copied(),
         };
-        let needs_time = matches!(command.action, CursorAction::Read | CursorAction::Reset(_));
+        let needs_time = matches!(
+            command.action,
+            CursorAction::Report | CursorAction::Read | CursorAction::Reset(_)
+        );
         if position.lag > 0 && known.is_some() {
             pending.position.oldest = known;
         } else if position.lag > 0 && needs_time {

@@ -135,6 +135,21 @@ fn inherited_lease_that_is_acknowledged_out_of_order_is_redelivered() {
 }
 
 #[test]
+fn report_includes_answered_acks_and_writes_nothing_to_an_idle_partition() {
+    let (mut nodes, [leader, _, other]) = group("ab");
+    let entries = |nodes: &Nodes| nodes.entries(DiskId(leader), nodes.partition("t").id).count();
+    let leased = pull(&mut nodes, (other, A), 1, &[]);
+    assert_eq!(settle(&mut nodes, other, &leased, Settlement::Ack), 1);
+    let with_ack = entries(&nodes) + 1;
+    for _ in 0..3 {
+        let id = send(&mut nodes, other, CursorAction::Report);
+        let position = position_of(nodes.responses.remove(&id)).expect("a position");
+        assert_eq!((position.committed, position.lag), (Offset(1), 1));
+        assert_eq!(entries(&nodes), with_ack);
+    }
+}
+
+#[test]
 fn isolated_leader_confirms_no_offset_and_grants_no_partition() {
     let (mut nodes, [leader, ..]) = group("a");
     nodes.partitioned = true;

@@ -20,7 +20,7 @@ use crate::api::subscriptions::start_position::StartText;
 use crate::duration;
 use crate::problem::{Kind, Problem, ProblemDocument};
 use crate::service::groups::offsets::{
-    CursorFilter, CursorReport, OffsetCommit, OffsetListing, lag_time,
+    CursorFilter, CursorReport, OffsetCommit, OffsetListing, ResetPosition, lag_time,
 };
 use crate::service::{Caller, Service};
 
@@ -322,21 +322,26 @@ async fn read_reset(
     caller: &Caller,
     filter: CursorFilter,
     request: HttpRequest,
-) -> Result<(StartFrom, CursorFilter), Problem> {
+) -> Result<(ResetPosition, CursorFilter), Problem> {
     service.prepare_reset(caller, &filter).await?;
     let buffered = body::read(service, request).await?;
     let ResetOffsets { to, offset, time, topic, partition } = decode::parse(&buffered.bytes)?;
-    let to = match (to, offset, time) {
-        (Some(to), None, None) => to.parse_field("to")?,
-        (None, Some(offset), None) => StartFrom::Offset(field("offset", offset.try_into())?),
-        (None, None, Some(time)) => StartFrom::Time(field("time", duration::parse_time(&time))?),
+    let (name, to) = match (to, offset, time) {
+        (Some(to), None, None) => ("to", to.parse_field("to")?),
+        (None, Some(offset), None) => {
+            ("offset", StartFrom::Offset(field("offset", offset.try_into())?))
+        }
+        (None, None, Some(time)) => {
+            ("time", StartFrom::Time(field("time", duration::parse_time(&time))?))
+        }
         _ => return field("to", Err("give exactly one of to, offset and time")),
     };
     let topic: Option<TopicName> = topic.map(|name| field("topic", name.parse())).transpose()?;
     if topic.is_some() && filter.topic.is_some() && topic != filter.topic {
         return field("topic", Err("differs from the topic in the path"));
     }
-    Ok((to, CursorFilter { group: filter.group, topic: filter.topic.or(topic), partition }))
+    let position = ResetPosition { field: name, to };
+    Ok((position, CursorFilter { group: filter.group, topic: filter.topic.or(topic), partition }))
 }
 
 /// Turns the error for an invalid value into a problem that names its field.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, future, stream};
+use sprawl_core::broker::command::CursorAction;
 use sprawl_core::broker::status::ShardStatus;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{Generation, SubscriptionId};
@@ -59,11 +60,11 @@ impl Service {
         GroupMetrics { lags, groups: groups.into_iter().flatten().collect() }
     }
 
-    /// Adds the time to each lag. Reading a cursor costs a commit, so only those behind are read.
+    /// Adds the time to each lag. Only the cursors that are behind are read.
     async fn with_times(&self, mut lags: Vec<GroupLag>) -> Vec<GroupLag> {
         let behind = lags.iter().filter(|lag| lag.messages > 0).map(|lag| lag.key.clone());
         let behind: Vec<CursorKey> = behind.collect();
-        let reports = self.read_cursors(behind, SCRAPE_WAIT).await;
+        let reports = self.read_cursors(behind, CursorAction::Report, SCRAPE_WAIT).await;
         // Both lists are sorted by cursor.
         for (lag, CursorReport { position, .. }) in
             lags.iter_mut().filter(|lag| lag.messages > 0).zip(reports)

@@ -24,6 +24,8 @@ use crate::service::{Caller, Service, ServiceError, response};
 
 /// The maximum number of cursors that one request reads or resets.
 pub(super) const CURSORS_MAX: usize = 10_000;
+/// The lowest offset that may be a Unix timestamp, given by mistake.
+const TIMESTAMP_MIN: Offset = Offset(1_000_000_000);
 
 /// A selection of cursors. `None` matches every value.
 pub(crate) struct CursorFilter {
@@ -68,6 +70,14 @@ pub(crate) struct OffsetCommit {
     pub(crate) member: Option<SubscriptionId>,
 }
 
+/// The position of a reset.
+#[derive(Clone, Copy)]
+pub(crate) struct ResetPosition {
+    /// The request field that holds the position. Errors name it.
+    pub(crate) field: &'static str,
+    pub(crate) to: StartFrom,
+}
+
 /// Returns the age of the oldest unacknowledged message; zero without lag.
 pub(crate) fn lag_time(position: &CursorPosition) -> Duration {
     let oldest = position.oldest.unwrap_or(position.now);
@@ -94,7 +104,8 @@ impl Service {
         let mut keys = self.select_cursors(filter).await?;
         let is_truncated = keys.len() > CURSORS_MAX;
         keys.truncate(CURSORS_MAX);
-        Ok(OffsetListing { cursors: self.read_cursors(keys, REPORT_WAIT).await, is_truncated })
+        let cursors = self.read_cursors(keys, CursorAction::Report, REPORT_WAIT).await;
+        Ok(OffsetListing { cursors, is_truncated })
     }
 
     /// Acknowledges everything below an offset, or rewinds to it.
@@ -119,14 +130,14 @@ impl Service {
         &self,
         _caller: &Caller,
         filter: &CursorFilter,
-        to: StartFrom,
+        position: ResetPosition,
     ) -> Result<Vec<CursorReport>, ServiceError> {
         let keys = self.select_cursors(filter).await?;
         if keys.len() > CURSORS_MAX {
             let reason = format!("more than {CURSORS_MAX} partitions; reset one topic at a time");
             return Err(ServiceError::invalid("topic", reason));
         }
-        let plan = self.plan_reset(keys, to).await?;
+        let plan = self.plan_reset(keys, position).await?;
         let deadline = Instant::now() + CHANGE_WAIT;
         let resets = stream::iter(plan)
             .map(|(key, target)| self.report_cursor(key, CursorAction::Reset(target), deadline));
@@ -147,38 +158,42 @@ impl Service {
     pub(super) async fn read_cursors(
         &self,
         keys: Vec<CursorKey>,
+        read: CursorAction,
         wait: Duration,
     ) -> Vec<CursorReport> {
         let deadline = Instant::now() + wait;
         // Unordered, so that a partition without a leader does not hold up those after it.
-        let reads =
-            stream::iter(keys).map(|key| self.report_cursor(key, CursorAction::Read, deadline));
+        let reads = stream::iter(keys).map(|key| self.report_cursor(key, read.clone(), deadline));
         let mut reports: Vec<CursorReport> =
             reads.buffer_unordered(CONCURRENT_COMMANDS_MAX).collect().await;
         reports.sort_by(|one, other| one.key.order().cmp(&other.key.order()));
         reports
     }
 
-    /// Returns the target of each cursor. Every partition must respond, so that a reset that cannot
-    /// succeed changes nothing.
+    /// Returns the target of each cursor. Every partition's leader must confirm its end, so that a
+    /// reset that cannot succeed changes nothing, and a valid offset is not rejected (rule R9).
     async fn plan_reset(
         &self,
         keys: Vec<CursorKey>,
-        to: StartFrom,
+        ResetPosition { field, to }: ResetPosition,
     ) -> Result<Vec<(CursorKey, CursorTarget)>, ServiceError> {
         let (mut keys_read, mut highest_end) = (Vec::new(), None);
-        for CursorReport { key, position } in self.read_cursors(keys, CHANGE_WAIT).await {
+        let reports = self.read_cursors(keys, CursorAction::Read, CHANGE_WAIT).await;
+        for CursorReport { key, position } in reports {
             highest_end = highest_end.max(Some(position?.end));
             keys_read.push(key);
         }
         if let (StartFrom::Offset(offset), Some(end)) = (to, highest_end)
             && offset > end
         {
-            let reason = format!("offset {offset} is beyond the end, which is {end}; {TIME_HINT}");
-            return Err(ServiceError::invalid("to", reason));
+            let mut reason = format!("offset {offset} is beyond the end, which is {end}");
+            if field == "to" && offset >= TIMESTAMP_MIN {
+                reason = format!("{reason}; {TIME_HINT}");
+            }
+            return Err(ServiceError::invalid(field, reason));
         }
         if let StartFrom::Time(at) = to {
-            self.await_cluster_time("to", at).await?;
+            self.await_cluster_time(field, at).await?;
         }
         let targets = stream::iter(keys_read).map(|key| self.resolve_target(key, to));
         targets.buffered(CONCURRENT_COMMANDS_MAX).try_collect().await
@@ -259,7 +274,7 @@ impl Service {
         action: CursorAction,
         deadline: Instant,
     ) -> CursorReport {
-        let is_read = action == CursorAction::Read;
+        let is_read = matches!(action, CursorAction::Read | CursorAction::Report);
         let position = match self.run_on_cursor(&key, action, deadline).await {
             Err(ServiceError::OutcomeUnknown(_)) if is_read => {
                 Err(ServiceError::Unavailable("the partition's leader did not respond".to_owned()))

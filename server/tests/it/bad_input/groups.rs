@@ -39,11 +39,14 @@ pub(super) const COMMIT: [(&str, u16, &str); 9] = [
     (r#"{"topic":"t","group_id":"s","partition":0,"offset":0,"member_id":"~"}"#, 422, "member_id"),
 ];
 
-pub(super) const RESET: [(&str, u16, &str); 9] = [
+pub(super) const RESET: [(&str, u16, &str); 12] = [
     ("{}", 422, "exactly one of"),
     (r#"{"to":"earliest","offset":0}"#, 422, "exactly one of"),
     (r#"{"to":"soon"}"#, 422, "to: must be"),
-    (r#"{"to":101}"#, 422, "beyond the end"),
+    (r#"{"to":101}"#, 422, "to: offset 101 is beyond the end"),
+    (r#"{"to":1767225600}"#, 422, "a time is written as RFC 3339"),
+    (r#"{"offset":101}"#, 422, "offset: offset 101 is beyond the end"),
+    (r#"{"time":"2999-01-01T00:00:00Z"}"#, 422, "time: 2999-01-01"),
     (r#"{"to":"2999-01-01T00:00:00Z"}"#, 422, "in the future"),
     (r#"{"time":"now"}"#, 422, "time: "),
     (r#"{"offset":18446744073709551615}"#, 422, "offset: "),
