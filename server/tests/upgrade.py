@@ -17,6 +17,7 @@ from generate import NODES, PORTS, running, wait_for  # noqa: E402
 
 SEEDS = ["--seeds", ",".join(f"127.0.0.1:{PORTS[name]}" for name in NODES)]
 NEW_FEATURES = [
+    ("PATCH", "/topics/prices", {"compaction": True}),
     ("POST", "/subscribe", {"topics": ["orders"], "group": "billing", "from": "earliest"}),
     ("POST", "/topics/prices/partitions/0/append", {"messages": [{"key": "k", "payload": None}]}),
     ("POST", "/topics/orders/partitions/0/split", None),
@@ -71,7 +72,7 @@ def main():
         cluster.start(NODES, SEEDS)
         wait_for("three nodes", lambda: len(cluster.get("/cluster/status")["nodes"]) == 3)
         cluster.create_topic("orders", {"partitions": 4})
-        cluster.create_topic("prices", {"compaction": True})
+        cluster.create_topic("prices", {})
         cluster.subscribe("audit", {"topics": ["orders"], "ack_wait": "5s"})
         cluster.settle()
 

@@ -2,6 +2,7 @@
 //! requires a new format version.
 
 mod appends;
+mod groups;
 mod peer_requests;
 
 use std::time::Duration;

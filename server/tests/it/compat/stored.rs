@@ -36,7 +36,7 @@ impl Fixture {
     /// Returns one section of the recording: `reopened` or `restored`.
     pub(super) fn expected(&self, section: &str) -> Expected {
         let expected = Expected::deserialize(&self.recording[section]).expect("a valid recording");
-        let Expected { topics, subscriptions, producers } = &expected;
+        let Expected { topics, subscriptions, producers, .. } = &expected;
         assert!(!topics.is_empty() && !subscriptions.is_empty() && !producers.is_empty());
         expected
     }
@@ -89,6 +89,16 @@ pub(super) struct Expected {
     topics: BTreeMap<String, Topic>,
     subscriptions: BTreeMap<String, Subscription>,
     producers: Vec<ProducerRetry>,
+    /// Recorded from format 3 on.
+    #[serde(default)]
+    groups: BTreeMap<String, Group>,
+}
+
+#[derive(Deserialize)]
+struct Group {
+    /// Fields of the response to `GET /consumer-groups/{id}`.
+    state: Value,
+    offsets: Vec<Value>,
 }
 
 #[derive(Deserialize)]
@@ -109,9 +119,11 @@ struct Subscription {
     pending_afterwards: u64,
 }
 
-/// A repeat of a producer's latest publish.
+/// A repeat of a producer's latest publish, or of a writer's batch.
 #[derive(Deserialize)]
 struct ProducerRetry {
+    /// The route, if it is not `/publish`.
+    path: Option<String>,
     request: Value,
     response: Value,
 }
@@ -147,7 +159,8 @@ impl Expected {
         }
     }
 
-    /// Compares the settings and the pending count of every subscription.
+    /// Compares the settings and the pending count of every subscription, and the members and
+    /// offsets of every group.
     pub(super) fn check_subscriptions(&self, address: &str) {
         let view = eventually("every subscription reports its pending count", || {
             let view = get(address, "/subscriptions");
@@ -155,13 +168,25 @@ impl Expected {
             list(&view["subscriptions"]).iter().all(is_known).then_some(view)
         });
         let states: Vec<Value> = self.subscriptions.values().map(|one| one.state.clone()).collect();
-        assert_each("subscriptions", &states, list(&view["subscriptions"]));
+        let mut plain = list(&view["subscriptions"]).to_vec();
+        plain.retain(|one| !self.groups.contains_key(text(&one["id"])));
+        assert_each("subscriptions", &states, &plain);
+        for (id, group) in &self.groups {
+            let state = eventually(&format!("the coordinator of {id} responds"), || {
+                let state = get(address, &format!("/consumer-groups/{id}"));
+                (state["state"] != "unavailable").then_some(state)
+            });
+            assert_fields(&format!("group {id}"), &group.state, &state);
+            let offsets = get(address, &format!("/offsets?group_id={id}"));
+            assert_each(&format!("offsets of {id}"), &group.offsets, list(&offsets["offsets"]));
+        }
     }
 
     /// Checks that each producer's latest sequence number is still a duplicate.
     pub(super) fn check_producers(&self, address: &str) {
-        for ProducerRetry { request, response } in &self.producers {
-            let actual = call(address, "POST", "/publish", &request.to_string());
+        for ProducerRetry { path, request, response } in &self.producers {
+            let path = path.as_deref().unwrap_or("/publish");
+            let actual = call(address, "POST", path, &request.to_string());
             assert_fields(&format!("retry of {request}"), response, &actual);
         }
     }
