@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 
 use serde_json::{Value, json};
@@ -57,9 +57,13 @@ impl History {
 }
 
 impl Shared {
+    fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock().expect("no thread panicked")
+    }
+
     fn use_nodes(&self, nodes: &Nodes) {
         let live = nodes.live().map(|at| nodes.node(at).address.clone());
-        *self.addresses.lock().unwrap() = live.collect();
+        *self.addresses.lock().expect("no thread panicked") = live.collect();
     }
 
     /// Sends a request to the next node, and retries until the response is final.
@@ -67,7 +71,7 @@ impl Shared {
         let body = if body.is_null() { String::new() } else { body.to_string() };
         eventually(&format!("a final response to {method} {path}"), || {
             let turn = self.turn.fetch_add(1, Ordering::Relaxed) as usize;
-            let addresses = self.addresses.lock().unwrap().clone();
+            let addresses = self.addresses.lock().expect("no thread panicked").clone();
             let mut connection = Connection::open(&addresses[turn % addresses.len()]).ok()?;
             let reply = connection.send(method, path, body.as_bytes()).ok()?;
             (![207, 429, 503, 504].contains(&reply.status)).then_some(reply)
@@ -90,7 +94,8 @@ impl Shared {
     fn join(&self, timeout: &str) -> String {
         let body = json!({"topics": ["orders"], "group": "billing", "from": "earliest",
             "session_timeout": timeout, "ack_wait": timeout, "max_deliver": 100});
-        format!("/subscriptions/{}", self.ok("POST", "/subscribe", &body)["id"].as_str().unwrap())
+        let member = self.ok("POST", "/subscribe", &body);
+        format!("/subscriptions/{}", member["id"].as_str().expect("a string"))
     }
 
     fn group(&self) -> Value {
@@ -104,9 +109,9 @@ impl Shared {
             let is_complete = group["members"].as_array()?.len() == members;
             (group["state"] == "stable" && is_complete).then_some(())
         });
-        let before = self.history.lock().unwrap().received.clone();
+        let before = self.history().received.clone();
         eventually("a new message for every key", || {
-            let now = self.history.lock().unwrap().received.clone();
+            let now = self.history().received.clone();
             let moved = now.iter().filter(|(key, count)| before.get(*key) < Some(count)).count();
             (moved == PUBLISHERS * KEYS_PER_PUBLISHER).then_some(())
         });
@@ -123,8 +128,8 @@ impl Shared {
 }
 
 fn identify(message: &Value) -> (String, u64) {
-    let number = message["payload"].as_str().unwrap().parse().unwrap();
-    (message["key"].as_str().unwrap().to_owned(), number)
+    let number = message["payload"].as_str().expect("a string").parse().expect("a number");
+    (message["key"].as_str().expect("a string").to_owned(), number)
 }
 
 fn tokens(messages: &[Value]) -> Value {
@@ -156,7 +161,7 @@ impl Consumer {
 
     fn stop(self, command: u8) {
         self.command.store(command, Ordering::Relaxed);
-        self.thread.join().unwrap();
+        self.thread.join().expect("the thread did not panic");
     }
 }
 
@@ -170,17 +175,17 @@ fn consume(shared: &Shared, command: &AtomicU8) {
             continue;
         }
         assert_eq!(reply.status, 200, "{}", reply.json());
-        let messages = reply.json()["messages"].as_array().unwrap().clone();
+        let messages = reply.json()["messages"].as_array().expect("an array").clone();
         if messages.is_empty() {
             continue;
         }
-        messages.iter().for_each(|message| shared.history.lock().unwrap().record(message));
+        messages.iter().for_each(|message| shared.history().record(message));
         if command.load(Ordering::Relaxed) == CRASH {
             return;
         }
         let reply = shared.call("POST", &format!("{member}/ack"), &tokens(&messages));
         if reply.json()["acked"] == messages.len() {
-            shared.history.lock().unwrap().acknowledged.extend(messages.iter().map(identify));
+            shared.history().acknowledged.extend(messages.iter().map(identify));
         }
     }
     shared.call("DELETE", &member, &Value::Null);
@@ -209,7 +214,7 @@ fn keys_stay_in_order_through_rebalances_failover_splits_and_merges() {
         consumers.push(Consumer::start(&shared));
         shared.wait_for_progress(CONSUMERS);
     }
-    assert_eq!(shared.history.lock().unwrap().duplicates_after_ack, 0, "before any node failed");
+    assert_eq!(shared.history().duplicates_after_ack, 0, "before any node failed");
 
     let coordinator = nodes.index_of(&shared.group()["coordinator"]);
     nodes.kill(coordinator);
@@ -225,14 +230,14 @@ fn keys_stay_in_order_through_rebalances_failover_splits_and_merges() {
     shared.wait_for_progress(CONSUMERS);
 
     is_done.store(true, Ordering::Relaxed);
-    let rounds = publishers.map(|publisher| publisher.join().unwrap());
+    let rounds = publishers.map(|publisher| publisher.join().expect("the thread did not panic"));
     let published = rounds.iter().sum::<u64>() * KEYS_PER_PUBLISHER as u64;
     eventually("no lag", || (shared.group()["lag"] == 0).then_some(()));
     consumers.into_iter().for_each(|consumer| consumer.stop(LEAVE));
 
     let topic = shared.ok("GET", "/topics/orders", &Value::Null);
     assert_eq!(topic["message_count"], published, "each id is stored once");
-    let history = shared.history.lock().unwrap();
+    let history = shared.history();
     println!("{published} messages, {} duplicates", history.duplicates);
     assert_eq!(history.out_of_order, Vec::<String>::new());
     assert_eq!(history.received.values().sum::<u64>(), published, "no message is skipped");
@@ -249,14 +254,14 @@ fn members_keep_consuming_their_partitions_during_a_rebalance() {
     shared.create_topic();
     let partitions_of = |member: &str| -> BTreeSet<u64> {
         let view = shared.ok("GET", member, &Value::Null);
-        let assigned = view["partitions"].as_array().unwrap().iter();
-        assigned.map(|one| one["partition"].as_u64().unwrap()).collect()
+        let assigned = view["partitions"].as_array().expect("an array").iter();
+        assigned.map(|one| one["partition"].as_u64().expect("a number")).collect()
     };
     let pull_from = |member: &str, partitions: &BTreeSet<u64>| {
         let mut messages = Vec::new();
         eventually("a message from each partition", || {
             let page = shared.ok("GET", &format!("{member}/messages?wait=1s"), &Value::Null);
-            messages.extend(page["messages"].as_array().unwrap().iter().cloned());
+            messages.extend(page["messages"].as_array().expect("an array").iter().cloned());
             let has = |partition: &u64| messages.iter().any(|one| one["partition"] == *partition);
             partitions.iter().all(has).then_some(())
         });

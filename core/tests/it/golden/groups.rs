@@ -89,7 +89,9 @@ fn cursor_and_range_commands_have_their_bytes() {
     let targets = [CursorTarget::Earliest, CursorTarget::Latest, CursorTarget::Offset(Offset(1))];
     let assignments = [Handoff::Drain, Handoff::Release, Handoff::Expire]
         .map(|handoff| CursorAction::Assign { generation, owner, handoff });
-    let actions = [CursorAction::Read, commit].into_iter().chain(targets.map(CursorAction::Reset));
+    let actions = [CursorAction::Read, CursorAction::Report, commit]
+        .into_iter()
+        .chain(targets.map(CursorAction::Reset));
     let command = |action| CursorCommand { subscription: name("g"), created: CREATED, action };
     add_each(&mut forms, "cursor", actions.chain(assignments).map(command).map(Command::Cursor));
     let position = CursorPosition {
