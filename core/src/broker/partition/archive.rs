@@ -443,6 +443,12 @@ impl Partition {
         self.plan_archiving(ctx);
     }
 
+    /// Replaces locally compacted blocks with the segment that now holds them (rule K6).
+    fn on_survivors_put(&mut self, segment: Segment, ctx: &mut Context<'_>) {
+        let record = Box::new(CompactionRecord::Archived { segment });
+        self.append_archive_record(ControlRecord::Compaction(record), ctx);
+    }
+
     fn complete_operation(
         &mut self,
         work: Operation,
@@ -488,9 +494,8 @@ impl Partition {
                 self.archiving.uploaded_state = Some(uploaded)
             }
             (Operation::Verify(store), _) if store != ctx.resources.view.store => {
-                return Err(
-                    "the cluster switched to another object store during verification".to_owned()
-                );
+                let problem = "the cluster switched to another object store during verification";
+                return Err(problem.to_owned());
             }
             (Operation::Verify(_), ArchiveDone::Unseen(disk)) => return Err(unmarked(disk, ctx)),
             (Operation::Verify(_), ArchiveDone::Compacted(segments))
@@ -502,10 +507,7 @@ impl Partition {
             (Operation::Verify(_), ArchiveDone::Compacted(segments)) => {
                 self.append_archive_record(ControlRecord::Compacted { segments }, ctx);
             }
-            (Operation::Verify(_), ArchiveDone::Put(segment)) => {
-                let record = Box::new(CompactionRecord::Archived { segment: *segment });
-                self.append_archive_record(ControlRecord::Compaction(record), ctx);
-            }
+            (Operation::Verify(_), ArchiveDone::Put(put)) => self.on_survivors_put(*put, ctx),
             (Operation::Verify(_), ArchiveDone::Seen(below)) => {
                 self.count_eviction(ctx);
                 self.append_archive_record(ControlRecord::Released { below }, ctx);

@@ -133,6 +133,15 @@ impl Disk {
         ArchiveDone::Done
     }
 
+    /// Deletes every object of a partition.
+    fn abandon(&mut self, cluster: ClusterId, partition: PartitionId) -> ArchiveDone {
+        let home = RemotePartition { cluster, partition };
+        let (log, states) = (Segment::prefix(cluster, partition), Origin::prefix(home));
+        self.objects.retain(|name, _| !name.starts_with(&log));
+        self.remote_checkpoints.retain(|name, _| !name.starts_with(&states));
+        ArchiveDone::Done
+    }
+
     /// Performs one object store operation.
     pub(super) fn archive(
         &mut self,
@@ -169,13 +178,7 @@ impl Disk {
             ArchiveWork::Sweep { epoch, named } => {
                 Ok(self.sweep((cluster, partition), epoch, &named))
             }
-            ArchiveWork::Abandon => {
-                let home = RemotePartition { cluster, partition };
-                let (log, states) = (Segment::prefix(cluster, partition), Origin::prefix(home));
-                self.objects.retain(|name, _| !name.starts_with(&log));
-                self.remote_checkpoints.retain(|name, _| !name.starts_with(&states));
-                Ok(ArchiveDone::Done)
-            }
+            ArchiveWork::Abandon => Ok(self.abandon(cluster, partition)),
             ArchiveWork::Confirm { segments, .. } => {
                 let exists =
                     |one: &Segment| self.objects.contains_key(&one.name(cluster, partition));
