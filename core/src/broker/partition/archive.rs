@@ -20,7 +20,7 @@ use crate::backoff::Backoff;
 use crate::broker::context::Context;
 use crate::broker::event::{ArchiveDone, ArchiveWork, ShardEffect};
 use crate::broker::log::{
-    CompactionOptions, CompactionRecord, ControlRecord, DeltaKind, StateDelta,
+    CompactionOptions, CompactionRecord, ControlRecord, DeltaKind, Segment, StateDelta,
 };
 use crate::broker::options::ArchiveOptions;
 use crate::broker::replication::needs_restore;
