@@ -82,6 +82,12 @@ impl Replica {
         committed.map_or(Ok(DedupStatus::New), |newest| known(newest, DedupStatus::Committed))
     }
 
+    /// The highest sequence number of a producer, committed or not.
+    pub(crate) fn latest_number(&self, producer: &ProducerId) -> Option<u64> {
+        let both = [self.state.producers.find(producer), self.uncommitted_sequences.find(producer)];
+        both.into_iter().flatten().map(|latest| latest.number).max()
+    }
+
     /// Checks a writer's batch against the writer's earlier ones, committed or not. For a
     /// duplicate, the status holds the offset of the last message.
     pub(crate) fn find_batch(&self, batch: &WriterBatch) -> Result<DedupStatus, AppendError> {

@@ -15,6 +15,7 @@ mod fencing;
 mod handover;
 mod late_sequences;
 mod local_retention;
+mod origin_sequences;
 mod position;
 mod publish;
 mod pull;

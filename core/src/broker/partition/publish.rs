@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 
 use super::Partition;
+use super::origin_sequences::origin_of;
 use super::transfer::SlotFilter;
 use crate::broker::command::{Appended, CommandResponse};
 use crate::broker::context::Context;
@@ -127,7 +128,9 @@ impl Partition {
                 return Ok(None);
             }
         }
-        match self.find_duplicate(id, &draft)? {
+        let origin =
+            filter.and_then(|_| origin_of(&ctx.resources.view, &self.view.topic, &draft.envelope));
+        match self.find_duplicate(id, &draft, origin)? {
             DedupStatus::Committed(_) if planted(Bug::RepeatAnsweredWithLast) => {
                 ctx.respond(reply, self.published(Offset(self.replica.state.end.0 - 1), true));
                 Ok(None)
@@ -146,6 +149,10 @@ impl Partition {
                 ctx.meter(|meter| meter.on_appended(self.view.id, draft.payload.len()));
                 let (ttl, now) = (self.view.config.ttl, ctx.cluster_time);
                 self.transfers.late_sequences.record(&draft.envelope, ctx.now.since_start);
+                if let Some((sequence, origin)) = draft.envelope.sequence.as_ref().zip(origin) {
+                    let latest = self.replica.latest_number(&sequence.producer);
+                    self.transfers.origin_sequences.record(sequence, origin, latest);
+                }
                 let record = self.replica.append_message(draft, id, &options, ttl, now, buffer);
                 self.await_commit(reply, std::slice::from_ref(&record), ctx);
                 Ok(Some(record))
@@ -200,13 +207,21 @@ impl Partition {
     }
 
     /// Looks for an earlier copy of a message: by id, and then by producer sequence number.
-    fn find_duplicate(&self, id: IdHash, draft: &Draft) -> Result<DedupStatus, Refused> {
+    /// `origin` is set in a topic whose ranges have moved.
+    fn find_duplicate(
+        &self,
+        id: IdHash,
+        draft: &Draft,
+        origin: Option<u32>,
+    ) -> Result<DedupStatus, Refused> {
+        let is_overtaken = |sequence| {
+            self.transfers.late_sequences.is_new(&draft.envelope)
+                || origin.is_some_and(|at| self.transfers.origin_sequences.is_new(sequence, at))
+        };
         match (self.replica.find(id), &draft.envelope.sequence) {
             (DedupStatus::New, Some(sequence)) => match self.replica.find_sequence(sequence) {
                 Ok(status) => Ok(status),
-                Err(_) if self.transfers.late_sequences.is_new(&draft.envelope) => {
-                    Ok(DedupStatus::New)
-                }
+                Err(_) if is_overtaken(sequence) => Ok(DedupStatus::New),
                 Err(newest) => Err(Refused::NumberPassed { number: sequence.number, newest }),
             },
             (known, _) => Ok(known),

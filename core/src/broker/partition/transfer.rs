@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use super::Partition;
 use super::late_sequences::LateSequences;
+use super::origin_sequences::OriginSequences;
 use crate::broker::command::{CommandResponse, RangeCommand, RangeResponse};
 use crate::broker::context::Context;
 use crate::broker::event::ShardEffect;
@@ -45,6 +46,7 @@ pub(super) struct Transfers {
     /// The commands of donors that wait for the commit of an entry, in log order.
     committing: VecDeque<(EntryIndex, ReplyTo)>,
     pub(super) late_sequences: LateSequences,
+    pub(super) origin_sequences: OriginSequences,
 }
 
 /// The transfer that this partition is performing as the donor.
@@ -83,6 +85,7 @@ impl Transfers {
     /// Drops the leader's state. The donors repeat the commands whose outcome is unknown.
     pub(super) fn abandon(&mut self, ctx: &mut Context<'_>) {
         (self.donation, self.late_sequences) = (None, LateSequences::default());
+        self.origin_sequences = OriginSequences::default();
         self.committing.drain(..).for_each(|(_, reply)| ctx.respond(reply, Response::Unknown));
     }
 }

@@ -253,6 +253,29 @@ fn sequence_that_a_merge_delayed_is_stored_once() {
 }
 
 #[test]
+fn sequences_from_different_entry_shards_may_overtake_each_other_after_a_merge() {
+    let mut nodes = cluster_with(TopicConfig { partitions: 2, ..TopicConfig::default() });
+    resize(&mut nodes, MERGE_BACK);
+    let attempt = |nodes: &mut Nodes, id: &str, quarter, number| {
+        let id = nodes.send(1, Request::Publish(sequenced(id, quarter, number)));
+        nodes.advance(A_WHILE);
+        match &nodes.responses[&id] {
+            Response::Refused(Refused::NumberPassed { .. }) => None,
+            response => Some(stored(Some(response))),
+        }
+    };
+    assert_eq!(attempt(&mut nodes, "a", 3, 1), Some((0, 0, false)));
+    nodes.commit(election(&nodes, 0));
+    assert_eq!(attempt(&mut nodes, "c", 0, 3), Some((0, 1, false)));
+    assert_eq!(attempt(&mut nodes, "a again", 3, 1), None, "an earlier leader stored it");
+    assert_eq!(attempt(&mut nodes, "b", 3, 2), Some((0, 2, false)));
+    assert_eq!(attempt(&mut nodes, "b again", 3, 2), None);
+    assert_eq!(attempt(&mut nodes, "e", 3, 5), Some((0, 3, false)));
+    assert_eq!(attempt(&mut nodes, "c again", 0, 3), None);
+    assert_eq!(attempt(&mut nodes, "d", 0, 4), Some((0, 4, false)));
+}
+
+#[test]
 fn move_survives_a_leader_change_at_every_step() {
     let cases = (0..2).flat_map(|number| (0..24).map(move |steps| (number, steps)));
     for ((number, steps), (_, durability)) in cases.zip(Durability::ALL.into_iter().cycle()) {
