@@ -12,7 +12,9 @@ use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
 use sprawl_core::cluster::metadata::{Change, RestoredSubscription, RestoredTopic, View};
 use sprawl_core::cluster::remote::{Origin, RemotePartition};
 use sprawl_core::cluster::subscription::{Delivery, StartFrom};
-use sprawl_core::cluster::topic::{PARTITIONS_MAX, RangeMove, Resize, Routing, TopicConfig};
+use sprawl_core::cluster::topic::{
+    ConfigPatch, PARTITIONS_MAX, RangeMove, Resize, Routing, TopicConfig,
+};
 use sprawl_core::error::{Refused, ResizeError};
 use sprawl_core::ids::*;
 use sprawl_core::level::{GROUPS_LEVEL, SETTINGS_LEVEL};
@@ -310,6 +312,30 @@ fn control_reports_the_outcome_of_each_request() {
     );
     assert_eq!(control(&mut node, create("other", Routing::Modulo)), ControlResponse::Done);
     assert_eq!(node.view.routing(&"other".parse().expect("a valid name")), Routing::Modulo);
+}
+
+#[test]
+fn gap_that_compaction_leaves_does_not_carry_a_subscription_past_a_barrier() {
+    let mut node = subscribed(ShardOptions::default());
+    resize(&mut node, SPLIT);
+    publish(&mut node, keyed("old", &key_in(3)));
+    publish(&mut node, keyed("removed before the barrier", &key_in(0)));
+    resize(&mut node, MERGE_BACK);
+    for (id, quarter) in [("removed after the barrier", 0), ("new", 3), ("kept", 0)] {
+        publish(&mut node, keyed(id, &key_in(quarter)));
+    }
+    let patch = ConfigPatch { compaction: Some(true), ..ConfigPatch::default() };
+    control(&mut node, ControlRequest::ConfigureTopic { name: topic(), patch, reset: false });
+    run(&mut node, Duration::from_secs(1), 15);
+    // Two pulls reach both partitions. The donor's message stays unacknowledged.
+    let held: Vec<_> = [node.pull(), node.pull()].into_iter().flatten().map(|one| one.2).collect();
+    assert_eq!(held.len(), 1);
+    settle(&mut node);
+    assert!(consume(&mut node).is_empty(), "the new message overtook the old one");
+    let (subscription, verdict) = (subscription(), Settlement::Ack);
+    node.request(Request::Settle { subscription, tokens: held, verdict });
+    settle(&mut node);
+    assert_eq!(consume(&mut node), [0, 0]);
 }
 
 #[test]

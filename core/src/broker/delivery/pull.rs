@@ -96,11 +96,12 @@ impl Deliveries {
         let mut outcome = DeliveryOutcome::default();
         let mut unread: BTreeSet<Offset> =
             ranges.iter().flat_map(|range| range.offsets()).collect();
-        unread.retain(|offset| !superseded.contains(offset));
-        let mut unwanted: Vec<Offset> = superseded.into_iter().collect();
         let subscriber = self.subscribers.get_mut(id).filter(|one| reservation.is_held_by(one));
         let Some(subscriber) = subscriber else { return outcome };
         let (limit, mut resumed) = (subscriber.limit(), Vec::new());
+        // A cursor beyond a barrier counts as having passed it (rule V7), so a gap ends there.
+        unread.retain(|offset| *offset >= limit || !superseded.contains(offset));
+        let mut unwanted: Vec<Offset> = superseded.range(..limit).copied().collect();
         let count_max = if subscriber.is_draining() { 0 } else { count_max };
         for record in records {
             let offset = record.header().offset;
