@@ -394,3 +394,17 @@ fn object_store_that_is_added_later_takes_over_the_survivors() {
     tiering::restore(&mut node, cluster);
     assert_eq!(offsets(&mut node), left);
 }
+
+#[test]
+fn topic_with_an_object_store_is_compacted_only_once_it_is_archived() {
+    let disk = Disk { store_is_down: true, ..start().disk };
+    let mut node = Node::start_with(disk, tiering::options());
+    advance(&mut node, 1);
+    put_all(&mut node, "aab", 10);
+    assert!(!ask(&mut node, CompactCommand::Start));
+    advance(&mut node, 100);
+    assert_eq!(offsets(&mut node), [0, 1, 2]);
+    node.disk.store_is_down = false;
+    advance(&mut node, 400);
+    assert_eq!((offsets(&mut node), rounds(&node)), (vec![1, 2], 0));
+}
