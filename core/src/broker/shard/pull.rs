@@ -82,6 +82,7 @@ impl Shard {
             if count > 1 {
                 let first = self.watchers.next_first_source(subscription, is_from_peer, count);
                 pull.sources.rotate_left(first);
+                self.watchers.defer_empty_sources(subscription, pull.sources.make_contiguous());
             }
         }
         let id = self.request_ids.allocate();
@@ -106,6 +107,11 @@ impl Shard {
         response: Response,
         ctx: &mut InputContext<'_>,
     ) {
+        if matches!(&response, Response::Pulled(messages) if messages.is_empty())
+            && let Some((member, source)) = self.pulls.member_poll(id)
+        {
+            self.watchers.on_empty_source(member, source);
+        }
         let step = self.pulls.on_poll_response(id, response, &self.view, ctx.now.since_start);
         self.run_pull_step(id, step, ctx);
     }

@@ -184,6 +184,13 @@ impl Pulls {
         self.active.get(&id).filter(|pull| !pull.is_polling)
     }
 
+    /// Returns the member and the source of a pull's latest poll, if a group member sent the pull.
+    pub(super) fn member_poll(&self, id: RequestId) -> Option<(&SubscriptionId, PullSource)> {
+        let pull = self.active.get(&id)?;
+        pull.subscription.split_member()?;
+        Some((&pull.subscription, pull.last_source?))
+    }
+
     /// Starts a new round of polls. A watch-only pull never polls.
     pub(super) fn set_sources(&mut self, id: RequestId, sources: Vec<PullSource>) {
         if let Some(pull) = self.active.get_mut(&id).filter(|pull| !pull.is_watch_only) {

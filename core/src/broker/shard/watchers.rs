@@ -5,6 +5,7 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use super::check_limit;
+use super::pull_state::PullSource;
 use crate::broker::routing::PULLS_MAX;
 use crate::ids::{PartitionId, RequestId, ShardId, SubscriptionId};
 use crate::time::Time;
@@ -17,6 +18,8 @@ const WATCHERS_MAX: usize = 2 * PULLS_MAX;
 const USE_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The fewest entries at which those of idle group members are removed.
 const MEMBER_SWEEP_MIN: usize = 1_024;
+/// The number of a member's pulls after which its empty sources get their turn again.
+const EMPTY_SOURCE_PULLS_MAX: u8 = 16;
 
 /// A waiting pull: its entry shard, and its id there.
 pub(super) type WatcherId = (ShardId, RequestId);
@@ -41,6 +44,9 @@ struct SubscriptionWatch {
     /// The index of the first source of the last client pull, and of the last peer pull. With one
     /// shared counter, two alternating pullers would each always start at the same source.
     first_sources: [usize; 2],
+    /// The sources that had no messages for a group member, and its pulls since they were cleared.
+    empty_sources: BTreeSet<PullSource>,
+    pulls_since_clear: u8,
     /// The pulls to notify, and the expiry of each watch.
     watchers: BTreeMap<WatcherId, Time>,
     /// The number of watchers at which expired ones are next removed.
@@ -103,6 +109,25 @@ impl Watchers {
         let first = &mut watch.first_sources[usize::from(is_from_peer)];
         *first = (*first + 1) % count;
         *first
+    }
+
+    /// Records that a source had no messages for a group member.
+    pub(super) fn on_empty_source(&mut self, member: &SubscriptionId, source: PullSource) {
+        if let Some(watch) = self.by_subscription.get_mut(member) {
+            watch.empty_sources.insert(source);
+        }
+    }
+
+    /// Moves the sources that recently had no messages for a group member to the end. A member owns
+    /// few partitions, so most sources never have any.
+    pub(super) fn defer_empty_sources(&mut self, id: &SubscriptionId, sources: &mut [PullSource]) {
+        let watch = self.by_subscription.get_mut(id);
+        let Some(watch) = watch.filter(|watch| !watch.empty_sources.is_empty()) else { return };
+        watch.pulls_since_clear = (watch.pulls_since_clear + 1) % EMPTY_SOURCE_PULLS_MAX;
+        if watch.pulls_since_clear == 0 {
+            watch.empty_sources.clear();
+        }
+        sources.sort_by_key(|source| watch.empty_sources.contains(source));
     }
 
     /// Returns the partitions with deliverable messages, starting after the last one polled.
