@@ -176,7 +176,8 @@ impl NodeHandle {
     /// full, and `Unknown` if the node stops meanwhile.
     ///
     /// The request is enqueued when the future is first polled. Publishes of one source and topic
-    /// that share a key or producer are stored in the order in which they were enqueued.
+    /// that share a key or producer are stored in the order in which they were enqueued. After a
+    /// key range has moved, a producer's messages keep that order only within each key.
     pub async fn request(&self, request: Request) -> Response {
         let shards = u16::try_from(self.shards.len()).expect("the shard count fits in u16");
         let (entry, _pinned) = {
