@@ -241,8 +241,7 @@ pub enum Bug {
     BatchCutByReplication,
     /// A batch is stored although its sequence number is beyond its writer's next one.
     WriterGapAccepted,
-    /// A task's appends do not depend on its leader epoch, so a deposed task commits its last
-    /// batch under the next leader.
+    /// A deposed task keeps running, and its appends do not depend on its leader epoch.
     DeposedTaskCommits,
     /// The group coordinator accepts an offset commit of an old generation.
     StaleGenerationCommits,

@@ -32,7 +32,11 @@ impl Shard {
             Request::Pull { subscription, count_max, wait } => {
                 self.serve_pull(reply, Poll::first(subscription, count_max), wait, ctx);
             }
-            Request::PullAfter { subscription, count_max, wait, received } => {
+            Request::PullAfter { subscription, count_max, wait, mut received } => {
+                if subscription.split_member().is_none() {
+                    // It is forwarded as an ordinary pull, which every feature level can send.
+                    received.clear();
+                }
                 self.serve_pull(reply, Poll { subscription, count_max, received }, wait, ctx);
             }
             Request::Settle { subscription, tokens, verdict } => {

@@ -17,6 +17,7 @@ use crate::error::Refused;
 use crate::ids::{Epoch, Offset, PartitionId, RequestId, ShardId};
 use crate::state_machine::{InvariantViolation, Machine};
 use crate::time::{Now, Time};
+use crate::zoo::{Bug, planted};
 
 /// A function that creates the task of a `_sys` partition, or returns `None` if it has none.
 pub type TaskFactory = fn(&Partition) -> Option<Box<dyn Task>>;
@@ -138,6 +139,7 @@ impl TaskHost {
                     self.run(partition, now, effects, |_, _| {});
                 }
             }
+            TaskMessage::Stop { .. } if planted(Bug::DeposedTaskCommits) => {}
             TaskMessage::Stop { partition } => {
                 self.with_runner(partition, now, effects, Runner::stop);
                 self.runners.remove(&partition);

@@ -179,7 +179,7 @@ impl Journal {
     }
 
     /// Builds the append of the oldest uncommitted batch.
-    pub(super) fn append_request(&mut self) -> Option<Request> {
+    fn append_request(&mut self) -> Option<Request> {
         if self.sealed.is_empty() {
             self.seal();
         }

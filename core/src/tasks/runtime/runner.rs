@@ -18,7 +18,6 @@ use crate::error::Refused;
 use crate::ids::{Epoch, Offset, PartitionId};
 use crate::state_machine::{DiskSpace, InvariantViolation};
 use crate::time::{Now, Time};
-use crate::zoo::{Bug, planted};
 
 /// The maximum rounds of timer and input steps before other tasks and calls get their turn.
 const ROUNDS_MAX: usize = 256;
@@ -129,10 +128,6 @@ impl Runner {
         let Some(mut state) = self.state.take() else { return };
         state.calls.abandon_all();
         ctx.answers.append(&mut state.calls.answers);
-        if planted(Bug::DeposedTaskCommits) {
-            let request = state.journal.append_request();
-            ctx.requests.extend(request.map(|request| (Purpose::Commit, request)));
-        }
     }
 
     pub(super) fn wakeup(&self) -> Option<Time> {

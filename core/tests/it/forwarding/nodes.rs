@@ -19,6 +19,7 @@ use sprawl_core::cluster::metadata::{Change, IsrChange, Partition, View};
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::ids::shard_of;
 use sprawl_core::ids::*;
+use sprawl_core::level::Versioned as _;
 use sprawl_core::state_machine::{DiskSpace, Machine};
 use sprawl_core::time::{Now, Time, WallTime};
 
@@ -68,6 +69,8 @@ pub(crate) struct Nodes {
     pub(crate) partitioned: bool,
     /// Every forwarded call: sender, receiver and hop count.
     pub(crate) calls: Vec<(DiskId, DiskId, u8)>,
+    /// The highest feature level that any call needed.
+    pub(super) call_level: u32,
     /// A node whose replication messages are lost, in both directions.
     pub(crate) isolated: Option<DiskId>,
     /// The shards' messages to their task hosts.
@@ -123,6 +126,7 @@ impl Nodes {
             in_flight: VecDeque::new(),
             partitioned: false,
             calls: Vec::new(),
+            call_level: 0,
             isr_changes: Vec::new(),
             isolated: None,
             task_messages: VecDeque::new(),
@@ -399,6 +403,7 @@ impl Nodes {
         ask: &PeerRequest,
     ) {
         self.calls.push((disk, to, ask.hops.taken));
+        self.call_level = self.call_level.max(ask.level());
         self.last_id = self.last_id.next();
         let id = self.last_id;
         let target = self.members.get_mut(&to).expect("known node");

@@ -29,6 +29,8 @@ pub(super) struct Puller {
     held: Vec<Delivered>,
     /// The first of the pulls that returned `held`.
     first_pull: Exchange,
+    /// The tokens of the last successful acknowledgement. A zombie repeats it.
+    last_acked: Vec<AckToken>,
 }
 
 fn position(token: &AckToken) -> Position {
@@ -42,7 +44,8 @@ impl Puller {
         plan: MemberPlan,
         member: Option<(MemberId, Session)>,
     ) -> Self {
-        Self { client, consumer, plan, member, held: Vec::new(), first_pull: Exchange::default() }
+        let (held, first_pull, last_acked) = Default::default();
+        Self { client, consumer, plan, member, held, first_pull, last_acked }
     }
 
     fn id(&self) -> SubscriptionId {
@@ -145,7 +148,9 @@ impl Puller {
         {
             self.commit((last.partition, last.offset.next())).await;
         }
-        self.ack(&acked).await;
+        if self.ack(&acked).await.is_some_and(|(expired, _)| expired.is_empty()) {
+            self.last_acked = acked;
+        }
         let delay = self.client.rng.percent(50).then_some(NACK_DELAY);
         let nack = Settlement::Nack { delay, dead_letter: false };
         let Some((expired, nack)) = self.settle(&nacked, nack).await else { return };
@@ -249,6 +254,7 @@ impl Puller {
             if let Some(first) = self.held.first().filter(|_| self.consumer == SEEKING) {
                 self.commit(position(&first.token)).await;
             }
+            self.ack(&self.last_acked.clone()).await;
             self.process().await;
             self.pull().await;
         }
