@@ -70,6 +70,7 @@ impl DiskState {
             if let Some(last) = store.cut_after {
                 let removed =
                     (store.partition, last.next())..=(store.partition, EntryIndex(u64::MAX));
+                self.durable.lost_writes.retain(|key| !removed.contains(key));
                 self.durable.log.extract_if(removed, |_, _| true).for_each(drop);
             }
             for record in &store.records {
@@ -96,6 +97,7 @@ impl DiskState {
             self.durable.checkpoints.remove(erased);
             self.recovered.remove(erased);
             self.durable.bad_sectors.retain(|(partition, _)| partition != erased);
+            self.durable.lost_writes.retain(|(partition, _)| partition != erased);
             self.durable.accepted.remove(erased);
             self.durable.trimmed.remove(erased);
         }
@@ -158,8 +160,14 @@ impl SimDisk {
         let of = of.filter(|of| is_allowed(*of))?;
         let (state, bit) = (&mut *state, pick.rotate_left(17));
         state.recovered.remove(&of);
-        let DurableState { log, checkpoints: states, trimmed: cut, bad_sectors: bad, .. } =
-            &mut state.durable;
+        let DurableState {
+            log,
+            checkpoints: states,
+            trimmed: cut,
+            bad_sectors: bad,
+            lost_writes,
+            ..
+        } = &mut state.durable;
         if at < entries {
             let (&key, bytes) = log.iter().nth(at).expect("the index is in range");
             let bytes = bytes.clone();
@@ -171,6 +179,7 @@ impl SimDisk {
                     let neighbours = [EntryIndex(before), index.next()];
                     let is_inside = neighbours.iter().all(|at| log.contains_key(&(of, *at)));
                     is_inside.then(|| log.remove(&key))?;
+                    lost_writes.insert(key);
                 }
                 Corruption::Misdirected => drop(log.insert(key, misdirected_entry(log, key, bit)?)),
             }

@@ -43,6 +43,8 @@ pub(crate) struct DurableState {
     checkpoints: BTreeMap<PartitionId, Bytes>,
     /// Entries, and checkpoints (index 0), that are unreadable until they are overwritten.
     bad_sectors: BTreeSet<(PartitionId, EntryIndex)>,
+    /// Synced entries that a fault has removed. A later truncation can leave one as the last.
+    lost_writes: BTreeSet<(PartitionId, EntryIndex)>,
     /// The highest accepted leader epoch of each partition.
     accepted: BTreeMap<PartitionId, Epoch>,
     /// Partitions whose log has been trimmed, and no longer starts at its first entry.
@@ -146,10 +148,13 @@ impl SimDisk {
     }
 
     /// Returns the index of the last synced entry of a partition, or `None` if its log is empty.
+    /// A lost write counts, like any other corrupt entry.
     pub(crate) fn log_end(&self, partition: PartitionId) -> Option<EntryIndex> {
         let state = self.lock();
         let all = (partition, EntryIndex(0))..=(partition, EntryIndex(u64::MAX));
-        state.durable.log.range(all).next_back().map(|(&(_, index), _)| index)
+        let lost = state.durable.lost_writes.range(all.clone()).next_back();
+        let stored = state.durable.log.range(all).next_back().map(|(key, _)| key);
+        stored.max(lost).map(|&(_, index)| index)
     }
 
     /// Returns a synced entry of a partition's log.
