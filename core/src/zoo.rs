@@ -245,7 +245,7 @@ pub enum Bug {
     DeposedTaskCommits,
     /// The group coordinator accepts an offset commit of an old generation.
     StaleGenerationCommits,
-    /// A partition serves a previous owner, and accepts its settlements.
+    /// A partition accepts the acknowledgements of a previous owner.
     ZombieSettles,
     /// A group receives later messages of a key while an earlier one awaits its retry.
     RetryOvertaken,

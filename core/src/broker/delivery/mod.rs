@@ -423,13 +423,11 @@ impl Deliveries {
             }
             let consumer = entry.as_deref().filter(|_| has_message).map(Subscriber::consumer);
             if consumer != self.available.get(&id) {
-                let is_changing = self.changing.contains(&id);
                 let before = match consumer {
                     Some(consumer) => self.available.insert(id, consumer.clone()),
                     None => self.available.remove(&id),
                 };
-                let is_kept = planted(Bug::ZombieSettles) && is_changing;
-                changed.extend(before.filter(|_| !is_kept).map(|before| (before, false)));
+                changed.extend(before.map(|before| (before, false)));
                 changed.extend(consumer.map(|consumer| (consumer.clone(), true)));
             }
         }

@@ -7,7 +7,6 @@ use super::{Deliveries, InputTime, LogIndex, OffsetRange, Subscriber};
 use crate::broker::log::Record;
 use crate::ids::{MemberId, Offset, SubscriptionId};
 use crate::time::{Time, WallTime};
-use crate::zoo::{Bug, planted};
 
 /// The group member that pulls. The default stands for a consumer outside any group.
 #[derive(Clone, Copy, Debug, Default)]
@@ -55,7 +54,7 @@ impl Deliveries {
         now: Time,
     ) -> Option<(Reservation, Vec<OffsetRange>)> {
         let subscriber = self.subscribers.get_mut(id).filter(|_| !self.is_paused)?;
-        if !subscriber.is_owned_by(origin.member) && !planted(Bug::ZombieSettles) {
+        if !subscriber.is_owned_by(origin.member) {
             return None;
         }
         let log = LogIndex { end, delayed: self.delays.offsets(), priorities: &self.priorities };
