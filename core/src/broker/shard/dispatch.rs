@@ -136,7 +136,8 @@ impl Shard {
         }
     }
 
-    /// Serves a fetch, trim or command in this shard. Rejects it if no view has opened the partition yet.
+    /// Serves a fetch, trim or command in this shard. Rejects it if no view has opened the
+    /// partition yet.
     fn serve_local_partition(
         &mut self,
         id: PartitionId,

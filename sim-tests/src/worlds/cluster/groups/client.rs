@@ -91,7 +91,15 @@ impl Client {
         let result = match response {
             Response::Command(response) => Ok(*response),
             Response::Refused(refused) => Err(Some(refused)),
-            _ => Err(None),
+            Response::Unknown => Err(None),
+            Response::Published { .. }
+            | Response::Batch(_)
+            | Response::Fetched { .. }
+            | Response::Trimmed { .. }
+            | Response::Pulled(_)
+            | Response::Settled { .. }
+            | Response::Available(_)
+            | Response::Described(_) => panic!("a command got the response {response:?}"),
         };
         (result, exchange)
     }

@@ -82,9 +82,10 @@ impl Client {
             _ => Request::PublishBatch(drafts.iter().map(item).collect(), Routed::default()),
         };
         let (response, exchange) = self.request(request).await;
-        let outcomes = match response {
-            Response::Batch(outcomes) => outcomes,
-            other => vec![other; drafts.len()],
+        let outcomes = if let Response::Batch(outcomes) = response {
+            outcomes
+        } else {
+            vec![response; drafts.len()]
         };
         let (mut pending, mut stored) = (Vec::new(), Vec::<Draft>::new());
         for (draft, outcome) in drafts.into_iter().zip(outcomes) {

@@ -51,13 +51,12 @@ impl Client {
     /// Whether the newest view has the topic or subscription that `request` creates.
     fn exists(&self, request: &ControlRequest) -> bool {
         let view = self.shared.observer.newest_view();
-        match request {
-            ControlRequest::Subscribe { id, .. } | ControlRequest::CreateGroup { id, .. } => {
-                view.subscriptions.contains_key(id)
-            }
-            ControlRequest::ConfigureTopic { name, .. } => view.topics.contains_key(name),
-            _ => false,
+        if let ControlRequest::Subscribe { id, .. } | ControlRequest::CreateGroup { id, .. } =
+            request
+        {
+            return view.subscriptions.contains_key(id);
         }
+        matches!(request, ControlRequest::ConfigureTopic { name, .. } if view.topics.contains_key(name))
     }
 
     fn subscribe_request(&self, consumer: Consumer, topic: &str) -> ControlRequest {
