@@ -13,7 +13,7 @@ from pathlib import Path
 
 sys.dont_write_bytecode = True
 sys.path.insert(0, str(Path(__file__).parent / "fixtures"))
-from generate import NODES, PORTS, running, wait_for  # noqa: E402
+from generate import NODES, PORTS, running, wait_for
 
 SEEDS = ["--seeds", ",".join(f"127.0.0.1:{PORTS[name]}" for name in NODES)]
 NEW_FEATURES = [
