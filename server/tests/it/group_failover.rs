@@ -205,6 +205,7 @@ fn keys_stay_in_order_through_rebalances_failover_splits_and_merges() {
         })
     });
     let mut consumers: Vec<_> = (0..CONSUMERS).map(|_| Consumer::start(&shared)).collect();
+    eventually("the first join", || (!shared.history().received.is_empty()).then_some(()));
     shared.wait_for_progress(CONSUMERS);
 
     for (command, action, partition) in [(LEAVE, "split", 3), (CRASH, "merge", 7)] {

@@ -77,7 +77,12 @@ fn directory_format_is_raised_by_the_first_write_that_needs_it() {
             });
         }
     });
-    eventually("a raised format", || (format() == Some(FORMAT)).then_some(()));
+    eventually("a raised format", || (format() == Some(2)).then_some(()));
+
+    // An atomic append stores an extended message.
+    let batch = r#"{"messages":[{"payload":null}]}"#;
+    assert_eq!(http::request(address, "POST", "/topics/t/partitions/0/append", batch).status, 200);
+    assert_eq!(format(), Some(FORMAT));
     assert!(node.stop().success());
     let node = Node::start(&data);
     assert_eq!((format(), http::get(&node.address, "/topics/t").status), (Some(FORMAT), 200));

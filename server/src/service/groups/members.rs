@@ -77,8 +77,13 @@ impl Service {
     }
 
     async fn look_up_member(&self, id: &SubscriptionId) -> Result<MemberInfo, ServiceError> {
-        let (group, member) = self.find_member(id).await?;
-        let found = self.group_membership(&group.id, Instant::now() + REPORT_WAIT).await;
+        let (mut group, member) = self.find_member(id).await?;
+        let mut found = self.group_membership(&group.id, Instant::now() + REPORT_WAIT).await;
+        if found.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+            // The view has just shown a deletion, and may yet show a new group of the same name.
+            (group, _) = self.find_member(id).await?;
+            found = self.group_membership(&group.id, Instant::now() + REPORT_WAIT).await;
+        }
         let found = found.map_err(|error| member_error(id, error))?;
         let member = found.members.into_iter().find(|one| one.id == member);
         let member = member.ok_or_else(|| member_gone(id))?;

@@ -56,7 +56,8 @@ impl Client {
         {
             return view.subscriptions.contains_key(id);
         }
-        matches!(request, ControlRequest::ConfigureTopic { name, .. } if view.topics.contains_key(name))
+        let ControlRequest::ConfigureTopic { name, .. } = request else { return false };
+        view.topics.contains_key(name)
     }
 
     fn subscribe_request(&self, consumer: Consumer, topic: &str) -> ControlRequest {
