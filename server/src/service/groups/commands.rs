@@ -26,6 +26,8 @@ pub(super) const REPORT_WAIT: Duration = Duration::from_secs(3);
 pub(super) const CONCURRENT_COMMANDS_MAX: usize = 64;
 /// The time that this node's view has to show a change that another node has confirmed.
 const VIEW_LAG_WAIT: Duration = Duration::from_secs(2);
+/// The time that a join or creation waits for the view versions of the other nodes.
+const VERSION_QUERY_WAIT: Duration = Duration::from_millis(500);
 /// The first backoff between attempts, and the interval at which a lagging view is checked.
 const BACKOFF_MIN: Duration = Duration::from_millis(5);
 /// The longest backoff between attempts.
@@ -50,6 +52,16 @@ impl Service {
                 () = sleep(BACKOFF_MIN) => {}
                 version = &mut query => newest = version,
             }
+        }
+    }
+
+    /// Waits for the changes that other nodes have confirmed, so that a group that one of them has
+    /// just deleted is not taken to exist. Does not wait if a node is down or slow.
+    pub(super) async fn catch_up_view(&self) {
+        if self.view().nodes.len() > 1
+            && let Ok(Some(newest)) = timeout(VERSION_QUERY_WAIT, self.newest_view_version()).await
+        {
+            self.await_view(|view| view.version >= newest).await;
         }
     }
 

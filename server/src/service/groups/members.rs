@@ -50,6 +50,7 @@ impl Service {
         let instance = request.instance.map(|name| parse_name("instance_id", &name)).transpose()?;
         let session_timeout = request.session_timeout.map(check_session_timeout).transpose()?;
         let definition = request.settings.validate(&self.view())?;
+        self.catch_up_view().await;
         self.ensure_group(&group, definition).await?;
         let member = MemberId(self.0.ids.number() & NUMBER_MAX);
         let action = GroupAction::Join { member, instance, session_timeout };

@@ -72,6 +72,7 @@ impl Service {
     ) -> Result<GroupInfo, ServiceError> {
         let id = parse_name("id", &id.unwrap_or_else(|| self.generate_id()))?;
         let definition = settings.validate(&self.view())?;
+        self.catch_up_view().await;
         if self.view().is_group(&id) {
             return Err(GroupError::Exists(id).into());
         }
