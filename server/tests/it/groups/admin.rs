@@ -31,8 +31,11 @@ fn group_is_created_listed_replaced_and_deleted() {
     assert_eq!(member.joined["session_timeout"], 45.0);
     assert_eq!(settled_group(at, &[&member])["max_deliver"], 2, "a join changes no setting");
     let replaced = expect_ok(&send(at, "PUT", "/consumer-groups/g", &json!({"topics": ["u"]})));
-    let shown = fields(&replaced, &["topics", "members", "metadata", "max_deliver", "lag"]);
-    assert_eq!(shown, json!([["u"], [member.id], {}, 5, 0]));
+    let shown = fields(&replaced, &["topics", "members", "metadata", "max_deliver"]);
+    assert_eq!(shown, json!([["u"], [member.id], {}, 5]));
+    // The new topic's start does not depend on timing, so the response need not await it (rule S1).
+    let lag = eventually("a known lag", || get(at, "/consumer-groups/g").json()["lag"].as_u64());
+    assert_eq!(lag, 0);
     expect_ok(&send(at, "POST", "/publish", &json!({"topic": "u", "payload": "new"})));
     assert_eq!(column(&member.receive(1), "payload"), ["new"]);
     assert_problem(&get(at, "/offsets/t/g"), 404, "does not consume", "a removed topic");
