@@ -45,6 +45,7 @@ impl Service {
         let source = caller.source;
         let batch = AppendBatch { source, messages, writer, expected_offset, leader_epoch: None };
         batch.validate_new().map_err(Refused::Append)?;
+        self.await_first_level().await;
         self.submit_append(topic, partition, batch).await
     }
 

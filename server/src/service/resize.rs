@@ -66,6 +66,7 @@ impl Service {
         topic: &TopicName,
         resize: Resize,
     ) -> Result<Vec<RangeMove>, ServiceError> {
+        self.await_first_level().await;
         match self.control(ControlRequest::Resize { topic: topic.clone(), resize }).await {
             ControlResponse::Resized(moves) => {
                 let counter = match resize {

@@ -124,6 +124,12 @@ impl Service {
         if patch.pinned == Some(Some(Tier::Cloud)) {
             self.archive()?;
         }
+        if partitioning.routing.is_some()
+            || partitioning.auto_split.is_some()
+            || patch.compaction == Some(true) && self.check_compaction().is_err()
+        {
+            self.await_first_level().await;
+        }
         if patch.compaction == Some(true) {
             self.check_compaction()?;
         }

@@ -12,7 +12,7 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::subscription::Subscription;
 use sprawl_core::error::{GroupError, Refused};
 use sprawl_core::ids::{DiskId, SubscriptionId};
-use sprawl_core::level::GROUPS_LEVEL;
+use sprawl_core::level::{BASE_LEVEL, GROUPS_LEVEL};
 use sprawl_core::tasks::groups::{GroupAction, GroupDescription, GroupReply, GroupRequest};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -63,6 +63,11 @@ impl Service {
         {
             self.await_view(|view| view.version >= newest).await;
         }
+    }
+
+    /// Waits for a new cluster to set its first feature level, which it does just after it starts.
+    pub(in crate::service) async fn await_first_level(&self) {
+        self.await_view(|view| view.level > BASE_LEVEL).await;
     }
 
     /// Finds a group or plain subscription, which another node may just have created.
