@@ -9,7 +9,7 @@ use crate::worlds::cluster::{Outcome, classes};
 
 /// Minimum sweep size, in seeds, at which every counted event and fault class must have occurred.
 const SEEDS_FOR_ALL: u64 = 100;
-/// Minimum sweep size at which every event of `--groups` plans must have occurred.
+/// Minimum number of `--groups` plans at which each of their events must have occurred.
 const SEEDS_FOR_GROUPS: u64 = 10;
 
 /// Name of the counter of messages that were lost together with all their replicas.
@@ -39,6 +39,8 @@ pub(super) struct ClusterSummary {
     events: u64,
     counts: BTreeMap<&'static str, u64>,
     groups: BTreeMap<&'static str, u64>,
+    /// The number of runs with the `--groups` workload. The corpus has only a few.
+    group_seeds: u64,
     faults: BTreeMap<&'static str, u64>,
     faults_rejected: u64,
     violations: BTreeMap<&'static str, u64>,
@@ -118,6 +120,7 @@ impl ClusterSummary {
         {
             counts.iter().for_each(|&(what, count)| *totals.entry(what).or_insert(0) += count);
         }
+        self.group_seeds += u64::from(!outcome.groups.is_empty());
         for (&class, count) in &outcome.faults {
             *self.faults.entry(class).or_insert(0) += count;
         }
@@ -129,10 +132,11 @@ impl ClusterSummary {
     /// Returns the events and fault classes that never occurred, if enough seeds ran to expect them
     /// all.
     fn missing(&self) -> Vec<&'static str> {
-        if self.seeds < SEEDS_FOR_GROUPS || !self.has_faults {
+        if !self.has_faults {
             return Vec::new();
         }
-        let idle = self.groups.iter().filter(|(_, count)| **count == 0).map(|(what, _)| *what);
+        let is_idle = |count: u64| count == 0 && self.group_seeds >= SEEDS_FOR_GROUPS;
+        let idle = self.groups.iter().filter(|(_, count)| is_idle(**count)).map(|(what, _)| *what);
         if self.seeds < SEEDS_FOR_ALL {
             return idle.collect();
         }
