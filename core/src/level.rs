@@ -13,6 +13,8 @@ pub const SETTINGS_LEVEL: u32 = 3;
 /// The feature level that adds partition commands, extended messages, local compaction, consumer
 /// groups and key range moves.
 pub const GROUPS_LEVEL: u32 = 4;
+/// The feature level that adds the access policy, encrypted gossip and encrypted objects.
+pub const SECURITY_LEVEL: u32 = 5;
 
 /// A value that is stored on disk or sent to another node.
 pub trait Versioned {

@@ -255,6 +255,16 @@ pub enum Bug {
     MovedIdsForgotten,
     /// Local compaction drops the survivors of earlier rounds whose keys have no newer message.
     LocalCompactionDropsNewest,
+    /// An open stream keeps delivering after its credential or grant was revoked.
+    RevocationMissesOpenStreams,
+    /// A wildcard subscription needs a grant only on the topics that it matches at present.
+    WildcardGrantMatchesOnlyExistingTopics,
+    /// Gossip is only authenticated where it should be encrypted.
+    GossipSentInClear,
+    /// A new data key encrypts writes before it is durable.
+    DataKeyUsedBeforeDurable,
+    /// Checkpoints bypass encryption at rest.
+    CheckpointStoredInClear,
 }
 
 #[cfg(zoo)]

@@ -34,6 +34,8 @@ pub mod start;
 pub mod storage;
 mod sync;
 pub mod testing;
+#[cfg(not(madsim))]
+pub mod tls;
 pub mod trace;
 pub mod transport;
 mod writer;

@@ -6,6 +6,7 @@
 //! compiled for simulation.
 
 pub mod api;
+pub mod auth;
 #[cfg(not(no_compat))]
 mod compat;
 #[cfg(not(madsim))]

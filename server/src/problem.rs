@@ -2,6 +2,7 @@
 
 use axum::http::header::{
     ACCEPT_ENCODING, CONNECTION, CONTENT_TYPE, RETRY_AFTER, SEC_WEBSOCKET_VERSION, UPGRADE,
+    WWW_AUTHENTICATE,
 };
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
@@ -59,6 +60,12 @@ pub enum Kind {
     DiskFull,
     /// The request may or may not have taken effect.
     OutcomeUnknown,
+    /// The credential is missing, wrong, expired or revoked.
+    Unauthenticated,
+    /// The client lacks a permission.
+    PermissionDenied,
+    /// The client has exceeded a configured quota, or the limit on failed logins.
+    QuotaExceeded,
 }
 
 impl Kind {
@@ -84,6 +91,15 @@ impl Kind {
             Self::Overloaded => (StatusCode::SERVICE_UNAVAILABLE, "overloaded", "Overloaded"),
             Self::NotReady => (StatusCode::SERVICE_UNAVAILABLE, "not-ready", "Not ready"),
             Self::DiskFull => (StatusCode::SERVICE_UNAVAILABLE, "disk-full", "Disk full"),
+            Self::Unauthenticated => {
+                (StatusCode::UNAUTHORIZED, "unauthenticated", "Not authenticated")
+            }
+            Self::PermissionDenied => {
+                (StatusCode::FORBIDDEN, "permission-denied", "Permission denied")
+            }
+            Self::QuotaExceeded => {
+                (StatusCode::TOO_MANY_REQUESTS, "quota-exceeded", "Quota exceeded")
+            }
             Self::OutcomeUnknown => {
                 (StatusCode::GATEWAY_TIMEOUT, "outcome-unknown", "Outcome unknown")
             }
@@ -92,7 +108,9 @@ impl Kind {
 
     fn retry_after(self) -> Option<u32> {
         match self {
-            Self::OverShare | Self::Overloaded | Self::NotReady => Some(RETRY_SOON_SECONDS),
+            Self::OverShare | Self::QuotaExceeded | Self::Overloaded | Self::NotReady => {
+                Some(RETRY_SOON_SECONDS)
+            }
             Self::DiskFull => Some(RETRY_LATER_SECONDS),
             Self::Malformed
             | Self::Impossible
@@ -106,6 +124,8 @@ impl Kind {
             | Self::TooLarge
             | Self::Encoded
             | Self::Damaged
+            | Self::Unauthenticated
+            | Self::PermissionDenied
             | Self::OutcomeUnknown => None,
         }
     }
@@ -250,6 +270,9 @@ impl From<ServiceError> for Problem {
             ErrorKind::DiskFull => Kind::DiskFull,
             ErrorKind::Corrupt => Kind::Damaged,
             ErrorKind::OutcomeUnknown => Kind::OutcomeUnknown,
+            ErrorKind::Unauthenticated => Kind::Unauthenticated,
+            ErrorKind::Denied => Kind::PermissionDenied,
+            ErrorKind::QuotaExceeded => Kind::QuotaExceeded,
         };
         let mut problem = Self::new(kind, error.to_string());
         if let Some(retry_after) = error.retry_after() {
@@ -284,6 +307,9 @@ impl IntoResponse for Problem {
             headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
             headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
             headers.insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
+        }
+        if self.kind == Kind::Unauthenticated {
+            headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer realm=\"sprawl\""));
         }
         if self.kind == Kind::Encoded {
             headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));

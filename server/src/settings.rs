@@ -4,8 +4,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use sprawl_core::cluster::access::SecretHash;
 use sprawl_core::insight::thresholds::Thresholds;
 
+use crate::auth::external::{PasswordVerifier, TokenVerifier};
 use crate::host::Host;
 use crate::origins::AllowedOrigins;
 
@@ -38,6 +40,27 @@ pub struct Features {
     pub insight: Option<InsightSettings>,
     /// Settings of the metrics history; `None` turns it off.
     pub monitor: Option<MonitorSettings>,
+    /// Settings of authentication and the audit log.
+    pub security: SecuritySettings,
+}
+
+/// The security features of a server. By default, all are off.
+#[derive(Clone, Debug, Default)]
+pub struct SecuritySettings {
+    /// The hash of the admin token, which turns authentication on.
+    pub admin_token: Option<SecretHash>,
+    /// The verifier of OpenID Connect tokens.
+    pub oidc: Option<Arc<dyn TokenVerifier>>,
+    /// The verifier of LDAP passwords.
+    pub ldap: Option<Arc<dyn PasswordVerifier>>,
+}
+
+impl SecuritySettings {
+    /// Returns whether clients must authenticate.
+    #[must_use]
+    pub fn requires_authentication(&self) -> bool {
+        self.admin_token.is_some() || self.oidc.is_some() || self.ldap.is_some()
+    }
 }
 
 /// Settings of the metrics history.

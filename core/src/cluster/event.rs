@@ -9,6 +9,7 @@ use super::liveness::LivenessMap;
 use super::load::{LoadMoves, LoadReport};
 use super::remote::{Origin, StoreMark};
 use crate::cluster::ClusterClock;
+use crate::cluster::access::AccessChange;
 use crate::cluster::consensus::{RaftChange, RaftStatus};
 use crate::cluster::group::GroupConfig;
 use crate::cluster::message::{
@@ -283,6 +284,8 @@ pub enum ControlRequest {
     },
     /// Restore a topic together with its settings and those of its subscriptions.
     RestoreTopicWithSettings(RestoredTopic, Vec<(SettingKey, SettingValue)>),
+    /// Writes or removes a role, user, token or quota.
+    Access(AccessChange),
 }
 
 /// The response to a [`ControlRequest`].

@@ -1,5 +1,6 @@
 //! The control plane: membership, replicated metadata, the controller and partition placement.
 
+pub mod access;
 pub mod bootstrap;
 pub mod consensus;
 pub mod control;

@@ -1,5 +1,6 @@
 //! Errors for rejected requests. A rejected request has no effect.
 
+mod access;
 mod append;
 mod group;
 mod resize;
@@ -11,6 +12,7 @@ use crate::ids::{
     DiskId, EntryIndex, MessageId, Offset, PartitionId, SettingName, SubscriptionId, TopicName,
 };
 use crate::limits::{CHANGE_SETTINGS_BYTES_MAX, SETTING_BYTES_MAX, SETTINGS_BYTES_MAX};
+pub use access::AccessError;
 pub use append::AppendError;
 pub use group::GroupError;
 pub use resize::ResizeError;
@@ -165,6 +167,9 @@ pub enum Refused {
     /// A topic cannot grow, split or merge as requested.
     #[error(transparent)]
     Resize(ResizeError),
+    /// A change of roles, users, tokens or quotas is invalid.
+    #[error(transparent)]
+    Access(AccessError),
 }
 
 /// Error for a stored entry that is corrupt or could not be read.

@@ -7,14 +7,15 @@
 use std::io;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use sprawl_core::level::{BASE_LEVEL, GROUPS_LEVEL, SETTINGS_LEVEL};
+use sprawl_core::level::{BASE_LEVEL, GROUPS_LEVEL, SECURITY_LEVEL, SETTINGS_LEVEL};
 use sprawl_core::zoo::{Bug, planted};
 
 use super::{FORMAT, IDENTITY_FILE, Identity, IdentityError, Name, next_boot, parse, render};
 use crate::storage::{Disk, Files as _};
 
 /// The highest feature level that each format may hold, starting with format 1.
-const FORMAT_LEVELS: [u32; FORMAT as usize] = [BASE_LEVEL, SETTINGS_LEVEL, GROUPS_LEVEL];
+const FORMAT_LEVELS: [u32; FORMAT as usize] =
+    [BASE_LEVEL, SETTINGS_LEVEL, GROUPS_LEVEL, SECURITY_LEVEL];
 
 /// The lowest directory format that may hold data of this feature level.
 ///

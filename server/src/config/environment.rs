@@ -3,7 +3,8 @@
 
 use std::path::Path;
 
-use super::options::{OPTIONS, OptionId, OptionSpec};
+use super::all_options;
+use super::options::{OptionId, OptionSpec};
 use super::{ConfigError, RawOptions, Source};
 
 const PREFIX: &str = "SPRAWL_";
@@ -80,7 +81,7 @@ impl RawOptions {
 pub(super) fn unknown_variable(name: &str, value: &str) -> Option<String> {
     let upper = name.to_ascii_uppercase();
     let rest = upper.strip_prefix(PREFIX)?;
-    if OPTIONS.iter().any(|option| option.variable == name) || is_for_other_program(rest, value) {
+    if all_options().any(|option| option.variable == name) || is_for_other_program(rest, value) {
         return None;
     }
     let advice = match closest(rest) {
@@ -110,7 +111,7 @@ pub(super) fn closest(name: &str) -> Option<&'static OptionSpec> {
         to(option.key_name).max(to(&variable))
     };
     // No option is this long, and the comparison takes quadratic memory.
-    let options = OPTIONS.iter().filter(|_| name.len() <= 100);
+    let options = all_options().filter(|_| name.len() <= 100);
     let best =
         options.map(|option| (similarity(option), option)).max_by(|a, b| a.0.total_cmp(&b.0));
     best.filter(|(similarity, _)| *similarity >= SIMILARITY_MIN).map(|(_, option)| option)

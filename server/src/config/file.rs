@@ -5,7 +5,8 @@ use std::path::Path;
 
 use toml::{Spanned, Value};
 
-use super::options::{OPTIONS, OptionId, OptionSpec};
+use super::all_options;
+use super::options::{OptionId, OptionSpec};
 use super::{ConfigError, Source, environment};
 use crate::text;
 
@@ -52,7 +53,7 @@ pub(super) fn read(
 }
 
 fn keys() -> impl Iterator<Item = &'static OptionSpec> {
-    OPTIONS.iter().filter(|option| option.key != OptionId::Config)
+    all_options().filter(|option| option.key != OptionId::Config)
 }
 
 /// Finds an option by its key; `http-port`, `httpPort` and `HTTP_PORT` all mean `http_port`.

@@ -8,7 +8,8 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, Command};
 
 use super::ConfigError;
-use super::options::{OPTIONS, OptionSpec};
+use super::all_options;
+use super::options::OptionSpec;
 use crate::VERSION;
 
 /// A parsed command line.
@@ -38,7 +39,7 @@ pub(super) fn parse(arguments: Vec<String>) -> Result<Parsed, ConfigError> {
     };
     let value =
         |option: &OptionSpec| Some((option.flag, matches.get_one::<String>(option.flag)?.clone()));
-    Ok(Parsed::Flags(OPTIONS.iter().filter_map(value).collect()))
+    Ok(Parsed::Flags(all_options().filter_map(value).collect()))
 }
 
 /// Rejects a flag whose value is missing, as in `--data-dir --found` after an empty shell variable.
@@ -46,7 +47,7 @@ pub(super) fn parse(arguments: Vec<String>) -> Result<Parsed, ConfigError> {
 fn check_values_present(arguments: &[String]) -> Result<(), ConfigError> {
     let option = |argument: &str| {
         let name = argument.strip_prefix("--")?;
-        OPTIONS.iter().find(|option| option.flag == name || option.alias == Some(name))
+        all_options().find(|option| option.flag == name || option.alias == Some(name))
     };
     for (first, second) in arguments.iter().zip(&arguments[1..]) {
         let second = second.split('=').next().unwrap_or(second);
@@ -79,7 +80,7 @@ fn command() -> Command {
              file. Flags override variables, and variables override the file. Go-style flags \
              such as -bindAddr=127.0.0.1 are also accepted.",
         );
-    for option in OPTIONS {
+    for option in all_options() {
         let help = format!("{} [env: {}]", option.help, option.variable);
         command = command.arg(argument(option).help(help));
     }
@@ -113,8 +114,7 @@ fn rewrite_go_flag(argument: &str) -> Option<String> {
         None => (named, None),
     };
     let matches_name = |flag: &str| camel_case(flag) == name;
-    let option = OPTIONS
-        .iter()
+    let option = all_options()
         .find(|option| matches_name(option.flag) || option.alias.is_some_and(matches_name))?;
     Some(match value {
         Some(value) => format!("--{}={value}", option.flag),

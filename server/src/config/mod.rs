@@ -1,7 +1,7 @@
 //! Node configuration. Flags override environment variables, which override the configuration file,
 //! which overrides the defaults.
 //!
-//! Each option is defined once, in [`options`], with its flag, its variable and its file key.
+//! Each option is defined once, with its flag, its variable and its file key.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -26,8 +26,10 @@ mod creation;
 mod environment;
 mod file;
 mod flags;
+mod general_options;
 mod insight;
 mod options;
+pub mod security;
 #[cfg(test)]
 mod spelling_tests;
 
@@ -37,7 +39,8 @@ pub use crate::compat::config::*;
 use addresses::{host, seeds};
 pub use archive::{Archive, ObjectStoreConfig};
 pub use insight::InsightConfig;
-use options::{OPTIONS, OptionId};
+use options::{OptionId, OptionSpec, ValueKind};
+use security::SecurityConfig;
 
 /// Minimum of `--disk-max-size`. Below it, the database's own files do not fit.
 const DISK_BYTES_MIN: u64 = 64 << 20;
@@ -109,6 +112,8 @@ pub struct Config {
     pub cors_origins: AllowedOrigins,
     /// The options of the metrics history, of prediction and of advice.
     pub insight: InsightConfig,
+    /// The security options.
+    pub security: SecurityConfig,
     /// Settings that have no effect, or probably not the intended one; to be logged at startup.
     pub warnings: Vec<String>,
 }
@@ -204,7 +209,7 @@ pub fn from_process() -> Result<CliAction, ConfigError> {
         arguments.push(argument.into_string().map_err(invalid)?);
     }
     let is_text = |name| std::env::var_os(name).is_none_or(|value| value.to_str().is_some());
-    if let Some(option) = OPTIONS.iter().find(|option| !is_text(option.variable)) {
+    if let Some(option) = all_options().find(|option| !is_text(option.variable)) {
         let why = "the value is not UTF-8".to_owned();
         return Err(ConfigError::Value(Source::Variable(option.variable), why));
     }
@@ -233,7 +238,7 @@ pub fn read(
     };
     let mut raw = RawOptions::default();
     let variables = |name: &'static str| variable(name).filter(|value| !value.is_empty());
-    for option in OPTIONS {
+    for option in all_options() {
         if let Some(value) = flags.get(option.flag) {
             raw.set_if_absent(option.key, Source::Flag(option.flag), value.clone());
         } else if let Some(value) = variables(option.variable) {
@@ -252,12 +257,24 @@ pub fn read(
     raw.expand_home(OptionId::DataDir, &variables, &mut warnings)?;
     raw.expand_home(OptionId::ArchiveFolder, &variables, &mut warnings)?;
     raw.default_region(&variables);
-    let config = raw.validate(&from_file)?;
+    for option in all_options() {
+        if matches!(option.key, OptionId::Security(_, ValueKind::Path)) {
+            raw.expand_home(option.key, &variables, &mut warnings)?;
+        }
+    }
+    let mut config = raw.validate(&from_file)?;
+    raw.validate_security(&mut config)?;
+    warnings.append(&mut config.warnings);
     if !matches!(config.archive, Some(Archive { place: ObjectStoreConfig::S3(_), .. })) {
         warnings.extend(raw.unused_minio_variables());
     }
     warnings.extend(raw.padded_values());
     Ok(CliAction::Start(Box::new(Config { warnings, ..config })))
+}
+
+/// Returns all options, in the order of `--help`.
+fn all_options() -> impl Iterator<Item = &'static OptionSpec> + Clone {
+    general_options::OPTIONS.iter().chain(security::TABLES.into_iter().flatten())
 }
 
 /// Formats a value for a one-line error message, hiding the user and password if it is a URL.
@@ -358,6 +375,7 @@ impl RawOptions {
                 .parsed(OptionId::CorsOrigins, AllowedOrigins::parse)?
                 .unwrap_or_default(),
             insight: self.insight(file)?,
+            security: SecurityConfig::default(),
             warnings: Vec::new(),
         })
     }
@@ -557,7 +575,7 @@ mod tests {
         let output = start(&["--version"], &[]).expect_err("prints the version");
         assert_eq!(output.trim(), format!("sprawl {}", crate::VERSION));
         let output = start(&["--help"], &[]).expect_err("prints the help");
-        for option in OPTIONS {
+        for option in all_options() {
             assert!(output.contains(&format!("--{}", option.flag)), "{}", option.flag);
         }
     }

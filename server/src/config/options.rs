@@ -1,5 +1,4 @@
-//! The table of all node options, with the flag, environment variable, file key and help text of
-//! each.
+//! The description of a node option: its flag, environment variable, file key and help text.
 
 use sprawl_core::insight::thresholds::Threshold;
 
@@ -53,17 +52,39 @@ pub(super) enum OptionId {
     NodePrice,
     AdviceWebhook,
     Threshold(Threshold),
+    /// A security option, by its flag.
+    Security(&'static str, ValueKind),
+}
+
+/// The treatment of a security option's value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum ValueKind {
+    /// The value is trimmed.
+    Text,
+    /// The value is used exactly as given, except that a leading `~` is expanded.
+    Path,
+    /// The value is used exactly as given, and is never shown.
+    Secret,
 }
 
 impl OptionId {
     /// Returns whether the value must never appear in an error or a log.
     pub(super) fn is_secret(self) -> bool {
-        matches!(self, Self::ClusterKey | Self::S3SecretKey | Self::AdviceWebhook)
+        matches!(
+            self,
+            Self::ClusterKey
+                | Self::S3SecretKey
+                | Self::AdviceWebhook
+                | Self::Security(_, ValueKind::Secret)
+        )
     }
 
     /// Returns whether the value is used exactly as given, without trimming white space.
     pub(super) fn is_verbatim(self) -> bool {
-        let is_path = matches!(self, Self::DataDir | Self::ArchiveFolder | Self::Config);
+        let is_path = matches!(
+            self,
+            Self::DataDir | Self::ArchiveFolder | Self::Config | Self::Security(_, ValueKind::Path)
+        );
         self.is_secret() || is_path || matches!(self, Self::NodeId | Self::Zone | Self::S3AccessKey)
     }
 }
@@ -88,7 +109,7 @@ pub(super) struct OptionSpec {
     pub(super) is_switch: bool,
 }
 
-const fn option(
+pub(super) const fn option(
     key: OptionId,
     flag: &'static str,
     variable: &'static str,
@@ -98,495 +119,3 @@ const fn option(
 ) -> OptionSpec {
     OptionSpec { key, flag, alias: None, variable, key_name, value, help, is_switch: false }
 }
-
-const fn threshold(
-    key: Threshold,
-    flag: &'static str,
-    variable: &'static str,
-    help: &'static str,
-) -> OptionSpec {
-    let value = if key.is_switch() { "true|false" } else { "NUMBER" };
-    option(OptionId::Threshold(key), flag, variable, key.name(), value, help)
-}
-
-/// All options, in the order of `--help`.
-pub(super) const OPTIONS: &[OptionSpec] = &[
-    option(
-        OptionId::BindAddr,
-        "bind-addr",
-        "SPRAWL_BIND_ADDR",
-        "bind_addr",
-        "IP",
-        "Address to listen on for other nodes, and for the HTTP API unless --http-addr is set \
-         [default: 127.0.0.1]",
-    ),
-    option(
-        OptionId::BindPort,
-        "bind-port",
-        "SPRAWL_BIND_PORT",
-        "bind_port",
-        "PORT",
-        "TCP and UDP port for other nodes; 0 picks a free port. The default data directory is \
-         named after it [default: 7946]",
-    ),
-    option(
-        OptionId::AdvertiseAddr,
-        "advertise-addr",
-        "SPRAWL_ADVERTISE_ADDR",
-        "advertise_addr",
-        "HOST",
-        "Address advertised to other nodes [default: the bind address]",
-    ),
-    option(
-        OptionId::AdvertisePort,
-        "advertise-port",
-        "SPRAWL_ADVERTISE_PORT",
-        "advertise_port",
-        "PORT",
-        "Port advertised to other nodes [default: the bind port]",
-    ),
-    option(
-        OptionId::HttpAddr,
-        "http-addr",
-        "SPRAWL_HTTP_ADDR",
-        "http_addr",
-        "IP",
-        "Address to listen on for the HTTP API [default: the bind address]",
-    ),
-    option(
-        OptionId::HttpPort,
-        "http-port",
-        "SPRAWL_HTTP_PORT",
-        "http_port",
-        "PORT",
-        "Port of the HTTP API; 0 picks a free port [default: 9070]",
-    ),
-    option(
-        OptionId::HealthPort,
-        "health-port",
-        "SPRAWL_HEALTH_PORT",
-        "health_port",
-        "PORT",
-        "Additional port that serves only the health endpoints; 0 picks a free port [default: \
-         none]",
-    ),
-    OptionSpec {
-        alias: Some("disk-storage-path"),
-        ..option(
-            OptionId::DataDir,
-            "data-dir",
-            "SPRAWL_DATA_DIR",
-            "data_dir",
-            "DIR",
-            "Directory for all of the node's data [default: ./data/node-<bind port>]",
-        )
-    },
-    option(
-        OptionId::NodeId,
-        "node-id",
-        "SPRAWL_NODE_ID",
-        "node_id",
-        "NAME",
-        "Node name; must match the name stored in an existing data directory [default: the \
-         advertised address at the first start]",
-    ),
-    option(
-        OptionId::Seeds,
-        "seeds",
-        "SPRAWL_CLUSTER_SEEDS",
-        "seeds",
-        "HOST:PORT,...",
-        "Seed nodes, which may include this one. A new node joins their cluster, or bootstraps \
-         one with them. Use the same list on all nodes [default: none, which bootstraps a new \
-         cluster]",
-    ),
-    OptionSpec {
-        is_switch: true,
-        ..option(
-            OptionId::Bootstrap,
-            "found",
-            "SPRAWL_FOUND",
-            "found",
-            "",
-            "Bootstrap a new cluster even if the seeds do not respond. Set this on one node only",
-        )
-    },
-    option(
-        OptionId::ClusterKey,
-        "cluster-key",
-        "SPRAWL_CLUSTER_KEY",
-        "cluster_key",
-        "SECRET",
-        "Secret shared by all nodes of the cluster. Prefer the environment variable, which does \
-         not appear in the process list [default: none]",
-    ),
-    OptionSpec {
-        is_switch: true,
-        ..option(
-            OptionId::CompressPeers,
-            "compress-peers",
-            "SPRAWL_COMPRESS_PEERS",
-            "compress_peers",
-            "",
-            "Compress traffic to other nodes; useful on slow or metered links",
-        )
-    },
-    option(
-        OptionId::Zone,
-        "zone",
-        "SPRAWL_ZONE",
-        "zone",
-        "NAME",
-        "Failure domain of this node, such as a rack or availability zone. Raft voters and \
-         replicas are spread across zones [default: none]",
-    ),
-    option(
-        OptionId::Capacity,
-        "capacity",
-        "SPRAWL_CAPACITY",
-        "capacity",
-        "NUMBER",
-        "Placement weight: a node with 200 gets twice as many replicas as a node with 100 \
-         [default: 100]",
-    ),
-    option(
-        OptionId::Config,
-        "config",
-        "SPRAWL_CONFIG",
-        "config",
-        "FILE",
-        "TOML configuration file; its keys are these options in snake_case",
-    ),
-    option(
-        OptionId::StorageType,
-        "storage-type",
-        "SPRAWL_STORAGE_TYPE",
-        "storage_type",
-        "TYPE",
-        "Storage for messages: disk (local disk only), s3 or folder (also archive to an object \
-         store that all nodes share), or memory (lost when the node stops) [default: disk]",
-    ),
-    option(
-        OptionId::S3Bucket,
-        "s3-bucket",
-        "SPRAWL_STORAGE_S3_BUCKET",
-        "s3_bucket",
-        "NAME",
-        "Bucket for --storage-type s3; it must already exist",
-    ),
-    option(
-        OptionId::S3Endpoint,
-        "s3-endpoint",
-        "MINIO_ENDPOINT",
-        "s3_endpoint",
-        "URL",
-        "URL of the S3 service, such as http://127.0.0.1:9000 [default: Amazon S3]",
-    ),
-    option(
-        OptionId::S3AccessKey,
-        "s3-access-key",
-        "MINIO_ACCESS_KEY",
-        "s3_access_key",
-        "KEY",
-        "S3 access key [default: the AWS credential chain: AWS_ACCESS_KEY_ID, a profile, or the \
-         instance role]",
-    ),
-    option(
-        OptionId::S3SecretKey,
-        "s3-secret-key",
-        "MINIO_SECRET_KEY",
-        "s3_secret_key",
-        "SECRET",
-        "S3 secret key. Prefer the environment variable, which does not appear in the process list",
-    ),
-    option(
-        OptionId::S3Region,
-        "s3-region",
-        "MINIO_REGION",
-        "s3_region",
-        "NAME",
-        "Region of the bucket [default: AWS_REGION, AWS_DEFAULT_REGION, or us-east-1]",
-    ),
-    option(
-        OptionId::ArchiveFolder,
-        "archive-folder",
-        "SPRAWL_STORAGE_ARCHIVE_FOLDER",
-        "archive_folder",
-        "DIR",
-        "Directory for --storage-type folder, on a file system that all nodes share",
-    ),
-    option(
-        OptionId::DiskToCloudAge,
-        "disk-to-cloud-age",
-        "SPRAWL_STORAGE_DISK_TO_CLOUD_AGE",
-        "disk_to_cloud_age",
-        "DURATION",
-        "Age at which archived messages are evicted from the local disk; a full disk evicts them \
-         immediately [default: 24h]",
-    ),
-    option(
-        OptionId::SegmentSize,
-        "segment-size",
-        "SPRAWL_STORAGE_SEGMENT_SIZE",
-        "segment_size",
-        "SIZE",
-        "Size at which a partition's messages are uploaded to the object store as one segment \
-         [default: 32MiB]",
-    ),
-    option(
-        OptionId::SegmentAge,
-        "segment-age",
-        "SPRAWL_STORAGE_SEGMENT_AGE",
-        "segment_age",
-        "DURATION",
-        "Age at which a partly filled segment is uploaded [default: 10m]",
-    ),
-    option(
-        OptionId::DiskMaxSize,
-        "disk-max-size",
-        "SPRAWL_STORAGE_DISK_MAX_SIZE",
-        "disk_max_size",
-        "SIZE",
-        "Size limit of the database, such as 20GiB; publishes are rejected near the limit \
-         [default: the whole disk]",
-    ),
-    option(
-        OptionId::MemoryMaxSize,
-        "memory-max-size",
-        "SPRAWL_STORAGE_MEMORY_MAX_SIZE",
-        "memory_max_size",
-        "SIZE",
-        "Size of the read cache for the newest messages [default: 64MiB]",
-    ),
-    option(
-        OptionId::MemoryToDiskAge,
-        "memory-to-disk-age",
-        "SPRAWL_STORAGE_MEMORY_TO_DISK_AGE",
-        "memory_to_disk_age",
-        "DURATION",
-        "Age at which messages are evicted from the read cache; they stay on disk [default: only \
-         when the cache is full]",
-    ),
-    option(
-        OptionId::ArchiveRate,
-        "archive-rate",
-        "SPRAWL_STORAGE_ARCHIVE_RATE",
-        "archive_rate",
-        "SIZE",
-        "Rate limit for uploads to the object store, in bytes per second: at least 64KiB, or 0 \
-         for no limit [default: 0]",
-    ),
-    option(
-        OptionId::CopyRate,
-        "copy-rate",
-        "SPRAWL_STORAGE_COPY_RATE",
-        "copy_rate",
-        "SIZE",
-        "Rate limit for backfilling new replicas, in bytes per second: at least 64KiB, or 0 for \
-         no limit [default: 64MiB]",
-    ),
-    OptionSpec {
-        is_switch: true,
-        ..option(
-            OptionId::AdaptivePlacement,
-            "adaptive-placement",
-            "SPRAWL_STORAGE_ADAPTIVE_PLACEMENT",
-            "adaptive_placement",
-            "",
-            "Copy from the nearest replica, place messages in tiers by access, and read ahead \
-             for sequential readers [default: true]",
-        )
-    },
-    option(
-        OptionId::BodyMaxSize,
-        "body-max-size",
-        "SPRAWL_BODY_MAX_SIZE",
-        "body_max_size",
-        "SIZE",
-        "Maximum size of a request body [default: 10MiB]",
-    ),
-    option(
-        OptionId::CorsOrigins,
-        "cors-origins",
-        "SPRAWL_CORS_ORIGINS",
-        "cors_origins",
-        "ORIGIN,...",
-        "Web origins whose pages may use the API from a browser, such as https://app.example; * \
-         allows all [default: none]",
-    ),
-    option(
-        OptionId::MaxTopics,
-        "max-topics",
-        "SPRAWL_MAX_TOPICS",
-        "max_topics",
-        "N",
-        "Maximum number of topics in the cluster [default: 1000000]",
-    ),
-    option(
-        OptionId::MaxSubscriptions,
-        "max-subscriptions",
-        "SPRAWL_MAX_SUBSCRIPTIONS",
-        "max_subscriptions",
-        "N",
-        "Maximum number of subscriptions in the cluster [default: 1000000]",
-    ),
-    option(
-        OptionId::AutoCreateTopics,
-        "auto-create-topics",
-        "SPRAWL_AUTO_CREATE_TOPICS",
-        "auto_create_topics",
-        "true|false",
-        "Create a missing topic when a client publishes or subscribes to it [default: true]",
-    ),
-    option(
-        OptionId::HistorySize,
-        "metrics-history-size",
-        "SPRAWL_METRICS_HISTORY_SIZE",
-        "metrics_history_size",
-        "SIZE",
-        "Memory for the history of metrics, 1MiB to 512MiB [default: 32MiB]",
-    ),
-    option(
-        OptionId::Interfaces,
-        "metrics-interfaces",
-        "SPRAWL_METRICS_INTERFACES",
-        "metrics_interfaces",
-        "NAME,...",
-        "Network interfaces that are measured [default: all]",
-    ),
-    option(
-        OptionId::TopicSeries,
-        "metrics-topic-limit",
-        "SPRAWL_METRICS_TOPIC_LIMIT",
-        "metrics_topic_limit",
-        "N",
-        "Maximum number of topics with their own Prometheus series [default: 100]",
-    ),
-    option(
-        OptionId::BalanceBy,
-        "balance-by",
-        "SPRAWL_BALANCE_BY",
-        "balance_by",
-        "load|count",
-        "Balance partitions by their bytes per second, or only by count [default: load]",
-    ),
-    option(
-        OptionId::NodePrice,
-        "node-price",
-        "SPRAWL_NODE_PRICE",
-        "node_price",
-        "NUMBER",
-        "Monthly price of one node, for the cost of advice [default: none]",
-    ),
-    option(
-        OptionId::AdviceWebhook,
-        "advice-webhook",
-        "SPRAWL_ADVICE_WEBHOOK",
-        "advice_webhook",
-        "URL",
-        "HTTP URL to which advice is posted [default: none]",
-    ),
-    threshold(
-        Threshold::CpuUp,
-        "cpu-scale-up-threshold",
-        "SPRAWL_CPU_SCALE_UP_THRESHOLD",
-        "Mean CPU use, in percent, above which more nodes are advised [default: 80]",
-    ),
-    threshold(
-        Threshold::CpuDown,
-        "cpu-scale-down-threshold",
-        "SPRAWL_CPU_SCALE_DOWN_THRESHOLD",
-        "Mean CPU use, in percent, below which fewer nodes are advised [default: 20]",
-    ),
-    threshold(
-        Threshold::MemoryUp,
-        "mem-scale-up-threshold",
-        "SPRAWL_MEM_SCALE_UP_THRESHOLD",
-        "Mean memory use, in percent, above which more nodes are advised [default: 85]",
-    ),
-    threshold(
-        Threshold::MemoryDown,
-        "mem-scale-down-threshold",
-        "SPRAWL_MEM_SCALE_DOWN_THRESHOLD",
-        "Mean memory use, in percent, below which fewer nodes are advised [default: 30]",
-    ),
-    threshold(
-        Threshold::RateUp,
-        "msg-rate-scale-up-threshold",
-        "SPRAWL_MSG_RATE_SCALE_UP_THRESHOLD",
-        "Messages per second and node above which more nodes are advised [default: 5000]",
-    ),
-    threshold(
-        Threshold::RateDown,
-        "msg-rate-scale-down-threshold",
-        "SPRAWL_MSG_RATE_SCALE_DOWN_THRESHOLD",
-        "Messages per second and node below which fewer nodes are advised [default: 500]",
-    ),
-    threshold(
-        Threshold::MinConfidence,
-        "min-confidence-threshold",
-        "SPRAWL_MIN_CONFIDENCE_THRESHOLD",
-        "Confidence that advice needs, from 0 to 1 [default: 0.7]",
-    ),
-    threshold(
-        Threshold::DynamicAdjustment,
-        "enable-dynamic-adjustment",
-        "SPRAWL_ENABLE_DYNAMIC_ADJUSTMENT",
-        "Lower the scale-up thresholds when load exceeds its forecasts [default: true]",
-    ),
-    threshold(
-        Threshold::AdjustmentFactor,
-        "adjustment-factor",
-        "SPRAWL_ADJUSTMENT_FACTOR",
-        "Strength of the dynamic adjustment, from 0 to 1 [default: 0.5]",
-    ),
-    threshold(
-        Threshold::LearningRate,
-        "learning-rate",
-        "SPRAWL_LEARNING_RATE",
-        "Weight of the latest minute in the dynamic adjustment, from 0 to 1 [default: 0.1]",
-    ),
-    threshold(
-        Threshold::HysteresisPercent,
-        "hysteresis-percent",
-        "SPRAWL_HYSTERESIS_PERCENT",
-        "Margin by which load must recede before advice clears, from 0 to 50 [default: 10]",
-    ),
-    threshold(
-        Threshold::BadDetection,
-        "bad-threshold-detection",
-        "SPRAWL_BAD_THRESHOLD_DETECTION",
-        "Correct thresholds that cause repeated false alarms [default: true]",
-    ),
-    threshold(
-        Threshold::BadAdjustmentFactor,
-        "bad-threshold-adjustment-factor",
-        "SPRAWL_BAD_THRESHOLD_ADJUSTMENT_FACTOR",
-        "Size of one correction of a bad threshold, from 0 to 1 [default: 0.3]",
-    ),
-    option(
-        OptionId::Shards,
-        "shards",
-        "SPRAWL_SHARDS",
-        "shards",
-        "N",
-        "Number of shards over which the node's partitions are spread [default: one per CPU]",
-    ),
-    option(
-        OptionId::LogLevel,
-        "log-level",
-        "SPRAWL_LOG_LEVEL",
-        "log_level",
-        "LEVEL",
-        "Log level (off, error, warn, info, debug or trace), or tracing filter directives \
-         [default: info]",
-    ),
-    option(
-        OptionId::LogFormat,
-        "log-format",
-        "SPRAWL_LOG_FORMAT",
-        "log_format",
-        "FORMAT",
-        "Format of the log on standard error: text or json [default: text]",
-    ),
-];

@@ -1,6 +1,11 @@
 //! The client on whose behalf an operation runs.
 
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use sprawl_core::cluster::access::ClientIdentity;
 use sprawl_core::ids::Source;
+use sprawl_core::time::WallTime;
 
 /// The protocol over which a request arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,4 +22,16 @@ pub(crate) struct Caller {
     /// The key under which quotas and admission account for the client.
     pub(crate) source: Source,
     pub(crate) protocol: Protocol,
+    /// The address of the client's connection.
+    pub(crate) address: IpAddr,
+    /// The result of authentication; `None` before it, and if it is off.
+    pub(crate) identity: Option<Arc<ClientIdentity>>,
+}
+
+/// A client certificate that the TLS handshake has verified.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ClientCertificate {
+    /// The common name or, without one, the first alternative name.
+    pub(crate) name: String,
+    pub(crate) expires: WallTime,
 }

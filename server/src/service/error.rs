@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use sprawl_core::broker::log::BadEntry;
-use sprawl_core::error::{AppendError, GroupError, Refused};
+use sprawl_core::error::{AccessError, AppendError, GroupError, Refused};
 use sprawl_io::archive::ArchiveReadError;
 
 /// The reason why an operation failed, or may have failed.
@@ -40,6 +40,15 @@ pub(crate) enum ServiceError {
     /// The request timed out, and may or may not have taken effect.
     #[error("{0}")]
     OutcomeUnknown(String),
+    /// The credential is missing, wrong, expired or revoked.
+    #[error("{0}")]
+    Unauthenticated(String),
+    /// The caller lacks a permission.
+    #[error("{0}")]
+    Denied(String),
+    /// The request exceeds a configured quota, or the limit on failed logins.
+    #[error("{detail}")]
+    QuotaExceeded { detail: String, retry_after: Duration },
 }
 
 /// The class of an error. Each front end maps these to its own status codes.
@@ -55,6 +64,9 @@ pub(crate) enum ErrorKind {
     DiskFull,
     Corrupt,
     OutcomeUnknown,
+    Unauthenticated,
+    Denied,
+    QuotaExceeded,
 }
 
 impl ServiceError {
@@ -82,6 +94,9 @@ impl ServiceError {
             Self::Unavailable(_) => ErrorKind::Unavailable,
             Self::Corrupt(_) => ErrorKind::Corrupt,
             Self::OutcomeUnknown(_) => ErrorKind::OutcomeUnknown,
+            Self::Unauthenticated(_) => ErrorKind::Unauthenticated,
+            Self::Denied(_) => ErrorKind::Denied,
+            Self::QuotaExceeded { .. } => ErrorKind::QuotaExceeded,
         }
     }
 
@@ -100,8 +115,8 @@ impl ServiceError {
 
     /// Returns the node's estimate of when a retry can succeed, if it gave one.
     pub(crate) fn retry_after(&self) -> Option<Duration> {
-        if let Self::Refused(Refused::OverShare { retry_after } | Refused::Busy { retry_after }) =
-            self
+        if let Self::Refused(Refused::OverShare { retry_after } | Refused::Busy { retry_after })
+        | Self::QuotaExceeded { retry_after, .. } = self
         {
             return Some(*retry_after);
         }
@@ -139,6 +154,21 @@ fn classify(refused: &Refused) -> ErrorKind {
         Refused::DiskFull => ErrorKind::DiskFull,
         Refused::Damaged(_) => ErrorKind::Corrupt,
         Refused::Group(error) => classify_group(error),
+        Refused::Access(error) => classify_access(error),
+    }
+}
+
+fn classify_access(error: &AccessError) -> ErrorKind {
+    match error {
+        AccessError::BadName
+        | AccessError::BadPrincipal
+        | AccessError::NoRole(_)
+        | AccessError::TooLarge(_) => ErrorKind::Invalid,
+        AccessError::NoUser(_) => ErrorKind::NotFound,
+        AccessError::BuiltIn(_)
+        | AccessError::TokenNameTaken(_)
+        | AccessError::TooMany(..)
+        | AccessError::Concurrent => ErrorKind::Conflict,
     }
 }
 

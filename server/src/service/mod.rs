@@ -6,16 +6,20 @@
 
 use std::sync::Arc;
 
+use sprawl_core::time::WallTime;
 use sprawl_io::handle::NodeHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::host::Host;
-use crate::settings::{Features, Limits, Settings};
+use crate::settings::{Features, Limits, SecuritySettings, Settings};
 
+mod access;
 pub(crate) mod admission;
 pub(crate) mod append;
 pub(crate) mod archives;
+pub(crate) mod audit;
+pub(crate) mod authorization;
 pub(crate) mod auto_split;
 mod caller;
 pub(crate) mod cluster;
@@ -43,7 +47,7 @@ mod topic_change;
 pub(crate) mod topic_settings;
 pub(crate) mod topics;
 
-pub(crate) use caller::{Caller, Protocol};
+pub(crate) use caller::{Caller, ClientCertificate, Protocol};
 pub(crate) use error::{ErrorKind, ServiceError};
 pub use fetch::{MESSAGES_MAX, WAIT_MAX};
 pub use node::SHARDS_WAIT_MAX;
@@ -75,6 +79,8 @@ struct Shared {
     shutdown: CancellationToken,
     resizes: resize::ResizeCounters,
     insight: Option<insight::Insight>,
+    security: SecuritySettings,
+    access_edits: tokio::sync::Mutex<()>,
 }
 
 impl Service {
@@ -86,7 +92,7 @@ impl Service {
         shutdown: CancellationToken,
     ) -> Self {
         let Settings { address, entropy, host, limits, in_memory } = settings;
-        let Features { insight, monitor, .. } = features;
+        let Features { insight, monitor, security, .. } = features;
         Self(Arc::new(Shared {
             node,
             address,
@@ -102,12 +108,19 @@ impl Service {
             shutdown,
             resizes: resize::ResizeCounters::default(),
             insight: insight.map(insight::Insight::new),
+            security,
+            access_edits: tokio::sync::Mutex::new(()),
         }))
     }
 
     /// Returns the configured limits on requests and connections.
     pub(crate) fn limits(&self) -> &Limits {
         &self.0.limits
+    }
+
+    /// Returns the wall clock's time, against which credentials expire.
+    pub(crate) fn now(&self) -> WallTime {
+        crate::duration::wall_now()
     }
 
     /// Returns a new random id.

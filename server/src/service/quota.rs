@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use sprawl_core::ids::{IdHash, Source};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::{Caller, Protocol, Service, ServiceError};
+use super::{Caller, ClientCertificate, Protocol, Service, ServiceError};
 
 /// The byte budget that all clients share.
 #[derive(Debug)]
@@ -43,19 +43,22 @@ pub(crate) struct Reservation {
 pub(crate) struct ConnectionPermit {
     _slot: Arc<OwnedSemaphorePermit>,
     pub(crate) quota: Arc<ClientQuota>,
+    pub(crate) address: IpAddr,
+    pub(crate) certificate: Option<Arc<ClientCertificate>>,
 }
 
 impl Service {
     /// Registers an accepted connection from `address` that occupies `slot`.
     pub(crate) fn connect(&self, address: IpAddr, slot: OwnedSemaphorePermit) -> ConnectionPermit {
-        ConnectionPermit { _slot: Arc::new(slot), quota: self.0.quotas.register(address) }
+        let quota = self.0.quotas.register(address);
+        ConnectionPermit { _slot: Arc::new(slot), quota, address, certificate: None }
     }
 }
 
 impl ConnectionPermit {
     /// Returns the caller for requests that arrive on this connection.
     pub(crate) fn caller(&self, protocol: Protocol) -> Caller {
-        Caller { source: self.quota.source, protocol }
+        Caller { source: self.quota.source, protocol, address: self.address, identity: None }
     }
 }
 

@@ -44,6 +44,7 @@ mod resize;
 mod restart;
 mod s3;
 mod s3_environment;
+mod security;
 mod settings;
 mod shutdown;
 mod slow_network;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::Control;
 use super::subscribe::PendingSubscribe;
+use crate::cluster::access::AccessChange;
 use crate::cluster::event::{
     ControlEffect, ControlRequest, ControlResponse, ControlStatus, Report,
 };
@@ -133,10 +134,11 @@ impl Control {
             ControlRequest::Archive { store, instead_of } => {
                 self.propose_change(id, Change::Archive { store, instead_of }, since, effects)
             }
-            ControlRequest::Set(updates) => match self.view.validate_settings(&updates) {
-                Ok(()) => self.propose_change(id, Change::Set { updates }, since, effects),
-                Err(error) => Some(Refused::Settings(error)),
-            },
+            ControlRequest::Set(updates) => {
+                let valid = self.view.validate_settings(&updates).map_err(Refused::Settings);
+                self.propose_valid(id, valid.map(|()| Change::Set { updates }), since, effects)
+            }
+            ControlRequest::Access(change) => self.change_access(id, change, since, effects),
             ControlRequest::Rebalance => self.rebalance(id, now, effects),
             ControlRequest::ReportLoad(report) => self.report_load(id, &report, now, effects),
             ControlRequest::Farewell => return self.start_shutdown(id, now, effects),
@@ -156,6 +158,17 @@ impl Control {
         if let Some(refused) = refused {
             reject(id, refused, effects);
         }
+    }
+
+    fn change_access(
+        &mut self,
+        id: RequestId,
+        change: AccessChange,
+        since: Time,
+        effects: &mut Vec<ControlEffect>,
+    ) -> Option<Refused> {
+        let change = self.view.plan_access(&change).map(|_| Change::Access(change));
+        self.propose_valid(id, change, since, effects)
     }
 
     /// Hands a traffic report to this node's controller. It is never rejected.
@@ -242,15 +255,16 @@ impl Control {
         if needed > current {
             return Some(Refused::FeatureLevel { needed, current });
         }
-        // Changes that free disk space are allowed on a full disk.
-        let frees_space = matches!(
+        // Changes that free disk space, or that may revoke access, are allowed on a full disk.
+        let is_urgent = matches!(
             change,
             Change::DeleteTopic { .. }
                 | Change::Unsubscribe { .. }
                 | Change::Decommission { .. }
                 | Change::Archive { .. }
+                | Change::Access(_)
         );
-        if self.space == DiskSpace::Full && !frees_space {
+        if self.space == DiskSpace::Full && !is_urgent {
             return Some(Refused::DiskFull);
         }
         if self.pending_changes.len() >= CHANGES_MAX {
@@ -327,6 +341,12 @@ impl Control {
             && let Err(error) = self.view.validate_settings(updates)
         {
             return ControlResponse::Refused(Refused::Settings(error));
+        }
+        if let Change::Access(change) = change
+            && self.view.access().revision != self.view.version
+            && let Err(refused) = self.view.plan_access(change)
+        {
+            return ControlResponse::Refused(refused);
         }
         self.routing_outcome(change).unwrap_or(ControlResponse::Done)
     }

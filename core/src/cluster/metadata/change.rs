@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::partitions::IsrState;
 use super::settings;
 use super::settings::{SettingKey, SettingUpdate, SettingValue};
+use crate::cluster::access::AccessChange;
 use crate::cluster::group::GroupConfig;
 use crate::cluster::layout::Transfer;
 use crate::cluster::pattern::TopicPattern;
@@ -17,7 +18,7 @@ use crate::ids::{
     Boot, ChangeIndex, ClusterId, DiskId, Epoch, PartitionId, RequestId, SettingName,
     SubscriptionId, TopicName,
 };
-use crate::level::{BASE_LEVEL, GROUPS_LEVEL, SETTINGS_LEVEL, Versioned};
+use crate::level::{BASE_LEVEL, GROUPS_LEVEL, SECURITY_LEVEL, SETTINGS_LEVEL, Versioned};
 use crate::time::WallTime;
 
 /// Identifies the client request that waits for a metadata change, by node, boot and request id.
@@ -25,7 +26,7 @@ pub type Requester = (DiskId, Boot, RequestId);
 
 /// The highest feature level that this version supports. It rises with each change, message or rule
 /// that older versions do not know.
-pub const FEATURE_LEVEL: u32 = 4;
+pub const FEATURE_LEVEL: u32 = 5;
 /// The default capacity (placement weight) of a node.
 pub const CAPACITY_NORMAL: u32 = 100;
 
@@ -407,6 +408,8 @@ pub enum Change {
         /// Cluster time of the request.
         at: WallTime,
     },
+    /// Writes or removes a role, user, token or quota.
+    Access(AccessChange),
 }
 
 impl Change {
@@ -457,6 +460,7 @@ impl Versioned for Change {
             }
             Self::UpdateSubscription { .. } => SETTINGS_LEVEL,
             Self::CreateGroup { .. } | Self::ConfigureGroup { .. } => GROUPS_LEVEL,
+            Self::Access(_) => SECURITY_LEVEL,
         }
     }
 }

@@ -3,6 +3,7 @@
 //! Every node applies the same changes in the same order and so has the same [`View`]. Views share
 //! unchanged data with their predecessors, so publishing one costs only as much as the change.
 
+mod access;
 mod candidates;
 mod change;
 mod check;
@@ -44,6 +45,7 @@ pub use crate::compat::cluster::metadata::*;
 pub use candidates::{is_even, leads, preferred, unpinned_leads};
 pub use partitions::{IsrMember, IsrState, Partition, REPLICAS_MAX, REPLICATION_LEVEL};
 
+use super::access::AccessPolicy;
 use super::remote::StoreMark;
 use super::subscription::Subscription;
 use super::topic::Topic;
@@ -93,6 +95,8 @@ pub struct View {
     pub settings: OrdMap<SettingKey, Arc<SettingValue>>,
     /// The encoded size of `settings`.
     settings_bytes: usize,
+    /// The roles, users, tokens and quotas in `settings`.
+    access: AccessPolicy,
     /// The setting that holds the layout of each topic that has one.
     layouts: OrdMap<TopicName, Arc<SettingValue>>,
     /// The subscriptions that name a topic without wildcards, whether or not the topic exists.
@@ -182,6 +186,7 @@ impl View {
                 self.restore_topic_with_settings(topic, settings, *at);
             }
             Change::Set { updates } => self.apply_settings(updates),
+            Change::Access(change) => self.change_access(change),
             Change::CreateTopicWithSettings { name, config, settings } => {
                 self.create_topic_with_settings(name, config, settings);
             }

@@ -35,7 +35,8 @@ impl Pins {
                     SettingValue::Flag(_)
                     | SettingValue::Number(_)
                     | SettingValue::Bytes(_)
-                    | SettingValue::Layout(_),
+                    | SettingValue::Layout(_)
+                    | SettingValue::Access(_),
                 )
                 | None => "",
             };

@@ -9,11 +9,12 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::View;
+use crate::cluster::access::AccessRecord;
 use crate::cluster::layout::Layout;
 use crate::cluster::topic::TopicConfig;
 use crate::error::SettingsError;
 use crate::ids::{SettingName, SubscriptionId, TopicName};
-use crate::level::{GROUPS_LEVEL, SETTINGS_LEVEL, Versioned};
+use crate::level::{GROUPS_LEVEL, SECURITY_LEVEL, SETTINGS_LEVEL, Versioned};
 use crate::limits::{CHANGE_SETTINGS_BYTES_MAX, SETTING_BYTES_MAX, SETTINGS_BYTES_MAX};
 use crate::wire;
 
@@ -54,6 +55,8 @@ pub enum SettingValue {
     Bytes(Bytes),
     /// The routing of a topic.
     Layout(Layout),
+    /// A role, user, token or quota.
+    Access(Box<AccessRecord>),
 }
 
 /// A write to the settings map. A value of `None` removes the key.
@@ -72,6 +75,7 @@ impl Versioned for SettingValue {
         match self {
             Self::Flag(_) | Self::Number(_) | Self::Text(_) | Self::Bytes(_) => SETTINGS_LEVEL,
             Self::Layout(_) => GROUPS_LEVEL,
+            Self::Access(_) => SECURITY_LEVEL,
         }
     }
 }
@@ -128,6 +132,7 @@ impl View {
     /// Writes or removes one setting, without validation.
     pub(super) fn put_setting(&mut self, key: SettingKey, value: Option<SettingValue>) {
         self.index_group(&key, value.is_some());
+        self.index_access(&key, value.as_ref());
         if let Some(old) = self.settings.remove(&key) {
             self.settings_bytes -= size(&key, &old);
         }

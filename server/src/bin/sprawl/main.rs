@@ -2,6 +2,8 @@
 
 #[cfg(not(madsim))]
 mod node;
+#[cfg(not(madsim))]
+mod security;
 
 #[cfg(not(madsim))]
 fn main() -> std::process::ExitCode {

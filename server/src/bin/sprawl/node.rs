@@ -111,6 +111,7 @@ fn init_logging(config: &Config) -> anyhow::Result<()> {
 }
 
 async fn run_node(mut config: Config) -> anyhow::Result<()> {
+    let security = crate::security::settings(&config)?;
     let api = listen("http", config.http)?;
     let health = config.health.map(|at| listen("health", at)).transpose()?;
     let listeners = Listeners { api, health };
@@ -143,6 +144,7 @@ async fn run_node(mut config: Config) -> anyhow::Result<()> {
             directory: (!config.in_memory).then(|| data.clone()),
             ..config.insight.monitor()
         }),
+        security,
     };
     let ended = node.clone();
     let in_memory = memory.as_ref().map(|memory| memory.0.clone());

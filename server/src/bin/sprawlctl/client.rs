@@ -111,6 +111,9 @@ impl Client {
         let http = reqwest::Client::builder()
             .connect_timeout(CONNECT_TIMEOUT)
             .no_proxy()
+            .tls_backend_preconfigured(
+                sprawl_io::tls::client_config(rustls::RootCertStore::empty()),
+            )
             .build()
             .context("cannot create the HTTP client")?;
         // A comma in a password splits a URL in two, so any part may contain a secret.

@@ -36,7 +36,10 @@ const BACKOFF_MAX: Duration = Duration::from_millis(200);
 impl Service {
     /// Returns the view once it meets a condition, or has every change that any node confirmed
     /// before the call. If some node does not report its version, waits up to [`VIEW_LAG_WAIT`].
-    pub(super) async fn await_view(&self, condition: impl Fn(&View) -> bool) -> Arc<View> {
+    pub(in crate::service) async fn await_view(
+        &self,
+        condition: impl Fn(&View) -> bool,
+    ) -> Arc<View> {
         let deadline = Instant::now() + VIEW_LAG_WAIT;
         let (mut query, mut newest) = (pin!(self.newest_view_version().fuse()), None);
         loop {
@@ -57,7 +60,7 @@ impl Service {
 
     /// Waits for the changes that other nodes have confirmed, so that a group that one of them has
     /// just deleted is not taken to exist. Does not wait if a node is down or slow.
-    pub(super) async fn catch_up_view(&self) {
+    pub(in crate::service) async fn catch_up_view(&self) {
         if self.view().nodes.len() > 1
             && let Ok(Some(newest)) = timeout(VERSION_QUERY_WAIT, self.newest_view_version()).await
         {

@@ -7,6 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use reqwest::header::CONTENT_TYPE;
 use reqwest::{Client, StatusCode};
+use rustls::RootCertStore;
+use sprawl_io::tls::client_config;
 use tokio::sync::mpsc::Receiver;
 
 use super::state::Counters;
@@ -22,6 +24,7 @@ const BACKOFF_MIN: Duration = Duration::from_secs(1);
 /// Posts the queued events until the queue is closed.
 pub(super) async fn deliver(url: WebhookUrl, mut queue: Receiver<Bytes>, counters: Arc<Counters>) {
     let client = Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none());
+    let client = client.tls_backend_preconfigured(client_config(RootCertStore::empty()));
     let client = match client.timeout(ATTEMPT_TIMEOUT).build() {
         Ok(client) => client,
         Err(error) => return tracing::error!(%error, "cannot create the client for the webhook"),

@@ -14,19 +14,23 @@ const MEMBER_DEPENDENCIES: [(&str, &[&str]); 6] = [
     ("tools/bench", &["sprawl-core", "sprawl-io", "sprawl-server"]),
     ("tools/tidy", &[]),
 ];
-/// The crates that core may use: encoding, hashing, HMAC (for gossip datagrams), seeded randomness
-/// and persistent collections. None of them does I/O.
-const CORE_ALLOWED: [&str; 10] = [
+/// The crates that core may use: encoding, hashing, cryptography, seeded randomness and
+/// persistent collections. None of them does I/O.
+const CORE_ALLOWED: [&str; 14] = [
     "bincode",
     "bytes",
+    "chacha20poly1305",
     "crc32c",
+    "hkdf",
     "hmac",
     "imbl",
     "rand_chacha",
     "serde",
     "sha2",
+    "subtle",
     "thiserror",
     "tracing",
+    "zeroize",
 ];
 /// Additional crates that core's tests may use.
 const CORE_TESTS_ALLOWED: [&str; 2] = ["insta", "proptest"];

@@ -48,11 +48,14 @@ fn uncovered_bugs(table: &str, bugs: &[&str]) -> Vec<String> {
 #[test]
 fn options_and_metrics_are_documented() {
     let (configuration, metrics) = (read(CONFIGURATION), read(METRICS));
-    let source = read("server/src/config/options.rs");
-    let options = options(&source);
+    let tables = ["server/src/config/general_options.rs", "server/src/config/security/"];
+    let is_table = |path: &str| tables.iter().any(|table| path.starts_with(table));
+    let tree = tree();
+    let sources = tree.iter().filter(|source| is_table(&source.path));
+    let options: BTreeSet<_> = sources.flat_map(|source| options(&source.text)).collect();
     assert!(options.len() > 10, "{options:?}");
     assert_clean(&missing(&configuration, CONFIGURATION, &options));
-    for source in tree().iter().filter(|source| source.path.starts_with("server/src/")) {
+    for source in tree.iter().filter(|source| source.path.starts_with("server/src/")) {
         assert_clean(&missing(&metrics, METRICS, &literals(&source.text, "sprawl_")));
     }
 }

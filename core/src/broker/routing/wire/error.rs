@@ -62,6 +62,7 @@ impl WireError {
             | Refused::FeatureLevel { .. }
             | Refused::Settings(_)
             | Refused::Resize(_)
+            | Refused::Access(_)
             | Refused::LastNode => Self::NotReady,
             Refused::Append(error) => Self::Append(error.clone()),
             Refused::Group(error) => Self::Group(error.clone()),

@@ -1,0 +1,28 @@
+//! Access control: principals, roles, credentials and quotas, as the cluster metadata holds them.
+//!
+//! The metadata holds only hashes and verifiers of secrets. Each node authenticates and authorizes
+//! against its own view, through [`AccessPolicy`].
+
+mod change;
+mod credential;
+mod name;
+mod pattern;
+mod permissions;
+mod policy;
+mod quota;
+mod role;
+
+pub use change::{
+    AccessChange, AccessEdit, AccessKey, AccessRecord, PRINCIPAL_SESSIONS_MAX, QUOTAS_MAX,
+    ROLES_MAX, SESSIONS_MAX, TOKENS_MAX, USERS_MAX,
+};
+pub use credential::{
+    ClientIdentity, Credential, PasswordVerifiers, ScramVerifier, SecretHash, Token, TokenId,
+    TokenKind, User,
+};
+pub use name::{ACCESS_NAME_BYTES_MAX, AccessName, Principal, PrincipalKind, Selector};
+pub use pattern::GrantPattern;
+pub use permissions::Permissions;
+pub use policy::AccessPolicy;
+pub use quota::{Quota, QuotaLimits};
+pub use role::{ADMIN_ROLE, Action, ClusterAccess, Grant, MONITOR_ROLE, Role};

@@ -1,0 +1,24 @@
+//! TLS building blocks that the peer transport, the server and the command-line client share.
+
+use std::sync::Arc;
+
+use rustls::crypto::CryptoProvider;
+use rustls::{ClientConfig, RootCertStore};
+
+/// Returns the cryptography that every TLS connection uses.
+#[must_use]
+#[expect(deprecated, reason = "ring lacks post-quantum key exchange, but is already linked for S3")]
+pub fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
+/// Returns the settings of a client that trusts `roots` and has no certificate of its own.
+#[must_use]
+pub fn client_config(roots: RootCertStore) -> ClientConfig {
+    let builder = ClientConfig::builder_with_provider(provider());
+    let builder = builder.with_safe_default_protocol_versions();
+    builder
+        .expect("ring supports TLS 1.2 and 1.3")
+        .with_root_certificates(roots)
+        .with_no_client_auth()
+}

@@ -1,0 +1,32 @@
+//! The interfaces of external identity providers.
+
+use std::fmt::Debug;
+
+use futures_util::future::BoxFuture;
+use sprawl_core::cluster::access::ClientIdentity;
+
+/// The reason why a provider did not confirm an identity. The text holds no secret.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum VerifyError {
+    /// The credential is wrong or has expired.
+    #[error("{0}")]
+    Rejected(String),
+    /// The provider cannot be reached, so the credential may be valid.
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+/// The future of a verification.
+pub type Verification<'a> = BoxFuture<'a, Result<ClientIdentity, VerifyError>>;
+
+/// A verifier of bearer tokens that another system issued.
+pub trait TokenVerifier: Debug + Send + Sync {
+    /// Verifies a token.
+    fn verify<'a>(&'a self, token: &'a str) -> Verification<'a>;
+}
+
+/// A verifier of passwords that another system holds.
+pub trait PasswordVerifier: Debug + Send + Sync {
+    /// Verifies a user's password.
+    fn verify<'a>(&'a self, user: &'a str, password: &'a str) -> Verification<'a>;
+}

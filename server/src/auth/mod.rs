@@ -1,0 +1,3 @@
+//! Verification of credentials, independent of any protocol and of the node.
+
+pub mod external;

@@ -1,0 +1,17 @@
+//! TLS, authentication, authorization, the audit log, quotas and encryption at rest.
+
+mod audit;
+
+mod authentication;
+
+mod authorization;
+
+mod encryption;
+
+mod external;
+
+mod peer_tls;
+
+mod quotas;
+
+mod tls;
