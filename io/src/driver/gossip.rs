@@ -2,15 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use sprawl_core::cluster::gossip::{
-    EXCHANGE_WAIT, Gossip, GossipEffect, GossipInput, MemberEvent, MemberEventKind, MemberState,
-    Members, PeerLatency,
+    EXCHANGE_WAIT, Gossip, GossipEffect, GossipInput, GossipSecurity, MemberEvent, MemberEventKind,
+    MemberState, Members, PeerLatency,
 };
 use sprawl_core::cluster::liveness::{Liveness, LivenessMap};
+use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{DiskId, ExchangeId, RequestId};
 use sprawl_core::state_machine::Machine;
 use tokio::sync::mpsc;
@@ -20,7 +21,10 @@ use crate::call::ExitReason;
 use crate::clock::Clock;
 use crate::load::Gauges;
 use crate::membership::{EVENTS_MAX, Membership};
-use crate::peer::{Datagram, Incoming, Lane, Network, PeerIdentity, Responder};
+use crate::peer::{
+    Datagram, Incoming, KeyRing, Lane, Network, PeerIdentity, Peers, Responder, SecurityPolicy,
+    Sockets,
+};
 use crate::sync::watch::{WatchReceiver, WatchSender};
 use crate::trace::Trace;
 
@@ -42,6 +46,8 @@ pub(crate) struct Inbox {
     pub(crate) is_leaving: WatchReceiver<bool>,
     /// The load of the shards.
     pub(crate) load: Gauges,
+    /// The source of the security settings, if the node has any.
+    pub(crate) security: Option<SecuritySource>,
     pub(crate) stopped: WatchReceiver<Option<ExitReason>>,
 }
 
@@ -58,6 +64,42 @@ impl Inbox {
                 Some(_) = self.datagrams.recv() => {}
             }
         }
+    }
+}
+
+/// Watches the cluster keys and the feature level, which decide how gossip is protected.
+pub(crate) struct SecuritySource {
+    policy: SecurityPolicy,
+    view: Arc<RwLock<Arc<View>>>,
+    nonce_prefix: [u8; 16],
+    reported: Option<(KeyRing, u32)>,
+}
+
+impl SecuritySource {
+    /// Returns `None` for a node without security settings.
+    pub(crate) fn new<S: Sockets>(
+        network: &Peers<S>,
+        view: &Arc<RwLock<Arc<View>>>,
+    ) -> Option<Self> {
+        let policy = network.security();
+        policy.is_configured().then(|| Self {
+            policy: policy.clone(),
+            view: view.clone(),
+            nonce_prefix: network.nonce_prefix(),
+            reported: None,
+        })
+    }
+
+    /// Returns the settings if they have changed since the last call.
+    fn changed(&mut self) -> Option<GossipSecurity> {
+        let level = self.view.read().unwrap_or_else(PoisonError::into_inner).level;
+        let current = (self.policy.keys(), level);
+        if self.reported.as_ref() == Some(&current) {
+            return None;
+        }
+        let keys = self.reported.insert(current).0.secrets();
+        let (tls, nonce_prefix) = (self.policy.tls_mode(), self.nonce_prefix);
+        Some(GossipSecurity { keys, level, tls, nonce_prefix })
     }
 }
 
@@ -117,6 +159,7 @@ impl<C: Clock, T: Trace<Gossip>, N: Network> GossipLoop<C, T, N> {
 
     /// Runs until the node stops. A decommissioned node announces its departure first.
     pub(crate) async fn run(mut self) {
+        self.report_security();
         let retired = self.inbox.retired.get();
         let first = retire(&mut self.retired, retired);
         self.handle(first);
@@ -140,6 +183,7 @@ impl<C: Clock, T: Trace<Gossip>, N: Network> GossipLoop<C, T, N> {
                 }
                 () = &mut self.runner.deadline => None,
             };
+            self.report_security();
             if let Some(input) = input {
                 self.handle(input);
             }
@@ -169,6 +213,13 @@ impl<C: Clock, T: Trace<Gossip>, N: Network> GossipLoop<C, T, N> {
         let now = self.runner.clock.now().since_start;
         if let Some(load) = self.inbox.load.read(now) {
             self.handle(GossipInput::Loaded(load));
+        }
+    }
+
+    /// Passes changed security settings to the state machine, before it sends or receives anything.
+    fn report_security(&mut self) {
+        if let Some(security) = self.inbox.security.as_mut().and_then(SecuritySource::changed) {
+            self.handle(GossipInput::Secure(security));
         }
     }
 

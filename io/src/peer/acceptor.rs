@@ -1,6 +1,7 @@
 //! Inbound connections: accepts them, runs the handshake and delivers their frames to the lanes.
 
 use std::collections::BTreeMap;
+use std::future::pending;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -8,6 +9,7 @@ use std::time::Duration;
 use sprawl_core::ids::DiskId;
 use tokio::time::timeout;
 
+use super::drain::{self, DRAIN_START_MAX};
 use super::frame::{Frame, Kind};
 use super::framed::{CloseReason, FrameReader};
 use super::handshake::{Caller, reject_as_full};
@@ -15,6 +17,7 @@ use super::hello::HandshakeError;
 use super::hub::Hub;
 use super::incoming::Responder;
 use super::outbox::Outbox;
+use super::security::{Channel, PeerStream};
 use super::sockets::Halves;
 use super::{Class, KnownBoots, Lane, PeerIdentity, Sockets, framed, lock};
 use crate::sync::watch::{WatchReceiver, WatchSender};
@@ -181,13 +184,17 @@ async fn on_accepted<S: Sockets>(hub: &Arc<Hub<S>>, from: SocketAddr, halves: Ha
 async fn serve_connection<S: Sockets>(
     hub: &Hub<S>,
     from: SocketAddr,
-    mut halves: Halves<S>,
+    (reader, writer): Halves<S>,
     handshake_permit: tokio::sync::OwnedSemaphorePermit,
 ) {
-    let handshaker = hub.handshaker();
-    let handshake = handshaker.accept((&mut halves.0, &mut halves.1));
-    let caller = match timeout(hub.timeouts.connect_max, handshake).await {
-        Ok(Ok(caller)) => caller,
+    let handshake = async {
+        let mut channel = hub.security.accept(PeerStream::new(reader, writer)).await?;
+        let caller = hub.handshaker().accept(&mut channel).await?;
+        Ok::<_, HandshakeError>((caller, channel))
+    };
+    let accepted = timeout(hub.timeouts.connect_max, handshake).await;
+    let (caller, Channel { mut stream, binding }) = match accepted {
+        Ok(Ok(accepted)) => accepted,
         Ok(Err(failed)) => return on_handshake_failed(hub, from, &failed),
         Err(_) => {
             return on_handshake_failed(
@@ -206,19 +213,18 @@ async fn serve_connection<S: Sockets>(
         return hub.connections.unregister(&caller, serial);
     }
     hub.on_peer_connected(caller.peer.address);
-    let guard = hub.counters.inbound.increment_scoped();
+    let guard = (hub.counters.inbound.increment_scoped(), hub.security.count(binding.is_some()));
     let outbox = Arc::new(Outbox::new(caller.class.queue_bytes_max()));
     let peer_bytes = hub.counters.of_peer(caller.peer.disk);
     let counters = (&*hub.counters, &*peer_bytes);
-    let frames = FrameReader::new(halves.0, &hub.timeouts, counters);
+    let frames = FrameReader::new(stream.reader, &hub.timeouts, counters);
     let (should_send, settings) = (|_: &_| true, (&hub.timeouts, hub.compress));
+    let writer = &mut stream.writer;
     let ended = tokio::select! {
         biased;
         _ = close_signal.wait_for(|close| *close) => CloseReason::Replaced,
-        ended = read_requests(hub, &caller, frames, &outbox) => ended,
-        ended = framed::write(&outbox, &mut halves.1, settings, counters, should_send) => {
-            ended
-        }
+        ended = read_and_drain(hub, (&caller, serial), frames, &outbox) => ended,
+        ended = framed::write(&outbox, writer, settings, counters, should_send, pending()) => ended,
     };
     drop(guard);
     hub.connections.unregister(&caller, serial);
@@ -260,11 +266,36 @@ fn on_handshake_failed<S: Sockets>(hub: &Hub<S>, from: SocketAddr, failed: &Hand
     }
 }
 
+/// Reads a dialer's frames until it drains the connection, or its key has been removed.
+async fn read_and_drain<S: Sockets, R: tokio::io::AsyncRead + Unpin>(
+    hub: &Hub<S>,
+    (caller, serial): (&Caller, u64),
+    mut frames: FrameReader<'_, R>,
+    outbox: &Arc<Outbox>,
+) -> CloseReason {
+    let key_removed = async {
+        hub.security.wait_for_keys(|keys| !keys.contains(caller.key)).await;
+        // A dialer that has the new key is about to drain the connection.
+        tokio::time::sleep(DRAIN_START_MAX).await;
+    };
+    let ended = tokio::select! {
+        biased;
+        () = key_removed => CloseReason::KeysChanged,
+        ended = read_requests(hub, caller, &mut frames, outbox) => ended,
+    };
+    if ended != CloseReason::Drained {
+        return ended;
+    }
+    // The dialer's next connection must not close this one, which still carries responses.
+    hub.connections.unregister(caller, serial);
+    drain::confirm(outbox, &mut frames).await
+}
+
 /// Reads a dialer's frames and delivers them to their lanes.
 async fn read_requests<S, R>(
     hub: &Hub<S>,
     caller: &Caller,
-    mut frames: FrameReader<'_, R>,
+    frames: &mut FrameReader<'_, R>,
     outbox: &Arc<Outbox>,
 ) -> CloseReason
 where
@@ -281,6 +312,7 @@ where
         let answer = match kind {
             Kind::Ask => Some(Responder::new(outbox.clone(), hub.counters.clone(), (lane, id))),
             Kind::Tell => None,
+            Kind::Drain => return CloseReason::Drained,
             Kind::Answer | Kind::Unanswered | Kind::Unheard | Kind::Outsider | Kind::Alive => {
                 return CloseReason::Protocol(
                     "received a response on an inbound connection".to_owned(),

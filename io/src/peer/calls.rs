@@ -81,6 +81,17 @@ impl Calls {
         table.calls = unsent.collect();
     }
 
+    /// Returns the ids of the requests that have been sent and await a response.
+    pub(super) fn sent(&self) -> Vec<u64> {
+        lock(&self.0).calls.iter().filter(|(_, call)| call.sent).map(|(id, _)| *id).collect()
+    }
+
+    /// Whether any of these requests still awaits a response.
+    pub(super) fn awaits_any(&self, ids: &[u64]) -> bool {
+        let table = lock(&self.0);
+        ids.iter().any(|id| table.calls.contains_key(id))
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         lock(&self.0).calls.is_empty()
     }

@@ -1,26 +1,35 @@
 //! Outbound connections. A link dials its peer, sends queued frames and reconnects after failures,
 //! for as long as it has traffic.
 
+use std::future::pending;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use sprawl_core::ids::DiskId;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::backoff::Backoff;
 use super::calls::{Calls, Outcome};
+use super::drain::{self, DRAIN_MAX, DRAIN_START_MAX};
 use super::frame::{Frame, Kind};
 use super::framed::{CloseReason, FrameReader};
+use super::handshake::ProvedKeys;
 use super::hello::HandshakeError;
 use super::hub::Hub;
 use super::outbox::{Outbox, PushError, QueuedFrame};
-use super::sockets::Halves;
-use super::{CallError, Class, Lane, NotDelivered, PeerIdentity, Sockets, Unknown, framed};
+use super::security::{Channel, PeerStream};
+use super::{
+    CallError, Class, KeyRing, Lane, NotDelivered, PeerIdentity, Sockets, Unknown, framed,
+};
 use crate::sync::deadline::Deadline;
 use crate::sync::watch::{WatchReceiver, WatchSender};
+
+/// The interval at which a drained connection checks whether all its responses have arrived.
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// An enqueued request: its id and the receiver of its outcome.
 pub(super) type EnqueuedCall = (u64, oneshot::Receiver<Outcome>);
@@ -104,7 +113,7 @@ impl Link {
     }
 
     /// Reads responses and completes their calls, until the connection closes.
-    async fn read_responses<R>(&self, mut frames: FrameReader<'_, R>) -> CloseReason
+    async fn read_responses<R>(&self, frames: &mut FrameReader<'_, R>) -> CloseReason
     where
         R: tokio::io::AsyncRead + Unpin,
     {
@@ -119,6 +128,7 @@ impl Link {
                 Kind::Unanswered => Err(Unknown::Unanswered.into()),
                 Kind::Unheard => Err(NotDelivered::NobodyListens.into()),
                 Kind::Outsider => Err(NotDelivered::Outsider.into()),
+                Kind::Drain => return CloseReason::Drained,
                 Kind::Tell | Kind::Ask | Kind::Alive => {
                     return CloseReason::Protocol(
                         "received a request on an outbound connection".to_owned(),
@@ -131,7 +141,7 @@ impl Link {
     }
 
     /// Waits until there has been no traffic for `idle_max` and no request is outstanding.
-    async fn wait_until_idle(&self, idle_max: std::time::Duration) {
+    async fn wait_until_idle(&self, idle_max: Duration) {
         let mut deadline = Deadline::default();
         loop {
             let before = self.activity.load(Ordering::Relaxed);
@@ -155,7 +165,7 @@ pub(super) async fn serve<S: Sockets>(hub: Arc<Hub<S>>, link: Arc<Link>) {
     link.close();
 }
 
-async fn reconnect_loop<S: Sockets>(hub: &Hub<S>, link: &Link) {
+async fn reconnect_loop<S: Sockets>(hub: &Arc<Hub<S>>, link: &Arc<Link>) {
     let mut backoff = Backoff::new(hub.timeouts.retry_delay_min, hub.timeouts.retry_delay_max);
     let mut failure_log = FailureLog::default();
     loop {
@@ -168,11 +178,14 @@ async fn reconnect_loop<S: Sockets>(hub: &Hub<S>, link: &Link) {
         let (mut identity, mut peer_connects) =
             (hub.me.subscribe(), link.peer_connects.subscribe());
         match connect(hub, link).await {
-            Ok((halves, peer)) => {
+            Ok((channel, peer, keys)) => {
                 failure_log.connected(link, &peer);
                 let connected_at = Instant::now();
-                let ended = run_connection(hub, link, halves, &peer, &mut identity).await;
-                link.calls.on_disconnect();
+                let ended = run_connection(hub, link, channel, (&peer, keys), &mut identity).await;
+                // After a change of keys, the old connection still carries the responses.
+                if ended != CloseReason::KeysChanged {
+                    link.calls.on_disconnect();
+                }
                 ended.count(&hub.counters);
                 tracing::debug!(
                     to = %link.address,
@@ -181,12 +194,15 @@ async fn reconnect_loop<S: Sockets>(hub: &Hub<S>, link: &Link) {
                     "outbound peer connection closed"
                 );
                 match ended {
-                    CloseReason::Idle | CloseReason::IdentityChanged => continue,
+                    CloseReason::Idle | CloseReason::IdentityChanged | CloseReason::KeysChanged => {
+                        continue;
+                    }
                     CloseReason::Closed
                     | CloseReason::Broken(_)
                     | CloseReason::ReadTimeout
                     | CloseReason::Protocol(_)
                     | CloseReason::Replaced
+                    | CloseReason::Drained
                     | CloseReason::OtherCluster => {}
                 }
                 if connected_at.elapsed() >= hub.timeouts.retry_delay_max {
@@ -212,12 +228,12 @@ async fn reconnect_loop<S: Sockets>(hub: &Hub<S>, link: &Link) {
 async fn connect<S: Sockets>(
     hub: &Hub<S>,
     link: &Link,
-) -> Result<(Halves<S>, PeerIdentity), NotDelivered> {
+) -> Result<(Channel, PeerIdentity, ProvedKeys), NotDelivered> {
     let connecting = async {
-        let (mut reader, mut writer) = hub.sockets.connect(link.address).await?;
-        let halves = (&mut reader, &mut writer);
-        let peer = hub.handshaker().dial(halves, link.class, link.address).await?;
-        Ok(((reader, writer), peer))
+        let (reader, writer) = hub.sockets.connect(link.address).await?;
+        let mut channel = hub.security.connect(PeerStream::new(reader, writer)).await?;
+        let (peer, keys) = hub.handshaker().dial(&mut channel, link.class, link.address).await?;
+        Ok((channel, peer, keys))
     };
     let failed = match timeout(hub.timeouts.connect_max, connecting).await {
         Ok(Ok(connection)) => return Ok(connection),
@@ -262,27 +278,84 @@ fn fail_queued<S: Sockets>(hub: &Hub<S>, link: &Link, why: &NotDelivered) {
 }
 
 async fn run_connection<S: Sockets>(
-    hub: &Hub<S>,
-    link: &Link,
-    (reader, mut writer): Halves<S>,
-    peer: &PeerIdentity,
+    hub: &Arc<Hub<S>>,
+    link: &Arc<Link>,
+    Channel { stream: PeerStream { reader, mut writer }, binding }: Channel,
+    (peer, proved): (&PeerIdentity, ProvedKeys),
     identity: &mut WatchReceiver<PeerIdentity>,
 ) -> CloseReason {
-    let _guard = hub.counters.outbound.increment_scoped();
+    let _guard = (hub.counters.outbound.increment_scoped(), hub.security.count(binding.is_some()));
     let peer_bytes = hub.counters.of_peer(peer.disk);
     let counters = (&*hub.counters, &*peer_bytes);
-    let frames = FrameReader::new(reader, &hub.timeouts, counters);
+    let mut frames = FrameReader::new(reader, &hub.timeouts, counters);
     let should_send =
         |item: &QueuedFrame| link.prepare_send(item, peer, &hub.counters.dropped_unreachable);
     let settings = (&hub.timeouts, hub.compress);
-    tokio::select! {
+    // Reconnecting as soon as this node signs with a new key lets the peer remove the old one.
+    let rekey = async {
+        let is_outdated =
+            |keys: &KeyRing| keys.active() != proved.own || !keys.contains(proved.peer);
+        hub.security.wait_for_keys(is_outdated).await;
+        CloseReason::KeysChanged
+    };
+    let ended = tokio::select! {
         biased;
         _ = identity.changed() => CloseReason::IdentityChanged,
-        ended = link.read_responses(frames) => ended,
-        ended = framed::write(&link.outbox, &mut writer, settings, counters, should_send) => {
+        ended = link.read_responses(&mut frames) => ended,
+        ended = framed::write(&link.outbox, &mut writer, settings, counters, should_send, rekey) => {
             ended
         }
         () = link.wait_until_idle(hub.timeouts.idle_max) => CloseReason::Idle,
+    };
+    if ended == CloseReason::KeysChanged {
+        let ((reader, unread), (delivered, confirmation)) =
+            (frames.into_parts(), oneshot::channel());
+        let connection = (PeerStream { reader, writer }, unread);
+        tokio::spawn(drain_connection(hub.clone(), link.clone(), connection, peer.disk, delivered));
+        // An error means that the connection has ended, which allows the next one too.
+        let _ = confirmation.await;
+    }
+    ended
+}
+
+/// Receives the outstanding responses of a connection that is being replaced. Signals `delivered`
+/// once the peer has delivered all its frames.
+async fn drain_connection<S: Sockets>(
+    hub: Arc<Hub<S>>,
+    link: Arc<Link>,
+    (PeerStream { reader, mut writer }, unread): (PeerStream, BytesMut),
+    peer: DiskId,
+    delivered: oneshot::Sender<()>,
+) {
+    let (outstanding, peer_bytes) = (link.calls.sent(), hub.counters.of_peer(peer));
+    let (settings, counters) = ((&hub.timeouts, false), (&*hub.counters, &*peer_bytes));
+    let mut frames = FrameReader::new(reader, &hub.timeouts, counters).resume(unread);
+    let outbox = Outbox::new(link.class.queue_bytes_max());
+    assert!(drain::announce(&outbox), "an empty queue has space for a frame without a body");
+    let answered = async {
+        while link.calls.awaits_any(&outstanding) {
+            sleep(DRAIN_POLL_INTERVAL).await;
+        }
+    };
+    let receive = async {
+        let confirmed = timeout(DRAIN_START_MAX, link.read_responses(&mut frames)).await;
+        if matches!(confirmed, Ok(CloseReason::Drained)) && delivered.send(()).is_ok() {
+            tokio::select! {
+                biased;
+                _ = timeout(DRAIN_MAX, answered) => {}
+                _ = link.read_responses(&mut frames) => {}
+            }
+        }
+    };
+    let (mut stopped, should_send) = (hub.stop.subscribe(), |_: &QueuedFrame| true);
+    tokio::select! {
+        biased;
+        _ = stopped.wait_for(|stop| *stop) => {}
+        () = receive => {}
+        _ = framed::write(&outbox, &mut writer, settings, counters, should_send, pending()) => {}
+    }
+    for id in outstanding {
+        link.calls.resolve(id, Err(Unknown::Broken.into()));
     }
 }
 

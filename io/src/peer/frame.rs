@@ -48,9 +48,11 @@ pub enum Kind {
     Outsider,
     /// A keepalive.
     Alive,
+    /// From the dialer: no more requests follow. From the acceptor: all of them were delivered.
+    Drain,
 }
 
-const KINDS: [Kind; 7] = [
+const KINDS: [Kind; 8] = [
     Kind::Tell,
     Kind::Ask,
     Kind::Answer,
@@ -58,6 +60,7 @@ const KINDS: [Kind; 7] = [
     Kind::Unheard,
     Kind::Outsider,
     Kind::Alive,
+    Kind::Drain,
 ];
 
 /// One frame.

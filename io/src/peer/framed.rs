@@ -1,5 +1,6 @@
 //! Reads and writes frames on a connection, with keepalives and a read timeout.
 
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -41,13 +42,21 @@ pub(super) enum CloseReason {
     IdentityChanged,
     /// The peer belongs to another cluster.
     OtherCluster,
+    /// The cluster keys changed, so the connection must be proved again.
+    KeysChanged,
+    /// The peer sent `Drain`.
+    Drained,
 }
 
 impl CloseReason {
     /// Increments the counter for this reason.
     pub(super) fn count(&self, counters: &Counters) {
         match self {
-            Self::Closed | Self::Idle | Self::IdentityChanged => {}
+            Self::Closed
+            | Self::Idle
+            | Self::IdentityChanged
+            | Self::KeysChanged
+            | Self::Drained => {}
             Self::Broken(_) => counters.broken.increment(),
             Self::ReadTimeout => counters.silent.increment(),
             Self::Protocol(_) => counters.nonsense.increment(),
@@ -83,6 +92,16 @@ impl<'a, R: AsyncRead + Unpin> FrameReader<'a, R> {
             counters,
             peer,
         }
+    }
+
+    /// Returns the reader, and the bytes that were read from it but not decoded yet.
+    pub(super) fn into_parts(self) -> (R, BytesMut) {
+        (self.reader, self.buffer)
+    }
+
+    /// Continues after the bytes that [`into_parts`](Self::into_parts) returned.
+    pub(super) fn resume(self, buffer: BytesMut) -> Self {
+        Self { buffer, ..self }
     }
 
     /// Returns the next frame that is not a keepalive.
@@ -122,20 +141,25 @@ impl<'a, R: AsyncRead + Unpin> FrameReader<'a, R> {
                 self.peer.received.add(count);
                 Ok(())
             }
+            // TLS reports a close without its own notice this way. Frames carry their length.
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => Err(CloseReason::Closed),
             Err(error) => Err(CloseReason::Broken(error.to_string())),
         }
     }
 }
 
 /// Writes the outbox's frames until the connection breaks. Skips frames that `should_send` rejects,
-/// coalesces small ones, and compresses large ones if enabled.
+/// coalesces small ones, and compresses large ones if enabled. Once `stop` completes, returns its
+/// reason between two frames.
 pub(super) async fn write<W: AsyncWrite + Unpin>(
     outbox: &Outbox,
     writer: &mut W,
     (timeouts, compress): (&Timeouts, bool),
     counters: (&Counters, &PeerBytes),
     mut should_send: impl FnMut(&QueuedFrame) -> bool,
+    stop: impl Future<Output = CloseReason>,
 ) -> CloseReason {
+    let mut stop = std::pin::pin!(stop);
     let mut buffer = BytesMut::with_capacity(WRITE_BYTES_MAX);
     let mut batch = Vec::new();
     let (mut keepalive, mut compressor) =
@@ -144,6 +168,7 @@ pub(super) async fn write<W: AsyncWrite + Unpin>(
         keepalive.set(Some(Instant::now() + timeouts.alive_every));
         tokio::select! {
             biased;
+            ended = &mut stop => return ended,
             () = outbox.wait_for_frame() => outbox.take(WRITE_BYTES_MAX, &mut batch),
             () = &mut keepalive => {
                 batch.push(QueuedFrame { frame: Frame::alive(), required_disk: None });

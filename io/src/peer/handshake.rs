@@ -5,24 +5,30 @@
 //! (acceptor). From `Welcome` on, each carries a MAC over the whole transcript, including both
 //! nonces, so it cannot be replayed or reflected. Without a key the MACs are zeros. With a key, a
 //! refusal for another cluster or a stale boot counts only if its MAC is valid.
+//!
+//! Each side signs with its first key and accepts any of its keys. Over TLS, the transcript starts
+//! with the session's channel binding.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use sprawl_core::wire;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::AsyncWrite;
 
 use super::hello::{
     HandshakeError, Hello, Reply, read_hello, read_reply, read_versions, receive, send, write_hello,
 };
-use super::key::{ClusterKey, MAC_BYTES, Role};
+use super::key::{MAC_BYTES, Role};
+use super::key_ring::{Fingerprint, KeyRing};
 use super::rng::SharedRng;
+use super::security::{Channel, ChannelBinding, PeerStream};
 use super::{Class, KnownBoots, PeerIdentity, Refusal};
 
 /// This node's parameters for a handshake.
 pub(super) struct Handshaker<'a> {
     pub(super) me: PeerIdentity,
-    pub(super) key: Option<&'a ClusterKey>,
+    pub(super) keys: KeyRing,
+    pub(super) requires_tls: bool,
     pub(super) versions: (u16, u16),
     pub(super) known_boots: Arc<KnownBoots>,
     pub(super) rng: &'a SharedRng,
@@ -34,28 +40,32 @@ pub(super) struct Caller {
     pub(super) peer: PeerIdentity,
     pub(super) class: Class,
     pub(super) dialed: SocketAddr,
+    /// The key with which the dialer signed.
+    pub(super) key: Fingerprint,
+}
+
+/// The keys with which the two sides of a connection signed.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ProvedKeys {
+    pub(super) own: Fingerprint,
+    pub(super) peer: Fingerprint,
 }
 
 /// One side's state during a handshake.
-struct Exchange<'a, R, W> {
-    reader: &'a mut R,
-    writer: &'a mut W,
-    key: Option<&'a ClusterKey>,
+struct Exchange<'a> {
+    stream: &'a mut PeerStream,
+    keys: &'a KeyRing,
     role: Role,
     /// All messages so far, in order.
     transcript: Vec<u8>,
 }
 
-impl<R, W> Exchange<'_, R, W>
-where
-    R: AsyncRead + Unpin,
-    W: AsyncWrite + Unpin,
-{
+impl Exchange<'_> {
     async fn send_reply(&mut self, reply: &Reply) -> Result<(), HandshakeError> {
         let mut message = wire::encode(reply);
-        let mac = self.key.map(|key| key.sign(self.role, &self.transcript, &message));
-        message.extend(mac.unwrap_or([0; MAC_BYTES]));
-        send(self.writer, &message).await?;
+        let mac = self.keys.sign(self.role, &self.transcript, &message);
+        message.extend(mac);
+        send(&mut self.stream.writer, &message).await?;
         self.transcript.extend(message);
         Ok(())
     }
@@ -67,34 +77,39 @@ where
         }
     }
 
-    async fn receive_reply(&mut self) -> Result<Reply, HandshakeError> {
-        let message = receive(self.reader).await?;
-        let (reply, sealed, mac) = read_reply(&message)?;
-        let is_valid =
-            |key: &ClusterKey| key.verify(self.role.other(), &self.transcript, sealed, mac);
-        let sealed = self.key.is_none_or(is_valid);
-        match reply {
-            Reply::Refused(refusal) if sealed || is_harmless(refusal) => {
-                return Err(HandshakeError::RefusedByPeer(refusal));
+    /// Returns the next message, and the key that signed it.
+    async fn receive_reply(&mut self) -> Result<(Reply, Fingerprint), HandshakeError> {
+        let message = receive(&mut self.stream.reader).await?;
+        let (reply, signed, mac) = read_reply(&message)?;
+        let key = self.keys.verify(self.role.other(), &self.transcript, signed, mac);
+        match (reply, key) {
+            (Reply::Refused(refusal), _) if key.is_some() || is_harmless(refusal) => {
+                Err(HandshakeError::RefusedByPeer(refusal))
             }
-            Reply::Refused(_) => {
-                return Err(HandshakeError::Protocol("refusal has an invalid MAC"));
+            (Reply::Refused(_), _) => Err(HandshakeError::Protocol("refusal has an invalid MAC")),
+            (Reply::Welcome { .. } | Reply::Proof | Reply::Accepted, None) => {
+                Err(self.refuse(Refusal::WrongKey).await)
             }
-            Reply::Welcome { .. } | Reply::Proof | Reply::Accepted if !sealed => {
-                return Err(self.refuse(Refusal::WrongKey).await);
+            (reply, Some(key)) => {
+                self.transcript.extend(message);
+                Ok((reply, key))
             }
-            Reply::Welcome { .. } | Reply::Proof | Reply::Accepted => {}
         }
-        self.transcript.extend(message);
-        Ok(reply)
     }
+}
+
+fn start_transcript(binding: Option<&ChannelBinding>, hello: &[u8]) -> Vec<u8> {
+    binding.into_iter().flatten().chain(hello).copied().collect()
 }
 
 /// Whether a peer's refusal is believed without a valid MAC. This is safe only for refusals that
 /// never stop a node.
 fn is_harmless(refusal: Refusal) -> bool {
     match refusal {
-        Refusal::NoCommonVersion { .. } | Refusal::WrongKey | Refusal::Full => true,
+        Refusal::NoCommonVersion { .. }
+        | Refusal::WrongKey
+        | Refusal::Full
+        | Refusal::TlsRequired => true,
         Refusal::OtherCluster(_) | Refusal::StaleBoot { .. } | Refusal::Twin => false,
     }
 }
@@ -111,23 +126,19 @@ impl Handshaker<'_> {
     }
 
     /// Runs the dialer's side. Returns the peer's identity once the peer has accepted.
-    pub(super) async fn dial<R, W>(
+    pub(super) async fn dial(
         &self,
-        (reader, writer): (&mut R, &mut W),
+        Channel { stream, binding }: &mut Channel,
         class: Class,
         dialed: SocketAddr,
-    ) -> Result<PeerIdentity, HandshakeError>
-    where
-        R: AsyncRead + Unpin,
-        W: AsyncWrite + Unpin,
-    {
+    ) -> Result<(PeerIdentity, ProvedKeys), HandshakeError> {
         let nonce = self.rng.nonce();
-        let hello = Hello { me: self.me.clone(), class, dialed, keyed: self.key.is_some(), nonce };
-        let transcript = write_hello(&hello, self.versions);
-        send(writer, &transcript).await?;
-        let mut exchange =
-            Exchange { reader, writer, key: self.key, role: Role::Dialer, transcript };
-        let Reply::Welcome { me: peer, version, .. } = exchange.receive_reply().await? else {
+        let hello = Hello { me: self.me.clone(), class, dialed, keyed: self.keys.signs(), nonce };
+        let hello = write_hello(&hello, self.versions);
+        send(&mut stream.writer, &hello).await?;
+        let transcript = start_transcript(binding.as_ref(), &hello);
+        let mut exchange = Exchange { stream, keys: &self.keys, role: Role::Dialer, transcript };
+        let (Reply::Welcome { me: peer, version, .. }, _) = exchange.receive_reply().await? else {
             return Err(HandshakeError::Protocol("expected a Welcome message"));
         };
         if !(self.versions.0..=self.versions.1).contains(&version) {
@@ -140,8 +151,8 @@ impl Handshaker<'_> {
         }
         exchange.send_reply(&Reply::Proof).await?;
         match exchange.receive_reply().await? {
-            Reply::Accepted => Ok(peer),
-            Reply::Refused(_) | Reply::Welcome { .. } | Reply::Proof => {
+            (Reply::Accepted, key) => Ok((peer, ProvedKeys { own: self.keys.active(), peer: key })),
+            (Reply::Refused(_) | Reply::Welcome { .. } | Reply::Proof, _) => {
                 Err(HandshakeError::Protocol("expected an Accepted message"))
             }
         }
@@ -149,37 +160,37 @@ impl Handshaker<'_> {
 
     /// Runs the acceptor's side. Returns once the dialer is authenticated and `Accepted` has been
     /// sent.
-    pub(super) async fn accept<R, W>(
+    pub(super) async fn accept(
         &self,
-        (reader, writer): (&mut R, &mut W),
-    ) -> Result<Caller, HandshakeError>
-    where
-        R: AsyncRead + Unpin,
-        W: AsyncWrite + Unpin,
-    {
-        let transcript = receive(reader).await?;
-        let (offered, rest) = read_versions(&transcript)?;
+        Channel { stream, binding }: &mut Channel,
+    ) -> Result<Caller, HandshakeError> {
+        let message = receive(&mut stream.reader).await?;
+        let (offered, rest) = read_versions(&message)?;
+        let transcript = start_transcript(binding.as_ref(), &message);
         let (min, max) = self.versions;
         let version = offered.1.min(max);
         let hello = (version >= offered.0.max(min)).then(|| read_hello(rest)).transpose()?;
-        let mut exchange =
-            Exchange { reader, writer, key: self.key, role: Role::Acceptor, transcript };
+        let mut exchange = Exchange { stream, keys: &self.keys, role: Role::Acceptor, transcript };
+        if self.requires_tls && binding.is_none() {
+            return Err(exchange.refuse(Refusal::TlsRequired).await);
+        }
         let Some(hello) = hello else {
             return Err(exchange.refuse(Refusal::NoCommonVersion { min, max }).await);
         };
-        if hello.keyed != self.key.is_some() {
+        let may_match = if hello.keyed { self.keys.has_key() } else { self.keys.accepts_no_key() };
+        if !may_match {
             return Err(exchange.refuse(Refusal::WrongKey).await);
         }
         let nonce = self.rng.nonce();
         exchange.send_reply(&Reply::Welcome { me: self.me.clone(), version, nonce }).await?;
-        let Reply::Proof = exchange.receive_reply().await? else {
+        let (Reply::Proof, key) = exchange.receive_reply().await? else {
             return Err(HandshakeError::Protocol("expected a Proof message"));
         };
         if let Err(refusal) = self.check_peer(&hello.me) {
             return Err(exchange.refuse(refusal).await);
         }
         exchange.send_reply(&Reply::Accepted).await?;
-        Ok(Caller { peer: hello.me, class: hello.class, dialed: hello.dialed })
+        Ok(Caller { peer: hello.me, class: hello.class, dialed: hello.dialed, key })
     }
 }
 

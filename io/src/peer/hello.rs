@@ -62,6 +62,8 @@ pub enum Refusal {
     Twin,
     /// The refusing node has reached its connection limit.
     Full,
+    /// The refusing node accepts only TLS connections.
+    TlsRequired,
 }
 
 impl Refusal {
@@ -70,9 +72,11 @@ impl Refusal {
     pub(super) fn is_final(self) -> bool {
         match self {
             Self::StaleBoot { .. } | Self::Twin => true,
-            Self::NoCommonVersion { .. } | Self::WrongKey | Self::OtherCluster(_) | Self::Full => {
-                false
-            }
+            Self::NoCommonVersion { .. }
+            | Self::WrongKey
+            | Self::OtherCluster(_)
+            | Self::Full
+            | Self::TlsRequired => false,
         }
     }
 }
@@ -102,6 +106,10 @@ impl std::fmt::Display for Refusal {
                  another process with the same boot number; start with an empty data directory",
             ),
             Self::Full => f.write_str("the refusing node has too many connections"),
+            Self::TlsRequired => f.write_str(
+                "the refusing node requires TLS between nodes; start the dialing node with \
+                 --peer-tls-cert and --peer-tls-mode prefer or required",
+            ),
         }
     }
 }
@@ -193,6 +201,12 @@ fn validate_identity(peer: &PeerIdentity) -> Result<(), HandshakeError> {
     if fits { Ok(()) } else { Err(HandshakeError::Protocol("node name is too long")) }
 }
 
+/// Whether a connection starts with a TLS handshake record. The third byte of a valid message
+/// length is always zero.
+pub(super) fn starts_tls(head: &[u8]) -> bool {
+    matches!(head, [0x16, 0x03, 1..=4, ..])
+}
+
 /// Sends a handshake message in one write.
 pub(super) async fn send<W>(to: &mut W, message: &[u8]) -> io::Result<()>
 where
@@ -220,6 +234,11 @@ where
     from.read_exact(&mut head).await?;
     let mut fields = &head[..];
     let (length, checksum) = (fields.get_u32_le() as usize, fields.get_u32_le());
+    if starts_tls(&head) {
+        return Err(HandshakeError::Protocol(
+            "the peer dials TLS, but this node has no --peer-tls-cert",
+        ));
+    }
     if length > MESSAGE_BYTES_MAX {
         return Err(HandshakeError::Protocol(
             "not a sprawl peer handshake: invalid message length",

@@ -18,8 +18,8 @@ use super::incoming::Datagram;
 use super::location::Location;
 use super::rng::SharedRng;
 use super::{
-    Class, ClusterKey, DATAGRAM_BYTES_MAX, KnownBoots, NotDelivered, Options, Peer, PeerIdentity,
-    Refusal, Sockets, Timeouts, lock,
+    Class, DATAGRAM_BYTES_MAX, KnownBoots, NotDelivered, Options, Peer, PeerIdentity, PeerTlsMode,
+    Refusal, SecurityPolicy, Sockets, Timeouts, lock,
 };
 use crate::sync::watch::WatchSender;
 
@@ -55,7 +55,7 @@ pub(super) struct Hub<S> {
     pub(super) handshake_permits: Arc<Semaphore>,
     /// A copy of `me.cluster`, which is read for every inbound message.
     cluster: Mutex<Option<ClusterId>>,
-    key: Option<ClusterKey>,
+    pub(super) security: SecurityPolicy,
     versions: (u16, u16),
     /// The boots that are registered in the metadata.
     known_boots: Mutex<Arc<KnownBoots>>,
@@ -79,6 +79,7 @@ impl<S: Sockets> Hub<S> {
         let me = PeerIdentity { disk, boot, run, address, name, cluster };
         let (inboxes, inbound) = Inboxes::new();
         let (new_links, new_link_receiver) = mpsc::unbounded_channel();
+        let security = SecurityPolicy::new(key, sockets.security());
         let hub = Self {
             sockets,
             timeouts: pace,
@@ -92,7 +93,7 @@ impl<S: Sockets> Hub<S> {
             me: WatchSender::new(me),
             connection_permits: Arc::new(Semaphore::new(INBOUND_MAX)),
             handshake_permits: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
-            key,
+            security,
             versions,
             known_boots: Mutex::default(),
             relocated: Mutex::default(),
@@ -106,11 +107,11 @@ impl<S: Sockets> Hub<S> {
 
     /// Returns this node's parameters for a handshake.
     pub(super) fn handshaker(&self) -> Handshaker<'_> {
-        let (key, versions) = (self.key.as_ref(), self.versions);
         Handshaker {
             me: self.me.subscribe().get(),
-            key,
-            versions,
+            keys: self.security.keys(),
+            requires_tls: self.security.tls_mode() == Some(PeerTlsMode::Required),
+            versions: self.versions,
             known_boots: self.known_boots(),
             rng: &self.rng,
         }

@@ -19,6 +19,7 @@ mod boots;
 mod calls;
 mod counters;
 mod dialer;
+mod drain;
 pub mod frame;
 mod framed;
 mod handshake;
@@ -27,12 +28,16 @@ mod hub;
 mod inbox;
 mod incoming;
 mod key;
+#[cfg(not(madsim))]
+pub mod key_file;
+mod key_ring;
 mod lane;
 mod location;
 mod options;
 mod outbox;
 mod peers;
 mod rng;
+mod security;
 mod sockets;
 #[cfg(not(madsim))]
 pub mod tcp;
@@ -46,11 +51,17 @@ pub use hello::{PeerIdentity, Refusal};
 pub use inbox::Inbound;
 pub use incoming::{Datagram, Incoming, Responder};
 pub use key::ClusterKey;
+pub use key_ring::{CLUSTER_KEYS_MAX, Fingerprint, KeyRing, KeyRingError, NO_KEY, key_file_lines};
 pub use lane::{Class, Lane};
 pub(crate) use location::Location;
 pub use options::{Options, Timeouts};
 pub use peers::Peers;
+pub(crate) use security::SecurityPolicy;
+pub use security::{
+    ChannelBinding, PeerSecurity, PeerStream, PeerTls, SecurityCounters, TlsHandshake,
+};
 pub use sockets::{Halves, Sockets};
+pub use sprawl_core::cluster::gossip::PeerTlsMode;
 
 /// Maximum datagram size in bytes, chosen to fit in one packet on common networks.
 pub const DATAGRAM_BYTES_MAX: usize = 1_400;

@@ -16,7 +16,7 @@ use super::options::Options;
 use super::outbox::PushError;
 use super::{
     CallError, Counters, KnownBoots, Lane, Network, NotDelivered, Peer, PeerIdentity, Refusal,
-    Sockets, Unknown, acceptor, dialer,
+    SecurityPolicy, Sockets, Unknown, acceptor, dialer,
 };
 use crate::sync::watch::WatchReceiver;
 
@@ -71,6 +71,16 @@ impl<S: Sockets> Peers<S> {
     /// Watches this node's peer identity, including its cluster once it has one.
     pub(crate) fn identity(&self) -> WatchReceiver<PeerIdentity> {
         self.hub.me.subscribe()
+    }
+
+    /// The cluster keys and TLS mode.
+    pub(crate) fn security(&self) -> &SecurityPolicy {
+        &self.hub.security
+    }
+
+    /// Returns random bytes that differ between boots, for the nonces of encrypted gossip.
+    pub(crate) fn nonce_prefix(&self) -> [u8; 16] {
+        *self.hub.rng.nonce().first_chunk().expect("a handshake nonce has 32 bytes")
     }
 
     /// Watches for a permanent refusal: a peer's report that this data directory is stale or a

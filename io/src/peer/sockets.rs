@@ -6,6 +6,8 @@ use std::net::SocketAddr;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
+use super::PeerSecurity;
+
 /// The read and write halves of a connection.
 pub type Halves<S> = (<S as Sockets>::Reader, <S as Sockets>::Writer);
 
@@ -18,6 +20,12 @@ pub trait Sockets: Clone + Send + Sync + 'static {
 
     /// The local listening address.
     fn local(&self) -> SocketAddr;
+
+    /// Returns the cluster keys and TLS settings for these sockets. Without them, a node uses the
+    /// key in its options, and sends nothing encrypted.
+    fn security(&self) -> Option<PeerSecurity> {
+        None
+    }
 
     /// Connects to `to`. The caller applies the timeout.
     ///

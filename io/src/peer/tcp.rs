@@ -7,8 +7,8 @@ use std::sync::Arc;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 
-use super::Sockets;
 use super::sockets::Halves;
+use super::{PeerSecurity, Sockets};
 
 /// Maximum number of free TCP ports tried to find one that is also free for UDP.
 const PORT_TRIES_MAX: usize = 64;
@@ -19,6 +19,7 @@ const ACCEPT_QUEUE_MAX: u32 = 1_024;
 #[derive(Clone, Debug)]
 pub struct TcpSockets {
     shared: Arc<BoundSockets>,
+    security: Option<PeerSecurity>,
 }
 
 #[derive(Debug)]
@@ -40,10 +41,16 @@ impl TcpSockets {
             let bound = bind_once(at).await;
             let taken = matches!(&bound, Err(e) if e.kind() == io::ErrorKind::AddrInUse);
             if at.port() != 0 || !taken || tries == PORT_TRIES_MAX {
-                return bound.map(|bound| Self { shared: Arc::new(bound) });
+                return bound.map(|bound| Self { shared: Arc::new(bound), security: None });
             }
             tries += 1;
         }
+    }
+
+    /// Sets the cluster keys and TLS settings of the node that will use these sockets.
+    #[must_use]
+    pub fn with_security(self, security: PeerSecurity) -> Self {
+        Self { security: Some(security), ..self }
     }
 }
 
@@ -72,6 +79,10 @@ impl Sockets for TcpSockets {
 
     fn local(&self) -> SocketAddr {
         self.shared.local
+    }
+
+    fn security(&self) -> Option<PeerSecurity> {
+        self.security.clone()
     }
 
     async fn connect(&self, to: SocketAddr) -> io::Result<Halves<Self>> {

@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 use super::{Options, StartError};
 use crate::call::ExitReason;
 use crate::clock::Clock;
+use crate::discovery::Discovery;
 use crate::driver::{GossipLoop, gossip};
 use crate::load::Gauges;
 use crate::membership::Membership;
@@ -83,7 +84,7 @@ pub(super) fn spawn_gossip<C: Clock, T: Trace<Gossip>, S: Sockets>(
     seed: GossipInit,
     (clock, trace, network): (C, T, Peers<S>),
     inbound: &mut Inbound,
-    (load, contacts): (Gauges, WatchReceiver<Vec<SocketAddr>>),
+    (load, discovery): (Gauges, &Discovery),
     stop: &WatchSender<Option<ExitReason>>,
     known: bool,
 ) -> std::io::Result<(GossipHandle, oneshot::Receiver<()>)> {
@@ -105,7 +106,8 @@ pub(super) fn spawn_gossip<C: Clock, T: Trace<Gossip>, S: Sockets>(
         datagrams: inbound.datagrams(),
         requests: inbound.lane(Lane::Gossip),
         me: network.identity(),
-        contacts,
+        contacts: discovery.contacts.subscribe(),
+        security: gossip::SecuritySource::new(&network, &discovery.view),
         retired: retired.subscribe(),
         is_leaving: is_leaving.subscribe(),
         load,

@@ -170,7 +170,7 @@ where
     let is_known = view.nodes.contains_key(&own_registration.disk);
     let gauges: Vec<Arc<Gauge>> = (0..options.shards).map(|_| Arc::default()).collect();
     let load = Gauges::new(gauges.clone(), origin.since_start);
-    let inputs = (load, discovery.contacts.subscribe());
+    let inputs = (load, &discovery);
     let (gossip, gossip_stopped) =
         membership::spawn_gossip(seed, io, &mut inbound, inputs, &stop, is_known)?;
     let registered = gossip.registered.subscribe();

@@ -9,11 +9,12 @@ pub enum DropReason {
     Version,
     /// The message cannot be decoded or has out-of-range values.
     Malformed,
-    /// The message has no HMAC, but this node has a cluster key.
+    /// The message has no HMAC although this node has a cluster key, or is not encrypted although
+    /// this node requires TLS.
     Unsealed,
-    /// The message has an HMAC, but this node has no cluster key.
+    /// The message has an HMAC or is encrypted, but this node has no cluster key.
     Sealed,
-    /// The HMAC does not match this node's cluster key.
+    /// The HMAC or the encryption matches none of this node's cluster keys.
     Forged,
     /// The sender belongs to another cluster.
     Foreign,

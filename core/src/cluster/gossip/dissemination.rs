@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::Gossip;
 use super::datagram::DatagramKind;
-use super::envelope::{DATAGRAM_BYTES_MAX, ENVELOPE_BYTES_MAX};
+use super::envelope::DATAGRAM_BYTES_MAX;
 use super::event::GossipEffect;
 use super::table::MEMBERS_MAX;
 use super::update::MemberUpdate;
@@ -22,11 +22,9 @@ use crate::time::Time;
 /// The maximum number of pending second pushes. At most one is queued per push window, and each is
 /// sent two windows later.
 pub(super) const SECOND_PUSHES_MAX: usize = 8;
-/// The maximum size of a datagram without its updates, in bytes: envelope, format, header, kind and
-/// count.
-const HEADER_BYTES_MAX: usize = ENVELOPE_BYTES_MAX + 1 + 18 + 17 + 18 + 12 + 9 + 48 + 3;
-/// The maximum size of the updates in a datagram, in bytes.
-const UPDATES_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - HEADER_BYTES_MAX;
+/// The maximum size of a datagram without its envelope and its updates, in bytes: format, header,
+/// kind and the number of updates.
+const HEADER_BYTES_MAX: usize = 1 + 18 + 17 + 18 + 12 + 9 + 48 + 3;
 
 /// The urgency with which an update is spread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -183,6 +181,11 @@ impl Gossip {
         self.dissemination.round_at = more.then_some(now + self.thresholds.gossip_interval);
     }
 
+    /// Returns the space for updates in a datagram, in bytes.
+    fn updates_bytes_max(&self) -> usize {
+        DATAGRAM_BYTES_MAX - self.envelope.overhead_bytes_max() - HEADER_BYTES_MAX
+    }
+
     /// Returns as many pending updates as fit in a datagram after `reserved_bytes`, and adds
     /// `times` to the transmission count of each.
     pub(super) fn take_piggyback(
@@ -195,7 +198,7 @@ impl Gossip {
             return updates;
         }
         let transmit_limit = self.thresholds.passes(self.table.live_count());
-        let mut free_bytes = UPDATES_BYTES_MAX - reserved_bytes;
+        let mut free_bytes = self.updates_bytes_max() - reserved_bytes;
         let mut included: Vec<(DiskId, u32)> = Vec::new();
         for &(sent, disk) in &self.dissemination.order {
             if let Some(member) = self.table.get(disk) {
@@ -220,14 +223,14 @@ impl Gossip {
         effects: &mut Vec<GossipEffect>,
     ) {
         let mut datagrams: Vec<Bytes> = Vec::new();
-        let (mut updates, mut free_bytes) = (Vec::new(), UPDATES_BYTES_MAX);
+        let (mut updates, mut free_bytes) = (Vec::new(), self.updates_bytes_max());
         for &disk in about {
             let Some(member) = self.table.get(disk) else { continue };
             let update = MemberUpdate::of(member, self.suspicions.accusers(disk));
             let bytes = update.bytes_max();
             if bytes > free_bytes {
                 datagrams.push(self.encode(DatagramKind::Updates, std::mem::take(&mut updates)));
-                free_bytes = UPDATES_BYTES_MAX;
+                free_bytes = self.updates_bytes_max();
             }
             free_bytes -= bytes;
             updates.push(update);

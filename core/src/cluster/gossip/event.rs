@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::cluster::gossip::{Load, MemberEvent, Members};
+use crate::cluster::gossip::{GossipSecurity, Load, MemberEvent, Members};
 use crate::ids::{ClusterId, DiskId, ExchangeId, RequestId};
 
 /// An input to the gossip machine.
@@ -50,6 +50,8 @@ pub enum GossipInput {
     Leave,
     /// The time returned by `wakeup` has come.
     Woke,
+    /// The cluster keys, the feature level or the TLS mode changed.
+    Secure(GossipSecurity),
 }
 
 /// An action that the gossip machine asks its driver to perform.

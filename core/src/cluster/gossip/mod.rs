@@ -19,6 +19,7 @@ mod member;
 mod members;
 mod probe;
 mod round_trips;
+mod security;
 mod suspicion;
 mod table;
 mod thresholds;
@@ -60,6 +61,7 @@ pub use member::{
 };
 pub use members::{CONTACTS_MAX, Members, read_contacts};
 pub use probe::{HEALTH_MAX, RELAYS_MAX};
+pub use security::{GossipSecurity, PeerTlsMode};
 pub use table::{MEMBERS_MAX, RETIRED_MAX, TOMBSTONES_MAX};
 pub use thresholds::Thresholds;
 
@@ -205,7 +207,7 @@ impl Gossip {
         }
     }
 
-    fn encode(&self, kind: DatagramKind, updates: Vec<MemberUpdate>) -> Bytes {
+    fn encode(&mut self, kind: DatagramKind, updates: Vec<MemberUpdate>) -> Bytes {
         let datagram = self.envelope.encode(&Datagram { header: self.header(), kind, updates });
         let length = datagram.len();
         assert!(length <= DATAGRAM_BYTES_MAX, "a datagram of {length} bytes exceeds the limit");
@@ -531,6 +533,7 @@ impl Machine for Gossip {
                 self.cluster = Some(cluster);
             }
             GossipInput::Leave => self.leave(effects),
+            GossipInput::Secure(security) => self.envelope.secure(&security),
             GossipInput::Woke => self.on_wake(effects),
         }
         self.push(effects);
