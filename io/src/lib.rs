@@ -8,6 +8,7 @@
 
 pub mod archive;
 pub mod call;
+pub mod certificates;
 #[cfg(not(madsim))]
 pub mod cgroup;
 pub mod clock;

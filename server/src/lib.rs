@@ -23,6 +23,8 @@ pub mod service;
 pub mod settings;
 pub mod size;
 pub mod text;
+#[cfg(not(madsim))]
+pub mod tls;
 
 #[cfg(not(no_compat))]
 #[doc(hidden)]

@@ -19,6 +19,7 @@ pub use crate::compat::serve::*;
 use crate::net::connection::{ConnectionContext, serve_connection};
 use crate::origins::AllowedOrigins;
 use crate::service::Service;
+use crate::service::quota::ConnectionPermit;
 use crate::settings::Features;
 pub use crate::settings::Settings;
 
@@ -73,6 +74,10 @@ pub async fn serve_with_features(
 ) {
     let (limits, origins) = (settings.limits, features.origins.clone());
     let http_port = listeners.api.local_addr().map_or(0, |address| address.port());
+    #[cfg(not(madsim))]
+    let serve_api = api_connection_server(features.security.tls.clone());
+    #[cfg(madsim)]
+    let serve_api = spawn_plain;
     let shutdown = CancellationToken::new();
     let service = Service::new(node, settings, features, shutdown.clone());
     service.start_monitor();
@@ -82,7 +87,7 @@ pub async fn serve_with_features(
         let router = api::health_router(state.clone(), origins.clone());
         let ctx = ConnectionContext { router, limits, stopping: CancellationToken::new() };
         let slots = Arc::new(Semaphore::new(HEALTH_CONNECTIONS_MAX));
-        tokio::spawn(accept_loop(listener, slots, service.clone(), ctx));
+        tokio::spawn(accept_loop(listener, slots, service.clone(), ctx, spawn_plain));
     }
     let ctx = ConnectionContext {
         router: api::router(state, origins),
@@ -90,10 +95,11 @@ pub async fn serve_with_features(
         stopping: shutdown.clone(),
     };
     let slots = Arc::new(Semaphore::new(limits.connections_max));
+    let accepting = accept_loop(listeners.api, slots.clone(), service.clone(), ctx, serve_api);
     tokio::select! {
         biased;
         () = stop => {}
-        never = accept_loop(listeners.api, slots.clone(), service.clone(), ctx) => match never {},
+        never = accepting => match never {},
     }
     shutdown.cancel();
     let all = u32::try_from(limits.connections_max).unwrap_or(u32::MAX);
@@ -111,18 +117,41 @@ async fn accept_loop(
     slots: Arc<Semaphore>,
     service: Service,
     ctx: ConnectionContext,
+    spawn: impl Fn(TcpStream, ConnectionPermit, ConnectionContext),
 ) -> Infallible {
     loop {
         match accept(&listener, &slots).await {
             Ok((stream, address, slot)) => {
                 let permit = service.connect(address.ip(), slot);
-                tokio::spawn(serve_connection(stream, permit, ctx.clone()));
+                spawn(stream, permit, ctx.clone());
             }
             Err(error) => {
                 tracing::warn!(%error, "failed to accept a connection");
                 tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
         }
+    }
+}
+
+fn spawn_plain(stream: TcpStream, permit: ConnectionPermit, ctx: ConnectionContext) {
+    tokio::spawn(serve_connection(stream, permit, ctx));
+}
+
+/// Returns the function that spawns the task of a connection to the API port.
+#[cfg(not(madsim))]
+fn api_connection_server(
+    tls: Option<Arc<crate::tls::ClientTls>>,
+) -> impl Fn(TcpStream, ConnectionPermit, ConnectionContext) {
+    move |stream, mut permit, ctx| {
+        let Some(tls) = tls.clone() else { return spawn_plain(stream, permit, ctx) };
+        let with_certificate = move |verified: Option<sprawl_io::tls::CertificateInfo>| {
+            permit.certificate = verified.and_then(|info| {
+                let (name, expires) = (info.name?, info.validity.until);
+                Some(Arc::new(crate::service::ClientCertificate { name, expires }))
+            });
+            permit
+        };
+        tokio::spawn(crate::net::https::serve_connection(stream, tls, with_certificate, ctx));
     }
 }
 

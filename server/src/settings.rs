@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use sprawl_core::cluster::access::SecretHash;
 use sprawl_core::insight::thresholds::Thresholds;
+use sprawl_io::certificates::CertificateSource;
 
 use crate::auth::external::{PasswordVerifier, TokenVerifier};
 use crate::host::Host;
@@ -47,6 +48,11 @@ pub struct Features {
 /// The security features of a server. By default, all are off.
 #[derive(Clone, Debug, Default)]
 pub struct SecuritySettings {
+    /// TLS for clients.
+    #[cfg(not(madsim))]
+    pub tls: Option<Arc<crate::tls::ClientTls>>,
+    /// The certificates that metrics and health checks report on.
+    pub certificates: Vec<Arc<dyn CertificateSource>>,
     /// The hash of the admin token, which turns authentication on.
     pub admin_token: Option<SecretHash>,
     /// The verifier of OpenID Connect tokens.
@@ -146,7 +152,7 @@ pub trait ThresholdSource: std::fmt::Debug + Send + Sync {
     fn load(&self) -> Result<Thresholds, String>;
 }
 
-/// An `http://` URL. Its `Debug` output is redacted, because it may contain a secret.
+/// An HTTP or HTTPS URL. Its `Debug` output is redacted, because it may contain a secret.
 #[derive(Clone, PartialEq, Eq)]
 pub struct WebhookUrl(pub String);
 

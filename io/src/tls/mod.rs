@@ -5,6 +5,14 @@ use std::sync::Arc;
 use rustls::crypto::CryptoProvider;
 use rustls::{ClientConfig, RootCertStore};
 
+mod material;
+mod reload;
+mod x509;
+
+pub use material::{TlsError, TlsFiles, TlsMaterial, read_certificates};
+pub use reload::Reloadable;
+pub use x509::CertificateInfo;
+
 /// Returns the cryptography that every TLS connection uses.
 #[must_use]
 #[expect(deprecated, reason = "ring lacks post-quantum key exchange, but is already linked for S3")]

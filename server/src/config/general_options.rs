@@ -389,7 +389,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         "SPRAWL_ADVICE_WEBHOOK",
         "advice_webhook",
         "URL",
-        "HTTP URL to which advice is posted [default: none]",
+        "HTTP or HTTPS URL to which advice is posted [default: none]",
     ),
     threshold(
         Threshold::CpuUp,

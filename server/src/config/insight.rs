@@ -162,12 +162,9 @@ fn price(text: &str) -> Result<f64, &'static str> {
 }
 
 fn webhook(text: &str) -> Result<WebhookUrl, &'static str> {
-    let url = reqwest::Url::parse(text.trim()).map_err(|_| "must be an http:// URL")?;
-    match url.scheme() {
-        "http" => Ok(WebhookUrl(url.into())),
-        "https" => Err("https is not supported; post to a local relay over http"),
-        _ => Err("must be an http:// URL"),
-    }
+    let url = reqwest::Url::parse(text.trim()).ok();
+    let url = url.filter(|url| matches!(url.scheme(), "http" | "https"));
+    url.map(|url| WebhookUrl(url.into())).ok_or("must be an http:// or https:// URL")
 }
 
 #[cfg(test)]
@@ -204,7 +201,7 @@ mod tests {
             ("--balance-by=size", "load or count"),
             ("--learning-rate=2", "between 0 and 1"),
             ("--cpu-scale-up-threshold=10", "must be below"),
-            ("--advice-webhook=https://127.0.0.1/hush", "https is not supported"),
+            ("--advice-webhook=ftp://127.0.0.1/hush", "must be an http:// or https:// URL"),
         ] {
             let error = start(&[flag]).expect_err(flag);
             assert!(error.contains(wanted) && !error.contains("hush"), "{error}");

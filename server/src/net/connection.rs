@@ -51,7 +51,16 @@ pub(crate) async fn serve_connection(
     ctx: ConnectionContext,
 ) {
     let stream = LazyFlush::new(WriteTimeout::new(stream, ctx.limits.write_wait_max));
-    if let Err(error) = serve_http(stream, permit, &ctx).await {
+    serve_stream(stream, permit, &ctx).await;
+}
+
+/// Serves HTTP on an open stream until it closes.
+pub(super) async fn serve_stream(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    permit: impl Extension,
+    ctx: &ConnectionContext,
+) {
+    if let Err(error) = serve_http(stream, permit, ctx).await {
         tracing::debug!(%error, "connection closed with an error");
     }
 }

@@ -3,6 +3,8 @@
 pub(crate) mod connection;
 #[cfg(not(madsim))]
 pub(crate) mod h2;
+#[cfg(not(madsim))]
+pub(crate) mod https;
 pub mod lazy_flush;
 #[cfg(not(madsim))]
 pub(crate) mod preface;

@@ -114,6 +114,7 @@ impl Service {
         findings.extend(self.check_nodes(view));
         findings.extend(self.check_clock().await);
         findings.extend(self.check_seeds());
+        findings.extend(self.check_certificates());
         findings.extend(self.check_object_store().await);
         findings
     }
@@ -256,6 +257,13 @@ impl Service {
             seeds.join(", ")
         );
         (!seeds.is_empty()).then(|| warning("seeds", detail))
+    }
+
+    fn check_certificates(&self) -> impl Iterator<Item = HealthFinding> {
+        self.certificate_problems().into_iter().map(|problem| match problem.is_critical {
+            true => critical("certificates", problem.detail),
+            false => warning("certificates", problem.detail),
+        })
     }
 
     /// Reports an unusable object store, even if nothing is waiting to be archived.

@@ -22,6 +22,7 @@ pub(crate) mod audit;
 pub(crate) mod authorization;
 pub(crate) mod auto_split;
 mod caller;
+mod certificates;
 pub(crate) mod cluster;
 pub(crate) mod consumer;
 pub(crate) mod delivery_settings;

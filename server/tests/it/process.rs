@@ -140,7 +140,7 @@ impl Node {
         let mut out = BufReader::new(child.stdout.take().expect("the stream is piped"));
         let mut line = String::new();
         out.read_line(&mut line).expect("its output is text");
-        let address = line.split("http://").nth(1).and_then(|rest| rest.split(',').next());
+        let address = line.split("://").nth(1).and_then(|rest| rest.split(',').next());
         let Some(address) = address.map(str::to_owned) else {
             let logged = std::fs::read_to_string(&log).unwrap_or_default();
             panic!("the node printed {line:?} and logged {logged:?}");

@@ -4,6 +4,8 @@
 mod node;
 #[cfg(not(madsim))]
 mod security;
+#[cfg(not(madsim))]
+mod tls;
 
 #[cfg(not(madsim))]
 fn main() -> std::process::ExitCode {

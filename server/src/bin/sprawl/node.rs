@@ -111,7 +111,8 @@ fn init_logging(config: &Config) -> anyhow::Result<()> {
 }
 
 async fn run_node(mut config: Config) -> anyhow::Result<()> {
-    let security = crate::security::settings(&config)?;
+    let mut security = crate::security::settings(&config)?;
+    crate::tls::start(&config, &mut security)?;
     let api = listen("http", config.http)?;
     let health = config.health.map(|at| listen("health", at)).transpose()?;
     let listeners = Listeners { api, health };
@@ -440,8 +441,9 @@ fn announce(
         Some(listener) => format!("health on http://{}, ", listener.local_addr()?),
         None => String::new(),
     };
+    let url = format!("{}://{http}", crate::tls::scheme(config));
     print(&format!(
-        "sprawl {VERSION}: node {name} at {at}, HTTP on http://{http}, {health}data in {data}\n"
+        "sprawl {VERSION}: node {name} at {at}, HTTP on {url}, {health}data in {data}\n"
     ))
 }
 

@@ -9,6 +9,7 @@ use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, Subcomm
 use clap_complete::Shell;
 
 use crate::client::Client;
+use crate::credentials::{self, Credentials};
 use crate::output::Format;
 use crate::{
     ai, archive, bench, cluster_admin, dead_letters, diagnose, fetch, groups, offsets, output,
@@ -34,6 +35,8 @@ struct Cli {
     /// The output format
     #[arg(long, global = true, value_enum, ignore_case = true, default_value_t = Format::Text)]
     output: Format,
+    #[command(flatten)]
+    credentials: Credentials,
     #[command(subcommand)]
     command: Command,
 }
@@ -41,6 +44,7 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Publishes messages and prints their ids
+    #[command(arg = credentials::renamed_key_option())]
     Publish(publish::Arguments),
     /// Prints and acknowledges the messages of topics until interrupted
     Subscribe(subscribe::Arguments),
@@ -102,6 +106,9 @@ enum Command {
     Bench(bench::Arguments),
     /// Runs an end-to-end check; fails if a message is lost, duplicated or altered
     Test(test::Arguments),
+    /// Creates the certificates, keys and configuration of a secure cluster
+    #[command(subcommand)]
+    Security(crate::security::Command),
     /// Prints a shell completion script
     Completions {
         /// The shell to generate the script for
@@ -112,7 +119,7 @@ enum Command {
 
 /// Parses and runs the command line. Exits with 0 on success, 1 on failure and 2 on a usage error.
 pub(crate) fn run() -> ExitCode {
-    let parse = |matches| Ok((Cli::from_arg_matches(&matches)?, has_patience(&matches)));
+    let parse = |matches| Ok((parse_line(&matches)?, has_patience(&matches)));
     let (line, waits_for_node) = match Cli::command().try_get_matches().and_then(parse) {
         Ok(parsed) => parsed,
         Err(error) => return report_parse_error(&error),
@@ -125,6 +132,15 @@ pub(crate) fn run() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+fn parse_line(matches: &ArgMatches) -> Result<Cli, clap::Error> {
+    let mut line = Cli::from_arg_matches(matches)?;
+    let has_default_node = matches.value_source("nodes") == Some(ValueSource::DefaultValue);
+    if has_default_node && line.credentials.implies_tls() {
+        line.nodes.iter_mut().for_each(|url| *url = url.replacen("http:", "https:", 1));
+    }
+    Ok(line)
 }
 
 /// Whether `--patience` was given, which asks to wait for a node that is not listening yet.
@@ -179,11 +195,15 @@ fn execute(line: Cli, waits_for_node: bool) -> anyhow::Result<bool> {
         output::bytes(&script)?;
         return Ok(true);
     }
+    // These commands write the files that the credentials may already name.
+    if let Command::Security(command) = line.command {
+        return crate::security::run(command, line.output);
+    }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
         .context("cannot start the runtime")?;
-    let client = Client::new(&line.nodes, waits_for_node)?;
+    let client = Client::new(&line.nodes, waits_for_node, &line.credentials)?;
     let format = line.output;
     runtime.block_on(async {
         match line.command {
@@ -212,7 +232,7 @@ fn execute(line: Cli, waits_for_node: bool) -> anyhow::Result<bool> {
             Command::Diagnose => diagnose::diagnose(&client, format).await,
             Command::Bench(arguments) => bench::bench(client, arguments, format).await,
             Command::Test(arguments) => test::test(client, arguments, format).await,
-            Command::Completions { .. } => Ok(true),
+            Command::Completions { .. } | Command::Security(_) => Ok(true),
         }
     })
 }

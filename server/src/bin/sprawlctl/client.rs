@@ -1,5 +1,6 @@
 //! HTTP client for the node API, with retries, backoff and failover between nodes.
 
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Once};
 use std::time::Duration;
@@ -9,7 +10,8 @@ use reqwest::{Method, StatusCode};
 use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::output;
+use crate::credentials::Credentials;
+use crate::{output, trust};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for a response, in addition to any long-poll wait of the request.
@@ -45,6 +47,8 @@ pub(crate) struct NodeResponse {
     pub(crate) status: StatusCode,
     pub(crate) body: Value,
     retry_after: Option<Duration>,
+    /// The remedy for missing credentials or permissions.
+    hint: Option<&'static str>,
 }
 
 /// The reason that a request failed.
@@ -61,7 +65,7 @@ pub(crate) enum RequestError {
     /// The node responded that the resource does not exist.
     #[error("{0}")]
     NotFound(String),
-    /// The node responded with another error status.
+    /// The node responded with another error status, or the TLS handshake failed.
     #[error("{0}")]
     Rejected(String),
 }
@@ -70,7 +74,17 @@ impl NodeResponse {
     /// Returns the `detail` of the problem document, or the status if there is none.
     pub(crate) fn detail(&self) -> String {
         let detail = self.body.get("detail").and_then(Value::as_str);
-        detail.map_or_else(|| format!("the node responded with {}", self.status), str::to_owned)
+        let status = || format!("the node responded with {}", self.status);
+        let detail = detail.map_or_else(status, str::to_owned);
+        match self.hint {
+            Some(hint) => format!("{detail}; {hint}"),
+            None => detail,
+        }
+    }
+
+    /// Whether the node wants other credentials, or more permissions.
+    pub(crate) fn is_denied(&self) -> bool {
+        self.hint.is_some()
     }
 
     /// Returns the body of a successful response, or the problem as an error.
@@ -107,20 +121,18 @@ impl NodeResponse {
 
 impl Client {
     /// Creates a client. With `waits_for_node`, it also retries while no node is listening yet.
-    pub(crate) fn new(nodes: &[String], waits_for_node: bool) -> anyhow::Result<Self> {
-        let http = reqwest::Client::builder()
-            .connect_timeout(CONNECT_TIMEOUT)
-            .no_proxy()
-            .tls_backend_preconfigured(
-                sprawl_io::tls::client_config(rustls::RootCertStore::empty()),
-            )
-            .build()
-            .context("cannot create the HTTP client")?;
+    pub(crate) fn new(
+        nodes: &[String],
+        waits_for_node: bool,
+        credentials: &Credentials,
+    ) -> anyhow::Result<Self> {
+        let scheme = if credentials.implies_tls() { "https" } else { "http" };
         // A comma in a password splits a URL in two, so any part may contain a secret.
         let may_hold_secret = nodes.iter().any(|node| node.contains(['@', '?', '#']));
         let (mut names, mut urls) = (Vec::new(), Vec::new());
         for (number, node) in (1..).zip(nodes) {
-            let url = if node.contains("://") { node.clone() } else { format!("http://{node}") };
+            let url =
+                if node.contains("://") { node.clone() } else { format!("{scheme}://{node}") };
             let url = url.trim_end_matches('/').to_owned();
             names.push(match public_name(&url) {
                 Some(name) => name,
@@ -133,6 +145,19 @@ impl Client {
             urls.push(url);
         }
         anyhow::ensure!(!urls.is_empty(), "no node was given; use -n http://HOST:PORT");
+        if credentials.token().is_some()
+            && let Some(name) = names.iter().find(|name| is_exposed(name))
+        {
+            output::warn(&format!("the token is sent to {name} unencrypted; use https://"));
+        }
+        let has_https_node = names.iter().any(|name| name.starts_with("https://"));
+        let http = reqwest::Client::builder()
+            .connect_timeout(CONNECT_TIMEOUT)
+            .no_proxy()
+            .default_headers(credentials.headers()?)
+            .tls_backend_preconfigured(credentials.tls_config(has_https_node)?)
+            .build()
+            .context("cannot create the HTTP client")?;
         let expects_node = Arc::new(AtomicBool::new(waits_for_node));
         Ok(Self {
             http,
@@ -206,6 +231,9 @@ impl Client {
             why: root_cause(&error),
         };
         let response = request.send().await;
+        if let Some(why) = response.as_ref().err().and_then(|error| trust::explain(error)) {
+            return Err(RequestError::Rejected(format!("TLS with {node} failed: {why}")));
+        }
         if !response.as_ref().is_err_and(reqwest::Error::is_connect) {
             self.expects_node.store(true, Ordering::Relaxed);
         }
@@ -214,9 +242,10 @@ impl Client {
         let retry_after = response.headers().get(reqwest::header::RETRY_AFTER);
         let seconds = retry_after.and_then(|after| after.to_str().ok()?.parse().ok());
         let retry_after = seconds.map(Duration::from_secs);
+        let hint = access_hint(status, response.url().path());
         let bytes = response.bytes().await.map_err(unreachable)?;
         let body = serde_json::from_slice(&bytes).unwrap_or(Value::Null);
-        Ok(NodeResponse { status, body, retry_after })
+        Ok(NodeResponse { status, body, retry_after, hint })
     }
 
     /// Sends a request, and retries connection failures and retryable errors for up to
@@ -374,9 +403,29 @@ impl RetryingClient {
 fn public_name(url: &str) -> Option<String> {
     let parsed = reqwest::Url::parse(url).ok()?;
     let is_plain = parsed.query().is_none() && parsed.fragment().is_none();
-    let is_valid = parsed.scheme() == "http" && parsed.has_host() && !parsed.path().contains('@');
-    let name = url.rsplit_once('@').map_or(url.to_owned(), |(_, host)| format!("http://{host}"));
-    (is_plain && is_valid).then_some(name)
+    let scheme = parsed.scheme();
+    let is_valid =
+        matches!(scheme, "http" | "https") && parsed.has_host() && !parsed.path().contains('@');
+    let (_, host) = url.rsplit_once('@').or_else(|| url.split_once("://"))?;
+    (is_plain && is_valid).then(|| format!("{scheme}://{host}"))
+}
+
+/// Whether requests to a node leave this machine without TLS.
+fn is_exposed(url: &str) -> bool {
+    let Ok(url) = reqwest::Url::parse(url) else { return false };
+    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+    let is_local = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    url.scheme() == "http" && !is_local
+}
+
+fn access_hint(status: StatusCode, path: &str) -> Option<&'static str> {
+    match status {
+        StatusCode::UNAUTHORIZED if !path.ends_with("/auth/login") => {
+            Some("pass a valid token with --token or SPRAWL_TOKEN")
+        }
+        StatusCode::FORBIDDEN => Some("`sprawlctl auth whoami` shows your permissions"),
+        _ => None,
+    }
 }
 
 /// Returns the innermost cause of an error, which is the most specific one.

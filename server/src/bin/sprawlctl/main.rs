@@ -14,6 +14,8 @@ mod client;
 #[cfg(not(madsim))]
 mod cluster_admin;
 #[cfg(not(madsim))]
+mod credentials;
+#[cfg(not(madsim))]
 mod dead_letters;
 #[cfg(not(madsim))]
 mod diagnose;
@@ -38,6 +40,8 @@ mod reader;
 #[cfg(not(madsim))]
 mod recover;
 #[cfg(not(madsim))]
+mod security;
+#[cfg(not(madsim))]
 mod show;
 #[cfg(not(madsim))]
 mod store;
@@ -53,6 +57,8 @@ mod test;
 mod top;
 #[cfg(not(madsim))]
 mod topics;
+#[cfg(not(madsim))]
+mod trust;
 #[cfg(not(madsim))]
 mod units;
 #[cfg(not(madsim))]

@@ -19,6 +19,11 @@ pub(crate) fn run_id() -> anyhow::Result<String> {
     hex(4)
 }
 
+/// Returns a new secret of 256 bits, in hex.
+pub(crate) fn secret() -> anyhow::Result<String> {
+    hex(32)
+}
+
 fn hex(count: usize) -> anyhow::Result<String> {
     Ok(bytes(count)?.iter().map(|byte| format!("{byte:02x}")).collect())
 }

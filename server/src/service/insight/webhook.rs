@@ -24,7 +24,9 @@ const BACKOFF_MIN: Duration = Duration::from_secs(1);
 /// Posts the queued events until the queue is closed.
 pub(super) async fn deliver(url: WebhookUrl, mut queue: Receiver<Bytes>, counters: Arc<Counters>) {
     let client = Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none());
-    let client = client.tls_backend_preconfigured(client_config(RootCertStore::empty()));
+    let roots =
+        if url.0.starts_with("https:") { system_roots().await } else { RootCertStore::empty() };
+    let client = client.tls_backend_preconfigured(client_config(roots));
     let client = match client.timeout(ATTEMPT_TIMEOUT).build() {
         Ok(client) => client,
         Err(error) => return tracing::error!(%error, "cannot create the client for the webhook"),
@@ -35,6 +37,17 @@ pub(super) async fn deliver(url: WebhookUrl, mut queue: Receiver<Bytes>, counter
             tracing::warn!(why, "failed to post advice to the webhook");
         }
     }
+}
+
+/// Loads the CAs of the system, or those that `SSL_CERT_FILE` or `SSL_CERT_DIR` names.
+async fn system_roots() -> RootCertStore {
+    let found = tokio::task::spawn_blocking(rustls_native_certs::load_native_certs).await;
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(found.map(|found| found.certs).unwrap_or_default());
+    if roots.is_empty() {
+        tracing::warn!("found no CA certificates for the webhook; set SSL_CERT_FILE");
+    }
+    roots
 }
 
 async fn post(client: &Client, url: &WebhookUrl, body: Bytes) -> Result<(), String> {
@@ -50,7 +63,7 @@ async fn post(client: &Client, url: &WebhookUrl, body: Bytes) -> Result<(), Stri
             Ok(status) => return Err(format!("status {status}")),
             Err(error) if error.is_timeout() => "timed out".to_owned(),
             // The URL may contain a secret.
-            Err(error) => error.without_url().to_string(),
+            Err(error) => format!("{:#}", anyhow::Error::new(error.without_url())),
         };
     }
     Err(why)

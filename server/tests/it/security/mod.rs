@@ -12,6 +12,8 @@ mod external;
 
 mod peer_tls;
 
+mod pki;
+
 mod quotas;
 
 mod tls;

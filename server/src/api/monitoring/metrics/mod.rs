@@ -10,6 +10,7 @@ mod requests;
 mod resize;
 mod storage;
 mod system;
+mod tls;
 mod topics;
 mod writer;
 
@@ -191,6 +192,7 @@ impl MetricSource for Sample {
         }
         out.insight(service)?;
         out.resizes(service)?;
+        out.tls(service)?;
         out.router(router)?;
         out.topics(&service.topic_totals())?;
         out.groups(&self.groups)?;

@@ -4,7 +4,7 @@ mod cluster;
 
 use std::time::Duration;
 
-use reqwest::Method;
+use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use crate::client::{Client, NodeResponse, RequestError};
@@ -53,7 +53,10 @@ pub(crate) async fn diagnose(client: &Client, format: Format) -> anyhow::Result<
     for node in client.nodes() {
         for (path, advice) in CHECKS {
             let result = client.request_once(node, Method::GET, path, None, Duration::ZERO).await;
-            let unreachable = matches!(result, Err(RequestError::Unreachable { .. }));
+            let is_unusable = match &result {
+                Ok(response) => response.status == StatusCode::UNAUTHORIZED,
+                Err(_) => true,
+            };
             if let Ok(response) = &result
                 && response.status.is_success()
                 && path == CLUSTER_STATUS
@@ -61,7 +64,7 @@ pub(crate) async fn diagnose(client: &Client, format: Format) -> anyhow::Result<
                 clusters.push((node.as_str(), response.body.clone()));
             }
             findings.extend(endpoint_findings(node, path, advice, result));
-            if unreachable {
+            if is_unusable {
                 break;
             }
         }
@@ -121,7 +124,12 @@ fn endpoint_findings(
         advice: advice.to_owned(),
     };
     let response = match result {
+        Ok(response) if response.is_denied() => {
+            let advice = "diagnose needs credentials with the role monitor";
+            return vec![finding("critical", response.detail(), advice)];
+        }
         Ok(response) => response,
+        Err(RequestError::Rejected(why)) => return vec![finding("critical", why, "")],
         Err(failure) => {
             let advice = "start a node with `sprawl`, or choose another with -n http://HOST:PORT";
             return vec![finding("critical", failure.to_string(), advice)];
