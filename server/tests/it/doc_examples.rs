@@ -11,6 +11,7 @@ use crate::tiering::create_store_dir;
 use crate::websocket::python;
 
 const README: &str = include_str!("../../../README.md");
+const TLS: &str = include_str!("../../../docs/security/tls.md");
 const GUIDE: &str = include_str!("../../../docs/guide.md");
 const GROUPS: &str = include_str!("../../../docs/groups.md");
 const OPERATIONS: &str = include_str!("../../../docs/operations.md");
@@ -166,6 +167,11 @@ fn readme_examples_work() {
 }
 
 #[test]
+fn tls_examples_work() {
+    run_examples(TLS, 2);
+}
+
+#[test]
 fn guide_examples_work() {
     run_examples(GUIDE, 50);
 }
@@ -214,7 +220,7 @@ fn guide_covers_every_command_and_endpoint() {
         let levels = path.split('/').map(|level| if level.starts_with('{') { "…" } else { level });
         uncovered.push(format!("…{DOCUMENTED_ADDRESS}{}…", levels.collect::<Vec<_>>().join("/")));
     }
-    let pages = [GUIDE, GROUPS, inspection_section(), MONITORING, PARTITIONS, PREDICTION];
+    let pages = [GUIDE, GROUPS, inspection_section(), MONITORING, PARTITIONS, PREDICTION, TLS];
     let examples: Vec<_> = pages.into_iter().flat_map(examples).collect();
     uncovered.retain(|pattern| !examples.iter().any(|example| matches(pattern, &example.commands)));
     assert!(uncovered.is_empty(), "the docs have no example for {uncovered:?}");
