@@ -357,7 +357,26 @@ impl Record {
 
     /// Copies the entry with `payload` appended, and computes its checksum for `partition`.
     pub(super) fn with_payload(&self, partition: PartitionId, payload: &[u8]) -> Self {
-        let mut bytes = [&self.bytes[..], payload].concat();
+        self.with_bytes(partition, [&self.bytes[..], payload].concat())
+    }
+
+    /// Copies the header, with the concatenated `parts` as the encoded body, and computes the
+    /// checksum for `partition`. Storage uses this to encrypt and decrypt a body.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the body is shorter than its four-byte length field.
+    #[must_use]
+    pub fn with_encoded_body(&self, partition: PartitionId, parts: &[&[u8]]) -> Self {
+        let body_bytes: usize = parts.iter().map(|part| part.len()).sum();
+        assert!(body_bytes >= 4, "a body of {body_bytes} bytes is too short");
+        let mut bytes = Vec::with_capacity(HEADER_BYTES + body_bytes);
+        bytes.extend_from_slice(&self.bytes[..HEADER_BYTES]);
+        parts.iter().for_each(|part| bytes.extend_from_slice(part));
+        self.with_bytes(partition, bytes)
+    }
+
+    fn with_bytes(&self, partition: PartitionId, mut bytes: Vec<u8>) -> Self {
         let checksum = checksum(partition, &bytes);
         bytes[2..6].copy_from_slice(&checksum.to_le_bytes());
         Self { header: self.header, bytes: bytes.into() }
