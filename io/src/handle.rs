@@ -26,6 +26,7 @@ pub use crate::compat::handle::*;
 use crate::data_dir::Identity;
 use crate::entry_pins::EntryPins;
 use crate::key_compaction::KeyCompactor;
+use crate::keyring::{EncryptionError, Keyring};
 use crate::membership::Membership;
 use crate::monitoring::MonitorLink;
 use crate::partition_stats::PartitionStats;
@@ -57,6 +58,7 @@ pub struct NodeHandle {
     pub(crate) traffic: Arc<Counters>,
     pub(crate) reclaimer: Reclaimer,
     pub(crate) archive: Option<ArchiveClient>,
+    pub(crate) keyring: Option<Keyring>,
     pub(crate) creation: CreationPolicy,
     pub(crate) stop: mpsc::Sender<()>,
     pub(crate) ended: WatchReceiver<Option<ExitReason>>,
@@ -127,6 +129,27 @@ impl NodeHandle {
     #[must_use]
     pub fn archive(&self) -> Option<&ArchiveClient> {
         self.archive.as_ref()
+    }
+
+    /// The keys for encryption at rest, if it is on.
+    #[must_use]
+    pub fn encryption(&self) -> Option<&Keyring> {
+        self.keyring.as_ref()
+    }
+
+    /// Reloads the root keys, and creates new keys for later writes and uploads. Other root keys
+    /// than this node's no longer unwrap the keys in the object store afterwards.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a key cannot be read or stored. All data stays readable.
+    pub async fn rotate_encryption_keys(&self) -> Result<(), EncryptionError> {
+        let keyring = self.keyring.as_ref().ok_or(EncryptionError::Disabled)?;
+        #[cfg(not(madsim))]
+        keyring.reload().await?;
+        keyring.rotate_data_key().await?;
+        let Some(archive) = &self.archive else { return Ok(()) };
+        archive.rotate_key().await.map_err(EncryptionError::Archive)
     }
 
     /// Requests a full compaction of this node's database, after compacting by key the partitions

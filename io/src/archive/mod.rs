@@ -6,6 +6,7 @@
 mod browse;
 mod cache;
 mod compaction;
+pub(crate) mod encrypted;
 #[cfg(not(madsim))]
 pub mod folder;
 mod gc;
@@ -45,9 +46,11 @@ use tokio::time::Instant;
 #[cfg(not(no_compat))]
 #[doc(hidden)]
 pub use crate::compat::archive::*;
+use crate::keyring::Keyring;
 use crate::storage::{ReadError, Storage};
 pub use browse::{ArchivedTopic, VerifiedSegment};
 use cache::SegmentCache;
+use encrypted::{ArchiveKeysStatus, EncryptedStore, NO_ROOT_KEY, is_encrypted_object};
 use health::StoreHealth;
 pub(crate) use metadata_backup::MetadataUploader;
 use metered::MeteredStore;
@@ -114,7 +117,10 @@ enum Superseded {
 /// A node's client for the archive in the object store. Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct ArchiveClient {
-    objects: Arc<MeteredStore>,
+    /// The store for all requests: `encrypted` if there is one, and otherwise `metered`.
+    objects: Arc<dyn ObjectStore>,
+    encrypted: Option<Arc<EncryptedStore>>,
+    metered: Arc<MeteredStore>,
     options: ArchiveOptions,
     workers: Arc<Semaphore>,
     /// Separate permits for restores, so that an unavailable partition never waits behind uploads.
@@ -162,7 +168,21 @@ impl ArchiveClient {
     /// Counts of object store requests since the node started.
     #[must_use]
     pub fn requests(&self) -> RequestCounts {
-        self.objects.requests()
+        self.metered.requests()
+    }
+
+    /// The state of the keys in the object store, if this node encrypts.
+    #[must_use]
+    pub fn keys(&self) -> Option<ArchiveKeysStatus> {
+        self.encrypted.as_ref().map(|store| store.status())
+    }
+
+    /// Rotates the archive key, after checking that the store is the cluster's.
+    pub(crate) async fn rotate_key(&self) -> Result<(), String> {
+        let Some(store) = &self.encrypted else { return Ok(()) };
+        let cluster = self.view().cluster.ok_or("the node has not joined a cluster yet")?;
+        self.check_store(cluster).await?;
+        store.rotate().await
     }
 
     /// Returns an error message for each object that a recent read found missing or corrupt.
@@ -175,8 +195,18 @@ impl ArchiveClient {
         self.view.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(crate) fn new(Archive { objects, options }: Archive, view: Arc<RwLock<Arc<View>>>) -> Self {
-        let objects = Arc::new(MeteredStore::new(objects));
+    pub(crate) fn new(
+        Archive { objects, options }: Archive,
+        keyring: Option<Keyring>,
+        view: Arc<RwLock<Arc<View>>>,
+    ) -> Self {
+        let metered = Arc::new(MeteredStore::new(objects));
+        let encrypted =
+            keyring.map(|keys| Arc::new(EncryptedStore::new(metered.clone(), keys, view.clone())));
+        let objects: Arc<dyn ObjectStore> = match &encrypted {
+            Some(store) => store.clone(),
+            None => metered.clone(),
+        };
         let workers = Arc::new(Semaphore::new(WORKERS_MAX));
         let restorers = Arc::new(Semaphore::new(WORKERS_MAX));
         let next_upload_at = Arc::new(Mutex::new(Instant::now()));
@@ -185,6 +215,8 @@ impl ArchiveClient {
             (Arc::default(), Arc::default(), StoreHealth::new());
         Self {
             objects,
+            encrypted,
+            metered,
             options,
             workers,
             restorers,
@@ -375,7 +407,9 @@ impl ArchiveClient {
     /// Downloads a whole object. Fails if it is larger than `bytes_max`.
     async fn download(&self, name: &str, bytes_max: u64) -> Result<Bytes, ObjectError> {
         let (content, end) = self.timed(self.objects.get(name, 0..bytes_max)).await?;
-        if content.len() as u64 == end {
+        if is_encrypted_object(&content) {
+            Err(ObjectError::Failed(NO_ROOT_KEY.to_owned()))
+        } else if content.len() as u64 == end {
             Ok(content)
         } else {
             Err(ObjectError::Failed(format!(

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::ArchiveClient;
-use super::objects::{ObjectError, ObjectStore as _};
+use super::objects::ObjectError;
 
 /// Times for which "present" and "absent" results are cached, because thousands of partitions
 /// repeat the same existence check.
@@ -35,9 +35,14 @@ impl<T: PartialEq> CachedProbe<T> {
 impl ArchiveClient {
     /// Returns whether an object exists. Fails if the object store is unavailable.
     pub(super) async fn exists(&self, name: &str) -> Result<bool, String> {
+        Ok(self.size_of(name).await?.is_some())
+    }
+
+    /// Returns the size of an object, or `None` if it does not exist.
+    pub(super) async fn size_of(&self, name: &str) -> Result<Option<u64>, String> {
         match self.timed(self.objects.get(name, 0..1)).await {
-            Ok(_) => Ok(true),
-            Err(ObjectError::Absent) => Ok(false),
+            Ok((_, size)) => Ok(Some(size)),
+            Err(ObjectError::Absent) => Ok(None),
             Err(error) => Err(format!("failed to look up the object {name}: {error}")),
         }
     }

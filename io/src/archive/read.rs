@@ -8,7 +8,8 @@ use sprawl_core::ids::Offset;
 use sprawl_core::time::WallTime;
 use tokio::time::Instant;
 
-use super::objects::{ObjectError, ObjectStore as _};
+use super::encrypted::{NO_ROOT_KEY, encrypted_size};
+use super::objects::ObjectError;
 use super::segment::{FOOTER_BYTES, SegmentIndex, unpack};
 use super::{ArchiveClient, ArchiveReadError, READ_AHEAD_BYTES, SegmentLocation, TAIL_BYTES};
 
@@ -78,13 +79,13 @@ impl ArchiveClient {
     ) -> Result<SegmentIndex, ArchiveReadError> {
         let (partition, end) = (location.home.partition, location.segment.object_bytes);
         let mut at = end.saturating_sub(TAIL_BYTES);
-        let mut tail = self.read_range(name, at..end).await?;
+        let mut tail = self.read_range(name, location, at..end).await?;
         let corrupt =
             |error| ArchiveReadError::Damaged(format!("failed to read the object {name}: {error}"));
         let start = SegmentIndex::position(partition, &tail).map_err(corrupt)?;
         if start < at {
             at = start;
-            tail = self.read_range(name, at..end).await?;
+            tail = self.read_range(name, location, at..end).await?;
         }
         let skipped = usize::try_from(start - at).unwrap_or(usize::MAX);
         let tail = tail.get(skipped..).filter(|tail| tail.len() >= FOOTER_BYTES);
@@ -97,6 +98,7 @@ impl ArchiveClient {
     async fn read_range(
         &self,
         name: &str,
+        location: &SegmentLocation,
         part: std::ops::Range<u64>,
     ) -> Result<Bytes, ArchiveReadError> {
         let (wanted, until) = (part.end - part.start, part.end);
@@ -110,6 +112,10 @@ impl ArchiveClient {
                 return Err(ArchiveReadError::Away(describe(error)));
             }
         };
+        if end == encrypted_size(location.segment.object_bytes) {
+            let reason = format!("failed to read the object {name}: {NO_ROOT_KEY}");
+            return Err(ArchiveReadError::Away(reason));
+        }
         match bytes.len() as u64 == wanted {
             true => Ok(bytes),
             false if end < until => {
@@ -157,7 +163,7 @@ impl ArchiveClient {
         });
         let rows = &rows[..wanted.count()];
         let (begin, last) = (rows[0].at, &rows[rows.len() - 1]);
-        let all = self.read_range(name, begin..last.at + u64::from(last.bytes)).await?;
+        let all = self.read_range(name, location, begin..last.at + u64::from(last.bytes)).await?;
         let is_compacted = location.segment.compaction > 0;
         let unpacked = rows.iter().map(|row| {
             let block = &all[(row.at - begin) as usize..][..row.bytes as usize];

@@ -4,20 +4,27 @@
 //! configured with and proposes that store; the first proposal is committed. From then on nothing
 //! is archived to a store that lacks the marker, such as another bucket or the mount point of an
 //! unmounted disk.
+//!
+//! The marker's size also says whether the archive is encrypted. If so, a node without a root
+//! key uploads nothing (rule E5).
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::remote::StoreMark;
 use sprawl_core::ids::{Boot, ClusterId, DiskId};
+use sprawl_core::level::SECURITY_LEVEL;
 use sprawl_core::zoo::{Bug, planted};
 
 use super::ArchiveClient;
+use super::encrypted::NO_ROOT_KEY;
 use super::probe_cache::CachedProbe;
 
-/// The content of a marker object. Only its name matters.
+/// The content of a marker object, and of one in an encrypted archive.
 const CONTENT: Bytes = Bytes::from_static(b"a cluster archives here\n");
+const ENCRYPTED_CONTENT: Bytes = Bytes::from_static(b"encrypted: a cluster archives here\n");
 
 const STORE_NOT_CHOSEN: &str = "the cluster has not chosen its object store yet";
 const WRONG_STORE: &str = "this node uses another object store than its cluster, or the store \
@@ -26,17 +33,21 @@ const WRONG_STORE: &str = "this node uses another object store than its cluster,
 
 /// Cached result of the latest store marker lookup.
 #[derive(Debug, Default)]
-pub(super) struct StoreMarkerCache(Mutex<Option<CachedProbe<StoreMark>>>);
+pub(super) struct StoreMarkerCache {
+    probe: Mutex<Option<CachedProbe<StoreMark>>>,
+    /// Whether the marker said that the archive is encrypted.
+    is_encrypted: AtomicBool,
+}
 
 impl StoreMarkerCache {
     fn get(&self, marker: StoreMark) -> Option<bool> {
-        let cached = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let cached = *self.probe.lock().unwrap_or_else(PoisonError::into_inner);
         cached?.get(&marker)
     }
 
     fn insert(&self, marker: StoreMark, exists: bool) {
         let probe = CachedProbe::new(marker, exists);
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(probe);
+        *self.probe.lock().unwrap_or_else(PoisonError::into_inner) = Some(probe);
     }
 }
 
@@ -45,7 +56,10 @@ impl ArchiveClient {
     /// result if there is one.
     pub(super) async fn check_store_cached(&self, cluster: ClusterId) -> Result<(), String> {
         match self.view().store.and_then(|marker| self.store_marker.get(marker)) {
-            Some(true) => Ok(()),
+            Some(true) => match self.needs_encrypted_marker().await? {
+                true => self.check_store(cluster).await,
+                false => Ok(()),
+            },
             Some(false) if !planted(Bug::AnyStoreTaken) => Err(WRONG_STORE.to_owned()),
             Some(false) | None => self.check_store(cluster).await,
         }
@@ -58,9 +72,35 @@ impl ArchiveClient {
         let name = committed
             .map_or_else(|| format!("{cluster}/store/none"), |marker| marker.name(cluster));
         // An unreachable store is the more useful error, so it is reported first.
-        let exists = self.exists(&name).await?;
+        let size = self.size_of(&name).await?;
+        let exists = size.is_some();
+        if exists {
+            let is_encrypted = size == Some(ENCRYPTED_CONTENT.len() as u64);
+            self.store_marker.is_encrypted.store(is_encrypted, Ordering::Relaxed);
+        }
         self.store_marker.insert(committed.ok_or(STORE_NOT_CHOSEN)?, exists);
-        if exists || planted(Bug::AnyStoreTaken) { Ok(()) } else { Err(WRONG_STORE.to_owned()) }
+        if !exists {
+            return if planted(Bug::AnyStoreTaken) { Ok(()) } else { Err(WRONG_STORE.to_owned()) };
+        }
+        if self.needs_encrypted_marker().await? {
+            let uploaded = self.upload(&name, ENCRYPTED_CONTENT).await;
+            uploaded.map_err(|error| format!("failed to upload the object {name}: {error}"))?;
+            self.store_marker.is_encrypted.store(true, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Checks that this node has the root key of an encrypted archive. Returns whether the node
+    /// encrypts, but the marker does not say so yet.
+    async fn needs_encrypted_marker(&self) -> Result<bool, String> {
+        let is_marked = self.store_marker.is_encrypted.load(Ordering::Relaxed);
+        match &self.encrypted {
+            None if is_marked => Err(NO_ROOT_KEY.to_owned()),
+            Some(store) if self.view().level >= SECURITY_LEVEL => {
+                store.upload_key().await.map(|_| !is_marked)
+            }
+            Some(_) | None => Ok(false),
+        }
     }
 
     /// Writes a store marker and returns the request that makes this the cluster's object store.
@@ -79,9 +119,14 @@ impl ArchiveClient {
         if view.store.is_some() && self.check_store(cluster).await.is_ok() {
             return Ok(None);
         }
+        // A new marker must not make an encrypted archive plain again.
+        if self.encrypted.is_none() {
+            self.needs_encrypted_marker().await?;
+        }
         let store = StoreMark { disk, boot, version: view.version };
         let name = store.name(cluster);
-        let uploaded = self.upload(&name, CONTENT).await;
+        let content = if self.encrypted.is_some() { ENCRYPTED_CONTENT } else { CONTENT };
+        let uploaded = self.upload(&name, content).await;
         uploaded.map_err(|error| format!("failed to upload the object {name}: {error}"))?;
         Ok(Some(ControlRequest::Archive { store, instead_of: view.store }))
     }

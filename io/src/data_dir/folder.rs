@@ -3,8 +3,10 @@
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use crate::keyring::KEYS_FILE;
 use crate::storage::rocks::{RocksOptions, RocksStorage};
 use crate::storage::{Disk, Files, OpenError};
 
@@ -71,6 +73,9 @@ impl Files for Folder {
     async fn replace(&self, name: &str, content: &[u8]) -> io::Result<()> {
         let next = self.path.join(format!("{name}.next"));
         let mut file = File::create(&next)?;
+        if name == KEYS_FILE {
+            file.set_permissions(fs::Permissions::from_mode(0o600))?;
+        }
         file.write_all(content)?;
         file.sync_all()?;
         fs::rename(&next, self.path.join(name))?;

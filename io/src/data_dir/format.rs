@@ -44,7 +44,8 @@ pub(crate) struct Directory<D> {
 impl<D: Disk> Directory<D> {
     /// Loads the directory's identity and increments its boot number; see [`enter`](super::enter).
     pub(crate) async fn open(disk: D, name: &Name, fresh: u128) -> Result<Self, IdentityError> {
-        let (identity, format) = next_boot(disk.files(), name, fresh).await?;
+        let (identity, format) =
+            next_boot(disk.files(), name, fresh, disk.keyring().is_some()).await?;
         Ok(Self { disk, identity, format: format.into() })
     }
 
@@ -76,7 +77,7 @@ impl<D: Disk> Directory<D> {
     }
 
     async fn write_identity(&self, format: u32, clean: bool) -> io::Result<()> {
-        let content = render(&self.identity, format, clean);
+        let content = render(&self.identity, format, clean, self.disk.keyring().is_some());
         self.disk.files().replace(IDENTITY_FILE, content.as_bytes()).await
     }
 }

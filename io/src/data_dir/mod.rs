@@ -4,6 +4,7 @@
 //! incremented durably before the directory is used for anything else.
 
 use sprawl_core::ids::{Boot, DiskId, NUMBER_MAX};
+use sprawl_core::level::SECURITY_LEVEL;
 use sprawl_core::zoo::{Bug, planted};
 
 use crate::storage::Files;
@@ -27,6 +28,11 @@ pub const REFUSED_FILE: &str = "refused";
 pub const FORMAT: u32 = 4;
 /// The format of a directory that holds only data of the base feature level.
 const FIRST_FORMAT: u32 = 1;
+/// The line in the identity file of a directory that may hold encrypted data.
+const ENCRYPTED_LINE: &str = "encrypted = yes";
+/// The reason why an encrypted directory does not open without a root key.
+const NO_ROOT_KEY: &str = "the data directory is encrypted; give its root key with \
+     --encryption-key-file or --encryption-key-command (nothing was changed)";
 
 /// The identity of a node: its disk id, boot number and name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,7 +60,7 @@ pub enum IdentityError {
          data directory to create a new node"
     )]
     Damaged(String),
-    /// The cluster has permanently rejected this directory.
+    /// The cluster has permanently rejected this directory, or it needs a root key.
     #[error("{0}")]
     Refused(String),
     /// The directory has a database but no identity file.
@@ -100,20 +106,40 @@ pub async fn enter<F: Files>(
     name: &Name,
     fresh: u128,
 ) -> Result<Identity, IdentityError> {
-    Ok(next_boot(files, name, fresh).await?.0)
+    Ok(next_boot(files, name, fresh, false).await?.0)
 }
 
-/// Does the work of [`enter`], and also returns the directory's format.
+/// Whether a node has ever started from the directory with a root key.
+///
+/// # Errors
+///
+/// Fails if the identity file exists, but cannot be read.
+pub async fn is_encrypted<F: Files>(files: &F) -> std::io::Result<bool> {
+    Ok(files.read(IDENTITY_FILE).await?.is_some_and(|content| declares_encryption(&content)))
+}
+
+fn declares_encryption(content: &[u8]) -> bool {
+    content.split(|byte| *byte == b'\n').any(|line| line == ENCRYPTED_LINE.as_bytes())
+}
+
+/// Does the work of [`enter`], and also returns the directory's format. If the node `has_keys`,
+/// the directory is marked as encrypted before it holds any ciphertext (rules U2 and E2).
 async fn next_boot<F: Files>(
     files: &F,
     name: &Name,
     fresh: u128,
+    has_keys: bool,
 ) -> Result<(Identity, u32), IdentityError> {
     if let Some(why) = files.read(REFUSED_FILE).await? {
         return Err(IdentityError::Refused(String::from_utf8_lossy(&why).into_owned()));
     }
     let (mut identity, format) = match files.read(IDENTITY_FILE).await? {
-        Some(content) => parse(&content)?,
+        Some(content) => match parse(&content)? {
+            _ if !has_keys && declares_encryption(&content) => {
+                return Err(IdentityError::Refused(NO_ROOT_KEY.to_owned()));
+            }
+            parsed => parsed,
+        },
         None if files.holds_data().await? => return Err(IdentityError::Missing),
         None => {
             let (Name::Given(name) | Name::Default(name)) = name;
@@ -127,7 +153,8 @@ async fn next_boot<F: Files>(
         return Err(IdentityError::OtherNode { found, given });
     }
     identity.boot = identity.boot.next();
-    files.replace(IDENTITY_FILE, render(&identity, format, false).as_bytes()).await?;
+    let format = if has_keys { format.max(format_of_level(SECURITY_LEVEL)) } else { format };
+    files.replace(IDENTITY_FILE, render(&identity, format, false, has_keys).as_bytes()).await?;
     Ok((identity, format))
 }
 
@@ -149,12 +176,15 @@ pub(crate) async fn fence<F: Files>(files: &F, why: &str) {
     }
 }
 
-fn render(identity: &Identity, format: u32, ended: bool) -> String {
+fn render(identity: &Identity, format: u32, ended: bool, is_encrypted: bool) -> String {
     let Identity { disk, boot, name, .. } = identity;
     let (name, ended) = (name.escape_default(), if ended { "in order" } else { "no" });
-    let body = format!(
+    let mut body = format!(
         "format = {format}\ndisk = {disk}\nboot = {boot}\nname = {name}\nended = {ended}\n"
     );
+    if is_encrypted {
+        body = format!("{body}{ENCRYPTED_LINE}\n");
+    }
     let checksum = crc32c::crc32c(body.as_bytes());
     format!("{body}checksum = {checksum:08x}\n")
 }
@@ -225,7 +255,7 @@ mod tests {
     fn identity_round_trips() {
         for name in ["127.0.0.1:7946", "a = b", "tab\tquote'\"\\ ünï\n\u{1f980}", ""] {
             for (clean, format) in [(true, FIRST_FORMAT), (false, FORMAT)] {
-                let parsed = parse(render(&identity(name), format, clean).as_bytes());
+                let parsed = parse(render(&identity(name), format, clean, clean).as_bytes());
                 assert_eq!(parsed.ok(), Some((Identity { clean, ..identity(name) }, format)));
             }
         }
@@ -233,7 +263,7 @@ mod tests {
 
     #[test]
     fn bit_flips_and_truncation_are_detected() {
-        let good = render(&identity("node"), FORMAT, true).into_bytes();
+        let good = render(&identity("node"), FORMAT, true, true).into_bytes();
         for at in 0..good.len() - 1 {
             let mut bad = good.clone();
             bad[at] ^= 1;
@@ -247,7 +277,8 @@ mod tests {
     #[test]
     fn out_of_range_boot_is_corruption() {
         for boot in [NUMBER_MAX, u64::MAX] {
-            let rendered = render(&Identity { boot: Boot(boot), ..identity("node") }, FORMAT, true);
+            let rendered =
+                render(&Identity { boot: Boot(boot), ..identity("node") }, FORMAT, true, false);
             let parsed = parse(rendered.as_bytes());
             assert!(matches!(parsed, Err(IdentityError::Damaged(_))), "{parsed:?}");
         }

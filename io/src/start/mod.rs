@@ -36,6 +36,7 @@ use crate::driver::inbound::{InboundLanes, ShardInbound};
 use crate::driver::tasks::TaskLink;
 use crate::driver::{ControlLoop, InboundLoop, ShardLoop, control, shard};
 use crate::handle::{INBOX_REQUESTS_MAX, NodeHandle};
+use crate::keyring::Keyring;
 use crate::load::{Gauge, Gauges};
 use crate::monitoring::{ActivitySource, MonitorLink};
 use crate::partition_stats::StatsCollector;
@@ -53,7 +54,7 @@ pub use cluster::Cluster;
 use cluster::spawn_discovery;
 use membership::GossipHandle;
 #[cfg(not(any(madsim, test)))]
-pub use real::start_here;
+pub use real::{start_here, start_here_with};
 use supervisor::{Supervisor, SupervisorEvents};
 
 /// Approximate number of log bytes that recovery reads at a time.
@@ -180,15 +181,15 @@ where
     let seed = ControlInit { said: own_registration, founds: bootstrap_id, view, origin, newest };
     let fence = WatchSender::new(None);
     let links = ClusterLinks::open(&network, &mut inbound, group, gossip, discovery, &fence);
-    let resources = LoopResources { origin, storage, clock, trace, to_writer, gauges, stop };
+    let keys = directory.disk.keyring().cloned();
+    let resources = LoopResources { origin, storage, keys, clock, trace, to_writer, gauges, stop };
     let (shutdown_sender, shutdown_requests) = mpsc::channel(1);
     let ended = WatchSender::new(None);
     let (identity, exit) = (directory.identity.clone(), (shutdown_sender, ended.subscribe()));
     let handle = resources.spawn_loops(identity, seed, links, replicas, &options, exit)?;
     let LoopResources { to_writer: writer, stop, .. } = resources;
     let membership = handle.membership.clone();
-    let fenced = network.fenced();
-    let close_network = move || network.close();
+    let (fenced, close_network) = (network.fenced(), move || network.close());
     let events = SupervisorEvents {
         membership,
         shutdown_requests,
@@ -337,6 +338,7 @@ struct LoopResources<S, C, T> {
     /// One reading of both clocks at the start, shared by all loops.
     origin: Now,
     storage: S,
+    keys: Option<Keyring>,
     clock: C,
     trace: T,
     to_writer: WriterHandle,
@@ -412,7 +414,7 @@ where
         (stop, ended): (mpsc::Sender<()>, WatchReceiver<Option<ExitReason>>),
     ) -> std::io::Result<NodeHandle> {
         let (node, view) = ((identity.disk, identity.boot), links.discovery.view.clone());
-        let client = |archive| ArchiveClient::new(archive, view.clone());
+        let client = |archive| ArchiveClient::new(archive, self.keys.clone(), view.clone());
         let archive = options.archive.clone().map(client);
         let running = self.spawn_shards(node, &links, replicas, options, archive.as_ref());
         let RunningShards { senders: shards, updates, inbound, reports, activity } = running;
@@ -466,6 +468,7 @@ where
             traffic,
             reclaimer: self.to_writer.reclaimer.clone(),
             archive,
+            keyring: self.keys.clone(),
             creation,
             stop,
             ended,

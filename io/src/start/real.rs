@@ -5,6 +5,7 @@ use std::pin::Pin;
 use super::{Options, StartError, start};
 use crate::clock::SystemClock;
 use crate::data_dir::DataDir;
+use crate::encryption::EncryptedDisk;
 use crate::handle::NodeHandle;
 use crate::peer::tcp::TcpSockets;
 use crate::trace::Untraced;
@@ -15,6 +16,15 @@ use crate::trace::Untraced;
 /// instead of in every program that uses it.
 pub fn start_here(
     disk: DataDir,
+    sockets: TcpSockets,
+    options: Options,
+) -> Pin<Box<dyn Future<Output = Result<NodeHandle, StartError>> + Send>> {
+    start_here_with(EncryptedDisk::plain(disk), sockets, options)
+}
+
+/// Like [`start_here`], for a data directory that may be encrypted.
+pub fn start_here_with(
+    disk: EncryptedDisk<DataDir>,
     sockets: TcpSockets,
     options: Options,
 ) -> Pin<Box<dyn Future<Output = Result<NodeHandle, StartError>> + Send>> {

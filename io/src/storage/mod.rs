@@ -16,6 +16,7 @@ use sprawl_core::time::WallTime;
 #[cfg(not(no_compat))]
 #[doc(hidden)]
 pub use crate::compat::storage::*;
+use crate::keyring::Keyring;
 
 #[cfg(not(madsim))]
 pub mod rocks;
@@ -338,6 +339,11 @@ pub trait Disk: Send + Sync + 'static {
     ///
     /// A one-line [`OpenError`]. A failed open destroys no data.
     fn open(&self) -> impl Future<Output = Result<Self::Storage, OpenError>> + Send;
+
+    /// Returns the keys under which the database is encrypted, if it is.
+    fn keyring(&self) -> Option<&Keyring> {
+        None
+    }
 }
 
 /// An error from opening the database.

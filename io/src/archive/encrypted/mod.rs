@@ -1,0 +1,233 @@
+//! An [`ObjectStore`] that encrypts what it uploads to another one, and decrypts what it reads.
+//!
+//! Callers see the positions and sizes of the plain content, and plain objects stay readable. An
+//! object that is not authentic reads as empty, which every reader treats as corruption. An object
+//! whose key is missing is only unavailable (rule E2).
+
+mod format;
+mod keys;
+
+use std::collections::BTreeSet;
+use std::num::NonZeroUsize;
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+
+use bytes::Bytes;
+use lru::LruCache;
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::ids::ClusterId;
+use sprawl_core::level::SECURITY_LEVEL;
+
+use super::objects::{ObjectError, ObjectFuture, ObjectStore};
+use crate::keyring::{DataKey, Keyring};
+pub(super) use format::encrypted_size;
+pub use format::is_encrypted_object;
+use format::{CHUNK_BYTES, HEADER_BYTES, ObjectCipher, ObjectHeader};
+use keys::ArchiveKeys;
+pub use keys::ArchiveKeysStatus;
+
+/// The error of a node without a root key for an encrypted archive.
+pub(super) const NO_ROOT_KEY: &str = "the archive is encrypted, but this node has no root key; \
+     start it with --encryption-key-file or --encryption-key-command";
+/// Maximum number of objects whose layout is cached.
+const LAYOUTS_MAX: NonZeroUsize = NonZeroUsize::new(4_096).expect("the limit is not zero");
+/// Maximum number of attempts to read an object that is being overwritten.
+const READ_ATTEMPTS_MAX: usize = 3;
+
+/// An object store that encrypts all objects except markers.
+#[derive(Debug)]
+pub struct EncryptedStore {
+    objects: Arc<dyn ObjectStore>,
+    keys: ArchiveKeys,
+    /// This node's current metadata.
+    view: Arc<RwLock<Arc<View>>>,
+    layouts: Mutex<LruCache<String, Layout>>,
+}
+
+/// The form of one version of an object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Layout {
+    /// A plain object of this size.
+    Plain(u64),
+    Encrypted(ObjectHeader),
+    Corrupt,
+}
+
+impl EncryptedStore {
+    /// Wraps a store. `view` gives the cluster that owns new keys, and its feature level.
+    #[must_use]
+    pub fn new(
+        objects: Arc<dyn ObjectStore>,
+        keyring: Keyring,
+        view: Arc<RwLock<Arc<View>>>,
+    ) -> Self {
+        let keys = ArchiveKeys::new(objects.clone(), keyring);
+        Self { objects, keys, view, layouts: Mutex::new(LruCache::new(LAYOUTS_MAX)) }
+    }
+
+    /// Returns the state of the archive keys, without a request to the store.
+    #[must_use]
+    pub fn status(&self) -> ArchiveKeysStatus {
+        let status = self.keys.status();
+        ArchiveKeysStatus { problem: self.cluster().err().or(status.problem), ..status }
+    }
+
+    /// Creates the key for later uploads, and removes the wrappings under root keys that this node
+    /// does not have.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store is unavailable, or has a key that this node cannot unwrap.
+    pub async fn rotate(&self) -> Result<(), String> {
+        self.keys.rotate(self.cluster()?, self.restore_sources()).await
+    }
+
+    /// Returns the key for uploads, after checking the key objects if that is due.
+    pub(super) async fn upload_key(&self) -> Result<(ClusterId, DataKey), String> {
+        let cluster = self.cluster()?;
+        Ok((cluster, self.keys.active(cluster, || self.restore_sources()).await?))
+    }
+
+    /// Returns the cluster, once all of its nodes can read encrypted objects (rule U1).
+    fn cluster(&self) -> Result<ClusterId, String> {
+        let view = self.view();
+        view.cluster.filter(|_| view.level >= SECURITY_LEVEL).ok_or_else(|| {
+            format!("encrypted uploads wait until all nodes support feature level {SECURITY_LEVEL}")
+        })
+    }
+
+    fn restore_sources(&self) -> BTreeSet<ClusterId> {
+        let view = self.view();
+        view.partitions.values().filter_map(|one| Some(one.origin?.home.cluster)).collect()
+    }
+
+    async fn upload(&self, name: &str, content: Bytes) -> Result<(), ObjectError> {
+        let (cluster, key) = self.upload_key().await.map_err(ObjectError::Failed)?;
+        let (salt, content_bytes) = (self.keys.keyring.random(), content.len() as u64);
+        let header = ObjectHeader { cluster, key: key.id(), salt, content_bytes };
+        let (cipher, mut object) = (ObjectCipher::new(&key.secret, &header, name), header.encode());
+        object.reserve_exact((encrypted_size(content_bytes) - HEADER_BYTES) as usize);
+        for (number, chunk) in (0..).zip(content.chunks(CHUNK_BYTES as usize)) {
+            object.extend_from_slice(&cipher.encrypt(number, chunk));
+            // Let other tasks run.
+            tokio::task::yield_now().await;
+        }
+        self.objects.put(name, object.into()).await?;
+        self.layouts().put(name.to_owned(), Layout::Encrypted(header));
+        // The key may have been deleted, or stored while another store was mounted (rule E1).
+        self.keys.confirm(cluster, &key).await.map_err(ObjectError::Failed)
+    }
+
+    async fn read(&self, name: &str, part: Range<u64>) -> Result<(Bytes, u64), ObjectError> {
+        let cached = self.layouts().get(name).copied();
+        let mut layout = match cached {
+            Some(layout) => layout,
+            None => self.read_layout(name).await?,
+        };
+        for _ in 0..READ_ATTEMPTS_MAX {
+            if let Some(read) = self.read_as(name, layout, part.clone()).await? {
+                return Ok(read);
+            }
+            // The object may have been overwritten since its layout was read.
+            let current = self.read_layout(name).await?;
+            if current == layout {
+                tracing::warn!(name, "the encrypted object is corrupt: authentication failed");
+                return Ok((Bytes::new(), 0));
+            }
+            layout = current;
+        }
+        Err(ObjectError::Failed("the object changed while it was read".to_owned()))
+    }
+
+    async fn read_layout(&self, name: &str) -> Result<Layout, ObjectError> {
+        let (start, size) = self.read_stored(name, 0..HEADER_BYTES).await?;
+        let layout = match is_encrypted_object(&start) {
+            true => ObjectHeader::decode(&start).map_or(Layout::Corrupt, Layout::Encrypted),
+            false => Layout::Plain(size),
+        };
+        self.layouts().put(name.to_owned(), layout);
+        Ok(layout)
+    }
+
+    /// Reads a range of the content. Returns `None` if the object does not match `layout`.
+    async fn read_as(
+        &self,
+        name: &str,
+        layout: Layout,
+        part: Range<u64>,
+    ) -> Result<Option<(Bytes, u64)>, ObjectError> {
+        let header = match layout {
+            Layout::Encrypted(header) => header,
+            Layout::Corrupt => return Ok(None),
+            Layout::Plain(size) => {
+                let read = self.objects.get(name, part).await?;
+                return Ok((read.1 == size).then_some(read));
+            }
+        };
+        let size = header.content_bytes;
+        let part = part.start..part.end.min(size);
+        if part.is_empty() {
+            let is_same = self.read_layout(name).await? == layout;
+            return Ok(is_same.then_some((Bytes::new(), size)));
+        }
+        let (stored, stored_size) = self.read_stored(name, header.stored_range(&part)).await?;
+        if stored_size != encrypted_size(size) {
+            return Ok(None);
+        }
+        let key = self.keys.get(header.cluster, header.key).await.map_err(ObjectError::Failed)?;
+        let content = ObjectCipher::new(&key.secret, &header, name).decrypt(&part, &stored);
+        Ok(content.map(|content| (content, size)))
+    }
+
+    /// Reads stored bytes. An incomplete response is an error, so that it is not taken for damage.
+    async fn read_stored(&self, name: &str, part: Range<u64>) -> Result<(Bytes, u64), ObjectError> {
+        let (bytes, size) = self.objects.get(name, part.clone()).await?;
+        if (bytes.len() as u64) < part.end.min(size).saturating_sub(part.start) {
+            return Err(ObjectError::Failed("incomplete response".to_owned()));
+        }
+        Ok((bytes, size))
+    }
+
+    fn view(&self) -> Arc<View> {
+        self.view.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn layouts(&self) -> MutexGuard<'_, LruCache<String, Layout>> {
+        self.layouts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Whether an object is a store marker or a node marker. Those hold no data, and nodes of any
+/// version read them.
+fn is_marker(name: &str) -> bool {
+    matches!(name.split('/').nth(1), Some("store" | "nodes"))
+}
+
+impl ObjectStore for EncryptedStore {
+    fn kind(&self) -> &'static str {
+        self.objects.kind()
+    }
+
+    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> ObjectFuture<'a, ()> {
+        match is_marker(name) {
+            true => self.objects.put(name, content),
+            false => Box::pin(self.upload(name, content)),
+        }
+    }
+
+    fn get<'a>(&'a self, name: &'a str, part: Range<u64>) -> ObjectFuture<'a, (Bytes, u64)> {
+        match is_marker(name) {
+            true => self.objects.get(name, part),
+            false => Box::pin(self.read(name, part)),
+        }
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str, after: &'a str) -> ObjectFuture<'a, Vec<String>> {
+        self.objects.list(prefix, after)
+    }
+
+    fn remove<'a>(&'a self, name: &'a str) -> ObjectFuture<'a, ()> {
+        self.layouts().pop(name);
+        self.objects.remove(name)
+    }
+}
