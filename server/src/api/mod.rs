@@ -35,6 +35,7 @@ mod insight;
 mod messages;
 mod monitoring;
 mod openapi;
+mod permissions;
 mod same_origin;
 mod sse;
 mod store;
@@ -186,6 +187,7 @@ fn with_middleware(
     state: Arc<ApiState>,
     origins: AllowedOrigins,
 ) -> Router {
+    let router = permissions::enforce(router, &state.service);
     let router = router.method_not_allowed_fallback(no_method);
     let router = router.layer(middleware::from_fn_with_state(origins, cors::apply));
     router.layer(middleware::from_fn_with_state(state.clone(), record_request)).with_state(state)

@@ -6,10 +6,12 @@ use bytes::Bytes;
 use sprawl_core::broker::command::{AppendBatch, Appended, Command, PartitionCommand};
 use sprawl_core::broker::log::{ExtendedMessage, WriterSequence};
 use sprawl_core::broker::request::Request;
+use sprawl_core::cluster::access::Action;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{NUMBER_MAX, Offset, TopicName};
 
 use super::admission::Permit;
+use super::authorization::Need;
 use super::publish::{check_metadata, parse_topic};
 use super::{Caller, Service, ServiceError, response};
 
@@ -34,6 +36,7 @@ impl Service {
     ) -> Result<Appended, ServiceError> {
         let NewBatch { topic, partition, messages, writer, expected_offset } = batch;
         let topic = parse_topic(topic.as_str())?;
+        self.authorize(caller, Need::Topics(Action::Publish, topic.as_str()))?;
         for (at, message) in messages.iter().enumerate() {
             check_message(message)
                 .map_err(|error| ServiceError::invalid(&format!("messages[{at}]"), error))?;

@@ -11,6 +11,7 @@ use sprawl_core::level::GROUPS_LEVEL;
 use sprawl_io::archive::{ArchiveClient, ArchiveReadError};
 use tokio::time::Instant;
 
+use super::authorization::Need;
 use super::{Caller, Service, ServiceError};
 
 /// The time after which one verification stops and returns a position to resume from.
@@ -60,8 +61,9 @@ impl Service {
     /// Lists the clusters that have an archive in this node's object store.
     pub(crate) async fn list_archives(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
     ) -> Result<Vec<ArchiveInfo>, ServiceError> {
+        self.authorize(caller, Need::MONITOR)?;
         let (archive, current) = (self.archive()?, self.view());
         let mut archives = Vec::new();
         for cluster in archive.clusters().await.map_err(ServiceError::Unavailable)? {
@@ -81,8 +83,9 @@ impl Service {
     /// or replaced. Returns the id of the cluster.
     pub(crate) async fn adopt_object_store(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
     ) -> Result<ClusterId, ServiceError> {
+        self.authorize(caller, Need::ADMIN)?;
         let me = self.identity();
         let change = self.archive()?.adopt((me.disk, me.boot)).await;
         if let Some(change) = change.map_err(ServiceError::Unavailable)? {
@@ -94,11 +97,12 @@ impl Service {
     /// Reads and verifies the segments of an archived topic from `start`, for about [`CHECK_MAX`].
     pub(crate) async fn verify_archive(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         cluster: ClusterId,
         topic: &TopicName,
         start: ArchivePosition,
     ) -> Result<VerifyOutcome, ServiceError> {
+        self.authorize(caller, Need::ADMIN)?;
         let archive = self.archive()?;
         let backup = read_backup(archive, cluster).await?;
         if start.offset > NUMBER_MAX {

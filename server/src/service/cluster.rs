@@ -9,6 +9,7 @@ use sprawl_core::cluster::metadata::{Leaving, View};
 use sprawl_core::ids::{DiskId, SubscriptionId};
 use sprawl_io::membership::Membership;
 
+use super::authorization::Need;
 use super::{Caller, Service, ServiceError};
 
 /// The cluster as this node sees it in the metadata, in Raft and in gossip.
@@ -39,13 +40,15 @@ pub(crate) struct RebalanceOutcome {
 
 impl Service {
     /// Returns this node's copy of the cluster metadata.
-    pub(crate) fn metadata(&self, _caller: &Caller) -> Arc<View> {
-        self.view()
+    pub(crate) fn metadata(&self, caller: &Caller) -> Result<Arc<View>, ServiceError> {
+        self.authorize(caller, Need::MONITOR)?;
+        Ok(self.view())
     }
 
     /// Returns the gossip membership and its recent events.
-    pub(crate) fn membership(&self, _caller: &Caller) -> Arc<Membership> {
-        self.0.node.membership()
+    pub(crate) fn membership(&self, caller: &Caller) -> Result<Arc<Membership>, ServiceError> {
+        self.authorize(caller, Need::MONITOR)?;
+        Ok(self.0.node.membership())
     }
 
     /// Returns the status of the metadata Raft group. It has no leader if the control plane does
@@ -64,15 +67,20 @@ impl Service {
     }
 
     /// Returns a snapshot of the cluster, even if the control plane does not respond.
-    pub(crate) async fn cluster_snapshot(&self, _caller: &Caller) -> ClusterSnapshot {
-        self.snapshot_with(self.view()).await
+    pub(crate) async fn cluster_snapshot(
+        &self,
+        caller: &Caller,
+    ) -> Result<ClusterSnapshot, ServiceError> {
+        self.authorize(caller, Need::MONITOR)?;
+        Ok(self.snapshot_with(self.view()).await)
     }
 
     /// Returns the status of the cluster and of the control plane.
     pub(crate) async fn cluster_status(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
     ) -> Result<ClusterStatus, ServiceError> {
+        self.authorize(caller, Need::MONITOR)?;
         let control = self.control_status().await?;
         let (view, raft, membership) =
             (self.view(), control.raft.clone(), self.0.node.membership());
@@ -83,9 +91,10 @@ impl Service {
     /// nodes have its data.
     pub(crate) async fn leave_cluster(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         at_once: bool,
     ) -> Result<DecommissionOutcome, ServiceError> {
+        self.authorize(caller, Need::ADMIN)?;
         let how = if at_once { Leaving::AtOnce } else { Leaving::Empty };
         self.remove_node(self.0.node.identity().disk, how).await
     }
@@ -94,10 +103,11 @@ impl Service {
     /// With `at_once`, a node that is down is removed now, and data that only it holds is lost.
     pub(crate) async fn decommission(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         node: &str,
         at_once: bool,
     ) -> Result<DecommissionOutcome, ServiceError> {
+        self.authorize(caller, Need::ADMIN)?;
         let how = if at_once { Leaving::GivenUp } else { Leaving::Empty };
         let disk = find_node(&self.view(), node)?;
         self.remove_node(disk, how).await
@@ -108,8 +118,9 @@ impl Service {
         &self,
         caller: &Caller,
     ) -> Result<RebalanceOutcome, ServiceError> {
+        self.authorize(caller, Need::ADMIN)?;
         self.change_metadata(ControlRequest::Rebalance).await?;
-        let cluster = self.cluster_snapshot(caller).await;
+        let cluster = self.snapshot_with(self.view()).await;
         Ok(RebalanceOutcome {
             is_balanced: sprawl_core::cluster::metadata::is_even(&cluster.view),
             cluster,

@@ -7,12 +7,14 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use sprawl_core::broker::request::{AckToken, Delivered, Request, TokenScope};
+use sprawl_core::cluster::access::Action;
 use sprawl_core::cluster::subscription::Subscription;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{Generation, PartitionId, SubscriptionId};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
+use super::authorization::{AccessWatch, Need};
 use super::fetch::{check_count, check_wait};
 use super::groups::members::member_gone;
 use super::groups::sessions::MemberSession;
@@ -63,6 +65,8 @@ pub(crate) struct Consumer {
     last_pull_failed: bool,
     keepalive: JoinHandle<()>,
     member: Option<MemberStream>,
+    /// `None` if authentication is off.
+    access: Option<AccessWatch>,
 }
 
 /// The state that only the stream of a group member has.
@@ -81,11 +85,13 @@ impl Service {
     /// Leases up to `count_max` messages, and waits up to `wait` for the first one.
     pub(crate) async fn pull(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         subscription: &SubscriptionId,
         count_max: usize,
         wait: Duration,
     ) -> Result<Deliveries, ServiceError> {
+        let need = Need::Subscription(Action::Consume, subscription);
+        self.authorize(caller, need)?;
         check_count(count_max)?;
         check_wait(wait)?;
         let session = self.member_session(subscription).await?;
@@ -96,7 +102,9 @@ impl Service {
             biased;
             messages = self.lease(subscription, session.as_ref(), request, wait) => messages?,
             () = self.shutting_down(), if !wait.is_zero() => Vec::new(),
+            error = self.access_lost(caller, need) => return Err(error),
         };
+        self.authorize_deliveries(caller, subscription, &messages)?;
         Ok(self.deliveries(subscription, session.as_ref(), messages))
     }
 
@@ -106,13 +114,14 @@ impl Service {
         caller: &Caller,
         id: &SubscriptionId,
     ) -> Result<ConsumerSource, ServiceError> {
+        self.authorize(caller, Need::Subscription(Action::Consume, id))?;
         let session = self.member_session(id).await?;
         let subscription = self.subscription(caller, &id.without_member())?;
         Ok(ConsumerSource { subscription, id: id.clone(), session })
     }
 
     /// Opens a consumer without credit. Once its source is gone, its pulls fail.
-    pub(crate) fn consume(&self, _caller: &Caller, source: ConsumerSource) -> Consumer {
+    pub(crate) fn consume(&self, caller: &Caller, source: ConsumerSource) -> Consumer {
         let ConsumerSource { id, session, .. } = source;
         let (keepalive, member) = match session {
             None => (tokio::spawn(keep_alive(self.clone(), id.clone())), None),
@@ -125,6 +134,7 @@ impl Service {
         };
         Consumer {
             keepalive,
+            access: self.watch_access(caller, &id),
             service: self.clone(),
             subscription: id,
             credit: 0,
@@ -207,9 +217,26 @@ impl Consumer {
         }));
     }
 
+    /// Returns the watch on the caller's access, if authentication is on.
+    pub(crate) fn access_watch(&self) -> Option<AccessWatch> {
+        self.access.clone()
+    }
+
     /// Returns the result of the started pull. If there is none, completes only with the error that
-    /// a member is gone. Cancel safe.
+    /// a member is gone or that the caller has lost access. After the latter, the stream must end
+    /// without sending further messages. Cancel safe.
     pub(crate) async fn next_batch(&mut self) -> Result<Deliveries, ServiceError> {
+        let Some(access) = self.access_watch() else { return self.finish_pull().await };
+        let deliveries = tokio::select! {
+            biased;
+            pulled = self.finish_pull() => pulled,
+            error = access.lost() => return Err(error),
+        };
+        access.admit(deliveries.as_ref().map(|one| one.messages.as_slice()).unwrap_or_default())?;
+        deliveries
+    }
+
+    async fn finish_pull(&mut self) -> Result<Deliveries, ServiceError> {
         let Some(pull) = self.pull.as_mut() else {
             let Some(member) = &self.member else { return std::future::pending().await };
             return Err(member.session.ended().await);
@@ -229,7 +256,9 @@ impl Consumer {
     /// Records deliveries that the client will never get. Those of a member are released when the
     /// consumer is dropped, because they hold back later messages of their keys.
     pub(crate) fn abandon(&mut self, tokens: impl Iterator<Item = AckToken>) {
-        if let Some(member) = &mut self.member {
+        // A second release could take a message from the consumer that has leased it since.
+        let is_released = self.access.as_ref().is_some_and(AccessWatch::is_lost);
+        if let Some(member) = self.member.as_mut().filter(|_| !is_released) {
             member.unsent.extend(tokens);
         }
     }

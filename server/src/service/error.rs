@@ -100,6 +100,11 @@ impl ServiceError {
         }
     }
 
+    /// Returns whether the caller's credential or permissions do not suffice.
+    pub(crate) fn is_access_error(&self) -> bool {
+        matches!(self, Self::Unauthenticated(_) | Self::Denied(_))
+    }
+
     /// Returns whether a failed publish may still have stored its message: after a timeout, or if
     /// its sequence number is too old to check for a duplicate.
     pub(crate) fn may_be_stored(&self) -> bool {

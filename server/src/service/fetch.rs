@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use sprawl_core::broker::request::{FetchFrom, Request, Response};
+use sprawl_core::cluster::access::Action;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{MessageId, TopicName};
 
+use super::authorization::Need;
 pub(crate) use super::response::Page;
 use super::{Caller, Service, ServiceError, response};
 
@@ -30,10 +32,12 @@ impl Service {
     /// Reads messages from an offset or a time. Shutdown ends the wait early.
     pub(crate) async fn fetch(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         request: FetchRequest,
     ) -> Result<Page, ServiceError> {
         let FetchRequest { topic, partition, from, partition_id, count_max, wait } = request;
+        let need = Need::Topics(Action::Consume, topic.as_str());
+        self.authorize(caller, need)?;
         check_count(count_max)?;
         check_wait(wait)?;
         if let FetchFrom::Time(at) = from
@@ -55,7 +59,9 @@ impl Service {
             biased;
             response = read(wait) => response,
             () = self.shutting_down() => read(Duration::ZERO).await,
+            error = self.access_lost(caller, need) => return Err(error),
         };
+        self.authorize(caller, need)?;
         let mut page = response::fetched(response)?;
         check_position(&topic, &from, partition_id, &page)?;
         // An offset that is assigned but not committed is valid, but a failover may reassign it.
@@ -66,11 +72,12 @@ impl Service {
     /// Looks up a message by its id, in one partition or in all of them.
     pub(crate) async fn find_message(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         topic: &TopicName,
         id: &MessageId,
         partition: Option<u32>,
     ) -> Result<Page, ServiceError> {
+        self.authorize(caller, Need::Topics(Action::Consume, topic.as_str()))?;
         let count = self.partition_count(topic);
         let mut response = Response::Refused(Refused::NoMessage(id.clone()));
         for partition in partition.map_or(0..count, |one| one..one.saturating_add(1)) {

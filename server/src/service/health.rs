@@ -9,8 +9,9 @@ use sprawl_core::cluster::metadata::{Partition, View};
 use sprawl_core::state_machine::DiskSpace;
 use sprawl_io::call::ExitReason;
 
+use super::authorization::Need;
 use super::node::SHARDS_WAIT_MAX;
-use super::{Service, ServiceError};
+use super::{Caller, Service, ServiceError};
 
 /// The fraction of the disk in use at which health becomes a warning.
 const DISK_WARNING: f64 = 0.8;
@@ -46,9 +47,10 @@ pub(crate) struct HealthReport {
 
 impl Service {
     /// Runs all health checks.
-    pub(crate) async fn health(&self) -> HealthReport {
+    pub(crate) async fn health(&self, caller: &Caller) -> Result<HealthReport, ServiceError> {
+        self.authorize(caller, Need::MONITOR)?;
         let view = self.view();
-        HealthReport { cluster_size: view.nodes.len(), findings: self.findings(&view).await }
+        Ok(HealthReport { cluster_size: view.nodes.len(), findings: self.findings(&view).await })
     }
 
     /// Fails if the node has stopped.

@@ -81,6 +81,7 @@ struct Shared {
     resizes: resize::ResizeCounters,
     insight: Option<insight::Insight>,
     security: SecuritySettings,
+    authorization: authorization::AuthorizationCounters,
     access_edits: tokio::sync::Mutex<()>,
 }
 
@@ -110,6 +111,7 @@ impl Service {
             resizes: resize::ResizeCounters::default(),
             insight: insight.map(insight::Insight::new),
             security,
+            authorization: authorization::AuthorizationCounters::default(),
             access_edits: tokio::sync::Mutex::new(()),
         }))
     }

@@ -13,6 +13,7 @@ use sprawl_core::broker::routing::BATCH_ITEMS_MAX;
 use sprawl_core::ids::{MessageId, NUMBER_MAX, Offset, Priority, Sequence, TopicName};
 
 use super::admission::Permit;
+use super::authorization::Need;
 pub(crate) use super::response::StoredAt;
 use super::topics::RESERVED_NAME;
 use super::{Caller, Service, ServiceError, response};
@@ -96,6 +97,7 @@ impl Service {
             expected: expected.map_err(|error| ServiceError::invalid("expected_offset", error))?,
         };
         let topic = parse_topic(&message.topic)?;
+        self.authorize(caller, Need::Publish(&topic))?;
         if terms.ttl.is_some_and(|ttl| ttl.as_millis() == 0) {
             let reason = "must be at least 1 ms; omit it to use the topic's ttl";
             return Err(ServiceError::invalid("ttl", reason));

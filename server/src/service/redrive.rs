@@ -7,8 +7,10 @@ use sprawl_core::broker::log::{
     Body, Draft, Envelope, ExtendedMessage, PublishOptions, PublishRequest, Record,
 };
 use sprawl_core::broker::request::{FetchFrom, Request};
+use sprawl_core::cluster::access::Action;
 use sprawl_core::ids::{IdHash, MessageId, Offset, Source, TopicName};
 
+use super::authorization::Need;
 use super::topic_settings::is_dead_letter_topic;
 use super::{Caller, Service, ServiceError, response};
 use crate::duration;
@@ -51,6 +53,7 @@ impl Service {
         topic: &TopicName,
         max: usize,
     ) -> Result<RedriveOutcome, ServiceError> {
+        self.authorize(caller, Need::Topics(Action::Manage, topic.as_str()))?;
         super::topics::check_not_internal(topic)?;
         if !(1..=REDRIVE_MAX).contains(&max) {
             let reason = format!("{max} is not from 1 to {REDRIVE_MAX}");
@@ -81,7 +84,11 @@ impl Service {
         let records = &page.records[..page.records.len().min(max)];
         let mut items = Vec::with_capacity(records.len());
         for record in records {
-            match restore_original(caller.source, topic, partition, record) {
+            // The target comes from a header, which any publisher can write.
+            let original = restore_original(caller.source, topic, partition, record);
+            let authorize =
+                |one: Original| self.authorize(caller, Need::Publish(one.topic())).map(|()| one);
+            match original.and_then(authorize) {
                 Ok(item) => items.push(item),
                 Err(error) if items.is_empty() => return Err(error),
                 // The messages before this one are still redriven.
@@ -151,6 +158,15 @@ enum Original {
     Published(PublishRequest),
     /// An extended message, which returns to its partition.
     Appended(TopicName, u32, AppendBatch),
+}
+
+impl Original {
+    fn topic(&self) -> &TopicName {
+        match self {
+            Self::Published(request) => &request.topic,
+            Self::Appended(topic, ..) => topic,
+        }
+    }
 }
 
 /// Rebuilds the original message of a dead letter. The new id derives from the dead letter's

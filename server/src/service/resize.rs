@@ -3,12 +3,14 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use sprawl_core::cluster::access::Action;
 use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
 use sprawl_core::cluster::topic::{RangeMove, Resize};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::TopicName;
 use tokio::time::{Instant, sleep};
 
+use super::authorization::Need;
 use super::{Caller, Service, ServiceError};
 
 /// The time for which a request waits for its moves. They continue after it.
@@ -37,21 +39,23 @@ impl Service {
     /// Moves the upper half of a partition's key range to an emptied or new partition.
     pub(crate) async fn split_partition(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         topic: &TopicName,
         partition: u32,
     ) -> Result<MoveOutcome, ServiceError> {
+        self.authorize(caller, Need::Topics(Action::Manage, topic.as_str()))?;
         self.move_range(topic, Resize::Split { partition }).await
     }
 
     /// Moves a partition's whole key range to a neighbour.
     pub(crate) async fn merge_partition(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         topic: &TopicName,
         partition: u32,
         into: Option<u32>,
     ) -> Result<MoveOutcome, ServiceError> {
+        self.authorize(caller, Need::Topics(Action::Manage, topic.as_str()))?;
         self.move_range(topic, Resize::Merge { partition, into }).await
     }
 

@@ -14,6 +14,7 @@ use sprawl_core::time::WallTime;
 use sprawl_io::archive::{ArchiveClient, ArchiveReadError};
 
 use super::archives::{archived_topic, read_backup};
+use super::authorization::Need;
 use super::cluster::node_name;
 use super::topic_settings::check_lifetime;
 use super::topics::{find_topic, partitions_of};
@@ -43,11 +44,12 @@ impl Service {
     /// partitions of the topic. `retention` overrides the archived one; `Some(None)` is forever.
     pub(crate) async fn restore_topic(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         cluster: ClusterId,
         name: &TopicName,
         retention: Option<Option<Duration>>,
     ) -> Result<RestoreOutcome, ServiceError> {
+        self.authorize(caller, Need::ADMIN)?;
         check_lifetime("retention", retention)?;
         if name.is_internal() && self.view().cluster == Some(cluster) {
             return self.replace_lost_internal(name).await;

@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use sprawl_core::broker::request::{AckToken, ClientToken, Request, Settlement, TokenScope};
+use sprawl_core::cluster::access::Action;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::SubscriptionId;
 
+use super::authorization::Need;
 use super::{Caller, Service, ServiceError, response};
 
 /// The maximum number of tokens in one request.
@@ -76,12 +78,14 @@ impl Service {
     /// Settles messages. Tokens that were issued for another subscription count as expired.
     pub(crate) async fn settle(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         subscription: &SubscriptionId,
         request: SettleRequest,
     ) -> Result<SettleOutcome, ServiceError> {
+        self.authorize(caller, Need::Group(Action::Consume, subscription.as_str()))?;
         let SettleRequest { mut tokens, settlement } = request;
         let _session = self.member_session(subscription).await?;
+        self.authorize(caller, Need::Subscription(Action::Consume, subscription))?;
         let scope = self.token_scope(subscription);
         let in_scope = |one: &ClientToken| one.scope.is_none_or(|its| its == scope);
         let own: Vec<_> = tokens.iter().filter(|one| in_scope(one)).map(|one| one.token).collect();

@@ -11,6 +11,7 @@ use sprawl_io::archive::{ArchiveClient, RequestCounts};
 use sprawl_io::data_dir::Identity;
 use sprawl_io::reclaim::ReclaimProgress;
 
+use super::authorization::Need;
 use super::cluster::ClusterSnapshot;
 use super::{Caller, Service, ServiceError};
 use crate::host::Reading;
@@ -62,14 +63,16 @@ impl Service {
     }
 
     /// Returns the status of this node and its cluster.
-    pub(crate) async fn node_status(&self, _caller: &Caller) -> Result<NodeStatus, ServiceError> {
+    pub(crate) async fn node_status(&self, caller: &Caller) -> Result<NodeStatus, ServiceError> {
+        self.authorize(caller, Need::MONITOR)?;
         let view = self.view();
         let shards = self.shard_statuses().await?;
         Ok(NodeStatus { shards, cluster: self.snapshot_with(view).await })
     }
 
     /// Returns the counters and storage usage of this node.
-    pub(crate) async fn node_stats(&self, _caller: &Caller) -> Result<NodeStats, ServiceError> {
+    pub(crate) async fn node_stats(&self, caller: &Caller) -> Result<NodeStats, ServiceError> {
+        self.authorize(caller, Need::MONITOR)?;
         let shards = self.shard_statuses().await?;
         let archive = self.0.node.archive();
         let local = if self.0.in_memory { "memory" } else { "disk" };
@@ -84,18 +87,27 @@ impl Service {
     }
 
     /// Returns the names and values of the counters of node-to-node traffic.
-    pub(crate) fn peer_counters(&self, _caller: &Caller) -> Vec<(&'static str, u64)> {
-        self.0.node.traffic().each().map(|(name, _, value)| (name, value)).collect()
+    pub(crate) fn peer_counters(
+        &self,
+        caller: &Caller,
+    ) -> Result<Vec<(&'static str, u64)>, ServiceError> {
+        self.authorize(caller, Need::MONITOR)?;
+        Ok(self.0.node.traffic().each().map(|(name, _, value)| (name, value)).collect())
     }
 
     /// Returns the rules by which messages move to the object store, if the node has one.
-    pub(crate) fn tiering_policy(&self, _caller: &Caller) -> Option<ArchiveOptions> {
-        self.0.node.archive().map(ArchiveClient::options)
+    pub(crate) fn tiering_policy(
+        &self,
+        caller: &Caller,
+    ) -> Result<Option<ArchiveOptions>, ServiceError> {
+        self.authorize(caller, Need::MONITOR)?;
+        Ok(self.0.node.archive().map(ArchiveClient::options))
     }
 
     /// Starts a disk compaction, and returns a request number with which the caller can poll for
     /// completion.
-    pub(crate) fn compact_disk(&self, _caller: &Caller) -> u64 {
-        self.0.node.compact()
+    pub(crate) fn compact_disk(&self, caller: &Caller) -> Result<u64, ServiceError> {
+        self.authorize(caller, Need::ADMIN)?;
+        Ok(self.0.node.compact())
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use sprawl_core::broker::status::Backlog;
+use sprawl_core::cluster::access::Action;
 use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
 use sprawl_core::cluster::metadata::{Partition, View};
 use sprawl_core::cluster::pattern::TopicPattern;
@@ -11,6 +12,7 @@ use sprawl_core::cluster::subscription::{SUBSCRIPTION_TOPICS_MAX, StartFrom, Sub
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{PartitionId, SubscriptionId};
 
+use super::authorization::Need;
 use super::delivery_settings::DeliverySettings;
 use super::node::StatsByPartition;
 use super::topics::{RESERVED_NAME, is_reserved};
@@ -43,19 +45,20 @@ impl Service {
     /// it is absent.
     pub(crate) fn prepare_subscription(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         id: Option<String>,
         topics: &[String],
     ) -> Result<NewSubscription, ServiceError> {
-        let id = id.unwrap_or_else(|| self.generate_id());
+        let id = id.unwrap_or_else(|| self.generate_id_for(caller));
         let id = id.parse().map_err(|error| ServiceError::invalid("id", error))?;
+        self.authorize_subscription(caller, Action::Consume, &id, Some(topics))?;
         Ok(NewSubscription { id, topics: parse_patterns(&self.view(), topics)? })
     }
 
     /// Creates a subscription, or finds an equal one with the same id.
     pub(crate) async fn subscribe(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         subscription: NewSubscription,
         from: StartFrom,
         settings: DeliverySettings,
@@ -63,6 +66,7 @@ impl Service {
         let NewSubscription { id, topics } = subscription;
         let delivery = settings.validate()?;
         if !self.view().subscriptions.contains_key(&id) {
+            self.authorize_auto_creation(caller, &topics).await?;
             self.check_start_position(from, &topics).await?;
         }
         let request = ControlRequest::Subscribe { id: id.clone(), topics, from, delivery };
@@ -89,41 +93,50 @@ impl Service {
     /// Returns the definition of a subscription from the local metadata.
     pub(crate) fn subscription(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         id: &SubscriptionId,
     ) -> Result<Arc<Subscription>, ServiceError> {
+        self.authorize(caller, Need::DescribeGroup(id.as_str()))?;
         find(&self.view(), id).cloned()
     }
 
-    /// Describes all subscriptions, ordered by id.
+    /// Describes the subscriptions that the caller may see, ordered by id.
     pub(crate) async fn list_subscriptions(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
     ) -> Result<Vec<SubscriptionInfo>, ServiceError> {
         let view = self.view();
-        self.describe_subscriptions(&view, view.subscriptions.values().cloned().collect()).await
+        let all = view.subscriptions.values().cloned().collect();
+        self.describe_subscriptions(caller, &view, all).await
     }
 
-    /// Adds the backlog to each of these subscriptions.
+    /// Adds the backlog to each of these subscriptions that the caller may see.
     pub(super) async fn describe_subscriptions(
         &self,
+        caller: &Caller,
         view: &View,
-        all: Vec<Arc<Subscription>>,
+        mut all: Vec<Arc<Subscription>>,
     ) -> Result<Vec<SubscriptionInfo>, ServiceError> {
+        let visible = self.visibility(caller)?;
+        all.retain(|one| visible.has_group(&one.id));
         let partitions: BTreeSet<PartitionId> =
             all.iter().flat_map(|one| view.partitions_of(one)).map(|one| one.id).collect();
         let stats = self.partition_stats(partitions.into_iter().collect()).await?;
-        Ok(all.iter().map(|one| SubscriptionInfo::new(view, &stats, one)).collect())
+        Ok(all
+            .iter()
+            .map(|one| SubscriptionInfo::new(view, &stats, &visible.filter_subscription(one)))
+            .collect())
     }
 
     /// Describes one subscription.
     pub(crate) async fn describe_subscription(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         id: &SubscriptionId,
     ) -> Result<SubscriptionInfo, ServiceError> {
+        self.authorize(caller, Need::DescribeGroup(id.as_str()))?;
         let view = self.view();
-        let subscription = find(&view, id)?;
+        let subscription = &self.visibility(caller)?.filter_subscription(find(&view, id)?);
         let partitions = view.partitions_of(subscription).map(|partition| partition.id).collect();
         let stats = self.partition_stats(partitions).await?;
         Ok(SubscriptionInfo::new(&view, &stats, subscription))
@@ -136,6 +149,7 @@ impl Service {
         id: &SubscriptionId,
         settings: DeliverySettings,
     ) -> Result<SubscriptionInfo, ServiceError> {
+        self.authorize(caller, Need::Group(Action::Manage, id.as_str()))?;
         let patch = settings.validate()?;
         self.change_metadata(ControlRequest::UpdateSubscription { id: id.clone(), patch }).await?;
         self.describe_subscription(caller, id).await
@@ -147,6 +161,7 @@ impl Service {
         caller: &Caller,
         id: &SubscriptionId,
     ) -> Result<(), ServiceError> {
+        self.authorize(caller, Need::Unsubscribe(id))?;
         if id.split_member().is_some() {
             return self.leave_group(caller, id).await;
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sprawl_core::broker::request::Request;
+use sprawl_core::cluster::access::Action;
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{Partition, View};
 use sprawl_core::cluster::topic::{ConfigPatch, Tier, Topic};
@@ -12,6 +13,7 @@ use sprawl_core::error::Refused;
 use sprawl_core::ids::{DiskId, NUMBER_MAX, Offset, SubscriptionId, TopicName};
 use sprawl_io::partition_stats::PartitionStats;
 
+use super::authorization::{Need, Visibility};
 use super::node::StatsByPartition;
 use super::topic_change::TopicChange;
 use super::topic_settings::{PartitioningSettings, TopicSettings, is_dead_letter_topic};
@@ -27,6 +29,7 @@ pub(crate) struct TopicInfo {
     pub(crate) topic: Arc<Topic>,
     /// The partitions, ordered by number.
     pub(crate) partitions: Vec<PartitionInfo>,
+    subscribers: Vec<SubscriptionId>,
 }
 
 /// The metadata and statistics of a partition.
@@ -68,39 +71,45 @@ pub(crate) struct PurgedPartition {
 }
 
 impl Service {
-    /// Describes all topics, ordered by name. Internal topics are included only on request.
+    /// Describes the topics that the caller may see, ordered by name. Internal topics are included
+    /// only on request.
     pub(crate) async fn list_topics(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         with_internal: bool,
     ) -> Result<Vec<TopicInfo>, ServiceError> {
+        let visible = self.visibility(caller)?;
         let view = self.view();
-        let mut stats = self.partition_stats(view.partitions.keys().copied().collect()).await?;
+        let partitions = view.partitions.values().filter(|one| visible.has_topic(&one.topic));
+        let mut stats = self.partition_stats(partitions.map(|one| one.id).collect()).await?;
         let topics = view.topics.values().filter(|one| with_internal || !one.name.is_internal());
-        Ok(topics.map(|topic| TopicInfo::new(&view, topic, &mut stats)).collect())
+        let topics = topics.filter(|one| visible.has_topic(&one.name));
+        Ok(topics.map(|topic| TopicInfo::new(&view, topic, &mut stats, &visible)).collect())
     }
 
     /// Describes one topic.
     pub(crate) async fn describe_topic(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         name: &TopicName,
     ) -> Result<TopicInfo, ServiceError> {
+        self.authorize(caller, Need::DescribeTopic(name.as_str()))?;
         let view = self.view();
         let topic = find_topic(&view, name)?;
         let partitions = partitions_of(&view, topic).map(|partition| partition.id).collect();
         let mut stats = self.partition_stats(partitions).await?;
-        Ok(TopicInfo::new(&view, topic, &mut stats))
+        Ok(TopicInfo::new(&view, topic, &mut stats, &self.visibility(caller)?))
     }
 
     /// Checks the topic name for [`configure_topic`](Self::configure_topic). This is a separate
     /// step so that a front end can reject a request before it reads the settings.
     pub(crate) fn prepare_configure(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         name: TopicName,
         mode: ConfigureMode,
     ) -> Result<ConfigureTarget, ServiceError> {
+        self.authorize(caller, Need::Topics(Action::Manage, name.as_str()))?;
         check_not_internal(&name)?;
         let view = self.view();
         if mode == ConfigureMode::Update {
@@ -114,11 +123,12 @@ impl Service {
     /// Creates a topic, or changes its settings and grows it. A rejected request changes nothing.
     pub(crate) async fn configure_topic(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         target: ConfigureTarget,
         settings: TopicSettings,
         partitioning: PartitioningSettings,
     ) -> Result<ConfigureOutcome, ServiceError> {
+        self.authorize(caller, Need::Topics(Action::Manage, target.name.as_str()))?;
         let ConfigureTarget { name, mode } = target;
         let patch = settings.validate()?;
         if patch.pinned == Some(Some(Tier::Cloud)) {
@@ -134,6 +144,7 @@ impl Service {
             self.check_compaction()?;
         }
         if let Some(Some(target)) = &patch.dead_letter_topic {
+            self.authorize_dead_letter_target(caller, &name, target)?;
             check_dead_letter_route(&self.view(), &name, target)?;
         }
         let reset = mode == ConfigureMode::Replace;
@@ -148,10 +159,11 @@ impl Service {
     /// Pins the messages of a topic to a storage tier. With `None`, they move by age again.
     pub(crate) async fn pin_topic(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         name: &TopicName,
         tier: Option<Tier>,
     ) -> Result<(), ServiceError> {
+        self.authorize(caller, Need::Topics(Action::Manage, name.as_str()))?;
         check_not_internal(name)?;
         find_topic(&self.view(), name)?;
         if tier == Some(Tier::Cloud) {
@@ -165,9 +177,10 @@ impl Service {
     /// Deletes a topic and its messages.
     pub(crate) async fn delete_topic(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         name: &TopicName,
     ) -> Result<(), ServiceError> {
+        self.authorize(caller, Need::Topics(Action::Manage, name.as_str()))?;
         check_not_internal(name)?;
         self.change_metadata(ControlRequest::DeleteTopic { name: name.clone() }).await
     }
@@ -176,11 +189,12 @@ impl Service {
     /// `before`. After an error, some partitions may have been purged.
     pub(crate) async fn purge_topic(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         topic: &TopicName,
         partition: Option<u32>,
         before: Option<Offset>,
     ) -> Result<Vec<PurgedPartition>, ServiceError> {
+        self.authorize(caller, Need::Topics(Action::Manage, topic.as_str()))?;
         check_not_internal(topic)?;
         if before.is_some() && partition.is_none() {
             let reason = "offsets are per partition; specify the partition";
@@ -209,10 +223,22 @@ impl Service {
 }
 
 impl TopicInfo {
-    fn new(view: &Arc<View>, topic: &Arc<Topic>, stats: &mut StatsByPartition) -> Self {
+    fn new(
+        view: &Arc<View>,
+        topic: &Arc<Topic>,
+        stats: &mut StatsByPartition,
+        visible: &Visibility,
+    ) -> Self {
+        let subscribers = view.subscribers.get(&topic.name).into_iter().flat_map(|ids| ids.iter());
+        let subscribers = subscribers.filter(|id| visible.has_group(id)).cloned().collect();
         let partitions = partitions_of(view, topic)
             .map(|one| PartitionInfo { metadata: one.clone(), stats: stats.remove(&one.id) });
-        Self { view: view.clone(), topic: topic.clone(), partitions: partitions.collect() }
+        Self {
+            view: view.clone(),
+            topic: topic.clone(),
+            partitions: partitions.collect(),
+            subscribers,
+        }
     }
 
     /// Returns the number of retained messages, or `None` if a leader did not report. A follower's
@@ -232,9 +258,9 @@ impl TopicInfo {
         self.partitions.iter().flat_map(|one| &one.metadata.replicas).copied().collect()
     }
 
-    /// Returns the subscriptions that receive from the topic.
+    /// Returns the subscriptions that receive from the topic, and that the caller may see.
     pub(crate) fn subscribers(&self) -> &[SubscriptionId] {
-        self.view.subscribers.get(&self.topic.name).map_or(&[], |ids| ids.as_slice())
+        &self.subscribers
     }
 
     /// Returns the tier of the oldest messages: the cloud if some are only in the object store.

@@ -12,6 +12,7 @@ use super::nodes::{busy, incarnation, state};
 use crate::api::codec::query::NoQuery;
 use crate::api::json;
 use crate::duration;
+use crate::problem::Problem;
 use crate::service::{Caller, Service};
 
 /// Cluster membership as seen by gossip on the responding node.
@@ -102,8 +103,8 @@ pub(crate) async fn membership(
     State(service): State<Service>,
     caller: Caller,
     _: NoQuery,
-) -> Response {
-    let known = service.membership(&caller);
+) -> Result<Response, Problem> {
+    let known = service.membership(&caller)?;
     let members = &known.members;
     let count =
         |wanted: &str| members.all.iter().filter(|member| state(member.state()) == wanted).count();
@@ -121,7 +122,7 @@ pub(crate) async fn membership(
         members: members.all.iter().map(MemberShown::of).collect(),
         events: events.collect(),
     };
-    json(StatusCode::OK, &shown)
+    Ok(json(StatusCode::OK, &shown))
 }
 
 impl MemberShown {

@@ -11,8 +11,8 @@ use utoipa::ToSchema;
 use crate::api::codec::query::NoQuery;
 use crate::api::json;
 use crate::problem::{Problem, ProblemDocument};
-use crate::service::Service;
 use crate::service::health::{HealthFinding, Severity};
+use crate::service::{Caller, Service};
 use crate::{VERSION, duration};
 
 /// Severity of a health finding.
@@ -74,8 +74,12 @@ pub(crate) struct Probe {
         (status = 503, description = "`status` is `critical`", body = Health),
     )
 )]
-pub(crate) async fn health(State(service): State<Service>, _: NoQuery) -> Response {
-    let report = service.health().await;
+pub(crate) async fn health(
+    State(service): State<Service>,
+    caller: Caller,
+    _: NoQuery,
+) -> Result<Response, Problem> {
+    let report = service.health(&caller).await?;
     let findings: Vec<Finding> = report.findings.into_iter().map(Finding::from).collect();
     let status = findings.iter().map(|finding| finding.status).max().unwrap_or(Level::Ok);
     let health = Health {
@@ -87,14 +91,14 @@ pub(crate) async fn health(State(service): State<Service>, _: NoQuery) -> Respon
         timestamp: duration::rfc3339(duration::wall_now()),
         findings,
     };
-    match status {
+    Ok(match status {
         Level::Ok | Level::Warning => json(StatusCode::OK, &health),
         Level::Critical => {
             let mut response = json(StatusCode::SERVICE_UNAVAILABLE, &health);
             response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("5"));
             response
         }
-    }
+    })
 }
 
 /// Alias of /health.
@@ -105,8 +109,12 @@ pub(crate) async fn health(State(service): State<Service>, _: NoQuery) -> Respon
         (status = 503, description = "`status` is `critical`", body = Health),
     )
 )]
-pub(crate) async fn healthz(service: State<Service>, query: NoQuery) -> Response {
-    health(service, query).await
+pub(crate) async fn healthz(
+    service: State<Service>,
+    caller: Caller,
+    query: NoQuery,
+) -> Result<Response, Problem> {
+    health(service, caller, query).await
 }
 
 /// Load balancer check: reports whether the node accepts requests.

@@ -19,6 +19,7 @@ use super::groups::{self, offsets};
 use super::insight::{self, thresholds};
 use super::messages::{append, batch, dead_letters, fetch, publish};
 use super::monitoring::{health, history, metrics};
+use super::permissions::DeclaredPermissions;
 use super::store::{archives, tiers};
 use super::subscriptions::subscribe::RequireTopicsOrGroup;
 use super::subscriptions::{ack, member, subscribe};
@@ -110,7 +111,7 @@ const PROBLEM: &str = "ProblemDocument";
         metrics::metrics,
         openapi,
     ),
-    modifiers(&CommonRules, &RequireTopicsOrGroup)
+    modifiers(&DeclaredPermissions, &CommonRules, &RequireTopicsOrGroup)
 )]
 struct Api;
 

@@ -4,6 +4,7 @@
 //! An SSE client cannot send acks. The server therefore ends the stream periodically. The client
 //! reconnects automatically, and its `Last-Event-ID` acknowledges the events that it received.
 
+mod revocation;
 pub(crate) mod session;
 
 use std::collections::VecDeque;
@@ -86,8 +87,9 @@ pub(super) async fn stream(
     let last = last.filter(|last| !last.is_empty()).or(last_in_query.as_deref());
     let last = last.and_then(|last| last.rsplit_once('-'));
     let last = last.and_then(|(session, number)| Some((session, number.parse().ok()?)));
+    let last = last.filter(|(session, _)| state.service.starts_with_id_of(&caller, session));
     resume(&state, &caller, &subscription, last).await;
-    let session = SessionGuard::open(&state, &subscription)?;
+    let session = SessionGuard::open(&state, &caller, &subscription)?;
     let mut consumer = state.service.consume(&caller, source);
     if let Some(last) = last.filter(|_| consumer.is_member()) {
         let lost = state.sessions.replace(last, &subscription, &session.id);
@@ -108,9 +110,13 @@ pub(super) async fn stream(
         events: 0,
         bytes: 0,
         last_sent: None,
+        is_revoked: false,
     };
-    let events = futures_util::stream::unfold(stream, EventStream::next);
-    let mut response = Body::from_stream(events).into_response();
+    let body = match stream.consumer.access_watch() {
+        Some(watch) => revocation::watched_body(stream, watch),
+        None => Body::from_stream(futures_util::stream::unfold(stream, EventStream::next)),
+    };
+    let mut response = body.into_response();
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -147,9 +153,13 @@ struct SessionGuard {
 }
 
 impl SessionGuard {
-    fn open(state: &Arc<ApiState>, subscription: &SubscriptionId) -> Result<Self, Problem> {
+    fn open(
+        state: &Arc<ApiState>,
+        caller: &Caller,
+        subscription: &SubscriptionId,
+    ) -> Result<Self, Problem> {
         let scope = state.service.token_scope(subscription);
-        let id = format!("{}{scope}", state.service.generate_id());
+        let id = format!("{}{scope}", state.service.generate_id_for(caller));
         if state.sessions.open(&id, subscription, Instant::now()) {
             return Ok(Self { id, state: state.clone() });
         }
@@ -187,6 +197,8 @@ struct EventStream {
     bytes: usize,
     /// Time of the last write; `None` before the first.
     last_sent: Option<Instant>,
+    /// Whether the last event told the caller that it has lost access.
+    is_revoked: bool,
 }
 
 impl EventStream {
@@ -226,6 +238,7 @@ impl EventStream {
                 }
                 Err(error) if error.kind() == ErrorKind::NotFound => return None,
                 Err(error) => {
+                    self.is_revoked = error.is_access_error();
                     return Some(event("problem", None, &Problem::from(error).document()));
                 }
             }

@@ -183,7 +183,7 @@ pub(super) async fn compact(
     State(service): State<Service>,
     caller: Caller,
     _: NoQuery,
-) -> Response {
-    let (node_id, request) = (service.node_id().to_owned(), service.compact_disk(&caller));
-    json(StatusCode::ACCEPTED, &Compacting { node_id, request })
+) -> Result<Response, Problem> {
+    let (node_id, request) = (service.node_id().to_owned(), service.compact_disk(&caller)?);
+    Ok(json(StatusCode::ACCEPTED, &Compacting { node_id, request }))
 }

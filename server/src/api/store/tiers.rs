@@ -63,18 +63,22 @@ pub(crate) struct Pin {
     get, path = "/store/tiers", tag = "store",
     responses((status = 200, description = "The policy and the pinned topics", body = Tiers))
 )]
-pub(crate) async fn tiers(State(service): State<Service>, caller: Caller, _: NoQuery) -> Response {
-    let policy = service.tiering_policy(&caller).map(|options| Policy {
+pub(crate) async fn tiers(
+    State(service): State<Service>,
+    caller: Caller,
+    _: NoQuery,
+) -> Result<Response, Problem> {
+    let policy = service.tiering_policy(&caller)?.map(|options| Policy {
         segment_size: options.segment_bytes,
         segment_age: options.segment_age.as_secs_f64(),
         disk_to_cloud_age: options.keep.as_secs_f64(),
     });
-    let view = service.metadata(&caller);
+    let view = service.metadata(&caller)?;
     let pinned = view.topics.values().filter_map(|topic| {
         let tier = Some(topic.config.pinned?.name());
         Some(Pinned { topic: topic.name.to_string(), tier })
     });
-    json(StatusCode::OK, &Tiers { policy, pinned: pinned.collect() })
+    Ok(json(StatusCode::OK, &Tiers { policy, pinned: pinned.collect() }))
 }
 
 /// Pins a topic to a storage tier, or unpins it.

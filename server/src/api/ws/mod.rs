@@ -190,7 +190,7 @@ impl WsSession {
             // disconnect.
             let _ = tokio::time::timeout(DRAIN_TIMEOUT, finish).await;
         }
-        if self.consumer.is_member() {
+        if self.consumer.is_member() || self.consumer.access_watch().is_some() {
             // Release the unsent messages before the closing handshake, which may take seconds.
             drop(self.consumer);
         }
@@ -256,6 +256,12 @@ impl WsSession {
             Ok(Deliveries { messages, scope, .. }) => {
                 messages.into_iter().for_each(|one| transport.push(Outgoing::Message(one, scope)));
                 None
+            }
+            Err(error) if error.is_access_error() => {
+                // The service has released the leases of these messages.
+                transport.take_unsent();
+                transport.push(Outgoing::Frame(frame::problem(None, &error.into())));
+                Some((Some(CloseCode::Policy), "the client is no longer authorized"))
             }
             Err(error) => {
                 let gone = error.kind() == ErrorKind::NotFound;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use sprawl_core::cluster::access::Action;
 use sprawl_core::cluster::subscription::Subscription;
 use sprawl_core::error::{GroupError, Refused};
 use sprawl_core::ids::{Generation, MemberId, NUMBER_MAX, SubscriptionId};
@@ -11,6 +12,7 @@ use tokio::time::Instant;
 
 use super::commands::{CHANGE_WAIT, REPORT_WAIT, bad_reply};
 use super::{GroupSettings, check_session_timeout, parse_name};
+use crate::service::authorization::Need;
 use crate::service::{Caller, ErrorKind, Service, ServiceError};
 
 /// A request to join a group, before validation.
@@ -43,15 +45,19 @@ impl Service {
     /// and the new generation is committed.
     pub(crate) async fn join_group(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         request: JoinRequest,
     ) -> Result<MemberInfo, ServiceError> {
         let group = parse_name("group", &request.group)?;
+        let topics = request.settings.topics.as_deref();
+        self.authorize_subscription(caller, Action::Consume, &group, topics)?;
         let instance = request.instance.map(|name| parse_name("instance_id", &name)).transpose()?;
         let session_timeout = request.session_timeout.map(check_session_timeout).transpose()?;
         let definition = request.settings.validate(&self.view())?;
         self.catch_up_view().await;
-        self.ensure_group(&group, definition).await?;
+        self.ensure_group(caller, &group, definition).await?;
+        // The view may have shown the group only now.
+        self.authorize(caller, Need::Subscription(Action::Consume, &group))?;
         let member = MemberId(self.0.ids.number() & NUMBER_MAX);
         let action = GroupAction::Join { member, instance, session_timeout };
         self.ask_for_member(&group, action, CHANGE_WAIT).await
@@ -60,9 +66,10 @@ impl Service {
     /// Renews a member's session, and returns its generation and partitions.
     pub(crate) async fn heartbeat(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         id: &SubscriptionId,
     ) -> Result<MemberInfo, ServiceError> {
+        self.authorize(caller, Need::Subscription(Action::Consume, id))?;
         let info = self.send_heartbeat(id, CHANGE_WAIT).await?;
         self.record_use(id).await;
         Ok(info)
@@ -71,10 +78,13 @@ impl Service {
     /// Describes a member, without renewing its session.
     pub(crate) async fn describe_member(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         id: &SubscriptionId,
     ) -> Result<MemberInfo, ServiceError> {
-        self.look_up_member(id).await
+        self.authorize(caller, Need::DescribeGroup(id.as_str()))?;
+        let mut info = self.look_up_member(id).await?;
+        self.visibility(caller)?.filter_member(&mut info.member);
+        Ok(info)
     }
 
     async fn look_up_member(&self, id: &SubscriptionId) -> Result<MemberInfo, ServiceError> {
@@ -94,9 +104,10 @@ impl Service {
     /// Removes a member from its group. Its unacknowledged messages go to the other members.
     pub(crate) async fn leave_group(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         id: &SubscriptionId,
     ) -> Result<(), ServiceError> {
+        self.authorize(caller, Need::Group(Action::Consume, id.as_str()))?;
         // A retried leave finds the member gone, so a heartbeat checks that it existed.
         let MemberInfo { group, member, .. } = self.send_heartbeat(id, CHANGE_WAIT).await?;
         let (action, deadline) = (GroupAction::Leave(member.id), Instant::now() + CHANGE_WAIT);

@@ -11,7 +11,8 @@ use tokio::time::Instant;
 
 use super::commands::{CONCURRENT_COMMANDS_MAX, coordinator_of};
 use super::offsets::{CURSORS_MAX, CursorKey, CursorReport, lag_time};
-use crate::service::{Caller, Service};
+use crate::service::authorization::Need;
+use crate::service::{Caller, Service, ServiceError};
 
 /// The time after which a scrape omits the values that it has not received.
 const SCRAPE_WAIT: Duration = Duration::from_secs(1);
@@ -47,9 +48,10 @@ impl Service {
     /// is no group.
     pub(crate) async fn group_metrics(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         shards: &[ShardStatus],
-    ) -> GroupMetrics {
+    ) -> Result<GroupMetrics, ServiceError> {
+        self.authorize(caller, Need::MONITOR)?;
         let (view, node) = (self.view(), Some(self.identity().disk));
         let ids = view.groups().filter(|id| coordinator_of(&view, id) == node);
         let ids: Vec<SubscriptionId> = ids.take(GROUPS_MAX).cloned().collect();
@@ -57,7 +59,7 @@ impl Service {
         let groups = stream::iter(ids).map(|id| self.coordinated_group(id, deadline));
         let groups = groups.buffered(CONCURRENT_COMMANDS_MAX).collect::<Vec<_>>();
         let (lags, groups) = future::join(self.with_times(backlogs(&view, shards)), groups).await;
-        GroupMetrics { lags, groups: groups.into_iter().flatten().collect() }
+        Ok(GroupMetrics { lags, groups: groups.into_iter().flatten().collect() })
     }
 
     /// Adds the time to each lag. Only the cursors that are behind are read.

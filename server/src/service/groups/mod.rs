@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
+use sprawl_core::cluster::access::Action;
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::group::{
     GROUP_METADATA_BYTES_MAX, GroupConfig, SESSION_TIMEOUT_DEFAULT, SESSION_TIMEOUT_MAX,
@@ -25,6 +26,7 @@ use sprawl_core::level::GROUPS_LEVEL;
 use sprawl_core::tasks::groups::GroupDescription;
 use tokio::time::Instant;
 
+use super::authorization::{Need, Visibility};
 use super::cluster::node_name;
 use super::delivery_settings::{DeliverySettings, check_duration};
 use super::subscriptions::{SubscriptionInfo, parse_patterns};
@@ -70,7 +72,8 @@ impl Service {
         id: Option<String>,
         settings: GroupSettings,
     ) -> Result<GroupInfo, ServiceError> {
-        let id = parse_name("id", &id.unwrap_or_else(|| self.generate_id()))?;
+        let id = parse_name("id", &id.unwrap_or_else(|| self.generate_id_for(caller)))?;
+        self.authorize_subscription(caller, Action::Consume, &id, settings.topics.as_deref())?;
         let definition = settings.validate(&self.view())?;
         self.catch_up_view().await;
         if self.view().is_group(&id) {
@@ -80,7 +83,7 @@ impl Service {
             return Err(ServiceError::invalid("topics", "a new consumer group needs topics"));
         }
         let wanted = (definition.delivery.over(&Delivery::default()), definition.config.clone());
-        self.ensure_group(&id, definition).await?;
+        self.ensure_group(caller, &id, definition).await?;
         let info = self.describe_group(caller, &id).await?;
         // A concurrent request may have created the group first.
         if (&info.backlog.subscription.delivery, &info.config) != (&wanted.0, &wanted.1) {
@@ -93,9 +96,10 @@ impl Service {
     /// [`configure_group`](Self::configure_group) before it reads the settings.
     pub(crate) async fn prepare_group_update(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         id: &SubscriptionId,
     ) -> Result<(), ServiceError> {
+        self.authorize(caller, Need::Group(Action::Manage, id.as_str()))?;
         let found = self.find_subscription(id).await;
         found.map(drop).ok_or_else(|| GroupError::NoGroup(id.clone()).into())
     }
@@ -107,9 +111,12 @@ impl Service {
         id: &SubscriptionId,
         settings: GroupSettings,
     ) -> Result<GroupInfo, ServiceError> {
+        self.authorize_subscription(caller, Action::Manage, id, settings.topics.as_deref())?;
         let GroupDefinition { topics, from, delivery, config } = settings.validate(&self.view())?;
         let current = self.find_group(id).await?;
         let topics = topics.unwrap_or_else(|| current.topics.clone());
+        self.authorize(caller, Need::Subscription(Action::Manage, id))?;
+        self.authorize_auto_creation(caller, &topics).await?;
         let Delivery { ack_wait, max_deliver, backoff, filter, expires } =
             delivery.over(&Delivery::default());
         let replacement = DeliveryPatch {
@@ -127,7 +134,8 @@ impl Service {
         })
         .await?;
         // Waits for the cursors of added topics.
-        self.ensure_group(id, GroupDefinition { topics: None, from, delivery, config }).await?;
+        self.ensure_group(caller, id, GroupDefinition { topics: None, from, delivery, config })
+            .await?;
         self.describe_group(caller, id).await
     }
 
@@ -137,22 +145,26 @@ impl Service {
         caller: &Caller,
         id: &SubscriptionId,
     ) -> Result<GroupInfo, ServiceError> {
+        self.authorize(caller, Need::DescribeGroup(id.as_str()))?;
         self.find_group(id).await?;
         let backlog = self.describe_subscription(caller, id).await?;
-        let info = self.group_info(backlog, Instant::now() + REPORT_WAIT).await;
+        let visible = self.visibility(caller)?;
+        let info = self.group_info(backlog, &visible, Instant::now() + REPORT_WAIT).await;
         info.ok_or_else(|| GroupError::NoGroup(id.clone()).into())
     }
 
-    /// Describes all groups, ordered by id.
+    /// Describes the groups that the caller may see, ordered by id.
     pub(crate) async fn list_groups(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
     ) -> Result<Vec<GroupInfo>, ServiceError> {
+        let visible = self.visibility(caller)?;
         let view = self.view();
         let groups = view.groups().filter_map(|id| view.subscriptions.get(id).cloned()).collect();
-        let backlogs = self.describe_subscriptions(&view, groups).await?;
+        let backlogs = self.describe_subscriptions(caller, &view, groups).await?;
         let deadline = Instant::now() + REPORT_WAIT;
-        let infos = stream::iter(backlogs).map(|backlog| self.group_info(backlog, deadline));
+        let infos =
+            stream::iter(backlogs).map(|backlog| self.group_info(backlog, &visible, deadline));
         let infos: Vec<_> = infos.buffered(CONCURRENT_COMMANDS_MAX).collect().await;
         Ok(infos.into_iter().flatten().collect())
     }
@@ -160,9 +172,10 @@ impl Service {
     /// Deletes a group, with its offsets and members.
     pub(crate) async fn delete_group(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         id: &SubscriptionId,
     ) -> Result<(), ServiceError> {
+        self.authorize(caller, Need::Group(Action::Manage, id.as_str()))?;
         self.find_group(id).await?;
         self.change_metadata(ControlRequest::Unsubscribe { id: id.clone() }).await
     }
@@ -171,6 +184,7 @@ impl Service {
     /// topics, the group must exist.
     async fn ensure_group(
         &self,
+        caller: &Caller,
         id: &SubscriptionId,
         definition: GroupDefinition,
     ) -> Result<(), ServiceError> {
@@ -185,6 +199,7 @@ impl Service {
             view.level >= GROUPS_LEVEL && found.is_none_or(|found| found.topics == topics)
         });
         if !view.await.subscriptions.contains_key(id) {
+            self.authorize_auto_creation(caller, &topics).await?;
             self.check_start_position(from, &topics).await?;
         }
         let request =
@@ -193,11 +208,18 @@ impl Service {
     }
 
     /// Adds the settings and members to a group's backlog. Returns `None` if the group is deleted.
-    async fn group_info(&self, backlog: SubscriptionInfo, deadline: Instant) -> Option<GroupInfo> {
+    async fn group_info(
+        &self,
+        backlog: SubscriptionInfo,
+        visible: &Visibility,
+        deadline: Instant,
+    ) -> Option<GroupInfo> {
         let (view, id) = (self.view(), &backlog.subscription.id);
         let config = view.group(id)?;
         let coordinator = coordinator_of(&view, id).map(|disk| node_name(&view, disk));
-        let membership = self.group_membership(id, deadline).await.ok();
+        let mut membership = self.group_membership(id, deadline).await.ok();
+        let members = membership.iter_mut().flat_map(|found| &mut found.members);
+        members.for_each(|member| visible.filter_member(member));
         Some(GroupInfo { backlog, config, coordinator, membership })
     }
 }

@@ -9,6 +9,7 @@ use sprawl_core::broker::command::{
     PartitionCommand,
 };
 use sprawl_core::broker::request::{FetchFrom, Request};
+use sprawl_core::cluster::access::Action;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::subscription::{StartFrom, Subscription};
 use sprawl_core::error::{GroupError, Refused};
@@ -18,6 +19,7 @@ use sprawl_core::tasks::groups::GroupAction;
 use tokio::time::Instant;
 
 use super::commands::{CHANGE_WAIT, CONCURRENT_COMMANDS_MAX, REPORT_WAIT, bad_reply};
+use crate::service::authorization::Need;
 use crate::service::start_position::TIME_HINT;
 use crate::service::topics::find_topic;
 use crate::service::{Caller, Service, ServiceError, response};
@@ -89,19 +91,19 @@ impl Service {
     /// request before it reads the body.
     pub(crate) async fn prepare_reset(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         filter: &CursorFilter,
     ) -> Result<(), ServiceError> {
-        self.select_cursors(filter).await.map(drop)
+        self.select_cursors(caller, Some(Action::Manage), filter).await.map(drop)
     }
 
     /// Reads committed offsets and lag.
     pub(crate) async fn read_offsets(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         filter: &CursorFilter,
     ) -> Result<OffsetListing, ServiceError> {
-        let mut keys = self.select_cursors(filter).await?;
+        let mut keys = self.select_cursors(caller, None, filter).await?;
         let is_truncated = keys.len() > CURSORS_MAX;
         keys.truncate(CURSORS_MAX);
         let cursors = self.read_cursors(keys, CursorAction::Report, REPORT_WAIT).await;
@@ -111,13 +113,13 @@ impl Service {
     /// Acknowledges everything below an offset, or rewinds to it.
     pub(crate) async fn commit_offset(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         commit: OffsetCommit,
     ) -> Result<(), ServiceError> {
         let OffsetCommit { group, topic, partition, offset, generation, member } = commit;
         let filter =
             CursorFilter { group: Some(group), topic: Some(topic), partition: Some(partition) };
-        for key in self.select_cursors(&filter).await? {
+        for key in self.select_cursors(caller, Some(Action::Consume), &filter).await? {
             let member = self.check_committer(&key.subscription.id, generation, &member).await?;
             let action = CursorAction::Commit { offset, generation, member };
             self.run_on_cursor(&key, action, Instant::now() + CHANGE_WAIT).await?;
@@ -128,11 +130,11 @@ impl Service {
     /// Restarts delivery at a position. After an unknown outcome, some partitions may be reset.
     pub(crate) async fn reset_offsets(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         filter: &CursorFilter,
         position: ResetPosition,
     ) -> Result<Vec<CursorReport>, ServiceError> {
-        let keys = self.select_cursors(filter).await?;
+        let keys = self.select_cursors(caller, Some(Action::Manage), filter).await?;
         if keys.len() > CURSORS_MAX {
             let reason = format!("more than {CURSORS_MAX} partitions; reset one topic at a time");
             return Err(ServiceError::invalid("topic", reason));
@@ -255,17 +257,46 @@ impl Service {
     }
 
     /// Returns the cursors that the filter selects, up to one more than [`CURSORS_MAX`].
-    async fn select_cursors(&self, filter: &CursorFilter) -> Result<Vec<CursorKey>, ServiceError> {
+    ///
+    /// `change` is the action that the caller needs in order to move them; `None` for a read.
+    async fn select_cursors(
+        &self,
+        caller: &Caller,
+        change: Option<Action>,
+        filter: &CursorFilter,
+    ) -> Result<Vec<CursorKey>, ServiceError> {
+        self.authorize_cursors(caller, change, filter)?;
         let view = self.await_view(|view| filter.check(view).is_ok()).await;
+        // The view may have shown the group only now.
+        self.authorize_cursors(caller, change, filter)?;
+        let visible = self.visibility(caller)?;
         filter.check(&view)?;
         let ids: Vec<&SubscriptionId> =
             filter.group.as_ref().map_or_else(|| view.groups().collect(), |id| vec![id]);
-        let subscriptions = ids.into_iter().filter_map(|id| view.subscriptions.get(id));
+        let ids = ids.into_iter().filter(|id| visible.has_group(id));
+        let subscriptions = ids.filter_map(|id| view.subscriptions.get(id));
         let keys = subscriptions.flat_map(|one| CursorKey::all_of(&view, one)).filter(|key| {
             filter.topic.as_ref().is_none_or(|topic| *topic == key.topic)
                 && filter.partition.is_none_or(|number| number == key.partition)
+                && visible.has_topic(&key.topic)
         });
         Ok(keys.take(CURSORS_MAX + 1).collect())
+    }
+
+    fn authorize_cursors(
+        &self,
+        caller: &Caller,
+        change: Option<Action>,
+        filter: &CursorFilter,
+    ) -> Result<(), ServiceError> {
+        let group = match (&filter.group, change) {
+            (Some(id), Some(action)) => Some(Need::Subscription(action, id)),
+            (Some(id), None) => Some(Need::DescribeGroup(id.as_str())),
+            (None, Some(_)) => Some(Need::ADMIN),
+            (None, None) => None,
+        };
+        let topic = filter.topic.as_ref().map(|topic| Need::DescribeTopic(topic.as_str()));
+        group.into_iter().chain(topic).try_for_each(|need| self.authorize(caller, need))
     }
 
     async fn report_cursor(

@@ -32,6 +32,7 @@ pub(crate) use configuration::ThresholdUpdate;
 pub(crate) use resource::Resource;
 pub(super) use state::Insight;
 
+use super::authorization::Need;
 use super::cluster::{find_node, node_name};
 use super::{Caller, Service, ServiceError};
 use models::HORIZON_MAX;
@@ -57,16 +58,21 @@ pub(crate) struct ThresholdReport {
 
 impl Service {
     /// Returns the state of the cluster's models.
-    pub(crate) async fn insight_status(&self, _: &Caller) -> Result<InsightStatus, ServiceError> {
+    pub(crate) async fn insight_status(
+        &self,
+        caller: &Caller,
+    ) -> Result<InsightStatus, ServiceError> {
+        self.authorize(caller, Need::MONITOR)?;
         self.ask_coordinator(Call::Status).await
     }
 
     /// Forecasts a resource of the cluster, of a node or of a topic.
     pub(crate) async fn predict(
         &self,
-        _: &Caller,
+        caller: &Caller,
         query: PredictionQuery,
     ) -> Result<Prediction, ServiceError> {
+        self.authorize(caller, Need::MONITOR)?;
         let PredictionQuery { resource, horizon, topic, node } = query;
         if !(Duration::from_secs(1)..=HORIZON_MAX).contains(&horizon) {
             return Err(ServiceError::invalid("horizon", "must be between 1s and 7d"));
@@ -90,36 +96,44 @@ impl Service {
     }
 
     /// Returns the recent anomalies, newest first.
-    pub(crate) async fn anomalies(&self, _: &Caller) -> Result<AnomalyList, ServiceError> {
+    pub(crate) async fn anomalies(&self, caller: &Caller) -> Result<AnomalyList, ServiceError> {
+        self.authorize(caller, Need::MONITOR)?;
         self.ask_coordinator(Call::Anomalies).await
     }
 
     /// Returns the active advice.
     pub(crate) async fn recommendations(
         &self,
-        _: &Caller,
+        caller: &Caller,
     ) -> Result<RecommendationList, ServiceError> {
+        self.authorize(caller, Need::MONITOR)?;
         self.ask_coordinator(Call::Recommendations).await
     }
 
     /// Refits the cluster's forecasters from the stored history.
     pub(crate) async fn train(&self, caller: &Caller) -> Result<TrainingResult, ServiceError> {
+        self.authorize(caller, Need::ADMIN)?;
         let Refit { status, series, samples } = self.ask_coordinator::<Refit>(Call::Train).await?;
         let partial = self.insight_status(caller).await?.partial;
         Ok(TrainingResult { status, series, samples, partial })
     }
 
     /// Returns the thresholds.
-    pub(crate) async fn thresholds(&self, _: &Caller) -> Result<ThresholdReport, ServiceError> {
+    pub(crate) async fn thresholds(
+        &self,
+        caller: &Caller,
+    ) -> Result<ThresholdReport, ServiceError> {
+        self.authorize(caller, Need::MONITOR)?;
         Ok(self.report_thresholds(self.configured_thresholds()?).await)
     }
 
     /// Changes thresholds for the whole cluster, all or none.
     pub(crate) async fn update_thresholds(
         &self,
-        _: &Caller,
+        caller: &Caller,
         updates: &[ThresholdUpdate],
     ) -> Result<ThresholdReport, ServiceError> {
+        self.authorize(caller, Need::ADMIN)?;
         let (configured, writes) = self.plan_thresholds(updates)?;
         if !writes.is_empty() {
             self.change_metadata(ControlRequest::Set(writes)).await?;
@@ -132,6 +146,7 @@ impl Service {
         &self,
         caller: &Caller,
     ) -> Result<ThresholdReport, ServiceError> {
+        self.authorize(caller, Need::ADMIN)?;
         self.reload_local_thresholds().await?;
         let (view, own) = (self.view(), self.0.node.identity().disk);
         let others: Vec<_> = view.nodes.keys().copied().filter(|disk| *disk != own).collect();

@@ -15,6 +15,7 @@ use sprawl_core::time::WallTime;
 use super::merge::{ClusterHistory, HistoryQuery};
 use super::sample::{ClusterSample, NodeSample, PartitionSample, SubscriptionSample};
 use crate::duration::wall_now;
+use crate::service::authorization::Need;
 use crate::service::{Caller, Service, ServiceError};
 
 /// Maximum number of topics, and of subscriptions, in a report.
@@ -85,9 +86,10 @@ impl Service {
     /// Collects the metrics of all nodes.
     pub(crate) async fn metrics_report(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         query: MetricsQuery,
     ) -> Result<MetricsReport, ServiceError> {
+        self.authorize(caller, Need::MONITOR)?;
         let Some(monitor) = &self.0.monitor else {
             return Err(ServiceError::NotFound("this node keeps no metrics history".to_owned()));
         };

@@ -61,13 +61,15 @@ impl MetricWriter<'_, '_> {
             "Subscriptions in the cluster",
             cluster.subscriptions as u64,
         )?;
-        self.raft(&service.metadata(caller), raft)?;
+        let view = service.metadata(caller).map_err(|_| fmt::Error)?;
+        self.raft(&view, raft)?;
         let policy = service.creation_policy();
         self.gauge("sprawl_topics_limit", "The value of --max-topics", policy.topics_max as u64)?;
         let help = "The value of --max-subscriptions";
         self.gauge("sprawl_subscriptions_limit", help, policy.subscriptions_max as u64)?;
-        self.membership(&service.membership(caller))?;
-        self.peer_traffic(&service.peer_counters(caller))
+        let membership = service.membership(caller).map_err(|_| fmt::Error)?;
+        self.membership(&membership)?;
+        self.peer_traffic(&service.peer_counters(caller).map_err(|_| fmt::Error)?)
     }
 
     fn raft(&mut self, view: &View, raft: &RaftStatus) -> fmt::Result {

@@ -2,6 +2,7 @@
 //!
 //! Each submodule covers one group of metrics, in both formats.
 
+mod authorization;
 mod cluster;
 mod groups;
 mod insight;
@@ -104,7 +105,7 @@ pub(crate) async fn metrics(
     let groups = if as_json {
         None
     } else {
-        Some(state.service.group_metrics(&caller, &stats.shards).await)
+        Some(state.service.group_metrics(&caller, &stats.shards).await?)
     };
     let metrics = gather(&state, stats);
     let (raft, moves) = state.service.raft_status_and_moves().await;
@@ -193,6 +194,7 @@ impl MetricSource for Sample {
         out.insight(service)?;
         out.resizes(service)?;
         out.tls(service)?;
+        out.authorization(service)?;
         out.router(router)?;
         out.topics(&service.topic_totals())?;
         out.groups(&self.groups)?;
