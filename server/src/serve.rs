@@ -83,6 +83,7 @@ pub async fn serve_with_features(
     service.start_monitor();
     let state = ApiState::new(service.clone(), http_port);
     service.start_insight();
+    service.log_credentials();
     if let Some(listener) = listeners.health {
         let router = api::health_router(state.clone(), origins.clone());
         let ctx = ConnectionContext { router, limits, stopping: CancellationToken::new() };

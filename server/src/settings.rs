@@ -55,6 +55,8 @@ pub struct SecuritySettings {
     pub certificates: Vec<Arc<dyn CertificateSource>>,
     /// The hash of the admin token, which turns authentication on.
     pub admin_token: Option<SecretHash>,
+    /// The lifetime of a session; `None` means 12 hours.
+    pub session_ttl: Option<Duration>,
     /// The verifier of OpenID Connect tokens.
     pub oidc: Option<Arc<dyn TokenVerifier>>,
     /// The verifier of LDAP passwords.

@@ -24,6 +24,7 @@ use crate::service::{Caller, Protocol, Service};
 use monitoring::http_metrics::HttpMetrics;
 use topics::resize;
 
+mod auth;
 mod cluster;
 mod codec;
 #[cfg(not(madsim))]
@@ -69,7 +70,8 @@ impl<S: Send + Sync> FromRequestParts<S> for Caller {
     type Rejection = Infallible;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
-        Ok(connection(&parts.extensions).caller(Protocol::Http))
+        let authenticated = parts.extensions.get::<Self>().cloned();
+        Ok(authenticated.unwrap_or_else(|| connection(&parts.extensions).caller(Protocol::Http)))
     }
 }
 
@@ -81,6 +83,7 @@ fn connection(extensions: &Extensions) -> &ConnectionPermit {
 /// Builds the router for the full API. `openapi::Api` must list the same endpoints.
 pub(crate) fn router(state: Arc<ApiState>, origins: AllowedOrigins) -> Router {
     let router = health_routes()
+        .merge(auth_routes())
         .merge(insight_routes())
         .merge(group_routes())
         .route("/", get(openapi::index::index))
@@ -145,6 +148,22 @@ pub(crate) fn health_router(state: Arc<ApiState>, origins: AllowedOrigins) -> Ro
     with_middleware(health_routes().fallback(no_health_endpoint), state, origins)
 }
 
+fn auth_routes() -> Router<Arc<ApiState>> {
+    use auth::roles::{create_role, delete_role, get_role, list_roles, put_role};
+    use auth::tokens::{create_token, get_token, list_tokens, revoke_token, update_token};
+    use auth::users::{create_user, delete_user, get_user, list_users, update_user};
+    Router::new()
+        .route("/auth/whoami", get(auth::session::whoami))
+        .route("/auth/login", post(auth::session::login))
+        .route("/auth/logout", post(auth::session::logout))
+        .route("/auth/tokens", get(list_tokens).post(create_token))
+        .route("/auth/tokens/{id}", get(get_token).patch(update_token).delete(revoke_token))
+        .route("/auth/users", get(list_users).post(create_user))
+        .route("/auth/users/{name}", get(get_user).patch(update_user).delete(delete_user))
+        .route("/auth/roles", get(list_roles).post(create_role))
+        .route("/auth/roles/{name}", get(get_role).put(put_role).delete(delete_role))
+}
+
 fn group_routes() -> Router<Arc<ApiState>> {
     use groups::offsets;
     Router::new()
@@ -189,6 +208,11 @@ fn with_middleware(
 ) -> Router {
     let router = permissions::enforce(router, &state.service);
     let router = router.method_not_allowed_fallback(no_method);
+    // Inside CORS, so that preflights need no credentials and a page can read a 401.
+    let authenticate =
+        middleware::from_fn_with_state(state.clone(), auth::middleware::authenticate);
+    let router =
+        if state.service.requires_authentication() { router.layer(authenticate) } else { router };
     let router = router.layer(middleware::from_fn_with_state(origins, cors::apply));
     router.layer(middleware::from_fn_with_state(state.clone(), record_request)).with_state(state)
 }

@@ -19,6 +19,7 @@ pub(crate) mod admission;
 pub(crate) mod append;
 pub(crate) mod archives;
 pub(crate) mod audit;
+pub(crate) mod authentication;
 pub(crate) mod authorization;
 pub(crate) mod auto_split;
 mod caller;
@@ -73,6 +74,7 @@ struct Shared {
     limits: Limits,
     in_memory: bool,
     ids: IdGenerator,
+    authenticator: authentication::Authenticator,
     members: MemberSessions,
     gate: AdmissionGate,
     quotas: Arc<ClientQuotas>,
@@ -103,6 +105,7 @@ impl Service {
             limits,
             in_memory,
             ids: IdGenerator::new(entropy),
+            authenticator: authentication::Authenticator::new(&entropy),
             members: MemberSessions::default(),
             gate: AdmissionGate::new(limits.bodies_bytes_max / 4),
             quotas: ClientQuotas::new(limits.bodies_bytes_max),

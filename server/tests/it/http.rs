@@ -94,6 +94,7 @@ impl Connection {
         let status = head.split(' ').nth(1).and_then(|status| status.parse().ok());
         let reply = Reply { status: status.ok_or_else(|| bad("no status"))?, head, body: vec![] };
         let length = reply.header("content-length").and_then(|length| length.parse().ok());
+        let length = length.or((reply.status == 204).then_some(0));
         let length: usize = length.ok_or_else(|| bad("no content-length"))?;
         while self.read.len() < length {
             self.fill()?;

@@ -12,6 +12,7 @@ use utoipa::openapi::schema::{Schema, SchemaType, Type};
 use utoipa::openapi::{self, Content, ContentBuilder, Ref, RefOr, Required, ResponseBuilder};
 use utoipa::{Modify, OpenApi};
 
+use super::auth::{SecuritySchemes, roles, session, tokens, users};
 use super::cluster::{admin, dht, membership, status};
 use super::codec::query::NoQuery;
 use super::console;
@@ -78,6 +79,24 @@ const PROBLEM: &str = "ProblemDocument";
         resize::merge_partition,
         dead_letters::redrive,
         fetch::fetch,
+        session::whoami,
+        session::login,
+        session::logout,
+        tokens::list_tokens,
+        tokens::create_token,
+        tokens::get_token,
+        tokens::update_token,
+        tokens::revoke_token,
+        users::list_users,
+        users::create_user,
+        users::get_user,
+        users::update_user,
+        users::delete_user,
+        roles::list_roles,
+        roles::create_role,
+        roles::get_role,
+        roles::put_role,
+        roles::delete_role,
         health::health,
         health::healthz,
         health::load_balancer_check,
@@ -111,7 +130,7 @@ const PROBLEM: &str = "ProblemDocument";
         metrics::metrics,
         openapi,
     ),
-    modifiers(&DeclaredPermissions, &CommonRules, &RequireTopicsOrGroup)
+    modifiers(&DeclaredPermissions, &CommonRules, &RequireTopicsOrGroup, &SecuritySchemes)
 )]
 struct Api;
 

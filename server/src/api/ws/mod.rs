@@ -81,7 +81,7 @@ pub(super) async fn socket(
     tokio::spawn(async move {
         match upgraded.await {
             Ok(stream) => {
-                let caller = permit.caller(Protocol::WebSocket);
+                let caller = Caller { protocol: Protocol::WebSocket, ..caller };
                 let consumer = state.service.consume(&caller, source);
                 let transport =
                     WsTransport::new(stream, reservation, state.service.limits().body_bytes_max)

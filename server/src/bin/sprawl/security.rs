@@ -4,6 +4,10 @@ use sprawl_server::config::Config;
 use sprawl_server::settings::SecuritySettings;
 
 /// Loads the files that the security options name.
-pub(super) fn settings(_config: &Config) -> anyhow::Result<SecuritySettings> {
-    Ok(SecuritySettings::default())
+pub(super) fn settings(config: &Config) -> anyhow::Result<SecuritySettings> {
+    Ok(SecuritySettings {
+        admin_token: config.security.authentication.admin_token,
+        session_ttl: config.security.authentication.session_ttl,
+        ..SecuritySettings::default()
+    })
 }

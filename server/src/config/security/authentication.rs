@@ -1,16 +1,96 @@
 //! The options of authentication.
 
-use crate::config::options::OptionSpec;
-use crate::config::{Config, ConfigError, RawOptions};
+use std::fs::File;
+use std::io::Read as _;
+use std::ops::RangeInclusive;
+use std::time::Duration;
 
-pub(super) const OPTIONS: &[OptionSpec] = &[];
+use sprawl_core::cluster::access::SecretHash;
+
+use super::security_option;
+use crate::config::options::{OptionSpec, ValueKind};
+use crate::config::{Config, ConfigError, RawOptions};
+use crate::{duration, text};
+
+/// The allowed lengths of the admin token.
+const TOKEN_CHARS: RangeInclusive<usize> = 16..=1_024;
+/// The number of bytes that are read from the token's file.
+const FILE_BYTES_MAX: u64 = 64 << 10;
+/// The allowed values of `--session-ttl`.
+const SESSION_TTLS: RangeInclusive<Duration> =
+    Duration::from_secs(1)..=Duration::from_secs(365 * 24 * 3_600);
+
+const ADMIN_TOKEN: OptionSpec = security_option(
+    ValueKind::Secret,
+    ["admin-token", "SPRAWL_ADMIN_TOKEN", "admin_token"],
+    "SECRET",
+    "Turn authentication on, with this random token of 16 or more characters as the first admin. \
+     Prefer the variable or --admin-token-file, which do not appear in the process list",
+);
+const ADMIN_TOKEN_FILE: OptionSpec = security_option(
+    ValueKind::Path,
+    ["admin-token-file", "SPRAWL_ADMIN_TOKEN_FILE", "admin_token_file"],
+    "FILE",
+    "Read the admin token from a file at startup",
+);
+const SESSION_TTL: OptionSpec = security_option(
+    ValueKind::Text,
+    ["session-ttl", "SPRAWL_SESSION_TTL", "session_ttl"],
+    "DURATION",
+    "Lifetime of the session token that a login creates [default: 12h]",
+);
+
+pub(super) const OPTIONS: &[OptionSpec] = &[ADMIN_TOKEN, ADMIN_TOKEN_FILE, SESSION_TTL];
 
 /// The validated options of authentication.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct AuthenticationConfig {}
+pub struct AuthenticationConfig {
+    /// The hash of the admin token, which turns authentication on.
+    pub admin_token: Option<SecretHash>,
+    /// The lifetime of a session; `None` means the default.
+    pub session_ttl: Option<Duration>,
+}
 
 impl RawOptions {
-    pub(super) fn validate_authentication(&self, _config: &mut Config) -> Result<(), ConfigError> {
+    pub(super) fn validate_authentication(&self, config: &mut Config) -> Result<(), ConfigError> {
+        let given = self.parsed(ADMIN_TOKEN.key, admin_token)?;
+        let from_file = self.parsed(ADMIN_TOKEN_FILE.key, |path| match given {
+            Some(_) => Err("cannot be used together with --admin-token".to_owned()),
+            None => read_admin_token(path),
+        })?;
+        let admin_token = given.or(from_file);
+        let session_ttl = self.parsed(SESSION_TTL.key, |text| match admin_token {
+            Some(_) => session_ttl(text),
+            None => Err("has no effect without --admin-token".to_owned()),
+        })?;
+        config.security.authentication = AuthenticationConfig { admin_token, session_ttl };
         Ok(())
     }
+}
+
+fn admin_token(text: &str) -> Result<SecretHash, String> {
+    // Other characters do not survive in an HTTP header.
+    if !text.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err("the token must be one word of visible ASCII, without a line break".to_owned());
+    }
+    if !TOKEN_CHARS.contains(&text.len()) {
+        return Err(format!(
+            "the token must have {} to {} characters; `openssl rand -hex 32` prints a good one",
+            TOKEN_CHARS.start(),
+            TOKEN_CHARS.end()
+        ));
+    }
+    Ok(SecretHash::of(text.as_bytes()))
+}
+
+fn read_admin_token(path: &str) -> Result<SecretHash, String> {
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
+    read.map_err(|error| format!("cannot read the file: {error}"))?;
+    admin_token(text::utf8(&bytes)?.trim())
+}
+
+fn session_ttl(text: &str) -> Result<Duration, String> {
+    let ttl = duration::parse(text).map_err(|error| error.to_string())?;
+    SESSION_TTLS.contains(&ttl).then_some(ttl).ok_or_else(|| "must be from 1s to 365d".to_owned())
 }

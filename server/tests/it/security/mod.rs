@@ -16,4 +16,7 @@ mod pki;
 
 mod quotas;
 
+mod secure_node;
+pub(crate) use secure_node::{ADMIN_TOKEN, SecureNode, request_as, request_with};
+
 mod tls;

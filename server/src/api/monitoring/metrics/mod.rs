@@ -2,6 +2,7 @@
 //!
 //! Each submodule covers one group of metrics, in both formats.
 
+mod authentication;
 mod authorization;
 mod cluster;
 mod groups;
@@ -191,6 +192,7 @@ impl MetricSource for Sample {
             let help = "Replica moves that this node started to balance load";
             out.counter("sprawl_load_replica_moves", help, moves.replicas)?;
         }
+        out.authentication(service)?;
         out.insight(service)?;
         out.resizes(service)?;
         out.tls(service)?;
