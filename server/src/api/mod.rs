@@ -37,6 +37,7 @@ mod messages;
 mod monitoring;
 mod openapi;
 mod permissions;
+mod quotas;
 mod same_origin;
 mod sse;
 mod store;
@@ -86,6 +87,7 @@ pub(crate) fn router(state: Arc<ApiState>, origins: AllowedOrigins) -> Router {
         .merge(auth_routes())
         .merge(insight_routes())
         .merge(group_routes())
+        .merge(quota_routes())
         .route("/", get(openapi::index::index))
         .route("/console/{file}", get(console::console_file))
         .route("/publish", post(messages::publish::publish))
@@ -137,6 +139,8 @@ pub(crate) fn router(state: Arc<ApiState>, origins: AllowedOrigins) -> Router {
         .route("/metrics", get(monitoring::metrics::metrics))
         .route("/openapi.json", get(openapi::openapi))
         .fallback(no_endpoint);
+    let router =
+        router.layer(middleware::from_fn_with_state(state.clone(), quotas::limit_connections));
     // Simulated clients never request compression.
     #[cfg(not(madsim))]
     let router = router.layer(middleware::from_fn(compress::compress));
@@ -176,6 +180,13 @@ fn group_routes() -> Router<Arc<ApiState>> {
         .route("/offsets/{topic}/{group}", get(offsets::get_offsets).put(offsets::reset_offsets))
         .route("/subscriptions/{id}/heartbeat", post(subscriptions::member::heartbeat))
         .route("/subscriptions/{id}/seek", post(offsets::seek))
+}
+
+fn quota_routes() -> Router<Arc<ApiState>> {
+    use quotas::{create_quota, delete_quota, get_quota, list_quotas, put_quota};
+    Router::new()
+        .route("/quotas", get(list_quotas).post(create_quota))
+        .route("/quotas/{name}", get(get_quota).put(put_quota).delete(delete_quota))
 }
 
 fn insight_routes() -> Router<Arc<ApiState>> {

@@ -13,6 +13,7 @@ use sprawl_core::ids::{NUMBER_MAX, Offset, TopicName};
 use super::admission::Permit;
 use super::authorization::Need;
 use super::publish::{check_metadata, parse_topic};
+use super::quotas::Write;
 use super::{Caller, Service, ServiceError, response};
 
 /// A batch as a client sent it.
@@ -49,7 +50,11 @@ impl Service {
         let batch = AppendBatch { source, messages, writer, expected_offset, leader_epoch: None };
         batch.validate_new().map_err(Refused::Append)?;
         self.await_first_level().await;
-        self.submit_append(topic, partition, batch).await
+        let charge =
+            self.charge_writes(caller, std::iter::once_with(|| Write::append(&topic, &batch)))?;
+        let result = self.submit_append(topic, partition, batch).await;
+        self.settle_writes(charge, [result.as_ref().err()]);
+        result
     }
 
     /// Submits a batch to the leader of a partition.

@@ -29,6 +29,9 @@ pub(crate) const PULL_WAIT_MAX: Duration = Duration::from_secs(5);
 const CREDIT_MAX: usize = 10_000;
 /// The delay before the pull that follows a failed one.
 const PULL_BACKOFF: Duration = Duration::from_secs(1);
+/// The longest pause of a stream that is over its quota. It bounds the time until the stream
+/// notices a changed quota.
+const QUOTA_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Interval at which an open consumer marks its subscription as in use, so that it does not expire.
 /// Far below the minimum `expires`.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
@@ -58,6 +61,7 @@ pub(crate) struct ConsumerSource {
 /// for. Until it is dropped, it keeps the subscription from expiring, and a member in its group.
 pub(crate) struct Consumer {
     service: Service,
+    caller: Caller,
     subscription: SubscriptionId,
     credit: usize,
     /// The pull in flight; at most one.
@@ -95,6 +99,7 @@ impl Service {
         check_count(count_max)?;
         check_wait(wait)?;
         let session = self.member_session(subscription).await?;
+        let count_max = self.pull_allowance(caller, subscription, count_max)?;
         // During shutdown, do not wait for messages that might be leased but never delivered.
         let wait = if self.0.shutdown.is_cancelled() { Duration::ZERO } else { wait };
         let request = Request::Pull { subscription: subscription.clone(), count_max, wait };
@@ -105,6 +110,7 @@ impl Service {
             error = self.access_lost(caller, need) => return Err(error),
         };
         self.authorize_deliveries(caller, subscription, &messages)?;
+        self.charge_consumed(caller, messages.iter().map(|one| (&one.topic, &one.record)));
         Ok(self.deliveries(subscription, session.as_ref(), messages))
     }
 
@@ -136,6 +142,7 @@ impl Service {
             keepalive,
             access: self.watch_access(caller, &id),
             service: self.clone(),
+            caller: caller.clone(),
             subscription: id,
             credit: 0,
             pull: None,
@@ -206,6 +213,14 @@ impl Consumer {
         let (service, id) = (self.service.clone(), self.subscription.clone());
         let (count_max, wait) = (self.credit.min(PULL_MAX), wait.min(PULL_WAIT_MAX));
         let session = self.member.as_ref().map(|member| member.session.clone());
+        let count_max = match service.pull_allowance(&self.caller, &id, count_max) {
+            Ok(allowed) => allowed,
+            Err(error) => {
+                let pause = error.retry_after().unwrap_or(wait).min(wait).min(QUOTA_PAUSE_MAX);
+                self.pull = Some(Box::pin(pause_for_quota(pause, session)));
+                return;
+            }
+        };
         let received = self.member.iter().flat_map(|member| member.received.values().copied());
         let request = Request::pull_after(id.clone(), count_max, wait, received.collect());
         let backs_off = self.last_pull_failed;
@@ -246,6 +261,8 @@ impl Consumer {
         self.last_pull_failed = result.is_err();
         let messages = result?;
         self.credit = self.credit.saturating_sub(messages.len());
+        let consumed = messages.iter().map(|one| (&one.topic, &one.record));
+        self.service.charge_consumed(&self.caller, consumed);
         if let Some(member) = &mut self.member {
             member.record_received(&messages);
         }
@@ -286,6 +303,17 @@ impl Drop for Consumer {
         // Both steps can wake other tasks, so their order is part of a simulation's trace.
         self.pull = None;
         self.keepalive.abort();
+    }
+}
+
+/// Takes the place of a pull while a stream is over its quota.
+async fn pause_for_quota(
+    pause: Duration,
+    session: Option<MemberSession>,
+) -> Result<Vec<Delivered>, ServiceError> {
+    match session {
+        Some(session) => tokio::time::timeout(pause, session.ended()).await.map_or(Ok(vec![]), Err),
+        None => tokio::time::sleep(pause).map(|()| Ok(vec![])).await,
     }
 }
 

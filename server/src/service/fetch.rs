@@ -40,6 +40,7 @@ impl Service {
         self.authorize(caller, need)?;
         check_count(count_max)?;
         check_wait(wait)?;
+        let count_max = self.fetch_allowance(caller, &topic, count_max)?;
         if let FetchFrom::Time(at) = from
             && !wait.is_zero()
         {
@@ -66,6 +67,7 @@ impl Service {
         check_position(&topic, &from, partition_id, &page)?;
         // An offset that is assigned but not committed is valid, but a failover may reassign it.
         page.next = page.next.min(page.end);
+        self.charge_consumed(caller, page.records.iter().map(|record| (&topic, record)));
         Ok(page)
     }
 
@@ -78,6 +80,7 @@ impl Service {
         partition: Option<u32>,
     ) -> Result<Page, ServiceError> {
         self.authorize(caller, Need::Topics(Action::Consume, topic.as_str()))?;
+        self.fetch_allowance(caller, topic, 1)?;
         let count = self.partition_count(topic);
         let mut response = Response::Refused(Refused::NoMessage(id.clone()));
         for partition in partition.map_or(0..count, |one| one..one.saturating_add(1)) {
@@ -88,7 +91,9 @@ impl Service {
                 break;
             }
         }
-        response::fetched(response)
+        let page = response::fetched(response)?;
+        self.charge_consumed(caller, page.records.iter().map(|record| (topic, record)));
+        Ok(page)
     }
 }
 

@@ -37,6 +37,7 @@ pub(crate) mod monitor;
 pub(crate) mod node;
 pub(crate) mod publish;
 pub(crate) mod quota;
+pub(crate) mod quotas;
 pub(crate) mod redrive;
 pub(crate) mod resize;
 mod response;
@@ -78,6 +79,7 @@ struct Shared {
     members: MemberSessions,
     gate: AdmissionGate,
     quotas: Arc<ClientQuotas>,
+    quota_state: quotas::QuotaState,
     monitor: Option<Arc<Monitor>>,
     shutdown: CancellationToken,
     resizes: resize::ResizeCounters,
@@ -109,6 +111,7 @@ impl Service {
             members: MemberSessions::default(),
             gate: AdmissionGate::new(limits.bodies_bytes_max / 4),
             quotas: ClientQuotas::new(limits.bodies_bytes_max),
+            quota_state: quotas::QuotaState::default(),
             monitor: monitor.map(Monitor::new),
             shutdown,
             resizes: resize::ResizeCounters::default(),

@@ -14,6 +14,7 @@ use sprawl_core::ids::{MessageId, NUMBER_MAX, Offset, Priority, Sequence, TopicN
 
 use super::admission::Permit;
 use super::authorization::Need;
+use super::quotas::Write;
 pub(crate) use super::response::StoredAt;
 use super::topics::RESERVED_NAME;
 use super::{Caller, Service, ServiceError, response};
@@ -110,17 +111,26 @@ impl Service {
     /// Stores one message. The message is enqueued when the future is first polled.
     pub(crate) async fn publish(
         &self,
+        caller: &Caller,
         _permit: &Permit,
         message: PreparedMessage,
     ) -> PublishOutcome {
         let (id, topic) = message.id_and_topic();
+        let charge = match self.charge_writes(caller, [&message.0].into_iter().map(Write::publish))
+        {
+            Ok(charge) => charge,
+            Err(error) => return PublishOutcome { id, topic, result: Err(error) },
+        };
         let response = self.request(Request::Publish(message.0), Duration::ZERO).await;
-        PublishOutcome { id, topic, result: response::published(response) }
+        let result = response::published(response);
+        self.settle_writes(charge, [result.as_ref().err()]);
+        PublishOutcome { id, topic, result }
     }
 
     /// Stores each message independently, and returns the outcomes in the same order.
     pub(crate) async fn publish_batch(
         &self,
+        caller: &Caller,
         _permit: &Permit,
         messages: Vec<PreparedMessage>,
     ) -> Result<Vec<PublishOutcome>, ServiceError> {
@@ -128,11 +138,9 @@ impl Service {
             return Err(ServiceError::invalid("messages", format!("more than {BATCH_ITEMS_MAX}")));
         }
         let names: Vec<_> = messages.iter().map(PreparedMessage::id_and_topic).collect();
-        let responses = self.submit_batch(messages.into_iter().map(|one| one.0).collect()).await;
-        let outcomes = names.into_iter().zip(responses).map(|((id, topic), response)| {
-            PublishOutcome { id, topic, result: response::published(response) }
-        });
-        Ok(outcomes.collect())
+        let items = messages.into_iter().map(|one| one.0).collect();
+        let outcomes = names.into_iter().zip(self.submit_within_quota(caller, items).await?);
+        Ok(outcomes.map(|((id, topic), result)| PublishOutcome { id, topic, result }).collect())
     }
 }
 

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use sprawl_core::ids::{IdHash, Source};
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::quotas::ConnectionClaims;
 use super::{Caller, ClientCertificate, Protocol, Service, ServiceError};
 
 /// The byte budget that all clients share.
@@ -28,6 +29,8 @@ pub(crate) struct ClientQuota {
     source: Source,
     reserved: Arc<AtomicUsize>,
     quotas: Arc<ClientQuotas>,
+    /// The configured quotas towards which the connection counts.
+    pub(crate) claims: ConnectionClaims,
 }
 
 /// A reservation of bytes in a client's quota. Dropping it releases the bytes.
@@ -80,7 +83,8 @@ impl ClientQuotas {
         let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
         let (connections, reserved) = clients.entry(source).or_default();
         *connections += 1;
-        Arc::new(ClientQuota { source, reserved: reserved.clone(), quotas: self.clone() })
+        let claims = ConnectionClaims::default();
+        Arc::new(ClientQuota { source, reserved: reserved.clone(), quotas: self.clone(), claims })
     }
 }
 

@@ -11,6 +11,7 @@ use sprawl_core::cluster::access::Action;
 use sprawl_core::ids::{IdHash, MessageId, Offset, Source, TopicName};
 
 use super::authorization::Need;
+use super::quotas::Write;
 use super::topic_settings::is_dead_letter_topic;
 use super::{Caller, Service, ServiceError, response};
 use crate::duration;
@@ -61,8 +62,12 @@ impl Service {
         }
         let mut total = RedriveOutcome::default();
         for partition in 0..self.partition_count(topic) {
-            let done =
-                self.redrive_partition(caller, topic, partition, max - total.redriven).await?;
+            let redrive = |max| self.redrive_partition(caller, topic, partition, max);
+            let done = match redrive(max - total.redriven).await {
+                // A rejection would claim that nothing was moved, so only count the rest.
+                Err(ServiceError::QuotaExceeded { .. }) if total.redriven > 0 => redrive(0).await?,
+                done => done?,
+            };
             total.redriven += done.redriven;
             total.remaining += done.remaining;
         }
@@ -97,7 +102,11 @@ impl Service {
         }
         // Count only the stored prefix, so that every trimmed message has been republished.
         let mut redriven = 0;
-        if let Err(error) = self.store_originals(items, &mut redriven).await
+        let charge = self.charge_writes(caller, items.iter().map(Original::write))?;
+        let result = self.store_originals(items, &mut redriven).await;
+        let errors = (0..records.len()).map(|at| result.as_ref().err().filter(|_| at >= redriven));
+        self.settle_writes(charge, errors);
+        if let Err(error) = result
             && redriven == 0
         {
             return Err(error);
@@ -161,6 +170,13 @@ enum Original {
 }
 
 impl Original {
+    fn write(&self) -> Write {
+        match self {
+            Self::Published(request) => Write::publish(request),
+            Self::Appended(topic, _, batch) => Write::append(topic, batch),
+        }
+    }
+
     fn topic(&self) -> &TopicName {
         match self {
             Self::Published(request) => &request.topic,

@@ -73,7 +73,8 @@ impl Service {
         }
         let points: Vec<&RestorePoint> = topic.left.iter().flatten().collect();
         check_segments_exist(archive, name, &points).await?;
-        self.change_metadata(topic.request()).await?;
+        let restore = self.change_metadata(topic.request());
+        self.within_topic_quota(caller, vec![name.clone()], restore).await?;
         let current = self.view().subscribers.get(name).cloned().unwrap_or_default();
         let (subscriptions, names_taken) =
             topic.subscribers.iter().map(|one| one.id.clone()).partition(|id| current.contains(id));

@@ -69,8 +69,10 @@ impl Service {
             self.authorize_auto_creation(caller, &topics).await?;
             self.check_start_position(from, &topics).await?;
         }
+        let created = self.topics_of_new_subscription(&id, &topics);
         let request = ControlRequest::Subscribe { id: id.clone(), topics, from, delivery };
-        let topics = self.await_subscribed(&id, request).await?;
+        let subscribed = self.await_subscribed(&id, request);
+        let topics = self.within_topic_quota(caller, created, subscribed).await?;
         Ok(SubscribeOutcome { id, topics })
     }
 

@@ -149,7 +149,7 @@ impl Service {
         }
         let reset = mode == ConfigureMode::Replace;
         let change = TopicChange::plan(&self.view(), name.clone(), (patch, partitioning), reset)?;
-        self.change_topic(change).await?;
+        self.within_topic_quota(caller, vec![name.clone()], self.change_topic(change)).await?;
         let view = self.view();
         let topic = find_topic(&view, &name)?.clone();
         let warnings = warnings(&view, &topic, self.0.limits.body_bytes_max);

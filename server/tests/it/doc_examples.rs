@@ -17,6 +17,7 @@ const GROUPS: &str = include_str!("../../../docs/groups.md");
 const OPERATIONS: &str = include_str!("../../../docs/operations.md");
 const MONITORING: &str = include_str!("../../../docs/monitoring.md");
 const PREDICTION: &str = include_str!("../../../docs/prediction.md");
+const QUOTAS: &str = include_str!("../../../docs/security/quotas.md");
 const PARTITIONS: &str = include_str!("../../../docs/partitions.md");
 /// The node address that the documents use.
 const DOCUMENTED_ADDRESS: &str = "127.0.0.1:9070";
@@ -192,6 +193,11 @@ fn partition_examples_work() {
 }
 
 #[test]
+fn quota_examples_work() {
+    run_examples(QUOTAS, 3);
+}
+
+#[test]
 fn monitoring_examples_work() {
     run_examples(MONITORING, 2);
 }
@@ -220,7 +226,8 @@ fn guide_covers_every_command_and_endpoint() {
         let levels = path.split('/').map(|level| if level.starts_with('{') { "…" } else { level });
         uncovered.push(format!("…{DOCUMENTED_ADDRESS}{}…", levels.collect::<Vec<_>>().join("/")));
     }
-    let pages = [GUIDE, GROUPS, inspection_section(), MONITORING, PARTITIONS, PREDICTION, TLS];
+    let pages =
+        [GUIDE, QUOTAS, GROUPS, inspection_section(), MONITORING, PARTITIONS, PREDICTION, TLS];
     let examples: Vec<_> = pages.into_iter().flat_map(examples).collect();
     uncovered.retain(|pattern| !examples.iter().any(|example| matches(pattern, &example.commands)));
     assert!(uncovered.is_empty(), "the docs have no example for {uncovered:?}");

@@ -88,7 +88,7 @@ async fn publish_all(
             }
         }
     }
-    let responses = service.publish_batch(permit, items).await?;
+    let responses = service.publish_batch(caller, permit, items).await?;
     for (at, response) in submitted.into_iter().zip(responses) {
         outcomes[at] = Some(outcome(response));
     }

@@ -96,7 +96,7 @@ pub(crate) async fn publish_json_after(
         |problem: Problem| problem.of_publish(submission::rejected_id(body, service), Stored::No);
     let permit = permit.map_err(Problem::from).map_err(reject)?;
     let message = submission::parse(service, caller, body, body).map_err(reject)?;
-    outcome(service.publish(&permit, message).await)
+    outcome(service.publish(caller, &permit, message).await)
 }
 
 /// Converts the core's response to a publish into its API result.
@@ -171,7 +171,7 @@ pub(crate) async fn publish_raw(
     let (topic, id, payload) = (topic.0, client_id.clone(), buffered.bytes.clone());
     let message = service.prepare(&caller, NewMessage { topic, id, payload, ..message });
     let message = message.map_err(Problem::from).map_err(reject)?;
-    Ok(json(StatusCode::OK, &outcome(service.publish(&permit, message).await)?))
+    Ok(json(StatusCode::OK, &outcome(service.publish(&caller, &permit, message).await)?))
 }
 
 /// Returns the value of a header that may appear at most once.

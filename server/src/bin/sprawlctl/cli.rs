@@ -72,6 +72,11 @@ enum Command {
     /// Lists, redrives or purges a topic's undeliverable messages
     #[command(subcommand)]
     DeadLetters(dead_letters::Command),
+    /// Lists and manages quotas
+    Quotas {
+        #[command(subcommand)]
+        command: Option<crate::quotas::Command>,
+    },
     /// Shows the status of a node and its cluster
     Status,
     /// Lists the nodes of the cluster with their state and role
@@ -220,6 +225,7 @@ fn execute(line: Cli, waits_for_node: bool) -> anyhow::Result<bool> {
             Command::DeadLetters(command) => {
                 dead_letters::dead_letters(&client, command, format).await
             }
+            Command::Quotas { command } => crate::quotas::quotas(&client, command, format).await,
             Command::Status => show::status(&client, format).await,
             Command::Nodes => show::nodes(&client, format).await,
             Command::Dht => show::dht(&client, format).await,

@@ -34,6 +34,7 @@ mod progress;
 #[cfg(not(madsim))]
 mod publish;
 #[cfg(not(madsim))]
+mod quotas;
 mod random;
 #[cfg(not(madsim))]
 mod reader;

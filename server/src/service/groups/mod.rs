@@ -126,13 +126,14 @@ impl Service {
             filter: Some(filter),
             expires: Some(expires),
         };
-        self.change_metadata(ControlRequest::ConfigureGroup {
+        let created = self.implicit_topics(&topics);
+        let change = self.change_metadata(ControlRequest::ConfigureGroup {
             id: id.clone(),
             topics,
             delivery: replacement,
             config: config.clone(),
-        })
-        .await?;
+        });
+        self.within_topic_quota(caller, created, change).await?;
         // Waits for the cursors of added topics.
         self.ensure_group(caller, id, GroupDefinition { topics: None, from, delivery, config })
             .await?;
@@ -202,9 +203,10 @@ impl Service {
             self.authorize_auto_creation(caller, &topics).await?;
             self.check_start_position(from, &topics).await?;
         }
+        let created = self.topics_of_new_subscription(id, &topics);
         let request =
             ControlRequest::CreateGroup { id: id.clone(), topics, from, delivery, config };
-        self.await_subscribed(id, request).await.map(drop)
+        self.within_topic_quota(caller, created, self.await_subscribed(id, request)).await.map(drop)
     }
 
     /// Adds the settings and members to a group's backlog. Returns `None` if the group is deleted.

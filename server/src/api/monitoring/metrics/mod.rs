@@ -8,6 +8,7 @@ mod cluster;
 mod groups;
 mod insight;
 mod object_store;
+mod quotas;
 mod requests;
 mod resize;
 mod storage;
@@ -200,6 +201,7 @@ impl MetricSource for Sample {
         out.router(router)?;
         out.topics(&service.topic_totals())?;
         out.groups(&self.groups)?;
+        out.quotas(&service.quota_metrics())?;
         out.storage(storage)?;
         if let Some(usage) = object_store {
             out.object_store(usage)?;
