@@ -7,6 +7,7 @@ use std::time::Duration;
 use sprawl_core::cluster::access::SecretHash;
 use sprawl_core::insight::thresholds::Thresholds;
 use sprawl_io::certificates::CertificateSource;
+use sprawl_io::peer::PeerSecurity;
 
 use crate::auth::external::{PasswordVerifier, TokenVerifier};
 use crate::host::Host;
@@ -53,6 +54,8 @@ pub struct SecuritySettings {
     pub tls: Option<Arc<crate::tls::ClientTls>>,
     /// The certificates that metrics and health checks report on.
     pub certificates: Vec<Arc<dyn CertificateSource>>,
+    /// The keys and TLS between nodes, which metrics report on.
+    pub peer: Option<PeerSecurity>,
     /// The hash of the admin token, which turns authentication on.
     pub admin_token: Option<SecretHash>,
     /// The lifetime of a session; `None` means 12 hours.

@@ -17,6 +17,8 @@ use sprawl_core::ids::{Boot, ClusterId, DiskId, RequestId};
 use sprawl_core::state_machine::Machine;
 use sprawl_core::time::{Now, Time, WallTime};
 
+mod encryption;
+
 const REGRESSIONS: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/../proptest-regressions/gossip.txt");
 
@@ -51,6 +53,8 @@ struct Network {
     now: u64,
     events: Vec<(usize, DiskId, MemberEventKind)>,
     departed: Vec<usize>,
+    /// The datagrams that were sent.
+    datagrams: Vec<Bytes>,
 }
 
 enum Packet {
@@ -62,7 +66,8 @@ enum Packet {
 impl Network {
     fn new(inits: Vec<GossipInit>) -> Self {
         let nodes = inits.into_iter().map(|seed| Some(Gossip::new(seed, Now::default()))).collect();
-        let mut network = Self { nodes, now: 0, events: Vec::new(), departed: Vec::new() };
+        let mut network =
+            Self { nodes, now: 0, events: Vec::new(), departed: Vec::new(), datagrams: Vec::new() };
         network.advance(3_000);
         network
     }
@@ -123,6 +128,7 @@ impl Network {
         for effect in effects {
             match effect {
                 GossipEffect::Send { to, datagram } => {
+                    self.datagrams.push(datagram.clone());
                     sent.push(Packet::Datagram(node, to, datagram));
                 }
                 GossipEffect::Exchange { exchange, to, request } => {

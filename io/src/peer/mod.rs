@@ -41,6 +41,8 @@ mod security;
 mod sockets;
 #[cfg(not(madsim))]
 pub mod tcp;
+#[cfg(not(madsim))]
+pub mod tls;
 
 #[cfg(not(no_compat))]
 #[doc(hidden)]

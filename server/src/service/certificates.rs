@@ -2,6 +2,7 @@
 
 use sprawl_core::time::WallTime;
 use sprawl_io::certificates::{CertificateStatus, Validity};
+use sprawl_io::peer::PeerSecurity;
 
 use super::Service;
 use crate::duration::rfc3339;
@@ -26,6 +27,11 @@ impl Service {
     #[cfg(not(madsim))]
     pub(crate) fn tls_connection_counts(&self) -> impl Iterator<Item = (&'static str, u64)> {
         self.0.security.tls.iter().flat_map(|tls| tls.connection_counts())
+    }
+
+    /// Returns the keys and TLS between nodes, if the node has a cluster key.
+    pub(crate) fn peer_security(&self) -> Option<&PeerSecurity> {
+        self.0.security.peer.as_ref()
     }
 
     pub(super) fn certificate_problems(&self) -> Vec<CertificateProblem> {

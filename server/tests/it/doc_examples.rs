@@ -169,7 +169,7 @@ fn readme_examples_work() {
 
 #[test]
 fn tls_examples_work() {
-    run_examples(TLS, 2);
+    run_examples(TLS, 3);
 }
 
 #[test]

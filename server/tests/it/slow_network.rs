@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -18,12 +18,29 @@ use crate::process::{eventually, free_port};
 /// The delay in each direction.
 const DELAY: Duration = Duration::from_millis(150);
 
-async fn delay_stream(mut from: OwnedReadHalf, mut to: OwnedWriteHalf) {
+/// The treatment of the bytes that pass a proxy.
+#[derive(Clone)]
+pub(crate) enum Tap {
+    Delay,
+    /// Appends the bytes of all connections and datagrams to a buffer.
+    Record(Arc<Mutex<Vec<u8>>>),
+}
+
+impl Tap {
+    /// Returns the time at which to forward `bytes`.
+    fn pass(&self, bytes: &[u8]) -> Instant {
+        let Self::Record(buffer) = self else { return Instant::now() + DELAY };
+        buffer.lock().expect("the lock is not poisoned").extend(bytes);
+        Instant::now()
+    }
+}
+
+async fn delay_stream(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, tap: Tap) {
     let (queue, mut queued) = tokio::sync::mpsc::channel(1_024);
     tokio::spawn(async move {
         let mut buffer = vec![0; 64 << 10];
         while let Ok(length @ 1..) = from.read(&mut buffer).await
-            && queue.send((Instant::now() + DELAY, buffer[..length].to_vec())).await.is_ok()
+            && queue.send((tap.pass(&buffer[..length]), buffer[..length].to_vec())).await.is_ok()
         {
         }
     });
@@ -35,18 +52,18 @@ async fn delay_stream(mut from: OwnedReadHalf, mut to: OwnedWriteHalf) {
     }
 }
 
-async fn proxy_streams(listener: TcpListener, node: SocketAddr) {
+async fn proxy_streams(listener: TcpListener, node: SocketAddr, tap: Tap) {
     while let Ok((client, _)) = listener.accept().await {
         let Ok(server) = TcpStream::connect(node).await else { continue };
         client.set_nodelay(true).and(server.set_nodelay(true)).expect("a socket option");
         let (client, server) = (client.into_split(), server.into_split());
-        tokio::spawn(delay_stream(client.0, server.1));
-        tokio::spawn(delay_stream(server.0, client.1));
+        tokio::spawn(delay_stream(client.0, server.1, tap.clone()));
+        tokio::spawn(delay_stream(server.0, client.1, tap.clone()));
     }
 }
 
-fn delay_datagram(socket: &Arc<UdpSocket>, bytes: &[u8], to: SocketAddr) {
-    let (socket, bytes, due) = (socket.clone(), bytes.to_vec(), Instant::now() + DELAY);
+fn delay_datagram(socket: &Arc<UdpSocket>, bytes: &[u8], to: SocketAddr, tap: &Tap) {
+    let (socket, bytes, due) = (socket.clone(), bytes.to_vec(), tap.pass(bytes));
     tokio::spawn(async move {
         sleep_until(due).await;
         socket.send_to(&bytes, to).await
@@ -54,21 +71,21 @@ fn delay_datagram(socket: &Arc<UdpSocket>, bytes: &[u8], to: SocketAddr) {
 }
 
 /// Forwards each client's datagrams from a separate socket, so that responses can be routed back.
-async fn proxy_datagrams(front: Arc<UdpSocket>, node: SocketAddr) {
+async fn proxy_datagrams(front: Arc<UdpSocket>, node: SocketAddr, tap: Tap) {
     let (mut clients, mut buffer) = (BTreeMap::new(), [0; 2_048]);
     while let Ok((length, client)) = front.recv_from(&mut buffer).await {
         let back = clients.entry(client).or_insert_with(|| {
             let (front, back) = (front.clone(), bind_datagrams("0"));
-            let responses = back.clone();
+            let (responses, tap) = (back.clone(), tap.clone());
             tokio::spawn(async move {
                 let mut buffer = [0; 2_048];
                 while let Ok(length) = responses.recv(&mut buffer).await {
-                    delay_datagram(&front, &buffer[..length], client);
+                    delay_datagram(&front, &buffer[..length], client, &tap);
                 }
             });
             back
         });
-        delay_datagram(back, &buffer[..length], node);
+        delay_datagram(back, &buffer[..length], node, &tap);
     }
 }
 
@@ -79,12 +96,12 @@ fn bind_datagrams(port: &str) -> Arc<UdpSocket> {
 }
 
 /// Starts a proxy to a node's port, and returns the proxy's port.
-async fn start_proxy(node_port: &str) -> String {
+pub(crate) async fn start_tapped_proxy(node_port: &str, tap: Tap) -> String {
     let node = format!("127.0.0.1:{node_port}").parse().expect("an address");
     let port = free_port();
     let listener = TcpListener::bind(format!("127.0.0.1:{port}")).await.expect("a port");
-    tokio::spawn(proxy_streams(listener, node));
-    tokio::spawn(proxy_datagrams(bind_datagrams(&port), node));
+    tokio::spawn(proxy_streams(listener, node, tap.clone()));
+    tokio::spawn(proxy_datagrams(bind_datagrams(&port), node, tap));
     port
 }
 
@@ -92,8 +109,11 @@ async fn start_proxy(node_port: &str) -> String {
 fn cluster_elects_and_fails_over_at_a_300_ms_round_trip() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let mut nodes = Nodes::new(3);
-    let proxies: Vec<_> =
-        nodes.ports.iter().map(|port| runtime.block_on(start_proxy(port))).collect();
+    let proxies: Vec<_> = nodes
+        .ports
+        .iter()
+        .map(|port| runtime.block_on(start_tapped_proxy(port, Tap::Delay)))
+        .collect();
     nodes.seeds = format!("127.0.0.1:{}", proxies[0]);
     for (at, proxy) in proxies.iter().enumerate() {
         nodes.start_with(at, &["--advertise-port", proxy, "--node-id", &nodes.name(at)]);

@@ -3,6 +3,8 @@
 #[cfg(not(madsim))]
 mod node;
 #[cfg(not(madsim))]
+mod peer_security;
+#[cfg(not(madsim))]
 mod security;
 #[cfg(not(madsim))]
 mod tls;

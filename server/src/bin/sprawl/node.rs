@@ -116,7 +116,7 @@ async fn run_node(mut config: Config) -> anyhow::Result<()> {
     let api = listen("http", config.http)?;
     let health = config.health.map(|at| listen("health", at)).transpose()?;
     let listeners = Listeners { api, health };
-    let sockets = bind(&mut config).await?;
+    let sockets = crate::peer_security::secure(bind(&mut config).await?, &config, &mut security)?;
     let mut signals = StopSignals::listen()?;
     let data = data_dir(&config);
     let memory = config.in_memory.then(|| TmpfsDir::create(&data)).transpose()?;
@@ -128,6 +128,7 @@ async fn run_node(mut config: Config) -> anyhow::Result<()> {
     };
     let cluster = cluster_options(&config, address, http)?;
     let node = start_node(&config, &data, sockets, cluster).await?;
+    crate::peer_security::check_members(&node, &config, &security).await?;
     // Clients that connect in the meantime wait in the listen backlog instead of being rejected.
     node.settled(STARTUP_WAIT_MAX).await;
     announce(&config, &node, &listeners, &data)?;

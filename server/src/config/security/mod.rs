@@ -14,7 +14,7 @@ pub use audit::AuditConfig;
 pub use authentication::AuthenticationConfig;
 pub use encryption::EncryptionConfig;
 pub use external::ExternalIdentityConfig;
-pub use peer::PeerSecurityConfig;
+pub use peer::{PeerSecurityConfig, PeerTlsOptions};
 pub use tls::ClientTlsConfig;
 
 /// The tables of security options, in the order of `--help`.

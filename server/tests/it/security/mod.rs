@@ -10,6 +10,7 @@ mod encryption;
 
 mod external;
 
+mod peer;
 mod peer_tls;
 
 mod pki;

@@ -9,6 +9,7 @@ mod groups;
 mod insight;
 mod object_store;
 mod quotas;
+mod peer_security;
 mod requests;
 mod resize;
 mod storage;
@@ -198,6 +199,7 @@ impl MetricSource for Sample {
         out.resizes(service)?;
         out.tls(service)?;
         out.authorization(service)?;
+        out.peer_security(service.peer_security())?;
         out.router(router)?;
         out.topics(&service.topic_totals())?;
         out.groups(&self.groups)?;

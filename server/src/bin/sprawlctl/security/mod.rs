@@ -2,6 +2,7 @@
 
 mod authority;
 mod cert;
+mod cluster_key;
 mod files;
 mod init;
 mod names;
@@ -18,6 +19,8 @@ pub(crate) enum Command {
     Init(init::Arguments),
     /// Issues or renews the certificate of a node or a client, with the CAs of `init`
     Cert(cert::Arguments),
+    /// Replaces the cluster key in three steps, without restarting a node
+    RotateClusterKey(cluster_key::Arguments),
 }
 
 /// Runs a subcommand.
@@ -25,6 +28,7 @@ pub(crate) fn run(command: Command, format: Format) -> anyhow::Result<bool> {
     match command {
         Command::Init(arguments) => init::init(&arguments, format)?,
         Command::Cert(arguments) => cert::cert(&arguments, format)?,
+        Command::RotateClusterKey(arguments) => cluster_key::rotate(&arguments, format)?,
     }
     Ok(true)
 }

@@ -1,0 +1,198 @@
+//! Mutual TLS 1.3 between nodes, with rustls.
+//!
+//! Nodes dial IP addresses, which may change, so a certificate only has to chain to the peer CA.
+//! The cluster key proof, which is bound to the session, then shows that the peer is a member.
+
+use std::io;
+use std::sync::Arc;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::version::TLS13;
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig,
+    SignatureScheme,
+};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+use super::{ChannelBinding, PeerStream, PeerTls, TlsHandshake};
+use crate::tls::{Reloadable, TlsError, TlsFiles, TlsMaterial, provider};
+
+/// The exporter label of the channel binding (RFC 9266).
+const BINDING_LABEL: &[u8] = b"EXPORTER-Channel-Binding";
+
+/// The rustls settings of both ends of a connection between nodes.
+#[derive(Debug)]
+pub struct PeerTlsConfig {
+    client: Arc<ClientConfig>,
+    server: Arc<ServerConfig>,
+}
+
+/// Loads a node's certificate, its key and the peer CAs.
+///
+/// # Errors
+///
+/// Fails if the files are unusable, or if nodes with the same CAs would reject the certificate.
+pub fn open(files: TlsFiles) -> Result<Arc<Reloadable<PeerTlsConfig>>, TlsError> {
+    Reloadable::open("peer", files, build)
+}
+
+fn build(material: &TlsMaterial) -> Result<PeerTlsConfig, TlsError> {
+    let no_ca = || TlsError::Rejected("TLS between nodes needs a CA".to_owned());
+    let (roots, provider) = (material.roots.clone().ok_or_else(no_ca)?, provider());
+    let dialers = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
+    let dialers = dialers.build().map_err(|error| TlsError::Rejected(error.to_string()))?;
+    let acceptors = ChainVerifier { roots, algorithms: provider.signature_verification_algorithms };
+    check_own_certificate(&material.certified.cert, &acceptors, &*dialers)?;
+
+    let mut client = ClientConfig::builder_with_provider(provider.clone())
+        .with_protocol_versions(&[&TLS13])?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(acceptors))
+        .with_client_cert_resolver(material.resolver());
+    let mut server = ServerConfig::builder_with_provider(provider)
+        .with_protocol_versions(&[&TLS13])?
+        .with_client_cert_verifier(dialers)
+        .with_cert_resolver(material.resolver());
+    // A resumed session would skip the check of the certificate.
+    client.resumption = Resumption::disabled();
+    server.send_tls13_tickets = 0;
+    client.enable_sni = false;
+    Ok(PeerTlsConfig { client: Arc::new(client), server: Arc::new(server) })
+}
+
+/// Checks this node's certificate as its peers will. [`Reloadable`] handles the validity period.
+fn check_own_certificate(
+    chain: &[CertificateDer<'_>],
+    acceptors: &ChainVerifier,
+    dialers: &dyn ClientCertVerifier,
+) -> Result<(), TlsError> {
+    let (leaf, intermediates) =
+        chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
+    let now = UnixTime::now();
+    let verified = acceptors
+        .verify_chain(leaf, intermediates, now)
+        .and_then(|()| dialers.verify_client_cert(leaf, intermediates, now));
+    match verified {
+        Ok(_)
+        | Err(rustls::Error::InvalidCertificate(
+            CertificateError::ExpiredContext { .. } | CertificateError::NotValidYetContext { .. },
+        )) => Ok(()),
+        Err(error) => Err(TlsError::Rejected(format!(
+            "other nodes would reject --peer-tls-cert ({error}); it must chain to --peer-tls-ca, \
+             and allow both server and client authentication"
+        ))),
+    }
+}
+
+impl PeerTls for Reloadable<PeerTlsConfig> {
+    fn connect(&self, PeerStream { reader, writer }: PeerStream) -> TlsHandshake<'_> {
+        let connector = TlsConnector::from(self.current().client.clone());
+        Box::pin(async move {
+            // rustls requires a name. It is neither sent nor checked.
+            let name = ServerName::try_from("peer").map_err(io::Error::other)?;
+            let stream = connector.connect(name, tokio::io::join(reader, writer)).await;
+            let stream = stream.map_err(explain)?;
+            let binding = stream.get_ref().1.export_keying_material([0; 32], BINDING_LABEL, None);
+            split(stream, binding)
+        })
+    }
+
+    fn accept(&self, PeerStream { reader, writer }: PeerStream) -> TlsHandshake<'_> {
+        let acceptor = TlsAcceptor::from(self.current().server.clone());
+        Box::pin(async move {
+            let stream = acceptor.accept(tokio::io::join(reader, writer)).await.map_err(explain)?;
+            let binding = stream.get_ref().1.export_keying_material([0; 32], BINDING_LABEL, None);
+            split(stream, binding)
+        })
+    }
+}
+
+fn split(
+    stream: impl AsyncRead + AsyncWrite + Send + 'static,
+    binding: Result<ChannelBinding, rustls::Error>,
+) -> io::Result<(PeerStream, ChannelBinding)> {
+    let (reader, writer) = tokio::io::split(stream);
+    Ok((PeerStream::new(reader, writer), binding.map_err(io::Error::other)?))
+}
+
+/// Adds the remedy to a handshake error. The text of a lasting problem stays the same, because each
+/// distinct text is logged.
+fn explain(error: io::Error) -> io::Error {
+    let why = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { .. })) => {
+            "the peer's certificate has expired".to_owned()
+        }
+        Some(rustls::Error::InvalidCertificate(CertificateError::NotValidYetContext {
+            ..
+        })) => "the peer's certificate is not valid yet; check the clocks".to_owned(),
+        Some(other) => format!("{other}; check that all nodes have the same --peer-tls-ca"),
+        None => format!("{error}; check that the peer has --peer-tls-cert"),
+    };
+    io::Error::new(error.kind(), format!("TLS handshake failed: {why}"))
+}
+
+/// Accepts a server certificate of any name that chains to the peer CAs.
+#[derive(Debug)]
+struct ChainVerifier {
+    roots: Arc<RootCertStore>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ChainVerifier {
+    fn verify_chain(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), rustls::Error> {
+        let (leaf, algorithms) = (ParsedCertificate::try_from(leaf)?, self.algorithms.all);
+        verify_server_cert_signed_by_trust_anchor(
+            &leaf,
+            &self.roots,
+            intermediates,
+            now,
+            algorithms,
+        )
+    }
+}
+
+impl ServerCertVerifier for ChainVerifier {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        _name: &ServerName<'_>,
+        _ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        self.verify_chain(leaf, intermediates, now).map(|()| ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
