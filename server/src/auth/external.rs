@@ -16,6 +16,21 @@ pub enum VerifyError {
     Unavailable(String),
 }
 
+/// The state of a provider, and counts since the node started.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ProviderStatus {
+    /// The reason why the last request to the provider failed, if it did.
+    pub problem: Option<String>,
+    /// Failed requests to the provider.
+    pub failures: u64,
+    /// Credentials that were valid.
+    pub accepted: u64,
+    /// Credentials that were invalid.
+    pub rejected: u64,
+    /// Credentials that could not be verified.
+    pub unavailable: u64,
+}
+
 /// The future of a verification.
 pub type Verification<'a> = BoxFuture<'a, Result<ClientIdentity, VerifyError>>;
 
@@ -23,10 +38,20 @@ pub type Verification<'a> = BoxFuture<'a, Result<ClientIdentity, VerifyError>>;
 pub trait TokenVerifier: Debug + Send + Sync {
     /// Verifies a token.
     fn verify<'a>(&'a self, token: &'a str) -> Verification<'a>;
+
+    /// Returns the state of the provider.
+    fn status(&self) -> ProviderStatus {
+        ProviderStatus::default()
+    }
 }
 
 /// A verifier of passwords that another system holds.
 pub trait PasswordVerifier: Debug + Send + Sync {
     /// Verifies a user's password.
     fn verify<'a>(&'a self, user: &'a str, password: &'a str) -> Verification<'a>;
+
+    /// Returns the state of the provider.
+    fn status(&self) -> ProviderStatus {
+        ProviderStatus::default()
+    }
 }

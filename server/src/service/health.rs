@@ -116,6 +116,8 @@ impl Service {
         findings.extend(self.check_nodes(view));
         findings.extend(self.check_clock().await);
         findings.extend(self.check_seeds());
+        let providers = self.identity_provider_problems().into_iter();
+        findings.extend(providers.map(|(subject, detail)| warning(subject, detail)));
         findings.extend(self.check_certificates());
         findings.extend(self.check_object_store().await);
         findings

@@ -32,6 +32,7 @@ pub(crate) mod fetch;
 pub(crate) mod groups;
 pub(crate) mod health;
 mod id_generator;
+mod identity_providers;
 pub(crate) mod insight;
 pub(crate) mod monitor;
 pub(crate) mod node;

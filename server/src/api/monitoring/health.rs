@@ -30,8 +30,8 @@ pub(crate) enum Level {
 /// A problem found by the health check.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Finding {
-    /// The affected area: `archive`, `certificates`, `cluster`, `clock`, `disk`, `load`,
-    /// `partitions`, `seeds`, `shards`, `storage` or `node`.
+    /// The affected area: `archive`, `certificates`, `cluster`, `clock`, `disk`, `ldap`, `load`,
+    /// `oidc`, `partitions`, `seeds`, `shards`, `storage` or `node`.
     subject: &'static str,
     /// Severity.
     status: Level,

@@ -113,6 +113,7 @@ fn init_logging(config: &Config) -> anyhow::Result<()> {
 async fn run_node(mut config: Config) -> anyhow::Result<()> {
     let mut security = crate::security::settings(&config)?;
     crate::tls::start(&config, &mut security)?;
+    crate::identity_providers::start(&config.security.external, &mut security)?;
     let api = listen("http", config.http)?;
     let health = config.health.map(|at| listen("health", at)).transpose()?;
     let listeners = Listeners { api, health };

@@ -6,6 +6,7 @@ mod authentication;
 mod authorization;
 mod cluster;
 mod groups;
+mod identity_providers;
 mod insight;
 mod object_store;
 mod quotas;
@@ -195,6 +196,7 @@ impl MetricSource for Sample {
             out.counter("sprawl_load_replica_moves", help, moves.replicas)?;
         }
         out.authentication(service)?;
+        out.identity_providers(service)?;
         out.insight(service)?;
         out.resizes(service)?;
         out.tls(service)?;

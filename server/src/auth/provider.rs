@@ -1,0 +1,116 @@
+//! The parts that the OpenID Connect and LDAP clients share: trusted certificates, and the state
+//! that health checks and metrics report.
+
+use std::net::IpAddr;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use reqwest::Url;
+use rustls::{ClientConfig, RootCertStore};
+use sprawl_core::cluster::access::ClientIdentity;
+use sprawl_io::tls::{client_config, read_certificates};
+use tokio::task::JoinHandle;
+
+use super::external::{ProviderStatus, VerifyError};
+
+/// The maximum number of groups that a provider may report for one user.
+pub(super) const GROUPS_MAX: usize = 500;
+/// The maximum length of a reported problem in characters. It may quote the provider.
+const PROBLEM_CHARS_MAX: usize = 400;
+
+/// Records the outcome of requests to a provider, and of verifications.
+#[derive(Debug)]
+pub(super) struct ProviderMonitor {
+    name: &'static str,
+    problem: Mutex<Option<String>>,
+    failures: AtomicU64,
+    accepted: AtomicU64,
+    rejected: AtomicU64,
+    unavailable: AtomicU64,
+}
+
+impl ProviderMonitor {
+    /// Creates the monitor of a provider, which counts as down until it has responded.
+    pub(super) fn new(name: &'static str) -> Self {
+        Self {
+            name,
+            problem: Mutex::new(Some("it has not responded yet".to_owned())),
+            failures: AtomicU64::new(0),
+            accepted: AtomicU64::new(0),
+            rejected: AtomicU64::new(0),
+            unavailable: AtomicU64::new(0),
+        }
+    }
+
+    pub(super) fn on_success(&self) {
+        if lock(&self.problem).take().is_some() {
+            tracing::info!(provider = self.name, "the identity provider is available");
+        }
+    }
+
+    /// Records a failed request. Logs it unless the previous one failed in the same way.
+    pub(super) fn on_failure(&self, problem: &str) {
+        self.failures.fetch_add(1, Ordering::Relaxed);
+        let printable = problem.chars().map(|one| if one.is_control() { ' ' } else { one });
+        let problem: String = printable.take(PROBLEM_CHARS_MAX).collect();
+        let previous = lock(&self.problem).replace(problem.clone());
+        if previous.as_ref() != Some(&problem) {
+            tracing::warn!(provider = self.name, problem, "the identity provider is not usable");
+        }
+    }
+
+    pub(super) fn on_verification(&self, result: &Result<ClientIdentity, VerifyError>) {
+        let counter = match result {
+            Ok(_) => &self.accepted,
+            Err(VerifyError::Rejected(_)) => &self.rejected,
+            Err(VerifyError::Unavailable(_)) => &self.unavailable,
+        };
+        counter.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn status(&self) -> ProviderStatus {
+        ProviderStatus {
+            problem: lock(&self.problem).clone(),
+            failures: self.failures.load(Ordering::Relaxed),
+            accepted: self.accepted.load(Ordering::Relaxed),
+            rejected: self.rejected.load(Ordering::Relaxed),
+            unavailable: self.unavailable.load(Ordering::Relaxed),
+        }
+    }
+}
+
+/// A spawned task that stops when this is dropped.
+#[derive(Debug)]
+pub(super) struct OwnedTask<T>(pub(super) JoinHandle<T>);
+
+impl<T> Drop for OwnedTask<T> {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+/// Locks a mutex whose value is valid after every single operation.
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Returns whether a URL names this machine, so that its traffic crosses no network.
+pub(crate) fn is_loopback(url: &Url) -> bool {
+    let host = url.host_str().unwrap_or_default();
+    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    host.eq_ignore_ascii_case("localhost") || address.is_ok_and(|address| address.is_loopback())
+}
+
+/// Returns TLS settings that trust only the certificates in `ca`, or else the system's.
+pub(super) fn tls_config(ca: Option<&Path>) -> Result<ClientConfig, String> {
+    let mut roots = RootCertStore::empty();
+    if let Some(path) = ca {
+        for certificate in read_certificates(path).map_err(|error| error.to_string())? {
+            roots.add(certificate).map_err(|error| format!("{}: {error}", path.display()))?;
+        }
+    } else {
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    }
+    Ok(client_config(roots))
+}
