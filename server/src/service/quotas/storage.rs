@@ -81,7 +81,9 @@ impl Service {
     ) -> Result<PartitionSizes, ServiceError> {
         let stats = self.partition_stats(partitions.iter().copied().collect()).await?;
         let wanted = stats.into_iter().filter(|(id, _)| partitions.contains(id));
-        Ok(wanted.map(|(id, stats)| (id, stats.bytes)).collect())
+        // A purged partition still reports the size of its last block, which only further entries
+        // close. A rejected publisher could never free those bytes.
+        Ok(wanted.map(|(id, one)| (id, if one.on_disk == 0 { 0 } else { one.bytes })).collect())
     }
 }
 
