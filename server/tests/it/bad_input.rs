@@ -11,6 +11,7 @@ use crate::http::{Connection, Reply, get, read_all, request};
 use crate::process::Node;
 
 mod append;
+mod auth;
 mod groups;
 mod rows;
 mod slow;

@@ -7,12 +7,14 @@ use std::process::Command;
 
 use crate::http::get;
 use crate::process::{Node, command, run};
+use crate::security::{ADMIN_TOKEN, SecureNode};
 use crate::tiering::create_store_dir;
 use crate::websocket::python;
 
 const README: &str = include_str!("../../../README.md");
 const TLS: &str = include_str!("../../../docs/security/tls.md");
 const GUIDE: &str = include_str!("../../../docs/guide.md");
+const AUTHENTICATION: &str = include_str!("../../../docs/security/authentication.md");
 const GROUPS: &str = include_str!("../../../docs/groups.md");
 const OPERATIONS: &str = include_str!("../../../docs/operations.md");
 const MONITORING: &str = include_str!("../../../docs/monitoring.md");
@@ -124,7 +126,18 @@ fn start(folder: &Path) -> Node {
 #[track_caller]
 fn run_examples(document: &str, at_least: usize) {
     let folder = tempfile::tempdir().expect("create temp dir");
-    let node = start(folder.path());
+    run_examples_on(&start(folder.path()), folder.path(), "", document, at_least);
+}
+
+/// Like `run_examples`, against a node that requires authentication, with its admin token.
+#[track_caller]
+fn run_secure_examples(document: &str, at_least: usize) {
+    let node = SecureNode::start();
+    run_examples_on(&node, node.folder.path(), ADMIN_TOKEN, document, at_least);
+}
+
+#[track_caller]
+fn run_examples_on(node: &Node, folder: &Path, token: &str, document: &str, at_least: usize) {
     let examples = examples(&document.replace(DOCUMENTED_ADDRESS, &node.address));
     assert!(examples.len() >= at_least, "{examples:?}");
     let python = python();
@@ -134,8 +147,8 @@ fn run_examples(document: &str, at_least: usize) {
             continue;
         }
         let mut shell = command("sh");
-        shell.args(["-euc", commands]).current_dir(folder.path());
-        shell.env("PATH", search_path(python.as_deref())).env("SPRAWL_NODES", url(&node));
+        shell.args(["-euc", commands]).current_dir(folder).env("SPRAWL_TOKEN", token);
+        shell.env("PATH", search_path(python.as_deref())).env("SPRAWL_NODES", url(node));
         let output = run(&mut shell);
         let actual = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.success(), "{commands}: {output:?}");
@@ -175,6 +188,11 @@ fn tls_examples_work() {
 #[test]
 fn guide_examples_work() {
     run_examples(GUIDE, 50);
+}
+
+#[test]
+fn authentication_examples_work() {
+    run_secure_examples(AUTHENTICATION, 6);
 }
 
 #[test]
@@ -226,8 +244,17 @@ fn guide_covers_every_command_and_endpoint() {
         let levels = path.split('/').map(|level| if level.starts_with('{') { "…" } else { level });
         uncovered.push(format!("…{DOCUMENTED_ADDRESS}{}…", levels.collect::<Vec<_>>().join("/")));
     }
-    let pages =
-        [GUIDE, QUOTAS, GROUPS, inspection_section(), MONITORING, PARTITIONS, PREDICTION, TLS];
+    let pages = [
+        GUIDE,
+        QUOTAS,
+        GROUPS,
+        AUTHENTICATION,
+        inspection_section(),
+        MONITORING,
+        PARTITIONS,
+        PREDICTION,
+        TLS,
+    ];
     let examples: Vec<_> = pages.into_iter().flat_map(examples).collect();
     uncovered.retain(|pattern| !examples.iter().any(|example| matches(pattern, &example.commands)));
     assert!(uncovered.is_empty(), "the docs have no example for {uncovered:?}");

@@ -8,6 +8,7 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use clap_complete::Shell;
 
+use crate::auth::{self, roles, tokens, users};
 use crate::client::Client;
 use crate::credentials::{self, Credentials};
 use crate::output::Format;
@@ -76,6 +77,26 @@ enum Command {
     Quotas {
         #[command(subcommand)]
         command: Option<crate::quotas::Command>,
+    },
+    /// Shows your identity, logs in or out, or changes your password
+    Auth {
+        #[command(subcommand)]
+        command: Option<auth::Command>,
+    },
+    /// Lists and manages API tokens and sessions
+    Tokens {
+        #[command(subcommand)]
+        command: Option<tokens::Command>,
+    },
+    /// Lists and manages local users
+    Users {
+        #[command(subcommand)]
+        command: Option<users::Command>,
+    },
+    /// Lists and manages roles
+    Roles {
+        #[command(subcommand)]
+        command: Option<roles::Command>,
     },
     /// Shows the status of a node and its cluster
     Status,
@@ -226,6 +247,10 @@ fn execute(line: Cli, waits_for_node: bool) -> anyhow::Result<bool> {
                 dead_letters::dead_letters(&client, command, format).await
             }
             Command::Quotas { command } => crate::quotas::quotas(&client, command, format).await,
+            Command::Auth { command } => auth::auth(&client, command, format).await,
+            Command::Tokens { command } => tokens::tokens(&client, command, format).await,
+            Command::Users { command } => users::users(&client, command, format).await,
+            Command::Roles { command } => roles::roles(&client, command, format).await,
             Command::Status => show::status(&client, format).await,
             Command::Nodes => show::nodes(&client, format).await,
             Command::Dht => show::dht(&client, format).await,

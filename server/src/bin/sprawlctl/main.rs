@@ -6,6 +6,8 @@ mod ai;
 #[cfg(not(madsim))]
 mod archive;
 #[cfg(not(madsim))]
+mod auth;
+#[cfg(not(madsim))]
 mod bench;
 #[cfg(not(madsim))]
 mod cli;

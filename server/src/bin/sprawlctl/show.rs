@@ -59,7 +59,7 @@ pub(crate) async fn dht(client: &Client, format: Format) -> anyhow::Result<bool>
 const KEY_CHARS: usize = 12;
 
 /// Gets `path` and prints the array `name` of the response, with one column per field.
-async fn list<const N: usize>(
+pub(crate) async fn list<const N: usize>(
     client: &Client,
     (path, name): (&str, &str),
     titles: [&str; N],

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::append::{APPEND, APPEND_PATH};
+use super::auth::{ACCESS_NAMES, AUTH_FIELDS};
 use super::groups::{COMMIT, CREATE_GROUP, FieldCase, GROUP_FIELDS, JOIN, RESET};
 
 /// An invalid request and the problem that it must produce.
@@ -237,7 +238,7 @@ const FIELDS: [FieldCase; 43] = [
 
 /// Fills a path template with a topic name and a subscription name.
 fn fill_template(template: &str, topic: &str, subscription: &str) -> String {
-    let template = template.replace("{group}", subscription);
+    let template = template.replace("{group}", subscription).replace("{name}", subscription);
     template.replace("{topic}", topic).replace("{id}", subscription).replace("{partition}", "0")
 }
 
@@ -267,6 +268,12 @@ impl Rows {
             }
             return;
         }
+        if template.starts_with("/auth/") {
+            for (name, status, detail) in ACCESS_NAMES {
+                self.add(operation, fill_template(template, name, name), b"x", (status, detail));
+            }
+            return;
+        }
         let long = "x".repeat(250);
         for (name, status, detail) in NAMES.into_iter().chain([(&*long, 422, "1 to 249")]) {
             self.add(operation, fill_template(template, name, name), b"x", (status, detail));
@@ -288,8 +295,11 @@ impl Rows {
     /// Adds the cases that every endpoint with a body must reject.
     fn add_body_cases(&mut self, operation: (&str, &str)) {
         let path = fill_template(operation.1, "t", "s");
-        let large = vec![b' '; BODY_BYTES_MAX + 1];
-        self.add(operation, path.clone(), &large, (413, "limit of 1048576 bytes"));
+        let (limit, detail) = match operation.1 {
+            "/auth/login" => (8 << 10, "within 8192 bytes"),
+            _ => (BODY_BYTES_MAX, "limit of 1048576 bytes"),
+        };
+        self.add(operation, path.clone(), &vec![b' '; limit + 1], (413, detail));
         if OTHER_BODIES.contains(&operation.1) {
             return;
         }
@@ -342,7 +352,9 @@ pub(super) fn rows(document: &Value) -> Vec<Row> {
             rows.add((method, template), path, body.as_bytes(), (*status, detail));
         }
     }
-    for (method, template, query, body, status, detail) in FIELDS.into_iter().chain(GROUP_FIELDS) {
+    for (method, template, query, body, status, detail) in
+        FIELDS.into_iter().chain(GROUP_FIELDS).chain(AUTH_FIELDS)
+    {
         let path = format!("{}{query}", fill_template(template, "t", "s"));
         rows.add((method, template), path, body.as_bytes(), (status, detail));
     }

@@ -1,0 +1,110 @@
+//! `sprawlctl tokens`: lists, shows, creates, updates and revokes tokens.
+
+use clap::{Args, Subcommand};
+use reqwest::Method;
+use serde_json::{Map, Value, json};
+use sprawl_core::cluster::access::AccessName;
+
+use super::{describe, given_list, report, send};
+use crate::client::Client;
+use crate::output::{Format, plain};
+use crate::{show, values};
+
+const PATH: &str = "/auth/tokens";
+
+/// The subcommands of `tokens`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Lists the API tokens and sessions; the default
+    List,
+    /// Shows a token, without its secret
+    #[command(alias = "describe")]
+    Show {
+        /// The name or id of the token
+        name: AccessName,
+    },
+    /// Creates an API token and prints it; it cannot be shown again
+    Create {
+        /// The name of the token
+        name: AccessName,
+        /// Free text for operators
+        #[arg(long, value_name = "TEXT")]
+        description: Option<String>,
+        #[command(flatten)]
+        settings: TokenSettings,
+    },
+    /// Changes the roles or the expiry of an API token
+    Update {
+        /// The name or id of the token
+        name: AccessName,
+        #[command(flatten)]
+        settings: TokenSettings,
+    },
+    /// Revokes an API token or a session
+    #[command(visible_alias = "revoke")]
+    Delete {
+        /// The name or id of the token
+        name: AccessName,
+    },
+}
+
+/// The settings of a token that can be changed.
+#[derive(Debug, Args)]
+pub(crate) struct TokenSettings {
+    /// A role; repeat the flag for more. Replaces the token's roles; '' removes all
+    #[arg(long = "role", value_name = "ROLE", value_delimiter = ',')]
+    roles: Vec<String>,
+    /// The lifetime from now, or never
+    #[arg(long, value_name = "DURATION", value_parser = values::seconds_or_none)]
+    expires_in: Option<Value>,
+    /// The time of expiry in RFC 3339, or never
+    #[arg(long, value_name = "TIME", value_parser = values::text_or_none)]
+    #[arg(conflicts_with = "expires_in")]
+    expires_at: Option<Value>,
+}
+
+impl TokenSettings {
+    fn fields(self) -> Map<String, Value> {
+        values::object([
+            ("roles", given_list(self.roles)),
+            ("expires_in", self.expires_in),
+            ("expires_at", self.expires_at),
+        ])
+    }
+}
+
+/// Runs a subcommand of `tokens`.
+pub(crate) async fn tokens(
+    client: &Client,
+    command: Option<Command>,
+    format: Format,
+) -> anyhow::Result<bool> {
+    match command.unwrap_or(Command::List) {
+        Command::List => {
+            let titles = ["ID", "PRINCIPAL", "KIND", "ROLES", "EXPIRES", "EXPIRED"];
+            let fields = ["id", "principal", "kind", "roles", "expires_at", "expired"];
+            show::list(client, (PATH, "tokens"), titles, fields, format).await
+        }
+        Command::Show { name } => describe(&client.get(&format!("{PATH}/{name}")).await?, format),
+        Command::Create { name, description, settings } => {
+            let mut fields = settings.fields();
+            let description = description.map(Value::from);
+            fields.extend(values::object([
+                ("name", Some(json!(name))),
+                ("description", description),
+            ]));
+            let token = send(client, Method::POST, PATH, Some(fields.into())).await?;
+            report(&token, &plain(&token["token"]), format)
+        }
+        Command::Update { name, settings } => {
+            let (fields, path) = (settings.fields(), format!("{PATH}/{name}"));
+            anyhow::ensure!(!fields.is_empty(), "no setting was given; try --help");
+            let token = send(client, Method::PATCH, &path, Some(fields.into())).await?;
+            report(&token, &format!("updated token {name}"), format)
+        }
+        Command::Delete { name } => {
+            let deleted = send(client, Method::DELETE, &format!("{PATH}/{name}"), None).await?;
+            report(&deleted, &format!("revoked token {name}"), format)
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! `sprawlctl users`: lists, shows, creates, updates and deletes local users.
+
+use clap::Subcommand;
+use reqwest::Method;
+use serde_json::{Value, json};
+use sprawl_core::cluster::access::AccessName;
+
+use super::{describe, given_list, password, report, send};
+use crate::client::Client;
+use crate::output::Format;
+use crate::{show, values};
+
+const PATH: &str = "/auth/users";
+
+/// The subcommands of `users`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Lists the local users; the default
+    List,
+    /// Shows a user
+    #[command(alias = "describe")]
+    Show {
+        /// The user
+        name: AccessName,
+    },
+    /// Creates a user; reads the password from the terminal or from standard input
+    Create {
+        /// The user
+        name: AccessName,
+        /// A role; repeat the flag for more
+        #[arg(long = "role", value_name = "ROLE", value_delimiter = ',')]
+        roles: Vec<String>,
+    },
+    /// Changes the roles or the password of a user
+    Update {
+        /// The user
+        name: AccessName,
+        /// A role; repeat the flag for more. Replaces the user's roles; '' removes all
+        #[arg(long = "role", value_name = "ROLE", value_delimiter = ',')]
+        roles: Vec<String>,
+        /// Read a new password from the terminal or from standard input, and end the sessions
+        #[arg(long)]
+        password: bool,
+    },
+    /// Deletes a user, and ends the user's sessions
+    Delete {
+        /// The user
+        name: AccessName,
+    },
+}
+
+/// Runs a subcommand of `users`.
+pub(crate) async fn users(
+    client: &Client,
+    command: Option<Command>,
+    format: Format,
+) -> anyhow::Result<bool> {
+    let (method, path, body, done) = match command.unwrap_or(Command::List) {
+        Command::List => {
+            let (titles, fields) = (["USER", "ROLES", "CREATED"], ["name", "roles", "created_at"]);
+            return show::list(client, (PATH, "users"), titles, fields, format).await;
+        }
+        Command::Show { name } => {
+            return describe(&client.get(&format!("{PATH}/{name}")).await?, format);
+        }
+        Command::Create { name, roles } => {
+            let roles = given_list(roles).unwrap_or_else(|| json!([]));
+            let body = json!({"name": name, "roles": roles, "password": password::read_new()?});
+            (Method::POST, PATH.to_owned(), Some(body), format!("created user {name}"))
+        }
+        Command::Update { name, roles, password } => {
+            let password = password.then(password::read_new).transpose()?.map(Value::from);
+            let fields = values::object([("roles", given_list(roles)), ("password", password)]);
+            anyhow::ensure!(!fields.is_empty(), "no setting was given; try --help");
+            let body = Some(Value::Object(fields));
+            (Method::PATCH, format!("{PATH}/{name}"), body, format!("updated user {name}"))
+        }
+        Command::Delete { name } => {
+            (Method::DELETE, format!("{PATH}/{name}"), None, format!("deleted user {name}"))
+        }
+    };
+    report(&send(client, method, &path, body).await?, &done, format)
+}
