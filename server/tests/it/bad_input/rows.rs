@@ -268,7 +268,7 @@ impl Rows {
             }
             return;
         }
-        if template.starts_with("/auth/") {
+        if template.starts_with("/auth/") || template.starts_with("/quotas/") {
             for (name, status, detail) in ACCESS_NAMES {
                 self.add(operation, fill_template(template, name, name), b"x", (status, detail));
             }
