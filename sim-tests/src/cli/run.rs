@@ -108,6 +108,9 @@ pub(super) struct RunArgs {
     /// Add consumer groups, splits and merges, atomic appends and compaction; with --world cluster
     #[arg(long)]
     groups: bool,
+    /// Add authentication, encryption and key rotation; with --world cluster
+    #[arg(long)]
+    security: bool,
     /// Run only seeds whose plans meet these conditions, such as object-store or clock-jump
     #[arg(long, value_name = "CONDITION", value_delimiter = ',', value_parser = condition::parse)]
     with: Vec<String>,
@@ -139,6 +142,7 @@ impl RunArgs {
             short,
             load,
             groups: false,
+            security: false,
             with,
             bug,
             is_measured: true,
@@ -205,6 +209,7 @@ impl RunArgs {
             short: self.short,
             load: self.load,
             groups: self.groups,
+            security: self.security,
         };
         kinds.into_iter().map(spec).collect()
     }

@@ -51,6 +51,9 @@ pub(super) struct SeedOptions {
     /// Add consumer groups, splits and merges, atomic appends and compaction; with --world cluster
     #[arg(long)]
     groups: bool,
+    /// Add authentication, encryption and key rotation; with --world cluster
+    #[arg(long)]
+    security: bool,
 }
 
 impl SeedOptions {
@@ -79,8 +82,8 @@ impl SeedOptions {
             WorldArg::Third => WorldKind::Third(self.scenario.unwrap_or_default()),
         };
         let calm = self.profile == Profile::Calm;
-        let Self { adaptive, nodes, chaos, short, load, groups, .. } = *self;
-        SeedSpec { seed, kind, adaptive, calm, nodes, chaos, short, load, groups }
+        let Self { adaptive, nodes, chaos, short, load, groups, security, .. } = *self;
+        SeedSpec { seed, kind, adaptive, calm, nodes, chaos, short, load, groups, security }
     }
 }
 

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
+use hyper::Response;
+use hyper::body::Incoming;
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
@@ -43,10 +45,17 @@ pub(crate) type Headers<'a> = &'a [(String, String)];
 /// An HTTP client with at most one connection.
 #[derive(Default)]
 pub(crate) struct HttpClient {
+    /// The server's address, if it is not `NODE_ADDRESS`.
+    address: Option<String>,
     sender: Option<SendRequest<Full<Bytes>>>,
 }
 
 impl HttpClient {
+    /// Returns a client of the server at `address`.
+    pub(crate) fn of(address: String) -> Self {
+        Self { address: Some(address), sender: None }
+    }
+
     pub(crate) async fn get(&mut self, path: &str, timeout: Duration) -> HttpResult {
         self.request("GET", path, &[], Bytes::new(), timeout).await
     }
@@ -82,15 +91,30 @@ impl HttpClient {
         headers: Headers<'_>,
         body: Bytes,
     ) -> Option<(u16, Value)> {
+        let response = self.send(method, path, headers, body).await?;
+        let status = response.status().as_u16();
+        let body = response.into_body().collect().await.ok()?.to_bytes();
+        Some((status, serde_json::from_slice(&body).unwrap_or(Value::Null)))
+    }
+
+    /// Sends a request, and returns the response once its head has arrived.
+    pub(crate) async fn send(
+        &mut self,
+        method: &str,
+        path: &str,
+        headers: Headers<'_>,
+        body: Bytes,
+    ) -> Option<Response<Incoming>> {
+        let address = self.address.as_deref().unwrap_or(NODE_ADDRESS);
         let mut request =
-            hyper::Request::builder().method(method).uri(path).header("host", NODE_ADDRESS);
+            hyper::Request::builder().method(method).uri(path).header("host", address);
         for (name, value) in headers {
             request = request.header(name, value);
         }
         let request = request.header("content-type", "application/json");
         let request = request.body(Full::new(body)).ok()?;
         if self.sender.as_ref().is_none_or(SendRequest::is_closed) {
-            let stream = TcpStream::connect(NODE_ADDRESS).await.ok()?;
+            let stream = TcpStream::connect(address).await.ok()?;
             let (sender, connection) =
                 handshake(TokioIo::new(LazyFlush::new(stream))).await.ok()?;
             tokio::spawn(async move {
@@ -101,9 +125,6 @@ impl HttpClient {
         }
         let sender = self.sender.as_mut()?;
         sender.ready().await.ok()?;
-        let response = sender.send_request(request).await.ok()?;
-        let status = response.status().as_u16();
-        let body = response.into_body().collect().await.ok()?.to_bytes();
-        Some((status, serde_json::from_slice(&body).unwrap_or(Value::Null)))
+        sender.send_request(request).await.ok()
     }
 }

@@ -14,8 +14,10 @@ use sprawl_core::cluster::remote::Origin;
 use sprawl_core::ids::PartitionId;
 use sprawl_io::archive::Archive;
 use sprawl_io::archive::objects::{LISTED_MAX, ObjectError, ObjectFuture, ObjectStore};
+use sprawl_io::encryption::is_encrypted_object;
 use tokio::time::Instant;
 
+use crate::invariants::security::check_stored;
 use crate::invariants::{Findings, ObjectState, TierChecker};
 use crate::plan::{ObjectStorePlan, SimRng};
 
@@ -31,6 +33,8 @@ pub(crate) struct SimObjectStore {
     /// Time from which this handle is redirected to a different object store, simulating a
     /// misconfiguration. Lasts until healing.
     wrong_store_since: Option<Instant>,
+    /// Whether the node that uses this handle has a root key, and so must encrypt its uploads.
+    must_encrypt: bool,
     inner: Arc<Mutex<StoreState>>,
 }
 
@@ -76,11 +80,11 @@ impl SimObjectStore {
             healed: false,
         };
         let (plan, inner) = (Arc::new(plan), Arc::new(Mutex::new(inner)));
-        Self { plan, started_at, findings, wrong_store_since: None, inner }
+        Self { plan, started_at, findings, wrong_store_since: None, must_encrypt: false, inner }
     }
 
     /// Returns the archive configuration for a starting node.
-    pub(crate) fn archive(&self) -> Archive {
+    pub(crate) fn archive(&self, must_encrypt: bool) -> Archive {
         let ms = Duration::from_millis;
         let options = ArchiveOptions {
             segment_bytes: self.plan.segment_bytes,
@@ -95,12 +99,21 @@ impl SimObjectStore {
             let is_wrong_store = percent > 0 && rng.percent(percent);
             is_wrong_store.then(|| Instant::now() + ms(rng.log_range(1, WRONG_STORE_DELAY_MS_MAX)))
         };
-        Archive { objects: Arc::new(Self { wrong_store_since, ..self.clone() }), options }
+        Archive {
+            objects: Arc::new(Self { wrong_store_since, must_encrypt, ..self.clone() }),
+            options,
+        }
     }
 
     /// Ends all faults.
     pub(crate) fn heal(&self) {
         self.lock().healed = true;
+    }
+
+    /// Whether an upload of a key object whose response was lost has yet to be repeated.
+    pub(crate) fn may_repeat_key_upload(&self) -> bool {
+        let now = Instant::now();
+        self.lock().delayed_puts.iter().any(|(at, name, _)| *at > now && name.contains("/keys/"))
     }
 
     /// Returns the name of an object that belongs to a deleted partition, if there is one.
@@ -199,6 +212,12 @@ impl ObjectStore for SimObjectStore {
     }
 
     fn put<'a>(&'a self, name: &'a str, content: Bytes) -> ObjectFuture<'a, ()> {
+        if self.must_encrypt {
+            // Markers and wrapped keys hold no data.
+            let is_exempt = matches!(name.split('/').nth(1), Some("store" | "nodes" | "keys"));
+            let has_valid_form = is_exempt || is_encrypted_object(&content);
+            check_stored(&format!("the object {name}"), &content, has_valid_form, &self.findings);
+        }
         Box::pin(async move {
             let outcome = self.next_outcome().await;
             let mut inner = self.lock();

@@ -38,6 +38,7 @@ mod only_wanted;
 mod pipeline_keeps_order;
 mod polls;
 mod restore_is_a_prefix;
+pub(crate) mod security;
 mod tiers;
 mod views_are_prefixes;
 
@@ -104,6 +105,7 @@ pub(crate) fn is_liveness(name: &str) -> bool {
         "CopiesAreMade",
         "CopiesAreSpread",
         "RoomReturns",
+        "RotationFinishes",
     ]
     .contains(&name)
 }

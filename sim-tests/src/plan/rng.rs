@@ -52,6 +52,11 @@ impl SimRng {
         all
     }
 
+    /// Returns 32 random bytes, for a key or the entropy of a process.
+    pub(crate) fn entropy(&mut self) -> [u8; 32] {
+        self.bytes(32).try_into().expect("32 bytes were sampled")
+    }
+
     /// Returns `len` random bytes.
     pub(crate) fn bytes(&mut self, len: usize) -> Vec<u8> {
         let mut bytes = vec![0; len];

@@ -45,6 +45,8 @@ pub(crate) struct SeedSpec {
     pub(crate) load: bool,
     /// Whether a cluster gets the clients of groups, moves, appends and compaction.
     pub(crate) groups: bool,
+    /// Whether a cluster runs with authentication and encryption.
+    pub(crate) security: bool,
 }
 
 /// Default number of nodes in a mass-failure run.
@@ -65,6 +67,7 @@ impl SeedSpec {
             short: false,
             load: false,
             groups: false,
+            security: false,
         }
     }
 
@@ -85,6 +88,9 @@ impl SeedSpec {
             }
             (WorldKind::Third(_) | WorldKind::Node, _) if self.groups => {
                 Err("--groups requires --world cluster".to_owned())
+            }
+            (WorldKind::Third(_) | WorldKind::Node, _) if self.security => {
+                Err("--security requires --world cluster".to_owned())
             }
             _ if self.short && self.chaos.is_some() => {
                 Err("--chaos cannot be combined with --short".to_owned())
@@ -110,10 +116,11 @@ impl SeedSpec {
         if self.adaptive {
             return Self { adaptive: false, ..self }.case().into_adaptive();
         }
-        let Self { seed, kind, calm, nodes, chaos, short, load, groups, .. } = self;
+        let Self { seed, kind, calm, nodes, chaos, short, load, groups, security, .. } = self;
         let extend = |plan| {
             let plan = ClusterPlan { load, ..plan };
-            if groups { plan.with_groups() } else { plan }
+            let plan = if groups { plan.with_groups() } else { plan };
+            if security { plan.with_security() } else { plan }
         };
         match kind {
             WorldKind::Node if short => TestCase::Node(NodePlan::short_of_seed(seed, calm)),
@@ -164,6 +171,9 @@ impl fmt::Display for SeedSpec {
         }
         if self.groups {
             f.write_str(" --groups")?;
+        }
+        if self.security {
+            f.write_str(" --security")?;
         }
         if self.calm {
             f.write_str(" --profile calm")?;

@@ -11,6 +11,8 @@ use crate::worlds::cluster::ClusterPlan;
 pub(crate) const LOAD_REPORTS: &str = "load";
 /// The condition that only plans under `--groups` meet.
 pub(crate) const GROUPS: &str = "groups";
+/// The condition that only plans under `--security` meet.
+pub(crate) const SECURITY: &str = "security";
 
 /// Condition names, each with its predicate.
 type Conditions<T> = &'static [(&'static str, fn(&T) -> bool)];
@@ -67,6 +69,8 @@ const CLUSTER_CONDITIONS: Conditions<ClusterPlan> = &[
     (LOAD_REPORTS, |plan| plan.load),
     (GROUPS, |plan| plan.groups.is_some()),
     ("large-batches", |plan| plan.groups.as_ref().is_some_and(|one| one.large_batches > 0)),
+    (SECURITY, |plan| plan.security.is_some()),
+    ("tls-rollout", |plan| plan.security.as_ref().is_some_and(|one| one.rolls_out_tls)),
     ("no-object-store", |plan| plan.bucket.is_none()),
 ];
 

@@ -9,8 +9,9 @@ use crate::worlds::cluster::{Outcome, classes};
 
 /// Minimum sweep size, in seeds, at which every counted event and fault class must have occurred.
 const SEEDS_FOR_ALL: u64 = 100;
-/// Minimum number of `--groups` plans at which each of their events must have occurred.
-const SEEDS_FOR_GROUPS: u64 = 10;
+/// Minimum number of `--groups` or `--security` plans at which each of their events must have
+/// occurred.
+const SEEDS_FOR_WORKLOAD: u64 = 10;
 
 /// Name of the counter of messages that were lost together with all their replicas.
 const LOST: &str = "messages lost with all their replicas";
@@ -38,9 +39,8 @@ pub(super) struct ClusterSummary {
     durations: Vec<Duration>,
     events: u64,
     counts: BTreeMap<&'static str, u64>,
-    groups: BTreeMap<&'static str, u64>,
-    /// The number of runs with the `--groups` workload. The corpus has only a few.
-    group_seeds: u64,
+    groups: WorkloadCounts,
+    security: WorkloadCounts,
     faults: BTreeMap<&'static str, u64>,
     faults_rejected: u64,
     violations: BTreeMap<&'static str, u64>,
@@ -56,6 +56,27 @@ pub(super) struct ClusterSummary {
     served_on_after: Vec<Duration>,
     served_again_after: Vec<Duration>,
     drained_after: Vec<Duration>,
+}
+
+/// The events of an optional workload.
+#[derive(Default)]
+struct WorkloadCounts {
+    /// The number of runs with the workload. The corpus has only a few.
+    seeds: u64,
+    totals: BTreeMap<&'static str, u64>,
+}
+
+impl WorkloadCounts {
+    fn add(&mut self, counts: &[(&'static str, u64)]) {
+        self.seeds += u64::from(!counts.is_empty());
+        counts.iter().for_each(|&(what, count)| *self.totals.entry(what).or_insert(0) += count);
+    }
+
+    /// Returns the events that never occurred, if enough seeds ran to expect them all.
+    fn missing(&self) -> impl Iterator<Item = &'static str> {
+        let is_idle = |count: u64| count == 0 && self.seeds >= SEEDS_FOR_WORKLOAD;
+        self.totals.iter().filter(move |(_, count)| is_idle(**count)).map(|(what, _)| *what)
+    }
 }
 
 impl ClusterSummary {
@@ -115,12 +136,11 @@ impl ClusterSummary {
         ] {
             *self.counts.entry(what).or_insert(0) += count;
         }
-        for (totals, counts) in
-            [(&mut self.counts, &outcome.features), (&mut self.groups, &outcome.groups)]
-        {
-            counts.iter().for_each(|&(what, count)| *totals.entry(what).or_insert(0) += count);
+        for &(what, count) in &outcome.features {
+            *self.counts.entry(what).or_insert(0) += count;
         }
-        self.group_seeds += u64::from(!outcome.groups.is_empty());
+        self.groups.add(&outcome.groups);
+        self.security.add(&outcome.security);
         for (&class, count) in &outcome.faults {
             *self.faults.entry(class).or_insert(0) += count;
         }
@@ -135,8 +155,7 @@ impl ClusterSummary {
         if !self.has_faults {
             return Vec::new();
         }
-        let is_idle = |count: u64| count == 0 && self.group_seeds >= SEEDS_FOR_GROUPS;
-        let idle = self.groups.iter().filter(|(_, count)| is_idle(**count)).map(|(what, _)| *what);
+        let idle = self.groups.missing().chain(self.security.missing());
         if self.seeds < SEEDS_FOR_ALL {
             return idle.collect();
         }
@@ -175,8 +194,10 @@ impl ClusterSummary {
         println!("events: {}, nodes: {}", self.events, self.nodes);
         println!("per seed: {}", self.averages());
         println!("total: {}", list(&self.counts));
-        if !self.groups.is_empty() {
-            println!("groups: {}", list(&self.groups));
+        for (name, workload) in [("groups", &self.groups), ("security", &self.security)] {
+            if workload.seeds > 0 {
+                println!("{name}: {}", list(&workload.totals));
+            }
         }
         println!(
             "faults: {}; rejected by the fault budget: {}",

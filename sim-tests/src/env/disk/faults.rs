@@ -102,7 +102,8 @@ impl DiskState {
             self.durable.trimmed.remove(erased);
         }
         for step in &batch.metadata {
-            self.observer.iter().for_each(|observer| observer(WriteStage::Synced, step));
+            let plain = self.plain_step(step);
+            self.observer.iter().for_each(|observer| observer(WriteStage::Synced, &plain));
             match step.clone() {
                 MetadataWrite::Entry(index, bytes) => {
                     self.durable.changes.insert(index, bytes);

@@ -7,6 +7,7 @@
 #[cfg(test)]
 mod contract;
 mod damage;
+mod encryption;
 mod faults;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -21,12 +22,14 @@ use sprawl_core::ids::{ChangeIndex, EntryIndex, Epoch, Offset, PartitionId};
 use sprawl_core::level::{BASE_LEVEL, Versioned as _};
 use sprawl_core::time::WallTime;
 use sprawl_io::data_dir::IDENTITY_FILE;
+use sprawl_io::encryption::{KEYS_FILE, ValueKey};
 use sprawl_io::storage::{
     Batch, Cell, CommitError, Disk, Files, MetadataWrite, OpenError, Progress, ReadError,
     ReadRange, Reclaim, Storage, Usage,
 };
 
 pub(crate) use damage::DamageLog;
+use encryption::DiskEncryption;
 pub(crate) use faults::Corruption;
 
 use crate::invariants::{FeatureLevels, Findings, check_directory_format};
@@ -70,6 +73,8 @@ pub(crate) struct DiskState {
     is_replicated: bool,
     /// Called for each metadata write, once when it is written and once when it is synced.
     observer: Option<MetadataObserver>,
+    /// Set once a process with a root key has started on the disk.
+    encryption: Option<DiskEncryption>,
     latency: DiskLatency,
     rng: SimRng,
     /// Identifies the process that has the disk open. Operations of earlier processes never
@@ -115,6 +120,7 @@ impl SimDisk {
             findings,
             is_replicated: false,
             observer: None,
+            encryption: None,
             latency,
             rng,
             generation: 0,
@@ -157,9 +163,10 @@ impl SimDisk {
         stored.max(lost).map(|&(_, index)| index)
     }
 
-    /// Returns a synced entry of a partition's log.
+    /// Returns a synced entry of a partition's log, decrypted.
     pub(crate) fn entry(&self, partition: PartitionId, at: EntryIndex) -> Option<Bytes> {
-        self.lock().durable.log.get(&(partition, at)).cloned()
+        let state = self.lock();
+        state.durable.log.get(&(partition, at)).map(|stored| state.plain_entry(partition, stored))
     }
 
     /// Returns the replica that a restart would recover for a trimmed partition, or `None` if the
@@ -171,10 +178,14 @@ impl SimDisk {
             return Some(found.clone());
         }
         let stored = state.durable.checkpoints.get(&partition);
-        let mut recovery = Recovery::begin(partition, stored.map(|bytes| &bytes[..]));
+        let plain = stored.map(|stored| state.plain_value(ValueKey::Checkpoint(partition), stored));
+        let mut recovery = Recovery::begin(partition, plain.as_deref());
         let all = (partition, recovery.from())..=(partition, EntryIndex(u64::MAX));
-        let mut log = state.durable.log.range(all);
-        while log.next().is_some_and(|(&(_, at), bytes)| recovery.feed(at, bytes.clone())) {}
+        for (&(_, at), stored) in state.durable.log.range(all) {
+            if !recovery.feed(at, state.plain_entry(partition, stored)) {
+                break;
+            }
+        }
         let found = Arc::new(recovery.finish());
         if !found.is_filling() && found.damaged().is_none() {
             state.recovered.insert(partition, found.clone());
@@ -206,6 +217,7 @@ impl SimDisk {
         let mut state = self.lock();
         state.durable = image;
         state.recovered.clear();
+        state.load_data_keys();
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, DiskState> {
@@ -277,8 +289,9 @@ impl Storage for SimStorage {
         {
             return Err(CommitError::NoSpace);
         }
-        state.check_level(batch.level());
-        state.on_write(batch);
+        let plain = state.check_and_decrypt(batch);
+        state.check_level(plain.level());
+        state.on_write(&plain);
         state.durable.unsynced.push_back(batch.clone());
         Ok(())
     }
@@ -429,7 +442,7 @@ impl Storage for SimStorage {
 impl DurableState {
     /// Whether no node has used this data directory yet.
     pub(crate) fn is_new(&self) -> bool {
-        self.files.is_empty()
+        !self.files.contains_key(IDENTITY_FILE)
     }
 
     fn log_bytes(&self) -> usize {
@@ -513,7 +526,12 @@ impl Files for SimDisk {
     }
 
     async fn replace(&self, name: &str, content: &[u8]) -> io::Result<()> {
-        self.lock().durable.files.insert(name.to_owned(), content.to_vec());
+        self.lock().check_file(name, content);
+        if name == KEYS_FILE {
+            self.replace_keys_file(content).await;
+        } else {
+            self.lock().durable.files.insert(name.to_owned(), content.to_vec());
+        }
         Ok(())
     }
 

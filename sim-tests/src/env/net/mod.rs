@@ -27,7 +27,7 @@ use std::task::Poll;
 pub(crate) use link::LinkConfig;
 #[cfg(test)]
 pub(crate) use link::NetworkCounts;
-pub(crate) use sockets::SimSockets;
+pub(crate) use sockets::{SimSockets, Traffic};
 use state::NetworkState;
 
 use crate::plan::SimRng;

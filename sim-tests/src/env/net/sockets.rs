@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::{Buf, Bytes};
-use sprawl_io::peer::{Halves, Sockets};
+use sprawl_io::peer::{Halves, PeerSecurity, Sockets};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::SimNetwork;
@@ -17,11 +17,26 @@ use super::state::{EndId, Host, NetworkState, Side};
 /// Maximum size of a data segment.
 const SEGMENT_BYTES_MAX: usize = 64 << 10;
 
+/// The way in which bytes leave a process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Traffic {
+    Datagram,
+    /// A connection that the process has opened.
+    Dialed,
+    /// A connection that a peer has opened.
+    Accepted,
+}
+
+/// Observes the bytes that a process sends.
+type Tap = Arc<dyn Fn(Traffic, &[u8]) + Send + Sync>;
+
 /// The sockets of one process. Clones share them, and the address is released when the last clone
 /// is dropped.
 #[derive(Clone)]
 pub(crate) struct SimSockets {
     bound: Arc<Binding>,
+    security: Option<PeerSecurity>,
+    tap: Option<Tap>,
 }
 
 struct Binding {
@@ -54,7 +69,17 @@ impl SimSockets {
         let host = Host { serial, datagrams, connected, receiver: None, acceptor: None };
         state.hosts.insert(address, host);
         drop(state);
-        Ok(Self { bound: Arc::new(Binding { net: net.clone(), address, serial }) })
+        let bound = Arc::new(Binding { net: net.clone(), address, serial });
+        Ok(Self { bound, security: None, tap: None })
+    }
+
+    /// Gives the process its TLS mode and cluster keys, and passes all that it sends to `tap`.
+    pub(crate) fn secured(
+        self,
+        security: PeerSecurity,
+        tap: impl Fn(Traffic, &[u8]) + Send + Sync + 'static,
+    ) -> Self {
+        Self { security: Some(security), tap: Some(Arc::new(tap)), ..self }
     }
 
     /// Calls `f` on this process's sockets. Returns `None` if the process no longer owns the
@@ -67,7 +92,7 @@ impl SimSockets {
 
     fn halves(&self, end_id: EndId) -> Halves<Self> {
         let handle = Arc::new(EndHandle { net: self.bound.net.clone(), end_id });
-        (Reader(handle.clone()), Writer(handle))
+        (Reader(handle.clone()), Writer(handle, self.tap.clone()))
     }
 }
 
@@ -77,6 +102,10 @@ impl Sockets for SimSockets {
 
     fn local(&self) -> SocketAddr {
         self.bound.address
+    }
+
+    fn security(&self) -> Option<PeerSecurity> {
+        self.security.clone()
     }
 
     async fn connect(&self, to: SocketAddr) -> io::Result<Halves<Self>> {
@@ -117,6 +146,7 @@ impl Sockets for SimSockets {
     }
 
     fn send_datagram(&self, to: SocketAddr, message: &[u8]) -> io::Result<()> {
+        self.tap.iter().for_each(|tap| tap(Traffic::Datagram, message));
         self.bound.net.lock().send_datagram(self.bound.address, to, message);
         Ok(())
     }
@@ -202,7 +232,7 @@ impl AsyncRead for Reader {
 }
 
 /// Writes to a simulated connection.
-pub(crate) struct Writer(Arc<EndHandle>);
+pub(crate) struct Writer(Arc<EndHandle>, Option<Tap>);
 
 impl AsyncWrite for Writer {
     fn poll_write(
@@ -210,6 +240,11 @@ impl AsyncWrite for Writer {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        let traffic = match self.0.end_id.1 {
+            Side::Dialer => Traffic::Dialed,
+            Side::Listener => Traffic::Accepted,
+        };
+        self.1.iter().for_each(|tap| tap(traffic, bytes));
         self.0.with(|state, end_id| {
             let Some(end) = state.end(end_id) else { return Poll::Pending };
             let room = WINDOW_BYTES.saturating_sub(end.unread);

@@ -192,6 +192,21 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     cluster(RetryOvertaken, "N11", "GroupKeyOrder", &["few-nodes", "groups"]),
     cluster(BarrierIgnored, "V7", "MoveKeepsKeyOrder", &["few-nodes", "groups"]),
     cluster(MovedIdsForgotten, "V4", "MoveKeepsDedup", &["few-nodes", "groups"]),
+    cluster(
+        RevocationMissesOpenStreams,
+        "–",
+        "RevocationReachesStreams",
+        &["few-nodes", "security"],
+    ),
+    cluster(
+        WildcardGrantMatchesOnlyExistingTopics,
+        "–",
+        "WildcardNeedsWholeGrant",
+        &["few-nodes", "security"],
+    ),
+    cluster(GossipSentInClear, "–", "NothingSentInClear", &["few-nodes", "security"]),
+    cluster(DataKeyUsedBeforeDurable, "–", "DataStaysDecryptable", &["few-nodes", "security"]),
+    cluster(CheckpointStoredInClear, "–", "NothingStoredInClear", &["few-nodes", "security"]),
 ];
 
 const fn node(

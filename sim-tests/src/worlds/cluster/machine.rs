@@ -12,14 +12,16 @@ use sprawl_core::broker::ShardOptions;
 use sprawl_core::broker::log::Replica;
 use sprawl_core::cluster::metadata::FEATURE_LEVEL;
 use sprawl_core::ids::{Boot, DiskId, EntryIndex, PartitionId};
-use sprawl_core::level::{GROUPS_LEVEL, SETTINGS_LEVEL};
+use sprawl_core::level::{GROUPS_LEVEL, SECURITY_LEVEL, SETTINGS_LEVEL};
 use sprawl_io::call::ExitReason;
 use sprawl_io::data_dir::{IDENTITY_FILE, Name};
+use sprawl_io::encryption::EncryptedDisk;
 use sprawl_io::handle::NodeHandle;
 use sprawl_io::start::{Cluster, Options, start};
 
 use super::observer::{ClusterObserver, NodeTrace};
 use super::plan::ClusterPlan;
+use super::secure_process::{Deployment, HTTP_PORT, SecureProcess};
 use super::sync_trigger::SyncTrigger;
 use crate::env::clock::{SimClock, WallClockOffset};
 use crate::env::disk::{DurableState, SimDisk, WriteStage};
@@ -34,8 +36,6 @@ use crate::trace::SharedObserver;
 const PORT: u16 = 7_946;
 /// Wall clock error beyond which a dedup window may drop ids too early.
 const FAR_OFF_MS: u64 = 60_000;
-/// The client port. Nothing listens on it in this world.
-const HTTP_PORT: u16 = 9_070;
 
 /// Base RNG streams. Each machine adds its number.
 #[repr(u64)]
@@ -78,6 +78,8 @@ pub(super) struct Machine {
     pub(super) net: SimNetwork,
     object_store: Option<SimObjectStore>,
     pub(super) observer: ClusterObserver,
+    /// The keys and TLS mode of a `--security` plan.
+    deployment: Option<Deployment>,
     began: tokio::time::Instant,
     /// The trigger that cuts this machine's power between a Raft write and its sync.
     pub(super) sync_trigger: SyncTrigger,
@@ -117,6 +119,7 @@ impl Machine {
         number: usize,
         plan: &Arc<ClusterPlan>,
         (net, object_store, observer): (&SimNetwork, &Option<SimObjectStore>, &ClusterObserver),
+        deployment: Option<Deployment>,
         began: tokio::time::Instant,
     ) -> Self {
         let mut rng = SimRng::new(plan.seed, RngStream::Machine as u64 + number as u64);
@@ -144,6 +147,7 @@ impl Machine {
             net: net.clone(),
             object_store: object_store.clone(),
             observer: observer.clone(),
+            deployment,
             began,
             sync_trigger,
             wall_error: Arc::new(AtomicI64::new(0)),
@@ -160,7 +164,7 @@ impl Machine {
     /// Returns a new machine with a clone of this machine's disk, taken while it runs.
     pub(super) fn with_cloned_disk(&self, number: usize) -> Self {
         let env = (&self.net, &self.object_store, &self.observer);
-        let mut copy = Self::new(number, &self.plan, env, self.began);
+        let mut copy = Self::new(number, &self.plan, env, self.deployment.clone(), self.began);
         copy.name = self.name;
         let image = self.lock().disk.image();
         copy.lock().disk.restore(image);
@@ -465,14 +469,14 @@ impl Machine {
         std::future::pending::<()>().await;
     }
 
-    async fn serve(&self) -> String {
-        let clock = SimClock::start(self.began, self.wall_error.clone()).with_drift(self.drift());
-        let address: SocketAddr = (self.address(), PORT).into();
+    /// Returns the options of a starting process.
+    fn options(&self, address: SocketAddr) -> Options {
         let seeds = if self.bootstraps { BTreeSet::new() } else { self.seeds() };
         let alone = Cluster::alone(address, (address.ip(), HTTP_PORT).into());
         // Each earlier level is the starting point of some upgrades.
         let old_level = match self.plan.groups {
             Some(_) => GROUPS_LEVEL - 1,
+            None if self.plan.security.is_some() => SECURITY_LEVEL - 1,
             None => 1 + (self.plan.seed % u64::from(SETTINGS_LEVEL - 1)) as u32,
         };
         let cluster = Cluster {
@@ -484,11 +488,7 @@ impl Machine {
             ..alone
         };
         let name = Name::Given(self.name());
-        let (disk, entropy) = {
-            let mut inner = self.lock();
-            let entropy = inner.rng.bytes(32).try_into().expect("32 bytes were sampled");
-            (inner.disk.clone(), entropy)
-        };
+        let entropy = self.lock().rng.entropy();
         let plan = &self.plan;
         let budget = ShardOptions {
             cache_bytes: plan.cache_bytes,
@@ -500,17 +500,41 @@ impl Machine {
             due_kept: RETENTION_AFTER_DUE,
             ..ShardOptions::default()
         };
-        let archive = self.object_store.as_ref().map(SimObjectStore::archive);
-        let options = Options { name, shards: 1, cluster, budget, archive, entropy };
+        let is_encrypted = self.deployment.is_some() && !self.is_old();
+        let archive = self.object_store.as_ref().map(|store| store.archive(is_encrypted));
+        Options { name, shards: 1, cluster, budget, archive, entropy }
+    }
+
+    async fn serve(&self) -> String {
+        let clock = SimClock::start(self.began, self.wall_error.clone()).with_drift(self.drift());
+        let address: SocketAddr = (self.address(), PORT).into();
+        let (disk, mut options) = (self.disk(), self.options(address));
+        self.deployment.iter().for_each(|deployment| deployment.configure(&mut options));
+        // The old version has only the cluster key.
+        let secure = self.deployment.as_ref().filter(|_| !self.is_old()).map(|deployment| {
+            let trace = self.observer.for_machine(self.number);
+            SecureProcess::new(deployment, trace, &options, self.disk_defect())
+        });
         let sockets =
             self.net.bind(address).expect("the previous process has released the address");
         let trace: SharedObserver = Arc::new(self.observer.for_machine(self.number));
-        let node = match start(disk, clock, trace, sockets, options).await {
+        let started = match &secure {
+            Some(secure) => secure.start(disk, clock, trace, sockets, options).await,
+            None => {
+                let started = start(EncryptedDisk::plain(disk), clock, trace, sockets, options);
+                started.await.map_err(|error| error.to_string())
+            }
+        };
+        let node = match started {
             Ok(node) => node,
             Err(error) => return format!("it does not start: {error}"),
         };
         self.lock().handle = Some(node.clone());
-        match node.ended().await {
+        let ended = match &secure {
+            Some(secure) => secure.serve(&node).await,
+            None => node.ended().await,
+        };
+        match ended {
             ExitReason::Shutdown => "shut down".to_owned(),
             ExitReason::DiskFailed(reason) => format!("the disk failed: {reason}"),
             ExitReason::Halted(reason) => format!("halted: {reason}"),

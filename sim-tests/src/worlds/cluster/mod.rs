@@ -20,6 +20,9 @@ mod observer;
 mod phase_trigger;
 mod plan;
 mod replicas;
+mod secure_process;
+mod security;
+mod security_plan;
 mod short;
 mod subscribers;
 mod sync_trigger;
@@ -81,6 +84,8 @@ pub(crate) struct Outcome {
     pub(crate) features: Vec<(&'static str, u64)>,
     /// How often each event of a `--groups` plan occurred.
     pub(crate) groups: Vec<(&'static str, u64)>,
+    /// How often each event of a `--security` plan occurred.
+    pub(crate) security: Vec<(&'static str, u64)>,
     /// Delivery statistics of all subscriptions.
     pub(crate) subscribers: SubscriberCounts,
     /// Replicas and leaderships moved between live nodes, and replicas that joined an ISR while

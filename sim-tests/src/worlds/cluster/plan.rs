@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::event::{CLASSES, Event};
 use super::groups_plan::GroupsPlan;
 use super::messaging::TOPICS;
+use super::security_plan::SecurityPlan;
 use super::subscribers::ClusterSubscriber;
 use super::workload::Workload;
 use super::{subscribers, workload};
@@ -116,6 +117,9 @@ pub(crate) struct ClusterPlan {
     /// The clients of groups, moves, appends and compaction. No seed samples this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) groups: Option<GroupsPlan>,
+    /// Authentication, encryption, and the clients that exercise them. No seed samples this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) security: Option<SecurityPlan>,
     pub(crate) chaos_ms: u64,
     pub(crate) faults: Vec<ClusterFault>,
 }
@@ -190,6 +194,7 @@ impl ClusterPlan {
             workload: Workload::default(),
             load: false,
             groups: None,
+            security: None,
             chaos_ms: CHAOS_MS,
             faults: if calm { Vec::new() } else { faults(seed) },
         };
@@ -209,6 +214,13 @@ impl ClusterPlan {
         // These logs are a hundred times larger, and must be backfilled within the same limits.
         (self.older_bytes, self.older_rate) =
             (self.older_bytes.max(1_000) * 10, self.older_rate * 100);
+        self
+    }
+
+    /// Turns on authentication and encryption, and adds their clients.
+    pub(crate) fn with_security(mut self) -> Self {
+        let (has_faults, is_upgraded) = (!self.faults.is_empty(), !self.upgrades_ms.is_empty());
+        self.security = Some(SecurityPlan::of_seed(self.seed, has_faults, is_upgraded));
         self
     }
 
@@ -249,12 +261,23 @@ impl ClusterPlan {
             ("/groups/appenders", 0),
             ("/groups/large_batches", 0),
             ("/groups/aimed_percent", 0),
+            ("/security/tokens", 0),
+            ("/security/aimed_percent", 0),
+            ("/security/wrong_key_percent", 0),
             ("/link/tail_permille", 0),
             ("/link/loss_permille", 0),
             ("/link/duplicate_permille", 0),
         ],
         magnitudes: &["/faults", "/starts_ms"],
-        pauses: &["/pause_ms", "/change_pause_ms", "/groups/pause_ms", "/groups/resize_pause_ms"],
+        pauses: &[
+            "/pause_ms",
+            "/change_pause_ms",
+            "/groups/pause_ms",
+            "/groups/resize_pause_ms",
+            "/security/pause_ms",
+            "/security/change_pause_ms",
+            "/security/rotation_pause_ms",
+        ],
     };
 
     /// Checks that this build can run the plan.

@@ -14,6 +14,7 @@ use super::metadata_clients::MetadataHistory;
 use super::observer::ClusterObserver;
 use super::plan::ClusterPlan;
 use super::replicas::ReplicaChecker;
+use super::security::SecurityWorkload;
 use super::{Outcome, final_checks, load_reports, metadata_clients};
 use crate::env::net::{LinkConfig, SimNetwork};
 use crate::env::object_store::SimObjectStore;
@@ -55,6 +56,7 @@ pub(super) struct World {
     pub(super) messages: MessageHistory,
     pub(super) subscribers: Subscribers,
     pub(super) groups: Option<GroupWorkload>,
+    pub(super) security: Option<SecurityWorkload>,
     pub(super) replicas: ReplicaChecker,
     pub(super) outcome: Outcome,
     /// Raft members whose disks were destroyed.
@@ -105,6 +107,10 @@ impl World {
         let groups = plan.groups.as_ref().map(|plan| {
             GroupWorkload::new(plan, endpoints.clone(), findings.clone(), observer.clone())
         });
+        let security = plan.security.as_ref().map(|security| {
+            let env = (endpoints.clone(), object_store.clone());
+            SecurityWorkload::new((security, plan.seed), env, findings.clone(), observer.clone())
+        });
         Self {
             plan,
             net,
@@ -117,6 +123,7 @@ impl World {
             messages,
             subscribers,
             groups,
+            security,
             replicas,
             outcome: Outcome::default(),
             destroyed: Default::default(),
@@ -161,12 +168,17 @@ impl World {
 
     /// Adds a machine without starting it.
     pub(super) fn add_machine(&mut self) -> Machine {
-        let number = self.machines.len();
-        let env = (&self.net, &self.object_store, &self.observer);
-        let machine = Machine::new(number, &self.plan, env, self.began);
+        let machine = self.new_machine(self.machines.len(), &self.observer);
         self.machines.push(machine.clone());
         self.endpoints.add(&machine);
         machine
+    }
+
+    /// Creates a machine that reports to `observer`.
+    pub(super) fn new_machine(&self, number: usize, observer: &ClusterObserver) -> Machine {
+        let env = (&self.net, &self.object_store, observer);
+        let deployment = self.security.as_ref().map(|security| security.deployment.clone());
+        Machine::new(number, &self.plan, env, deployment, self.began)
     }
 
     /// Starts the initial machines.
@@ -214,6 +226,7 @@ impl World {
             tokio::spawn(self.subscribers.clone().subscribe(number, plan.clone(), rng));
         }
         self.groups.iter().for_each(|groups| groups.start(self.plan.seed));
+        self.security.iter().for_each(SecurityWorkload::start);
     }
 
     /// Advances to `time`, restarting any process that exits in the meantime.
@@ -243,8 +256,17 @@ impl World {
         }
     }
 
+    /// Restarts the next node that has an earlier step of the TLS rollout, once that is safe.
+    fn roll_out_tls(&self) {
+        let Some(security) = &self.security else { return };
+        if let Some(machine) = security.next_restart(|machine| self.may_shut_down(machine)) {
+            machine.stop(UPGRADE_DOWNTIME);
+        }
+    }
+
     fn supervise(&mut self) {
         self.upgrade();
+        self.roll_out_tls();
         for machine in &self.machines {
             if let Some(defect) = machine.disk_defect() {
                 self.replace_disk(machine, defect);
@@ -321,6 +343,10 @@ impl World {
 
     /// Kills all machines, and collects the statistics of the run.
     pub(super) async fn finish(mut self) -> Outcome {
+        if let Some(security) = &self.security {
+            security.kill_clients();
+            self.outcome.security = security.deployment.counts();
+        }
         for machine in &self.machines {
             machine.kill(false);
         }

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use sprawl_core::broker::ShardOptions;
 use sprawl_io::call::ExitReason;
 use sprawl_io::data_dir::Name;
+use sprawl_io::encryption::EncryptedDisk;
 use sprawl_io::start::{Cluster, Options, start};
 use sprawl_server::serve::{Listeners, serve};
 use sprawl_server::settings::{Limits, Settings};
@@ -97,12 +98,12 @@ impl Process {
         };
         let cluster = Cluster::alone(ADDRESS, (ADDRESS.ip(), 9070).into());
         let (archive, entropy) =
-            (self.object_store.as_ref().map(SimObjectStore::archive), self.entropy());
+            (self.object_store.as_ref().map(|store| store.archive(false)), self.entropy());
         let options = Options { name, shards, cluster, budget, archive, entropy };
         let sockets =
             self.net.bind(ADDRESS).expect("the previous process has released the address");
         let (disk, trace) = (self.disk.clone(), Arc::new(self.trace.clone()) as SharedObserver);
-        let started = start(disk, clock, trace, sockets, options).await;
+        let started = start(EncryptedDisk::plain(disk), clock, trace, sockets, options).await;
         let node = match started {
             Ok(node) => node,
             Err(error) => return format!("failed to start: {error}"),
@@ -133,8 +134,7 @@ impl Process {
     }
 
     fn entropy(&self) -> [u8; 32] {
-        let mut rng = self.rng.lock().unwrap_or_else(PoisonError::into_inner);
-        rng.bytes(32).try_into().expect("32 bytes were sampled")
+        self.rng.lock().unwrap_or_else(PoisonError::into_inner).entropy()
     }
 
     fn exit(&self) -> MutexGuard<'_, Option<String>> {

@@ -13,6 +13,7 @@ mod no_oscillation;
 mod proposals_agreed;
 mod restore;
 mod room_returns;
+mod rotation_finishes;
 mod serves_again_within;
 mod serves_on_within;
 mod writable_within;
@@ -45,6 +46,7 @@ pub(super) async fn run(world: &mut World) {
     if !has_converged || !writable_within::await_probe(world, &probe).await {
         return;
     }
+    rotation_finishes::stop_workload(world).await;
     groups_settle::drain_workload(world).await;
     no_oscillation::stay_idle(world).await;
     load_settles::await_balance(world).await;

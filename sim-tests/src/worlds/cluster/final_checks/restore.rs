@@ -186,8 +186,7 @@ async fn restore_and_compare(
 impl World {
     /// Returns a machine that bootstraps a new cluster on the same object store.
     fn bootstrap_machine(&self, observer: &ClusterObserver) -> Machine {
-        let env = (&self.net, &self.object_store, observer);
         // The next free number was used by the clone in CopiesAreRefused.
-        Machine::new(self.machines.len() + 1, &self.plan, env, self.began).bootstrapping()
+        self.new_machine(self.machines.len() + 1, observer).bootstrapping()
     }
 }

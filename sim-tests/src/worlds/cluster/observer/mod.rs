@@ -24,6 +24,7 @@ use crate::event_log::{EventLog, MachineStatus};
 use crate::explain;
 use crate::explain::{EventCategory, Lane, Timeline};
 use crate::invariants::groups::GroupChecks;
+use crate::invariants::security::AccessChecks;
 use crate::invariants::{
     BoundsHold, Findings, OneClusterPerSeeds, OneLeaderPerEpoch, ViewsArePrefixes,
 };
@@ -97,6 +98,8 @@ struct ObserverState {
     ignored: BTreeSet<usize>,
     /// The checkers of a `--groups` plan.
     groups: Option<GroupChecks>,
+    /// The checkers of a `--security` plan.
+    access: Option<AccessChecks>,
 }
 
 impl ClusterObserver {
@@ -123,6 +126,7 @@ impl ClusterObserver {
             members: BTreeMap::new(),
             ignored: BTreeSet::new(),
             groups: None,
+            access: None,
         };
         Self { inner: Arc::new(Mutex::new(state)) }
     }
@@ -138,6 +142,11 @@ impl ClusterObserver {
     /// Starts the checkers of a `--groups` plan, and returns them.
     pub(super) fn enable_group_checks(&self) -> GroupChecks {
         self.lock().groups.get_or_insert_default().clone()
+    }
+
+    /// Starts the checkers of a `--security` plan, and returns them.
+    pub(super) fn enable_access_checks(&self) -> AccessChecks {
+        self.lock().access.get_or_insert_default().clone()
     }
 
     /// Records an action of the simulator. The text is part of the run's hash.
@@ -396,12 +405,19 @@ impl ObserverState {
         self.check(checked);
     }
 
+    fn on_access_policy(&self, machine: usize, view: &View) {
+        if let Some(access) = &self.access {
+            access.lock().on_view((machine, elapsed()), view, &self.findings);
+        }
+    }
+
     /// Checks a machine's view and, if it is the newest, records what has changed.
     fn on_view(&mut self, machine: usize, view: &Arc<View>) {
         if self.views.on_view(machine, view, &self.findings) {
             BoundsHold::on_view(view, &self.findings);
         }
         self.clusters.on_view(view, &self.findings);
+        self.on_access_policy(machine, view);
         let checked = self.placement.shown(view);
         self.check(checked);
         let (newest, down, verdicts) = &mut self.newest;

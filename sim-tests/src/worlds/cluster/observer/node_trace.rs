@@ -9,6 +9,7 @@ use sprawl_core::cluster::Control;
 use sprawl_core::cluster::event::{ControlEffect, ControlInput, Report};
 use sprawl_core::cluster::gossip::{Gossip, GossipEffect, GossipInput};
 use sprawl_core::cluster::message::ControlMessage;
+use sprawl_core::cluster::metadata::View;
 use sprawl_core::tasks::{TaskEffect, TaskHost, TaskInput};
 use sprawl_core::time::Now;
 use sprawl_io::raft;
@@ -39,6 +40,11 @@ impl NodeTrace {
         {
             state.pending.insert(id.index, (id.term, pending));
         }
+    }
+
+    /// Handles the view with which a process starts to serve clients.
+    pub(crate) fn on_first_view(&self, view: &View) {
+        self.observer.lock().on_access_policy(self.machine, view);
     }
 
     /// Handles a synced write to the metadata log.

@@ -1,0 +1,9 @@
+//! The checkers of `--security` plans.
+
+mod access;
+mod grants;
+mod plaintext;
+
+pub(crate) use access::{AccessChecks, Request};
+pub(crate) use grants::{ABSENT_TOPIC, Need, TOPICS};
+pub(crate) use plaintext::{CANARY, GossipNonces, check_sent, check_stored};
