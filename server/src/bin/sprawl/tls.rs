@@ -1,6 +1,7 @@
-//! Starts TLS for clients, and warns about an API that is exposed without protection.
+//! Starts TLS for clients, and warns about ports that are exposed without protection.
 
 use anyhow::Context as _;
+use sprawl_io::tls::read_certificates;
 use sprawl_server::config::Config;
 use sprawl_server::settings::SecuritySettings;
 use sprawl_server::tls::ClientTls;
@@ -14,6 +15,13 @@ pub(super) fn start(config: &Config, settings: &mut SecuritySettings) -> anyhow:
         settings.tls = Some(tls);
     }
     warn_if_exposed(config, settings.requires_authentication());
+    warn_if_peer_port_exposed(config, settings.requires_authentication());
+    if shares_ca_with_peers(config) {
+        tracing::warn!(
+            "--tls-client-ca and --peer-tls-ca share a CA, so only the cluster key keeps a client \
+             from joining as a node; use separate CAs"
+        );
+    }
     Ok(())
 }
 
@@ -45,4 +53,32 @@ fn warn_if_exposed(config: &Config, authenticates: bool) {
         "the API listens beyond loopback without TLS, so {exposed} can be read on the network; \
          {remedy}"
     );
+}
+
+fn warn_if_peer_port_exposed(config: &Config, authenticates: bool) {
+    // Without TLS between nodes, these nodes accept no peers at all.
+    let is_closed = authenticates || config.in_memory;
+    let address = config.bind;
+    if is_closed || config.security.peer.tls.is_some() || address.ip().to_canonical().is_loopback()
+    {
+        return;
+    }
+    let has_key = config.cluster_key.is_some() || config.security.peer.key_file.is_some();
+    let risk = match has_key {
+        true => "traffic between nodes can be read on the network; set --peer-tls-cert",
+        false => "anyone who reaches it can join; set --cluster-key-file and --peer-tls-cert",
+    };
+    tracing::warn!(%address, "the peer port listens unencrypted beyond loopback, so {risk}");
+}
+
+/// Returns whether a CA signs the certificates of both clients and nodes. An unusable file is
+/// reported where it is loaded.
+fn shares_ca_with_peers(config: &Config) -> bool {
+    let client_ca = config.security.tls.options.as_ref().and_then(|tls| tls.files.ca.as_ref());
+    let Some((client_ca, peer)) = client_ca.zip(config.security.peer.tls.as_ref()) else {
+        return false;
+    };
+    let [clients, peers] =
+        [client_ca, &peer.ca].map(|path| read_certificates(path).unwrap_or_default());
+    clients.iter().any(|ca| peers.contains(ca))
 }

@@ -270,24 +270,28 @@ fn invalid_options_stop_the_start_with_one_line() {
 }
 
 #[test]
-fn unprotected_api_beyond_loopback_is_warned_about() {
-    let warnings = |flags: &[&str]| {
-        let folder = tempfile::tempdir().expect("create temp dir");
-        let mut sprawl = command(SPRAWL);
-        // The node warns before it binds. Its port is taken, so it never listens unprotected.
-        let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("bind a free port");
-        let port = taken.local_addr().expect("an address").port().to_string();
-        sprawl.args(["--http-addr", "0.0.0.0", "--http-port", &port]).args(flags);
-        sprawl.arg("--data-dir").arg(folder.path());
-        let log = String::from_utf8_lossy(&run(&mut sprawl).stderr).into_owned();
-        ["without authentication", "without TLS", "tokens, passwords"]
-            .map(|text| log.contains(text))
-    };
-    assert_eq!(warnings(&[]), [true, true, false]);
-    assert_eq!(warnings(&["--admin-token", ADMIN_TOKEN]), [false, true, true]);
+fn unprotected_ports_and_a_shared_ca_are_warned_about() {
     let folder = tempfile::tempdir().expect("create temp dir");
-    let Issued { cert, key } = Authority::new(folder.path(), "ca").issue("node");
-    let secure = ["--admin-token", ADMIN_TOKEN, "--tls-cert", &cert, "--tls-key", &key];
-    assert_eq!(warnings(&secure), [false; 3]);
-    assert!(!Node::start(&folder.path().join("data")).log().contains("beyond loopback"));
+    // The node warns before it binds. Its first port is taken, so it never listens unprotected.
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("bind a free port");
+    let port = taken.local_addr().expect("an address").port().to_string();
+    let warnings = |flags: &[&[&str]]| -> Vec<&str> {
+        let mut sprawl = command(SPRAWL);
+        sprawl.args(["--http-port", &port]).args(flags.concat()).current_dir(&folder);
+        let log = String::from_utf8_lossy(&run(&mut sprawl).stderr).into_owned();
+        assert!(log.contains("cannot listen on"), "{log}");
+        let all = ["without authentication", "without TLS", "passwords", "peer port", "share a CA"];
+        all.into_iter().filter(|text| log.contains(text)).collect()
+    };
+    let authority = Authority::new(folder.path(), "ca");
+    let Issued { cert, key } = authority.issue("node");
+    let (everywhere, token) = (["--bind-addr=0.0.0.0"], ["--admin-token", ADMIN_TOKEN]);
+    let tls = ["--tls-cert", &cert, "--tls-key", &key];
+    let peer = ["--peer-tls-cert", &cert, "--peer-tls-key", &key, "--peer-tls-ca", &authority.ca];
+    let mutual = ["--tls-client-ca", &authority.ca, "--cluster-key", ADMIN_TOKEN];
+    assert!(warnings(&[]).is_empty());
+    assert_eq!(warnings(&[&everywhere]), ["without authentication", "without TLS", "peer port"]);
+    assert_eq!(warnings(&[&everywhere, &token]), ["without TLS", "passwords"]);
+    assert!(warnings(&[&everywhere, &token, &tls]).is_empty());
+    assert_eq!(warnings(&[&everywhere, &tls, &peer, &mutual]), ["share a CA"]);
 }

@@ -7,8 +7,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::{ClientConnection, RootCertStore, StreamOwned};
-use sprawl_io::tls::{self, CertificateInfo};
+use rustls::{ClientConfig, ClientConnection, HandshakeKind, RootCertStore, StreamOwned};
+use sprawl_io::tls::{self, CertificateInfo, TlsFiles, TlsMaterial};
 use time::OffsetDateTime;
 
 use super::{TlsNode, stdout};
@@ -20,10 +20,12 @@ struct Publisher(BufReader<StreamOwned<ClientConnection, TcpStream>>);
 
 impl Publisher {
     fn connect(address: &str, ca: &str) -> Self {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(tls::read_certificates(Path::new(ca)).expect("a CA"));
+        Self::connect_with(address, Arc::new(trusting(ca)))
+    }
+
+    fn connect_with(address: &str, config: Arc<ClientConfig>) -> Self {
         let name = "127.0.0.1".try_into().expect("a valid name");
-        let session = ClientConnection::new(Arc::new(tls::client_config(roots)), name);
+        let session = ClientConnection::new(config, name);
         let socket = TcpStream::connect(address).expect("the node listens");
         socket.set_read_timeout(Some(Duration::from_secs(60))).expect("set the timeout");
         Self(BufReader::new(StreamOwned::new(session.expect("a session"), socket)))
@@ -42,6 +44,12 @@ impl Publisher {
         let chain = self.0.get_ref().conn.peer_certificates().expect("a certificate");
         CertificateInfo::of(&chain[0]).and_then(|info| info.name).expect("a name")
     }
+}
+
+fn trusting(ca: &str) -> ClientConfig {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(tls::read_certificates(Path::new(ca)).expect("a CA"));
+    tls::client_config(roots)
 }
 
 fn install(tls: &TlsNode, new: &Issued) {
@@ -90,6 +98,29 @@ fn client_of_a_removed_ca_is_refused() {
     fs::copy(&new.ca, &old.ca).expect("replace the CA");
     eventually("the new CA is trusted", || is_served(&after).then_some(()));
     assert!(!is_served(&before));
+}
+
+#[test]
+fn resumed_session_does_not_outlive_the_client_certificate() {
+    let tls = TlsNode::start(&["--tls-client-ca", "CA"]);
+    // Returns the kind of the handshake, if a request succeeds.
+    let probe = |config: &Arc<ClientConfig>| {
+        let mut stream = Publisher::connect_with(&tls.node.address, config.clone()).0;
+        stream.get_mut().write_all(b"GET /health/live HTTP/1.1\r\nhost: n\r\n\r\n").ok()?;
+        stream.read_exact(&mut [0; 12]).ok()?;
+        stream.get_ref().conn.handshake_kind()
+    };
+    let config = eventually("a session is resumed before the certificate expires", || {
+        let until = OffsetDateTime::now_utc() + Duration::from_secs(2);
+        let brief = tls.authority.issue_with("brief", |params| params.not_after = until);
+        let files = TlsFiles { cert: brief.cert.into(), key: brief.key.into(), ca: None };
+        let mut config = trusting(&tls.authority.ca);
+        config.client_auth_cert_resolver = TlsMaterial::load(&files).expect("a pair").resolver();
+        let config = Arc::new(config);
+        probe(&config)?;
+        (probe(&config)? == HandshakeKind::Resumed).then_some(config)
+    });
+    eventually("the session is refused", || probe(&config).is_none().then_some(()));
 }
 
 #[test]
