@@ -49,7 +49,8 @@ fn default_setup_gives_a_secure_node_on_which_every_command_works() {
     assert_fails(&mut security(&dir, "init"), "already exists, so nothing was written");
     let node = launch(&dir, "sprawl", &[]);
     wait_until_ready(&node);
-    for arguments in ["publish -t t -p x", "test", "top --once", "diagnose", "bench --duration 1s"]
+    for arguments in
+        ["publish -t t -p x", "test", "top --once", "diagnose", "bench --rate 20 --duration 1s"]
     {
         stdout(run(&mut as_admin(&dir, &node, arguments)));
     }
