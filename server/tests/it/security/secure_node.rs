@@ -1,7 +1,6 @@
 //! Test harness for a node that requires authentication.
 
 use std::ops::Deref;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use serde_json::{Value, json};
@@ -43,11 +42,6 @@ impl SecureNode {
     pub(crate) fn start_in(folder: tempfile::TempDir, flags: &[&str]) -> Self {
         let flags = [&["--admin-token", ADMIN_TOKEN], flags].concat();
         Self { node: Node::start_with(&folder.path().join("data"), &flags), folder }
-    }
-
-    /// Returns the data directory.
-    pub(crate) fn data(&self) -> PathBuf {
-        self.folder.path().join("data")
     }
 
     /// Sends a request with a bearer token.
