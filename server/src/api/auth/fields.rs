@@ -8,7 +8,9 @@ use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::value::RawValue;
 
+use crate::api::codec::decode;
 use crate::api::json;
 use crate::auth::password::Password;
 use crate::problem::{Kind, Problem};
@@ -16,7 +18,8 @@ use crate::problem::{Kind, Problem};
 /// Decodes a password. The usual error for a wrong type would quote the value.
 impl<'de> Deserialize<'de> for Password {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        String::deserialize(from).map(Self).map_err(|_| D::Error::custom("must be a JSON string"))
+        let text = decode::string(<&RawValue>::deserialize(from)?);
+        text.map(Self).ok_or_else(|| D::Error::custom("must be a JSON string"))
     }
 }
 
