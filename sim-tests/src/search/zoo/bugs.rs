@@ -194,18 +194,18 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     cluster(MovedIdsForgotten, "V4", "MoveKeepsDedup", &["few-nodes", "groups"]),
     cluster(
         RevocationMissesOpenStreams,
-        "–",
+        "Z3",
         "RevocationReachesStreams",
         &["few-nodes", "security"],
     ),
     cluster(
         WildcardGrantMatchesOnlyExistingTopics,
-        "–",
+        "Z2",
         "WildcardNeedsWholeGrant",
         &["few-nodes", "security"],
     ),
     cluster(GossipSentInClear, "–", "NothingSentInClear", &["few-nodes", "security"]),
-    cluster(DataKeyUsedBeforeDurable, "–", "DataStaysDecryptable", &["few-nodes", "security"]),
+    cluster(DataKeyUsedBeforeDurable, "E1", "DataStaysDecryptable", &["few-nodes", "security"]),
     cluster(CheckpointStoredInClear, "–", "NothingStoredInClear", &["few-nodes", "security"]),
 ];
 
