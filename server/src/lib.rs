@@ -18,6 +18,8 @@ pub mod message;
 pub mod net;
 pub mod origins;
 pub mod problem;
+#[cfg(not(madsim))]
+pub mod providers;
 pub mod serve;
 pub mod service;
 pub mod settings;

@@ -26,7 +26,7 @@ use topics::resize;
 
 mod auth;
 mod cluster;
-mod codec;
+pub(crate) mod codec;
 #[cfg(not(madsim))]
 mod compress;
 mod console;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use anyhow::anyhow;
-use sprawl_server::auth::ldap::LdapVerifier;
-use sprawl_server::auth::oidc::OidcVerifier;
 use sprawl_server::config::security::ExternalIdentityConfig;
+use sprawl_server::providers::ldap::LdapVerifier;
+use sprawl_server::providers::oidc::OidcVerifier;
 use sprawl_server::settings::SecuritySettings;
 
 /// Adds the verifiers of OpenID Connect tokens and LDAP passwords to `settings`.

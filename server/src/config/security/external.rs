@@ -3,13 +3,13 @@
 use reqwest::Url;
 
 use super::security_option;
-use crate::auth::ldap::{
-    GroupSearch, LdapSettings, ServiceAccount, UserLookup, check_filter, user_attribute,
-};
-use crate::auth::oidc::OidcSettings;
-use crate::auth::provider::is_loopback;
 use crate::config::options::{OptionId, OptionSpec, ValueKind};
 use crate::config::{Config, ConfigError, RawOptions, boolean, path, secret};
+use crate::providers::client::is_loopback;
+use crate::providers::ldap::{
+    GroupSearch, LdapSettings, ServiceAccount, UserLookup, check_filter, user_attribute,
+};
+use crate::providers::oidc::OidcSettings;
 
 const USER_FILTER_DEFAULT: &str = "(uid={user})";
 const GROUP_FILTER_DEFAULT: &str = "(|(member={dn})(uniqueMember={dn}))";

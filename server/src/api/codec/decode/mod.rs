@@ -60,6 +60,15 @@ pub(crate) fn string(value: &RawValue) -> Option<String> {
     value.get().starts_with('"').then(|| serde_json::from_str(value.get()).ok()).flatten()
 }
 
+/// Returns a JSON string as a list of one, or the strings in a JSON array. Any other value, and an
+/// array with too many values, gives an empty list.
+#[cfg(not(madsim))]
+pub(crate) fn strings(value: &RawValue) -> Vec<String> {
+    let is_bounded = budget::check(value.get().as_bytes(), &[]).is_ok();
+    let list = is_bounded.then(|| serde_json::from_str::<Vec<&RawValue>>(value.get()).ok());
+    list.flatten().unwrap_or_else(|| vec![value]).into_iter().filter_map(string).collect()
+}
+
 /// Splits a WebSocket frame into its fields without decoding their values.
 ///
 /// # Errors

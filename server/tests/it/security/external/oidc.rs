@@ -8,7 +8,7 @@ use std::time::Instant;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use sprawl_server::auth::external::TokenVerifier as _;
-use sprawl_server::auth::oidc::OidcVerifier;
+use sprawl_server::providers::oidc::OidcVerifier;
 use tokio::runtime::Runtime;
 
 use super::{

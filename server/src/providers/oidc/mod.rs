@@ -15,8 +15,8 @@ use sprawl_core::time::WallTime;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{sleep, timeout};
 
-use super::external::{ProviderStatus, TokenVerifier, Verification, VerifyError};
-use super::provider::{OwnedTask, ProviderMonitor, lock};
+use super::client::{OwnedTask, ProviderMonitor, lock};
+use crate::auth::external::{ProviderStatus, TokenVerifier, Verification, VerifyError};
 use crate::duration::wall_now;
 
 mod claims;

@@ -3,9 +3,11 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::signature::{self, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm};
-use serde_json::Value;
+use serde::Deserialize;
+use serde_json::value::RawValue;
 
 use super::token::{Algorithm, SignedToken};
+use crate::api::codec::decode;
 
 /// The maximum number of signing keys that a provider may publish.
 const KEYS_MAX: usize = 100;
@@ -42,11 +44,34 @@ enum PublicKey {
     Ed25519(Vec<u8>),
 }
 
+/// A published key set. Each key is decoded apart, so that an unusual one spoils no others.
+#[derive(Deserialize)]
+struct PublishedKeys<'a> {
+    #[serde(borrow)]
+    keys: Vec<&'a RawValue>,
+}
+
+/// A published key.
+#[derive(Deserialize)]
+struct Jwk {
+    kty: String,
+    kid: Option<String>,
+    alg: Option<String>,
+    #[serde(rename = "use")]
+    purpose: Option<String>,
+    key_ops: Option<Vec<String>>,
+    crv: Option<String>,
+    n: Option<String>,
+    e: Option<String>,
+    x: Option<String>,
+    y: Option<String>,
+}
+
 impl KeySet {
     /// Reads a key set. Skips keys of other types or purposes, as RFC 7517 requires.
-    pub(super) fn parse(document: &Value) -> Result<Self, String> {
-        let keys = document["keys"].as_array().ok_or("the key set has no list of keys")?;
-        let keys: Vec<_> = keys.iter().filter_map(SigningKey::parse).collect();
+    pub(super) fn parse(json: &[u8]) -> Result<Self, String> {
+        let PublishedKeys { keys } = decode::parse(json).map_err(|_| "its key set is invalid")?;
+        let keys: Vec<_> = keys.into_iter().filter_map(SigningKey::parse).collect();
         if keys.len() > KEYS_MAX {
             return Err(format!("the key set has more than {KEYS_MAX} signing keys"));
         }
@@ -70,34 +95,32 @@ impl KeySet {
 }
 
 impl SigningKey {
-    fn parse(key: &Value) -> Option<Self> {
-        let may_verify = |operations: &Vec<Value>| operations.iter().any(|one| one == "verify");
-        let is_for_signatures = key["use"].as_str().is_none_or(|purpose| purpose == "sig")
-            && key["key_ops"].as_array().is_none_or(may_verify);
+    fn parse(json: &RawValue) -> Option<Self> {
+        let key: Jwk = decode::parse(json.get().as_bytes()).ok()?;
+        let may_verify = |operations: Vec<String>| operations.iter().any(|one| one == "verify");
+        let is_for_signatures = key.purpose.is_none_or(|purpose| purpose == "sig")
+            && key.key_ops.is_none_or(may_verify);
         if !is_for_signatures {
             return None;
         }
-        let bytes = |name: &str| {
-            let text = key[name].as_str()?;
-            URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).ok()
-        };
+        let bytes = |text: Option<String>| URL_SAFE_NO_PAD.decode(text?.trim_end_matches('=')).ok();
         // Some providers write a sign byte, which ring rejects.
-        let integer = |name: &str| -> Option<Vec<u8>> {
-            Some(bytes(name)?.into_iter().skip_while(|byte| *byte == 0).collect())
+        let integer = |text: Option<String>| -> Option<Vec<u8>> {
+            Some(bytes(text)?.into_iter().skip_while(|byte| *byte == 0).collect())
         };
-        let point = || Some([vec![UNCOMPRESSED_POINT], bytes("x")?, bytes("y")?].concat());
-        let public = match (key["kty"].as_str()?, key["crv"].as_str()) {
-            ("RSA", _) => PublicKey::Rsa { modulus: integer("n")?, exponent: integer("e")? },
-            ("EC", Some("P-256")) => PublicKey::P256(point()?),
-            ("EC", Some("P-384")) => PublicKey::P384(point()?),
-            ("OKP", Some("Ed25519")) => PublicKey::Ed25519(bytes("x")?),
+        let point = |x, y| Some([vec![UNCOMPRESSED_POINT], bytes(x)?, bytes(y)?].concat());
+        let public = match (key.kty.as_str(), key.crv.as_deref()) {
+            ("RSA", _) => PublicKey::Rsa { modulus: integer(key.n)?, exponent: integer(key.e)? },
+            ("EC", Some("P-256")) => PublicKey::P256(point(key.x, key.y)?),
+            ("EC", Some("P-384")) => PublicKey::P384(point(key.x, key.y)?),
+            ("OKP", Some("Ed25519")) => PublicKey::Ed25519(bytes(key.x)?),
             _ => return None,
         };
-        let algorithm = match key["alg"].as_str() {
-            Some(name) => Some(Algorithm::named(name)?),
+        let algorithm = match key.alg {
+            Some(name) => Some(Algorithm::named(&name)?),
             None => None,
         };
-        Some(Self { id: key["kid"].as_str().map(str::to_owned), algorithm, public })
+        Some(Self { id: key.kid, algorithm, public })
     }
 
     fn has_signed(&self, token: &SignedToken<'_>) -> bool {

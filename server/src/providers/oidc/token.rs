@@ -3,12 +3,13 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde::de::IgnoredAny;
+
+use crate::api::codec::decode;
 
 /// The maximum length of a token in bytes.
 const TOKEN_BYTES_MAX: usize = 32 << 10;
-const MALFORMED: &str = "the token is not a signed JSON Web Token";
+pub(super) const MALFORMED: &str = "the token is not a signed JSON Web Token";
 
 /// The supported signature algorithms. All are asymmetric: `none` and HMAC do not parse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +46,8 @@ impl Algorithm {
 pub(super) struct SignedToken<'a> {
     pub(super) algorithm: Algorithm,
     pub(super) key_id: Option<String>,
-    pub(super) claims: Value,
+    /// The JSON text of the claims.
+    pub(super) claims: Vec<u8>,
     /// The encoded header and claims, which the signature covers.
     pub(super) message: &'a [u8],
     pub(super) signature: Vec<u8>,
@@ -57,7 +59,7 @@ struct Header {
     alg: String,
     kid: Option<String>,
     typ: Option<String>,
-    crit: Option<Value>,
+    crit: Option<IgnoredAny>,
 }
 
 impl<'a> SignedToken<'a> {
@@ -68,7 +70,7 @@ impl<'a> SignedToken<'a> {
         }
         let (message, signature) = text.rsplit_once('.').ok_or(MALFORMED)?;
         let (header, claims) = message.split_once('.').ok_or(MALFORMED)?;
-        let header: Header = decode_json(header).ok_or(MALFORMED)?;
+        let header: Header = decode::parse(&decode_part(header)?).map_err(|_| MALFORMED)?;
         let algorithm =
             Algorithm::named(&header.alg).ok_or("the token's algorithm is not supported")?;
         if header.crit.is_some() {
@@ -82,13 +84,13 @@ impl<'a> SignedToken<'a> {
         Ok(Self {
             algorithm,
             key_id: header.kid,
-            claims: decode_json(claims).ok_or(MALFORMED)?,
+            claims: decode_part(claims)?,
             message: message.as_bytes(),
-            signature: URL_SAFE_NO_PAD.decode(signature).map_err(|_| MALFORMED)?,
+            signature: decode_part(signature)?,
         })
     }
 }
 
-fn decode_json<T: DeserializeOwned>(part: &str) -> Option<T> {
-    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok()
+fn decode_part(part: &str) -> Result<Vec<u8>, &'static str> {
+    URL_SAFE_NO_PAD.decode(part).map_err(|_| MALFORMED)
 }

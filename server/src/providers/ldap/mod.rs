@@ -10,8 +10,8 @@ use sprawl_core::cluster::access::ClientIdentity;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use super::external::{PasswordVerifier, ProviderStatus, Verification, VerifyError};
-use super::provider::{OwnedTask, ProviderMonitor};
+use super::client::{OwnedTask, ProviderMonitor};
+use crate::auth::external::{PasswordVerifier, ProviderStatus, Verification, VerifyError};
 
 mod directory;
 mod names;

@@ -7,7 +7,7 @@ use sprawl_core::cluster::access::{ClientIdentity, Credential, Principal, Princi
 
 use super::names;
 use super::settings::{LdapSettings, UserLookup};
-use crate::auth::provider::{GROUPS_MAX, tls_config};
+use crate::providers::client::{GROUPS_MAX, tls_config};
 
 /// The reason for both an unknown user and a wrong password.
 pub(super) const WRONG_CREDENTIALS: &str = "the user name or password is wrong";

@@ -12,7 +12,7 @@ use sprawl_core::cluster::access::ClientIdentity;
 use sprawl_io::tls::{client_config, read_certificates};
 use tokio::task::JoinHandle;
 
-use super::external::{ProviderStatus, VerifyError};
+use crate::auth::external::{ProviderStatus, VerifyError};
 
 /// The maximum number of groups that a provider may report for one user.
 pub(super) const GROUPS_MAX: usize = 500;

@@ -7,10 +7,11 @@ use std::time::Duration;
 use reqwest::header::ACCEPT;
 use reqwest::redirect::Policy;
 use reqwest::{Client, StatusCode, Url};
-use serde_json::Value;
+use serde::Deserialize;
 
 use super::keys::KeySet;
-use crate::auth::provider::{is_loopback, tls_config};
+use crate::api::codec::decode;
+use crate::providers::client::{is_loopback, tls_config};
 
 /// The timeout of one request, including its body.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -22,6 +23,13 @@ pub(super) struct Discovery {
     issuer: String,
     document: Url,
     client: Client,
+}
+
+/// The fields of the discovery document that the node uses.
+#[derive(Deserialize)]
+struct ProviderMetadata {
+    issuer: String,
+    jwks_uri: String,
 }
 
 impl Discovery {
@@ -40,24 +48,24 @@ impl Discovery {
     /// Downloads the discovery document, and then the keys that it points to.
     pub(super) async fn fetch_keys(&self) -> Result<KeySet, String> {
         let document = self.get(&self.document).await?;
-        if document["issuer"].as_str() != Some(self.issuer.as_str()) {
-            let issuer = &document["issuer"];
-            return Err(format!("its discovery document names another issuer: {issuer}"));
+        let ProviderMetadata { issuer, jwks_uri } = decode::parse(&document)
+            .map_err(|_| "its discovery document is not JSON with an issuer and a jwks_uri")?;
+        if issuer != self.issuer {
+            return Err(format!("its discovery document names another issuer: {issuer:?}"));
         }
-        let url = document["jwks_uri"].as_str().and_then(|url| Url::parse(url).ok());
-        let url = url.ok_or("its discovery document has no valid jwks_uri")?;
+        let url = Url::parse(&jwks_uri).map_err(|_| "its jwks_uri is not a URL")?;
         if url.scheme() != "https" && !(self.document.scheme() == "http" && is_loopback(&url)) {
             return Err("the jwks_uri of its discovery document does not use https".to_owned());
         }
         KeySet::parse(&self.get(&url).await?)
     }
 
-    async fn get(&self, url: &Url) -> Result<Value, String> {
+    async fn get(&self, url: &Url) -> Result<Vec<u8>, String> {
         let origin = url.origin().ascii_serialization();
         self.download(url).await.map_err(|why| format!("GET {origin}{}: {why}", url.path()))
     }
 
-    async fn download(&self, url: &Url) -> Result<Value, String> {
+    async fn download(&self, url: &Url) -> Result<Vec<u8>, String> {
         let request = self.client.get(url.clone()).header(ACCEPT, "application/json");
         let mut response = request.send().await.map_err(describe)?;
         if response.status() != StatusCode::OK {
@@ -70,7 +78,7 @@ impl Discovery {
             }
             body.extend_from_slice(&chunk);
         }
-        serde_json::from_slice(&body).map_err(|_| "the response is not JSON".to_owned())
+        Ok(body)
     }
 }
 

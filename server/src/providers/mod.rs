@@ -1,0 +1,6 @@
+//! Clients of external identity providers. They implement the traits of [`crate::auth::external`],
+//! and use the real network, so they are not compiled for simulation.
+
+pub(crate) mod client;
+pub mod ldap;
+pub mod oidc;
