@@ -81,6 +81,7 @@ pub async fn serve_with_features(
     let shutdown = CancellationToken::new();
     let service = Service::new(node, settings, features, shutdown.clone());
     service.start_monitor();
+    service.start_audit();
     let state = ApiState::new(service.clone(), http_port);
     service.start_insight();
     service.log_credentials();
@@ -110,6 +111,7 @@ pub async fn serve_with_features(
     if drained.is_err() {
         tracing::warn!("timed out draining connections; closing the remaining ones");
     }
+    service.flush_audit().await;
 }
 
 /// Accepts connections and spawns a task for each, until the future is dropped.

@@ -64,6 +64,8 @@ pub struct SecuritySettings {
     pub oidc: Option<Arc<dyn TokenVerifier>>,
     /// The verifier of LDAP passwords.
     pub ldap: Option<Arc<dyn PasswordVerifier>>,
+    /// The destinations of the audit log.
+    pub audit: AuditSettings,
 }
 
 impl SecuritySettings {
@@ -71,6 +73,28 @@ impl SecuritySettings {
     #[must_use]
     pub fn requires_authentication(&self) -> bool {
         self.admin_token.is_some() || self.oidc.is_some() || self.ldap.is_some()
+    }
+}
+
+/// The destinations of the audit log. Without any, it is off.
+#[derive(Clone, Debug, Default)]
+pub struct AuditSettings {
+    /// Whether events are published to the topic `_audit`.
+    pub has_topic: bool,
+    /// The file to which events are appended.
+    pub file: Option<PathBuf>,
+}
+
+#[cfg(not(madsim))]
+impl AuditSettings {
+    /// Opens an audit file for appending. Only its owner can read a new one.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be created or written.
+    pub fn open_file(path: &std::path::Path) -> std::io::Result<std::fs::File> {
+        use std::os::unix::fs::OpenOptionsExt as _;
+        std::fs::File::options().append(true).create(true).mode(0o600).open(path)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Golden tests that pin the stored and wire encodings byte for byte. A change to a snapshot
 //! requires a new format version.
 
+mod access;
 mod appends;
 mod groups;
 mod peer_requests;

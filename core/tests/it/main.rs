@@ -1,6 +1,7 @@
 //! Integration tests of the core crate, built as one binary.
 
 mod access;
+mod access_policy;
 mod admission;
 mod appends;
 mod auto_split;

@@ -24,6 +24,7 @@ use crate::service::{Caller, Protocol, Service};
 use monitoring::http_metrics::HttpMetrics;
 use topics::resize;
 
+mod audit;
 mod auth;
 mod cluster;
 pub(crate) mod codec;
@@ -127,6 +128,7 @@ pub(crate) fn router(state: Arc<ApiState>, origins: AllowedOrigins) -> Router {
         .route("/cluster/leave", post(cluster::admin::leave))
         .route("/cluster/nodes/{id}/decommission", post(cluster::admin::decommission))
         .route("/cluster/rebalance", post(cluster::admin::rebalance))
+        .route("/audit", get(audit::search_audit))
         .route("/dht", get(cluster::dht::dht))
         .route("/store", get(store::store))
         .route("/store/compact", post(store::compact))
@@ -141,6 +143,10 @@ pub(crate) fn router(state: Arc<ApiState>, origins: AllowedOrigins) -> Router {
         .fallback(no_endpoint);
     let router =
         router.layer(middleware::from_fn_with_state(state.clone(), quotas::limit_connections));
+    let router = match state.service.is_auditing() {
+        true => router.layer(middleware::from_fn_with_state(state.clone(), audit::record::record)),
+        false => router,
+    };
     // Simulated clients never request compression.
     #[cfg(not(madsim))]
     let router = router.layer(middleware::from_fn(compress::compress));

@@ -119,6 +119,7 @@ impl Service {
         let providers = self.identity_provider_problems().into_iter();
         findings.extend(providers.map(|(subject, detail)| warning(subject, detail)));
         findings.extend(self.check_certificates());
+        findings.extend(self.check_audit());
         findings.extend(self.check_object_store().await);
         findings
     }

@@ -88,6 +88,7 @@ struct Shared {
     security: SecuritySettings,
     authorization: authorization::AuthorizationCounters,
     access_edits: tokio::sync::Mutex<()>,
+    audit: audit::AuditLog,
 }
 
 impl Service {
@@ -120,6 +121,7 @@ impl Service {
             security,
             authorization: authorization::AuthorizationCounters::default(),
             access_edits: tokio::sync::Mutex::new(()),
+            audit: audit::AuditLog::default(),
         }))
     }
 

@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use serde_json::Value;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
 
 /// Maximum size of a response head.
 const HEAD_BYTES_MAX: usize = 8 << 10;
@@ -29,9 +30,23 @@ pub(crate) fn take_retries() -> u64 {
     RETRIES.swap(0, Ordering::Relaxed)
 }
 
+/// A plain or encrypted byte stream.
+trait Stream: AsyncRead + AsyncWrite + Unpin + Send + Sync {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send + Sync> Stream for T {}
+
+/// The TLS settings and the bearer token for a secured node.
+#[derive(Clone)]
+pub(crate) struct Credentials {
+    pub(crate) tls: TlsConnector,
+    pub(crate) token: String,
+}
+
 /// A connection with one request at a time.
 pub(crate) struct Connection {
-    stream: TcpStream,
+    stream: Box<dyn Stream>,
+    /// The `Authorization` header line that is added to each request.
+    authorization: Option<String>,
     response: Vec<u8>,
     /// The status of the last response, and the position of its body.
     status: u16,
@@ -66,12 +81,29 @@ impl Connection {
     /// Wraps a connected socket.
     pub(crate) fn from_stream(stream: TcpStream) -> anyhow::Result<Self> {
         stream.set_nodelay(true)?;
-        Ok(Self { stream, response: Vec::with_capacity(RESPONSE_BYTES), status: 0, body: 0 })
+        let (stream, response) = (Box::new(stream), Vec::with_capacity(RESPONSE_BYTES));
+        Ok(Self { stream, authorization: None, response, status: 0, body: 0 })
+    }
+
+    /// Connects with TLS to a node whose certificate is for `localhost`.
+    pub(crate) async fn open_secure(address: &str, with: &Credentials) -> anyhow::Result<Self> {
+        let plain = Self::open(address).await?;
+        let stream = Box::new(with.tls.connect("localhost".try_into()?, plain.stream).await?);
+        let authorization = Some(format!("authorization: Bearer {}\r\n", with.token));
+        Ok(Self { stream, authorization, ..plain })
     }
 
     /// Sends a request and returns the response, whatever its status.
     pub(crate) async fn send(&mut self, request: &[u8]) -> anyhow::Result<HttpResponse<'_>> {
-        self.stream.write_all(request).await?;
+        let mut rest = request;
+        if let Some(header) = &self.authorization {
+            let line_end = request.iter().position(|byte| *byte == b'\n');
+            let line;
+            (line, rest) = request.split_at(line_end.context("the request has no head")? + 1);
+            self.stream.write_all(&[line, header.as_bytes()].concat()).await?;
+        }
+        self.stream.write_all(rest).await?;
+        self.stream.flush().await?;
         self.response.clear();
         self.body = loop {
             self.read().await?;

@@ -6,6 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use rand_chacha::ChaCha8Rng;
+use rand_chacha::rand_core::{Rng as _, SeedableRng as _};
+
 use super::connection::post;
 use super::nodes::Nodes;
 use super::system::{System, Writer as _};
@@ -14,6 +17,8 @@ use super::system::{System, Writer as _};
 pub(crate) const TOPICS: usize = 4;
 /// The default payload size.
 pub(crate) const PAYLOAD_BYTES: usize = 1_024;
+/// The length after which the random payloads of a connection repeat; far above LZ4's window.
+const RANDOM_TEXT_BYTES: usize = 1 << 20;
 
 /// A publish workload.
 #[derive(Clone, Copy, Debug)]
@@ -23,11 +28,21 @@ pub(crate) struct Load {
     pub(crate) batch: usize,
     /// Payload size in bytes.
     pub(crate) bytes: usize,
+    pub(crate) payload: Payload,
     pub(crate) topics: Topics,
     pub(crate) form: Encoding,
     /// The number of the first writer. It is part of the message IDs, and keeps those of different
     /// loads distinct.
     pub(crate) first: usize,
+}
+
+/// The content of the payloads.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Payload {
+    /// One repeated letter.
+    Repeated,
+    /// Random letters and digits, which LZ4 cannot compress.
+    Random,
 }
 
 /// The distribution of messages over topics.
@@ -52,7 +67,8 @@ impl Load {
     /// A load of 1 KiB JSON messages over the default number of topics.
     pub(crate) fn of(connections: usize, batch: usize) -> Self {
         let (topics, form) = (Topics::ByConnection(TOPICS), Encoding::Json);
-        Self { connections, batch, bytes: PAYLOAD_BYTES, topics, form, first: 0 }
+        let (bytes, payload) = (PAYLOAD_BYTES, Payload::Repeated);
+        Self { connections, batch, bytes, payload, topics, form, first: 0 }
     }
 
     /// Publishes to one node, and returns stored messages per second. Any rejection is an error.
@@ -102,13 +118,18 @@ pub(crate) struct RequestGenerator {
     load: Load,
     writer: usize,
     number: usize,
-    payload: String,
+    /// The text from which consecutive payloads are cut.
+    text: String,
     body: Vec<u8>,
 }
 
 impl RequestGenerator {
     pub(crate) fn of(load: Load, writer: usize) -> Self {
-        Self { load, writer, number: 0, payload: "x".repeat(load.bytes), body: Vec::new() }
+        let text = match load.payload {
+            Payload::Repeated => "x".repeat(load.bytes),
+            Payload::Random => random_text(writer as u64, load.bytes.max(RANDOM_TEXT_BYTES)),
+        };
+        Self { load, writer, number: 0, text, body: Vec::new() }
     }
 
     pub(crate) fn next_request(&mut self) -> Vec<u8> {
@@ -116,21 +137,28 @@ impl RequestGenerator {
         self.number += 1;
         if let Encoding::Raw = self.load.form {
             let path = format!("/topics/topic-{}/messages", self.topic(0));
-            return post(&path, self.payload.as_bytes());
+            return post(&path, self.payload(number).as_bytes());
         }
-        self.body.clear();
+        let mut body = std::mem::take(&mut self.body);
+        body.clear();
         for position in 0..self.load.batch {
             let topic = self.topic(position);
             writeln!(
-                self.body,
+                body,
                 "{{\"topic\":\"topic-{topic}\",\"id\":\"{writer}-{number}-{position}\",\
                  \"payload\":\"{}\"}}",
-                self.payload
+                self.payload(number * self.load.batch + position)
             )
             .expect("writing to a Vec cannot fail");
         }
         let path = if self.load.batch == 1 { "/publish" } else { "/publish/batch" };
+        self.body = body;
         post(path, &self.body)
+    }
+
+    fn payload(&self, number: usize) -> &str {
+        let bytes = self.load.bytes;
+        &self.text[number * bytes % (self.text.len() - bytes + 1)..][..bytes]
     }
 
     fn topic(&self, position: usize) -> usize {
@@ -143,4 +171,11 @@ impl RequestGenerator {
             }
         }
     }
+}
+
+fn random_text(seed: u64, bytes: usize) -> String {
+    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+    let mut random = vec![0; bytes];
+    ChaCha8Rng::seed_from_u64(seed).fill_bytes(&mut random);
+    random.into_iter().map(|byte| char::from(ALPHABET[usize::from(byte % 64)])).collect()
 }

@@ -4,8 +4,8 @@
 //!
 //! The directory selects the disk. The suite is one of `batches` (the default; a number runs that
 //! batch size only), `nats`, `topics`, `trio` (`trio BATCH` for one batch size), `sizes`,
-//! `latency`, `delays`, `overload`, `archive`, `cost`, `idle` and `groups`. `docs/benchmarks.md`
-//! explains the tables.
+//! `latency`, `delays`, `overload`, `archive`, `cost`, `idle`, `groups` and `security`.
+//! `docs/benchmarks.md` explains the tables.
 
 mod append;
 mod archive;
@@ -25,6 +25,7 @@ mod nodes;
 mod overload;
 mod process;
 mod replicated;
+mod security;
 mod sizes;
 mod streams;
 mod system;
@@ -72,11 +73,12 @@ fn measure(folder: &std::path::Path, suite: &str) -> anyhow::Result<()> {
         "cost" => cost::run(folder),
         "idle" => idle::run(folder),
         "groups" => groups::run(folder),
+        "security" => security::run(folder),
         batch => match batch.parse() {
             Ok(batch) => batches::run(folder, Some(batch)),
             Err(_) => anyhow::bail!(
                 "unknown suite '{suite}'; expected batches, nats, topics, trio, sizes, latency, \
-                 delays, overload, archive, cost, idle or groups"
+                 delays, overload, archive, cost, idle, groups or security"
             ),
         },
     }

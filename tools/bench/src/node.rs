@@ -50,7 +50,7 @@ impl Node {
         let mut line = String::new();
         let out = child.stdout.take().context("stdout is not piped")?;
         BufReader::new(out).read_line(&mut line)?;
-        let after = line.split_once("http://").map(|(_, after)| after);
+        let after = line.split_once("://").map(|(_, after)| after);
         let address = after.and_then(|after| after.split([' ', ',', '\n', '/']).next());
         let address = address.context("the node's first line of output has no address")?.to_owned();
         Ok(Self { child, address })

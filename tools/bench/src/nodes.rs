@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use serde::Deserialize;
 
-use super::connection::{Connection, get, post};
+use super::connection::{Connection, Credentials, get, post};
 use super::load::{Load, RequestGenerator};
 use super::system::{RECEIVE_WAIT, Reader, Received, System, Writer};
 
@@ -13,6 +13,8 @@ use super::system::{RECEIVE_WAIT, Reader, Received, System, Writer};
 #[derive(Clone)]
 pub(crate) struct Nodes {
     addresses: Arc<[String]>,
+    /// The credentials for nodes with TLS and authentication.
+    pub(crate) credentials: Option<Credentials>,
 }
 
 /// A connection that publishes.
@@ -47,11 +49,15 @@ struct Message<'a> {
 impl Nodes {
     /// Creates a client for the nodes at `addresses`.
     pub(crate) fn at(addresses: &[String]) -> Self {
-        Self { addresses: addresses.into() }
+        Self { addresses: addresses.into(), credentials: None }
     }
 
     async fn connect(&self, number: usize) -> anyhow::Result<Connection> {
-        Connection::open(&self.addresses[number % self.addresses.len()]).await
+        let address = &self.addresses[number % self.addresses.len()];
+        match &self.credentials {
+            Some(credentials) => Connection::open_secure(address, credentials).await,
+            None => Connection::open(address).await,
+        }
     }
 }
 

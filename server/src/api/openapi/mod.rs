@@ -110,6 +110,7 @@ const PROBLEM: &str = "ProblemDocument";
         admin::decommission,
         admin::rebalance,
         dht::dht,
+        super::audit::search_audit,
         store::store,
         store::compact,
         tiers::tiers,

@@ -1,6 +1,8 @@
 //! `sprawl`: the broker binary, which runs one node.
 
 #[cfg(not(madsim))]
+mod audit;
+#[cfg(not(madsim))]
 mod identity_providers;
 #[cfg(not(madsim))]
 mod node;

@@ -8,6 +8,7 @@ pub(super) fn settings(config: &Config) -> anyhow::Result<SecuritySettings> {
     Ok(SecuritySettings {
         admin_token: config.security.authentication.admin_token,
         session_ttl: config.security.authentication.session_ttl,
+        audit: crate::audit::settings(&config.security)?,
         ..SecuritySettings::default()
     })
 }

@@ -103,6 +103,10 @@ pub(crate) async fn restore(
     let mut rows = vec![titles.map(str::to_owned).to_vec()];
     let mut failures = Vec::new();
     for topic in select_topics(archive, if lost { "lost" } else { "topics" }, &topics) {
+        if !lost && topics.is_empty() && is_audit_conflict(&client, &topic).await? {
+            output::warn("_audit was not restored, because this cluster has its own audit log");
+            continue;
+        }
         let mut body = json!({"cluster_id": cluster, "topic": topic});
         if let Some(retention) = &retention {
             body["retention"] = json!(retention);
@@ -131,6 +135,11 @@ pub(crate) async fn restore(
     }
     failures.iter().for_each(|failure| output::warn(&failure.to_string()));
     Ok(failures.is_empty())
+}
+
+/// Returns whether `topic` is the audit topic, and this cluster has already created its own.
+async fn is_audit_conflict(client: &RetryingClient, topic: &str) -> anyhow::Result<bool> {
+    Ok(topic == "_audit" && client.find("/topics/_audit").await?.is_some())
 }
 
 async fn list_archives(client: &RetryingClient) -> anyhow::Result<Vec<Value>> {

@@ -124,6 +124,8 @@ enum Command {
         #[command(subcommand)]
         command: Option<ai::Command>,
     },
+    /// Shows the newest events of the audit log
+    Audit(crate::audit::Arguments),
     /// Shows the load of nodes, topics and subscriptions, live
     Top(top::Arguments),
     /// Checks the endpoints of each node, and reports problems with advice
@@ -259,6 +261,7 @@ fn execute(line: Cli, waits_for_node: bool) -> anyhow::Result<bool> {
             Command::Restore(arguments) => archive::restore(&client, arguments, format).await,
             Command::Cluster(command) => cluster_admin::run(&client, command, format).await,
             Command::Ai { command } => ai::ai(&client, command, format).await,
+            Command::Audit(arguments) => crate::audit::audit(&client, arguments, format).await,
             Command::Top(arguments) => top::top(&client, arguments, format).await,
             Command::Diagnose => diagnose::diagnose(&client, format).await,
             Command::Bench(arguments) => bench::bench(client, arguments, format).await,

@@ -8,6 +8,8 @@ mod archive;
 #[cfg(not(madsim))]
 mod auth;
 #[cfg(not(madsim))]
+mod audit;
+#[cfg(not(madsim))]
 mod bench;
 #[cfg(not(madsim))]
 mod cli;

@@ -2,6 +2,7 @@
 //!
 //! Each submodule covers one group of metrics, in both formats.
 
+mod audit;
 mod authentication;
 mod authorization;
 mod cluster;
@@ -204,6 +205,7 @@ impl MetricSource for Sample {
         out.peer_security(service.peer_security())?;
         out.router(router)?;
         out.topics(&service.topic_totals())?;
+        out.audit(service)?;
         out.groups(&self.groups)?;
         out.quotas(&service.quota_metrics())?;
         out.storage(storage)?;

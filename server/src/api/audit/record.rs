@@ -1,0 +1,188 @@
+//! Middleware that records administrative requests in the audit log.
+//!
+//! Every request that can change something is recorded unless it is listed as message traffic, so a
+//! new route is covered by default. Request bodies and query strings are never recorded.
+
+use axum::body::{Body, HttpBody as _};
+use axum::extract::{MatchedPath, Request, State};
+use axum::http::{Method, StatusCode};
+use axum::middleware::Next;
+use axum::response::Response;
+use serde_json::{Map, Value};
+
+use crate::service::audit::{AuditEvent, AuditOutcome};
+use crate::service::{Caller, Service};
+
+/// The largest response from which details are taken.
+const RESPONSE_BYTES_MAX: usize = 256 << 10;
+
+/// The `POST` routes that carry message traffic, and the login, which the service records.
+const UNRECORDED: [&str; 10] = [
+    "/publish",
+    "/publish/batch",
+    "/topics/{topic}/messages",
+    "/topics/{topic}/partitions/{partition}/append",
+    "/subscriptions/{id}/ack",
+    "/subscriptions/{id}/nack",
+    "/subscriptions/{id}/extend",
+    "/subscriptions/{id}/heartbeat",
+    "/offsets",
+    "/auth/login",
+];
+
+/// The kind of object of each route that creates, updates or deletes one.
+const OBJECTS: [(&str, &str); 14] = [
+    ("/topics/{topic}", "topic"),
+    ("/subscribe", "subscription"),
+    ("/subscriptions/{id}", "subscription"),
+    ("/consumer-groups", "group"),
+    ("/consumer-groups/{id}", "group"),
+    ("/auth/tokens", "token"),
+    ("/auth/tokens/{id}", "token"),
+    ("/auth/users", "user"),
+    ("/auth/users/{name}", "user"),
+    ("/auth/roles", "role"),
+    ("/auth/roles/{name}", "role"),
+    ("/quotas", "quota"),
+    ("/quotas/{name}", "quota"),
+    ("/ai/thresholds", "thresholds"),
+];
+
+/// The actions whose name does not follow from their route.
+const SPECIAL_ACTIONS: [(&str, &str); 3] = [
+    ("/topics/{topic}/messages", "topic.purge"),
+    ("/offsets/{topic}/{group}", "offsets.reset"),
+    ("/auth/logout", "logout"),
+];
+
+/// The fields of a response that are recorded. None of them ever holds a secret or a payload.
+const RECORDED_FIELDS: [&str; 24] = [
+    "id",
+    "name",
+    "principal",
+    "roles",
+    "cluster",
+    "grants",
+    "members",
+    "expires_at",
+    "topic",
+    "topics",
+    "group",
+    "config",
+    "redriven",
+    "shared",
+    "publish_messages_per_second",
+    "publish_bytes_per_second",
+    "consume_messages_per_second",
+    "consume_bytes_per_second",
+    "max_connections",
+    "max_topics",
+    "max_stored_bytes",
+    "root_key_id",
+    "data_key_id",
+    "node_id",
+];
+
+/// Records an administrative request with its outcome.
+pub(crate) async fn record(
+    State(service): State<Service>,
+    route: Option<MatchedPath>,
+    caller: Caller,
+    request: Request,
+    next: Next,
+) -> Response {
+    let action = route.and_then(|route| action_name(request.method(), route.as_str()));
+    let Some(action) = action else { return next.run(request).await };
+    let mut event = AuditEvent::new(action, request.uri().path(), AuditOutcome::Failure);
+    event.detail = Some("the client disconnected; the action may have taken effect".to_owned());
+    let mut pending = PendingEvent { service, caller, event: Some(event) };
+    let (response, body) = inspect(next.run(request).await).await;
+    let status = response.status();
+    // The service records denials, and a wrong method asks for no action.
+    let skipped = [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN, StatusCode::METHOD_NOT_ALLOWED];
+    pending.event.take_if(|_| skipped.contains(&status));
+    if let Some(event) = &mut pending.event {
+        (event.outcome, event.detail) = outcome(status, body);
+    }
+    response
+}
+
+/// An event that is recorded when it is dropped, so that a client cannot avoid it by disconnecting.
+struct PendingEvent {
+    service: Service,
+    caller: Caller,
+    event: Option<AuditEvent>,
+}
+
+impl Drop for PendingEvent {
+    fn drop(&mut self) {
+        if let Some(event) = self.event.take() {
+            self.service.audit(&self.caller, event);
+        }
+    }
+}
+
+/// Returns the name of an administrative action, such as `topic.delete` or `cluster.rebalance`.
+fn action_name(method: &Method, route: &str) -> Option<String> {
+    if method.is_safe() || *method == Method::POST && UNRECORDED.contains(&route) {
+        return None;
+    }
+    let named = |table: &[(&str, &'static str)]| {
+        table.iter().find(|(known, _)| *known == route).map(|(_, name)| *name)
+    };
+    if let Some(object) = named(&OBJECTS) {
+        let verb = match *method {
+            Method::POST => "create",
+            Method::DELETE => "delete",
+            _ => "update",
+        };
+        return Some(format!("{object}.{verb}"));
+    }
+    let derived = || {
+        let words = route.split('/').filter(|word| !word.is_empty() && !word.starts_with('{'));
+        let name = words.collect::<Vec<_>>().join(".");
+        name.replacen("topics.", "topic.", 1).replacen("subscriptions.", "subscription.", 1)
+    };
+    Some(named(&SPECIAL_ACTIONS).map_or_else(derived, str::to_owned))
+}
+
+/// Returns a response unchanged, with its fields if it is a small JSON object.
+async fn inspect(response: Response) -> (Response, Map<String, Value>) {
+    let size = response.body().size_hint().exact();
+    if size.is_none_or(|size| size == 0 || size > RESPONSE_BYTES_MAX as u64) {
+        return (response, Map::new());
+    }
+    let (parts, body) = response.into_parts();
+    let bytes = axum::body::to_bytes(body, RESPONSE_BYTES_MAX).await.unwrap_or_default();
+    let fields = serde_json::from_slice(&bytes).unwrap_or_default();
+    (Response::from_parts(parts, Body::from(bytes)), fields)
+}
+
+fn outcome(status: StatusCode, mut fields: Map<String, Value>) -> (AuditOutcome, Option<String>) {
+    if !status.is_success() {
+        // A problem's detail may quote the request, and so a secret.
+        let title = fields.get("title").and_then(Value::as_str).unwrap_or_default();
+        return (AuditOutcome::Failure, Some(format!("{} {title}", status.as_u16())));
+    }
+    fields.retain(|name, value| RECORDED_FIELDS.contains(&name.as_str()) && !value.is_null());
+    (AuditOutcome::Success, (!fields.is_empty()).then(|| Value::from(fields).to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn actions_are_named_after_their_routes() {
+        for (method, route, expected) in [
+            (Method::GET, "/topics/{topic}", None),
+            (Method::POST, "/topics/{topic}/messages", None),
+            (Method::DELETE, "/topics/{topic}/messages", Some("topic.purge")),
+            (Method::PATCH, "/auth/users/{name}", Some("user.update")),
+            (Method::POST, "/topics/{topic}/redrive", Some("topic.redrive")),
+            (Method::POST, "/cluster/nodes/{id}/decommission", Some("cluster.nodes.decommission")),
+        ] {
+            assert_eq!(action_name(&method, route).as_deref(), expected, "{method} {route}");
+        }
+    }
+}

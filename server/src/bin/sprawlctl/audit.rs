@@ -1,0 +1,72 @@
+//! `sprawlctl audit`: shows the newest events of the audit log.
+
+use clap::Args;
+use reqwest::Url;
+use serde_json::Value;
+
+use crate::client::Client;
+use crate::output::{self, Format, plain};
+
+/// The maximum number of events that one request returns.
+const PAGE_MAX: usize = 1_000;
+
+/// The arguments of `audit`.
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
+    /// Number of events to show
+    #[arg(long, default_value_t = 20)]
+    limit: usize,
+    /// Only events of this principal, such as user:alice
+    #[arg(long)]
+    principal: Option<String>,
+    /// Only this action, such as topic.delete, or this kind of action, such as topic
+    #[arg(long)]
+    action: Option<String>,
+    /// Only events with this outcome
+    #[arg(long, value_parser = ["success", "failure", "denied"])]
+    outcome: Option<String>,
+}
+
+impl Arguments {
+    fn path(&self, limit: usize, before: Option<u64>) -> String {
+        let mut url = Url::parse("http://node/audit").expect("a valid URL");
+        let parameters = [
+            ("limit", Some(limit.min(PAGE_MAX).to_string())),
+            ("before", before.map(|offset| offset.to_string())),
+            ("principal", self.principal.clone()),
+            ("action", self.action.clone()),
+            ("outcome", self.outcome.clone()),
+        ];
+        let given = parameters.into_iter().filter_map(|(name, value)| Some((name, value?)));
+        url.query_pairs_mut().extend_pairs(given);
+        format!("/audit?{}", url.query().unwrap_or_default())
+    }
+}
+
+/// Prints the newest matching events, oldest first.
+pub(crate) async fn audit(
+    client: &Client,
+    arguments: Arguments,
+    format: Format,
+) -> anyhow::Result<bool> {
+    let (mut events, mut before) = (Vec::<Value>::new(), None);
+    while events.len() < arguments.limit {
+        let page = client.get(&arguments.path(arguments.limit - events.len(), before)).await?;
+        events.extend(page["events"].as_array().into_iter().flatten().cloned());
+        before = page["next"].as_u64();
+        if before.is_none() {
+            break;
+        }
+    }
+    events.reverse();
+    match format {
+        Format::Json => events.iter().try_for_each(|event| output::line(&event.to_string()))?,
+        Format::Text => {
+            let fields = ["time", "principal", "address", "action", "resource", "outcome"];
+            let rows = events.iter().map(|event| fields.map(|field| plain(&event[field])).to_vec());
+            let titles = fields.map(str::to_ascii_uppercase).to_vec();
+            output::table(&[titles].into_iter().chain(rows).collect::<Vec<_>>())?;
+        }
+    }
+    Ok(true)
+}
