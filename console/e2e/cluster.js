@@ -2,8 +2,16 @@
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
+import { randomBytes } from "node:crypto";
 import { once } from "node:events";
-import { createWriteStream, existsSync, mkdirSync, mkdtempSync, rmSync } from "node:fs";
+import {
+  createWriteStream,
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  rmSync,
+  writeFileSync,
+} from "node:fs";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -32,6 +40,7 @@ export async function eventually(what, condition, timeoutMs = WAIT_MS) {
 export class Cluster {
   /** @type {Node[]} */
   nodes = [];
+  adminToken = "";
   #folder = mkdtempSync(join(tmpdir(), "sprawl-console-"));
   #traffic = { isRunning: false, done: Promise.resolve() };
 
@@ -40,11 +49,19 @@ export class Cluster {
     return this.nodes[0]?.url ?? assert.fail("no node is running");
   }
 
-  async start() {
+  /** Starts three nodes or, if `isSecure`, one with authentication and encryption at rest. */
+  async start(isSecure = false) {
+    if (isSecure) {
+      this.adminToken = randomBytes(24).toString("hex");
+      writeFileSync(join(this.#folder, "root.key"), randomBytes(32).toString("hex"), {
+        mode: 0o600,
+      });
+    }
     assert.ok(existsSync(BINARY), `${BINARY} does not exist; build it, or set SPRAWL_BIN`);
-    rmSync(OUTPUT, { recursive: true, force: true });
+    if (!this.adminToken) rmSync(OUTPUT, { recursive: true, force: true });
     mkdirSync(OUTPUT, { recursive: true });
     await this.#startNode("n1", "eu-west-a");
+    if (this.adminToken) return;
     await Promise.all([this.#startNode("n2", "eu-west-b"), this.#startNode("n3", "eu-west-c")]);
     await eventually("three voters", async () => {
       /** @type {{ nodes?: { role: string }[] }} */
@@ -66,6 +83,10 @@ export class Cluster {
       "http-port": "0",
       "health-port": "0",
       ...(this.nodes[0] && { seeds: this.nodes[0].address }),
+      ...(this.adminToken && {
+        "admin-token": this.adminToken,
+        "encryption-key-file": join(this.#folder, "root.key"),
+      }),
     };
     // Variables such as SPRAWL_BIN are not meant for the node.
     const env = { PATH: process.env.PATH };
@@ -82,7 +103,7 @@ export class Cluster {
     };
     const node = { name, url: "", address: "", kill };
     this.nodes.push(node);
-    const log = createWriteStream(join(OUTPUT, `${name}.log`));
+    const log = createWriteStream(join(OUTPUT, `${name}${this.adminToken && "-secure"}.log`));
     let printed = "";
     for (const stream of [child.stdout, child.stderr]) {
       stream.on("data", (chunk) => {
@@ -99,7 +120,12 @@ export class Cluster {
 
   /** Sends a request that must succeed. @param {string} method @param {string} path @param {object} [body] */
   async call(method, path, body) {
-    const response = await fetch(this.url + path, { method, body: body && JSON.stringify(body) });
+    const headers = this.adminToken ? { authorization: `Bearer ${this.adminToken}` } : undefined;
+    const response = await fetch(this.url + path, {
+      method,
+      headers,
+      body: body && JSON.stringify(body),
+    });
     const text = await response.text();
     assert.equal(response.status, 200, `${method} ${path}: ${text}`);
     return JSON.parse(text);

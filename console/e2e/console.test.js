@@ -5,11 +5,13 @@ import { readFileSync } from "node:fs";
 import { eventually } from "./cluster.js";
 import { groupScenarios } from "./groups.js";
 import { partitionScenarios } from "./partitions.js";
-import { cluster, HTML, row, scenario, ui } from "./session.js";
+import { cluster, HTML, row, scenario, setUp, ui } from "./session.js";
 
 const FIRST_FORECAST_MS = 120_000;
 
 const offsets = async () => (await ui.page.locator("button.expand").allTextContents()).map(Number);
+
+setUp();
 
 scenario("a new cluster explains its empty pages", async () => {
   const response = await ui.visit("topics");

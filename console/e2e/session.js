@@ -10,10 +10,13 @@ export const cluster = new Cluster();
 /** @type {Awaited<ReturnType<typeof openConsole>>} */
 export let ui;
 
-before(async () => {
-  await cluster.start();
-  ui = await openConsole(cluster.url);
-});
+/** Starts the cluster and the browser before the first scenario. */
+export function setUp(isSecure = false) {
+  before(async () => {
+    await cluster.start(isSecure);
+    ui = await openConsole(cluster.url);
+  });
+}
 
 after(async () => {
   await ui?.close();

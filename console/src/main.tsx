@@ -1,5 +1,5 @@
 import { render } from "preact";
-import { App } from "./shell/App";
+import { Gate } from "./shell/Gate";
 
 const root = document.getElementById("app");
-if (root) render(<App />, root);
+if (root) render(<Gate />, root);

@@ -1,5 +1,7 @@
 // Requests to the node that served the page. Paths are relative, so a proxy may add a prefix.
 
+import { credential, setToken } from "./credential";
+
 const TIMEOUT_MS = 30_000;
 
 /** A failed request. `status` is 0 if the node did not respond. */
@@ -42,11 +44,16 @@ export async function send<T>(
   signal?: AbortSignal,
 ): Promise<T> {
   const timeout = AbortSignal.timeout(TIMEOUT_MS);
+  const { token } = credential.get();
   let response: Response;
   try {
     response = await fetch(url, {
       method,
-      headers: { accept: "application/json", ...(body && { "content-type": "application/json" }) },
+      headers: {
+        accept: "application/json",
+        ...(body && { "content-type": "application/json" }),
+        ...(token && { authorization: `Bearer ${token}` }),
+      },
       body: body && JSON.stringify(body),
       signal: signal ? AbortSignal.any([signal, timeout]) : timeout,
       cache: "no-store",
@@ -55,6 +62,8 @@ export async function send<T>(
     const outcome = method === "GET" ? "" : " The change may or may not have been applied.";
     throw new ApiError(0, `The node did not respond.${outcome}`);
   }
+  if (response.status === 401 && token && token === credential.get().token) setToken("", true);
+  if (response.status === 204) return undefined as T;
   const json = (await response.json().catch(() => null)) as { detail?: string } | null;
   // An unhealthy node answers /health with 503 and its findings, which is not a problem document.
   if (json && (response.ok || (url === "health" && "findings" in json))) return json as T;

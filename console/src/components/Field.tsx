@@ -13,6 +13,9 @@ interface Props {
   rows?: number;
   /** Makes the field a local date and time. */
   isTime?: boolean;
+  /** Hides the text. The value tells a password manager what the field holds. */
+  secret?: "current-password" | "new-password" | "off";
+  autocomplete?: string;
   onChange?: (value: string) => void;
 }
 
@@ -26,6 +29,8 @@ export function Field({
   options,
   rows,
   isTime,
+  secret,
+  autocomplete = "off",
   onChange,
 }: Props) {
   const id = useId();
@@ -56,8 +61,15 @@ export function Field({
         <textarea {...shared} rows={rows} placeholder={placeholder} spellcheck={false} />
       ) : isTime ? (
         <input {...shared} type="datetime-local" step={1} />
+      ) : secret ? (
+        <input {...shared} type="password" autocomplete={secret} />
       ) : (
-        <input {...shared} placeholder={placeholder} autocomplete="off" spellcheck={false} />
+        <input
+          {...shared}
+          placeholder={placeholder}
+          autocomplete={autocomplete}
+          spellcheck={false}
+        />
       )}
       {hint && (
         <small id={`${id}-hint`} class="muted">

@@ -9,10 +9,18 @@ import { toast } from "./Toast";
 /** Returns the text of the form's field with this name. */
 export type Read = (name: string) => string;
 
+export function readerOf(form: HTMLFormElement): Read {
+  const fields = new FormData(form);
+  return (name) => {
+    const value = fields.get(name);
+    return typeof value === "string" ? value : "";
+  };
+}
+
 interface Props {
   submit: string;
-  /** Makes the change, and returns a sentence that reports it. */
-  action: (read: Read) => Promise<string>;
+  /** Makes the change, and returns a sentence that reports it. `next` opens another dialog. */
+  action: (read: Read) => Promise<string | { report: string; next: () => void }>;
   isDangerous?: boolean;
   /** A name that the user must type before the form can be submitted. */
   confirm?: string;
@@ -27,17 +35,13 @@ export function Form({ submit, action, isDangerous, confirm, children }: Props) 
   const isBlocked = isBusy || (confirm !== undefined && typed !== confirm);
 
   const run = async (form: HTMLFormElement) => {
-    const fields = new FormData(form);
     setBusy(true);
     setError("");
     try {
-      toast(
-        await action((name) => {
-          const value = fields.get(name);
-          return typeof value === "string" ? value : "";
-        }),
-      );
-      if (form.isConnected) closeDialog();
+      const result = await action(readerOf(form));
+      toast(typeof result === "string" ? result : result.report);
+      if (typeof result !== "string") result.next();
+      else if (form.isConnected) closeDialog();
     } catch (thrown) {
       if (form.isConnected) setError(toError(thrown).message);
       else toast(`${submit} failed: ${toError(thrown).message}`);

@@ -58,6 +58,7 @@ interface LoadedProps<T> {
 /** Renders the data of a poll, or its loading or error state. */
 export function Loaded<T>({ from: { data, error }, what, children }: LoadedProps<T>) {
   if (data === undefined && !error) return <Loading />;
+  if (error?.status === 403) return <Empty title="Not permitted">{error.message}</Empty>;
   if (data === undefined) {
     return (
       <div class="empty failed" role="alert">

@@ -1,10 +1,14 @@
 import { useEffect, useState } from "preact/hooks";
-import { type ApiError, get, toError } from "../api/client";
+import { ApiError, get, toError } from "../api/client";
+import { hasAccess } from "./session";
 
 /** A slow endpoint is polled less often: the pause is at least this many times its latency. */
 const PAUSE_PER_LATENCY = 5;
 const PAUSE_MAX_MS = 30_000;
 const REFRESH = "sprawl:refresh";
+/** The endpoints that need monitor access. Polling them without it would fill the audit log. */
+const MONITORING = /^(cluster|health|ai)\b/;
+const NO_MONITORING = new ApiError(403, "This needs a role with monitor access to the cluster.");
 
 /** The latest response of an endpoint. After a failure, `data` is the last good response. */
 export interface Polled<T> {
@@ -20,7 +24,9 @@ export function refreshAll(): void {
 /** Polls `url` while the tab is visible, with one request at a time. */
 export function usePoll<T>(url: string, intervalMs: number): Polled<T> {
   const [state, setState] = useState<Polled<T> & { url?: string }>({});
+  const isDenied = MONITORING.test(url) && !hasAccess("monitor");
   useEffect(() => {
+    if (isDenied) return;
     let timer: number | undefined;
     let current: AbortController | undefined;
     const stop = () => {
@@ -35,12 +41,14 @@ export function usePoll<T>(url: string, intervalMs: number): Polled<T> {
         (thrown: unknown) => ({ error: toError(thrown) }),
       );
       if (signal.aborted) return;
-      const isGone = result.error?.status === 404;
+      const status = result.error?.status;
+      const isGone = status === 404 || status === 403;
       setState((old) => ({
         url,
         data: old.url === url && !isGone ? old.data : undefined,
         ...result,
       }));
+      if (status === 401 || status === 403) return;
       const pause = Math.min((performance.now() - began) * PAUSE_PER_LATENCY, PAUSE_MAX_MS);
       timer = window.setTimeout(restart, Math.max(intervalMs, pause));
     };
@@ -56,6 +64,7 @@ export function usePoll<T>(url: string, intervalMs: number): Polled<T> {
       removeEventListener(REFRESH, restart);
       document.removeEventListener("visibilitychange", restart);
     };
-  }, [url, intervalMs]);
+  }, [url, intervalMs, isDenied]);
+  if (isDenied) return { error: NO_MONITORING };
   return state.url === url ? state : {};
 }

@@ -7,6 +7,7 @@ import { ToastHost } from "../components/Toast";
 import { cluster } from "../lib/cluster";
 import { usePoll } from "../lib/poll";
 import { route } from "../lib/route";
+import { hasAccess, identity } from "../lib/session";
 import { SECTIONS } from "./sections";
 import { useShortcuts } from "./shortcuts";
 import { Sidebar } from "./Sidebar";
@@ -52,7 +53,8 @@ function Content({ section, name }: { section: string; name: string }) {
 
 export function App() {
   const { section: given, name } = route.use();
-  const section = given || "overview";
+  const who = identity.use();
+  const section = given || (hasAccess("monitor", who) ? "overview" : "topics");
   const main = useRef<HTMLElement>(null);
   useShortcuts();
   useEffect(() => {

@@ -4,7 +4,7 @@ import { closeDialog, openDialog } from "../components/Dialog";
 import { cluster } from "../lib/cluster";
 import { usePoll } from "../lib/poll";
 import { href, navigate } from "../lib/route";
-import { SECTIONS } from "./sections";
+import { listedSections } from "./sections";
 
 const RESULTS_MAX = 10;
 
@@ -24,7 +24,7 @@ function Search() {
     target: href(section, name),
   });
   const matches = [
-    ...SECTIONS.map(({ id, label }) => ({ kind: "Page", name: label, target: href(id) })),
+    ...listedSections().map(({ id, label }) => ({ kind: "Page", name: label, target: href(id) })),
     ...(cluster.use().data?.nodes ?? []).map((node) => entry("Node", "topology", node.node_id)),
     ...(topics.data?.topics ?? []).map(({ name }) => entry("Topic", "topics", name)),
     ...(subscriptions.data?.subscriptions ?? []).map(({ id, group }) =>

@@ -3,14 +3,21 @@ import { Badge } from "../components/Badge";
 import { Icon } from "../components/Icon";
 import { cluster, clusterState } from "../lib/cluster";
 import { href } from "../lib/route";
+import { identity } from "../lib/session";
 import { theme, toggleTheme } from "../lib/theme";
+import { openAccount } from "./Account";
 import { openSearch } from "./Search";
-import { SECTIONS } from "./sections";
+import { listedSections } from "./sections";
 import { openShortcuts } from "./shortcuts";
 
 export function Sidebar({ current }: { current: string }) {
   const { data, error } = cluster.use();
-  const state = error ? ({ label: "Unknown", tone: "warn" } as const) : data && clusterState(data);
+  const who = identity.use();
+  const sections = listedSections();
+  const state =
+    error && error.status !== 403
+      ? ({ label: "Unknown", tone: "warn" } as const)
+      : data && clusterState(data);
   const themeLabel = `Switch to the ${theme.use() === "dark" ? "light" : "dark"} theme`;
   return (
     <aside class="sidebar">
@@ -23,9 +30,9 @@ export function Sidebar({ current }: { current: string }) {
         Search<kbd>Ctrl K</kbd>
       </button>
       <nav aria-label="Pages">
-        {SECTIONS.map(({ id, label, group }, index) => (
+        {sections.map(({ id, label, group }, index) => (
           <Fragment key={id}>
-            {SECTIONS[index - 1]?.group !== group && <span class="group">{group}</span>}
+            {sections[index - 1]?.group !== group && <span class="group">{group}</span>}
             <a href={href(id)} aria-current={id === current ? "page" : undefined}>
               <Icon name={id} />
               {label}
@@ -33,6 +40,17 @@ export function Sidebar({ current }: { current: string }) {
           </Fragment>
         ))}
       </nav>
+      {who?.authentication && (
+        <button
+          class="account"
+          aria-label="Account"
+          title="Account"
+          onClick={() => openAccount(who)}
+        >
+          <Icon name="account" />
+          <span class="clip">{who.principal}</span>
+        </button>
+      )}
       <div class="sidebar-foot">
         <div class="status">
           {state && <Badge tone={state.tone}>{state.label}</Badge>}

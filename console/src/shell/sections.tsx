@@ -1,5 +1,7 @@
 import type { ComponentChildren } from "preact";
+import type { ClusterAccess } from "../api/security";
 import type { IconName } from "../components/Icon";
+import { hasAccess } from "../lib/session";
 import { Group } from "../pages/groups/Group";
 import { Groups } from "../pages/groups/Groups";
 import { Advice } from "../pages/insight/Advice";
@@ -9,6 +11,10 @@ import { Thresholds } from "../pages/insight/Thresholds";
 import { DeadLetters, DeadLetterTopic } from "../pages/DeadLetters";
 import { Messages } from "../pages/Messages";
 import { Overview } from "../pages/Overview";
+import { Access } from "../pages/security/Access";
+import { Audit } from "../pages/security/Audit";
+import { Encryption } from "../pages/security/Encryption";
+import { Quotas } from "../pages/security/Quotas";
 import { Subscription } from "../pages/subscriptions/Subscription";
 import { Subscriptions } from "../pages/subscriptions/Subscriptions";
 import { Topic } from "../pages/topics/Topic";
@@ -22,16 +28,26 @@ interface Section {
   group: string;
   /** The key that opens the section after `g`. */
   key: string;
+  /** The access to the cluster without which the section is not listed. */
+  needs?: ClusterAccess;
   page: (name: string) => ComponentChildren;
 }
 
 export const SECTIONS: Section[] = [
-  { id: "overview", label: "Overview", group: "Cluster", key: "o", page: () => <Overview /> },
+  {
+    id: "overview",
+    label: "Overview",
+    group: "Cluster",
+    key: "o",
+    needs: "monitor",
+    page: () => <Overview />,
+  },
   {
     id: "topology",
     label: "Topology",
     group: "Cluster",
     key: "n",
+    needs: "monitor",
     page: (name) => (name ? <NodePage name={name} /> : <Topology />),
   },
   {
@@ -69,8 +85,73 @@ export const SECTIONS: Section[] = [
     key: "d",
     page: (name) => (name ? <DeadLetterTopic name={name} /> : <DeadLetters />),
   },
-  { id: "forecasts", label: "Forecasts", group: "Insight", key: "f", page: () => <Forecasts /> },
-  { id: "anomalies", label: "Anomalies", group: "Insight", key: "a", page: () => <Anomalies /> },
-  { id: "advice", label: "Advice", group: "Insight", key: "r", page: () => <Advice /> },
-  { id: "thresholds", label: "Thresholds", group: "Insight", key: "h", page: () => <Thresholds /> },
+  {
+    id: "forecasts",
+    label: "Forecasts",
+    group: "Insight",
+    key: "f",
+    needs: "monitor",
+    page: () => <Forecasts />,
+  },
+  {
+    id: "anomalies",
+    label: "Anomalies",
+    group: "Insight",
+    key: "a",
+    needs: "monitor",
+    page: () => <Anomalies />,
+  },
+  {
+    id: "advice",
+    label: "Advice",
+    group: "Insight",
+    key: "r",
+    needs: "monitor",
+    page: () => <Advice />,
+  },
+  {
+    id: "thresholds",
+    label: "Thresholds",
+    group: "Insight",
+    key: "h",
+    needs: "monitor",
+    page: () => <Thresholds />,
+  },
+  {
+    id: "access",
+    label: "Access",
+    group: "Security",
+    key: "u",
+    needs: "admin",
+    page: () => <Access />,
+  },
+  {
+    id: "quotas",
+    label: "Quotas",
+    group: "Security",
+    key: "q",
+    needs: "monitor",
+    page: () => <Quotas />,
+  },
+  {
+    id: "audit",
+    label: "Audit log",
+    group: "Security",
+    key: "l",
+    needs: "admin",
+    page: () => <Audit />,
+  },
+  {
+    id: "encryption",
+    label: "Encryption",
+    group: "Security",
+    key: "e",
+    needs: "monitor",
+    page: () => <Encryption />,
+  },
 ];
+
+/** Returns the sections that the signed-in principal may use. */
+export function listedSections(): Section[] {
+  return SECTIONS.filter(({ needs = "none" }) => hasAccess(needs));
+}

@@ -3,7 +3,7 @@ import { closeDialog, openDialog } from "../components/Dialog";
 import { Facts } from "../components/Facts";
 import { href, navigate } from "../lib/route";
 import { openSearch } from "./Search";
-import { SECTIONS } from "./sections";
+import { listedSections } from "./sections";
 
 /** The time allowed between `g` and the key of a section. */
 const SEQUENCE_MS = 1500;
@@ -13,7 +13,7 @@ export function openShortcuts(): void {
     ["Search", "Ctrl K"],
     ["Filter the list", "/"],
     ["Close a dialog", "Esc"],
-    ...SECTIONS.map(({ label, key }): [string, string] => [label, `g ${key}`]),
+    ...listedSections().map(({ label, key }): [string, string] => [label, `g ${key}`]),
   ];
   openDialog(
     "Keyboard shortcuts",
@@ -35,7 +35,7 @@ export function useShortcuts(): void {
       if (document.querySelector("dialog[open]")) return;
       const isCommand = event.ctrlKey || event.metaKey;
       const isTyping = target instanceof Element && target.matches("input, textarea, select");
-      const section = timeStamp < sequenceEnd && SECTIONS.find((one) => one.key === key);
+      const section = timeStamp < sequenceEnd && listedSections().find((one) => one.key === key);
       sequenceEnd = 0;
       if (isCommand && key === "k") openSearch();
       else if (isCommand || event.altKey || isTyping) return;

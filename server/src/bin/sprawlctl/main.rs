@@ -6,9 +6,9 @@ mod ai;
 #[cfg(not(madsim))]
 mod archive;
 #[cfg(not(madsim))]
-mod auth;
-#[cfg(not(madsim))]
 mod audit;
+#[cfg(not(madsim))]
+mod auth;
 #[cfg(not(madsim))]
 mod bench;
 #[cfg(not(madsim))]

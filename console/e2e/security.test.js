@@ -1,0 +1,115 @@
+// Drives the login and the security pages against a node with authentication and encryption.
+
+import assert from "node:assert/strict";
+import { cluster, HTML, row, scenario, setUp, ui } from "./session.js";
+
+const PASSWORD = "a password of some length";
+
+setUp(true);
+
+/** @param {Record<string, string>} fields */
+async function signIn(fields) {
+  for (const [label, value] of Object.entries(fields))
+    await ui.page.getByLabel(label, { exact: true }).fill(value);
+  await ui.click("Sign in");
+}
+
+/** @param {string} token */
+async function signInWithToken(token) {
+  await ui.click("Token");
+  await signIn({ Token: token });
+}
+
+async function signOut() {
+  ui.expectFailure(/401/);
+  await ui.click("Account");
+  await ui.click("Sign out");
+  await ui.see("This cluster requires authentication.");
+}
+
+const closed = () => ui.dialog.waitFor({ state: "hidden" });
+
+scenario("the login rejects a wrong token, and the right one survives a reload", async () => {
+  ui.expectFailure(/401.*whoami$/);
+  await ui.visit("access");
+  await ui.see("This cluster requires authentication.");
+  await ui.inspect("login");
+  await signInWithToken("wrong");
+  await ui.see("The token is wrong");
+  await signInWithToken(cluster.adminToken);
+  await ui.see("No tokens yet");
+  await ui.page.reload();
+  await ui.see("No tokens yet");
+  assert.ok(!ui.page.url().includes(cluster.adminToken));
+});
+
+scenario("a role and a user are created, and their text stays text", async () => {
+  await ui.visit("access?tab=roles");
+  await ui.click("Create role");
+  await ui.dialog.getByLabel("consume").check();
+  await ui.inspect("create-role");
+  await ui.submit({ Name: "reader", Description: HTML, Topics: "orders.>" });
+  await row(/reader.*consume: topics orders\.>/).waitFor();
+  assert.equal(await ui.page.locator("main :is(img, script, b)").count(), 0);
+  await ui.inspect("roles");
+  await ui.click("Users");
+  await ui.click("Create user");
+  await ui.submit({ Name: "ann", Password: PASSWORD, Roles: "reader" });
+  await row(/ann.*reader/).waitFor();
+});
+
+scenario("a quota is created and edited, and the data key is rotated", async () => {
+  await ui.visit("quotas");
+  await ui.click("Create quota");
+  await ui.submit({ Name: "fair", "Published bytes per second": "1MiB" });
+  await row(/fair.*1 MiB\/s/).waitFor();
+  await closed();
+  await ui.click("Edit fair");
+  await ui.submit({ "Number of topics": "50" });
+  await row(/1 MiB\/s.*of 50/).waitFor();
+  await ui.inspect("quotas");
+  await ui.visit("encryption");
+  await ui.click("Rotate keys");
+  await ui.submit();
+  await ui.see("n1 has a new data key.");
+  await ui.inspect("encryption");
+  await ui.visit("audit");
+  await row(/admin:bootstrap.*role\.create/).waitFor();
+  await ui.inspect("audit");
+});
+
+scenario("a token is shown once, and revoking it signs its holder out", async () => {
+  await ui.visit("access");
+  await ui.click("Create token");
+  await ui.submit({ Name: "deploy", Roles: "admin" });
+  const token = await ui.dialog.getByLabel("The new token").inputValue();
+  await ui.click("Done");
+  await signOut();
+  await signInWithToken(token);
+  await ui.inspect("tokens");
+  await ui.click("Revoke deploy");
+  await ui.submit({ "Type deploy to confirm": "deploy" });
+  await ui.see("The token is wrong, has expired or was revoked.");
+});
+
+scenario("a user sees only the granted topics, and causes no denials", async () => {
+  ui.expectFailure(/401.*login$/);
+  for (const topic of ["orders.paid", "salaries"])
+    await cluster.call("PUT", `/topics/${topic}`, {});
+  await ui.visit("");
+  await signIn({ "User name": "ann", Password: "not the password" });
+  await ui.page
+    .getByRole("alert")
+    .getByText(/password/)
+    .waitFor();
+  await signIn({ Password: PASSWORD });
+  await row("orders.paid").waitFor();
+  assert.equal(await row("salaries").count(), 0);
+  assert.equal(await ui.page.getByRole("link", { name: /Access|Topology/ }).count(), 0);
+  await ui.visit("topics/orders.paid");
+  await ui.see("Not permitted");
+  await ui.inspect("restricted");
+  await signOut();
+  assert.deepEqual((await cluster.call("GET", "/audit?outcome=denied")).events, []);
+  assert.deepEqual((await cluster.call("GET", "/auth/tokens")).tokens, []);
+});

@@ -1,0 +1,148 @@
+import { useState } from "preact/hooks";
+import { path, send } from "../../api/client";
+import type { Grant, Role } from "../../api/security";
+import { Badge } from "../../components/Badge";
+import { openDialog } from "../../components/Dialog";
+import { Field } from "../../components/Field";
+import { Form, type Read } from "../../components/Form";
+import { Grants } from "../../components/Grants";
+import { list } from "../../lib/fields";
+import { RecordList, RowActions, textColumn } from "./parts";
+
+const ACTIONS = ["publish", "consume", "manage", "admin"];
+const NO_GRANT: Grant = { actions: [], topics: [], groups: [] };
+
+function GrantFields({ grant, number }: { grant: Grant; number: number }) {
+  return (
+    <fieldset class="stack">
+      <legend>Grant {number}</legend>
+      <div class="row">
+        {ACTIONS.map((action) => (
+          <label key={action} class="check">
+            <input
+              type="checkbox"
+              name={`${action}${number}`}
+              defaultChecked={grant.actions.includes(action)}
+            />
+            {action}
+          </label>
+        ))}
+      </div>
+      <div class="fields">
+        <Field
+          name={`topics${number}`}
+          label="Topics"
+          initial={grant.topics.join(", ")}
+          placeholder="orders.>"
+        />
+        <Field
+          name={`groups${number}`}
+          label="Groups and subscriptions"
+          initial={grant.groups.join(", ")}
+          placeholder="billing.*"
+        />
+      </div>
+    </fieldset>
+  );
+}
+
+function readGrant(read: Read, number: number): Grant {
+  return {
+    actions: ACTIONS.filter((action) => read(`${action}${number}`)),
+    topics: list(read(`topics${number}`)),
+    groups: list(read(`groups${number}`)),
+  };
+}
+
+function RoleForm({ role }: { role?: Role }) {
+  const [grants, setGrants] = useState(role?.grants ?? [NO_GRANT]);
+  const save = async (read: Read) => {
+    const name = role?.name ?? read("name").trim();
+    const body = {
+      name,
+      description: read("description"),
+      cluster: read("cluster"),
+      grants: grants
+        .map((_, index) => readGrant(read, index + 1))
+        .filter(({ actions, topics, groups }) => [...actions, ...topics, ...groups].length > 0),
+      members: read("members")
+        .split("\n")
+        .map((member) => member.trim())
+        .filter(Boolean),
+    };
+    await (role ? send("PUT", path`auth/roles/${name}`, body) : send("POST", "auth/roles", body));
+    return `Saved role ${name}.`;
+  };
+  return (
+    <Form submit={role ? "Save" : "Create role"} action={save}>
+      <div class="fields">
+        {!role && <Field name="name" label="Name" isRequired />}
+        <Field
+          name="cluster"
+          label="Cluster access"
+          initial={role?.cluster ?? "none"}
+          options={[
+            ["none", "None: only the grants"],
+            ["monitor", "Monitor: status and metrics"],
+            ["admin", "Admin: everything"],
+          ]}
+        />
+      </div>
+      <Field name="description" label="Description" initial={role?.description ?? ""} />
+      {grants.map((grant, index) => (
+        <GrantFields key={index} grant={grant} number={index + 1} />
+      ))}
+      <div class="row">
+        <button type="button" onClick={() => setGrants([...grants, NO_GRANT])}>
+          Add a grant
+        </button>
+        <small class="muted">Clear a grant to remove it.</small>
+      </div>
+      <Field
+        name="members"
+        label="Members"
+        rows={2}
+        initial={role?.members.join("\n")}
+        hint="One per line, such as cert:device-*, oidc-group:ops or ldap-group:admins"
+      />
+    </Form>
+  );
+}
+
+/** Opens the form for a new role, or for an existing one. */
+export function openRole(role?: Role): void {
+  openDialog(role ? `Edit ${role.name}` : "Create role", <RoleForm role={role} />);
+}
+
+export function Roles() {
+  return (
+    <RecordList<Role>
+      url="auth/roles"
+      what="roles"
+      id={({ name }) => name}
+      filter={({ name, grants, members }) => `${name} ${JSON.stringify(grants)} ${members.join()}`}
+      columns={[
+        textColumn("Name", ({ name }) => name),
+        textColumn("Cluster access", ({ cluster }) => cluster),
+        { title: "Grants", cell: ({ grants }) => <Grants grants={grants} /> },
+        textColumn("Members", ({ members }) => members.join(", ")),
+        textColumn("Description", ({ description }) => description ?? ""),
+        {
+          title: "Actions",
+          cell: (role) =>
+            role.built_in ? (
+              <Badge>Built in</Badge>
+            ) : (
+              <RowActions
+                name={role.name}
+                url={path`auth/roles/${role.name}`}
+                onEdit={() => openRole(role)}
+              >
+                Users, tokens and members lose the role's permissions.
+              </RowActions>
+            ),
+        },
+      ]}
+    />
+  );
+}

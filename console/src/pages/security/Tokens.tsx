@@ -1,0 +1,104 @@
+import { path, send } from "../../api/client";
+import type { Token } from "../../api/security";
+import { Badge } from "../../components/Badge";
+import { closeDialog, openDialog } from "../../components/Dialog";
+import { Field } from "../../components/Field";
+import { Form, type Read } from "../../components/Form";
+import { list, scalar } from "../../lib/fields";
+import { dateTime } from "../../lib/format";
+import { RecordList, RolesField, RowActions, textColumn } from "./parts";
+
+export function openCreateToken(): void {
+  const create = async (read: Read) => {
+    const { name, token } = await send<Token & { token: string }>("POST", "auth/tokens", {
+      name: read("name").trim(),
+      roles: list(read("roles")),
+      description: read("description"),
+      expires_in: scalar(read("expires_in")) ?? undefined,
+    });
+    return { report: `Created token ${name}.`, next: () => showSecret(name, token) };
+  };
+  openDialog(
+    "Create token",
+    <Form submit="Create token" action={create}>
+      <Field name="name" label="Name" isRequired />
+      <RolesField />
+      <Field name="expires_in" label="Expires in" initial="90d" hint="Empty for no expiry" />
+      <Field name="description" label="Description" />
+    </Form>,
+  );
+}
+
+function showSecret(name: string, token: string): void {
+  openDialog(
+    `Token ${name}`,
+    <div class="stack">
+      <p>Copy the token now. The cluster stores only its hash, and cannot show it again.</p>
+      <input
+        aria-label="The new token"
+        readOnly
+        value={token}
+        onFocus={(event) => event.currentTarget.select()}
+      />
+      <div class="row end">
+        <button onClick={closeDialog}>Done</button>
+      </div>
+    </div>,
+  );
+}
+
+function openEditToken({ id, name, roles }: Token): void {
+  const save = async (read: Read) => {
+    const expiry = scalar(read("expires_in")) ?? undefined;
+    await send("PATCH", path`auth/tokens/${id}`, {
+      roles: list(read("roles")),
+      expires_in: expiry === "never" ? null : expiry,
+    });
+    return `Saved token ${name}.`;
+  };
+  openDialog(
+    `Edit ${name}`,
+    <Form submit="Save" action={save}>
+      <RolesField initial={roles} />
+      <Field name="expires_in" label="Expires in" hint="A duration, or never. Empty keeps it" />
+    </Form>,
+  );
+}
+
+export function Tokens() {
+  return (
+    <RecordList<Token>
+      url="auth/tokens"
+      what="tokens"
+      id={({ id }) => id}
+      filter={({ principal, roles, description }) => `${principal} ${roles.join()} ${description}`}
+      columns={[
+        textColumn("Name", ({ name }) => name),
+        textColumn("Kind", ({ kind }) => (kind === "api" ? "API token" : "Session")),
+        textColumn("Roles", ({ roles }) => roles.join(", ")),
+        textColumn("Description", ({ description }) => description),
+        {
+          title: "Expires",
+          value: ({ expires_at }) => expires_at ?? "never",
+          cell: ({ expired, expires_at }) => {
+            if (expired) return <Badge tone="bad">Expired</Badge>;
+            return expires_at ? dateTime(expires_at) : "Never";
+          },
+        },
+        {
+          title: "Actions",
+          cell: (token) => (
+            <RowActions
+              name={token.name}
+              url={path`auth/tokens/${token.id}`}
+              verb="Revoke"
+              onEdit={token.kind === "api" ? () => openEditToken(token) : undefined}
+            >
+              Clients with this token lose access, and their open streams end.
+            </RowActions>
+          ),
+        },
+      ]}
+    />
+  );
+}
