@@ -15,6 +15,7 @@ const README: &str = include_str!("../../../README.md");
 const TLS: &str = include_str!("../../../docs/security/tls.md");
 const GUIDE: &str = include_str!("../../../docs/guide.md");
 const AUTHENTICATION: &str = include_str!("../../../docs/security/authentication.md");
+const AUDIT: &str = include_str!("../../../docs/security/audit.md");
 const GROUPS: &str = include_str!("../../../docs/groups.md");
 const OPERATIONS: &str = include_str!("../../../docs/operations.md");
 const MONITORING: &str = include_str!("../../../docs/monitoring.md");
@@ -196,6 +197,11 @@ fn authentication_examples_work() {
 }
 
 #[test]
+fn audit_examples_work() {
+    run_secure_examples(AUDIT, 2);
+}
+
+#[test]
 fn group_examples_work() {
     run_examples(GROUPS, 14);
 }
@@ -245,6 +251,7 @@ fn guide_covers_every_command_and_endpoint() {
         uncovered.push(format!("…{DOCUMENTED_ADDRESS}{}…", levels.collect::<Vec<_>>().join("/")));
     }
     let pages = [
+        AUDIT,
         GUIDE,
         QUOTAS,
         GROUPS,

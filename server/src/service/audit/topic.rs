@@ -5,8 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use sprawl_core::broker::log::{Draft, Envelope, PublishOptions, PublishRequest};
 use sprawl_core::cluster::event::ControlRequest;
-use sprawl_core::cluster::layout::Routing;
-use sprawl_core::cluster::topic::TopicConfig;
+use sprawl_core::cluster::topic::{Routing, TopicConfig};
 use sprawl_core::ids::Source;
 
 use super::{Destination, audit_topic};
