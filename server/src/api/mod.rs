@@ -136,6 +136,7 @@ pub(crate) fn router(state: Arc<ApiState>, origins: AllowedOrigins) -> Router {
         .route("/store/archives", get(store::archives::archives))
         .route("/store/archives/adopt", post(store::archives::adopt))
         .route("/store/archives/restore", post(store::archives::restore))
+        .route("/store/archives/restore-access", post(store::access::restore_access))
         .route("/store/archives/check", post(store::archives::check))
         .route("/health/metrics", get(monitoring::history::cluster_metrics))
         .route("/metrics", get(monitoring::metrics::metrics))

@@ -43,6 +43,7 @@ pub(crate) mod redrive;
 pub(crate) mod resize;
 mod response;
 pub(crate) mod restore;
+mod restore_access;
 pub(crate) mod settle;
 pub(crate) mod start_position;
 pub(crate) mod status;

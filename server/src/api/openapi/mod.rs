@@ -118,6 +118,7 @@ const PROBLEM: &str = "ProblemDocument";
         archives::archives,
         archives::adopt,
         archives::restore,
+        store::access::restore_access,
         archives::check,
         super::quotas::list_quotas,
         super::quotas::create_quota,

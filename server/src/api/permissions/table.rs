@@ -76,6 +76,7 @@ pub(super) const ROUTES: &[(&str, &str, Permission)] = &[
     ("GET", "/store/archives", Monitor),
     ("POST", "/store/archives/adopt", Admin),
     ("POST", "/store/archives/restore", Admin),
+    ("POST", "/store/archives/restore-access", Admin),
     ("POST", "/store/archives/check", Admin),
     ("GET", "/store/encryption", Monitor),
     ("POST", "/store/encryption/rotate", Admin),

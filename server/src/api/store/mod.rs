@@ -1,6 +1,7 @@
 //! GET /store and POST /store/compact: storage usage by tier, and reclaiming the disk space of
 //! deleted data.
 
+pub(crate) mod access;
 pub(crate) mod archives;
 pub(crate) mod tiers;
 

@@ -44,6 +44,9 @@ pub(crate) struct Arguments {
     /// Restore this cluster's lost partitions, which no disk holds any more
     #[arg(long, conflicts_with_all = ["check", "from", "retention"])]
     lost: bool,
+    /// Restore the roles, users, API tokens and quotas, instead of topics
+    #[arg(long, conflicts_with_all = ["check", "lost", "retention", "topics"])]
+    access: bool,
     /// The cluster to restore from; optional if only one other cluster has an archive
     #[arg(long, value_name = "ID")]
     from: Option<String>,
@@ -91,12 +94,15 @@ pub(crate) async fn restore(
     arguments: Arguments,
     format: Format,
 ) -> anyhow::Result<bool> {
-    let Arguments { check, lost, from, retention, topics } = arguments;
+    let Arguments { check, lost, access, from, retention, topics } = arguments;
     let client = client.with_retries(RETRY_TIMEOUT);
     let archives = list_archives(&client).await?;
     let archive = select_archive(&archives, from.as_deref(), lost)?;
     if check {
         return verify(&client, archive, &topics, format).await;
+    }
+    if access {
+        return restore_access(&client, archive, format).await;
     }
     let (path, cluster) = ("/store/archives/restore", &archive["cluster_id"]);
     let titles = ["TOPIC", "MESSAGES", "LOST", "NEWEST", "SUBSCRIPTIONS"];
@@ -135,6 +141,20 @@ pub(crate) async fn restore(
     }
     failures.iter().for_each(|failure| output::warn(&failure.to_string()));
     Ok(failures.is_empty())
+}
+
+async fn restore_access(
+    client: &RetryingClient,
+    archive: &Value,
+    format: Format,
+) -> anyhow::Result<bool> {
+    let (path, body) =
+        ("/store/archives/restore-access", json!({"cluster_id": archive["cluster_id"]}));
+    let response = client.request(Method::POST, path, Some(&body), SCAN_TIMEOUT).await?;
+    let counts =
+        ["roles", "users", "tokens", "quotas"].map(|kind| format!("{kind}: {}", response[kind]));
+    output::result(&response, &format!("restored {}", counts.join(", ")), format)?;
+    Ok(true)
 }
 
 /// Returns whether `topic` is the audit topic, and this cluster has already created its own.

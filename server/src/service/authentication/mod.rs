@@ -164,7 +164,7 @@ impl Service {
 
     /// Commits an edit for a cluster admin. The permission is checked again for each attempt, so
     /// that a revoked admin cannot create a credential through a node whose view lags.
-    async fn edit_as_admin<T>(
+    pub(super) async fn edit_as_admin<T>(
         &self,
         caller: &Caller,
         mut decide: impl FnMut(&AccessPolicy) -> Result<(AccessEdit, T), ServiceError>,

@@ -17,6 +17,8 @@ mod pki;
 
 mod quotas;
 
+mod restore;
+
 mod secure_node;
 pub(crate) use secure_node::{ADMIN_TOKEN, SecureNode, request_as, request_with};
 
