@@ -119,7 +119,7 @@ struct LoginSession {
     responses(
         (status = 200, description = "The session", body = LoginSession),
         (status = 401, description = "The name or the password is wrong", body = ProblemDocument),
-        (status = 429, description = "Too many failed attempts", body = ProblemDocument),
+        (status = 429, description = "Too many attempts", body = ProblemDocument),
         (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]

@@ -18,6 +18,7 @@ use sprawl_core::cluster::access::{
     PrincipalKind,
 };
 use sprawl_core::cluster::metadata::View;
+use tokio::time::Instant;
 
 use super::audit::{AuditEvent, AuditOutcome};
 use super::authorization::Need;
@@ -25,12 +26,17 @@ use super::id_generator::IdGenerator;
 use super::{Caller, ClientCertificate, Service, ServiceError};
 use crate::auth::external::VerifyError;
 use crate::auth::password::Password;
+use crate::auth::throttle::Throttle;
 use bearer::BearerState;
 use counters::{AuthenticationCounters, Method};
 use passwords::{Freshness, PasswordState};
 
 /// The maximum length of the description of a role or token, in bytes.
 const DESCRIPTION_BYTES_MAX: usize = 1_024;
+/// The number of logins, or of changes of their own password, that a user may make at once.
+const OWN_EDITS_MAX: u32 = 32;
+/// The time after which the user may make one more.
+const OWN_EDIT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A credential as a client presents it.
 #[derive(Clone, Copy)]
@@ -52,6 +58,8 @@ pub(super) struct Authenticator {
     secrets: IdGenerator,
     bearer: BearerState,
     passwords: PasswordState,
+    /// The recent policy edits of each user, by their kind.
+    own_edits: Throttle<(Principal, &'static str)>,
     counters: AuthenticationCounters,
 }
 
@@ -61,6 +69,7 @@ impl Authenticator {
             secrets: IdGenerator::new(*CipherKey::derive(entropy, b"credentials").secret()),
             bearer: BearerState::default(),
             passwords: PasswordState::new(CipherKey::derive(entropy, b"password cache")),
+            own_edits: Throttle::new(OWN_EDITS_MAX, OWN_EDIT_INTERVAL),
             counters: AuthenticationCounters::default(),
         }
     }
@@ -149,6 +158,16 @@ impl Service {
         }
         let detail = "the node cannot verify the credential until it has joined its cluster";
         Err(ServiceError::Unavailable(detail.to_owned()))
+    }
+
+    /// Limits the rate of a `kind` of policy edit that needs only a password. Each edit makes those
+    /// of other nodes retry, so a stream of them could hold off the user's own revocation.
+    fn admit_own_edit(&self, user: &Principal, kind: &'static str) -> Result<(), ServiceError> {
+        let admitted = self.0.authenticator.own_edits.take((user.clone(), kind), Instant::now());
+        admitted.map_err(|retry_after| ServiceError::QuotaExceeded {
+            detail: format!("too many {kind} of {user}"),
+            retry_after,
+        })
     }
 
     fn authorize_admin(&self, caller: &Caller) -> Result<(), ServiceError> {

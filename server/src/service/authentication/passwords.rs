@@ -141,7 +141,10 @@ impl Service {
         // Boxed, because the verification would enlarge the future of every request.
         let result = Box::pin(self.verify_uncached(user, password)).await;
         if !matches!(result, Err(ServiceError::Unauthenticated(_))) {
-            state.user_guesses.refund(&account);
+            // The cache has ruled out this password, even if the verification was unavailable.
+            if result.is_ok() || cached.is_none() {
+                state.user_guesses.refund(&account);
+            }
             state.address_guesses.refund(&account.0);
         }
         let (identity, until) = (result?, Instant::now() + CACHE_TTL);
@@ -151,12 +154,15 @@ impl Service {
     }
 
     /// Returns the principal that a user name stands for. An unknown name has none, because it may
-    /// be a password that was typed into the wrong field.
+    /// be a password that was typed into the wrong field. An LDAP name is known once this node has
+    /// verified a password for it.
     pub(super) fn password_principal(&self, user: &str) -> Option<Principal> {
         if self.view().access().users.contains_key(user) {
             return Principal::new(PrincipalKind::User, user).ok();
         }
-        self.0.security.ldap.as_ref().and_then(|_| Principal::new(PrincipalKind::Ldap, user).ok())
+        let state = &self.0.authenticator.passwords;
+        let name = SecretHash::of(&state.keyed(user));
+        state.cache.lock().peek(&name).map(|verified| verified.identity.principal.clone())
     }
 
     /// Validates a new password, and derives its verifiers.

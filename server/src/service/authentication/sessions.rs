@@ -60,11 +60,16 @@ impl Service {
         let Some(Credential::Token(id)) = caller.identity.as_ref().map(|one| one.credential) else {
             return Err(not_a_session());
         };
-        self.edit_access(|policy| match policy.tokens.get(&id).map(|token| token.kind) {
+        let removal = self.edit_access(|policy| match policy.tokens.get(&id).map(|one| one.kind) {
             Some(TokenKind::Api) => Err(not_a_session()),
-            Some(TokenKind::Session) | None => Ok((AccessEdit::Remove(AccessKey::Token(id)), ())),
-        })
-        .await
+            Some(TokenKind::Session) => Ok((AccessEdit::Remove(AccessKey::Token(id)), ())),
+            // Concurrent logouts of one session commit only one edit.
+            None => Err(rejected("the session has ended")),
+        });
+        match removal.await {
+            Err(ServiceError::Unauthenticated(_)) => Ok(()),
+            outcome => outcome,
+        }
     }
 
     /// Returns the time at which a session that starts now expires.
@@ -73,6 +78,7 @@ impl Service {
     }
 
     async fn create_session(&self, identity: &ClientIdentity) -> Result<IssuedToken, ServiceError> {
+        self.admit_own_edit(&identity.principal, "logins")?;
         self.edit_access(|policy| {
             // A password change ends all sessions, so it must also stop a login that it overtakes.
             if policy.permissions(identity, self.now()).is_none() {

@@ -8,6 +8,7 @@ use sprawl_core::cluster::access::{
     PrincipalKind, User,
 };
 
+use super::counters::Method;
 use super::not_found;
 use super::passwords::Freshness;
 use crate::auth::password::Password;
@@ -131,8 +132,18 @@ impl Service {
         name: &AccessName,
         password: &Password,
     ) -> Result<Credential, ServiceError> {
-        match self.verify_password(caller, name.as_str(), password, Freshness::Fresh).await {
-            Ok(identity) => Ok(identity.credential),
+        let verified =
+            self.verify_password(caller, name.as_str(), password, Freshness::Fresh).await;
+        self.0.authenticator.counters.record(Method::Password, verified.as_ref().err());
+        if let Err(error) = &verified {
+            let claimed = self.password_principal(name.as_str());
+            self.audit_failure(caller, ("authenticate", Method::Password), claimed, error);
+        }
+        match verified {
+            Ok(identity) => {
+                self.admit_own_edit(&identity.principal, "password changes")?;
+                Ok(identity.credential)
+            }
             // The credential of the request itself is valid, so its client must not discard it.
             Err(ServiceError::Unauthenticated(_)) => Err(wrong_current_password()),
             Err(error) => Err(error),

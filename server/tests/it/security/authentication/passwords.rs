@@ -47,6 +47,10 @@ fn session_ends_with_a_logout_a_new_password_or_its_user() {
     };
     expect(403, change(json!({"password": NEW_PASSWORD})));
     expect(403, change(json!({"password": NEW_PASSWORD, "current_password": "not-this-one"})));
+    eventually("the wrong password is in the audit log", || {
+        let found = node.admin("GET", "/audit?action=authenticate&principal=user:alice", "").json();
+        found["events"].as_array()?.iter().any(|one| one["resource"] == "password").then_some(())
+    });
     let mut valid = json!({"password": NEW_PASSWORD, "current_password": PASSWORD});
     create_user(&node, "bob");
     expect(403, node.request(&second, "PATCH", "/auth/users/bob", &valid.to_string()));

@@ -288,3 +288,48 @@ fn node_logs_in_directory_users_and_reports_an_outage() {
     assert_eq!(publish_to_both(&node, &alice), [200, 403], "a session needs no directory");
     assert!(!node.log().contains("pw-"), "the log has a password");
 }
+
+/// Starts a node that verifies passwords in `directory`.
+fn node_for(directory: &Directory) -> SecureNode {
+    SecureNode::start_with(&["--ldap-url", &directory.url, BY_TEMPLATE])
+}
+
+fn basic_status(node: &SecureNode, user_and_password: &str) -> u16 {
+    let header = format!("authorization: Basic {}\r\n", STANDARD.encode(user_and_password));
+    request_with(&node.address, &header, "GET", "/auth/whoami", "").status
+}
+
+#[test]
+fn password_in_the_name_field_is_not_audited() {
+    let Some(directory) = Directory::start() else { return };
+    let node = node_for(&directory);
+    let statuses = ["pw-bob:bob", "bob:pw-bob", "bob:wrong"].map(|one| basic_status(&node, one));
+    assert_eq!(statuses, [401, 200, 401]);
+    let log = eventually("the failure of the known user is audited", || {
+        let log = node.admin("GET", "/audit?action=authenticate", "").json().to_string();
+        log.contains("ldap:bob").then_some(log)
+    });
+    assert!(!log.contains("pw-"), "{log}");
+}
+
+#[test]
+fn guesses_of_a_cached_password_are_limited_during_an_outage() {
+    let Some(mut directory) = Directory::start() else { return };
+    let node = node_for(&directory);
+    assert_eq!(basic_status(&node, "bob:pw-bob"), 200);
+    directory.process = None;
+    assert!((0..20).any(|guess| basic_status(&node, &format!("bob:guess-{guess}")) == 429));
+}
+
+#[test]
+fn flood_of_logins_is_limited_for_its_user_only() {
+    let Some(directory) = Directory::start() else { return };
+    let node = node_for(&directory);
+    let log_in = |user: &str| {
+        let body = json!({"username": user, "password": format!("pw-{user}")}).to_string();
+        request(&node.address, "POST", "/auth/login", &body).status
+    };
+    assert!((0..32).all(|_| log_in("bob") == 200));
+    assert!((0..500).any(|_| log_in("bob") == 429));
+    assert_eq!(log_in("alice"), 200);
+}
