@@ -112,7 +112,8 @@ impl ArchiveClient {
                 return Err(ArchiveReadError::Away(describe(error)));
             }
         };
-        if end == encrypted_size(location.segment.object_bytes) {
+        // A node with the key sees this size only if the object's header is corrupt.
+        if self.encrypted.is_none() && end == encrypted_size(location.segment.object_bytes) {
             let reason = format!("failed to read the object {name}: {NO_ROOT_KEY}");
             return Err(ArchiveReadError::Away(reason));
         }

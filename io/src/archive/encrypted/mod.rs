@@ -170,10 +170,15 @@ impl EncryptedStore {
             let is_same = self.read_layout(name).await? == layout;
             return Ok(is_same.then_some((Bytes::new(), size)));
         }
-        let (stored, stored_size) = self.read_stored(name, header.stored_range(&part)).await?;
-        if stored_size != encrypted_size(size) {
+        // A read of the first chunk includes the header. Otherwise a segment with a corrupt header
+        // would pass verification on a node that has cached it, and be evicted.
+        let (chunks, is_first) = (header.stored_range(&part), part.start < CHUNK_BYTES);
+        let (start, prefix) = if is_first { (0, header.encode()) } else { (chunks.start, vec![]) };
+        let (stored, stored_size) = self.read_stored(name, start..chunks.end).await?;
+        if stored_size != encrypted_size(size) || !stored.starts_with(&prefix) {
             return Ok(None);
         }
+        let stored = stored.slice(prefix.len()..);
         let key = self.keys.get(header.cluster, header.key).await.map_err(ObjectError::Failed)?;
         let content = ObjectCipher::new(&key.secret, &header, name).decrypt(&part, &stored);
         Ok(content.map(|content| (content, size)))
@@ -229,5 +234,80 @@ impl ObjectStore for EncryptedStore {
     fn remove<'a>(&'a self, name: &'a str) -> ObjectFuture<'a, ()> {
         self.layouts().pop(name);
         self.objects.remove(name)
+    }
+}
+
+#[cfg(all(test, not(madsim)))]
+mod tests {
+    use sprawl_core::broker::ArchiveOptions;
+    use sprawl_core::broker::log::Segment;
+    use sprawl_core::cluster::remote::RemotePartition;
+    use sprawl_core::ids::{EntryIndex, Epoch, Offset, PartitionId};
+    use sprawl_core::time::WallTime;
+
+    use super::*;
+    use crate::archive::folder::Folder;
+    use crate::archive::{Archive, ArchiveClient, ArchiveReadError};
+    use crate::keyring::{KeyringIo, RootKeys, SaveFuture};
+
+    const HOME: RemotePartition =
+        RemotePartition { cluster: ClusterId(7), partition: PartitionId(1) };
+    const CONTENT: Bytes = Bytes::from_static(&[1; 200]);
+
+    async fn client(bucket: &std::path::Path, has_key: bool) -> ArchiveClient {
+        let save = |_: Vec<u8>| -> SaveFuture { Box::pin(std::future::ready(Ok(()))) };
+        let io = KeyringIo { save: Box::new(save), now: Box::new(|| WallTime(1)) };
+        let roots = RootKeys::new(&[[1; 32]]).expect("one key");
+        let keyring = Keyring::open(None, roots, rand::random(), io).await.expect("a keyring");
+        let mut view = View::default();
+        (view.cluster, view.level) = (Some(HOME.cluster), SECURITY_LEVEL);
+        let objects = Arc::new(Folder::open(bucket).expect("open folder"));
+        let archive = Archive { objects, options: ArchiveOptions::default() };
+        let view = Arc::new(RwLock::new(Arc::new(view)));
+        ArchiveClient::new(archive, has_key.then_some(keyring), view)
+    }
+
+    fn flip_bit(object: &std::path::Path, at: usize) {
+        let mut bytes = std::fs::read(object).expect("read the object");
+        bytes[at] ^= 1;
+        std::fs::write(object, bytes).expect("write the object");
+    }
+
+    #[tokio::test]
+    async fn uploader_detects_a_corrupt_header() {
+        let bucket = tempfile::tempdir().expect("create temp dir");
+        let objects = client(bucket.path(), true).await.objects;
+        for at in 0..HEADER_BYTES as usize {
+            objects.put("a", CONTENT).await.expect("put succeeds");
+            assert_eq!(objects.get("a", 0..200).await, Ok((CONTENT, 200)));
+            flip_bit(&bucket.path().join("a"), at);
+            let (_, size) = objects.get("a", 0..200).await.expect("get succeeds");
+            assert_ne!(size, 200, "byte {at}");
+        }
+    }
+
+    #[tokio::test]
+    async fn segment_without_its_magic_is_damaged_for_a_node_with_the_key() {
+        let segment = Segment {
+            epoch: Epoch(1),
+            first: EntryIndex(1),
+            last: EntryIndex(1),
+            start: Offset(0),
+            end: Offset(1),
+            from: WallTime(1),
+            to: WallTime(1),
+            log_bytes: 200,
+            object_bytes: 200,
+            messages: 1,
+            compaction: 0,
+        };
+        let bucket = tempfile::tempdir().expect("create temp dir");
+        let name = segment.name(HOME.cluster, HOME.partition);
+        client(bucket.path(), true).await.objects.put(&name, CONTENT).await.expect("put succeeds");
+        let found = client(bucket.path(), false).await.find(HOME, segment).await;
+        assert!(matches!(found, Err(ArchiveReadError::Away(_))), "{found:?}");
+        flip_bit(&bucket.path().join(&name), 0);
+        let found = client(bucket.path(), true).await.find(HOME, segment).await;
+        assert!(matches!(found, Err(ArchiveReadError::Damaged(_))), "{found:?}");
     }
 }
