@@ -70,6 +70,7 @@ impl Service {
         topic: &TopicName,
         resize: Resize,
     ) -> Result<Vec<RangeMove>, ServiceError> {
+        super::audit::check_resizable(topic)?;
         self.await_first_level().await;
         match self.control(ControlRequest::Resize { topic: topic.clone(), resize }).await {
             ControlResponse::Resized(moves) => {

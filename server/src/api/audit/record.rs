@@ -1,7 +1,7 @@
 //! Middleware that records administrative requests in the audit log.
 //!
 //! Every request that can change something is recorded unless it is listed as message traffic, so a
-//! new route is covered by default. Request bodies and query strings are never recorded.
+//! new route is covered by default. Request bodies are never recorded.
 
 use axum::body::{Body, HttpBody as _};
 use axum::extract::{MatchedPath, Request, State};
@@ -95,6 +95,9 @@ pub(crate) async fn record(
     let Some(action) = action else { return next.run(request).await };
     let mut event = AuditEvent::new(action, request.uri().path(), AuditOutcome::Failure);
     event.detail = Some("the client disconnected; the action may have taken effect".to_owned());
+    event.may_have_effect = true;
+    // The query string of a purge holds only its range, once the handler has accepted it.
+    let range = request.uri().query().filter(|_| event.action == "topic.purge").map(str::to_owned);
     let mut pending = PendingEvent { service, caller, event: Some(event) };
     let (response, body) = inspect(next.run(request).await).await;
     let status = response.status();
@@ -102,6 +105,14 @@ pub(crate) async fn record(
     let skipped = [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN, StatusCode::METHOD_NOT_ALLOWED];
     pending.event.take_if(|_| skipped.contains(&status));
     if let Some(event) = &mut pending.event {
+        let name = ["name", "id"].into_iter().find_map(|field| body.get(field)?.as_str());
+        if let Some(name) = name.filter(|_| event.action.ends_with(".create")) {
+            event.resource = format!("{}/{name}", event.resource);
+        }
+        if let Some(range) = range.filter(|_| status.is_success()) {
+            event.resource = format!("{}?{range}", event.resource);
+        }
+        event.may_have_effect = !status.is_client_error();
         (event.outcome, event.detail) = outcome(status, body);
     }
     response

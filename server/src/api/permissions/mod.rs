@@ -20,6 +20,7 @@ use utoipa::openapi::OpenApi;
 
 use crate::console;
 use crate::problem::{Kind, Problem, Stored};
+use crate::service::audit::AUDIT_TOPIC;
 use crate::service::authorization::Need;
 use crate::service::{Caller, Service};
 
@@ -155,7 +156,7 @@ impl Permission {
             Self::Index | Self::Authenticated => CREDENTIAL,
             Self::Monitor => Need::MONITOR,
             Self::Admin | Self::AdminOrOwnUser => Need::ADMIN,
-            Self::AuditLog => Need::Topics(Action::Consume, "_audit"),
+            Self::AuditLog => Need::Topics(Action::Consume, AUDIT_TOPIC),
             Self::Topic(action) => {
                 topic.map_or(Need::AnyGrant(action), |topic| Need::Topics(action, topic))
             }

@@ -31,6 +31,8 @@ pub(crate) struct AuditEvent {
     /// The principal, if it is not the caller's: that of a login, for example.
     pub(crate) principal: Option<String>,
     pub(crate) detail: Option<String>,
+    /// Whether the action took effect, or may have. Such an event is never sampled.
+    pub(crate) may_have_effect: bool,
 }
 
 impl AuditEvent {
@@ -40,7 +42,14 @@ impl AuditEvent {
         outcome: AuditOutcome,
     ) -> Self {
         let (action, resource) = (action.into(), resource.into());
-        Self { action, resource, outcome, principal: None, detail: None }
+        let may_have_effect = outcome == AuditOutcome::Success;
+        Self { action, resource, outcome, principal: None, detail: None, may_have_effect }
+    }
+
+    /// Returns whether this is an event that any client can cause at a high rate.
+    pub(super) fn is_routine(&self) -> bool {
+        let kind = self.action.split('.').next();
+        !self.may_have_effect || matches!(kind, Some("subscription" | "group" | "login" | "logout"))
     }
 }
 

@@ -20,7 +20,7 @@ use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio::time::{Instant, sleep};
 
 use super::health::{HealthFinding, Severity};
-use super::{Caller, Protocol, Service};
+use super::{Caller, Protocol, Service, ServiceError};
 use crate::duration::rfc3339;
 pub(crate) use event::{AuditEvent, AuditOutcome, AuditRecord};
 pub(crate) use query::AuditQuery;
@@ -30,6 +30,8 @@ use sampling::Sampler;
 pub(crate) const AUDIT_TOPIC: &str = "_audit";
 /// The maximum number of events that wait for each destination.
 const QUEUE_MAX: usize = 10_000;
+/// The slots of each queue that routine events cannot take, so that they displace no others.
+const QUEUE_RESERVED: usize = 2_000;
 /// The maximum number of events in one write.
 const BATCH_MAX: usize = 256;
 /// The backoff after a failed write.
@@ -94,7 +96,7 @@ impl Service {
         if !self.is_auditing() {
             return;
         }
-        if event.outcome != AuditOutcome::Success && !self.sampler().admit(caller.source) {
+        if !event.may_have_effect && !self.sampler().admit(caller.source) {
             self.0.audit.counters.suppressed.fetch_add(1, Ordering::Relaxed);
             return;
         }
@@ -104,11 +106,15 @@ impl Service {
             Protocol::Http => "http",
             Protocol::WebSocket => "websocket",
         };
-        self.enqueue_audit(&AuditRecord {
-            address: Some(caller.address.to_canonical().to_string()),
-            protocol: Some(protocol.to_owned()),
-            ..self.audit_record(event)
-        });
+        let reserved = if event.is_routine() { QUEUE_RESERVED } else { 0 };
+        self.enqueue_audit(
+            reserved,
+            &AuditRecord {
+                address: Some(caller.address.to_canonical().to_string()),
+                protocol: Some(protocol.to_owned()),
+                ..self.audit_record(event)
+            },
+        );
     }
 
     /// Waits briefly until the queued events are stored. Called at shutdown.
@@ -149,12 +155,15 @@ impl Service {
         AuditRecord::new(event, rfc3339(self.now()), self.node_id())
     }
 
-    fn enqueue_audit(&self, record: &AuditRecord) {
+    /// Adds a record to each queue that has more than `reserved` free slots.
+    fn enqueue_audit(&self, reserved: usize, record: &AuditRecord) {
         let AuditLog { queues, counters, .. } = &self.0.audit;
         let line = Bytes::from(serde_json::to_vec(record).expect("a record has only text"));
         counters.recorded.fetch_add(1, Ordering::Relaxed);
         for queue in queues.get().into_iter().flatten() {
-            if let Ok(slot) = queue.try_reserve() {
+            if queue.capacity() > reserved
+                && let Ok(slot) = queue.try_reserve()
+            {
                 counters.pending.fetch_add(1, Ordering::Relaxed);
                 slot.send(line.clone());
             } else {
@@ -174,7 +183,7 @@ impl Service {
         if count > 0 {
             let event = AuditEvent::new("audit.suppress", "audit log", AuditOutcome::Failure);
             let detail = Some(format!("{count} failures and denials exceeded the rate limit"));
-            self.enqueue_audit(&self.audit_record(AuditEvent { detail, ..event }));
+            self.enqueue_audit(0, &self.audit_record(AuditEvent { detail, ..event }));
         }
     }
 }
@@ -213,6 +222,14 @@ impl Destination {
         self.counters.failing.fetch_sub(has_failed.into(), Ordering::Relaxed);
         self.counters.pending.fetch_sub(count as u64, Ordering::Relaxed);
     }
+}
+
+/// Rejects a change of the audit topic's partitions. Its events are in one order, in partition 0.
+pub(super) fn check_resizable(topic: &TopicName) -> Result<(), ServiceError> {
+    if topic.as_str() == AUDIT_TOPIC {
+        return Err(ServiceError::Conflict(format!("'{topic}' must keep its single partition")));
+    }
+    Ok(())
 }
 
 fn audit_topic() -> TopicName {

@@ -8,9 +8,8 @@ use sprawl_core::ids::{SubscriptionId, TopicName};
 use sprawl_core::zoo::{Bug, planted};
 
 use super::{Need, private_id};
+use crate::service::audit::AUDIT_TOPIC;
 
-/// The topic of the audit log.
-const AUDIT_TOPIC: &str = "_audit";
 /// The dead letters of subscriptions to the audit log, which are copies of its events.
 const AUDIT_DEAD_LETTERS: &str = "_dead._audit";
 /// The action in a denial of [`Need::DescribeTopic`] or [`Need::DescribeGroup`].

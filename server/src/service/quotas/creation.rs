@@ -1,5 +1,5 @@
 //! The limit on topics. The count includes the topics that this node is about to create, so that
-//! concurrent requests to one node cannot exceed it.
+//! concurrent requests to one node count each other.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

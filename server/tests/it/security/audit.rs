@@ -60,6 +60,7 @@ fn actions_logins_and_denials_are_recorded_without_secrets() {
     ];
     assert_eq!(recorded.iter().map(summary).collect::<Vec<_>>(), expected);
     assert!(recorded[0]["detail"].as_str().is_some_and(|detail| detail.contains("orders")));
+    assert_eq!(recorded[0]["resource"], "/auth/roles/writer");
     assert_eq!(recorded[3]["address"], "127.0.0.1");
     let written = eventually("the file", || {
         fs::read_to_string(&file).ok().filter(|text| text.lines().count() == expected.len())
@@ -72,6 +73,7 @@ fn actions_logins_and_denials_are_recorded_without_secrets() {
     }
     assert_eq!(node.request(&token, "GET", "/audit", "").status, 403);
     assert!(node.admin("POST", "/topics/_audit/messages", "forged").status >= 400);
+    assert_eq!(node.admin("PATCH", "/topics/_audit", r#"{"partitions":2}"#).status, 409);
 }
 
 #[test]
