@@ -147,9 +147,11 @@ impl NodeHandle {
         let keyring = self.keyring.as_ref().ok_or(EncryptionError::Disabled)?;
         #[cfg(not(madsim))]
         keyring.reload().await?;
-        keyring.rotate_data_key().await?;
-        let Some(archive) = &self.archive else { return Ok(()) };
-        archive.rotate_key().await.map_err(EncryptionError::Archive)
+        // The archive comes first, so that retries during its outage do not use up data keys.
+        if let Some(archive) = &self.archive {
+            archive.rotate_key().await.map_err(EncryptionError::Archive)?;
+        }
+        keyring.rotate_data_key().await
     }
 
     /// Requests a full compaction of this node's database, after compacting by key the partitions

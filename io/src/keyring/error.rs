@@ -47,7 +47,7 @@ pub enum EncryptionError {
          --encryption-key-command"
     )]
     Disabled,
-    /// The node's own key was rotated, but the keys in the object store were not updated.
-    #[error("rotated the node's data key, but not the key of the archive: {0}")]
+    /// The keys in the object store could not be updated.
+    #[error("cannot rotate the key of the archive: {0}")]
     Archive(String),
 }

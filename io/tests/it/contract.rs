@@ -10,8 +10,8 @@ use tempfile::TempDir;
 use crate::folder;
 
 /// Gives each new disk its own temporary directory.
-struct RocksHarness {
-    current: TempDir,
+pub(crate) struct RocksHarness {
+    pub(crate) current: TempDir,
 }
 
 impl RocksHarness {

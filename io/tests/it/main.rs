@@ -3,6 +3,7 @@
 
 mod contract;
 mod corruption;
+mod encryption;
 mod folder;
 mod full_disk;
 mod node;

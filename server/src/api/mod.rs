@@ -132,6 +132,8 @@ pub(crate) fn router(state: Arc<ApiState>, origins: AllowedOrigins) -> Router {
         .route("/dht", get(cluster::dht::dht))
         .route("/store", get(store::store))
         .route("/store/compact", post(store::compact))
+        .route("/store/encryption", get(store::encryption::encryption_status))
+        .route("/store/encryption/rotate", post(store::encryption::rotate_encryption_keys))
         .route("/store/tiers", get(store::tiers::tiers).post(store::tiers::pin))
         .route("/store/archives", get(store::archives::archives))
         .route("/store/archives/adopt", post(store::archives::adopt))

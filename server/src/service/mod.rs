@@ -27,6 +27,7 @@ mod certificates;
 pub(crate) mod cluster;
 pub(crate) mod consumer;
 pub(crate) mod delivery_settings;
+pub(crate) mod encryption;
 mod error;
 pub(crate) mod fetch;
 pub(crate) mod groups;

@@ -12,7 +12,7 @@ use crate::tiering::{
 const MESSAGES: usize = 500;
 
 /// Lists the files under a directory, recursively.
-fn files(folder: &std::path::Path) -> Vec<std::path::PathBuf> {
+pub(crate) fn files(folder: &std::path::Path) -> Vec<std::path::PathBuf> {
     let inside = std::fs::read_dir(folder)
         .expect("create temp dir")
         .map(|file| file.expect("a directory entry").path());

@@ -16,6 +16,7 @@ const TLS: &str = include_str!("../../../docs/security/tls.md");
 const GUIDE: &str = include_str!("../../../docs/guide.md");
 const AUTHENTICATION: &str = include_str!("../../../docs/security/authentication.md");
 const AUDIT: &str = include_str!("../../../docs/security/audit.md");
+const ENCRYPTION: &str = include_str!("../../../docs/security/encryption.md");
 const GROUPS: &str = include_str!("../../../docs/groups.md");
 const OPERATIONS: &str = include_str!("../../../docs/operations.md");
 const MONITORING: &str = include_str!("../../../docs/monitoring.md");
@@ -202,6 +203,13 @@ fn audit_examples_work() {
 }
 
 #[test]
+fn encryption_examples_work() {
+    let folder = tempfile::tempdir().expect("create temp dir");
+    let node = crate::security::encryption::start_encrypted(folder.path());
+    run_examples_on(&node, folder.path(), "", ENCRYPTION, 4);
+}
+
+#[test]
 fn group_examples_work() {
     run_examples(GROUPS, 14);
 }
@@ -252,6 +260,7 @@ fn guide_covers_every_command_and_endpoint() {
     }
     let pages = [
         AUDIT,
+        ENCRYPTION,
         GUIDE,
         QUOTAS,
         GROUPS,

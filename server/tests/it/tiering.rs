@@ -238,7 +238,7 @@ fn lost_cluster_is_restored_from_the_object_store() {
 
 /// Returns the number of messages that the object store alone could restore: those covered by the
 /// newest uploaded state, which lags the segments. `None` until a state is uploaded.
-fn restorable(address: &str) -> Option<u64> {
+pub(crate) fn restorable(address: &str) -> Option<u64> {
     let archives = get(address, "/store/archives").json();
     let own = archives["archives"].as_array()?.iter().find(|one| one["is_own"] == true)?;
     let body = json!({"cluster_id": own["cluster_id"], "topic": TOPIC}).to_string();

@@ -113,6 +113,8 @@ const PROBLEM: &str = "ProblemDocument";
         super::audit::search_audit,
         store::store,
         store::compact,
+        store::encryption::encryption_status,
+        store::encryption::rotate_encryption_keys,
         tiers::tiers,
         tiers::pin,
         archives::archives,

@@ -3,6 +3,7 @@
 
 pub(crate) mod access;
 pub(crate) mod archives;
+pub(crate) mod encryption;
 pub(crate) mod tiers;
 
 use std::collections::BTreeSet;

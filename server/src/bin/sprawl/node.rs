@@ -20,11 +20,12 @@ use sprawl_io::archive::s3::{CaBundle, S3};
 use sprawl_io::call::ExitReason;
 use sprawl_io::cgroup;
 use sprawl_io::data_dir::{DataDir, Name};
+use sprawl_io::encryption::EncryptedDisk;
 use sprawl_io::handle::NodeHandle;
 use sprawl_io::peer::tcp::TcpSockets;
 use sprawl_io::peer::{ClusterKey, Sockets as _};
 use sprawl_io::seeds::{Resolver, SeedName, SystemResolver};
-use sprawl_io::start::{Cluster, Options, start_here};
+use sprawl_io::start::{Cluster, Options, start_here_with};
 use sprawl_io::storage::rocks::RocksOptions;
 use sprawl_server::config::{CliAction, Config, LogFormat, ObjectStoreConfig};
 use sprawl_server::host::Machine;
@@ -399,8 +400,9 @@ async fn start_node(
         },
         entropy: entropy()?,
     };
-    let started = start_here(disk, sockets, options).await;
-    started.with_context(|| format!("cannot start from data directory {}", data.display()))
+    let failed = || format!("cannot start from data directory {}", data.display());
+    let disk = EncryptedDisk::with_source(disk, config.security.encryption.source.clone()).await;
+    start_here_with(disk.with_context(failed)?, sockets, options).await.with_context(failed)
 }
 
 /// Opens the object store client. The node starts even if the store is unreachable.

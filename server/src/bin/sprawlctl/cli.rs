@@ -109,6 +109,11 @@ enum Command {
         #[command(subcommand)]
         command: Option<store::Command>,
     },
+    /// Shows or rotates a node's keys for encryption at rest, or generates a root key
+    Encryption {
+        #[command(subcommand)]
+        command: Option<crate::encryption::Command>,
+    },
     /// Lists, verifies or adopts the archives in the object store
     Archive {
         #[command(subcommand)]
@@ -257,6 +262,9 @@ fn execute(line: Cli, waits_for_node: bool) -> anyhow::Result<bool> {
             Command::Nodes => show::nodes(&client, format).await,
             Command::Dht => show::dht(&client, format).await,
             Command::Store { command } => store::store(&client, command, format).await,
+            Command::Encryption { command } => {
+                crate::encryption::run(&client, command, format).await
+            }
             Command::Archive { command } => archive::archive(&client, command, format).await,
             Command::Restore(arguments) => archive::restore(&client, arguments, format).await,
             Command::Cluster(command) => cluster_admin::run(&client, command, format).await,

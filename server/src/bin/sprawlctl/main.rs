@@ -24,6 +24,8 @@ mod dead_letters;
 #[cfg(not(madsim))]
 mod diagnose;
 #[cfg(not(madsim))]
+mod encryption;
+#[cfg(not(madsim))]
 mod fetch;
 #[cfg(not(madsim))]
 mod groups;

@@ -5,8 +5,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{bail, ensure};
 use serde_json::json;
-use sprawl_io::data_dir::{DataDir, IDENTITY_FILE, REFUSED_FILE};
+use sprawl_io::data_dir::{DataDir, IDENTITY_FILE, REFUSED_FILE, is_encrypted};
+use sprawl_io::encryption::{EncryptedDisk, KeySource};
 use sprawl_io::raft::recover::{RecoveryReport, recover, survey};
+use sprawl_io::storage::Disk as _;
 use sprawl_io::storage::rocks::RocksOptions;
 
 use crate::output;
@@ -24,12 +26,25 @@ pub(crate) struct Arguments {
     /// Apply the recovery. This bypasses consensus, and loses anything that only the lost nodes had
     #[arg(long = "unsafe")]
     is_unsafe: bool,
+    /// The root keys of an encrypted data directory
+    #[arg(long, value_name = "FILE", env = "SPRAWL_ENCRYPTION_KEY_FILE")]
+    encryption_key_file: Option<PathBuf>,
+    /// A shell command that prints the root keys
+    #[arg(
+        long,
+        value_name = "COMMAND",
+        env = "SPRAWL_ENCRYPTION_KEY_COMMAND",
+        hide_env_values = true,
+        conflicts_with = "encryption_key_file"
+    )]
+    encryption_key_command: Option<String>,
 }
 
 /// Prints the consequences of a recovery, and applies it if `--unsafe` is given. Returns whether it
 /// was applied.
 pub(crate) async fn run(arguments: Arguments, format: Format) -> anyhow::Result<bool> {
-    let Arguments { data_dir, keep, is_unsafe } = arguments;
+    let Arguments { data_dir, keep, is_unsafe, encryption_key_file, encryption_key_command } =
+        arguments;
     let at = data_dir.display();
     ensure!(data_dir.join(IDENTITY_FILE).is_file(), "{at} is not a node's data directory");
     if let Ok(why) = std::fs::read_to_string(data_dir.join(REFUSED_FILE)) {
@@ -39,6 +54,16 @@ pub(crate) async fn run(arguments: Arguments, format: Format) -> anyhow::Result<
         );
     }
     let disk = DataDir::open(&data_dir, RocksOptions::default())?;
+    let source = encryption_key_command.map(KeySource::Command);
+    let source = source.or(encryption_key_file.map(KeySource::File));
+    let needs_key = is_encrypted(disk.files()).await?;
+    ensure!(
+        source.is_some() || !needs_key,
+        "{at} is encrypted; give its root key with --encryption-key-file or \
+         --encryption-key-command"
+    );
+    // Only a node's start may turn encryption on.
+    let disk = EncryptedDisk::with_source(disk, source.filter(|_| needs_key)).await?;
     let report = survey(&disk, &keep).await?;
     if is_unsafe {
         recover(&disk, &keep).await?;

@@ -7,19 +7,25 @@ use std::path::Path;
 
 use sprawl_core::insight::history::History;
 use sprawl_core::wire::STATE_BYTES_MAX;
+use sprawl_io::encryption::{Keyring, ValueKey};
 
 const FILE: &str = "metrics-history";
+const PLACE: ValueKey<'static> = ValueKey::File(FILE);
 /// The file that is written and then renamed to [`FILE`].
 const NEXT_FILE: &str = "metrics-history.next";
 
 /// Returns the saved history, or `None` if there is no usable one.
-pub(super) fn load(directory: &Path, bytes_max: usize) -> Option<History> {
+pub(super) fn load(directory: &Path, bytes_max: usize, keys: Option<&Keyring>) -> Option<History> {
     // A crash during a save leaves this file behind.
     let _ = fs::remove_file(directory.join(NEXT_FILE));
     let (path, mut content) = (directory.join(FILE), Vec::new());
     let read = File::open(&path)
         .and_then(|file| file.take(STATE_BYTES_MAX as u64).read_to_end(&mut content));
-    let error = match read.map(|_| History::decode(&content, bytes_max)) {
+    let read = read.and_then(|_| match keys {
+        Some(keys) => keys.decrypt_value(PLACE, &content.into()).map_err(io::Error::other),
+        None => Ok(content.into()),
+    });
+    let error = match read.map(|content| History::decode(&content, bytes_max)) {
         Ok(Ok(history)) => return Some(history),
         Ok(Err(error)) => error.to_string(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
@@ -30,7 +36,9 @@ pub(super) fn load(directory: &Path, bytes_max: usize) -> Option<History> {
 }
 
 /// Replaces the file atomically. After a failure the previous file is unchanged.
-pub(super) fn save(directory: &Path, content: &[u8]) {
+pub(super) fn save(directory: &Path, content: &[u8], keys: Option<&Keyring>) {
+    let encrypted = keys.map(|keys| keys.encrypt_value(PLACE, content));
+    let content = encrypted.as_deref().unwrap_or(content);
     let next = directory.join(NEXT_FILE);
     let replace = || {
         let mut file = File::create(&next)?;

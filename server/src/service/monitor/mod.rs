@@ -66,13 +66,14 @@ impl Service {
         let Some((sample, _)) = lock(&monitor.latest).clone() else { return };
         let is_full = self.view().nodes.get(&self.identity().disk).is_some_and(|me| me.is_full);
         let free_bytes = sample.host.as_ref().map_or(u64::MAX, |host| host.disk_free_bytes);
+        let keys = self.0.node.encryption().cloned();
         let save = blocking(move || {
             let _saving = lock(&monitor.saving);
             let content = lock(&monitor.history).encode();
             if is_full || free_bytes < FREE_BYTES_MIN + content.len() as u64 {
                 tracing::info!(free_bytes, "not saving the metrics history: low disk space");
             } else {
-                file::save(&directory, &content);
+                file::save(&directory, &content, keys.as_ref());
             }
         });
         if tokio::time::timeout(SAVE_TIMEOUT, save).await.is_err() {

@@ -62,7 +62,8 @@ impl Sampler {
         let host = service.0.host.as_ref().and_then(|host| host.sampler(&settings.interfaces));
         let peer_bytes = service.0.node.traffic().bytes_by_peer();
         let directory = settings.directory.as_deref();
-        if let Some(saved) = directory.and_then(|at| file::load(at, settings.history_bytes_max)) {
+        let load = |at| file::load(at, settings.history_bytes_max, service.0.node.encryption());
+        if let Some(saved) = directory.and_then(load) {
             *lock(&monitor.history) = saved;
         }
         Self { service, monitor, host, window: TrafficWindow::default(), peer_bytes }

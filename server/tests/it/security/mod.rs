@@ -6,7 +6,7 @@ mod authentication;
 
 mod authorization;
 
-mod encryption;
+pub(crate) mod encryption;
 
 mod external;
 

@@ -6,6 +6,7 @@ mod audit;
 mod authentication;
 mod authorization;
 mod cluster;
+mod encryption;
 mod groups;
 mod identity_providers;
 mod insight;
@@ -209,6 +210,7 @@ impl MetricSource for Sample {
         out.groups(&self.groups)?;
         out.quotas(&service.quota_metrics())?;
         out.storage(storage)?;
+        out.encryption(service, &self.caller)?;
         if let Some(usage) = object_store {
             out.object_store(usage)?;
         }

@@ -1,0 +1,107 @@
+//! `sprawlctl encryption`: shows and rotates a node's keys for encryption at rest, and generates
+//! root keys.
+
+use std::fs::File;
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use clap::Subcommand;
+use reqwest::Method;
+use serde_json::{Value, json};
+use sprawl_io::encryption::generate_root_key;
+
+use crate::client::Client;
+use crate::output::{self, Format, plain};
+
+/// Extra time for a rotation, which may run the key command and update the object store.
+const ROTATION_WAIT: Duration = Duration::from_secs(60);
+
+/// The subcommands of `encryption`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Shows the ids of the node's keys
+    Status,
+    /// Makes the node reload its root keys, and use new data keys for later writes and uploads
+    Rotate,
+    /// Prints a new root key, or writes it to a file
+    GenerateKey {
+        /// The file to create, readable only by its owner; it must not exist
+        file: Option<PathBuf>,
+    },
+}
+
+/// Runs a subcommand, or shows the status.
+pub(crate) async fn run(
+    client: &Client,
+    command: Option<Command>,
+    format: Format,
+) -> anyhow::Result<bool> {
+    let status = match command {
+        None | Some(Command::Status) => client.get("/store/encryption").await?,
+        Some(Command::Rotate) => {
+            // No retries: each request that succeeds creates keys.
+            let client = client.with_retries(Duration::ZERO);
+            client.request(Method::POST, "/store/encryption/rotate", None, ROTATION_WAIT).await?
+        }
+        Some(Command::GenerateKey { file }) => {
+            return generate_key(file.as_deref(), format).map(|()| true);
+        }
+    };
+    match format {
+        Format::Json => output::line(&status.to_string())?,
+        Format::Text => output::table(&rows(&status))?,
+    }
+    Ok(true)
+}
+
+fn generate_key(file: Option<&Path>, format: Format) -> anyhow::Result<()> {
+    let key = generate_root_key()?;
+    let Some(path) = file else { return output::result(&json!({ "key": key }), &key, format) };
+    let write = || {
+        let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
+        let written = writeln!(file, "{key}").and_then(|()| file.sync_all());
+        written.inspect_err(|_| drop(std::fs::remove_file(path)))
+    };
+    let name = path.display().to_string();
+    write().with_context(|| format!("cannot create {name}"))?;
+    let text = format!(
+        "wrote {}; back it up, because no data is readable without it",
+        output::cell(&name)
+    );
+    output::result(&json!({ "file": name }), &text, format)
+}
+
+fn rows(status: &Value) -> Vec<Vec<String>> {
+    let list = |ids: &Value| {
+        ids.as_array().into_iter().flatten().map(plain).collect::<Vec<_>>().join(", ")
+    };
+    let is_enabled = status["enabled"] == true;
+    let mut rows = vec![
+        ("node", plain(&status["node_id"])),
+        ("encryption", if is_enabled { "on" } else { "off" }.to_owned()),
+    ];
+    if is_enabled {
+        rows.extend([
+            ("root keys", list(&status["root_key_ids"])),
+            ("data key", plain(&status["data_key_id"])),
+            ("data key created", plain(&status["data_key_created_at"])),
+            ("data keys", plain(&status["data_keys"])),
+        ]);
+    }
+    let archive = &status["archive"];
+    if archive.is_object() {
+        rows.extend([
+            ("archive key", plain(&archive["data_key_id"])),
+            ("archive root keys", list(&archive["root_key_ids"])),
+            ("archive current", if archive["current"] == true { "yes" } else { "no" }.to_owned()),
+        ]);
+    }
+    let problems = [&status["problem"], &archive["problem"]];
+    rows.extend(
+        problems.into_iter().filter(|one| !one.is_null()).map(|one| ("problem", plain(one))),
+    );
+    rows.into_iter().map(|(name, value)| vec![name.to_owned(), value]).collect()
+}
