@@ -50,8 +50,9 @@ struct Shared {
     state: Mutex<State>,
     /// Held while the keys file is replaced.
     saving: tokio::sync::Mutex<()>,
+    /// Locked during a reload, so that an earlier reading never replaces a later one.
     #[cfg(not(madsim))]
-    source: std::sync::OnceLock<KeySource>,
+    source: std::sync::OnceLock<tokio::sync::Mutex<KeySource>>,
 }
 
 struct State {

@@ -96,7 +96,8 @@ impl Keyring {
         if matches!(&source, KeySource::File(path) if !path.is_file()) {
             return;
         }
-        if matches!(self.0.source.get_or_init(|| source), KeySource::Command(_)) {
+        let is_command = matches!(source, KeySource::Command(_));
+        if self.0.source.set(source.into()).is_err() || is_command {
             return;
         }
         let shared = Arc::downgrade(&self.0);
@@ -113,6 +114,7 @@ impl Keyring {
     /// Reads the root keys again. After a failure the previous keys stay in use.
     pub(crate) async fn reload(&self) -> Result<(), EncryptionError> {
         let Some(source) = self.0.source.get() else { return Ok(()) };
+        let source = source.lock().await;
         let result = async { self.set_root_keys(source.load().await?).await }.await;
         let problem = result.as_ref().err().map(EncryptionError::to_string);
         let mut state = self.state();
