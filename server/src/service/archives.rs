@@ -72,6 +72,8 @@ impl Service {
                 Ok(Some(backup)) => Ok(ArchiveContents::new(&backup, is_own.then_some(&*current))),
                 Ok(None) => continue,
                 Err(ArchiveReadError::Damaged(reason)) => Err(reason),
+                // A bucket may also hold the archives of clusters with other root keys.
+                Err(error) if error.is_missing_key() => Err(error.to_string()),
                 Err(error @ ArchiveReadError::Away(_)) => return Err(error.into()),
             };
             archives.push(ArchiveInfo { cluster, is_own, contents });

@@ -28,6 +28,10 @@ const OBJECT_BYTES_MAX: u64 = 64 << 10;
 /// Maximum number of cached keys of other clusters.
 const FOREIGN_KEYS_MAX: usize = 4 * DATA_KEYS_MAX;
 
+/// The phrases that mark the errors for a key that this node cannot get.
+pub(super) const WRONG_ROOT_KEY: &str = "wrong root key";
+pub(super) const KEY_LOST: &str = "is missing or corrupt, so its data cannot be decrypted";
+
 /// The keys of a cluster's archive, as one node last saw them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -147,7 +151,7 @@ impl ArchiveKeys {
         let (name, roots) = (name(cluster, id), self.keyring.root_keys());
         let wrapped = self.download(&name).await?;
         let key = unwrap_any(&name, &wrapped, &roots)?;
-        let key = key.ok_or_else(|| format!("the key object {name} is missing or corrupt"))?;
+        let key = key.ok_or_else(|| format!("the key object {name} {KEY_LOST}"))?;
         let mut state = self.state();
         if state.foreign.len() >= FOREIGN_KEYS_MAX {
             state.foreign.pop_first();
@@ -330,6 +334,6 @@ fn unwrap_any(
     let Some(first) = wrapped.first() else { return Ok(None) };
     wrapped.iter().find_map(|one| roots.unwrap_key(one)).map(Some).ok_or_else(|| {
         let (needed, given) = (first.root, roots.describe());
-        format!("wrong root key: the key object {name} needs root key {needed}, not {given}")
+        format!("{WRONG_ROOT_KEY}: the key object {name} needs root key {needed}, not {given}")
     })
 }

@@ -18,6 +18,7 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::ClusterId;
 use sprawl_core::level::SECURITY_LEVEL;
 
+use super::ArchiveReadError;
 use super::objects::{ObjectError, ObjectFuture, ObjectStore};
 use crate::keyring::{DataKey, Keyring};
 pub(super) use format::encrypted_size;
@@ -199,6 +200,15 @@ impl EncryptedStore {
 
     fn layouts(&self) -> MutexGuard<'_, LruCache<String, Layout>> {
         self.layouts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl ArchiveReadError {
+    /// Whether the store works, but this node lacks the key of the object.
+    #[must_use]
+    pub fn is_missing_key(&self) -> bool {
+        let phrases = [NO_ROOT_KEY, keys::WRONG_ROOT_KEY, keys::KEY_LOST];
+        matches!(self, Self::Away(reason) if phrases.iter().any(|phrase| reason.contains(phrase)))
     }
 }
 
