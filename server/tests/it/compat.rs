@@ -6,6 +6,7 @@ mod interface;
 mod openapi;
 #[cfg(not(no_compat))]
 mod rust_items;
+mod secured;
 mod stored;
 
 use std::collections::BTreeSet;

@@ -16,7 +16,7 @@ use crate::process::{Node, eventually, free_port, run};
 /// An unpacked copy of one `format-*` folder.
 pub(super) struct Fixture {
     folder: TempDir,
-    recording: Value,
+    pub(super) recording: Value,
     /// The peer port of the node that restores the archive.
     single_port: String,
 }
@@ -76,7 +76,12 @@ impl Fixture {
     }
 
     pub(super) fn launch(&self, name: &str, port: &str) -> Node {
+        self.launch_with(name, port, &[])
+    }
+
+    pub(super) fn launch_with(&self, name: &str, port: &str, flags: &[&str]) -> Node {
         let mut command = binary("sprawl");
+        command.args(flags);
         command.current_dir(&self.folder).args(list(&self.recording["flags"]).iter().map(text));
         command.args(["--data-dir", name, "--bind-port", port, "--http-port", "0"]);
         Node::launch(command, self.folder.path().join(format!("{name}.log")))
@@ -267,7 +272,7 @@ fn read_partition(address: &str, topic: &str, partition: &Value) -> Vec<Value> {
 /// Asserts that every expected field is present and equal. Further fields are allowed, but only at
 /// the top level: headers and filters must match exactly.
 #[track_caller]
-fn assert_fields(what: &str, expected: &Value, actual: &Value) {
+pub(super) fn assert_fields(what: &str, expected: &Value, actual: &Value) {
     for (field, value) in expected.as_object().expect("an object") {
         assert_eq!(actual.get(field), Some(value), "{what}: field {field} of {actual}");
     }

@@ -20,8 +20,18 @@ const NONDETERMINISTIC: [(&str, &str); 2] = [("rand", "0.8."), ("getrandom", "0.
 const BUILD_ONLY: [(&str, &str); 1] =
     [("chrono-tz-build", "generates tables for openraft's display-more")];
 
-/// Packages excluded from the simulated build: io/Cargo.toml lists them under `cfg(not(madsim))`.
-const REAL: [&str; 3] = ["aws-sdk-s3", "aws-smithy-http-client", "rustls"];
+/// Packages excluded from the simulated build: members list them only under `cfg(not(madsim))`.
+const REAL: [&str; 9] = [
+    "aws-sdk-s3",
+    "aws-smithy-http-client",
+    "ldap3",
+    "rcgen",
+    "reqwest",
+    "ring",
+    "rustls",
+    "tokio-rustls",
+    "x509-parser",
+];
 
 /// Maps each package of a lock file, by name and version, to its dependencies.
 fn graph(lock: &str) -> BTreeMap<(String, String), Vec<String>> {
@@ -88,18 +98,18 @@ fn nondeterministic(lock: &str) -> Vec<String> {
 
 #[test]
 fn real_io_packages_are_excluded_from_the_simulated_build() {
-    let manifest: Table = read("io/Cargo.toml").parse().expect("io/Cargo.toml is valid TOML");
-    let real = manifest["target"]["cfg(not(madsim))"]["dependencies"].as_table();
-    for name in REAL {
-        assert!(real.is_some_and(|real| real.contains_key(name)), "{name}");
-        assert!(
-            !manifest["dependencies"]
-                .as_table()
-                .expect("dependencies is a table")
-                .contains_key(name),
-            "{name}"
-        );
+    let mut used = BTreeSet::new();
+    for member in ["core", "io", "server", "sim-tests"] {
+        let manifest: Table = read(&format!("{member}/Cargo.toml")).parse().expect("valid TOML");
+        let target = |cfg: &str| manifest.get("target")?.get(cfg)?.get("dependencies");
+        let lists = |table: Option<&Value>, name| table.is_some_and(|all| all.get(name).is_some());
+        for name in REAL {
+            let simulated = [manifest.get("dependencies"), target("cfg(madsim)")];
+            assert!(!simulated.into_iter().any(|table| lists(table, name)), "{member}: {name}");
+            used.extend(lists(target("cfg(not(madsim))"), name).then_some(name));
+        }
     }
+    assert_eq!(used, BTreeSet::from(REAL));
 }
 
 #[test]
