@@ -19,7 +19,7 @@ use sprawl_io::handle::NodeHandle;
 use sprawl_io::peer::{KeyRing, PeerSecurity, PeerTls, PeerTlsMode};
 use sprawl_io::start::{Options, start};
 use sprawl_server::serve::{Listeners, serve_with_features};
-use sprawl_server::settings::{Features, Limits, SecuritySettings, Settings};
+use sprawl_server::settings::{AuditSettings, Features, Limits, SecuritySettings, Settings};
 use tokio::net::TcpListener;
 
 pub(super) use deployment::{Deployment, PROMOTED, ROTATION_STEPS, Setting};
@@ -179,7 +179,8 @@ impl SecureProcess {
             limits: Limits::default(),
         };
         let admin_token = Some(SecretHash::of(ADMIN_TOKEN.as_bytes()));
-        let security = SecuritySettings { admin_token, ..SecuritySettings::default() };
+        let audit = AuditSettings { has_topic: true, ..AuditSettings::default() };
+        let security = SecuritySettings { admin_token, audit, ..SecuritySettings::default() };
         let features = Features { security, ..Features::default() };
         let listeners = Listeners { api, health: None };
         serve_with_features(listeners, node, settings, features, std::future::pending()).await;
