@@ -204,7 +204,7 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         "WildcardNeedsWholeGrant",
         &["few-nodes", "security"],
     ),
-    cluster(GossipSentInClear, "–", "NothingSentInClear", &["few-nodes", "security"]),
+    cluster(GossipSentInClear, "W3", "NothingSentInClear", &["few-nodes", "security"]),
     cluster(DataKeyUsedBeforeDurable, "E1", "DataStaysDecryptable", &["few-nodes", "security"]),
     cluster(CheckpointStoredInClear, "–", "NothingStoredInClear", &["few-nodes", "security"]),
 ];
