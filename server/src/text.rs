@@ -79,6 +79,13 @@ pub fn boolean(text: &str) -> Option<bool> {
     }
 }
 
+/// Returns the innermost cause of an error, which is the only specific part of a failed request.
+#[must_use]
+pub fn root_cause(error: &dyn std::error::Error) -> String {
+    let chain = std::iter::successors(Some(error), |error| error.source());
+    chain.last().unwrap_or(error).to_string()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

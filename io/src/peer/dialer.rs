@@ -302,9 +302,9 @@ async fn run_connection<S: Sockets>(
         biased;
         _ = identity.changed() => CloseReason::IdentityChanged,
         ended = link.read_responses(&mut frames) => ended,
-        ended = framed::write(&link.outbox, &mut writer, settings, counters, should_send, rekey) => {
-            ended
-        }
+        ended = framed::write(
+            &link.outbox, &mut writer, settings, counters, should_send, rekey,
+        ) => ended,
         () = link.wait_until_idle(hub.timeouts.idle_max) => CloseReason::Idle,
     };
     if ended == CloseReason::KeysChanged {

@@ -49,7 +49,7 @@ fn problems(status: &CertificateStatus, now: WallTime) -> Vec<CertificateProblem
              restart"
         ),
     });
-    // A bundle may still hold an old CA that nobody uses, so this is never critical.
+    // A bundle may still hold an old, unused CA, so this is never critical.
     let ca = status.ca.and_then(|ca| describe(ca, now)).map(|state| {
         warning(format!("a CA for {listener} connections {state}; replace or remove it"))
     });

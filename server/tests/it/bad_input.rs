@@ -111,7 +111,9 @@ fn every_endpoint_rejects_bad_input() {
     assert!(grown < GROWTH_BYTES_MAX, "resident memory grew by {grown} bytes");
     assert_eq!(read_all(at, "t"), before, "the stored messages changed");
     let topics = get(at, "/topics").json();
-    assert_eq!((&topics["count"], &topics["topics"][0]["name"]), (&1.into(), &"t".into()));
+    let names = topics["topics"].as_array().expect("a list").iter().map(|topic| &topic["name"]);
+    // On a slow machine, the node has had time to publish advice of its own.
+    assert_eq!(names.filter(|name| *name != "_events").collect::<Vec<_>>(), ["t"]);
     assert_eq!(get(at, "/subscriptions").json()["count"], 1);
 }
 

@@ -86,8 +86,8 @@ fn views_of(nodes: &Nodes, at: usize) -> Vec<(Value, Value)> {
         let node = nodes_of(&status).iter().find(|node| node["node_id"] == name.as_str()).cloned();
         let mut node = node.expect("the node is listed");
         // Ignore the fields that may change anyway: an election changes the role, the client's
-        // topic adds a partition, and `busy` is a live load measurement.
-        for moving in ["role", "leads", "partitions", "busy"] {
+        // topic adds a partition, and the last two are live load measurements.
+        for moving in ["role", "leads", "partitions", "busy", "waiting_bytes"] {
             node.as_object_mut().map(|node| node.remove(moving));
         }
         let members = get(&nodes.node(other).address, "/health/membership").json();

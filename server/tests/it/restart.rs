@@ -82,6 +82,10 @@ fn directory_format_is_raised_by_the_first_write_that_needs_it() {
     // An atomic append stores an extended message.
     let batch = r#"{"messages":[{"payload":null}]}"#;
     assert_eq!(http::request(address, "POST", "/topics/t/partitions/0/append", batch).status, 200);
+    assert_eq!(format(), Some(3));
+
+    // A role is part of the access policy.
+    assert_eq!(http::request(address, "POST", "/auth/roles", r#"{"name":"r"}"#).status, 201);
     assert_eq!(format(), Some(FORMAT));
     assert!(node.stop().success());
     let node = Node::start(&data);

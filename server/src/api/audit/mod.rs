@@ -8,6 +8,7 @@ use axum::response::Response;
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use crate::api::codec::decode;
 use crate::api::codec::query::{MESSAGES_DEFAULT, Query};
 use crate::api::json;
 use crate::problem::{Kind, Problem, ProblemDocument};
@@ -69,15 +70,20 @@ pub(crate) async fn search_audit(
         outcome: query.take("outcome").as_deref().map(parse_outcome).transpose()?,
     };
     query.finish("limit, before, principal, action, outcome")?;
-    let page = service.search_audit(&caller, &search).await?;
+    let page = service.search_audit(&caller, &search, |json| decode::parse(json).ok()).await?;
     let events =
         page.events.into_iter().map(|(offset, record)| StoredAuditRecord { offset, record });
     Ok(json(StatusCode::OK, &AuditEvents { events: events.collect(), next: page.next }))
 }
 
 fn parse_outcome(name: &str) -> Result<AuditOutcome, Problem> {
-    serde_json::from_value(name.into()).map_err(|_| {
-        let detail = format!("outcome: must be success, failure or denied, got '{name}'");
-        Problem::new(Kind::Impossible, detail)
-    })
+    match name {
+        "success" => Ok(AuditOutcome::Success),
+        "failure" => Ok(AuditOutcome::Failure),
+        "denied" => Ok(AuditOutcome::Denied),
+        _ => {
+            let detail = format!("outcome: must be success, failure or denied, got '{name}'");
+            Err(Problem::new(Kind::Impossible, detail))
+        }
+    }
 }

@@ -3,13 +3,16 @@
 //! Every request that can change something is recorded unless it is listed as message traffic, so a
 //! new route is covered by default. Request bodies are never recorded.
 
+use std::collections::BTreeMap;
+
 use axum::body::{Body, HttpBody as _};
 use axum::extract::{MatchedPath, Request, State};
 use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
-use serde_json::{Map, Value};
+use serde_json::value::RawValue;
 
+use crate::api::codec::decode;
 use crate::service::audit::{AuditEvent, AuditOutcome};
 use crate::service::{Caller, Service};
 
@@ -83,6 +86,9 @@ const RECORDED_FIELDS: [&str; 24] = [
     "node_id",
 ];
 
+/// The top-level fields of a response.
+type Fields = BTreeMap<String, Box<RawValue>>;
+
 /// Records an administrative request with its outcome.
 pub(crate) async fn record(
     State(service): State<Service>,
@@ -105,7 +111,7 @@ pub(crate) async fn record(
     let skipped = [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN, StatusCode::METHOD_NOT_ALLOWED];
     pending.event.take_if(|_| skipped.contains(&status));
     if let Some(event) = &mut pending.event {
-        let name = ["name", "id"].into_iter().find_map(|field| body.get(field)?.as_str());
+        let name = ["name", "id"].into_iter().find_map(|field| decode::string(body.get(field)?));
         if let Some(name) = name.filter(|_| event.action.ends_with(".create")) {
             event.resource = format!("{}/{name}", event.resource);
         }
@@ -158,25 +164,25 @@ fn action_name(method: &Method, route: &str) -> Option<String> {
 }
 
 /// Returns a response unchanged, with its fields if it is a small JSON object.
-async fn inspect(response: Response) -> (Response, Map<String, Value>) {
+async fn inspect(response: Response) -> (Response, Fields) {
     let size = response.body().size_hint().exact();
     if size.is_none_or(|size| size == 0 || size > RESPONSE_BYTES_MAX as u64) {
-        return (response, Map::new());
+        return (response, Fields::new());
     }
     let (parts, body) = response.into_parts();
     let bytes = axum::body::to_bytes(body, RESPONSE_BYTES_MAX).await.unwrap_or_default();
-    let fields = serde_json::from_slice(&bytes).unwrap_or_default();
+    let fields = decode::parse(&bytes).unwrap_or_default();
     (Response::from_parts(parts, Body::from(bytes)), fields)
 }
 
-fn outcome(status: StatusCode, mut fields: Map<String, Value>) -> (AuditOutcome, Option<String>) {
+fn outcome(status: StatusCode, mut fields: Fields) -> (AuditOutcome, Option<String>) {
     if !status.is_success() {
         // A problem's detail may quote the request, and so a secret.
-        let title = fields.get("title").and_then(Value::as_str).unwrap_or_default();
+        let title = fields.get("title").and_then(|title| decode::string(title)).unwrap_or_default();
         return (AuditOutcome::Failure, Some(format!("{} {title}", status.as_u16())));
     }
-    fields.retain(|name, value| RECORDED_FIELDS.contains(&name.as_str()) && !value.is_null());
-    (AuditOutcome::Success, (!fields.is_empty()).then(|| Value::from(fields).to_string()))
+    fields.retain(|name, value| RECORDED_FIELDS.contains(&name.as_str()) && value.get() != "null");
+    (AuditOutcome::Success, serde_json::to_string(&fields).ok().filter(|_| !fields.is_empty()))
 }
 
 #[cfg(test)]

@@ -119,6 +119,7 @@ async fn run_node(mut config: Config) -> anyhow::Result<()> {
     let health = config.health.map(|at| listen("health", at)).transpose()?;
     let listeners = Listeners { api, health };
     let sockets = crate::peer_security::secure(bind(&mut config).await?, &config, &mut security)?;
+    crate::tls::warn_about_exposure(&config, &security);
     let mut signals = StopSignals::listen()?;
     let data = data_dir(&config);
     let memory = config.in_memory.then(|| TmpfsDir::create(&data)).transpose()?;

@@ -62,7 +62,7 @@ fn must_run_alone(config: &Config, settings: &SecuritySettings) -> bool {
     settings.requires_authentication() && config.security.peer.tls.is_none()
 }
 
-/// Gives the node a key that nobody else has. Otherwise anyone could join it, and read everything.
+/// Gives the node a key that no other node has. Otherwise anyone could join it, and read all data.
 fn isolate(sockets: TcpSockets) -> anyhow::Result<TcpSockets> {
     tracing::info!("authentication is on without --peer-tls-cert, so no other node can join");
     let mut secret = [0; 32];

@@ -6,14 +6,18 @@ use sprawl_server::config::Config;
 use sprawl_server::settings::SecuritySettings;
 use sprawl_server::tls::ClientTls;
 
-/// Loads the certificate for clients, if one is configured. `settings` must already say whether
-/// clients authenticate.
+/// Loads the certificate for clients, if one is configured.
 pub(super) fn start(config: &Config, settings: &mut SecuritySettings) -> anyhow::Result<()> {
     if let Some(options) = &config.security.tls.options {
         let tls = ClientTls::start(options).context("TLS for clients")?;
         settings.certificates.push(tls.certificate());
         settings.tls = Some(tls);
     }
+    Ok(())
+}
+
+/// Warns about each port that the node has bound without protection.
+pub(super) fn warn_about_exposure(config: &Config, settings: &SecuritySettings) {
     warn_if_exposed(config, settings.requires_authentication());
     warn_if_peer_port_exposed(config, settings.requires_authentication());
     if shares_ca_with_peers(config) {
@@ -22,7 +26,6 @@ pub(super) fn start(config: &Config, settings: &mut SecuritySettings) -> anyhow:
              from joining as a node; use separate CAs"
         );
     }
-    Ok(())
 }
 
 /// Returns the URL scheme of the API.

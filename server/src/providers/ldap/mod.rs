@@ -95,7 +95,7 @@ impl fmt::Debug for LdapVerifier {
     }
 }
 
-/// Keeps the reported state current while nobody logs in.
+/// Keeps the reported state current between logins.
 async fn probe(directory: Arc<Directory>, monitor: Arc<ProviderMonitor>) {
     loop {
         let directory = directory.clone();

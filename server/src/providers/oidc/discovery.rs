@@ -1,6 +1,5 @@
 //! OpenID Connect discovery: finds and downloads a provider's signing keys.
 
-use std::error::Error;
 use std::path::Path;
 use std::time::Duration;
 
@@ -82,12 +81,6 @@ impl Discovery {
     }
 }
 
-/// Returns the root cause, which is the only specific part of the error.
 fn describe(error: reqwest::Error) -> String {
-    let error = error.without_url();
-    let mut cause: &dyn Error = &error;
-    while let Some(source) = cause.source() {
-        cause = source;
-    }
-    cause.to_string()
+    crate::text::root_cause(&error.without_url())
 }

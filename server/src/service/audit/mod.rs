@@ -141,7 +141,7 @@ impl Service {
             subject: "audit",
             severity: Severity::Warning,
             detail: format!(
-                "the audit log cannot be written, and {} events wait; the node's log has the reason",
+                "the audit log cannot be written, and {} events wait; see the node's log",
                 counters.pending.load(Ordering::Relaxed)
             ),
         })

@@ -14,6 +14,9 @@ use crate::service::{Caller, MESSAGES_MAX, Page, Service, ServiceError};
 /// The maximum number of events that one search examines.
 const EXAMINED_MAX: u64 = 10_000;
 
+/// The front end's decoder of the JSON of one event.
+type Decode = fn(&[u8]) -> Option<AuditRecord>;
+
 /// A search of the audit log. Each condition that is set must hold.
 #[derive(Debug)]
 pub(crate) struct AuditQuery {
@@ -46,11 +49,12 @@ impl AuditQuery {
 }
 
 impl Service {
-    /// Returns the newest audit events that match. The caller needs to be allowed to read the topic.
+    /// Returns the newest audit events that match. The caller must be allowed to read the topic.
     pub(crate) async fn search_audit(
         &self,
         caller: &Caller,
         query: &AuditQuery,
+        decode: Decode,
     ) -> Result<AuditPage, ServiceError> {
         let Page { start, end, .. } = match self.fetch_audit(caller, 0, 1).await {
             Err(ServiceError::Refused(Refused::NoTopic(_))) => return Ok(AuditPage::default()),
@@ -61,7 +65,7 @@ impl Service {
         let mut events = Vec::new();
         while before > lowest && events.len() < query.limit {
             let from = before.saturating_sub(MESSAGES_MAX as u64).max(lowest);
-            let window = self.read_audit(caller, from..before).await?;
+            let window = self.read_audit(caller, from..before, decode).await?;
             let found = window.into_iter().rev().filter(|(_, record)| query.matches(record));
             events.extend(found.take(query.limit - events.len()));
             before = events.get(query.limit - 1).map_or(from, |(offset, _)| *offset);
@@ -73,6 +77,7 @@ impl Service {
         &self,
         caller: &Caller,
         mut offsets: Range<u64>,
+        decode: Decode,
     ) -> Result<Vec<(u64, AuditRecord)>, ServiceError> {
         let mut events = Vec::new();
         while !offsets.is_empty() {
@@ -81,7 +86,7 @@ impl Service {
             for entry in &page.records {
                 let offset = entry.header().offset.0;
                 let payload = entry.message()?.and_then(|message| message.payload);
-                let record = payload.and_then(|payload| serde_json::from_slice(&payload).ok());
+                let record = payload.and_then(|payload| decode(&payload));
                 events.extend(record.filter(|_| offset < offsets.end).map(|it| (offset, it)));
             }
             if page.next.0 <= offsets.start {

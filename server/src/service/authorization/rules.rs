@@ -108,7 +108,7 @@ impl Rules<'_> {
             (Action::Consume, AUDIT_DEAD_LETTERS) => self.check_topics(action, AUDIT_TOPIC),
             (Action::Manage | Action::Admin, AUDIT_TOPIC) => require(self.is_admin())
                 .map_err(|denial| denial.because("only cluster admins manage the audit log")),
-            _ => Ok(()),
+            (Action::Publish | Action::Consume | Action::Manage | Action::Admin, _) => Ok(()),
         }
     }
 

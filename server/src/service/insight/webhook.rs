@@ -63,7 +63,7 @@ async fn post(client: &Client, url: &WebhookUrl, body: Bytes) -> Result<(), Stri
             Ok(status) => return Err(format!("status {status}")),
             Err(error) if error.is_timeout() => "timed out".to_owned(),
             // The URL may contain a secret.
-            Err(error) => format!("{:#}", anyhow::Error::new(error.without_url())),
+            Err(error) => crate::text::root_cause(&error.without_url()),
         };
     }
     Err(why)

@@ -14,12 +14,16 @@ use std::process::Command;
 use super::binary;
 use crate::process::run;
 
-/// Returns the released lines that are still accepted, and the lines that the help text adds.
+/// Returns the released lines that are still accepted and, when a release is recorded, the lines
+/// that its help text adds.
 pub(super) fn offered(released: &BTreeSet<&str>) -> BTreeSet<String> {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let mut candidates: BTreeSet<String> = released.iter().map(|line| (*line).to_owned()).collect();
-    suggest(&["sprawl"], &mut candidates);
-    suggest(&["sprawlctl"], &mut candidates);
+    // Every flag of every command takes a process, so new ones are tried only for a recording.
+    if std::env::var_os("SPRAWL_TEST_BINARIES").is_some() {
+        suggest(&["sprawl"], &mut candidates);
+        suggest(&["sprawlctl"], &mut candidates);
+    }
     candidates.retain(|line| is_accepted(line, folder.path()));
     candidates
 }

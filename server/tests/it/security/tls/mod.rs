@@ -272,14 +272,14 @@ fn invalid_options_stop_the_start_with_one_line() {
 #[test]
 fn unprotected_ports_and_a_shared_ca_are_warned_about() {
     let folder = tempfile::tempdir().expect("create temp dir");
-    // The node warns before it binds. Its first port is taken, so it never listens unprotected.
-    let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("bind a free port");
-    let port = taken.local_addr().expect("an address").port().to_string();
+    // The node warns before it opens its directory. That fails, so it never accepts a connection.
+    std::fs::write(folder.path().join("file"), "").expect("write a file");
+    let unusable = ["--http-port=0", "--bind-port=0", "--data-dir=file"];
     let warnings = |flags: &[&[&str]]| -> Vec<&str> {
         let mut sprawl = command(SPRAWL);
-        sprawl.args(["--http-port", &port]).args(flags.concat()).current_dir(&folder);
+        sprawl.args(unusable).args(flags.concat()).current_dir(&folder);
         let log = String::from_utf8_lossy(&run(&mut sprawl).stderr).into_owned();
-        assert!(log.contains("cannot listen on"), "{log}");
+        assert!(log.contains("cannot open the data directory"), "{log}");
         let all = ["without authentication", "without TLS", "passwords", "peer port", "share a CA"];
         all.into_iter().filter(|text| log.contains(text)).collect()
     };

@@ -165,6 +165,7 @@ impl Deployment {
 
     /// Returns a channel with the number of each machine that begins to write its keys file.
     pub(crate) fn watch_key_writes(&self) -> mpsc::UnboundedReceiver<usize> {
+        // It is bounded by the number of starts and key rotations in the plan.
         let (sender, receiver) = mpsc::unbounded_channel();
         self.lock().key_writes = Some(sender);
         receiver
