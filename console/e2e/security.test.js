@@ -22,7 +22,7 @@ async function signInWithToken(token) {
 
 async function signOut() {
   ui.expectFailure(/401/);
-  await ui.click("Account");
+  await ui.page.getByTitle("Account").click();
   await ui.click("Sign out");
   await ui.see("This cluster requires authentication.");
 }

@@ -41,12 +41,7 @@ export function Sidebar({ current }: { current: string }) {
         ))}
       </nav>
       {who?.authentication && (
-        <button
-          class="account"
-          aria-label="Account"
-          title="Account"
-          onClick={() => openAccount(who)}
-        >
+        <button class="account" title="Account" onClick={() => openAccount(who)}>
           <Icon name="account" />
           <span class="clip">{who.principal}</span>
         </button>

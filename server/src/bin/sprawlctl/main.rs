@@ -41,6 +41,7 @@ mod progress;
 mod publish;
 #[cfg(not(madsim))]
 mod quotas;
+#[cfg(not(madsim))]
 mod random;
 #[cfg(not(madsim))]
 mod reader;
