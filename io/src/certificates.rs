@@ -1,6 +1,19 @@
-//! The state of a node's TLS certificates, for metrics and health checks.
+//! The files of a node's TLS certificates, and their state for metrics and health checks.
+
+use std::path::PathBuf;
 
 use sprawl_core::time::WallTime;
+
+/// The paths of the PEM files of one TLS endpoint.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TlsFiles {
+    /// The certificate, followed by its intermediate CAs.
+    pub cert: PathBuf,
+    /// The private key. It may be in the certificate's file.
+    pub key: PathBuf,
+    /// The CAs that the other side's certificate must chain to, if it is verified.
+    pub ca: Option<PathBuf>,
+}
 
 /// The period in which a certificate is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use std::time::Duration;
 use rustls::ServerConfig;
 use rustls::server::WebPkiClientVerifier;
 use sprawl_io::certificates::CertificateSource;
-use sprawl_io::tls::{self, CertificateInfo, Reloadable, TlsError, TlsFiles, TlsMaterial};
+use sprawl_io::tls::{self, CertificateInfo, Reloadable, TlsError, TlsMaterial};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
@@ -16,6 +16,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use crate::duration::wall_now;
+use crate::settings::ClientTlsOptions;
 
 /// Time allowed for a handshake, from its first byte.
 const HANDSHAKE_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -27,17 +28,6 @@ const LINGER_BYTES_MAX: u64 = 1 << 20;
 const LOG_INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// The first byte of a TLS connection: the record type of a handshake (RFC 8446, 5.1).
 const HANDSHAKE_RECORD: u8 = 22;
-
-/// The settings of TLS for clients.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClientTlsOptions {
-    /// The node's certificate and key, and the CAs of client certificates.
-    pub files: TlsFiles,
-    /// Whether a client must present a certificate, if `files` has CAs.
-    pub requires_certificate: bool,
-    /// Whether connections without TLS are served too.
-    pub allows_plain: bool,
-}
 
 /// The TLS state that all client listeners of a node share.
 #[derive(Debug)]

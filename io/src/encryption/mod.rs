@@ -12,12 +12,12 @@ use std::sync::Arc;
 pub use crate::archive::encrypted::{ArchiveKeysStatus, EncryptedStore, is_encrypted_object};
 use crate::clock::Clock;
 use crate::data_dir::is_encrypted;
+#[cfg(not(madsim))]
+pub use crate::keyring::generate_root_key;
 pub use crate::keyring::{
-    DATA_KEYS_MAX, DataKeys, EncryptionError, KEYS_FILE, KeyId, Keyring, KeyringStatus,
+    DATA_KEYS_MAX, DataKeys, EncryptionError, KEYS_FILE, KeyId, KeySource, Keyring, KeyringStatus,
     ROOT_KEYS_MAX, RootKeys,
 };
-#[cfg(not(madsim))]
-pub use crate::keyring::{KeySource, generate_root_key};
 use crate::keyring::{KeyringIo, SaveFuture};
 use crate::storage::{Disk, Files as _, OpenError};
 pub use storage::EncryptedStorage;

@@ -5,6 +5,7 @@
 
 mod data_keys;
 mod error;
+mod key_source;
 mod root_keys;
 mod secret;
 #[cfg(not(madsim))]
@@ -21,12 +22,13 @@ use sprawl_core::zoo::{Bug, planted};
 
 pub use data_keys::{DATA_KEYS_MAX, DataKeys, KEYS_FILE};
 pub use error::EncryptionError;
+pub use key_source::KeySource;
 pub(crate) use root_keys::{DataKey, WrappedKey};
 pub use root_keys::{ROOT_KEYS_MAX, RootKeys};
 pub use secret::KeyId;
 pub(crate) use secret::{OVERHEAD_BYTES, SecretKey};
 #[cfg(not(madsim))]
-pub use source::{KeySource, generate_root_key};
+pub use source::generate_root_key;
 
 /// The future of a durable replacement of the keys file.
 pub(crate) type SaveFuture = Pin<Box<dyn Future<Output = std::io::Result<()>> + Send>>;

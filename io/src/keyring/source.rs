@@ -1,10 +1,8 @@
 //! Reads root keys from a file or from the output of a command, and reloads them.
 
-use std::fmt;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::process::CommandExt as _;
-use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -13,10 +11,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE_NO_PAD};
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use super::Keyring;
 use super::error::EncryptionError;
 use super::root_keys::{ROOT_KEYS_MAX, RootKeys};
 use super::secret::KEY_BYTES;
+use super::{KeySource, Keyring};
 
 /// Maximum size of a key file, or of the output of a key command.
 const TEXT_BYTES_MAX: u64 = 64 << 10;
@@ -24,15 +22,6 @@ const TEXT_BYTES_MAX: u64 = 64 << 10;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval at which a key file is checked for changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The origin of a node's root keys: text with one base64 or hexadecimal key per line.
-#[derive(Clone, PartialEq, Eq)]
-pub enum KeySource {
-    /// A file that holds the text.
-    File(PathBuf),
-    /// A shell command that prints the text.
-    Command(String),
-}
 
 /// Returns a new random root key, as a line of a key file without the line break.
 ///
@@ -69,22 +58,6 @@ impl KeySource {
             EncryptionError::Source(format!("cannot get random bytes from the system: {error}"))
         })?;
         Ok(bytes)
-    }
-}
-
-impl fmt::Display for KeySource {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::File(path) => write!(f, "the key file {path:?}"),
-            // A command may contain a credential.
-            Self::Command(_) => f.write_str("the key command"),
-        }
-    }
-}
-
-impl fmt::Debug for KeySource {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
     }
 }
 

@@ -12,21 +12,10 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use sha2::{Digest as _, Sha256};
 
 use super::x509::CertificateInfo;
-use crate::certificates::Validity;
+use crate::certificates::{TlsFiles, Validity};
 
 /// Maximum size of a PEM file.
 const FILE_BYTES_MAX: u64 = 4 << 20;
-
-/// The paths of the PEM files of one TLS endpoint.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TlsFiles {
-    /// The certificate, followed by its intermediate CAs.
-    pub cert: PathBuf,
-    /// The private key. It may be in the certificate's file.
-    pub key: PathBuf,
-    /// The CAs that the other side's certificate must chain to, if it is verified.
-    pub ca: Option<PathBuf>,
-}
 
 /// The reason that TLS files cannot be used. It never quotes their content.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

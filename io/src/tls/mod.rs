@@ -9,7 +9,8 @@ mod material;
 mod reload;
 mod x509;
 
-pub use material::{TlsError, TlsFiles, TlsMaterial, read_certificates};
+pub use crate::certificates::TlsFiles;
+pub use material::{TlsError, TlsMaterial, read_certificates};
 pub use reload::Reloadable;
 pub use x509::CertificateInfo;
 

@@ -9,7 +9,8 @@ use std::time::{Duration, SystemTime};
 
 use sprawl_core::time::WallTime;
 
-use super::material::{Contents, TlsError, TlsFiles, TlsMaterial};
+use super::material::{Contents, TlsError, TlsMaterial};
+use crate::certificates::TlsFiles;
 use crate::certificates::{CertificateSource, CertificateStatus};
 
 /// The time between two reads of the files.

@@ -1,12 +1,10 @@
 //! The parts that the OpenID Connect and LDAP clients share: trusted certificates, and the state
 //! that health checks and metrics report.
 
-use std::net::IpAddr;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use reqwest::Url;
 use rustls::{ClientConfig, RootCertStore};
 use sprawl_core::cluster::access::ClientIdentity;
 use sprawl_io::tls::{client_config, read_certificates};
@@ -93,13 +91,6 @@ impl<T> Drop for OwnedTask<T> {
 /// Locks a mutex whose value is valid after every single operation.
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Returns whether a URL names this machine, so that its traffic crosses no network.
-pub(crate) fn is_loopback(url: &Url) -> bool {
-    let host = url.host_str().unwrap_or_default();
-    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
-    host.eq_ignore_ascii_case("localhost") || address.is_ok_and(|address| address.is_loopback())
 }
 
 /// Returns TLS settings that trust only the certificates in `ca`, or else the system's.

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 
 use libfuzzer_sys::fuzz_target;
-use sprawl_server::{VERSION, duration, origins, settings, size, text};
+use sprawl_server::{VERSION, auth, duration, origins, settings, size, text};
 use tempfile::TempDir;
 
 #[path = "../../../server/src/config/mod.rs"]
@@ -26,6 +26,15 @@ mod compat {
 mod host {
     pub(crate) fn default_cache_bytes() -> usize {
         sprawl_core::broker::ShardOptions::default().cache_bytes
+    }
+}
+
+/// Replaces the check of LDAP filters, whose library is not in the simulated build.
+mod providers {
+    pub(crate) mod ldap {
+        pub(crate) fn check_filter(template: &str) -> Result<(), &'static str> {
+            template.starts_with('(').then_some(()).ok_or("is not a valid LDAP filter")
+        }
     }
 }
 

@@ -3,13 +3,13 @@
 use reqwest::Url;
 
 use super::security_option;
+use crate::auth::provider_settings::{
+    GroupSearch, LdapSettings, OidcSettings, ServiceAccount, UserLookup, is_loopback,
+    user_attribute,
+};
 use crate::config::options::{OptionId, OptionSpec, ValueKind};
 use crate::config::{Config, ConfigError, RawOptions, boolean, path, secret};
-use crate::providers::client::is_loopback;
-use crate::providers::ldap::{
-    GroupSearch, LdapSettings, ServiceAccount, UserLookup, check_filter, user_attribute,
-};
-use crate::providers::oidc::OidcSettings;
+use crate::providers::ldap::check_filter;
 
 const USER_FILTER_DEFAULT: &str = "(uid={user})";
 const GROUP_FILTER_DEFAULT: &str = "(|(member={dn})(uniqueMember={dn}))";
@@ -227,7 +227,7 @@ fn ldap(raw: &RawOptions, warnings: &mut Vec<String>) -> Result<Option<LdapSetti
     if url.scheme() == "ldap" && !starttls {
         reject(raw, &LDAP_CA, "requires an ldaps:// URL or --ldap-starttls")?;
         let exposure = "passwords cross the network unencrypted; use ldaps:// or --ldap-starttls";
-        match (is_loopback(&url), allows_plaintext) {
+        match (is_loopback(url.host_str()), allows_plaintext) {
             (true, _) => {}
             (false, true) => warnings.push(format!("LDAP {exposure}")),
             (false, false) => {
@@ -312,7 +312,7 @@ fn issuer(value: &str) -> Result<String, &'static str> {
     }
     match url.scheme() {
         "https" => text(value),
-        "http" if is_loopback(&url) => text(value),
+        "http" if is_loopback(url.host_str()) => text(value),
         "http" => Err("must use https, unless the provider is on loopback"),
         _ => Err(invalid),
     }

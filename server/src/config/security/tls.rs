@@ -1,11 +1,11 @@
 //! The options of TLS for clients.
 
-use sprawl_io::tls::TlsFiles;
+use sprawl_io::certificates::TlsFiles;
 
 use super::security_option;
 use crate::config::options::{OptionSpec, ValueKind};
 use crate::config::{Config, ConfigError, RawOptions, path};
-use crate::tls::ClientTlsOptions;
+use crate::settings::ClientTlsOptions;
 
 const CERT: OptionSpec = security_option(
     ValueKind::Path,

@@ -6,7 +6,7 @@ use ldap3::{Ldap, LdapConnAsync, LdapConnSettings, LdapError, Scope, SearchEntry
 use sprawl_core::cluster::access::{ClientIdentity, Credential, Principal, PrincipalKind};
 
 use super::names;
-use super::settings::{LdapSettings, UserLookup};
+use super::{LdapSettings, UserLookup};
 use crate::providers::client::{GROUPS_MAX, tls_config};
 
 /// The reason for both an unknown user and a wrong password.

@@ -15,11 +15,10 @@ use crate::auth::external::{PasswordVerifier, ProviderStatus, Verification, Veri
 
 mod directory;
 mod names;
-mod settings;
 
+pub use crate::auth::provider_settings::{GroupSearch, LdapSettings, ServiceAccount, UserLookup};
 use directory::{Directory, DirectoryError};
-pub(crate) use names::{check_filter, user_attribute};
-pub use settings::{GroupSearch, LdapSettings, ServiceAccount, UserLookup};
+pub(crate) use names::check_filter;
 
 /// The maximum number of connections that verify passwords.
 const CONNECTIONS_MAX: usize = 16;

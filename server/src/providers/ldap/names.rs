@@ -22,15 +22,6 @@ pub(crate) fn check_filter(template: &str) -> Result<(), &'static str> {
     parsed.map(drop).map_err(|_| "is not a valid LDAP filter")
 }
 
-/// Returns the first attribute that a DN or filter template compares with the whole user name.
-pub(crate) fn user_attribute(template: &str) -> Option<&str> {
-    let before = template.match_indices("={user}").find_map(|(at, found)| {
-        template[at + found.len()..].starts_with([',', ')']).then(|| &template[..at])
-    })?;
-    let mut words = before.rsplit(|one: char| !one.is_ascii_alphanumeric() && one != '-');
-    words.next().filter(|attribute| !attribute.is_empty())
-}
-
 /// Returns the values of an attribute, whose name the server may spell in another case.
 pub(super) fn values<'a>(entry: &'a SearchEntry, attribute: &str) -> &'a [String] {
     let found = entry.attrs.iter().find(|(name, _)| name.eq_ignore_ascii_case(attribute));

@@ -10,7 +10,8 @@ use serde::Deserialize;
 
 use super::keys::KeySet;
 use crate::api::codec::decode;
-use crate::providers::client::{is_loopback, tls_config};
+use crate::auth::provider_settings::is_loopback;
+use crate::providers::client::tls_config;
 
 /// The timeout of one request, including its body.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,7 +40,7 @@ impl Discovery {
         let client = Client::builder().redirect(Policy::none()).timeout(REQUEST_TIMEOUT);
         let client = client.tls_backend_preconfigured(tls_config(ca)?);
         // Only loopback providers use plain HTTP, for which a proxy must not answer.
-        let client = if is_loopback(&document) { client.no_proxy() } else { client };
+        let client = if is_loopback(document.host_str()) { client.no_proxy() } else { client };
         let client = client.build().map_err(describe)?;
         Ok(Self { issuer: issuer.to_owned(), document, client })
     }
@@ -53,7 +54,9 @@ impl Discovery {
             return Err(format!("its discovery document names another issuer: {issuer:?}"));
         }
         let url = Url::parse(&jwks_uri).map_err(|_| "its jwks_uri is not a URL")?;
-        if url.scheme() != "https" && !(self.document.scheme() == "http" && is_loopback(&url)) {
+        if url.scheme() != "https"
+            && !(self.document.scheme() == "http" && is_loopback(url.host_str()))
+        {
             return Err("the jwks_uri of its discovery document does not use https".to_owned());
         }
         KeySet::parse(&self.get(&url).await?)

@@ -4,7 +4,6 @@
 //! token names a key that the node does not have.
 
 use std::num::NonZeroUsize;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -17,6 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::client::{OwnedTask, ProviderMonitor, lock};
 use crate::auth::external::{ProviderStatus, TokenVerifier, Verification, VerifyError};
+pub use crate::auth::provider_settings::OidcSettings;
 use crate::duration::wall_now;
 
 mod claims;
@@ -40,23 +40,6 @@ const KEY_WAIT_MAX: Duration = Duration::from_secs(10);
 const KEY_WAITERS_MAX: usize = 1_024;
 /// The maximum number of verified tokens that are cached.
 const CACHED_TOKENS_MAX: NonZeroUsize = NonZeroUsize::new(4_096).expect("non-zero constant");
-
-/// The settings of an OpenID Connect provider.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OidcSettings {
-    /// The issuer URL, exactly as tokens and the discovery document have it.
-    pub issuer: String,
-    /// The value that a token's `aud` claim must contain.
-    pub audience: String,
-    /// The PEM file of the CAs to trust; `None` means the system's.
-    pub ca: Option<PathBuf>,
-    /// The claim that names the principal.
-    pub username_claim: String,
-    /// The claim that lists the groups.
-    pub groups_claim: String,
-    /// The claim that lists role names, if the provider may assign roles.
-    pub roles_claim: Option<String>,
-}
 
 /// A verifier of the tokens of one provider.
 pub struct OidcVerifier {

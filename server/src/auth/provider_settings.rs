@@ -1,7 +1,25 @@
-//! The settings of an LDAP directory.
+//! The settings of an OpenID Connect provider and of an LDAP directory.
 
 use std::fmt;
+use std::net::IpAddr;
 use std::path::PathBuf;
+
+/// The settings of an OpenID Connect provider.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OidcSettings {
+    /// The issuer URL, exactly as tokens and the discovery document have it.
+    pub issuer: String,
+    /// The value that a token's `aud` claim must contain.
+    pub audience: String,
+    /// The PEM file of the CAs to trust; `None` means the system's.
+    pub ca: Option<PathBuf>,
+    /// The claim that names the principal.
+    pub username_claim: String,
+    /// The claim that lists the groups.
+    pub groups_claim: String,
+    /// The claim that lists role names, if the provider may assign roles.
+    pub roles_claim: Option<String>,
+}
 
 /// The address and layout of a directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,4 +77,22 @@ pub struct GroupSearch {
     pub base: String,
     /// The filter, in which `{dn}` stands for the user's DN and `{user}` for the user's name.
     pub filter: String,
+}
+
+/// Returns the first attribute that a DN or filter template compares with the whole user name.
+#[must_use]
+pub fn user_attribute(template: &str) -> Option<&str> {
+    let before = template.match_indices("={user}").find_map(|(at, found)| {
+        template[at + found.len()..].starts_with([',', ')']).then(|| &template[..at])
+    })?;
+    let mut words = before.rsplit(|one: char| !one.is_ascii_alphanumeric() && one != '-');
+    words.next().filter(|attribute| !attribute.is_empty())
+}
+
+/// Returns whether the host of a URL is this machine, so that its traffic crosses no network.
+#[must_use]
+pub fn is_loopback(host: Option<&str>) -> bool {
+    let host = host.unwrap_or_default();
+    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    host.eq_ignore_ascii_case("localhost") || address.is_ok_and(|address| address.is_loopback())
 }
