@@ -162,12 +162,22 @@ export class Cluster {
         /** @type {{ messages: { ack_token: string }[] }} */
         const { messages } = await this.call("GET", "/subscriptions/billing/messages?max=100");
         const tokens = messages.map((message) => message.ack_token);
-        if (tokens.length > 0) await this.call("POST", "/subscriptions/billing/ack", { tokens });
+        if (tokens.length > 0) await this.#acknowledge(tokens);
         await sleep(250 - (Date.now() % 250));
       }
     };
     this.#traffic.isRunning = true;
     this.#traffic.done = run();
+  }
+
+  /** Repeats the request if its outcome is unknown, as a client must. @param {string[]} tokens */
+  async #acknowledge(tokens) {
+    await eventually("an acknowledgement", async () => {
+      const request = { method: "POST", body: JSON.stringify({ tokens }) };
+      const response = await fetch(`${this.url}/subscriptions/billing/ack`, request);
+      assert.ok([200, 504].includes(response.status), await response.text());
+      return response.ok;
+    });
   }
 
   async stopTraffic() {

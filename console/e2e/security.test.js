@@ -106,7 +106,7 @@ scenario("a user sees only the granted topics, and causes no denials", async () 
   await row("orders.paid").waitFor();
   assert.equal(await row("salaries").count(), 0);
   assert.equal(await ui.page.getByRole("link", { name: /Access|Topology/ }).count(), 0);
-  await ui.visit("topics/orders.paid");
+  await ui.visit("topics/orders.paid?tab=traffic");
   await ui.see("Not permitted");
   await ui.inspect("restricted");
   await signOut();
