@@ -27,6 +27,7 @@ pub mod size;
 pub mod text;
 #[cfg(not(madsim))]
 pub mod tls;
+pub mod tls_options;
 
 #[cfg(not(no_compat))]
 #[doc(hidden)]

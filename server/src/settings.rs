@@ -7,7 +7,6 @@ use std::time::Duration;
 use sprawl_core::cluster::access::SecretHash;
 use sprawl_core::insight::thresholds::Thresholds;
 use sprawl_io::certificates::CertificateSource;
-use sprawl_io::certificates::TlsFiles;
 use sprawl_io::peer::PeerSecurity;
 
 use crate::auth::external::{PasswordVerifier, TokenVerifier};
@@ -75,17 +74,6 @@ impl SecuritySettings {
     pub fn requires_authentication(&self) -> bool {
         self.admin_token.is_some() || self.oidc.is_some() || self.ldap.is_some()
     }
-}
-
-/// The settings of TLS for clients.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClientTlsOptions {
-    /// The node's certificate and key, and the CAs of client certificates.
-    pub files: TlsFiles,
-    /// Whether a client must present a certificate, if `files` has CAs.
-    pub requires_certificate: bool,
-    /// Whether connections without TLS are served too.
-    pub allows_plain: bool,
 }
 
 /// The destinations of the audit log. Without any, it is off.

@@ -16,7 +16,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use crate::duration::wall_now;
-use crate::settings::ClientTlsOptions;
+use crate::tls_options::ClientTlsOptions;
 
 /// Time allowed for a handshake, from its first byte.
 const HANDSHAKE_WAIT_MAX: Duration = Duration::from_secs(10);

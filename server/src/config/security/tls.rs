@@ -5,7 +5,7 @@ use sprawl_io::certificates::TlsFiles;
 use super::security_option;
 use crate::config::options::{OptionSpec, ValueKind};
 use crate::config::{Config, ConfigError, RawOptions, path};
-use crate::settings::ClientTlsOptions;
+use crate::tls_options::ClientTlsOptions;
 
 const CERT: OptionSpec = security_option(
     ValueKind::Path,
