@@ -5,7 +5,7 @@ use sprawl_core::cluster::access::{AccessPolicy, Action, Grant, GrantPattern, To
 
 /// The topics that the administrator creates.
 pub(crate) const TOPICS: [&str; 3] = ["canary.a.x", "canary.a.y", "canary.b.x"];
-/// A topic that clients publish to, but that nobody may create.
+/// A topic that clients publish to, but that no client may create.
 pub(crate) const ABSENT_TOPIC: &str = "canary.a.absent";
 /// Topics that could be created later. Each wildcard that clients use matches one.
 const FUTURE_TOPICS: [&str; 4] =

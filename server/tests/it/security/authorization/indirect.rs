@@ -31,7 +31,7 @@ fn grant_must_cover_every_topic_that_a_pattern_can_match() {
     }
     assert_eq!(admin.get("/subscriptions")["count"], 0);
 
-    // A grant on the id does not open a wider subscription that somebody else has created.
+    // A grant on the id does not open a wider subscription of another client.
     admin.subscribe(json!({"id": "wide", "topics": ["orders.>"]}));
     let reason = client.denied("GET /subscriptions/wide/messages", Value::Null);
     assert!(!reason.contains("orders"), "{reason}");

@@ -103,7 +103,7 @@ impl SecureProcess {
         let mut rng = SimRng::new(self.seed, RngStream::Start as u64);
         let sockets = sockets.secured(self.peers.clone(), self.tap());
         disk.require_encryption(self.deployment.all_root_keys(0), move || {
-            // Nobody listens after healing.
+            // The receiver is dropped after healing.
             deployment.lock().key_writes.iter().for_each(|sender| _ = sender.send(machine));
         });
         let start_on =
