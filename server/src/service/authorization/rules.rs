@@ -93,7 +93,8 @@ impl Rules<'_> {
     fn check_topics(&self, action: Action, topics: &str) -> Result<(), Denial> {
         let require = |is_allowed| require(is_allowed, action.name(), || format!("topic {topics}"));
         if action == Action::Consume && topics.starts_with("_sys.") {
-            return require(false).map_err(|denial| denial.because("nobody can read _sys topics"));
+            return require(false)
+                .map_err(|denial| denial.because("no client can read _sys topics"));
         }
         if planted(Bug::WildcardGrantMatchesOnlyExistingTopics) && topics.contains(['*', '>']) {
             let pattern = topics.parse::<TopicPattern>();
