@@ -4,7 +4,7 @@
 # make test      runs the fast tier, as CI does; one area: make test AREA=core/replication
 # make test-all  runs the fast tier and the long suites
 # make lint      checks formatting and lints
-# make console   rebuilds the web console into console/dist; needs Node.js
+# make console   rebuilds the web console into server/console/dist; needs Node.js
 # make openapi   checks a node against its own /openapi.json, with schemathesis
 # make fuzz      looks for bytes that break a parser, FUZZ_SECONDS (60) for each
 #

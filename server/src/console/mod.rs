@@ -21,7 +21,7 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
 
 macro_rules! embed {
     ($name:literal, $content_type:literal) => {
-        Asset::new($name, $content_type, include_bytes!(concat!("../../../console/dist/", $name)))
+        Asset::new($name, $content_type, include_bytes!(concat!("../../console/dist/", $name)))
     };
 }
 

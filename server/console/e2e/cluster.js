@@ -16,7 +16,7 @@ import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 
-const ROOT = resolve(import.meta.dirname, "../..");
+const ROOT = resolve(import.meta.dirname, "../../..");
 const BINARY = resolve(ROOT, process.env.SPRAWL_BIN ?? "target/debug/sprawl");
 /** The folder for screenshots and the nodes' logs. */
 export const OUTPUT = join(ROOT, "target/console");
