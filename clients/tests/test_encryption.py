@@ -20,7 +20,7 @@ def write_keyring(path, *ids):
 
 
 def documented_envelope():
-    page = (CLIENTS.parent / "docs/end-to-end-encryption.md").read_text()
+    page = (CLIENTS.parent / "docs/guide/end-to-end-encryption.md").read_text()
     block = page.split("## Test vector")[1].split("```")[1]
     return bytes.fromhex(" ".join(re.findall(r"^(?:[0-9a-f]{2} )+", block, re.MULTILINE)))
 

@@ -408,7 +408,7 @@ def test_volume_size_changes_without_replacing_pods(kubernetes):
 
 
 def create_secrets(folder):
-    """Returns the Secrets of docs/kubernetes.md, each as a map of key to text."""
+    """Returns the Secrets of docs/operating/kubernetes.md, each as a map of key to text."""
     security = [BINARIES / "sprawlctl", "security"]
     for args in (["init", "--encrypt", "--node=sprawl=localhost"], ["cert", "--client=chart"]):
         subprocess.run([*security, *args, f"--dir={folder}"], check=True, capture_output=True)

@@ -20,7 +20,7 @@ from monitored_cluster import (
 )
 from nodes import wait_for
 
-RUNBOOKS = MONITORING.parents[1] / "docs/runbooks.md"
+RUNBOOKS = MONITORING.parents[1] / "docs/operating/runbooks.md"
 RULE_TESTS = sorted(MONITORING.glob("prometheus/tests/*.yaml"))
 RULES = [
     rule
@@ -91,7 +91,7 @@ def test_every_alert_links_to_its_runbook():
     )
     assert set(sections) == set(ALERTS)
     for name, alert in ALERTS.items():
-        assert alert["annotations"]["runbook_url"] == f"docs/runbooks.md#{name.lower()}"
+        assert alert["annotations"]["runbook_url"] == f"docs/operating/runbooks.md#{name.lower()}"
         for part in (f"**Symptom** ({alert['labels']['severity']})", "**Check.**", "**Fix.**"):
             assert part in sections[name], name
 

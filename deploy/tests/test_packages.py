@@ -1,4 +1,4 @@
-"""The tarball, the Debian package and `cargo install`, used as docs/install.md describes.
+"""The tarball, the Debian package and `cargo install`, used as docs/operating/install.md describes.
 
 DEPLOY_DIST       a folder that `make dist` wrote; otherwise DEPLOY_BINARIES are packaged
 DEPLOY_INSTALLED  the bin folder of a finished `cargo install`; otherwise the test runs one
@@ -179,7 +179,7 @@ class TestTarball:
         wait_for("the node to be live", is_live, 60)
 
     def test_documented_commands_install_a_working_service(self, root):
-        page = (REPOSITORY / "docs/install.md").read_text()
+        page = (REPOSITORY / "docs/operating/install.md").read_text()
         script = re.search(r"^tar -xzf .*?(?=^```)", page, re.MULTILINE | re.DOTALL)[0]
         root.run("mkdir /run/download; cp /mnt/dist/*.tar.gz /run/download")
         root.run(f"cd /run/download\n{script.replace('sudo ', '')}")

@@ -3,7 +3,7 @@
 //! Nodes reach each other at the addresses in the metadata, and a new address gets there only
 //! through a Raft leader. If a majority of the voters moves at once, no leader can be elected that
 //! way. So nodes query their seeds for their identities, and use a member's new address until it
-//! has registered (rule I6 in `docs/design/`).
+//! has registered (rule I6 in `docs/internals/design/`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -1,5 +1,5 @@
 # Three nodes in three zones, with TLS, authentication, encryption at rest and monitoring.
-# Create the Secrets first, as docs/kubernetes.md shows, and install the Prometheus Operator.
+# Create the Secrets first, as docs/operating/kubernetes.md shows, and install the Prometheus Operator.
 # Also set image.repository, persistence.storageClass and s3.bucket.
 
 replicaCount: 3

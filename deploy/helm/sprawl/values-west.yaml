@@ -1,5 +1,5 @@
 # The cluster "west" of a pair that mirror each other. Use it after values-production.yaml; see
-# "Two clusters" in docs/kubernetes.md.
+# "Two clusters" in docs/operating/kubernetes.md.
 
 service:
   # The other cluster's nodes read from this address, which must be in the TLS certificate.

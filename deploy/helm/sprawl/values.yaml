@@ -1,5 +1,5 @@
 # The defaults give three nodes without TLS or authentication. See values-production.yaml and
-# docs/kubernetes.md. The chart creates no Secrets: naming an existing one turns its feature on.
+# docs/operating/kubernetes.md. The chart creates no Secrets: naming an existing one turns its feature on.
 
 # Number of nodes. Three tolerate one failure.
 replicaCount: 3

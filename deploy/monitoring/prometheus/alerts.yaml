@@ -1,4 +1,4 @@
-# Alert rules. They need recording.yaml. Each alert has a section in docs/runbooks.md.
+# Alert rules. They need recording.yaml. Each alert has a section in docs/operating/runbooks.md.
 # Severities: critical means that clients are or will soon be failing, warning needs attention
 # within hours, and info is advice.
 groups:
@@ -13,14 +13,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "No node of {{ $labels.job }} can be scraped"
-          runbook_url: docs/runbooks.md#sprawlclusterdown
+          runbook_url: docs/operating/runbooks.md#sprawlclusterdown
       - alert: SprawlNodeDown
         expr: instance:sprawl_up == 0
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped"
-          runbook_url: docs/runbooks.md#sprawlnodedown
+          runbook_url: docs/operating/runbooks.md#sprawlnodedown
       - alert: SprawlMembersMissing
         expr: |
           max by (namespace, job) (
@@ -30,48 +30,48 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A node of {{ $labels.job }} cannot reach {{ $value }} of the others"
-          runbook_url: docs/runbooks.md#sprawlmembersmissing
+          runbook_url: docs/operating/runbooks.md#sprawlmembersmissing
       - alert: SprawlNoController
         expr: max by (namespace, job) (sprawl_raft_has_leader) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} has no controller"
-          runbook_url: docs/runbooks.md#sprawlnocontroller
+          runbook_url: docs/operating/runbooks.md#sprawlnocontroller
       - alert: SprawlPartitionsLeaderless
         expr: job:sprawl_partitions_leaderless:max > 0
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "Partitions without a leader in {{ $labels.job }}: {{ $value }}"
-          runbook_url: docs/runbooks.md#sprawlpartitionsleaderless
+          runbook_url: docs/operating/runbooks.md#sprawlpartitionsleaderless
       - alert: SprawlPartitionsUnderReplicated
         expr: job:sprawl_partitions_under_replicated:max > 0
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "Under-replicated partitions in {{ $labels.job }}: {{ $value }}"
-          runbook_url: docs/runbooks.md#sprawlpartitionsunderreplicated
+          runbook_url: docs/operating/runbooks.md#sprawlpartitionsunderreplicated
       - alert: SprawlNodeRestarting
         expr: resets(sprawl_uptime_seconds[30m]) >= 3
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} restarted {{ $value }} times in 30 minutes"
-          runbook_url: docs/runbooks.md#sprawlnoderestarting
+          runbook_url: docs/operating/runbooks.md#sprawlnoderestarting
       - alert: SprawlForwardingRetries
         expr: rate(sprawl_call_retries_total[5m]) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} keeps retrying requests to other nodes"
-          runbook_url: docs/runbooks.md#sprawlforwardingretries
+          runbook_url: docs/operating/runbooks.md#sprawlforwardingretries
       - alert: SprawlVersionsMixed
         expr: count by (namespace, job) (count by (namespace, job, version) (sprawl_node)) > 1
         for: 4h
         labels: {severity: info}
         annotations:
           summary: "{{ $labels.job }} runs {{ $value }} versions"
-          runbook_url: docs/runbooks.md#sprawlversionsmixed
+          runbook_url: docs/operating/runbooks.md#sprawlversionsmixed
 
   - name: sprawl-storage
     rules:
@@ -81,14 +81,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} rejects publishes because its disk is full"
-          runbook_url: docs/runbooks.md#sprawldiskfull
+          runbook_url: docs/operating/runbooks.md#sprawldiskfull
       - alert: SprawlDiskAlmostFull
         expr: instance:sprawl_disk_usage:ratio > 0.8
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} is {{ $value | humanizePercentage }} full"
-          runbook_url: docs/runbooks.md#sprawldiskalmostfull
+          runbook_url: docs/operating/runbooks.md#sprawldiskalmostfull
       - alert: SprawlDiskFillingUp
         expr: |
           instance:sprawl_disk_usage:ratio > 0.5
@@ -97,34 +97,34 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full within 4 hours"
-          runbook_url: docs/runbooks.md#sprawldiskfillingup
+          runbook_url: docs/operating/runbooks.md#sprawldiskfillingup
       - alert: SprawlPartitionCorrupt
         expr: sprawl_partitions_damaged > 0
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "Corrupt replicas on {{ $labels.instance }}: {{ $value }}"
-          runbook_url: docs/runbooks.md#sprawlpartitioncorrupt
+          runbook_url: docs/operating/runbooks.md#sprawlpartitioncorrupt
       - alert: SprawlCorruptReads
         expr: increase(sprawl_unreadable_total[15m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} read a corrupt entry"
-          runbook_url: docs/runbooks.md#sprawlcorruptreads
+          runbook_url: docs/operating/runbooks.md#sprawlcorruptreads
       - alert: SprawlArchiveFailing
         expr: sprawl_archive_failing > 0
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot upload to the object store"
-          runbook_url: docs/runbooks.md#sprawlarchivefailing
+          runbook_url: docs/operating/runbooks.md#sprawlarchivefailing
       - alert: SprawlRetentionBlocked
         expr: rate(sprawl_retention_blocked_total[5m]) > 0
         for: 30m
         labels: {severity: warning}
         annotations:
           summary: "Delayed messages block retention on {{ $labels.instance }}"
-          runbook_url: docs/runbooks.md#sprawlretentionblocked
+          runbook_url: docs/operating/runbooks.md#sprawlretentionblocked
 
   - name: sprawl-load
     rules:
@@ -134,56 +134,56 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is overloaded"
-          runbook_url: docs/runbooks.md#sprawloverloaded
+          runbook_url: docs/operating/runbooks.md#sprawloverloaded
       - alert: SprawlCommitsSlow
         expr: sprawl_commit_seconds > 0.5
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "Commits on {{ $labels.instance }} take {{ $value | humanizeDuration }}"
-          runbook_url: docs/runbooks.md#sprawlcommitsslow
+          runbook_url: docs/operating/runbooks.md#sprawlcommitsslow
       - alert: SprawlOutcomesUnknown
         expr: rate(sprawl_unknown_total[5m]) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "Requests to {{ $labels.instance }} time out with an unknown outcome"
-          runbook_url: docs/runbooks.md#sprawloutcomesunknown
+          runbook_url: docs/operating/runbooks.md#sprawloutcomesunknown
       - alert: SprawlHttpErrors
         expr: job:sprawl_http_errors:ratio_rate5m > 0.05
         for: 10m
         labels: {severity: critical}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.job }} fail"
-          runbook_url: docs/runbooks.md#sprawlhttperrors
+          runbook_url: docs/operating/runbooks.md#sprawlhttperrors
       - alert: SprawlMemoryHigh
         expr: instance:sprawl_memory_usage:ratio > 0.9
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory"
-          runbook_url: docs/runbooks.md#sprawlmemoryhigh
+          runbook_url: docs/operating/runbooks.md#sprawlmemoryhigh
       - alert: SprawlScaleUpAdvised
         expr: max by (namespace, job) (sprawl_recommended_nodes > sprawl_cluster_nodes)
         for: 15m
         labels: {severity: info}
         annotations:
           summary: "{{ $labels.job }} should have {{ $value }} nodes"
-          runbook_url: docs/runbooks.md#sprawlscaleupadvised
+          runbook_url: docs/operating/runbooks.md#sprawlscaleupadvised
       - alert: SprawlHotPartitions
         expr: max by (namespace, job) (sprawl_hot_partitions) > 0
         for: 30m
         labels: {severity: info}
         annotations:
           summary: "Hot partitions in {{ $labels.job }}: {{ $value }}"
-          runbook_url: docs/runbooks.md#sprawlhotpartitions
+          runbook_url: docs/operating/runbooks.md#sprawlhotpartitions
       - alert: SprawlQuotaThrottling
         expr: sum by (namespace, job, quota, limit) (rate(sprawl_quota_throttled_total[5m])) > 0
         for: 15m
         labels: {severity: info}
         annotations:
           summary: "Quota {{ $labels.quota }} throttles clients at {{ $labels.limit }}"
-          runbook_url: docs/runbooks.md#sprawlquotathrottling
+          runbook_url: docs/operating/runbooks.md#sprawlquotathrottling
 
   - name: sprawl-consumers
     rules:
@@ -193,7 +193,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Group {{ $labels.group }} is {{ $value | humanizeDuration }} behind"
-          runbook_url: docs/runbooks.md#sprawlgrouplagging
+          runbook_url: docs/operating/runbooks.md#sprawlgrouplagging
       - alert: SprawlBacklogGrowing
         expr: |
           job_subscription:sprawl_subscription_pending:sum > 10000
@@ -202,20 +202,20 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The backlog of {{ $labels.subscription }} keeps growing"
-          runbook_url: docs/runbooks.md#sprawlbackloggrowing
+          runbook_url: docs/operating/runbooks.md#sprawlbackloggrowing
       - alert: SprawlMessagesDeadLettered
         expr: sum by (namespace, job) (increase(sprawl_dead_lettered_total[15m])) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} moved messages to a dead-letter topic"
-          runbook_url: docs/runbooks.md#sprawlmessagesdeadlettered
+          runbook_url: docs/operating/runbooks.md#sprawlmessagesdeadlettered
       - alert: SprawlDeadLetteringFails
         expr: rate(sprawl_dead_letter_failures_total[5m]) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot store dead letters"
-          runbook_url: docs/runbooks.md#sprawldeadletteringfails
+          runbook_url: docs/operating/runbooks.md#sprawldeadletteringfails
 
   - name: sprawl-streams
     rules:
@@ -225,21 +225,21 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A SQL job of {{ $labels.job }} has failed"
-          runbook_url: docs/runbooks.md#sprawlsqljobfailed
+          runbook_url: docs/operating/runbooks.md#sprawlsqljobfailed
       - alert: SprawlConnectorFailed
         expr: sum by (namespace, job) (sprawl_connectors{status="failed"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "A connector of {{ $labels.job }} has failed"
-          runbook_url: docs/runbooks.md#sprawlconnectorfailed
+          runbook_url: docs/operating/runbooks.md#sprawlconnectorfailed
       - alert: SprawlConnectorRetrying
         expr: sum by (namespace, job) (sprawl_connectors{status="retrying"}) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "A connector of {{ $labels.job }} makes no progress"
-          runbook_url: docs/runbooks.md#sprawlconnectorretrying
+          runbook_url: docs/operating/runbooks.md#sprawlconnectorretrying
 
   - name: sprawl-mirrors
     rules:
@@ -249,14 +249,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Mirror {{ $labels.mirror }} of {{ $labels.job }} has failed"
-          runbook_url: docs/runbooks.md#sprawlmirrorfailed
+          runbook_url: docs/operating/runbooks.md#sprawlmirrorfailed
       - alert: SprawlMirrorLagging
         expr: max by (namespace, job, mirror) (sprawl_mirror_lag_seconds) > 60
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "Mirror {{ $labels.mirror }} of {{ $labels.job }} is over a minute behind"
-          runbook_url: docs/runbooks.md#sprawlmirrorlagging
+          runbook_url: docs/operating/runbooks.md#sprawlmirrorlagging
 
   - name: sprawl-security
     rules:
@@ -269,7 +269,7 @@ groups:
         annotations:
           summary: >-
             A {{ $labels.listener }} certificate or CA of {{ $labels.instance }} expires soon
-          runbook_url: docs/runbooks.md#sprawlcertificateexpiring
+          runbook_url: docs/operating/runbooks.md#sprawlcertificateexpiring
       - alert: SprawlCertificateExpiryImminent
         expr: |
           sprawl_tls_certificate_expiry_seconds - time() < 86400
@@ -280,7 +280,7 @@ groups:
           summary: >-
             A {{ $labels.listener }} certificate or CA of {{ $labels.instance }}
             has under a day left
-          runbook_url: docs/runbooks.md#sprawlcertificateexpiryimminent
+          runbook_url: docs/operating/runbooks.md#sprawlcertificateexpiryimminent
       - alert: SprawlSecretReloadFailed
         expr: |
           sum without (listener) (increase(sprawl_tls_reload_failures_total[1h])) > 0
@@ -289,24 +289,24 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} rejected a changed certificate or key file"
-          runbook_url: docs/runbooks.md#sprawlsecretreloadfailed
+          runbook_url: docs/operating/runbooks.md#sprawlsecretreloadfailed
       - alert: SprawlAuthenticationFailures
         expr: sum by (namespace, job) (rate(sprawl_authentication_failures_total[5m])) > 1
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} rejects many credentials"
-          runbook_url: docs/runbooks.md#sprawlauthenticationfailures
+          runbook_url: docs/operating/runbooks.md#sprawlauthenticationfailures
       - alert: SprawlIdentityProviderDown
         expr: sprawl_identity_provider_up == 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot reach its {{ $labels.provider }} provider"
-          runbook_url: docs/runbooks.md#sprawlidentityproviderdown
+          runbook_url: docs/operating/runbooks.md#sprawlidentityproviderdown
       - alert: SprawlAuditEventsDropped
         expr: increase(sprawl_audit_dropped_events_total[15m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} dropped audit events"
-          runbook_url: docs/runbooks.md#sprawlauditeventsdropped
+          runbook_url: docs/operating/runbooks.md#sprawlauditeventsdropped

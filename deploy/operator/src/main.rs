@@ -1,4 +1,4 @@
-//! The Kubernetes operator for Sprawl. See `docs/operator.md`.
+//! The Kubernetes operator for Sprawl. See `docs/operating/operator.md`.
 
 mod cluster;
 mod context;

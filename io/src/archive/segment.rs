@@ -1,7 +1,7 @@
 //! The format of an archived segment: compressed blocks of entries, followed by an index. A reader
 //! fetches the index, then only the blocks that it needs.
 //!
-//! `docs/design/` describes the layout.
+//! `docs/internals/design/` describes the layout.
 
 use bytes::Bytes;
 use sprawl_core::broker::log::{Record, Segment};

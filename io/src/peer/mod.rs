@@ -3,7 +3,7 @@
 //! [`Network`] is the interface that the rest of the node uses. [`Peers`] implements it over
 //! [`Sockets`], which come from the operating system in production ([`tcp`]) and are simulated in
 //! the simulator. Framing, handshakes, queues and backoff are thus the same code in both. The
-//! protocol rules are in `docs/design/`.
+//! protocol rules are in `docs/internals/design/`.
 
 use std::future::Future;
 use std::net::SocketAddr;

@@ -1,5 +1,5 @@
 //! The gRPC front end: decodes calls, calls the service layer, and encodes responses
-//! (`docs/grpc.md`).
+//! (`docs/guide/grpc.md`).
 //!
 //! The port is served like that of the HTTP API, with the same TLS, HTTP/2 limits and shutdown.
 //! tonic frames the messages, and prost decodes them.

@@ -1,5 +1,5 @@
 //! The Kafka front end: decodes requests, calls the service layer, and encodes responses
-//! (`docs/kafka.md`).
+//! (`docs/guide/kafka.md`).
 
 mod admin;
 pub mod codec;

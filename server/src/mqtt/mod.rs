@@ -1,4 +1,4 @@
-//! The MQTT front end (`docs/mqtt.md`).
+//! The MQTT front end (`docs/guide/mqtt.md`).
 //!
 //! `link` and `transport` turn a socket into packets, `handshake` answers CONNECT, and `connection`
 //! passes all later packets between the client and its session in the service layer.

@@ -13,20 +13,20 @@ use crate::tiering::create_store_dir;
 use crate::websocket::python;
 
 const README: &str = include_str!("../../../README.md");
-const TLS: &str = include_str!("../../../docs/security/tls.md");
-const GUIDE: &str = include_str!("../../../docs/guide.md");
-const AUTHENTICATION: &str = include_str!("../../../docs/security/authentication.md");
-const AUDIT: &str = include_str!("../../../docs/security/audit.md");
-const ENCRYPTION: &str = include_str!("../../../docs/security/encryption.md");
-const BACKUP: &str = include_str!("../../../docs/backup.md");
-const MIRRORS: &str = include_str!("../../../docs/mirrors.md");
-const GROUPS: &str = include_str!("../../../docs/groups.md");
-const OPERATIONS: &str = include_str!("../../../docs/operations.md");
-const MONITORING: &str = include_str!("../../../docs/monitoring.md");
-const PREDICTION: &str = include_str!("../../../docs/prediction.md");
-const QUOTAS: &str = include_str!("../../../docs/security/quotas.md");
-const PARTITIONS: &str = include_str!("../../../docs/partitions.md");
-const SCHEMAS: &str = include_str!("../../../docs/schemas.md");
+const TLS: &str = include_str!("../../../docs/operating/security/tls.md");
+const GUIDE: &str = include_str!("../../../docs/guide/http.md");
+const AUTHENTICATION: &str = include_str!("../../../docs/operating/security/authentication.md");
+const AUDIT: &str = include_str!("../../../docs/operating/security/audit.md");
+const ENCRYPTION: &str = include_str!("../../../docs/operating/security/encryption.md");
+const BACKUP: &str = include_str!("../../../docs/operating/backup.md");
+const MIRRORS: &str = include_str!("../../../docs/operating/regions.md");
+const GROUPS: &str = include_str!("../../../docs/guide/groups.md");
+const OPERATIONS: &str = include_str!("../../../docs/operating/cluster.md");
+const MONITORING: &str = include_str!("../../../docs/operating/monitoring.md");
+const PREDICTION: &str = include_str!("../../../docs/operating/prediction.md");
+const QUOTAS: &str = include_str!("../../../docs/operating/security/quotas.md");
+const PARTITIONS: &str = include_str!("../../../docs/guide/partitions.md");
+const SCHEMAS: &str = include_str!("../../../docs/guide/schemas.md");
 /// The node address that the documents use.
 const DOCUMENTED_ADDRESS: &str = "127.0.0.1:9070";
 /// The destination of the guide's connector.

@@ -15,7 +15,7 @@ use crate::process::{SPRAWLCTL, command, eventually, run};
 use crate::sprawlctl::{ctl, lines, stderr_of};
 use crate::sprawlctl_admin::{fails, json_output, start, succeeds};
 
-const MANUAL: &str = include_str!("../../../docs/end-to-end-encryption.md");
+const MANUAL: &str = include_str!("../../../docs/guide/end-to-end-encryption.md");
 
 /// Runs `sprawlctl keyring` in a folder.
 fn keyring(folder: &Path, arguments: &str) -> Output {

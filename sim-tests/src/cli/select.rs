@@ -154,7 +154,7 @@ impl fmt::Display for RunSelector {
 /// The `--bug` option.
 #[derive(Args, Clone)]
 pub(super) struct BugArg {
-    /// Plant this bug (listed in docs/invariants.md)
+    /// Plant this bug (listed in docs/internals/invariants.md)
     #[cfg(zoo)]
     #[arg(long, value_parser = crate::search::zoo::find_bug)]
     bug: Option<&'static crate::search::zoo::PlantedBug>,

@@ -14,7 +14,7 @@ use crate::plan::{FaultClass, SimRng};
 use crate::search::zoo::{PlantedBug, RecordedStats, ZOO};
 use crate::worlds::cluster;
 
-const DOCUMENT: &str = "docs/invariants.md";
+const DOCUMENT: &str = "docs/internals/invariants.md";
 
 #[derive(Args)]
 pub(super) struct TablesArgs {

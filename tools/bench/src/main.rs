@@ -5,7 +5,7 @@
 //! The directory selects the disk. The suite is one of `batches` (the default; a number runs that
 //! batch size only), `sustained [CASE…]`, `sizes`, `latency`, `delays`, `overload`, `archive`,
 //! `cost`, `idle`, `groups`, `kafka` and `security`. `nats`, `trio` and `topics` are aliases of
-//! cases of `sustained`. `docs/benchmarks.md` explains the tables.
+//! cases of `sustained`. `docs/reference/benchmarks.md` explains the tables.
 
 mod append;
 mod archive;

@@ -7,7 +7,7 @@ use super::wire::hex;
 const SECRET: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 const MESSAGE_KEY: &[u8] = b"customer-7";
 
-/// Returns the keyring of the test vector in `docs/end-to-end-encryption.md`.
+/// Returns the keyring of the test vector in `docs/guide/end-to-end-encryption.md`.
 pub(super) fn documented_keyring() -> Keyring {
     Keyring::parse(format!("k1={SECRET}").as_bytes()).expect("a valid keyring")
 }

@@ -19,7 +19,7 @@ tests:
           - exp_labels: {severity: critical, job: sprawl}
             exp_annotations:
               summary: "No node of sprawl can be scraped"
-              runbook_url: docs/runbooks.md#sprawlclusterdown
+              runbook_url: docs/operating/runbooks.md#sprawlclusterdown
 
   - name: SprawlClusterDown when the targets vanish
     interval: 1m
@@ -34,7 +34,7 @@ tests:
           - exp_labels: {severity: critical, job: sprawl}
             exp_annotations:
               summary: "No node of sprawl can be scraped"
-              runbook_url: docs/runbooks.md#sprawlclusterdown
+              runbook_url: docs/operating/runbooks.md#sprawlclusterdown
       - {eval_time: 70m, alertname: SprawlClusterDown, exp_alerts: []}
 
   - name: SprawlNodeDown
@@ -52,7 +52,7 @@ tests:
           - exp_labels: {severity: warning, job: sprawl, instance: n1}
             exp_annotations:
               summary: "n1 cannot be scraped"
-              runbook_url: docs/runbooks.md#sprawlnodedown
+              runbook_url: docs/operating/runbooks.md#sprawlnodedown
       - {eval_time: 14m, alertname: SprawlNodeDown, exp_alerts: []}
 
   - name: SprawlNodeDown under another job name, and not for other software
@@ -72,7 +72,7 @@ tests:
           - exp_labels: {severity: warning, job: prod, instance: n1}
             exp_annotations:
               summary: "n1 cannot be scraped"
-              runbook_url: docs/runbooks.md#sprawlnodedown
+              runbook_url: docs/operating/runbooks.md#sprawlnodedown
 
   - name: SprawlMembersMissing
     interval: 1m
@@ -94,7 +94,7 @@ tests:
           - exp_labels: {severity: warning, job: sprawl}
             exp_annotations:
               summary: "A node of sprawl cannot reach 1 of the others"
-              runbook_url: docs/runbooks.md#sprawlmembersmissing
+              runbook_url: docs/operating/runbooks.md#sprawlmembersmissing
 
   - name: SprawlNoController
     interval: 1m
@@ -112,7 +112,7 @@ tests:
           - exp_labels: {severity: critical, job: sprawl}
             exp_annotations:
               summary: "sprawl has no controller"
-              runbook_url: docs/runbooks.md#sprawlnocontroller
+              runbook_url: docs/operating/runbooks.md#sprawlnocontroller
 
   - name: SprawlPartitionsLeaderless
     interval: 1m
@@ -134,7 +134,7 @@ tests:
           - exp_labels: {severity: critical, job: sprawl}
             exp_annotations:
               summary: "Partitions without a leader in sprawl: 2"
-              runbook_url: docs/runbooks.md#sprawlpartitionsleaderless
+              runbook_url: docs/operating/runbooks.md#sprawlpartitionsleaderless
 
   - name: SprawlPartitionsUnderReplicated
     interval: 1m
@@ -155,7 +155,7 @@ tests:
           - exp_labels: {severity: warning, job: sprawl}
             exp_annotations:
               summary: "Under-replicated partitions in sprawl: 4"
-              runbook_url: docs/runbooks.md#sprawlpartitionsunderreplicated
+              runbook_url: docs/operating/runbooks.md#sprawlpartitionsunderreplicated
 
   - name: SprawlNodeRestarting
     interval: 1m
@@ -172,7 +172,7 @@ tests:
           - exp_labels: {severity: warning, job: sprawl, instance: n1}
             exp_annotations:
               summary: "n1 restarted 3 times in 30 minutes"
-              runbook_url: docs/runbooks.md#sprawlnoderestarting
+              runbook_url: docs/operating/runbooks.md#sprawlnoderestarting
       - {eval_time: 40m, alertname: SprawlNodeRestarting, exp_alerts: []}
 
   - name: SprawlForwardingRetries
@@ -190,7 +190,7 @@ tests:
           - exp_labels: {severity: warning, job: sprawl, instance: n1}
             exp_annotations:
               summary: "n1 keeps retrying requests to other nodes"
-              runbook_url: docs/runbooks.md#sprawlforwardingretries
+              runbook_url: docs/operating/runbooks.md#sprawlforwardingretries
 
   - name: SprawlVersionsMixed
     interval: 1m
@@ -207,4 +207,4 @@ tests:
           - exp_labels: {severity: info, job: sprawl}
             exp_annotations:
               summary: "sprawl runs 2 versions"
-              runbook_url: docs/runbooks.md#sprawlversionsmixed
+              runbook_url: docs/operating/runbooks.md#sprawlversionsmixed

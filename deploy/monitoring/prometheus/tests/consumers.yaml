@@ -23,7 +23,7 @@ tests:
           - exp_labels: {severity: warning, job: sprawl, group: billing}
             exp_annotations:
               summary: "Group billing is 10m 0s behind"
-              runbook_url: docs/runbooks.md#sprawlgrouplagging
+              runbook_url: docs/operating/runbooks.md#sprawlgrouplagging
 
   - name: SprawlBacklogGrowing
     interval: 1m
@@ -42,7 +42,7 @@ tests:
           - exp_labels: {severity: warning, job: sprawl, subscription: growing}
             exp_annotations:
               summary: "The backlog of growing keeps growing"
-              runbook_url: docs/runbooks.md#sprawlbackloggrowing
+              runbook_url: docs/operating/runbooks.md#sprawlbackloggrowing
 
   - name: SprawlMessagesDeadLettered
     interval: 1m
@@ -59,7 +59,7 @@ tests:
           - exp_labels: {severity: warning, job: sprawl}
             exp_annotations:
               summary: "sprawl moved messages to a dead-letter topic"
-              runbook_url: docs/runbooks.md#sprawlmessagesdeadlettered
+              runbook_url: docs/operating/runbooks.md#sprawlmessagesdeadlettered
       - {eval_time: 25m, alertname: SprawlMessagesDeadLettered, exp_alerts: []}
 
   - name: SprawlDeadLetteringFails
@@ -77,4 +77,4 @@ tests:
           - exp_labels: {severity: warning, job: sprawl, instance: n1}
             exp_annotations:
               summary: "n1 cannot store dead letters"
-              runbook_url: docs/runbooks.md#sprawldeadletteringfails
+              runbook_url: docs/operating/runbooks.md#sprawldeadletteringfails

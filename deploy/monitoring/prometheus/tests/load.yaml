@@ -19,7 +19,7 @@ tests:
           - exp_labels: {severity: warning, job: sprawl, instance: n1}
             exp_annotations:
               summary: "n1 is overloaded"
-              runbook_url: docs/runbooks.md#sprawloverloaded
+              runbook_url: docs/operating/runbooks.md#sprawloverloaded
 
   - name: SprawlCommitsSlow
     interval: 1m
@@ -36,7 +36,7 @@ tests:
           - exp_labels: {severity: warning, job: sprawl, instance: n1}
             exp_annotations:
               summary: "Commits on n1 take 800ms"
-              runbook_url: docs/runbooks.md#sprawlcommitsslow
+              runbook_url: docs/operating/runbooks.md#sprawlcommitsslow
       - {eval_time: 17m, alertname: SprawlCommitsSlow, exp_alerts: []}
 
   - name: SprawlOutcomesUnknown
@@ -54,7 +54,7 @@ tests:
           - exp_labels: {severity: warning, job: sprawl, instance: n1}
             exp_annotations:
               summary: "Requests to n1 time out with an unknown outcome"
-              runbook_url: docs/runbooks.md#sprawloutcomesunknown
+              runbook_url: docs/operating/runbooks.md#sprawloutcomesunknown
 
   - name: SprawlHttpErrors
     interval: 1m
@@ -77,7 +77,7 @@ tests:
           - exp_labels: {severity: critical, job: sprawl}
             exp_annotations:
               summary: "10% of the requests to sprawl fail"
-              runbook_url: docs/runbooks.md#sprawlhttperrors
+              runbook_url: docs/operating/runbooks.md#sprawlhttperrors
 
   - name: SprawlMemoryHigh
     interval: 1m
@@ -98,7 +98,7 @@ tests:
           - exp_labels: {severity: warning, job: sprawl, instance: n1}
             exp_annotations:
               summary: "n1 uses 95% of its memory"
-              runbook_url: docs/runbooks.md#sprawlmemoryhigh
+              runbook_url: docs/operating/runbooks.md#sprawlmemoryhigh
 
   - name: SprawlScaleUpAdvised
     interval: 1m
@@ -120,7 +120,7 @@ tests:
           - exp_labels: {severity: info, job: sprawl}
             exp_annotations:
               summary: "sprawl should have 5 nodes"
-              runbook_url: docs/runbooks.md#sprawlscaleupadvised
+              runbook_url: docs/operating/runbooks.md#sprawlscaleupadvised
 
   - name: SprawlHotPartitions
     interval: 1m
@@ -137,7 +137,7 @@ tests:
           - exp_labels: {severity: info, job: sprawl}
             exp_annotations:
               summary: "Hot partitions in sprawl: 1"
-              runbook_url: docs/runbooks.md#sprawlhotpartitions
+              runbook_url: docs/operating/runbooks.md#sprawlhotpartitions
 
   - name: SprawlQuotaThrottling
     interval: 1m
@@ -158,4 +158,4 @@ tests:
           - exp_labels: {severity: info, job: sprawl, quota: logs, limit: max_topics}
             exp_annotations:
               summary: "Quota logs throttles clients at max_topics"
-              runbook_url: docs/runbooks.md#sprawlquotathrottling
+              runbook_url: docs/operating/runbooks.md#sprawlquotathrottling

@@ -22,7 +22,7 @@ tests:
           - exp_labels: {severity: warning, job: sprawl, mirror: dr}
             exp_annotations:
               summary: "Mirror dr of sprawl has failed"
-              runbook_url: docs/runbooks.md#sprawlmirrorfailed
+              runbook_url: docs/operating/runbooks.md#sprawlmirrorfailed
 
   - name: SprawlMirrorLagging
     interval: 1m
@@ -42,4 +42,4 @@ tests:
           - exp_labels: {severity: warning, job: sprawl, mirror: dr}
             exp_annotations:
               summary: "Mirror dr of sprawl is over a minute behind"
-              runbook_url: docs/runbooks.md#sprawlmirrorlagging
+              runbook_url: docs/operating/runbooks.md#sprawlmirrorlagging

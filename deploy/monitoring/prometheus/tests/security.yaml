@@ -21,7 +21,7 @@ tests:
           - exp_labels: {severity: warning, job: sprawl, instance: n1, listener: client}
             exp_annotations:
               summary: "A client certificate or CA of n1 expires soon"
-              runbook_url: docs/runbooks.md#sprawlcertificateexpiring
+              runbook_url: docs/operating/runbooks.md#sprawlcertificateexpiring
 
   - name: SprawlCertificateExpiring for a CA
     interval: 1m
@@ -38,7 +38,7 @@ tests:
           - exp_labels: {severity: warning, job: sprawl, instance: n1, listener: peer}
             exp_annotations:
               summary: "A peer certificate or CA of n1 expires soon"
-              runbook_url: docs/runbooks.md#sprawlcertificateexpiring
+              runbook_url: docs/operating/runbooks.md#sprawlcertificateexpiring
 
   - name: SprawlCertificateExpiryImminent
     interval: 1m
@@ -55,7 +55,7 @@ tests:
           - exp_labels: {severity: critical, job: sprawl, instance: n1, listener: peer}
             exp_annotations:
               summary: "A peer certificate or CA of n1 has under a day left"
-              runbook_url: docs/runbooks.md#sprawlcertificateexpiryimminent
+              runbook_url: docs/operating/runbooks.md#sprawlcertificateexpiryimminent
 
   - name: SprawlCertificateExpiryImminent for an expired certificate
     interval: 1m
@@ -69,7 +69,7 @@ tests:
           - exp_labels: {severity: critical, job: sprawl, instance: n1, listener: peer}
             exp_annotations:
               summary: "A peer certificate or CA of n1 has under a day left"
-              runbook_url: docs/runbooks.md#sprawlcertificateexpiryimminent
+              runbook_url: docs/operating/runbooks.md#sprawlcertificateexpiryimminent
 
   - name: SprawlSecretReloadFailed
     interval: 1m
@@ -86,7 +86,7 @@ tests:
           - exp_labels: {severity: warning, job: sprawl, instance: n1}
             exp_annotations:
               summary: "n1 rejected a changed certificate or key file"
-              runbook_url: docs/runbooks.md#sprawlsecretreloadfailed
+              runbook_url: docs/operating/runbooks.md#sprawlsecretreloadfailed
       - {eval_time: 70m, alertname: SprawlSecretReloadFailed, exp_alerts: []}
 
   - name: SprawlSecretReloadFailed for the cluster key
@@ -102,7 +102,7 @@ tests:
           - exp_labels: {severity: warning, job: sprawl, instance: n1}
             exp_annotations:
               summary: "n1 rejected a changed certificate or key file"
-              runbook_url: docs/runbooks.md#sprawlsecretreloadfailed
+              runbook_url: docs/operating/runbooks.md#sprawlsecretreloadfailed
 
   - name: SprawlSecretReloadFailed for root keys
     interval: 1m
@@ -117,7 +117,7 @@ tests:
           - exp_labels: {severity: warning, job: sprawl, instance: n1}
             exp_annotations:
               summary: "n1 rejected a changed certificate or key file"
-              runbook_url: docs/runbooks.md#sprawlsecretreloadfailed
+              runbook_url: docs/operating/runbooks.md#sprawlsecretreloadfailed
 
   - name: SprawlAuthenticationFailures
     interval: 1m
@@ -134,7 +134,7 @@ tests:
           - exp_labels: {severity: warning, job: sprawl}
             exp_annotations:
               summary: "sprawl rejects many credentials"
-              runbook_url: docs/runbooks.md#sprawlauthenticationfailures
+              runbook_url: docs/operating/runbooks.md#sprawlauthenticationfailures
 
   - name: SprawlIdentityProviderDown
     interval: 1m
@@ -151,7 +151,7 @@ tests:
           - exp_labels: {severity: warning, job: sprawl, instance: n1, provider: oidc}
             exp_annotations:
               summary: "n1 cannot reach its oidc provider"
-              runbook_url: docs/runbooks.md#sprawlidentityproviderdown
+              runbook_url: docs/operating/runbooks.md#sprawlidentityproviderdown
       - {eval_time: 12m, alertname: SprawlIdentityProviderDown, exp_alerts: []}
 
   - name: SprawlAuditEventsDropped
@@ -169,5 +169,5 @@ tests:
           - exp_labels: {severity: warning, job: sprawl, instance: n1}
             exp_annotations:
               summary: "n1 dropped audit events"
-              runbook_url: docs/runbooks.md#sprawlauditeventsdropped
+              runbook_url: docs/operating/runbooks.md#sprawlauditeventsdropped
       - {eval_time: 25m, alertname: SprawlAuditEventsDropped, exp_alerts: []}

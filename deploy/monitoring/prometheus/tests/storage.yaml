@@ -19,7 +19,7 @@ tests:
           - exp_labels: {severity: critical, job: sprawl, instance: n1}
             exp_annotations:
               summary: "n1 rejects publishes because its disk is full"
-              runbook_url: docs/runbooks.md#sprawldiskfull
+              runbook_url: docs/operating/runbooks.md#sprawldiskfull
       - {eval_time: 8m, alertname: SprawlDiskFull, exp_alerts: []}
 
   - name: SprawlDiskAlmostFull
@@ -41,7 +41,7 @@ tests:
           - exp_labels: {severity: warning, job: sprawl, instance: n1}
             exp_annotations:
               summary: "The disk of n1 is 85% full"
-              runbook_url: docs/runbooks.md#sprawldiskalmostfull
+              runbook_url: docs/operating/runbooks.md#sprawldiskalmostfull
 
   - name: SprawlDiskAlmostFull at --disk-max-size
     interval: 1m
@@ -70,7 +70,7 @@ tests:
           - exp_labels: {severity: warning, job: sprawl, instance: n1}
             exp_annotations:
               summary: "The disk of n1 is 82% full"
-              runbook_url: docs/runbooks.md#sprawldiskalmostfull
+              runbook_url: docs/operating/runbooks.md#sprawldiskalmostfull
 
   - name: SprawlDiskFillingUp
     interval: 1m
@@ -91,7 +91,7 @@ tests:
           - exp_labels: {severity: warning, job: sprawl, instance: n1}
             exp_annotations:
               summary: "The disk of n1 will be full within 4 hours"
-              runbook_url: docs/runbooks.md#sprawldiskfillingup
+              runbook_url: docs/operating/runbooks.md#sprawldiskfillingup
 
   - name: SprawlPartitionCorrupt
     interval: 1m
@@ -108,7 +108,7 @@ tests:
           - exp_labels: {severity: critical, job: sprawl, instance: n1}
             exp_annotations:
               summary: "Corrupt replicas on n1: 2"
-              runbook_url: docs/runbooks.md#sprawlpartitioncorrupt
+              runbook_url: docs/operating/runbooks.md#sprawlpartitioncorrupt
       - {eval_time: 12m, alertname: SprawlPartitionCorrupt, exp_alerts: []}
 
   - name: SprawlCorruptReads
@@ -126,7 +126,7 @@ tests:
           - exp_labels: {severity: warning, job: sprawl, instance: n1}
             exp_annotations:
               summary: "n1 read a corrupt entry"
-              runbook_url: docs/runbooks.md#sprawlcorruptreads
+              runbook_url: docs/operating/runbooks.md#sprawlcorruptreads
       - {eval_time: 25m, alertname: SprawlCorruptReads, exp_alerts: []}
 
   - name: SprawlArchiveFailing
@@ -144,7 +144,7 @@ tests:
           - exp_labels: {severity: warning, job: sprawl, instance: n1}
             exp_annotations:
               summary: "n1 cannot upload to the object store"
-              runbook_url: docs/runbooks.md#sprawlarchivefailing
+              runbook_url: docs/operating/runbooks.md#sprawlarchivefailing
       - {eval_time: 22m, alertname: SprawlArchiveFailing, exp_alerts: []}
 
   - name: SprawlRetentionBlocked
@@ -162,4 +162,4 @@ tests:
           - exp_labels: {severity: warning, job: sprawl, instance: n1}
             exp_annotations:
               summary: "Delayed messages block retention on n1"
-              runbook_url: docs/runbooks.md#sprawlretentionblocked
+              runbook_url: docs/operating/runbooks.md#sprawlretentionblocked

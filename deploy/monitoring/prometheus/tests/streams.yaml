@@ -22,7 +22,7 @@ tests:
           - exp_labels: {severity: warning, job: sprawl}
             exp_annotations:
               summary: "A SQL job of sprawl has failed"
-              runbook_url: docs/runbooks.md#sprawlsqljobfailed
+              runbook_url: docs/operating/runbooks.md#sprawlsqljobfailed
 
   - name: SprawlConnectorFailed
     interval: 1m
@@ -44,7 +44,7 @@ tests:
           - exp_labels: {severity: warning, job: sprawl}
             exp_annotations:
               summary: "A connector of sprawl has failed"
-              runbook_url: docs/runbooks.md#sprawlconnectorfailed
+              runbook_url: docs/operating/runbooks.md#sprawlconnectorfailed
 
   - name: SprawlConnectorRetrying
     interval: 1m
@@ -66,4 +66,4 @@ tests:
           - exp_labels: {severity: warning, job: sprawl}
             exp_annotations:
               summary: "A connector of sprawl makes no progress"
-              runbook_url: docs/runbooks.md#sprawlconnectorretrying
+              runbook_url: docs/operating/runbooks.md#sprawlconnectorretrying

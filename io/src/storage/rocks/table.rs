@@ -1,4 +1,4 @@
-//! The index's table in RocksDB. `docs/design/formats.md` lists the keys.
+//! The index's table in RocksDB. `docs/internals/design/formats.md` lists the keys.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;

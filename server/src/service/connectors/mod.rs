@@ -1,4 +1,5 @@
-//! Connectors: their administration, and the workers that run them (`docs/design/streams.md`).
+//! Connectors: their administration, and the workers that run them
+//! (`docs/internals/design/streams.md`).
 //!
 //! A connector is the topic `_sys.connectors.NAME`, with its `definition` as a setting and its
 //! progress in the topic's task. The `supervisor` of the node that leads the topic runs a `worker`,

@@ -1,4 +1,5 @@
-//! Mirrors: copies of another cluster's topics, at the same offsets (`docs/design/mirrors.md`).
+//! Mirrors: copies of another cluster's topics, at the same offsets
+//! (`docs/internals/design/mirrors.md`).
 //!
 //! On the target, the `supervisor` of each node runs a `copier` for the partitions that it leads,
 //! and a `monitor` for the lag. One node's monitor also syncs `topics`, `consumers` and schemas.

@@ -1,4 +1,4 @@
-//! Operations for MQTT clients (`docs/design/mqtt.md`).
+//! Operations for MQTT clients (`docs/internals/design/mqtt.md`).
 //!
 //! A [`session`] serves one connection. The node's `hub` knows all of them: `tail` feeds it the
 //! messages of the mapped topics, and `watch` the notices of the session task.

@@ -1,6 +1,6 @@
 //! The list of planted bugs. Each entry gives the world in which to search, the protocol rule in
-//! `docs/design/` that the bug breaks, the invariant that must catch it, and the conditions that a
-//! plan must meet.
+//! `docs/internals/design/` that the bug breaks, the invariant that must catch it, and the
+//! conditions that a plan must meet.
 
 use sprawl_core::zoo::Bug;
 use sprawl_core::zoo::Bug::*;

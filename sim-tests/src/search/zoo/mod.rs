@@ -17,7 +17,7 @@ type RequiredConditions = &'static [&'static str];
 /// A planted bug, with the invariant that must catch it and the world in which to search.
 pub(crate) struct PlantedBug {
     pub(crate) bug: Bug,
-    /// The protocol rule in `docs/design/` that the bug breaks.
+    /// The protocol rule in `docs/internals/design/` that the bug breaks.
     pub(crate) rule: &'static str,
     pub(crate) invariant: &'static str,
     pub(crate) world: SearchWorld,

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::assert_clean;
 use super::source::{Source, read, tree};
 
-const ARCHITECTURE: &str = "docs/ARCHITECTURE.md";
-const INVARIANTS: &str = "docs/invariants.md";
+const ARCHITECTURE: &str = "docs/internals/architecture.md";
+const INVARIANTS: &str = "docs/internals/invariants.md";
 
 /// Returns the text from a second-level heading to the next one.
 fn section<'a>(document: &'a str, heading: &str) -> &'a str {

@@ -17,16 +17,16 @@ const UNFINISHED: [&str; 6] = [
 /// Documents that must not mention unfinished work.
 const DOCS: [&str; 11] = [
     "README.md",
-    "docs/ARCHITECTURE.md",
+    "docs/internals/architecture.md",
     "docs/CONTRIBUTING.md",
-    "docs/design/cluster.md",
-    "docs/design/formats.md",
-    "docs/design/messaging.md",
-    "docs/design/replication.md",
-    "docs/design/storage.md",
-    "docs/invariants.md",
-    "docs/operations.md",
-    "docs/testing.md",
+    "docs/internals/design/cluster.md",
+    "docs/internals/design/formats.md",
+    "docs/internals/design/messaging.md",
+    "docs/internals/design/replication.md",
+    "docs/internals/design/storage.md",
+    "docs/internals/invariants.md",
+    "docs/operating/cluster.md",
+    "docs/internals/testing.md",
 ];
 
 fn unfinished(source: &Source) -> Vec<String> {

@@ -177,7 +177,7 @@ fn generated_id_belongs_to_its_creator_and_to_managers() {
 
 #[test]
 fn documented_role_confines_each_principal_to_its_own_topics() {
-    let page = include_str!("../../../../../docs/security/authorization.md");
+    let page = include_str!("../../../../../docs/operating/security/authorization.md");
     let role = page.split("```json").nth(1).and_then(|rest| rest.split("```").next());
     let node = SecureNode::start();
     let admin = Client::admin(&node);
