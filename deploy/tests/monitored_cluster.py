@@ -16,7 +16,7 @@ import urllib.request
 from pathlib import Path
 
 import yaml
-from nodes import AUTHENTICATION, BINARIES, Node, free_port, wait_for
+from nodes import AUTHENTICATION, BINARIES, Node, reserve_port, wait_for
 
 MONITORING = Path(__file__).parents[1] / "monitoring"
 RULE_FILES = [MONITORING / "prometheus" / name for name in ("recording.yaml", "alerts.yaml")]
@@ -137,7 +137,7 @@ class Prometheus:
                     rule["for"] = "2s"
             (folder / path.name).write_text(yaml.safe_dump(rules))
 
-        self.address = f"127.0.0.1:{free_port()}"
+        self.address = f"127.0.0.1:{reserve_port()}"
         command = ["prometheus", "--config.file=prometheus.yaml", "--storage.tsdb.path=data"]
         command.append(f"--web.listen-address={self.address}")
         log = folder / "prometheus.log"

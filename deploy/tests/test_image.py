@@ -1,7 +1,7 @@
 """The image, the Compose file and the release workflow, as far as they run without an engine.
 
 No base image is pulled. The image's runtime stage is built on a stand-in of this machine's
-programs, with DEPLOY_BINARIES in place of its build stage.
+programs, with SPRAWL_BINARIES in place of its build stage.
 """
 
 import json
@@ -19,7 +19,7 @@ from throwaway_root import AS_ROOT, PATH, ThrowawayRoot, library_folder
 
 REPOSITORY = Path(__file__).parents[2]
 DOCKERFILE = REPOSITORY / "deploy/docker/Dockerfile"
-BINARIES = Path(os.environ["DEPLOY_BINARIES"])
+BINARIES = Path(os.environ["SPRAWL_BINARIES"])
 WORKSPACE = tomllib.loads((REPOSITORY / "Cargo.toml").read_text())["workspace"]
 NODES = ["node-1", "node-2", "node-3"]
 SELF_TEST = "sprawlctl test --count 200 --silence 1s"

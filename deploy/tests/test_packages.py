@@ -1,6 +1,6 @@
 """The tarball, the Debian package and `cargo install`, used as docs/operating/install.md describes.
 
-DEPLOY_DIST       a folder that `make dist` wrote; otherwise DEPLOY_BINARIES are packaged
+DEPLOY_DIST       a folder that `make dist` wrote; otherwise SPRAWL_BINARIES are packaged
 DEPLOY_INSTALLED  the bin folder of a finished `cargo install`; otherwise the test runs one
 """
 
@@ -14,11 +14,11 @@ import urllib.request
 from pathlib import Path
 
 import pytest
-from nodes import free_port, wait_for
+from nodes import reserve_port, wait_for
 from throwaway_root import ThrowawayRoot, library_folder
 
 REPOSITORY = Path(__file__).parents[2]
-BINARIES = Path(os.environ["DEPLOY_BINARIES"])
+BINARIES = Path(os.environ["SPRAWL_BINARIES"])
 SELF_TEST = "sprawlctl test --count 200 --silence 1s"
 AS_SPRAWL = "setpriv --reuid sprawl --regid sprawl --clear-groups --no-new-privs"
 UNIT = "/usr/lib/systemd/system/sprawl.service"
@@ -46,7 +46,7 @@ def only(folder, pattern):
 @contextlib.contextmanager
 def running_node(binaries, folder, *flags):
     """Yields the environment of a client of a new node, which must then shut down cleanly."""
-    url = f"http://127.0.0.1:{free_port()}"
+    url = f"http://127.0.0.1:{reserve_port()}"
     environment = {"PATH": str(binaries), "HOME": str(folder)}
     command = ["sprawl", "--data-dir", "data", "--bind-port", "0", *flags]
     command += ["--http-port", url.rpartition(":")[2]]

@@ -16,7 +16,7 @@ from unittest import mock
 
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
-from nodes import AUTHENTICATION, BINARIES, Node, free_port, wait_for
+from nodes import AUTHENTICATION, BINARIES, Node, reserve_port, wait_for
 from opentelemetry.proto.metrics.v1.metrics_pb2 import (
     AGGREGATION_TEMPORALITY_CUMULATIVE,
 )
@@ -449,7 +449,7 @@ def test_export_resumes_after_the_collector_recovers(tmp_path, receiver):
 
 def test_hanging_collector_delays_neither_publishes_nor_shutdown(tmp_path):
     variables = {"OTEL_EXPORTER_OTLP_TIMEOUT": "600000", "OTEL_BSP_MAX_QUEUE_SIZE": "8"}
-    with socket.create_server(("127.0.0.1", free_port())) as silent:
+    with socket.create_server(("127.0.0.1", reserve_port())) as silent:
         endpoint = f"http://127.0.0.1:{silent.getsockname()[1]}"
         with TracedNode(tmp_path, endpoint, variables) as node:
             for _ in range(50):

@@ -29,7 +29,7 @@ def pull(image):
     """Returns the entrypoint of an image, and its mounts as (source, target, writable)."""
     name = re.split("[:@]", image.rsplit("/", 1)[-1])[0]
     if name == "sprawl":
-        folder = Path(os.environ["DEPLOY_BINARIES"])
+        folder = Path(os.environ["SPRAWL_BINARIES"])
         programs = {"sprawl": folder / "sprawl", "sprawlctl": folder / "sprawlctl"}
     elif name == "sprawl-operator":
         programs = {name: Path(os.environ["DEPLOY_OPERATOR"])}

@@ -4,7 +4,7 @@ import os
 import subprocess
 from urllib.parse import quote
 
-from nodes import BINARIES, Node, free_port, wait_for
+from nodes import BINARIES, Node, reserve_port, wait_for
 
 TIMEOUT = 30
 
@@ -14,7 +14,7 @@ class MqttNode(Node):
 
     def __init__(self, folder, flags=(), **options):
         super().__init__(folder, flags, **options)
-        self.mqtt_port = free_port()
+        self.mqtt_port = reserve_port()
         self.flags += ["--mqtt-port", str(self.mqtt_port)]
 
     def metric(self, name):

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import grpc
 import pytest
-from nodes import Node, free_port, wait_for
+from nodes import Node, reserve_port, wait_for
 from sprawl.v1.consumer_pb2 import SubscribeRequest
 
 TIMEOUT = 30
@@ -24,7 +24,7 @@ def seconds(count):
 
 class GrpcNode(Node):
     def __init__(self, folder, flags=(), **options):
-        self.grpc_port = free_port()
+        self.grpc_port = reserve_port()
         super().__init__(folder, [*flags, "--grpc-port", str(self.grpc_port)], **options)
         self.target = f"127.0.0.1:{self.grpc_port}"
 

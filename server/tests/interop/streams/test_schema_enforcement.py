@@ -11,7 +11,7 @@ from urllib.request import Request, urlopen
 import paho.mqtt.client as mqtt
 import pytest
 from confluent_kafka import KafkaError, Producer
-from nodes import AUTHENTICATION, Node, free_port, running_cluster
+from nodes import AUTHENTICATION, Node, reserve_port, running_cluster
 from websockets.sync.client import connect
 
 SCHEMA = {"schemaType": "JSON", "schema": '{"properties":{"amount":{"type":"integer"}}}'}
@@ -20,7 +20,7 @@ VALID, INVALID = '{"amount":1}', '{"amount":"one"}'
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
-    mqtt_port = free_port()
+    mqtt_port = reserve_port()
     with Node(tmp_path_factory.mktemp("schemas"), ["--mqtt-port", str(mqtt_port)]) as started:
         started.mqtt_port = mqtt_port
         yield started

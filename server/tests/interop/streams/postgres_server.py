@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Self
 
-from nodes import free_port
+from nodes import reserve_port
 
 PASSWORD = "the-password-of-the-tests"
 # The connectors' user has a password and is no superuser. The tests connect through the socket.
@@ -31,7 +31,7 @@ class Postgres:
     """A server with the database `shop`, owned by `app`. Its certificate is for `localhost`."""
 
     def __init__(self) -> None:
-        self.port = free_port()
+        self.port = reserve_port()
         self.address = f"127.0.0.1:{self.port}"
         self.url = f"postgres://app@{self.address}/shop?sslmode=disable"
         # The system user cannot enter the folders of pytest.

@@ -14,7 +14,7 @@ import botocore.config
 import pytest
 from connector_calls import append, connector_flags, create, dead_reasons, wait_until
 from moto.server import ThreadedMotoServer
-from nodes import Node, free_port
+from nodes import Node, reserve_port
 
 SIGNING_KEY = b"the signing key of the tests"
 SECRETS = {
@@ -59,7 +59,7 @@ def webhook(forbidden):
 
 @pytest.fixture(scope="module")
 def s3():
-    port = free_port()
+    port = reserve_port()
     server = ThreadedMotoServer("127.0.0.1", port, verbose=False)
     server.start()
     yield boto3.client(

@@ -1,34 +1,38 @@
-"""Sprawl nodes with a Kafka listener, as child processes on loopback."""
+"""Starts Sprawl nodes as child processes on loopback, for all Python tests and tools."""
 
 import contextlib
 import http.client
-import itertools
 import json
 import os
 import re
 import socket
 import ssl
 import subprocess
+import sys
 import time
 from pathlib import Path
 
-BINARIES = Path(os.environ.get("KAFKA_BINARIES") or Path(__file__).parents[3] / "target/debug")
-ADMIN_TOKEN = "admin-token-of-the-kafka-tests"
+ROOT = Path(__file__).resolve().parents[3]
+BINARIES = Path(os.environ.get("SPRAWL_BINARIES") or ROOT / "target/debug").resolve()
+ADMIN_TOKEN = "admin-token-of-the-interop-tests"
 AUTHENTICATION = ["--admin-token", ADMIN_TOKEN]
 LOG_LINES_SHOWN = 60
 
-# A restarted node needs its ports back, so they lie below the ephemeral range. Each test process
-# has its own block.
-_FIRST_PORT = 20000 + os.getpid() % 120 * 100
-_ports = itertools.cycle(range(_FIRST_PORT, _FIRST_PORT + 100))
+_reservations = []
 
 
-def free_port():
-    for port in itertools.islice(_ports, 100):
-        with socket.socket() as probe, contextlib.suppress(OSError):
-            probe.bind(("127.0.0.1", port))
-            return port
-    raise RuntimeError(f"the 100 ports from {_FIRST_PORT} are in use")
+def reserve_port():
+    """Returns a TCP port that stays reserved until this process exits, also while a server is down.
+
+    The kernel never assigns a port to which a socket is bound. Because that socket does not listen,
+    a server that sets SO_REUSEADDR can still listen on the port.
+    """
+    holder = socket.socket()
+    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    # BSD systems share a port only between the wildcard address and a specific one.
+    holder.bind(("127.0.0.1" if sys.platform == "linux" else "", 0))
+    _reservations.append(holder)
+    return holder.getsockname()[1]
 
 
 def wait_for(what, condition, seconds=30):
@@ -42,12 +46,30 @@ def wait_for(what, condition, seconds=30):
 
 
 class Node:
-    """A node whose data and log are in `folder`. With `tls`, it has a self-signed certificate."""
+    """A node whose data and log are in `folder`. It keeps its ports when it restarts.
 
-    def __init__(self, folder, flags=(), name="node-1", tls=False):
+    With `tls`, it has a self-signed certificate. With `kafka`, it serves Kafka clients on `port`,
+    or `address`. `variables` are added to its environment.
+    """
+
+    def __init__(
+        self,
+        folder,
+        flags=(),
+        name="node-1",
+        tls=False,
+        *,
+        kafka=True,
+        binaries=BINARIES,
+        variables=None,
+        peer_port=None,
+    ):
         self.folder, self.name, self.flags = Path(folder), name, list(flags)
-        self.peer_port, self.http_port, self.port = free_port(), free_port(), free_port()
-        self.address = f"127.0.0.1:{self.port}"
+        self.binaries, self.variables = binaries, variables or {}
+        self.peer_port, self.http_port = peer_port or reserve_port(), reserve_port()
+        self.url = f"{'https' if tls else 'http'}://127.0.0.1:{self.http_port}"
+        self.port = reserve_port() if kafka else None
+        self.address = f"127.0.0.1:{self.port}" if kafka else None
         self.log = self.folder / f"{name}.log"
         self.certificate = self._create_certificate() if tls else None
         self.process = None
@@ -78,13 +100,15 @@ class Node:
         return ssl.create_default_context(cafile=self.certificate)
 
     def start(self):
-        command = [BINARIES.resolve() / "sprawl", "--node-id", self.name, "--data-dir", self.name]
+        command = [self.binaries / "sprawl", "--node-id", self.name, "--data-dir", self.name]
         command += ["--bind-port", str(self.peer_port), "--http-port", str(self.http_port)]
-        command += ["--kafka-port", str(self.port), *self.flags]
+        if self.port:
+            command += ["--kafka-port", str(self.port)]
+        command += self.flags
         environment = {k: v for k, v in os.environ.items() if not k.startswith("SPRAWL_")}
         with self.log.open("a") as log:
             self.process = subprocess.Popen(
-                command, cwd=self.folder, env=environment, stdout=log, stderr=log
+                command, cwd=self.folder, env=environment | self.variables, stdout=log, stderr=log
             )
 
     def wait_until_ready(self):
@@ -100,11 +124,19 @@ class Node:
         self.process.kill()
         self.process.wait()
 
+    def stop(self):
+        """Shuts the node down, which must succeed."""
+        self.process.terminate()
+        assert self.process.wait(60) == 0, self.log_tail()
+
     def log_tail(self):
         return "\n".join(self.log.read_text().splitlines()[-LOG_LINES_SHOWN:])
 
     def peak_memory(self):
-        """Returns the highest resident set size so far, in bytes."""
+        """Returns the highest resident set size so far in bytes or, except on Linux, the current."""
+        if sys.platform != "linux":
+            command = ["ps", "-o", "rss=", "-p", str(self.process.pid)]
+            return int(subprocess.check_output(command)) * 1024
         status = Path(f"/proc/{self.process.pid}/status").read_text()
         return int(re.search(r"VmHWM:\s*(\d+)", status)[1]) * 1024
 
