@@ -28,7 +28,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: operator
-          image: sprawl-operator:0.1.0
+          image: sprawl-operator:0.2.0
           args: [run, "--listen=0.0.0.0:8080"]
           ports:
             - name: metrics
