@@ -41,7 +41,7 @@ pub trait Machine {
 /// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InvariantViolation {
-    /// The invariant's name, as in `docs/invariants.md`.
+    /// The invariant's name, as in `docs/internals/invariants.md`.
     pub invariant: &'static str,
     /// The offending values.
     pub detail: String,

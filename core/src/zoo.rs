@@ -1,7 +1,7 @@
 //! Planted bugs. Each breaks one protocol rule, to prove that the simulator detects the violation.
 //!
 //! They exist only under `--cfg zoo`. A simulation plants at most one, in a thread-local, so that
-//! parallel simulations do not affect each other. See `docs/invariants.md`.
+//! parallel simulations do not affect each other. See `docs/internals/invariants.md`.
 
 /// A planted bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -1,5 +1,5 @@
 //! Stream processing: the operators that run a query's [`Plan`]. The rules are in
-//! `docs/design/streams.md`.
+//! `docs/internals/design/streams.md`.
 //!
 //! A [`Pipeline`] turns messages into results. A job runs one in each of its tasks, and commits its
 //! state. A [`QueryRun`] runs one in memory for a client that waits.

@@ -1,5 +1,5 @@
 //! Tasks: state machines that run where a partition of a `_sys` topic is led, and keep their state
-//! in its log. The rules are in `docs/design/tasks.md`.
+//! in its log. The rules are in `docs/internals/design/tasks.md`.
 //!
 //! A [`Task`] holds only its own logic. The [`TaskHost`] loads its table, commits its writes, and
 //! holds back its replies and requests until then.

@@ -1,5 +1,5 @@
 //! The commands that copy another cluster's partition at the same offsets
-//! (`docs/design/mirrors.md`).
+//! (`docs/internals/design/mirrors.md`).
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

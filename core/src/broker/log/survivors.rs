@@ -1,4 +1,4 @@
-//! The compacted prefix of a log that has no object store (`docs/design/compaction.md`).
+//! The compacted prefix of a log that has no object store (`docs/internals/design/compaction.md`).
 //!
 //! A log is only deleted from its start. Local compaction therefore copies the messages that it
 //! keeps, the survivors, to the end of the same log, in blocks. A block is a control record whose

@@ -1,5 +1,5 @@
 //! The transactions of a partition: the open ones, and the offsets of aborted messages
-//! (`docs/design/transactions.md`).
+//! (`docs/internals/design/transactions.md`).
 //!
 //! Markers are control records, and take no offset. Every batch that a writer appends between its
 //! two markers belongs to the transaction.

@@ -1,5 +1,5 @@
 //! Local compaction: the leader schedules rounds, reads their pages and appends their blocks
-//! (`docs/design/compaction.md`).
+//! (`docs/internals/design/compaction.md`).
 //!
 //! Each committed block stands on its own, so a round may be abandoned at any point. A new leader
 //! starts another.

@@ -2,7 +2,7 @@
 //!
 //! A leader reconciles each follower's log with its own, streams entries, and commits those that
 //! are durable on every ISR member. A follower that cannot catch up from the log installs a
-//! snapshot and backfills older entries. The rules are in `docs/design/`.
+//! snapshot and backfills older entries. The rules are in `docs/internals/design/`.
 //!
 //! [`Replication`] holds this node's role for one partition. It works on a [`Replica`] and emits
 //! [`Action`]s. A partition with one replica uses it too, as a leader without followers.

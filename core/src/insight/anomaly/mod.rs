@@ -3,7 +3,7 @@
 //! The detector derives four signals from the series: the value, its recent mean, its recent
 //! volatility, and its residual against the daily profile. A sample is anomalous if a signal leaves
 //! the range that it has kept so far by more than a margin. The method and its accuracy are in
-//! `docs/design/anomalies.md`.
+//! `docs/internals/design/anomalies.md`.
 
 mod envelope;
 mod profile;

@@ -1,4 +1,4 @@
-//! Forecasts of one series, with prediction intervals. See docs/design/forecasting.md.
+//! Forecasts of one series, with prediction intervals. See docs/internals/design/forecasting.md.
 //!
 //! A [`Forecaster`] puts samples on a grid of slots (`window`), runs a family of small models over
 //! them (`models`, `period`), blends the models by their recent error at each horizon (`horizon`),

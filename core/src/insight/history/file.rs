@@ -1,4 +1,4 @@
-//! The format of the history file; see `docs/design/formats.md`.
+//! The format of the history file; see `docs/internals/design/formats.md`.
 
 use std::collections::BTreeMap;
 

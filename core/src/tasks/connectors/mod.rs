@@ -1,5 +1,5 @@
 //! The checkpoint of a connector, as a task on `_sys.connectors.NAME`
-//! (`docs/design/streams.md`).
+//! (`docs/internals/design/streams.md`).
 //!
 //! The task does no I/O. A worker outside the core talks to the external system, and commits its
 //! position here, together with the messages that it has read. `protocol` defines these calls.

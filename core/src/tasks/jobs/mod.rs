@@ -1,4 +1,5 @@
-//! SQL jobs: the tasks of the `_sys.jobs.*` topics. The rules are in `docs/design/streams.md`.
+//! SQL jobs: the tasks of the `_sys.jobs.*` topics. The rules are in
+//! `docs/internals/design/streams.md`.
 
 mod definition;
 mod inputs;

@@ -1,5 +1,5 @@
 //! MQTT sessions, wills and retained messages, as a task on `_sys.sessions`
-//! (`docs/design/mqtt.md`).
+//! (`docs/internals/design/mqtt.md`).
 //!
 //! `request` and `reply` define the calls that a node makes for its connections, and `coordinator`
 //! dispatches them. `message`, `subscription` and `trie` are also used by the MQTT front end.

@@ -1,5 +1,5 @@
 //! The transaction coordinator: the epochs of transactional producers, and the outcomes of their
-//! transactions (`docs/design/transactions.md`).
+//! transactions (`docs/internals/design/transactions.md`).
 
 mod coordinator;
 mod markers;

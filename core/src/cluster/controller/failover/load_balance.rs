@@ -1,5 +1,5 @@
 //! Balancing by load: moves leaders and replicas of busy partitions off the nodes that carry more
-//! than their share of bytes per second. `docs/design/balancing.md` has the rules.
+//! than their share of bytes per second. `docs/internals/design/balancing.md` has the rules.
 //!
 //! A step first stores its pins in the metadata, and starts its moves once they have committed.
 
