@@ -1,26 +1,31 @@
-# make run       builds and starts a development node: make run ARGS="--http-port 9071"
-# make release   builds optimized binaries into target/release
-# make dist      builds a tarball and a Debian package into target/dist
-# make test      runs the fast tier, as CI does; one area: make test AREA=core/replication
-# make test-all  runs the fast tier and the long suites
-# make lint      checks formatting and lints
-# make console   rebuilds the web console into server/console/dist; needs Node.js
-# make openapi   checks a node against its own /openapi.json, with schemathesis
-# make fuzz      looks for bytes that break a parser, FUZZ_SECONDS (60) for each
+# make run           builds and starts a development node: make run ARGS="--http-port 9071"
+# make test          runs the Rust tests and the simulator; one crate: make test AREA=core/replication
+# make test-interop  runs the tests that need outside programs; one suite: make test-interop SUITE=kafka
+# make test-all      runs both, with their slow cases
+# make lint          checks formatting, lints and the dependency policy
+# make build         builds sprawl and sprawlctl into target/debug
+# make release       builds optimized binaries into target/release
+# make dist          builds a tarball and a Debian package into target/dist
+# make console       rebuilds the web console into server/console/dist
+# make openapi       checks a node against its own /openapi.json, at full size
+# make fuzz          looks for bytes that break a parser, FUZZ_SECONDS (60) for each
 #
-# Each target first installs what the build needs (.ci/need). The variables at the top of .ci/test
-# and .ci/test-all can be set on the command line: make test CLUSTER_SEEDS=1000
+# The build needs Rust, a C++20 compiler and libclang; .ci/need installs the last two where it may.
+# Other tools go into ~/.cache/sprawl. The variables at the top of .ci/scenarios, .ci/interop and
+# .ci/test-all can be set on the command line: make test CLUSTER_SEEDS=1000
 
-.PHONY: help run release dist test test-all lint console openapi fuzz
+.PHONY: help build run release dist test test-interop test-all lint console openapi fuzz
 .DEFAULT_GOAL := help
 
 help:
 	@sed -n 's/^# \{0,1\}//p;/^$$/q' Makefile
 
-# The whole workspace is built, so that what `make test` compiled is used again.
-run:
+# With --workspace, dependencies get the features that they have in `make test`, which reuses them.
+build:
 	@.ci/need
-	@.ci/cargo build --workspace
+	@.ci/cargo build --workspace --bin sprawl --bin sprawlctl
+
+run: build
 	@exec target/debug/sprawl $(ARGS)
 
 release:
@@ -32,28 +37,25 @@ dist:
 	@deploy/package/dist
 
 test:
-ifdef AREA
-	@.ci/need cargo-nextest
-	@.ci/area '$(AREA)'
-else
-	@.ci/need cargo-nextest curl python-schemathesis nodejs chromium kafka-clients
-	@.ci/test
-endif
+	@.ci/need
+	@.ci/test '$(AREA)'
 
-test-all: test
+test-interop:
+	@.ci/interop $(SUITE)
+
+test-all:
+	@.ci/need
 	@.ci/test-all
 
 lint:
-	@.ci/need shellcheck python-ruff nodejs
+	@.ci/need
 	@.ci/lint
 
 console:
-	@.ci/need nodejs
 	@.ci/console build
 
 openapi:
-	@.ci/need curl python-schemathesis
-	@.ci/openapi
+	@SPRAWL_LONG=1 .ci/interop openapi
 
 fuzz:
 	@.ci/need

@@ -1,8 +1,9 @@
 # shellcheck shell=bash
-# Shared by the test scripts: runs steps, keeps their output in TEST_LOG, and times them.
+# Runs the steps of a test script, and goes on after a failure. When the outermost script that
+# sourced this file exits, it prints one summary of all steps, and fails if any of them failed.
 
-TEST_LOG=${TEST_LOG:-target/test.log}
-mkdir -p "$(dirname "$TEST_LOG")"
+# Either variable would turn the simulation off, or mix its objects with the others.
+unset RUSTFLAGS CARGO_TARGET_DIR
 # Snapshots are compared, not written.
 export INSTA_UPDATE=${INSTA_UPDATE:-no}
 
@@ -14,40 +15,47 @@ if is_nearly_full "${TMPDIR:-/tmp}" && [ -w /dev/shm ] &&
   export TMPDIR=/dev/shm
 fi
 
-# step TITLE COMMAND...
+# step TITLE COMMAND... leaves the command's exit status in STEP_STATUS. Steps that run at the same
+# time set BUFFER_OUTPUT, so that the output of each is printed in one piece.
 step() {
-  local title=$1 began=$SECONDS
+  local title=$1 began=$SECONDS log=$STEP_LOGS/${1//[^a-zA-Z0-9]/-}.log
   shift
-  printf '\n== %s\n' "$title" | tee -a "$TEST_LOG"
-  "$@" | tee -a "$TEST_LOG"
-  printf '== time: %4d s  %s\n' $((SECONDS - began)) "$title" | tee -a "$TEST_LOG"
+  printf '\n== %s\n' "$title"
+  # Testing the status with || would turn off -e in a command that is a function.
+  set +e
+  (set -e; "$@") 2>&1 | if [ -n "${BUFFER_OUTPUT:-}" ]; then cat >"$log"; else tee "$log"; fi
+  STEP_STATUS=${PIPESTATUS[0]}
+  set -e
+  [ -z "${BUFFER_OUTPUT:-}" ] || printf '\n== output of %s\n%s\n' "$title" "$(<"$log")"
+  record "$title" "$STEP_STATUS" $((SECONDS - began)) <"$log"
 }
 
-# nextest PROFILE ARGUMENT... runs the workspace's tests, and lists those that skipped themselves.
-nextest() {
-  local profile=$1
-  shift
-  .ci/cargo nextest run --profile "$profile" --workspace --lib --bins --tests "$@"
-  grep -o 'SKIPPED[^<]*' "target/nextest/$profile/report.xml" || true
+# record TITLE STATUS SECONDS <OUTPUT
+record() {
+  LC_ALL=C awk -v title="$1" -v status="$2" -v seconds="$3" -f .ci/results.awk >>"$STEP_LOGS/results"
 }
 
-# operator COMMAND [ARG…] runs cargo in the operator's own workspace.
-operator() {
-  cargo "$1" --locked --manifest-path deploy/operator/Cargo.toml --target-dir target/operator "${@:2}"
+summarize() {
+  local status=$?
+  [ "$status" = 0 ] || record "${0##*/} stopped early" "$status" 0 </dev/null
+  printf '\n== summary: %d s; the output of each step is in %s\n' "$SECONDS" "$STEP_LOGS"
+  awk '
+    $1 == "step" {
+      passed += $2; failed += $3
+      printf "%-6s %5d s  ", $3 ? "FAILED" : "ok", $4
+      sub(/^step [0-9]+ [0-9]+ [0-9]+ /, ""); print; next
+    }
+    { sub(/^failure/, "failed:"); failures = failures $0 "\n" }
+    END { printf "\n%s%d passed, %d failed\n", failures, passed, failed; exit failed || !passed }
+  ' "$STEP_LOGS/results" || exit 1
 }
 
-# The simulator with the planted bugs compiled in. None is active unless a command selects it.
-simulate() { cargo sim-zoo "$@"; }
-
-# thirds SEEDS runs each way of losing a third of nine nodes.
-thirds() {
-  local scenario
-  for scenario in by-zone at-random restarts; do
-    step "a third of nine nodes: $scenario" \
-      simulate run --world third --scenario "$scenario" --seeds "$1"
-  done
-}
-
-# The first of a commit's own seeds: each commit explores new ones, the same on every machine.
-commit=$(git rev-parse --verify --quiet --short=8 HEAD || echo 0)
-NEW_SEEDS=${NEW_SEEDS:-$((16#${commit:0:8} * 1000000))}
+trap 'exit 130' INT
+trap 'exit 143' TERM
+if [ -z "${STEP_LOGS:-}" ]; then
+  mkdir -p target/test-logs
+  STEP_LOGS=$(mktemp -d "$PWD/target/test-logs/XXXXXX")
+  export STEP_LOGS
+  : >"$STEP_LOGS/results"
+  trap summarize EXIT
+fi

@@ -19,11 +19,19 @@ use_test_python() {
   use_python python "$ROOT/server/tests/interop/requirements.txt"
 }
 
+use_kcat() { use_program kcat kafkacat=1.7.1; }
+
+require_user_namespaces() {
+  unshare --map-root-user --mount true ||
+    fail 'this suite needs Linux with user namespaces; on Ubuntu, allow them with' \
+      'sysctl kernel.apparmor_restrict_unprivileged_userns=0'
+}
+
 # run_pytest FOLDER [ARGUMENT...] The tests mostly wait, so several files run at once.
 run_pytest() (
   markers='not long'
   if is_long; then markers=''; fi
   cd "$1" || exit
   pytest --disable-plugin-autoload -p xdist.plugin -p pytest_timeout -p no:cacheprovider -q \
-    -n "${TEST_JOBS:-4}" --dist loadfile --durations 5 -m "$markers" "${@:2}"
+    -n "${TEST_JOBS:-3}" --dist loadfile --durations 5 -m "$markers" "${@:2}"
 )

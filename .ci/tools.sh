@@ -72,6 +72,8 @@ install_cargo_tool() {
     rm -rf "$CACHE/$1/build"
 }
 
+use_nextest() { use_cargo_tool cargo-nextest 0.9.132; }
+
 # use_python NAME REQUIREMENT... puts a virtual environment first on PATH. A requirement is a
 # specifier, or the path of a requirements file that ends in .txt.
 use_python() {
@@ -103,4 +105,28 @@ use_npm() {
   install_once "$1" "${*:2}" npm install --prefix "$CACHE/$1" --no-audit --no-fund \
     --ignore-scripts --save-exact --loglevel=error "${@:2}"
   export NODE_PATH=$CACHE/$1/node_modules${NODE_PATH:+:$NODE_PATH}
+}
+
+# use_debian PACKAGE PROGRAM... puts programs that conda-forge lacks first on PATH. The package is
+# only unpacked: installing it would need root, and would start its server.
+use_debian() {
+  install_once "$1" "$*" unpack_debian "$@"
+  export PATH=$CACHE/$1/bin:$PATH
+}
+
+unpack_debian() {
+  local folder=$CACHE/$1 package program libraries
+  local apt=(apt-get -qq -o Debug::NoLocking=1 -o "Dir::State::lists=$folder/apt/lists"
+    -o "Dir::Cache=$folder/apt")
+  mkdir -p "$folder"/{bin,apt/{lists,archives}/partial}
+  "${apt[@]}" update || return
+  "${apt[@]}" install --download-only --reinstall --no-install-recommends "$1" || return
+  for package in "$folder"/apt/archives/*.deb; do dpkg-deb -x "$package" "$folder" || return; done
+  rm -rf "$folder/apt"
+  libraries=$(find "$folder" -name '*.so*' -printf '%h\n' | sort -u | paste -sd :)
+  for program in "${@:2}"; do
+    printf '#!/bin/bash\nLD_LIBRARY_PATH=%q exec %q "$@"\n' "$libraries" "$folder$program" \
+      >"$folder/bin/${program##*/}"
+    chmod +x "$folder/bin/${program##*/}"
+  done
 }

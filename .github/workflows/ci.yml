@@ -13,68 +13,79 @@ concurrency:
   cancel-in-progress: true
 
 jobs:
-  everything:
-    # Formatting, lints, all tests, the simulation and its planted bugs: the same as .ci/run.
+  checks:
+    # The parts of .ci/run, side by side. The limit allows for a run with an empty cache.
+    name: ${{ matrix.part }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 120
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { part: lint, command: make lint }
+          - { part: rust, command: make test AREA=rust }
+          - { part: simulator, command: .ci/scenarios }
+          - { part: interop, command: make test-interop }
+    env:
+      # A fresh checkout recompiles the workspace anyway, and this keeps the cache small.
+      CARGO_INCREMENTAL: 0
     steps:
       - uses: actions/checkout@v4
-      - name: Rust
-        run: |
-          rustup toolchain install stable --profile minimal -c clippy -c rustfmt
-          rustup default stable
-      - uses: taiki-e/install-action@v2
-        with:
-          tool: cargo-nextest
-      - name: Conda, for the prebuilt RocksDB
-        run: echo "$CONDA/condabin" >>"$GITHUB_PATH"
-      - uses: actions/cache@v4
+      - uses: ./.github/actions/setup
+      - uses: actions/cache/restore@v4
+        id: cache
         with:
           path: |
             ~/.cargo/registry
-            ~/.cache/sprawl
-          key: sprawl-${{ runner.os }}-${{ hashFiles('Cargo.lock') }}
-          restore-keys: sprawl-${{ runner.os }}-
-      - name: User namespaces, for the Kubernetes tests
-        run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
-      - run: .ci/run
-      - name: Plans of failed seeds
+            target
+          key: ${{ matrix.part }}-${{ hashFiles('**/Cargo.lock') }}-success
+          restore-keys: ${{ matrix.part }}-
+      - run: rm -rf target/test-logs target/sim-failures
+      - run: ${{ matrix.command }}
+      - name: Save the cache, also after a failure
+        if: ${{ !cancelled() && steps.cache.outputs.cache-hit != 'true' }}
+        uses: actions/cache/save@v4
+        with:
+          path: |
+            ~/.cargo/registry
+            target
+          key: ${{ matrix.part }}-${{ hashFiles('**/Cargo.lock') }}-${{ job.status }}
+      - name: Logs, and plans of failed seeds
         if: failure()
         uses: actions/upload-artifact@v4
         with:
-          name: failed-plans
-          path: ~/.cache/sprawl/checkout/target/sim-failures
+          name: failures-${{ matrix.part }}
+          path: |
+            target/test-logs
+            target/sim-failures
           if-no-files-found: ignore
 
   scenarios:
     # 3,000 full cluster scenarios per push: 500 per shard, with seeds derived from the commit.
     runs-on: ubuntu-24.04
-    timeout-minutes: 45
+    timeout-minutes: 90
     strategy:
       fail-fast: false
       matrix:
         shard: [0, 1, 2, 3, 4, 5]
     steps:
       - uses: actions/checkout@v4
-      - name: Rust
-        run: |
-          rustup toolchain install stable --profile minimal
-          rustup default stable
+      - uses: ./.github/actions/setup
       - uses: actions/cache@v4
         with:
           path: |
             ~/.cargo/registry
             target/sim
-          key: simulator-${{ runner.os }}-${{ hashFiles('Cargo.lock') }}
-          restore-keys: simulator-${{ runner.os }}-
+          key: scenarios-${{ runner.os }}-${{ hashFiles('Cargo.lock') }}
+          restore-keys: scenarios-${{ runner.os }}-
       - name: Scenarios
         shell: bash
         env:
           SHARD: ${{ matrix.shard }}
         run: |
           source .ci/steps.sh
-          step "shard $SHARD" simulate run --world cluster --seeds 500 --from $((NEW_SEEDS + 500 * SHARD))
-          .ci/enough 500 "$TEST_LOG"
+          source .ci/simulator.sh
+          step "shard $SHARD" scenarios 500 --world cluster --from $((NEW_SEEDS + 500 * SHARD))
       - name: Plans of failed seeds
         if: failure()
         uses: actions/upload-artifact@v4
@@ -83,8 +94,8 @@ jobs:
           path: target/sim-failures
           if-no-files-found: ignore
 
-  packages:
-    # Licences, advisories, sources and banned packages: .cargo/deny.toml
+  advisories:
+    # `make lint` checks the rest of .cargo/deny.toml.
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     steps:
@@ -92,4 +103,4 @@ jobs:
       - uses: taiki-e/install-action@v2
         with:
           tool: cargo-deny
-      - run: cargo deny check
+      - run: cargo deny --workspace check advisories

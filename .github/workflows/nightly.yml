@@ -21,24 +21,10 @@ jobs:
         part: [all, soak, zoo, coverage, determinism, drill]
     steps:
       - uses: actions/checkout@v4
-      - name: Rust
-        run: |
-          rustup toolchain install stable --profile minimal -c clippy -c rustfmt -c llvm-tools
-          rustup default stable
-      - uses: taiki-e/install-action@v2
         with:
-          tool: cargo-nextest
-      - name: User namespaces, for the Kubernetes tests
-        run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
-      - name: Conda, for Kubernetes and Helm
-        if: matrix.part == 'all'
-        run: echo "$CONDA/condabin" >>"$GITHUB_PATH"
-      - run: .ci/need
-      - name: MinIO
-        if: matrix.part == 'drill'
-        run: |
-          "$CONDA/bin/conda" create -y -p "$RUNNER_TEMP/minio" --override-channels -c conda-forge minio-server
-          echo "$RUNNER_TEMP/minio/bin" >>"$GITHUB_PATH"
+          # .ci/upgrade builds the releases from the history.
+          fetch-depth: 0
+      - uses: ./.github/actions/setup
       - run: .ci/nightly ${{ matrix.part }}
       - name: Plans of failed seeds
         if: failure()

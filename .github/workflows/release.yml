@@ -98,6 +98,7 @@ jobs:
       - uses: actions/checkout@v4
       - run: |
           docker build -f ${{ matrix.dockerfile }} -t "$IMAGE" \
+            --build-arg "SPRAWL_COMMIT=${GITHUB_SHA:0:8}" \
             --label "org.opencontainers.image.version=$VERSION" \
             --label "org.opencontainers.image.revision=$GITHUB_SHA" \
             --label "org.opencontainers.image.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" \

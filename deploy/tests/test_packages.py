@@ -10,15 +10,13 @@ import os
 import re
 import shutil
 import subprocess
-import urllib.request
 from pathlib import Path
 
 import pytest
-from nodes import reserve_port, wait_for
+from nodes import BINARIES, Node, wait_for
 from throwaway_root import ThrowawayRoot, library_folder
 
 REPOSITORY = Path(__file__).parents[2]
-BINARIES = Path(os.environ["SPRAWL_BINARIES"])
 SELF_TEST = "sprawlctl test --count 200 --silence 1s"
 AS_SPRAWL = "setpriv --reuid sprawl --regid sprawl --clear-groups --no-new-privs"
 UNIT = "/usr/lib/systemd/system/sprawl.service"
@@ -46,26 +44,10 @@ def only(folder, pattern):
 @contextlib.contextmanager
 def running_node(binaries, folder, *flags):
     """Yields the environment of a client of a new node, which must then shut down cleanly."""
-    url = f"http://127.0.0.1:{reserve_port()}"
     environment = {"PATH": str(binaries), "HOME": str(folder)}
-    command = ["sprawl", "--data-dir", "data", "--bind-port", "0", *flags]
-    command += ["--http-port", url.rpartition(":")[2]]
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-
-    def is_ready():
-        assert node.poll() is None, "the node exited"
-        with contextlib.suppress(OSError), opener.open(f"{url}/health/ready", timeout=10):
-            return True
-        return False
-
-    with subprocess.Popen(command, cwd=folder, env=environment) as node:
-        try:
-            wait_for("the node to be ready", is_ready, 60)
-            yield environment | {"SPRAWL_NODES": url}
-            node.terminate()
-            assert node.wait(60) == 0
-        finally:
-            node.kill()
+    with Node(folder, flags, kafka=False, binaries=binaries, variables=environment) as node:
+        yield environment | {"SPRAWL_NODES": node.url}
+        node.stop()
 
 
 @pytest.fixture(scope="module")

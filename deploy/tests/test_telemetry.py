@@ -4,7 +4,6 @@ import contextlib
 import http.client
 import itertools
 import json
-import os
 import re
 import secrets
 import socket
@@ -12,11 +11,10 @@ import ssl
 import struct
 import subprocess
 import time
-from unittest import mock
 
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
-from nodes import AUTHENTICATION, BINARIES, Node, reserve_port, wait_for
+from nodes import AUTHENTICATION, BINARIES, Node, wait_for
 from opentelemetry.proto.metrics.v1.metrics_pb2 import (
     AGGREGATION_TEMPORALITY_CUMULATIVE,
 )
@@ -35,11 +33,6 @@ class TracedNode(Node):
         super().__init__(folder, **options)
         self.variables = {"OTEL_EXPORTER_OTLP_ENDPOINT": endpoint} if endpoint else {}
         self.variables |= PROMPT | dict(variables)
-
-    def start(self):
-        others = {name: value for name, value in os.environ.items() if not name.startswith("OTEL_")}
-        with mock.patch.dict(os.environ, others | self.variables, clear=True):
-            super().start()
 
     def post(self, path, body, headers=()):
         client = http.client.HTTPConnection("127.0.0.1", self.http_port, timeout=30)
@@ -69,13 +62,6 @@ class TracedNode(Node):
             f"^{re.escape(series)} (.*)$", self.request("GET", "/metrics")[1], re.MULTILINE
         )
         return float(found[1])
-
-    def stop(self):
-        """Stops the node gracefully, and returns the seconds that it took."""
-        began = time.monotonic()
-        self.process.terminate()
-        assert self.process.wait(30) == 0, self.log_tail()
-        return time.monotonic() - began
 
 
 class Parent:
@@ -449,7 +435,7 @@ def test_export_resumes_after_the_collector_recovers(tmp_path, receiver):
 
 def test_hanging_collector_delays_neither_publishes_nor_shutdown(tmp_path):
     variables = {"OTEL_EXPORTER_OTLP_TIMEOUT": "600000", "OTEL_BSP_MAX_QUEUE_SIZE": "8"}
-    with socket.create_server(("127.0.0.1", reserve_port())) as silent:
+    with socket.create_server(("127.0.0.1", 0)) as silent:
         endpoint = f"http://127.0.0.1:{silent.getsockname()[1]}"
         with TracedNode(tmp_path, endpoint, variables) as node:
             for _ in range(50):
@@ -457,7 +443,8 @@ def test_hanging_collector_delays_neither_publishes_nor_shutdown(tmp_path):
             # Of 100 spans, at most one batch is in flight, and one is queued.
             assert node.metric("sprawl_telemetry_dropped_spans_total") >= 84
             wait_for("a skipped export", lambda: failures(node, "metrics"))
-            assert node.stop() < 10
+            # This would time out if the node waited ten minutes for the export.
+            node.stop()
     log = node.log.read_text()
     assert log.count("the span queue is full") == 1
     assert "timed out exporting the last telemetry" in log

@@ -1,6 +1,6 @@
 """Measures a mirror's lag between two clusters of three nodes. See docs/reference/benchmarks.md.
 
-Usage: KAFKA_BINARIES=target/release PYTHONPATH=server/tests/kafka python3 mirror_lag.py [RATE]
+Usage: SPRAWL_BINARIES=target/release python3 -B tools/bench/mirror_lag.py [RATE]
 """
 
 import statistics
@@ -9,6 +9,9 @@ import sys
 import tempfile
 import time
 from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[2] / "server/tests/interop"))
+sys.path.append(str(Path(__file__).resolve().parents[2] / "server/tests/interop/mirrors"))
 
 from mirroring import create, two_regions, url, wait_for_status
 from nodes import BINARIES

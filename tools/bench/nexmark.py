@@ -1,6 +1,6 @@
 """Measures SQL jobs on auction bids, after the Nexmark benchmark. See docs/reference/benchmarks.md.
 
-Usage: KAFKA_BINARIES=target/release PYTHONPATH=server/tests/kafka python3 nexmark.py [BIDS]
+Usage: SPRAWL_BINARIES=target/release python3 -B tools/bench/nexmark.py [BIDS]
 """
 
 import http.client
@@ -12,6 +12,9 @@ import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[2] / "server/tests/interop"))
+sys.path.append(str(Path(__file__).resolve().parents[2] / "server/tests/interop/streams"))
 
 from nodes import Node
 from sql_jobs import run, settle

@@ -17,7 +17,7 @@ import { join, resolve } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 
 const ROOT = resolve(import.meta.dirname, "../../..");
-const BINARY = resolve(ROOT, process.env.SPRAWL_BIN ?? "target/debug/sprawl");
+const BINARY = resolve(ROOT, process.env.SPRAWL_BINARIES ?? "target/debug", "sprawl");
 /** The folder for screenshots and the nodes' logs. */
 export const OUTPUT = join(ROOT, "target/console");
 export const WAIT_MS = 30_000;
@@ -73,7 +73,7 @@ export class Cluster {
         mode: 0o600,
       });
     }
-    assert.ok(existsSync(BINARY), `${BINARY} does not exist; build it, or set SPRAWL_BIN`);
+    assert.ok(existsSync(BINARY), `${BINARY} does not exist; build it, or set SPRAWL_BINARIES`);
     const isSingle = Boolean(this.adminToken || this.connectorAllow);
     if (!isSingle) rmSync(OUTPUT, { recursive: true, force: true });
     mkdirSync(OUTPUT, { recursive: true });
@@ -111,7 +111,7 @@ export class Cluster {
         "encryption-key-file": join(this.#folder, "root.key"),
       }),
     };
-    // Variables such as SPRAWL_BIN are not meant for the node.
+    // Variables such as SPRAWL_BINARIES are not meant for the node.
     const env = { PATH: process.env.PATH };
     const child = spawn(
       BINARY,

@@ -3,7 +3,8 @@
 
 drill.py [settings] [kills] [outage]
 
-It needs `minio` on the PATH, target/release/sprawl, and for `outage` the right to mount a tmpfs.
+It needs `minio` on the PATH, release binaries in SPRAWL_BINARIES, and for `outage` the right to
+mount a tmpfs. `.ci/nightly drill` provides them.
 """
 
 import base64
@@ -12,7 +13,6 @@ import json
 import os
 import random
 import shutil
-import socket
 import subprocess
 import sys
 import tempfile
@@ -21,7 +21,8 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 
-PROGRAMS = Path(__file__).resolve().parents[2] / "target/release"
+import nodes as launcher
+
 USER, SECRET, BUCKET, TOPIC = "drill", "a-secret-key", "messages", "history"
 SOON = "--memory-max-size 1MiB --segment-size 1MiB --segment-age 2s --disk-to-cloud-age 5s".split()
 # Messages of 2 000 bytes: 200 MB.
@@ -49,60 +50,38 @@ def eventually(what, look, quiet=False):
     raise AssertionError(f"{what}: not within {LIMIT_SECONDS} s")
 
 
-def free_ports():
-    """Ports below those of connections, so that they are still free after a kill."""
-    for port in random.sample(range(20_000, 30_000), 1_000):
-        with socket.socket() as probe:
-            if probe.connect_ex(("127.0.0.1", port)) != 0:
-                yield port
-
-
-PORTS = free_ports()
-
-
-class Process:
-    """A program with a folder and a port, which ends with its part of the drill."""
+class Minio:
+    """A server that ends with its part of the drill."""
 
     def __init__(self, stack, folder):
-        self.folder, self.port, self.child = folder, next(PORTS), None
+        self.stack, self.folder, self.port = stack, folder, launcher.reserve_port()
         self.url = f"http://127.0.0.1:{self.port}"
-        stack.callback(self.kill)
 
-    def spawn(self, words, variables):
-        with open(f"{self.folder}.log", "a") as log:
-            variables = {"PATH": os.environ["PATH"], "HOME": str(self.folder.parent), **variables}
-            self.child = subprocess.Popen(map(str, words), env=variables, stdout=log, stderr=log)
-
-    def kill(self):
-        if self.child:
-            self.child.kill()
-            self.child.wait()
-
-    def answers(self, path):
-        eventually(self.url + path, lambda: urllib.request.urlopen(self.url + path), quiet=True)
-
-
-class Minio(Process):
     def start(self, secret=SECRET):
         (self.folder / BUCKET).mkdir(parents=True, exist_ok=True)
-        keys = {"MINIO_ROOT_USER": USER, "MINIO_ROOT_PASSWORD": secret}
+        variables = {"PATH": os.environ["PATH"], "HOME": str(self.folder.parent)}
+        variables |= {"MINIO_ROOT_USER": USER, "MINIO_ROOT_PASSWORD": secret}
+        variables |= {"MINIO_BROWSER": "off", "MINIO_UPDATE": "off"}
         words = ["minio", "server", self.folder, "--address", f"127.0.0.1:{self.port}"]
-        self.spawn(words, {**keys, "MINIO_BROWSER": "off", "MINIO_UPDATE": "off"})
-        self.answers("/minio/health/ready")
+        with open(f"{self.folder}.log", "a") as log:
+            self.child = subprocess.Popen(words, env=variables, stdout=log, stderr=log)
+        self.stack.callback(self.kill)
+        ready = f"{self.url}/minio/health/ready"
+        eventually(ready, lambda: urllib.request.urlopen(ready), quiet=True)
+
+    def kill(self):
+        self.child.kill()
+        self.child.wait()
 
     def variables(self):
         keys = {"MINIO_ENDPOINT": self.url, "MINIO_ACCESS_KEY": USER, "MINIO_SECRET_KEY": SECRET}
         return {**keys, "SPRAWL_STORAGE_TYPE": "s3", "SPRAWL_STORAGE_S3_BUCKET": BUCKET}
 
 
-class Node(Process):
-    def __init__(self, stack, folder, flags, variables):
-        super().__init__(stack, folder)
-        self.flags, self.variables = flags, variables
-
-    def start(self):
-        place = ["--data-dir", self.folder / "data", "--http-port", self.port]
-        self.spawn([PROGRAMS / "sprawl", *place, *self.flags], self.variables)
+class Node(launcher.Node):
+    def __init__(self, folder, name, flags, variables):
+        variables = {"HOME": str(folder), **variables}
+        super().__init__(folder, flags, name, kafka=False, variables=variables)
 
     def ask(self, path, body=None):
         data = None if body is None else json.dumps(body).encode()
@@ -112,24 +91,15 @@ class Node(Process):
             return json.load(problem)
 
     def control(self, *words):
-        words = [PROGRAMS / "sprawlctl", "-n", self.url, *words]
+        words = [self.binaries / "sprawlctl", "-n", self.url, *words]
         return subprocess.check_output(words, text=True).strip()
 
 
 def cluster(stack, folder, minio):
-    ports = [next(PORTS) for _ in range(3)]
-    seeds = ",".join(f"127.0.0.1:{port}" for port in ports)
-    nodes = []
-    for at, port in enumerate(ports):
-        flags = ["--node-id", at, "--bind-port", port, "--seeds", seeds, *SOON]
-        # A limit gives small segment files, and makes /store report the size of the database.
-        flags += ["--disk-max-size", "1GiB"]
-        nodes.append(Node(stack, folder / str(at), flags, minio.variables()))
-        nodes[at].start()
-    for node in nodes:
-        node.answers("/health/ready")
-    eventually("three nodes vote", lambda: nodes[0].control("nodes").count(" voter") == 2)
-    return nodes
+    # A limit gives small segment files, and makes /store report the size of the database.
+    flags = [*SOON, "--disk-max-size", "1GiB"]
+    nodes = [Node(folder, str(at), flags, minio.variables()) for at in range(3)]
+    return stack.enter_context(launcher.running_cluster(nodes))
 
 
 def payload(number):
@@ -215,8 +185,7 @@ def settings(stack, folder, minio):
         ("flags", flags + SOON, {}, "s3"),
         ("variables", SOON, minio.variables(), "s3"),
     ]:
-        node = Node(stack, folder / how, ["--bind-port", 0, *flags], variables)
-        node.start()
+        node = stack.enter_context(Node(folder, how, flags, variables))
         publish(node, range(BATCH))
         if kind == "s3":
             archived([node], BATCH)
@@ -254,7 +223,7 @@ def kills(stack, folder, minio):
     for node in nodes:
         node.kill()
     for node in nodes:
-        shutil.rmtree(node.folder)
+        shutil.rmtree(node.folder / node.name)
     say(f"all disks are lost after {MESSAGES + quarter} messages")
     nodes = cluster(stack, folder, minio)
     say(nodes[0].control("restore", "--check"))

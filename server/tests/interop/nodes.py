@@ -17,6 +17,8 @@ BINARIES = Path(os.environ.get("SPRAWL_BINARIES") or ROOT / "target/debug").reso
 ADMIN_TOKEN = "admin-token-of-the-interop-tests"
 AUTHENTICATION = ["--admin-token", ADMIN_TOKEN]
 LOG_LINES_SHOWN = 60
+# A node does not inherit these variables, which would change its settings.
+SETTING_PREFIXES = ("SPRAWL_", "OTEL_", "MINIO_", "AWS_")
 
 _reservations = []
 
@@ -105,7 +107,7 @@ class Node:
         if self.port:
             command += ["--kafka-port", str(self.port)]
         command += self.flags
-        environment = {k: v for k, v in os.environ.items() if not k.startswith("SPRAWL_")}
+        environment = {k: v for k, v in os.environ.items() if not k.startswith(SETTING_PREFIXES)}
         with self.log.open("a") as log:
             self.process = subprocess.Popen(
                 command, cwd=self.folder, env=environment | self.variables, stdout=log, stderr=log

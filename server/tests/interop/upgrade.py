@@ -8,16 +8,20 @@ import http.client
 import itertools
 import json
 import re
-import subprocess
 import sys
 from pathlib import Path
 
 sys.dont_write_bytecode = True
-sys.path.insert(0, str(Path(__file__).parent / "fixtures"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "fixtures"))
 from generate import NODES, PORTS, running, wait_for
+from nodes import Node, reserve_port
 
-# The directory format of the current binaries, without Kafka clients. The release has format 1.
+# The directory format of the current binaries, without Kafka clients.
 FORMAT = 5
+# The format of release 0f7b3ea, which lacks NEW_FEATURES. Release f0cfa51 has them, and FORMAT.
+FIRST_FORMAT = 1
+# Only fixtures need fixed ports.
+PORTS.update({name: reserve_port() for name in NODES})
 SEEDS = ["--seeds", ",".join(f"127.0.0.1:{PORTS[name]}" for name in NODES)]
 NEW_FEATURES = [
     ("PATCH", "/topics/prices", {"compaction": True}),
@@ -46,12 +50,13 @@ def assert_downgrade_is_rejected(cluster, node, released):
         return {path: path.read_bytes() for path in paths if path.is_file()}
 
     before = content()
-    command = [released / "sprawl", "--node-id", node, "--data-dir", node]
-    command += ["--bind-port", str(PORTS[node]), "--http-port", "0", *SEEDS]
-    result = subprocess.run(
-        command, cwd=cluster.folder, env={}, capture_output=True, text=True, timeout=60, check=False
-    )
-    assert result.returncode == 1 and f"format {FORMAT}" in result.stderr, result
+    old = Node(cluster.folder, SEEDS, node, kafka=False, binaries=released, peer_port=PORTS[node])
+    old.log.unlink()
+    old.start()
+    try:
+        assert old.process.wait(60) == 1 and f"format {FORMAT}" in old.log_tail(), old.log_tail()
+    finally:
+        old.kill()
     assert content() == before, "the release changed the directory"
 
 
@@ -81,12 +86,12 @@ def main():
     numbers, sent = itertools.count(), []
     with running(released) as cluster:
 
-        def restart(node):
+        def restart(node, binaries=current):
             cluster.stop(node)
-            if directory_format(cluster, node) == FORMAT:
+            if directory_format(cluster, node) > old_format:
                 assert_downgrade_is_rejected(cluster, node, released)
             sent.extend(exchange_messages(cluster, numbers))
-            cluster.binaries = current
+            cluster.binaries = binaries
             cluster.start([node], SEEDS)
             cluster.settle()
             sent.extend(exchange_messages(cluster, numbers))
@@ -98,12 +103,17 @@ def main():
         cluster.subscribe("audit", {"topics": ["orders"], "ack_wait": "5s"})
         cluster.settle()
 
-        for node, formats in [(NODES[0], [FORMAT, 1, 1]), (NODES[1], [FORMAT, FORMAT, 1])]:
+        old_format = directory_format(cluster, NODES[0])
+        for upgraded, node in enumerate(NODES[:2], 1):
             restart(node)
-            for request in NEW_FEATURES:
-                assert status(cluster, node, *request) == 409, f"{request} beside a released node"
-            assert [directory_format(cluster, name) for name in NODES] == formats
-        # An upgraded node cannot go back, but it still restarts beside a released one.
+            if old_format == FIRST_FORMAT:
+                for request in NEW_FEATURES:
+                    assert status(cluster, node, *request) == 409, f"{request} beside the release"
+            formats = [directory_format(cluster, name) for name in NODES]
+            assert formats == [FORMAT] * upgraded + [old_format] * (3 - upgraded)
+        # A node can go back while its format is unchanged.
+        if old_format == FORMAT:
+            restart(NODES[0], released)
         restart(NODES[0])
         restart(NODES[2])
 

@@ -6,7 +6,7 @@ import pytest
 
 # The tests start child processes, which never use the parent's channels.
 os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
-pytest.register_assert_rewrite("calls", "nodes")
+pytest.register_assert_rewrite("calls")
 
 from calls import Client, GrpcNode
 

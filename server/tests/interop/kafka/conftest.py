@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-pytest.register_assert_rewrite("clients", "nodes")
+pytest.register_assert_rewrite("clients")
 
 from nodes import Node
 
@@ -25,15 +25,3 @@ def name(request):
 def topic(node, name):
     """A new topic with one partition."""
     return node.create_topic(name)
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport(item):
-    """Adds the logs of a failed test's nodes to its report."""
-    report = yield
-    if report.failed:
-        for fixture in getattr(item, "funcargs", {}).values():
-            for value in fixture if isinstance(fixture, list) else [fixture]:
-                if isinstance(value, Node):
-                    report.sections.append((str(value.log), value.log_tail()))
-    return report

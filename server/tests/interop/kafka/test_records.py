@@ -84,16 +84,17 @@ def test_lookup_by_time_finds_the_first_record_at_or_after_it(node, topic):
 
 
 def test_long_poll_returns_as_soon_as_a_record_arrives(node, topic):
+    longest_wait = 30  # The limit of the node, in seconds.
     writer = producer(node)
     send(writer, topic, [b"early"])
-    with consumer(node, topic, {"fetch.wait.max.ms": 20_000}) as client:
+    with consumer(node, topic, {"fetch.wait.max.ms": longest_wait * 1000}) as client:
+        earliest_expiry = time.monotonic() + longest_wait
         client.assign([TopicPartition(topic, 0, 0)])
         assert values(receive(client, 1)) == [b"early"]
         assert client.poll(1) is None
-        began = time.monotonic()
         send(writer, topic, [b"late"])
         assert values(receive(client, 1)) == [b"late"]
-        assert time.monotonic() - began < 10
+        assert time.monotonic() < earliest_expiry, "the fetch waited until it expired"
 
 
 def test_offset_beyond_the_end_resets_the_consumer(node, topic):

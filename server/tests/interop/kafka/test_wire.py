@@ -5,7 +5,6 @@ import gzip
 import socket
 import struct
 import time
-from pathlib import Path
 
 import pytest
 import zstandard
@@ -102,11 +101,11 @@ MALFORMED = {
 
 @pytest.mark.parametrize("kind", MALFORMED)
 def test_malformed_request_closes_only_its_own_connection(node, kind):
-    request, has_proc = MALFORMED[kind](), Path("/proc/self/status").exists()
+    request = MALFORMED[kind]()
     with connect(node) as bystander:
         assert produce_error(bystander, batch(RECORD)) == 0
         end = node.partitions(TOPIC)[0]["end_offset"]
-        peak = node.peak_memory() if has_proc else None
+        peak = node.peak_memory()
         for _ in range(5):
             with connect(node) as connection, contextlib.suppress(ConnectionError):
                 connection.sendall(request)
@@ -115,8 +114,7 @@ def test_malformed_request_closes_only_its_own_connection(node, kind):
                     pass
         assert_is_served(bystander)
     assert node.partitions(TOPIC)[0]["end_offset"] == end
-    if has_proc:
-        assert node.peak_memory() - peak < 200 * MIB
+    assert node.peak_memory() - peak < 200 * MIB
 
 
 def test_corrupt_batch_is_rejected_and_the_connection_stays_open(node):

@@ -1,9 +1,6 @@
 """Fixtures of the tests of mirrors, backups and stretched clusters."""
 
 import pytest
-
-pytest.register_assert_rewrite("nodes")
-
 from nodes import Node
 
 

@@ -8,16 +8,15 @@ from pathlib import Path
 from mirroring import messages, publish, url, wait_until_equal
 from nodes import BINARIES
 
-RUNBOOK = Path(__file__).parents[4] / "docs/operating/disaster-recovery.md"
+RUNBOOK = Path(__file__).parents[4] / "docs/operating/regions.md"
 
 
 def test_runbook(pair, tmp_path):
     east, west = pair
     environment = {"EAST": url(east), "WEST": url(west)}
     environment["PATH"] = f"{BINARIES.resolve()}:{os.environ['PATH']}"
-    sections = dict(
-        re.findall(r"^## (.*?)\n(.*?)(?=^## |\Z)", RUNBOOK.read_text(), re.DOTALL | re.MULTILINE)
-    )
+    runbook = RUNBOOK.read_text().split("\n## Disaster recovery\n")[1].split("\n## ")[0]
+    sections = dict(re.findall(r"^### (.*?)\n(.*?)(?=^### |\Z)", runbook, re.DOTALL | re.MULTILINE))
     unrun = {title for title, text in sections.items() if "```sh" in text}
 
     def run(title):

@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-pytest.register_assert_rewrite("mqtt_nodes", "nodes", "wire")
+pytest.register_assert_rewrite("mqtt_nodes", "wire")
 
 from mqtt_nodes import MqttNode
 from wire import V3, V5, Client
@@ -58,15 +58,3 @@ def connect(dial, node, version):
         return client
 
     return connect
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport(item):
-    """Adds the logs of a failed test's nodes to its report."""
-    report = yield
-    if report.failed:
-        for fixture in getattr(item, "funcargs", {}).values():
-            for value in fixture if isinstance(fixture, list) else [fixture]:
-                if isinstance(value, MqttNode):
-                    report.sections.append((str(value.log), value.log_tail()))
-    return report

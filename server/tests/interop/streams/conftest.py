@@ -3,9 +3,6 @@
 import re
 
 import pytest
-
-pytest.register_assert_rewrite("nodes")
-
 from nodes import Node
 
 

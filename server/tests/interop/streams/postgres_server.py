@@ -15,16 +15,9 @@ from nodes import reserve_port
 PASSWORD = "the-password-of-the-tests"
 # The connectors' user has a password and is no superuser. The tests connect through the socket.
 ACCESS_RULES = "local all all trust\nhost all all 127.0.0.1/32 scram-sha-256\n"
-# PostgreSQL refuses to run as root.
-SYSTEM_USER = "postgres" if os.geteuid() == 0 else None
-
-
-def program(name: str) -> str:
-    """Finds a program of the newest Debian package, or else on the PATH."""
-    packaged = sorted(Path("/usr/lib/postgresql").glob(f"*/bin/{name}"))
-    found = packaged[-1] if packaged else shutil.which(name)
-    assert found, f"{name} is not installed"
-    return str(found)
+# PostgreSQL refuses to run as root. Another user could not read root's cache, where it is
+# installed, so root gets another id in a user namespace.
+NOT_ROOT = ["unshare", "--map-user=65534", "--map-group=65534"] if os.geteuid() == 0 else []
 
 
 class Postgres:
@@ -34,13 +27,11 @@ class Postgres:
         self.port = reserve_port()
         self.address = f"127.0.0.1:{self.port}"
         self.url = f"postgres://app@{self.address}/shop?sslmode=disable"
-        # The system user cannot enter the folders of pytest.
+        # The folders of pytest are too long for the path of a socket.
         self.folder = Path(tempfile.mkdtemp(prefix="sprawl-postgres-"))
 
     def __enter__(self) -> Self:
-        if SYSTEM_USER:
-            shutil.chown(self.folder, SYSTEM_USER)
-        self._run(program("initdb"), "-N", "-E", "UTF8", "--no-locale", "-U", "postgres", "data")
+        self._run("initdb", "-N", "-E", "UTF8", "--no-locale", "-U", "postgres", "data")
         request = ["openssl", "req", "-x509", "-newkey", "ec", "-nodes", "-days", "2"]
         request += ["-pkeyopt", "ec_paramgen_curve:prime256v1", "-subj", "/CN=localhost"]
         request += ["-addext", "subjectAltName=DNS:localhost"]
@@ -66,20 +57,20 @@ class Postgres:
 
     def _run(self, *command: str) -> None:
         done = subprocess.run(
-            command, cwd=self.folder, user=SYSTEM_USER, capture_output=True, text=True, check=False
+            [*NOT_ROOT, *command], cwd=self.folder, capture_output=True, text=True, check=False
         )
         assert done.returncode == 0, done.stderr
 
     def _psql(self, user: str = "app", database: str = "shop") -> list[str]:
         options = ["-XqAt", "-v", "ON_ERROR_STOP=1", "-h", str(self.folder), "-p", str(self.port)]
-        return [program("psql"), *options, "-U", user, "-d", database]
+        return ["psql", *options, "-U", user, "-d", database]
 
     def start(self) -> None:
-        self._run(program("pg_ctl"), "-D", "data", "-l", "log", "start")
+        self._run("pg_ctl", "-D", "data", "-l", "log", "start")
 
     def stop(self, mode: str) -> None:
         """Stops the server. The mode `immediate` is a crash."""
-        self._run(program("pg_ctl"), "-D", "data", "-m", mode, "stop")
+        self._run("pg_ctl", "-D", "data", "-m", mode, "stop")
 
     def run(self, sql: str, **login: str) -> str:
         """Runs statements, each in its own transaction, and returns their output."""

@@ -1,0 +1,41 @@
+# Reads the output of one step, and prints its results for the summary: a line "step PASSED FAILED
+# SECONDS TITLE", and a line "failure TEXT" for each failed test. A step that runs no test framework
+# counts as one test. Variables: title, status (the exit status) and seconds.
+
+# Returns the number before `word` in the current line.
+function count(word) {
+  return match($0, "[0-9]+ " word) ? substr($0, RSTART, RLENGTH) + 0 : 0
+}
+
+function name(text) {
+  print "failure " title ": " text
+  named++
+}
+
+{ gsub(/\033\[[0-9;]*m/, "") }
+
+# nextest lists its failures after its summary. It indents the output of a test, so that no rule
+# below matches that.
+/^ +Summary \[.* tests? run: / { passed += count("passed"); in_nextest_summary = 1; next }
+in_nextest_summary && /^ +[A-Z][A-Z0-9 +-]* \[.*s\] / && $1 !~ /^(PASS|SLOW|LEAK|SKIP)$/ {
+  name($(NF - 1) " " $NF)
+}
+
+# cargo test
+/^test result: / { passed += count("passed") }
+/^---- .* stdout ----$/ { name($2) }
+
+# pytest
+/^(=+ )?[0-9]+ (passed|failed).* in [0-9.]+s/ { passed += count("passed") }
+/^(FAILED|ERROR) [^ ]+\.py/ { sub(/^[A-Z]+ /, ""); sub(/ - .*/, ""); name($0) }
+
+# node --test
+/^ℹ pass [0-9]+$/ { passed += $3 }
+/^✖ failing tests:/ { in_node_summary = 1; next }
+in_node_summary && sub(/^✖ /, "") { name($0) }
+
+END {
+  if (status != 0 && !named) name("exit status " status)
+  if (!named && !passed) passed = 1
+  print "step", passed + 0, named + 0, seconds, title
+}
