@@ -1,16 +1,14 @@
-//! Runs the examples in the README, the guide and the operations page against a real node, and
-//! compares their output with the documented output.
+//! Runs the examples in the README and the manual against a real node, and compares their output
+//! with the documented output.
 
 use std::ffi::OsString;
-use std::net::TcpListener;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use crate::http::get;
-use crate::process::{Node, command, run};
+use crate::process::{Node, SPRAWLCTL, command, run};
 use crate::security::{ADMIN_TOKEN, SecureNode};
 use crate::tiering::create_store_dir;
-use crate::websocket::python;
 
 const README: &str = include_str!("../../../README.md");
 const TLS: &str = include_str!("../../../docs/operating/security/tls.md");
@@ -19,14 +17,17 @@ const AUTHENTICATION: &str = include_str!("../../../docs/operating/security/auth
 const AUDIT: &str = include_str!("../../../docs/operating/security/audit.md");
 const ENCRYPTION: &str = include_str!("../../../docs/operating/security/encryption.md");
 const BACKUP: &str = include_str!("../../../docs/operating/backup.md");
-const MIRRORS: &str = include_str!("../../../docs/operating/regions.md");
 const GROUPS: &str = include_str!("../../../docs/guide/groups.md");
-const OPERATIONS: &str = include_str!("../../../docs/operating/cluster.md");
-const MONITORING: &str = include_str!("../../../docs/operating/monitoring.md");
+const SQL: &str = include_str!("../../../docs/guide/sql.md");
+const CONNECTORS: &str = include_str!("../../../docs/guide/connectors.md");
 const PREDICTION: &str = include_str!("../../../docs/operating/prediction.md");
 const QUOTAS: &str = include_str!("../../../docs/operating/security/quotas.md");
 const PARTITIONS: &str = include_str!("../../../docs/guide/partitions.md");
 const SCHEMAS: &str = include_str!("../../../docs/guide/schemas.md");
+/// Requests that the manual describes without an example.
+const CHECKS: &str = include_str!("doc_examples.md");
+/// The first section of `CHECKS` that needs more than one new node.
+const AFTER_GUIDE: &str = "After the HTTP guide";
 /// The node address that the documents use.
 const DOCUMENTED_ADDRESS: &str = "127.0.0.1:9070";
 /// The destination of the guide's connector.
@@ -75,9 +76,9 @@ fn examples(document: &str) -> Vec<Example> {
         .collect()
 }
 
-/// Returns the section of the operations page that has runnable examples.
-fn inspection_section() -> &'static str {
-    let (_, rest) = OPERATIONS.split_once("\n## Inspect a node\n").expect("the section exists");
+/// Returns the text under a second-level heading.
+fn section<'a>(document: &'a str, heading: &str) -> &'a str {
+    let (_, rest) = document.split_once(&format!("\n## {heading}\n")).expect("the section exists");
     rest.split_once("\n## ").map_or(rest, |(section, _)| section)
 }
 
@@ -154,15 +155,10 @@ fn run_secure_examples(document: &str, at_least: usize) {
 fn run_examples_on(node: &Node, folder: &Path, token: &str, document: &str, at_least: usize) {
     let examples = examples(&document.replace(DOCUMENTED_ADDRESS, &node.address));
     assert!(examples.len() >= at_least, "{examples:?}");
-    let python = python();
     for Example { commands, expected: answer } in &examples {
-        if commands.contains("python3") && python.is_none() {
-            println!("SKIPPED: python3 with the package websockets is missing");
-            continue;
-        }
         let mut shell = command("sh");
         shell.args(["-euc", commands]).current_dir(folder).env("SPRAWL_TOKEN", token);
-        shell.env("PATH", search_path(python.as_deref())).env("SPRAWL_NODES", url(node));
+        shell.env("PATH", search_path()).env("SPRAWL_NODES", url(node));
         let output = run(&mut shell);
         let actual = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.success(), "{commands}: {output:?}");
@@ -178,107 +174,21 @@ fn url(node: &Node) -> String {
     format!("http://{}", node.address)
 }
 
-/// Returns a `PATH` that includes `sprawlctl` and the given Python.
-fn search_path(python: Option<&Path>) -> OsString {
-    let ours = [Some(Path::new(env!("CARGO_BIN_EXE_sprawlctl"))), python];
-    let mut folders: Vec<PathBuf> =
-        ours.into_iter().flatten().filter_map(Path::parent).map(Path::to_owned).collect();
-    folders.retain(|folder| !folder.as_os_str().is_empty());
+fn binaries() -> &'static Path {
+    Path::new(SPRAWLCTL).parent().expect("the binary is in a folder")
+}
+
+/// Returns a `PATH` that includes `sprawlctl`.
+fn search_path() -> OsString {
+    let mut folders = vec![binaries().to_owned()];
     let path = std::env::var_os("PATH").unwrap_or_default();
     folders.extend(std::env::split_paths(&path));
     std::env::join_paths(folders).expect("no folder has a colon in its name")
 }
 
+/// The examples of the manual and the further checks together must cover every command and endpoint.
 #[test]
-fn readme_examples_work() {
-    run_examples(README, 5);
-}
-
-#[test]
-fn tls_examples_work() {
-    run_examples(TLS, 3);
-}
-
-#[test]
-fn guide_examples_work() {
-    let folder = tempfile::tempdir().expect("create temp dir");
-    let secrets = folder.path().join("secrets");
-    std::fs::create_dir(&secrets).expect("create the folder for secrets");
-    let webhook = TcpListener::bind("127.0.0.1:0").expect("bind a port");
-    let webhook_address = webhook.local_addr().expect("a bound address").to_string();
-    let secrets = secrets.to_str().expect("a UTF-8 path");
-    let flags = ["--connector-allow", &webhook_address, "--connector-secrets-dir", secrets];
-    let guide = GUIDE.replace(DOCUMENTED_WEBHOOK, &webhook_address);
-    run_examples_on(&start_with(folder.path(), &flags), folder.path(), "", &guide, 50);
-}
-
-#[test]
-fn authentication_examples_work() {
-    run_secure_examples(AUTHENTICATION, 6);
-}
-
-#[test]
-fn audit_examples_work() {
-    run_secure_examples(AUDIT, 2);
-}
-
-#[test]
-fn encryption_examples_work() {
-    let folder = tempfile::tempdir().expect("create temp dir");
-    let node = crate::security::encryption::start_encrypted(folder.path());
-    run_examples_on(&node, folder.path(), "", ENCRYPTION, 4);
-}
-
-#[test]
-fn backup_examples_work() {
-    run_examples(BACKUP, 4);
-}
-
-#[test]
-fn mirror_examples_work() {
-    let folder = tempfile::tempdir().expect("create temp dir");
-    let source = Node::start(&folder.path().join("source"));
-    run_examples(&MIRRORS.replace(DOCUMENTED_SOURCE, &source.address), 5);
-}
-
-#[test]
-fn group_examples_work() {
-    run_examples(GROUPS, 14);
-}
-
-#[test]
-fn operations_examples_work() {
-    run_examples(inspection_section(), 20);
-}
-
-#[test]
-fn partition_examples_work() {
-    run_examples(PARTITIONS, 9);
-}
-
-#[test]
-fn schema_examples_work() {
-    run_examples(SCHEMAS, 10);
-}
-
-#[test]
-fn quota_examples_work() {
-    run_examples(QUOTAS, 3);
-}
-
-#[test]
-fn monitoring_examples_work() {
-    run_examples(MONITORING, 2);
-}
-
-#[test]
-fn prediction_examples_work() {
-    run_examples(PREDICTION, 5);
-}
-
-/// The examples of the manual run as tests, so together they must cover every command and endpoint.
-#[test]
-fn guide_covers_every_command_and_endpoint() {
+fn examples_cover_every_command_and_endpoint() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = start(folder.path());
     let output = run(Command::new(env!("CARGO_BIN_EXE_sprawlctl")).arg("--help"));
@@ -303,9 +213,9 @@ fn guide_covers_every_command_and_endpoint() {
         QUOTAS,
         GROUPS,
         AUTHENTICATION,
-        inspection_section(),
-        MIRRORS,
-        MONITORING,
+        CHECKS,
+        CONNECTORS,
+        SQL,
         PARTITIONS,
         PREDICTION,
         SCHEMAS,
@@ -327,4 +237,111 @@ fn output_matching_handles_wildcards_and_white_space() {
     assert!(json(r#"{"a":"\" b", "c":1}"#, r#"{"a":"\" b","c":1}"#));
     let text = |printed: &str, actual| ExpectedOutput::Text(printed.to_owned()).accepts(actual);
     assert!(text("ok …\nend", "ok  1 s \nend\n") && !text("ok\nend", "ok end"));
+}
+
+/// The examples need curl, and one of them Python with `websockets`.
+mod interop {
+    use std::net::TcpListener;
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn readme_quick_start_works_in_order() {
+        let folder = tempfile::tempdir().expect("create temp dir");
+        let target = folder.path().join("target");
+        std::fs::create_dir(&target).expect("create the folder");
+        symlink(binaries(), target.join("debug")).expect("link the binaries");
+        // Like the node of `make run`, this one has no object store.
+        let node = Node::start(&folder.path().join("data"));
+        run_examples_on(&node, folder.path(), "", section(README, "Quick start"), 5);
+    }
+
+    #[test]
+    fn tls_examples_work() {
+        run_examples(TLS, 3);
+    }
+
+    #[test]
+    fn guide_examples_work() {
+        run_examples(&format!("{GUIDE}{}", section(CHECKS, AFTER_GUIDE)), 60);
+    }
+
+    #[test]
+    fn sql_examples_work() {
+        run_examples(SQL, 10);
+    }
+
+    #[test]
+    fn connector_examples_work() {
+        let folder = tempfile::tempdir().expect("create temp dir");
+        let secrets = folder.path().join("secrets");
+        std::fs::create_dir(&secrets).expect("create the folder for secrets");
+        let webhook = TcpListener::bind("127.0.0.1:0").expect("bind a port");
+        let webhook_address = webhook.local_addr().expect("a bound address").to_string();
+        let secrets = secrets.to_str().expect("a UTF-8 path");
+        let flags = ["--connector-allow", &webhook_address, "--connector-secrets-dir", secrets];
+        let page = CONNECTORS.replace(DOCUMENTED_WEBHOOK, &webhook_address);
+        run_examples_on(&start_with(folder.path(), &flags), folder.path(), "", &page, 3);
+    }
+
+    #[test]
+    fn authentication_examples_work() {
+        run_secure_examples(AUTHENTICATION, 6);
+    }
+
+    #[test]
+    fn audit_examples_work() {
+        run_secure_examples(AUDIT, 2);
+    }
+
+    #[test]
+    fn encryption_examples_work() {
+        let folder = tempfile::tempdir().expect("create temp dir");
+        let node = crate::security::encryption::start_encrypted(folder.path());
+        run_examples_on(&node, folder.path(), "", ENCRYPTION, 4);
+    }
+
+    #[test]
+    fn backup_examples_work() {
+        run_examples(BACKUP, 2);
+    }
+
+    #[test]
+    fn mirror_examples_work() {
+        let folder = tempfile::tempdir().expect("create temp dir");
+        let source = Node::start(&folder.path().join("source"));
+        run_examples(&section(CHECKS, "Mirrors").replace(DOCUMENTED_SOURCE, &source.address), 4);
+    }
+
+    #[test]
+    fn group_examples_work() {
+        run_examples(GROUPS, 14);
+    }
+
+    #[test]
+    fn requests_without_an_example_work() {
+        let (checks, _) = CHECKS.split_once(AFTER_GUIDE).expect("the section exists");
+        run_examples(checks, 50);
+    }
+
+    #[test]
+    fn partition_examples_work() {
+        run_examples(PARTITIONS, 9);
+    }
+
+    #[test]
+    fn schema_examples_work() {
+        run_examples(SCHEMAS, 10);
+    }
+
+    #[test]
+    fn quota_examples_work() {
+        run_examples(QUOTAS, 3);
+    }
+
+    #[test]
+    fn prediction_examples_work() {
+        run_examples(PREDICTION, 4);
+    }
 }

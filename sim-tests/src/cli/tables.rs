@@ -1,5 +1,5 @@
-//! `tables`: generates the documentation's tables of faults, invariants and planted bugs from the
-//! code and its doc comments.
+//! `tables`: checks the documentation's tables of faults, and prints those of the planted bugs. All
+//! come from the code and its doc comments.
 
 use std::fmt::Debug;
 use std::io;
@@ -14,13 +14,17 @@ use crate::plan::{FaultClass, SimRng};
 use crate::search::zoo::{PlantedBug, RecordedStats, ZOO};
 use crate::worlds::cluster;
 
-const DOCUMENT: &str = "docs/internals/invariants.md";
+const DOCUMENT: &str = "docs/simulation/fault-model.md";
+const INVARIANTS: &str = "docs/internals/invariants.md";
 
 #[derive(Args)]
 pub(super) struct TablesArgs {
-    /// Rewrite the tables instead of checking them
+    /// Rewrite the fault tables instead of checking them
     #[arg(long)]
     bless: bool,
+    /// Check the fault tables without printing the planted bugs
+    #[arg(long, conflicts_with = "bless")]
+    check: bool,
 }
 
 impl TablesArgs {
@@ -32,17 +36,20 @@ impl TablesArgs {
     }
 
     fn try_run(&self) -> io::Result<u8> {
+        // These are built even if they are not printed, so that a bug without a doc comment fails.
+        let (by_invariant, by_bug) = (invariants()?, bugs()?);
+        if !self.bless && !self.check {
+            println!("## Planted bugs by invariant\n\n{by_invariant}");
+            println!("## Planted bugs\n\n{by_bug}");
+        }
         let node_faults = faults("plan/mod.rs", &plan::CLASSES, plan::classes())?;
         let cluster_faults =
             faults("worlds/cluster/event.rs", &cluster::CLASSES, cluster::classes())?;
         let before = read(DOCUMENT)?;
         let mut text = before.clone();
-        for (name, table) in [
-            ("faults of a node", node_faults),
-            ("faults of a cluster", cluster_faults),
-            ("invariants", invariants()?),
-            ("planted bugs", bugs()?),
-        ] {
+        for (name, table) in
+            [("faults of a node", node_faults), ("faults of a cluster", cluster_faults)]
+        {
             let missing =
                 || io::Error::other(format!("{DOCUMENT} has no marker for the table '{name}'"));
             text = replace_table(&text, name, &table).ok_or_else(missing)?;
@@ -100,7 +107,7 @@ fn faults<T: Debug>(file: &str, classes: &[FaultClass<T>], names: Vec<&str>) -> 
 /// Builds the table of invariants. The names come from the documentation, which a test compares
 /// with the names that the checkers report.
 fn invariants() -> io::Result<String> {
-    let document = read(DOCUMENT)?;
+    let document = read(INVARIANTS)?;
     let section = document.split("\n## ").filter(|section| section.starts_with("Invariants"));
     let rows = section.flat_map(str::lines).filter_map(|line| line.strip_prefix("| **"));
     let mut table = "| invariant | kind | planted bugs that it must catch |\n".to_owned();

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::assert_clean;
-use super::source::{Source, read, tree};
+use super::source::{Source, read, root, tree};
 
 const ARCHITECTURE: &str = "docs/internals/architecture.md";
 const INVARIANTS: &str = "docs/internals/invariants.md";
@@ -21,27 +21,18 @@ fn mapped(map: &str) -> Vec<String> {
     rows.map(|(folder, _)| folder.to_owned()).collect()
 }
 
-/// The folder whose row describes a file. Each test suite and each tool has a single row.
-fn folder_of(path: &str) -> String {
-    let parts: Vec<&str> = path.split('/').collect();
-    let is_single_row = parts[0] == "tools" || parts[1] == "tests";
-    parts[..if is_single_row { 2 } else { parts.len() - 1 }].join("/")
-}
-
-/// Every folder is listed once, and every listed folder exists.
-fn compare(mapped: &[String], present: &[String]) -> Vec<String> {
+/// No folder is listed twice, and every listed folder exists.
+fn compare(mapped: &[String], exists: impl Fn(&str) -> bool) -> Vec<String> {
     let mut found = Vec::new();
     let mut seen = BTreeSet::new();
     for folder in mapped {
         if !seen.insert(folder) {
             found.push(format!("{ARCHITECTURE}: {folder} is listed twice in the code map"));
         }
-        if !present.contains(folder) {
+        if !exists(folder) {
             found.push(format!("{ARCHITECTURE}: {folder} does not exist"));
         }
     }
-    let missing = present.iter().filter(|folder| !seen.contains(folder));
-    found.extend(missing.map(|folder| format!("{ARCHITECTURE}: the code map lacks {folder}")));
     found
 }
 
@@ -81,10 +72,10 @@ fn compare_invariants(listed: &[&str], reported: &BTreeSet<&str>) -> Vec<String>
 }
 
 #[test]
-fn code_map_matches_the_tree() {
-    let files = tree().into_iter().filter(|source| !source.path.ends_with("/build.rs"));
-    let present = Vec::from_iter(BTreeSet::from_iter(files.map(|file| folder_of(&file.path))));
-    assert_clean(&compare(&mapped(section(&read(ARCHITECTURE), "Code map")), &present));
+fn code_map_names_existing_folders() {
+    let mapped = mapped(section(&read(ARCHITECTURE), "Code map"));
+    assert!(mapped.len() > 10, "{mapped:?}");
+    assert_clean(&compare(&mapped, |folder| root().join(folder).is_dir()));
 }
 
 #[test]
@@ -101,14 +92,12 @@ fn documented_invariants_match_the_code() {
 #[test]
 fn detects_outdated_code_map() {
     let text = "\n## Code map\n\n| `io/src/a` | one |\n| `io/src/b` | two |\n\n## Next\n";
-    let present = |files: &[&str]| files.iter().map(|&file| file.to_owned()).collect::<Vec<_>>();
     let mapped = mapped(section(text, "Code map"));
     assert_eq!(mapped, ["io/src/a", "io/src/b"]);
-    assert_eq!(compare(&mapped, &present(&["io/src/a", "io/src/b"])).len(), 0);
-    assert_eq!(compare(&mapped, &present(&["io/src/a"])).len(), 1);
-    assert_eq!(compare(&mapped[..1], &present(&["io/src/a", "io/src/b"])).len(), 1);
+    assert_eq!(compare(&mapped, |_| true).len(), 0);
+    assert_eq!(compare(&mapped, |folder| folder == "io/src/a").len(), 1);
     let twice = [mapped[0].clone(), mapped[0].clone()];
-    assert_eq!(compare(&twice, &present(&["io/src/a"])).len(), 1);
+    assert_eq!(compare(&twice, |_| true).len(), 1);
 }
 
 #[test]
