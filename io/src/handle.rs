@@ -29,6 +29,7 @@ pub use crate::compat::handle::*;
 use crate::data_dir::Identity;
 use crate::driver::tasks::ExtensionSlot;
 use crate::entry_pins::EntryPins;
+use crate::halt::{HaltCause, HaltRecord};
 use crate::key_compaction::KeyCompactor;
 use crate::keyring::{EncryptionError, Keyring};
 use crate::membership::Membership;
@@ -69,6 +70,7 @@ pub struct NodeHandle {
     pub(crate) creation: CreationPolicy,
     pub(crate) stop: mpsc::Sender<()>,
     pub(crate) ended: WatchReceiver<Option<ExitReason>>,
+    pub(crate) halts: HaltRecord,
 }
 
 impl NodeHandle {
@@ -378,5 +380,11 @@ impl NodeHandle {
         let mut ended = self.ended.clone();
         let reason = ended.wait_for(Option::is_some).await;
         reason.expect("wait_for returns only once a reason is set")
+    }
+
+    /// Returns the cause of [`ExitReason::Halted`], if the control loop or Raft halted the node.
+    #[must_use]
+    pub fn halt_cause(&self) -> Option<&HaltCause> {
+        self.halts.cause()
     }
 }

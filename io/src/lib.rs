@@ -20,6 +20,7 @@ mod discovery;
 mod driver;
 pub mod encryption;
 mod entry_pins;
+pub mod halt;
 pub mod handle;
 mod join;
 mod key_compaction;

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::header::{ACCEPT, CONTENT_TYPE, RETRY_AFTER};
 use reqwest::{Method, StatusCode};
 use ring::rand::{SecureRandom as _, SystemRandom};
@@ -137,15 +138,8 @@ pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, Error> {
 pub(crate) fn resource_path(collection: &str, name: &str) -> Result<String, Error> {
     // A URL parser would resolve these names to another resource.
     require(!matches!(name, "" | "." | ".."), format_args!("{name:?} is not a valid name"))?;
-    let mut path = format!("/{collection}/");
-    for byte in name.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            path.push(byte.into());
-        } else {
-            path += &format!("%{byte:02X}");
-        }
-    }
-    Ok(path)
+    let escaped = const { &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~') };
+    Ok(format!("/{collection}/{}", utf8_percent_encode(name, escaped)))
 }
 
 /// Returns a jittered exponential backoff, added to the error's `Retry-After`.

@@ -8,9 +8,6 @@ use aws_smithy_http_client::proxy::ProxyConfig;
 use aws_smithy_http_client::tls::rustls_provider::CryptoMode;
 use aws_smithy_http_client::tls::{Provider, TlsContext, TrustStore};
 use aws_smithy_http_client::{Builder, Connector};
-use rustls::RootCertStore;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
 
 /// Certificates that are trusted in addition to the system's.
 #[derive(Clone, Debug, Default)]
@@ -41,11 +38,7 @@ impl CaBundle {
         let error = |reason| CaBundleError { path: path.display().to_string(), reason };
         let bytes = std::fs::read(path).map_err(|why| error(format!("cannot be read: {why}")))?;
         // The SDK panics on a certificate that rustls rejects, so only valid ones are passed on.
-        let is_valid = |block: &&str| {
-            let found = CertificateDer::pem_slice_iter(block.as_bytes());
-            let found = found.collect::<Result<Vec<_>, _>>().unwrap_or_default();
-            matches!(RootCertStore::empty().add_parsable_certificates(found), (1.., 0))
-        };
+        let is_valid = |block: &&str| crate::tls::pem_roots(block).is_some();
         let text = String::from_utf8_lossy(&bytes);
         let blocks = text.split_inclusive("-----END CERTIFICATE-----");
         let blocks = blocks.map(|block| block.trim_start_matches('\u{feff}'));

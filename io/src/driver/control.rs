@@ -18,6 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::{MachineRunner, Responders};
 use crate::call::{Call, ExitReason};
 use crate::clock::Clock;
+use crate::halt::HaltCause;
 use crate::peer::{Incoming, KnownBoots, Lane, Network, Peer, Responder};
 use crate::raft::{Decision, PendingJoin, RaftHandle};
 use crate::sync::watch::{WatchReceiver, WatchSender};
@@ -188,8 +189,7 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
                     tracing::error!(%why, "halting the node");
                     self.outputs.is_leaving.set(why == Halt::Retired);
                     self.outputs.fence.set(why.is_final().then(|| why.to_string()));
-                    let ended = ExitReason::Halted(why.to_string());
-                    self.stop.set_if(Option::is_none, Some(ended));
+                    self.raft.halts.halt(&self.stop, HaltCause::Rejected(why));
                 }
                 ControlEffect::Show(view) => {
                     self.broadcast_to_shards(&ControlUpdate::View(view.clone()));

@@ -8,11 +8,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use sprawl_core::backoff::Backoff;
 use sprawl_core::ids::DiskId;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::backoff::Backoff;
 use super::calls::{Calls, Outcome};
 use super::drain::{self, DRAIN_MAX, DRAIN_START_MAX};
 use super::frame::{Frame, Kind};
@@ -166,7 +166,13 @@ pub(super) async fn serve<S: Sockets>(hub: Arc<Hub<S>>, link: Arc<Link>) {
 }
 
 async fn reconnect_loop<S: Sockets>(hub: &Arc<Hub<S>>, link: &Arc<Link>) {
-    let mut backoff = Backoff::new(hub.timeouts.retry_delay_min, hub.timeouts.retry_delay_max);
+    let backoff = Backoff::new(hub.timeouts.retry_delay_min, hub.timeouts.retry_delay_max);
+    let mut delay = Duration::ZERO;
+    // Jitter keeps nodes that lost the same peer from reconnecting simultaneously.
+    let back_off = |delay: &mut Duration| {
+        *delay = backoff.after(*delay);
+        sleep(hub.rng.jitter(*delay).min(backoff.max))
+    };
     let mut failure_log = FailureLog::default();
     loop {
         if timeout(hub.timeouts.idle_max, link.outbox.wait_for_frame()).await.is_err() {
@@ -206,7 +212,7 @@ async fn reconnect_loop<S: Sockets>(hub: &Arc<Hub<S>>, link: &Arc<Link>) {
                     | CloseReason::OtherCluster => {}
                 }
                 if connected_at.elapsed() >= hub.timeouts.retry_delay_max {
-                    backoff.reset();
+                    delay = Duration::ZERO;
                 }
             }
             Err(why) => {
@@ -215,12 +221,12 @@ async fn reconnect_loop<S: Sockets>(hub: &Arc<Hub<S>>, link: &Arc<Link>) {
                 tokio::select! {
                     biased;
                     _ = peer_connects.changed() => {}
-                    () = sleep(backoff.next_delay(&hub.rng)) => {}
+                    () = back_off(&mut delay) => {}
                 }
                 continue;
             }
         }
-        sleep(backoff.next_delay(&hub.rng)).await;
+        back_off(&mut delay).await;
     }
 }
 

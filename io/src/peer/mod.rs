@@ -14,7 +14,6 @@ use bytes::Bytes;
 use sprawl_core::ids::{ClusterId, DiskId};
 
 mod acceptor;
-mod backoff;
 mod boots;
 mod calls;
 mod counters;

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use sprawl_core::cluster::bootstrap::{Bootstrap, BootstrapDecision, SeedResponse, WaitReason};
-use sprawl_core::cluster::message::{JoinResponse, Joined};
+use sprawl_core::cluster::message::{JoinError, JoinResponse, Joined};
 use sprawl_core::cluster::metadata::Registration;
 use sprawl_core::ids::ClusterId;
 use sprawl_core::wire;
@@ -54,8 +54,8 @@ impl<N: Network> Joiner<'_, N> {
     ///
     /// # Errors
     ///
-    /// Returns a one-line reason if the cluster refuses this node.
-    pub(super) async fn run(mut self) -> Result<Membership, String> {
+    /// Returns the reason if the cluster refuses this node.
+    pub(super) async fn run(mut self) -> Result<Membership, JoinError> {
         let me = self.registration.disk;
         let mut bootstrap = Bootstrap::new(me, self.seeds.addresses.clone(), self.force_bootstrap);
         // Before the first lookup no name has an address.
@@ -80,7 +80,7 @@ impl<N: Network> Joiner<'_, N> {
                         let line = why.to_string();
                         let (since, _) = refused.get_or_insert((Instant::now(), line.clone()));
                         if !why.may_pass() || since.elapsed() > REFUSAL_RETRY_MAX {
-                            return Err(line);
+                            return Err(why);
                         }
                         self.wait_reason.set(Some(line));
                     }
@@ -206,11 +206,11 @@ pub(super) async fn wait_for_refusal<N: Network>(
     network: N,
     registration: Registration,
     seeds: Seeds,
-) -> String {
+) -> JoinError {
     loop {
         for seed in seeds.resolve().await.all {
             match request_join(&network, seed, &registration).await {
-                Some(JoinResponse::Refused(why)) if !why.may_pass() => return why.to_string(),
+                Some(JoinResponse::Refused(why)) if !why.may_pass() => return why,
                 Some(JoinResponse::Joined(_)) => std::future::pending().await,
                 Some(JoinResponse::Refused(_) | JoinResponse::Elsewhere) | None => {}
             }

@@ -38,6 +38,7 @@ use super::{
 };
 use crate::call::ExitReason;
 use crate::clock::Clock;
+use crate::halt::{HaltCause, HaltRecord};
 use crate::join::JoinRequest;
 use crate::peer::{Inbound, Incoming, Lane, Network};
 use crate::storage::Cell;
@@ -94,6 +95,7 @@ pub(crate) struct RaftMember<N, C> {
     status: WatchSender<RaftStatus>,
     wait_reason: WatchSender<Option<String>>,
     stop: WatchSender<Option<ExitReason>>,
+    halts: HaltRecord,
     stopped: WatchReceiver<Option<ExitReason>>,
 }
 
@@ -136,6 +138,7 @@ impl<N: Network, C: Clock> RaftMember<N, C> {
             join_requests,
             status: status.subscribe(),
             wait_reason: wait_reason.subscribe(),
+            halts: HaltRecord::default(),
         };
         let member = Self {
             membership,
@@ -155,6 +158,7 @@ impl<N: Network, C: Clock> RaftMember<N, C> {
             join_requests: join_sender,
             status,
             wait_reason,
+            halts: group.halts.clone(),
             stopped: stop.subscribe(),
             stop,
         };
@@ -165,13 +169,13 @@ impl<N: Network, C: Clock> RaftMember<N, C> {
     pub(crate) async fn run(mut self) {
         if let Err(why) = self.run_raft().await
             // An earlier reason, such as a disk failure, takes precedence.
-            && self.stop.set_if(Option::is_none, Some(ExitReason::Halted(why.clone())))
+            && self.halts.halt(&self.stop, why.clone())
         {
-            tracing::error!(why, "halting the node");
+            tracing::error!(why = why.to_string(), "halting the node");
         }
     }
 
-    async fn run_raft(&mut self) -> Result<(), String> {
+    async fn run_raft(&mut self) -> Result<(), HaltCause> {
         let mut stopped = self.stop.subscribe();
         let membership = tokio::select! {
             biased;
@@ -227,21 +231,21 @@ impl<N: Network, C: Clock> RaftMember<N, C> {
                 }
                 Some(change) = self.changes.recv() => changing = Some(reconfigure(&raft, change)),
                 why = &mut refusal => {
-                    outcome = Err(why);
+                    outcome = Err(why.into());
                     break;
                 }
                 changed = metrics.group.changed() => changed.map_err(|_| failure_reason(&raft))?,
                 changed = metrics.log.changed() => changed.map_err(|_| failure_reason(&raft))?,
             }
         }
-        raft.shutdown().await.map_err(|error| error.to_string())?;
+        raft.shutdown().await.map_err(lifecycle_error)?;
         outcome
     }
 
     /// Returns a future that resolves with the reason if the cluster refuses this boot. Only a node
     /// that knows no members, and so must ask its seeds, needs this check; on other nodes the
     /// future never resolves.
-    fn refusal(&self, membership: Membership) -> impl Future<Output = String> + use<N, C> {
+    fn refusal(&self, membership: Membership) -> impl Future<Output = JoinError> + use<N, C> {
         let needs_seeds =
             self.membership.is_some() && !self.knows_others && membership.node != BOOTSTRAP_NODE_ID;
         let BootstrapConfig { registration, seeds, .. } = self.bootstrap.clone();
@@ -255,7 +259,7 @@ impl<N: Network, C: Clock> RaftMember<N, C> {
     }
 
     /// Returns the stored cluster membership, or else bootstraps or joins a cluster and stores it.
-    async fn ensure_cluster(&mut self) -> Result<Membership, String> {
+    async fn ensure_cluster(&mut self) -> Result<Membership, HaltCause> {
         let membership = match self.membership {
             Some(membership) => membership,
             None => {
@@ -273,7 +277,7 @@ impl<N: Network, C: Clock> RaftMember<N, C> {
                 };
                 let membership = joiner.run().await?;
                 let cell = stored::write_cell(Cell::Membership, &membership);
-                self.writer.sync(vec![cell]).await.map_err(|error| error.to_string())?;
+                self.writer.sync(vec![cell]).await.map_err(lifecycle_error)?;
                 membership
             }
         };
@@ -288,7 +292,7 @@ impl<N: Network, C: Clock> RaftMember<N, C> {
     /// A copy could cast its original's Raft vote, and if the original is the sole voter, no other
     /// node would refuse the copy. A node whose address has changed therefore checks its previous
     /// address itself.
-    async fn check_previous_address(&self) -> Result<(), String> {
+    async fn check_previous_address(&self) -> Result<(), HaltCause> {
         let Some(address) = self.moved_from else {
             return Ok(());
         };
@@ -300,7 +304,7 @@ impl<N: Network, C: Clock> RaftMember<N, C> {
             .call((address, disk), Lane::Join, request, PREVIOUS_ADDRESS_TIMEOUT)
             .await;
         match result {
-            Ok(_) => Err(JoinError::Copied(address).to_string()),
+            Ok(_) => Err(JoinError::Copied(address).into()),
             Err(error) => {
                 tracing::info!(%address, %error, "node address changed; no response at the \
                      previous address");
@@ -320,24 +324,24 @@ impl<N: Network, C: Clock> RaftMember<N, C> {
         &mut self,
         membership: Membership,
         tie_breaker: TieBreaker,
-    ) -> Result<Raft, String> {
+    ) -> Result<Raft, HaltCause> {
         self.events.set_member_id(membership.node);
         let recovered = std::mem::take(&mut self.recovered);
         self.events.emit(|| RaftEvent::Started);
         self.events.emit(|| RaftEvent::Recovered(recovered));
         let config = type_config::config(self.bootstrap.snapshot_entries)
             .validate()
-            .map_err(|error| error.to_string())?;
+            .map_err(lifecycle_error)?;
         let (log, metadata) = (self.log.clone(), self.metadata.clone());
         let network_factory = ClientFactory { network: self.lanes.network.clone(), tie_breaker };
         let raft = Raft::new(membership.node, Arc::new(config), network_factory, log, metadata);
-        let raft = raft.await.map_err(|error| error.to_string())?;
-        let initialized = raft.is_initialized().await.map_err(|error| error.to_string())?;
+        let raft = raft.await.map_err(lifecycle_error)?;
+        let initialized = raft.is_initialized().await.map_err(lifecycle_error)?;
         if membership.node == BOOTSTRAP_NODE_ID && !initialized {
             let members = BTreeMap::from([(membership.node, self.raft_node())]);
-            raft.initialize(members).await.map_err(|error| error.to_string())?;
+            raft.initialize(members).await.map_err(lifecycle_error)?;
         } else if self.is_alone {
-            raft.trigger().elect(false).await.map_err(|error| error.to_string())?;
+            raft.trigger().elect(false).await.map_err(lifecycle_error)?;
         }
         Ok(raft)
     }
@@ -509,10 +513,14 @@ fn reconfigure(raft: &Raft, change: RaftChange) -> JoinHandle<()> {
 }
 
 /// Describes why openraft stopped.
-fn failure_reason(raft: &Raft) -> String {
+fn failure_reason(raft: &Raft) -> HaltCause {
     let why = match &raft.metrics().borrow_watched().running_state {
         Ok(()) => "Raft stopped without an error".to_owned(),
         Err(fatal) => fatal.to_string(),
     };
-    format!("consensus on the metadata failed: {why}")
+    HaltCause::ConsensusFailed(why)
+}
+
+fn lifecycle_error(error: impl ToString) -> HaltCause {
+    HaltCause::RaftLifecycle(error.to_string())
 }

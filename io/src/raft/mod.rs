@@ -32,6 +32,7 @@ use tokio::sync::mpsc;
 #[doc(hidden)]
 pub use crate::compat::raft::*;
 use crate::discovery::Discovery;
+use crate::halt::HaltRecord;
 use crate::peer::Responder;
 use crate::seeds::Seeds;
 use crate::sync::watch::WatchReceiver;
@@ -93,6 +94,7 @@ pub(crate) struct RaftHandle {
     pub(crate) status: WatchReceiver<RaftStatus>,
     /// The reason why this node has not joined a cluster yet, or `None` once it has.
     pub(crate) wait_reason: WatchReceiver<Option<String>>,
+    pub(crate) halts: HaltRecord,
 }
 
 impl RaftHandle {

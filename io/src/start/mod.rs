@@ -396,6 +396,7 @@ where
             fence,
         };
         let (raft_status, wait_reason) = (raft.status.clone(), raft.wait_reason.clone());
+        let halts = raft.halts.clone();
         let io = (self.clock.clone(), self.trace.clone(), raft, network);
         let (creation, writer) = (options.budget.creation, self.to_writer.clone());
         let machine = Control::recover(seed).with_policy(creation);
@@ -423,6 +424,7 @@ where
             monitor,
             raft_status,
             wait_reason,
+            halts,
             membership,
             latencies,
             foreign_seeds: links.discovery.foreign_seeds.subscribe(),

@@ -172,7 +172,7 @@ fn parse_key(path: &Path, pem: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError
     })
 }
 
-fn root_store(
+pub(super) fn root_store(
     path: &Path,
     certificates: Vec<CertificateDer<'static>>,
 ) -> Result<RootCertStore, TlsError> {

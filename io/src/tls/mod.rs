@@ -7,11 +7,13 @@ use rustls::{ClientConfig, RootCertStore};
 
 mod material;
 mod reload;
+mod roots;
 mod x509;
 
 pub use crate::certificates::TlsFiles;
 pub use material::{TlsError, TlsMaterial, read_certificates};
 pub use reload::Reloadable;
+pub use roots::{pem_roots, system_roots, trusted_roots};
 pub use x509::CertificateInfo;
 
 /// Returns the cryptography that every TLS connection uses.

@@ -1,9 +1,8 @@
 //! The certificate authorities that a connector trusts.
 
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, RootCertStore};
 use serde::{Deserialize, Serialize};
+use sprawl_io::tls::{pem_roots, system_roots};
 
 use crate::error::ConfigError;
 
@@ -19,10 +18,9 @@ impl TryFrom<String> for CaPem {
         if text.contains("PRIVATE KEY") {
             return Err(ConfigError::invalid("ca_pem must not hold a private key"));
         }
-        let pem = Self(text);
-        match RootCertStore::empty().add_parsable_certificates(pem.certificates()) {
-            (1.., 0) => Ok(pem),
-            _ => Err(ConfigError::invalid("ca_pem must hold valid PEM certificates")),
+        match pem_roots(&text) {
+            Some(_) => Ok(Self(text)),
+            None => Err(ConfigError::invalid("ca_pem must hold valid PEM certificates")),
         }
     }
 }
@@ -31,25 +29,15 @@ impl CaPem {
     pub(crate) fn as_bytes(&self) -> &[u8] {
         self.0.as_bytes()
     }
-
-    fn certificates(&self) -> Vec<CertificateDer<'static>> {
-        let found = CertificateDer::pem_slice_iter(self.as_bytes());
-        found.collect::<Result<_, _>>().unwrap_or_default()
-    }
 }
 
 /// Returns the settings of a client that trusts `ca`, or else the system's authorities.
 pub(crate) async fn client_config(ca: Option<&CaPem>) -> ClientConfig {
-    let certificates = match ca {
-        Some(ca) => ca.certificates(),
-        None => {
-            let found = tokio::task::spawn_blocking(rustls_native_certs::load_native_certs).await;
-            found.map(|found| found.certs).unwrap_or_default()
-        }
+    let roots = match ca {
+        Some(ca) => pem_roots(&ca.0),
+        None => tokio::task::spawn_blocking(system_roots).await.ok(),
     };
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(certificates);
-    sprawl_io::tls::client_config(roots)
+    sprawl_io::tls::client_config(roots.unwrap_or_else(RootCertStore::empty))
 }
 
 /// Checks that a text holds CA certificates in PEM, and no private key.

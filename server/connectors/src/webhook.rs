@@ -10,6 +10,7 @@ use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
 use reqwest::{Client, Response};
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
+use sprawl_core::backoff::Backoff;
 
 use crate::batch::{Rejection, SinkBatch, SinkMessage};
 use crate::connector::{Connector, ConnectorFuture, ConnectorIdentity};
@@ -25,8 +26,8 @@ const TIMEOUT_MS_MAX: u64 = 60_000;
 const ATTEMPTS_MAX: u64 = 1_000;
 /// The attempts for one message within one `write`. The node's backoff follows them.
 const QUICK_ATTEMPTS_MAX: u32 = 3;
-/// The backoff after the first quick attempt. It doubles with each further one.
-const BACKOFF_MIN: Duration = Duration::from_millis(100);
+/// The delays between quick attempts.
+const QUICK_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_millis(200));
 /// The longest `Retry-After` that is honoured.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(15 * 60);
 /// The part of a response that is read so that its connection can be used again.
@@ -172,7 +173,7 @@ impl WebhookSink {
         key: &[u8],
         request: &WebhookRequest,
     ) -> Result<Option<String>, ConnectorError> {
-        let mut attempts = 0;
+        let (mut attempts, mut delay) = (0, Duration::ZERO);
         loop {
             let Err(Failure { kind, reason, retry_after }) =
                 request.post(client, &self.config.url, key).await
@@ -193,7 +194,8 @@ impl WebhookSink {
             if !is_quick || attempts == QUICK_ATTEMPTS_MAX {
                 return Err(ConnectorError::Retryable { reason, retry_after });
             }
-            tokio::time::sleep(BACKOFF_MIN * (1 << (attempts - 1))).await;
+            delay = QUICK_BACKOFF.after(delay);
+            tokio::time::sleep(delay).await;
         }
     }
 }

@@ -5,9 +5,9 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use rustls::{ClientConfig, RootCertStore};
+use rustls::ClientConfig;
 use sprawl_core::cluster::access::ClientIdentity;
-use sprawl_io::tls::{client_config, read_certificates};
+use sprawl_io::tls::{client_config, trusted_roots};
 use tokio::task::JoinHandle;
 
 use crate::auth::external::{ProviderStatus, VerifyError};
@@ -95,13 +95,5 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// Returns TLS settings that trust only the certificates in `ca`, or else the system's.
 pub(super) fn tls_config(ca: Option<&Path>) -> Result<ClientConfig, String> {
-    let mut roots = RootCertStore::empty();
-    if let Some(path) = ca {
-        for certificate in read_certificates(path).map_err(|error| error.to_string())? {
-            roots.add(certificate).map_err(|error| format!("{}: {error}", path.display()))?;
-        }
-    } else {
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    }
-    Ok(client_config(roots))
+    trusted_roots(ca).map(client_config).map_err(|error| error.to_string())
 }

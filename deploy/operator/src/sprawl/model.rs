@@ -64,19 +64,53 @@ pub struct Health {
 
 #[derive(Debug, Deserialize)]
 struct Finding {
+    /// Absent before Sprawl 0.2.0.
+    code: Option<String>,
     detail: String,
+}
+
+impl Finding {
+    fn is_store_unusable(&self) -> bool {
+        match &self.code {
+            Some(code) => code == "object_store_unusable",
+            // In 0.1.0, all findings about the archive have the same subject and status. Only their
+            // text differs, and the text of a released version cannot change.
+            None => self.detail.starts_with("the object store is not usable"),
+        }
+    }
 }
 
 impl Health {
     /// Returns whether the node's own probe of its object store succeeds. Other findings about the
     /// archive can be caused by nodes that are still to be restarted.
     pub fn is_store_usable(&self) -> bool {
-        !self.findings.iter().any(|one| one.detail.starts_with("the object store is not usable"))
+        !self.findings.iter().any(Finding::is_store_unusable)
     }
 }
 
 impl ClusterView {
     pub fn member(&self, name: &str) -> Option<&Member> {
         self.nodes.iter().find(|member| member.node_id == name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn code_decides_whether_the_store_is_usable_unless_the_node_sends_none() {
+        let released = "the object store is not usable, so messages stay on the disk: timeout";
+        for (finding, is_usable) in [
+            (json!({"code": "object_store_unusable", "detail": "reworded"}), false),
+            (json!({"code": "archiving_failed", "detail": released}), true),
+            (json!({"detail": released}), false),
+            (json!({"detail": "2 partitions could not be archived"}), true),
+        ] {
+            let health = Health::deserialize(json!({"findings": [finding]})).expect("valid JSON");
+            assert_eq!(health.is_store_usable(), is_usable, "{finding}");
+        }
     }
 }

@@ -2,17 +2,19 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ring::signature::{self, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm};
+use jsonwebtoken::Algorithm::{
+    self, ES256, ES384, EdDSA, PS256, PS384, PS512, RS256, RS384, RS512,
+};
+use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, KeyOperations, PublicKeyUse};
+use jsonwebtoken::{DecodingKey, crypto};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::token::{Algorithm, SignedToken};
+use super::token::{SignedToken, signature_algorithm};
 use crate::api::codec::decode;
 
 /// The maximum number of signing keys that a provider may publish.
 const KEYS_MAX: usize = 100;
-/// The first byte of an uncompressed elliptic curve point (SEC 1).
-const UNCOMPRESSED_POINT: u8 = 4;
 
 /// The reason why a signature is not accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -33,15 +35,7 @@ struct SigningKey {
     id: Option<String>,
     /// The only algorithm allowed, if the provider names one. The key's type limits it anyway.
     algorithm: Option<Algorithm>,
-    public: PublicKey,
-}
-
-#[derive(PartialEq, Eq)]
-enum PublicKey {
-    Rsa { modulus: Vec<u8>, exponent: Vec<u8> },
-    P256(Vec<u8>),
-    P384(Vec<u8>),
-    Ed25519(Vec<u8>),
+    public: AlgorithmParameters,
 }
 
 /// A published key set. Each key is decoded apart, so that an unusual one spoils no others.
@@ -51,20 +45,16 @@ struct PublishedKeys<'a> {
     keys: Vec<&'a RawValue>,
 }
 
-/// A published key.
+/// A published key. The `Jwk` of `jsonwebtoken` rejects the algorithm name `Ed25519`.
 #[derive(Deserialize)]
 struct Jwk {
-    kty: String,
     kid: Option<String>,
     alg: Option<String>,
     #[serde(rename = "use")]
-    purpose: Option<String>,
-    key_ops: Option<Vec<String>>,
-    crv: Option<String>,
-    n: Option<String>,
-    e: Option<String>,
-    x: Option<String>,
-    y: Option<String>,
+    purpose: Option<PublicKeyUse>,
+    key_ops: Option<Vec<KeyOperations>>,
+    #[serde(flatten)]
+    public: AlgorithmParameters,
 }
 
 impl KeySet {
@@ -97,66 +87,130 @@ impl KeySet {
 impl SigningKey {
     fn parse(json: &RawValue) -> Option<Self> {
         let key: Jwk = decode::parse(json.get().as_bytes()).ok()?;
-        let may_verify = |operations: Vec<String>| operations.iter().any(|one| one == "verify");
-        let is_for_signatures = key.purpose.is_none_or(|purpose| purpose == "sig")
-            && key.key_ops.is_none_or(may_verify);
-        if !is_for_signatures {
-            return None;
-        }
-        let bytes = |text: Option<String>| URL_SAFE_NO_PAD.decode(text?.trim_end_matches('=')).ok();
-        // Some providers write a sign byte, which ring rejects.
-        let integer = |text: Option<String>| -> Option<Vec<u8>> {
-            Some(bytes(text)?.into_iter().skip_while(|byte| *byte == 0).collect())
-        };
-        let point = |x, y| Some([vec![UNCOMPRESSED_POINT], bytes(x)?, bytes(y)?].concat());
-        let public = match (key.kty.as_str(), key.crv.as_deref()) {
-            ("RSA", _) => PublicKey::Rsa { modulus: integer(key.n)?, exponent: integer(key.e)? },
-            ("EC", Some("P-256")) => PublicKey::P256(point(key.x, key.y)?),
-            ("EC", Some("P-384")) => PublicKey::P384(point(key.x, key.y)?),
-            ("OKP", Some("Ed25519")) => PublicKey::Ed25519(bytes(key.x)?),
-            _ => return None,
-        };
+        let is_for_signatures = key.purpose.is_none_or(|it| it == PublicKeyUse::Signature)
+            && key.key_ops.is_none_or(|all| all.contains(&KeyOperations::Verify));
         let algorithm = match key.alg {
-            Some(name) => Some(Algorithm::named(&name)?),
+            Some(name) => Some(signature_algorithm(&name)?),
             None => None,
         };
-        Some(Self { id: key.kid, algorithm, public })
+        let key = Self { id: key.kid, algorithm, public: key.public };
+        (is_for_signatures && key.decode().is_some()).then_some(key)
     }
 
     fn has_signed(&self, token: &SignedToken<'_>) -> bool {
-        if self.algorithm.is_some_and(|algorithm| algorithm != token.algorithm) {
-            return false;
-        }
-        let verifies = |algorithm: &'static dyn VerificationAlgorithm, key: &[u8]| {
-            UnparsedPublicKey::new(algorithm, key).verify(token.message, &token.signature).is_ok()
-        };
-        match (&self.public, token.algorithm) {
-            (PublicKey::Rsa { modulus, exponent }, algorithm) => {
-                let key = RsaPublicKeyComponents { n: modulus, e: exponent };
-                rsa_parameters(algorithm).is_some_and(|parameters| {
-                    key.verify(parameters, token.message, &token.signature).is_ok()
-                })
+        let Some((key, algorithms)) = self.decode() else { return false };
+        // `verify` does not check that the algorithm fits the key, and may panic if it does not.
+        algorithms.contains(&token.algorithm)
+            && self.algorithm.is_none_or(|algorithm| algorithm == token.algorithm)
+            && crypto::verify(token.signature, token.message, &key, token.algorithm)
+                .unwrap_or(false)
+    }
+
+    /// Returns the key and the algorithms of its type, unless it is invalid or not supported.
+    fn decode(&self) -> Option<(DecodingKey, &'static [Algorithm])> {
+        match &self.public {
+            AlgorithmParameters::RSA(key) => Some((
+                DecodingKey::from_rsa_raw_components(&integer(&key.n)?, &integer(&key.e)?),
+                &[RS256, RS384, RS512, PS256, PS384, PS512],
+            )),
+            AlgorithmParameters::EllipticCurve(key) => {
+                let point = DecodingKey::from_ec_components(unpadded(&key.x), unpadded(&key.y));
+                match key.curve {
+                    EllipticCurve::P256 => Some((point.ok()?, &[ES256])),
+                    EllipticCurve::P384 => Some((point.ok()?, &[ES384])),
+                    EllipticCurve::P521 | EllipticCurve::Ed25519 => None,
+                }
             }
-            (PublicKey::P256(key), Algorithm::Es256) => {
-                verifies(&signature::ECDSA_P256_SHA256_FIXED, key)
+            AlgorithmParameters::OctetKeyPair(key) if key.curve == EllipticCurve::Ed25519 => {
+                Some((DecodingKey::from_ed_components(unpadded(&key.x)).ok()?, &[EdDSA]))
             }
-            (PublicKey::P384(key), Algorithm::Es384) => {
-                verifies(&signature::ECDSA_P384_SHA384_FIXED, key)
-            }
-            (PublicKey::Ed25519(key), Algorithm::Ed25519) => verifies(&signature::ED25519, key),
-            (PublicKey::P256(_) | PublicKey::P384(_) | PublicKey::Ed25519(_), _) => false,
+            AlgorithmParameters::OctetKeyPair(_) | AlgorithmParameters::OctetKey(_) => None,
         }
     }
 }
 
-fn rsa_parameters(algorithm: Algorithm) -> Option<&'static signature::RsaParameters> {
-    match algorithm {
-        Algorithm::Rs256 => Some(&signature::RSA_PKCS1_2048_8192_SHA256),
-        Algorithm::Rs384 => Some(&signature::RSA_PKCS1_2048_8192_SHA384),
-        Algorithm::Rs512 => Some(&signature::RSA_PKCS1_2048_8192_SHA512),
-        Algorithm::Ps256 => Some(&signature::RSA_PSS_2048_8192_SHA256),
-        Algorithm::Ps384 => Some(&signature::RSA_PSS_2048_8192_SHA384),
-        Algorithm::Ps512 => Some(&signature::RSA_PSS_2048_8192_SHA512),
-        Algorithm::Es256 | Algorithm::Es384 | Algorithm::Ed25519 => None,
+/// Decodes an unsigned integer. Some providers write a sign byte, which ring rejects.
+fn integer(text: &str) -> Option<Vec<u8>> {
+    let bytes = URL_SAFE_NO_PAD.decode(unpadded(text)).ok()?;
+    Some(bytes.into_iter().skip_while(|byte| *byte == 0).collect())
+}
+
+fn unpadded(base64: &str) -> &str {
+    base64.trim_end_matches('=')
+}
+
+#[cfg(test)]
+mod tests {
+    use base64::engine::general_purpose::URL_SAFE;
+    use jsonwebtoken::EncodingKey;
+    use rcgen::KeyPair;
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    /// Returns a new public key with padded coordinates, and a token that it verifies.
+    fn key_and_token(alg: &str) -> (Value, String) {
+        let (kind, kty, crv) = match alg {
+            "ES256" => (&rcgen::PKCS_ECDSA_P256_SHA256, "EC", "P-256"),
+            "ES384" => (&rcgen::PKCS_ECDSA_P384_SHA384, "EC", "P-384"),
+            _ => (&rcgen::PKCS_ED25519, "OKP", "Ed25519"),
+        };
+        let pair = KeyPair::generate_for(kind).expect("a key");
+        let (public, private) = (pair.public_key_raw(), pair.serialize_der());
+        let ((x, y), private) = match kty {
+            "EC" => (public[1..].split_at(public.len() / 2), EncodingKey::from_ec_der(&private)),
+            _ => (public.split_at(public.len()), EncodingKey::from_ed_der(&private)),
+        };
+        let (x, y) = (URL_SAFE.encode(x), URL_SAFE.encode(y));
+        let key = json!({"kid": "k", "alg": alg, "kty": kty, "crv": crv, "x": x, "y": y});
+        let header = URL_SAFE_NO_PAD.encode(json!({"kid": "k", "alg": alg}).to_string());
+        let message = format!("{header}.e30");
+        let algorithm = signature_algorithm(alg).expect("a supported algorithm");
+        let signature = crypto::sign(message.as_bytes(), &private, algorithm).expect("a signature");
+        (key, format!("{message}.{signature}"))
+    }
+
+    fn verify(key: &Value, token: &str) -> Result<(), SignatureError> {
+        let set = json!({"keys": [{"kty": "oct", "kid": "k", "k": "AQAB"}, 7, key]}).to_string();
+        let keys = KeySet::parse(set.as_bytes()).expect("a key set");
+        keys.verify(&SignedToken::parse(token).expect("a token"))
+    }
+
+    #[test]
+    fn only_the_signing_key_verifies_a_token() {
+        let rsa = json!({"kid": "k", "kty": "RSA", "n": "AQAB", "e": "AQAB"});
+        for alg in ["ES256", "ES384", "EdDSA", "Ed25519"] {
+            let (key, token) = key_and_token(alg);
+            assert_eq!(verify(&key, &token), Ok(()), "{alg}");
+            for other in [&key_and_token(alg).0, &rsa] {
+                assert_eq!(verify(other, &token), Err(SignatureError::Invalid), "{alg}: {other}");
+            }
+        }
+    }
+
+    #[test]
+    fn key_is_used_only_as_published() {
+        let (key, token) = key_and_token("ES256");
+        for (field, value, expected) in [
+            ("alg", json!(null), Ok(())),
+            ("use", json!("sig"), Ok(())),
+            ("key_ops", json!(["verify"]), Ok(())),
+            ("alg", json!("ES384"), Err(SignatureError::Invalid)),
+            ("alg", json!("HS256"), Err(SignatureError::UnknownKey)),
+            ("alg", json!("none"), Err(SignatureError::UnknownKey)),
+            ("use", json!("enc"), Err(SignatureError::UnknownKey)),
+            ("key_ops", json!(["encrypt"]), Err(SignatureError::UnknownKey)),
+            ("crv", json!("P-521"), Err(SignatureError::UnknownKey)),
+            ("kid", json!("other"), Err(SignatureError::UnknownKey)),
+        ] {
+            let mut key = key.clone();
+            key[field] = value;
+            assert_eq!(verify(&key, &token), expected, "{key}");
+        }
+    }
+
+    #[test]
+    fn sign_byte_and_padding_of_an_integer_are_dropped() {
+        assert_eq!(integer("AIA="), Some(vec![0x80]));
     }
 }

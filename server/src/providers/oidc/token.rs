@@ -2,6 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use jsonwebtoken::Algorithm;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -11,35 +12,11 @@ use crate::api::codec::decode;
 const TOKEN_BYTES_MAX: usize = 32 << 10;
 pub(super) const MALFORMED: &str = "the token is not a signed JSON Web Token";
 
-/// The supported signature algorithms. All are asymmetric: `none` and HMAC do not parse.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Algorithm {
-    Rs256,
-    Rs384,
-    Rs512,
-    Ps256,
-    Ps384,
-    Ps512,
-    Es256,
-    Es384,
-    Ed25519,
-}
-
-impl Algorithm {
-    pub(super) fn named(name: &str) -> Option<Self> {
-        Some(match name {
-            "RS256" => Self::Rs256,
-            "RS384" => Self::Rs384,
-            "RS512" => Self::Rs512,
-            "PS256" => Self::Ps256,
-            "PS384" => Self::Ps384,
-            "PS512" => Self::Ps512,
-            "ES256" => Self::Es256,
-            "ES384" => Self::Es384,
-            "EdDSA" | "Ed25519" => Self::Ed25519,
-            _ => return None,
-        })
-    }
+/// Returns the algorithm with this name, if it is asymmetric: `none` and HMAC are not supported.
+pub(super) fn signature_algorithm(name: &str) -> Option<Algorithm> {
+    let algorithm = if name == "Ed25519" { Algorithm::EdDSA } else { name.parse().ok()? };
+    let is_hmac = matches!(algorithm, Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512);
+    (!is_hmac).then_some(algorithm)
 }
 
 /// A parsed token whose signature is not verified yet.
@@ -50,10 +27,12 @@ pub(super) struct SignedToken<'a> {
     pub(super) claims: Vec<u8>,
     /// The encoded header and claims, which the signature covers.
     pub(super) message: &'a [u8],
-    pub(super) signature: Vec<u8>,
+    pub(super) signature: &'a str,
 }
 
 /// The header. Fields that carry or locate a key (`jwk`, `jku`, `x5u`) are never read.
+///
+/// The header type of `jsonwebtoken` ignores `crit`, and rejects the algorithm name `Ed25519`.
 #[derive(Deserialize)]
 struct Header {
     alg: String,
@@ -72,7 +51,7 @@ impl<'a> SignedToken<'a> {
         let (header, claims) = message.split_once('.').ok_or(MALFORMED)?;
         let header: Header = decode::parse(&decode_part(header)?).map_err(|_| MALFORMED)?;
         let algorithm =
-            Algorithm::named(&header.alg).ok_or("the token's algorithm is not supported")?;
+            signature_algorithm(&header.alg).ok_or("the token's algorithm is not supported")?;
         if header.crit.is_some() {
             return Err("the token's header has a critical extension");
         }
@@ -86,7 +65,7 @@ impl<'a> SignedToken<'a> {
             key_id: header.kid,
             claims: decode_part(claims)?,
             message: message.as_bytes(),
-            signature: decode_part(signature)?,
+            signature: decode_part(signature).map(|_| signature)?,
         })
     }
 }
