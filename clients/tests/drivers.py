@@ -6,6 +6,7 @@ import json
 import os
 import signal
 import subprocess
+import sys
 import tempfile
 from pathlib import Path
 
@@ -56,6 +57,12 @@ class Process:
     def is_running(self):
         return self._process.poll() is None
 
+    @contextlib.contextmanager
+    def paused(self):
+        self._process.send_signal(signal.SIGSTOP)
+        yield
+        self._process.send_signal(signal.SIGCONT)
+
     def wait(self, seconds=DRIVER_SECONDS_MAX):
         return self._process.wait(seconds)
 
@@ -87,12 +94,10 @@ def check(language, *arguments, environment=None):
         return process.stdout.read_text()
 
 
-def url(node):
-    return f"{'https' if node.certificate else 'http'}://127.0.0.1:{node.http_port}"
-
-
 @functools.cache
 def driver_command(language):
+    if built := os.environ.get("CLIENT_DRIVERS"):
+        return json.loads(built)[language]
     return json.loads(check(language, "driver").strip().splitlines()[-1])
 
 
@@ -101,7 +106,7 @@ class Driver:
 
     def __init__(self, language, nodes, topic, **settings):
         self.command = driver_command(language)
-        self.settings = {"nodes": [url(node) for node in nodes], "topic": topic, **settings}
+        self.settings = {"nodes": [node.url for node in nodes], "topic": topic, **settings}
 
     def start(self, command, **settings):
         argument = json.dumps({**self.settings, **settings}, default=str)
@@ -127,3 +132,10 @@ def stored_messages(node, topic):
             messages += page["messages"]
             offset = page["next_offset"]
     return messages
+
+
+if __name__ == "__main__":
+    # Builds the drivers, and prints the value for CLIENT_DRIVERS.
+    with contextlib.redirect_stdout(sys.stderr):
+        commands = {language: driver_command(language) for language in LANGUAGES}
+    print(json.dumps(commands))

@@ -1,9 +1,10 @@
 """Each SDK produces and consumes on three nodes while a partition leader is killed."""
 
-
 import pytest
 from drivers import Driver, driver_command, stored_messages
 from nodes import Node, running_cluster, wait_for
+
+pytestmark = pytest.mark.long
 
 TOPIC, GROUP = "orders", "billing"
 PARTITIONS, KEYS, COUNT, RATE = 3, 16, 1500, 300
@@ -53,7 +54,12 @@ def test_killed_leader_loses_doubles_and_reorders_nothing(language, cluster):
     with driver.start("consume", group=GROUP, count=COUNT, ack_wait=5) as consumer:
         consumer.wait_until("the join", lambda: has_member(survivor))
         with driver.start("produce", count=COUNT, keys=KEYS, rate=RATE) as producer:
-            consumer.wait_until("messages", lambda: len(consumer.lines()) >= CONSUMED_BEFORE_KILL)
+            producer.wait_until("receipts", lambda: len(producer.lines()) >= CONSUMED_BEFORE_KILL)
+            # Otherwise the producer could finish while the test waits for a slow consumer.
+            with producer.paused():
+                consumer.wait_until(
+                    "messages", lambda: len(consumer.lines()) >= CONSUMED_BEFORE_KILL
+                )
             victim.kill()
             assert len(producer.lines()) < COUNT, "the producer finished before the kill"
             results = producer.finish()

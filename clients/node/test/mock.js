@@ -2,6 +2,7 @@
 
 import { once } from "node:events";
 import http from "node:http";
+import net from "node:net";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { Client } from "sprawl-client";
@@ -83,10 +84,23 @@ export async function mockNode(t, respond) {
     response.end(Buffer.isBuffer(reply.body) ? reply.body : JSON.stringify(reply.body));
   });
   await once(server.listen(0, "127.0.0.1"), "listening");
-  const stop = () => server.close().closeAllConnections();
-  t.after(stop);
+  t.after(() => server.close().closeAllConnections());
   const url = `http://127.0.0.1:${server.address().port}`;
-  return { url, requests, stop, client: new Client({ nodes: [url] }) };
+  return { url, requests, client: new Client({ nodes: [url] }) };
+}
+
+/** Returns a URL that refuses connections. The client end of a connection keeps its port bound. */
+export async function refusingUrl(t) {
+  const server = net.createServer().listen(0, "127.0.0.1");
+  await once(server, "listening");
+  const { address, port } = server.address();
+  const holder = net.connect({ host: address, port, localAddress: address });
+  await once(holder, "connect");
+  t.after(() => {
+    holder.destroy();
+    server.close();
+  });
+  return `http://${address}:${holder.localPort}`;
 }
 
 export async function until(condition) {

@@ -3,7 +3,17 @@ import { test } from "node:test";
 
 import { BufferFullError, Client, Keyring, NotStoredError } from "sprawl-client";
 
-import { DROP, failed, mockNode, problem, results, storeAll, stored, until } from "./mock.js";
+import {
+  DROP,
+  failed,
+  mockNode,
+  problem,
+  refusingUrl,
+  results,
+  storeAll,
+  stored,
+  until,
+} from "./mock.js";
 
 const payloads = ({ messages }) => messages.map(({ payload }) => payload.toString()).join("");
 const outcomes = async (sends) =>
@@ -70,8 +80,8 @@ test("delivery timeout ends retries, and cuts a long Retry-After short", async (
   const node = await mockNode(t, () => problem(503, { stored: "no" }, { "retry-after": "3600" }));
   const producer = node.client.producer({ deliveryTimeoutMs: 2_000 });
   await assert.rejects(producer.send("t", "a"), { name: "NotStoredError", status: 503 });
-  node.stop();
-  const unreachable = new Client({ nodes: [node.url] }).producer({ deliveryTimeoutMs: 300 });
+  const nodes = [await refusingUrl(t)];
+  const unreachable = new Client({ nodes }).producer({ deliveryTimeoutMs: 300 });
   await assert.rejects(unreachable.send("t", "a"), NotStoredError);
 });
 
