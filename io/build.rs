@@ -1,5 +1,5 @@
 //! Records the directory of a prebuilt RocksDB (see `.ci/cargo`) in each executable's run path, so
-//! that it starts without `LD_LIBRARY_PATH`. The server crate uses this script too.
+//! that it starts without `LD_LIBRARY_PATH`. Every crate that links RocksDB uses this script.
 
 fn main() {
     println!("cargo::rerun-if-env-changed=ROCKSDB_LIB_DIR");

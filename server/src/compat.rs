@@ -5,7 +5,7 @@
 
 #![allow(missing_docs, reason = "each alias is documented at its current path")]
 
-pub(crate) mod api {
+pub mod api {
     pub use crate::service::{MESSAGES_MAX, SHARDS_WAIT_MAX, WAIT_MAX};
 }
 
@@ -15,7 +15,7 @@ pub(crate) mod config {
 }
 
 pub(crate) mod duration {
-    pub use crate::duration::{
+    pub use sprawl_server_formats::duration::{
         InvalidDuration as BadSpan, InvalidTime as BadMoment, parse_time as moment,
     };
 }

@@ -1,15 +1,15 @@
 //! Opens an accepted connection, with TLS if it is configured, and hands it to the front end of a
 //! protocol that is not based on HTTP.
 
+use sprawl_server_kafka::Kafka;
+use sprawl_server_mqtt::Mqtt;
+use sprawl_server_service::Service;
+use sprawl_server_service::access::quota::ConnectionPermit;
+use sprawl_server_service::net::write_timeout::WriteTimeout;
+use sprawl_server_service::origins::AllowedOrigins;
+use sprawl_server_service::settings::SecuritySettings;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-
-use crate::net::write_timeout::WriteTimeout;
-use crate::origins::AllowedOrigins;
-use crate::service::Service;
-use crate::service::quota::ConnectionPermit;
-use crate::settings::SecuritySettings;
-use crate::{kafka, mqtt};
 
 /// A protocol that runs directly on a byte stream.
 pub(crate) trait FrontEnd: Clone + Send + 'static {
@@ -18,40 +18,39 @@ pub(crate) trait FrontEnd: Clone + Send + 'static {
     const ALPN: &'static [&'static str];
 
     /// Spawns the task that serves an open stream.
-    fn spawn<S>(self, stream: S, permit: ConnectionPermit, service: Service)
+    fn spawn<S>(self, stream: S, permit: ConnectionPermit)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static;
 }
-
-/// The Kafka front end.
-#[derive(Clone)]
-pub(crate) struct Kafka;
 
 impl FrontEnd for Kafka {
     #[cfg(not(madsim))]
     const ALPN: &'static [&'static str] = &[];
 
-    fn spawn<S>(self, stream: S, permit: ConnectionPermit, service: Service)
+    fn spawn<S>(self, stream: S, permit: ConnectionPermit)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        tokio::spawn(kafka::serve_connection(stream, permit, service));
+        tokio::spawn(sprawl_server_kafka::serve_connection(stream, permit, self));
     }
 }
 
 /// The MQTT front end, with the web origins whose pages may connect over WebSocket.
 #[derive(Clone)]
-pub(crate) struct Mqtt(pub(crate) AllowedOrigins);
+pub(crate) struct MqttFrontEnd {
+    pub(crate) mqtt: Mqtt,
+    pub(crate) origins: AllowedOrigins,
+}
 
-impl FrontEnd for Mqtt {
+impl FrontEnd for MqttFrontEnd {
     #[cfg(not(madsim))]
-    const ALPN: &'static [&'static str] = &mqtt::ALPN_PROTOCOLS;
+    const ALPN: &'static [&'static str] = &sprawl_server_mqtt::ALPN_PROTOCOLS;
 
-    fn spawn<S>(self, stream: S, permit: ConnectionPermit, service: Service)
+    fn spawn<S>(self, stream: S, permit: ConnectionPermit)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        tokio::spawn(mqtt::serve_connection(stream, permit, service, self.0));
+        tokio::spawn(sprawl_server_mqtt::serve_connection(stream, permit, self.mqtt, self.origins));
     }
 }
 
@@ -70,7 +69,7 @@ pub(crate) fn open(
         tokio::spawn(open_with_tls(front_end, socket, permit, service, tls));
         return;
     }
-    front_end.spawn(WriteTimeout::new(socket, service.limits().write_wait_max), permit, service);
+    front_end.spawn(WriteTimeout::new(socket, service.limits().write_wait_max), permit);
 }
 
 /// Adds the client's verified certificate to the permit of its connection.
@@ -81,7 +80,7 @@ pub(crate) fn with_certificate(
 ) -> ConnectionPermit {
     permit.certificate = verified.and_then(|info| {
         let (name, expires) = (info.name?, info.validity.until);
-        Some(std::sync::Arc::new(crate::service::ClientCertificate { name, expires }))
+        Some(std::sync::Arc::new(sprawl_server_service::ClientCertificate { name, expires }))
     });
     permit
 }
@@ -92,9 +91,9 @@ async fn open_with_tls<F: FrontEnd>(
     socket: TcpStream,
     permit: ConnectionPermit,
     service: Service,
-    tls: std::sync::Arc<crate::tls::ClientTls>,
+    tls: std::sync::Arc<sprawl_server_service::tls::ClientTls>,
 ) {
-    use crate::tls::Accepted;
+    use sprawl_server_service::tls::Accepted;
     let limits = *service.limits();
     let wrap = |socket| WriteTimeout::new(socket, limits.write_wait_max);
     let accepted = tokio::select! {
@@ -104,9 +103,9 @@ async fn open_with_tls<F: FrontEnd>(
     };
     match accepted {
         Ok(Accepted::Tls(stream, verified)) => {
-            front_end.spawn(stream, with_certificate(permit, verified), service);
+            front_end.spawn(stream, with_certificate(permit, verified));
         }
-        Ok(Accepted::Plain(stream)) => front_end.spawn(stream, permit, service),
+        Ok(Accepted::Plain(stream)) => front_end.spawn(stream, permit),
         Ok(Accepted::Rejected(_)) => tracing::debug!("closing a connection without TLS"),
         Err(error) => tracing::debug!(%error, "connection closed before its first request"),
     }

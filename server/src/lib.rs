@@ -1,46 +1,55 @@
-//! The Sprawl server library: the HTTP API, the service layer beneath it, node configuration, and
-//! code shared by the binaries.
+//! The Sprawl server: node configuration, identity providers, and the code that starts the service
+//! layer, the features and the front ends. Those are internal crates in this folder; the paths
+//! here are the stable way to reach them.
 //!
 //! [`serve`](serve::serve) takes listeners and a running node, and serves clients until shutdown.
 //! It runs the same way under Tokio and in simulation. Configuration, host statistics and
 //! telemetry are not compiled for simulation.
 
-pub mod api;
-pub mod auth;
-pub mod binary_batch;
 #[cfg(not(no_compat))]
 mod compat;
 #[cfg(not(madsim))]
 pub mod config;
-mod console;
-pub mod duration;
 mod front_ends;
-#[cfg(not(madsim))]
-mod grpc;
-pub mod host;
-pub mod kafka;
-pub mod lazy_flush;
-pub mod message;
-pub mod mqtt;
-pub mod net;
-pub mod origins;
-pub mod problem;
 #[cfg(not(madsim))]
 pub mod providers;
 pub mod serve;
-pub mod service;
-pub mod settings;
-pub mod size;
-#[cfg(not(madsim))]
-pub mod telemetry;
-pub mod text;
-#[cfg(not(madsim))]
-pub mod tls;
-pub mod tls_options;
 
 #[cfg(not(no_compat))]
 #[doc(hidden)]
 pub use compat::*;
+pub use sprawl_server_formats::{binary_batch, size, text};
+pub use sprawl_server_http::{message, problem};
+pub use sprawl_server_service::net::lazy_flush;
+pub use sprawl_server_service::{VERSION, auth, host, origins, settings, tls_options};
+#[cfg(not(madsim))]
+pub use sprawl_server_service::{telemetry, tls};
 
-/// The version of this build, as reported by `--version`, `/health` and the metrics.
-pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+/// Durations and times as text.
+pub mod duration {
+    pub use sprawl_server_formats::duration::*;
+
+    #[cfg(not(no_compat))]
+    #[doc(hidden)]
+    pub use crate::compat::duration::*;
+}
+
+/// The Kafka wire protocol.
+pub mod kafka {
+    pub use sprawl_server_kafka::codec;
+}
+
+/// The MQTT wire protocol, and the settings of its listener.
+pub mod mqtt {
+    pub use sprawl_server_mqtt::{MqttRule, MqttSettings, codec};
+}
+
+/// Stream wrappers for client connections.
+pub mod net {
+    pub use sprawl_server_service::net::lazy_flush;
+}
+
+/// The limits of the service layer.
+pub mod service {
+    pub use sprawl_server_service::{MESSAGES_MAX, SHARDS_WAIT_MAX, WAIT_MAX};
+}

@@ -7,23 +7,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sprawl_io::handle::NodeHandle;
+use sprawl_server_http::api;
+use sprawl_server_http::api::{ApiState, ClientListener, ListenerProtocol};
+use sprawl_server_http::net::connection::{ConnectionContext, serve_connection};
+use sprawl_server_jobs::{Connectors, Jobs};
+use sprawl_server_kafka::Kafka;
+use sprawl_server_mirrors::Mirrors;
+use sprawl_server_mqtt::{Mqtt, MqttSettings};
+use sprawl_server_service::Service;
+use sprawl_server_service::access::quota::ConnectionPermit;
+use sprawl_server_service::origins::AllowedOrigins;
+pub use sprawl_server_service::settings::Settings;
+use sprawl_server_service::settings::{
+    AdvertisedAddress, Features, MQTT_CONNECTIONS_DEFAULT, SecuritySettings,
+};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
-use crate::api;
-use crate::api::{ApiState, ClientListener, ListenerProtocol};
 #[cfg(not(no_compat))]
 #[doc(hidden)]
 pub use crate::compat::serve::*;
-use crate::front_ends::{self, Kafka, Mqtt};
-use crate::mqtt::MqttSettings;
-use crate::net::connection::{ConnectionContext, serve_connection};
-use crate::origins::AllowedOrigins;
-use crate::service::Service;
-use crate::service::quota::ConnectionPermit;
-pub use crate::settings::Settings;
-use crate::settings::{AdvertisedAddress, Features, MQTT_CONNECTIONS_DEFAULT, SecuritySettings};
+use crate::front_ends::{self, MqttFrontEnd};
 
 /// Maximum number of concurrent connections on the health port.
 const HEALTH_CONNECTIONS_MAX: usize = 64;
@@ -125,13 +130,14 @@ pub async fn serve_protocols(
     let (limits, origins) = (settings.limits, features.origins.clone());
     let shutdown = CancellationToken::new();
     let service = Service::new(node, settings, features, shutdown.clone());
+    let jobs = Jobs::start(service.clone());
     service.start_monitor();
     service.start_audit();
-    let state = ApiState::new(service.clone(), describe(&listeners.api, &protocols, &security));
     service.start_insight();
-    #[cfg(not(madsim))]
-    service.start_connectors();
-    service.start_mirrors();
+    let connectors = Connectors::start(service.clone());
+    let mirrors = Mirrors::start(service.clone());
+    let ports = describe(&listeners.api, &protocols, &security);
+    let state = ApiState::new(service.clone(), jobs, connectors, mirrors, ports);
     service.log_credentials();
     #[cfg(not(madsim))]
     let metric_export = api::start_metric_export(&state);
@@ -147,18 +153,18 @@ pub async fn serve_protocols(
     let acceptor = Acceptor { service: &service, security: &security, shutdown: &shutdown };
     let accepting = acceptor.http(listeners.api, &slots, api::router(state, origins.clone()));
     service.advertise_kafka(protocols.kafka.as_ref().map(|(_, address)| address.clone()));
-    if let Some(partitions) = protocols.kafka_default_partitions {
-        service.set_kafka_default_partitions(partitions);
-    }
-    let kafka = protocols.kafka.map(|(listener, _)| acceptor.stream(listener, &slots, Kafka));
+    let kafka = protocols.kafka.map(|(listener, _)| {
+        let kafka = Kafka::new(service.clone(), protocols.kafka_default_partitions);
+        acceptor.stream(listener, &slots, kafka)
+    });
     let mqtt = protocols.mqtt.map(|(listener, settings)| {
-        service.start_mqtt(settings);
-        acceptor.stream(listener, &mqtt_slots, Mqtt(origins))
+        let mqtt = Mqtt::new(service.clone(), settings);
+        acceptor.stream(listener, &mqtt_slots, MqttFrontEnd { mqtt, origins })
     });
     #[cfg(not(madsim))]
-    let grpc = protocols
-        .grpc
-        .map(|listener| acceptor.http(listener, &slots, crate::grpc::router(service.clone())));
+    let grpc = protocols.grpc.map(|listener| {
+        acceptor.http(listener, &slots, sprawl_server_grpc::router(service.clone()))
+    });
     #[cfg(madsim)]
     let grpc = None::<std::future::Pending<Infallible>>;
     tokio::select! {
@@ -279,12 +285,12 @@ fn spawn_plain(stream: TcpStream, permit: ConnectionPermit, ctx: ConnectionConte
 /// Returns the function that spawns the task of an HTTP connection.
 #[cfg(not(madsim))]
 fn api_connection_server(
-    tls: Option<Arc<crate::tls::ClientTls>>,
+    tls: Option<Arc<sprawl_server_service::tls::ClientTls>>,
 ) -> impl Fn(TcpStream, ConnectionPermit, ConnectionContext) {
     move |stream, permit, ctx| {
         let Some(tls) = tls.clone() else { return spawn_plain(stream, permit, ctx) };
         let permit = move |verified| front_ends::with_certificate(permit, verified);
-        tokio::spawn(crate::net::https::serve_connection(stream, tls, permit, ctx));
+        tokio::spawn(sprawl_server_http::net::https::serve_connection(stream, tls, permit, ctx));
     }
 }
 

@@ -8,10 +8,10 @@ use sprawl_core::cluster::access::{
 };
 use sprawl_core::ids::NUMBER_MAX;
 use sprawl_core::time::WallTime;
+use sprawl_server_http::api::codec::decode;
 
 use super::OidcSettings;
 use super::token::MALFORMED;
-use crate::api::codec::decode;
 use crate::providers::client::GROUPS_MAX;
 
 /// The allowed difference between the clocks of the provider and the node, in milliseconds.

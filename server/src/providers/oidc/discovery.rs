@@ -7,10 +7,10 @@ use reqwest::header::ACCEPT;
 use reqwest::redirect::Policy;
 use reqwest::{Client, StatusCode, Url};
 use serde::Deserialize;
+use sprawl_server_http::api::codec::decode;
+use sprawl_server_service::auth::provider_settings::is_loopback;
 
 use super::keys::KeySet;
-use crate::api::codec::decode;
-use crate::auth::provider_settings::is_loopback;
 use crate::providers::client::tls_config;
 
 /// The timeout of one request, including its body.
@@ -85,5 +85,5 @@ impl Discovery {
 }
 
 fn describe(error: reqwest::Error) -> String {
-    crate::text::root_cause(&error.without_url())
+    sprawl_server_formats::text::root_cause(&error.without_url())
 }

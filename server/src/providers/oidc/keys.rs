@@ -9,9 +9,9 @@ use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, KeyOperations, Publi
 use jsonwebtoken::{DecodingKey, crypto};
 use serde::Deserialize;
 use serde_json::value::RawValue;
+use sprawl_server_http::api::codec::decode;
 
 use super::token::{SignedToken, signature_algorithm};
-use crate::api::codec::decode;
 
 /// The maximum number of signing keys that a provider may publish.
 const KEYS_MAX: usize = 100;

@@ -5,8 +5,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::Algorithm;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
-
-use crate::api::codec::decode;
+use sprawl_server_http::api::codec::decode;
 
 /// The maximum length of a token in bytes.
 const TOKEN_BYTES_MAX: usize = 32 << 10;

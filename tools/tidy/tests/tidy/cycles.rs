@@ -6,13 +6,14 @@ use super::assert_clean;
 use super::source::{Source, paths, tree};
 
 /// The folders whose direct children may not import each other in a cycle.
-const LAYERED: [&str; 7] = [
+const LAYERED: [&str; 8] = [
     "core/src",
     "core/src/broker",
     "core/src/cluster",
     "io/src",
     "server/src",
-    "server/src/api",
+    "server/http/src",
+    "server/http/src/api",
     "sim-tests/src",
 ];
 
@@ -21,7 +22,7 @@ type Graph = BTreeMap<String, BTreeMap<String, String>>;
 
 /// The module path of a file or folder, from its crate's root.
 fn module_path(path: &str) -> Vec<&str> {
-    let parts = path.trim_end_matches(".rs").split('/').skip(2);
+    let parts = path.trim_end_matches(".rs").split('/').skip_while(|part| *part != "src").skip(1);
     parts.filter(|part| !["mod", "lib", "main"].contains(part)).collect()
 }
 

@@ -2,36 +2,72 @@
 
 use toml::{Table, Value};
 
+use super::assert_clean;
 use super::source::read;
-use super::{MEMBERS, assert_clean};
 
 /// The Rust SDK. It is the only member that can be published, and it is never simulated.
 const SDK: &str = "clients/rust";
-/// The other members that each member may depend on.
-const MEMBER_DEPENDENCIES: [(&str, &[&str]); 11] = [
+/// The workspace members, each with the others that it may depend on, without their `sprawl-`. No
+/// front end depends on another.
+pub(super) const MEMBERS: [(&str, &[&str]); 21] = [
     ("clients/proto", &[]),
-    (SDK, &[]),
-    ("connectors", &["sprawl-io"]),
+    ("clients/rust", &["launcher"]),
     ("core", &[]),
-    ("io", &["sprawl-core"]),
-    ("schemas", &[]),
+    ("io", &["core"]),
     (
         "server",
         &[
-            "sprawl-client",
-            "sprawl-connectors",
-            "sprawl-core",
-            "sprawl-io",
-            "sprawl-proto",
-            "sprawl-schemas",
-            "sprawl-sql",
+            "client",
+            "connectors",
+            "core",
+            "io",
+            "launcher",
+            "proto",
+            "schemas",
+            "server-ctl",
+            "server-formats",
+            "server-grpc",
+            "server-http",
+            "server-jobs",
+            "server-kafka",
+            "server-mirrors",
+            "server-mqtt",
+            "server-service",
+            "sql",
         ],
     ),
-    ("sim-tests", &["sprawl-core", "sprawl-io", "sprawl-server"]),
-    ("sql", &["sprawl-core"]),
-    ("tools/bench", &["sprawl-core", "sprawl-io", "sprawl-server"]),
+    ("server/connectors", &["core", "io", "server-formats"]),
+    ("server/ctl", &["client", "core", "io", "server-formats"]),
+    ("server/formats", &["core"]),
+    ("server/grpc", &["core", "io", "proto", "server-formats", "server-service"]),
+    (
+        "server/http",
+        &[
+            "connectors",
+            "core",
+            "io",
+            "server-formats",
+            "server-jobs",
+            "server-mirrors",
+            "server-service",
+            "sql",
+        ],
+    ),
+    ("server/jobs", &["connectors", "core", "io", "server-formats", "server-service", "sql"]),
+    ("server/kafka", &["core", "io", "server-formats", "server-service"]),
+    ("server/mirrors", &["connectors", "core", "io", "server-formats", "server-service"]),
+    ("server/mqtt", &["core", "io", "server-formats", "server-service"]),
+    ("server/schemas", &[]),
+    ("server/service", &["connectors", "core", "io", "schemas", "server-formats"]),
+    ("server/sql", &["core", "server-formats"]),
+    ("sim-tests", &["core", "io", "server"]),
+    ("tools/bench", &["core", "io", "launcher", "server"]),
+    ("tools/launcher", &[]),
     ("tools/tidy", &[]),
 ];
+/// The members that no simulation links.
+pub(super) const UNSIMULATED_MEMBERS: [&str; 5] =
+    [SDK, "server/connectors", "server/ctl", "server/grpc", "tools/launcher"];
 /// The crates that core may use: encoding, hashing, cryptography, seeded randomness and
 /// persistent collections. None of them does I/O.
 const CORE_ALLOWED: [&str; 15] = [
@@ -54,7 +90,7 @@ const CORE_ALLOWED: [&str; 15] = [
 /// Additional crates that core's tests may use.
 const CORE_TESTS_ALLOWED: [&str; 3] = ["crc32c", "insta", "proptest"];
 /// Crates that must never be linked into a simulation.
-const NEVER_SIMULATED: [&str; 9] = [
+const NEVER_SIMULATED: [&str; 12] = [
     "rocksdb",
     "reqwest",
     "sysinfo",
@@ -64,6 +100,9 @@ const NEVER_SIMULATED: [&str; 9] = [
     "sprawl-connectors",
     "sprawl-proto",
     "sprawl-schemas",
+    "sprawl-launcher",
+    "sprawl-server-ctl",
+    "sprawl-server-grpc",
 ];
 
 const REAL: &str = "cfg(not(madsim))";
@@ -103,14 +142,12 @@ fn tables(parent: &Table, target: Option<&str>) -> Vec<Dependency> {
 
 /// Dependencies between members point in one direction.
 fn member_dependencies(member: &str, manifest: &str) -> Vec<String> {
-    let (_, allowed) = MEMBER_DEPENDENCIES
-        .iter()
-        .find(|(name, _)| *name == member)
-        .expect("known workspace member");
+    let (_, allowed) =
+        MEMBERS.iter().find(|(name, _)| *name == member).expect("known workspace member");
     dependencies(manifest)
         .iter()
         .filter(|dependency| {
-            dependency.name.starts_with("sprawl-") && !allowed.contains(&&*dependency.name)
+            dependency.name.strip_prefix("sprawl-").is_some_and(|name| !allowed.contains(&name))
         })
         .map(|dependency| {
             format!("{member}/Cargo.toml: {member} may not depend on {}", dependency.name)
@@ -135,8 +172,7 @@ fn core_allowed(manifest: &str) -> Vec<String> {
 
 /// Crates that do real I/O are excluded from the simulated build.
 fn conditions(member: &str, manifest: &str) -> Vec<String> {
-    // No simulation links these members.
-    if member == SDK || member == "connectors" {
+    if UNSIMULATED_MEMBERS.contains(&member) {
         return vec![];
     }
     let has_right_cfg = |dependency: &Dependency| match &*dependency.name {
@@ -163,7 +199,7 @@ fn members(manifest: &str) -> Vec<String> {
     let manifest: Table = manifest.parse().expect("manifest is valid TOML");
     let listed = manifest["workspace"]["members"].as_array().expect("members is an array");
     let listed: Vec<&str> = listed.iter().filter_map(Value::as_str).collect();
-    if listed == MEMBERS {
+    if listed == MEMBERS.map(|(member, _)| member) {
         vec![]
     } else {
         vec![format!("Cargo.toml: unexpected workspace members {listed:?}")]
@@ -193,7 +229,7 @@ fn inherited_keys(member: &str, manifest: &str) -> Vec<String> {
 #[test]
 fn manifests_follow_the_dependency_rules() {
     assert_clean(&members(&read("Cargo.toml")));
-    for member in MEMBERS {
+    for (member, _) in MEMBERS {
         let manifest = read(&format!("{member}/Cargo.toml"));
         assert_clean(&member_dependencies(member, &manifest));
         assert_clean(&conditions(member, &manifest));

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use toml::{Table, Value};
 
 use super::assert_clean;
+use super::dependencies::{MEMBERS, UNSIMULATED_MEMBERS};
 use super::source::read;
 
 /// Packages that are banned even as transitive dependencies, with the reason.
@@ -102,7 +103,7 @@ fn nondeterministic(lock: &str) -> Vec<String> {
 #[test]
 fn real_io_packages_are_excluded_from_the_simulated_build() {
     let mut used = BTreeSet::new();
-    for member in ["core", "io", "server", "sim-tests"] {
+    for (member, _) in MEMBERS.iter().filter(|(member, _)| !UNSIMULATED_MEMBERS.contains(member)) {
         let manifest: Table = read(&format!("{member}/Cargo.toml")).parse().expect("valid TOML");
         let target = |cfg: &str| manifest.get("target")?.get(cfg)?.get("dependencies");
         let lists = |table: Option<&Value>, name| table.is_some_and(|all| all.get(name).is_some());

@@ -20,21 +20,6 @@ mod source;
 
 use source::Source;
 
-/// The workspace members. Each may depend only on those before it.
-const MEMBERS: [&str; 11] = [
-    "clients/proto",
-    "clients/rust",
-    "connectors",
-    "core",
-    "io",
-    "schemas",
-    "server",
-    "sim-tests",
-    "sql",
-    "tools/bench",
-    "tools/tidy",
-];
-
 /// Fails if there are violations, and prints one per line.
 #[track_caller]
 fn assert_clean(violations: &[String]) {

@@ -195,11 +195,8 @@ fn serde(source: &Source) -> Vec<String> {
 
 /// Only binaries use `anyhow`. Libraries have typed errors.
 fn typed_errors(source: &Source) -> Vec<String> {
-    let library =
-        ["connectors/src/", "core/src/", "io/src/", "schemas/src/", "server/src/", "sql/src/"];
-    if !library.iter().any(|root| source.path.starts_with(root))
-        || source.path.starts_with("server/src/bin/")
-    {
+    let is_library = ["core/src/", "io/src/"].iter().any(|root| source.path.starts_with(root));
+    if !is_library && !source.is_server_library() {
         return vec![];
     }
     let message = "only binaries may use anyhow";

@@ -4,7 +4,7 @@ use super::source::{Source, words};
 use super::{check_tree, count_violations};
 
 /// The module that may decode JSON.
-const DECODER: &str = "server/src/api/codec/decode";
+const DECODER: &str = "server/http/src/api/codec/decode";
 /// APIs that decode JSON without going through that module.
 const DECODERS: [&str; 7] = [
     "serde_json::from_",
@@ -20,7 +20,9 @@ const TREES: [&str; 3] = ["serde_json::Value", "serde_json::value::Value", "serd
 
 fn bounded_decoding(source: &Source) -> Vec<String> {
     let mut found = Vec::new();
-    if !source.path.starts_with("server/src/") || source.path.starts_with("server/src/bin/") {
+    // These crates parse schemas and the data of outside systems, within limits of their own.
+    let parsers = ["server/connectors/", "server/schemas/", "server/sql/"];
+    if !source.is_server_library() || parsers.iter().any(|root| source.path.starts_with(root)) {
         return found;
     }
     let code = source.code.split("#[cfg(test)]\nmod tests").next().unwrap_or_default();
@@ -51,7 +53,8 @@ fn requests_are_decoded_within_bounds() {
 #[test]
 fn detects_unbounded_decoding() {
     let count = |path, text| count_violations(bounded_decoding, path, text);
-    let (handler, decoder) = ("server/src/api/a.rs", "server/src/api/codec/decode/mod.rs");
+    let (handler, decoder) =
+        ("server/http/src/api/a.rs", "server/http/src/api/codec/decode/mod.rs");
     assert_eq!(count(handler, "let a = serde_json::from_slice(body);"), 1);
     assert_eq!(count(decoder, "let a = serde_json::from_slice(body);"), 0);
     assert_eq!(count(handler, "fn f(body: Json<A>) {}"), 1);
@@ -59,5 +62,5 @@ fn detects_unbounded_decoding() {
     assert_eq!(count(decoder, "use serde_json::Value;"), 1);
     assert_eq!(count(handler, "#[schema(value_type = serde_json::Value)]"), 0);
     assert_eq!(count(handler, "#[cfg(test)]\nmod tests { use serde_json::Value; }"), 0);
-    assert_eq!(count("server/src/bin/sprawlctl/a.rs", "use serde_json::Value;"), 0);
+    assert_eq!(count("server/ctl/src/a.rs", "use serde_json::Value;"), 0);
 }

@@ -1,8 +1,11 @@
-//! Limits file length and line width. Clippy limits function length.
+//! Limits crate size, file length and line width. Clippy limits function length.
 
-use super::source::{Source, read};
+use super::dependencies::MEMBERS;
+use super::source::{Source, read, tree};
 use super::{assert_clean, check_tree, count_violations};
 
+/// Maximum source lines of a crate under `server`, so that an edit recompiles little.
+const CRATE_LINES_MAX: usize = 25_000;
 /// Maximum lines per file.
 const LINES_MAX: usize = 600;
 /// Maximum characters per line.
@@ -50,6 +53,17 @@ fn files_and_lines_are_within_limits() {
     check_tree(columns);
     for path in [".clippy.toml", "core/.clippy.toml"] {
         assert_clean(&function_threshold(path, &read(path)));
+    }
+}
+
+#[test]
+fn server_crates_are_within_the_limit() {
+    let sources = tree();
+    for (member, _) in MEMBERS.iter().filter(|(member, _)| member.starts_with("server")) {
+        let root = format!("{member}/src/");
+        let files = sources.iter().filter(|source| source.path.starts_with(&root));
+        let lines: usize = files.map(|source| source.text.lines().count()).sum();
+        assert!((1..=CRATE_LINES_MAX).contains(&lines), "{member} has {lines} source lines");
     }
 }
 

@@ -40,6 +40,14 @@ impl Source {
     pub(super) fn is_product(&self) -> bool {
         self.path.contains("/src/") && !self.path.starts_with("tools/")
     }
+
+    /// Whether the file is library code of the node, in any crate under `server`.
+    pub(super) fn is_server_library(&self) -> bool {
+        let binaries = ["server/src/bin/", "server/ctl/"];
+        self.path.starts_with("server/")
+            && self.path.contains("/src/")
+            && !binaries.iter().any(|root| self.path.starts_with(root))
+    }
 }
 
 /// The root of the workspace.
@@ -69,7 +77,7 @@ fn walk(folder: &str, paths: &mut Vec<String>) {
         let name = entry.file_name().into_string().expect("file names are UTF-8");
         let path = format!("{folder}/{name}");
         let kind = entry.file_type().expect("read file type");
-        if kind.is_dir() && name != "target" {
+        if kind.is_dir() && name != "target" && name != "node_modules" {
             walk(&path, paths);
         } else if path.ends_with(".rs") {
             paths.push(path);

@@ -1,0 +1,112 @@
+//! `sprawlctl ai predictions`: the forecast of one resource, or of each.
+
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use reqwest::Method;
+use serde_json::Value;
+use sprawl_server_formats::duration;
+
+use crate::client::RetryingClient;
+use crate::output::{Format, plain};
+use crate::{output, units};
+
+/// The warning for a response that lacks the data of some nodes.
+pub(super) const PARTIAL_NOTICE: &str = "some nodes did not answer, so their data is missing";
+
+/// The arguments of `ai predictions`.
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
+    /// The resource to forecast [default: all, or message_rate with --topic]
+    #[arg(short, long, value_enum, ignore_case = true)]
+    resource: Option<Resource>,
+    /// How far ahead to forecast
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = duration::parse)]
+    horizon: Duration,
+    /// Forecast this topic instead of the cluster
+    #[arg(short, long)]
+    topic: Option<String>,
+    /// Forecast the node with this name instead of the cluster
+    #[arg(long, value_name = "NAME")]
+    node: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Resource {
+    Cpu,
+    Memory,
+    Network,
+    Disk,
+    #[value(name = "message_rate", alias = "message-rate")]
+    MessageRate,
+}
+
+impl Resource {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Cpu => "cpu",
+            Self::Memory => "memory",
+            Self::Network => "network",
+            Self::Disk => "disk",
+            Self::MessageRate => "message_rate",
+        }
+    }
+
+    fn format(self, value: &Value) -> String {
+        match self {
+            Self::Cpu | Self::Memory | Self::Disk => units::percent(value),
+            Self::Network => units::byte_rate(value),
+            Self::MessageRate => units::known(value, |rate| format!("{}/s", units::number(rate))),
+        }
+    }
+}
+
+/// Prints one row, or one JSON object, per resource.
+pub(super) async fn run(
+    node: &RetryingClient,
+    arguments: Arguments,
+    format: Format,
+) -> anyhow::Result<bool> {
+    let resources = match (arguments.resource, &arguments.topic) {
+        (Some(resource), _) => vec![resource],
+        (None, Some(_)) => vec![Resource::MessageRate],
+        (None, None) => Resource::value_variants().to_vec(),
+    };
+    let mut query = format!("horizon={}ms", arguments.horizon.as_millis());
+    for (name, value) in [("topic", &arguments.topic), ("node", &arguments.node)] {
+        query.extend(value.iter().map(|value| format!("&{name}={}", percent_encode(value))));
+    }
+    let titles =
+        ["RESOURCE", "STATUS", "IN", "VALUE", "LOWER", "UPPER", "PEAK", "CONFIDENCE", "MODEL"];
+    let mut rows = vec![titles.map(str::to_owned).to_vec()];
+    let mut is_partial = false;
+    for resource in resources {
+        let path = format!("/ai/predictions?resource={}&{query}", resource.name());
+        let response = node.request(Method::GET, &path, None, Duration::ZERO).await?;
+        is_partial |= response["partial"] == true;
+        if format == Format::Json {
+            output::line(&response.to_string())?;
+        }
+        let horizon = units::span(arguments.horizon.as_secs_f64());
+        let mut row = vec![resource.name().to_owned(), plain(&response["status"]), horizon];
+        row.extend(["value", "lower", "upper", "peak"].map(|it| resource.format(&response[it])));
+        row.extend([units::share(&response["confidence"]), plain(&response["model"])]);
+        rows.push(row);
+    }
+    if format == Format::Text {
+        output::table(&rows)?;
+    }
+    if is_partial {
+        output::warn(PARTIAL_NOTICE);
+    }
+    Ok(true)
+}
+
+/// Encodes the value of a query parameter.
+fn percent_encode(text: &str) -> String {
+    let encode = |byte: u8| match byte.is_ascii_alphanumeric() {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    text.bytes().map(encode).collect()
+}

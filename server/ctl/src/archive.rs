@@ -1,0 +1,307 @@
+//! `sprawlctl archive` and `sprawlctl restore`: list, verify and restore the archives that clusters
+//! keep in the object store.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use clap::Subcommand;
+use indicatif::ProgressBar;
+use reqwest::Method;
+use serde_json::{Value, json};
+use sprawl_server_formats::duration;
+
+use crate::client::{Client, RetryingClient};
+use crate::output;
+use crate::output::{Format, plain};
+use crate::restore_catalog::restore_catalog;
+
+/// Time for which a request is retried while the object store is unavailable.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time that a node may take to scan all objects of a topic.
+const SCAN_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The subcommands of `archive`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Switches the cluster to the node's object store after the store was emptied or replaced.
+    /// Data that exists only in the old store is no longer read
+    Adopt,
+    /// Reads a cluster's whole archive and checks its integrity
+    Verify {
+        /// The cluster whose archive to verify; defaults to the node's own
+        #[arg(long, value_name = "ID")]
+        cluster: Option<String>,
+        /// The topics to verify; defaults to all
+        #[arg(value_name = "TOPIC")]
+        topics: Vec<String>,
+    },
+}
+
+/// The arguments of `restore`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    /// Verify the data that would be restored, without changing anything
+    #[arg(long)]
+    check: bool,
+    /// Restore this cluster's lost partitions, which no disk holds any more
+    #[arg(long, conflicts_with_all = ["check", "from", "retention"])]
+    lost: bool,
+    /// Restore the roles, users, API tokens and quotas, instead of topics
+    #[arg(long, conflicts_with_all = ["check", "lost", "retention", "topics"])]
+    access: bool,
+    /// Restore only the schemas, functions, jobs and connectors
+    #[arg(long, conflicts_with_all = ["check", "lost", "access", "retention", "topics"])]
+    catalog: bool,
+    /// Restore only the messages stored at or before this time, such as 2026-01-01T12:00:00Z
+    #[arg(long, value_name = "TIME", value_parser = checked_time)]
+    #[arg(conflicts_with_all = ["check", "lost", "access"])]
+    until: Option<String>,
+    /// The cluster to restore from; optional if only one other cluster has an archive
+    #[arg(long, value_name = "ID")]
+    from: Option<String>,
+    /// The retention of the restored topics, counted from each message's original timestamp;
+    /// defaults to the archived setting
+    #[arg(long, value_name = "SPAN")]
+    retention: Option<String>,
+    /// The topics to restore; defaults to all, with the schemas, functions, jobs and connectors
+    #[arg(value_name = "TOPIC")]
+    topics: Vec<String>,
+}
+
+/// Checks a time, and keeps its text for the node.
+fn checked_time(text: &str) -> Result<String, duration::InvalidTime> {
+    duration::parse_time(text).map(|_| text.to_owned())
+}
+
+/// Runs a subcommand of `archive`, or lists the archives if there is none.
+pub(crate) async fn archive(
+    client: &Client,
+    command: Option<Command>,
+    format: Format,
+) -> anyhow::Result<bool> {
+    let client = client.with_retries(RETRY_TIMEOUT);
+    if matches!(command, Some(Command::Adopt)) {
+        let adopted =
+            client.request(Method::POST, "/store/archives/adopt", None, SCAN_TIMEOUT).await?;
+        output::line(&match format {
+            Format::Json => adopted.to_string(),
+            Format::Text => format!(
+                "cluster {} now archives to this object store",
+                plain(&adopted["cluster_id"])
+            ),
+        })?;
+        return Ok(true);
+    }
+    let archives = list_archives(&client).await?;
+    match command {
+        None | Some(Command::Adopt) => print_archives(&archives, format),
+        Some(Command::Verify { cluster, topics }) => {
+            let archive = select_archive(&archives, cluster.as_deref(), true)?;
+            verify(&client, archive, &topics, format).await
+        }
+    }
+}
+
+/// Restores topics from an archive. Returns whether everything was restored.
+pub(crate) async fn restore(
+    client: &Client,
+    arguments: Arguments,
+    format: Format,
+) -> anyhow::Result<bool> {
+    let Arguments { check, lost, access, catalog, ref from, ref until, ref topics, .. } = arguments;
+    let client = client.with_retries(RETRY_TIMEOUT);
+    let archives = list_archives(&client).await?;
+    let archive = select_archive(&archives, from.as_deref(), lost)?;
+    if check {
+        return verify(&client, archive, topics, format).await;
+    }
+    if access {
+        return restore_access(&client, archive, format).await;
+    }
+    let mut is_complete = catalog || restore_topics(&client, archive, &arguments, format).await?;
+    if catalog || !lost && topics.is_empty() && archive["has_catalog"] == true {
+        is_complete &= restore_catalog(&client, archive, until.as_deref(), format).await?;
+    }
+    Ok(is_complete)
+}
+
+async fn restore_topics(
+    client: &RetryingClient,
+    archive: &Value,
+    arguments: &Arguments,
+    format: Format,
+) -> anyhow::Result<bool> {
+    let Arguments { lost, ref retention, ref until, ref topics, .. } = *arguments;
+    let (path, cluster) = ("/store/archives/restore", &archive["cluster_id"]);
+    let titles = ["TOPIC", "MESSAGES", "LOST", "NEWEST", "SUBSCRIPTIONS"];
+    let mut rows = vec![titles.map(str::to_owned).to_vec()];
+    let (mut failures, mut notes) = (Vec::new(), Vec::new());
+    for topic in select_topics(archive, if lost { "lost" } else { "topics" }, topics) {
+        if !lost && topics.is_empty() && is_audit_conflict(client, &topic).await? {
+            output::warn("_audit was not restored, because this cluster has its own audit log");
+            continue;
+        }
+        let mut body = json!({"cluster_id": cluster, "topic": topic});
+        for (field, value) in [("retention", retention), ("until", until)] {
+            value.iter().for_each(|value| body[field] = json!(value));
+        }
+        match client.request(Method::POST, path, Some(&body), SCAN_TIMEOUT).await {
+            Ok(response) if format == Format::Json => output::line(&response.to_string())?,
+            Ok(response) => {
+                let fields = ["topic", "message_count", "lost", "newest_message", "subscriptions"];
+                rows.push(fields.map(|field| plain(&response[field])).to_vec());
+                notes.extend(until.as_ref().and_then(|_| describe_cut(&response)));
+                let taken = response["names_taken"].as_array().into_iter().flatten();
+                failures.extend(taken.map(|id| {
+                    format!(
+                        "{topic}: subscription {} was not restored because its name is in use",
+                        plain(id)
+                    )
+                }));
+            }
+            Err(failure) => failures.push(format!("{topic}: {failure}")),
+        }
+    }
+    if format == Format::Text && rows.len() > 1 {
+        output::table(&rows)?;
+        notes.iter().try_for_each(|note| output::line(note))?;
+        output::line(match until {
+            None => "messages stored after NEWEST had not been archived and were not restored",
+            Some(_) => "messages stored after NEWEST were not restored",
+        })?;
+    } else if format == Format::Text && failures.is_empty() {
+        output::line(if lost { "no partitions are lost" } else { "there is nothing to restore" })?;
+    }
+    failures.iter().for_each(|failure| output::warn(&failure.to_string()));
+    Ok(failures.is_empty())
+}
+
+/// Describes the messages that a point-in-time restore of a topic lacks, if there are any.
+fn describe_cut(response: &Value) -> Option<String> {
+    let (topic, later, expired) = (&response["topic"], &response["left_out"], &response["expired"]);
+    (*later != 0 || *expired != 0).then(|| {
+        let topic = plain(topic);
+        format!(
+            "{topic}: {later} later messages left out, {expired} removed by retention or a purge"
+        )
+    })
+}
+
+async fn restore_access(
+    client: &RetryingClient,
+    archive: &Value,
+    format: Format,
+) -> anyhow::Result<bool> {
+    let (path, body) =
+        ("/store/archives/restore-access", json!({"cluster_id": archive["cluster_id"]}));
+    let response = client.request(Method::POST, path, Some(&body), SCAN_TIMEOUT).await?;
+    let counts =
+        ["roles", "users", "tokens", "quotas"].map(|kind| format!("{kind}: {}", response[kind]));
+    output::result(&response, &format!("restored {}", counts.join(", ")), format)?;
+    Ok(true)
+}
+
+/// Returns whether `topic` is the audit topic, and this cluster has already created its own.
+async fn is_audit_conflict(client: &RetryingClient, topic: &str) -> anyhow::Result<bool> {
+    Ok(topic == "_audit" && client.find("/topics/_audit").await?.is_some())
+}
+
+async fn list_archives(client: &RetryingClient) -> anyhow::Result<Vec<Value>> {
+    let response = client.request(Method::GET, "/store/archives", None, SCAN_TIMEOUT).await?;
+    Ok(response["archives"].as_array().cloned().unwrap_or_default())
+}
+
+fn print_archives(archives: &[Value], format: Format) -> anyhow::Result<bool> {
+    if format == Format::Json {
+        archives.iter().try_for_each(|archive| output::line(&archive.to_string()))?;
+        return Ok(true);
+    }
+    let mut rows = vec![["CLUSTER", "NODES", "TOPICS", ""].map(str::to_owned).to_vec()];
+    for archive in archives {
+        let topics = archive["topics"].as_array().map_or(0, Vec::len).to_string();
+        let own = if archive["is_own"] == true { "this cluster" } else { "" };
+        let note = archive["problem"].as_str().unwrap_or(own).to_owned();
+        let (cluster, nodes) = (plain(&archive["cluster_id"]), plain(&archive["nodes"]));
+        rows.push(vec![cluster, nodes, topics, note]);
+    }
+    output::table(&rows)?;
+    Ok(true)
+}
+
+/// Selects the archive of cluster `id`. Without an id, selects the node's own archive if `own` is
+/// set, and otherwise the only foreign one.
+fn select_archive<'a>(
+    archives: &'a [Value],
+    id: Option<&str>,
+    own: bool,
+) -> anyhow::Result<&'a Value> {
+    let is_match = |archive: &&Value| match id {
+        Some(id) => archive["cluster_id"] == id,
+        None => archive["is_own"] == own,
+    };
+    let mut found = archives.iter().filter(is_match);
+    let flag = if own { "--cluster" } else { "--from" };
+    match (found.next(), found.next()) {
+        (Some(only), None) => match only["problem"].as_str() {
+            None => Ok(only),
+            Some(problem) => bail!("{problem}"),
+        },
+        (Some(_), Some(_)) => {
+            bail!(
+                "several clusters have archives; list them with `sprawlctl archive` and choose \
+                 one with {flag}"
+            )
+        }
+        (None, _) => bail!("no matching archive found; list the archives with `sprawlctl archive`"),
+    }
+}
+
+/// Returns `topics`, or all topics in the archive's field `list` if `topics` is empty.
+fn select_topics(archive: &Value, list: &str, topics: &[String]) -> Vec<String> {
+    let all = archive[list].as_array().into_iter().flatten().map(plain);
+    if topics.is_empty() { all.collect() } else { topics.to_vec() }
+}
+
+/// Verifies the archived data of the topics. Returns whether all of it is intact.
+async fn verify(
+    client: &RetryingClient,
+    archive: &Value,
+    topics: &[String],
+    format: Format,
+) -> anyhow::Result<bool> {
+    let (path, cluster) = ("/store/archives/check", &archive["cluster_id"]);
+    let mut rows = vec![["TOPIC", "OBJECTS", "MESSAGES", "BYTES"].map(str::to_owned).to_vec()];
+    let (spinner, mut problems) = (ProgressBar::new_spinner(), Vec::new());
+    for topic in select_topics(archive, "topics", topics) {
+        let (mut sums, mut next) = ([0; 3], json!({"cluster_id": cluster, "topic": topic}));
+        loop {
+            let response = client.request(Method::POST, path, Some(&next), SCAN_TIMEOUT).await?;
+            let fields = ["objects", "messages", "bytes"].map(|field| response[field].as_u64());
+            for (sum, found) in sums.iter_mut().zip(fields) {
+                *sum += found.context("the node's response lacks a count")?;
+            }
+            spinner.set_message(format!("{topic}: {} messages verified", sums[1]));
+            spinner.tick();
+            problems.extend(response["problems"].as_array().into_iter().flatten().map(plain));
+            let (partition, from) = (&response["next"]["partition"], &response["next"]["from"]);
+            if response["next"].is_null() {
+                break;
+            }
+            next = json!({"cluster_id": cluster, "topic": topic, "partition": partition,
+                "from": from});
+        }
+        let [objects, messages, bytes] = sums;
+        if format == Format::Json {
+            let summary = json!({"topic": topic, "objects": objects, "messages": messages,
+                "bytes": bytes});
+            output::line(&summary.to_string())?;
+        }
+        rows.push([topic].into_iter().chain(sums.map(|sum| sum.to_string())).collect());
+    }
+    spinner.finish_and_clear();
+    if format == Format::Text {
+        output::table(&rows)?;
+    }
+    problems.iter().for_each(|problem| output::warn(&problem.to_string()));
+    Ok(problems.is_empty())
+}

@@ -1,0 +1,71 @@
+//! `sprawlctl fetch`: prints the messages of a partition, starting at an offset, without a
+//! subscription.
+
+use std::time::Duration;
+
+use clap::Args;
+use sprawl_core::ids::TopicName;
+use sprawl_server_formats::duration;
+
+use crate::client::Client;
+use crate::decode::DecodeOption;
+use crate::envelope::DecryptionOptions;
+use crate::output::Format;
+use crate::reader::Reader;
+
+/// The time for which a failed request is retried.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The arguments of `fetch`.
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
+    /// The topic
+    #[arg(short, long)]
+    topic: TopicName,
+    /// The partition number
+    #[arg(long, default_value_t = 0)]
+    partition: u32,
+    /// The first offset to print
+    #[arg(long, default_value_t = 0)]
+    offset: u64,
+    /// Stop after this many messages; defaults to all that exist now
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+    max: Option<u64>,
+    /// Wait this long for the first message if there is none yet, such as 10s; at most 30s
+    #[arg(long, value_parser = duration::parse)]
+    wait: Option<Duration>,
+    /// Read from an in-sync replica in this zone, if there is one
+    #[arg(long)]
+    zone: Option<String>,
+    /// Print the payload alone, or the whole message as JSON
+    #[arg(short, long, value_enum, ignore_case = true)]
+    format: Option<Format>,
+    #[command(flatten)]
+    decryption: DecryptionOptions,
+    #[command(flatten)]
+    decode: DecodeOption,
+}
+
+/// Prints messages up to the end offset that the partition had at the first read.
+pub(crate) async fn fetch(
+    client: Client,
+    arguments: Arguments,
+    output: Format,
+) -> anyhow::Result<bool> {
+    let format = arguments.format.unwrap_or(output);
+    let mut decryptor = arguments.decryption.load()?;
+    let node = client.with_retries(RETRY_TIMEOUT);
+    let mut reader = Reader::new(&arguments.topic, arguments.partition, arguments.offset)
+        .in_zone(arguments.zone.as_deref())
+        .decoding(arguments.decode);
+    let (mut wait, mut left) = (arguments.wait, arguments.max.unwrap_or(u64::MAX));
+    // Ignore messages published after the first read, or the command would never end on a busy
+    // topic.
+    while left > 0 && !reader.is_done() {
+        for message in reader.read(&node, left, wait.take().unwrap_or_default()).await? {
+            decryptor.print(message, format)?;
+            left = left.saturating_sub(1);
+        }
+    }
+    Ok(decryptor.accepted_all())
+}

@@ -1,0 +1,147 @@
+//! `sprawlctl jobs`: lists, shows, pauses, resumes and drops SQL jobs, and looks up rows of tables.
+
+use std::time::Duration;
+
+use anyhow::bail;
+use clap::{Args, Subcommand};
+use reqwest::Method;
+use serde_json::{Value, json};
+use sprawl_core::ids::TopicName;
+use sprawl_server_formats::size;
+
+use crate::client::{self, Client, OpenResponse};
+use crate::output::{self, Format, plain};
+use crate::{rows, show, url_path};
+
+/// The time for which a failed request is retried.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The subcommands of `jobs`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Lists the jobs with their status and lag; the default
+    List,
+    /// Shows a job's statement, counters and input positions
+    Show(JobName),
+    /// Shows a job's plan
+    Explain(JobName),
+    /// Stops a job from reading; it keeps its state and its position
+    Pause(JobName),
+    /// Continues a job that is paused or has failed
+    Resume {
+        #[command(flatten)]
+        job: JobName,
+        /// A new limit on the state of each task, such as 40MiB
+        #[arg(long, value_name = "SIZE", value_parser = size::parse)]
+        state_limit: Option<u64>,
+    },
+    /// Deletes a job and its state, and keeps its output topics
+    #[command(alias = "delete")]
+    Drop(JobName),
+    /// Looks up the rows of a table by key or key range
+    Rows(Lookup),
+}
+
+/// The job that a command works on.
+#[derive(Debug, Args)]
+pub(crate) struct JobName {
+    /// The name of the stream or table
+    name: TopicName,
+}
+
+/// The arguments of `jobs rows`.
+#[derive(Debug, Args)]
+pub(crate) struct Lookup {
+    /// The name of the table
+    table: TopicName,
+    /// The value of the first key column: JSON if it is a JSON scalar, else text
+    #[arg(allow_negative_numbers = true, value_name = "KEY", conflicts_with_all = ["from", "to"])]
+    row_key: Option<String>,
+    /// The lowest key
+    #[arg(long, value_name = "KEY", allow_negative_numbers = true)]
+    from: Option<String>,
+    /// The highest key
+    #[arg(long, value_name = "KEY", allow_negative_numbers = true)]
+    to: Option<String>,
+    /// The maximum number of rows
+    #[arg(long, value_name = "N")]
+    limit: Option<u32>,
+}
+
+/// Runs a subcommand of `jobs`.
+pub(crate) async fn jobs(
+    client: &Client,
+    command: Option<Command>,
+    format: Format,
+) -> anyhow::Result<bool> {
+    let (name, action, body) = match command.unwrap_or(Command::List) {
+        Command::List => {
+            let titles = ["JOB", "KIND", "STATUS", "LAG", "IN", "OUT", "LATE", "FAILED", "SOURCES"];
+            let fields = [
+                "name",
+                "kind",
+                "status",
+                "lag",
+                "rows_in",
+                "rows_out",
+                "rows_late",
+                "rows_failed",
+                "sources",
+            ];
+            return show::list(client, ("/jobs", "jobs"), titles, fields, format).await;
+        }
+        Command::Show(JobName { name }) => {
+            return show::one(client, &format!("/jobs/{name}"), describe, format).await;
+        }
+        Command::Explain(JobName { name }) => {
+            let plan = client.get(&format!("/jobs/{name}")).await?["plan"].take();
+            output::result(&json!({"plan": plan}), plain(&plan).trim_end(), format)?;
+            return Ok(true);
+        }
+        Command::Drop(JobName { name }) => {
+            let done = format!("dropped job {name}");
+            return show::delete(client, &format!("/jobs/{name}"), &done, format).await;
+        }
+        Command::Rows(lookup) => return lookup.run(client, format).await,
+        Command::Pause(JobName { name }) => (name, "pause", None),
+        Command::Resume { job, state_limit } => {
+            (job.name, "resume", state_limit.map(|bytes| json!({"state_limit": bytes})))
+        }
+    };
+    let (node, path) = (client.with_retries(RETRY_TIMEOUT), format!("/jobs/{name}/{action}"));
+    let job = node.request(Method::POST, &path, body.as_ref(), Duration::ZERO).await?;
+    output::result(&job, &status_line(&job), format)?;
+    Ok(true)
+}
+
+/// Describes the status of a job in one line.
+pub(crate) fn status_line(job: &Value) -> String {
+    format!("job {} is {}", plain(&job["name"]), plain(&job["status"]))
+}
+
+/// Prints a job's fields, its statement and its inputs.
+pub(crate) fn describe(job: &Value) -> anyhow::Result<()> {
+    let names = "name kind status error sources topic errors_topic parallelism created_at lag \
+                 watermark state_bytes state_limit rows_in rows_out rows_late rows_failed";
+    show::fields(names.split(' ').map(|name| (name, &job[name])))?;
+    output::line(&format!("\n{}\n", plain(&job["sql"]).trim()))?;
+    let titles = ["TASK", "TOPIC", "PARTITION", "OFFSET", "LAG"];
+    show::items(&job["inputs"], titles, ["task", "topic", "partition", "offset", "lag"])
+}
+
+impl Lookup {
+    async fn run(self, client: &Client, format: Format) -> anyhow::Result<bool> {
+        let limit = self.limit.map(|limit| limit.to_string());
+        let query =
+            [("key", &self.row_key), ("from", &self.from), ("to", &self.to), ("limit", &limit)];
+        let query = query.map(|(name, value)| (name, value.as_deref()));
+        let path = url_path::build(&["tables", self.table.as_str(), "rows"], &query);
+        match client.open(Method::GET, &path, None).await? {
+            OpenResponse::Success(response) => {
+                rows::print(&client::read_body(response).await?, format)?;
+            }
+            OpenResponse::Failure(problem) => bail!(problem.detail()),
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,55 @@
+//! `sprawlctl`: the command-line client. Publishes, subscribes and administers a cluster over the
+//! HTTP API.
+
+mod ai;
+mod archive;
+mod audit;
+mod auth;
+mod backup;
+mod bench;
+mod cli;
+mod client;
+mod cluster_admin;
+mod connectors;
+mod credentials;
+mod dead_letters;
+mod decode;
+mod diagnose;
+mod encryption;
+mod envelope;
+mod fetch;
+mod functions;
+mod groups;
+mod input_file;
+mod jobs;
+mod keyring;
+mod lines;
+mod mirror;
+mod mqtt;
+mod offsets;
+mod output;
+mod progress;
+mod publish;
+mod quotas;
+mod random;
+mod reader;
+mod recover;
+mod restore_catalog;
+mod rows;
+mod schemas;
+mod security;
+mod show;
+mod sql;
+mod store;
+mod subscribe;
+mod subscriptions;
+mod tail;
+mod test;
+mod top;
+mod topics;
+mod trust;
+mod units;
+mod url_path;
+mod values;
+
+pub use cli::run;

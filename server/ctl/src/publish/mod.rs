@@ -1,0 +1,303 @@
+//! `sprawlctl publish`: publishes messages. Each keeps its id across retries, so that the node can
+//! deduplicate it.
+
+mod atomic;
+
+use std::fs::File;
+use std::io::{self, BufReader, IsTerminal as _, Read as _, Seek as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use clap::Args;
+use futures_util::StreamExt as _;
+use futures_util::stream::{self, BoxStream};
+use reqwest::Method;
+use serde_json::{Map, Value};
+use sprawl_server_formats::duration;
+use tokio::time::Instant;
+
+use crate::client::Client;
+use crate::envelope::KeyringOption;
+use crate::lines::Lines;
+use crate::output::Format;
+use crate::{output, progress, random, values};
+
+/// The most failures that are printed individually.
+const FAILURES_PRINTED_MAX: u64 = 10;
+/// The most publishes in flight.
+const PARALLEL_MAX: u64 = 1_000;
+
+/// The arguments of `publish`.
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
+    /// The topic, which is created if it does not exist, except with --atomic
+    #[arg(short, long)]
+    topic: String,
+    /// The payload; read from standard input if neither this nor --file is given
+    #[arg(
+        short = 'p',
+        long,
+        short_alias = 'm',
+        conflicts_with = "file",
+        allow_hyphen_values = true
+    )]
+    payload: Option<String>,
+    /// Read the payload from this file
+    #[arg(long, value_name = "FILE")]
+    file: Option<PathBuf>,
+    /// The total number of messages to publish
+    #[arg(short, long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
+    count: u64,
+    /// The number of publishes in flight at once
+    #[arg(
+        short = 'P', long, default_value_t = 1,
+        value_parser = clap::value_parser!(u64).range(1..=PARALLEL_MAX)
+    )]
+    parallel: u64,
+    /// The minimum time between the starts of two publishes, such as 250ms
+    #[arg(short, long, value_parser = duration::parse)]
+    interval: Option<Duration>,
+    /// The message key; messages with the same key stay in order
+    #[arg(long)]
+    key: Option<String>,
+    /// Publish each non-blank line of the input as a separate message
+    #[arg(long, conflicts_with = "count")]
+    lines: bool,
+    /// The message id, for deduplication; with --lines or --count, ID-1, ID-2 and so on
+    #[arg(long)]
+    id: Option<String>,
+    /// Stop delivering the message after this long, such as 1h
+    #[arg(long, value_name = "DURATION", value_parser = values::seconds)]
+    ttl: Option<Value>,
+    /// Deliver the message to subscriptions only after this long
+    #[arg(long, value_name = "DURATION", value_parser = values::seconds)]
+    delay: Option<Value>,
+    /// The priority, from 0 to 9; higher is more urgent, and the default is 4
+    #[arg(long, value_parser = clap::value_parser!(u8).range(0..=9))]
+    priority: Option<u8>,
+    /// A header; repeat the flag for more
+    #[arg(short = 'H', long = "header", value_name = "NAME=VALUE")]
+    headers: Vec<String>,
+    /// Append all messages to one partition in one batch, which is stored whole or not at all
+    #[arg(long, conflicts_with_all = ["parallel", "interval", "ttl", "delay", "priority"])]
+    atomic: bool,
+    /// The partition of an atomic batch, whatever its keys; defaults to 0
+    #[arg(long, requires = "atomic")]
+    partition: Option<u32>,
+    /// Store an atomic batch only if its first message gets this offset
+    #[arg(long, value_name = "OFFSET", requires = "atomic")]
+    expected_offset: Option<u64>,
+    /// Retry for this long; if given, also wait this long for a node to start listening
+    #[arg(long, default_value = "30s", value_parser = duration::parse)]
+    patience: Duration,
+    #[command(flatten)]
+    encryption: KeyringOption,
+}
+
+/// A payload, with its line number or its position among `--count` messages.
+type Numbered = anyhow::Result<(u64, Vec<u8>)>;
+
+/// Publishes the messages. Returns whether all of them were stored.
+pub(crate) async fn publish(
+    client: Client,
+    arguments: Arguments,
+    format: Format,
+) -> anyhow::Result<bool> {
+    if arguments.atomic {
+        return atomic::append(&client, &arguments, format).await;
+    }
+    let (client, arguments, template) = (&client, &arguments, &template(&arguments)?);
+    let payloads = payloads(arguments)?;
+    let bar = progress::bar(arguments.count);
+    let mut pace = arguments.interval.filter(|interval| !interval.is_zero()).map(|interval| {
+        let mut next = Instant::now();
+        move || {
+            let start = next.max(Instant::now());
+            next = start + interval;
+            start
+        }
+    });
+    let one = |payload: Numbered| {
+        let start = pace.as_mut().map(|pace| pace());
+        async move {
+            let (number, payload) = payload?;
+            if let Some(start) = start {
+                tokio::time::sleep_until(start).await;
+            }
+            let message = message(template, arguments, number, payload)?;
+            let subject = format!("message {}", output::plain(&message["id"]));
+            let sent = send(client, ("/publish", &message), &subject, arguments.patience).await;
+            if arguments.lines { sent.with_context(|| format!("line {number}")) } else { sent }
+        }
+    };
+    let mut sent = payloads.map(one).buffer_unordered(usize::try_from(arguments.parallel)?);
+    let (mut total, mut failed) = (0_u64, 0);
+    while let Some(result) = sent.next().await {
+        match result {
+            Ok(response) => bar.suspend(|| print(&response, format))?,
+            Err(error) if client.found_no_node() => {
+                bar.finish_and_clear();
+                return Err(error);
+            }
+            Err(error) => {
+                failed += 1;
+                if failed <= FAILURES_PRINTED_MAX {
+                    bar.suspend(|| output::warn(&format!("{error:#}")));
+                }
+            }
+        }
+        total += 1;
+        bar.inc(1);
+    }
+    bar.finish_and_clear();
+    if failed > 1 {
+        output::warn(&format!("{failed} of {total} messages were not confirmed as stored"));
+    }
+    Ok(failed == 0)
+}
+
+/// The fields that all messages share.
+fn template(arguments: &Arguments) -> anyhow::Result<Value> {
+    let mut headers = Map::new();
+    for (number, header) in (1..).zip(&arguments.headers) {
+        // The error does not repeat the text, which may be a credential.
+        let pair = header.split_once(['=', ':']).filter(|(name, _)| !name.trim().is_empty());
+        let (name, value) = pair.with_context(|| format!("--header {number} is not NAME=VALUE"))?;
+        let value = if header[name.len()..].starts_with(':') { value.trim_start() } else { value };
+        let is_new = headers.insert(name.trim().to_owned(), value.into()).is_none();
+        anyhow::ensure!(is_new, "the header '{name}' is given twice");
+    }
+    Ok(Value::Object(values::object([
+        ("topic", Some(arguments.topic.as_str().into())),
+        ("key", arguments.key.as_deref().map(Value::from)),
+        ("ttl", arguments.ttl.clone()),
+        ("delay", arguments.delay.clone()),
+        ("priority", arguments.priority.map(Value::from)),
+        ("headers", (!headers.is_empty()).then_some(Value::Object(headers))),
+    ])))
+}
+
+fn message(
+    template: &Value,
+    arguments: &Arguments,
+    number: u64,
+    payload: Vec<u8>,
+) -> anyhow::Result<Value> {
+    let mut message = template.clone();
+    message["id"] = Value::String(match &arguments.id {
+        // Under one id, all messages but the first would be dropped as duplicates.
+        Some(id) if arguments.lines || arguments.count > 1 => format!("{id}-{number}"),
+        Some(id) => id.clone(),
+        None => random::id()?,
+    });
+    match String::from_utf8(payload) {
+        Ok(text) => message["payload"] = text.into(),
+        Err(error) => message["payload_base64"] = STANDARD.encode(error.as_bytes()).into(),
+    }
+    Ok(message)
+}
+
+/// Returns the payloads to send, encrypted if there is a keyring. Retries reuse the envelope.
+fn payloads(arguments: &Arguments) -> anyhow::Result<BoxStream<'static, Numbered>> {
+    let Some(keyring) = arguments.encryption.load()? else { return plaintexts(arguments) };
+    let key = arguments.key.clone().unwrap_or_default();
+    let encrypt = move |plaintext: Numbered| -> Numbered {
+        let (number, payload) = plaintext?;
+        Ok((number, keyring.encrypt(&payload, key.as_bytes())?))
+    };
+    Ok(plaintexts(arguments)?.map(encrypt).boxed())
+}
+
+fn plaintexts(arguments: &Arguments) -> anyhow::Result<BoxStream<'static, Numbered>> {
+    if !arguments.lines {
+        let payload = payload(arguments)?;
+        let copies = (1..=arguments.count).map(move |number| Ok((number, payload.clone())));
+        return Ok(stream::iter(copies).boxed());
+    }
+    let input: Box<dyn io::Read + Send> = match (&arguments.payload, &arguments.file) {
+        (Some(text), _) => Box::new(io::Cursor::new(text.clone())),
+        (None, Some(file)) => Box::new(open_text(file).with_context(|| read_error_context(file))?),
+        (None, None) => Box::new(io::stdin()),
+    };
+    // Use a dedicated thread, because a read of standard input cannot be cancelled.
+    let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
+    std::thread::spawn(move || {
+        for line in Lines::new(BufReader::new(input)) {
+            let is_last = line.is_err();
+            let line = line.map(|(number, line)| (number, line.into_bytes()));
+            if sender.blocking_send(line).is_err() || is_last {
+                return;
+            }
+        }
+    });
+    Ok(stream::poll_fn(move |context| receiver.poll_recv(context)).boxed())
+}
+
+/// Opens a file for `--lines`. Validates a regular file in full first, so that a bad line does not
+/// leave it partly published.
+fn open_text(path: &Path) -> anyhow::Result<File> {
+    let mut file = File::open(path)?;
+    if !file.metadata()?.file_type().is_file() {
+        return Ok(file);
+    }
+    Lines::new(BufReader::new(&file)).try_for_each(|line| line.map(drop))?;
+    file.rewind()?;
+    Ok(file)
+}
+
+fn read_error_context(file: &Path) -> String {
+    format!("cannot read the file {}", file.display())
+}
+
+fn payload(arguments: &Arguments) -> anyhow::Result<Vec<u8>> {
+    if let Some(text) = &arguments.payload {
+        return Ok(text.clone().into_bytes());
+    }
+    if let Some(file) = &arguments.file {
+        return std::fs::read(file).with_context(|| read_error_context(file));
+    }
+    let mut stdin = io::stdin().lock();
+    if stdin.is_terminal() {
+        eprintln!("sprawlctl: type the payload, then press Ctrl-D");
+    }
+    let mut payload = Vec::new();
+    stdin.read_to_end(&mut payload).context("cannot read standard input")?;
+    Ok(payload)
+}
+
+/// Posts a message or a batch, with retries for up to `retry_timeout`. Errors name `subject`.
+async fn send(
+    client: &Client,
+    (path, body): (&str, &Value),
+    subject: &str,
+    retry_timeout: Duration,
+) -> anyhow::Result<Value> {
+    let result = client.request(Method::POST, path, Some(body), Duration::ZERO, retry_timeout);
+    let response = match result.await {
+        Err(failure) if client.found_no_node() => return Err(failure.into()),
+        result => result.with_context(|| format!("{subject} may not have been stored"))?,
+    };
+    if response.status.is_success() {
+        return Ok(response.body);
+    }
+    let stored = match response.body.get("stored").and_then(Value::as_str) {
+        Some("no") => "was not stored",
+        Some(_) | None => "may not have been stored",
+    };
+    Err(anyhow::anyhow!("{subject} {stored}: {}", response.detail()))
+}
+
+fn print(response: &Value, format: Format) -> anyhow::Result<()> {
+    match format {
+        Format::Json => output::line(&response.to_string()),
+        Format::Text => {
+            let field = |name: &str| output::plain(&response[name]);
+            let (partition, offset) = (field("partition"), field("offset"));
+            let note = if response["duplicate"] == true { " duplicate" } else { "" };
+            output::line(&format!("{} partition {partition} offset {offset}{note}", field("id")))
+        }
+    }
+}

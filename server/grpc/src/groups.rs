@@ -1,0 +1,176 @@
+//! `GroupService`: administration of consumer groups, and their membership.
+
+use sprawl_core::cluster::subscription::StartFrom;
+use sprawl_core::ids::SubscriptionId;
+use sprawl_core::tasks::groups::MemberDescription;
+use sprawl_proto::v1 as pb;
+use sprawl_server_service::groups::members::{JoinRequest, MemberInfo};
+use sprawl_server_service::groups::{GroupInfo, GroupSettings};
+
+use crate::audit::{Detail, audited};
+use crate::call::Call;
+use crate::delivery_settings::{self, describe_position, parse_position};
+use crate::error::CallResult;
+use crate::fields::{self, Cleared, optional_duration, proto_duration};
+use crate::subscriptions;
+
+pub(crate) async fn create(
+    call: &Call,
+    request: pb::CreateGroupRequest,
+) -> CallResult<pb::CreateGroupResponse> {
+    let action = ("group.create", resource(&request.group));
+    let create = async {
+        let id = Some(request.group).filter(|id| !id.is_empty());
+        Ok(call.service.create_group(&call.caller, id, parse_settings(request.settings)?).await?)
+    };
+    let info = audited(call, action, create, audit_detail).await?;
+    Ok(pb::CreateGroupResponse { group: Some(describe(info)) })
+}
+
+pub(crate) async fn put(
+    call: &Call,
+    request: pb::PutGroupRequest,
+) -> CallResult<pb::PutGroupResponse> {
+    let action = ("group.update", resource(&request.group));
+    let change = async {
+        let (id, settings) =
+            (fields::name("group", &request.group)?, parse_settings(request.settings)?);
+        Ok(call.service.configure_group(&call.caller, &id, settings).await?)
+    };
+    let info = audited(call, action, change, audit_detail).await?;
+    Ok(pb::PutGroupResponse { group: Some(describe(info)) })
+}
+
+pub(crate) async fn get(
+    call: &Call,
+    request: pb::GetGroupRequest,
+) -> CallResult<pb::GetGroupResponse> {
+    let id = fields::name("group", &request.group)?;
+    let info = call.service.describe_group(&call.caller, &id).await?;
+    Ok(pb::GetGroupResponse { group: Some(describe(info)) })
+}
+
+pub(crate) async fn list(
+    call: &Call,
+    _: pb::ListGroupsRequest,
+) -> CallResult<pb::ListGroupsResponse> {
+    let all = call.service.list_groups(&call.caller).await?;
+    Ok(pb::ListGroupsResponse { groups: all.into_iter().map(describe).collect() })
+}
+
+pub(crate) async fn delete(
+    call: &Call,
+    request: pb::DeleteGroupRequest,
+) -> CallResult<pb::DeleteGroupResponse> {
+    let delete = async {
+        let id = fields::name("group", &request.group)?;
+        call.service.delete_group(&call.caller, &id).await?;
+        Ok(pb::DeleteGroupResponse {})
+    };
+    audited(call, ("group.delete", resource(&request.group)), delete, |_| None).await
+}
+
+pub(crate) async fn join(
+    call: &Call,
+    request: pb::JoinGroupRequest,
+) -> CallResult<pb::JoinGroupResponse> {
+    let action = ("subscription.create", subscriptions::resource(&request.group));
+    let join = async {
+        let join = JoinRequest {
+            group: request.group,
+            instance: request.instance_id,
+            session_timeout: optional_duration("session_timeout", request.session_timeout)?,
+            settings: parse_settings(request.settings)?,
+        };
+        Ok(call.service.join_group(&call.caller, join).await?)
+    };
+    let detail = |info: &MemberInfo| {
+        Some(Detail::Subscription {
+            id: info.id().into(),
+            topics: fields::texts(&info.group.topics),
+        })
+    };
+    let MemberInfo { group, generation, member } = audited(call, action, join, detail).await?;
+    let member = Some(describe_member(&group.id, member));
+    Ok(pb::JoinGroupResponse { member, generation: generation.0 })
+}
+
+pub(crate) async fn heartbeat(
+    call: &Call,
+    request: pb::HeartbeatRequest,
+) -> CallResult<pb::HeartbeatResponse> {
+    let id = fields::consumer("member", &request.member)?;
+    let MemberInfo { group, generation, member } =
+        call.service.heartbeat(&call.caller, &id).await?;
+    let member = Some(describe_member(&group.id, member));
+    Ok(pb::HeartbeatResponse { member, generation: generation.0 })
+}
+
+pub(crate) async fn leave(
+    call: &Call,
+    request: pb::LeaveGroupRequest,
+) -> CallResult<pb::LeaveGroupResponse> {
+    let leave = async {
+        let id = fields::consumer("member", &request.member)?;
+        call.service.leave_group(&call.caller, &id).await?;
+        Ok(pb::LeaveGroupResponse {})
+    };
+    let action = ("subscription.delete", subscriptions::resource(&request.member));
+    audited(call, action, leave, |_| None).await
+}
+
+fn resource(group: &str) -> String {
+    format!("/consumer-groups/{group}")
+}
+
+fn audit_detail(info: &GroupInfo) -> Option<Detail> {
+    let group = &info.backlog.subscription;
+    Some(Detail::Subscription { id: group.id.to_string(), topics: fields::texts(&group.topics) })
+}
+
+fn parse_settings(given: Option<pb::GroupSettings>) -> CallResult<GroupSettings> {
+    let given = given.unwrap_or_default();
+    Ok(GroupSettings {
+        topics: Some(given.topics).filter(|topics| !topics.is_empty()),
+        from: parse_position("start", given.start)?.unwrap_or(StartFrom::Latest),
+        delivery: delivery_settings::parse(given.delivery, &Cleared::NONE)?,
+        session_timeout: optional_duration("session_timeout", given.session_timeout)?,
+        metadata: given.metadata,
+    })
+}
+
+fn describe(info: GroupInfo) -> pb::Group {
+    let group = &info.backlog.subscription;
+    let settings = pb::GroupSettings {
+        topics: fields::texts(&group.topics),
+        start: Some(describe_position(group.from)),
+        delivery: Some(delivery_settings::describe(&group.delivery)),
+        session_timeout: Some(proto_duration(info.config.session_timeout)),
+        metadata: info.config.metadata,
+    };
+    let generation = info.membership.as_ref().map(|found| found.generation.0);
+    let rebalancing = info.membership.as_ref().is_some_and(|found| found.is_rebalancing);
+    let members = info.membership.into_iter().flat_map(|found| found.members);
+    pb::Group {
+        id: group.id.to_string(),
+        settings: Some(settings),
+        pending: info.backlog.pending,
+        in_flight: info.backlog.in_flight,
+        generation,
+        members: members.map(|member| describe_member(&group.id, member)).collect(),
+        rebalancing,
+        coordinator: info.coordinator,
+    }
+}
+
+fn describe_member(group: &SubscriptionId, member: MemberDescription) -> pb::Member {
+    let partitions = member.partitions.into_iter();
+    pb::Member {
+        id: group.member(member.id).to_string(),
+        instance_id: member.instance.map(String::from),
+        session_timeout: Some(proto_duration(member.session_timeout)),
+        partitions: partitions
+            .map(|(topic, partition)| pb::TopicPartition { topic: topic.into(), partition })
+            .collect(),
+    }
+}

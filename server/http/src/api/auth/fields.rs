@@ -1,0 +1,54 @@
+//! The values that the routes below /auth share.
+
+use std::fmt::Display;
+use std::str::FromStr;
+
+use axum::http::header::CACHE_CONTROL;
+use axum::http::{HeaderValue, StatusCode};
+use axum::response::Response;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::value::RawValue;
+use sprawl_server_service::auth::password::Password;
+
+use crate::api::codec::decode;
+use crate::api::json;
+use crate::problem::{Kind, Problem};
+
+/// Decodes a password. The usual error for a wrong type would quote the value.
+impl<'de> Deserialize<'de> for Password {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let text = decode::string(<&RawValue>::deserialize(from)?);
+        text.map(Self).ok_or_else(|| D::Error::custom("must be a JSON string"))
+    }
+}
+
+/// Creates the problem for an invalid value of `field`.
+pub(super) fn invalid(field: &str, reason: impl Display) -> Problem {
+    Problem::new(Kind::Impossible, format!("{field}: {reason}"))
+}
+
+/// Parses the value of `field`.
+pub(super) fn parse<T: FromStr<Err: Display>>(field: &str, text: &str) -> Result<T, Problem> {
+    text.parse().map_err(|error| invalid(field, format!("'{text}': {error}")))
+}
+
+/// Parses each item of the list `field`.
+pub(super) fn parse_all<T: FromStr<Err: Display>, C: FromIterator<T>>(
+    field: &str,
+    texts: &[String],
+) -> Result<C, Problem> {
+    texts.iter().map(|text| parse::<T>(field, text)).collect()
+}
+
+/// Formats each item of a list.
+pub(super) fn texts<T: ToString>(items: impl IntoIterator<Item = T>) -> Vec<String> {
+    items.into_iter().map(|item| item.to_string()).collect()
+}
+
+/// Builds a JSON response that holds a secret, and that no cache may keep.
+pub(super) fn secret_json<T: Serialize>(status: StatusCode, value: &T) -> Response {
+    let mut response = json(status, value);
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+}

@@ -1,0 +1,231 @@
+//! /auth/roles: creates, lists, replaces and deletes roles.
+
+use axum::extract::{Request, State};
+use axum::http::StatusCode;
+use axum::response::Response;
+use serde::{Deserialize, Serialize};
+use sprawl_core::cluster::access::{
+    AccessName, Action, ClusterAccess, Grant, GrantPattern, Role, Selector,
+};
+use sprawl_server_service::{Caller, Service};
+use utoipa::ToSchema;
+
+use super::fields::{invalid, parse, parse_all, texts};
+use crate::api::codec::query::{NoQuery, PathParam};
+use crate::api::codec::schema::Deleted;
+use crate::api::codec::{body, decode};
+use crate::api::json;
+use crate::problem::{Problem, ProblemDocument};
+
+const ACTIONS: [Action; 4] = [Action::Publish, Action::Consume, Action::Manage, Action::Admin];
+const ACCESS_LEVELS: [ClusterAccess; 3] =
+    [ClusterAccess::None, ClusterAccess::Monitor, ClusterAccess::Admin];
+
+/// The permission to perform some actions on some topics and groups.
+#[derive(Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RoleGrant {
+    /// Any of `publish`, `consume` and `manage`; `admin` stands for all three.
+    actions: Vec<String>,
+    /// Patterns of topic names. The level `{principal}` stands for the caller's name.
+    #[serde(default)]
+    topics: Vec<String>,
+    /// Patterns of subscription and consumer group ids.
+    #[serde(default)]
+    groups: Vec<String>,
+}
+
+impl RoleGrant {
+    pub(super) fn of(grant: &Grant) -> Self {
+        Self {
+            actions: texts(grant.actions.iter().map(|action| action.name())),
+            topics: texts(&grant.topics),
+            groups: texts(&grant.groups),
+        }
+    }
+
+    fn parse(&self, field: &str) -> Result<Grant, Problem> {
+        let action = |name: &String| {
+            ACTIONS.into_iter().find(|action| action.name() == name.as_str()).ok_or_else(|| {
+                let rule = format!("must be publish, consume, manage or admin, got '{name}'");
+                invalid(&format!("{field}.actions"), rule)
+            })
+        };
+        Ok(Grant {
+            actions: self.actions.iter().map(action).collect::<Result<_, _>>()?,
+            topics: parse_all::<GrantPattern, _>(&format!("{field}.topics"), &self.topics)?,
+            groups: parse_all::<GrantPattern, _>(&format!("{field}.groups"), &self.groups)?,
+        })
+    }
+}
+
+/// A named set of permissions.
+#[derive(Default, Deserialize, Serialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+struct RoleDefinition {
+    /// Role name. Optional if the path has it.
+    name: Option<String>,
+    /// Free text for operators.
+    description: Option<String>,
+    /// Access to the cluster as a whole: `none` (the default), `monitor` or `admin`.
+    cluster: Option<String>,
+    /// Access to topics and groups.
+    grants: Vec<RoleGrant>,
+    /// Principals that have the role without listing it, such as `cert:billing` or
+    /// `oidc-group:ops`. A final `*` stands for any text.
+    members: Vec<String>,
+    /// Whether the role cannot be changed. Ignored in a request.
+    built_in: bool,
+}
+
+impl RoleDefinition {
+    fn of(role: &Role) -> Self {
+        Self {
+            name: Some(role.name.to_string()),
+            description: Some(role.description.clone()),
+            cluster: Some(role.cluster.name().to_owned()),
+            grants: role.grants.iter().map(RoleGrant::of).collect(),
+            members: texts(&role.members),
+            built_in: Role::is_built_in(role.name.as_str()),
+        }
+    }
+
+    fn into_role(self, name: AccessName) -> Result<Role, Problem> {
+        if self.name.as_ref().is_some_and(|given| given != name.as_str()) {
+            return Err(invalid("name", "differs from the path; a role keeps its name"));
+        }
+        let level = self.cluster.as_deref().unwrap_or(ClusterAccess::None.name());
+        let cluster = ACCESS_LEVELS.into_iter().find(|access| access.name() == level);
+        let cluster = cluster.ok_or_else(|| {
+            invalid("cluster", format!("must be none, monitor or admin, got '{level}'"))
+        })?;
+        let grants = self.grants.iter().enumerate();
+        let grants = grants.map(|(at, grant)| grant.parse(&format!("grants[{at}]")));
+        Ok(Role {
+            name,
+            cluster,
+            grants: grants.collect::<Result<_, _>>()?,
+            members: parse_all::<Selector, _>("members", &self.members)?,
+            description: self.description.unwrap_or_default(),
+        })
+    }
+}
+
+/// A list of roles.
+#[derive(Serialize, ToSchema)]
+struct RoleList {
+    /// Number of roles.
+    count: usize,
+    /// The roles, sorted by name.
+    roles: Vec<RoleDefinition>,
+}
+
+/// Lists the roles.
+#[utoipa::path(
+    get, path = "/auth/roles", tag = "auth",
+    responses(
+        (status = 200, description = "The roles", body = RoleList),
+    )
+)]
+pub(in crate::api) async fn list_roles(
+    State(service): State<Service>,
+    caller: Caller,
+    _: NoQuery,
+) -> Result<Response, Problem> {
+    let all = service.list_roles(&caller).await?;
+    let roles = all.iter().map(|role| RoleDefinition::of(role)).collect();
+    Ok(json(StatusCode::OK, &RoleList { count: all.len(), roles }))
+}
+
+/// Creates a role.
+#[utoipa::path(
+    post, path = "/auth/roles", tag = "auth",
+    request_body = RoleDefinition,
+    responses(
+        (status = 201, description = "The new role", body = RoleDefinition),
+        (status = 409, description = "The role exists", body = ProblemDocument),
+        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+    )
+)]
+pub(in crate::api) async fn create_role(
+    State(service): State<Service>,
+    caller: Caller,
+    _: NoQuery,
+    request: Request,
+) -> Result<Response, Problem> {
+    let definition: RoleDefinition = decode::parse(&body::read(&service, request).await?.bytes)?;
+    let name = definition.name.as_deref().ok_or_else(|| invalid("name", "required"))?;
+    let name = parse("name", name)?;
+    let role = definition.into_role(name)?;
+    service.create_role(&caller, &role).await?;
+    Ok(json(StatusCode::CREATED, &RoleDefinition::of(&role)))
+}
+
+/// Returns a role.
+#[utoipa::path(
+    get, path = "/auth/roles/{name}", tag = "auth",
+    params(("name" = String, Path, description = "Role name")),
+    responses(
+        (status = 200, description = "The role", body = RoleDefinition),
+        (status = 404, description = "The role does not exist", body = ProblemDocument),
+    )
+)]
+pub(in crate::api) async fn get_role(
+    State(service): State<Service>,
+    caller: Caller,
+    name: PathParam,
+    _: NoQuery,
+) -> Result<Response, Problem> {
+    let role = service.describe_role(&caller, &name.parse()?).await?;
+    Ok(json(StatusCode::OK, &RoleDefinition::of(&role)))
+}
+
+/// Creates or replaces a role.
+///
+/// Omitted fields get their defaults.
+#[utoipa::path(
+    put, path = "/auth/roles/{name}", tag = "auth",
+    params(("name" = String, Path, description = "Role name")),
+    request_body = RoleDefinition,
+    responses(
+        (status = 200, description = "The replaced role", body = RoleDefinition),
+        (status = 201, description = "The new role", body = RoleDefinition),
+        (status = 409, description = "The role is built in", body = ProblemDocument),
+        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+    )
+)]
+pub(in crate::api) async fn put_role(
+    State(service): State<Service>,
+    caller: Caller,
+    name: PathParam,
+    _: NoQuery,
+    request: Request,
+) -> Result<Response, Problem> {
+    let name = name.parse()?;
+    let definition: RoleDefinition = decode::parse(&body::read(&service, request).await?.bytes)?;
+    let role = definition.into_role(name)?;
+    let is_new = service.put_role(&caller, &role).await?;
+    let status = if is_new { StatusCode::CREATED } else { StatusCode::OK };
+    Ok(json(status, &RoleDefinition::of(&role)))
+}
+
+/// Deletes a role, and removes it from all users and tokens.
+#[utoipa::path(
+    delete, path = "/auth/roles/{name}", tag = "auth",
+    params(("name" = String, Path, description = "Role name")),
+    responses(
+        (status = 200, description = "The role was deleted", body = Deleted),
+        (status = 404, description = "The role does not exist", body = ProblemDocument),
+        (status = 409, description = "The role is built in", body = ProblemDocument),
+        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+    )
+)]
+pub(in crate::api) async fn delete_role(
+    State(service): State<Service>,
+    caller: Caller,
+    name: PathParam,
+    _: NoQuery,
+) -> Result<Response, Problem> {
+    service.delete_role(&caller, &name.parse()?).await?;
+    Ok(json(StatusCode::OK, &Deleted::named(name.0)))
+}

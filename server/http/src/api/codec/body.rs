@@ -1,0 +1,127 @@
+//! Reads request bodies, with a size limit, a timeout, and a memory budget shared by all requests.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::header::{CONTENT_ENCODING, CONTENT_LENGTH, EXPECT};
+use bytes::{Bytes, BytesMut};
+use http_body_util::BodyExt as _;
+use sprawl_server_service::access::quota::{ClientQuota, Reservation};
+use sprawl_server_service::{Service, ServiceError};
+
+use crate::api::connection;
+use crate::problem::{Kind, Problem};
+
+/// Maximum bytes of a rejected body that are read and discarded, so that a client that is still
+/// writing can receive the error response.
+const DISCARDED_BYTES_MAX: usize = 64 << 20;
+
+/// A request body, charged to its client's quota until it is dropped.
+pub(crate) struct BufferedBody {
+    pub(crate) bytes: Bytes,
+    _reservation: Reservation,
+}
+
+/// Reads a complete request body.
+///
+/// # Errors
+///
+/// 413 if it is too large, 415 if it is compressed, 408 on timeout, 429 if the client is over its
+/// quota, and 400 if the body is incomplete.
+pub(crate) async fn read(service: &Service, request: Request) -> Result<BufferedBody, Problem> {
+    let wait = service.limits().body_wait_max;
+    let seconds = wait.as_secs();
+    tokio::time::timeout(wait, buffer_body(service, request)).await.unwrap_or_else(|_| {
+        let detail = format!("the request body did not arrive within {seconds} s");
+        Err(Problem::new(Kind::TooSlow, detail))
+    })
+}
+
+async fn buffer_body(service: &Service, request: Request) -> Result<BufferedBody, Problem> {
+    let limit = service.limits().body_bytes_max;
+    let quota = connection(request.extensions()).quota.clone();
+    let expects_continue = request.headers().contains_key(EXPECT);
+    let content_length = request.headers().get(CONTENT_LENGTH);
+    let content_length =
+        content_length.and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
+    let encoding = request.headers().get(CONTENT_ENCODING);
+    let encoding = encoding.filter(|one| !one.as_bytes().eq_ignore_ascii_case(b"identity"));
+    let encoding = encoding.map(|one| String::from_utf8_lossy(one.as_bytes()).into_owned());
+    let mut body = request.into_body();
+    if content_length.is_some_and(|length| length > limit) {
+        if !expects_continue {
+            discard(&mut body).await;
+        }
+        return Err(too_large(limit));
+    }
+    if let Some(encoding) = encoding {
+        if !expects_continue {
+            discard(&mut body).await;
+        }
+        let detail = format!(
+            "Content-Encoding '{encoding}' is not supported; send the body uncompressed, or put \
+             the compressed data in payload_base64"
+        );
+        return Err(Problem::new(Kind::Encoded, detail));
+    }
+    let mut reservation = quota.reserve(0)?;
+    let mut first = Bytes::new();
+    let mut all = BytesMut::new();
+    while let Some(frame) = body.frame().await {
+        let frame = frame
+            .map_err(|_| Problem::new(Kind::Malformed, "the request body ended unexpectedly"))?;
+        let Ok(part) = frame.into_data() else { continue };
+        if first.len() + all.len() + part.len() > limit {
+            discard(&mut body).await;
+            return Err(too_large(limit));
+        }
+        if !reservation.grow(part.len()) {
+            discard(&mut body).await;
+            return Err(ServiceError::OverQuota.into());
+        }
+        // Small bodies arrive in one frame, and are not copied.
+        if first.is_empty() && all.is_empty() {
+            first = part;
+            continue;
+        }
+        if all.is_empty() {
+            all.reserve(content_length.unwrap_or(2 * (first.len() + part.len())));
+            all.extend_from_slice(&first);
+            first = Bytes::new();
+        }
+        all.extend_from_slice(&part);
+    }
+    let bytes = if all.is_empty() { first } else { all.freeze() };
+    Ok(BufferedBody { bytes, _reservation: reservation })
+}
+
+/// Charges a body that has already been received to the client's quota.
+///
+/// # Errors
+///
+/// 429 if the client is over its quota.
+pub(crate) fn charge_body(quota: &Arc<ClientQuota>, bytes: Bytes) -> Result<BufferedBody, Problem> {
+    let reservation = quota.reserve(bytes.len())?;
+    Ok(BufferedBody { bytes, _reservation: reservation })
+}
+
+fn too_large(limit: usize) -> Problem {
+    Problem::new(
+        Kind::TooLarge,
+        format!(
+            "the request body exceeds the limit of {limit} bytes; send less per request, or \
+             raise --body-max-size"
+        ),
+    )
+}
+
+async fn discard(body: &mut Body) {
+    let mut discarded = 0;
+    while let Some(Ok(frame)) = body.frame().await {
+        discarded += frame.data_ref().map_or(0, Bytes::len);
+        if discarded > DISCARDED_BYTES_MAX {
+            return;
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! Bounded decoding of request bodies and queries, and the value types that all routes share.
+
+pub(crate) mod body;
+pub(crate) mod bounded_list;
+pub(crate) mod byte_size;
+pub mod decode;
+pub(crate) mod format;
+pub(crate) mod integer;
+pub(crate) mod query;
+pub(crate) mod schema;

@@ -1,0 +1,104 @@
+//! The JSON documents of the connector endpoints.
+
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+use sprawl_server_formats::duration;
+use sprawl_server_jobs::connectors::{ConnectorInfo, ConnectorStatus, NewConnector};
+use utoipa::ToSchema;
+
+/// The settings of a new connector.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ConnectorDefinition {
+    /// Connector name: 1 to 100 characters that are valid in a topic name, not starting with `_`.
+    name: String,
+    /// `webhook_sink`, `postgres_sink`, `postgres_source` or `s3_sink`.
+    #[serde(rename = "type")]
+    kind: String,
+    /// The topic that a sink reads, which must exist, or that a source writes.
+    topic: String,
+    /// The settings of the type. They name secrets, and never contain them.
+    #[schema(value_type = Object)]
+    config: Box<RawValue>,
+    /// The first message of a sink: `earliest` (the default) or `latest`.
+    start: Option<String>,
+    /// The topic for messages that cannot be transferred; `_dead.connectors.NAME` by default.
+    dead_letter_topic: Option<String>,
+}
+
+/// A connector, with its progress.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Connector {
+    /// Connector name.
+    name: String,
+    /// `webhook_sink`, `postgres_sink`, `postgres_source` or `s3_sink`.
+    #[serde(rename = "type")]
+    kind: String,
+    /// The topic that a sink reads, or that a source writes.
+    topic: String,
+    /// The settings of the type, with their defaults.
+    #[schema(value_type = Object)]
+    config: Box<RawValue>,
+    /// `earliest` or `latest` for a sink, and `null` for a source.
+    #[schema(required = true)]
+    start: Option<&'static str>,
+    /// The topic for messages that cannot be transferred.
+    dead_letter_topic: String,
+    /// `running`, `paused`, `retrying`, `failed`, or `unavailable` if its partition has no leader.
+    status: &'static str,
+    /// The reason why the connector is retrying or has failed, or `null`.
+    #[schema(required = true)]
+    error: Option<String>,
+    /// Unwritten messages of a sink, or unread bytes of a source's log; `null` if unknown.
+    #[schema(required = true)]
+    lag: Option<u64>,
+    /// Number of messages transferred; `null` if unknown.
+    #[schema(required = true)]
+    messages: Option<u64>,
+    /// Number of messages sent to the dead-letter topic; `null` if unknown.
+    #[schema(required = true)]
+    dead_letters: Option<u64>,
+    /// Time of creation (RFC 3339).
+    created_at: String,
+}
+
+/// A list of connectors.
+#[derive(Serialize, ToSchema)]
+pub(super) struct ConnectorList {
+    /// The connectors, sorted by name.
+    pub(super) connectors: Vec<Connector>,
+}
+
+impl From<ConnectorDefinition> for NewConnector {
+    fn from(definition: ConnectorDefinition) -> Self {
+        let ConnectorDefinition { name, kind, topic, config, start, dead_letter_topic } =
+            definition;
+        let config = config.get().to_owned();
+        Self { name, kind, topic, config, start, dead_letter_topic }
+    }
+}
+
+impl From<ConnectorInfo> for Connector {
+    fn from(info: ConnectorInfo) -> Self {
+        Self {
+            name: info.name,
+            kind: info.kind,
+            topic: info.topic.to_string(),
+            config: RawValue::from_string(info.config).unwrap_or_default(),
+            start: info.starts_at_latest.map(|latest| if latest { "latest" } else { "earliest" }),
+            dead_letter_topic: info.dead_letter_topic.to_string(),
+            status: match info.status {
+                ConnectorStatus::Running => "running",
+                ConnectorStatus::Paused => "paused",
+                ConnectorStatus::Retrying => "retrying",
+                ConnectorStatus::Failed => "failed",
+                ConnectorStatus::Unavailable => "unavailable",
+            },
+            error: info.error,
+            lag: info.lag,
+            messages: info.messages,
+            dead_letters: info.dead_letters,
+            created_at: duration::rfc3339(info.created),
+        }
+    }
+}

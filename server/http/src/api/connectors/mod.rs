@@ -1,0 +1,180 @@
+//! /connectors: creates, lists, describes, pauses, resumes and deletes connectors.
+
+mod documents;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::http::StatusCode;
+use axum::response::Response;
+use axum::routing::{get, post};
+use sprawl_server_jobs::Connectors;
+use sprawl_server_service::{Caller, Service};
+use utoipa::{Modify, OpenApi, openapi};
+
+use crate::api::codec::query::{NoQuery, PathParam, Query};
+use crate::api::codec::{body, decode};
+use crate::api::{ApiState, json};
+use crate::problem::{Problem, ProblemDocument};
+use documents::{Connector, ConnectorDefinition, ConnectorList};
+
+pub(super) fn routes() -> Router<ApiState> {
+    Router::new()
+        .route("/connectors", get(list_connectors).post(create_connector))
+        .route("/connectors/{name}", get(get_connector).delete(delete_connector))
+        .route("/connectors/{name}/pause", post(pause_connector))
+        .route("/connectors/{name}/resume", post(resume_connector))
+}
+
+/// Adds the endpoints to the OpenAPI document.
+#[derive(OpenApi)]
+#[openapi(paths(
+    list_connectors,
+    create_connector,
+    get_connector,
+    delete_connector,
+    pause_connector,
+    resume_connector
+))]
+pub(super) struct ConnectorOperations;
+
+impl Modify for ConnectorOperations {
+    fn modify(&self, document: &mut openapi::OpenApi) {
+        document.merge(Self::openapi());
+    }
+}
+
+/// Lists the connectors.
+#[utoipa::path(
+    get, path = "/connectors", tag = "connectors",
+    responses(
+        (status = 200, description = "The connectors", body = ConnectorList),
+    )
+)]
+async fn list_connectors(
+    State(connectors): State<Connectors>,
+    caller: Caller,
+    _: NoQuery,
+) -> Result<Response, Problem> {
+    let connectors =
+        connectors.list_connectors(&caller).await?.into_iter().map(Into::into).collect();
+    Ok(json(StatusCode::OK, &ConnectorList { connectors }))
+}
+
+/// Creates a connector and starts it.
+///
+/// Its destination must be on the node's allow-list, and the node must have its secrets. Repeating
+/// the request with the same settings returns the existing connector.
+#[utoipa::path(
+    post, path = "/connectors", tag = "connectors",
+    request_body = ConnectorDefinition,
+    responses(
+        (status = 201, description = "The connector", body = Connector),
+        (status = 409, description = "The name is taken, or there are too many connectors",
+            body = ProblemDocument),
+        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+    )
+)]
+async fn create_connector(
+    State(service): State<Service>,
+    State(connectors): State<Connectors>,
+    caller: Caller,
+    _: NoQuery,
+    request: Request,
+) -> Result<Response, Problem> {
+    let definition: ConnectorDefinition =
+        decode::parse(&body::read(&service, request).await?.bytes)?;
+    let info = connectors.create_connector(&caller, &definition.into()).await?;
+    Ok(json(StatusCode::CREATED, &Connector::from(info)))
+}
+
+/// Returns the settings, the status and the lag of a connector.
+#[utoipa::path(
+    get, path = "/connectors/{name}", tag = "connectors",
+    params(("name" = String, Path, description = "Connector name")),
+    responses(
+        (status = 200, description = "The connector", body = Connector),
+        (status = 404, description = "The connector does not exist", body = ProblemDocument),
+    )
+)]
+async fn get_connector(
+    State(connectors): State<Connectors>,
+    caller: Caller,
+    PathParam(name): PathParam,
+    _: NoQuery,
+) -> Result<Response, Problem> {
+    let info = connectors.describe_connector(&caller, &name).await?;
+    Ok(json(StatusCode::OK, &Connector::from(info)))
+}
+
+/// Deletes a connector, and the replication slot of a source. Its topics are kept.
+///
+/// If the slot cannot be dropped, the connector is only paused, and the answer is 503.
+#[utoipa::path(
+    delete, path = "/connectors/{name}", tag = "connectors",
+    params(
+        ("name" = String, Path, description = "Connector name"),
+        ("force" = Option<bool>, Query,
+            description = "Delete the connector even if its replication slot cannot be dropped"),
+    ),
+    responses(
+        (status = 204, description = "The connector was deleted"),
+        (status = 404, description = "The connector does not exist", body = ProblemDocument),
+        (status = 409, description = "The connector changed meanwhile", body = ProblemDocument),
+        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+    )
+)]
+async fn delete_connector(
+    State(connectors): State<Connectors>,
+    caller: Caller,
+    PathParam(name): PathParam,
+    mut query: Query,
+) -> Result<StatusCode, Problem> {
+    let is_forced = query.boolean("force")?;
+    query.finish("force")?;
+    connectors.delete_connector(&caller, &name, is_forced).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Pauses a connector. It keeps its position.
+#[utoipa::path(
+    post, path = "/connectors/{name}/pause", tag = "connectors",
+    params(("name" = String, Path, description = "Connector name")),
+    responses(
+        (status = 200, description = "The connector", body = Connector),
+        (status = 404, description = "The connector does not exist", body = ProblemDocument),
+        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+    )
+)]
+async fn pause_connector(
+    State(connectors): State<Connectors>,
+    caller: Caller,
+    PathParam(name): PathParam,
+    _: NoQuery,
+) -> Result<Response, Problem> {
+    let info = connectors.pause_connector(&caller, &name).await?;
+    Ok(json(StatusCode::OK, &Connector::from(info)))
+}
+
+/// Resumes a paused or failed connector, or ends the backoff of one that is retrying.
+///
+/// A sink that failed because its input is gone continues with the messages that are left.
+#[utoipa::path(
+    post, path = "/connectors/{name}/resume", tag = "connectors",
+    params(("name" = String, Path, description = "Connector name")),
+    responses(
+        (status = 200, description = "The connector", body = Connector),
+        (status = 404, description = "The connector does not exist", body = ProblemDocument),
+        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+    )
+)]
+async fn resume_connector(
+    State(connectors): State<Connectors>,
+    caller: Caller,
+    PathParam(name): PathParam,
+    _: NoQuery,
+) -> Result<Response, Problem> {
+    let info = connectors.resume_connector(&caller, &name).await?;
+    Ok(json(StatusCode::OK, &Connector::from(info)))
+}

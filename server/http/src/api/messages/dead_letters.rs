@@ -1,0 +1,66 @@
+//! POST /topics/{topic}/redrive: republishes dead letters to their original topics.
+
+use axum::extract::{Request as HttpRequest, State};
+use axum::http::StatusCode;
+use axum::response::Response;
+use serde::{Deserialize, Serialize};
+use sprawl_core::ids::TopicName;
+use sprawl_server_service::{Caller, Service};
+use utoipa::ToSchema;
+
+use crate::api::codec::query::{NoQuery, PathParam};
+use crate::api::codec::{body, decode, integer, schema};
+use crate::api::json;
+use crate::problem::{Problem, ProblemDocument};
+
+/// A request to redrive dead letters.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Redrive {
+    /// Maximum number of messages to redrive, oldest first, from 1 to 1000. Defaults to 100.
+    #[serde(default, deserialize_with = "integer::optional")]
+    #[schema(minimum = 1, maximum = 1000)]
+    max: Option<usize>,
+}
+
+/// The result of a redrive.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Redriven {
+    /// Number of messages that were republished and removed from the dead-letter topic.
+    redriven: usize,
+    /// Number of messages left in the dead-letter topic.
+    left: u64,
+}
+
+/// Republishes the oldest dead letters to their original topics.
+///
+/// Every subscription of the original topic receives them again.
+#[utoipa::path(
+    post, path = "/topics/{topic}/redrive", tag = "topics",
+    params(("topic" = inline(schema::Name), Path, description = "Name of the dead-letter topic")),
+    request_body = Redrive,
+    responses(
+        (status = 200, description = "The messages were redriven", body = Redriven),
+        (status = 422, description = "The oldest message is not a dead letter",
+            body = ProblemDocument),
+        (status = "4XX", description = "Nothing was redriven", body = ProblemDocument),
+        (status = 503, description = "The redrive is incomplete; retry", body = ProblemDocument),
+        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+    )
+)]
+pub(crate) async fn redrive(
+    State(service): State<Service>,
+    caller: Caller,
+    topic: PathParam,
+    _: NoQuery,
+    request: HttpRequest,
+) -> Result<Response, Problem> {
+    let topic: TopicName = topic.parse()?;
+    let buffered = body::read(&service, request).await?;
+    let params = match buffered.bytes.iter().all(u8::is_ascii_whitespace) {
+        true => Redrive { max: None },
+        false => decode::parse(&buffered.bytes)?,
+    };
+    let outcome = service.redrive(&caller, &topic, params.max.unwrap_or(100)).await?;
+    Ok(json(StatusCode::OK, &Redriven { redriven: outcome.redriven, left: outcome.remaining }))
+}

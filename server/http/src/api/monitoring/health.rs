@@ -1,0 +1,174 @@
+//! Health endpoints: /health with findings for operators and monitors, and the liveness and
+//! readiness probes.
+
+use axum::extract::State;
+use axum::http::header::RETRY_AFTER;
+use axum::http::{HeaderValue, StatusCode};
+use axum::response::Response;
+use serde::Serialize;
+use sprawl_server_formats::duration;
+use sprawl_server_service::cluster::health::{HealthFinding, Severity};
+use sprawl_server_service::{Caller, Service, VERSION};
+use utoipa::ToSchema;
+
+use crate::api::codec::query::NoQuery;
+use crate::api::json;
+use crate::problem::{Problem, ProblemDocument};
+
+/// Severity of a health finding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Level {
+    /// No problems.
+    Ok,
+    /// The node works, but needs attention.
+    Warning,
+    /// Part of the node does not work.
+    Critical,
+}
+
+/// A problem found by the health check.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct Finding {
+    /// The affected area: `archive`, `certificates`, `cluster`, `clock`, `disk`, `ldap`, `load`,
+    /// `oidc`, `partitions`, `seeds`, `shards`, `storage` or `node`.
+    subject: &'static str,
+    /// Severity.
+    status: Level,
+    /// Description of the problem and the recommended action.
+    detail: String,
+}
+
+/// The health of a node.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Health<'a> {
+    /// Highest severity among the findings.
+    status: Level,
+    /// Node name.
+    #[serde(rename = "nodeId")]
+    node_id: &'a str,
+    /// Seconds since the node started.
+    uptime: f64,
+    /// Sprawl version.
+    version: &'a str,
+    /// Number of nodes in the cluster.
+    cluster_size: usize,
+    /// Time of the check (RFC 3339).
+    timestamp: String,
+    /// The problems found. Empty if the node is healthy.
+    findings: Vec<Finding>,
+}
+
+/// The response to a successful probe.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Probe {
+    /// `ok`, `live` or `ready`.
+    status: &'static str,
+}
+
+/// Returns the health of the node, with a list of problems.
+#[utoipa::path(
+    get, path = "/health", tag = "health",
+    responses(
+        (status = 200, description = "`status` is `ok` or `warning`", body = Health),
+        (status = 503, description = "`status` is `critical`", body = Health),
+    )
+)]
+pub(crate) async fn health(
+    State(service): State<Service>,
+    caller: Caller,
+    _: NoQuery,
+) -> Result<Response, Problem> {
+    let report = service.health(&caller).await?;
+    let findings: Vec<Finding> = report.findings.into_iter().map(Finding::from).collect();
+    let status = findings.iter().map(|finding| finding.status).max().unwrap_or(Level::Ok);
+    let health = Health {
+        status,
+        node_id: service.node_id(),
+        uptime: service.uptime().as_secs_f64(),
+        version: VERSION,
+        cluster_size: report.cluster_size,
+        timestamp: duration::rfc3339(duration::wall_now()),
+        findings,
+    };
+    Ok(match status {
+        Level::Ok | Level::Warning => json(StatusCode::OK, &health),
+        Level::Critical => {
+            let mut response = json(StatusCode::SERVICE_UNAVAILABLE, &health);
+            response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("5"));
+            response
+        }
+    })
+}
+
+/// Alias of /health.
+#[utoipa::path(
+    get, path = "/healthz", tag = "health",
+    responses(
+        (status = 200, description = "`status` is `ok` or `warning`", body = Health),
+        (status = 503, description = "`status` is `critical`", body = Health),
+    )
+)]
+pub(crate) async fn healthz(
+    service: State<Service>,
+    caller: Caller,
+    query: NoQuery,
+) -> Result<Response, Problem> {
+    health(service, caller, query).await
+}
+
+/// Load balancer check: reports whether the node accepts requests.
+#[utoipa::path(
+    get, path = "/health/check", tag = "health",
+    responses(
+        (status = 200, description = "The node accepts requests", body = Probe),
+        (status = 503, description = "The node is starting or shutting down",
+            body = ProblemDocument),
+    )
+)]
+pub(crate) async fn load_balancer_check(
+    State(service): State<Service>,
+    _: NoQuery,
+) -> Result<Response, Problem> {
+    service.check_accepting()?;
+    Ok(json(StatusCode::OK, &Probe { status: "ok" }))
+}
+
+/// Liveness probe: reports whether the node is running.
+#[utoipa::path(
+    get, path = "/health/live", tag = "health",
+    responses(
+        (status = 200, description = "The node is running", body = Probe),
+        (status = 503, description = "The node has stopped", body = ProblemDocument),
+    )
+)]
+pub(crate) async fn live(State(service): State<Service>, _: NoQuery) -> Result<Response, Problem> {
+    service.check_live()?;
+    Ok(json(StatusCode::OK, &Probe { status: "live" }))
+}
+
+/// Readiness probe: reports whether the node should receive client traffic.
+///
+/// A node is ready when it is registered with the cluster and serves every partition that it leads.
+#[utoipa::path(
+    get, path = "/health/ready", tag = "health",
+    responses(
+        (status = 200, description = "The node is ready", body = Probe),
+        (status = 503, description = "The node is starting or shutting down",
+            body = ProblemDocument),
+    )
+)]
+pub(crate) async fn ready(State(service): State<Service>, _: NoQuery) -> Result<Response, Problem> {
+    service.check_ready().await?;
+    Ok(json(StatusCode::OK, &Probe { status: "ready" }))
+}
+
+impl From<HealthFinding> for Finding {
+    fn from(HealthFinding { subject, severity, detail }: HealthFinding) -> Self {
+        let status = match severity {
+            Severity::Warning => Level::Warning,
+            Severity::Critical => Level::Critical,
+        };
+        Self { subject, status, detail }
+    }
+}

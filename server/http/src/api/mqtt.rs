@@ -1,0 +1,226 @@
+//! /mqtt: lists, describes and deletes MQTT sessions, and lists and deletes retained messages.
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+use serde::Serialize;
+use sprawl_server_formats::duration;
+use sprawl_server_service::mqtt_admin::{MqttSessionInfo, RetainedInfo};
+use sprawl_server_service::{Caller, Service};
+use utoipa::ToSchema;
+
+use super::codec::query::{MESSAGES_DEFAULT, NoQuery, PathParam, Query};
+use super::codec::schema::Deleted;
+use super::json;
+use crate::problem::{Kind, Problem, ProblemDocument};
+
+/// The session of an MQTT client.
+#[derive(Serialize, ToSchema)]
+pub(super) struct MqttSession {
+    /// Client id.
+    client_id: String,
+    /// Whether the client is connected.
+    connected: bool,
+    /// Name of the node to which the client is connected, or `null` if it is not connected.
+    #[schema(required = true)]
+    node: Option<String>,
+    /// Seconds for which the session outlives its connection.
+    expiry: u64,
+    /// The subscriptions that are stored with the session.
+    subscriptions: Vec<MqttSubscription>,
+    /// Number of messages that the client has not acknowledged yet.
+    queued: u64,
+    /// Whether the session has a will.
+    has_will: bool,
+}
+
+/// A subscription of an MQTT session.
+#[derive(Serialize, ToSchema)]
+struct MqttSubscription {
+    /// MQTT topic filter.
+    filter: String,
+    /// Granted quality of service: 0, 1 or 2.
+    qos: u8,
+}
+
+/// A page of MQTT sessions.
+#[derive(Serialize, ToSchema)]
+pub(super) struct MqttSessions {
+    /// The sessions, sorted by client id.
+    sessions: Vec<MqttSession>,
+    /// The value of `after` that continues the list, or `null` at its end.
+    #[schema(required = true)]
+    next: Option<String>,
+}
+
+/// A retained MQTT message, without its payload.
+#[derive(Serialize, ToSchema)]
+struct MqttRetainedMessage {
+    /// MQTT topic name.
+    name: String,
+    /// The topic in which the message was stored.
+    topic: String,
+    /// Quality of service: 0, 1 or 2.
+    qos: u8,
+    /// Size of the payload in bytes.
+    bytes: u64,
+    /// Time at which the message expires (RFC 3339), or `null` if it does not.
+    #[schema(required = true)]
+    expires_at: Option<String>,
+}
+
+/// A page of retained MQTT messages.
+#[derive(Serialize, ToSchema)]
+pub(super) struct MqttRetainedMessages {
+    /// The messages, sorted by name.
+    messages: Vec<MqttRetainedMessage>,
+    /// The value of `after` that continues the list, or `null` at its end.
+    #[schema(required = true)]
+    next: Option<String>,
+}
+
+impl From<MqttSessionInfo> for MqttSession {
+    fn from(info: MqttSessionInfo) -> Self {
+        let subscriptions = info.subscriptions.into_iter();
+        let subscriptions = subscriptions.map(|(filter, qos)| MqttSubscription { filter, qos });
+        Self {
+            client_id: info.client_id,
+            connected: info.node.is_some(),
+            node: info.node,
+            expiry: info.expiry.as_secs(),
+            subscriptions: subscriptions.collect(),
+            queued: info.queued,
+            has_will: info.has_will,
+        }
+    }
+}
+
+impl From<RetainedInfo> for MqttRetainedMessage {
+    fn from(RetainedInfo { name, topic, qos, bytes, expires }: RetainedInfo) -> Self {
+        Self { name, topic, qos, bytes, expires_at: expires.map(duration::rfc3339) }
+    }
+}
+
+/// Lists the MQTT sessions of the cluster.
+#[utoipa::path(
+    get, path = "/mqtt/sessions", tag = "mqtt",
+    params(
+        ("limit" = Option<usize>, Query, minimum = 1, maximum = 1000,
+            description = "Maximum number of sessions; 100 by default"),
+        ("after" = Option<String>, Query, description = "Only sessions after this client id"),
+    ),
+    responses(
+        (status = 200, description = "The sessions", body = MqttSessions),
+        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 504, description = "The request timed out; retry", body = ProblemDocument),
+    )
+)]
+pub(super) async fn list_mqtt_sessions(
+    State(service): State<Service>,
+    caller: Caller,
+    mut query: Query,
+) -> Result<Response, Problem> {
+    let (after, limit) = (query.take("after"), query.number("limit", MESSAGES_DEFAULT)?);
+    query.finish("limit, after")?;
+    let page = service.mqtt_sessions(&caller, after.as_deref(), limit).await?;
+    let sessions = page.items.into_iter().map(Into::into).collect();
+    Ok(json(StatusCode::OK, &MqttSessions { sessions, next: page.next }))
+}
+
+/// Returns the state and the subscriptions of an MQTT session.
+#[utoipa::path(
+    get, path = "/mqtt/sessions/{client_id}", tag = "mqtt",
+    params(("client_id" = String, Path, min_length = 1, description = "Client id")),
+    responses(
+        (status = 200, description = "The session", body = MqttSession),
+        (status = 404, description = "The session does not exist", body = ProblemDocument),
+        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 504, description = "The request timed out; retry", body = ProblemDocument),
+    )
+)]
+pub(super) async fn get_mqtt_session(
+    State(service): State<Service>,
+    caller: Caller,
+    PathParam(client_id): PathParam,
+    _: NoQuery,
+) -> Result<Response, Problem> {
+    let info = service.mqtt_session(&caller, &client_id).await?;
+    Ok(json(StatusCode::OK, &MqttSession::from(info)))
+}
+
+/// Deletes an MQTT session with its subscriptions and queued messages, and closes its connection.
+#[utoipa::path(
+    delete, path = "/mqtt/sessions/{client_id}", tag = "mqtt",
+    params(("client_id" = String, Path, min_length = 1, description = "Client id")),
+    responses(
+        (status = 200, description = "The session was deleted", body = Deleted),
+        (status = 404, description = "The session does not exist", body = ProblemDocument),
+        (status = 503, description = "The session was not deleted; retry", body = ProblemDocument),
+        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+    )
+)]
+pub(super) async fn delete_mqtt_session(
+    State(service): State<Service>,
+    caller: Caller,
+    PathParam(client_id): PathParam,
+    _: NoQuery,
+) -> Result<Response, Problem> {
+    service.delete_mqtt_session(&caller, &client_id).await?;
+    Ok(json(StatusCode::OK, &Deleted::named(client_id)))
+}
+
+/// Lists the retained MQTT messages of the cluster, without their payloads.
+#[utoipa::path(
+    get, path = "/mqtt/retained", tag = "mqtt",
+    params(
+        ("filter" = Option<String>, Query, min_length = 1,
+            description = "MQTT topic filter; by default `#`, which skips names that start with \
+                `$`"),
+        ("limit" = Option<usize>, Query, minimum = 1, maximum = 1000,
+            description = "Maximum number of messages; 100 by default"),
+        ("after" = Option<String>, Query, description = "Only messages after this name"),
+    ),
+    responses(
+        (status = 200, description = "The messages", body = MqttRetainedMessages),
+        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 504, description = "The request timed out; retry", body = ProblemDocument),
+    )
+)]
+pub(super) async fn list_mqtt_retained(
+    State(service): State<Service>,
+    caller: Caller,
+    mut query: Query,
+) -> Result<Response, Problem> {
+    let filter = query.take("filter").unwrap_or_else(|| "#".to_owned());
+    let (after, limit) = (query.take("after"), query.number("limit", MESSAGES_DEFAULT)?);
+    query.finish("filter, limit, after")?;
+    let page = service.mqtt_retained(&caller, &filter, after.as_deref(), limit).await?;
+    let messages = page.items.into_iter().map(Into::into).collect();
+    Ok(json(StatusCode::OK, &MqttRetainedMessages { messages, next: page.next }))
+}
+
+/// Deletes the retained message of one MQTT topic name.
+#[utoipa::path(
+    delete, path = "/mqtt/retained", tag = "mqtt",
+    params(
+        ("name" = String, Query, min_length = 1, description = "MQTT topic name; no wildcards"),
+    ),
+    responses(
+        (status = 200, description = "The message was deleted", body = Deleted),
+        (status = 404, description = "No message is retained", body = ProblemDocument),
+        (status = 503, description = "The message was not deleted; retry", body = ProblemDocument),
+        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+    )
+)]
+pub(super) async fn delete_mqtt_retained(
+    State(service): State<Service>,
+    caller: Caller,
+    mut query: Query,
+) -> Result<Response, Problem> {
+    let name = query.take("name");
+    query.finish("name")?;
+    let missing = || Problem::new(Kind::Malformed, "name: the MQTT topic name is required");
+    let name = name.ok_or_else(missing)?;
+    service.delete_mqtt_retained(&caller, &name).await?;
+    Ok(json(StatusCode::OK, &Deleted::named(name)))
+}

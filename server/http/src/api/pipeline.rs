@@ -1,0 +1,59 @@
+//! The steps that every request passes through, before and after authentication.
+//!
+//! Each axum layer costs several allocations per request, so the steps share two layers.
+
+use std::sync::Arc;
+
+use axum::extract::{MatchedPath, Request, State};
+use axum::middleware::Next;
+use axum::response::Response;
+use sprawl_server_service::origins::AllowedOrigins;
+use tokio::time::Instant;
+
+use super::{ApiState, audit, cors, quotas, registry};
+
+/// The state of the outer layer.
+pub(super) type OuterState = Arc<(ApiState, AllowedOrigins)>;
+
+/// The outer layer: applies CORS, and counts, times and logs each response. Never logs a body.
+pub(super) async fn outer(
+    State(state): State<OuterState>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let (began, (state, origins)) = (Instant::now(), &*state);
+    let method = request.method().clone();
+    let route = request.extensions().get::<MatchedPath>().cloned();
+    let is_registry = request.uri().path().starts_with(registry::PREFIX);
+    let mut response = cors::apply(origins, request, next).await;
+    if is_registry {
+        response = Box::pin(registry::add_error_fields(response)).await;
+    }
+    let route = route.as_ref().map_or("none", MatchedPath::as_str);
+    let (status, latency) = (response.status().as_u16(), began.elapsed());
+    state.http_metrics.record(route, status, latency);
+    tracing::debug!(
+        %method, route, status, micros = latency.as_micros() as u64,
+        "request completed"
+    );
+    response
+}
+
+/// The inner layer: compression, the audit log and connection quotas, from the outside in.
+pub(super) async fn inner(State(state): State<ApiState>, request: Request, next: Next) -> Response {
+    let service = &state.service;
+    #[cfg(not(madsim))]
+    let coding = super::compress::accepted_coding(request.headers());
+    let pending = audit::record::begin(service, &request);
+    let mut response = match quotas::limit_connections(service, &request) {
+        Some(rejection) => rejection,
+        None => next.run(request).await,
+    };
+    if let Some(pending) = pending {
+        response = Box::pin(pending.finish(response)).await;
+    }
+    // Simulated clients never request compression.
+    #[cfg(not(madsim))]
+    let response = super::compress::compress(response, coding).await;
+    response
+}

@@ -1,0 +1,245 @@
+//! /registry/config and /registry/mode: the settings of the registry and of its subjects.
+
+use axum::extract::{Request, State};
+use serde::{Deserialize, Serialize};
+use sprawl_server_service::schemas::{Compatibility, Mode, RegistryError, SubjectName};
+use sprawl_server_service::{Caller, Service};
+use utoipa::ToSchema;
+
+use super::request::SubjectPath;
+use super::response::{Reply, reply};
+use crate::api::codec::query::Query;
+use crate::api::codec::{body, decode};
+
+/// A compatibility level.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct RegistryConfig {
+    /// `NONE`, `BACKWARD`, `FORWARD` or `FULL`; the last three may end in `_TRANSITIVE`.
+    compatibility_level: &'static str,
+}
+
+/// A new compatibility level.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct RegistryConfigChange {
+    /// `NONE`, `BACKWARD`, `FORWARD` or `FULL`; the last three may end in `_TRANSITIVE`.
+    #[serde(alias = "compatibilityLevel")]
+    compatibility: String,
+}
+
+/// A mode.
+#[derive(Serialize, Deserialize, ToSchema)]
+struct RegistryMode {
+    /// `READWRITE`, `READONLY` or `IMPORT`.
+    mode: String,
+}
+
+/// Returns the compatibility level of the subjects that have none of their own.
+#[utoipa::path(
+    get, path = "/registry/config", tag = "registry",
+    responses((status = 200, description = "The level", body = RegistryConfig))
+)]
+pub(in crate::api) async fn get_registry_config(
+    State(service): State<Service>,
+    caller: Caller,
+) -> Reply {
+    config_reply(service.compatibility(&caller, None, true).await?)
+}
+
+/// Sets the compatibility level of the subjects that have none of their own.
+#[utoipa::path(
+    put, path = "/registry/config", tag = "registry",
+    request_body = RegistryConfigChange,
+    responses((status = 200, description = "The new level", body = RegistryConfigChange))
+)]
+pub(in crate::api) async fn put_registry_config(
+    State(service): State<Service>,
+    caller: Caller,
+    request: Request,
+) -> Reply {
+    put_config(&service, &caller, None, request).await
+}
+
+/// Resets the registry's compatibility level to `BACKWARD`.
+#[utoipa::path(
+    delete, path = "/registry/config", tag = "registry",
+    responses((status = 200, description = "The previous level", body = RegistryConfig))
+)]
+pub(in crate::api) async fn delete_registry_config(
+    State(service): State<Service>,
+    caller: Caller,
+) -> Reply {
+    config_reply(service.set_compatibility(&caller, None, None).await?.unwrap_or_default())
+}
+
+/// Returns the compatibility level of a subject.
+#[utoipa::path(
+    get, path = "/registry/config/{subject}", tag = "registry",
+    params(
+        ("subject" = String, Path, min_length = 1, description = "Subject name"),
+        ("defaultToGlobal" = Option<bool>, Query,
+            description = "Whether to fall back to the setting of the registry"),
+    ),
+    responses((status = 200, description = "The level", body = RegistryConfig))
+)]
+pub(in crate::api) async fn get_subject_config(
+    State(service): State<Service>,
+    caller: Caller,
+    SubjectPath(subject): SubjectPath,
+    mut query: Query,
+) -> Reply {
+    let inherit = query.boolean("defaultToGlobal")?;
+    config_reply(service.compatibility(&caller, Some(subject), inherit).await?)
+}
+
+/// Sets the compatibility level of a subject.
+#[utoipa::path(
+    put, path = "/registry/config/{subject}", tag = "registry",
+    params(("subject" = String, Path, min_length = 1, description = "Subject name")),
+    request_body = RegistryConfigChange,
+    responses((status = 200, description = "The new level", body = RegistryConfigChange))
+)]
+pub(in crate::api) async fn put_subject_config(
+    State(service): State<Service>,
+    caller: Caller,
+    SubjectPath(subject): SubjectPath,
+    request: Request,
+) -> Reply {
+    put_config(&service, &caller, Some(subject), request).await
+}
+
+/// Makes a subject use the compatibility level of the registry.
+#[utoipa::path(
+    delete, path = "/registry/config/{subject}", tag = "registry",
+    params(("subject" = String, Path, min_length = 1, description = "Subject name")),
+    responses((status = 200, description = "The previous level", body = RegistryConfig))
+)]
+pub(in crate::api) async fn delete_subject_config(
+    State(service): State<Service>,
+    caller: Caller,
+    SubjectPath(subject): SubjectPath,
+) -> Reply {
+    let missing = RegistryError::NoCompatibility(subject.to_string());
+    config_reply(service.set_compatibility(&caller, Some(subject), None).await?.ok_or(missing)?)
+}
+
+/// Returns the mode of the subjects that have none of their own.
+#[utoipa::path(
+    get, path = "/registry/mode", tag = "registry",
+    responses((status = 200, description = "The mode", body = RegistryMode))
+)]
+pub(in crate::api) async fn get_registry_mode(
+    State(service): State<Service>,
+    caller: Caller,
+) -> Reply {
+    mode_reply(service.registry_mode(&caller, None, true).await?)
+}
+
+/// Sets the mode of the subjects that have none of their own.
+#[utoipa::path(
+    put, path = "/registry/mode", tag = "registry",
+    params(
+        ("force" = Option<bool>, Query, description = "Whether to import although versions exist"),
+    ),
+    request_body = RegistryMode,
+    responses((status = 200, description = "The new mode", body = RegistryMode))
+)]
+pub(in crate::api) async fn put_registry_mode(
+    State(service): State<Service>,
+    caller: Caller,
+    mut query: Query,
+    request: Request,
+) -> Reply {
+    put_mode(&service, &caller, None, query.boolean("force")?, request).await
+}
+
+/// Returns the mode of a subject.
+#[utoipa::path(
+    get, path = "/registry/mode/{subject}", tag = "registry",
+    params(
+        ("subject" = String, Path, min_length = 1, description = "Subject name"),
+        ("defaultToGlobal" = Option<bool>, Query,
+            description = "Whether to fall back to the setting of the registry"),
+    ),
+    responses((status = 200, description = "The mode", body = RegistryMode))
+)]
+pub(in crate::api) async fn get_subject_mode(
+    State(service): State<Service>,
+    caller: Caller,
+    SubjectPath(subject): SubjectPath,
+    mut query: Query,
+) -> Reply {
+    let inherit = query.boolean("defaultToGlobal")?;
+    mode_reply(service.registry_mode(&caller, Some(subject), inherit).await?)
+}
+
+/// Sets the mode of a subject.
+#[utoipa::path(
+    put, path = "/registry/mode/{subject}", tag = "registry",
+    params(
+        ("subject" = String, Path, min_length = 1, description = "Subject name"),
+        ("force" = Option<bool>, Query, description = "Whether to import although versions exist"),
+    ),
+    request_body = RegistryMode,
+    responses((status = 200, description = "The new mode", body = RegistryMode))
+)]
+pub(in crate::api) async fn put_subject_mode(
+    State(service): State<Service>,
+    caller: Caller,
+    SubjectPath(subject): SubjectPath,
+    mut query: Query,
+    request: Request,
+) -> Reply {
+    put_mode(&service, &caller, Some(subject), query.boolean("force")?, request).await
+}
+
+/// Makes a subject use the mode of the registry.
+#[utoipa::path(
+    delete, path = "/registry/mode/{subject}", tag = "registry",
+    params(("subject" = String, Path, min_length = 1, description = "Subject name")),
+    responses((status = 200, description = "The previous mode", body = RegistryMode))
+)]
+pub(in crate::api) async fn delete_subject_mode(
+    State(service): State<Service>,
+    caller: Caller,
+    SubjectPath(subject): SubjectPath,
+) -> Reply {
+    let missing = RegistryError::NoMode(subject.to_string());
+    mode_reply(
+        service.set_registry_mode(&caller, Some(subject), None, false).await?.ok_or(missing)?,
+    )
+}
+
+async fn put_config(
+    service: &Service,
+    caller: &Caller,
+    subject: Option<SubjectName>,
+    request: Request,
+) -> Reply {
+    let change: RegistryConfigChange = decode::parse(&body::read(service, request).await?.bytes)?;
+    let level: Compatibility = change.compatibility.parse()?;
+    service.set_compatibility(caller, subject, Some(level)).await?;
+    reply(&RegistryConfigChange { compatibility: level.name().to_owned() })
+}
+
+async fn put_mode(
+    service: &Service,
+    caller: &Caller,
+    subject: Option<SubjectName>,
+    force: bool,
+    request: Request,
+) -> Reply {
+    let change: RegistryMode = decode::parse(&body::read(service, request).await?.bytes)?;
+    let mode: Mode = change.mode.parse()?;
+    service.set_registry_mode(caller, subject, Some(mode), force).await?;
+    mode_reply(mode)
+}
+
+fn config_reply(level: Compatibility) -> Reply {
+    reply(&RegistryConfig { compatibility_level: level.name() })
+}
+
+fn mode_reply(mode: Mode) -> Reply {
+    reply(&RegistryMode { mode: mode.name().to_owned() })
+}

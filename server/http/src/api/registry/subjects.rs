@@ -1,0 +1,83 @@
+//! /registry/subjects: lists and deletes subjects, and looks up a schema in one.
+
+use axum::extract::{Request, State};
+use sprawl_server_service::schemas::SubjectName;
+use sprawl_server_service::{Caller, Service};
+
+use super::request::{Listing, RegistrySchemaRequest, SubjectPath, read_schema, text_form};
+use super::response::{RegistryVersion, Reply, reply};
+use crate::api::codec::query::Query;
+
+/// The prefix with which Confluent's clients ask for the subjects of all contexts.
+const ANY_CONTEXT: &str = ":*:";
+
+/// Lists the subjects.
+#[utoipa::path(
+    get, path = "/registry/subjects", tag = "registry",
+    params(
+        ("subjectPrefix" = Option<String>, Query, description = "Only names with this prefix"),
+        ("deleted" = Option<bool>, Query, description = "Whether to include deleted versions"),
+        ("deletedOnly" = Option<bool>, Query, description = "Whether to list only deleted ones"),
+        ("offset" = Option<i32>, Query, description = "Number of items to skip"),
+        ("limit" = Option<i32>, Query, description = "Maximum number of items; -1 for all"),
+    ),
+    responses((status = 200, description = "The subjects, sorted by name", body = Vec<String>))
+)]
+pub(in crate::api) async fn list_subjects(
+    State(service): State<Service>,
+    caller: Caller,
+    mut query: Query,
+) -> Reply {
+    let listing = Listing::parse(&mut query)?;
+    let prefix = query.take("subjectPrefix").unwrap_or_default();
+    let prefix = prefix.strip_prefix(ANY_CONTEXT).unwrap_or(&prefix);
+    let subjects = service.subjects(&caller, listing.deleted).await?;
+    let names = subjects.iter().map(SubjectName::as_str);
+    reply(&listing.page(names.filter(|name| name.starts_with(prefix))))
+}
+
+/// Finds the version of a subject that has a schema.
+#[utoipa::path(
+    post, path = "/registry/subjects/{subject}", tag = "registry",
+    params(
+        ("subject" = String, Path, min_length = 1, description = "Subject name"),
+        ("deleted" = Option<bool>, Query, description = "Whether to include deleted versions"),
+        ("format" = Option<String>, Query,
+            description = "`serialized` returns Protobuf as a `FileDescriptorProto` in base64"),
+    ),
+    request_body = RegistrySchemaRequest,
+    responses((status = 200, description = "The version", body = RegistryVersion))
+)]
+pub(in crate::api) async fn look_up_schema(
+    State(service): State<Service>,
+    caller: Caller,
+    SubjectPath(subject): SubjectPath,
+    mut query: Query,
+    request: Request,
+) -> Reply {
+    let (deleted, form) = (query.boolean("deleted")?, text_form(&mut query));
+    let schema = read_schema(&service, request).await?;
+    let found = service.look_up_schema(&caller, (subject, schema), deleted, form).await?;
+    reply(&RegistryVersion::from(found))
+}
+
+/// Deletes all versions and the settings of a subject.
+///
+/// Its schemas stay readable by id until the subject is deleted again with `permanent=true`.
+#[utoipa::path(
+    delete, path = "/registry/subjects/{subject}", tag = "registry",
+    params(
+        ("subject" = String, Path, min_length = 1, description = "Subject name"),
+        ("permanent" = Option<bool>, Query,
+            description = "Whether to remove for good what was deleted before"),
+    ),
+    responses((status = 200, description = "The deleted versions", body = Vec<u32>))
+)]
+pub(in crate::api) async fn delete_subject(
+    State(service): State<Service>,
+    caller: Caller,
+    SubjectPath(subject): SubjectPath,
+    mut query: Query,
+) -> Reply {
+    reply(&service.delete_subject(&caller, subject, query.boolean("permanent")?).await?)
+}

@@ -1,0 +1,73 @@
+//! POST /store/archives/restore-access: restores a lost cluster's roles, credentials and quotas.
+
+use axum::extract::{Request as HttpRequest, State};
+use axum::http::StatusCode;
+use axum::response::Response;
+use serde::{Deserialize, Serialize};
+use sprawl_core::cluster::access::AccessRecord;
+use sprawl_server_service::{Caller, Service};
+use utoipa::ToSchema;
+
+use crate::api::codec::query::{NoQuery, PathParam};
+use crate::api::codec::{body, decode, schema};
+use crate::api::json;
+use crate::problem::{Problem, ProblemDocument};
+
+/// A request to restore the access policy.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RestoreAccess {
+    /// Id of the cluster that archived it.
+    #[schema(value_type = schema::Hexadecimal, inline)]
+    cluster_id: String,
+}
+
+/// The archived records that this cluster now has.
+#[derive(Default, Serialize, ToSchema)]
+pub(crate) struct RestoredAccess {
+    /// Number of roles.
+    roles: usize,
+    /// Number of users.
+    users: usize,
+    /// Number of API tokens.
+    tokens: usize,
+    /// Number of quotas.
+    quotas: usize,
+}
+
+/// Restores the roles, users, API tokens and quotas from another cluster's archive.
+///
+/// Passwords and tokens work as before. Sessions and expired tokens are left out. Repeating the
+/// request completes an interrupted one.
+#[utoipa::path(
+    post, path = "/store/archives/restore-access", tag = "store",
+    request_body = RestoreAccess,
+    responses(
+        (status = 200, description = "The records were restored", body = RestoredAccess),
+        (status = 404, description = "The archive does not exist", body = ProblemDocument),
+        (status = 409, description = "A name is in use, or the node has no object store",
+            body = ProblemDocument),
+        (status = 500, description = "The archive is corrupt", body = ProblemDocument),
+        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+    )
+)]
+pub(crate) async fn restore_access(
+    State(service): State<Service>,
+    caller: Caller,
+    _: NoQuery,
+    request: HttpRequest,
+) -> Result<Response, Problem> {
+    let buffered = body::read(&service, request).await?;
+    let RestoreAccess { cluster_id } = decode::parse(&buffered.bytes)?;
+    let mut restored = RestoredAccess::default();
+    for record in service.restore_access(&caller, PathParam(cluster_id).parse()?).await? {
+        *match record {
+            AccessRecord::Role(_) => &mut restored.roles,
+            AccessRecord::User(_) => &mut restored.users,
+            AccessRecord::Token(_) => &mut restored.tokens,
+            AccessRecord::Quota(_) => &mut restored.quotas,
+        } += 1;
+    }
+    Ok(json(StatusCode::OK, &restored))
+}

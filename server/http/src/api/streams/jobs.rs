@@ -1,0 +1,244 @@
+//! /jobs: lists, describes, pauses, resumes and drops the jobs that SQL statements have created.
+
+use axum::extract::{Request as HttpRequest, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Response};
+use serde::{Deserialize, Serialize};
+use sprawl_core::tasks::jobs::JobProgress;
+use sprawl_server_formats::duration;
+use sprawl_server_jobs::Jobs;
+use sprawl_server_jobs::streams::{JobInfo, JobState, TaskInfo, check_name, input_lag};
+use sprawl_server_service::{Caller, Service};
+use utoipa::ToSchema;
+
+use crate::api::codec::query::{NoQuery, PathParam};
+use crate::api::codec::{body, byte_size, decode, schema};
+use crate::api::json;
+use crate::problem::{Problem, ProblemDocument};
+
+/// A continuous query that writes its results to a topic. Its figures cover the tasks that
+/// responded.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Job {
+    /// Job name.
+    name: String,
+    /// `stream` or `table`.
+    kind: &'static str,
+    /// The statement that created the job.
+    sql: String,
+    /// The plan in words.
+    plan: String,
+    /// `running`, `paused`, `failed`, or `unavailable` if a task did not respond in time.
+    status: &'static str,
+    /// The reason why the job has failed, is unavailable or makes no progress; otherwise `null`.
+    #[schema(required = true)]
+    error: Option<String>,
+    /// The topics that the job reads.
+    sources: Vec<String>,
+    /// The topic of the results.
+    topic: String,
+    /// The topic of late, undecodable and failed rows.
+    errors_topic: String,
+    /// Number of tasks.
+    parallelism: u32,
+    /// Time of creation (RFC 3339).
+    created_at: String,
+    /// Number of messages that some task has yet to read.
+    lag: u64,
+    /// Event time below which windows are closed, in epoch milliseconds, or `null`.
+    #[schema(required = true)]
+    watermark: Option<i64>,
+    /// Size of the state of all tasks in bytes.
+    state_bytes: u64,
+    /// Size of one task's state at which the job fails, in bytes.
+    state_limit: u64,
+    /// Number of rows read.
+    rows_in: u64,
+    /// Number of rows written.
+    rows_out: u64,
+    /// Number of rows that arrived after their window had closed.
+    rows_late: u64,
+    /// Number of rows that could not be decoded or computed.
+    rows_failed: u64,
+    /// The position of each task in each partition that it reads.
+    inputs: Vec<JobInput>,
+}
+
+/// The position of a task in one partition.
+#[derive(Serialize, ToSchema)]
+struct JobInput {
+    /// Task number.
+    task: u32,
+    /// Topic name.
+    topic: String,
+    /// Partition number.
+    partition: u32,
+    /// Offset of the next message to read.
+    offset: u64,
+    /// Number of messages that the task has yet to read.
+    lag: u64,
+}
+
+/// The jobs that the client may see.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Jobs {
+    /// The jobs, sorted by name.
+    jobs: Vec<Job>,
+}
+
+/// The options of resuming a job.
+#[derive(Default, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ResumeOptions {
+    /// New limit on the state of each task. By default, the limit stays.
+    #[serde(default, deserialize_with = "byte_size::size_or_null")]
+    #[schema(value_type = Option<byte_size::ByteRate>, inline)]
+    state_limit: Option<Option<u64>>,
+}
+
+impl From<JobInfo> for Job {
+    fn from(info: JobInfo) -> Self {
+        let (job, definition, tasks) = (&info.job, &info.job.definition, &info.tasks);
+        let sum = |figure: fn(&JobProgress) -> u64| tasks.iter().map(|t| figure(&t.progress)).sum();
+        Self {
+            name: job.name.clone(),
+            kind: if definition.is_table { "table" } else { "stream" },
+            sql: definition.sql.clone(),
+            plan: definition.explanation.clone(),
+            status: match info.state {
+                JobState::Running => "running",
+                JobState::Paused => "paused",
+                JobState::Failed => "failed",
+                JobState::Unavailable => "unavailable",
+            },
+            error: info.error.clone(),
+            sources: job.sources().into_iter().map(ToString::to_string).collect(),
+            topic: definition.output.to_string(),
+            errors_topic: definition.errors.to_string(),
+            parallelism: job.parallelism,
+            created_at: duration::rfc3339(definition.created),
+            lag: info.lag(),
+            watermark: tasks.iter().map(|task| task.progress.watermark).min().flatten(),
+            state_bytes: sum(|progress| progress.state_bytes),
+            state_limit: job.control.state_bytes_max,
+            rows_in: sum(|progress| progress.counters.rows_in),
+            rows_out: sum(|progress| progress.counters.rows_out),
+            rows_late: sum(|progress| progress.counters.rows_late),
+            rows_failed: sum(|progress| progress.counters.rows_failed),
+            inputs: tasks.iter().flat_map(inputs_of).collect(),
+        }
+    }
+}
+
+fn inputs_of(task: &TaskInfo) -> impl Iterator<Item = JobInput> {
+    task.progress.inputs.iter().map(|input| JobInput {
+        task: task.number,
+        topic: input.topic.to_string(),
+        partition: input.partition,
+        offset: input.offset.0,
+        lag: input_lag(input),
+    })
+}
+
+/// Lists the jobs.
+#[utoipa::path(
+    get, path = "/jobs", tag = "streams",
+    responses((status = 200, description = "The jobs", body = Jobs))
+)]
+pub(crate) async fn list_jobs(
+    State(jobs): State<Jobs>,
+    caller: Caller,
+    _: NoQuery,
+) -> Result<Response, Problem> {
+    let jobs = jobs.list_jobs(&caller).await?.into_iter().map(Into::into).collect();
+    Ok(json(StatusCode::OK, &Jobs { jobs }))
+}
+
+/// Returns the definition, status and progress of a job.
+#[utoipa::path(
+    get, path = "/jobs/{name}", tag = "streams",
+    params(("name" = inline(schema::Name), Path, description = "Job name")),
+    responses(
+        (status = 200, description = "The job", body = Job),
+        (status = 404, description = "The job does not exist", body = ProblemDocument),
+    )
+)]
+pub(crate) async fn get_job(
+    State(jobs): State<Jobs>,
+    caller: Caller,
+    PathParam(name): PathParam,
+    _: NoQuery,
+) -> Result<Response, Problem> {
+    Ok(json(StatusCode::OK, &Job::from(jobs.describe_job(&caller, &name).await?)))
+}
+
+/// Drops a job and its state. Its output and errors topics stay.
+#[utoipa::path(
+    delete, path = "/jobs/{name}", tag = "streams",
+    params(("name" = inline(schema::Name), Path, description = "Job name")),
+    responses(
+        (status = 204, description = "The job was dropped"),
+        (status = 404, description = "The job does not exist", body = ProblemDocument),
+        (status = 503, description = "The job was not dropped; retry", body = ProblemDocument),
+        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+    )
+)]
+pub(crate) async fn drop_job(
+    State(jobs): State<Jobs>,
+    caller: Caller,
+    PathParam(name): PathParam,
+    _: NoQuery,
+) -> Result<Response, Problem> {
+    jobs.drop_job(&caller, &name).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// Pauses a job. It keeps its state and its positions.
+#[utoipa::path(
+    post, path = "/jobs/{name}/pause", tag = "streams",
+    params(("name" = inline(schema::Name), Path, description = "Job name")),
+    responses(
+        (status = 200, description = "The job is paused", body = Job),
+        (status = 404, description = "The job does not exist", body = ProblemDocument),
+        (status = 503, description = "Nothing was changed; retry", body = ProblemDocument),
+        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+    )
+)]
+pub(crate) async fn pause_job(
+    State(jobs): State<Jobs>,
+    caller: Caller,
+    PathParam(name): PathParam,
+    _: NoQuery,
+) -> Result<Response, Problem> {
+    Ok(json(StatusCode::OK, &Job::from(jobs.pause_job(&caller, &name).await?)))
+}
+
+/// Resumes a paused or failed job.
+#[utoipa::path(
+    post, path = "/jobs/{name}/resume", tag = "streams",
+    params(("name" = inline(schema::Name), Path, description = "Job name")),
+    request_body = ResumeOptions,
+    responses(
+        (status = 200, description = "The job is resumed", body = Job),
+        (status = 404, description = "The job does not exist", body = ProblemDocument),
+        (status = 503, description = "Nothing was changed; retry", body = ProblemDocument),
+        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+    )
+)]
+pub(crate) async fn resume_job(
+    State(service): State<Service>,
+    State(jobs): State<Jobs>,
+    caller: Caller,
+    PathParam(name): PathParam,
+    _: NoQuery,
+    request: HttpRequest,
+) -> Result<Response, Problem> {
+    check_name(&name)?;
+    let buffered = body::read(&service, request).await?;
+    let options = match buffered.bytes.iter().all(u8::is_ascii_whitespace) {
+        true => ResumeOptions::default(),
+        false => decode::parse(&buffered.bytes)?,
+    };
+    let info = jobs.resume_job(&caller, &name, options.state_limit.flatten()).await?;
+    Ok(json(StatusCode::OK, &Job::from(info)))
+}

@@ -1,0 +1,184 @@
+//! Serves one client connection over HTTP/1 or HTTP/2, including graceful shutdown.
+
+use std::convert::Infallible;
+use std::future::Future;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::Body;
+use axum::response::Response;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper_util::rt::TokioIo;
+use sprawl_server_service::net::lazy_flush::LazyFlush;
+use sprawl_server_service::net::write_timeout::WriteTimeout;
+use sprawl_server_service::settings::{HEAD_BYTES_MAX, HEADERS_MAX, Limits};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio_util::sync::CancellationToken;
+use tower::ServiceExt as _;
+
+/// Maximum number of concurrent requests on one HTTP/2 connection.
+#[cfg(not(madsim))]
+const STREAMS_MAX: u32 = 256;
+/// Idle time after which an HTTP/2 connection is pinged.
+#[cfg(not(madsim))]
+const PING_INTERVAL: Duration = Duration::from_secs(20);
+/// Time allowed for the response to a ping.
+#[cfg(not(madsim))]
+const PING_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Per-connection state that is attached to each request as an extension.
+pub(crate) trait Extension: Clone + Send + Sync + 'static {}
+
+impl<T: Clone + Send + Sync + 'static> Extension for T {}
+
+/// State shared by all connections of one listener.
+#[derive(Clone, Debug)]
+pub struct ConnectionContext {
+    pub(crate) router: Router,
+    pub(crate) limits: Limits,
+    pub(crate) stopping: CancellationToken,
+}
+
+/// Serves one connection until it closes.
+pub async fn serve_connection(stream: TcpStream, permit: impl Extension, ctx: ConnectionContext) {
+    let stream = LazyFlush::new(WriteTimeout::new(stream, ctx.limits.write_wait_max));
+    serve_stream(stream, permit, &ctx).await;
+}
+
+/// Serves HTTP on an open stream until it closes.
+pub(super) async fn serve_stream(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    permit: impl Extension,
+    ctx: &ConnectionContext,
+) {
+    if let Err(error) = serve_http(stream, permit, ctx).await {
+        tracing::debug!(%error, "connection closed with an error");
+    }
+}
+
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+#[cfg(madsim)]
+async fn serve_http(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    permit: impl Extension,
+    ctx: &ConnectionContext,
+) -> Result<(), BoxError> {
+    http1(stream, permit, ctx).await
+}
+
+#[cfg(not(madsim))]
+async fn serve_http(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    permit: impl Extension,
+    ctx: &ConnectionContext,
+) -> Result<(), BoxError> {
+    use super::preface::{HttpVersion, detect_version};
+    let opened = tokio::select! {
+        biased;
+        opened = detect_version(stream, ctx.limits.head_wait_max) => opened,
+        () = ctx.stopping.cancelled() => return Ok(()),
+    };
+    match opened? {
+        (HttpVersion::Http1, stream) => http1(stream, permit, ctx).await,
+        (HttpVersion::Http2, stream) => http2(stream, permit, ctx).await,
+    }
+}
+
+async fn http1(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    permit: impl Extension,
+    ctx: &ConnectionContext,
+) -> Result<(), BoxError> {
+    let router = ctx.router.clone();
+    let service = hyper::service::service_fn(move |request| {
+        handle_request(router.clone(), request, permit.clone())
+    });
+    let connection = http1::Builder::new()
+        .timer(ClockTimer)
+        .header_read_timeout(ctx.limits.head_wait_max)
+        .max_buf_size(HEAD_BYTES_MAX)
+        .max_headers(HEADERS_MAX)
+        .serve_connection(TokioIo::new(stream), service)
+        .with_upgrades();
+    let connection = pin!(connection);
+    run_until_shutdown(connection, &ctx.stopping, |connection| connection.graceful_shutdown()).await
+}
+
+#[cfg(not(madsim))]
+async fn http2(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    permit: impl Extension,
+    ctx: &ConnectionContext,
+) -> Result<(), BoxError> {
+    use super::h2::{StreamExecutor, chunked};
+    let router = ctx.router.clone();
+    let service = hyper::service::service_fn(move |request| {
+        let response = handle_request(router.clone(), request, permit.clone());
+        async move { chunked(response.await?) }
+    });
+    let head_bytes_max = u32::try_from(HEAD_BYTES_MAX).unwrap_or(u32::MAX);
+    let streams = StreamExecutor { wait_max: ctx.limits.write_wait_max };
+    let connection = hyper::server::conn::http2::Builder::new(streams)
+        .timer(ClockTimer)
+        .max_concurrent_streams(STREAMS_MAX)
+        .max_header_list_size(head_bytes_max)
+        .keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(PING_TIMEOUT)
+        .serve_connection(TokioIo::new(stream), service);
+    let connection = pin!(connection);
+    run_until_shutdown(connection, &ctx.stopping, |connection| connection.graceful_shutdown()).await
+}
+
+/// Drives a connection until it closes, and starts its graceful shutdown when the node shuts down.
+async fn run_until_shutdown<C: Future<Output = hyper::Result<()>>>(
+    mut connection: Pin<&mut C>,
+    shutdown: &CancellationToken,
+    finish: impl FnOnce(Pin<&mut C>),
+) -> Result<(), BoxError> {
+    tokio::select! {
+        biased;
+        ended = connection.as_mut() => return Ok(ended?),
+        () = shutdown.cancelled() => {}
+    }
+    finish(connection.as_mut());
+    Ok(connection.await?)
+}
+
+async fn handle_request(
+    router: Router,
+    mut request: hyper::Request<Incoming>,
+    permit: impl Extension,
+) -> Result<Response, Infallible> {
+    request.extensions_mut().insert(permit);
+    router.oneshot(request.map(Body::new)).await
+}
+
+/// A hyper timer backed by the runtime's clock, which may be simulated.
+#[derive(Clone, Copy, Debug)]
+struct ClockTimer;
+
+struct ClockSleep(Pin<Box<tokio::time::Sleep>>);
+
+impl Future for ClockSleep {
+    type Output = ();
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        self.0.as_mut().poll(context)
+    }
+}
+
+impl hyper::rt::Sleep for ClockSleep {}
+
+impl hyper::rt::Timer for ClockTimer {
+    fn sleep(&self, duration: Duration) -> Pin<Box<dyn hyper::rt::Sleep>> {
+        Box::pin(ClockSleep(Box::pin(tokio::time::sleep(duration))))
+    }
+
+    fn sleep_until(&self, deadline: std::time::Instant) -> Pin<Box<dyn hyper::rt::Sleep>> {
+        self.sleep(deadline.saturating_duration_since(std::time::Instant::now()))
+    }
+}

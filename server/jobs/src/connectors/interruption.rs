@@ -1,0 +1,52 @@
+//! The ways in which a step of a worker can end without progress.
+
+use std::time::Duration;
+
+use sprawl_connectors::ConnectorError;
+use sprawl_core::tasks::connectors::RejectedCommit;
+use sprawl_server_service::{ErrorKind, ServiceError};
+
+/// The reason why a step did not complete. The texts hold no payloads or secrets.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Interruption {
+    /// Another worker has changed the checkpoint. This one starts again from the committed state.
+    Superseded,
+    /// The step is repeated after a backoff, and not before `wait_min` has passed.
+    Retry { reason: String, wait_min: Duration },
+    /// The connector stops until an operator resumes it.
+    Fatal(String),
+}
+
+impl Interruption {
+    pub(super) fn retry(reason: impl ToString) -> Self {
+        Self::Retry { reason: reason.to_string(), wait_min: Duration::ZERO }
+    }
+}
+
+impl From<ConnectorError> for Interruption {
+    fn from(error: ConnectorError) -> Self {
+        match error {
+            ConnectorError::Retryable { reason, retry_after } => {
+                Self::Retry { reason, wait_min: retry_after.unwrap_or_default() }
+            }
+            ConnectorError::Fatal { reason } => Self::Fatal(reason),
+        }
+    }
+}
+
+impl From<ServiceError> for Interruption {
+    fn from(error: ServiceError) -> Self {
+        match error.kind() == ErrorKind::Corrupt {
+            true => Self::Fatal(error.to_string()),
+            false => Self::retry(error),
+        }
+    }
+}
+
+/// Every rejection may pass: an outbox drains, a topic is created again, or the next attempt sees
+/// a lowered size limit and dead-letters the message.
+impl From<RejectedCommit> for Interruption {
+    fn from(error: RejectedCommit) -> Self {
+        Self::retry(error)
+    }
+}

@@ -1,0 +1,52 @@
+//! The counts of the connectors that this node runs.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+/// The counts of this node's connectors. The totals start with the node.
+#[derive(Debug, Default)]
+pub struct ConnectorMetrics {
+    pub(crate) running: u64,
+    pub(crate) retrying: u64,
+    pub(crate) failed: u64,
+    pub(crate) messages: u64,
+    pub(crate) dead_letters: u64,
+    pub(crate) errors: u64,
+}
+
+/// The totals of all workers of this node.
+#[derive(Debug, Default)]
+pub(super) struct ConnectorCounters {
+    pub(super) messages: AtomicU64,
+    pub(super) dead_letters: AtomicU64,
+    pub(super) errors: AtomicU64,
+}
+
+/// The condition of one worker.
+#[derive(Debug, Default)]
+pub(super) struct WorkerFlags {
+    pub(super) is_retrying: AtomicBool,
+    pub(super) is_failed: AtomicBool,
+}
+
+impl ConnectorCounters {
+    pub(super) fn read<'a>(
+        &self,
+        workers: impl Iterator<Item = &'a WorkerFlags>,
+    ) -> ConnectorMetrics {
+        let mut metrics = ConnectorMetrics {
+            messages: self.messages.load(Relaxed),
+            dead_letters: self.dead_letters.load(Relaxed),
+            errors: self.errors.load(Relaxed),
+            ..ConnectorMetrics::default()
+        };
+        for flags in workers {
+            match (flags.is_failed.load(Relaxed), flags.is_retrying.load(Relaxed)) {
+                (true, _) => metrics.failed += 1,
+                (false, true) => metrics.retrying += 1,
+                (false, false) => metrics.running += 1,
+            }
+        }
+        metrics
+    }
+}

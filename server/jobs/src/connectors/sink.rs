@@ -1,0 +1,269 @@
+//! The step of a sink: commits the range of a batch, writes it, and commits its completion
+//! (rule F7).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
+use sprawl_connectors::{Batching, Connector, ConnectorConfig, REASON_BYTES_MAX};
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::ids::{Offset, TopicName};
+use sprawl_core::tasks::connectors::{COMMIT_BYTES_MAX, COMMIT_MESSAGES_MAX};
+use sprawl_server_service::ServiceError;
+
+use super::checkpoint::{CheckpointStore, Output};
+use super::dead_letter::dead_letter;
+use super::definition::Definition;
+use super::interruption::Interruption;
+use super::positions::{PendingBatch, SinkPositions};
+use super::sink_input::{InputBatch, ReadFailure};
+use crate::Connectors;
+
+/// The time for which a read waits for a message.
+const FETCH_WAIT: Duration = Duration::from_secs(10);
+
+/// A running sink. It writes one batch at a time, and takes its partitions in turn.
+pub(super) struct Sink<'a> {
+    connectors: &'a Connectors,
+    definition: &'a Definition,
+    connector: Box<dyn Connector>,
+    batching: Batching,
+    /// The committed positions, apart from changes that can be derived again after a restart.
+    positions: SinkPositions,
+    /// The messages of the pending batch.
+    input: Option<InputBatch>,
+    /// The rejected offsets of the pending batch with their reasons, once it is written.
+    rejections: Option<BTreeMap<u64, String>>,
+    /// The waits for the next batch of a partition.
+    waits: FuturesUnordered<BoxFuture<'a, (u32, Result<bool, ServiceError>)>>,
+    /// The partitions in `waits`.
+    awaited: BTreeSet<u32>,
+    /// The offsets that the admitted partitions must reach before further ones are admitted, and
+    /// the number that is admitted then.
+    barrier: Option<(Vec<Offset>, u32)>,
+}
+
+impl<'a> Sink<'a> {
+    /// Continues from the committed checkpoint, or else from `start`.
+    pub(super) async fn open(
+        connectors: &'a Connectors,
+        definition: &'a Definition,
+        (config, start): (&ConnectorConfig, &SinkPositions),
+        store: &mut CheckpointStore,
+    ) -> Result<Self, Interruption> {
+        let state = store.state();
+        let mut positions = match state.checkpoint.is_empty() {
+            true => start.clone(),
+            false => SinkPositions::decode(&state.checkpoint).map_err(|error| {
+                Interruption::Fatal(format!("this version cannot read the checkpoint: {error}"))
+            })?,
+        };
+        let (view, topic) = (connectors.service.view(), &definition.settings.topic);
+        if positions.has_lost_input
+            && definition.accepted_version == Some(state.version)
+            && view.topics.contains_key(topic)
+        {
+            positions.accept_loss(&view, topic);
+            store.commit(positions.encode(), Output::default()).await?;
+        }
+        Ok(Self {
+            connectors,
+            definition,
+            connector: definition.open(
+                config,
+                positions.generation,
+                &connectors.service.security().connectors,
+            ),
+            batching: config.batching(),
+            positions,
+            input: None,
+            rejections: None,
+            waits: FuturesUnordered::new(),
+            awaited: BTreeSet::new(),
+            barrier: None,
+        })
+    }
+
+    /// Waits for a batch, or for a change of the view, and writes the batch.
+    pub(super) async fn step(&mut self, store: &mut CheckpointStore) -> Result<(), Interruption> {
+        let view = self.connectors.service.view();
+        if !view.topics.contains_key(self.topic()) {
+            let loss = format!("topic \"{}\" was deleted; create it again", self.topic());
+            return Err(self.stop_for_loss(&loss, store).await);
+        }
+        let (number, end) = match self.positions.pending {
+            Some(pending) => (pending.partition, Some(pending.end)),
+            None => match self.next_partition(&view).await? {
+                Some(number) => (number, None),
+                None => return Ok(()),
+            },
+        };
+        let input = match self.input.take() {
+            Some(input) => input,
+            None => self.read(number, end, store).await?,
+        };
+        if input.originals.is_empty() && end.is_none() {
+            return self.skip_to(number, input.end, store).await;
+        }
+        let start = PendingBatch { partition: number, end: input.end, dead_below: Offset(0) };
+        let pending = *self.positions.pending.get_or_insert(start);
+        let result = self.deliver(&input, pending, store).await;
+        self.input = result.is_err().then_some(input);
+        result
+    }
+
+    fn topic(&self) -> &'a TopicName {
+        &self.definition.settings.topic
+    }
+
+    /// Returns a partition that has a batch, or `None` if a wait ends or the view changes first.
+    async fn next_partition(&mut self, view: &View) -> Result<Option<u32>, Interruption> {
+        let mut known = self.positions.partitions.iter();
+        if let Some(number) = known.position(|position| view.has_deleted(position.id)) {
+            return Ok(Some(number as u32));
+        }
+        self.admit_partitions(view).await?;
+        (0..self.positions.admitted).for_each(|number| self.await_partition(number, FETCH_WAIT));
+        let (number, result) = tokio::select! {
+            biased;
+            Some(ended) = self.waits.next() => ended,
+            _ = self.connectors.service.node().view_after(view.version) => return Ok(None),
+        };
+        self.awaited.remove(&number);
+        if result.is_err() {
+            // Without a wait, so that the recovery of an idle partition shows at once.
+            self.await_partition(number, Duration::ZERO);
+        }
+        Ok(result?.then_some(number))
+    }
+
+    /// Starts to wait for a partition's next batch, unless that is in progress.
+    fn await_partition(&mut self, number: u32, wait: Duration) {
+        if self.awaited.insert(number) {
+            let (partition, position) =
+                ((self.topic(), number), self.positions.partitions[number as usize]);
+            let ready = self.connectors.await_sink_batch(partition, position, self.batching, wait);
+            self.waits.push(ready.map(move |result| (number, result)).boxed());
+        }
+    }
+
+    /// Starts to read added partitions once the older ones have reached the ends that they had
+    /// after the keys moved (rule F7b).
+    async fn admit_partitions(&mut self, view: &View) -> Result<(), Interruption> {
+        let topic = self.topic();
+        self.positions.add_partitions(view, topic);
+        while (self.positions.admitted as usize) < self.positions.partitions.len() {
+            if self.barrier.is_none() && view.range_moves(topic).is_empty() {
+                let pages = self.connectors.sink_bounds(topic, self.positions.admitted).await?;
+                let ends = pages.iter().map(|page| page.end).collect();
+                self.barrier = Some((ends, self.positions.next_admission(view)));
+            }
+            let positions = &self.positions.partitions;
+            let passed = self.barrier.take_if(|(ends, _)| {
+                positions.iter().zip(ends.iter()).all(|(position, end)| position.next >= *end)
+            });
+            let Some((_, admitted)) = passed else { break };
+            self.positions.admitted = admitted;
+        }
+        Ok(())
+    }
+
+    async fn read(
+        &mut self,
+        number: u32,
+        end: Option<Offset>,
+        store: &mut CheckpointStore,
+    ) -> Result<InputBatch, Interruption> {
+        let (connectors, topic) = (self.connectors, self.topic());
+        let position = &mut self.positions.partitions[number as usize];
+        let read = match connectors.service.view().partition_number(topic, number) {
+            Some(_) => {
+                connectors.read_sink_batch((topic, number), position, end, self.batching).await
+            }
+            None => Err(ReadFailure::Lost("was deleted".to_owned())),
+        };
+        match read {
+            Ok(input) => Ok(input),
+            Err(ReadFailure::Failed(error)) => Err(error.into()),
+            Err(ReadFailure::Lost(loss)) => {
+                let loss = format!("partition {number} of topic \"{topic}\" {loss}");
+                Err(self.stop_for_loss(&loss, store).await)
+            }
+        }
+    }
+
+    /// Passes offsets that hold no message, because they expired or were aborted or compacted.
+    async fn skip_to(
+        &mut self,
+        number: u32,
+        end: Offset,
+        store: &mut CheckpointStore,
+    ) -> Result<(), Interruption> {
+        self.positions.partitions[number as usize].next = end;
+        store.commit(self.positions.encode(), Output::default()).await
+    }
+
+    /// Writes the pending batch unless that is done, and commits its completion.
+    async fn deliver(
+        &mut self,
+        input: &InputBatch,
+        mut pending: PendingBatch,
+        store: &mut CheckpointStore,
+    ) -> Result<(), Interruption> {
+        let rejections = match self.rejections.clone() {
+            Some(rejections) => rejections,
+            None => self.write(input, store).await?,
+        };
+        let rejections = self.rejections.insert(rejections);
+        let (view, mut output, mut bytes) = (self.connectors.service.view(), Output::default(), 0);
+        for (&offset, reason) in rejections.range(pending.dead_below.0..) {
+            let Some(original) = input.originals.get(&offset) else { continue };
+            let reason = &reason[..reason.floor_char_boundary(REASON_BYTES_MAX)];
+            let cause = (reason, Some((pending.partition, Offset(offset))));
+            let letter = dead_letter(self.definition, original.clone(), cause, &view)?;
+            bytes += letter.bytes();
+            if bytes > COMMIT_BYTES_MAX || output.messages.len() == COMMIT_MESSAGES_MAX {
+                pending.dead_below = Offset(offset);
+                let next = SinkPositions { pending: Some(pending), ..self.positions.clone() };
+                store.commit(next.encode(), std::mem::take(&mut output)).await?;
+                (self.positions, bytes) = (next, letter.bytes());
+            }
+            output.messages.push(letter);
+            output.dead_letters += 1;
+        }
+        output.transferred = input.originals.len().saturating_sub(rejections.len()) as u64;
+        let mut next = SinkPositions { pending: None, ..self.positions.clone() };
+        next.partitions[pending.partition as usize].next = pending.end;
+        store.commit(next.encode(), output).await?;
+        (self.positions, self.rejections) = (next, None);
+        Ok(())
+    }
+
+    /// Writes a batch, and returns its rejected offsets. The commit between `connect` and `write`
+    /// fails if another worker has taken over.
+    async fn write(
+        &mut self,
+        input: &InputBatch,
+        store: &mut CheckpointStore,
+    ) -> Result<BTreeMap<u64, String>, Interruption> {
+        let mut rejections = input.undecodable.clone();
+        if !input.batch.messages.is_empty() {
+            self.connector.connect().await?;
+            store.commit(self.positions.encode(), Output::default()).await?;
+            let rejected = self.connector.write(&input.batch).await?;
+            rejections.extend(rejected.into_iter().map(|one| (one.offset, one.reason)));
+        }
+        Ok(rejections)
+    }
+
+    /// Records that input is gone, so that the next resume accepts it (rule F7a).
+    async fn stop_for_loss(&mut self, loss: &str, store: &mut CheckpointStore) -> Interruption {
+        let next = SinkPositions { has_lost_input: true, ..self.positions.clone() };
+        let committed = store.commit(next.encode(), Output::default()).await;
+        committed.err().unwrap_or_else(|| {
+            Interruption::Fatal(format!("{loss}; resume the connector to accept the loss"))
+        })
+    }
+}

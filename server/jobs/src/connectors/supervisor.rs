@@ -1,0 +1,155 @@
+//! Starts and stops workers, so that each connector runs on the node that leads its topic.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::ids::{PartitionId, TopicName};
+use sprawl_core::tasks::connectors::CONNECTOR_PREFIX;
+use sprawl_server_service::Service;
+use tokio::runtime::{self, Handle};
+use tokio::task::AbortHandle;
+use tokio::time::sleep;
+
+use super::definition::Definition;
+use super::metrics::{ConnectorCounters, ConnectorMetrics, WorkerFlags};
+use super::worker::Worker;
+use crate::Connectors;
+
+/// The shortest time between two looks at the view, so that a burst of changes costs little.
+const RECONCILE_PAUSE: Duration = Duration::from_millis(10);
+/// The thread reports once whether its runtime has started.
+const START_RESULTS_MAX: usize = 1;
+/// The pause before the workers' thread is started again, after that has failed.
+const THREAD_RETRY_PAUSE: Duration = Duration::from_secs(5);
+
+/// The workers of this node.
+#[derive(Debug, Default)]
+pub(crate) struct ConnectorWorkers {
+    /// The workers by the partition of their task, including those that have failed.
+    running: Mutex<BTreeMap<PartitionId, RunningWorker>>,
+    pub(super) counters: ConnectorCounters,
+}
+
+/// A worker, which stops when this is dropped.
+#[derive(Debug)]
+struct RunningWorker {
+    definition: Definition,
+    flags: Arc<WorkerFlags>,
+    task: AbortHandle,
+}
+
+impl Drop for RunningWorker {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl ConnectorWorkers {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<PartitionId, RunningWorker>> {
+        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Connectors {
+    /// Starts the supervisor, which wakes only when the view changes, and ends at shutdown.
+    pub fn start(service: Service) -> Self {
+        let started = Self { service, state: Arc::default() };
+        let connectors = started.clone();
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                () = connectors.service.shutting_down() => {}
+                () = connectors.supervise_connectors() => {}
+            }
+            connectors.state.lock().clear();
+        });
+        started
+    }
+
+    /// Returns the counts of the connectors that this node runs.
+    pub fn connector_metrics(&self) -> ConnectorMetrics {
+        let workers = &self.state;
+        workers.counters.read(workers.lock().values().map(|worker| &*worker.flags))
+    }
+
+    async fn supervise_connectors(&self) {
+        let mut runtime = None;
+        loop {
+            let view = self.service.view();
+            let wanted = self.led_connectors(&view);
+            if runtime.is_none() && !wanted.is_empty() {
+                match self.start_worker_thread() {
+                    Ok(started) => runtime = Some(started),
+                    Err(error) => {
+                        tracing::error!(%error, "failed to start the thread of the connectors");
+                        sleep(THREAD_RETRY_PAUSE).await;
+                        continue;
+                    }
+                }
+            }
+            if let Some(runtime) = &runtime {
+                self.reconcile_workers(wanted, runtime);
+                sleep(RECONCILE_PAUSE).await;
+            }
+            self.service.node().view_after(view.version).await;
+        }
+    }
+
+    /// Returns the connectors that this node must run.
+    fn led_connectors(&self, view: &View) -> BTreeMap<PartitionId, Definition> {
+        let me = self.service.node().identity();
+        let led = |log: &TopicName| {
+            let partition = view.partition_number(log, 0)?;
+            let leads =
+                partition.led_by() == Some(me.disk) && view.has_registered(me.disk, me.boot);
+            let definition = leads.then(|| Definition::find(view, log))??;
+            (!definition.is_paused).then_some((partition.id, definition))
+        };
+        view.topics_with_prefix(CONNECTOR_PREFIX).filter_map(led).collect()
+    }
+
+    fn reconcile_workers(&self, wanted: BTreeMap<PartitionId, Definition>, runtime: &Handle) {
+        let mut workers = self.state.lock();
+        workers.retain(|partition, worker| {
+            let is_wanted = wanted.get(partition) == Some(&worker.definition);
+            if !is_wanted {
+                tracing::info!(connector = worker.definition.name(), "stopped a connector");
+            }
+            is_wanted
+        });
+        for (partition, definition) in wanted {
+            workers.entry(partition).or_insert_with(|| {
+                tracing::info!(connector = definition.name(), "started a connector");
+                let flags = Arc::<WorkerFlags>::default();
+                let worker = Worker {
+                    connectors: self.clone(),
+                    definition: definition.clone(),
+                    flags: flags.clone(),
+                };
+                let task = runtime.spawn(worker.run()).abort_handle();
+                RunningWorker { definition, flags, task }
+            });
+        }
+    }
+
+    /// Starts the thread on which all workers run. Their decoding and encoding must not delay the
+    /// threads that serve connections.
+    fn start_worker_thread(&self) -> std::io::Result<Handle> {
+        let (sender, receiver) = std::sync::mpsc::sync_channel(START_RESULTS_MAX);
+        let shutdown = self.service.shutdown_token().clone();
+        // The runtime is built on its own thread, because it cannot be dropped inside another one.
+        std::thread::Builder::new().name("connectors".to_owned()).spawn(move || {
+            match runtime::Builder::new_current_thread().enable_all().build() {
+                Ok(runtime) => {
+                    drop(sender.send(Ok(runtime.handle().clone())));
+                    runtime.block_on(shutdown.cancelled());
+                    runtime.shutdown_background();
+                }
+                Err(error) => drop(sender.send(Err(error))),
+            }
+        })?;
+        receiver.recv().map_err(std::io::Error::other)?
+    }
+}

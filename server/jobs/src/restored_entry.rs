@@ -1,0 +1,49 @@
+//! The report on one function, job or connector of an archived catalog.
+
+use sprawl_core::ids::{Offset, TopicName};
+use sprawl_core::time::WallTime;
+use sprawl_server_service::{ErrorKind, ServiceError};
+
+/// The result of restoring one entry of the catalog.
+pub struct RestoredEntry {
+    pub(crate) name: String,
+    pub(crate) outcome: EntryOutcome,
+}
+
+/// The state of an archived entry after a restore.
+pub enum EntryOutcome {
+    /// This cluster has the entry. `note` explains the consequences of its start offsets.
+    Restored { starts: Vec<StartOffset>, note: Option<&'static str> },
+    /// The entry was created after the time to restore to.
+    CreatedLater,
+    /// The entry contradicts this cluster, for this reason.
+    Refused(String),
+}
+
+/// The offset at which a restored job or sink starts to read a partition.
+pub struct StartOffset {
+    pub(crate) topic: TopicName,
+    pub(crate) partition: u32,
+    pub(crate) offset: Offset,
+}
+
+impl RestoredEntry {
+    /// Runs `restore`, unless the entry was created after `until`. An error that concerns only
+    /// this entry becomes its outcome.
+    pub(crate) async fn attempt(
+        name: &str,
+        (created, until): (WallTime, Option<WallTime>),
+        restore: impl Future<Output = Result<EntryOutcome, ServiceError>>,
+    ) -> Result<Self, ServiceError> {
+        let is_later = until.is_some_and(|until| created > until);
+        let outcome = if is_later { Ok(EntryOutcome::CreatedLater) } else { restore.await };
+        let outcome = outcome.or_else(|error| refusal(error).map(EntryOutcome::Refused))?;
+        Ok(Self { name: name.to_owned(), outcome })
+    }
+}
+
+/// Returns the text of an error that a retry would not remove, and any other error as it is.
+pub(crate) fn refusal(error: ServiceError) -> Result<String, ServiceError> {
+    let kinds = [ErrorKind::Conflict, ErrorKind::NotFound, ErrorKind::Invalid];
+    if kinds.contains(&error.kind()) { Ok(error.to_string()) } else { Err(error) }
+}

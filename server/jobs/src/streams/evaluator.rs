@@ -1,0 +1,116 @@
+//! Runs the operators of a query on blocking threads, in slices between which it can be cancelled.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use sprawl_core::broker::log::Record;
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::ids::TopicName;
+use sprawl_core::streams::{
+    Environment, Extensions, FormatError, InputMessage, QueryRun, StateTooLarge, Value,
+};
+use sprawl_server_service::ServiceError;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::slots::{QuerySlot, interrupted, run_blocking};
+use crate::Jobs;
+
+/// The fuel after which a slice takes no further row.
+const SLICE_FUEL_MAX: u64 = 4_000_000;
+
+/// A row for a query.
+pub(super) enum QueryInput {
+    /// A message, with its topic and the number of its partition.
+    Message(TopicName, u32, Record),
+    /// A row of a table.
+    Row(bytes::Bytes),
+}
+
+/// A running query. Dropping it ends the current slice soon.
+pub(super) struct Evaluator {
+    jobs: Jobs,
+    /// Absent during a slice, so that an abandoned query keeps its slot until its thread is free.
+    query: Option<Box<(QueryRun, QuerySlot)>>,
+    extensions: Arc<CancellableExtensions>,
+    _cancel: DropGuard,
+}
+
+/// Extensions whose functions fail at once after their query has ended.
+#[derive(Debug)]
+struct CancellableExtensions {
+    inner: Arc<dyn Extensions>,
+    ended: CancellationToken,
+}
+
+impl Evaluator {
+    pub(super) fn new(jobs: &Jobs, run: QueryRun, slot: QuerySlot) -> Self {
+        let ended = CancellationToken::new();
+        let extensions = CancellableExtensions { inner: jobs.extensions(), ended: ended.clone() };
+        Self {
+            jobs: jobs.clone(),
+            query: Some(Box::new((run, slot))),
+            extensions: Arc::new(extensions),
+            _cancel: ended.drop_guard(),
+        }
+    }
+
+    /// Hands rows to the query.
+    pub(super) async fn push(
+        &mut self,
+        mut rows: VecDeque<QueryInput>,
+    ) -> Result<(), ServiceError> {
+        while !rows.is_empty() {
+            let rest = self.slice(move |run, env| push_some(run, rows, env)).await?;
+            rows = rest.map_err(|error| ServiceError::Invalid(error.to_string()))?;
+        }
+        Ok(())
+    }
+
+    /// Runs one slice of work on the query.
+    pub(super) async fn slice<T: Send + 'static>(
+        &mut self,
+        work: impl FnOnce(&mut QueryRun, &Environment<'_>) -> T + Send + 'static,
+    ) -> Result<T, ServiceError> {
+        let mut query = self.query.take().ok_or_else(interrupted)?;
+        let (view, extensions) = (self.jobs.service.view(), self.extensions.clone());
+        let (result, query) = run_blocking(move || {
+            (work(&mut query.0, &Environment::new(&view, &*extensions)), query)
+        })
+        .await?;
+        self.query = Some(query);
+        Ok(result)
+    }
+}
+
+/// Pushes the rows of one slice, and returns the others.
+fn push_some(
+    run: &mut QueryRun,
+    mut rows: VecDeque<QueryInput>,
+    env: &Environment<'_>,
+) -> Result<VecDeque<QueryInput>, StateTooLarge> {
+    while env.fuel() < SLICE_FUEL_MAX
+        && let Some(row) = rows.pop_front()
+    {
+        match row {
+            QueryInput::Message(topic, partition, record) => {
+                let input = InputMessage::of(&topic, partition, &record);
+                input.map_or(Ok(()), |input| run.push(&input, env))?;
+            }
+            QueryInput::Row(json) => run.push_row(json, env)?,
+        }
+    }
+    Ok(rows)
+}
+
+impl Extensions for CancellableExtensions {
+    fn to_json(&self, view: &View, payload: &[u8]) -> Result<String, FormatError> {
+        self.inner.to_json(view, payload)
+    }
+
+    fn call(&self, view: &View, name: &str, arguments: &[Value]) -> (Result<Value, String>, u64) {
+        if self.ended.is_cancelled() {
+            return (Err("the query has ended".to_owned()), 0);
+        }
+        self.inner.call(view, name, arguments)
+    }
+}

@@ -1,0 +1,69 @@
+//! The node's extensions of SQL: the registry's decoders, and custom functions.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::streams::{Extensions, FormatError, Value};
+use sprawl_server_service::Service;
+use sprawl_server_service::catalog::function_definition::FunctionDefinition;
+use sprawl_server_service::schemas::{DecodeError, SchemaCache};
+
+use super::wasm::CompiledFunction;
+
+/// A compiled function, or the reason why this node cannot compile it.
+type Compiled = Result<Arc<CompiledFunction>, String>;
+
+#[derive(Debug)]
+struct NodeExtensions {
+    schemas: SchemaCache,
+    /// The functions that were called, by name. Each insertion removes those that no longer exist,
+    /// so the limits on functions also bound this map.
+    functions: Mutex<BTreeMap<String, (FunctionDefinition, Compiled)>>,
+}
+
+/// Creates the extensions of a node.
+pub(super) fn create(service: &Service) -> Arc<dyn Extensions> {
+    Arc::new(NodeExtensions { schemas: service.schemas().clone(), functions: Mutex::default() })
+}
+
+/// Checks that a module implements a function. This takes CPU time.
+pub(super) fn check_module(definition: FunctionDefinition, module: &[u8]) -> Result<(), String> {
+    CompiledFunction::new(definition, module).map(drop)
+}
+
+impl Extensions for NodeExtensions {
+    fn to_json(&self, view: &View, payload: &[u8]) -> Result<String, FormatError> {
+        self.schemas.to_json(view, payload).map_err(|error| match error {
+            DecodeError::UnknownId(id) => FormatError::UnknownSchema(id),
+            DecodeError::Invalid(reason) => FormatError::Invalid(reason),
+        })
+    }
+
+    fn call(&self, view: &View, name: &str, arguments: &[Value]) -> (Result<Value, String>, u64) {
+        let Some(definition) = FunctionDefinition::of(view, name) else {
+            return (Err(format!("function {name} does not exist")), 0);
+        };
+        let (result, fuel) = match self.compiled(view, name, definition) {
+            Ok(function) => function.call(arguments),
+            Err(reason) => (Err(reason), 0),
+        };
+        (result.map_err(|reason| format!("function {name} failed: {reason}")), fuel)
+    }
+}
+
+impl NodeExtensions {
+    fn compiled(&self, view: &View, name: &str, definition: FunctionDefinition) -> Compiled {
+        let lock = || self.functions.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, compiled)) = lock().get(name).filter(|(known, _)| *known == definition) {
+            return compiled.clone();
+        }
+        let module = definition.module(view, name).ok_or("its module is missing")?;
+        let compiled = CompiledFunction::new(definition.clone(), &module).map(Arc::new);
+        let mut functions = lock();
+        functions
+            .retain(|name, (known, _)| FunctionDefinition::of(view, name).as_ref() == Some(known));
+        functions.insert(name.to_owned(), (definition, compiled.clone()));
+        compiled
+    }
+}

@@ -1,0 +1,151 @@
+//! Reads of topics for queries. They have the caller's permissions, and use its quotas.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use sprawl_core::broker::request::{FetchFrom, Request};
+use sprawl_core::error::Refused;
+use sprawl_core::ids::{NUMBER_MAX, Offset, PartitionId, TopicName};
+use sprawl_server_service::groups::commands::{CHANGE_WAIT, CONCURRENT_COMMANDS_MAX};
+use sprawl_server_service::messages::fetch::{FetchRequest, MESSAGES_MAX};
+use sprawl_server_service::{Caller, ErrorKind, Page, ServiceError, response};
+use tokio::time::{Instant, sleep};
+
+use super::evaluator::QueryInput;
+use crate::Jobs;
+
+/// The pause before a failed read is repeated.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The offset in a partition below which a result reflects all messages.
+#[derive(Clone, Debug)]
+pub struct QueryPosition {
+    pub(crate) topic: TopicName,
+    pub(crate) partition: u32,
+    pub(crate) offset: Offset,
+}
+
+/// The place at which a query continues to read one partition.
+#[derive(Clone, Debug)]
+pub(super) struct PartitionCursor {
+    pub(super) topic: TopicName,
+    pub(super) partition: u32,
+    /// A read fails if the partition has another id, because its topic was created again.
+    pub(super) id: PartitionId,
+    pub(super) next: Offset,
+    /// The end of the partition when the query started.
+    pub(super) end: Offset,
+}
+
+impl PartitionCursor {
+    pub(super) fn position(&self) -> QueryPosition {
+        QueryPosition { topic: self.topic.clone(), partition: self.partition, offset: self.next }
+    }
+}
+
+impl Jobs {
+    /// Returns a cursor at the start of each partition of a topic. A read beyond the end needs
+    /// proof of leadership (rule R9), so no end is stale.
+    pub(super) async fn open_cursors(
+        &self,
+        topic: &TopicName,
+    ) -> Result<Vec<PartitionCursor>, ServiceError> {
+        let cursors = stream::iter(0..self.service.partition_count(topic));
+        let cursors = cursors.map(|partition| self.open_cursor(topic, partition));
+        cursors.buffered(CONCURRENT_COMMANDS_MAX).try_collect().await
+    }
+
+    /// Reads the next messages below the cursor's end, and advances it. Returns `None` at the end,
+    /// or at an open transaction.
+    pub(super) async fn read_history(
+        &self,
+        caller: &Caller,
+        cursor: &mut PartitionCursor,
+        deadline: Instant,
+    ) -> Result<Option<VecDeque<QueryInput>>, ServiceError> {
+        if cursor.next >= cursor.end {
+            return Ok(None);
+        }
+        let count_max = (cursor.end.0 - cursor.next.0).min(MESSAGES_MAX as u64) as usize;
+        let page =
+            self.read_page(caller, cursor, count_max, Duration::ZERO, Some(deadline)).await?;
+        if page.next <= cursor.next {
+            return Ok(None);
+        }
+        cursor.next = page.next.min(cursor.end);
+        let records = page.records.into_iter().filter(|one| one.header().offset < cursor.end);
+        let input = |record| QueryInput::Message(cursor.topic.clone(), cursor.partition, record);
+        Ok(Some(records.map(input).collect()))
+    }
+
+    /// Reads the messages at a cursor. Waits for the caller's quota, but not beyond `deadline`.
+    pub(super) async fn read_page(
+        &self,
+        caller: &Caller,
+        cursor: &PartitionCursor,
+        count_max: usize,
+        wait: Duration,
+        deadline: Option<Instant>,
+    ) -> Result<Page, ServiceError> {
+        let PartitionCursor { topic, partition, id, next, .. } = cursor;
+        let fetch = || {
+            let (topic, partition, from) = (topic.clone(), *partition, FetchFrom::Offset(*next));
+            let partition_id = Some(id.0);
+            self.service.fetch(
+                caller,
+                FetchRequest { topic, partition, from, partition_id, count_max, wait },
+            )
+        };
+        self.retry_read(topic, deadline, fetch).await
+    }
+
+    /// Repeats a read during a failover, and while a quota is used up.
+    pub(super) async fn retry_read<T, F: Future<Output = Result<T, ServiceError>>>(
+        &self,
+        topic: &TopicName,
+        deadline: Option<Instant>,
+        mut read: impl FnMut() -> F,
+    ) -> Result<T, ServiceError> {
+        let mut first_failure = None;
+        loop {
+            let error = match read().await {
+                Ok(value) => return Ok(value),
+                Err(error) => error,
+            };
+            let quota_wait = error.rate_limit_wait();
+            let pause = quota_wait.unwrap_or_default().max(RETRY_INTERVAL);
+            let may_retry = quota_wait.is_some()
+                || self.is_transient_read_error(topic, &error)
+                    && first_failure.get_or_insert_with(Instant::now).elapsed() < CHANGE_WAIT;
+            if !may_retry || deadline.is_some_and(|deadline| Instant::now() + pause >= deadline) {
+                return Err(error);
+            }
+            sleep(pause).await;
+        }
+    }
+
+    async fn open_cursor(
+        &self,
+        topic: &TopicName,
+        partition: u32,
+    ) -> Result<PartitionCursor, ServiceError> {
+        let read = || async move {
+            let (topic, from) = (topic.clone(), FetchFrom::Offset(Offset(NUMBER_MAX)));
+            let wait = Duration::ZERO;
+            let request = Request::Fetch { topic, partition, from, count_max: 1, wait };
+            response::fetched(self.service.request(request, wait).await)
+        };
+        let Page { partition_id: id, start, end, .. } = self.retry_read(topic, None, read).await?;
+        Ok(PartitionCursor { topic: topic.clone(), partition, id, next: start, end })
+    }
+
+    fn is_transient_read_error(&self, topic: &TopicName, error: &ServiceError) -> bool {
+        use ErrorKind::{OutcomeUnknown, OverQuota, Overloaded, Unavailable};
+        // A leader that does not find the topic may have an older view than this node.
+        let is_missing =
+            matches!(error, ServiceError::Refused(Refused::NoTopic(_) | Refused::NoPartition(..)));
+        matches!(error.kind(), OutcomeUnknown | OverQuota | Overloaded | Unavailable)
+            || is_missing && self.service.view().topics.contains_key(topic)
+    }
+}

@@ -1,0 +1,107 @@
+//! Jobs as the metadata describes them, and the permissions that they need.
+
+use std::sync::Arc;
+
+use sprawl_core::cluster::access::Action;
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::ids::TopicName;
+use sprawl_core::tasks::jobs::{JOB_PREFIX, JobControl, JobDefinition, job_topic};
+use sprawl_server_service::authorization::Need;
+use sprawl_server_service::{Caller, ServiceError};
+
+use crate::Jobs;
+
+/// The maximum length of the name of a job or a function.
+const NAME_BYTES_MAX: usize = 100;
+
+/// A job in one view.
+#[derive(Clone, Debug)]
+pub(crate) struct JobEntry {
+    pub(crate) name: String,
+    /// The topic that holds the state of the tasks.
+    pub(super) topic: TopicName,
+    pub(crate) definition: Arc<JobDefinition>,
+    pub(crate) control: JobControl,
+    /// The number of tasks.
+    pub(crate) parallelism: u32,
+}
+
+impl JobEntry {
+    /// Finds a job by its name.
+    pub(super) fn find(view: &View, name: &str) -> Option<Self> {
+        Self::of_topic(view, &job_topic(name)?)
+    }
+
+    /// Returns all jobs, sorted by name.
+    pub(super) fn all(view: &View) -> impl Iterator<Item = Self> {
+        view.topics_with_prefix(JOB_PREFIX).filter_map(|topic| Self::of_topic(view, topic))
+    }
+
+    pub(super) fn of_topic(view: &View, topic: &TopicName) -> Option<Self> {
+        Some(Self {
+            name: topic.as_str().strip_prefix(JOB_PREFIX)?.to_owned(),
+            topic: topic.clone(),
+            definition: Arc::new(JobDefinition::of(view, topic)?),
+            control: JobControl::of(view, topic)?,
+            parallelism: view.topics.get(topic)?.partitions.len() as u32,
+        })
+    }
+
+    /// Returns the topics that the job reads, each once.
+    pub(crate) fn sources(&self) -> Vec<&TopicName> {
+        let mut topics: Vec<_> = self.definition.plan.sources().map(|one| &one.topic).collect();
+        topics.dedup();
+        topics
+    }
+}
+
+impl Jobs {
+    /// Finds a job, and checks a permission on its output topic. For a job that does not exist, the
+    /// permission is checked on the topic of the same name, so a denial reveals nothing.
+    pub(super) fn authorized_job(
+        &self,
+        caller: &Caller,
+        view: &View,
+        name: &str,
+        need: fn(&str) -> Need<'_>,
+    ) -> Result<Option<JobEntry>, ServiceError> {
+        check_name(name)?;
+        let job = JobEntry::find(view, name);
+        self.service.authorize(
+            caller,
+            need(job.as_ref().map_or(name, |job| job.definition.output.as_str())),
+        )?;
+        Ok(job)
+    }
+
+    /// Checks that the caller may do all that a job does, as creating or changing the job requires.
+    pub(super) fn authorize_job_change(
+        &self,
+        caller: &Caller,
+        definition: &JobDefinition,
+    ) -> Result<(), ServiceError> {
+        for source in definition.plan.sources() {
+            self.service.authorize(caller, Need::Topics(Action::Consume, source.topic.as_str()))?;
+        }
+        for topic in [&definition.output, &definition.errors] {
+            self.service.authorize(caller, Need::Topics(Action::Manage, topic.as_str()))?;
+            self.service.authorize(caller, Need::Topics(Action::Publish, topic.as_str()))?;
+        }
+        Ok(())
+    }
+}
+
+/// Checks the name of a job or a function.
+pub fn check_name(name: &str) -> Result<(), ServiceError> {
+    name.parse::<TopicName>().map_err(|error| ServiceError::invalid("name", error))?;
+    if name.len() > NAME_BYTES_MAX || name.starts_with('_') {
+        let reason =
+            format!("must have at most {NAME_BYTES_MAX} characters, and not begin with '_'");
+        return Err(ServiceError::invalid("name", reason));
+    }
+    Ok(())
+}
+
+pub(super) fn no_job(name: &str) -> ServiceError {
+    ServiceError::NotFound(format!("job '{name}' does not exist"))
+}

@@ -1,0 +1,125 @@
+//! Pausing, resuming and dropping jobs.
+
+use std::time::Duration;
+
+use sprawl_core::cluster::access::Action;
+use sprawl_core::cluster::event::ControlRequest;
+use sprawl_core::cluster::metadata::{CatalogChange, View};
+use sprawl_core::error::{Refused, SettingsError};
+use sprawl_core::tasks::jobs::{JobControl, STATE_BYTES_MAX};
+use sprawl_server_formats::size;
+use sprawl_server_service::authorization::Need;
+use sprawl_server_service::{Caller, ServiceError};
+
+use super::job::{JobEntry, check_name, no_job};
+use super::job_status::{JobInfo, JobState};
+use crate::Jobs;
+
+/// The maximum number of times that a resumed job's status is read again while it shows a failure.
+const RESUME_READS_MAX: u32 = 5;
+/// The interval between those reads.
+const RESUME_READ_INTERVAL: Duration = Duration::from_millis(100);
+
+impl Jobs {
+    /// Pauses a job. It keeps its state and its positions.
+    pub async fn pause_job(&self, caller: &Caller, name: &str) -> Result<JobInfo, ServiceError> {
+        let job = self.change_job(caller, name, |control| control.is_paused = true).await?;
+        Ok(self.inspect_job(job).await)
+    }
+
+    /// Resumes a paused or failed job, optionally with a new limit on each task's state.
+    pub async fn resume_job(
+        &self,
+        caller: &Caller,
+        name: &str,
+        state_bytes_max: Option<u64>,
+    ) -> Result<JobInfo, ServiceError> {
+        state_bytes_max.map_or(Ok(()), check_state_limit)?;
+        let resume = |control: &mut JobControl| {
+            (control.is_paused, control.resumes) = (false, control.resumes + 1);
+            control.state_bytes_max = state_bytes_max.unwrap_or(control.state_bytes_max);
+        };
+        let mut info = self.inspect_job(self.change_job(caller, name, resume).await?).await;
+        // A task shows its old failure until its node has applied the change.
+        for _ in 0..RESUME_READS_MAX {
+            if info.state != JobState::Failed {
+                break;
+            }
+            tokio::time::sleep(RESUME_READ_INTERVAL).await;
+            info = self.inspect_job(info.job).await;
+        }
+        Ok(info)
+    }
+
+    /// Deletes a job and its state, but not its output and errors topics.
+    pub async fn drop_job(&self, caller: &Caller, name: &str) -> Result<(), ServiceError> {
+        let job = self.job_to_change(caller, name).await?;
+        self.delete_job(&job.ok_or_else(|| no_job(name))?).await
+    }
+
+    /// Finds a job that the caller may change.
+    pub(super) async fn job_to_change(
+        &self,
+        caller: &Caller,
+        name: &str,
+    ) -> Result<Option<JobEntry>, ServiceError> {
+        self.service.authorize(caller, Need::AnyGrant(Action::Manage))?;
+        check_name(name)?;
+        self.service.await_first_level().await;
+        self.service.sync_catalog().await?;
+        self.changeable_job(caller, &self.service.view(), name)
+    }
+
+    pub(super) async fn delete_job(&self, job: &JobEntry) -> Result<(), ServiceError> {
+        let request = ControlRequest::DeleteTopic { name: job.topic.clone() };
+        self.service.change_metadata(request).await.map_err(|error| name_the_job(error, &job.name))
+    }
+
+    async fn change_job(
+        &self,
+        caller: &Caller,
+        name: &str,
+        change: impl Fn(&mut JobControl),
+    ) -> Result<JobEntry, ServiceError> {
+        // A denial is recorded once here, not at each attempt of the change.
+        self.job_to_change(caller, name).await?.ok_or_else(|| no_job(name))?;
+        let plan = |view: &View| {
+            let mut job = self.changeable_job(caller, view, name)?.ok_or_else(|| no_job(name))?;
+            change(&mut job.control);
+            let updates = vec![job.control.to_update(&job.topic)];
+            Ok((CatalogChange { updates, topics: Vec::new() }, job))
+        };
+        self.service.edit_catalog(plan).await.map_err(|error| name_the_job(error, name))
+    }
+
+    fn changeable_job(
+        &self,
+        caller: &Caller,
+        view: &View,
+        name: &str,
+    ) -> Result<Option<JobEntry>, ServiceError> {
+        let job = self.authorized_job(caller, view, name, |t| Need::Topics(Action::Manage, t))?;
+        if let Some(job) = &job {
+            self.authorize_job_change(caller, &job.definition)?;
+        }
+        Ok(job)
+    }
+}
+
+/// Checks a limit on the state of each task.
+fn check_state_limit(bytes: u64) -> Result<(), ServiceError> {
+    if (1..=STATE_BYTES_MAX).contains(&bytes) {
+        return Ok(());
+    }
+    let reason = format!("must be from 1 byte to {}", size::render(STATE_BYTES_MAX));
+    Err(ServiceError::invalid("state_limit", reason))
+}
+
+/// Reports that a job's topic has been deleted as the absence of the job.
+fn name_the_job(error: ServiceError, name: &str) -> ServiceError {
+    let is_missing = matches!(
+        error,
+        ServiceError::Refused(Refused::NoTopic(_) | Refused::Settings(SettingsError::NoOwner(_)))
+    );
+    if is_missing { no_job(name) } else { error }
+}

@@ -1,0 +1,203 @@
+//! Creating a job: its topic, its definition and its missing output topics, in one change.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use sprawl_core::cluster::metadata::{CatalogChange, View, WriteMode};
+use sprawl_core::cluster::topic::TopicConfig;
+use sprawl_core::ids::{Offset, PartitionId, TopicName};
+use sprawl_core::streams::Plan;
+use sprawl_core::tasks::INPUTS_MAX;
+use sprawl_core::tasks::jobs::{
+    JOB_PREFIX, JobControl, JobDefinition, PARALLELISM_MAX, job_topic, job_topic_config,
+};
+use sprawl_server_service::authorization::Need;
+use sprawl_server_service::catalog::function_definition::FunctionDefinition;
+use sprawl_server_service::schemas::required_subject;
+use sprawl_server_service::topics::{check_not_reserved, find_topic};
+use sprawl_server_service::{Caller, ServiceError};
+use sprawl_sql::{CreateJob, JobKind, Start, custom_functions};
+
+use super::job::{JobEntry, check_name};
+use super::query::topics_in_order;
+use crate::Jobs;
+
+/// The maximum number of jobs of a cluster.
+const JOBS_MAX: usize = 1_000;
+
+impl Jobs {
+    /// Creates a job that was compiled against `basis`. Also returns whether the job is new, which
+    /// it always is without IF NOT EXISTS.
+    pub(super) async fn create_job(
+        &self,
+        caller: &Caller,
+        sql: String,
+        statement: CreateJob,
+        basis: &View,
+    ) -> Result<(JobEntry, bool), ServiceError> {
+        let CreateJob { name, kind, if_not_exists, plan, options, explanation } = statement;
+        let mut definition = JobDefinition {
+            sql,
+            explanation,
+            plan,
+            is_table: kind == JobKind::Table,
+            output: options.topic,
+            errors: options.errors_topic,
+            idle_timeout: options.idle_timeout,
+            retention: options.retention,
+            starts: Vec::new(),
+            created: self.service.now(),
+        };
+        self.authorize_job_change(caller, &definition)?;
+        check_name(&name)?;
+        let outputs = vec![definition.output.clone(), definition.errors.clone()];
+        outputs.iter().try_for_each(|topic| check_not_reserved(caller.protocol, topic))?;
+        self.service.await_first_level().await;
+        if definition.is_table {
+            self.service.check_compaction()?;
+        }
+        if options.start == Start::Latest {
+            definition.starts = self.end_offsets(&definition.plan).await?;
+        }
+        let job = JobEntry {
+            topic: job_topic(&name).expect("a valid name gives a valid topic"),
+            name,
+            definition: Arc::new(definition),
+            control: JobControl { state_bytes_max: options.state_limit, ..JobControl::default() },
+            parallelism: options.parallelism,
+        };
+        let create = self.service.edit_catalog(|view| match JobEntry::find(view, &job.name) {
+            Some(existing) if if_not_exists => Ok((CatalogChange::default(), (existing, false))),
+            Some(_) | None => {
+                check_job(view, basis, &job)?;
+                Ok((creation(&job, options.partitions), (job.clone(), true)))
+            }
+        });
+        let (job, is_new) = self.service.within_topic_quota(caller, outputs, create).await?;
+        self.service.authorize(caller, Need::DescribeTopic(job.definition.output.as_str()))?;
+        Ok((job, is_new))
+    }
+
+    /// Returns the ends of a plan's sources, except those of a joined table, which is read whole.
+    async fn end_offsets(&self, plan: &Plan) -> Result<Vec<(PartitionId, Offset)>, ServiceError> {
+        let mut ends = Vec::new();
+        for topic in topics_in_order(plan) {
+            if plan.joined_table() != Some(&topic) {
+                let cursors = self.open_cursors(&topic).await?;
+                ends.extend(cursors.into_iter().map(|cursor| (cursor.id, cursor.end)));
+            }
+        }
+        Ok(ends)
+    }
+}
+
+pub(super) fn creation(job: &JobEntry, partitions: Option<u32>) -> CatalogChange {
+    let (definition, default) = (&job.definition, TopicConfig::default());
+    let output = TopicConfig {
+        partitions: partitions.unwrap_or(default.partitions),
+        compaction: definition.is_table,
+        retention: default.retention.filter(|_| !definition.is_table),
+        ..TopicConfig::default()
+    };
+    CatalogChange {
+        updates: vec![definition.to_update(&job.topic), job.control.to_update(&job.topic)],
+        topics: vec![
+            (definition.output.clone(), output),
+            (definition.errors.clone(), default),
+            (job.topic.clone(), job_topic_config(job.parallelism)),
+        ],
+    }
+}
+
+/// Checks that a job, which was compiled against `basis`, can be added to `view`.
+pub(super) fn check_job(view: &View, basis: &View, job: &JobEntry) -> Result<(), ServiceError> {
+    let conflict = |detail: String| Err(ServiceError::Conflict(detail));
+    let (name, definition) = (&job.name, &job.definition);
+    if view.topics.contains_key(&job.topic) {
+        return conflict(format!("job '{name}' exists; drop it first, or use IF NOT EXISTS"));
+    }
+    if view.topics_with_prefix(JOB_PREFIX).count() >= JOBS_MAX {
+        return conflict(format!("the cluster has {JOBS_MAX} jobs, the maximum; drop one first"));
+    }
+    for function in custom_functions(&definition.plan) {
+        if FunctionDefinition::of(view, function) != FunctionDefinition::of(basis, function) {
+            return conflict(format!("function '{function}' has just changed; try again"));
+        }
+    }
+    check_inputs(view, job)?;
+    let output = &definition.output;
+    if definition.is_table && view.topics.get(output).is_some_and(|one| !one.config.compaction) {
+        return conflict(format!("topic '{output}' is not compacted, so it cannot hold a table"));
+    }
+    for topic in [output, &definition.errors] {
+        if view.write_mode(topic) != WriteMode::Writable {
+            return conflict(format!("topic '{topic}' is read-only, so no job can write it"));
+        }
+        if required_subject(view, topic).is_some() {
+            return conflict(format!("topic '{topic}' requires a schema, so no job can write it"));
+        }
+    }
+    let others: Vec<JobEntry> = JobEntry::all(view).collect();
+    check_single_writer(&others, definition)?;
+    check_no_cycle(&others, job)
+}
+
+/// Checks the number of partitions that each task reads. Only the tasks of a stream without state
+/// divide the partitions among them.
+fn check_inputs(view: &View, job: &JobEntry) -> Result<(), ServiceError> {
+    let mut total = 0;
+    for topic in job.sources() {
+        total += find_topic(view, topic)?.partitions.len();
+    }
+    let JobDefinition { plan, is_table, .. } = &*job.definition;
+    let is_divided = !is_table && plan.join.is_none() && plan.aggregation.is_none();
+    let each = if is_divided { total.div_ceil(job.parallelism as usize) } else { total };
+    if each <= INPUTS_MAX {
+        return Ok(());
+    }
+    let needed = total.div_ceil(INPUTS_MAX);
+    let advice = match is_divided && needed <= PARALLELISM_MAX as usize {
+        true => format!("set parallelism to {needed} or more"),
+        false => "first copy the rows to a stream with fewer partitions".to_owned(),
+    };
+    Err(ServiceError::Invalid(format!(
+        "each task would read {each} partitions, but can read {INPUTS_MAX}; {advice}"
+    )))
+}
+
+/// Checks that an output topic belongs to one job. Jobs may share an errors topic.
+fn check_single_writer(others: &[JobEntry], new: &JobDefinition) -> Result<(), ServiceError> {
+    for other in others.iter().map(|job| &job.definition) {
+        let taken = match [&other.output, &other.errors].contains(&&new.output) {
+            true => &new.output,
+            false if other.output == new.errors => &new.errors,
+            false => continue,
+        };
+        let detail = format!("another job writes topic '{taken}'; choose another topic");
+        return Err(ServiceError::Conflict(detail));
+    }
+    Ok(())
+}
+
+/// Checks that no row of a job can return to it through other jobs.
+fn check_no_cycle(others: &[JobEntry], job: &JobEntry) -> Result<(), ServiceError> {
+    let reads = |job: &JobEntry, topic: &TopicName| {
+        job.definition.plan.sources().any(|source| source.topic == *topic)
+    };
+    let mut pending = vec![&job.definition.output, &job.definition.errors];
+    let mut visited = BTreeSet::new();
+    while let Some(topic) = pending.pop() {
+        if reads(job, topic) {
+            return Err(ServiceError::Conflict(format!(
+                "job '{}' would form a cycle: its rows would come back to it in topic '{topic}'",
+                job.name
+            )));
+        }
+        if visited.insert(topic) {
+            let readers = others.iter().filter(|other| reads(other, topic));
+            pending
+                .extend(readers.flat_map(|one| [&one.definition.output, &one.definition.errors]));
+        }
+    }
+    Ok(())
+}

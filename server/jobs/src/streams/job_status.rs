@@ -1,0 +1,241 @@
+//! The status of jobs, gathered from their tasks.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, future, stream};
+use sprawl_core::broker::command::CommandResponse;
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::ids::TopicName;
+use sprawl_core::tasks::jobs::{InputProgress, JOB_PREFIX, JobProgress, JobReply, JobRequest};
+use sprawl_server_service::authorization::Need;
+use sprawl_server_service::cluster::node::StatsByPartition;
+use sprawl_server_service::groups::commands::{CONCURRENT_COMMANDS_MAX, REPORT_WAIT, bad_reply};
+use sprawl_server_service::{Caller, ServiceError};
+use tokio::time::Instant;
+
+use super::job::{JobEntry, no_job};
+use crate::Jobs;
+
+/// The time after which a scrape omits a task that has not responded.
+const SCRAPE_WAIT: Duration = Duration::from_millis(500);
+/// The size of a task's unsent results from which the status reports them.
+const OUTBOX_BYTES_REPORTED_MIN: u64 = 4 << 20;
+
+/// The state of a job as a whole.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JobState {
+    Running,
+    Paused,
+    /// A task has stopped until the job is resumed.
+    Failed,
+    /// A task did not respond in time.
+    Unavailable,
+}
+
+/// A job and the progress of its tasks.
+#[derive(Debug)]
+pub struct JobInfo {
+    pub(crate) job: JobEntry,
+    pub(crate) state: JobState,
+    /// The reason why the job is failed or unavailable, or cannot make progress.
+    pub(crate) error: Option<String>,
+    /// The tasks that responded.
+    pub(crate) tasks: Vec<TaskInfo>,
+}
+
+/// The progress of one task.
+#[derive(Debug)]
+pub struct TaskInfo {
+    pub(crate) number: u32,
+    /// The progress. Its inputs have the current bounds of their partitions, if those are known.
+    pub(crate) progress: JobProgress,
+}
+
+/// The responses of some tasks of a job, by number.
+type TaskReports = Vec<(u32, Result<JobProgress, ServiceError>)>;
+
+impl JobInfo {
+    /// Returns the number of messages that some task has yet to read.
+    pub(crate) fn lag(&self) -> u64 {
+        let mut lags = BTreeMap::new();
+        for input in self.tasks.iter().flat_map(|task| &task.progress.inputs) {
+            let lag: &mut u64 = lags.entry((&input.topic, input.partition)).or_default();
+            *lag = input_lag(input).max(*lag);
+        }
+        lags.into_values().sum()
+    }
+}
+
+impl TaskInfo {
+    /// Returns the number of messages that the task has yet to read.
+    pub(crate) fn lag(&self) -> u64 {
+        self.progress.inputs.iter().map(input_lag).sum()
+    }
+}
+
+/// Returns the number of messages that a task has yet to read of one partition.
+pub fn input_lag(input: &InputProgress) -> u64 {
+    input.end.0.saturating_sub(input.offset.0)
+}
+
+impl Jobs {
+    /// Describes the jobs whose output topic the caller may see, sorted by name.
+    pub async fn list_jobs(&self, caller: &Caller) -> Result<Vec<JobInfo>, ServiceError> {
+        let visible = self.service.visibility(caller)?;
+        self.service.catch_up_view().await;
+        let view = self.service.view();
+        let jobs = JobEntry::all(&view).filter(|job| visible.has_topic(&job.definition.output));
+        let jobs = jobs.map(with_all_tasks).collect();
+        Ok(self.inspect_jobs(jobs, REPORT_WAIT).await)
+    }
+
+    /// Describes one job.
+    pub async fn describe_job(&self, caller: &Caller, name: &str) -> Result<JobInfo, ServiceError> {
+        self.service.catch_up_view().await;
+        let view = self.service.await_view(|view| JobEntry::find(view, name).is_some()).await;
+        let job = self.authorized_job(caller, &view, name, |topic| Need::DescribeTopic(topic))?;
+        Ok(self.inspect_job(job.ok_or_else(|| no_job(name))?).await)
+    }
+
+    /// Returns the progress of the tasks that this node leads. Sends no request if there is none.
+    pub async fn led_jobs(&self, caller: &Caller) -> Result<Vec<JobInfo>, ServiceError> {
+        self.service.authorize(caller, Need::MONITOR)?;
+        let (view, node) = (self.service.view(), self.service.identity().disk);
+        let led = |topic: &TopicName| {
+            let numbers = 0..view.topics.get(topic)?.partitions.len() as u32;
+            let is_led = |number: &u32| {
+                view.partition_number(topic, *number).is_some_and(|one| one.leader == node)
+            };
+            let tasks = Some(numbers.filter(is_led).collect::<Vec<_>>());
+            let tasks = tasks.filter(|tasks| !tasks.is_empty())?;
+            Some((JobEntry::of_topic(&view, topic)?, tasks))
+        };
+        let jobs = view.topics_with_prefix(JOB_PREFIX).filter_map(led).collect();
+        Ok(self.inspect_jobs(jobs, SCRAPE_WAIT).await)
+    }
+
+    /// Asks all tasks of a job for their progress.
+    pub(super) async fn inspect_job(&self, job: JobEntry) -> JobInfo {
+        let infos = self.inspect_jobs(vec![with_all_tasks(job)], REPORT_WAIT).await;
+        infos.into_iter().next().expect("one description for each job")
+    }
+
+    /// Sends a request to a task, and repeats it while the task is not ready.
+    pub(super) async fn call_job_task(
+        &self,
+        job: &JobEntry,
+        task: u32,
+        request: &JobRequest,
+        deadline: Instant,
+    ) -> Result<JobReply, ServiceError> {
+        let build = |view: &View| {
+            let exists = view.topics.contains_key(&job.topic);
+            exists.then(|| request.to_request(&job.topic, task)).ok_or_else(|| no_job(&job.name))
+        };
+        let decode = |response| {
+            let CommandResponse::Task(reply) = response else { return Err(bad_reply()) };
+            JobReply::decode(&reply).map_err(|_| bad_reply())
+        };
+        self.service.run_command(deadline, &build, decode).await
+    }
+
+    async fn inspect_jobs(&self, jobs: Vec<(JobEntry, Vec<u32>)>, wait: Duration) -> Vec<JobInfo> {
+        if jobs.is_empty() {
+            return Vec::new();
+        }
+        let (view, deadline) = (self.service.view(), Instant::now() + wait);
+        let sources = jobs.iter().flat_map(|(job, _)| job.sources());
+        let ranges = sources.filter_map(|name| view.topics.get(name)).flat_map(|t| &t.partitions);
+        let mut partitions: Vec<_> = ranges.map(|range| range.partition).collect();
+        partitions.sort_unstable();
+        partitions.dedup();
+        // Out of order, so that a task that does not respond delays no other job.
+        let reports = stream::iter(jobs).map(|(job, tasks)| self.ask_tasks(job, tasks, deadline));
+        let reports = reports.buffer_unordered(CONCURRENT_COMMANDS_MAX).collect::<Vec<_>>();
+        let (stats, mut reports) =
+            future::join(self.service.partition_stats(partitions), reports).await;
+        reports.sort_by(|(one, _), (other, _)| one.name.cmp(&other.name));
+        let stats = stats.unwrap_or_default();
+        reports.into_iter().map(|(job, reports)| summarize(&view, &stats, job, reports)).collect()
+    }
+
+    async fn ask_tasks(
+        &self,
+        job: JobEntry,
+        tasks: Vec<u32>,
+        deadline: Instant,
+    ) -> (JobEntry, TaskReports) {
+        let calls = tasks.iter().map(|task| self.task_progress(&job, *task, deadline));
+        let replies = future::join_all(calls.collect::<Vec<_>>()).await;
+        (job, tasks.into_iter().zip(replies).collect())
+    }
+
+    async fn task_progress(
+        &self,
+        job: &JobEntry,
+        task: u32,
+        deadline: Instant,
+    ) -> Result<JobProgress, ServiceError> {
+        let reply = self.call_job_task(job, task, &JobRequest::Status, deadline).await?;
+        let JobReply::Status(progress) = reply else { return Err(bad_reply()) };
+        Ok(progress)
+    }
+}
+
+fn with_all_tasks(job: JobEntry) -> (JobEntry, Vec<u32>) {
+    let tasks = (0..job.parallelism).collect();
+    (job, tasks)
+}
+
+fn summarize(
+    view: &View,
+    stats: &StatsByPartition,
+    job: JobEntry,
+    reports: TaskReports,
+) -> JobInfo {
+    let (mut tasks, mut silence) = (Vec::new(), None);
+    for (number, report) in reports {
+        match report {
+            Ok(mut progress) => {
+                progress.inputs.iter_mut().for_each(|input| update_bounds(view, stats, input));
+                tasks.push(TaskInfo { number, progress });
+            }
+            Err(ServiceError::OutcomeUnknown(_)) => {
+                silence = Some(format!("task {number} does not respond"));
+            }
+            Err(error) => silence = Some(format!("task {number} is unavailable: {error}")),
+        }
+    }
+    let failure = tasks.iter().find_map(|task| task.progress.failure.clone());
+    let (state, error) = match (failure, silence) {
+        (Some(failure), _) => (JobState::Failed, Some(failure)),
+        (None, Some(silence)) => (JobState::Unavailable, Some(silence)),
+        (None, None) if job.control.is_paused => (JobState::Paused, obstacle(view, &job, &tasks)),
+        (None, None) => (JobState::Running, obstacle(view, &job, &tasks)),
+    };
+    JobInfo { job, state, error, tasks }
+}
+
+/// Replaces the end that a task last saw with the current one, and skips removed messages.
+fn update_bounds(view: &View, stats: &StatsByPartition, input: &mut InputProgress) {
+    let partition = view.partition_number(&input.topic, input.partition);
+    if let Some(stats) = partition.and_then(|partition| stats.get(&partition.id)) {
+        input.end = input.end.max(stats.end);
+        input.offset = input.offset.max(stats.start);
+    }
+}
+
+/// Describes the cause, if there is one, for which a job that has not failed makes no progress.
+fn obstacle(view: &View, job: &JobEntry, tasks: &[TaskInfo]) -> Option<String> {
+    let (output, errors) = (&job.definition.output, &job.definition.errors);
+    if let Some(topic) =
+        [output, errors].into_iter().find(|topic| !view.topics.contains_key(*topic))
+    {
+        return Some(format!("topic '{topic}' does not exist; create it, or drop the job"));
+    }
+    let unsent = tasks.iter().map(|task| task.progress.outbox_bytes).max()?;
+    (unsent >= OUTBOX_BYTES_REPORTED_MIN).then(|| {
+        format!("{unsent} bytes of results wait for topic '{output}' or '{errors}' to accept them")
+    })
+}

@@ -1,0 +1,183 @@
+//! Live queries. Each has a task of its own, so that it ends at a shutdown or a revocation even if
+//! its client has stopped reading.
+
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use futures_util::future;
+use sprawl_core::cluster::access::Action;
+use sprawl_core::ids::TopicName;
+use sprawl_core::streams::QueryRun;
+use sprawl_server_service::authorization::Need;
+use sprawl_server_service::{Caller, ServiceError};
+use sprawl_sql::{Query, Start};
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+use super::evaluator::Evaluator;
+use super::history::PartitionCursor;
+use super::live_inputs::{InputActivity, LiveInputs, check_partition_count};
+use super::query::{QUERY_TIME_MAX, topics_in_order};
+use super::slots::interrupted;
+use crate::Jobs;
+
+/// An output of a live query.
+#[derive(Debug)]
+pub enum LiveEvent {
+    /// Rows, as JSON objects.
+    Rows(Vec<Bytes>),
+    /// The number of skipped input rows has grown to `count`. The reason is that of the first.
+    Skipped { count: u64, reason: Option<String> },
+}
+
+/// The client's end of a live query. Dropping it ends the query.
+#[derive(Debug)]
+pub struct LiveQuery {
+    /// Holds one event, so the query reads its topics only as fast as the client reads its rows.
+    events: mpsc::Receiver<LiveEvent>,
+    task: JoinHandle<Result<(), ServiceError>>,
+}
+
+/// The running end of a live query.
+struct LiveRun {
+    evaluator: Evaluator,
+    events: mpsc::Sender<LiveEvent>,
+    /// The number of rows until the query's LIMIT.
+    rows_left: u64,
+    skipped: u64,
+}
+
+impl LiveQuery {
+    /// Returns the next event, or `None` once the query has ended. Cancel safe.
+    pub(crate) async fn next(&mut self) -> Option<LiveEvent> {
+        self.events.recv().await
+    }
+
+    /// Returns the reason why the query has ended: `Ok` if it has reached its LIMIT.
+    pub(crate) async fn end(self) -> Result<(), ServiceError> {
+        self.task.await.map_err(|_| interrupted())?
+    }
+}
+
+impl Jobs {
+    /// Starts a live query whose sources the caller may read. It sees every message that is
+    /// published after this returns.
+    pub(super) async fn start_live_query(
+        &self,
+        caller: &Caller,
+        Query { plan, limit, .. }: Query,
+        start: Start,
+    ) -> Result<LiveQuery, ServiceError> {
+        let (topics, table) = (topics_in_order(&plan), plan.joined_table().cloned());
+        check_partition_count(
+            topics.iter().map(|t| self.service.partition_count(t) as usize).sum(),
+        )?;
+        let slot = self.state.slots.live(&plan)?;
+        let mut cursors = Vec::new();
+        for topic in &topics {
+            cursors.extend(self.open_cursors(topic).await?);
+        }
+        for cursor in &mut cursors {
+            if start == Start::Latest && table.as_ref() != Some(&cursor.topic) {
+                cursor.next = cursor.end;
+            }
+        }
+        let (sender, events) = mpsc::channel(1);
+        let run = LiveRun {
+            evaluator: Evaluator::new(self, QueryRun::live(plan), slot),
+            events: sender.clone(),
+            rows_left: limit.unwrap_or(u64::MAX),
+            skipped: 0,
+        };
+        let (jobs, caller) = (self.clone(), caller.clone());
+        let task = tokio::spawn(async move {
+            let ended = tokio::select! {
+                biased;
+                () = sender.closed() => Ok(()),
+                () = jobs.service.shutting_down() => {
+                    Err(ServiceError::Unavailable("the node is shutting down".to_owned()))
+                }
+                error = jobs.topic_access_lost(&caller, &topics) => Err(error),
+                ended = run.follow(&jobs, &caller, cursors, table) => ended,
+            };
+            if ended.as_ref().is_err_and(ServiceError::is_access_error) {
+                jobs.service
+                    .authorization_counters()
+                    .revoked_streams
+                    .fetch_add(1, Ordering::Relaxed);
+            }
+            ended
+        });
+        Ok(LiveQuery { events, task })
+    }
+
+    /// Completes once the caller may no longer read one of the topics.
+    async fn topic_access_lost(&self, caller: &Caller, topics: &[TopicName]) -> ServiceError {
+        let mut watches = Vec::new();
+        for topic in topics {
+            let need = Need::Topics(Action::Consume, topic.as_str());
+            watches.push(Box::pin(self.service.access_lost(caller, need)));
+        }
+        future::select_all(watches).await.0
+    }
+}
+
+impl LiveRun {
+    /// Loads the joined table, and then follows all partitions.
+    async fn follow(
+        mut self,
+        jobs: &Jobs,
+        caller: &Caller,
+        mut cursors: Vec<PartitionCursor>,
+        table: Option<TopicName>,
+    ) -> Result<(), ServiceError> {
+        for cursor in &mut cursors {
+            while table.as_ref() == Some(&cursor.topic)
+                && let Some(rows) =
+                    jobs.read_history(caller, cursor, Instant::now() + QUERY_TIME_MAX).await?
+            {
+                self.evaluator.push(rows).await?;
+            }
+        }
+        let (mut inputs, mut known) = (LiveInputs::new(jobs, caller, cursors), Vec::new());
+        while self.rows_left > 0 {
+            let counts = inputs.follow_growth()?;
+            if counts != known {
+                known.clone_from(&counts);
+                let resize = self.evaluator.slice(move |run, _| {
+                    counts.iter().for_each(|(topic, count)| run.set_partitions(topic, *count));
+                });
+                resize.await?;
+            }
+            self.evaluator.push(inputs.next_batch().await?).await?;
+            while self.rows_left > 0 && self.send_results(inputs.activity()).await? {}
+        }
+        Ok(())
+    }
+
+    /// Sends some of the query's results. Returns whether there were any.
+    async fn send_results(&mut self, activity: InputActivity) -> Result<bool, ServiceError> {
+        let poll = self.evaluator.slice(move |run, env| {
+            for (topic, partition, is_idle) in &activity.partitions {
+                run.set_idle(topic, *partition, *is_idle);
+            }
+            let rows = run.poll(activity.quiet_until, env);
+            (rows, run.skipped(), run.first_error().map(str::to_owned))
+        });
+        let (mut rows, count, reason) = poll.await?;
+        if std::mem::replace(&mut self.skipped, count) < count {
+            self.send(LiveEvent::Skipped { count, reason }).await?;
+        }
+        rows.truncate(usize::try_from(self.rows_left).unwrap_or(usize::MAX));
+        self.rows_left -= rows.len() as u64;
+        if rows.is_empty() {
+            return Ok(false);
+        }
+        self.send(LiveEvent::Rows(rows)).await.map(|()| true)
+    }
+
+    async fn send(&mut self, event: LiveEvent) -> Result<(), ServiceError> {
+        self.events.send(event).await.map_err(|_| interrupted())
+    }
+}

@@ -1,0 +1,178 @@
+//! The partitions that a live query follows, merged by the time at which messages were stored.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
+use sprawl_core::broker::log::Record;
+use sprawl_core::ids::{Offset, TopicName};
+use sprawl_core::tasks::INPUTS_MAX;
+use sprawl_core::time::WallTime;
+use sprawl_server_service::messages::fetch::MESSAGES_MAX;
+use sprawl_server_service::{Caller, Page, Service, ServiceError};
+use tokio::time::Instant;
+
+use super::evaluator::QueryInput;
+use super::history::PartitionCursor;
+
+/// The time for which a fetch waits for a message.
+const FETCH_WAIT: Duration = Duration::from_secs(1);
+/// The time without messages after which a partition no longer holds back the watermark.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time by which a message's timestamp may precede its arrival in an idle partition.
+const ARRIVAL_DELAY_MAX: Duration = Duration::from_secs(2);
+/// The bytes that a fetch aims at, judging by the sizes of the partition's previous messages.
+const PAGE_BYTES: usize = 256 << 10;
+/// The number of messages of a partition's first fetch.
+const FIRST_PAGE_MESSAGES: usize = 16;
+
+pub(super) struct LiveInputs {
+    service: Service,
+    caller: Caller,
+    topics: Vec<TopicName>,
+    inputs: Vec<Input>,
+    /// At most one fetch for each input, with the input's index.
+    fetches: FuturesUnordered<BoxFuture<'static, (usize, Result<Page, ServiceError>)>>,
+}
+
+struct Input {
+    cursor: PartitionCursor,
+    records: VecDeque<Record>,
+    count_max: usize,
+    /// The start of the fetch in progress. A slow client delays its completion.
+    fetched_at: Option<WallTime>,
+    /// Whether the partition is known to have messages after `records`.
+    is_behind: bool,
+    last_message: Instant,
+    /// The start of the latest fetch, if it found the partition idle.
+    idle_at: Option<WallTime>,
+}
+
+/// The state of the inputs that the watermark depends on.
+pub(super) struct InputActivity {
+    /// For each partition, its topic, its number and whether it is idle.
+    pub(super) partitions: Vec<(TopicName, u32, bool)>,
+    /// The time before which no message is expected, if all partitions are idle.
+    pub(super) quiet_until: WallTime,
+}
+
+impl LiveInputs {
+    /// Follows all partitions of the topics, from these cursors on.
+    pub(super) fn new(service: &Service, caller: &Caller, cursors: Vec<PartitionCursor>) -> Self {
+        let mut topics: Vec<_> = cursors.iter().map(|cursor| cursor.topic.clone()).collect();
+        topics.dedup();
+        let inputs = cursors.into_iter().map(Input::new).collect();
+        let (service, caller) = (service.clone(), caller.clone());
+        Self { service, caller, topics, inputs, fetches: FuturesUnordered::new() }
+    }
+
+    /// Adds the partitions by which the topics have grown. Returns the partition count of each.
+    pub(super) fn follow_growth(&mut self) -> Result<Vec<(TopicName, u32)>, ServiceError> {
+        let (view, mut counts) = (self.service.view(), Vec::new());
+        for topic in &self.topics {
+            let known = self.inputs.iter().filter(|input| input.cursor.topic == *topic);
+            let mut partition = known.count() as u32;
+            while let Some(id) = view.partition_number(topic, partition).map(|found| found.id) {
+                let (topic, next, end) = (topic.clone(), Offset(0), Offset(0));
+                self.inputs.push(Input::new(PartitionCursor { topic, partition, id, next, end }));
+                partition += 1;
+            }
+            counts.push((topic.clone(), partition));
+        }
+        check_partition_count(self.inputs.len()).map(|()| counts)
+    }
+
+    /// Returns the next messages. Returns none if a fetch has ended without making any available.
+    pub(super) async fn next_batch(&mut self) -> Result<VecDeque<QueryInput>, ServiceError> {
+        self.start_fetches();
+        if self.oldest().is_none()
+            && let Some((index, page)) = self.fetches.next().await
+        {
+            self.inputs[index].accept(page?);
+        }
+        while let Some(Some((index, page))) = self.fetches.next().now_or_never() {
+            self.inputs[index].accept(page?);
+        }
+        let mut batch = VecDeque::new();
+        while batch.len() < MESSAGES_MAX
+            && let Some(Input { cursor, records, .. }) = self.oldest()
+            && let Some(record) = records.pop_front()
+        {
+            batch.push_back(QueryInput::Message(cursor.topic.clone(), cursor.partition, record));
+        }
+        Ok(batch)
+    }
+
+    pub(super) fn activity(&self) -> InputActivity {
+        let describe = |Input { cursor, idle_at, .. }: &Input| {
+            (cursor.topic.clone(), cursor.partition, idle_at.is_some())
+        };
+        let earliest = self.inputs.iter().filter_map(|input| input.idle_at).min();
+        let delay = ARRIVAL_DELAY_MAX.as_millis() as u64;
+        InputActivity {
+            partitions: self.inputs.iter().map(describe).collect(),
+            quiet_until: WallTime(earliest.map_or(0, |time| time.0.saturating_sub(delay))),
+        }
+    }
+
+    /// Returns the input with the oldest buffered message, unless an older one may be on its way.
+    fn oldest(&mut self) -> Option<&mut Input> {
+        if self.inputs.iter().any(|input| input.is_behind && input.records.is_empty()) {
+            return None;
+        }
+        let buffered = self.inputs.iter_mut().filter(|input| !input.records.is_empty());
+        buffered.min_by_key(|input| input.records[0].header().time)
+    }
+
+    fn start_fetches(&mut self) {
+        for (index, input) in self.inputs.iter_mut().enumerate() {
+            if !input.records.is_empty() || input.fetched_at.is_some() {
+                continue;
+            }
+            input.fetched_at = Some(self.service.now());
+            let (service, caller) = (self.service.clone(), self.caller.clone());
+            let (cursor, count_max) = (input.cursor.clone(), input.count_max);
+            self.fetches.push(Box::pin(async move {
+                (index, service.read_page(&caller, &cursor, count_max, FETCH_WAIT, None).await)
+            }));
+        }
+    }
+}
+
+impl Input {
+    fn new(cursor: PartitionCursor) -> Self {
+        Self {
+            is_behind: cursor.next < cursor.end,
+            cursor,
+            records: VecDeque::new(),
+            count_max: FIRST_PAGE_MESSAGES,
+            fetched_at: None,
+            last_message: Instant::now(),
+            idle_at: None,
+        }
+    }
+
+    fn accept(&mut self, page: Page) {
+        let bytes: usize = page.records.iter().map(Record::len).sum();
+        if let Some(count) = (PAGE_BYTES * page.records.len()).checked_div(bytes) {
+            (self.count_max, self.last_message) = (count.clamp(1, MESSAGES_MAX), Instant::now());
+        }
+        // The messages after an open transaction cannot be read yet.
+        self.is_behind = page.next < page.end && !page.records.is_empty();
+        let is_idle = page.next >= page.end && self.last_message.elapsed() >= IDLE_TIMEOUT;
+        self.idle_at = self.fetched_at.take().filter(|_| is_idle);
+        (self.cursor.next, self.records) = (page.next, page.records.into());
+    }
+}
+
+/// Checks the number of partitions that a live query follows.
+pub(super) fn check_partition_count(count: usize) -> Result<(), ServiceError> {
+    if count <= INPUTS_MAX {
+        return Ok(());
+    }
+    Err(ServiceError::Invalid(format!(
+        "a live query can follow {INPUTS_MAX} partitions, but its topics have {count}"
+    )))
+}

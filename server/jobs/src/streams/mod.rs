@@ -1,0 +1,65 @@
+//! Streaming SQL: statements, jobs, tables, one-off and live queries, and custom functions.
+//!
+//! Jobs run as tasks in the core; this layer creates them and asks for their progress. Queries run
+//! here, on the node that received them.
+
+use std::sync::{Arc, OnceLock};
+
+use sprawl_core::streams::Extensions;
+use sprawl_server_service::Service;
+
+mod evaluator;
+#[cfg_attr(madsim, path = "simulated_extensions.rs")]
+mod extensions;
+mod functions;
+mod history;
+mod job;
+mod job_control;
+mod job_creation;
+mod job_status;
+mod live;
+mod live_inputs;
+mod names;
+mod query;
+mod restoration;
+mod slots;
+mod statement;
+mod tables;
+#[cfg(not(madsim))]
+mod wasm;
+
+pub use functions::{FunctionRequest, ModuleSource};
+pub use history::QueryPosition;
+pub use job::check_name;
+pub use job_status::{JobInfo, JobState, TaskInfo, input_lag};
+pub use live::{LiveEvent, LiveQuery};
+pub use query::{QueryRows, ROWS_MAX};
+pub use statement::{StatementError, StatementOutcome};
+pub use tables::KeyBound;
+
+/// The SQL operations of one node. Clones share their state.
+#[derive(Clone, Debug)]
+pub struct Jobs {
+    pub(crate) service: Service,
+    state: Arc<JobsState>,
+}
+
+#[derive(Debug)]
+struct JobsState {
+    extensions: Arc<dyn Extensions>,
+    slots: slots::QuerySlots,
+}
+
+impl Jobs {
+    /// Gives the node its decoders and custom functions, for which its jobs wait.
+    pub fn start(service: Service) -> Self {
+        let extensions = extensions::create(&service);
+        service.node().set_extensions(extensions.clone());
+        let state = Arc::new(JobsState { extensions, slots: slots::QuerySlots::default() });
+        Self { service, state }
+    }
+
+    fn extensions(&self) -> Arc<dyn Extensions> {
+        self.state.extensions.clone()
+    }
+}

@@ -1,0 +1,200 @@
+//! Reads of a table's current rows from the tasks of its job.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use futures_util::future;
+use sprawl_core::cluster::access::Action;
+use sprawl_core::ids::{Offset, TopicName};
+use sprawl_core::streams::{QUERY_BYTES_MAX, Value, sort_key};
+use sprawl_core::tasks::jobs::{InputProgress, JobReply, JobRequest};
+use sprawl_server_service::authorization::Need;
+use sprawl_server_service::groups::commands::{CHANGE_WAIT, bad_reply};
+use sprawl_server_service::messages::fetch::MESSAGES_MAX;
+use sprawl_server_service::{Caller, ServiceError};
+use tokio::time::Instant;
+
+use super::history::QueryPosition;
+use super::job::JobEntry;
+use super::query::{QueryRows, ROWS_MAX};
+use crate::Jobs;
+
+/// The maximum size of a bound on a key.
+const BOUND_BYTES_MAX: usize = 4 << 10;
+/// A byte that sorts after the start of every value in a key.
+const AFTER_ALL_VALUES: u8 = 0xFF;
+
+/// A bound on the first key column, as a client wrote it.
+#[derive(Clone, Debug)]
+pub struct KeyBound {
+    pub(crate) text: String,
+    /// The value of the text, if it is a JSON scalar.
+    pub(crate) json: Option<Value>,
+}
+
+/// A scan of a table in the order of its keys. Each task has a part of the keys.
+pub(super) struct TableReader<'a> {
+    jobs: &'a Jobs,
+    caller: &'a Caller,
+    table: JobEntry,
+    before: Vec<u8>,
+    deadline: Instant,
+    tasks: Vec<TaskScan>,
+    /// The lowest offset in each partition that a page has reflected.
+    positions: BTreeMap<(TopicName, u32), Offset>,
+}
+
+struct TaskScan {
+    rows: VecDeque<(Vec<u8>, Bytes)>,
+    /// The key at which the next page starts; `None` after the last page.
+    next: Option<Vec<u8>>,
+}
+
+impl Jobs {
+    /// Returns the first `limit` rows of a table whose first key column is within the bounds.
+    pub async fn table_rows(
+        &self,
+        caller: &Caller,
+        name: &str,
+        (from, to): (Option<KeyBound>, Option<KeyBound>),
+        limit: usize,
+    ) -> Result<QueryRows, ServiceError> {
+        if !(1..=ROWS_MAX).contains(&limit) {
+            let reason = format!("{limit} is not from 1 to {ROWS_MAX}");
+            return Err(ServiceError::invalid("limit", reason));
+        }
+        if [&from, &to].into_iter().flatten().any(|bound| bound.text.len() > BOUND_BYTES_MAX) {
+            return Err(ServiceError::Invalid(format!("a key may have {BOUND_BYTES_MAX} bytes")));
+        }
+        let table = self.readable_table(caller, name).await?;
+        // A lookup is rejected while its quota is used up, as a fetch is.
+        self.service.fetch_allowance(caller, &table.definition.output, 1)?;
+        let plan = &table.definition.plan;
+        let has_message_keys = plan.key.is_empty() && plan.aggregation.is_none();
+        let value = |KeyBound { text, json }| {
+            let json = json.filter(|json| !has_message_keys || matches!(json, Value::Text(_)));
+            json.unwrap_or(Value::Text(text))
+        };
+        let (from, to, deadline) = (from.map(value), to.map(value), Instant::now() + CHANGE_WAIT);
+        let mut reader = self.table_reader(caller, table, (from.as_ref(), to.as_ref()), deadline);
+        let (mut result, mut bytes) = (QueryRows::default(), 0);
+        // One more row than the limit shows whether the range continues.
+        while !result.is_truncated
+            && let Some(rows) = reader.next_rows(limit + 1 - result.rows.len()).await?
+        {
+            for row in rows {
+                bytes += row.len();
+                result.is_truncated = result.rows.len() == limit || bytes > QUERY_BYTES_MAX;
+                result.rows.extend((!result.is_truncated).then_some(row));
+            }
+        }
+        Ok(QueryRows { positions: reader.positions(), ..result })
+    }
+
+    /// Finds a table that the caller may read.
+    pub(super) async fn readable_table(
+        &self,
+        caller: &Caller,
+        name: &str,
+    ) -> Result<JobEntry, ServiceError> {
+        let view = self.service.await_view(|view| JobEntry::find(view, name).is_some()).await;
+        match self.authorized_job(caller, &view, name, |t| Need::Topics(Action::Consume, t))? {
+            Some(job) if job.definition.is_table => Ok(job),
+            Some(job) => Err(ServiceError::NotFound(format!(
+                "table '{name}' does not exist: that job is a stream; read the topic '{}'",
+                job.definition.output
+            ))),
+            None => Err(ServiceError::NotFound(format!("table '{name}' does not exist"))),
+        }
+    }
+
+    /// Starts a scan of the rows whose first key column is within the inclusive bounds.
+    pub(super) fn table_reader<'a>(
+        &'a self,
+        caller: &'a Caller,
+        table: JobEntry,
+        (from, to): (Option<&Value>, Option<&Value>),
+        deadline: Instant,
+    ) -> TableReader<'a> {
+        let key = |bound: Option<&Value>| sort_key(bound.map_or(&[], std::slice::from_ref));
+        let (from, mut before) = (key(from), key(to));
+        before.push(AFTER_ALL_VALUES);
+        let next = Some(from).filter(|from| *from < before);
+        let task = |_| TaskScan { rows: VecDeque::new(), next: next.clone() };
+        let (tasks, positions) = ((0..table.parallelism).map(task).collect(), BTreeMap::new());
+        TableReader { jobs: self, caller, table, before, deadline, tasks, positions }
+    }
+}
+
+impl TableReader<'_> {
+    /// Returns up to `count_max` further rows, or `None` after the last.
+    pub(super) async fn next_rows(
+        &mut self,
+        count_max: usize,
+    ) -> Result<Option<Vec<Bytes>>, ServiceError> {
+        if self.tasks.iter().all(|task| task.rows.is_empty() && task.next.is_none()) {
+            return Ok(None);
+        }
+        let (jobs, caller, topic) = (self.jobs, self.caller, &self.table.definition.output);
+        let allowance = || {
+            let allowed =
+                jobs.service.authorize(caller, Need::Topics(Action::Consume, topic.as_str()));
+            let count_max = count_max.min(MESSAGES_MAX);
+            future::ready(
+                allowed.and_then(|()| jobs.service.fetch_allowance(caller, topic, count_max)),
+            )
+        };
+        let count_max = jobs.retry_read(topic, Some(self.deadline), allowance).await?;
+        self.fill(count_max).await?;
+        let mut rows = Vec::new();
+        while rows.len() < count_max && !self.tasks.iter().any(TaskScan::needs_page) {
+            let buffers = self.tasks.iter_mut().map(|task| &mut task.rows);
+            let first = buffers.filter(|rows| !rows.is_empty()).min_by(|a, b| a[0].0.cmp(&b[0].0));
+            let Some((_, row)) = first.and_then(VecDeque::pop_front) else { break };
+            rows.push(row);
+        }
+        let bytes = rows.iter().map(|row| row.len() as u64).sum();
+        jobs.service.charge_rows(caller, &self.table.definition.output, rows.len() as u64, bytes);
+        Ok(Some(rows).filter(|rows| !rows.is_empty()))
+    }
+
+    /// Returns the positions in the table's sources that all rows so far reflect.
+    pub(super) fn positions(self) -> Vec<QueryPosition> {
+        let position = |((topic, partition), offset)| QueryPosition { topic, partition, offset };
+        self.positions.into_iter().map(position).collect()
+    }
+
+    /// Reads a page from each task that has more rows, but none in its buffer.
+    async fn fill(&mut self, count_max: usize) -> Result<(), ServiceError> {
+        let (jobs, table, before) = (self.jobs, &self.table, &self.before);
+        let deadline = self.deadline.min(Instant::now() + CHANGE_WAIT);
+        let mut reads = Vec::new();
+        for (number, task) in (0..).zip(&mut self.tasks).filter(|(_, task)| task.needs_page()) {
+            let (from, before) = (task.next.take().unwrap_or_default(), before.clone());
+            let request = JobRequest::Scan { from, before, count_max: count_max as u32 };
+            reads.push(async move {
+                task.accept(jobs.call_job_task(table, number, &request, deadline).await?)
+            });
+        }
+        for input in future::try_join_all(reads).await?.into_iter().flatten() {
+            let known = self.positions.entry((input.topic, input.partition));
+            let known = known.or_insert(input.offset);
+            *known = input.offset.min(*known);
+        }
+        Ok(())
+    }
+}
+
+impl TaskScan {
+    fn needs_page(&self) -> bool {
+        self.rows.is_empty() && self.next.is_some()
+    }
+
+    /// Buffers a page, and returns the inputs that it reflects.
+    fn accept(&mut self, reply: JobReply) -> Result<Vec<InputProgress>, ServiceError> {
+        let JobReply::Rows { rows, has_more, inputs } = reply else { return Err(bad_reply()) };
+        self.next = rows.last().filter(|_| has_more).map(|(key, _)| [key, &[0][..]].concat());
+        self.rows = rows.into();
+        Ok(inputs)
+    }
+}

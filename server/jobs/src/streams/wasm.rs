@@ -1,0 +1,254 @@
+//! Runs a custom function in the WebAssembly interpreter.
+//!
+//! Every call gets a new instance of the module, so its result depends only on its arguments. A job
+//! therefore computes the same rows when another node repeats its work.
+
+use sprawl_core::streams::Value;
+use sprawl_server_service::catalog::function_definition::{FunctionDefinition, FunctionType};
+use wasmi::{
+    CompilationMode, Config, EnforcedLimits, Engine, ExternType, F64, Instance, Memory, Module,
+    Store, StoreLimits, StoreLimitsBuilder, TrapCode, Val, ValType,
+};
+
+/// The fuel of one call, including the module's start function and `alloc`.
+const FUEL_MAX: u64 = 1_000_000;
+/// The maximum size of a module's memory.
+const MEMORY_BYTES_MAX: usize = 4 << 20;
+/// The maximum number of tables of a module.
+const TABLES_MAX: usize = 4;
+/// The maximum number of elements of a table.
+const TABLE_ELEMENTS_MAX: usize = 10_000;
+/// The maximum depth of calls.
+const CALL_DEPTH_MAX: usize = 256;
+/// The maximum size of the locals and operands of all active calls.
+const STACK_BYTES_MAX: usize = 256 << 10;
+/// The maximum size of a text argument or result.
+const TEXT_BYTES_MAX: usize = 1 << 20;
+/// The work of creating an instance, apart from its size, in units of fuel.
+const INSTANCE_FUEL: u64 = 500;
+/// The bytes of a module or of its memory that count as one unit of fuel.
+const BYTES_PER_FUEL: usize = 32;
+
+const MEMORY_EXPORT: &str = "memory";
+const ALLOC_EXPORT: &str = "alloc";
+
+/// A function whose module is compiled, and has the exports that its signature needs.
+#[derive(Debug)]
+pub(super) struct CompiledFunction {
+    definition: FunctionDefinition,
+    module: Module,
+}
+
+impl CompiledFunction {
+    /// Compiles a module in the binary or the text format, and instantiates it once.
+    pub(super) fn new(definition: FunctionDefinition, source: &[u8]) -> Result<Self, String> {
+        // An engine never frees code, so each module has its own.
+        let module = Module::new(&Engine::new(&engine_config()), source);
+        let module = module.map_err(|error| format!("the module is invalid: {error}"))?;
+        if let Some(import) = module.imports().next() {
+            let (from, name) = (import.module(), import.name());
+            return Err(format!(
+                "the module imports {name:?} from {from:?}, but a function can have no imports"
+            ));
+        }
+        let function = Self { definition, module };
+        function.check_exports()?;
+        Instance::new(function.new_store(), &function.module, &[]).map_err(|error| {
+            format!(
+                "the module cannot start: {}; it may have {TABLES_MAX} tables of \
+                 {TABLE_ELEMENTS_MAX} elements, and {} MiB of memory exported as {MEMORY_EXPORT:?}",
+                describe(&error),
+                MEMORY_BYTES_MAX >> 20
+            )
+        })?;
+        Ok(function)
+    }
+
+    /// Calls the function. Also returns the work done, which includes creating the instance.
+    pub(super) fn call(&self, arguments: &[Value]) -> (Result<Value, String>, u64) {
+        let expected = self.definition.parameters.len();
+        if arguments.len() != expected {
+            return (Err(format!("it takes {expected} arguments, not {}", arguments.len())), 0);
+        }
+        if arguments.contains(&Value::Null) {
+            return (Ok(Value::Null), 0);
+        }
+        let mut store = self.new_store();
+        let mut bytes = self.definition.bytes;
+        let instance = Instance::new(&mut store, &self.module, &[]);
+        let result = instance.map_err(|error| describe(&error)).and_then(|instance| {
+            let result = self.run(&mut store, instance, arguments);
+            bytes += memory(&store, instance).map_or(0, |memory| memory.data_size(&store));
+            result
+        });
+        let used = FUEL_MAX - store.get_fuel().unwrap_or(0);
+        (result, used + INSTANCE_FUEL + (bytes / BYTES_PER_FUEL) as u64)
+    }
+
+    fn run(
+        &self,
+        store: &mut Store<StoreLimits>,
+        instance: Instance,
+        arguments: &[Value],
+    ) -> Result<Value, String> {
+        let mut inputs = Vec::with_capacity(2 * arguments.len());
+        for (index, (kind, value)) in self.definition.parameters.iter().zip(arguments).enumerate() {
+            match (kind, value) {
+                (FunctionType::Int, Value::Int(number)) => inputs.push(Val::I64(*number)),
+                (FunctionType::Float, Value::Int(number)) => inputs.push(float(*number as f64)),
+                (FunctionType::Float, Value::Float(number)) => inputs.push(float(*number)),
+                (FunctionType::Bool, Value::Bool(flag)) => inputs.push(Val::I32((*flag).into())),
+                (FunctionType::Text, Value::Text(text) | Value::Json(text)) => {
+                    inputs.extend(write_text(store, instance, text)?);
+                }
+                _ => {
+                    let (number, found) = (index + 1, value.type_name());
+                    return Err(format!("argument {number} is {found}, not {}", type_name(*kind)));
+                }
+            }
+        }
+        let function = instance.get_func(&*store, &self.definition.export);
+        let function = function.ok_or("the module does not export it")?;
+        let mut outputs = [Val::I32(0)];
+        function.call(&mut *store, &inputs, &mut outputs).map_err(|error| describe(&error))?;
+        match (self.definition.returns, &outputs[0]) {
+            (FunctionType::Int, Val::I64(number)) => Ok(Value::Int(*number)),
+            (FunctionType::Float, Val::F64(number)) => Ok(Value::float(number.to_float())),
+            (FunctionType::Bool, Val::I32(flag)) => Ok(Value::Bool(*flag != 0)),
+            (FunctionType::Text, Val::I64(span)) => read_text(store, instance, *span as u64),
+            _ => Err("its result has the wrong type".to_owned()),
+        }
+    }
+
+    fn new_store(&self) -> Store<StoreLimits> {
+        // The size of a memory counts as work, and can only be read if the memory is exported.
+        let limits = StoreLimitsBuilder::new()
+            .memories(self.exports_memory().into())
+            .memory_size(MEMORY_BYTES_MAX)
+            .tables(TABLES_MAX)
+            .table_elements(TABLE_ELEMENTS_MAX)
+            .trap_on_grow_failure(true);
+        let mut store = Store::new(self.module.engine(), limits.build());
+        store.limiter(|limits| limits);
+        store.set_fuel(FUEL_MAX).expect("the engine meters fuel");
+        store
+    }
+
+    fn exports_memory(&self) -> bool {
+        matches!(self.module.get_export(MEMORY_EXPORT), Some(ExternType::Memory(_)))
+    }
+
+    fn check_exports(&self) -> Result<(), String> {
+        let FunctionDefinition { parameters, returns, export, .. } = &self.definition;
+        let inputs = parameters.iter().flat_map(|kind| match kind {
+            FunctionType::Int => &[ValType::I64][..],
+            FunctionType::Float => &[ValType::F64],
+            FunctionType::Bool => &[ValType::I32],
+            FunctionType::Text => &[ValType::I32, ValType::I32],
+        });
+        let output = match returns {
+            FunctionType::Int | FunctionType::Text => ValType::I64,
+            FunctionType::Float => ValType::F64,
+            FunctionType::Bool => ValType::I32,
+        };
+        self.check_export(export, &inputs.copied().collect::<Vec<_>>(), output)?;
+        let takes_text = parameters.contains(&FunctionType::Text);
+        if (takes_text || *returns == FunctionType::Text) && !self.exports_memory() {
+            return Err(format!("text needs a memory that is exported as {MEMORY_EXPORT:?}"));
+        }
+        if takes_text {
+            self.check_export(ALLOC_EXPORT, &[ValType::I32], ValType::I32)?;
+        }
+        Ok(())
+    }
+
+    fn check_export(&self, name: &str, inputs: &[ValType], output: ValType) -> Result<(), String> {
+        let expected = signature(inputs, &[output]);
+        let Some(ExternType::Func(found)) = self.module.get_export(name) else {
+            return Err(format!("the module must export a function {name:?} of type {expected}"));
+        };
+        if found.params() == inputs && found.results() == [output] {
+            return Ok(());
+        }
+        let found = signature(found.params(), found.results());
+        Err(format!("the export {name:?} has the type {found}, but must have {expected}"))
+    }
+}
+
+fn engine_config() -> Config {
+    let mut config = Config::default();
+    // Lazy compilation would charge its fuel to the first call, and so depend on the cache.
+    config.compilation_mode(CompilationMode::Eager).consume_fuel(true);
+    config.enforced_limits(EnforcedLimits::strict()).ignore_custom_sections(true);
+    config.set_max_recursion_depth(CALL_DEPTH_MAX).set_max_stack_height(STACK_BYTES_MAX);
+    config
+}
+
+/// Copies text into memory that the module allocates. Returns its address and its length.
+fn write_text(
+    store: &mut Store<StoreLimits>,
+    instance: Instance,
+    text: &str,
+) -> Result<[Val; 2], String> {
+    if text.len() > TEXT_BYTES_MAX {
+        return Err(format!("an argument is longer than {TEXT_BYTES_MAX} bytes"));
+    }
+    let length = text.len() as i32;
+    let alloc = instance.get_typed_func::<i32, i32>(&*store, ALLOC_EXPORT);
+    let address = alloc.and_then(|alloc| alloc.call(&mut *store, length));
+    let address = address.map_err(|error| describe(&error))?;
+    let written = memory(store, instance)?.write(store, address as u32 as usize, text.as_bytes());
+    written.map_err(|_| format!("{ALLOC_EXPORT} returned an address outside the memory"))?;
+    Ok([Val::I32(address), Val::I32(length)])
+}
+
+/// Reads the text whose address is in the upper half of `span`, and its length in the lower half.
+fn read_text(store: &Store<StoreLimits>, instance: Instance, span: u64) -> Result<Value, String> {
+    let (address, length) = ((span >> 32) as usize, span as u32 as usize);
+    if length > TEXT_BYTES_MAX {
+        return Err(format!("its result is longer than {TEXT_BYTES_MAX} bytes"));
+    }
+    let bytes = memory(store, instance)?.data(store).get(address..);
+    let bytes =
+        bytes.and_then(|rest| rest.get(..length)).ok_or("its result is outside the memory")?;
+    Ok(Value::Text(str::from_utf8(bytes).map_err(|_| "its result is not UTF-8")?.to_owned()))
+}
+
+fn memory(store: &Store<StoreLimits>, instance: Instance) -> Result<Memory, &'static str> {
+    instance.get_memory(store, MEMORY_EXPORT).ok_or("the module exports no memory")
+}
+
+fn float(number: f64) -> Val {
+    Val::F64(F64::from_float(number))
+}
+
+fn type_name(kind: FunctionType) -> &'static str {
+    match kind {
+        FunctionType::Int => "an integer",
+        FunctionType::Float => "a number",
+        FunctionType::Text => "text",
+        FunctionType::Bool => "a boolean",
+    }
+}
+
+/// Formats a function type, such as `(i32, i32) -> (i64)`.
+fn signature(inputs: &[ValType], outputs: &[ValType]) -> String {
+    let list = |kinds: &[ValType]| {
+        kinds.iter().map(|kind| format!("{kind:?}").to_lowercase()).collect::<Vec<_>>().join(", ")
+    };
+    format!("({}) -> ({})", list(inputs), list(outputs))
+}
+
+fn describe(error: &wasmi::Error) -> String {
+    match error.as_trap_code() {
+        Some(TrapCode::OutOfFuel) => format!("it used more than {FUEL_MAX} units of fuel"),
+        Some(TrapCode::GrowthOperationLimited) => {
+            let mebibytes = MEMORY_BYTES_MAX >> 20;
+            format!("it grew its memory beyond {mebibytes} MiB, or a table beyond its limit")
+        }
+        Some(TrapCode::StackOverflow) => {
+            format!("its stack exceeded {CALL_DEPTH_MAX} calls or {STACK_BYTES_MAX} bytes")
+        }
+        Some(_) | None => error.to_string(),
+    }
+}

@@ -1,0 +1,224 @@
+//! The CreateTopics, DeleteTopics, CreatePartitions and DeleteRecords APIs.
+
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
+use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
+use kafka_protocol::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
+use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
+use kafka_protocol::messages::delete_records_request::DeleteRecordsPartition;
+use kafka_protocol::messages::delete_records_response::{
+    DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
+};
+use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
+use kafka_protocol::messages::{
+    self, CreatePartitionsRequest, CreatePartitionsResponse, CreateTopicsRequest,
+    CreateTopicsResponse, DeleteRecordsRequest, DeleteRecordsResponse, DeleteTopicsRequest,
+    DeleteTopicsResponse,
+};
+use sprawl_core::ids::TopicName;
+
+use super::batch::{distinct, run_each};
+use super::configs::replacement;
+use super::failure::{Failure, check_single, existing_topic, status};
+use crate::context::{RequestContext, parse_partition, signed};
+use crate::error::Scope;
+use crate::service::admin::NewTopic;
+
+/// The number of partitions or replicas that selects the default.
+const DEFAULT_COUNT: i32 = -1;
+
+pub(crate) async fn create_topics(
+    ctx: &RequestContext<'_>,
+    request: CreateTopicsRequest,
+) -> CreateTopicsResponse {
+    ctx.kafka.refresh_view(Vec::new()).await;
+    let validate_only = request.validate_only;
+    let topics = distinct(request.topics, |topic| topic.name.clone());
+    let results = run_each(topics, |topic| create_topic(ctx, topic, validate_only)).await;
+    CreateTopicsResponse::default().with_topics(results)
+}
+
+pub(crate) async fn delete_topics(
+    ctx: &RequestContext<'_>,
+    request: DeleteTopicsRequest,
+) -> DeleteTopicsResponse {
+    let names = valid_names(request.topic_names.iter());
+    ctx.kafka.refresh_view(names).await;
+    let names = distinct(request.topic_names, |name| name.clone());
+    let results = run_each(names, |(name, _)| delete_topic(ctx, name)).await;
+    DeleteTopicsResponse::default().with_responses(results)
+}
+
+pub(crate) async fn create_partitions(
+    ctx: &RequestContext<'_>,
+    request: CreatePartitionsRequest,
+) -> CreatePartitionsResponse {
+    let names = valid_names(request.topics.iter().map(|topic| &topic.name));
+    ctx.kafka.refresh_view(names).await;
+    let validate_only = request.validate_only;
+    let topics = distinct(request.topics, |topic| topic.name.clone());
+    let results = run_each(topics, |topic| grow_topic(ctx, topic, validate_only)).await;
+    CreatePartitionsResponse::default().with_results(results)
+}
+
+pub(crate) async fn delete_records(
+    ctx: &RequestContext<'_>,
+    request: DeleteRecordsRequest,
+) -> DeleteRecordsResponse {
+    let names = valid_names(request.topics.iter().map(|topic| &topic.name));
+    ctx.kafka.refresh_view(names).await;
+    let (mut counts, mut partitions) = (Vec::new(), Vec::new());
+    for topic in request.topics {
+        counts.push((topic.name.clone(), topic.partitions.len()));
+        for partition in topic.partitions {
+            partitions.push((topic.name.clone(), partition));
+        }
+    }
+    let results = run_each(partitions, |(name, partition)| trim(ctx, name, partition)).await;
+    let mut results = results.into_iter();
+    let topics = counts.into_iter().map(|(name, count)| {
+        let partitions = results.by_ref().take(count).collect();
+        DeleteRecordsTopicResult::default().with_name(name).with_partitions(partitions)
+    });
+    DeleteRecordsResponse::default().with_topics(topics.collect())
+}
+
+fn valid_names<'a>(names: impl Iterator<Item = &'a messages::TopicName>) -> Vec<TopicName> {
+    names.filter_map(|name| name.0.as_str().parse().ok()).collect()
+}
+
+async fn create_topic(
+    ctx: &RequestContext<'_>,
+    (topic, is_repeated): (CreatableTopic, bool),
+    validate_only: bool,
+) -> CreatableTopicResult {
+    let result = match check_single(is_repeated).and_then(|()| parse_new_topic(&topic)) {
+        Ok((name, new)) => {
+            let created = ctx.kafka.create_kafka_topic(ctx.caller, &name, new, validate_only);
+            created.await.map_err(|error| Failure::of(error, Scope::Topic))
+        }
+        Err(failure) => Err(failure),
+    };
+    let (code, message) = status(&result);
+    CreatableTopicResult::default()
+        .with_name(topic.name)
+        .with_error_code(code)
+        .with_error_message(message)
+}
+
+fn parse_new_topic(topic: &CreatableTopic) -> Result<(TopicName, NewTopic), Failure> {
+    let name = topic.name.0.as_str().parse::<TopicName>();
+    let name = name
+        .map_err(|error| Failure::new(ResponseError::InvalidTopicException, &error.to_string()))?;
+    let given = |count: i32| (count != DEFAULT_COUNT).then_some(count);
+    let counts = (given(topic.num_partitions), given(topic.replication_factor.into()));
+    let (partitions, replication) = match counts {
+        _ if topic.assignments.is_empty() => counts,
+        (None, None) => {
+            let (partitions, replication) = assigned_counts(&topic.assignments)?;
+            (Some(partitions), Some(replication))
+        }
+        _ => {
+            let reason = "give either an assignment, or the numbers of partitions and replicas";
+            return Err(Failure::invalid(reason));
+        }
+    };
+    let configs = topic.configs.iter().map(|config| replacement(&config.name, &config.value));
+    Ok((name, NewTopic { partitions, replication, configs: configs.collect() }))
+}
+
+/// Returns the number of partitions and the replication factor of a manual assignment. Its brokers
+/// are not used, because placement is automatic.
+fn assigned_counts(assignments: &[CreatableReplicaAssignment]) -> Result<(i32, i32), Failure> {
+    let invalid = |reason: &str| Err(Failure::new(ResponseError::InvalidReplicaAssignment, reason));
+    let mut numbers: Vec<i32> = assignments.iter().map(|one| one.partition_index).collect();
+    numbers.sort_unstable();
+    let count = i32::try_from(numbers.len()).unwrap_or(i32::MAX);
+    if !numbers.into_iter().eq(0..count) {
+        return invalid("partitions must have consecutive numbers that start at 0");
+    }
+    let factor = assignments.first().map_or(0, |first| first.broker_ids.len());
+    if factor == 0 || assignments.iter().any(|one| one.broker_ids.len() != factor) {
+        return invalid("all partitions must have the same number of replicas, at least 1");
+    }
+    Ok((count, i32::try_from(factor).unwrap_or(i32::MAX)))
+}
+
+async fn delete_topic(ctx: &RequestContext<'_>, name: messages::TopicName) -> DeletableTopicResult {
+    let result = match existing_topic(name.0.as_str()) {
+        Ok(topic) => {
+            let deleted = ctx.kafka.delete_kafka_topic(ctx.caller, &topic).await;
+            deleted.map_err(|error| Failure::of(error, Scope::Topic))
+        }
+        Err(failure) => Err(failure),
+    };
+    let (code, message) = status(&result);
+    DeletableTopicResult::default()
+        .with_name(Some(name))
+        .with_error_code(code)
+        .with_error_message(message)
+}
+
+async fn grow_topic(
+    ctx: &RequestContext<'_>,
+    (topic, is_repeated): (CreatePartitionsTopic, bool),
+    validate_only: bool,
+) -> CreatePartitionsTopicResult {
+    // Some clients send an empty list for no assignment.
+    let assigned = topic.assignments.as_ref().map(Vec::len).filter(|count| *count > 0);
+    let result = match check_single(is_repeated).and(existing_topic(topic.name.0.as_str())) {
+        Ok(name) => {
+            let growth = (topic.count, assigned);
+            let grown = ctx.kafka.create_partitions(ctx.caller, &name, growth, validate_only);
+            grown.await.map_err(|error| Failure::of(error, Scope::Topic))
+        }
+        Err(failure) => Err(failure),
+    };
+    let (code, message) = status(&result);
+    CreatePartitionsTopicResult::default()
+        .with_name(topic.name)
+        .with_error_code(code)
+        .with_error_message(message)
+}
+
+async fn trim(
+    ctx: &RequestContext<'_>,
+    name: messages::TopicName,
+    partition: DeleteRecordsPartition,
+) -> DeleteRecordsPartitionResult {
+    let index = partition.partition_index;
+    let response =
+        DeleteRecordsPartitionResult::default().with_partition_index(index).with_low_watermark(-1);
+    let (topic, number) = match parse_partition(name.0.as_str(), index) {
+        Ok(parsed) => parsed,
+        Err(error) => return response.with_error_code(error.code()),
+    };
+    let start = ctx.kafka.delete_records(ctx.caller, (&topic, number), partition.offset).await;
+    let start = start.map_err(|error| Failure::of(error, Scope::Read));
+    let response = response.with_error_code(status(&start).0);
+    response.with_low_watermark(start.map_or(-1, |start| signed(start.0)))
+}
+
+#[cfg(test)]
+mod tests {
+    use kafka_protocol::messages::BrokerId;
+
+    use super::*;
+
+    fn counts(assigned: &[(i32, usize)]) -> Option<(i32, i32)> {
+        let assign = |&(index, replicas): &(i32, usize)| {
+            CreatableReplicaAssignment::default()
+                .with_partition_index(index)
+                .with_broker_ids(vec![BrokerId(0); replicas])
+        };
+        assigned_counts(&assigned.iter().map(assign).collect::<Vec<_>>()).ok()
+    }
+
+    #[test]
+    fn assignment_gives_partition_count_and_replication_factor() {
+        assert_eq!(counts(&[(1, 3), (0, 3)]), Some((2, 3)));
+        assert_eq!(counts(&[(0, 1), (2, 1)]), None);
+        assert_eq!(counts(&[(0, 1), (1, 2)]), None);
+        assert_eq!(counts(&[(0, 0)]), None);
+    }
+}

@@ -1,0 +1,145 @@
+//! Compresses the records of a batch, and decompresses them up to a fixed size.
+
+use std::io::{Read, Write};
+
+use bytes::Bytes;
+use lz4_flex::frame::{BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
+use sprawl_core::broker::command::APPEND_BATCH_BYTES_MAX;
+use zstd_safe::{DCtx, DParameter, InBuffer, OutBuffer};
+
+use super::error::BatchError;
+use super::reader::Reader;
+use crate::service::compression::Compression;
+
+/// The maximum size of a batch's decompressed records: a full batch, and room for their framing.
+pub(super) const DECOMPRESSED_BYTES_MAX: usize = APPEND_BATCH_BYTES_MAX + (1 << 20);
+/// The window of zstd's highest level. The decoder touches only as much of it as it has output.
+const ZSTD_WINDOW_LOG_MAX: u32 = 27;
+/// The smallest step by which the output grows.
+const GROWTH_BYTES_MIN: usize = 4 << 10;
+/// A bound on snappy's ratio: its densest element yields 64 bytes from 3.
+const SNAPPY_RATIO_MAX: usize = 22;
+/// The start of snappy-java's framing. Two 32-bit version numbers follow.
+pub(super) const XERIAL_MAGIC: &[u8] = b"\x82SNAPPY\0";
+
+const CORRUPT: BatchError = BatchError::Corrupt("its records do not decompress");
+
+/// Parses the compression type from a batch's attributes.
+pub(super) fn parse_type(number: i16) -> Result<Compression, BatchError> {
+    use Compression::{Gzip, Lz4, Snappy, Zstd};
+    let known = [Compression::None, Gzip, Snappy, Lz4, Zstd];
+    let found = known.into_iter().find(|compression| *compression as i16 == number);
+    found.ok_or(BatchError::UnsupportedCompression(number))
+}
+
+/// Compresses records at the fastest level. Returns `None` unless that makes them smaller.
+pub(super) fn compress(compression: Compression, records: &[u8]) -> Option<Vec<u8>> {
+    let output = match compression {
+        Compression::None => return None,
+        Compression::Gzip => {
+            let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+            gzip.write_all(records).ok()?;
+            gzip.finish().ok()?
+        }
+        Compression::Snappy => snap::raw::Encoder::new().compress_vec(records).ok()?,
+        Compression::Lz4 => {
+            let info = FrameInfo::new().block_size(BlockSize::Max64KB);
+            let mut lz4 = FrameEncoder::with_frame_info(info, Vec::new());
+            lz4.write_all(records).ok()?;
+            lz4.finish().ok()?
+        }
+        Compression::Zstd => {
+            let mut output = vec![0_u8; zstd_safe::compress_bound(records.len())];
+            let size = zstd_safe::compress(&mut output[..], records, 1).ok()?;
+            output.truncate(size);
+            output
+        }
+    };
+    (output.len() < records.len()).then_some(output)
+}
+
+pub(super) fn decompress(compression: Compression, records: Bytes) -> Result<Bytes, BatchError> {
+    let output = match compression {
+        Compression::None => return Ok(records),
+        Compression::Gzip => read_stream(flate2::bufread::MultiGzDecoder::new(&records[..])),
+        Compression::Snappy => snappy(&records),
+        Compression::Lz4 => read_stream(FrameDecoder::new(&records[..])),
+        Compression::Zstd => zstd(&records),
+    };
+    output.map(Bytes::from)
+}
+
+fn read_stream(mut decoder: impl Read) -> Result<Vec<u8>, BatchError> {
+    collect(|space| decoder.read(space).ok())
+}
+
+/// Collects a decoder's output. `fill` returns the number of bytes that it wrote, which is zero at
+/// the end, or `None` for corrupt input.
+fn collect(mut fill: impl FnMut(&mut [u8]) -> Option<usize>) -> Result<Vec<u8>, BatchError> {
+    let (mut output, mut length) = (Vec::<u8>::new(), 0_usize);
+    while length <= DECOMPRESSED_BYTES_MAX {
+        if length == output.len() {
+            let size = (length * 2).clamp(GROWTH_BYTES_MIN, DECOMPRESSED_BYTES_MAX + 1);
+            output.reserve_exact(size - length);
+            output.resize(size, 0);
+        }
+        let written = fill(&mut output[length..]).ok_or(CORRUPT)?;
+        if written == 0 {
+            output.truncate(length);
+            return Ok(output);
+        }
+        length += written;
+    }
+    Err(BatchError::DecompressedTooLarge)
+}
+
+fn zstd(compressed: &[u8]) -> Result<Vec<u8>, BatchError> {
+    let mut context = DCtx::create();
+    context.set_parameter(DParameter::WindowLogMax(ZSTD_WINDOW_LOG_MAX)).map_err(|_| CORRUPT)?;
+    let (mut input, mut is_frame_complete) = (InBuffer::around(compressed), false);
+    collect(|space| {
+        let mut output = OutBuffer::around(space);
+        while output.pos() == 0 && !(is_frame_complete && input.pos() == compressed.len()) {
+            is_frame_complete = context.decompress_stream(&mut output, &mut input).ok()? == 0;
+            if output.pos() == 0 && !is_frame_complete && input.pos() == compressed.len() {
+                return None;
+            }
+        }
+        Some(output.pos())
+    })
+}
+
+/// Decompresses one raw block, as librdkafka writes it, or the framed blocks of the Java client.
+fn snappy(compressed: &[u8]) -> Result<Vec<u8>, BatchError> {
+    let mut output = Vec::new();
+    if !compressed.starts_with(XERIAL_MAGIC) {
+        append_snappy_block(compressed, &mut output)?;
+        return Ok(output);
+    }
+    let mut reader = Reader(compressed);
+    while !reader.0.is_empty() {
+        if reader.0.starts_with(XERIAL_MAGIC) {
+            reader.take(XERIAL_MAGIC.len() + 8).ok_or(CORRUPT)?;
+            continue;
+        }
+        let length = reader.array().map(u32::from_be_bytes).ok_or(CORRUPT)?;
+        append_snappy_block(reader.take(length as usize).ok_or(CORRUPT)?, &mut output)?;
+    }
+    Ok(output)
+}
+
+fn append_snappy_block(block: &[u8], output: &mut Vec<u8>) -> Result<(), BatchError> {
+    let (start, length) = (output.len(), snap::raw::decompress_len(block).map_err(|_| CORRUPT)?);
+    if length > block.len().saturating_mul(SNAPPY_RATIO_MAX) {
+        return Err(CORRUPT);
+    }
+    if length > DECOMPRESSED_BYTES_MAX - start {
+        return Err(BatchError::DecompressedTooLarge);
+    }
+    if start + length > output.capacity() {
+        output.reserve_exact(start.clamp(length, DECOMPRESSED_BYTES_MAX - start));
+    }
+    output.resize(start + length, 0);
+    let written = snap::raw::Decoder::new().decompress(block, &mut output[start..]);
+    written.map(|_| ()).map_err(|_| CORRUPT)
+}

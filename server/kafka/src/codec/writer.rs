@@ -1,0 +1,192 @@
+//! Encodes the record batches of Fetch responses.
+
+use bytes::{BufMut, Bytes};
+use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::checksum::crc32c;
+use sprawl_core::ids::Offset;
+use sprawl_core::time::WallTime;
+
+use super::batch::{BATCH_HEADER_BYTES, CHECKSUM_END, LENGTH_END, MAGIC};
+use super::compression::compress;
+use crate::service::compression::Compression;
+
+/// The largest distance between two offsets of one batch.
+const OFFSET_DELTA_MAX: u64 = i32::MAX as u64;
+const LOG_APPEND_TIME_FLAG: i16 = 0x08;
+
+/// The meaning of the timestamps in a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TimestampType {
+    /// The time at which the producer created each record.
+    CreateTime,
+    /// The time at which the broker stored the batch. All its records share it.
+    LogAppendTime,
+}
+
+/// Writes the messages of one partition as batches without a producer.
+#[derive(Debug)]
+pub struct BatchWriter {
+    buffer: Vec<u8>,
+    timestamps: TimestampType,
+    compression: Compression,
+    /// The offset after the last record, or the start of the read before the first record.
+    next: u64,
+    open: Option<OpenBatch>,
+}
+
+/// A batch whose header is reserved, but not yet written.
+#[derive(Debug)]
+struct OpenBatch {
+    position: usize,
+    base_offset: u64,
+    base_timestamp: i64,
+    max_timestamp: i64,
+    count: i32,
+}
+
+impl BatchWriter {
+    /// Creates a writer for a read that starts at `from`. `capacity` estimates the records' size.
+    #[must_use]
+    pub fn new(from: Offset, timestamps: TimestampType, capacity: usize) -> Self {
+        let buffer = Vec::with_capacity(BATCH_HEADER_BYTES + capacity);
+        Self { buffer, timestamps, compression: Compression::None, next: from.0, open: None }
+    }
+
+    /// Compresses each batch that becomes smaller that way.
+    #[must_use]
+    pub fn with_compression(self, compression: Compression) -> Self {
+        Self { compression, ..self }
+    }
+
+    /// Appends a record. Offsets must increase, and may have gaps.
+    pub fn push(&mut self, offset: Offset, timestamp: WallTime, message: &ExtendedMessage) {
+        assert!(offset.0 >= self.next, "the offsets of a read must increase");
+        let timestamp = i64::try_from(timestamp.0).unwrap_or(i64::MAX);
+        let shares_time = self.timestamps == TimestampType::LogAppendTime;
+        if let Some(full) = self.open.take_if(|batch| {
+            offset.0 - batch.base_offset > OFFSET_DELTA_MAX
+                || (shares_time && timestamp != batch.base_timestamp)
+        }) {
+            self.close(&full, self.next);
+        }
+        let buffer = &mut self.buffer;
+        let batch = self.open.get_or_insert_with(|| OpenBatch::new(buffer, offset.0, timestamp));
+        batch.count += 1;
+        batch.max_timestamp = batch.max_timestamp.max(timestamp);
+        let offset_delta = (offset.0 - batch.base_offset) as i64;
+        put_record(buffer, timestamp - batch.base_timestamp, offset_delta, message);
+        self.next = offset.0 + 1;
+    }
+
+    /// Returns the batches. The last one ends just before `next`, so that the consumer continues
+    /// there; it is empty if no batch with records can reach that far.
+    #[must_use]
+    pub fn finish(mut self, next: Offset) -> Bytes {
+        let end = next.0.max(self.next);
+        if let Some(batch) = self.open.take() {
+            if end - 1 - batch.base_offset <= OFFSET_DELTA_MAX {
+                self.next = end;
+            }
+            self.close(&batch, self.next);
+        }
+        if self.next < end {
+            let base_offset = self.next.max((end - 1).saturating_sub(OFFSET_DELTA_MAX));
+            let empty = OpenBatch::new(&mut self.buffer, base_offset, -1);
+            self.close(&empty, end);
+        }
+        self.buffer.into()
+    }
+
+    /// Writes the header of the last batch in the buffer, which covers the offsets below `end`.
+    fn close(&mut self, batch: &OpenBatch, end: u64) {
+        let mut attributes = match self.timestamps {
+            TimestampType::CreateTime => 0,
+            TimestampType::LogAppendTime => LOG_APPEND_TIME_FLAG,
+        };
+        let start = batch.position + BATCH_HEADER_BYTES;
+        if let Some(compressed) = compress(self.compression, &self.buffer[start..]) {
+            self.buffer.truncate(start);
+            self.buffer.extend(compressed);
+            attributes |= self.compression as i16;
+        }
+        let bytes = &mut self.buffer[batch.position..];
+        let length = (bytes.len() - LENGTH_END) as i32;
+        let mut header = &mut bytes[..BATCH_HEADER_BYTES];
+        header.put_u64(batch.base_offset);
+        header.put_i32(length);
+        header.put_i32(-1); // Partition leader epoch.
+        header.put_u8(MAGIC);
+        header.put_u32(0); // Checksum, set below.
+        header.put_i16(attributes);
+        header.put_i32((end - 1 - batch.base_offset) as i32);
+        header.put_i64(batch.base_timestamp);
+        header.put_i64(batch.max_timestamp);
+        header.put_i64(-1); // Producer id.
+        header.put_i16(-1); // Producer epoch.
+        header.put_i32(-1); // Base sequence.
+        header.put_i32(batch.count);
+        let checksum = crc32c(&bytes[CHECKSUM_END..]);
+        bytes[CHECKSUM_END - 4..CHECKSUM_END].copy_from_slice(&checksum.to_be_bytes());
+    }
+}
+
+impl OpenBatch {
+    fn new(buffer: &mut Vec<u8>, base_offset: u64, timestamp: i64) -> Self {
+        let position = buffer.len();
+        buffer.resize(position + BATCH_HEADER_BYTES, 0);
+        Self {
+            position,
+            base_offset,
+            base_timestamp: timestamp,
+            max_timestamp: timestamp,
+            count: 0,
+        }
+    }
+}
+
+fn put_record(buffer: &mut Vec<u8>, time_delta: i64, offset_delta: i64, message: &ExtendedMessage) {
+    let (key, payload) = (message.key.as_deref(), message.payload.as_deref());
+    let header_count = message.headers.len() as i64;
+    let mut length = 1 + varint_size(time_delta) + varint_size(offset_delta);
+    length += bytes_size(key) + bytes_size(payload) + varint_size(header_count);
+    for (name, value) in &message.headers {
+        length += bytes_size(Some(name.as_bytes())) + bytes_size(value.as_deref());
+    }
+    put_varint(buffer, length as i64);
+    buffer.push(0); // Attributes.
+    put_varint(buffer, time_delta);
+    put_varint(buffer, offset_delta);
+    put_bytes(buffer, key);
+    put_bytes(buffer, payload);
+    put_varint(buffer, header_count);
+    for (name, value) in &message.headers {
+        put_bytes(buffer, Some(name.as_bytes()));
+        put_bytes(buffer, value.as_deref());
+    }
+}
+
+fn put_bytes(buffer: &mut Vec<u8>, bytes: Option<&[u8]>) {
+    put_varint(buffer, bytes.map_or(-1, |bytes| bytes.len() as i64));
+    buffer.extend_from_slice(bytes.unwrap_or_default());
+}
+
+fn bytes_size(bytes: Option<&[u8]>) -> usize {
+    bytes.map_or(1, |bytes| varint_size(bytes.len() as i64) + bytes.len())
+}
+
+fn put_varint(buffer: &mut Vec<u8>, value: i64) {
+    let mut rest = zigzag(value);
+    while rest >= 0x80 {
+        buffer.push(rest as u8 | 0x80);
+        rest >>= 7;
+    }
+    buffer.push(rest as u8);
+}
+
+fn varint_size(value: i64) -> usize {
+    (zigzag(value) | 1).ilog2() as usize / 7 + 1
+}
+
+fn zigzag(value: i64) -> u64 {
+    ((value << 1) ^ (value >> 63)) as u64
+}

@@ -1,0 +1,296 @@
+//! One client connection: reads frames, runs their requests in order, and writes the responses in
+//! the same order.
+
+use std::io;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::{BufMut as _, Bytes, BytesMut};
+use kafka_protocol::messages::ApiKey;
+use sprawl_server_service::access::quota::{ConnectionPermit, Reservation};
+use sprawl_server_service::statistics::count;
+use sprawl_server_service::{Service, ServiceError};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::Kafka;
+use crate::codec::{self, CodecError, RequestHead};
+use crate::context::RequestContext;
+use crate::dispatch;
+use crate::fetch::Reader;
+use crate::produce::{self, FailedStarts, PendingProduce};
+use crate::sasl::Session;
+
+/// The time without a request after which a connection is closed. It is Kafka's default.
+const IDLE_WAIT_MAX: Duration = Duration::from_secs(600);
+
+/// The longest time that a request may take, and the time that it gets after a shutdown begins.
+const REQUEST_WAIT_MAX: Duration = Duration::from_secs(120);
+const SHUTDOWN_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// The maximum size of a frame before authentication, in bytes.
+const UNAUTHENTICATED_FRAME_BYTES_MAX: usize = 64 << 10;
+
+/// The size up to which a frame does not count towards its client's quota of buffered bytes, so
+/// that heartbeats pass under overload.
+const SMALL_FRAME_BYTES: usize = 8 << 10;
+
+/// The most memory that is allocated for a frame before that much of it has arrived, in bytes.
+const FRAME_CAPACITY_STEP: usize = 2 << 20;
+
+/// The interval at which a frame retries to get space in its client's quota.
+const QUOTA_RETRY_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The maximum number of responses that wait to be written.
+const PIPELINE_MAX: usize = 64;
+
+/// A response, or the promise of one.
+enum Outgoing {
+    /// An encoded response, and a signal for the moment at which it has been written.
+    Ready(Bytes, oneshot::Sender<()>),
+    /// A produce request, and the time of its arrival.
+    Produce(RequestHead, PendingProduce, Instant),
+}
+
+/// The reason why a connection ends.
+#[derive(Debug, thiserror::Error)]
+enum Closed {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Codec(#[from] CodecError),
+    #[error("a frame of {0} bytes is outside the limit of {1}")]
+    FrameSize(i32, usize),
+    #[error("a record batch decompresses beyond its limit")]
+    Bomb,
+    #[error("the client has not authenticated")]
+    Unauthenticated,
+    #[error(transparent)]
+    Rejected(#[from] ServiceError),
+    #[error("the connection is idle or slow, or the node shuts down")]
+    Ended,
+}
+
+/// The half of a connection that reads and runs requests.
+struct Requests<'a, R> {
+    input: BufReader<R>,
+    kafka: &'a Kafka,
+    permit: &'a ConnectionPermit,
+    session: Session,
+    reader: u64,
+    outgoing: mpsc::Sender<Outgoing>,
+}
+
+/// Serves a connection until it closes.
+pub async fn serve_connection(
+    stream: impl AsyncRead + AsyncWrite + Send,
+    permit: ConnectionPermit,
+    kafka: Kafka,
+) {
+    let service = &kafka.service;
+    let statistics = service.kafka_statistics();
+    count(&statistics.connections, 1);
+    let ((input, output), (outgoing, queued)) =
+        (tokio::io::split(stream), mpsc::channel(PIPELINE_MAX));
+    let (session, reader) = (Session::open(service, &permit).await, kafka.new_reader());
+    let input = BufReader::new(input);
+    let requests = Requests { input, kafka: &kafka, permit: &permit, session, reader, outgoing };
+    // After the last request, the responses that are still pending are written.
+    let reading = async {
+        log_end(service, &permit, &requests.run().await);
+        std::future::pending().await
+    };
+    tokio::select! {
+        biased;
+        () = reading => {}
+        written = write_responses(output, queued, service) => {
+            written.err().iter().for_each(|reason| log_end(service, &permit, reason));
+        }
+    }
+    statistics.connections.fetch_sub(1, Ordering::Relaxed);
+}
+
+fn log_end(service: &Service, permit: &ConnectionPermit, reason: &Closed) {
+    if matches!(reason, Closed::Codec(_) | Closed::FrameSize(..) | Closed::Bomb) {
+        count(service.kafka_statistics().protocol_errors, 1);
+    }
+    tracing::debug!(address = %permit.address, %reason, "closing a Kafka connection");
+}
+
+impl<R: AsyncRead + Unpin> Requests<'_, R> {
+    async fn run(mut self) -> Closed {
+        loop {
+            if let Err(reason) = self.serve_next().await {
+                return reason;
+            }
+        }
+    }
+
+    async fn serve_next(&mut self) -> Result<(), Closed> {
+        let (mut body, _reservation) = self.read_frame().await?;
+        if self.session.expects_raw_token() {
+            let token = self.session.on_raw_token(body).await.ok_or(Closed::Unauthenticated)?;
+            let length = u32::try_from(token.len()).map_err(|_| Closed::Unauthenticated)?;
+            return self.respond([&length.to_be_bytes()[..], &token].concat().into()).await;
+        }
+        let (head, arrived) = (codec::decode_head(&mut body)?, Instant::now());
+        let Some(api) = head.supported() else {
+            count(&self.kafka.service.kafka_statistics().unsupported, 1);
+            return self.respond(codec::encode_unsupported(&head, body)).await;
+        };
+        let response = match api.key {
+            ApiKey::ApiVersions => codec::encode_api_versions(&head)?,
+            ApiKey::SaslHandshake => {
+                let request = codec::decode_body(&head, body)?;
+                codec::encode_response(&head, &self.session.on_handshake(head.version, request))?
+            }
+            ApiKey::SaslAuthenticate => {
+                let request = codec::decode_body(&head, body)?;
+                let response = self.session.on_authenticate(request).await;
+                if self.session.is_interrupted() {
+                    return Err(Closed::Unauthenticated);
+                }
+                codec::encode_response(&head, &response)?
+            }
+            ApiKey::Produce => return self.produce(head, body, arrived).await,
+            key => self.dispatch(key, &head, body).await?,
+        };
+        self.kafka.service.kafka_statistics().record(api.name, arrived.elapsed());
+        self.respond(response).await?;
+        if self.session.has_failed() { Err(Closed::Unauthenticated) } else { Ok(()) }
+    }
+
+    /// Runs a request. One that takes too long, or would delay a shutdown, ends the connection.
+    async fn dispatch(
+        &mut self,
+        key: ApiKey,
+        head: &RequestHead,
+        body: Bytes,
+    ) -> Result<Bytes, Closed> {
+        let (service, ctx) = (&self.kafka.service, self.context(head)?);
+        let reader = Reader { id: self.reader, quota: &self.permit.quota };
+        // These wait for other members, up to the group's rebalance timeout.
+        let is_barrier = matches!(key, ApiKey::JoinGroup | ApiKey::SyncGroup);
+        let shutdown = async {
+            service.shutting_down().await;
+            sleep(SHUTDOWN_WAIT_MAX).await;
+        };
+        tokio::select! {
+            biased;
+            response = dispatch::handle(&ctx, (key, head, body), reader) => Ok(response?),
+            () = sleep(REQUEST_WAIT_MAX), if !is_barrier => Err(Closed::Ended),
+            () = shutdown => Err(Closed::Ended),
+        }
+    }
+
+    async fn produce(&mut self, head: RequestHead, body: Bytes, at: Instant) -> Result<(), Closed> {
+        let ctx = self.context(&head)?;
+        let request = codec::decode_body(&head, body)?;
+        let pending = produce::submit(&ctx, request, &self.permit.quota).await;
+        let has_bomb = pending.has_bomb;
+        let sent = self.outgoing.send(Outgoing::Produce(head, pending, at)).await;
+        sent.map_err(|_| Closed::Ended)?;
+        if has_bomb { Err(Closed::Bomb) } else { Ok(()) }
+    }
+
+    /// Builds the context of a request, if the client's credential is still valid.
+    fn context<'b>(&'b self, head: &'b RequestHead) -> Result<RequestContext<'b>, Closed> {
+        let (service, caller) =
+            (&self.kafka.service, self.session.caller().ok_or(Closed::Unauthenticated)?);
+        service.permissions(caller)?;
+        service.claim_connection(caller, &self.permit.quota.claims, false)?;
+        let (kafka, version) = (self.kafka, head.version);
+        Ok(RequestContext { service, kafka, caller, version, client_id: &head.client_id })
+    }
+
+    /// Queues a response and waits until it is written, so that a connection buffers only one.
+    async fn respond(&mut self, response: Bytes) -> Result<(), Closed> {
+        // While the client's quota is used up, its fetches get small responses.
+        let _reservation = self.permit.quota.reserve(response.len());
+        let (written, done) = oneshot::channel();
+        self.outgoing.send(Outgoing::Ready(response, written)).await.map_err(|_| Closed::Ended)?;
+        done.await.map_err(|_| Closed::Ended)
+    }
+
+    async fn read_frame(&mut self) -> Result<(Bytes, Option<Reservation>), Closed> {
+        let limits = self.kafka.service.limits();
+        let (idle_max, bytes_max) = match self.session.caller() {
+            Some(_) => (IDLE_WAIT_MAX, limits.body_bytes_max.max(UNAUTHENTICATED_FRAME_BYTES_MAX)),
+            None => (limits.head_wait_max, UNAUTHENTICATED_FRAME_BYTES_MAX),
+        };
+        let declared = tokio::select! {
+            biased;
+            () = self.kafka.service.shutting_down() => return Err(Closed::Ended),
+            read = timeout(idle_max, self.input.read_i32()) => read.map_err(|_| Closed::Ended)??,
+        };
+        let length = usize::try_from(declared).ok().filter(|length| *length <= bytes_max);
+        let length = length.ok_or(Closed::FrameSize(declared, bytes_max))?;
+        count(&self.kafka.service.kafka_statistics().received_bytes, length + 4);
+        timeout(limits.body_wait_max, self.read_body(length)).await.map_err(|_| Closed::Ended)?
+    }
+
+    /// Reads a frame's bytes, and charges them to the client's quota as they arrive.
+    async fn read_body(&mut self, length: usize) -> Result<(Bytes, Option<Reservation>), Closed> {
+        let mut body = BytesMut::with_capacity(length.min(FRAME_CAPACITY_STEP));
+        let mut reservation: Option<Reservation> = None;
+        while body.len() < length {
+            let missing = length - body.len();
+            if body.len() == body.capacity() {
+                body.reserve(missing);
+            }
+            let read = self.input.read_buf(&mut (&mut body).limit(missing)).await?;
+            if read == 0 {
+                return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
+            }
+            while length > SMALL_FRAME_BYTES && !self.reserve(&mut reservation, read) {
+                if reservation.is_some() {
+                    // Partly read frames that waited for each other would never finish.
+                    return Err(ServiceError::OverQuota.into());
+                }
+                sleep(QUOTA_RETRY_INTERVAL).await;
+            }
+        }
+        Ok((body.freeze(), reservation))
+    }
+
+    fn reserve(&self, reservation: &mut Option<Reservation>, bytes: usize) -> bool {
+        if let Some(reservation) = reservation {
+            return reservation.grow(bytes);
+        }
+        *reservation = self.permit.quota.reserve(bytes).ok();
+        reservation.is_some()
+    }
+}
+
+async fn write_responses(
+    mut output: impl AsyncWrite + Unpin,
+    mut queued: mpsc::Receiver<Outgoing>,
+    service: &Service,
+) -> Result<(), Closed> {
+    let (statistics, mut failed_starts) = (service.kafka_statistics(), FailedStarts::default());
+    while let Some(outgoing) = queued.recv().await {
+        let (response, written) = match outgoing {
+            Outgoing::Ready(response, written) => (response, Some(written)),
+            Outgoing::Produce(head, pending, arrived) => {
+                let is_unacknowledged = pending.is_unacknowledged;
+                let (response, has_failed) = pending.finish(&mut failed_starts).await;
+                statistics.record("Produce", arrived.elapsed());
+                match (is_unacknowledged, has_failed) {
+                    (false, _) => (codec::encode_response(&head, &response)?, None),
+                    (true, false) => continue,
+                    // A closed connection is the only way to make the client look for the leader.
+                    (true, true) => break,
+                }
+            }
+        };
+        output.write_all(&response).await?;
+        output.flush().await?;
+        count(&statistics.sent_bytes, response.len());
+        if let Some(written) = written {
+            // The reading half may have ended.
+            let _ = written.send(());
+        }
+    }
+    Ok(output.shutdown().await?)
+}

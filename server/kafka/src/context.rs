@@ -1,0 +1,59 @@
+//! The context of a request, and conversions that all handlers need.
+
+use std::time::Duration;
+
+use kafka_protocol::protocol::StrBytes;
+use kafka_protocol::{ResponseError, messages};
+use sprawl_core::broker::log::Isolation;
+use sprawl_core::ids::{NUMBER_MAX, TopicName};
+use sprawl_server_service::{Caller, Service};
+
+use crate::Kafka;
+
+/// The inputs of a handler besides the request's body.
+pub(crate) struct RequestContext<'a> {
+    pub(crate) service: &'a Service,
+    pub(crate) kafka: &'a Kafka,
+    /// The authenticated client.
+    pub(crate) caller: &'a Caller,
+    /// The version of the request, and of its response.
+    pub(crate) version: i16,
+    /// The name that the client gives itself; empty if it gives none.
+    pub(crate) client_id: &'a str,
+}
+
+/// Converts text to a protocol string.
+pub(crate) fn text(text: impl Into<String>) -> StrBytes {
+    StrBytes::from_string(text.into())
+}
+
+/// Converts a topic's name to its protocol form.
+pub(crate) fn topic_name(name: &TopicName) -> messages::TopicName {
+    messages::TopicName(text(name.as_str()))
+}
+
+/// Parses the name of a topic and the number of one of its partitions. Invalid ones do not exist.
+pub(crate) fn parse_partition(topic: &str, index: i32) -> Result<(TopicName, u32), ResponseError> {
+    let parsed = topic.parse().ok().zip(u32::try_from(index).ok());
+    parsed.ok_or(ResponseError::UnknownTopicOrPartition)
+}
+
+/// Converts an offset or a time to its protocol form.
+pub(crate) fn signed(number: u64) -> i64 {
+    number.min(NUMBER_MAX) as i64
+}
+
+/// Converts milliseconds to a duration. A negative number counts as zero.
+pub(crate) fn duration(millis: i32) -> Duration {
+    Duration::from_millis(u64::try_from(millis).unwrap_or(0))
+}
+
+/// Converts a duration to milliseconds.
+pub(crate) fn millis(duration: Duration) -> i32 {
+    i32::try_from(duration.as_millis()).unwrap_or(i32::MAX)
+}
+
+/// Converts an isolation level.
+pub(crate) fn isolation(level: i8) -> Isolation {
+    if level == 0 { Isolation::ReadUncommitted } else { Isolation::ReadCommitted }
+}

@@ -1,0 +1,165 @@
+//! The Fetch API. It has no sessions: every request names all of its partitions.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::fetch_request::FetchPartition;
+use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
+use kafka_protocol::messages::{BrokerId, FetchRequest, FetchResponse};
+use sprawl_core::broker::log::{Isolation, LogBounds};
+use sprawl_core::ids::Offset;
+use sprawl_server_service::ServiceError;
+use sprawl_server_service::access::quota::ClientQuota;
+
+use crate::codec::{BatchWriter, Compression, TimestampType};
+use crate::context::{RequestContext, duration, isolation, millis, parse_partition, signed};
+use crate::error::{self, Scope};
+use crate::service::read::{FETCH_BYTES_MAX, FetchLimits, LogPosition, PartitionRead, ReadError};
+
+/// The size of a response that is allowed however many bytes its client has buffered.
+const RESPONSE_BYTES_MIN: usize = 64 << 10;
+/// The first version of Fetch whose clients can decompress zstd.
+const ZSTD_VERSION_MIN: i16 = 10;
+
+/// The connection of a consumer.
+#[derive(Clone, Copy)]
+pub(crate) struct Reader<'a> {
+    /// The value of [`FetchLimits::reader`].
+    pub(crate) id: u64,
+    pub(crate) quota: &'a Arc<ClientQuota>,
+}
+
+impl Reader<'_> {
+    /// Lowers a response size until it fits the client's quota of buffered bytes.
+    fn room(&self, wanted: usize) -> usize {
+        let mut bytes = wanted.min(FETCH_BYTES_MAX);
+        while bytes > RESPONSE_BYTES_MIN && self.quota.reserve(bytes).is_err() {
+            bytes /= 2;
+        }
+        bytes
+    }
+}
+
+pub(crate) async fn fetch(
+    ctx: &RequestContext<'_>,
+    request: FetchRequest,
+    connection: Reader<'_>,
+) -> FetchResponse {
+    if request.session_id != 0 {
+        let error = ResponseError::FetchSessionIdNotFound;
+        return FetchResponse::default().with_error_code(error.code());
+    }
+    let (mut positions, mut errors, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
+    for topic in &request.topics {
+        for partition in &topic.partitions {
+            let position = parse_position(&topic.topic, partition).and_then(|position| {
+                let is_new = seen.insert((position.topic.clone(), position.partition));
+                is_new.then_some(position).ok_or(ResponseError::InvalidRequest)
+            });
+            errors.push(position.map(|position| positions.push(position)).err());
+        }
+    }
+    let size = |bytes: i32| usize::try_from(bytes).unwrap_or(0);
+    let has_errors = positions.len() < errors.len();
+    let limits = FetchLimits {
+        reader: connection.id,
+        isolation: isolation(request.isolation_level),
+        accepts_follower: ctx.kafka.is_own_rack(&request.rack_id),
+        bytes_min: if has_errors { 0 } else { size(request.min_bytes) },
+        bytes_max: connection.room(size(request.max_bytes)),
+        wait: duration(request.max_wait_ms),
+    };
+    let outcome =
+        ctx.kafka.fetch_partitions(ctx.caller, &positions, limits, &request.rack_id).await;
+    let (mut errors, mut reads) = (errors.into_iter(), positions.iter().zip(outcome.partitions));
+    let mut next = |partition: &FetchPartition| {
+        let data = match errors.next().flatten().map_or_else(|| Ok(reads.next()), Err) {
+            Ok(Some((position, read))) => describe(ctx, position, read, limits.isolation),
+            Ok(None) => failed(ResponseError::UnknownServerError),
+            Err(error) => failed(error),
+        };
+        data.with_partition_index(partition.partition)
+    };
+    let topics = request.topics.iter().map(|topic| {
+        FetchableTopicResponse::default()
+            .with_topic(topic.topic.clone())
+            .with_partitions(topic.partitions.iter().map(&mut next).collect())
+    });
+    FetchResponse::default()
+        .with_responses(topics.collect())
+        .with_throttle_time_ms(millis(outcome.throttle))
+}
+
+fn parse_position(topic: &str, request: &FetchPartition) -> Result<LogPosition, ResponseError> {
+    let (topic, partition) = parse_partition(topic, request.partition)?;
+    let offset =
+        u64::try_from(request.fetch_offset).map_err(|_| ResponseError::OffsetOutOfRange)?;
+    let bytes_max = usize::try_from(request.partition_max_bytes).unwrap_or(0);
+    Ok(LogPosition { topic, partition, offset: Offset(offset), bytes_max })
+}
+
+fn describe(
+    ctx: &RequestContext<'_>,
+    position: &LogPosition,
+    read: Result<PartitionRead, ReadError>,
+    isolation: Isolation,
+) -> PartitionData {
+    let encoded = read.and_then(|read| Ok((encode(ctx, position, &read)?, read)));
+    match encoded {
+        Ok((records, PartitionRead { mut bounds, next, .. })) => {
+            // The bounds may be older than the records, which a committed reader must not discard.
+            if isolation == Isolation::ReadCommitted && next > position.offset {
+                bounds.stable = bounds.stable.max(next);
+            }
+            with_bounds(PartitionData::default(), bounds).with_records(Some(records))
+        }
+        Err(ReadError::OutOfRange(bounds)) => {
+            with_bounds(failed(ResponseError::OffsetOutOfRange), bounds)
+        }
+        Err(ReadError::Redirected(broker)) => PartitionData::default()
+            .with_high_watermark(-1)
+            .with_preferred_read_replica(BrokerId(broker)),
+        Err(ReadError::Failed(error)) => failed(error::classify(&error, Scope::Read)),
+    }
+}
+
+/// Encodes the messages as batches, which also cover the offsets that the consumer skips.
+fn encode(
+    ctx: &RequestContext<'_>,
+    position: &LogPosition,
+    read: &PartitionRead,
+) -> Result<Bytes, ServiceError> {
+    if read.next == position.offset {
+        return Ok(Bytes::new());
+    }
+    let timestamps = match ctx.kafka.uses_append_time(&position.topic) {
+        true => TimestampType::LogAppendTime,
+        false => TimestampType::CreateTime,
+    };
+    let capacity = read.records.iter().map(|record| record.len()).sum();
+    let compression = match ctx.kafka.fetch_compression(&position.topic) {
+        Compression::Zstd if ctx.version < ZSTD_VERSION_MIN => Compression::None,
+        compression => compression,
+    };
+    let mut writer =
+        BatchWriter::new(position.offset, timestamps, capacity).with_compression(compression);
+    for record in &read.records {
+        if let Some(message) = record.message()? {
+            let header = record.header();
+            writer.push(header.offset, message.created.unwrap_or(header.time), &message);
+        }
+    }
+    Ok(writer.finish(read.next))
+}
+
+fn with_bounds(data: PartitionData, bounds: LogBounds) -> PartitionData {
+    data.with_high_watermark(signed(bounds.end.0))
+        .with_last_stable_offset(signed(bounds.stable.0))
+        .with_log_start_offset(signed(bounds.start.0))
+}
+
+fn failed(error: ResponseError) -> PartitionData {
+    PartitionData::default().with_error_code(error.code()).with_high_watermark(-1)
+}

@@ -1,0 +1,95 @@
+//! `DescribeGroups`, `ListGroups` and `DeleteGroups`.
+
+use std::collections::BTreeSet;
+
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
+use kafka_protocol::messages::describe_groups_response::{DescribedGroup, DescribedGroupMember};
+use kafka_protocol::messages::list_groups_response::ListedGroup;
+use kafka_protocol::messages::{
+    DeleteGroupsRequest, DeleteGroupsResponse, DescribeGroupsRequest, DescribeGroupsResponse,
+    GroupId, ListGroupsRequest, ListGroupsResponse,
+};
+use sprawl_core::tasks::groups::{ClassicMember, ClassicState, MemberAssignment};
+
+use super::consumer_protocol::encode_assignment;
+use super::error::group_error;
+use crate::context::{RequestContext, text};
+use crate::error::{Scope, code};
+
+/// Describes groups, each once. A missing one has the state `Dead`.
+pub(crate) async fn describe_groups(
+    ctx: &RequestContext<'_>,
+    request: DescribeGroupsRequest,
+) -> DescribeGroupsResponse {
+    let (mut groups, mut seen) = (Vec::new(), BTreeSet::new());
+    for id in request.groups {
+        if !seen.insert(id.clone()) {
+            continue;
+        }
+        let found = ctx.kafka.describe_kafka_group(ctx.caller, id.as_str()).await;
+        let group = DescribedGroup::default().with_group_id(id);
+        groups.push(match found.map_err(|error| group_error(&error)) {
+            Ok(found) => group
+                .with_group_state(text(state_name(found.state)))
+                .with_protocol_type(text(found.protocol_type))
+                .with_protocol_data(text(found.protocol))
+                .with_members(found.members.into_iter().map(described_member).collect()),
+            Err(ResponseError::GroupIdNotFound) => group.with_group_state(text("Dead")),
+            Err(error) => group.with_error_code(error.code()),
+        });
+    }
+    DescribeGroupsResponse::default().with_groups(groups)
+}
+
+/// Lists the groups that this broker coordinates. Clients ask every broker.
+pub(crate) async fn list_groups(
+    ctx: &RequestContext<'_>,
+    _: ListGroupsRequest,
+) -> ListGroupsResponse {
+    let response = ListGroupsResponse::default();
+    let groups = match ctx.kafka.list_kafka_groups(ctx.caller).await {
+        Ok(groups) => groups,
+        Err(error) => return response.with_error_code(code(&error, Scope::Group)),
+    };
+    let groups = groups.into_iter().map(|(id, protocol_type)| {
+        let group = ListedGroup::default().with_group_id(GroupId(text(id)));
+        group.with_protocol_type(text(protocol_type))
+    });
+    response.with_groups(groups.collect())
+}
+
+/// Deletes groups that have no members.
+pub(crate) async fn delete_groups(
+    ctx: &RequestContext<'_>,
+    request: DeleteGroupsRequest,
+) -> DeleteGroupsResponse {
+    let mut results = Vec::new();
+    for id in request.groups_names {
+        let result = ctx.kafka.delete_kafka_group(ctx.caller, id.as_str()).await;
+        let code = result.err().map_or(0, |error| group_error(&error).code());
+        results.push(DeletableGroupResult::default().with_group_id(id).with_error_code(code));
+    }
+    DeleteGroupsResponse::default().with_results(results)
+}
+
+fn described_member(member: ClassicMember) -> DescribedGroupMember {
+    let MemberAssignment { data, partitions } = member.assignment;
+    let is_encoded = !data.is_empty() || partitions.is_empty();
+    DescribedGroupMember::default()
+        .with_member_id(text(member.id))
+        .with_group_instance_id(member.instance.map(text))
+        .with_client_id(text(member.client_id))
+        .with_client_host(text(member.client_host))
+        .with_member_metadata(member.metadata)
+        .with_member_assignment(if is_encoded { data } else { encode_assignment(&partitions) })
+}
+
+fn state_name(state: ClassicState) -> &'static str {
+    match state {
+        ClassicState::Empty => "Empty",
+        ClassicState::PreparingRebalance => "PreparingRebalance",
+        ClassicState::CompletingRebalance => "CompletingRebalance",
+        ClassicState::Stable => "Stable",
+    }
+}

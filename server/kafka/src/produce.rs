@@ -1,0 +1,288 @@
+//! The Produce API. Batches are submitted in the order of a connection's requests, without waiting
+//! for the responses to earlier ones.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::produce_response::{
+    BatchIndexAndErrorMessage, PartitionProduceResponse, TopicProduceResponse,
+};
+use kafka_protocol::messages::{self, ProduceRequest, ProduceResponse};
+use sprawl_core::broker::command::Appended;
+use sprawl_core::ids::{KafkaProducer, TopicName};
+use sprawl_core::time::WallTime;
+use sprawl_server_service::access::quota::ClientQuota;
+use sprawl_server_service::{ErrorKind, ServiceError, WAIT_MAX};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+
+use crate::codec::{BatchError, decode_batch};
+use crate::context::{RequestContext, duration, millis, parse_partition, signed, text};
+use crate::error::{self, Scope};
+use crate::service::produce::{NewRecords, ProduceTarget};
+
+/// The maximum number of partitions for which a connection remembers a failed first batch.
+const FAILED_STARTS_MAX: usize = 4_096;
+
+/// The number of rejected batches after which a request's other batches are not decompressed.
+/// Clients retry those.
+const WASTED_BATCHES_MAX: usize = 16;
+
+/// The maximum number of records that the response to a batch names as invalid.
+const RECORD_ERRORS_MAX: usize = 1_000;
+
+/// The interval at which a batch retries to get space in its client's quota of buffered bytes.
+const BUFFER_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A request whose batches are submitted or rejected.
+pub(crate) struct PendingProduce {
+    topics: Vec<(messages::TopicName, Vec<PendingBatch>)>,
+    throttle: Duration,
+    /// Whether the request is one that a client sends without expecting a response.
+    pub(crate) is_unacknowledged: bool,
+    /// Whether a batch decompressed beyond its limit. The connection then ends.
+    pub(crate) has_bomb: bool,
+}
+
+struct PendingBatch {
+    partition: i32,
+    submitted: Result<SubmittedBatch, Rejection>,
+    producer: Option<(KafkaProducer, u32)>,
+}
+
+struct SubmittedBatch {
+    outcome: JoinHandle<Result<Appended, ServiceError>>,
+    append_time: Option<WallTime>,
+}
+
+/// The reason why a batch was not accepted.
+struct Rejection {
+    error: ResponseError,
+    /// The description for the client.
+    message: Option<String>,
+    /// The positions of the records that caused the error, if not the whole batch did.
+    records: Vec<i32>,
+}
+
+impl Rejection {
+    fn new(error: ResponseError, cause: &impl ToString) -> Self {
+        Self { error, message: Some(cause.to_string()), records: Vec::new() }
+    }
+}
+
+impl From<ServiceError> for Rejection {
+    fn from(error: ServiceError) -> Self {
+        Self::new(error::classify(&error, Scope::Produce), &error)
+    }
+}
+
+impl From<ResponseError> for Rejection {
+    fn from(error: ResponseError) -> Self {
+        Self { error, message: None, records: Vec::new() }
+    }
+}
+
+/// The submission of one request.
+struct Submitter<'a> {
+    ctx: &'a RequestContext<'a>,
+    quota: &'a Arc<ClientQuota>,
+    acks: i16,
+    /// The time until which a batch may wait for a publish quota.
+    deadline: Instant,
+    throttle: Duration,
+    has_bomb: bool,
+    /// The number of batches that were decompressed and then not submitted.
+    wasted: usize,
+}
+
+/// Submits the batches of a request.
+pub(crate) async fn submit(
+    ctx: &RequestContext<'_>,
+    request: ProduceRequest,
+    quota: &Arc<ClientQuota>,
+) -> PendingProduce {
+    let deadline = Instant::now() + duration(request.timeout_ms).min(WAIT_MAX);
+    let (acks, throttle) = (request.acks, Duration::ZERO);
+    let mut submitter =
+        Submitter { ctx, quota, acks, deadline, throttle, has_bomb: false, wasted: 0 };
+    let mut topics = Vec::with_capacity(request.topic_data.len());
+    for topic in request.topic_data {
+        let mut batches = Vec::with_capacity(topic.partition_data.len());
+        for data in topic.partition_data {
+            let (records, mut producer) = (data.records.unwrap_or_default(), None);
+            let submitted = submitter.submit(&topic.name, data.index, records, &mut producer).await;
+            batches.push(PendingBatch { partition: data.index, submitted, producer });
+        }
+        // A copy, because the decoded name would keep the whole frame in memory.
+        topics.push((messages::TopicName(text(topic.name.as_str())), batches));
+    }
+    let Submitter { throttle, has_bomb, .. } = submitter;
+    PendingProduce { topics, throttle, is_unacknowledged: acks == 0, has_bomb }
+}
+
+impl Submitter<'_> {
+    async fn submit(
+        &mut self,
+        topic: &str,
+        index: i32,
+        batch: Bytes,
+        producer: &mut Option<(KafkaProducer, u32)>,
+    ) -> Result<SubmittedBatch, Rejection> {
+        *producer = crate::codec::peek_producer(&batch);
+        if !(-1..=1).contains(&self.acks) {
+            return Err(ResponseError::InvalidRequiredAcks.into());
+        }
+        if self.has_bomb || self.wasted >= WASTED_BATCHES_MAX {
+            return Err(ResponseError::RequestTimedOut.into());
+        }
+        let (topic, number) = parse_partition(topic, index)?;
+        let target = self.ctx.kafka.prepare_produce(self.ctx.caller, &topic, number);
+        let target = target.map_err(|error| match error.kind() {
+            ErrorKind::Invalid => Rejection::new(ResponseError::InvalidTopicException, &error),
+            _ => error.into(),
+        })?;
+        self.wasted += 1;
+        loop {
+            let records = self.decode(batch.clone())?;
+            let keyless = target.missing_keys(&records.messages).take(RECORD_ERRORS_MAX);
+            let mut invalid: Vec<i32> = keyless.map(|index| index as i32).collect();
+            match self.start(&target, records, &mut invalid).await {
+                Ok(outcome) => {
+                    self.wasted -= 1;
+                    return Ok(SubmittedBatch { outcome, append_time: target.append_time });
+                }
+                Err(error) if error.kind() == ErrorKind::Invalid => {
+                    return Err(Rejection { records: invalid, ..error.into() });
+                }
+                Err(error) => self.await_quota(error).await?,
+            }
+        }
+    }
+
+    fn decode(&mut self, batch: Bytes) -> Result<NewRecords, Rejection> {
+        let decoded = decode_batch(batch).map_err(|error| {
+            self.has_bomb |= error == BatchError::DecompressedTooLarge;
+            Rejection::new(error.response_error(), &error)
+        })?;
+        Ok(NewRecords {
+            messages: decoded.messages,
+            producer: decoded.producer,
+            is_transactional: decoded.is_transactional,
+            compression: decoded.compression,
+            needs_replicas: self.acks == -1,
+        })
+    }
+
+    /// Admits and enqueues a batch. Its own task awaits the outcome, so that a client that does not
+    /// read its responses holds no admission permit. If records break the topic's schema, `invalid`
+    /// gets their positions.
+    async fn start(
+        &self,
+        target: &ProduceTarget,
+        records: NewRecords,
+        invalid: &mut Vec<i32>,
+    ) -> Result<JoinHandle<Result<Appended, ServiceError>>, ServiceError> {
+        let RequestContext { service, kafka, caller, .. } = *self.ctx;
+        let bytes = records.footprint();
+        let _reservation = self.quota.reserve(bytes)?;
+        let permit = service.admit(caller, bytes).await?;
+        let rejected = kafka.check_record_schemas(target, &records).await;
+        if let Some((_, error)) = rejected.first() {
+            *invalid = rejected.iter().take(RECORD_ERRORS_MAX).map(|(at, _)| *at as i32).collect();
+            return Err(error.clone());
+        }
+        Ok(tokio::spawn(kafka.start_produce(caller, permit, target, records)?))
+    }
+
+    /// Waits until a quota allows a retry. Fails for every other error.
+    async fn await_quota(&mut self, error: ServiceError) -> Result<(), Rejection> {
+        let for_buffer = (error == ServiceError::OverQuota).then_some(BUFFER_RETRY_INTERVAL);
+        let Some(wait) = error.rate_limit_wait().or(for_buffer) else { return Err(error.into()) };
+        self.throttle += wait;
+        if Instant::now() + wait > self.deadline {
+            return Err(Rejection::new(ResponseError::RequestTimedOut, &error));
+        }
+        sleep(wait).await;
+        Ok(())
+    }
+}
+
+/// The partitions in which the first batch of a connection's producer has failed.
+///
+/// The batches behind it then find that the partition does not know their producer. Clients take
+/// that for a loss of data, but they retry after a sequence error.
+#[derive(Default)]
+pub(crate) struct FailedStarts(BTreeMap<(TopicName, u32), KafkaProducer>);
+
+impl FailedStarts {
+    fn adjust(
+        &mut self,
+        partition: (TopicName, u32),
+        (producer, sequence): (KafkaProducer, u32),
+        error: Option<&mut ResponseError>,
+    ) {
+        match error {
+            None => drop(self.0.remove(&partition)),
+            Some(_) if sequence == 0 => {
+                if self.0.len() >= FAILED_STARTS_MAX {
+                    self.0.pop_first();
+                }
+                self.0.insert(partition, producer);
+            }
+            Some(error @ ResponseError::UnknownProducerId)
+                if self.0.get(&partition) == Some(&producer) =>
+            {
+                *error = ResponseError::OutOfOrderSequenceNumber;
+            }
+            Some(_) => {}
+        }
+    }
+}
+
+impl PendingProduce {
+    /// Waits for the outcomes. Returns the response, and whether any batch has failed.
+    pub(crate) async fn finish(self, failed_starts: &mut FailedStarts) -> (ProduceResponse, bool) {
+        let (mut topics, mut has_failed) = (Vec::with_capacity(self.topics.len()), false);
+        for (name, batches) in self.topics {
+            let mut partitions = Vec::with_capacity(batches.len());
+            for PendingBatch { partition, submitted, producer } in batches {
+                let mut result = await_outcome(submitted).await;
+                if let Some((producer, key)) = producer.zip(parse_partition(&name, partition).ok())
+                {
+                    let error = result.as_mut().err().map(|rejection| &mut rejection.error);
+                    failed_starts.adjust(key, producer, error);
+                }
+                has_failed |= result.is_err();
+                partitions.push(result.unwrap_or_else(failed).with_index(partition));
+            }
+            let topic = TopicProduceResponse::default().with_name(name);
+            topics.push(topic.with_partition_responses(partitions));
+        }
+        let response = ProduceResponse::default().with_responses(topics);
+        (response.with_throttle_time_ms(millis(self.throttle)), has_failed)
+    }
+}
+
+async fn await_outcome(
+    submitted: Result<SubmittedBatch, Rejection>,
+) -> Result<PartitionProduceResponse, Rejection> {
+    let SubmittedBatch { outcome, append_time } = submitted?;
+    let appended = outcome.await.unwrap_or_else(|_| Err(ServiceError::timed_out()))?;
+    Ok(PartitionProduceResponse::default()
+        .with_base_offset(signed(appended.first.0))
+        .with_log_append_time_ms(append_time.map_or(-1, |time| signed(time.0))))
+}
+
+/// With an unknown log start offset, the Java client would retry `UNKNOWN_PRODUCER_ID` forever.
+fn failed(Rejection { error, message, records }: Rejection) -> PartitionProduceResponse {
+    let describe = |index| BatchIndexAndErrorMessage::default().with_batch_index(index);
+    PartitionProduceResponse::default()
+        .with_record_errors(records.into_iter().map(describe).collect())
+        .with_error_code(error.code())
+        .with_error_message(message.map(text))
+        .with_base_offset(-1)
+        .with_log_start_offset(0)
+}

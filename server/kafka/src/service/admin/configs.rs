@@ -1,0 +1,186 @@
+//! Describing the configs of topics and of this broker, and changing those of topics.
+
+use sprawl_core::broker::log::PAYLOAD_BYTES_MAX;
+use sprawl_core::cluster::access::Action;
+use sprawl_core::cluster::event::ControlRequest;
+use sprawl_core::cluster::metadata::{SettingUpdate, View};
+use sprawl_core::cluster::topic::{ConfigPatch, RETENTION_DEFAULT};
+use sprawl_core::error::Refused;
+use sprawl_core::ids::TopicName;
+use sprawl_core::level::KAFKA_LEVEL;
+use sprawl_server_service::authorization::Need;
+use sprawl_server_service::topics::topic_change::{TopicChange, incomplete};
+use sprawl_server_service::topics::topic_settings::PartitioningSettings;
+use sprawl_server_service::topics::{check_not_internal, find_topic};
+use sprawl_server_service::{Caller, ServiceError};
+
+use super::catalog::{DEFINITIONS, Definition, MAX_MESSAGE_BYTES, MIN_IN_SYNC};
+use super::error::AdminError;
+use super::overrides::{AlterMode, ConfigChange, Overrides};
+use crate::Kafka;
+use crate::service::brokers::broker_id_of;
+
+/// A config and its value.
+pub(crate) struct ConfigEntry {
+    pub(crate) name: &'static str,
+    pub(crate) value: String,
+    pub(crate) source: ConfigSource,
+    pub(crate) is_read_only: bool,
+}
+
+/// The origin of a config's value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ConfigSource {
+    /// The value is set on the topic.
+    Topic,
+    /// The value follows from the node's options or identity.
+    Node,
+    Default,
+}
+
+impl Kafka {
+    /// Describes the configs of a topic, ordered by name.
+    pub(crate) fn topic_configs(
+        &self,
+        caller: &Caller,
+        name: &TopicName,
+    ) -> Result<Vec<ConfigEntry>, ServiceError> {
+        self.service.authorize(caller, Need::DescribeTopic(name.as_str()))?;
+        let view = self.service.view();
+        let topic = view.topics.get(name).filter(|_| !name.is_internal());
+        let config = &topic.ok_or_else(|| Refused::NoTopic(name.clone()))?.config;
+        let overrides = Overrides::stored(&view, name).reconcile(config);
+        let describe = |definition: &Definition| {
+            let (value, source) = match (overrides.get(definition.name), definition.name) {
+                (Some(value), _) => (value.to_owned(), ConfigSource::Topic),
+                (None, MIN_IN_SYNC) => {
+                    (view.min_in_sync_wanted(config).to_string(), ConfigSource::Default)
+                }
+                (None, MAX_MESSAGE_BYTES) => {
+                    (self.largest_message().to_string(), ConfigSource::Default)
+                }
+                (None, _) => (definition.default.to_owned(), ConfigSource::Default),
+            };
+            ConfigEntry { name: definition.name, value, source, is_read_only: false }
+        };
+        Ok(DEFINITIONS.iter().map(describe).collect())
+    }
+
+    /// Describes the configs of a broker, which must be this node. An empty id selects the dynamic
+    /// defaults of the cluster, of which there are none.
+    pub(crate) fn broker_configs(
+        &self,
+        caller: &Caller,
+        id: &str,
+    ) -> Result<Vec<ConfigEntry>, ServiceError> {
+        use ConfigSource::{Default, Node};
+
+        self.service.authorize(caller, Need::MONITOR)?;
+        if id.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (view, disk, topic) =
+            (self.service.view(), self.service.identity().disk, self.kafka_topic_defaults());
+        let own = broker_id_of(&view, disk).ok_or(Refused::NotReady)?;
+        if id.parse::<i32>() != Ok(own) {
+            return Err(ServiceError::Invalid(format!("this is broker {own}, not '{id}'")));
+        }
+        let entry = |name: &'static str, value: String, source: ConfigSource| ConfigEntry {
+            name,
+            value,
+            source,
+            is_read_only: true,
+        };
+        let listener = self.service.kafka_address().map(|address| format!("KAFKA://{address}"));
+        let listener = entry("advertised.listeners", listener.unwrap_or_default(), Default);
+        let rack = view.nodes.get(&disk).map(|node| node.zone.clone()).unwrap_or_default();
+        let auto_create = self.service.creation_policy().auto_create_topics;
+        Ok(vec![
+            // This config has the flags that Kafka 2.5 gives it, although changes are rejected.
+            ConfigEntry { is_read_only: false, ..listener },
+            entry("auto.create.topics.enable", auto_create.to_string(), Node),
+            entry("auto.leader.rebalance.enable", true.to_string(), Default),
+            entry("broker.id", own.to_string(), Node),
+            entry("broker.rack", rack, Node),
+            entry("default.replication.factor", topic.replication.to_string(), Default),
+            entry("delete.topic.enable", true.to_string(), Default),
+            entry("log.cleanup.policy", "delete".to_owned(), Default),
+            entry("log.message.timestamp.type", "CreateTime".to_owned(), Default),
+            entry("log.retention.bytes", "-1".to_owned(), Default),
+            entry("log.retention.ms", RETENTION_DEFAULT.as_millis().to_string(), Default),
+            entry("max.connections", self.service.limits().connections_max.to_string(), Node),
+            entry("message.max.bytes", self.largest_message().to_string(), Node),
+            entry(MIN_IN_SYNC, view.min_in_sync_wanted(&topic).to_string(), Default),
+            entry("num.partitions", topic.partitions.to_string(), Default),
+            entry(
+                "socket.request.max.bytes",
+                self.service.limits().body_bytes_max.to_string(),
+                Node,
+            ),
+        ])
+    }
+
+    /// Changes the configs of a topic. A rejected request changes nothing.
+    pub(crate) async fn alter_topic_configs(
+        &self,
+        caller: &Caller,
+        name: &TopicName,
+        (mode, changes): (AlterMode, Vec<ConfigChange>),
+        validate_only: bool,
+    ) -> Result<(), AdminError> {
+        self.service.authorize(caller, Need::Topics(Action::Manage, name.as_str()))?;
+        check_not_internal(name)?;
+        let view = self.service.view();
+        check_level(&view)?;
+        let config = &find_topic(&view, name)?.config;
+        let stored = Overrides::stored(&view, name);
+        let (api, kept) = match mode {
+            AlterMode::Replace => ("AlterConfigs", Overrides::default()),
+            AlterMode::Incremental => ("IncrementalAlterConfigs", stored.clone().reconcile(config)),
+        };
+        let overrides = kept.edit(&changes)?;
+        let (patch, updates) = (overrides.patch(config)?, overrides.updates(&stored, name));
+        if patch.compaction == Some(true) {
+            self.service.check_compaction()?;
+        }
+        view.validate_settings(&updates).map_err(Refused::Settings)?;
+        let is_changed = patch != ConfigPatch::default();
+        let partitioning = PartitioningSettings { routing: None, auto_split: None };
+        let change = TopicChange::plan(&view, name.clone(), (patch, partitioning), false)?;
+        if validate_only {
+            return Ok(());
+        }
+        let result = self.commit_configs(updates, is_changed.then_some(change)).await;
+        let names: Vec<&str> = changes.iter().map(|change| change.name.as_str()).collect();
+        self.audit_topic_change(caller, (api, name), Some(names.join(", ")), &result);
+        Ok(result?)
+    }
+
+    /// Stores the text first, so that the limits that a `compact` policy suspends are never lost.
+    async fn commit_configs(
+        &self,
+        updates: Vec<SettingUpdate>,
+        change: Option<TopicChange>,
+    ) -> Result<(), ServiceError> {
+        let has_begun = !updates.is_empty();
+        if has_begun {
+            self.service.change_metadata(ControlRequest::Set(updates)).await?;
+        }
+        let Some(change) = change else { return Ok(()) };
+        let changed = self.service.change_topic(change).await;
+        changed.map_err(|error| if has_begun { incomplete(&error) } else { error })
+    }
+
+    /// Returns the size limit of messages on topics that do not set their own.
+    fn largest_message(&self) -> usize {
+        self.service.limits().body_bytes_max.min(PAYLOAD_BYTES_MAX)
+    }
+}
+
+/// Rejects a change while some nodes may not support Kafka clients.
+pub(super) fn check_level(view: &View) -> Result<(), Refused> {
+    if view.level < KAFKA_LEVEL {
+        return Err(Refused::FeatureLevel { needed: KAFKA_LEVEL, current: view.level });
+    }
+    Ok(())
+}

@@ -1,0 +1,254 @@
+//! The translation between a topic's Kafka configs and its settings.
+//!
+//! Each config that a client sets is stored as text in the settings map. Five of them also have a
+//! counterpart in [`TopicConfig`]. Other protocols change only the counterpart, so it takes
+//! precedence over the text.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use sprawl_core::broker::log::PAYLOAD_BYTES_MAX;
+use sprawl_core::cluster::metadata::{SettingKey, SettingScope, SettingUpdate, SettingValue, View};
+use sprawl_core::cluster::topic::{ConfigPatch, RETENTION_DEFAULT, TopicConfig};
+use sprawl_core::ids::TopicName;
+use sprawl_server_service::topics::topic_settings::{self, LIFETIME};
+
+use super::catalog::{
+    self, CLEANUP_POLICY, DEFINITIONS, MAX_MESSAGE_BYTES, MIN_IN_SYNC, RETENTION_BYTES,
+    RETENTION_MS,
+};
+use super::error::AdminError;
+use crate::service::topics::CONFIG_SETTING;
+
+const COMPACT: &str = "compact";
+const COMPACT_AND_DELETE: &str = "compact,delete";
+const DELETE: &str = "delete";
+
+/// The value of a retention limit that is off.
+const UNLIMITED: &str = "-1";
+
+/// A change of one config.
+#[derive(Clone, Debug)]
+pub(crate) struct ConfigChange {
+    pub(crate) name: String,
+    pub(crate) edit: ConfigEdit,
+}
+
+/// An operation on the value of a config.
+#[derive(Clone, Debug)]
+pub(crate) enum ConfigEdit {
+    Set(String),
+    /// Restores the default.
+    Delete,
+    /// Adds items to a list.
+    Append(String),
+    /// Removes items from a list.
+    Subtract(String),
+}
+
+/// Selects how a request treats the configs that it omits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AlterMode {
+    /// Resets them to their defaults. Settings that are not Kafka configs are kept.
+    Replace,
+    /// Keeps them.
+    Incremental,
+}
+
+/// The configs that are set on a topic, in canonical form.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Overrides(BTreeMap<&'static str, String>);
+
+impl Overrides {
+    /// Reads the stored text of a topic's configs.
+    pub(super) fn stored(view: &View, topic: &TopicName) -> Self {
+        let mut stored = BTreeMap::new();
+        for definition in DEFINITIONS {
+            let value = view.settings.get(&setting_key(topic, definition.name));
+            if let Some(SettingValue::Text(text)) = value.map(|value| &**value) {
+                stored.insert(definition.name, text.clone());
+            }
+        }
+        Self(stored)
+    }
+
+    /// Replaces the stored text with the values of its counterparts.
+    pub(super) fn reconcile(mut self, config: &TopicConfig) -> Self {
+        let deletes = config.retention.is_some()
+            || config.retention_bytes.is_some()
+            || self.get(CLEANUP_POLICY) == Some(COMPACT_AND_DELETE);
+        let policy = match (config.compaction, deletes) {
+            (true, true) => COMPACT_AND_DELETE,
+            (true, false) => COMPACT,
+            (false, _) => DELETE,
+        };
+        self.correct(CLEANUP_POLICY, policy.to_owned());
+        // Under `compact`, the stored limits are kept for a later change of the policy.
+        if policy != COMPACT {
+            let millis = config.retention.map(|retention| retention.as_millis().to_string());
+            let bytes = config.retention_bytes.map(|bytes| bytes.to_string());
+            self.correct(RETENTION_MS, millis.unwrap_or_else(|| UNLIMITED.to_owned()));
+            self.correct(RETENTION_BYTES, bytes.unwrap_or_else(|| UNLIMITED.to_owned()));
+        }
+        self.put(MIN_IN_SYNC, config.min_in_sync.map(|count| count.to_string()));
+        self.put(MAX_MESSAGE_BYTES, config.message_bytes_max.map(|bytes| bytes.to_string()));
+        self
+    }
+
+    /// Returns the value of a config, if it is set.
+    pub(super) fn get(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str)
+    }
+
+    /// Validates and applies changes.
+    pub(super) fn edit(mut self, changes: &[ConfigChange]) -> Result<Self, AdminError> {
+        let mut edited = Vec::new();
+        for ConfigChange { name, edit } in changes {
+            let definition = catalog::find(name)?;
+            if edited.contains(&definition.name) {
+                return Err(AdminError::Config(format!("{name} is given more than once")));
+            }
+            edited.push(definition.name);
+            let current = self.get(name).unwrap_or(definition.default);
+            let value = match edit {
+                ConfigEdit::Set(value) => Some(value.clone()),
+                ConfigEdit::Delete => None,
+                ConfigEdit::Append(items) => Some(definition.edit_list(current, items, true)?),
+                ConfigEdit::Subtract(items) => Some(definition.edit_list(current, items, false)?),
+            };
+            self.put(definition.name, value.map(|value| definition.parse(&value)).transpose()?);
+        }
+        Ok(self)
+    }
+
+    /// Returns the patch that gives `config` the counterparts of these configs. Limits outside the
+    /// supported range move to its nearest end.
+    pub(super) fn patch(&self, config: &TopicConfig) -> Result<ConfigPatch, AdminError> {
+        let policy = self.get(CLEANUP_POLICY).unwrap_or(DELETE);
+        // A negative limit does not parse, and so is off.
+        let number = |name: &str| self.get(name).and_then(|text| text.parse::<u64>().ok());
+        let retention = match self.get(RETENTION_MS) {
+            Some(_) => number(RETENTION_MS).map(Duration::from_millis),
+            None => Some(RETENTION_DEFAULT),
+        };
+        let retention = retention.filter(|time| policy != COMPACT && time <= LIFETIME.end());
+        let retention = retention.map(|time| time.max(*LIFETIME.start()));
+        let (least, most) = topic_settings::RETENTION_BYTES.into_inner();
+        let bytes = number(RETENTION_BYTES).filter(|_| policy != COMPACT);
+        let bytes = bytes.map(|bytes| bytes.clamp(least, most));
+        let message_bytes_max =
+            number(MAX_MESSAGE_BYTES).map(|bytes| bytes.min(PAYLOAD_BYTES_MAX as u64) as u32);
+        let min_in_sync = number(MIN_IN_SYNC).map(|count| u32::try_from(count).unwrap_or(u32::MAX));
+        let min_in_sync = changed(config.min_in_sync, min_in_sync);
+        if let Some(count) = min_in_sync.flatten().filter(|count| *count > config.replication) {
+            return Err(AdminError::Config(format!(
+                "{MIN_IN_SYNC} is {count}, which exceeds the replication factor {}",
+                config.replication
+            )));
+        }
+        Ok(ConfigPatch {
+            min_in_sync,
+            retention: changed(config.retention, retention),
+            retention_bytes: changed(config.retention_bytes, bytes),
+            message_bytes_max: changed(config.message_bytes_max, message_bytes_max),
+            compaction: changed(config.compaction, policy != DELETE),
+            ..ConfigPatch::default()
+        })
+    }
+
+    /// Returns the writes that replace the text in `stored` with these configs.
+    pub(super) fn updates(&self, stored: &Self, topic: &TopicName) -> Vec<SettingUpdate> {
+        let names = DEFINITIONS.iter().map(|definition| definition.name);
+        let differing = names.filter(|name| self.get(name) != stored.get(name));
+        let value = |name: &str| self.get(name).map(|text| SettingValue::Text(text.to_owned()));
+        differing.map(|name| (setting_key(topic, name), value(name))).collect()
+    }
+
+    /// Sets a config to the value in effect. The default counts as set only if it was stored.
+    fn correct(&mut self, name: &'static str, value: String) {
+        if self.get(name) != Some(value.as_str()) {
+            let is_default = catalog::find(name).is_ok_and(|found| found.default == value);
+            self.put(name, (!is_default).then_some(value));
+        }
+    }
+
+    fn put(&mut self, name: &'static str, value: Option<String>) {
+        match value {
+            Some(value) => self.0.insert(name, value),
+            None => self.0.remove(name),
+        };
+    }
+}
+
+fn changed<T: PartialEq>(old: T, new: T) -> Option<T> {
+    (old != new).then_some(new)
+}
+
+fn setting_key(topic: &TopicName, config: &str) -> SettingKey {
+    let name = format!("{CONFIG_SETTING}{config}").parse().expect("a valid name");
+    SettingKey { scope: SettingScope::Topic(topic.clone()), name }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The stored text and the settings of a topic.
+    type Stored = (Overrides, TopicConfig);
+
+    fn set(value: &str) -> ConfigEdit {
+        ConfigEdit::Set(value.to_owned())
+    }
+
+    fn alter(topic: Stored, name: &str, edit: ConfigEdit) -> Result<Stored, AdminError> {
+        let (text, config) = topic;
+        let text = text.reconcile(&config).edit(&[ConfigChange { name: name.to_owned(), edit }])?;
+        let config = text.patch(&config)?.apply(&config);
+        Ok((text, config))
+    }
+
+    #[test]
+    fn default_topic_has_no_overrides() {
+        assert_eq!(Overrides::default().reconcile(&TopicConfig::default()), Overrides::default());
+    }
+
+    #[test]
+    fn compact_policy_suspends_retention() -> Result<(), AdminError> {
+        let topic = alter(Stored::default(), RETENTION_MS, set("60000"))?;
+        let topic = alter(topic, CLEANUP_POLICY, set(COMPACT))?;
+        assert_eq!((topic.1.compaction, topic.1.retention), (true, None));
+        let topic = alter(topic, CLEANUP_POLICY, ConfigEdit::Append(DELETE.to_owned()))?;
+        assert_eq!((topic.1.compaction, topic.1.retention), (true, Some(Duration::from_secs(60))));
+        let topic = alter(topic, CLEANUP_POLICY, ConfigEdit::Subtract(COMPACT.to_owned()))?;
+        assert!(!topic.1.compaction);
+        Ok(())
+    }
+
+    #[test]
+    fn limits_move_into_the_supported_range() -> Result<(), AdminError> {
+        let topic = alter(Stored::default(), RETENTION_BYTES, set("1"))?;
+        let (text, config) = alter(topic, RETENTION_MS, set(&i64::MAX.to_string()))?;
+        assert_eq!((config.retention_bytes, config.retention), (Some(1 << 20), None));
+        let described = text.reconcile(&config);
+        assert_eq!(described.get(RETENTION_BYTES), Some("1048576"));
+        assert_eq!(described.get(RETENTION_MS), Some(UNLIMITED));
+        Ok(())
+    }
+
+    #[test]
+    fn change_through_another_protocol_takes_precedence() -> Result<(), AdminError> {
+        let (text, config) = alter(Stored::default(), RETENTION_MS, set("60000"))?;
+        let config = TopicConfig { retention: None, min_in_sync: Some(2), ..config };
+        let topic = alter((text, config.clone()), "segment.ms", set("5"))?;
+        assert_eq!(topic.1, config);
+        Ok(())
+    }
+
+    #[test]
+    fn invalid_changes_are_rejected() {
+        assert!(alter(Stored::default(), MIN_IN_SYNC, set("4")).is_err());
+        assert!(alter(Stored::default(), RETENTION_MS, ConfigEdit::Append("1".into())).is_err());
+        let last = ConfigEdit::Subtract(DELETE.to_owned());
+        assert!(alter(Stored::default(), CLEANUP_POLICY, last).is_err());
+    }
+}

@@ -1,0 +1,179 @@
+//! Creating, growing and deleting topics, and deleting their oldest messages.
+
+use sprawl_core::cluster::access::Action;
+use sprawl_core::cluster::event::ControlRequest;
+use sprawl_core::cluster::metadata::SettingUpdate;
+use sprawl_core::cluster::topic::{PARTITIONS_MAX, Resize, Routing, TopicConfig};
+use sprawl_core::error::Refused;
+use sprawl_core::ids::{Offset, TopicName};
+use sprawl_server_service::audit::check_resizable;
+use sprawl_server_service::authorization::Need;
+use sprawl_server_service::topics::topic_change::incomplete;
+use sprawl_server_service::topics::topic_settings::REPLICATION;
+use sprawl_server_service::topics::{check_not_reserved, find_topic};
+use sprawl_server_service::{Caller, ServiceError};
+
+use super::configs::check_level;
+use super::error::AdminError;
+use super::overrides::{ConfigChange, Overrides};
+use crate::Kafka;
+
+/// The offset that stands for the high watermark in a deletion of messages.
+const HIGH_WATERMARK: i64 = -1;
+
+/// The settings of a new topic before validation. `None` selects the default.
+pub(crate) struct NewTopic {
+    pub(crate) partitions: Option<i32>,
+    pub(crate) replication: Option<i32>,
+    pub(crate) configs: Vec<ConfigChange>,
+}
+
+impl Kafka {
+    /// Creates a topic that routes keys as Kafka's clients do.
+    pub(crate) async fn create_kafka_topic(
+        &self,
+        caller: &Caller,
+        name: &TopicName,
+        topic: NewTopic,
+        validate_only: bool,
+    ) -> Result<(), AdminError> {
+        self.service.authorize(caller, Need::Topics(Action::Manage, name.as_str()))?;
+        check_not_reserved(caller.protocol, name)
+            .map_err(|error| AdminError::Name(error.to_string()))?;
+        let view = self.service.view();
+        check_level(&view)?;
+        if view.topics.contains_key(name) {
+            return Err(Refused::TopicExists(name.clone()).into());
+        }
+        let default = self.kafka_topic_defaults();
+        let partitions = topic.partitions.map_or(Ok(default.partitions), check_partitions)?;
+        let replication = topic.replication.map_or(Ok(default.replication), check_replication)?;
+        let config = TopicConfig { partitions, replication, ..default };
+        let overrides = Overrides::default().edit(&topic.configs)?;
+        let config = overrides.patch(&config)?.apply(&config);
+        if config.compaction {
+            self.service.check_compaction()?;
+        }
+        if validate_only {
+            return Ok(());
+        }
+        let updates = overrides.updates(&Overrides::default(), name);
+        let creation = self.commit_creation(name, config, updates);
+        let result = self.service.within_topic_quota(caller, vec![name.clone()], creation).await;
+        self.audit_topic_change(caller, ("CreateTopics", name), None, &result);
+        Ok(result?)
+    }
+
+    /// Deletes a topic and its messages.
+    pub(crate) async fn delete_kafka_topic(
+        &self,
+        caller: &Caller,
+        name: &TopicName,
+    ) -> Result<(), ServiceError> {
+        self.service.authorize(caller, Need::Topics(Action::Manage, name.as_str()))?;
+        let result = self.service.delete_topic(caller, name).await;
+        self.audit_topic_change(caller, ("DeleteTopics", name), None, &result);
+        result
+    }
+
+    /// Grows a topic to `count` partitions. `assigned` is the number of partitions for which the
+    /// client has chosen replicas, if it has.
+    pub(crate) async fn create_partitions(
+        &self,
+        caller: &Caller,
+        name: &TopicName,
+        (count, assigned): (i32, Option<usize>),
+        validate_only: bool,
+    ) -> Result<(), AdminError> {
+        self.service.authorize(caller, Need::Topics(Action::Manage, name.as_str()))?;
+        let view = self.service.view();
+        let current = find_topic(&view, name)?.partitions.len();
+        let partitions = check_partitions(count)?;
+        let added = (partitions as usize).saturating_sub(current);
+        if added == 0 {
+            return Err(AdminError::Partitions(format!(
+                "topic '{name}' already has {current} partitions; the number can only increase"
+            )));
+        }
+        if let Some(assigned) = assigned.filter(|assigned| *assigned != added) {
+            return Err(AdminError::Assignment(format!(
+                "the request adds {added} partitions, but assigns replicas to {assigned}"
+            )));
+        }
+        let growth = Resize::Grow { partitions };
+        check_resizable(name)?;
+        view.plan_resize(name, &growth)?;
+        if validate_only {
+            return Ok(());
+        }
+        let result = self.service.start_resize(name, growth).await;
+        let detail = Some(format!("{partitions} partitions"));
+        self.audit_topic_change(caller, ("CreatePartitions", name), detail, &result);
+        let moves = result?;
+        self.service.await_moves(name, &moves).await;
+        Ok(())
+    }
+
+    /// Removes the messages below an offset from a partition that this node leads, and returns the
+    /// first retained offset.
+    pub(crate) async fn delete_records(
+        &self,
+        caller: &Caller,
+        (topic, number): (&TopicName, u32),
+        offset: i64,
+    ) -> Result<Offset, AdminError> {
+        self.service.authorize(caller, Need::Topics(Action::Manage, topic.as_str()))?;
+        let bounds = self.log_bounds(caller, topic, number).await?;
+        let below = match u64::try_from(offset) {
+            Ok(offset) if offset <= bounds.end.0 => Offset(offset),
+            Err(_) if offset == HIGH_WATERMARK => bounds.end,
+            Ok(_) | Err(_) => return Err(AdminError::OffsetOutOfRange),
+        };
+        if below <= bounds.start {
+            return Ok(bounds.start);
+        }
+        let result = self.service.trim(topic, number, below).await;
+        let detail = Some(format!("partition {number}, before offset {}", below.0));
+        self.audit_topic_change(caller, ("DeleteRecords", topic), detail, &result);
+        Ok(result?)
+    }
+
+    async fn commit_creation(
+        &self,
+        name: &TopicName,
+        config: TopicConfig,
+        updates: Vec<SettingUpdate>,
+    ) -> Result<(), ServiceError> {
+        let (topic, routing) = (name.clone(), Routing::Modulo);
+        let request = ControlRequest::CreateTopic { name: topic, config: config.clone(), routing };
+        let created = self.service.change_metadata(request).await;
+        // Another client may have created the topic first, with other settings.
+        let view = self.service.view();
+        let differs = |found: &TopicConfig| *found != config || view.routing(name) != routing;
+        if view.topics.get(name).is_some_and(|topic| differs(&topic.config)) {
+            return Err(Refused::TopicExists(name.clone()).into());
+        }
+        created?;
+        if updates.is_empty() {
+            return Ok(());
+        }
+        self.service
+            .change_metadata(ControlRequest::Set(updates))
+            .await
+            .map_err(|error| incomplete(&error))
+    }
+}
+
+fn check_partitions(count: i32) -> Result<u32, AdminError> {
+    let valid = u32::try_from(count).ok().filter(|count| (1..=PARTITIONS_MAX).contains(count));
+    valid.ok_or_else(|| {
+        AdminError::Partitions(format!("a topic must have from 1 to {PARTITIONS_MAX} partitions"))
+    })
+}
+
+fn check_replication(factor: i32) -> Result<u32, AdminError> {
+    let (min, max) = REPLICATION.into_inner();
+    u32::try_from(factor).ok().filter(|factor| REPLICATION.contains(factor)).ok_or_else(|| {
+        AdminError::Replication(format!("the replication factor must be from {min} to {max}"))
+    })
+}

@@ -1,0 +1,387 @@
+//! The groups of Kafka clients: their creation, membership, description and deletion.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use sprawl_core::cluster::access::Action;
+use sprawl_core::cluster::event::ControlRequest;
+use sprawl_core::cluster::group::{GROUP_TOPICS_MAX, groups_topic};
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::cluster::subscription::Subscription;
+use sprawl_core::error::{GroupError, Refused};
+use sprawl_core::ids::{NAME_BYTES_MAX, SubscriptionId, TopicName};
+use sprawl_core::level::KAFKA_LEVEL;
+use sprawl_core::tasks::groups::{
+    ASSIGNMENTS_BYTES_MAX, ClassicAction, ClassicDescription, ClassicError, ClassicJoin,
+    ClassicMember, ClassicReply, ClassicState, Committer, GroupAction, GroupReply, GroupRequest,
+    JoinKind, JoinedGeneration, MEMBERS_MAX, MemberAssignment, MemberDescription, MemberProfile,
+    PROFILES_BYTES_MAX, escape_name, unescape_name,
+};
+use sprawl_server_service::audit::{AuditEvent, AuditOutcome};
+use sprawl_server_service::authorization::Need;
+use sprawl_server_service::groups::commands::{
+    CHANGE_WAIT, CONCURRENT_COMMANDS_MAX, REPORT_WAIT, bad_reply,
+};
+use sprawl_server_service::{Caller, ServiceError};
+use tokio::time::Instant;
+
+use super::brokers::Broker;
+use crate::Kafka;
+
+/// The protocol type of Kafka's consumers. Groups of HTTP clients are reported with it too.
+pub(crate) const CONSUMER_PROTOCOL: &str = "consumer";
+
+/// The maximum length of a member id or instance id in a request, in bytes.
+const MEMBER_ID_BYTES_MAX: usize = 512;
+
+/// The failure of a request to a group's coordinator.
+#[derive(Debug)]
+pub(crate) enum MembershipError {
+    /// The coordinator rejected the request.
+    Rejected(ClassicError),
+    /// The group id is empty or too long.
+    InvalidGroupId,
+    /// The group cannot be deleted, because it has members.
+    NotEmpty,
+    Service(ServiceError),
+}
+
+impl From<ServiceError> for MembershipError {
+    fn from(error: ServiceError) -> Self {
+        Self::Service(error)
+    }
+}
+
+impl Kafka {
+    /// Returns the broker to which clients send the requests for a group, if there is one.
+    pub(crate) fn group_coordinator(
+        &self,
+        caller: &Caller,
+        group: &str,
+    ) -> Result<Option<Broker>, ServiceError> {
+        let id = parse_group(group)?;
+        self.service.authorize(caller, Need::DescribeGroup(id.as_str()))?;
+        Ok(self.coordinator_broker(&groups_topic(), GroupRequest::partition_of(&id)))
+    }
+
+    /// Returns a group, after it creates the group and adds the topics if needed. The caller has
+    /// authorized the topics.
+    pub(crate) async fn ensure_kafka_group(
+        &self,
+        caller: &Caller,
+        group: &str,
+        topics: &[TopicName],
+    ) -> Result<Arc<Subscription>, ServiceError> {
+        let id = parse_group(group)?;
+        self.service.authorize(caller, Need::Group(Action::Consume, id.as_str()))?;
+        let current = self.service.await_view(|view| view.level >= KAFKA_LEVEL).await.level;
+        if current < KAFKA_LEVEL {
+            return Err(Refused::FeatureLevel { needed: KAFKA_LEVEL, current }.into());
+        }
+        if let Ok(found) = find_with_topics(&self.service.view(), &id, topics) {
+            return Ok(found);
+        }
+        if topics.len() > GROUP_TOPICS_MAX {
+            return Err(too_many_topics());
+        }
+        let request = ControlRequest::ExtendGroup { id: id.clone(), topics: topics.to_vec() };
+        self.service.change_metadata(request).await?;
+        let view =
+            self.service.await_view(|view| find_with_topics(view, &id, topics).is_ok()).await;
+        find_with_topics(&view, &id, topics)
+    }
+
+    /// Chooses the id of a new member. As in Kafka, it starts with the instance id or client id.
+    pub(crate) fn new_kafka_member_id(&self, profile: &MemberProfile) -> String {
+        let name = profile.instance.as_ref().unwrap_or(&profile.client_id);
+        let name = name.char_indices().take_while(|(at, _)| *at < NAME_BYTES_MAX);
+        let name: String = name.map(|(_, letter)| letter).collect();
+        format!("{name}-{:016x}{:016x}", self.service.random_number(), self.service.random_number())
+    }
+
+    /// Adds a member to a group, which is created if needed, and waits for the next generation.
+    pub(crate) async fn join_kafka_group(
+        &self,
+        caller: &Caller,
+        group: &str,
+        mut join: ClassicJoin,
+    ) -> Result<JoinedGeneration, MembershipError> {
+        let id = self.authorize_member(caller, group)?;
+        check_identity(&join.member, join.profile.instance.as_deref())?;
+        if join.profile.bytes(&join.member) > PROFILES_BYTES_MAX {
+            return Err(MembershipError::Rejected(ClassicError::GroupFull));
+        }
+        let (view, mut topics) = (self.service.view(), join.profile.topics.clone());
+        topics.retain(|topic| {
+            self.service.authorize(caller, Need::Topics(Action::Consume, topic.as_str())).is_ok()
+                && view.topics.contains_key(topic)
+                && !topic.is_internal()
+        });
+        drop(view);
+        self.ensure_kafka_group(caller, group, &topics).await?;
+        self.service.record_use(&id).await;
+        // The coordinator ends each rebalance within the members' timeouts.
+        loop {
+            let action = ClassicAction::Join(Box::new(join.clone()));
+            match self.poll_classic(&id, action).await? {
+                ClassicReply::Joined(joined) => return Ok(joined),
+                // A member that is replaced while it waits must not join as a new one.
+                ClassicReply::Waiting => join.kind = JoinKind::Known,
+                ClassicReply::Done
+                | ClassicReply::Assigned(_)
+                | ClassicReply::Left(_)
+                | ClassicReply::Group(_)
+                | ClassicReply::Refused(_) => return Err(bad_reply().into()),
+            }
+        }
+    }
+
+    /// Passes on the leader's assignments, and waits for the member's own.
+    pub(crate) async fn sync_kafka_group(
+        &self,
+        caller: &Caller,
+        group: &str,
+        from: Committer,
+        assignments: Vec<(String, MemberAssignment)>,
+    ) -> Result<Bytes, MembershipError> {
+        let id = self.authorize_member(caller, group)?;
+        check_identity(&from.member, from.instance.as_deref())?;
+        if MemberAssignment::total_bytes(&assignments) > ASSIGNMENTS_BYTES_MAX {
+            return Err(MembershipError::Rejected(ClassicError::AssignmentsTooLarge));
+        }
+        self.service.find_group(&id).await?;
+        let action = ClassicAction::Sync(from, assignments);
+        loop {
+            let reply = self.poll_classic(&id, action.clone()).await?;
+            if reply != ClassicReply::Waiting {
+                let ClassicReply::Assigned(data) = reply else { return Err(bad_reply().into()) };
+                return Ok(data);
+            }
+        }
+    }
+
+    /// Renews a member's session.
+    pub(crate) async fn kafka_heartbeat(
+        &self,
+        caller: &Caller,
+        group: &str,
+        from: Committer,
+    ) -> Result<(), MembershipError> {
+        let id = self.authorize_member(caller, group)?;
+        check_identity(&from.member, from.instance.as_deref())?;
+        self.service.find_group(&id).await?;
+        self.call_classic(&id, ClassicAction::Heartbeat(from), Instant::now() + CHANGE_WAIT)
+            .await?;
+        self.service.record_use(&id).await;
+        Ok(())
+    }
+
+    /// Removes members, each given by its id and instance id. Returns the error for each.
+    pub(crate) async fn leave_kafka_group(
+        &self,
+        caller: &Caller,
+        group: &str,
+        members: Vec<(String, Option<String>)>,
+    ) -> Result<Vec<Option<ClassicError>>, MembershipError> {
+        let id = self.authorize_member(caller, group)?;
+        if members.len() > MEMBERS_MAX as usize {
+            return Err(ServiceError::invalid("members", format!("more than {MEMBERS_MAX}")).into());
+        }
+        for (member, instance) in &members {
+            check_identity(member, instance.as_deref())?;
+        }
+        self.service.find_group(&id).await?;
+        let deadline = Instant::now() + CHANGE_WAIT;
+        let reply = self.call_classic(&id, ClassicAction::Leave(members), deadline).await?;
+        let ClassicReply::Left(errors) = reply else { return Err(bad_reply().into()) };
+        Ok(errors)
+    }
+
+    /// Describes a group. Members that use the HTTP API have partitions, but no encoded assignment.
+    pub(crate) async fn describe_kafka_group(
+        &self,
+        caller: &Caller,
+        group: &str,
+    ) -> Result<ClassicDescription, MembershipError> {
+        let id = escape_name(group).ok_or(MembershipError::InvalidGroupId)?;
+        self.service.authorize(caller, Need::DescribeGroup(id.as_str()))?;
+        self.service.find_group(&id).await?;
+        let deadline = Instant::now() + CHANGE_WAIT;
+        let mut description = self.classic_description(&id, true, deadline).await?;
+        if !description.members.is_empty() {
+            return Ok(description);
+        }
+        let membership = self.service.group_membership(&id, deadline).await?;
+        let visible = self.service.visibility(caller)?;
+        for mut member in membership.members {
+            visible.filter_member(&mut member);
+            description.members.push(http_member(&id, member));
+        }
+        if !description.members.is_empty() {
+            description.state = ClassicState::Stable;
+            (description.protocol_type, description.protocol) =
+                (CONSUMER_PROTOCOL.to_owned(), "sticky".to_owned());
+        }
+        Ok(description)
+    }
+
+    /// Returns the id and protocol type of the visible groups that this broker coordinates.
+    pub(crate) async fn list_kafka_groups(
+        &self,
+        caller: &Caller,
+    ) -> Result<Vec<(String, String)>, ServiceError> {
+        let visible = self.service.visibility(caller)?;
+        let (view, topic) = (self.service.view(), groups_topic());
+        let is_own = |id: &SubscriptionId| {
+            let broker = self.coordinator_broker(&topic, GroupRequest::partition_of(id));
+            broker.is_some_and(|broker| broker.disk == self.service.identity().disk)
+        };
+        let groups: Vec<SubscriptionId> =
+            view.groups().filter(|id| visible.has_group(id) && is_own(id)).cloned().collect();
+        let deadline = Instant::now() + REPORT_WAIT;
+        let listed = stream::iter(groups).map(|id| self.listed_group(id, deadline));
+        Ok(listed.buffered(CONCURRENT_COMMANDS_MAX).collect().await)
+    }
+
+    /// Deletes a group that has no members, with its offsets.
+    pub(crate) async fn delete_kafka_group(
+        &self,
+        caller: &Caller,
+        group: &str,
+    ) -> Result<(), MembershipError> {
+        let id = escape_name(group).ok_or(MembershipError::InvalidGroupId)?;
+        self.service.authorize(caller, Need::Group(Action::Manage, id.as_str()))?;
+        self.service.find_group(&id).await?;
+        if !self
+            .service
+            .group_membership(&id, Instant::now() + CHANGE_WAIT)
+            .await?
+            .members
+            .is_empty()
+        {
+            return Err(MembershipError::NotEmpty);
+        }
+        let result = self.service.delete_group(caller, &id).await;
+        let mut event =
+            AuditEvent::new("DeleteGroups", format!("group {id}"), AuditOutcome::Success);
+        if let Err(error) = &result {
+            (event.outcome, event.detail) = (AuditOutcome::Failure, Some(error.to_string()));
+            event.may_have_effect = error.may_be_stored();
+        }
+        self.service.audit(caller, event);
+        Ok(result?)
+    }
+
+    fn authorize_member(
+        &self,
+        caller: &Caller,
+        group: &str,
+    ) -> Result<SubscriptionId, MembershipError> {
+        let id = escape_name(group).ok_or(MembershipError::InvalidGroupId)?;
+        self.service.authorize(caller, Need::Group(Action::Consume, id.as_str()))?;
+        Ok(id)
+    }
+
+    async fn listed_group(&self, id: SubscriptionId, deadline: Instant) -> (String, String) {
+        let mut protocol_type = CONSUMER_PROTOCOL.to_owned();
+        let is_kafka = self.service.view().is_kafka_group(&id);
+        if is_kafka && let Ok(found) = self.classic_description(&id, false, deadline).await {
+            protocol_type = found.protocol_type;
+        }
+        (unescape_name(&id), protocol_type)
+    }
+
+    async fn classic_description(
+        &self,
+        id: &SubscriptionId,
+        with_members: bool,
+        deadline: Instant,
+    ) -> Result<ClassicDescription, MembershipError> {
+        let reply = self.call_classic(id, ClassicAction::Describe { with_members }, deadline).await;
+        let ClassicReply::Group(description) = reply? else { return Err(bad_reply().into()) };
+        Ok(description)
+    }
+
+    /// Sends a request that the coordinator may hold, and gives up when the node shuts down.
+    async fn poll_classic(
+        &self,
+        id: &SubscriptionId,
+        action: ClassicAction,
+    ) -> Result<ClassicReply, MembershipError> {
+        tokio::select! {
+            biased;
+            () = self.service.shutting_down() => {
+                Err(ServiceError::Unavailable("the node is shutting down".to_owned()).into())
+            }
+            reply = self.call_classic(id, action, Instant::now() + CHANGE_WAIT) => reply,
+        }
+    }
+
+    /// Sends a request to a group's coordinator. A rejection is returned as an error.
+    async fn call_classic(
+        &self,
+        id: &SubscriptionId,
+        action: ClassicAction,
+        deadline: Instant,
+    ) -> Result<ClassicReply, MembershipError> {
+        let current = self.service.view().level;
+        if current < KAFKA_LEVEL {
+            let refused = Refused::FeatureLevel { needed: KAFKA_LEVEL, current };
+            return Err(ServiceError::from(refused).into());
+        }
+        let reply = self.service.call_group(id, GroupAction::Classic(action), deadline).await?;
+        let GroupReply::Classic(reply) = reply else { return Err(bad_reply().into()) };
+        if let ClassicReply::Refused(error) = reply {
+            return Err(MembershipError::Rejected(error));
+        }
+        Ok(reply)
+    }
+}
+
+fn parse_group(group: &str) -> Result<SubscriptionId, ServiceError> {
+    escape_name(group).ok_or_else(|| ServiceError::invalid("group", "the id is empty or too long"))
+}
+
+fn check_identity(member: &str, instance: Option<&str>) -> Result<(), ServiceError> {
+    if member.len().max(instance.map_or(0, str::len)) > MEMBER_ID_BYTES_MAX {
+        let reason = format!("an id is longer than {MEMBER_ID_BYTES_MAX} bytes");
+        return Err(ServiceError::invalid("member", reason));
+    }
+    Ok(())
+}
+
+/// Returns a group if it consumes all the topics.
+fn find_with_topics(
+    view: &View,
+    id: &SubscriptionId,
+    topics: &[TopicName],
+) -> Result<Arc<Subscription>, ServiceError> {
+    let found = view.subscriptions.get(id).filter(|_| view.is_group(id));
+    let found = found.ok_or_else(|| GroupError::NoGroup(id.clone()))?;
+    match topics.iter().find(|topic| !found.matched.contains(*topic)) {
+        None => Ok(found.clone()),
+        Some(topic) if topic.is_internal() || !view.topics.contains_key(topic) => {
+            Err(Refused::NoTopic(topic.clone()).into())
+        }
+        Some(_) if found.topics.len() + topics.len() > GROUP_TOPICS_MAX => Err(too_many_topics()),
+        Some(_) => Err(Refused::NotReady.into()),
+    }
+}
+
+fn too_many_topics() -> ServiceError {
+    ServiceError::invalid("topics", format!("a group may have at most {GROUP_TOPICS_MAX}"))
+}
+
+fn http_member(group: &SubscriptionId, member: MemberDescription) -> ClassicMember {
+    let by_topic = member.partitions.chunk_by(|(one, _), (other, _)| one == other);
+    let partitions =
+        by_topic.map(|all| (all[0].0.clone(), all.iter().map(|(_, number)| *number).collect()));
+    ClassicMember {
+        id: group.member(member.id).to_string(),
+        instance: member.instance.as_ref().map(ToString::to_string),
+        client_id: "http".to_owned(),
+        assignment: MemberAssignment { data: Bytes::new(), partitions: partitions.collect() },
+        ..ClassicMember::default()
+    }
+}

@@ -1,0 +1,137 @@
+//! Appends of Kafka producers. Only the partition's leader takes them, in the order of the calls.
+
+use std::time::Duration;
+
+use sprawl_core::broker::command::Appended;
+use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::request::{LocalRequest, ProducerBatch};
+use sprawl_core::cluster::access::Action;
+use sprawl_core::error::Refused;
+use sprawl_core::ids::{KafkaProducer, NUMBER_MAX, PartitionId, TopicName};
+use sprawl_core::time::WallTime;
+use sprawl_server_service::authorization::Need;
+use sprawl_server_service::messages::admission::Permit;
+use sprawl_server_service::quotas::Write;
+use sprawl_server_service::schemas::Incoming;
+use sprawl_server_service::topics::check_not_reserved;
+use sprawl_server_service::{Caller, ServiceError, response};
+
+use super::compression::Compression;
+use crate::Kafka;
+
+/// A partition to which the caller may produce.
+pub(crate) struct ProduceTarget {
+    topic: TopicName,
+    partition: PartitionId,
+    is_compacted: bool,
+    /// The time that replaces the producer's timestamps, if the topic uses append times.
+    pub(crate) append_time: Option<WallTime>,
+}
+
+impl ProduceTarget {
+    /// Returns the positions of the messages that lack a key although the topic is compacted.
+    pub(crate) fn missing_keys(&self, messages: &[ExtendedMessage]) -> impl Iterator<Item = usize> {
+        let checked = if self.is_compacted { messages } else { &[] };
+        checked.iter().enumerate().filter(|(_, one)| one.key.is_none()).map(|(index, _)| index)
+    }
+}
+
+/// A record batch as a producer sent it.
+pub(crate) struct NewRecords {
+    pub(crate) messages: Vec<ExtendedMessage>,
+    /// An idempotent producer, and the sequence number of the first message.
+    pub(crate) producer: Option<(KafkaProducer, u32)>,
+    pub(crate) is_transactional: bool,
+    pub(crate) compression: Compression,
+    /// Whether the producer asks for an acknowledgement by all in-sync replicas.
+    pub(crate) needs_replicas: bool,
+}
+
+impl NewRecords {
+    /// Returns the approximate memory that the decoded batch takes, in bytes.
+    pub(crate) fn footprint(&self) -> usize {
+        let header_bytes = size_of::<(String, Option<bytes::Bytes>)>();
+        let of = |one: &ExtendedMessage| {
+            size_of::<ExtendedMessage>() + one.headers.len() * header_bytes + one.bytes()
+        };
+        self.messages.iter().map(of).sum()
+    }
+}
+
+impl Kafka {
+    /// Returns the identity of a new idempotent producer. Ids are random, so that they need no
+    /// coordination and stay unique after a restore into another cluster.
+    pub(crate) fn new_producer(&self, caller: &Caller) -> Result<KafkaProducer, ServiceError> {
+        self.service.authorize(caller, Need::AnyGrant(Action::Publish))?;
+        Ok(KafkaProducer { id: self.service.random_number() & NUMBER_MAX, epoch: 0 })
+    }
+
+    /// Checks a partition for [`start_produce`](Self::start_produce). This is a separate step so
+    /// that a front end decompresses nothing that would be rejected.
+    pub(crate) fn prepare_produce(
+        &self,
+        caller: &Caller,
+        topic: &TopicName,
+        number: u32,
+    ) -> Result<ProduceTarget, ServiceError> {
+        self.service.authorize(caller, Need::Topics(Action::Publish, topic.as_str()))?;
+        check_not_reserved(caller.protocol, topic)?;
+        let view = self.service.view();
+        let partition = self.led_partition(&view, topic, number)?;
+        Ok(ProduceTarget {
+            topic: topic.clone(),
+            partition: partition.id,
+            is_compacted: partition.config.compaction,
+            append_time: self.uses_append_time(topic).then(|| self.service.now()),
+        })
+    }
+
+    /// Checks a batch against its topic's schema, which must precede
+    /// [`start_produce`](Self::start_produce). Returns the position and the error of each record
+    /// that is not accepted.
+    pub(crate) async fn check_record_schemas(
+        &self,
+        target: &ProduceTarget,
+        records: &NewRecords,
+    ) -> Vec<(usize, ServiceError)> {
+        let checks = self.service.schema_checks(Incoming::batch(&target.topic, &records.messages));
+        self.service.run_schema_checks(checks).await
+    }
+
+    /// Validates a batch and enqueues it before returning. The future yields the outcome, and holds
+    /// the permit until then.
+    pub(crate) fn start_produce(
+        &self,
+        caller: &Caller,
+        permit: Permit,
+        target: &ProduceTarget,
+        records: NewRecords,
+    ) -> Result<impl Future<Output = Result<Appended, ServiceError>> + use<>, ServiceError> {
+        let NewRecords { mut messages, producer, is_transactional, needs_replicas, .. } = records;
+        self.state.compression.record(&target.topic, records.compression);
+        if target.missing_keys(&messages).next().is_some() {
+            return Err(ServiceError::invalid(
+                "key",
+                "a compacted topic needs a key in each record",
+            ));
+        }
+        if target.append_time.is_some() {
+            messages.iter_mut().for_each(|message| message.created = target.append_time);
+        }
+        let source = caller.source;
+        let batch = ProducerBatch { source, messages, producer, is_transactional, needs_replicas };
+        batch.validate().map_err(Refused::Append)?;
+        let write = || Write::atomic(&target.topic, &batch.messages);
+        let charge = self.service.charge_writes(caller, std::iter::once_with(write))?;
+        let spans = self.service.trace_produce(caller, target.partition, &batch.messages);
+        let request = LocalRequest::Produce(target.partition, batch);
+        let (pending, kafka) = (self.service.submit_local(request, Duration::ZERO), self.clone());
+        Ok(async move {
+            let result = response::appended(pending.await);
+            spans.end_atomic(&result);
+            kafka.service.settle_writes(charge, [result.as_ref().err()]);
+            drop(permit);
+            result
+        })
+    }
+}

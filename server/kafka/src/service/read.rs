@@ -1,0 +1,377 @@
+//! Reads of several partitions that this node leads or follows, with one wait and a limit on bytes.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, future, stream};
+use sprawl_core::broker::command::CommandResponse;
+use sprawl_core::broker::log::{Isolation, LogBounds, Record};
+use sprawl_core::broker::request::{LocalRequest, LogRead, LogWatch};
+use sprawl_core::cluster::access::Action;
+use sprawl_core::error::Refused;
+use sprawl_core::ids::{Offset, PartitionId, ShardId, TopicName};
+use sprawl_core::time::WallTime;
+use sprawl_server_service::authorization::Need;
+use sprawl_server_service::{Caller, Page, ServiceError, WAIT_MAX, response};
+use tokio::time::{Instant, sleep_until};
+
+use crate::Kafka;
+
+/// The maximum size of the entries that one fetch returns, in bytes. The first one may exceed it.
+pub(crate) const FETCH_BYTES_MAX: usize = 16 << 20;
+
+/// The maximum number of partitions that one fetch reads at once.
+const CONCURRENT_READS_MAX: usize = 4;
+
+/// The size of a page of a search by time, in bytes.
+const SEARCH_PAGE_BYTES: usize = 512 << 10;
+
+/// The time after which a search by time gives up.
+const SEARCH_WAIT_MAX: Duration = Duration::from_secs(20);
+
+/// A consumer's position in a partition.
+pub(crate) struct LogPosition {
+    pub(crate) topic: TopicName,
+    pub(crate) partition: u32,
+    pub(crate) offset: Offset,
+    /// The maximum bytes to return from this partition.
+    pub(crate) bytes_max: usize,
+}
+
+/// The limits of a fetch.
+#[derive(Clone, Copy)]
+pub(crate) struct FetchLimits {
+    /// A number that identifies the consumer's connection on this node.
+    pub(crate) reader: u64,
+    pub(crate) isolation: Isolation,
+    /// Whether this node's in-sync followers serve the consumer, because it is in their zone.
+    pub(crate) accepts_follower: bool,
+    /// The bytes at which the wait ends.
+    pub(crate) bytes_min: usize,
+    pub(crate) bytes_max: usize,
+    pub(crate) wait: Duration,
+}
+
+/// The messages that a fetch has read from one partition.
+pub(crate) struct PartitionRead {
+    pub(crate) bounds: LogBounds,
+    pub(crate) records: Vec<Record>,
+    /// The offset at which to continue. The consumer sees no other message below it.
+    pub(crate) next: Offset,
+}
+
+/// The reason why a fetch has no result for a partition.
+pub(crate) enum ReadError {
+    /// The offset is below the start of the log or beyond its end.
+    OutOfRange(LogBounds),
+    /// The consumer should read from the broker with this id.
+    Redirected(i32),
+    Failed(ServiceError),
+}
+
+/// The results of a fetch, in the order of its positions.
+pub(crate) struct FetchOutcome {
+    pub(crate) partitions: Vec<Result<PartitionRead, ReadError>>,
+    /// The time until a consume quota allows the next read; zero if none held this one back.
+    pub(crate) throttle: Duration,
+}
+
+/// The progress of a fetch in one partition.
+struct Progress {
+    id: PartitionId,
+    read: PartitionRead,
+    /// The bytes and messages that the partition may still add.
+    room: (usize, usize),
+}
+
+type Slot = Result<Progress, ReadError>;
+
+/// The bounds of some partitions, each with its position in a request.
+type WatchedBounds = Vec<(usize, Result<LogBounds, ServiceError>)>;
+
+impl Kafka {
+    /// Returns a new value for [`FetchLimits::reader`].
+    pub(crate) fn new_reader(&self) -> u64 {
+        self.service.random_number()
+    }
+
+    /// Reads until there are enough bytes, a partition fails, or the wait ends. `rack` is the
+    /// consumer's zone, or empty.
+    pub(crate) async fn fetch_partitions(
+        &self,
+        caller: &Caller,
+        positions: &[LogPosition],
+        limits: FetchLimits,
+        rack: &str,
+    ) -> FetchOutcome {
+        let (deadline, mut throttle) = (Instant::now() + limits.wait.min(WAIT_MAX), Duration::ZERO);
+        let start = |position| self.start_read(caller, position, (limits, rack), &mut throttle);
+        let mut slots: Vec<Slot> = positions.iter().map(start).collect();
+        let (mut bytes, mut wait) = (0, Duration::ZERO);
+        loop {
+            self.update_bounds(&mut slots, limits, wait, deadline).await;
+            let is_full = self.fill_slots(&mut slots, limits, &mut bytes).await;
+            wait = deadline.saturating_duration_since(Instant::now());
+            let is_enough = is_full || bytes >= limits.bytes_min || slots.iter().any(Slot::is_err);
+            if is_enough || wait.is_zero() || self.service.shutdown_token().is_cancelled() {
+                break;
+            }
+        }
+        let finish = |(slot, position): (Slot, &LogPosition)| {
+            let slot = slot.map_err(|error| self.return_to_leader(position, limits, error));
+            let (read, topic) = (slot?.read, &position.topic);
+            if !read.records.is_empty() {
+                // The permission may have been revoked during the wait.
+                let need = Need::Topics(Action::Consume, topic.as_str());
+                self.service.authorize(caller, need).map_err(ReadError::Failed)?;
+                self.service
+                    .charge_consumed(caller, read.records.iter().map(|record| (topic, record)));
+                self.service.trace_reads("kafka", (topic, position.partition), &read.records);
+            }
+            Ok(read)
+        };
+        FetchOutcome {
+            partitions: slots.into_iter().zip(positions).map(finish).collect(),
+            throttle,
+        }
+    }
+
+    /// Returns the bounds of a partition that this node leads.
+    pub(crate) async fn log_bounds(
+        &self,
+        caller: &Caller,
+        topic: &TopicName,
+        number: u32,
+    ) -> Result<LogBounds, ServiceError> {
+        self.service.authorize(caller, Need::DescribeTopic(topic.as_str()))?;
+        let id = self.led_partition(&self.service.view(), topic, number)?.id;
+        let reader = (self.new_reader(), Isolation::ReadUncommitted, false);
+        let found = self.watch(vec![(0, (id, Offset(0)))], reader, Duration::ZERO);
+        found.await.pop().map_or(Err(Refused::NotReady.into()), |(_, bounds)| bounds)
+    }
+
+    /// Finds the first message whose timestamp is `at` or later, and returns its offset and
+    /// timestamp.
+    pub(crate) async fn find_by_timestamp(
+        &self,
+        caller: &Caller,
+        (topic, number): (&TopicName, u32),
+        at: WallTime,
+        isolation: Isolation,
+    ) -> Result<Option<(Offset, WallTime)>, ServiceError> {
+        self.service.authorize(caller, Need::DescribeTopic(topic.as_str()))?;
+        let id = self.led_partition(&self.service.view(), topic, number)?.id;
+        let (deadline, mut from) = (Instant::now() + SEARCH_WAIT_MAX, Offset(0));
+        while Instant::now() < deadline {
+            let bytes_max = SEARCH_PAGE_BYTES;
+            let read = LogRead { from, created_since: Some(at), isolation, bytes_max };
+            let page = self.read_log(LocalRequest::Read(id, read)).await?;
+            for record in &page.records {
+                let created = record.message()?.and_then(|message| message.created);
+                let timestamp = created.unwrap_or(record.header().time);
+                if timestamp >= at {
+                    return Ok(Some((record.header().offset, timestamp)));
+                }
+            }
+            if page.next <= from || page.next >= page.end {
+                return Ok(None);
+            }
+            from = page.next;
+        }
+        Err(ServiceError::timed_out())
+    }
+
+    fn start_read(
+        &self,
+        caller: &Caller,
+        position: &LogPosition,
+        (limits, rack): (FetchLimits, &str),
+        throttle: &mut Duration,
+    ) -> Slot {
+        let LogPosition { topic, partition, offset, bytes_max } = position;
+        self.service.authorize(caller, Need::Topics(Action::Consume, topic.as_str()))?;
+        let view = self.service.view();
+        let followed = view.partition_number(topic, *partition);
+        let found = match followed.filter(|_| limits.accepts_follower && !topic.is_internal()) {
+            Some(found) => found,
+            None => self.led_partition(&view, topic, *partition)?,
+        };
+        if !limits.accepts_follower
+            && let Some(follower) = self.preferred_follower(&view, found, (limits.reader, rack))
+        {
+            return Err(ReadError::Redirected(follower));
+        }
+        let count_max =
+            self.service.fetch_allowance(caller, topic, usize::MAX).unwrap_or_else(|error| {
+                *throttle = error.retry_after().unwrap_or_default().max(*throttle);
+                0
+            });
+        let bounds = LogBounds { start: *offset, stable: *offset, end: *offset };
+        let read = PartitionRead { bounds, records: Vec::new(), next: *offset };
+        Ok(Progress { id: found.id, read, room: ((*bytes_max).max(1), count_max) })
+    }
+
+    /// Turns the refusal of a follower into a redirect to the leader. Clients stay with a follower
+    /// after an error that only makes them refresh their metadata.
+    fn return_to_leader(
+        &self,
+        position: &LogPosition,
+        limits: FetchLimits,
+        error: ReadError,
+    ) -> ReadError {
+        let is_refused = matches!(
+            error,
+            ReadError::Failed(ServiceError::Refused(Refused::NotReady | Refused::Damaged(_)))
+        );
+        let view = self.service.view();
+        let found = view.partition_number(&position.topic, position.partition);
+        let found = found.filter(|_| is_refused && limits.accepts_follower);
+        found.and_then(|it| self.remote_leader(&view, it)).map_or(error, ReadError::Redirected)
+    }
+
+    /// Gets the bounds of all partitions, or with a `wait`, of those in the first shard that has
+    /// something to read.
+    async fn update_bounds(
+        &self,
+        slots: &mut [Slot],
+        limits: FetchLimits,
+        wait: Duration,
+        deadline: Instant,
+    ) {
+        let mut by_shard: BTreeMap<ShardId, Vec<_>> = BTreeMap::new();
+        for (at, slot) in slots.iter().enumerate() {
+            if let Some(one) = slot.as_ref().ok().filter(|one| wait.is_zero() || one.has_room()) {
+                let watched = by_shard.entry(self.service.node().shard_of(one.id)).or_default();
+                watched.push((at, (one.id, one.read.next)));
+            }
+        }
+        let reader = (limits.reader, limits.isolation, limits.accepts_follower);
+        let watches = by_shard.into_values().map(|all| Box::pin(self.watch(all, reader, wait)));
+        let watches: Vec<_> = watches.collect();
+        let found: WatchedBounds = if wait.is_zero() {
+            future::join_all(watches).await.into_iter().flatten().collect()
+        } else {
+            let has_watches = !watches.is_empty();
+            tokio::select! {
+                biased;
+                () = self.service.shutting_down() => Vec::new(),
+                (first, ..) = async { future::select_all(watches).await }, if has_watches => first,
+                () = sleep_until(deadline), if !has_watches => Vec::new(),
+            }
+        };
+        for (at, bounds) in found {
+            match (&mut slots[at], bounds) {
+                (Ok(one), Ok(bounds)) if one.read.next >= bounds.start => one.read.bounds = bounds,
+                (slot, Ok(bounds)) => *slot = Err(ReadError::OutOfRange(bounds)),
+                (slot, Err(error)) => *slot = Err(error.into()),
+            }
+        }
+    }
+
+    async fn watch(
+        &self,
+        watched: Vec<(usize, (PartitionId, Offset))>,
+        (reader, isolation, accepts_follower): (u64, Isolation, bool),
+        wait: Duration,
+    ) -> WatchedBounds {
+        let (places, positions): (Vec<usize>, Vec<_>) = watched.into_iter().unzip();
+        let kind = if accepts_follower { LocalRequest::ReplicaWatch } else { LocalRequest::Watch };
+        let request = kind(LogWatch { reader, positions, isolation, wait });
+        let not_served = || ServiceError::from(Refused::NotReady);
+        let error = match response::command(self.service.submit_local(request, wait).await) {
+            Ok(CommandResponse::Bounds(all)) => {
+                let all = all.into_iter().map(|bounds| bounds.ok_or_else(not_served));
+                return places.into_iter().zip(all).collect();
+            }
+            other => other.err().unwrap_or_else(not_served),
+        };
+        places.into_iter().map(|at| (at, Err(error.clone()))).collect()
+    }
+
+    /// Reads a page of each partition that has messages, in order. `bytes` is the total so far.
+    /// Returns whether a limit on bytes was reached.
+    async fn fill_slots(&self, slots: &mut [Slot], limits: FetchLimits, bytes: &mut usize) -> bool {
+        let (isolation, total_max) = (limits.isolation, limits.bytes_max.min(FETCH_BYTES_MAX));
+        let mut reads = Vec::new();
+        for (at, slot) in slots.iter().enumerate() {
+            if let Ok(one @ Progress { id, read, room }) = slot
+                && one.has_room()
+                && !read.bounds.is_caught_up(read.next, isolation)
+            {
+                let (from, bytes_max) = (read.next, room.0.min(total_max));
+                let read = LogRead { from, created_since: None, isolation, bytes_max };
+                reads.push(match limits.accepts_follower {
+                    true => (at, LocalRequest::ReplicaRead(*id, read)),
+                    false => (at, LocalRequest::Read(*id, read)),
+                });
+            }
+        }
+        let reads = stream::iter(reads).map(|(at, read)| self.read_slot(at, read));
+        let (mut pages, mut is_full) = (reads.buffered(CONCURRENT_READS_MAX), false);
+        while let Some((at, page)) = pages.next().await {
+            let Ok(progress) = &mut slots[at] else { continue };
+            match page.map_err(ReadError::from).and_then(|it| progress.add(it, bytes, total_max)) {
+                Ok(is_complete) => is_full |= !is_complete,
+                Err(error) => slots[at] = Err(error),
+            }
+            if *bytes >= total_max.max(1) {
+                return true;
+            }
+        }
+        is_full
+    }
+
+    async fn read_slot(
+        &self,
+        at: usize,
+        read: LocalRequest,
+    ) -> (usize, Result<Page, ServiceError>) {
+        (at, self.read_log(read).await)
+    }
+
+    async fn read_log(&self, read: LocalRequest) -> Result<Page, ServiceError> {
+        response::fetched(self.service.submit_local(read, Duration::ZERO).await)
+    }
+}
+
+impl Progress {
+    fn has_room(&self) -> bool {
+        self.room.0 > 0 && self.room.1 > 0
+    }
+
+    /// Adds as much of a page as the limits allow, and returns whether that was all of it. The
+    /// first message of a fetch may exceed them, so that its consumer makes progress. A message
+    /// that does not fit `total_max` counts as filling it.
+    fn add(&mut self, page: Page, total: &mut usize, total_max: usize) -> Result<bool, ReadError> {
+        let (Page { records, next, start, end, .. }, read) = (page, &mut self.read);
+        (read.bounds.start, read.bounds.end) = (start, end);
+        if read.next < start || next < read.next {
+            return Err(ReadError::OutOfRange(read.bounds));
+        }
+        if next == read.next {
+            // The offset is assigned but not committed. Watching it again would not wait.
+            self.room = (0, 0);
+            return Ok(true);
+        }
+        for record in records {
+            let fits = record.len() <= self.room.0 && *total + record.len() <= total_max;
+            if self.room.1 == 0 || !fits && *total > 0 {
+                *total = if *total + record.len() > total_max { total_max } else { *total };
+                self.room = (0, 0);
+                return Ok(false);
+            }
+            *total += record.len();
+            self.room = (self.room.0.saturating_sub(record.len()), self.room.1 - 1);
+            read.next = record.header().offset.next();
+            read.records.push(record);
+        }
+        read.next = next;
+        Ok(self.has_room())
+    }
+}
+
+impl From<ServiceError> for ReadError {
+    fn from(error: ServiceError) -> Self {
+        Self::Failed(error)
+    }
+}

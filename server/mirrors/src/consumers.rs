@@ -1,0 +1,212 @@
+//! Copies subscriptions and consumer groups with their committed offsets (rule F14).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, stream};
+use sprawl_core::broker::command::{
+    Command, CommandResponse, CursorAction, CursorCommand, CursorPosition,
+};
+use sprawl_core::cluster::event::ControlRequest;
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::cluster::pattern::TopicPattern;
+use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom, Subscription};
+use sprawl_core::cluster::topic::Topic;
+use sprawl_core::ids::{Offset, SubscriptionId, TopicName};
+use sprawl_server_service::{Caller, ServiceError};
+use tokio::time::timeout;
+
+use crate::Mirrors;
+use crate::definition::Mirror;
+use crate::protocol::{ConsumerKind, SourceConsumer};
+use crate::source::CONCURRENT_REQUESTS;
+
+/// The maximum number of offsets that one mirror copies.
+const CURSORS_MAX: usize = 50_000;
+/// The time for one command on a cursor.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl Mirrors {
+    /// Describes the consumers of these topics that the caller may see.
+    pub(crate) async fn export_consumers(
+        &self,
+        caller: &Caller,
+        view: &View,
+        topics: &[Arc<Topic>],
+    ) -> Result<Vec<SourceConsumer>, ServiceError> {
+        let visible = self.service.visibility(caller)?;
+        let mut cursors: BTreeMap<&SubscriptionId, Vec<(TopicName, u32)>> = BTreeMap::new();
+        let mut count = 0;
+        for topic in topics {
+            let ids = view.subscribers.get(&topic.name).into_iter().flat_map(|ids| ids.iter());
+            for id in ids.filter(|id| visible.has_group(id)) {
+                count += topic.partitions.len();
+                if count > CURSORS_MAX {
+                    let reason =
+                        format!("one mirror copies at most {CURSORS_MAX} consumer offsets");
+                    return Err(ServiceError::invalid("topics", reason));
+                }
+                let numbers = 0..topic.partitions.len() as u32;
+                cursors.entry(id).or_default().extend(numbers.map(|at| (topic.name.clone(), at)));
+            }
+        }
+        let known = cursors
+            .into_iter()
+            .filter_map(|(id, at)| Some((view.subscriptions.get(id)?.clone(), at)));
+        let exports: Vec<_> = known.map(|(one, at)| self.export_consumer(view, one, at)).collect();
+        Ok(stream::iter(exports).buffered(CONCURRENT_REQUESTS).collect().await)
+    }
+
+    async fn export_consumer(
+        &self,
+        view: &View,
+        subscription: Arc<Subscription>,
+        partitions: Vec<(TopicName, u32)>,
+    ) -> SourceConsumer {
+        let (id, wanted, mut offsets) = (subscription.id.clone(), partitions.len(), Vec::new());
+        for (topic, number) in partitions {
+            let position =
+                self.on_cursor(&subscription, (&topic, number), CursorAction::Report).await;
+            offsets.extend(position.ok().map(|position| (topic, number, position.committed)));
+        }
+        let kind = match view.group(&id) {
+            Some(_) if view.is_kafka_group(&id) => ConsumerKind::KafkaGroup,
+            Some(config) => ConsumerKind::Group(config),
+            None => ConsumerKind::Subscription,
+        };
+        let (patterns, delivery) = (subscription.topics.clone(), subscription.delivery.clone());
+        SourceConsumer {
+            id,
+            kind,
+            patterns,
+            delivery,
+            is_complete: offsets.len() == wanted,
+            offsets,
+        }
+    }
+
+    /// Creates the missing consumers, and moves their offsets. After an error, it still handles the
+    /// other consumers.
+    pub(crate) async fn import_consumers(
+        &self,
+        mirror: &Mirror,
+        consumers: &[SourceConsumer],
+    ) -> Result<(), ServiceError> {
+        let imports: Vec<_> =
+            consumers.iter().map(|one| self.import_consumer(mirror, one)).collect();
+        let results: Vec<_> =
+            stream::iter(imports).buffer_unordered(CONCURRENT_REQUESTS).collect().await;
+        results.into_iter().collect()
+    }
+
+    async fn import_consumer(
+        &self,
+        mirror: &Mirror,
+        source: &SourceConsumer,
+    ) -> Result<(), ServiceError> {
+        if let Some(request) = creation(mirror, &self.service.view(), source) {
+            self.service.change_metadata(request).await?;
+        }
+        let Some(local) = self.service.view().subscriptions.get(&source.id).cloned() else {
+            return Ok(());
+        };
+        let mut result = Ok(());
+        for (topic, number, offset) in &source.offsets {
+            if local.matched.contains(topic) && self.is_copying(mirror, topic) {
+                result =
+                    result.and(self.move_cursor(mirror, &local, (topic, *number), *offset).await);
+            }
+        }
+        result
+    }
+
+    async fn move_cursor(
+        &self,
+        mirror: &Mirror,
+        subscription: &Subscription,
+        partition: (&TopicName, u32),
+        offset: Offset,
+    ) -> Result<(), ServiceError> {
+        let local = self.on_cursor(subscription, partition, CursorAction::Report).await?;
+        let offset = offset.min(local.end).max(local.start);
+        let is_in_use = local.owner.is_some() || local.in_flight > 0;
+        if offset == local.committed || is_in_use || !self.is_copying(mirror, partition.0) {
+            return Ok(());
+        }
+        // The generation fences this commit if a member has joined since the report.
+        let commit =
+            CursorAction::Commit { offset, generation: Some(local.generation), member: None };
+        self.on_cursor(subscription, partition, commit).await.map(drop)
+    }
+
+    /// Whether the offsets of a local topic mean the same as those of its source.
+    fn is_copying(&self, mirror: &Mirror, topic: &TopicName) -> bool {
+        let view = self.service.view();
+        mirror.owns(&view, topic)
+            && mirror.link(&view, topic).is_some_and(|it| it.failure.is_none())
+    }
+
+    async fn on_cursor(
+        &self,
+        subscription: &Subscription,
+        (topic, partition): (&TopicName, u32),
+        action: CursorAction,
+    ) -> Result<CursorPosition, ServiceError> {
+        let (id, created) = (subscription.id.clone(), subscription.created);
+        let command = Command::Cursor(CursorCommand { subscription: id, created, action });
+        let response =
+            timeout(COMMAND_TIMEOUT, self.command_partition(topic, partition, command)).await;
+        let CommandResponse::Cursor(position) =
+            response.map_err(|_| ServiceError::timed_out())??
+        else {
+            return Err(ServiceError::timed_out());
+        };
+        Ok(position)
+    }
+}
+
+/// Returns the request that creates a consumer here, or adds topics to its group.
+fn creation(mirror: &Mirror, view: &View, source: &SourceConsumer) -> Option<ControlRequest> {
+    let id = source.id.clone();
+    let mut mirrored: Vec<TopicName> =
+        source.offsets.iter().map(|(topic, ..)| topic.clone()).collect();
+    mirrored.dedup();
+    mirrored.retain(|topic| mirror.owns(view, topic));
+    if let Some(local) = view.subscriptions.get(&id) {
+        mirrored.retain(|topic| !local.matched.contains(topic));
+    }
+    if mirrored.is_empty() {
+        return None;
+    }
+    if view.subscriptions.contains_key(&id) || matches!(source.kind, ConsumerKind::KafkaGroup) {
+        let is_extensible = view.is_group(&id) || !view.subscriptions.contains_key(&id);
+        return is_extensible.then_some(ControlRequest::ExtendGroup { id, topics: mirrored });
+    }
+    // Naming a missing topic would create it, and so take the name from the mirror.
+    let missing =
+        |pattern: &TopicPattern| pattern.plain().filter(|name| !view.topics.contains_key(name));
+    let is_awaited = |name: TopicName| mirror.patterns.iter().any(|pattern| pattern.matches(&name));
+    let is_plain = matches!(source.kind, ConsumerKind::Subscription);
+    if is_plain && source.patterns.iter().filter_map(missing).any(is_awaited) {
+        return None;
+    }
+    let topics =
+        source.patterns.iter().filter(|pattern| missing(pattern).is_none()).cloned().collect();
+    let (from, settings) = (StartFrom::Earliest, source.delivery.clone());
+    let delivery = DeliveryPatch {
+        ack_wait: Some(settings.ack_wait),
+        max_deliver: Some(settings.max_deliver),
+        backoff: Some(settings.backoff),
+        filter: Some(settings.filter),
+        expires: Some(settings.expires),
+    };
+    Some(match &source.kind {
+        ConsumerKind::Group(config) => {
+            ControlRequest::CreateGroup { id, topics, from, delivery, config: config.clone() }
+        }
+        ConsumerKind::Subscription | ConsumerKind::KafkaGroup => {
+            ControlRequest::Subscribe { id, topics, from, delivery }
+        }
+    })
+}

@@ -1,0 +1,224 @@
+//! Copies messages into the partitions that this node leads.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::{join, join_all};
+use sprawl_core::broker::command::{
+    Command, CommandResponse, MirrorCommand, MirrorEnd, PartitionCommand,
+};
+use sprawl_core::broker::log::Record;
+use sprawl_core::broker::request::Request;
+use sprawl_core::error::Refused;
+use sprawl_core::ids::{Offset, PartitionId, TopicName};
+use sprawl_server_service::{ServiceError, response};
+use tokio::time::sleep;
+
+use crate::Mirrors;
+use crate::link::LinkError;
+use crate::protocol::{Position, ReplyBody, SourcePage, SourceRequest};
+use crate::supervisor::Worker;
+use crate::topics::{LOST, RECREATED};
+
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
+/// The longest run of removed offsets that is filled, so that the older messages stay.
+const FILLED_GAP_MAX: u64 = 1_000_000;
+
+/// A local partition and its source.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Followed {
+    pub(crate) topic: TopicName,
+    pub(crate) number: u32,
+    pub(crate) local: PartitionId,
+    pub(crate) source: PartitionId,
+}
+
+/// A page, with the index of its partition and the offset from which it was fetched.
+type Fetched = (usize, Offset, SourcePage);
+
+/// Copies some partitions with one request at a time, until it is dropped. The next request is on
+/// its way while the previous reply is stored. Partitions check every offset (rule F11), so a wrong
+/// position costs only a round trip.
+pub(crate) async fn copy(worker: Arc<Worker>, partitions: Vec<Followed>) {
+    let mut positions: Vec<Option<Offset>> = vec![None; partitions.len()];
+    let (mut unstored, mut backoff) = (Vec::new(), BACKOFF_MIN);
+    for round in 0_usize.. {
+        let unknown = partitions.iter().zip(&positions).filter(|(_, position)| position.is_none());
+        let ends = worker.mirrors.local_ends(unknown.map(|(one, _)| one.local).collect()).await;
+        for (partition, position) in partitions.iter().zip(&mut positions) {
+            *position = position.or(ends.get(&partition.local).copied());
+        }
+        let stores =
+            std::mem::take(&mut unstored).into_iter().map(|page| store(&worker, &partitions, page));
+        let (fetched, corrections) =
+            join(fetch(&worker, &partitions, &positions, round), join_all(stores)).await;
+        let is_smooth = fetched.is_ok() && corrections.iter().all(Option::is_none);
+        unstored = fetched.unwrap_or_default();
+        for (index, position) in corrections.into_iter().flatten() {
+            positions[index] = position;
+            unstored.retain(|(other, ..)| *other != index);
+        }
+        unstored.iter().for_each(|(index, _, page)| positions[*index] = Some(page.next));
+        backoff = if is_smooth { BACKOFF_MIN } else { BACKOFF_MAX.min(2 * backoff) };
+        if !is_smooth {
+            sleep(backoff).await;
+        }
+    }
+}
+
+/// Fetches from each known position. Returns the pages that need handling.
+async fn fetch(
+    worker: &Worker,
+    partitions: &[Followed],
+    positions: &[Option<Offset>],
+    round: usize,
+) -> Result<Vec<Fetched>, LinkError> {
+    // The source fills its reply in order, so each partition has its turn at the front.
+    let order = (0..partitions.len()).map(|step| (round + step) % partitions.len());
+    let asked: Vec<(usize, Offset)> = order.filter_map(|at| Some((at, positions[at]?))).collect();
+    if asked.is_empty() {
+        return Err(LinkError::Unreachable("no local partition is ready".to_owned()));
+    }
+    let position = |&(index, from): &(usize, Offset)| {
+        let Followed { topic, number, .. } = &partitions[index];
+        Position { topic: topic.to_string(), partition: *number, offset: from.0 }
+    };
+    let request =
+        SourceRequest { positions: asked.iter().map(position).collect(), ..Default::default() };
+    let reply = worker.link.fetch(request).await;
+    worker.note_copy_error(reply.as_ref().err().map(ToString::to_string));
+    let (ReplyBody::Pages(pages), bytes) = reply? else { return Err(LinkError::malformed()) };
+    worker.counters.received_bytes.fetch_add(bytes, Ordering::Relaxed);
+    let pages =
+        asked.into_iter().zip(pages).filter_map(|((at, from), page)| Some((at, from, page?)));
+    Ok(pages
+        .filter(|(at, from, page)| page.next != *from || page.partition != partitions[*at].source)
+        .collect())
+}
+
+/// Stores a page. If that fails, returns the index of its partition and the end of its log, if that
+/// is known.
+async fn store(
+    worker: &Worker,
+    partitions: &[Followed],
+    (index, from, page): Fetched,
+) -> Option<(usize, Option<Offset>)> {
+    let (mirrors, partition) = (&worker.mirrors, &partitions[index]);
+    let commands = match plan(worker, partition, from, &page) {
+        Ok(commands) => commands,
+        Err(failure) => {
+            if let Some(reason) = failure {
+                drop(mirrors.fail_topic(&worker.mirror, &partition.topic, reason).await);
+            }
+            return Some((index, None));
+        }
+    };
+    let mut end = from;
+    for command in commands {
+        let count = if let MirrorCommand::Copy(copy) = &command { copy.entries.len() } else { 0 };
+        end = command.end().unwrap_or(end);
+        match mirrors.mirror_command(&partition.topic, partition.number, command).await {
+            Ok(_) => worker.counters.copied_messages.fetch_add(count as u64, Ordering::Relaxed),
+            Err(ServiceError::Refused(Refused::OffsetMoved { end, .. })) => {
+                return Some((index, Some(end)));
+            }
+            Err(error) => {
+                worker
+                    .note_copy_error(Some(format!("cannot store in {}: {error}", partition.topic)));
+                return Some((index, None));
+            }
+        };
+    }
+    (end != page.next).then_some((index, Some(end)))
+}
+
+/// Returns the commands that store a page. An error with a reason stops the topic; one without is
+/// retried.
+fn plan(
+    worker: &Worker,
+    partition: &Followed,
+    from: Offset,
+    page: &SourcePage,
+) -> Result<Vec<MirrorCommand>, Option<String>> {
+    let number = partition.number;
+    if page.partition != partition.source {
+        // Partition ids rise, so a lower one comes from a node whose metadata is behind.
+        return Err((page.partition > partition.source).then(|| RECREATED.to_owned()));
+    }
+    if page.next < from {
+        return Err(Some(format!(
+            "{LOST}: partition {number} ends at offset {}, but its copy at {from}",
+            page.next
+        )));
+    }
+    let gap = page.start.0.saturating_sub(from.0);
+    if gap > 0 && from > Offset(0) {
+        let link = worker.mirror.link(&worker.mirrors.service.view(), &partition.topic);
+        if link.is_none_or(|link| link.skips_until < worker.mirrors.service.now()) {
+            return Err(Some(format!(
+                "the source removed offsets {from} to {} of partition {number} before they were \
+                 copied; resume the mirror to continue without them. If they are more than \
+                 {FILLED_GAP_MAX}, that also removes the copy's older messages",
+                page.start.0 - 1
+            )));
+        }
+    }
+    let start = if from == Offset(0) || gap > FILLED_GAP_MAX { page.start } else { from };
+    let records = page.entries.iter().map(|entry| Record::open(page.partition, entry.clone()));
+    let records: Vec<Record> = records.collect::<Result<_, _>>().map_err(|_| None)?;
+    Ok(MirrorCommand::for_page(
+        (worker.mirror.token, page.partition),
+        (from, start, page.next),
+        &records,
+    ))
+}
+
+impl Mirrors {
+    /// Returns the committed ends of those partitions whose leaders respond.
+    pub(crate) async fn local_ends(
+        &self,
+        partitions: Vec<PartitionId>,
+    ) -> std::collections::BTreeMap<PartitionId, Offset> {
+        if partitions.is_empty() {
+            return Default::default();
+        }
+        let stats = self.service.partition_stats(partitions).await.unwrap_or_default();
+        stats.into_iter().filter(|(_, one)| one.serving).map(|(id, one)| (id, one.end)).collect()
+    }
+
+    /// Returns the end of a partition, as confirmed by its leader.
+    pub(crate) async fn mirror_end(
+        &self,
+        topic: &TopicName,
+        partition: u32,
+    ) -> Result<MirrorEnd, ServiceError> {
+        let response = self.mirror_command(topic, partition, MirrorCommand::End).await?;
+        let CommandResponse::MirrorEnd(end) = response else {
+            return Err(ServiceError::timed_out());
+        };
+        Ok(end)
+    }
+
+    async fn mirror_command(
+        &self,
+        topic: &TopicName,
+        partition: u32,
+        command: MirrorCommand,
+    ) -> Result<CommandResponse, ServiceError> {
+        self.command_partition(topic, partition, Command::Mirror(command)).await
+    }
+
+    pub(crate) async fn command_partition(
+        &self,
+        topic: &TopicName,
+        partition: u32,
+        command: Command,
+    ) -> Result<CommandResponse, ServiceError> {
+        let command = PartitionCommand { topic: topic.clone(), partition, command };
+        response::command(
+            self.service.request(Request::Command(Box::new(command)), Duration::ZERO).await,
+        )
+    }
+}

@@ -1,0 +1,197 @@
+//! The entries of a mirror in the catalog. These are stored forms: add no fields.
+//!
+//! | Setting | Value |
+//! |---|---|
+//! | `mirrors.definition.NAME` | [`Mirror`] |
+//! | `mirrors.topic.TOKEN.HASH` | [`TopicLink`] |
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use sprawl_core::cluster::metadata::{
+    SettingKey, SettingScope, SettingUpdate, SettingValue, View, WriteMode,
+};
+use sprawl_core::cluster::pattern::TopicPattern;
+use sprawl_core::ids::{ChangeIndex, ClusterId, IdHash, Offset, PartitionId, TopicName};
+use sprawl_core::time::WallTime;
+use sprawl_core::wire;
+use sprawl_server_service::ServiceError;
+
+const DEFINITION_PREFIX: &str = "mirrors.definition.";
+
+/// The way to reach a source cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Connection {
+    /// The base URLs of some of its nodes.
+    pub(crate) urls: Vec<String>,
+    /// The name of the secret that holds the bearer token.
+    pub(crate) token_secret: Option<String>,
+    /// The CAs to trust instead of the system's.
+    pub(crate) ca_pem: Option<String>,
+    /// The maximum bytes per second that each node receives.
+    pub(crate) rate_limit: Option<u64>,
+    pub(crate) compresses: bool,
+}
+
+/// A mirror.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Mirror {
+    pub(crate) name: String,
+    /// The random number by which partitions recognize this mirror.
+    pub(crate) token: u64,
+    pub(crate) connection: Connection,
+    pub(crate) patterns: Vec<TopicPattern>,
+    pub(crate) created: WallTime,
+    /// The source, from the first contact on.
+    pub(crate) source_cluster: Option<ClusterId>,
+    pub(crate) is_paused: bool,
+    /// The reason why the mirror has stopped until it is resumed.
+    pub(crate) failure: Option<String>,
+    pub(crate) phase: Phase,
+    /// The token of the other cluster's mirror, if this one was created by a failback from it.
+    pub(crate) reverses: Option<u64>,
+}
+
+/// The progress of a mirror's promotion. Append new variants at the end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Phase {
+    Following,
+    /// The planned promotion with this id may have made the source read-only.
+    SwitchingOver(u64),
+    /// Copying has ended for good, and the topics are being made writable.
+    Promoting {
+        is_forced: bool,
+    },
+    Promoted {
+        is_forced: bool,
+        at: WallTime,
+    },
+}
+
+/// The relation of a local topic to its source.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TopicLink {
+    pub(crate) topic: TopicName,
+    /// The source's partitions, by number.
+    pub(crate) source_partitions: Vec<PartitionId>,
+    /// A version of the source's metadata that has them. An older one proves no deletion.
+    pub(crate) seen: ChangeIndex,
+    pub(crate) failure: Option<String>,
+    /// The time until which offsets that the source has removed are passed over, after a resume.
+    pub(crate) skips_until: WallTime,
+    /// The ends at the promotion; empty before it.
+    pub(crate) promoted: Vec<PartitionReport>,
+    /// The local partitions at the promotion.
+    pub(crate) promoted_partitions: Vec<PartitionId>,
+}
+
+/// One partition at its promotion.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PartitionReport {
+    /// The offset after the last copied message.
+    pub(crate) end: Offset,
+    /// The highest end that the source is known to have had.
+    pub(crate) source_end: Option<Offset>,
+    /// Whether the source was read-only at that end.
+    pub(crate) is_source_end_final: bool,
+}
+
+/// The envelope of a stored value.
+#[derive(Serialize, Deserialize)]
+enum Stored<T> {
+    V1(T),
+}
+
+impl Mirror {
+    pub(crate) fn all(view: &View) -> impl Iterator<Item = Self> {
+        let stored = view.settings_with_prefix(&SettingScope::Cluster, DEFINITION_PREFIX);
+        stored.filter_map(|(_, value)| decode(value))
+    }
+
+    pub(crate) fn find(view: &View, name: &str) -> Result<Self, ServiceError> {
+        let found =
+            key(&format!("{DEFINITION_PREFIX}{name}")).and_then(|key| view.settings.get(&key));
+        let mirror = found.and_then(|value| decode(value));
+        mirror.ok_or_else(|| ServiceError::NotFound(format!("mirror '{name}' does not exist")))
+    }
+
+    /// Returns this mirror in another view, but not a later one with the same name.
+    pub(crate) fn reread(&self, view: &View) -> Result<Self, ServiceError> {
+        let found = Self::find(view, &self.name)?;
+        if found.token != self.token {
+            return Err(ServiceError::Conflict(format!("mirror '{}' was replaced", self.name)));
+        }
+        Ok(found)
+    }
+
+    /// Whether the promotion has not passed the point from which it cannot be undone.
+    pub(crate) fn follows(&self) -> bool {
+        matches!(self.phase, Phase::Following | Phase::SwitchingOver(_))
+    }
+
+    /// Whether the mirror copies now.
+    pub(crate) fn is_active(&self) -> bool {
+        self.follows() && !self.is_paused && self.failure.is_none()
+    }
+
+    /// Whether a topic accepts this mirror's copies.
+    pub(crate) fn owns(&self, view: &View, topic: &TopicName) -> bool {
+        view.write_mode(topic) == WriteMode::Mirror(self.token)
+    }
+
+    pub(crate) fn store(&self) -> SettingUpdate {
+        (self.key(), Some(encode(self)))
+    }
+
+    pub(crate) fn key(&self) -> SettingKey {
+        key(&format!("{DEFINITION_PREFIX}{}", self.name)).expect("the name was checked")
+    }
+
+    /// Returns the links, sorted by topic.
+    pub(crate) fn links(&self, view: &View) -> Vec<TopicLink> {
+        let stored = view.settings_with_prefix(&SettingScope::Cluster, &self.link_prefix());
+        let mut links: Vec<TopicLink> = stored.filter_map(|(_, value)| decode(value)).collect();
+        links.sort_by(|one, other| one.topic.cmp(&other.topic));
+        links
+    }
+
+    pub(crate) fn link(&self, view: &View, topic: &TopicName) -> Option<TopicLink> {
+        decode(view.settings.get(&self.link_key(topic))?)
+    }
+
+    pub(crate) fn store_link(&self, link: &TopicLink) -> SettingUpdate {
+        (self.link_key(&link.topic), Some(encode(link)))
+    }
+
+    pub(crate) fn link_key(&self, topic: &TopicName) -> SettingKey {
+        let hash = IdHash::of(topic.as_str().as_bytes()).0;
+        key(&format!("{}{hash:x}", self.link_prefix())).expect("a valid setting name")
+    }
+
+    fn link_prefix(&self) -> String {
+        format!("mirrors.topic.{:x}.", self.token)
+    }
+}
+
+impl TopicLink {
+    pub(crate) fn new(
+        topic: TopicName,
+        source_partitions: Vec<PartitionId>,
+        seen: ChangeIndex,
+    ) -> Self {
+        let (failure, skips_until, promoted, promoted_partitions) = Default::default();
+        Self { topic, source_partitions, seen, failure, skips_until, promoted, promoted_partitions }
+    }
+}
+
+fn key(name: &str) -> Option<SettingKey> {
+    Some(SettingKey { scope: SettingScope::Cluster, name: name.parse().ok()? })
+}
+
+fn encode(value: &impl Serialize) -> SettingValue {
+    SettingValue::Bytes(wire::encode(&Stored::V1(value)).into())
+}
+
+fn decode<T: DeserializeOwned>(value: &SettingValue) -> Option<T> {
+    let SettingValue::Bytes(bytes) = value else { return None };
+    wire::decode(bytes).ok().map(|Stored::V1(value)| value)
+}

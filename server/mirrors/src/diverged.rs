@@ -1,0 +1,176 @@
+//! Copies the messages that a failback is about to delete to another topic (rule F16).
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use sprawl_core::broker::command::{APPEND_BATCH_BYTES_MAX, AppendBatch, Command};
+use sprawl_core::broker::log::{Draft, Envelope, ExtendedMessage, PublishOptions, PublishRequest};
+use sprawl_core::broker::request::{FetchFrom, Request};
+use sprawl_core::cluster::metadata::{CatalogChange, WriteMode};
+use sprawl_core::cluster::topic::TopicConfig;
+use sprawl_core::error::Refused;
+use sprawl_core::ids::{Offset, Source, TopicName};
+use sprawl_server_service::{ServiceError, response};
+use tokio::time::{Instant, sleep};
+
+use crate::Mirrors;
+use crate::failback::Diverged;
+
+/// The maximum number of messages per fetch, and so per append.
+const PAGE_MESSAGES_MAX: usize = 1_000;
+/// The time for which a write is retried under back-pressure.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause between those attempts.
+const WRITE_BACKOFF: Duration = Duration::from_millis(50);
+
+impl Mirrors {
+    /// Copies diverged messages to the topic `TOPIC.diverged`, which keeps them without a limit.
+    pub(crate) async fn keep_diverged(&self, range: &Diverged) -> Result<TopicName, ServiceError> {
+        let name = self.service.edit_catalog(|view| {
+            // The topic of an earlier failback may have been mirrored since, and be read-only now.
+            let suffixes =
+                std::iter::once(String::new()).chain((2..).map(|number| format!("-{number}")));
+            let mut names = suffixes
+                .map_while(|suffix| format!("{}.diverged{suffix}", range.topic).parse().ok());
+            let name: Option<TopicName> =
+                names.find(|name| view.write_mode(name) == WriteMode::Writable);
+            let name =
+                name.ok_or_else(|| ServiceError::invalid("diverged", "the name is too long"))?;
+            let config = TopicConfig { retention: None, ..TopicConfig::default() };
+            let topics =
+                Vec::from_iter((!view.topics.contains_key(&name)).then(|| (name.clone(), config)));
+            Ok::<_, ServiceError>((CatalogChange { updates: Vec::new(), topics }, name))
+        });
+        let name = name.await?;
+        let mut next = range.from;
+        while next < range.until {
+            let (topic, partition, from) =
+                (range.topic.clone(), range.partition, FetchFrom::Offset(next));
+            let fetch = Request::Fetch {
+                topic,
+                partition,
+                from,
+                count_max: PAGE_MESSAGES_MAX,
+                wait: Duration::ZERO,
+            };
+            let page = response::fetched(self.service.request(fetch, Duration::ZERO).await)?;
+            if page.next <= next {
+                return Err(ServiceError::Unavailable(format!(
+                    "cannot read offset {next} of '{}'",
+                    range.topic
+                )));
+            }
+            let mut messages = Vec::new();
+            for record in &page.records {
+                messages.extend(
+                    record
+                        .message()?
+                        .map(|message| with_origin(message, range, record.header().offset)),
+                );
+            }
+            for batch in batches(messages) {
+                self.store_batch(&name, batch).await?;
+            }
+            next = page.next;
+        }
+        Ok(name)
+    }
+
+    /// Stores a batch in a topic of diverged messages. It waits out back-pressure, which the
+    /// previous batch may have caused, because a repeated failback starts at the first message.
+    async fn store_batch(
+        &self,
+        topic: &TopicName,
+        messages: Vec<ExtendedMessage>,
+    ) -> Result<(), ServiceError> {
+        let batch = AppendBatch {
+            source: Source::TASKS,
+            messages,
+            writer: None,
+            expected_offset: None,
+            leader_epoch: None,
+        };
+        // Only a publish can store a message that is too large for an append.
+        let draft = match &batch.messages[..] {
+            [message] if batch.validate().is_err() => {
+                to_draft(message, &self.service.generate_id())
+            }
+            _ => None,
+        };
+        let deadline = Instant::now() + WRITE_TIMEOUT;
+        loop {
+            let result = if let Some(draft) = draft.clone() {
+                let (topic, terms) = (topic.clone(), PublishOptions::default());
+                let publish = PublishRequest { source: Source::TASKS, topic, draft, terms };
+                response::published(
+                    self.service.request(Request::Publish(publish), Duration::ZERO).await,
+                )
+                .map(drop)
+            } else {
+                self.command_partition(topic, 0, Command::Append(batch.clone())).await.map(drop)
+            };
+            let is_transient = matches!(
+                result,
+                Err(ServiceError::Refused(
+                    Refused::Overloaded(_) | Refused::Busy { .. } | Refused::NotReady
+                ))
+            );
+            if !is_transient || Instant::now() >= deadline {
+                return result;
+            }
+            sleep(WRITE_BACKOFF).await;
+        }
+    }
+}
+
+/// Splits messages into batches that fit an append. A larger message is a batch of its own.
+fn batches(messages: Vec<ExtendedMessage>) -> Vec<Vec<ExtendedMessage>> {
+    let (mut batches, mut bytes) = (Vec::<Vec<_>>::new(), 0);
+    for message in messages {
+        bytes += message.bytes();
+        match batches.last_mut() {
+            Some(batch) if bytes <= APPEND_BATCH_BYTES_MAX => batch.push(message),
+            _ => {
+                bytes = message.bytes();
+                batches.push(vec![message]);
+            }
+        }
+    }
+    batches
+}
+
+/// Converts a message to the form of a publish; `None` if that would lose a part of it.
+fn to_draft(message: &ExtendedMessage, id: &str) -> Option<Draft> {
+    if message.created.is_some() {
+        return None;
+    }
+    let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).ok();
+    let header =
+        |(name, value): &(String, Option<Bytes>)| Some((name.clone(), text(value.as_ref()?)?));
+    let key = match &message.key {
+        Some(key) => Some(text(key)?),
+        None => None,
+    };
+    let envelope = Envelope {
+        id: id.parse().ok()?,
+        key,
+        sequence: None,
+        content_type: message.content_type.clone(),
+        headers: message.headers.iter().map(header).collect::<Option<_>>()?,
+    };
+    Some(Draft { envelope, payload: message.payload.clone()? })
+}
+
+/// Moves a message's position and id into headers. Its id may be in the destination already.
+fn with_origin(mut message: ExtendedMessage, range: &Diverged, offset: Offset) -> ExtendedMessage {
+    let id = message.id.take().map(|id| ("sprawl-source-id", id.as_str().to_owned()));
+    let position = [
+        ("sprawl-source-partition", range.partition.to_string()),
+        ("sprawl-source-offset", offset.to_string()),
+    ];
+    let headers = position.into_iter().chain(id);
+    message
+        .headers
+        .extend(headers.map(|(name, value)| (name.to_owned(), Some(Bytes::from(value)))));
+    message
+}

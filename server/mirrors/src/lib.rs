@@ -1,0 +1,42 @@
+//! Mirrors: copies of another cluster's topics, at the same offsets
+//! (`docs/internals/design/mirrors.md`).
+//!
+//! On the target, the `supervisor` of each node runs a `copier` for the partitions that it leads,
+//! and a `monitor` for the lag. One node's monitor also syncs `topics`, `consumers` and schemas.
+//! `source` answers their requests in the other cluster.
+
+mod admin;
+mod consumers;
+mod copier;
+mod definition;
+mod diverged;
+mod failback;
+mod link;
+mod monitor;
+mod promotion;
+mod protocol;
+mod source;
+mod status;
+mod supervisor;
+mod topics;
+#[cfg_attr(madsim, path = "transport/simulated.rs")]
+mod transport;
+
+use std::sync::Arc;
+
+use sprawl_server_service::Service;
+
+pub use admin::{MirrorPatch, NewMirror};
+pub use definition::{Connection, PartitionReport};
+pub use failback::{Diverged, DivergedPolicy, Failback};
+pub use promotion::Promotion;
+pub use protocol::{SealRequest, SourceRequest};
+pub use status::{MirrorInfo, MirrorMetrics, MirrorStatus, TopicInfo};
+use supervisor::MirrorWorkers;
+
+/// The mirror operations and workers of one node. Clones share their state.
+#[derive(Clone, Debug)]
+pub struct Mirrors {
+    service: Service,
+    state: Arc<MirrorWorkers>,
+}

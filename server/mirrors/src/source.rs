@@ -1,0 +1,367 @@
+//! The source's side: answers to the requests of another cluster's mirror.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{join_all, select_all};
+use futures_util::{StreamExt as _, stream};
+use sprawl_core::broker::request::{FetchFrom, Request};
+use sprawl_core::cluster::access::Action;
+use sprawl_core::cluster::metadata::{
+    CatalogChange, SettingKey, SettingScope, SettingValue, View, WriteMode,
+};
+use sprawl_core::cluster::pattern::TopicPattern;
+use sprawl_core::cluster::topic::Topic;
+use sprawl_core::ids::{NUMBER_MAX, Offset, TopicName};
+use sprawl_core::wire;
+use sprawl_server_service::authorization::Need;
+use sprawl_server_service::{Caller, Page, ServiceError, response};
+use tokio::time::timeout;
+
+use crate::Mirrors;
+use crate::admin::parse_patterns;
+use crate::definition::{Mirror, Phase};
+use crate::protocol::{
+    FETCH_BYTES_MAX, Listing, PARTITIONS_MAX, Position, PromotionRecord, Reply, ReplyBody,
+    SealRequest, SourceAction, SourceLag, SourcePage, SourceRequest, SourceTopic, TOPICS_MAX,
+};
+
+/// The time for which a fetch waits for a message.
+const FETCH_WAIT: Duration = Duration::from_secs(1);
+/// The time for one read. A partition without a leader must not hold up the others.
+const READ_TIMEOUT: Duration = Duration::from_secs(4);
+/// The maximum number of partitions in one fetch.
+pub(crate) const FETCH_PARTITIONS_MAX: usize = 64;
+/// The number of partitions that a fetch reads at once, each up to 4 MiB.
+const CONCURRENT_PAGES: usize = 4;
+/// The number of concurrent requests for figures of partitions.
+pub(crate) const CONCURRENT_REQUESTS: usize = 64;
+const PAGE_MESSAGES_MAX: usize = 10_000;
+/// The topic setting that names the promotion which made the topic read-only.
+pub(crate) const SEALED_BY: &str = "mirror.sealed_by";
+
+/// A position that the caller may read.
+type Readable = (TopicName, u32, Offset);
+
+impl Mirrors {
+    /// Answers a request of a mirror with an encoded reply.
+    pub async fn answer_mirror(
+        &self,
+        caller: &Caller,
+        request: &SourceRequest,
+    ) -> Result<Vec<u8>, ServiceError> {
+        self.service.authorize(caller, Need::AnyGrant(Action::Consume))?;
+        let view = self.service.view();
+        let not_ready =
+            || ServiceError::Unavailable("the node has not joined a cluster".to_owned());
+        let cluster = view.cluster.ok_or_else(not_ready)?;
+        let body = match request.action {
+            SourceAction::List => ReplyBody::Listing(self.list_for_mirror(caller, &view, request)?),
+            SourceAction::Fetch => ReplyBody::Pages(self.fetch_for_mirror(caller, request).await?),
+            SourceAction::Lag => {
+                let positions = self.readable(caller, &request.positions, PARTITIONS_MAX)?;
+                let lags = stream::iter(positions).map(|position| self.lag_at(position));
+                ReplyBody::Lags(lags.buffered(CONCURRENT_REQUESTS).collect().await)
+            }
+            SourceAction::Consumers => {
+                let topics = self.offered_topics(caller, &view, &request.names)?;
+                ReplyBody::Consumers(self.export_consumers(caller, &view, &topics).await?)
+            }
+            SourceAction::Subjects => ReplyBody::Subjects(self.service.export_subjects(caller)?),
+            SourceAction::Schema => ReplyBody::Schema(self.service.export_schema(request.number)?),
+            SourceAction::Promotion => {
+                ReplyBody::Promotion(self.promotion_record(caller, request).await?)
+            }
+        };
+        let reply = Reply { cluster, body };
+        if wire::length(&reply) >= wire::FRAME_BYTES_MAX {
+            return Err(ServiceError::invalid(
+                "names",
+                "the reply is too large; use several mirrors",
+            ));
+        }
+        Ok(wire::encode(&reply))
+    }
+
+    /// Makes topics read-only for a switchover, or writable again. Mirrored topics are refused.
+    pub async fn seal_topics(
+        &self,
+        caller: &Caller,
+        request: &SealRequest,
+    ) -> Result<(), ServiceError> {
+        self.service.authorize(caller, Need::AnyGrant(Action::Manage))?;
+        if request.topics.len() > TOPICS_MAX || request.promotion.iter().any(|id| id.len() > 64) {
+            return Err(ServiceError::invalid(
+                "topics",
+                format!("at most {TOPICS_MAX}, and a short id"),
+            ));
+        }
+        let mut topics = Vec::new();
+        for name in &request.topics {
+            self.service.authorize(caller, Need::Topics(Action::Manage, name))?;
+            topics.push(sprawl_server_service::messages::publish::parse_topic(name)?);
+        }
+        let id = request.promotion.clone().map(SettingValue::Text);
+        self.service
+            .edit_catalog(|view| {
+                let mut updates = Vec::new();
+                for topic in &topics {
+                    sprawl_server_service::topics::find_topic(view, topic)?;
+                    if matches!(view.write_mode(topic), WriteMode::Mirror(_)) {
+                        return Err(ServiceError::Conflict(format!(
+                            "topic '{topic}' is a mirror; promote it"
+                        )));
+                    }
+                    let key = sealed_by_key(topic);
+                    if request.read_only {
+                        check_not_sealed_by_other(view, topic, request.promotion.as_deref())?;
+                        updates.extend([WriteMode::ReadOnly.to_update(topic), (key, id.clone())]);
+                    } else if id.is_none() || view.settings.get(&key).map(|by| &**by) == id.as_ref()
+                    {
+                        updates.extend([WriteMode::Writable.to_update(topic), (key, None)]);
+                    }
+                }
+                Ok((CatalogChange { updates, topics: Vec::new() }, ()))
+            })
+            .await
+    }
+
+    /// The topics that match the patterns. A topic that is itself a mirror is never offered, so
+    /// that mirrors form no loop. The caller must be allowed to read all that the patterns match.
+    fn offered_topics(
+        &self,
+        caller: &Caller,
+        view: &View,
+        patterns: &[String],
+    ) -> Result<Vec<Arc<Topic>>, ServiceError> {
+        let patterns = parse_patterns(patterns)?;
+        self.authorize_patterns(caller, &patterns)?;
+        let is_offered = |topic: &&Arc<Topic>| {
+            !topic.name.is_system()
+                && patterns.iter().any(|pattern| pattern.matches(&topic.name))
+                && !matches!(view.write_mode(&topic.name), WriteMode::Mirror(_))
+        };
+        let topics: Vec<_> =
+            view.topics.values().filter(is_offered).take(TOPICS_MAX + 1).cloned().collect();
+        let partitions: usize = topics.iter().map(|topic| topic.partitions.len()).sum();
+        if topics.len() > TOPICS_MAX || partitions > PARTITIONS_MAX {
+            let reason = format!(
+                "one mirror copies at most {TOPICS_MAX} topics and {PARTITIONS_MAX} partitions"
+            );
+            return Err(ServiceError::invalid("topics", reason));
+        }
+        Ok(topics)
+    }
+
+    fn authorize_patterns(
+        &self,
+        caller: &Caller,
+        patterns: &[TopicPattern],
+    ) -> Result<(), ServiceError> {
+        patterns.iter().try_for_each(|one| {
+            self.service.authorize(caller, Need::Topics(Action::Consume, one.as_str()))
+        })
+    }
+
+    fn list_for_mirror(
+        &self,
+        caller: &Caller,
+        view: &View,
+        request: &SourceRequest,
+    ) -> Result<Listing, ServiceError> {
+        let describe = |topic: Arc<Topic>| SourceTopic {
+            name: topic.name.clone(),
+            config: topic.config.clone(),
+            settings: crate::topics::copied_settings(view, &topic.name),
+            partitions: topic.partitions.iter().map(|range| range.partition).collect(),
+        };
+        let topics =
+            self.offered_topics(caller, view, &request.names)?.into_iter().map(describe).collect();
+        Ok(Listing {
+            version: view.version,
+            topics,
+            schema_revision: self.service.schema_revision(),
+        })
+    }
+
+    fn readable(
+        &self,
+        caller: &Caller,
+        positions: &[Position],
+        max: usize,
+    ) -> Result<Vec<Readable>, ServiceError> {
+        if positions.len() > max {
+            return Err(ServiceError::invalid("positions", format!("at most {max} are allowed")));
+        }
+        let check = |position: &Position| {
+            self.service.authorize(caller, Need::Topics(Action::Consume, &position.topic))?;
+            let topic = sprawl_server_service::messages::publish::parse_topic(&position.topic)?;
+            Ok((topic, position.partition, Offset(position.offset.min(NUMBER_MAX))))
+        };
+        positions.iter().map(check).collect()
+    }
+
+    /// Reads the partitions in order until the reply is full. If none has a message, waits for one.
+    async fn fetch_for_mirror(
+        &self,
+        caller: &Caller,
+        request: &SourceRequest,
+    ) -> Result<Vec<Option<SourcePage>>, ServiceError> {
+        let positions = self.readable(caller, &request.positions, FETCH_PARTITIONS_MAX)?;
+        for (topic, ..) in &positions {
+            self.service.fetch_allowance(caller, topic, 1)?;
+        }
+        let bytes_max = u64::from(request.number).clamp(1, FETCH_BYTES_MAX) as usize;
+        let pages = self.read_mirror_pages(caller, &positions, bytes_max).await;
+        let is_news = |(page, (.., from)): (&Option<SourcePage>, &Readable)| {
+            page.as_ref().is_some_and(|page| page.next != *from)
+        };
+        if positions.is_empty() || pages.iter().zip(&positions).any(is_news) {
+            return Ok(pages);
+        }
+        let wait = async |position| {
+            if self.read_at(position, 1, FETCH_WAIT).await.is_none() {
+                tokio::time::sleep(FETCH_WAIT).await;
+            }
+        };
+        drop(
+            timeout(FETCH_WAIT, select_all(positions.iter().map(|one| Box::pin(wait(one))))).await,
+        );
+        Ok(self.read_mirror_pages(caller, &positions, bytes_max).await)
+    }
+
+    async fn read_mirror_pages(
+        &self,
+        caller: &Caller,
+        positions: &[Readable],
+        mut room: usize,
+    ) -> Vec<Option<SourcePage>> {
+        let mut pages = Vec::new();
+        for group in positions.chunks(CONCURRENT_PAGES) {
+            if room == 0 {
+                break;
+            }
+            let share = room.div_ceil(group.len());
+            let read = join_all(group.iter().map(|one| self.read_share(caller, one, share))).await;
+            let entries = read.iter().flatten().flat_map(|page| &page.entries);
+            room = room.saturating_sub(entries.map(|entry| entry.len()).sum());
+            pages.extend(read);
+        }
+        pages.resize_with(positions.len(), || None);
+        pages
+    }
+
+    /// Reads about `bytes_max` bytes of a partition, and at least one message if it has any.
+    async fn read_share(
+        &self,
+        caller: &Caller,
+        position: &Readable,
+        bytes_max: usize,
+    ) -> Option<SourcePage> {
+        let mut page = self.read_at(position, PAGE_MESSAGES_MAX, Duration::ZERO).await?;
+        let (partition, start) = (page.partition_id, page.start);
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        loop {
+            let has_room = |record: &&sprawl_core::broker::log::Record| {
+                let had_room = bytes < bytes_max;
+                bytes += record.len();
+                had_room
+            };
+            let (taken, rest) =
+                page.records.split_at(page.records.iter().take_while(has_room).count());
+            self.service.charge_consumed(caller, taken.iter().map(|record| (&position.0, record)));
+            entries.extend(taken.iter().map(|record| record.bytes().clone()));
+            let next = rest.first().map_or(page.next, |record| record.header().offset);
+            let more = (position.0.clone(), position.1, next);
+            let is_done = bytes >= bytes_max || taken.is_empty() || next >= page.end;
+            let following = if is_done {
+                None
+            } else {
+                self.read_at(&more, PAGE_MESSAGES_MAX, Duration::ZERO).await
+            };
+            // A page that starts later would hide from the mirror that messages were removed.
+            match following.filter(|one| one.partition_id == partition && one.start <= next) {
+                Some(following) => page = following,
+                None => return Some(SourcePage { partition, start, next, entries }),
+            }
+        }
+    }
+
+    async fn read_at(
+        &self,
+        (topic, partition, from): &Readable,
+        count_max: usize,
+        wait: Duration,
+    ) -> Option<Page> {
+        let (topic, partition, from) = (topic.clone(), *partition, FetchFrom::Offset(*from));
+        let request =
+            self.service.request(Request::Fetch { topic, partition, from, count_max, wait }, wait);
+        response::fetched(timeout(READ_TIMEOUT, request).await.ok()?).ok()
+    }
+
+    async fn lag_at(&self, position: Readable) -> Option<SourceLag> {
+        let page = self.read_at(&position, 1, Duration::ZERO).await?;
+        let stored = page.records.first().map(|record| record.header().time);
+        let age = stored.map_or(0, |stored| self.service.now().0.saturating_sub(stored.0));
+        let mut lag =
+            SourceLag { partition: page.partition_id, end: page.end, age, is_sealed: false };
+        if self.service.view().write_mode(&position.0) == WriteMode::ReadOnly
+            && let Ok(Ok(end)) =
+                timeout(READ_TIMEOUT, self.mirror_end(&position.0, position.1)).await
+        {
+            lag =
+                SourceLag { partition: end.partition, end: end.end, age, is_sealed: end.is_sealed };
+        }
+        Some(lag)
+    }
+
+    async fn promotion_record(
+        &self,
+        caller: &Caller,
+        request: &SourceRequest,
+    ) -> Result<PromotionRecord, ServiceError> {
+        self.service.sync_catalog().await?;
+        let view = self.service.view();
+        let mirror = Mirror::find(&view, request.names.first().map_or("", String::as_str))?;
+        self.authorize_patterns(caller, &mirror.patterns)?;
+        let Phase::Promoted { .. } = mirror.phase else {
+            return Err(ServiceError::Conflict(format!(
+                "mirror '{}' is not promoted",
+                mirror.name
+            )));
+        };
+        let links = mirror.links(&view);
+        Ok(PromotionRecord {
+            former_source: mirror.source_cluster,
+            patterns: mirror.patterns,
+            links,
+            token: mirror.token,
+        })
+    }
+}
+
+/// Refuses a promotion's seal if the topic is read-only for another mirror, whose cluster may have
+/// taken over. The id of a promotion starts with its mirror's token and a dot.
+fn check_not_sealed_by_other(
+    view: &View,
+    topic: &TopicName,
+    promotion: Option<&str>,
+) -> Result<(), ServiceError> {
+    let Some(promotion) = promotion.filter(|_| view.write_mode(topic) == WriteMode::ReadOnly)
+    else {
+        return Ok(());
+    };
+    if let Some(SettingValue::Text(earlier)) =
+        view.settings.get(&sealed_by_key(topic)).map(|by| &**by)
+        && earlier.split('.').next() == promotion.split('.').next()
+        && earlier.as_str() <= promotion
+    {
+        return Ok(());
+    }
+    Err(ServiceError::Conflict(format!("topic '{topic}' is read-only for another promotion")))
+}
+
+pub(crate) fn sealed_by_key(topic: &TopicName) -> SettingKey {
+    let name = SEALED_BY.parse().expect("a valid setting name");
+    SettingKey { scope: SettingScope::Topic(topic.clone()), name }
+}

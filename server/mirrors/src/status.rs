@@ -1,0 +1,189 @@
+//! The status and the lag of mirrors.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use sprawl_core::cluster::access::ClusterAccess;
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::ids::{Offset, TopicName};
+use sprawl_core::time::WallTime;
+use sprawl_server_service::authorization::Need;
+use sprawl_server_service::{Caller, ServiceError};
+use tokio::time::timeout;
+
+use crate::Mirrors;
+use crate::definition::{Mirror, TopicLink};
+use crate::promotion::Promotion;
+use crate::supervisor::{Latest, Worker};
+
+/// The time for which a status waits for fresh figures from the source.
+pub(crate) const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
+/// The age from which a report of the source is stale. Its age then counts as lag.
+const REPORT_AGE_MAX: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MirrorStatus {
+    Starting,
+    Running,
+    Paused,
+    Retrying,
+    Failed,
+    Promoted,
+}
+
+/// A mirror with its progress.
+#[derive(Debug)]
+pub struct MirrorInfo {
+    pub(crate) mirror: Mirror,
+    pub(crate) status: MirrorStatus,
+    pub(crate) error: Option<String>,
+    pub(crate) last_contact: Option<WallTime>,
+    pub(crate) topics: Vec<TopicInfo>,
+    /// The source's topics whose names are taken here.
+    pub(crate) conflicts: Vec<TopicName>,
+    pub(crate) promotion: Option<Promotion>,
+}
+
+#[derive(Debug)]
+pub struct TopicInfo {
+    pub(crate) topic: TopicName,
+    pub(crate) failure: Option<String>,
+    /// The local end and the source's end of each partition, where they are known.
+    pub(crate) ends: Vec<(Option<Offset>, Option<Offset>)>,
+    /// The age of the oldest message that may not have been copied.
+    pub(crate) lag: Duration,
+}
+
+/// One mirror in this node's metrics.
+#[derive(Debug)]
+pub struct MirrorMetrics {
+    pub(crate) name: String,
+    pub(crate) copied_messages: u64,
+    pub(crate) received_bytes: u64,
+    /// Only the coordinating node reports this.
+    pub(crate) info: Option<MirrorInfo>,
+}
+
+impl TopicInfo {
+    pub(crate) fn lag_messages(&self) -> u64 {
+        let known = self.ends.iter().filter_map(|(own, source)| own.zip(*source));
+        known.map(|(own, source)| source.0.saturating_sub(own.0)).sum()
+    }
+}
+
+impl Mirrors {
+    pub async fn list_mirrors(&self, caller: &Caller) -> Result<Vec<MirrorInfo>, ServiceError> {
+        self.service.authorize(caller, Need::Cluster(ClusterAccess::Monitor))?;
+        let all: Vec<Mirror> = Mirror::all(&self.service.view()).collect();
+        Ok(join_all(all.into_iter().map(|mirror| self.fresh_mirror_info(mirror))).await)
+    }
+
+    pub async fn describe_mirror(
+        &self,
+        caller: &Caller,
+        name: &str,
+    ) -> Result<MirrorInfo, ServiceError> {
+        self.service.authorize(caller, Need::Cluster(ClusterAccess::Monitor))?;
+        if Mirror::find(&self.service.view(), name).is_err() {
+            // Another node may have created it a moment ago.
+            drop(timeout(REFRESH_TIMEOUT, self.service.sync_catalog()).await);
+        }
+        Ok(self.fresh_mirror_info(Mirror::find(&self.service.view(), name)?).await)
+    }
+
+    /// Returns this node's counters, and on the coordinating node the status of each mirror.
+    pub async fn mirror_metrics(&self) -> Vec<MirrorMetrics> {
+        let (view, mut metrics) = (self.service.view(), Vec::new());
+        for mirror in Mirror::all(&view).filter(Mirror::follows).collect::<Vec<_>>() {
+            let (name, counters) = (mirror.name.clone(), self.state.of(&mirror));
+            let info = if self.coordinates_mirrors(&view) {
+                Some(self.mirror_info(mirror).await)
+            } else {
+                None
+            };
+            let copied_messages = counters.copied_messages.load(Ordering::Relaxed);
+            let received_bytes = counters.received_bytes.load(Ordering::Relaxed);
+            metrics.push(MirrorMetrics { name, copied_messages, received_bytes, info });
+        }
+        metrics
+    }
+
+    async fn fresh_mirror_info(&self, mirror: Mirror) -> MirrorInfo {
+        self.refresh_lag(&mirror).await;
+        self.mirror_info(mirror).await
+    }
+
+    /// Asks the source for its ends, unless it is known not to answer.
+    pub(crate) async fn refresh_lag(&self, mirror: &Mirror) {
+        if mirror.follows() && mirror.failure.is_none() && mirror.source_cluster.is_some() {
+            drop(timeout(REFRESH_TIMEOUT, Worker::new(self, mirror.clone()).measure_lag()).await);
+        }
+    }
+
+    pub(crate) async fn mirror_info(&self, mirror: Mirror) -> MirrorInfo {
+        let (view, latest) = (self.service.view(), self.state.of(&mirror).latest().clone());
+        let mut links = mirror.links(&view);
+        let promotion = Promotion::of(&mirror, &links);
+        links.retain(|link| view.topics.contains_key(&link.topic));
+        let describe = |link| self.topic_info(&view, (&mirror, link), &latest);
+        let topics: Vec<TopicInfo> = join_all(links.into_iter().map(describe)).await;
+        let failed =
+            topics.iter().find_map(|one| Some(format!("{}: {}", one.topic, one.failure.as_ref()?)));
+        let transient = latest.link_error.or(latest.copy_error);
+        let (status, error) = match (mirror.failure.clone().or(failed), transient) {
+            _ if promotion.is_some() => (MirrorStatus::Promoted, None),
+            _ if !mirror.follows() => (
+                MirrorStatus::Failed,
+                Some("the promotion has not finished; promote again".to_owned()),
+            ),
+            (Some(failure), _) => (MirrorStatus::Failed, Some(failure)),
+            (None, error) if mirror.is_paused => (MirrorStatus::Paused, error),
+            (None, error) if mirror.source_cluster.is_none() => (MirrorStatus::Starting, error),
+            (None, Some(error)) => (MirrorStatus::Retrying, Some(error)),
+            (None, None) => (MirrorStatus::Running, latest.sync_error),
+        };
+        let conflicts = if mirror.follows() { latest.conflicts } else { Vec::new() };
+        MirrorInfo {
+            mirror,
+            status,
+            error,
+            last_contact: latest.contact,
+            topics,
+            conflicts,
+            promotion,
+        }
+    }
+
+    async fn topic_info(
+        &self,
+        view: &View,
+        (mirror, link): (&Mirror, TopicLink),
+        latest: &Latest,
+    ) -> TopicInfo {
+        let TopicLink { topic, failure, promoted, .. } = link;
+        if !promoted.is_empty() {
+            let ends = promoted.iter().map(|one| (Some(one.end), one.source_end)).collect();
+            return TopicInfo { topic, failure: None, ends, lag: Duration::ZERO };
+        }
+        let ranges = view.topics.get(&topic).into_iter().flat_map(|local| &local.partitions);
+        let ids: Vec<_> = ranges.map(|range| range.partition).collect();
+        let own = self.local_ends(ids.clone()).await;
+        let (now, mut ends, mut lag) = (self.service.now(), Vec::new(), Duration::ZERO);
+        for (number, id) in (0..).zip(ids) {
+            let (own, report) = (own.get(&id).copied(), latest.lags.get(&(topic.clone(), number)));
+            // A node that has never heard from the source counts from its own start.
+            let unheard = self
+                .0
+                .started
+                .elapsed()
+                .min(Duration::from_millis(now.0.saturating_sub(mirror.created.0)));
+            let silence =
+                report.map_or(unheard, |(_, at)| Duration::from_millis(now.0.saturating_sub(at.0)));
+            let age = Duration::from_millis(report.map_or(0, |(source, _)| source.age));
+            lag = lag.max(if silence > REPORT_AGE_MAX { age + silence } else { age });
+            ends.push((own, report.map(|(source, _)| source.end.max(own.unwrap_or_default()))));
+        }
+        TopicInfo { topic, failure, ends, lag }
+    }
+}

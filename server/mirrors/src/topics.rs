@@ -1,0 +1,161 @@
+//! Creates the local topics of a mirror, and keeps their settings equal to the source's.
+
+use sprawl_core::cluster::metadata::{
+    CatalogChange, SettingKey, SettingScope, SettingValue, View, WriteMode,
+};
+use sprawl_core::cluster::topic::PARTITIONS_MAX;
+use sprawl_core::ids::{ChangeIndex, SettingName, TopicName};
+use sprawl_server_service::ServiceError;
+
+use crate::Mirrors;
+use crate::definition::{Mirror, TopicLink};
+use crate::protocol::{Listing, SourceTopic};
+use crate::source::SEALED_BY;
+
+/// The maximum number of topics in one change of the catalog.
+pub(crate) const CHANGE_TOPICS_MAX: usize = 32;
+
+/// The settings of a topic that its mirror has too.
+pub(crate) fn copied_settings(view: &View, topic: &TopicName) -> Vec<(SettingName, SettingValue)> {
+    let mut settings = view.mirrored_settings(topic);
+    settings.retain(|(name, _)| name.as_str() != SEALED_BY);
+    settings
+}
+
+impl Mirrors {
+    /// Applies a listing of the source. Returns the topics whose names are taken here.
+    pub(crate) async fn sync_topics(
+        &self,
+        mirror: &Mirror,
+        listing: &Listing,
+    ) -> Result<Vec<TopicName>, ServiceError> {
+        let view = self.service.view();
+        let is_stale =
+            |topic: &&SourceTopic| !plan_topic(mirror, &view, topic, listing.version).is_empty();
+        let stale: Vec<&SourceTopic> = listing.topics.iter().filter(is_stale).collect();
+        for topics in stale.chunks(CHANGE_TOPICS_MAX) {
+            self.edit_following(mirror, |view, change| {
+                for topic in topics {
+                    let planned = plan_topic(mirror, view, topic, listing.version);
+                    change.updates.extend(planned.updates);
+                    change.topics.extend(planned.topics);
+                }
+            })
+            .await?;
+        }
+        for link in mirror.links(&view) {
+            let is_listed = listing.topics.iter().any(|topic| topic.name == link.topic);
+            if !is_listed && link.seen <= listing.version && link.failure.is_none() {
+                let reason = "the source no longer offers the topic: it was deleted, has become a \
+                              mirror, or matches no pattern";
+                self.fail_topic(mirror, &link.topic, reason.to_owned()).await?;
+            }
+        }
+        Ok(conflicts(&self.service.view(), listing))
+    }
+
+    /// Stops the copying of one topic until the mirror is resumed.
+    pub(crate) async fn fail_topic(
+        &self,
+        mirror: &Mirror,
+        topic: &TopicName,
+        reason: String,
+    ) -> Result<(), ServiceError> {
+        tracing::error!(mirror = mirror.name, %topic, reason, "stopped mirroring a topic");
+        self.edit_following(mirror, |view, change| {
+            let link = mirror.link(view, topic).filter(|link| link.failure.is_none());
+            let failed = link.map(|link| TopicLink { failure: Some(reason.clone()), ..link });
+            change.updates.extend(failed.map(|link| mirror.store_link(&link)));
+        })
+        .await
+    }
+
+    /// Changes the catalog, unless the mirror's promotion has begun or it was replaced.
+    pub(crate) async fn edit_following(
+        &self,
+        mirror: &Mirror,
+        plan: impl Fn(&View, &mut CatalogChange),
+    ) -> Result<(), ServiceError> {
+        self.service
+            .edit_catalog(|view| {
+                let mut change = CatalogChange::default();
+                if mirror.reread(view)?.follows() {
+                    plan(view, &mut change);
+                }
+                Ok((change, ()))
+            })
+            .await
+    }
+}
+
+/// The listed topics that exist here, but not as a mirror.
+pub(crate) fn conflicts(view: &View, listing: &Listing) -> Vec<TopicName> {
+    let is_taken = |name: &&TopicName| {
+        view.topics.contains_key(*name) && !matches!(view.write_mode(name), WriteMode::Mirror(_))
+    };
+    listing.topics.iter().map(|topic| &topic.name).filter(is_taken).cloned().collect()
+}
+
+/// Returns the change that makes the local topic follow `source`; an empty one if there is nothing
+/// to do.
+fn plan_topic(
+    mirror: &Mirror,
+    view: &View,
+    source: &SourceTopic,
+    version: ChangeIndex,
+) -> CatalogChange {
+    let (name, mut change) = (&source.name, CatalogChange::default());
+    let count = source.partitions.len() as u32;
+    let is_wanted =
+        mirror.patterns.iter().any(|pattern| pattern.matches(name)) && !name.is_system();
+    let local = view.topics.get(name);
+    let is_foreign = local.is_some() && !mirror.owns(view, name);
+    if !is_wanted
+        || is_foreign
+        || !(1..=PARTITIONS_MAX).contains(&count)
+        || source.config.partitions != count
+    {
+        return change;
+    }
+    // A topic that was deleted here is copied again, whatever became of its source.
+    let old = mirror.link(view, name).filter(|_| local.is_some());
+    let mut link = old.clone().unwrap_or_else(|| TopicLink::new(name.clone(), Vec::new(), version));
+    if version < link.seen || link.failure.is_some() {
+        return change;
+    }
+    if !source.partitions.starts_with(&link.source_partitions) {
+        link.failure = Some(RECREATED.to_owned());
+        change.updates.push(mirror.store_link(&link));
+        return change;
+    }
+    let (wanted, existing) = (&source.settings, copied_settings(view, name));
+    if local.is_some_and(|local| local.config == source.config)
+        && *wanted == existing
+        && link.source_partitions == source.partitions
+    {
+        return change;
+    }
+    let key = |setting: &SettingName| SettingKey {
+        scope: SettingScope::Topic(name.clone()),
+        name: setting.clone(),
+    };
+    change.updates.extend(existing.iter().map(|(setting, _)| (key(setting), None)));
+    let plain = wanted.iter().filter(|(_, value)| !matches!(value, SettingValue::Access(_)));
+    change.updates.extend(plain.map(|(setting, value)| (key(setting), Some(value.clone()))));
+    change.updates.push(WriteMode::Mirror(mirror.token).to_update(name));
+    let (source_partitions, seen) = (source.partitions.clone(), version);
+    change.updates.push(mirror.store_link(&TopicLink { source_partitions, seen, ..link }));
+    change.topics.push((name.clone(), source.config.clone()));
+    change
+}
+
+/// The failure of a topic whose source has other partitions than before.
+pub(crate) const RECREATED: &str = "the source topic was re-created, so its offsets no longer \
+    match; promote the mirror to keep the copy, or delete the copy to start again";
+/// The start of the failure of a topic whose source ends before the copy. The source may reuse
+/// those offsets, so this failure is never cleared.
+pub(crate) const LOST: &str = "the source has lost messages";
+
+pub(crate) fn has_lost_messages(link: &TopicLink) -> bool {
+    link.failure.as_ref().is_some_and(|failure| failure.starts_with(LOST))
+}

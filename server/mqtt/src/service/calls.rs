@@ -1,0 +1,158 @@
+//! Calls to the session task, reads of the mapped topics, and their retries.
+
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use sprawl_core::broker::command::CommandResponse;
+use sprawl_core::broker::request::{FetchFrom, Request};
+use sprawl_core::cluster::event::ControlRequest;
+use sprawl_core::cluster::topic::{Routing, TopicConfig};
+use sprawl_core::error::Refused;
+use sprawl_core::ids::{NUMBER_MAX, Offset, TopicName};
+use sprawl_core::level::MQTT_LEVEL;
+use sprawl_core::tasks::mqtt::{
+    LogPosition, NodeRun, SessionReply, SessionRequest, sessions_topic, sessions_topic_config,
+};
+use sprawl_server_service::{ErrorKind, Page, ServiceError, response};
+use tokio::time::{Instant, sleep};
+
+use crate::Mqtt;
+
+/// The time after which an operation is no longer retried. Its connection then closes.
+const RETRY_TIME_MAX: Duration = Duration::from_secs(30);
+const BACKOFF_MIN: Duration = Duration::from_millis(10);
+const BACKOFF_MAX: Duration = Duration::from_millis(500);
+
+/// The pauses between the attempts of one operation.
+pub(super) struct Backoff {
+    pause: Duration,
+    deadline: Instant,
+}
+
+impl Backoff {
+    pub(super) fn new() -> Self {
+        Self { pause: BACKOFF_MIN, deadline: Instant::now() + RETRY_TIME_MAX }
+    }
+
+    /// Waits for the next attempt. Returns the error instead if it is permanent, or time is up.
+    /// Waiting for a rate quota does not count towards that time.
+    pub(super) async fn wait(&mut self, error: ServiceError) -> Result<(), ServiceError> {
+        if let Some(wait) = error.rate_limit_wait() {
+            *self = Self::new();
+            sleep(wait.clamp(BACKOFF_MIN, BACKOFF_MAX)).await;
+            return Ok(());
+        }
+        if !is_transient(&error) || Instant::now() >= self.deadline {
+            return Err(error);
+        }
+        sleep(self.pause).await;
+        self.pause = (self.pause * 2).min(BACKOFF_MAX);
+        Ok(())
+    }
+}
+
+/// Returns whether a retry may succeed. A topic can be missing because a view lags.
+pub(super) fn is_transient(error: &ServiceError) -> bool {
+    use ErrorKind::{OutcomeUnknown, OverQuota, Overloaded, Unavailable};
+    matches!(error.kind(), OverQuota | Overloaded | Unavailable | OutcomeUnknown)
+        || error.rate_limit_wait().is_some()
+        || matches!(
+            error,
+            ServiceError::Refused(
+                Refused::NoTopic(_) | Refused::NoPartition(..) | Refused::FeatureLevel { .. }
+            )
+        )
+}
+
+/// Repeats an idempotent operation while it fails for a transient reason.
+pub(super) async fn retry<T, F>(mut attempt: impl FnMut() -> F) -> Result<T, ServiceError>
+where
+    F: Future<Output = Result<T, ServiceError>>,
+{
+    let mut backoff = Backoff::new();
+    loop {
+        match attempt().await {
+            Ok(value) => return Ok(value),
+            Err(error) => backoff.wait(error).await?,
+        }
+    }
+}
+
+/// Returns the error for a reply of the wrong type, which comes from another version.
+pub(super) fn unexpected_reply() -> ServiceError {
+    ServiceError::OutcomeUnknown("the MQTT session store sent an unexpected reply".to_owned())
+}
+
+impl Mqtt {
+    /// Sends one request to the session task.
+    pub(super) async fn call_session_task(
+        &self,
+        request: &SessionRequest,
+    ) -> Result<SessionReply, ServiceError> {
+        let response = self.service.request(request.to_request(), Duration::ZERO).await;
+        let CommandResponse::Task(reply) = response::command(response)? else {
+            return Err(unexpected_reply());
+        };
+        SessionReply::decode(&reply).map_err(|_| unexpected_reply())
+    }
+
+    /// Returns this run of the node.
+    pub(super) fn node_run(&self) -> NodeRun {
+        let identity = self.service.node().identity();
+        NodeRun { disk: identity.disk, boot: identity.boot }
+    }
+
+    /// Creates the topic of the sessions and the mapped topics, unless they exist.
+    pub(super) async fn ensure_mqtt_topics(&self) -> Result<(), ServiceError> {
+        let level = self.service.view().level;
+        if level < MQTT_LEVEL {
+            return Err(Refused::FeatureLevel { needed: MQTT_LEVEL, current: level }.into());
+        }
+        let mapped = self.settings().topics().into_iter();
+        let mapped = mapped.map(|name| (name, TopicConfig::default()));
+        for (name, config) in mapped.chain([(sessions_topic(), sessions_topic_config())]) {
+            if self.service.view().topics.contains_key(&name) {
+                continue;
+            }
+            let request = ControlRequest::CreateTopic { name, config, routing: Routing::Range };
+            match self.service.change_metadata(request).await {
+                Ok(()) | Err(ServiceError::Refused(Refused::TopicExists(_))) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads a partition on the node's behalf. Permissions and quotas apply at delivery.
+    pub(super) async fn read_mapped(
+        &self,
+        (topic, partition): (&TopicName, u32),
+        from: Offset,
+        count_max: usize,
+        wait: Duration,
+    ) -> Result<Page, ServiceError> {
+        let (topic, from) = (topic.clone(), FetchFrom::Offset(from));
+        let request = Request::Fetch { topic, partition, from, count_max, wait };
+        response::fetched(self.service.request(request, wait).await)
+    }
+
+    /// Returns the end of each partition of the topics. A read beyond the end needs proof of
+    /// leadership (rule R9), so none of them is stale.
+    pub(super) async fn log_ends(
+        &self,
+        topics: &[TopicName],
+    ) -> Result<Vec<LogPosition>, ServiceError> {
+        let end = async |topic: TopicName, number: u32| {
+            let read = || self.read_mapped((&topic, number), Offset(NUMBER_MAX), 1, Duration::ZERO);
+            let Page { partition_id: partition, end: offset, .. } = retry(read).await?;
+            Ok::<_, ServiceError>(LogPosition { topic, number, partition, offset })
+        };
+        let mut reads = Vec::new();
+        for topic in topics {
+            for number in 0..self.service.partition_count(topic) {
+                reads.push(end(topic.clone(), number));
+            }
+        }
+        try_join_all(reads).await
+    }
+}

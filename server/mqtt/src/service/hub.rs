@@ -1,0 +1,209 @@
+//! The MQTT connections of a node, and the matching of messages against their subscriptions.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Waker;
+
+use sprawl_core::ids::PartitionId;
+use sprawl_core::tasks::mqtt::{
+    DeliveryOptions, FilterTrie, LogPosition, MqttSubscription, Notices, Qos, SessionRequest,
+    TopicFilter,
+};
+use sprawl_server_service::statistics::mqtt::MqttStatistics;
+
+use super::message::StoredMessage;
+
+/// The maximum number of messages that wait for one connection.
+const WAITING_MESSAGES_MAX: usize = 10_000;
+/// The maximum size of the messages that wait for one connection, in bytes.
+const WAITING_BYTES_MAX: usize = 8 << 20;
+/// The maximum number of lost connections that one call reports to the session task.
+const GONE_MAX: usize = 10_000;
+
+/// A message, and the form in which a connection sends it.
+pub(super) type Matched = (Arc<StoredMessage>, DeliveryOptions);
+
+/// The registry of a node's connections, by their numbers.
+#[derive(Debug, Default)]
+pub(super) struct Hub(Mutex<Registry>);
+
+/// The contents of the [`Hub`].
+#[derive(Debug, Default)]
+pub(super) struct Registry {
+    last_number: u64,
+    connections: BTreeMap<u64, Mailbox>,
+    subscriptions: FilterTrie<u64, Arc<MqttSubscription>>,
+    /// The client ids and numbers of the connections that are ending their sessions.
+    closing: BTreeSet<(String, u64)>,
+    /// The partitions and numbers of connections that ended without telling the session task. It
+    /// grows only while that task is unreachable, when no new connection is accepted either.
+    gone: BTreeSet<(u32, u64)>,
+    /// The partitions that the node reads.
+    pub(super) tailed: BTreeSet<PartitionId>,
+    pub(super) is_watching: bool,
+}
+
+/// The input of one connection.
+#[derive(Debug, Default)]
+pub(super) struct Mailbox {
+    client: String,
+    /// The partition that holds the session.
+    partition: u32,
+    /// Whether the session task queues the messages of QoS 1 and 2.
+    pub(super) is_persistent: bool,
+    messages: VecDeque<Matched>,
+    bytes: usize,
+    /// Whether the connection should send an update.
+    pub(super) is_notified: bool,
+    /// Whether a message of QoS 1 or 2 did not fit.
+    pub(super) has_overflowed: bool,
+    pub(super) waker: Option<Waker>,
+}
+
+impl Hub {
+    pub(super) fn lock(&self) -> MutexGuard<'_, Registry> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Registry {
+    /// Adds a connection, and returns its number.
+    pub(super) fn register(&mut self, client: &str) -> u64 {
+        self.last_number += 1;
+        let (partition, client) = (SessionRequest::partition_of(client), client.to_owned());
+        let mailbox = Mailbox { client, partition, ..Mailbox::default() };
+        self.connections.insert(self.last_number, mailbox);
+        self.last_number
+    }
+
+    /// Removes a connection. If the session task may consider it open, it is reported as broken.
+    pub(super) fn unregister(&mut self, number: u64, may_be_open: bool) {
+        let Some(mailbox) = self.connections.remove(&number) else { return };
+        self.gone.extend(may_be_open.then_some((mailbox.partition, number)));
+        self.closing.remove(&(mailbox.client, number));
+    }
+
+    /// Returns the mailbox of a registered connection.
+    pub(super) fn mailbox(&mut self, number: u64) -> &mut Mailbox {
+        self.connections.get_mut(&number).expect("a connection is registered until it is dropped")
+    }
+
+    pub(super) fn mark_closing(&mut self, number: u64) {
+        let client = self.mailbox(number).client.clone();
+        self.closing.insert((client, number));
+    }
+
+    pub(super) fn unmark_closing(&mut self, number: u64) {
+        let client = self.mailbox(number).client.clone();
+        self.closing.remove(&(client, number));
+    }
+
+    pub(super) fn is_closing(&self, client: &str) -> bool {
+        let mut from = self.closing.range((client.to_owned(), 0)..);
+        from.next().is_some_and(|(found, _)| found == client)
+    }
+
+    /// Adds or replaces a subscription. A shared one has its own pulls, and is left out.
+    pub(super) fn subscribe(&mut self, number: u64, subscription: &Arc<MqttSubscription>) {
+        if subscription.filter.share_name().is_none() {
+            self.subscriptions.insert(&subscription.filter, number, subscription.clone());
+        }
+    }
+
+    pub(super) fn unsubscribe(&mut self, number: u64, filter: &TopicFilter) {
+        if filter.share_name().is_none() {
+            self.subscriptions.remove(filter, &number);
+        }
+    }
+
+    pub(super) fn has_subscriptions(&self) -> bool {
+        !self.subscriptions.is_empty()
+    }
+
+    /// Passes a message to the connections that subscribe to it.
+    pub(super) fn dispatch(
+        &mut self,
+        stored: &Arc<StoredMessage>,
+        position: &LogPosition,
+        statistics: &MqttStatistics,
+    ) {
+        let mut matches = self.subscriptions.matches(&stored.message.topic);
+        matches.retain(|(_, subscription)| subscription.covers(position));
+        matches.sort_by_key(|(number, _)| **number);
+        for own in matches.chunk_by(|one, next| one.0 == next.0) {
+            let Some(mailbox) = self.connections.get_mut(own[0].0) else { continue };
+            let options = own.iter().map(|(_, subscription)| &subscription.options);
+            let combined = DeliveryOptions::combine(&stored.message, &mailbox.client, options);
+            if let Some(options) = combined
+                && (!mailbox.is_persistent || options.qos == Qos::AtMostOnce)
+                && !mailbox.push((stored.clone(), options))
+            {
+                statistics.dropped_messages.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+    }
+
+    /// Applies a reply of the session task (rule H3). `reported` is the `gone` of its request.
+    pub(super) fn on_notices(&mut self, partition: u32, notices: &Notices, reported: &[u64]) {
+        for number in reported {
+            self.gone.remove(&(partition, *number));
+        }
+        let unknown = notices.open.iter().filter(|number| !self.connections.contains_key(number));
+        self.gone.extend(unknown.map(|number| (partition, *number)));
+        for number in &notices.wake {
+            self.connections.get_mut(number).into_iter().for_each(Mailbox::notify);
+        }
+        if notices.is_complete {
+            for (number, mailbox) in &mut self.connections {
+                if mailbox.partition == partition && notices.open.binary_search(number).is_err() {
+                    mailbox.notify();
+                }
+            }
+        }
+    }
+
+    /// Returns the lost connections to report to one partition of the session task.
+    pub(super) fn gone(&self, partition: u32) -> Vec<u64> {
+        let own = self.gone.range((partition, 0)..=(partition, u64::MAX));
+        own.take(GONE_MAX).map(|(_, number)| *number).collect()
+    }
+}
+
+impl Mailbox {
+    pub(super) fn pop(&mut self) -> Option<Matched> {
+        let matched = self.messages.pop_front()?;
+        self.bytes -= matched.0.bytes();
+        if self.messages.is_empty() {
+            self.messages = VecDeque::new();
+        }
+        Some(matched)
+    }
+
+    /// Returns `false` if the message does not fit. After an overflow none does, so that the client
+    /// sees no gap.
+    fn push(&mut self, matched: Matched) -> bool {
+        let is_full =
+            self.messages.len() >= WAITING_MESSAGES_MAX || self.bytes >= WAITING_BYTES_MAX;
+        let fits = !is_full && !self.has_overflowed;
+        if fits {
+            self.bytes += matched.0.bytes();
+            self.messages.push_back(matched);
+        } else {
+            self.has_overflowed |= matched.1.qos > Qos::AtMostOnce;
+        }
+        self.wake();
+        fits
+    }
+
+    fn notify(&mut self) {
+        self.is_notified = true;
+        self.wake();
+    }
+
+    fn wake(&mut self) {
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! The identity of a connection, and its calls to the session task.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use sprawl_core::tasks::mqtt::{
+    Disconnect, MqttTopic, OPERATIONS_MAX, Operation, SessionEpoch, SessionError, SessionReply,
+    SessionRequest, Update, Updated,
+};
+use sprawl_server_service::authorization::Need;
+use sprawl_server_service::{Caller, ServiceError};
+
+use super::protocol::SessionFailure;
+use crate::Mqtt;
+use crate::service::calls::{retry, unexpected_reply};
+
+/// The state that a session shares with its operations in flight.
+pub(super) struct SessionContext {
+    pub(super) mqtt: Mqtt,
+    pub(super) caller: Caller,
+    pub(super) client: String,
+    /// The connection's number in the hub.
+    pub(super) number: u64,
+    pub(super) epoch: SessionEpoch,
+    pub(super) is_persistent: bool,
+    /// The MQTT topic of the connection's will.
+    pub(super) will_topic: Option<MqttTopic>,
+    /// The number of the latest update.
+    pub(super) sequence: AtomicU64,
+}
+
+/// The deliveries that an update asks for: the first queue position, and their maximum number.
+pub(super) type Wanted = (u64, u32);
+
+impl SessionContext {
+    /// Applies operations, and returns the result of each. Only one call may be in flight.
+    pub(super) async fn update(
+        &self,
+        operations: Vec<Operation>,
+        wanted: Wanted,
+    ) -> Result<(Vec<Result<(), SessionError>>, Updated), SessionFailure> {
+        if operations.len() <= OPERATIONS_MAX
+            && let Ok(updated) = self.update_atomically(operations.clone(), wanted).await?
+        {
+            return Ok((vec![Ok(()); operations.len()], updated));
+        }
+        // A rejection does not name the operation that caused it.
+        let mut results = Vec::new();
+        for operation in operations {
+            results.push(self.update_atomically(vec![operation], (0, 0)).await?.map(drop));
+        }
+        Ok((results, Updated { deliveries: Vec::new(), has_more: self.is_persistent }))
+    }
+
+    /// Checks that the caller may still publish its will.
+    pub(super) fn authorize_will(&self) -> Result<(), ServiceError> {
+        let Some(name) = &self.will_topic else { return Ok(()) };
+        let topic = self.mqtt.settings().topic_of(name);
+        self.mqtt.service.authorize(&self.caller, Need::Publish(topic))
+    }
+
+    /// Tells the session task that the connection has ended. Returns whether it has answered.
+    pub(super) async fn disconnect(&self, discards_will: bool, expiry_secs: Option<u32>) -> bool {
+        let (client, epoch) = (self.client.clone(), self.epoch);
+        let disconnect = Disconnect { client, epoch, is_normal: discards_will, expiry_secs };
+        self.call(SessionRequest::Disconnect(disconnect)).await.is_ok()
+    }
+
+    /// Sends an idempotent request until it is answered.
+    pub(super) async fn call(
+        &self,
+        request: SessionRequest,
+    ) -> Result<SessionReply, SessionFailure> {
+        Ok(retry(|| self.mqtt.call_session_task(&request)).await?)
+    }
+
+    /// Sends one update, which keeps its number when it is repeated (rule H2).
+    async fn update_atomically(
+        &self,
+        operations: Vec<Operation>,
+        (receive_from, receive_max): Wanted,
+    ) -> Result<Result<Updated, SessionError>, SessionFailure> {
+        let (client, epoch) = (self.client.clone(), self.epoch);
+        let sequence = self.sequence.fetch_add(1, Ordering::Relaxed) + 1;
+        let update = Update { client, epoch, sequence, operations, receive_from, receive_max };
+        let reply = self.call(SessionRequest::Update(update)).await?;
+        if let SessionReply::Updated(updated) = reply {
+            return Ok(Ok(updated));
+        }
+        let SessionReply::Refused(error) = reply else { return Err(unexpected_reply().into()) };
+        if matches!(error, SessionError::Fenced | SessionError::Superseded) {
+            return Err(error.into());
+        }
+        Ok(Err(error))
+    }
+}

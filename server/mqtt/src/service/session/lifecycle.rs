@@ -1,0 +1,132 @@
+//! The start and the end of a session on a connection.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::task::Poll;
+use std::time::Duration;
+
+use sprawl_core::tasks::mqtt::{
+    CLIENT_ID_BYTES_MAX, Connect, Connected, ConnectionId, SessionError, SessionReply,
+    SessionRequest, Will,
+};
+use sprawl_server_service::Caller;
+use tokio::time::{sleep, timeout};
+
+use super::context::SessionContext;
+use super::protocol::{ConnectRequest, SessionFailure};
+use super::{MqttSession, Registration};
+use crate::Mqtt;
+use crate::service::calls::{Backoff, retry, unexpected_reply};
+
+/// The longest time for which a connection waits until its client's previous one has ended.
+const PREDECESSOR_WAIT_MAX: Duration = Duration::from_secs(3);
+const PREDECESSOR_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The longest time for which the requests of a closed connection are still carried out.
+const DRAIN_TIME_MAX: Duration = Duration::from_secs(30);
+
+impl Mqtt {
+    /// Opens or resumes a client's session. Also returns whether it was resumed.
+    pub(crate) async fn open_mqtt_session(
+        &self,
+        caller: Caller,
+        request: ConnectRequest,
+    ) -> Result<(MqttSession, bool), SessionFailure> {
+        let ConnectRequest { client, clean_start, expiry_secs, will, receive_max } = request;
+        if client.len() > CLIENT_ID_BYTES_MAX || client.contains('\0') {
+            return Err(SessionError::InvalidClientId.into());
+        }
+        retry(|| self.ensure_mqtt_topics()).await?;
+        self.ensure_watching();
+        let will = match will {
+            Some((message, delay_secs)) => {
+                let topic = self.check_mqtt_message(&caller, &message).await?;
+                Some(Will { topic, message, delay_secs })
+            }
+            None => None,
+        };
+        let will_topic = will.as_ref().map(|will| will.message.topic.clone());
+        self.await_predecessor(&client).await;
+        let mut registration = Registration::new(self, &client);
+        let number = registration.number;
+        let connection = ConnectionId { node: self.node_run(), number };
+        let owner =
+            caller.identity.as_ref().map(|one| one.principal.to_string()).unwrap_or_default();
+        let connect =
+            Connect { client: client.clone(), owner, connection, clean_start, expiry_secs, will };
+        let connected = self.connect_session(connect).await?;
+        registration.may_be_open = true;
+        let Connected { epoch, is_persistent, session_present, .. } = connected;
+        self.state.hub.lock().mailbox(number).is_persistent = is_persistent;
+        let (mqtt, sequence) = (self.clone(), AtomicU64::new(0));
+        let context = SessionContext {
+            mqtt,
+            caller,
+            client,
+            number,
+            epoch,
+            is_persistent,
+            will_topic,
+            sequence,
+        };
+        if let Err(error) = context.resume(&connected.subscriptions).await {
+            // A refused connection has no will.
+            registration.may_be_open = !context.disconnect(true, None).await;
+            return Err(error.into());
+        }
+        let session = MqttSession::new(Arc::new(context), registration, connected, receive_max);
+        Ok((session, session_present))
+    }
+
+    /// Lets a DISCONNECT take effect before its client connects again. Otherwise that would count
+    /// as a takeover, which publishes the will and loses the last acknowledgements.
+    async fn await_predecessor(&self, client: &str) {
+        let ended = async {
+            while self.state.hub.lock().is_closing(client) {
+                sleep(PREDECESSOR_POLL_INTERVAL).await;
+            }
+        };
+        // After the timeout, the new connection takes the session over.
+        let _ = timeout(PREDECESSOR_WAIT_MAX, ended).await;
+    }
+
+    /// Repeats the call only after a rejection (rule H2).
+    async fn connect_session(&self, connect: Connect) -> Result<Connected, SessionFailure> {
+        let (request, mut backoff) = (SessionRequest::Connect(Box::new(connect)), Backoff::new());
+        let reply = loop {
+            match self.call_session_task(&request).await {
+                Ok(reply) => break reply,
+                Err(error) if error.may_be_stored() => return Err(error.into()),
+                Err(error) => backoff.wait(error).await?,
+            }
+        };
+        if let SessionReply::Refused(error) = reply {
+            return Err(error.into());
+        }
+        let SessionReply::Connected(connected) = reply else {
+            return Err(unexpected_reply().into());
+        };
+        Ok(connected)
+    }
+}
+
+impl MqttSession {
+    /// Carries out the remaining requests, and ends the connection. Unless the end `is_normal`, the
+    /// will is published. `expiry_secs` replaces the session expiry interval.
+    pub(crate) async fn close(&mut self, is_normal: bool, expiry_secs: Option<u32>) {
+        let context = self.context.clone();
+        context.mqtt.state.hub.lock().mark_closing(context.number);
+        self.is_closing = true;
+        let drained = poll_fn(|task| match self.poll_work(task) {
+            Ok(()) if self.work.is_some() => Poll::Pending,
+            Ok(()) | Err(_) => Poll::Ready(()),
+        });
+        // The client has no answer to the requests that are left, and repeats them.
+        let _ = timeout(DRAIN_TIME_MAX, drained).await;
+        self.work = None;
+        let call = context.disconnect(is_normal || context.authorize_will().is_err(), expiry_secs);
+        let (has_ended, ()) = futures_util::future::join(call, self.outbound.close()).await;
+        self.registration.may_be_open = !has_ended;
+        context.mqtt.state.hub.lock().unmark_closing(context.number);
+    }
+}

@@ -1,0 +1,329 @@
+//! One connection's side of an MQTT session.
+//!
+//! The front end passes in the client's requests and receipts, and polls for the packets to send.
+//! One batch of requests is in flight at a time, which keeps their order.
+
+mod context;
+mod inbound;
+mod lifecycle;
+mod outbound;
+mod outgoing;
+pub(crate) mod protocol;
+mod publish;
+mod share_groups;
+mod subscribe;
+mod superseded;
+
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use sprawl_core::tasks::mqtt::{Connected, OPERATIONS_MAX, Operation, Qos, TopicFilter, Updated};
+use sprawl_server_service::ServiceError;
+use tokio::time::{Sleep, sleep};
+
+use crate::Mqtt;
+use context::SessionContext;
+use inbound::{Inbound, Route};
+use outbound::Outbound;
+use outgoing::RetainedCursor;
+use protocol::{ClientRequest, PacketId, Receipt, SendRetained, SessionEvent, SessionFailure};
+use subscribe::{Accepted, Subscriptions};
+
+/// The interval at which a connection's credential and permissions are checked again.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+type Work = BoxFuture<'static, Result<Done, SessionFailure>>;
+
+/// A session while it has this connection.
+pub(crate) struct MqttSession {
+    context: Arc<SessionContext>,
+    subscriptions: Subscriptions,
+    inbound: Inbound,
+    outbound: Outbound,
+    work: Option<Work>,
+    answers: VecDeque<SessionEvent>,
+    /// Whether the session task has news, which may be a takeover.
+    is_notified: bool,
+    /// Whether the session task may have further deliveries.
+    has_queued: bool,
+    /// Whether the latest batch was an update. Updates and other batches take turns.
+    has_just_updated: bool,
+    /// Whether deliveries wait, because retained messages must go first.
+    is_subscribing: bool,
+    is_closing: bool,
+    /// `None` if authentication is off.
+    recheck: Option<Pin<Box<Sleep>>>,
+    registration: Registration,
+}
+
+/// A connection's entry in the hub.
+struct Registration {
+    mqtt: Mqtt,
+    number: u64,
+    /// Whether the session task has accepted the connection, and has not confirmed its end.
+    may_be_open: bool,
+}
+
+/// The result of a [`Work`].
+enum Done {
+    Published(Vec<SessionEvent>),
+    Updated(Vec<SessionEvent>, Updated),
+    Stored(PacketId, Vec<Accepted>),
+    Subscribed(SessionEvent, Vec<RetainedCursor>),
+    Unsubscribed(PacketId, Vec<Option<TopicFilter>>),
+}
+
+impl MqttSession {
+    fn new(
+        context: Arc<SessionContext>,
+        registration: Registration,
+        connected: Connected,
+        receive_max: usize,
+    ) -> Self {
+        let mut subscriptions = Subscriptions::new(context.mqtt.clone(), context.number);
+        connected.subscriptions.into_iter().for_each(|one| _ = subscriptions.insert(one));
+        Self {
+            subscriptions,
+            inbound: Inbound::new(context.clone(), &connected.unreleased),
+            outbound: Outbound::new(context.clone(), receive_max),
+            work: None,
+            answers: VecDeque::new(),
+            is_notified: false,
+            has_queued: connected.session_present,
+            has_just_updated: false,
+            is_subscribing: false,
+            is_closing: false,
+            recheck: context
+                .mqtt
+                .service
+                .checks_permissions()
+                .then(|| Box::pin(sleep(RECHECK_INTERVAL))),
+            registration,
+            context,
+        }
+    }
+
+    /// Returns whether the front end should read further packets.
+    pub(crate) fn accepts_requests(&self) -> bool {
+        !self.inbound.is_full()
+    }
+
+    /// Returns the number of the client's QoS 2 messages that await PUBREL.
+    pub(crate) fn unreleased(&self) -> usize {
+        self.inbound.unreleased.len()
+    }
+
+    /// Queues a request whose packet had `bytes` bytes.
+    pub(crate) fn on_request(&mut self, request: ClientRequest, bytes: usize) {
+        self.inbound.push(request, bytes);
+    }
+
+    /// Handles the client's answer to a delivery. One that matches none is ignored.
+    pub(crate) fn on_receipt(&mut self, packet_id: PacketId, receipt: Receipt) {
+        self.answers.extend(self.outbound.on_receipt(packet_id, receipt));
+    }
+
+    /// Returns the next packet to send. After an error, the connection must close.
+    pub(crate) fn poll_event(
+        &mut self,
+        task: &mut Context<'_>,
+    ) -> Poll<Result<SessionEvent, SessionFailure>> {
+        self.poll_progress(task)?;
+        if let Some(answer) = self.answers.pop_front() {
+            return Poll::Ready(Ok(answer));
+        }
+        self.answers = VecDeque::new();
+        if !self.is_subscribing
+            && let Some(event) = self.outbound.poll_event(task, self.subscriptions.iter())?
+        {
+            return Poll::Ready(Ok(event));
+        }
+        // Discarded deliveries leave receipts and free slots.
+        if self.work.is_none() && self.needs_update() {
+            task.waker().wake_by_ref();
+        }
+        Poll::Pending
+    }
+
+    /// Carries out requests, and notices a takeover or a revocation, while nothing can be sent.
+    pub(crate) fn poll_progress(&mut self, task: &mut Context<'_>) -> Result<(), SessionFailure> {
+        self.poll_mailbox(task)?;
+        self.poll_recheck(task)?;
+        self.poll_work(task)
+    }
+
+    fn poll_mailbox(&mut self, task: &Context<'_>) -> Result<(), SessionFailure> {
+        let mut hub = self.context.mqtt.state.hub.lock();
+        let mailbox = hub.mailbox(self.context.number);
+        mailbox.waker = Some(task.waker().clone());
+        self.is_notified |= std::mem::take(&mut mailbox.is_notified);
+        if mailbox.has_overflowed { Err(SessionFailure::SlowConsumer) } else { Ok(()) }
+    }
+
+    fn poll_recheck(&mut self, task: &mut Context<'_>) -> Result<(), ServiceError> {
+        while self.recheck.as_mut().is_some_and(|timer| timer.poll_unpin(task).is_ready()) {
+            self.recheck = Some(Box::pin(sleep(RECHECK_INTERVAL)));
+            self.context.mqtt.service.permissions(&self.context.caller)?;
+            self.context.authorize_will()?;
+            for subscription in self.subscriptions.iter() {
+                self.context.authorize_filter(&subscription.filter)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs batches until one is pending, or none is left.
+    fn poll_work(&mut self, task: &mut Context<'_>) -> Result<(), SessionFailure> {
+        while let Some(mut work) = self.work.take().or_else(|| self.start_work()) {
+            match work.poll_unpin(task) {
+                Poll::Pending => {
+                    self.work = Some(work);
+                    break;
+                }
+                Poll::Ready(Ok(done)) => self.on_done(done),
+                Poll::Ready(Err(failure)) => {
+                    // Later requests must not overtake the failed one.
+                    self.inbound = Inbound::new(self.context.clone(), &[]);
+                    return Err(failure);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn needs_update(&self) -> bool {
+        let wants_news = self.is_notified || self.has_queued && self.outbound.wanted().1 > 0;
+        !self.outbound.receipts.is_empty() || wants_news && !self.is_closing
+    }
+
+    fn start_work(&mut self) -> Option<Work> {
+        let route = match self.inbound.next_route() {
+            Some(route) if self.has_just_updated || !self.needs_update() => route,
+            _ => self.needs_update().then_some(Route::Session)?,
+        };
+        self.has_just_updated = route == Route::Session;
+        let context = self.context.clone();
+        match route {
+            Route::Topics => {
+                let batch = self.inbound.take(route, 0);
+                Some(Box::pin(
+                    async move { context.run_publishes(batch).await.map(Done::Published) },
+                ))
+            }
+            Route::Session => {
+                let count = self.outbound.receipts.len().min(OPERATIONS_MAX);
+                let receipts = self.outbound.receipts.drain(..count).collect();
+                let batch = self.inbound.take(route, count);
+                let wanted = if self.is_closing { (0, 0) } else { self.outbound.wanted() };
+                self.is_notified = false;
+                Some(Box::pin(async move {
+                    let (answers, updated) = context.run_update(receipts, batch, wanted).await?;
+                    Ok(Done::Updated(answers, updated))
+                }))
+            }
+            Route::Alone => {
+                let request = self.inbound.take(route, 0).pop()?.request;
+                Some(Box::pin(change_subscriptions(context, request)))
+            }
+        }
+    }
+
+    fn on_done(&mut self, done: Done) {
+        match done {
+            Done::Published(answers) => self.answer(answers),
+            Done::Updated(answers, updated) => {
+                self.has_queued = updated.has_more;
+                self.outbound.on_updated(updated);
+                self.answer(answers);
+            }
+            Done::Stored(packet_id, accepted) => self.on_stored(packet_id, accepted),
+            Done::Subscribed(answer, cursors) => {
+                self.is_subscribing = false;
+                self.outbound.retained.extend(cursors);
+                self.answers.push_back(answer);
+            }
+            Done::Unsubscribed(packet_id, filters) => {
+                let mut remove = |filter: TopicFilter| {
+                    self.outbound.stop_filter(&filter);
+                    self.subscriptions.remove(&filter)
+                };
+                let existed = filters.into_iter().map(|one| one.is_some_and(&mut remove)).collect();
+                self.answers.push_back(SessionEvent::Unsubscribed(packet_id, existed));
+            }
+        }
+    }
+
+    fn answer(&mut self, answers: Vec<SessionEvent>) {
+        for answer in answers {
+            // No PUBREL follows a failed PUBREC.
+            if let SessionEvent::Published(Some(id), Qos::ExactlyOnce, Err(_)) = &answer {
+                self.inbound.unreleased.remove(id);
+            }
+            self.answers.push_back(answer);
+        }
+    }
+
+    /// Starts stored subscriptions. SUBACK waits for the log ends that bound their retained
+    /// messages, so that no message that is published after it counts as one.
+    fn on_stored(&mut self, packet_id: PacketId, accepted: Vec<Accepted>) {
+        let (mut granted, mut with_retained) = (Vec::new(), Vec::new());
+        for one in accepted {
+            granted.push(one.map(|(subscription, retained)| {
+                self.outbound.stop_filter(&subscription.filter);
+                let (qos, is_new) =
+                    (subscription.options.qos, self.subscriptions.insert(subscription.clone()));
+                let sends =
+                    retained == SendRetained::Always || retained == SendRetained::IfNew && is_new;
+                if sends && subscription.filter.share_name().is_none() {
+                    with_retained.push((subscription, is_new));
+                }
+                qos
+            }));
+        }
+        let (context, answer) =
+            (self.context.clone(), SessionEvent::Subscribed(packet_id, granted));
+        self.is_subscribing = true;
+        self.work = Some(Box::pin(async move {
+            Ok(Done::Subscribed(answer, context.retained_cursors(with_retained).await?))
+        }));
+    }
+}
+
+async fn change_subscriptions(
+    context: Arc<SessionContext>,
+    request: ClientRequest,
+) -> Result<Done, SessionFailure> {
+    match request {
+        ClientRequest::Subscribe(id, filters) => {
+            Ok(Done::Stored(id, context.subscribe(filters).await?))
+        }
+        ClientRequest::Unsubscribe(id, texts) => {
+            let filters: Vec<Option<TopicFilter>> =
+                texts.iter().map(|text| text.parse().ok()).collect();
+            let operations =
+                filters.iter().flatten().cloned().map(Operation::Unsubscribe).collect();
+            let (results, _) = context.update(operations, (0, 0)).await?;
+            results.into_iter().collect::<Result<(), _>>()?;
+            Ok(Done::Unsubscribed(id, filters))
+        }
+        ClientRequest::Publish(_) | ClientRequest::Release(_) => unreachable!("these are batched"),
+    }
+}
+
+impl Registration {
+    fn new(mqtt: &Mqtt, client: &str) -> Self {
+        let number = mqtt.state.hub.lock().register(client);
+        Self { mqtt: mqtt.clone(), number, may_be_open: false }
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        self.mqtt.state.hub.lock().unregister(self.number, self.may_be_open);
+    }
+}

@@ -1,0 +1,120 @@
+//! Stores a client's messages: directly, or through the session task for QoS 2 (rule H5).
+
+use sprawl_core::broker::log::Draft;
+use sprawl_core::ids::{MessageId, TopicName};
+use sprawl_core::tasks::mqtt::{MqttMessage, Operation};
+use sprawl_server_service::messages::publish::{NewMessage, PreparedMessage};
+use sprawl_server_service::quotas::Write;
+use sprawl_server_service::{Caller, ServiceError};
+
+use super::context::SessionContext;
+use crate::Mqtt;
+use crate::service::calls::{Backoff, is_transient, retry};
+
+type Outcome = Result<(), ServiceError>;
+
+impl Mqtt {
+    /// Validates a message that the session task will store, and returns its topic.
+    pub(super) async fn check_mqtt_message(
+        &self,
+        caller: &Caller,
+        message: &MqttMessage,
+    ) -> Result<TopicName, ServiceError> {
+        let mut prepared = self.prepare_mqtt_message(caller, message, self.new_message_id())?;
+        self.service.check_schemas(std::slice::from_mut(&mut prepared)).await;
+        prepared.into_verdict()?;
+        Ok(self.settings().topic_of(&message.topic).clone())
+    }
+
+    fn prepare_mqtt_message(
+        &self,
+        caller: &Caller,
+        message: &MqttMessage,
+        id: MessageId,
+    ) -> Result<PreparedMessage, ServiceError> {
+        let Draft { envelope, payload } = message.to_draft(id);
+        let deletes_retained = message.retain && payload.is_empty();
+        let message = NewMessage {
+            topic: self.settings().topic_of(&message.topic).to_string(),
+            payload,
+            id: Some(envelope.id.to_string()),
+            key: envelope.key,
+            content_type: envelope.content_type,
+            headers: envelope.headers,
+            ..NewMessage::default()
+        };
+        let prepared = self.service.prepare(caller, message)?;
+        Ok(if deletes_retained { prepared.into_tombstone() } else { prepared })
+    }
+
+    fn new_message_id(&self) -> MessageId {
+        self.service.generate_id().parse().expect("a generated id is valid")
+    }
+}
+
+impl SessionContext {
+    /// Publishes messages, and returns the outcome of each. Retries keep their message ids. Fails
+    /// if an outcome is still open when the time for retries is up.
+    pub(super) async fn publish(
+        &self,
+        messages: &[&MqttMessage],
+    ) -> Result<Vec<Outcome>, ServiceError> {
+        let ids: Vec<MessageId> = messages.iter().map(|_| self.mqtt.new_message_id()).collect();
+        let mut outcomes: Vec<Outcome> = vec![Err(ServiceError::timed_out()); messages.len()];
+        let is_open = |outcome: &Outcome| outcome.as_ref().is_err_and(is_transient);
+        let mut backoff = Backoff::new();
+        loop {
+            let (mut places, mut batch, mut bytes) = (Vec::new(), Vec::new(), 0);
+            for (at, outcome) in outcomes.iter_mut().enumerate().filter(|(_, one)| is_open(one)) {
+                let id = ids[at].clone();
+                match self.mqtt.prepare_mqtt_message(&self.caller, messages[at], id) {
+                    Ok(prepared) => {
+                        bytes += messages[at].payload.len();
+                        places.push(at);
+                        batch.push(prepared);
+                    }
+                    Err(error) => *outcome = Err(error),
+                }
+            }
+            for (at, outcome) in places.into_iter().zip(self.submit(batch, bytes).await) {
+                outcomes[at] = outcome;
+            }
+            let Some(Err(error)) = outcomes.iter().find(|outcome| is_open(outcome)) else {
+                return Ok(outcomes);
+            };
+            backoff.wait(error.clone()).await?;
+        }
+    }
+
+    /// Validates a message for the outbox, and charges it to the caller's quotas.
+    pub(super) async fn publish_operation(
+        &self,
+        packet_id: u16,
+        message: MqttMessage,
+    ) -> Result<Operation, ServiceError> {
+        let topic = retry(|| self.mqtt.check_mqtt_message(&self.caller, &message)).await?;
+        let stored = [message.to_extended()];
+        let charge = || {
+            let write = Write::atomic(&topic, &stored);
+            let charged = self.mqtt.service.charge_writes(&self.caller, std::iter::once(write));
+            std::future::ready(charged.map(drop))
+        };
+        retry(charge).await?;
+        Ok(Operation::Publish { packet_id, topic, message: Box::new(message) })
+    }
+
+    async fn submit(&self, batch: Vec<PreparedMessage>, bytes: usize) -> Vec<Outcome> {
+        let count = batch.len();
+        if count == 0 {
+            return Vec::new();
+        }
+        let published = match self.mqtt.service.admit(&self.caller, bytes).await {
+            Ok(permit) => self.mqtt.service.publish_batch(&self.caller, &permit, batch).await,
+            Err(error) => Err(error),
+        };
+        match published {
+            Ok(outcomes) => outcomes.into_iter().map(|one| one.result.map(drop)).collect(),
+            Err(error) => vec![Err(error); count],
+        }
+    }
+}

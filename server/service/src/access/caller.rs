@@ -1,0 +1,57 @@
+//! The client on whose behalf an operation runs.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use sprawl_core::cluster::access::ClientIdentity;
+use sprawl_core::ids::Source;
+use sprawl_core::time::WallTime;
+
+/// The protocol over which a request arrived.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Protocol {
+    /// A plain HTTP request or a stream of Server-Sent Events.
+    Http,
+    /// A WebSocket frame.
+    WebSocket,
+    /// A request of Kafka's protocol.
+    Kafka,
+    /// An MQTT packet.
+    Mqtt,
+    /// A gRPC call.
+    #[cfg_attr(madsim, expect(dead_code, reason = "gRPC is not simulated"))]
+    Grpc,
+}
+
+impl Protocol {
+    /// Returns the name in audit events and spans.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Http => "http",
+            Self::WebSocket => "websocket",
+            Self::Kafka => "kafka",
+            Self::Mqtt => "mqtt",
+            Self::Grpc => "grpc",
+        }
+    }
+}
+
+/// The client on whose behalf an operation runs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Caller {
+    /// The key under which quotas and admission account for the client.
+    pub(crate) source: Source,
+    pub(crate) protocol: Protocol,
+    /// The address of the client's connection.
+    pub(crate) address: IpAddr,
+    /// The result of authentication; `None` before it, and if it is off.
+    pub(crate) identity: Option<Arc<ClientIdentity>>,
+}
+
+/// A client certificate that the TLS handshake has verified.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClientCertificate {
+    /// The common name or, without one, the first alternative name.
+    pub(crate) name: String,
+    pub(crate) expires: WallTime,
+}

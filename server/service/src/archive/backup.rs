@@ -1,0 +1,169 @@
+//! A backup: archives every partition up to now, and then the metadata (rule O12).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use sprawl_core::broker::command::{
+    BackupCommand, BackupProgress, Command, CommandResponse, PartitionCommand,
+};
+use sprawl_core::broker::request::Request;
+use sprawl_core::cluster::metadata::{CatalogChange, SettingKey, SettingScope, SettingValue, View};
+use sprawl_core::ids::{ClusterId, TopicName};
+use sprawl_core::time::WallTime;
+use sprawl_io::archive::ArchiveClient;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::authorization::Need;
+use crate::catalog::catalog_counts::CatalogCounts;
+use crate::groups::commands::{CONCURRENT_COMMANDS_MAX, bad_reply};
+use crate::{Caller, Service, ServiceError, response};
+
+/// The longest time that one request waits for the uploads.
+const BACKUP_WAIT_MAX: Duration = Duration::from_secs(600);
+/// The longest time for which a step may keep failing, as during a change of leader.
+const FAILURE_WAIT_MAX: Duration = Duration::from_secs(15);
+/// The interval at which a partition's leader is asked whether it is done.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The pause before a failed step is repeated.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// The cluster setting that holds the time of the last complete backup.
+const LAST_BACKUP: &str = "backup.time";
+
+/// The contents of the object store after a backup.
+pub struct BackupReport {
+    pub(crate) cluster: ClusterId,
+    /// The cluster time at the start. All that was acknowledged before it is in the backup.
+    pub(crate) time: WallTime,
+    pub(crate) topics: BTreeMap<TopicName, TopicBackup>,
+    pub(crate) subscriptions: usize,
+    pub(crate) users: usize,
+    pub(crate) catalog: CatalogCounts,
+}
+
+/// The archived part of one topic.
+#[derive(Default)]
+pub struct TopicBackup {
+    pub(crate) messages: u64,
+    pub(crate) bytes: u64,
+    /// For each partition, the offset below which the backup is complete.
+    pub(crate) end_offsets: Vec<u64>,
+}
+
+impl Service {
+    /// Archives all messages, consumer positions and metadata, and returns once the object store
+    /// has them.
+    pub async fn back_up(&self, caller: &Caller) -> Result<BackupReport, ServiceError> {
+        self.authorize(caller, Need::ADMIN)?;
+        let archive = self.archive()?;
+        self.await_first_level().await;
+        let report = timeout(BACKUP_WAIT_MAX, self.archive_everything(archive).boxed()).await;
+        let report = report.map_err(|_| incomplete("the uploads are still running"))??;
+        let record = |view: &View| {
+            let time =
+                SettingValue::Number(last_backup(view).max(Some(report.time.0)).unwrap_or(0));
+            let updates = vec![(last_backup_key(), Some(time))];
+            Ok::<_, ServiceError>((CatalogChange { updates, topics: Vec::new() }, ()))
+        };
+        if let Err(error) = self.edit_catalog(record).await {
+            tracing::warn!(%error, "failed to record the time of a complete backup");
+        }
+        Ok(report)
+    }
+
+    /// Returns the time of the cluster's last complete backup.
+    pub fn last_backup(&self) -> Option<WallTime> {
+        last_backup(&self.view()).map(WallTime)
+    }
+
+    async fn archive_everything(
+        &self,
+        archive: &ArchiveClient,
+    ) -> Result<BackupReport, ServiceError> {
+        let time = self.control_status().await?.time;
+        self.sync_catalog().await?;
+        let view = self.view();
+        let archived = view.topics.values().filter(|topic| !topic.name.is_internal());
+        let partitions: Vec<(TopicName, u32)> = archived
+            .flat_map(|topic| (0..topic.partitions.len() as u32).map(|at| (topic.name.clone(), at)))
+            .collect();
+        let uploads = stream::iter(partitions).map(|(topic, at)| self.back_up_partition(topic, at));
+        let done: Vec<_> = uploads.buffered(CONCURRENT_COMMANDS_MAX).try_collect().await?;
+        let mut topics = BTreeMap::<_, TopicBackup>::new();
+        for (name, progress) in done.into_iter().flatten() {
+            let topic = topics.entry(name).or_default();
+            topic.messages += progress.messages;
+            topic.bytes += progress.bytes;
+            topic.end_offsets.push(progress.target.end.0);
+        }
+        let view = self.view();
+        let cluster = view.cluster.ok_or_else(ServiceError::timed_out)?;
+        let started = Instant::now();
+        while let Err(error) = archive.upload_metadata(cluster, &view).await {
+            if started.elapsed() >= FAILURE_WAIT_MAX {
+                return Err(incomplete(&error));
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+        let (subscriptions, users) = (view.subscriptions.len(), view.access().users.len());
+        let catalog = CatalogCounts::of(&view);
+        Ok(BackupReport { cluster, time, topics, subscriptions, users, catalog })
+    }
+
+    /// Waits until a partition is archived. Returns `None` if its topic is deleted meanwhile.
+    async fn back_up_partition(
+        &self,
+        topic: TopicName,
+        partition: u32,
+    ) -> Result<Option<(TopicName, BackupProgress)>, ServiceError> {
+        let (mut command, mut last_success) = (BackupCommand::Start, Instant::now());
+        while self.view().partition_number(&topic, partition).is_some() {
+            let problem = match self.command_backup(&topic, partition, command).await {
+                Ok(progress) if progress.is_complete => return Ok(Some((topic, progress))),
+                Ok(progress) => {
+                    command = BackupCommand::Continue(progress.target);
+                    progress.problem
+                }
+                Err(error) => Some(error.to_string()),
+            };
+            match problem {
+                None => {
+                    last_success = Instant::now();
+                    sleep(POLL_INTERVAL).await;
+                }
+                Some(_) if last_success.elapsed() < FAILURE_WAIT_MAX => sleep(RETRY_INTERVAL).await,
+                Some(problem) => {
+                    return Err(incomplete(&format!("partition {topic}/{partition}: {problem}")));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    async fn command_backup(
+        &self,
+        topic: &TopicName,
+        partition: u32,
+        command: BackupCommand,
+    ) -> Result<BackupProgress, ServiceError> {
+        let (topic, command) = (topic.clone(), Command::Backup(command));
+        let request = Request::Command(Box::new(PartitionCommand { topic, partition, command }));
+        let response = response::command(self.request(request, Duration::ZERO).await)?;
+        let CommandResponse::Backup(progress) = response else { return Err(bad_reply()) };
+        Ok(progress)
+    }
+}
+
+fn incomplete(reason: &str) -> ServiceError {
+    ServiceError::Unavailable(format!("the backup is incomplete; run it again: {reason}"))
+}
+
+fn last_backup(view: &View) -> Option<u64> {
+    let SettingValue::Number(time) = **view.settings.get(&last_backup_key())? else { return None };
+    Some(time)
+}
+
+fn last_backup_key() -> SettingKey {
+    let name = LAST_BACKUP.parse().expect("a valid setting name");
+    SettingKey { scope: SettingScope::Cluster, name }
+}

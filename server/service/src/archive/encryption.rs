@@ -1,0 +1,42 @@
+//! Encryption at rest: the state of this node's keys, and their rotation.
+
+use sprawl_core::cluster::access::ClusterAccess;
+use sprawl_io::encryption::{ArchiveKeysStatus, EncryptionError, KeyringStatus};
+
+use crate::authorization::Need;
+use crate::{Caller, Service, ServiceError};
+
+/// The keys of a node that encrypts its data.
+#[derive(Debug)]
+pub struct EncryptionStatus {
+    pub(crate) local: KeyringStatus,
+    /// `None` without an object store.
+    pub(crate) archive: Option<ArchiveKeysStatus>,
+}
+
+impl Service {
+    /// Returns the state of this node's keys, or `None` if encryption is off.
+    pub fn encryption_status(
+        &self,
+        caller: &Caller,
+    ) -> Result<Option<EncryptionStatus>, ServiceError> {
+        self.authorize(caller, Need::Cluster(ClusterAccess::Monitor))?;
+        let node = &self.0.node;
+        let archive = node.archive().and_then(|archive| archive.keys());
+        Ok(node.encryption().map(|keyring| EncryptionStatus { local: keyring.status(), archive }))
+    }
+
+    /// Reloads this node's root keys, and creates new keys for later writes and uploads.
+    pub async fn rotate_encryption_keys(&self, caller: &Caller) -> Result<(), ServiceError> {
+        self.authorize(caller, Need::Cluster(ClusterAccess::Admin))?;
+        let node = self.0.node.clone();
+        // Spawned, so that a client that disconnects does not leave the rotation half done.
+        let rotated = tokio::spawn(async move { node.rotate_encryption_keys().await }).await;
+        rotated.map_err(|_| ServiceError::timed_out())?.map_err(|error| match error {
+            EncryptionError::Io(_) | EncryptionError::Archive(_) => {
+                ServiceError::Unavailable(error.to_string())
+            }
+            error => ServiceError::Conflict(error.to_string()),
+        })
+    }
+}

@@ -1,0 +1,274 @@
+//! Restoring a topic, or its lost partitions, from the object store.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use sprawl_core::broker::replication::RestorePoint;
+use sprawl_core::cluster::event::ControlRequest;
+use sprawl_core::cluster::metadata::{IsrMember, Partition, View};
+use sprawl_core::cluster::remote::RemotePartition;
+use sprawl_core::error::Refused;
+use sprawl_core::ids::{ClusterId, SubscriptionId, TopicName};
+use sprawl_core::level::MIRRORS_LEVEL;
+use sprawl_core::time::WallTime;
+use sprawl_io::archive::{ArchiveClient, ArchiveReadError, ArchivedTopic};
+use sprawl_server_formats::duration;
+
+use super::archives::{archived_topic, read_backup};
+use crate::authorization::Need;
+use crate::cluster::node_name;
+use crate::topics::topic_settings::check_lifetime;
+use crate::topics::{find_topic, partitions_of};
+use crate::{Caller, Service, ServiceError};
+
+/// The number of objects that are looked up concurrently.
+const CONCURRENT_LOOKUPS: usize = 8;
+/// The maximum encoded size of a restored topic's subscriptions, which commit in one Raft entry.
+const SUBSCRIBERS_BYTES_MAX: usize = 4 << 20;
+
+/// The result of a restore.
+pub(crate) struct RestoreOutcome {
+    /// The number of restored messages.
+    pub(crate) message_count: u64,
+    /// A lower bound on the number of messages that had not been archived.
+    pub(crate) lost: u64,
+    /// The time of the newest restored message.
+    pub(crate) newest_message: Option<WallTime>,
+    /// The subscriptions that resume from their last archived position.
+    pub(crate) subscriptions: Vec<SubscriptionId>,
+    /// The subscriptions that were not restored because their ids are in use.
+    pub(crate) names_taken: Vec<SubscriptionId>,
+    /// The number of archived messages that were left out because they are too new.
+    pub(crate) left_out: u64,
+    /// The number of offsets that retention or a purge had removed from the archive.
+    pub(crate) expired: u64,
+}
+
+/// The choices of a restore from another cluster.
+#[derive(Clone, Copy)]
+pub struct RestoreOptions {
+    /// Overrides the archived retention; `Some(None)` is forever.
+    pub(crate) retention: Option<Option<Duration>>,
+    /// The time of the last message to restore.
+    pub(crate) until: Option<WallTime>,
+}
+
+/// Parses the time to restore to.
+pub fn parse_until(text: Option<&str>) -> Result<Option<WallTime>, ServiceError> {
+    let until = text.map(duration::parse_time).transpose();
+    until.map_err(|error| ServiceError::invalid("until", error))
+}
+
+impl Service {
+    /// Restores a topic that `cluster` archived. For this node's own cluster, restores the lost
+    /// partitions of the topic.
+    pub async fn restore_topic(
+        &self,
+        caller: &Caller,
+        cluster: ClusterId,
+        name: &TopicName,
+        RestoreOptions { retention, until }: RestoreOptions,
+    ) -> Result<RestoreOutcome, ServiceError> {
+        self.authorize(caller, Need::ADMIN)?;
+        check_lifetime("retention", retention)?;
+        if until.is_some() && self.view().cluster == Some(cluster) {
+            let detail = "until: only another cluster can restore this archive to a point in time";
+            return Err(ServiceError::Conflict(detail.to_owned()));
+        }
+        if name.is_internal() && self.view().cluster == Some(cluster) {
+            return self.replace_lost_internal(name).await;
+        }
+        let archive = self.archive()?;
+        if self.view().cluster == Some(cluster) {
+            if retention.is_some() {
+                let detail = "retention: an existing topic keeps its setting; PATCH it";
+                return Err(ServiceError::Conflict(detail.to_owned()));
+            }
+            return self.restore_lost_partitions(cluster, name).await;
+        }
+        let backup = read_backup(archive, cluster).await?;
+        let topic = archive.archived_topic(&backup, archived_topic(&backup, name)?).await;
+        let mut topic = topic.map_err(|error| read_error(name, error))?;
+        topic.config.retention = retention.unwrap_or(topic.config.retention);
+        if topic.subscribers_bytes() > SUBSCRIBERS_BYTES_MAX {
+            let detail =
+                format!("'{name}' has more subscriptions than can be restored with a topic");
+            return Err(ServiceError::Conflict(detail));
+        }
+        let archived: u64 = topic.left.iter().flatten().map(|point| point.messages).sum();
+        if let Some(until) = until {
+            self.cut_topic(name, &mut topic, until).await?;
+        }
+        let points: Vec<&RestorePoint> = topic.left.iter().flatten().collect();
+        check_segments_exist(archive, name, &points).await?;
+        let restore = self.change_metadata(topic.request());
+        self.within_topic_quota(caller, vec![name.clone()], restore).await?;
+        // A repeat succeeds without effect, which must not hide that it asked for another time.
+        let expected = until.or(backup.restore_cut(name).map(|cut| cut.until));
+        let view = self.await_view(|view| view.topics.contains_key(name)).await;
+        if view.restore_cut(name).map(|cut| cut.until) != expected {
+            let detail = format!("'{name}' is already restored to another time; delete it first");
+            return Err(ServiceError::Conflict(detail));
+        }
+        let current = view.subscribers.get(name).cloned().unwrap_or_default();
+        let (subscriptions, names_taken) =
+            topic.subscribers.iter().map(|one| one.id.clone()).partition(|id| current.contains(id));
+        let outcome = RestoreOutcome::new(&points, subscriptions);
+        Ok(RestoreOutcome { names_taken, left_out: archived - outcome.message_count, ..outcome })
+    }
+
+    /// Leaves out the messages that were stored after `until` (rule O13).
+    async fn cut_topic(
+        &self,
+        name: &TopicName,
+        topic: &mut ArchivedTopic,
+        until: WallTime,
+    ) -> Result<(), ServiceError> {
+        self.await_cluster_time("until", until).await?;
+        self.await_first_level().await;
+        // An older leader would ignore the cut.
+        let current = self.view().level;
+        if current < MIRRORS_LEVEL {
+            return Err(Refused::FeatureLevel { needed: MIRRORS_LEVEL, current }.into());
+        }
+        let cut = self.archive()?.find_cut(topic, until).await;
+        let cut = cut.map_err(|error| read_error(name, error))?;
+        let compacted =
+            |point: &RestorePoint| point.compacted_until(cut.end_of(point.origin.home)?);
+        if let Some(earliest) = topic.left.iter().flatten().filter_map(compacted).max() {
+            return Err(ServiceError::Conflict(format!(
+                "until: compaction may have removed messages that '{name}' had at that time; it \
+                 can be restored to {} or later",
+                duration::rfc3339(earliest)
+            )));
+        }
+        topic.cut(&cut);
+        Ok(())
+    }
+
+    /// Replaces the lost partitions of an internal topic, which is not archived, with empty ones.
+    async fn replace_lost_internal(
+        &self,
+        name: &TopicName,
+    ) -> Result<RestoreOutcome, ServiceError> {
+        let view = self.view();
+        let all: Vec<_> = partitions_of(&view, find_topic(&view, name)?).collect();
+        let lost = all.iter().filter(|partition| view.is_lost(partition));
+        let partitions: Vec<_> = lost.map(|partition| (partition.id, None)).collect();
+        if partitions.is_empty() {
+            return Err(nothing_to_restore(&view, name, all));
+        }
+        self.change_metadata(ControlRequest::Regain { topic: name.clone(), partitions }).await?;
+        Ok(RestoreOutcome::new(&[], Vec::new()))
+    }
+
+    /// Re-creates the partitions that have no complete replica from their archived segments.
+    async fn restore_lost_partitions(
+        &self,
+        cluster: ClusterId,
+        name: &TopicName,
+    ) -> Result<RestoreOutcome, ServiceError> {
+        let (archive, view) = (self.archive()?, self.view());
+        let partitions: Vec<_> = partitions_of(&view, find_topic(&view, name)?).collect();
+        let any_lost = partitions.iter().any(|partition| view.is_lost(partition));
+        let any_leaderless = partitions.iter().any(|partition| view.is_leaderless(partition));
+        let mut restored = Vec::new();
+        for partition in &partitions {
+            let (id, origin) = (partition.id, partition.origin);
+            let point = if view.is_lost(partition) {
+                archive.find_restore_point(RemotePartition { cluster, partition: id }, origin).await
+            } else if any_leaderless || !view.is_heir(id) {
+                continue;
+            } else if let Some(origin) = origin {
+                // The partition is restored already. The client may be retrying after a timeout.
+                archive.find_restore_point(origin.home, None).await
+            } else {
+                Ok(None)
+            };
+            restored.push((id, point.map_err(|error| read_error(name, error))?));
+        }
+        if restored.is_empty() {
+            return Err(nothing_to_restore(&view, name, partitions));
+        }
+        let points: Vec<_> = restored.iter().filter_map(|(_, point)| point.as_ref()).collect();
+        if any_lost {
+            check_segments_exist(archive, name, &points).await?;
+            let origin = |point: &Option<RestorePoint>| point.as_ref().map(|point| point.origin);
+            let partitions = restored.iter().map(|(id, point)| (*id, origin(point))).collect();
+            self.change_metadata(ControlRequest::Regain { topic: name.clone(), partitions })
+                .await?;
+        }
+        let subscriptions = view.subscribers.get(name).into_iter().flat_map(|ids| ids.iter());
+        Ok(RestoreOutcome::new(&points, subscriptions.cloned().collect()))
+    }
+}
+
+impl RestoreOutcome {
+    fn new(points: &[&RestorePoint], subscriptions: Vec<SubscriptionId>) -> Self {
+        Self {
+            message_count: points.iter().map(|point| point.messages).sum(),
+            lost: points.iter().map(|point| point.lost).sum(),
+            newest_message: points.iter().filter_map(|point| point.newest).max(),
+            subscriptions,
+            names_taken: Vec::new(),
+            left_out: 0,
+            expired: points.iter().map(|point| point.start.0).sum(),
+        }
+    }
+}
+
+/// Checks that the object store has every segment of the restore points.
+async fn check_segments_exist(
+    archive: &ArchiveClient,
+    topic: &TopicName,
+    points: &[&RestorePoint],
+) -> Result<(), ServiceError> {
+    let segments: Vec<_> = points.iter().flat_map(|point| point.segments.clone()).collect();
+    let lookups = stream::iter(segments).map(|(home, segment)| archive.find(home, segment));
+    let found = lookups.buffered(CONCURRENT_LOOKUPS).try_collect::<()>().await;
+    found.map_err(|error| read_error(topic, error))
+}
+
+/// Builds the error for an object that a restore needs but cannot read.
+fn read_error(topic: &TopicName, error: ArchiveReadError) -> ServiceError {
+    match error {
+        ArchiveReadError::Damaged(reason) => ServiceError::Corrupt(format!(
+            "'{topic}' is incomplete, and was not restored: {reason}"
+        )),
+        ArchiveReadError::Away(reason) => ServiceError::Unavailable(reason),
+    }
+}
+
+/// Explains why no partition is restored: its data is present, or may be on nodes that are down.
+fn nothing_to_restore(
+    view: &View,
+    topic: &TopicName,
+    mut partitions: Vec<&Arc<Partition>>,
+) -> ServiceError {
+    partitions.retain(|one| view.is_leaderless(one));
+    if partitions.is_empty() {
+        let detail = format!("nothing of '{topic}' is lost: it has all of its archived messages");
+        return ServiceError::Conflict(detail);
+    }
+    let members = partitions.iter().flat_map(|one| &one.in_sync);
+    let down = members.filter(|one| one.holds_committed() && !view.is_up(one.disk));
+    let down: BTreeSet<String> = down.map(|one| node_name(view, one.disk)).collect();
+    if !down.is_empty() {
+        let names = down.into_iter().collect::<Vec<_>>().join(", ");
+        return ServiceError::Conflict(format!(
+            "'{topic}' waits for {names}: its data returns with them. Only if such a node never \
+             comes back, run `sprawlctl cluster decommission --at-once NODE` and retry"
+        ));
+    }
+    if partitions.iter().all(|one| one.in_sync.iter().any(IsrMember::holds_committed)) {
+        return ServiceError::Unavailable(format!("'{topic}' is about to get a leader"));
+    }
+    ServiceError::Conflict(format!(
+        "only the newest messages of '{topic}' remain, on replicas that wait for backfill. Only if \
+         the nodes with the older messages never come back, remove all but one of the nodes that \
+         the topic lists under `tail`: run `sprawlctl cluster decommission NODE`, stop the node \
+         when it holds nothing else, run `sprawlctl cluster decommission --at-once NODE`, and retry"
+    ))
+}

@@ -1,0 +1,76 @@
+//! Restoring the roles, users, API tokens and quotas of a lost cluster from its metadata backup.
+
+use sprawl_core::cluster::access::{AccessPolicy, AccessRecord, TokenKind};
+use sprawl_core::ids::ClusterId;
+use sprawl_core::time::WallTime;
+
+use super::archives::read_backup;
+use crate::authorization::Need;
+use crate::{Caller, Service, ServiceError};
+
+impl Service {
+    /// Copies the access policy that `cluster` archived, without sessions and expired tokens, and
+    /// returns its records. Changes nothing if this cluster uses one of the names differently.
+    /// Repeating the request completes an interrupted one.
+    pub async fn restore_access(
+        &self,
+        caller: &Caller,
+        cluster: ClusterId,
+    ) -> Result<Vec<AccessRecord>, ServiceError> {
+        self.authorize(caller, Need::ADMIN)?;
+        if self.view().cluster == Some(cluster) {
+            let detail = "cluster_id: this is the id of this cluster, whose backup may still hold \
+                 revoked credentials";
+            return Err(ServiceError::Conflict(detail.to_owned()));
+        }
+        let records = restorable(read_backup(self.archive()?, cluster).await?.access(), self.now());
+        self.catch_up_view().await;
+        let (view, mut missing) = (self.view(), Vec::new());
+        for record in &records {
+            missing.extend((!is_present(view.access(), record)?).then_some(record));
+        }
+        for record in missing {
+            self.edit_as_admin(caller, |policy| {
+                is_present(policy, record).map(|_| (record.clone().into(), ()))
+            })
+            .await?;
+        }
+        Ok(records)
+    }
+}
+
+/// Returns the records to restore. Roles come first, because users and tokens refer to them.
+fn restorable(policy: &AccessPolicy, now: WallTime) -> Vec<AccessRecord> {
+    let roles = policy.roles.values().map(|role| AccessRecord::Role((**role).clone()));
+    let users = policy.users.values().map(|user| AccessRecord::User((**user).clone()));
+    let tokens = (policy.tokens.values())
+        .filter(|token| token.kind == TokenKind::Api && !token.is_expired(now))
+        .map(|token| AccessRecord::Token((**token).clone()));
+    let quotas = policy.quotas.values().map(|quota| AccessRecord::Quota((**quota).clone()));
+    roles.chain(users).chain(tokens).chain(quotas).collect()
+}
+
+/// Returns whether the policy has the record. Fails if it has a different one of that name.
+fn is_present(policy: &AccessPolicy, record: &AccessRecord) -> Result<bool, ServiceError> {
+    let (kind, name, is_equal) = match record {
+        AccessRecord::Role(role) => {
+            ("role", role.name.as_str(), policy.roles.get(&role.name).map(|own| **own == *role))
+        }
+        AccessRecord::User(user) => {
+            ("user", user.name.as_str(), policy.users.get(&user.name).map(|own| **own == *user))
+        }
+        AccessRecord::Token(token) => {
+            let name = token.principal.name();
+            ("token", name, policy.token_named(name).map(|own| **own == *token))
+        }
+        AccessRecord::Quota(quota) => {
+            let is_equal = policy.quotas.get(&quota.name).map(|own| **own == *quota);
+            ("quota", quota.name.as_str(), is_equal)
+        }
+    };
+    if is_equal == Some(false) {
+        let detail = format!("this cluster has a different {kind} '{name}'; delete it first");
+        return Err(ServiceError::Conflict(detail));
+    }
+    Ok(is_equal.is_some())
+}

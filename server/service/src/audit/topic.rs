@@ -1,0 +1,47 @@
+//! Publishes audit events to the audit topic.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use sprawl_core::broker::log::{Draft, Envelope, PublishOptions, PublishRequest};
+use sprawl_core::cluster::event::ControlRequest;
+use sprawl_core::cluster::topic::{Routing, TopicConfig};
+use sprawl_core::ids::Source;
+
+use super::{Destination, audit_topic};
+use crate::{Service, ServiceError, response};
+
+/// The retention with which the topic is created.
+const RETENTION: Duration = Duration::from_secs(90 * 24 * 3600);
+
+/// Publishes the queued events in order. A retry keeps the ids, so each event is stored once.
+pub(super) async fn write_all(service: Service, mut destination: Destination) {
+    while let Some(batch) = destination.next_batch().await {
+        let messages: Vec<_> = batch.into_iter().map(|line| message(&service, line)).collect();
+        let write = || async { publish(&service, &messages).await.map_err(|e| e.to_string()) };
+        destination.store(messages.len(), write).await;
+    }
+}
+
+fn message(service: &Service, payload: Bytes) -> PublishRequest {
+    let envelope = Envelope {
+        id: service.generate_id().parse().expect("a generated id is valid"),
+        key: None,
+        sequence: None,
+        content_type: Some("application/json".into()),
+        headers: Vec::new(),
+    };
+    let (draft, terms) = (Draft { envelope, payload }, PublishOptions::default());
+    PublishRequest { source: Source::NODE, topic: audit_topic(), draft, terms }
+}
+
+async fn publish(service: &Service, messages: &[PublishRequest]) -> Result<(), ServiceError> {
+    if !service.view().topics.contains_key(&audit_topic()) {
+        service.await_first_level().await;
+        let config = TopicConfig { retention: Some(RETENTION), ..TopicConfig::default() };
+        let (name, routing) = (audit_topic(), Routing::Range);
+        service.change_metadata(ControlRequest::CreateTopic { name, config, routing }).await?;
+    }
+    let responses = service.submit_batch(messages.to_vec()).await;
+    responses.into_iter().try_for_each(|response| response::published(response).map(drop))
+}

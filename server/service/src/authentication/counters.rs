@@ -1,0 +1,75 @@
+//! Counters of authentication attempts, and the numbers of stored credentials.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use sprawl_core::cluster::access::TokenKind;
+
+use crate::{ErrorKind, Service, ServiceError};
+
+/// The kind of credential in an attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Method {
+    Token,
+    Password,
+    Certificate,
+    Oidc,
+    None,
+}
+
+impl Method {
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Token, Self::Password, Self::Certificate, Self::Oidc, Self::None];
+
+    /// Returns the name in metrics and in the audit log.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Token => "token",
+            Self::Password => "password",
+            Self::Certificate => "certificate",
+            Self::Oidc => "oidc",
+            Self::None => "none",
+        }
+    }
+}
+
+/// The attempts since the node started, indexed by [`Method`].
+#[derive(Debug, Default)]
+pub(crate) struct AuthenticationCounters {
+    pub(crate) succeeded: [AtomicU64; Method::ALL.len()],
+    pub(crate) failed: [AtomicU64; Method::ALL.len()],
+    pub(crate) throttled: [AtomicU64; Method::ALL.len()],
+}
+
+impl AuthenticationCounters {
+    pub(super) fn record(&self, method: Method, error: Option<&ServiceError>) {
+        let counters = match error {
+            None => &self.succeeded,
+            Some(error) if error.kind() == ErrorKind::QuotaExceeded => &self.throttled,
+            Some(_) => &self.failed,
+        };
+        counters[method as usize].fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+impl Service {
+    /// Returns the counters of authentication attempts.
+    pub fn authentication_counters(&self) -> &AuthenticationCounters {
+        &self.0.authenticator.counters
+    }
+
+    /// Returns the numbers of users, and of unexpired API tokens and sessions; `None` if
+    /// authentication is off.
+    pub fn credential_counts(&self) -> Option<[(&'static str, u64); 3]> {
+        let view = self.requires_authentication().then(|| self.view())?;
+        let (policy, now) = (view.access(), self.now());
+        let count = |kind| {
+            let tokens = policy.tokens.values();
+            tokens.filter(|token| token.kind == kind && !token.is_expired(now)).count() as u64
+        };
+        Some([
+            ("user", policy.users.len() as u64),
+            ("api_token", count(TokenKind::Api)),
+            ("session", count(TokenKind::Session)),
+        ])
+    }
+}

@@ -1,0 +1,228 @@
+//! Authentication: turns a presented credential into an identity, and manages sessions, tokens,
+//! users and roles.
+
+mod bearer;
+pub mod counters;
+mod passwords;
+mod roles;
+pub mod scram;
+mod sessions;
+pub mod tokens;
+pub mod users;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use sprawl_core::cipher::CipherKey;
+use sprawl_core::cluster::access::{
+    AccessEdit, AccessName, AccessPolicy, ClientIdentity, ClusterAccess, Credential, Principal,
+    PrincipalKind,
+};
+use sprawl_core::cluster::metadata::View;
+use tokio::time::Instant;
+
+use crate::audit::{AuditEvent, AuditOutcome};
+use crate::auth::external::VerifyError;
+use crate::auth::password::Password;
+use crate::auth::throttle::Throttle;
+use crate::authorization::Need;
+use crate::id_generator::IdGenerator;
+use crate::{Caller, ClientCertificate, Service, ServiceError};
+use bearer::BearerState;
+use counters::{AuthenticationCounters, Method};
+use passwords::{Freshness, PasswordState};
+use scram::ScramState;
+
+/// The maximum length of the description of a role or token, in bytes.
+const DESCRIPTION_BYTES_MAX: usize = 1_024;
+/// The number of logins, or of changes of their own password, that a user may make at once.
+const OWN_EDITS_MAX: u32 = 32;
+/// The time after which the user may make one more.
+const OWN_EDIT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A credential as a client presents it.
+#[derive(Clone, Copy)]
+pub enum Presented<'a> {
+    /// The admin token, an API token, a session token or an OpenID Connect token.
+    Bearer(&'a str),
+    /// The name and password of a local or LDAP user.
+    Password(&'a str, &'a Password),
+    /// The certificate of the connection.
+    Certificate(&'a ClientCertificate),
+    /// No usable credential, with advice for the client.
+    Nothing(&'static str),
+}
+
+/// The state of authentication on one node.
+#[derive(Debug)]
+pub(crate) struct Authenticator {
+    /// The source of secrets and salts. Ids that clients see come from another generator.
+    secrets: IdGenerator,
+    bearer: BearerState,
+    passwords: PasswordState,
+    scram: ScramState,
+    /// The recent policy edits of each user, by their kind.
+    own_edits: Throttle<(Principal, &'static str)>,
+    counters: AuthenticationCounters,
+}
+
+impl Authenticator {
+    pub(crate) fn new(entropy: &[u8; 32]) -> Self {
+        Self {
+            secrets: IdGenerator::new(*CipherKey::derive(entropy, b"credentials").secret()),
+            bearer: BearerState::default(),
+            passwords: PasswordState::new(CipherKey::derive(entropy, b"password cache")),
+            scram: ScramState::new(&CipherKey::derive(entropy, b"decoy salts")),
+            own_edits: Throttle::new(OWN_EDITS_MAX, OWN_EDIT_INTERVAL),
+            counters: AuthenticationCounters::default(),
+        }
+    }
+}
+
+impl Service {
+    /// Returns whether clients must authenticate.
+    pub fn requires_authentication(&self) -> bool {
+        self.0.security.requires_authentication()
+    }
+
+    /// Verifies a credential, and returns the caller with its identity. Failures are counted,
+    /// audited and rate-limited.
+    pub async fn authenticate(
+        &self,
+        caller: Caller,
+        presented: Presented<'_>,
+    ) -> Result<Caller, ServiceError> {
+        let (method, result) = match presented {
+            Presented::Bearer(token) => self.verify_bearer(&caller, token).await,
+            Presented::Password(user, password) => {
+                let result = self.verify_password(&caller, user, password, Freshness::Cached).await;
+                (Method::Password, result)
+            }
+            Presented::Certificate(certificate) => {
+                (Method::Certificate, self.certificate_identity(certificate))
+            }
+            Presented::Nothing(advice) => (Method::None, Err(rejected(advice))),
+        };
+        self.0.authenticator.counters.record(method, result.as_ref().err());
+        if let Err(error) = &result {
+            let claimed = match presented {
+                Presented::Bearer(token) => self.token_principal(token),
+                Presented::Password(user, _) => self.password_principal(user),
+                Presented::Certificate(certificate) => {
+                    Principal::new(PrincipalKind::Certificate, &certificate.name).ok()
+                }
+                Presented::Nothing(_) => return Err(error.clone()),
+            };
+            self.audit_failure(&caller, ("authenticate", method), claimed, error);
+        }
+        Ok(Caller { identity: Some(Arc::new(result?)), ..caller })
+    }
+
+    /// Logs the number of stored credentials, which anyone could create while authentication was
+    /// off.
+    pub fn log_credentials(&self) {
+        if let Some(counts) = self.credential_counts() {
+            let [(_, users), (_, api_tokens), (_, sessions)] = counts;
+            let roles = self.view().access().roles.len();
+            tracing::info!(users, api_tokens, sessions, roles, "authentication is on");
+        }
+    }
+
+    fn certificate_identity(
+        &self,
+        certificate: &ClientCertificate,
+    ) -> Result<ClientIdentity, ServiceError> {
+        // A connection can outlive the certificate of its handshake.
+        if self.now() >= certificate.expires {
+            return Err(rejected("the client certificate has expired"));
+        }
+        let principal = Principal::new(PrincipalKind::Certificate, &certificate.name)
+            .map_err(|_| rejected("the client certificate has no usable name"))?;
+        let identity = ClientIdentity::new(principal, Credential::External);
+        Ok(ClientIdentity { expires: Some(certificate.expires), ..identity })
+    }
+
+    fn audit_failure(
+        &self,
+        caller: &Caller,
+        (action, method): (&str, Method),
+        claimed: Option<Principal>,
+        error: &ServiceError,
+    ) {
+        let event = AuditEvent::new(action, method.name(), AuditOutcome::Failure);
+        let (principal, detail) = (claimed.map(String::from), Some(error.to_string()));
+        self.audit(caller, AuditEvent { principal, detail, ..event });
+    }
+
+    /// Rejects an unknown credential as retryable while this node's view may be far behind.
+    fn check_view_is_recent(&self) -> Result<(), ServiceError> {
+        let me = self.0.node.identity();
+        if self.view().has_registered(me.disk, me.boot) {
+            return Ok(());
+        }
+        let detail = "the node cannot verify the credential until it has joined its cluster";
+        Err(ServiceError::Unavailable(detail.to_owned()))
+    }
+
+    /// Limits the rate of a `kind` of policy edit that needs only a password. Each edit makes those
+    /// of other nodes retry, so a stream of them could hold off the user's own revocation.
+    fn admit_own_edit(&self, user: &Principal, kind: &'static str) -> Result<(), ServiceError> {
+        let admitted = self.0.authenticator.own_edits.take((user.clone(), kind), Instant::now());
+        admitted.map_err(|retry_after| ServiceError::QuotaExceeded {
+            detail: format!("too many {kind} of {user}"),
+            retry_after,
+        })
+    }
+
+    fn authorize_admin(&self, caller: &Caller) -> Result<(), ServiceError> {
+        self.authorize(caller, Need::Cluster(ClusterAccess::Admin))
+    }
+
+    /// Returns a view with the changes that other nodes have confirmed, for a cluster admin.
+    async fn view_as_admin(&self, caller: &Caller) -> Result<Arc<View>, ServiceError> {
+        self.authorize_admin(caller)?;
+        self.catch_up_view().await;
+        Ok(self.view())
+    }
+
+    /// Commits an edit for a cluster admin. The permission is checked again for each attempt, so
+    /// that a revoked admin cannot create a credential through a node whose view lags.
+    pub async fn edit_as_admin<T>(
+        &self,
+        caller: &Caller,
+        mut decide: impl FnMut(&AccessPolicy) -> Result<(AccessEdit, T), ServiceError>,
+    ) -> Result<T, ServiceError> {
+        self.authorize_admin(caller)?;
+        self.edit_access(|policy| self.authorize_admin(caller).and_then(|()| decide(policy))).await
+    }
+}
+
+impl From<VerifyError> for ServiceError {
+    fn from(error: VerifyError) -> Self {
+        match error {
+            VerifyError::Rejected(reason) => Self::Unauthenticated(reason),
+            VerifyError::Unavailable(reason) => Self::Unavailable(reason),
+        }
+    }
+}
+
+fn rejected(reason: &str) -> ServiceError {
+    ServiceError::Unauthenticated(reason.to_owned())
+}
+
+fn throttled(retry_after: Duration) -> ServiceError {
+    let detail = "too many failed authentication attempts from this address".to_owned();
+    ServiceError::QuotaExceeded { detail, retry_after }
+}
+
+fn not_found(kind: &str, name: &AccessName) -> ServiceError {
+    ServiceError::NotFound(format!("{kind} '{name}' does not exist"))
+}
+
+fn check_description(text: &str) -> Result<(), ServiceError> {
+    if text.len() <= DESCRIPTION_BYTES_MAX && !text.contains(char::is_control) {
+        return Ok(());
+    }
+    let rule = format!("must have at most {DESCRIPTION_BYTES_MAX} bytes, and no control character");
+    Err(ServiceError::invalid("description", rule))
+}

@@ -1,0 +1,163 @@
+//! Creates, lists, changes and revokes tokens.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use sprawl_core::cluster::access::{
+    AccessEdit, AccessKey, AccessName, AccessPolicy, AccessRecord, Principal, PrincipalKind,
+    SecretHash, Token, TokenId, TokenKind,
+};
+use sprawl_core::time::WallTime;
+
+use super::{check_description, not_found};
+use crate::auth::token;
+use crate::{Caller, Service, ServiceError};
+
+/// The end of a token's validity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Expiry {
+    Never,
+    In(Duration),
+    At(WallTime),
+}
+
+impl Expiry {
+    pub(super) fn after(now: WallTime, lifetime: Duration) -> WallTime {
+        WallTime(now.0.saturating_add(u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX)))
+    }
+
+    fn time(self, now: WallTime) -> Option<WallTime> {
+        match self {
+            Self::Never => None,
+            Self::In(lifetime) => Some(Self::after(now, lifetime)),
+            Self::At(time) => Some(time),
+        }
+    }
+}
+
+/// The definition of a new API token.
+#[derive(Clone, Debug)]
+pub struct TokenDefinition {
+    pub(crate) name: AccessName,
+    pub(crate) roles: BTreeSet<AccessName>,
+    pub(crate) description: String,
+    pub(crate) expiry: Expiry,
+}
+
+/// A new token, with the only copy of its secret.
+pub struct IssuedToken {
+    pub(crate) token: Token,
+    /// The text that a client presents.
+    pub(crate) text: String,
+}
+
+impl Service {
+    /// Returns the API tokens and sessions, sorted by principal and age.
+    pub async fn list_tokens(&self, caller: &Caller) -> Result<Vec<Arc<Token>>, ServiceError> {
+        let view = self.view_as_admin(caller).await?;
+        let mut tokens: Vec<_> = view.access().tokens.values().cloned().collect();
+        tokens.sort_by_key(|token| (token.principal.clone(), token.created));
+        Ok(tokens)
+    }
+
+    /// Returns a token by its id, or an API token by its name.
+    pub async fn describe_token(
+        &self,
+        caller: &Caller,
+        key: &AccessName,
+    ) -> Result<Arc<Token>, ServiceError> {
+        find(self.view_as_admin(caller).await?.access(), key).cloned()
+    }
+
+    /// Creates an API token.
+    pub async fn create_token(
+        &self,
+        caller: &Caller,
+        definition: TokenDefinition,
+    ) -> Result<IssuedToken, ServiceError> {
+        self.authorize_admin(caller)?;
+        let TokenDefinition { name, roles, description, expiry } = definition;
+        check_description(&description)?;
+        if name.as_str().parse::<TokenId>().is_ok() {
+            let rule = "must not be 16 hexadecimal digits, which is the form of a token id";
+            return Err(ServiceError::invalid("name", rule));
+        }
+        let now = self.now();
+        let expires = expiry.time(now);
+        if expires.is_some_and(|expires| expires <= now) {
+            let field = if matches!(expiry, Expiry::In(_)) { "expires_in" } else { "expires_at" };
+            return Err(ServiceError::invalid(field, "the token would already have expired"));
+        }
+        let principal = Principal::new(PrincipalKind::Token, name.as_str())
+            .map_err(|error| ServiceError::invalid("name", error))?;
+        self.edit_as_admin(caller, |policy| {
+            let IssuedToken { token, text } = self.issue_token(policy, principal.clone());
+            let (roles, description) = (roles.clone(), description.clone());
+            let token = Token { roles, description, expires, ..token };
+            Ok((AccessRecord::Token(token.clone()).into(), IssuedToken { token, text }))
+        })
+        .await
+    }
+
+    /// Changes the roles or the expiry of an API token. A time in the past expires it at once.
+    pub async fn update_token(
+        &self,
+        caller: &Caller,
+        key: &AccessName,
+        roles: Option<BTreeSet<AccessName>>,
+        expiry: Option<Expiry>,
+    ) -> Result<Token, ServiceError> {
+        self.edit_as_admin(caller, |policy| {
+            let mut token = Token::clone(find(policy, key)?);
+            if token.kind == TokenKind::Session {
+                let detail = format!("token '{key}' is a session, which can only be revoked");
+                return Err(ServiceError::Conflict(detail));
+            }
+            token.roles = roles.clone().unwrap_or(token.roles);
+            token.expires = expiry.map_or(token.expires, |expiry| expiry.time(self.now()));
+            Ok((AccessRecord::Token(token.clone()).into(), token))
+        })
+        .await
+    }
+
+    /// Revokes an API token or a session, and returns its id.
+    pub async fn revoke_token(
+        &self,
+        caller: &Caller,
+        key: &AccessName,
+    ) -> Result<TokenId, ServiceError> {
+        self.edit_as_admin(caller, |policy| {
+            let id = find(policy, key)?.id;
+            Ok((AccessEdit::Remove(AccessKey::Token(id)), id))
+        })
+        .await
+    }
+
+    /// Generates an API token without roles or expiry. It has an unused id and a 256-bit secret.
+    pub(super) fn issue_token(&self, policy: &AccessPolicy, principal: Principal) -> IssuedToken {
+        let random = &self.0.authenticator.secrets;
+        let mut id = TokenId(random.number());
+        while policy.tokens.contains_key(&id) {
+            id = TokenId(random.number());
+        }
+        let secret = [random.generate(), random.generate()].concat();
+        let token = Token {
+            id,
+            kind: TokenKind::Api,
+            principal,
+            hash: SecretHash::of(secret.as_bytes()),
+            roles: BTreeSet::new(),
+            groups: Vec::new(),
+            description: String::new(),
+            created: self.now(),
+            expires: None,
+        };
+        IssuedToken { token, text: token::format(id, &secret) }
+    }
+}
+
+fn find<'a>(policy: &'a AccessPolicy, key: &AccessName) -> Result<&'a Arc<Token>, ServiceError> {
+    let by_id = key.as_str().parse::<TokenId>().ok().and_then(|id| policy.tokens.get(&id));
+    by_id.or_else(|| policy.token_named(key.as_str())).ok_or_else(|| not_found("token", key))
+}

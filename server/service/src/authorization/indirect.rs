@@ -1,0 +1,71 @@
+//! Checks of the reads and writes that a subscription or a setting causes later.
+
+use sprawl_core::cluster::access::Action;
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::cluster::pattern::TopicPattern;
+use sprawl_core::cluster::topic::dead_letters;
+use sprawl_core::ids::{SubscriptionId, TopicName};
+
+use super::Need;
+use crate::{Caller, Service, ServiceError};
+
+impl Service {
+    /// Checks an action on a subscription or group, on the patterns that it has, and on those in
+    /// `requested`. Invalid patterns are left to validation.
+    pub(crate) fn authorize_subscription(
+        &self,
+        caller: &Caller,
+        action: Action,
+        id: &SubscriptionId,
+        requested: Option<&[String]>,
+    ) -> Result<(), ServiceError> {
+        self.enforce(caller, |rules| {
+            rules.check(Need::Subscription(action, id))?;
+            let names = requested.into_iter().flatten();
+            let mut patterns = names.filter(|name| name.parse::<TopicPattern>().is_ok());
+            patterns.try_for_each(|pattern| rules.check(Need::SubscribedTopics(action, pattern)))
+        })
+    }
+
+    /// Checks that the caller may create the missing topics that the patterns of a new or changed
+    /// subscription name.
+    pub(crate) async fn authorize_auto_creation(
+        &self,
+        caller: &Caller,
+        patterns: &[TopicPattern],
+    ) -> Result<(), ServiceError> {
+        let Some(granted) = self.permissions(caller)? else { return Ok(()) };
+        let missing = |view: &View| -> Vec<TopicName> {
+            let named = patterns.iter().filter_map(TopicPattern::plain);
+            named.filter(|name| !view.topics.contains_key(name)).collect()
+        };
+        // Another node may just have created a topic.
+        let may_create = |name: &TopicName| granted.allows_topics(Action::Manage, name.as_str());
+        let view = self.await_view(|view| missing(view).iter().all(may_create)).await;
+        self.enforce(caller, |rules| {
+            missing(&view).iter().try_for_each(|name| rules.check(Need::AutoCreate(name)))
+        })
+    }
+
+    /// Checks that the caller may direct the dead letters of `topic` to `target`. That copies
+    /// messages, so the caller must be allowed to read the one and to write the other.
+    pub(crate) fn authorize_dead_letter_target(
+        &self,
+        caller: &Caller,
+        topic: &TopicName,
+        target: &TopicName,
+    ) -> Result<(), ServiceError> {
+        self.enforce(caller, |rules| {
+            let config = rules.view.topics.get(topic).map(|found| &found.config);
+            let current = config.and_then(|config| config.dead_letter_topic.as_ref());
+            if current == Some(target) || dead_letters(topic).as_ref() == Some(target) {
+                return Ok(());
+            }
+            let copy = [(Action::Consume, topic), (Action::Publish, target)];
+            copy.into_iter()
+                .try_for_each(|(action, name)| rules.check(Need::Topics(action, name.as_str())))
+                .map_err(|denial| denial.because("dead_letter_topic copies messages"))?;
+            rules.check_creation(target)
+        })
+    }
+}

@@ -1,0 +1,125 @@
+//! Authorization: the one place that decides whether a caller may perform an operation.
+//!
+//! Every operation calls [`Service::authorize`] before it looks anything up, so that a denial does
+//! not reveal whether a name exists. The rules for each [`Need`] are in `rules`.
+
+mod indirect;
+mod private_id;
+mod revocation;
+mod rules;
+mod visibility;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use sprawl_core::cluster::access::{Action, ClusterAccess, Permissions};
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::ids::{SubscriptionId, TopicName};
+
+use crate::audit::{AuditEvent, AuditOutcome};
+use crate::{Caller, Service, ServiceError};
+pub use revocation::AccessWatch;
+use rules::{Denial, Rules};
+pub use visibility::Visibility;
+
+/// The permission that an operation needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Need<'a> {
+    /// At least this access to the cluster. [`ClusterAccess::None`] needs only a valid credential.
+    Cluster(ClusterAccess),
+    /// An action on a topic, or on all topics that a pattern can match.
+    Topics(Action, &'a str),
+    /// An action on a subscription or consumer group.
+    Group(Action, &'a str),
+    /// Any grant on a topic.
+    DescribeTopic(&'a str),
+    /// Any grant on a subscription or consumer group.
+    DescribeGroup(&'a str),
+    /// An action on at least one topic or group. Rejects a request early, before its names are
+    /// known; it never authorizes an operation.
+    AnyGrant(Action),
+    /// Publish on a topic, and manage too if publishing would create it.
+    Publish(&'a TopicName),
+    /// Manage on a topic, if naming it in a subscription would create it.
+    AutoCreate(&'a TopicName),
+    /// An action on a subscription, group or member and, if it exists, on each of its patterns.
+    Subscription(Action, &'a SubscriptionId),
+    /// An action on a topic or pattern of a subscription. Consume also satisfies manage.
+    SubscribedTopics(Action, &'a str),
+    /// The deletion of a subscription or group, or the removal of a member.
+    Unsubscribe(&'a SubscriptionId),
+}
+
+impl Need<'_> {
+    /// Read access to the status, metrics and settings of the cluster.
+    pub(crate) const MONITOR: Self = Self::Cluster(ClusterAccess::Monitor);
+    /// Full access to the cluster.
+    pub(crate) const ADMIN: Self = Self::Cluster(ClusterAccess::Admin);
+}
+
+/// The counts of this node's authorization decisions since its start.
+#[derive(Debug, Default)]
+pub(crate) struct AuthorizationCounters {
+    /// Operations that were denied.
+    pub(crate) denials: AtomicU64,
+    /// Streams that were ended because their caller lost access.
+    pub(crate) revoked_streams: AtomicU64,
+}
+
+impl Service {
+    /// Returns whether this node checks permissions, which it does if authentication is on.
+    pub fn checks_permissions(&self) -> bool {
+        self.0.security.requires_authentication()
+    }
+
+    /// Returns the caller's current permissions, or `None` if authentication is off.
+    pub fn permissions(&self, caller: &Caller) -> Result<Option<Permissions>, ServiceError> {
+        if !self.checks_permissions() {
+            return Ok(None);
+        }
+        self.permissions_in(&self.view(), caller).map(Some)
+    }
+
+    /// Checks a permission against this node's view. A denial is counted and audited.
+    pub fn authorize(&self, caller: &Caller, need: Need<'_>) -> Result<(), ServiceError> {
+        self.enforce(caller, |rules| rules.check(need))
+    }
+
+    /// Returns the counts since the node started.
+    pub fn authorization_counters(&self) -> &AuthorizationCounters {
+        &self.0.authorization
+    }
+
+    /// Runs several checks against one version of the view and of the caller's permissions.
+    fn enforce(
+        &self,
+        caller: &Caller,
+        check: impl FnOnce(&Rules<'_>) -> Result<(), Denial>,
+    ) -> Result<(), ServiceError> {
+        if !self.checks_permissions() {
+            return Ok(());
+        }
+        let view = self.view();
+        let permissions = self.permissions_in(&view, caller)?;
+        let auto_create = self.creation_policy().auto_create_topics;
+        let rules = Rules { permissions: &permissions, view: &view, auto_create };
+        let Err(Denial { action, resource, reason }) = check(&rules) else { return Ok(()) };
+        let principal = permissions.principal();
+        let mut detail = format!("{principal} lacks the permission {action} on {resource}");
+        if let Some(reason) = reason {
+            detail = format!("{detail}: {reason}");
+        }
+        self.0.authorization.denials.fetch_add(1, Ordering::Relaxed);
+        let mut event = AuditEvent::new(action, resource, AuditOutcome::Denied);
+        event.detail = reason.map(str::to_owned);
+        self.audit(caller, event);
+        Err(ServiceError::Denied(detail))
+    }
+
+    fn permissions_in(&self, view: &View, caller: &Caller) -> Result<Permissions, ServiceError> {
+        let rejected = |why: &str| ServiceError::Unauthenticated(why.to_owned());
+        let identity =
+            caller.identity.as_ref().ok_or_else(|| rejected("credentials are needed"))?;
+        let permissions = view.access().permissions(identity, self.now());
+        permissions.ok_or_else(|| rejected("the credential has expired or was revoked"))
+    }
+}

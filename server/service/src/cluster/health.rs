@@ -1,0 +1,327 @@
+//! Health checks, and the liveness and readiness probes.
+
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
+use sprawl_core::broker::status::{LoadLevel, PartitionStatus, ShardStatus};
+use sprawl_core::cluster::gossip::MemberState;
+use sprawl_core::cluster::metadata::{Partition, View};
+use sprawl_core::state_machine::DiskSpace;
+use sprawl_io::call::ExitReason;
+
+use super::node::SHARDS_WAIT_MAX;
+use crate::authorization::Need;
+use crate::{Caller, Service, ServiceError};
+
+/// The fraction of the disk in use at which health becomes a warning.
+const DISK_WARNING: f64 = 0.8;
+/// The maximum number of partitions or nodes that a finding names.
+const NAMED_MAX: usize = 3;
+/// The remedy for a cluster without a leader.
+const RESTORE_QUORUM: &str =
+    "start the nodes that are down; more than half of the voters are needed";
+
+/// The severity of a finding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Severity {
+    /// Everything works, but something needs attention.
+    Warning,
+    /// Something does not work.
+    Critical,
+}
+
+/// A problem that a health check found.
+pub struct HealthFinding {
+    /// The affected component, such as `disk` or `cluster`.
+    pub(crate) subject: &'static str,
+    pub(crate) severity: Severity,
+    /// The problem and its remedy.
+    pub(crate) detail: String,
+}
+
+/// The result of all health checks.
+pub(crate) struct HealthReport {
+    pub(crate) cluster_size: usize,
+    pub(crate) findings: Vec<HealthFinding>,
+}
+
+impl Service {
+    /// Runs all health checks.
+    pub async fn health(&self, caller: &Caller) -> Result<HealthReport, ServiceError> {
+        self.authorize(caller, Need::MONITOR)?;
+        let view = self.view();
+        Ok(HealthReport { cluster_size: view.nodes.len(), findings: self.findings(&view).await })
+    }
+
+    /// Fails if the node has stopped.
+    pub fn check_live(&self) -> Result<(), ServiceError> {
+        self.exit_reason().map_or(Ok(()), |reason| Err(ServiceError::Unavailable(reason)))
+    }
+
+    /// Fails unless the node is running, registered and not shutting down. Unlike
+    /// [`check_ready`](Self::check_ready), its cost does not grow with the number of partitions.
+    pub fn check_accepting(&self) -> Result<(), ServiceError> {
+        self.check_live()?;
+        let me = self.identity();
+        let reason = if self.0.shutdown.is_cancelled() {
+            "the node is shutting down"
+        } else if !self.view().has_registered(me.disk, me.boot) {
+            "the node is not registered with its cluster yet"
+        } else {
+            return Ok(());
+        };
+        Err(ServiceError::Unavailable(reason.to_owned()))
+    }
+
+    /// Fails unless the node is registered and serves every partition that it leads.
+    pub async fn check_ready(&self) -> Result<(), ServiceError> {
+        if self.0.shutdown.is_cancelled() {
+            return Err(ServiceError::Unavailable("the node is shutting down".to_owned()));
+        }
+        let view = self.view();
+        let shards = self.shard_statuses().await?;
+        let me = self.identity();
+        if !view.has_registered(me.disk, me.boot) {
+            let has_leader = self.raft_status().await.leader.is_some();
+            return Err(ServiceError::Unavailable(self.unregistered_reason(&view, has_leader)));
+        }
+        match self.unserved_count(&view, &shards) {
+            0 => Ok(()),
+            count => Err(ServiceError::Unavailable(format!(
+                "{count} partitions that the node leads are not served yet"
+            ))),
+        }
+    }
+
+    async fn findings(&self, view: &View) -> Vec<HealthFinding> {
+        if let Some(reason) = self.exit_reason() {
+            return vec![critical("node", reason)];
+        }
+        let Ok(shards) = self.shard_statuses().await else {
+            let detail = format!(
+                "the shards do not respond within {} s: the host is overloaded, or the disk hangs",
+                SHARDS_WAIT_MAX.as_secs()
+            );
+            return vec![critical("shards", detail)];
+        };
+        let mut findings = Vec::new();
+        findings.extend(self.check_storage_type());
+        findings.extend(self.check_disk(&shards));
+        findings.extend(check_load(&shards));
+        findings.extend(self.check_corruption(view, &shards));
+        findings.extend(self.check_serving(view, &shards));
+        findings.extend(self.check_archiving(&shards));
+        findings.extend(self.check_archive_reads());
+        findings.extend(self.check_quorum(view).await);
+        findings.extend(self.check_nodes(view));
+        findings.extend(self.check_clock().await);
+        findings.extend(self.check_seeds());
+        let providers = self.identity_provider_problems().into_iter();
+        findings.extend(providers.map(|(subject, detail)| warning(subject, detail)));
+        findings.extend(self.check_certificates());
+        findings.extend(self.check_audit());
+        findings.extend(self.check_object_store().await);
+        findings
+    }
+
+    /// Describes why the node has stopped, if it has.
+    fn exit_reason(&self) -> Option<String> {
+        Some(match self.0.node.ended().now_or_never()? {
+            ExitReason::Shutdown => "the node has been shut down".to_owned(),
+            ExitReason::DiskFailed(reason) => format!(
+                "the disk failed ({reason}): the node has stopped; check the disk, then restart it"
+            ),
+            ExitReason::Halted(reason) => format!("{reason}: the node has stopped"),
+        })
+    }
+
+    fn check_storage_type(&self) -> Option<HealthFinding> {
+        let detail = "all messages are in memory (--storage-type memory): they are lost when the \
+                      node stops";
+        self.0.in_memory.then(|| warning("storage", detail))
+    }
+
+    fn check_disk(&self, shards: &[ShardStatus]) -> Option<HealthFinding> {
+        let fullness = self.0.host.as_ref().map_or(0.0, |host| host.read().disk_fullness());
+        if shards.iter().any(|shard| shard.disk == DiskSpace::Full) {
+            let detail = "the disk is full: publishes are rejected, reads continue; free some \
+                          space, or raise --disk-max-size";
+            return Some(critical("disk", detail));
+        }
+        let percent = (fullness * 100.0) as u64;
+        let detail =
+            format!("the disk is {percent} % full; free some space before publishes are rejected");
+        (fullness >= DISK_WARNING).then(|| warning("disk", detail))
+    }
+
+    fn check_corruption(&self, view: &View, shards: &[ShardStatus]) -> Vec<HealthFinding> {
+        // A replica is repaired from its leader, if another node leads.
+        let me = self.identity().disk;
+        let is_repairable = |one: &&PartitionStatus| {
+            let elsewhere = |partition: &&Arc<Partition>| partition.led_by() != Some(me);
+            let partition = view.partitions.get(&one.partition).filter(elsewhere);
+            partition.is_some_and(|partition| !view.is_leaderless(partition))
+        };
+        let corrupt = partitions(shards).filter(|partition| partition.damaged.is_some());
+        let (repairable, stranded): (Vec<_>, Vec<_>) = corrupt.partition(is_repairable);
+        let groups = [
+            (repairable, Severity::Warning, "their leaders repair these replicas; check the disk"),
+            (stranded, Severity::Critical, "start the other replicas' nodes, or restore the data"),
+        ];
+        let mut findings = Vec::new();
+        for (group, severity, remedy) in groups.into_iter().filter(|group| !group.0.is_empty()) {
+            let names = group.iter().take(NAMED_MAX).filter_map(|partition| {
+                let reason = partition.damaged.as_ref()?;
+                Some(format!("{}/{} ({reason})", partition.topic, partition.number))
+            });
+            let names = names.collect::<Vec<_>>().join(", ");
+            let detail = format!("{} damaged: {names}; {remedy}", group.len());
+            findings.push(HealthFinding { subject: "partitions", severity, detail });
+        }
+        findings
+    }
+
+    fn check_serving(&self, view: &View, shards: &[ShardStatus]) -> Option<HealthFinding> {
+        let count = self.unserved_count(view, shards);
+        let detail = format!("{count} partitions are not served yet; publishes to them get 503");
+        (count > 0).then(|| warning("partitions", detail))
+    }
+
+    fn check_archiving(&self, shards: &[ShardStatus]) -> Option<HealthFinding> {
+        let failures = || partitions(shards).filter_map(|one| one.archive.problem.as_ref());
+        let archived: u64 = partitions(shards).map(|one| one.archive.held.messages).sum();
+        let detail = if self.0.node.archive().is_none() && archived > 0 {
+            format!(
+                "{archived} messages are in an object store that this node is not configured for, \
+                 and cannot be read; start it with its previous --storage-type"
+            )
+        } else {
+            let (first, count) = (failures().next()?, failures().count());
+            format!("{count} partitions could not be archived at the last attempt: {first}")
+        };
+        Some(warning("archive", detail))
+    }
+
+    fn check_archive_reads(&self) -> Option<HealthFinding> {
+        let misses = self.0.node.archive()?.misses();
+        let detail = format!(
+            "{} recently requested objects are missing or corrupt: {}; `sprawlctl archive verify` \
+             finds them all",
+            misses.len(),
+            misses.first()?
+        );
+        Some(warning("archive", detail))
+    }
+
+    async fn check_quorum(&self, view: &View) -> Option<HealthFinding> {
+        let me = self.identity();
+        let has_leader = self.raft_status().await.leader.is_some();
+        if !view.has_registered(me.disk, me.boot) {
+            return Some(warning("cluster", self.unregistered_reason(view, has_leader)));
+        }
+        let detail = format!(
+            "the cluster has no leader: partitions keep serving, but the metadata cannot change; \
+             {RESTORE_QUORUM}"
+        );
+        (!has_leader).then(|| critical("cluster", detail))
+    }
+
+    fn check_nodes(&self, view: &View) -> Option<HealthFinding> {
+        let membership = self.0.node.membership();
+        let has_failed = |disk| {
+            let member = membership.members.find(disk);
+            member.is_some_and(|member| member.state() == MemberState::Failed)
+        };
+        let down =
+            view.nodes.iter().filter(|(disk, node)| node.down.is_some() || has_failed(**disk));
+        let down: Vec<&str> = down.map(|(_, node)| node.name.as_str()).collect();
+        let detail = format!(
+            "{} of {} nodes down: {}; start them, or decommission those that never come back",
+            down.len(),
+            view.nodes.len(),
+            down[..down.len().min(NAMED_MAX)].join(", ")
+        );
+        (!down.is_empty()).then(|| warning("cluster", detail))
+    }
+
+    async fn check_clock(&self) -> Option<HealthFinding> {
+        let skew = self.try_control_status().await?.clock_off?;
+        let detail = format!(
+            "this node's clock differs by {:.1} s from cluster time: correct it; if it is \
+             right, stop all nodes and then start them",
+            skew.as_secs_f64()
+        );
+        Some(warning("clock", detail))
+    }
+
+    fn check_seeds(&self) -> Option<HealthFinding> {
+        let seeds: Vec<_> = self.0.node.foreign_seeds().iter().map(ToString::to_string).collect();
+        let detail = format!(
+            "these seeds belong to another cluster: {}; correct --seeds or --cluster-key, or if \
+             this node is in the wrong cluster, start it with an empty data directory",
+            seeds.join(", ")
+        );
+        (!seeds.is_empty()).then(|| warning("seeds", detail))
+    }
+
+    fn check_certificates(&self) -> impl Iterator<Item = HealthFinding> {
+        self.certificate_problems().into_iter().map(|problem| match problem.is_critical {
+            true => critical("certificates", problem.detail),
+            false => warning("certificates", problem.detail),
+        })
+    }
+
+    /// Reports an unusable object store, even if nothing is waiting to be archived.
+    async fn check_object_store(&self) -> Option<HealthFinding> {
+        let error = self.0.node.archive()?.problem().await?;
+        let detail =
+            format!("the object store is not usable, so messages stay on the disk: {error}");
+        Some(warning("archive", detail))
+    }
+
+    /// Explains why the node has not registered with the cluster since it started.
+    fn unregistered_reason(&self, view: &View, has_leader: bool) -> String {
+        match self.0.node.waits() {
+            Some(reason) => format!("the node belongs to no cluster yet: {reason}"),
+            None if view.cluster.is_some() && !has_leader => {
+                format!("the node waits for its cluster, which has no leader: {RESTORE_QUORUM}")
+            }
+            None => "the node has not registered with the cluster yet".to_owned(),
+        }
+    }
+
+    /// Counts the partitions that this node leads but does not serve yet. Corrupt ones are left
+    /// out, because waiting does not fix them.
+    fn unserved_count(&self, view: &View, shards: &[ShardStatus]) -> usize {
+        let me = self.identity().disk;
+        let led = view.partitions.values().filter(|partition| partition.leader == me).count();
+        let has_started = |partition: &&PartitionStatus| {
+            let is_led =
+                view.partitions.get(&partition.partition).is_some_and(|one| one.leader == me);
+            is_led && (partition.serving || partition.damaged.is_some())
+        };
+        led.saturating_sub(partitions(shards).filter(has_started).count())
+    }
+}
+
+fn check_load(shards: &[ShardStatus]) -> Option<HealthFinding> {
+    let waiting: u64 = shards.iter().map(|shard| shard.admission.waiting_bytes).sum();
+    let detail = format!(
+        "overloaded: publishes of {waiting} bytes wait for the disk, and clients that send more \
+         than their share get 429; send less, or give the node a faster disk"
+    );
+    let is_overloaded = shards.iter().any(|shard| shard.admission.level >= LoadLevel::High);
+    is_overloaded.then(|| warning("load", detail))
+}
+
+fn partitions(shards: &[ShardStatus]) -> impl Iterator<Item = &PartitionStatus> {
+    shards.iter().flat_map(|shard| &shard.partitions)
+}
+
+fn warning(subject: &'static str, detail: impl Into<String>) -> HealthFinding {
+    HealthFinding { subject, severity: Severity::Warning, detail: detail.into() }
+}
+
+fn critical(subject: &'static str, detail: impl Into<String>) -> HealthFinding {
+    HealthFinding { subject, severity: Severity::Critical, detail: detail.into() }
+}

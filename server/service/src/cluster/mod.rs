@@ -1,0 +1,164 @@
+//! Cluster status and administration.
+
+pub mod health;
+pub mod kafka_address;
+pub mod node;
+pub mod status;
+
+use std::sync::Arc;
+
+use sprawl_core::cluster::consensus::RaftStatus;
+use sprawl_core::cluster::event::{ControlRequest, ControlStatus};
+use sprawl_core::cluster::load::LoadMoves;
+use sprawl_core::cluster::metadata::{Leaving, View};
+use sprawl_core::ids::{DiskId, SubscriptionId};
+use sprawl_io::membership::Membership;
+
+use crate::authorization::Need;
+use crate::{Caller, Service, ServiceError};
+
+/// The cluster as this node sees it in the metadata, in Raft and in gossip.
+pub struct ClusterSnapshot {
+    pub(crate) view: Arc<View>,
+    pub(crate) raft: RaftStatus,
+    pub(crate) membership: Arc<Membership>,
+}
+
+/// The cluster and the state of this node's control plane.
+pub struct ClusterStatus {
+    pub(crate) cluster: ClusterSnapshot,
+    pub(crate) control: ControlStatus,
+}
+
+/// A committed decision to remove a node.
+pub struct DecommissionOutcome {
+    pub(crate) node_name: String,
+    /// Whether the node stays until other nodes have its data.
+    pub(crate) waits: bool,
+}
+
+/// The cluster after a request to rebalance.
+pub(crate) struct RebalanceOutcome {
+    pub(crate) is_balanced: bool,
+    pub(crate) cluster: ClusterSnapshot,
+}
+
+impl Service {
+    /// Returns this node's copy of the cluster metadata.
+    pub fn metadata(&self, caller: &Caller) -> Result<Arc<View>, ServiceError> {
+        self.authorize(caller, Need::MONITOR)?;
+        Ok(self.view())
+    }
+
+    /// Returns the gossip membership and its recent events.
+    pub fn membership(&self, caller: &Caller) -> Result<Arc<Membership>, ServiceError> {
+        self.authorize(caller, Need::MONITOR)?;
+        Ok(self.0.node.membership())
+    }
+
+    /// Returns the status of the metadata Raft group. It has no leader if the control plane does
+    /// not respond in time.
+    pub(crate) async fn raft_status(&self) -> RaftStatus {
+        self.raft_status_and_moves().await.0
+    }
+
+    /// Like [`raft_status`](Self::raft_status), with the moves that this node has started to
+    /// balance load. Those are unknown if the control plane does not respond.
+    pub async fn raft_status_and_moves(&self) -> (RaftStatus, Option<LoadMoves>) {
+        match self.try_control_status().await {
+            Some(status) => (status.raft, Some(status.load_moves)),
+            None => (RaftStatus { leader: None, ..self.0.node.group() }, None),
+        }
+    }
+
+    /// Returns a snapshot of the cluster, even if the control plane does not respond.
+    pub async fn cluster_snapshot(&self, caller: &Caller) -> Result<ClusterSnapshot, ServiceError> {
+        self.authorize(caller, Need::MONITOR)?;
+        Ok(self.snapshot_with(self.view()).await)
+    }
+
+    /// Returns the status of the cluster and of the control plane.
+    pub async fn cluster_status(&self, caller: &Caller) -> Result<ClusterStatus, ServiceError> {
+        self.authorize(caller, Need::MONITOR)?;
+        let control = self.control_status().await?;
+        let (view, raft, membership) =
+            (self.view(), control.raft.clone(), self.0.node.membership());
+        Ok(ClusterStatus { cluster: ClusterSnapshot { view, raft, membership }, control })
+    }
+
+    /// Removes this node from the cluster once it is drained or, with `at_once`, as soon as other
+    /// nodes have its data.
+    pub async fn leave_cluster(
+        &self,
+        caller: &Caller,
+        at_once: bool,
+    ) -> Result<DecommissionOutcome, ServiceError> {
+        self.authorize(caller, Need::ADMIN)?;
+        let how = if at_once { Leaving::AtOnce } else { Leaving::Empty };
+        self.remove_node(self.0.node.identity().disk, how).await
+    }
+
+    /// Removes the node with the given name or disk id, like [`Self::leave_cluster`].
+    /// With `at_once`, a node that is down is removed now, and data that only it holds is lost.
+    pub async fn decommission(
+        &self,
+        caller: &Caller,
+        node: &str,
+        at_once: bool,
+    ) -> Result<DecommissionOutcome, ServiceError> {
+        self.authorize(caller, Need::ADMIN)?;
+        let how = if at_once { Leaving::GivenUp } else { Leaving::Empty };
+        let disk = find_node(&self.view(), node)?;
+        self.remove_node(disk, how).await
+    }
+
+    /// Asks the controller to even out replicas and leadership now.
+    pub async fn rebalance(&self, caller: &Caller) -> Result<RebalanceOutcome, ServiceError> {
+        self.authorize(caller, Need::ADMIN)?;
+        self.change_metadata(ControlRequest::Rebalance).await?;
+        let cluster = self.snapshot_with(self.view()).await;
+        Ok(RebalanceOutcome {
+            is_balanced: sprawl_core::cluster::metadata::is_even(&cluster.view),
+            cluster,
+        })
+    }
+
+    pub(crate) async fn snapshot_with(&self, view: Arc<View>) -> ClusterSnapshot {
+        let raft = self.raft_status().await;
+        ClusterSnapshot { view, raft, membership: self.0.node.membership() }
+    }
+
+    async fn remove_node(
+        &self,
+        disk: DiskId,
+        how: Leaving,
+    ) -> Result<DecommissionOutcome, ServiceError> {
+        let node_name = node_name(&self.view(), disk);
+        self.change_metadata(ControlRequest::Decommission { disk, how }).await?;
+        let view = self.view();
+        let waits =
+            view.nodes.get(&disk).is_some_and(|node| node.leaving != Some(Leaving::GivenUp));
+        Ok(DecommissionOutcome { node_name, waits })
+    }
+}
+
+/// Returns the name of a node, or its disk id if it is not registered.
+pub fn node_name(view: &View, disk: DiskId) -> String {
+    view.nodes.get(&disk).map_or_else(|| disk.to_string(), |node| node.name.clone())
+}
+
+/// Finds a node by its name or disk id.
+pub(crate) fn find_node(view: &View, id: &str) -> Result<DiskId, ServiceError> {
+    let by_disk = || view.nodes.keys().find(|disk| disk.to_string() == id).copied();
+    if let Some(disk) = view.named(id).or_else(by_disk) {
+        return Ok(disk);
+    }
+    // A node's default name is its address. Otherwise, the usual naming rules apply.
+    let name = id.replace([':', '[', ']'], "-");
+    Err(match name.parse::<SubscriptionId>() {
+        Ok(_) => ServiceError::NotFound(format!(
+            "there is no node '{id}'; GET /cluster/status lists the nodes"
+        )),
+        Err(error) => ServiceError::Invalid(format!("'{name}': {error}")),
+    })
+}

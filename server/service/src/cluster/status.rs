@@ -1,0 +1,111 @@
+//! The identity, status and statistics of this node, and its local storage.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use sprawl_core::broker::ArchiveOptions;
+use sprawl_core::broker::status::ShardStatus;
+use sprawl_core::cluster::creation::CreationPolicy;
+use sprawl_core::cluster::metadata::View;
+use sprawl_io::archive::{ArchiveClient, RequestCounts};
+use sprawl_io::data_dir::Identity;
+use sprawl_io::reclaim::ReclaimProgress;
+use sprawl_io::storage::StorageStats;
+
+use super::ClusterSnapshot;
+use crate::authorization::Need;
+use crate::host::Reading;
+use crate::{Caller, Service, ServiceError};
+
+/// The shards of this node, and its cluster.
+pub struct NodeStatus {
+    pub(crate) shards: Vec<ShardStatus>,
+    pub(crate) cluster: ClusterSnapshot,
+}
+
+/// The counters and storage usage of this node.
+pub struct NodeStats {
+    pub(crate) shards: Vec<ShardStatus>,
+    pub(crate) view: Arc<View>,
+    /// The configured storage: `disk`, `memory`, or the type of the object store.
+    pub(crate) storage_type: &'static str,
+    /// The statistics of the host; `None` in simulation.
+    pub(crate) host: Option<Reading>,
+    /// The requests to the object store since the start; `None` if the node has no object store.
+    pub(crate) object_store: Option<RequestCounts>,
+    /// The progress of disk compaction.
+    pub(crate) compaction: ReclaimProgress,
+    /// The statistics of the segment files; `None` in simulation.
+    pub(crate) segment_files: Option<StorageStats>,
+}
+
+impl Service {
+    /// Returns the name, disk id and boot number of this node.
+    pub fn identity(&self) -> &Identity {
+        self.0.node.identity()
+    }
+
+    /// Returns the name of this node.
+    pub fn node_id(&self) -> &str {
+        &self.identity().name
+    }
+
+    /// Returns the address that this node advertises to its peers.
+    pub fn address(&self) -> &str {
+        &self.0.address
+    }
+
+    /// Returns the time since the service was created.
+    pub fn uptime(&self) -> Duration {
+        self.0.started.elapsed()
+    }
+
+    /// Returns the limits on creating topics and subscriptions.
+    pub fn creation_policy(&self) -> CreationPolicy {
+        self.0.node.creation_policy()
+    }
+
+    /// Returns the status of this node and its cluster.
+    pub async fn node_status(&self, caller: &Caller) -> Result<NodeStatus, ServiceError> {
+        self.authorize(caller, Need::MONITOR)?;
+        let view = self.view();
+        let shards = self.shard_statuses().await?;
+        Ok(NodeStatus { shards, cluster: self.snapshot_with(view).await })
+    }
+
+    /// Returns the counters and storage usage of this node.
+    pub async fn node_stats(&self, caller: &Caller) -> Result<NodeStats, ServiceError> {
+        self.authorize(caller, Need::MONITOR)?;
+        let shards = self.shard_statuses().await?;
+        let archive = self.0.node.archive();
+        let local = if self.0.in_memory { "memory" } else { "disk" };
+        Ok(NodeStats {
+            shards,
+            view: self.view(),
+            storage_type: archive.map_or(local, ArchiveClient::kind),
+            host: self.0.host.as_ref().map(|host| host.read()),
+            object_store: archive.map(ArchiveClient::requests),
+            compaction: self.0.node.reclaimed(),
+            segment_files: self.0.node.storage_stats(),
+        })
+    }
+
+    /// Returns the names and values of the counters of node-to-node traffic.
+    pub fn peer_counters(&self, caller: &Caller) -> Result<Vec<(&'static str, u64)>, ServiceError> {
+        self.authorize(caller, Need::MONITOR)?;
+        Ok(self.0.node.traffic().each().map(|(name, _, value)| (name, value)).collect())
+    }
+
+    /// Returns the rules by which messages move to the object store, if the node has one.
+    pub fn tiering_policy(&self, caller: &Caller) -> Result<Option<ArchiveOptions>, ServiceError> {
+        self.authorize(caller, Need::MONITOR)?;
+        Ok(self.0.node.archive().map(ArchiveClient::options))
+    }
+
+    /// Starts a disk compaction, and returns a request number with which the caller can poll for
+    /// completion.
+    pub fn compact_disk(&self, caller: &Caller) -> Result<u64, ServiceError> {
+        self.authorize(caller, Need::ADMIN)?;
+        Ok(self.0.node.compact())
+    }
+}

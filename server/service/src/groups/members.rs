@@ -1,0 +1,184 @@
+//! Joining a group, renewing a member's session, and leaving.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use sprawl_core::cluster::access::Action;
+use sprawl_core::cluster::subscription::Subscription;
+use sprawl_core::error::{GroupError, Refused};
+use sprawl_core::ids::{Generation, MemberId, NUMBER_MAX, SubscriptionId};
+use sprawl_core::tasks::groups::{GroupAction, GroupReply, MemberDescription};
+use tokio::time::Instant;
+
+use super::commands::{CHANGE_WAIT, REPORT_WAIT, bad_reply};
+use super::{GroupSettings, check_session_timeout, parse_name};
+use crate::authorization::Need;
+use crate::{Caller, ErrorKind, Service, ServiceError};
+
+/// A request to join a group, before validation.
+pub struct JoinRequest {
+    pub(crate) group: String,
+    /// The name of a static member.
+    pub(crate) instance: Option<String>,
+    /// The member's session timeout; `None` uses the group's.
+    pub(crate) session_timeout: Option<Duration>,
+    /// The settings with which a missing group is created.
+    pub(crate) settings: GroupSettings,
+}
+
+/// A member of a group, as its coordinator reports it.
+pub struct MemberInfo {
+    pub(crate) group: Arc<Subscription>,
+    pub(crate) generation: Generation,
+    pub(crate) member: MemberDescription,
+}
+
+impl MemberInfo {
+    /// Returns the id under which the member pulls and settles messages.
+    pub(crate) fn id(&self) -> SubscriptionId {
+        self.group.id.member(self.member.id)
+    }
+}
+
+impl Service {
+    /// Adds a member to a group, which is created if needed. Returns once the group's cursors exist
+    /// and the new generation is committed.
+    pub async fn join_group(
+        &self,
+        caller: &Caller,
+        request: JoinRequest,
+    ) -> Result<MemberInfo, ServiceError> {
+        let group = parse_name("group", &request.group)?;
+        let topics = request.settings.topics.as_deref();
+        self.authorize_subscription(caller, Action::Consume, &group, topics)?;
+        let instance = request.instance.map(|name| parse_name("instance_id", &name)).transpose()?;
+        let session_timeout = request.session_timeout.map(check_session_timeout).transpose()?;
+        let definition = request.settings.validate(&self.view())?;
+        self.catch_up_view().await;
+        self.ensure_group(caller, &group, definition).await?;
+        // The view may have shown the group only now.
+        self.authorize(caller, Need::Subscription(Action::Consume, &group))?;
+        let member = MemberId(self.0.ids.number() & NUMBER_MAX);
+        let action = GroupAction::Join { member, instance, session_timeout };
+        self.ask_for_member(&group, action, CHANGE_WAIT).await
+    }
+
+    /// Renews a member's session, and returns its generation and partitions.
+    pub async fn heartbeat(
+        &self,
+        caller: &Caller,
+        id: &SubscriptionId,
+    ) -> Result<MemberInfo, ServiceError> {
+        self.authorize(caller, Need::Subscription(Action::Consume, id))?;
+        let info = self.send_heartbeat(id, CHANGE_WAIT).await?;
+        self.record_use(id).await;
+        Ok(info)
+    }
+
+    /// Describes a member, without renewing its session.
+    pub async fn describe_member(
+        &self,
+        caller: &Caller,
+        id: &SubscriptionId,
+    ) -> Result<MemberInfo, ServiceError> {
+        self.authorize(caller, Need::DescribeGroup(id.as_str()))?;
+        let mut info = self.look_up_member(id).await?;
+        self.visibility(caller)?.filter_member(&mut info.member);
+        Ok(info)
+    }
+
+    async fn look_up_member(&self, id: &SubscriptionId) -> Result<MemberInfo, ServiceError> {
+        let (mut group, member) = self.find_member(id).await?;
+        let mut found = self.group_membership(&group.id, Instant::now() + REPORT_WAIT).await;
+        if found.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+            // The view has just shown a deletion, and may yet show a new group of the same name.
+            (group, _) = self.find_member(id).await?;
+            found = self.group_membership(&group.id, Instant::now() + REPORT_WAIT).await;
+        }
+        let found = found.map_err(|error| member_error(id, error))?;
+        let member = found.members.into_iter().find(|one| one.id == member);
+        let member = member.ok_or_else(|| member_gone(id))?;
+        Ok(MemberInfo { group, generation: found.generation, member })
+    }
+
+    /// Removes a member from its group. Its unacknowledged messages go to the other members.
+    pub async fn leave_group(
+        &self,
+        caller: &Caller,
+        id: &SubscriptionId,
+    ) -> Result<(), ServiceError> {
+        self.authorize(caller, Need::Group(Action::Consume, id.as_str()))?;
+        // A retried leave finds the member gone, so a heartbeat checks that it existed.
+        let MemberInfo { group, member, .. } = self.send_heartbeat(id, CHANGE_WAIT).await?;
+        let (action, deadline) = (GroupAction::Leave(member.id), Instant::now() + CHANGE_WAIT);
+        match self.call_group(&group.id, action, deadline).await {
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+            Ok(_) | Err(_) => self.0.members.end(id),
+        }
+        Ok(())
+    }
+
+    /// Sends a heartbeat to the coordinator, and applies its reply to this node's session.
+    pub(super) async fn send_heartbeat(
+        &self,
+        id: &SubscriptionId,
+        wait: Duration,
+    ) -> Result<MemberInfo, ServiceError> {
+        let renew = async {
+            let (group, member) = self.find_member(id).await?;
+            match self.ask_for_member(&group.id, GroupAction::Heartbeat(member), wait).await {
+                // The view may show a deleted group of the same name. A lookup waits that out.
+                Err(error) if error.kind() == ErrorKind::NotFound => {
+                    self.look_up_member(id).await.map_err(|_| member_gone(id))
+                }
+                result => result,
+            }
+        };
+        let result: Result<MemberInfo, ServiceError> = renew.await;
+        match &result {
+            Ok(info) => self.0.members.record_generation(id, info.generation),
+            Err(error) if error.kind() == ErrorKind::NotFound => self.0.members.end(id),
+            Err(_) => {}
+        }
+        result
+    }
+
+    /// Splits a member's id, and finds its group.
+    pub(super) async fn find_member(
+        &self,
+        id: &SubscriptionId,
+    ) -> Result<(Arc<Subscription>, MemberId), ServiceError> {
+        let Some((group, member)) = id.split_member() else {
+            if !self.view().subscriptions.contains_key(id) {
+                return Err(Refused::NoSubscription(id.clone()).into());
+            }
+            return Err(ServiceError::Conflict(format!(
+                "'{id}' is not a member of a consumer group; use the id that POST /subscribe \
+                 returns for a \"group\""
+            )));
+        };
+        let group = self.find_group(&group).await.map_err(|error| member_error(id, error))?;
+        Ok((group, member))
+    }
+
+    async fn ask_for_member(
+        &self,
+        group: &SubscriptionId,
+        action: GroupAction,
+        wait: Duration,
+    ) -> Result<MemberInfo, ServiceError> {
+        let reply = self.call_group(group, action, Instant::now() + wait).await?;
+        let GroupReply::Member(generation, member) = reply else { return Err(bad_reply()) };
+        Ok(MemberInfo { group: self.find_group(group).await?, generation, member })
+    }
+}
+
+/// Builds the error that tells a member to join again.
+pub(crate) fn member_gone(id: &SubscriptionId) -> ServiceError {
+    GroupError::NoMember(id.clone()).into()
+}
+
+/// Reports a deleted group as the end of the membership.
+fn member_error(id: &SubscriptionId, error: ServiceError) -> ServiceError {
+    if error.kind() == ErrorKind::NotFound { member_gone(id) } else { error }
+}

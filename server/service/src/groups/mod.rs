@@ -1,0 +1,261 @@
+//! Consumer groups: creating, describing, configuring and deleting them. The submodules cover
+//! their members, offsets and metrics.
+
+pub mod commands;
+pub mod members;
+pub mod metrics;
+pub mod offsets;
+pub mod sessions;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, stream};
+use sprawl_core::cluster::access::Action;
+use sprawl_core::cluster::event::ControlRequest;
+use sprawl_core::cluster::group::{
+    GROUP_METADATA_BYTES_MAX, GroupConfig, SESSION_TIMEOUT_DEFAULT, SESSION_TIMEOUT_MAX,
+    SESSION_TIMEOUT_MIN,
+};
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::cluster::pattern::TopicPattern;
+use sprawl_core::cluster::subscription::{Delivery, DeliveryPatch, StartFrom};
+use sprawl_core::error::GroupError;
+use sprawl_core::ids::SubscriptionId;
+use sprawl_core::level::GROUPS_LEVEL;
+use sprawl_core::tasks::groups::GroupDescription;
+use tokio::time::Instant;
+
+use crate::authorization::{Need, Visibility};
+use crate::cluster::node_name;
+use crate::messages::delivery_settings::{DeliverySettings, check_duration};
+use crate::messages::subscriptions::{SubscriptionInfo, parse_patterns};
+use crate::{Caller, Service, ServiceError};
+use commands::{CONCURRENT_COMMANDS_MAX, REPORT_WAIT, coordinator_of};
+
+/// The topics and settings of a group, before validation.
+pub struct GroupSettings {
+    /// The topic names and patterns; `None` keeps those of an existing group.
+    pub(crate) topics: Option<Vec<String>>,
+    /// The start position, which applies only at creation.
+    pub(crate) from: StartFrom,
+    pub(crate) delivery: DeliverySettings,
+    /// The session timeout of members that do not set their own.
+    pub(crate) session_timeout: Option<Duration>,
+    pub(crate) metadata: BTreeMap<String, String>,
+}
+
+/// A consumer group, its backlog and its members.
+pub struct GroupInfo {
+    pub(crate) backlog: SubscriptionInfo,
+    pub(crate) config: GroupConfig,
+    /// Whether a Kafka client created the group.
+    pub(crate) is_kafka: bool,
+    /// The name of the node that coordinates the group.
+    pub(crate) coordinator: Option<String>,
+    /// The members; `None` if the coordinator did not respond.
+    pub(crate) membership: Option<GroupDescription>,
+}
+
+/// Validated [`GroupSettings`].
+struct GroupDefinition {
+    /// Sorted, without duplicates.
+    topics: Option<Vec<TopicPattern>>,
+    from: StartFrom,
+    delivery: DeliveryPatch,
+    config: GroupConfig,
+}
+
+impl Service {
+    /// Creates a group without members. Generates the id if it is absent.
+    pub async fn create_group(
+        &self,
+        caller: &Caller,
+        id: Option<String>,
+        settings: GroupSettings,
+    ) -> Result<GroupInfo, ServiceError> {
+        let id = parse_name("id", &id.unwrap_or_else(|| self.generate_id_for(caller)))?;
+        self.authorize_subscription(caller, Action::Consume, &id, settings.topics.as_deref())?;
+        let definition = settings.validate(&self.view())?;
+        self.catch_up_view().await;
+        if self.view().is_group(&id) {
+            return Err(GroupError::Exists(id).into());
+        }
+        if definition.topics.is_none() {
+            return Err(ServiceError::invalid("topics", "a new consumer group needs topics"));
+        }
+        let wanted = (definition.delivery.over(&Delivery::default()), definition.config.clone());
+        self.ensure_group(caller, &id, definition).await?;
+        let info = self.describe_group(caller, &id).await?;
+        // A concurrent request may have created the group first.
+        if (&info.backlog.subscription.delivery, &info.config) != (&wanted.0, &wanted.1) {
+            return Err(GroupError::Exists(id).into());
+        }
+        Ok(info)
+    }
+
+    /// Checks that the id is in use, so that a front end can reject a request to
+    /// [`configure_group`](Self::configure_group) before it reads the settings.
+    pub async fn prepare_group_update(
+        &self,
+        caller: &Caller,
+        id: &SubscriptionId,
+    ) -> Result<(), ServiceError> {
+        self.authorize(caller, Need::Group(Action::Manage, id.as_str()))?;
+        let found = self.find_subscription(id).await;
+        found.map(drop).ok_or_else(|| GroupError::NoGroup(id.clone()).into())
+    }
+
+    /// Replaces the settings of a group. Omitted ones take their defaults, except for the topics.
+    pub async fn configure_group(
+        &self,
+        caller: &Caller,
+        id: &SubscriptionId,
+        mut settings: GroupSettings,
+    ) -> Result<GroupInfo, ServiceError> {
+        self.authorize_subscription(caller, Action::Manage, id, settings.topics.as_deref())?;
+        // A Kafka group may have no topics, and clients send back the list that they have read.
+        if self.view().subscriptions.get(id).is_some_and(|group| group.topics.is_empty()) {
+            settings.topics.take_if(|topics| topics.is_empty());
+        }
+        let GroupDefinition { topics, from, delivery, config } = settings.validate(&self.view())?;
+        let current = self.find_group(id).await?;
+        let topics = topics.unwrap_or_else(|| current.topics.clone());
+        self.authorize(caller, Need::Subscription(Action::Manage, id))?;
+        self.authorize_auto_creation(caller, &topics).await?;
+        let Delivery { ack_wait, max_deliver, backoff, filter, expires } =
+            delivery.over(&Delivery::default());
+        let replacement = DeliveryPatch {
+            ack_wait: Some(ack_wait),
+            max_deliver: Some(max_deliver),
+            backoff: Some(backoff),
+            filter: Some(filter),
+            expires: Some(expires),
+        };
+        let created = self.implicit_topics(&topics);
+        let change = self.change_metadata(ControlRequest::ConfigureGroup {
+            id: id.clone(),
+            topics,
+            delivery: replacement,
+            config: config.clone(),
+        });
+        self.within_topic_quota(caller, created, change).await?;
+        // Waits for the cursors of added topics.
+        self.ensure_group(caller, id, GroupDefinition { topics: None, from, delivery, config })
+            .await?;
+        self.describe_group(caller, id).await
+    }
+
+    /// Describes one group.
+    pub async fn describe_group(
+        &self,
+        caller: &Caller,
+        id: &SubscriptionId,
+    ) -> Result<GroupInfo, ServiceError> {
+        self.authorize(caller, Need::DescribeGroup(id.as_str()))?;
+        self.find_group(id).await?;
+        let backlog = self.describe_subscription(caller, id).await?;
+        let visible = self.visibility(caller)?;
+        let info = self.group_info(backlog, &visible, Instant::now() + REPORT_WAIT).await;
+        info.ok_or_else(|| GroupError::NoGroup(id.clone()).into())
+    }
+
+    /// Describes the groups that the caller may see, ordered by id.
+    pub async fn list_groups(&self, caller: &Caller) -> Result<Vec<GroupInfo>, ServiceError> {
+        let visible = self.visibility(caller)?;
+        let view = self.view();
+        let groups = view.groups().filter_map(|id| view.subscriptions.get(id).cloned()).collect();
+        let backlogs = self.describe_subscriptions(caller, &view, groups).await?;
+        let deadline = Instant::now() + REPORT_WAIT;
+        let infos =
+            stream::iter(backlogs).map(|backlog| self.group_info(backlog, &visible, deadline));
+        let infos: Vec<_> = infos.buffered(CONCURRENT_COMMANDS_MAX).collect().await;
+        Ok(infos.into_iter().flatten().collect())
+    }
+
+    /// Deletes a group, with its offsets and members.
+    pub async fn delete_group(
+        &self,
+        caller: &Caller,
+        id: &SubscriptionId,
+    ) -> Result<(), ServiceError> {
+        self.authorize(caller, Need::Group(Action::Manage, id.as_str()))?;
+        self.find_group(id).await?;
+        self.change_metadata(ControlRequest::Unsubscribe { id: id.clone() }).await
+    }
+
+    /// Creates the group unless it exists, and waits until its cursors do (rule S1). Without
+    /// topics, the group must exist.
+    async fn ensure_group(
+        &self,
+        caller: &Caller,
+        id: &SubscriptionId,
+        definition: GroupDefinition,
+    ) -> Result<(), ServiceError> {
+        let GroupDefinition { topics, from, delivery, config } = definition;
+        let topics = match topics {
+            Some(topics) => topics,
+            None => self.find_group(id).await?.topics.clone(),
+        };
+        // Another node may have confirmed a change of the topics that has yet to arrive here.
+        let view = self.await_view(|view| {
+            let found = view.subscriptions.get(id).filter(|_| view.is_group(id));
+            view.level >= GROUPS_LEVEL && found.is_none_or(|found| found.topics == topics)
+        });
+        if !view.await.subscriptions.contains_key(id) {
+            self.authorize_auto_creation(caller, &topics).await?;
+            self.check_start_position(from, &topics).await?;
+        }
+        let created = self.topics_of_new_subscription(id, &topics);
+        let request =
+            ControlRequest::CreateGroup { id: id.clone(), topics, from, delivery, config };
+        self.within_topic_quota(caller, created, self.await_subscribed(id, request)).await.map(drop)
+    }
+
+    /// Adds the settings and members to a group's backlog. Returns `None` if the group is deleted.
+    async fn group_info(
+        &self,
+        backlog: SubscriptionInfo,
+        visible: &Visibility,
+        deadline: Instant,
+    ) -> Option<GroupInfo> {
+        let (view, id) = (self.view(), &backlog.subscription.id);
+        let config = view.group(id)?;
+        let is_kafka = view.is_kafka_group(id);
+        let coordinator = coordinator_of(&view, id).map(|disk| node_name(&view, disk));
+        let mut membership = self.group_membership(id, deadline).await.ok();
+        let members = membership.iter_mut().flat_map(|found| &mut found.members);
+        members.for_each(|member| visible.filter_member(member));
+        Some(GroupInfo { backlog, config, is_kafka, coordinator, membership })
+    }
+}
+
+impl GroupSettings {
+    fn validate(self, view: &View) -> Result<GroupDefinition, ServiceError> {
+        let Self { topics, from, delivery, session_timeout, metadata } = self;
+        let mut topics = topics.map(|names| parse_patterns(view, &names)).transpose()?;
+        if let Some(topics) = &mut topics {
+            topics.sort();
+            topics.dedup();
+        }
+        let bytes: usize = metadata.iter().map(|(key, value)| key.len() + value.len()).sum();
+        if bytes > GROUP_METADATA_BYTES_MAX {
+            let reason =
+                format!("keys and values must total at most {GROUP_METADATA_BYTES_MAX} bytes");
+            return Err(ServiceError::invalid("metadata", reason));
+        }
+        let session_timeout =
+            check_session_timeout(session_timeout.unwrap_or(SESSION_TIMEOUT_DEFAULT))?;
+        let config = GroupConfig { session_timeout, metadata };
+        Ok(GroupDefinition { topics, from, delivery: delivery.validate()?, config })
+    }
+}
+
+fn check_session_timeout(given: Duration) -> Result<Duration, ServiceError> {
+    check_duration("session_timeout", given, &(SESSION_TIMEOUT_MIN..=SESSION_TIMEOUT_MAX))
+}
+
+/// Parses the name of a group or of a static member. It rejects the form of a member's id.
+fn parse_name(field: &str, text: &str) -> Result<SubscriptionId, ServiceError> {
+    text.parse().map_err(|error| ServiceError::invalid(field, error))
+}

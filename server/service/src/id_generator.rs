@@ -1,0 +1,47 @@
+//! Generates ids for clients that supply none.
+
+use std::sync::{Mutex, PoisonError};
+
+use rand_chacha::ChaCha12Rng;
+use rand_chacha::rand_core::{Rng as _, SeedableRng as _};
+
+/// A seeded generator of ids. Each has 128 random bits, so collisions are negligible.
+#[derive(Debug)]
+pub(crate) struct IdGenerator(Mutex<ChaCha12Rng>);
+
+impl IdGenerator {
+    pub(crate) fn new(entropy: [u8; 32]) -> Self {
+        Self(Mutex::new(ChaCha12Rng::from_seed(entropy)))
+    }
+
+    /// Returns a new id of 32 hex digits.
+    pub(crate) fn generate(&self) -> String {
+        let mut rng = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let bits = u128::from(rng.next_u64()) << 64 | u128::from(rng.next_u64());
+        drop(rng);
+        // Several times faster than `format!`, and every message without an id needs one.
+        let digit = |at: usize| b"0123456789abcdef"[(bits >> (124 - 4 * at)) as usize & 15];
+        let digits: [u8; 32] = std::array::from_fn(digit);
+        str::from_utf8(&digits).expect("the digits are ASCII").to_owned()
+    }
+
+    /// Returns 64 random bits.
+    pub(crate) fn number(&self) -> u64 {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).next_u64()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_depend_only_on_the_seed() {
+        let (one, same, other) =
+            (IdGenerator::new([1; 32]), IdGenerator::new([1; 32]), IdGenerator::new([2; 32]));
+        let first = one.generate();
+        assert_eq!((first.len(), &first), (32, &same.generate()));
+        assert_ne!(first, other.generate());
+        assert_ne!(first, one.generate());
+    }
+}

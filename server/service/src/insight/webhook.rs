@@ -1,0 +1,75 @@
+//! Posts advice to the operator's webhook, in order and at least once unless it keeps failing.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use reqwest::header::CONTENT_TYPE;
+use reqwest::{Client, StatusCode};
+use rustls::RootCertStore;
+use sprawl_io::tls::client_config;
+use tokio::sync::mpsc::Receiver;
+
+use super::state::Counters;
+use crate::settings::WebhookUrl;
+
+/// The time allowed for one attempt.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The maximum number of attempts for one event.
+const ATTEMPTS_MAX: u32 = 5;
+/// The backoff after the first attempt. It doubles with each further one.
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+
+/// Posts the queued events until the queue is closed.
+pub(super) async fn deliver(url: WebhookUrl, mut queue: Receiver<Bytes>, counters: Arc<Counters>) {
+    let client = Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none());
+    let roots =
+        if url.0.starts_with("https:") { system_roots().await } else { RootCertStore::empty() };
+    let client = client.tls_backend_preconfigured(client_config(roots));
+    let client = match client.timeout(ATTEMPT_TIMEOUT).build() {
+        Ok(client) => client,
+        Err(error) => return tracing::error!(%error, "cannot create the client for the webhook"),
+    };
+    while let Some(body) = queue.recv().await {
+        if let Err(why) = post(&client, &url, body).await {
+            counters.webhook_failures.fetch_add(1, Ordering::Relaxed);
+            tracing::warn!(why, "failed to post advice to the webhook");
+        }
+    }
+}
+
+/// Loads the CAs of the system, or those that `SSL_CERT_FILE` or `SSL_CERT_DIR` names.
+async fn system_roots() -> RootCertStore {
+    let found = tokio::task::spawn_blocking(rustls_native_certs::load_native_certs).await;
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(found.map(|found| found.certs).unwrap_or_default());
+    if roots.is_empty() {
+        tracing::warn!("found no CA certificates for the webhook; set SSL_CERT_FILE");
+    }
+    roots
+}
+
+async fn post(client: &Client, url: &WebhookUrl, body: Bytes) -> Result<(), String> {
+    let mut why = String::new();
+    for attempt in 0..ATTEMPTS_MAX {
+        if attempt > 0 {
+            tokio::time::sleep(BACKOFF_MIN * (1 << (attempt - 1))).await;
+        }
+        let request = client.post(&url.0).header(CONTENT_TYPE, "application/json");
+        why = match request.body(body.clone()).send().await.map(|response| response.status()) {
+            Ok(status) if status.is_success() => return Ok(()),
+            Ok(status) if is_temporary(status) => format!("status {status}"),
+            Ok(status) => return Err(format!("status {status}")),
+            Err(error) if error.is_timeout() => "timed out".to_owned(),
+            // The URL may contain a secret.
+            Err(error) => sprawl_server_formats::text::root_cause(&error.without_url()),
+        };
+    }
+    Err(why)
+}
+
+fn is_temporary(status: StatusCode) -> bool {
+    status.is_server_error()
+        || matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS)
+}

@@ -1,0 +1,102 @@
+//! Atomic appends to one partition. Like a publish, an append is admitted before it is decoded.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use sprawl_core::broker::command::{AppendBatch, Appended, Command, PartitionCommand};
+use sprawl_core::broker::log::{ExtendedMessage, WriterSequence};
+use sprawl_core::broker::request::Request;
+use sprawl_core::cluster::access::Action;
+use sprawl_core::error::Refused;
+use sprawl_core::ids::{KafkaProducer, NUMBER_MAX, Offset, TopicName};
+
+use super::admission::Permit;
+use super::publish::{check_metadata, parse_topic};
+use crate::authorization::Need;
+use crate::quotas::Write;
+use crate::schemas::Incoming;
+use crate::{Caller, Service, ServiceError, response};
+
+/// A batch as a client sent it.
+pub struct NewBatch {
+    pub(crate) topic: TopicName,
+    pub(crate) partition: u32,
+    pub(crate) messages: Vec<ExtendedMessage>,
+    pub(crate) writer: Option<WriterSequence>,
+    /// The offset that the first message must get; otherwise the append fails.
+    pub(crate) expected_offset: Option<u64>,
+}
+
+impl Service {
+    /// Validates a batch and stores it as a whole. An error means that none of it was stored,
+    /// unless [`ServiceError::may_be_stored`] is true.
+    pub async fn append(
+        &self,
+        caller: &Caller,
+        _permit: &Permit,
+        batch: NewBatch,
+    ) -> Result<Appended, ServiceError> {
+        let NewBatch { topic, partition, messages, writer, expected_offset } = batch;
+        let topic = parse_topic(topic.as_str())?;
+        self.authorize(caller, Need::Topics(Action::Publish, topic.as_str()))?;
+        for (at, message) in messages.iter().enumerate() {
+            check_message(message)
+                .map_err(|error| ServiceError::invalid(&format!("messages[{at}]"), error))?;
+        }
+        writer.iter().try_for_each(check_writer)?;
+        let expected_offset = expected_offset.map(Offset::try_from).transpose();
+        let expected_offset =
+            expected_offset.map_err(|error| ServiceError::invalid("expected_offset", error))?;
+        let source = caller.source;
+        let mut batch =
+            AppendBatch { source, messages, writer, expected_offset, leader_epoch: None };
+        batch.validate_new().map_err(Refused::Append)?;
+        let checks = self.schema_checks(Incoming::batch(&topic, &batch.messages));
+        match self.run_schema_checks(checks).await.into_iter().next() {
+            Some((at, ServiceError::Invalid(reason))) => {
+                return Err(ServiceError::invalid(&format!("messages[{at}]"), reason));
+            }
+            Some((_, error)) => return Err(error),
+            None => {}
+        }
+        self.await_first_level().await;
+        let charge = self.charge_writes(
+            caller,
+            std::iter::once_with(|| Write::atomic(&topic, &batch.messages)),
+        )?;
+        let spans = self.trace_append(caller, (&topic, partition), &mut batch.messages);
+        let result = self.submit_append(topic, partition, batch).await;
+        spans.end_atomic(&result);
+        self.settle_writes(charge, [result.as_ref().err()]);
+        result
+    }
+
+    /// Submits a batch to the leader of a partition.
+    pub(crate) async fn submit_append(
+        &self,
+        topic: TopicName,
+        partition: u32,
+        batch: AppendBatch,
+    ) -> Result<Appended, ServiceError> {
+        let command = PartitionCommand { topic, partition, command: Command::Append(batch) };
+        response::appended(self.request(Request::Command(command.into()), Duration::ZERO).await)
+    }
+}
+
+fn check_message(message: &ExtendedMessage) -> Result<(), ServiceError> {
+    let headers = message.headers.iter();
+    let headers = headers.map(|(name, value)| name.len() + value.as_ref().map_or(0, Bytes::len));
+    check_metadata(message.key.as_deref(), message.content_type.as_deref(), headers)
+}
+
+fn check_writer(writer: &WriterSequence) -> Result<(), ServiceError> {
+    if writer.id.is_task_writer() || writer.id.as_str().starts_with(KafkaProducer::WRITER_PREFIX) {
+        let reason = "names that start with '_' or 'kafka.' are reserved for the system";
+        return Err(ServiceError::invalid("writer: id", reason));
+    }
+    if writer.epoch > NUMBER_MAX {
+        let reason = format!("must be at most {NUMBER_MAX}, got {}", writer.epoch);
+        return Err(ServiceError::invalid("writer: epoch", reason));
+    }
+    Ok(())
+}

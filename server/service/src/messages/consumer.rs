@@ -1,0 +1,349 @@
+//! Receiving from a subscription: single pulls, and the credit-based pull loop behind streams.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use sprawl_core::broker::request::{AckToken, Delivered, Request, TokenScope};
+use sprawl_core::cluster::access::Action;
+use sprawl_core::cluster::subscription::Subscription;
+use sprawl_core::error::Refused;
+use sprawl_core::ids::{Generation, PartitionId, SubscriptionId};
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+
+use super::fetch::{check_count, check_wait};
+use crate::authorization::{AccessWatch, Need};
+use crate::groups::members::member_gone;
+use crate::groups::sessions::MemberSession;
+use crate::{Caller, Protocol, Service, ServiceError, response};
+
+/// The maximum number of messages in one pull of a [`Consumer`].
+pub const PULL_MAX: usize = 100;
+/// The longest wait of one pull. It also bounds the time until a stream notices that its client has
+/// disconnected.
+pub const PULL_WAIT_MAX: Duration = Duration::from_secs(5);
+/// The maximum credit of a consumer, in messages.
+const CREDIT_MAX: usize = 10_000;
+/// The delay before the pull that follows a failed one.
+const PULL_BACKOFF: Duration = Duration::from_secs(1);
+/// The longest pause of a stream that is over its quota. It bounds the time until the stream
+/// notices a changed quota.
+const QUOTA_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Interval at which an open consumer marks its subscription as in use, so that it does not expire.
+/// Far below the minimum `expires`.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+/// The maximum number of partitions in which a member's stream pipelines its pulls.
+const PIPELINED_PARTITIONS_MAX: usize = 1_024;
+
+type PendingPull = BoxFuture<'static, Result<Vec<Delivered>, ServiceError>>;
+
+/// Leased messages. Each is redelivered unless it is acknowledged in time.
+pub struct Deliveries {
+    pub(crate) messages: Vec<Delivered>,
+    /// The subscription scope to put in the ack tokens of the messages.
+    pub(crate) scope: Option<TokenScope>,
+    /// The generation of a member's group, if this node knows it.
+    pub(crate) generation: Option<Generation>,
+}
+
+/// A plain subscription or group member that exists, and can be consumed from.
+pub(crate) struct ConsumerSource {
+    /// The subscription, or the member's group.
+    pub(crate) subscription: Arc<Subscription>,
+    id: SubscriptionId,
+    session: Option<MemberSession>,
+}
+
+/// The pull loop of one stream. It leases no more messages than the client has granted credit
+/// for. Until it is dropped, it keeps the subscription from expiring, and a member in its group.
+pub struct Consumer {
+    service: Service,
+    caller: Caller,
+    subscription: SubscriptionId,
+    credit: usize,
+    /// The pull in flight; at most one.
+    pull: Option<PendingPull>,
+    last_pull_failed: bool,
+    keepalive: JoinHandle<()>,
+    member: Option<MemberStream>,
+    /// `None` if authentication is off.
+    access: Option<AccessWatch>,
+}
+
+/// The state that only the stream of a group member has.
+struct MemberStream {
+    session: MemberSession,
+    /// The token of the last message that the stream got from each partition.
+    received: BTreeMap<PartitionId, AckToken>,
+    /// The deliveries that the stream will not pass on to its client.
+    unsent: Vec<AckToken>,
+    /// Passes the unsent deliveries and the pull in flight to the keepalive task, which releases
+    /// them. `Drop` cannot wait for that itself.
+    on_close: oneshot::Sender<(Vec<AckToken>, Option<PendingPull>)>,
+}
+
+impl Service {
+    /// Leases up to `count_max` messages, and waits up to `wait` for the first one.
+    pub async fn pull(
+        &self,
+        caller: &Caller,
+        subscription: &SubscriptionId,
+        count_max: usize,
+        wait: Duration,
+    ) -> Result<Deliveries, ServiceError> {
+        let need = Need::Subscription(Action::Consume, subscription);
+        self.authorize(caller, need)?;
+        check_count(count_max)?;
+        check_wait(wait)?;
+        let session = self.member_session(subscription).await?;
+        let count_max = self.pull_allowance(caller, subscription, count_max)?;
+        // During shutdown, do not wait for messages that might be leased but never delivered.
+        let wait = if self.0.shutdown.is_cancelled() { Duration::ZERO } else { wait };
+        let request = Request::Pull { subscription: subscription.clone(), count_max, wait };
+        let messages = tokio::select! {
+            biased;
+            messages = self.lease(subscription, session.as_ref(), request, wait) => messages?,
+            () = self.shutting_down(), if !wait.is_zero() => Vec::new(),
+            error = self.access_lost(caller, need) => return Err(error),
+        };
+        self.authorize_deliveries(caller, subscription, &messages)?;
+        self.charge_consumed(caller, messages.iter().map(|one| (&one.topic, &one.record)));
+        self.trace_deliveries("pull", subscription, &messages);
+        Ok(self.deliveries(subscription, session.as_ref(), messages))
+    }
+
+    /// Checks that `id` names a plain subscription or a current member of a group.
+    pub async fn consumer_source(
+        &self,
+        caller: &Caller,
+        id: &SubscriptionId,
+    ) -> Result<ConsumerSource, ServiceError> {
+        self.authorize(caller, Need::Subscription(Action::Consume, id))?;
+        let session = self.member_session(id).await?;
+        let subscription = self.subscription(caller, &id.without_member())?;
+        Ok(ConsumerSource { subscription, id: id.clone(), session })
+    }
+
+    /// Opens a consumer without credit. Once its source is gone, its pulls fail.
+    pub fn consume(&self, caller: &Caller, source: ConsumerSource) -> Consumer {
+        let ConsumerSource { id, session, .. } = source;
+        let (keepalive, member) = match session {
+            None => (tokio::spawn(keep_alive(self.clone(), id.clone())), None),
+            Some(session) => {
+                let (on_close, closed) = oneshot::channel();
+                let (received, unsent) = (BTreeMap::new(), Vec::new());
+                let task = tokio::spawn(keep_alive_and_release(self.clone(), id.clone(), closed));
+                (task, Some(MemberStream { session, received, unsent, on_close }))
+            }
+        };
+        Consumer {
+            keepalive,
+            access: self.watch_access(caller, &id),
+            service: self.clone(),
+            caller: caller.clone(),
+            subscription: id,
+            credit: 0,
+            pull: None,
+            last_pull_failed: false,
+            member,
+        }
+    }
+
+    /// Runs a pull request. That of a member fails as soon as the member is gone.
+    async fn lease(
+        &self,
+        id: &SubscriptionId,
+        session: Option<&MemberSession>,
+        request: Request,
+        wait: Duration,
+    ) -> Result<Vec<Delivered>, ServiceError> {
+        let pull = self.request(request, wait).map(response::pulled);
+        let Some(session) = session else { return pull.await };
+        let pulled = tokio::select! {
+            biased;
+            pulled = pull => pulled,
+            error = session.ended() => Err(error),
+        };
+        if !matches!(pulled, Err(ServiceError::Refused(Refused::NoSubscription(_)))) {
+            return pulled;
+        }
+        // A shard gets a new view a moment after the service.
+        if self.view().is_group(&id.without_member()) {
+            Ok(Vec::new())
+        } else {
+            Err(member_gone(id))
+        }
+    }
+
+    fn deliveries(
+        &self,
+        subscription: &SubscriptionId,
+        session: Option<&MemberSession>,
+        messages: Vec<Delivered>,
+    ) -> Deliveries {
+        let scope = TokenScope::to_issue(&self.view(), subscription);
+        Deliveries { messages, scope, generation: session.and_then(MemberSession::generation) }
+    }
+}
+
+impl Consumer {
+    /// Allows `messages` more messages to be leased, up to [`CREDIT_MAX`] in total.
+    pub(crate) fn add_credit(&mut self, messages: usize) {
+        self.credit = self.credit.saturating_add(messages).min(CREDIT_MAX);
+    }
+
+    /// Returns whether the consumer is a member of a group.
+    pub(crate) fn is_member(&self) -> bool {
+        self.member.is_some()
+    }
+
+    /// Returns the generation of a member's group, if this node knows it.
+    pub(crate) fn generation(&self) -> Option<Generation> {
+        self.member.as_ref()?.session.generation()
+    }
+
+    /// Prepares a pull that waits up to `wait`, unless there is one already or no credit is left.
+    /// [`next_batch`](Self::next_batch) runs it. The messages of earlier pulls must have been sent.
+    pub(crate) fn start_pull(&mut self, wait: Duration) {
+        if self.credit == 0 || self.pull.is_some() {
+            return;
+        }
+        let (service, id) = (self.service.clone(), self.subscription.clone());
+        let (count_max, wait) = (self.credit.min(PULL_MAX), wait.min(PULL_WAIT_MAX));
+        let session = self.member.as_ref().map(|member| member.session.clone());
+        let count_max = match service.pull_allowance(&self.caller, &id, count_max) {
+            Ok(allowed) => allowed,
+            Err(error) => {
+                let pause = error.retry_after().unwrap_or(wait).min(wait).min(QUOTA_PAUSE_MAX);
+                self.pull = Some(Box::pin(pause_for_quota(pause, session)));
+                return;
+            }
+        };
+        let received = self.member.iter().flat_map(|member| member.received.values().copied());
+        let request = Request::pull_after(id.clone(), count_max, wait, received.collect());
+        let backs_off = self.last_pull_failed;
+        self.pull = Some(Box::pin(async move {
+            if backs_off {
+                tokio::time::sleep(PULL_BACKOFF).await;
+            }
+            service.lease(&id, session.as_ref(), request, wait).await
+        }));
+    }
+
+    /// Returns the watch on the caller's access, if authentication is on.
+    pub(crate) fn access_watch(&self) -> Option<AccessWatch> {
+        self.access.clone()
+    }
+
+    /// Returns the result of the started pull. If there is none, completes only with the error that
+    /// a member is gone or that the caller has lost access. After the latter, the stream must end
+    /// without sending further messages. Cancel safe.
+    pub(crate) async fn next_batch(&mut self) -> Result<Deliveries, ServiceError> {
+        let Some(access) = self.access_watch() else { return self.finish_pull().await };
+        let deliveries = tokio::select! {
+            biased;
+            pulled = self.finish_pull() => pulled,
+            error = access.lost() => return Err(error),
+        };
+        access.admit(deliveries.as_ref().map(|one| one.messages.as_slice()).unwrap_or_default())?;
+        deliveries
+    }
+
+    async fn finish_pull(&mut self) -> Result<Deliveries, ServiceError> {
+        let Some(pull) = self.pull.as_mut() else {
+            let Some(member) = &self.member else { return std::future::pending().await };
+            return Err(member.session.ended().await);
+        };
+        let result = pull.await;
+        self.pull = None;
+        self.last_pull_failed = result.is_err();
+        let messages = result?;
+        self.credit = self.credit.saturating_sub(messages.len());
+        let consumed = messages.iter().map(|one| (&one.topic, &one.record));
+        self.service.charge_consumed(&self.caller, consumed);
+        let protocol = self.caller.protocol;
+        let api = if protocol == Protocol::Http { "sse" } else { protocol.name() };
+        self.service.trace_deliveries(api, &self.subscription, &messages);
+        if let Some(member) = &mut self.member {
+            member.record_received(&messages);
+        }
+        let session = self.member.as_ref().map(|member| &member.session);
+        Ok(self.service.deliveries(&self.subscription, session, messages))
+    }
+
+    /// Records deliveries that the client will never get. Those of a member are released when the
+    /// consumer is dropped, because they hold back later messages of their keys.
+    pub(crate) fn abandon(&mut self, tokens: impl Iterator<Item = AckToken>) {
+        // A second release could take a message from the consumer that has leased it since.
+        let is_released = self.access.as_ref().is_some_and(AccessWatch::is_lost);
+        if let Some(member) = self.member.as_mut().filter(|_| !is_released) {
+            member.unsent.extend(tokens);
+        }
+    }
+}
+
+impl MemberStream {
+    fn record_received(&mut self, messages: &[Delivered]) {
+        for Delivered { token, .. } in messages {
+            let is_full = self.received.len() >= PIPELINED_PARTITIONS_MAX;
+            if is_full && !self.received.contains_key(&token.partition) {
+                self.received.pop_first();
+            }
+            self.received.insert(token.partition, *token);
+        }
+    }
+}
+
+impl Drop for Consumer {
+    fn drop(&mut self) {
+        if let Some(MemberStream { unsent, on_close, .. }) = self.member.take() {
+            // An error means that the task has ended with its runtime.
+            let _ = on_close.send((unsent, self.pull.take()));
+            return;
+        }
+        // Both steps can wake other tasks, so their order is part of a simulation's trace.
+        self.pull = None;
+        self.keepalive.abort();
+    }
+}
+
+/// Takes the place of a pull while a stream is over its quota.
+async fn pause_for_quota(
+    pause: Duration,
+    session: Option<MemberSession>,
+) -> Result<Vec<Delivered>, ServiceError> {
+    match session {
+        Some(session) => tokio::time::timeout(pause, session.ended()).await.map_or(Ok(vec![]), Err),
+        None => tokio::time::sleep(pause).map(|()| Ok(vec![])).await,
+    }
+}
+
+async fn keep_alive(service: Service, id: SubscriptionId) {
+    loop {
+        service.record_use(&id).await;
+        tokio::time::sleep(KEEPALIVE_INTERVAL).await;
+    }
+}
+
+/// Keeps a group from expiring until its member's stream closes, and then releases the messages
+/// that the stream did not send.
+async fn keep_alive_and_release(
+    service: Service,
+    id: SubscriptionId,
+    closed: oneshot::Receiver<(Vec<AckToken>, Option<PendingPull>)>,
+) {
+    let (mut tokens, pull) = tokio::select! {
+        biased;
+        leftovers = closed => leftovers.unwrap_or_default(),
+        () = keep_alive(service.clone(), id.clone()) => return,
+    };
+    // The node itself releases the messages of a pull that is dropped before its response.
+    let unread = pull.and_then(|pull| pull.now_or_never()?.ok()).unwrap_or_default();
+    tokens.extend(unread.iter().map(|one| one.token));
+    if !tokens.is_empty() {
+        service.release(&id, tokens).await;
+    }
+}

@@ -1,0 +1,104 @@
+//! Validation of a subscription's delivery settings.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use sprawl_core::cluster::subscription::{
+    BACKOFF_STEPS_MAX, Condition, Delivery, DeliveryPatch, EXPIRES_NEVER, FILTER_BYTES_MAX,
+    FILTER_TEXTS_MAX, Filter,
+};
+
+use crate::ServiceError;
+
+/// The allowed range of `ack_wait`: the time for which a delivered message may stay unacknowledged.
+const ACK_WAIT: RangeInclusive<Duration> =
+    Duration::from_millis(100)..=Duration::from_secs(24 * 3_600);
+/// The allowed range of `max_deliver`: the number of deliveries of one message.
+const MAX_DELIVER: RangeInclusive<u64> = 1..=10_000;
+/// The allowed delays before a redelivery.
+const BACKOFF: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_secs(24 * 3_600);
+/// The allowed range of `expires`: the idle time before a subscription is deleted. The minimum
+/// exceeds the longest wait of a pull.
+const EXPIRES: RangeInclusive<Duration> =
+    Duration::from_secs(60)..=Duration::from_secs(10 * 365 * 24 * 3_600);
+
+/// Delivery settings before validation. `None` omits a setting, and `Some(None)` resets it to its
+/// default or, for `expires`, to never.
+pub struct DeliverySettings {
+    pub(crate) ack_wait: Option<Option<Duration>>,
+    pub(crate) max_deliver: Option<Option<u64>>,
+    pub(crate) backoff: Option<Option<Vec<Duration>>>,
+    pub(crate) filter: Option<Option<Filter>>,
+    pub(crate) expires: Option<Option<Duration>>,
+}
+
+impl DeliverySettings {
+    /// Checks every value against its range.
+    pub(crate) fn validate(self) -> Result<DeliveryPatch, ServiceError> {
+        let default = Delivery::default();
+        let ack_wait = |given| check_duration("ack_wait", given, &ACK_WAIT);
+        let filter =
+            |given| check_filter(given).map_err(|reason| ServiceError::invalid("filter", reason));
+        let expires = |given| check_duration("expires", given, &EXPIRES);
+        Ok(DeliveryPatch {
+            ack_wait: resolve(self.ack_wait, default.ack_wait, ack_wait)?,
+            max_deliver: resolve(self.max_deliver, default.max_deliver, check_max_deliver)?,
+            backoff: resolve(self.backoff, default.backoff, check_backoff)?,
+            filter: resolve(self.filter, default.filter, filter)?,
+            expires: resolve(self.expires, EXPIRES_NEVER, expires)?,
+        })
+    }
+}
+
+/// Checks the size of a filter, and that it can match a message. The error is the reason.
+pub fn check_filter(filter: Filter) -> Result<Filter, String> {
+    if filter.texts().count() > FILTER_TEXTS_MAX {
+        return Err(format!(
+            "must have at most {FILTER_TEXTS_MAX} header names and values in total"
+        ));
+    }
+    if filter.texts().map(String::len).sum::<usize>() > FILTER_BYTES_MAX {
+        return Err(format!("header names and values must total at most {FILTER_BYTES_MAX} bytes"));
+    }
+    let mut tests = filter.headers.iter().map(|(_, test)| test).chain(&filter.key);
+    if tests.any(|test| *test == Condition::OneOf(Vec::new())) {
+        return Err("an empty list matches no message, so all would be dropped".to_owned());
+    }
+    Ok(filter)
+}
+
+/// Validates an optional setting, which may be omitted, reset, or set to a value.
+fn resolve<T, U>(
+    given: Option<Option<T>>,
+    reset: U,
+    check: impl FnOnce(T) -> Result<U, ServiceError>,
+) -> Result<Option<U>, ServiceError> {
+    given.map(|value| value.map_or(Ok(reset), check)).transpose()
+}
+
+pub(crate) fn check_duration(
+    field: &str,
+    given: Duration,
+    range: &RangeInclusive<Duration>,
+) -> Result<Duration, ServiceError> {
+    if range.contains(&given) {
+        return Ok(given);
+    }
+    let (min, max) = (range.start().as_secs_f64(), range.end().as_secs_f64());
+    Err(ServiceError::invalid(field, format!("must be from {min} s to {max} s")))
+}
+
+fn check_max_deliver(number: u64) -> Result<u32, ServiceError> {
+    let valid = u32::try_from(number).ok().filter(|_| MAX_DELIVER.contains(&number));
+    let (min, max) = (MAX_DELIVER.start(), MAX_DELIVER.end());
+    valid
+        .ok_or_else(|| ServiceError::invalid("max_deliver", format!("must be from {min} to {max}")))
+}
+
+fn check_backoff(delays: Vec<Duration>) -> Result<Vec<Duration>, ServiceError> {
+    if delays.len() > BACKOFF_STEPS_MAX {
+        let reason = format!("more than {BACKOFF_STEPS_MAX} delays");
+        return Err(ServiceError::invalid("backoff", reason));
+    }
+    delays.into_iter().map(|delay| check_duration("backoff", delay, &BACKOFF)).collect()
+}

@@ -1,0 +1,12 @@
+//! Publishing, reading and settling messages, and the subscriptions that deliver them.
+
+pub mod admission;
+pub mod append;
+pub mod consumer;
+pub mod delivery_settings;
+pub mod fetch;
+pub mod publish;
+pub(crate) mod redrive;
+pub mod settle;
+pub mod start_position;
+pub mod subscriptions;

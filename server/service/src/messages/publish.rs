@@ -1,0 +1,273 @@
+//! Publishing, in three steps: [`Service::admit`], [`Service::prepare`], and [`Service::publish`]
+//! or [`Service::publish_batch`].
+//!
+//! The steps are separate so that a front end decodes a request only after it was admitted, and
+//! can order the submissions of a pipelined connection itself.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use sprawl_core::broker::log::{Draft, Envelope, PublishOptions, PublishRequest};
+use sprawl_core::broker::request::Request;
+use sprawl_core::broker::routing::BATCH_ITEMS_MAX;
+use sprawl_core::ids::{MessageId, NUMBER_MAX, Offset, Priority, Sequence, TopicName};
+
+use super::admission::Permit;
+use crate::authorization::Need;
+use crate::quotas::Write;
+pub use crate::response::StoredAt;
+use crate::schemas::Incoming;
+use crate::topics::RESERVED_NAME;
+use crate::{Caller, Service, ServiceError, response};
+
+/// The longest time that a publish waits for admission.
+const ADMISSION_WAIT_MAX: Duration = Duration::from_secs(10);
+/// The maximum length of a key, in bytes.
+const KEY_BYTES_MAX: usize = 4_096;
+/// The maximum number of headers of a message.
+pub(crate) const HEADERS_MAX: usize = 100;
+/// The maximum total length of the header names and values of a message, in bytes.
+pub(crate) const HEADERS_BYTES_MAX: usize = 32 << 10;
+/// The maximum length of a content type, in bytes.
+const CONTENT_TYPE_BYTES_MAX: usize = 256;
+
+/// A message as a client sent it, before validation.
+#[derive(Default)]
+pub struct NewMessage {
+    pub(crate) topic: String,
+    pub(crate) payload: Bytes,
+    /// The deduplication id; generated if absent.
+    pub(crate) id: Option<String>,
+    pub(crate) key: Option<String>,
+    pub(crate) content_type: Option<String>,
+    pub(crate) headers: Vec<(String, String)>,
+    /// The time to live of the message; defaults to the topic's `ttl`.
+    pub(crate) ttl: Option<Duration>,
+    /// The time for which subscriptions do not receive the message.
+    pub(crate) delay: Duration,
+    pub(crate) priority: Option<u64>,
+    /// The name of an idempotent producer. Requires `sequence`.
+    pub(crate) producer: Option<String>,
+    pub(crate) sequence: Option<u64>,
+    /// For a conditional publish, the offset that the message must get; otherwise the publish
+    /// fails.
+    pub(crate) expected_offset: Option<u64>,
+}
+
+/// A validated message with an id, attributed to the caller that prepared it.
+pub struct PreparedMessage {
+    request: PublishRequest,
+    /// The result of checking the payload against its topic's schema, once that is done.
+    verdict: Option<Result<(), Box<ServiceError>>>,
+}
+
+/// The result of publishing one message.
+pub struct PublishOutcome {
+    pub(crate) id: MessageId,
+    pub(crate) topic: TopicName,
+    pub(crate) result: Result<StoredAt, ServiceError>,
+}
+
+impl Service {
+    /// Waits until a publish request of `bytes` bytes is admitted.
+    pub async fn admit(&self, caller: &Caller, bytes: usize) -> Result<Permit, ServiceError> {
+        let permit = self.0.gate.acquire(caller.source, bytes);
+        tokio::time::timeout(ADMISSION_WAIT_MAX, permit)
+            .await
+            .map_err(|_| ServiceError::AdmissionTimeout)
+    }
+
+    /// Validates a message, and gives it an id if it has none.
+    pub fn prepare(
+        &self,
+        caller: &Caller,
+        message: NewMessage,
+    ) -> Result<PreparedMessage, ServiceError> {
+        let id = message.id.unwrap_or_else(|| self.generate_id());
+        let envelope = Envelope {
+            id: id.parse().map_err(|error| ServiceError::invalid("id", error))?,
+            key: message.key,
+            sequence: parse_sequence(message.producer.as_deref(), message.sequence)?,
+            content_type: message.content_type,
+            headers: message.headers,
+        };
+        let expected = message.expected_offset.map(Offset::try_from).transpose();
+        let terms = PublishOptions {
+            ttl: message.ttl,
+            delay: message.delay,
+            priority: message.priority.map_or(Ok(Priority::NORMAL), parse_priority)?,
+            expected: expected.map_err(|error| ServiceError::invalid("expected_offset", error))?,
+        };
+        let topic = parse_topic(&message.topic)?;
+        self.authorize(caller, Need::Publish(&topic))?;
+        if terms.ttl.is_some_and(|ttl| ttl.as_millis() == 0) {
+            let reason = "must be at least 1 ms; omit it to use the topic's ttl";
+            return Err(ServiceError::invalid("ttl", reason));
+        }
+        check_envelope(&envelope)?;
+        let draft = Draft { envelope, payload: message.payload };
+        let request = PublishRequest { source: caller.source, topic, draft, terms };
+        Ok(PreparedMessage { request, verdict: None })
+    }
+
+    /// Checks payloads against the schemas that their topics require. Publishing does this too, and
+    /// reports the result. A front end that orders submissions calls it first, because it may wait.
+    pub async fn check_schemas(&self, messages: &mut [PreparedMessage]) {
+        let checks = {
+            let unchecked = messages.iter().enumerate().filter(|(_, one)| one.verdict.is_none());
+            self.schema_checks(unchecked.map(|(at, one)| (at, Incoming::published(&one.request))))
+        };
+        for (at, error) in self.run_schema_checks(checks).await {
+            messages[at].verdict = Some(Err(Box::new(error)));
+        }
+        for message in messages {
+            message.verdict.get_or_insert(Ok(()));
+        }
+    }
+
+    /// Stores one message. After [`check_schemas`](Self::check_schemas), the message is enqueued
+    /// when the future is first polled.
+    pub async fn publish(
+        &self,
+        caller: &Caller,
+        _permit: &Permit,
+        mut message: PreparedMessage,
+    ) -> PublishOutcome {
+        let (id, topic) = message.id_and_topic();
+        if message.verdict.is_none() {
+            self.check_schemas(std::slice::from_mut(&mut message)).await;
+        }
+        let PreparedMessage { mut request, verdict } = message;
+        if let Some(Err(error)) = verdict {
+            return PublishOutcome { id, topic, result: Err(*error) };
+        }
+        let charge = match self.charge_writes(caller, [&request].into_iter().map(Write::publish)) {
+            Ok(charge) => charge,
+            Err(error) => return PublishOutcome { id, topic, result: Err(error) },
+        };
+        let spans = self.trace_publishes(caller, std::slice::from_mut(&mut request));
+        let response = self.request(Request::Publish(request), Duration::ZERO).await;
+        let result = response::published(response);
+        spans.end(std::slice::from_ref(&result));
+        self.settle_writes(charge, [result.as_ref().err()]);
+        PublishOutcome { id, topic, result }
+    }
+
+    /// Stores each message independently, and returns the outcomes in the same order.
+    pub async fn publish_batch(
+        &self,
+        caller: &Caller,
+        _permit: &Permit,
+        mut messages: Vec<PreparedMessage>,
+    ) -> Result<Vec<PublishOutcome>, ServiceError> {
+        if messages.len() > BATCH_ITEMS_MAX {
+            return Err(ServiceError::invalid("messages", format!("more than {BATCH_ITEMS_MAX}")));
+        }
+        self.check_schemas(&mut messages).await;
+        let count = messages.len();
+        let (mut verdicts, mut items) = (Vec::with_capacity(count), Vec::with_capacity(count));
+        for message in messages {
+            let names = message.id_and_topic();
+            let rejection = message.verdict.and_then(Result::err);
+            if rejection.is_none() {
+                items.push(message.request);
+            }
+            verdicts.push((names, rejection));
+        }
+        let mut results = self.submit_within_quota(caller, items).await?.into_iter();
+        let outcomes = verdicts.into_iter().map(|((id, topic), rejection)| {
+            let result = rejection.map(|error| Err(*error)).or_else(|| results.next());
+            PublishOutcome { id, topic, result: result.expect("every message has a result") }
+        });
+        Ok(outcomes.collect())
+    }
+}
+
+impl PreparedMessage {
+    /// Exempts a message that only marks a deletion from its topic's schema.
+    pub(crate) fn into_tombstone(self) -> Self {
+        Self { verdict: Some(Ok(())), ..self }
+    }
+
+    /// Returns the result of [`Service::check_schemas`] for a message that is stored another way.
+    pub(crate) fn into_verdict(self) -> Result<(), ServiceError> {
+        self.verdict.expect("the message was checked").map_err(|error| *error)
+    }
+
+    fn id_and_topic(&self) -> (MessageId, TopicName) {
+        (self.request.draft.envelope.id.clone(), self.request.topic.clone())
+    }
+}
+
+/// Validates a producer name and a sequence number, which require each other.
+pub fn parse_sequence(
+    producer: Option<&str>,
+    number: Option<u64>,
+) -> Result<Option<Sequence>, ServiceError> {
+    match (producer, number) {
+        (None, None) => Ok(None),
+        (Some(producer), Some(number)) => {
+            if number > NUMBER_MAX {
+                let reason = format!("must be at most {NUMBER_MAX}, got {number}");
+                return Err(ServiceError::invalid("sequence", reason));
+            }
+            let producer =
+                producer.parse().map_err(|error| ServiceError::invalid("producer", error))?;
+            Ok(Some(Sequence { producer, number }))
+        }
+        (Some(_), None) | (None, Some(_)) => {
+            let detail = "producer and sequence go together: give both or neither";
+            Err(ServiceError::Invalid(detail.to_owned()))
+        }
+    }
+}
+
+/// Validates a priority.
+pub fn parse_priority(number: u64) -> Result<Priority, ServiceError> {
+    let priority = u8::try_from(number).ok().and_then(Priority::new);
+    priority.ok_or_else(|| {
+        ServiceError::invalid("priority", format!("must be between 0 and 9, got {number}"))
+    })
+}
+
+/// Parses the name of a topic that clients may publish to.
+pub fn parse_topic(name: &str) -> Result<TopicName, ServiceError> {
+    let topic: TopicName = name.parse().map_err(|error| ServiceError::invalid("topic", error))?;
+    if topic.is_system() {
+        return Err(ServiceError::invalid("topic", RESERVED_NAME));
+    }
+    Ok(topic)
+}
+
+fn check_envelope(envelope: &Envelope) -> Result<(), ServiceError> {
+    let headers = envelope.headers.iter().map(|(name, value)| name.len() + value.len());
+    let key = envelope.key.as_deref().map(str::as_bytes);
+    check_metadata(key, envelope.content_type.as_deref(), headers)
+}
+
+/// Checks the limits on a message's metadata. `headers` yields the size of each header.
+pub(crate) fn check_metadata(
+    key: Option<&[u8]>,
+    content_type: Option<&str>,
+    headers: impl ExactSizeIterator<Item = usize>,
+) -> Result<(), ServiceError> {
+    let too_long = |field, max: usize| {
+        Err(ServiceError::invalid(field, format!("must not be longer than {max} bytes")))
+    };
+    if key.is_some_and(|key| key.len() > KEY_BYTES_MAX) {
+        return too_long("key", KEY_BYTES_MAX);
+    }
+    if content_type.is_some_and(|kind| kind.len() > CONTENT_TYPE_BYTES_MAX) {
+        return too_long("content_type", CONTENT_TYPE_BYTES_MAX);
+    }
+    if headers.len() > HEADERS_MAX {
+        return Err(ServiceError::invalid(
+            "headers",
+            format!("a message can have at most {HEADERS_MAX} headers"),
+        ));
+    }
+    if headers.sum::<usize>() > HEADERS_BYTES_MAX {
+        return too_long("headers", HEADERS_BYTES_MAX);
+    }
+    Ok(())
+}

@@ -1,0 +1,137 @@
+//! Settlement of delivered messages: ack, nack and lease extension.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use sprawl_core::broker::request::{AckToken, ClientToken, Request, Settlement, TokenScope};
+use sprawl_core::cluster::access::Action;
+use sprawl_core::error::Refused;
+use sprawl_core::ids::SubscriptionId;
+
+use crate::authorization::Need;
+use crate::{Caller, Service, ServiceError, response};
+
+/// The maximum number of tokens in one request.
+const TOKENS_MAX: usize = 10_000;
+/// The longest redelivery delay or lease extension.
+const SPAN_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
+
+/// A validated request to settle messages.
+pub struct SettleRequest {
+    tokens: Vec<ClientToken>,
+    settlement: Settlement,
+}
+
+/// The result of a settlement.
+pub(crate) struct SettleOutcome {
+    /// The number of accepted tokens.
+    pub(crate) accepted: u32,
+    /// The tokens that match no current delivery of the subscription.
+    pub(crate) expired: Vec<ClientToken>,
+    /// The deliveries that the request ended by an ack or a nack. Empty for a lease extension.
+    pub(crate) finished: Vec<AckToken>,
+}
+
+impl SettleRequest {
+    /// Acknowledges messages, so that they are not delivered again.
+    pub(crate) fn ack(tokens: &[String]) -> Result<Self, ServiceError> {
+        Self::new(tokens, Settlement::Ack)
+    }
+
+    /// Returns messages for redelivery after `delay` (by default, the subscription's backoff), or
+    /// dead-letters them.
+    pub(crate) fn nack(
+        tokens: &[String],
+        delay: Option<Duration>,
+        dead_letter: bool,
+    ) -> Result<Self, ServiceError> {
+        check_duration("delay", delay)?;
+        Self::new(tokens, Settlement::Nack { delay, dead_letter })
+    }
+
+    /// Extends leases to `by` from now (by default, the subscription's `ack_wait`).
+    pub(crate) fn extend(tokens: &[String], by: Option<Duration>) -> Result<Self, ServiceError> {
+        check_duration("by", by)?;
+        Self::new(tokens, Settlement::Extend { by })
+    }
+
+    /// Acknowledges deliveries whose tokens the front end kept on behalf of its client.
+    pub(crate) fn ack_tracked(tokens: Vec<AckToken>) -> Self {
+        let tokens = tokens.into_iter().map(|token| ClientToken { token, scope: None });
+        Self { tokens: tokens.collect(), settlement: Settlement::Ack }
+    }
+
+    fn new(tokens: &[String], settlement: Settlement) -> Result<Self, ServiceError> {
+        if tokens.len() > TOKENS_MAX {
+            let reason = format!("more than {TOKENS_MAX}; send them in parts");
+            return Err(ServiceError::invalid("tokens", reason));
+        }
+        let parse = |text: &String| {
+            text.parse::<ClientToken>()
+                .map_err(|error| ServiceError::invalid("tokens", format!("'{text}': {error}")))
+        };
+        Ok(Self { tokens: tokens.iter().map(parse).collect::<Result<_, _>>()?, settlement })
+    }
+}
+
+impl Service {
+    /// Settles messages. Tokens that were issued for another subscription count as expired.
+    pub async fn settle(
+        &self,
+        caller: &Caller,
+        subscription: &SubscriptionId,
+        request: SettleRequest,
+    ) -> Result<SettleOutcome, ServiceError> {
+        self.authorize(caller, Need::Group(Action::Consume, subscription.as_str()))?;
+        let SettleRequest { mut tokens, settlement } = request;
+        let _session = self.member_session(subscription).await?;
+        self.authorize(caller, Need::Subscription(Action::Consume, subscription))?;
+        let scope = self.token_scope(subscription);
+        let in_scope = |one: &ClientToken| one.scope.is_none_or(|its| its == scope);
+        let own: Vec<_> = tokens.iter().filter(|one| in_scope(one)).map(|one| one.token).collect();
+        let request = Request::Settle {
+            subscription: subscription.clone(),
+            tokens: own.clone(),
+            verdict: settlement,
+        };
+        let (accepted, rejected) = response::settled(self.request(request, Duration::ZERO).await)?;
+        // A partition cannot tell an unknown subscription from one without leases.
+        if accepted == 0 && !self.view().subscriptions.contains_key(&subscription.without_member())
+        {
+            return Err(Refused::NoSubscription(subscription.clone()).into());
+        }
+        let rejected: BTreeSet<AckToken> = rejected.into_iter().collect();
+        tokens.retain(|one| !in_scope(one) || rejected.contains(&one.token));
+        let finished = match settlement {
+            Settlement::Ack | Settlement::Nack { .. } => own,
+            Settlement::Extend { .. } | Settlement::Release => Vec::new(),
+        };
+        Ok(SettleOutcome { accepted, expired: tokens, finished })
+    }
+
+    /// Makes leased messages available again at once, without counting an attempt. If this fails,
+    /// they are redelivered when their leases expire.
+    pub async fn release(&self, subscription: &SubscriptionId, tokens: Vec<AckToken>) {
+        let (subscription, verdict) = (subscription.clone(), Settlement::Release);
+        self.0.node.request(Request::Settle { subscription, tokens, verdict }).await;
+    }
+
+    /// Postpones the expiry of a subscription, or of a member's group.
+    pub async fn record_use(&self, subscription: &SubscriptionId) {
+        // A settle request without tokens counts as use, and has no other effect.
+        self.release(subscription, Vec::new()).await;
+    }
+
+    /// Returns the scope of a subscription's tokens. It changes when the subscription is deleted
+    /// and created again.
+    pub fn token_scope(&self, subscription: &SubscriptionId) -> TokenScope {
+        TokenScope::of(&self.view(), subscription)
+    }
+}
+
+fn check_duration(field: &str, duration: Option<Duration>) -> Result<(), ServiceError> {
+    if duration.is_some_and(|duration| duration > SPAN_MAX) {
+        return Err(ServiceError::invalid(field, format!("longer than {} s", SPAN_MAX.as_secs())));
+    }
+    Ok(())
+}

@@ -1,0 +1,232 @@
+//! Creating, describing, updating and deleting durable subscriptions.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use sprawl_core::broker::status::Backlog;
+use sprawl_core::cluster::access::Action;
+use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
+use sprawl_core::cluster::metadata::{Partition, View};
+use sprawl_core::cluster::pattern::TopicPattern;
+use sprawl_core::cluster::subscription::{SUBSCRIPTION_TOPICS_MAX, StartFrom, Subscription};
+use sprawl_core::error::Refused;
+use sprawl_core::ids::{PartitionId, SubscriptionId};
+
+use super::delivery_settings::DeliverySettings;
+use crate::authorization::Need;
+use crate::cluster::node::StatsByPartition;
+use crate::topics::{RESERVED_NAME, is_reserved};
+use crate::{Caller, Service, ServiceError};
+
+/// The validated id and topic patterns of a subscription to create.
+pub(crate) struct NewSubscription {
+    id: SubscriptionId,
+    topics: Vec<TopicPattern>,
+}
+
+/// A subscription that exists, and whose start position is fixed.
+pub(crate) struct SubscribeOutcome {
+    pub(crate) id: SubscriptionId,
+    pub(crate) topics: Vec<TopicPattern>,
+}
+
+/// A subscription and its backlog. The counts are `None` if a partition leader did not report.
+pub struct SubscriptionInfo {
+    pub(crate) subscription: Arc<Subscription>,
+    pub(crate) is_group: bool,
+    /// The number of unacknowledged messages, including filtered and delayed ones.
+    pub(crate) pending: Option<u64>,
+    /// The number of messages that are leased to consumers.
+    pub(crate) in_flight: Option<u64>,
+}
+
+impl Service {
+    /// Validates the id and topic patterns for [`subscribe`](Self::subscribe). Generates the id if
+    /// it is absent.
+    pub fn prepare_subscription(
+        &self,
+        caller: &Caller,
+        id: Option<String>,
+        topics: &[String],
+    ) -> Result<NewSubscription, ServiceError> {
+        let id = id.unwrap_or_else(|| self.generate_id_for(caller));
+        let id = id.parse().map_err(|error| ServiceError::invalid("id", error))?;
+        self.authorize_subscription(caller, Action::Consume, &id, Some(topics))?;
+        Ok(NewSubscription { id, topics: parse_patterns(&self.view(), topics)? })
+    }
+
+    /// Creates a subscription, or finds an equal one with the same id.
+    pub async fn subscribe(
+        &self,
+        caller: &Caller,
+        subscription: NewSubscription,
+        from: StartFrom,
+        settings: DeliverySettings,
+    ) -> Result<SubscribeOutcome, ServiceError> {
+        let NewSubscription { id, topics } = subscription;
+        let delivery = settings.validate()?;
+        if !self.view().subscriptions.contains_key(&id) {
+            self.authorize_auto_creation(caller, &topics).await?;
+            self.check_start_position(from, &topics).await?;
+        }
+        let created = self.topics_of_new_subscription(&id, &topics);
+        let request = ControlRequest::Subscribe { id: id.clone(), topics, from, delivery };
+        let subscribed = self.await_subscribed(&id, request);
+        let topics = self.within_topic_quota(caller, created, subscribed).await?;
+        Ok(SubscribeOutcome { id, topics })
+    }
+
+    /// Sends a request that creates a subscription or group, and returns its topic patterns.
+    pub(crate) async fn await_subscribed(
+        &self,
+        id: &SubscriptionId,
+        request: ControlRequest,
+    ) -> Result<Vec<TopicPattern>, ServiceError> {
+        match self.control(request).await {
+            ControlResponse::Subscribed { topics } => Ok(topics),
+            ControlResponse::Done | ControlResponse::Status(_) | ControlResponse::Resized(_) => {
+                panic!("wrong response type for a subscribe request")
+            }
+            ControlResponse::Refused(refused) => Err(refused.into()),
+            ControlResponse::Unknown => Err(subscribe_timeout(&self.view(), id)),
+        }
+    }
+
+    /// Returns the definition of a subscription from the local metadata.
+    pub fn subscription(
+        &self,
+        caller: &Caller,
+        id: &SubscriptionId,
+    ) -> Result<Arc<Subscription>, ServiceError> {
+        self.authorize(caller, Need::DescribeGroup(id.as_str()))?;
+        find(&self.view(), id).cloned()
+    }
+
+    /// Describes the subscriptions that the caller may see, ordered by id.
+    pub async fn list_subscriptions(
+        &self,
+        caller: &Caller,
+    ) -> Result<Vec<SubscriptionInfo>, ServiceError> {
+        let view = self.view();
+        let all = view.subscriptions.values().cloned().collect();
+        self.describe_subscriptions(caller, &view, all).await
+    }
+
+    /// Adds the backlog to each of these subscriptions that the caller may see.
+    pub(crate) async fn describe_subscriptions(
+        &self,
+        caller: &Caller,
+        view: &View,
+        mut all: Vec<Arc<Subscription>>,
+    ) -> Result<Vec<SubscriptionInfo>, ServiceError> {
+        let visible = self.visibility(caller)?;
+        all.retain(|one| visible.has_group(&one.id));
+        let partitions: BTreeSet<PartitionId> =
+            all.iter().flat_map(|one| view.partitions_of(one)).map(|one| one.id).collect();
+        let stats = self.partition_stats(partitions.into_iter().collect()).await?;
+        Ok(all
+            .iter()
+            .map(|one| SubscriptionInfo::new(view, &stats, &visible.filter_subscription(one)))
+            .collect())
+    }
+
+    /// Describes one subscription.
+    pub async fn describe_subscription(
+        &self,
+        caller: &Caller,
+        id: &SubscriptionId,
+    ) -> Result<SubscriptionInfo, ServiceError> {
+        self.authorize(caller, Need::DescribeGroup(id.as_str()))?;
+        let view = self.view();
+        let subscription = &self.visibility(caller)?.filter_subscription(find(&view, id)?);
+        let partitions = view.partitions_of(subscription).map(|partition| partition.id).collect();
+        let stats = self.partition_stats(partitions).await?;
+        Ok(SubscriptionInfo::new(&view, &stats, subscription))
+    }
+
+    /// Changes the delivery settings of a subscription, which keeps its position.
+    pub async fn update_subscription(
+        &self,
+        caller: &Caller,
+        id: &SubscriptionId,
+        settings: DeliverySettings,
+    ) -> Result<SubscriptionInfo, ServiceError> {
+        self.authorize(caller, Need::Group(Action::Manage, id.as_str()))?;
+        let patch = settings.validate()?;
+        self.change_metadata(ControlRequest::UpdateSubscription { id: id.clone(), patch }).await?;
+        self.describe_subscription(caller, id).await
+    }
+
+    /// Deletes a subscription and its position, or removes a member from its group.
+    pub async fn delete_subscription(
+        &self,
+        caller: &Caller,
+        id: &SubscriptionId,
+    ) -> Result<(), ServiceError> {
+        self.authorize(caller, Need::Unsubscribe(id))?;
+        if id.split_member().is_some() {
+            return self.leave_group(caller, id).await;
+        }
+        self.change_metadata(ControlRequest::Unsubscribe { id: id.clone() }).await
+    }
+}
+
+impl SubscriptionInfo {
+    fn new(view: &View, stats: &StatsByPartition, subscription: &Arc<Subscription>) -> Self {
+        let backlog = |partition: &Partition| {
+            let leader = stats.get(&partition.id).filter(|stats| stats.serving)?;
+            // Backlogs are sorted by subscription id.
+            let at = leader.backlogs.binary_search_by(|one| one.subscription.cmp(&subscription.id));
+            leader.backlogs.get(at.ok()?)
+        };
+        let sum = |count: fn(&Backlog) -> u64| {
+            view.partitions_of(subscription).map(|one| backlog(one).map(count)).sum()
+        };
+        Self {
+            subscription: subscription.clone(),
+            is_group: view.is_group(&subscription.id),
+            pending: sum(|one| one.pending),
+            in_flight: sum(|one| one.in_flight),
+        }
+    }
+}
+
+fn find<'a>(view: &'a View, id: &SubscriptionId) -> Result<&'a Arc<Subscription>, ServiceError> {
+    view.subscriptions.get(id).ok_or_else(|| Refused::NoSubscription(id.clone()).into())
+}
+
+pub(crate) fn parse_patterns(
+    view: &View,
+    names: &[String],
+) -> Result<Vec<TopicPattern>, ServiceError> {
+    if !(1..=SUBSCRIPTION_TOPICS_MAX).contains(&names.len()) {
+        let reason = format!("a subscription needs 1 to {SUBSCRIPTION_TOPICS_MAX} topics");
+        return Err(ServiceError::invalid("topics", reason));
+    }
+    let parse = |name: &String| {
+        let pattern: TopicPattern = name
+            .parse()
+            .map_err(|error| ServiceError::invalid("topics", format!("'{name}': {error}")))?;
+        let is_internal = name.starts_with("_sys.");
+        if is_internal || pattern.plain().is_some_and(|topic| is_reserved(view, &topic)) {
+            return Err(ServiceError::invalid("topics", format!("'{name}': {RESERVED_NAME}")));
+        }
+        Ok(pattern)
+    };
+    names.iter().map(parse).collect()
+}
+
+/// Builds the error for a subscribe request that timed out. Names the partition if a leaderless one
+/// is the cause.
+fn subscribe_timeout(view: &View, id: &SubscriptionId) -> ServiceError {
+    let mut partitions =
+        view.subscriptions.get(id).into_iter().flat_map(|one| view.partitions_of(one));
+    let Some(leaderless) = partitions.find(|partition| view.is_leaderless(partition)) else {
+        return ServiceError::timed_out();
+    };
+    ServiceError::OutcomeUnknown(format!(
+        "subscription '{id}' exists and can be pulled from, but its start in partition {} of topic \
+         '{}' is not fixed until that partition has a leader; subscribe again under the same id",
+        leaderless.number, leaderless.topic
+    ))
+}

@@ -1,0 +1,200 @@
+//! Requests between the monitors of different nodes.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use sprawl_core::ids::{ChangeIndex, DiskId};
+use sprawl_core::insight::history::History;
+use sprawl_core::insight::series::{Resolution, SeriesKey};
+use sprawl_core::level::GROUPS_LEVEL;
+use sprawl_core::time::WallTime;
+use sprawl_core::wire;
+use sprawl_io::monitoring::MonitorRequest;
+use sprawl_server_formats::duration::wall_now;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use super::merge::{ClusterHistory, HistoryQuery, NodeHistory, NodeSeries};
+use super::sample::{ClusterSample, NodeSample};
+use super::state::{Monitor, lock};
+use crate::Service;
+
+/// The time that a node has to send its sample or history.
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time that a node has to respond to an insight call, for which it may query all other nodes.
+const INSIGHT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest wait for the first sample after the start.
+const FIRST_SAMPLE_TIMEOUT: Duration = Duration::from_millis(1_800);
+/// The age at which a sample no longer counts, as when a shard hangs.
+const SAMPLE_AGE_MAX: Duration = Duration::from_secs(5);
+/// Maximum number of series in one request, so that the response fits in a peer frame.
+const KEYS_MAX: usize = 100;
+/// Maximum number of nodes that one query asks at a time, and of requests that a node serves.
+const CONCURRENT_CALLS_MAX: usize = 64;
+
+/// A request to another node's monitor. Variants may only be appended.
+#[derive(Debug, Serialize, Deserialize)]
+enum PeerQuery {
+    Sample,
+    History {
+        keys: Vec<SeriesKey>,
+        resolution: Resolution,
+        since: WallTime,
+    },
+    Insight(Vec<u8>),
+    /// Returns the version of the node's view. Sent only from feature level 4.
+    ViewVersion,
+}
+
+impl Service {
+    /// Returns the latest rates of every node.
+    pub(crate) async fn cluster_sample(&self) -> ClusterSample {
+        let (nodes, missing) = self.ask_nodes(None, |disk| self.sample_of(disk)).await;
+        ClusterSample { time: wall_now(), nodes, missing }
+    }
+
+    /// Returns some series from every node, or from the node that the query names.
+    pub(crate) async fn cluster_history(&self, query: HistoryQuery) -> ClusterHistory {
+        let ask = |disk| self.history_of(disk, &query);
+        let (nodes, missing) = self.ask_nodes(query.node, ask).await;
+        ClusterHistory::new(nodes, missing)
+    }
+
+    /// Returns the highest version of any node's view; `None` unless every node reports its own.
+    ///
+    /// A node runs one such query at a time, so that clients cannot crowd out the monitors' calls.
+    pub(crate) async fn newest_view_version(&self) -> Option<ChangeIndex> {
+        let view = self.view();
+        if view.level < GROUPS_LEVEL || view.nodes.values().any(|node| node.down.is_some()) {
+            return None;
+        }
+        let _turn = self.0.monitor.as_ref()?.version_query.lock().await;
+        let (versions, missing) = self.ask_nodes(None, |disk| self.view_version_of(disk)).await;
+        versions.into_values().max().filter(|_| missing.is_empty())
+    }
+
+    /// Runs `on_insight_call` on a node. Returns `None` if it gives no response in time.
+    pub(crate) async fn call_insight(&self, to: DiskId, request: Bytes) -> Option<Bytes> {
+        let request = wire::encode(&PeerQuery::Insight(request.into()));
+        self.0.node.monitor().call(to, &request, INSIGHT_TIMEOUT).await
+    }
+
+    /// Serves the requests of other nodes until this one stops.
+    pub(super) async fn serve_monitors(self, mut requests: mpsc::Receiver<MonitorRequest>) {
+        let service = &self;
+        let respond = |MonitorRequest { body, responder }| async move {
+            if let Some(response) = service.on_peer_query(&body).await {
+                responder.answer(response);
+            }
+        };
+        let requests = stream::poll_fn(|ctx| requests.poll_recv(ctx));
+        requests.for_each_concurrent(CONCURRENT_CALLS_MAX, respond).await;
+    }
+
+    async fn on_peer_query(&self, body: &[u8]) -> Option<Bytes> {
+        match wire::decode(body).ok()? {
+            PeerQuery::Sample => Some(wire::encode(&self.own_sample().await?).into()),
+            PeerQuery::History { keys, .. } if keys.len() > KEYS_MAX => None,
+            PeerQuery::History { keys, resolution, since } => {
+                Some(wire::encode(&self.own_history(keys, resolution, since).await?).into())
+            }
+            PeerQuery::Insight(request) => self.on_insight_call(request.into()).await,
+            PeerQuery::ViewVersion => Some(wire::encode(&self.view().version).into()),
+        }
+    }
+
+    /// Asks all nodes, or `only` one. Returns the responses, and the nodes that gave none.
+    async fn ask_nodes<T, F: Future<Output = Option<T>>>(
+        &self,
+        only: Option<DiskId>,
+        ask: impl Fn(DiskId) -> F,
+    ) -> (BTreeMap<DiskId, T>, Vec<DiskId>) {
+        let (view, me) = (self.view(), self.identity().disk);
+        let mut disks: Vec<DiskId> = view.nodes.keys().copied().collect();
+        disks.extend(Some(me).filter(|me| !view.nodes.contains_key(me)));
+        if let Some(only) = only {
+            disks = vec![only];
+        }
+        // Waiting for a node that is known to be down would delay every response.
+        let is_up = |disk| disk == me || view.nodes.get(&disk).is_some_and(|n| n.down.is_none());
+        let mut calls = Vec::new();
+        for disk in disks.iter().copied().filter(|&disk| is_up(disk)) {
+            let response = ask(disk);
+            calls.push(async move { response.await.map(|response| (disk, response)) });
+        }
+        let responses: Vec<_> =
+            stream::iter(calls).buffer_unordered(CONCURRENT_CALLS_MAX).collect().await;
+        let responses: BTreeMap<DiskId, T> = responses.into_iter().flatten().collect();
+        disks.retain(|disk| !responses.contains_key(disk));
+        (responses, disks)
+    }
+
+    async fn sample_of(&self, disk: DiskId) -> Option<NodeSample> {
+        match disk == self.identity().disk {
+            true => self.own_sample().await,
+            false => self.call_monitor(disk, PeerQuery::Sample).await,
+        }
+    }
+
+    async fn view_version_of(&self, disk: DiskId) -> Option<ChangeIndex> {
+        match disk == self.identity().disk {
+            true => Some(self.view().version),
+            false => self.call_monitor(disk, PeerQuery::ViewVersion).await,
+        }
+    }
+
+    async fn history_of(&self, disk: DiskId, query: &HistoryQuery) -> Option<NodeHistory> {
+        let (resolution, since) = (query.resolution, query.since);
+        let mut all: Option<NodeHistory> = None;
+        for keys in query.keys.chunks(KEYS_MAX) {
+            let keys = keys.to_vec();
+            let mut part: NodeHistory = if disk == self.identity().disk {
+                self.own_history(keys, resolution, since).await?
+            } else {
+                self.call_monitor(disk, PeerQuery::History { keys, resolution, since }).await?
+            };
+            let first = || NodeHistory { latest: part.latest, series: BTreeMap::new() };
+            all.get_or_insert_with(first).series.append(&mut part.series);
+        }
+        Some(all.unwrap_or_default())
+    }
+
+    async fn call_monitor<T: DeserializeOwned>(&self, to: DiskId, query: PeerQuery) -> Option<T> {
+        let response = self.0.node.monitor().call(to, &wire::encode(&query), CALL_TIMEOUT).await?;
+        wire::decode(&response).ok()
+    }
+
+    /// Returns the monitor once it has taken its first sample.
+    async fn sampled_monitor(&self) -> Option<&std::sync::Arc<Monitor>> {
+        let monitor = self.0.monitor.as_ref()?;
+        timeout(FIRST_SAMPLE_TIMEOUT, monitor.sampled.cancelled()).await.ok()?;
+        Some(monitor)
+    }
+
+    async fn own_sample(&self) -> Option<NodeSample> {
+        let monitor = self.sampled_monitor().await?;
+        let (sample, taken) = lock(&monitor.latest).clone()?;
+        (taken.elapsed() <= SAMPLE_AGE_MAX).then(|| NodeSample::clone(&sample))
+    }
+
+    async fn own_history(
+        &self,
+        keys: Vec<SeriesKey>,
+        resolution: Resolution,
+        since: WallTime,
+    ) -> Option<NodeHistory> {
+        let query = move |history: &History| {
+            let read = |key: SeriesKey| {
+                let complete_since = history.complete_since(&key.subject);
+                let steps = history.sums(&key, resolution, since);
+                (key, NodeSeries { complete_since, steps })
+            };
+            NodeHistory { latest: history.latest(), series: keys.into_iter().map(read).collect() }
+        };
+        self.sampled_monitor().await?.read_history(query).await
+    }
+}

@@ -1,0 +1,304 @@
+//! Administration of MQTT sessions and retained messages. It works on every node, including one
+//! without an MQTT listener.
+
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, future, stream};
+use sprawl_core::tasks::mqtt::{
+    CLIENT_ID_BYTES_MAX, MqttSubscription, MqttTopic, PAGE_ITEMS_MAX, RETAINED_PARTITION,
+    ReadRetained, RetainedMessage, SESSIONS_PARTITIONS, SessionError, SessionReply, SessionRequest,
+    SessionStatistics, SessionSummary, TopicFilter, sessions_topic,
+};
+use sprawl_core::time::WallTime;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::authorization::Need;
+use crate::cluster::node_name;
+use crate::groups::commands::{CHANGE_WAIT, CONCURRENT_COMMANDS_MAX, REPORT_WAIT, bad_reply};
+use crate::{Caller, ErrorKind, Service, ServiceError};
+
+/// The number of subscriptions after which a page takes no further sessions.
+const PAGE_SUBSCRIPTIONS_MAX: u32 = 10_000;
+/// The pause before a rejected request is repeated.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// The time after which a scrape omits a partition that has not responded.
+const SCRAPE_WAIT: Duration = Duration::from_millis(500);
+
+/// A part of a sorted list. It may be shorter than requested without being the last.
+#[derive(Debug)]
+pub(crate) struct MqttPage<T> {
+    pub(crate) items: Vec<T>,
+    /// The `after` of the next page; `None` on the last page.
+    pub(crate) next: Option<String>,
+}
+
+/// The state of a session.
+#[derive(Debug)]
+pub struct MqttSessionInfo {
+    pub(crate) client_id: String,
+    /// The name of the node that holds the connection, while there is one.
+    pub(crate) node: Option<String>,
+    pub(crate) expiry: Duration,
+    /// The stored subscriptions, each a filter and a QoS.
+    pub(crate) subscriptions: Vec<(String, u8)>,
+    pub(crate) queued: u64,
+    pub(crate) has_will: bool,
+}
+
+/// A retained message without its payload.
+#[derive(Debug)]
+pub struct RetainedInfo {
+    /// The MQTT topic name.
+    pub(crate) name: String,
+    /// The Sprawl topic in which the message was stored.
+    pub(crate) topic: String,
+    pub(crate) qos: u8,
+    /// The size of the payload.
+    pub(crate) bytes: u64,
+    pub(crate) expires: Option<WallTime>,
+}
+
+impl Service {
+    /// Lists the sessions of the cluster, sorted by client id.
+    pub async fn mqtt_sessions(
+        &self,
+        caller: &Caller,
+        after: Option<&str>,
+        limit: usize,
+    ) -> Result<MqttPage<MqttSessionInfo>, ServiceError> {
+        self.authorize(caller, Need::MONITOR)?;
+        check_page_limit(limit)?;
+        if after.is_some_and(|after| after.len() > CLIENT_ID_BYTES_MAX) {
+            return Err(ServiceError::invalid("after", "too long for a client id"));
+        }
+        // One more than the limit shows whether the list continues.
+        let count_max = PAGE_ITEMS_MAX.min(limit as u32 + 1);
+        let pages = (0..RETAINED_PARTITION)
+            .map(|partition| self.session_summaries(partition, after, count_max));
+        let pages = future::try_join_all(pages).await?;
+        let MqttPage { items, next } = merge(pages, limit, count_max as usize);
+        let sessions = stream::iter(items).map(|summary| self.with_subscriptions(summary));
+        let sessions: Vec<_> = sessions.buffered(CONCURRENT_COMMANDS_MAX).try_collect().await?;
+        Ok(MqttPage { items: sessions.into_iter().flatten().collect(), next })
+    }
+
+    /// Describes one session.
+    pub async fn mqtt_session(
+        &self,
+        caller: &Caller,
+        client_id: &str,
+    ) -> Result<MqttSessionInfo, ServiceError> {
+        self.authorize(caller, Need::MONITOR)?;
+        self.find_mqtt_session(client_id).await?.ok_or_else(|| no_session(client_id))
+    }
+
+    /// Ends a session, closes its connection and publishes its will.
+    pub async fn delete_mqtt_session(
+        &self,
+        caller: &Caller,
+        client_id: &str,
+    ) -> Result<(), ServiceError> {
+        self.authorize(caller, Need::ADMIN)?;
+        let request = SessionRequest::DeleteSession(client_id.to_owned());
+        let reply = self.administer_sessions(request).await?;
+        reply.map(drop).ok_or_else(|| no_session(client_id))
+    }
+
+    /// Lists the retained messages that match a filter, sorted by name. Messages that have one
+    /// name but different Sprawl topics stay on one page, even if it then exceeds `limit`.
+    pub async fn mqtt_retained(
+        &self,
+        caller: &Caller,
+        filter: &str,
+        after: Option<&str>,
+        limit: usize,
+    ) -> Result<MqttPage<RetainedInfo>, ServiceError> {
+        self.authorize(caller, Need::MONITOR)?;
+        check_page_limit(limit)?;
+        let filter = filter.parse::<TopicFilter>();
+        let filter = filter.map_err(|error| ServiceError::invalid("filter", error))?;
+        let mut next = after.map(|after| parse_name("after", after)).transpose()?;
+        let (mut items, deadline) = (Vec::new(), Instant::now() + REPORT_WAIT);
+        loop {
+            let request = SessionRequest::ReadRetained(ReadRetained {
+                filter: Some(filter.clone()),
+                after: next.take(),
+                ends: Vec::new(),
+                count_max: (limit - items.len()) as u32,
+            });
+            let Some(reply) = self.administer_sessions(request).await? else { break };
+            let SessionReply::Retained(page) = reply else { return Err(bad_reply()) };
+            items.extend(page.messages.iter().map(retained_info));
+            next = page.next;
+            if next.is_none() || items.len() >= limit || Instant::now() >= deadline {
+                break;
+            }
+        }
+        Ok(MqttPage { items, next: next.map(String::from) })
+    }
+
+    /// Deletes the retained message of one MQTT topic name.
+    pub async fn delete_mqtt_retained(
+        &self,
+        caller: &Caller,
+        name: &str,
+    ) -> Result<(), ServiceError> {
+        self.authorize(caller, Need::ADMIN)?;
+        let request = SessionRequest::DeleteRetained(parse_name("name", name)?);
+        let reply = self.administer_sessions(request).await?;
+        let missing = || format!("retained message '{name}' does not exist");
+        reply.map(drop).ok_or_else(|| ServiceError::NotFound(missing()))
+    }
+
+    /// Returns the statistics of the session partitions that this node leads, with their numbers.
+    /// Omits a partition that does not respond in time.
+    pub async fn mqtt_totals(
+        &self,
+        caller: &Caller,
+    ) -> Result<Vec<(u32, SessionStatistics)>, ServiceError> {
+        self.authorize(caller, Need::MONITOR)?;
+        let (view, topic, node) = (self.view(), sessions_topic(), self.identity().disk);
+        let led = (0..SESSIONS_PARTITIONS).filter(|number| {
+            view.partition_number(&topic, *number).is_some_and(|one| one.leader == node)
+        });
+        let reads: Vec<_> = led.map(|number| self.session_statistics(number)).collect();
+        Ok(future::join_all(reads).await.into_iter().flatten().collect())
+    }
+
+    async fn session_statistics(&self, partition: u32) -> Option<(u32, SessionStatistics)> {
+        let request = SessionRequest::Statistics(partition);
+        let reply = timeout(SCRAPE_WAIT, self.call_session_task(&request)).await.ok()?.ok()?;
+        let SessionReply::Statistics(statistics) = reply else { return None };
+        Some((partition, statistics))
+    }
+
+    async fn session_summaries(
+        &self,
+        partition: u32,
+        after: Option<&str>,
+        count_max: u32,
+    ) -> Result<Vec<SessionSummary>, ServiceError> {
+        let (prefix, after) = (String::new(), after.map(str::to_owned));
+        let request = SessionRequest::ListSessions { partition, prefix, after, count_max };
+        let Some(reply) = self.administer_sessions(request).await? else {
+            return Ok(Vec::new());
+        };
+        let SessionReply::Sessions(summaries) = reply else { return Err(bad_reply()) };
+        Ok(summaries)
+    }
+
+    /// Reads the subscriptions of a listed session. Returns `None` if it has ended meanwhile.
+    async fn with_subscriptions(
+        &self,
+        summary: SessionSummary,
+    ) -> Result<Option<MqttSessionInfo>, ServiceError> {
+        if summary.subscriptions == 0 {
+            return Ok(Some(self.mqtt_session_info(summary, &[])));
+        }
+        self.find_mqtt_session(&summary.client).await
+    }
+
+    async fn find_mqtt_session(
+        &self,
+        client_id: &str,
+    ) -> Result<Option<MqttSessionInfo>, ServiceError> {
+        let request = SessionRequest::DescribeSession(client_id.to_owned());
+        let Some(reply) = self.administer_sessions(request).await? else { return Ok(None) };
+        let SessionReply::Session(summary, subscriptions) = reply else { return Err(bad_reply()) };
+        Ok(Some(self.mqtt_session_info(*summary, &subscriptions)))
+    }
+
+    fn mqtt_session_info(
+        &self,
+        summary: SessionSummary,
+        subscriptions: &[MqttSubscription],
+    ) -> MqttSessionInfo {
+        let describe = |one: &MqttSubscription| (one.filter.to_string(), one.options.qos.level());
+        MqttSessionInfo {
+            client_id: summary.client,
+            node: summary.connection.map(|id| node_name(&self.view(), id.node.disk)),
+            expiry: Duration::from_secs(summary.expiry_secs.into()),
+            subscriptions: subscriptions.iter().map(describe).collect(),
+            queued: summary.queued.into(),
+            has_will: summary.has_will,
+        }
+    }
+
+    /// Sends a request, and repeats it while it is rejected because its partition does not serve.
+    /// Returns `None` if its target does not exist, or no MQTT client has ever connected.
+    async fn administer_sessions(
+        &self,
+        request: SessionRequest,
+    ) -> Result<Option<SessionReply>, ServiceError> {
+        let (topic, deadline) = (sessions_topic(), Instant::now() + CHANGE_WAIT);
+        let view = self.await_view(|view| view.topics.contains_key(&topic)).await;
+        if !view.topics.contains_key(&topic) {
+            return Ok(None);
+        }
+        loop {
+            let error = match self.call_session_task(&request).await {
+                Ok(SessionReply::Refused(SessionError::NotFound)) => return Ok(None),
+                Ok(SessionReply::Refused(error)) => {
+                    return Err(ServiceError::Unavailable(error.to_string()));
+                }
+                Ok(reply) => return Ok(Some(reply)),
+                Err(error) => error,
+            };
+            // A leader that does not find the topic has an older view than this node.
+            if !matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::NotFound) {
+                return Err(error);
+            }
+            if Instant::now() >= deadline {
+                return Err(ServiceError::Unavailable(error.to_string()));
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+}
+
+/// Merges pages of at most `count_max` sessions, one from each partition, into one page.
+fn merge(
+    pages: Vec<Vec<SessionSummary>>,
+    limit: usize,
+    count_max: usize,
+) -> MqttPage<SessionSummary> {
+    let has_full_page = pages.iter().any(|page| page.len() >= count_max);
+    let mut items: Vec<SessionSummary> = pages.into_iter().flatten().collect();
+    items.sort_unstable_by(|one, other| one.client.cmp(&other.client));
+    let mut subscriptions = 0;
+    let fitting = items.iter().take(limit).take_while(|one| {
+        let has_room = subscriptions < PAGE_SUBSCRIPTIONS_MAX;
+        subscriptions += one.subscriptions;
+        has_room
+    });
+    let count = fitting.count();
+    let continues = has_full_page || count < items.len();
+    items.truncate(count);
+    let next = items.last().filter(|_| continues).map(|last| last.client.clone());
+    MqttPage { items, next }
+}
+
+fn retained_info(retained: &RetainedMessage) -> RetainedInfo {
+    RetainedInfo {
+        name: retained.message.topic.to_string(),
+        topic: retained.position.topic.to_string(),
+        qos: retained.message.qos.level(),
+        bytes: retained.message.payload.len() as u64,
+        expires: retained.expires_at,
+    }
+}
+
+fn check_page_limit(limit: usize) -> Result<(), ServiceError> {
+    if (1..=PAGE_ITEMS_MAX as usize).contains(&limit) {
+        return Ok(());
+    }
+    Err(ServiceError::invalid("limit", format!("{limit} is not from 1 to {PAGE_ITEMS_MAX}")))
+}
+
+fn parse_name(field: &str, name: &str) -> Result<MqttTopic, ServiceError> {
+    name.parse::<MqttTopic>().map_err(|error| ServiceError::invalid(field, error))
+}
+
+fn no_session(client_id: &str) -> ServiceError {
+    ServiceError::NotFound(format!("MQTT session '{client_id}' does not exist"))
+}

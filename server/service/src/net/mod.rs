@@ -1,0 +1,5 @@
+//! Stream wrappers that the listeners of all protocols use.
+
+pub mod lazy_flush;
+pub mod metered;
+pub mod write_timeout;

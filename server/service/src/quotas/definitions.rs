@@ -1,0 +1,198 @@
+//! Creating, describing, replacing and deleting quotas.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use sprawl_core::cluster::access::{
+    AccessEdit, AccessKey, AccessName, AccessPolicy, AccessRecord, ClusterAccess, GrantPattern,
+    Quota, QuotaLimits, Selector,
+};
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::ids::NUMBER_MAX;
+
+use super::budget::{Limit, TopicScope};
+use super::storage::{partitions_in, total_bytes};
+use crate::authorization::Need;
+use crate::{Caller, Service, ServiceError};
+
+/// The maximum number of topic patterns of a quota.
+pub const QUOTA_TOPICS_MAX: usize = 100;
+
+/// A quota as a client sent it, before validation.
+pub(crate) struct QuotaSettings {
+    /// The selector of principals; `None` selects all.
+    pub(crate) principal: Option<String>,
+    /// The topic patterns; `None` selects all topics except system topics.
+    pub(crate) topics: Option<Vec<String>>,
+    pub(crate) is_shared: bool,
+    pub(crate) limits: QuotaLimits,
+}
+
+/// A quota, and its usage by all principals together.
+#[derive(Debug)]
+pub struct QuotaInfo {
+    pub(crate) quota: Arc<Quota>,
+    /// The number of matching topics in the cluster.
+    pub(crate) topics: u64,
+    /// The bytes in those topics; `None` if a partition's size is unknown.
+    pub(crate) stored_bytes: Option<u64>,
+    /// The connections to this node that count towards the quota.
+    pub(crate) connections: u64,
+    /// The rejections and stream pauses on this node, by each limit that is or was set.
+    pub(crate) throttled: Vec<(Limit, u64)>,
+}
+
+impl Service {
+    /// Describes all quotas, ordered by name.
+    pub async fn list_quotas(&self, caller: &Caller) -> Result<Vec<QuotaInfo>, ServiceError> {
+        self.authorize(caller, Need::Cluster(ClusterAccess::Monitor))?;
+        let quotas = self.view().access().quotas.values().cloned().collect();
+        Ok(self.measure_quotas(quotas).await)
+    }
+
+    /// Describes one quota.
+    pub async fn describe_quota(
+        &self,
+        caller: &Caller,
+        name: &AccessName,
+    ) -> Result<QuotaInfo, ServiceError> {
+        self.authorize(caller, Need::Cluster(ClusterAccess::Monitor))?;
+        // Another node may just have created the quota.
+        let view = self.await_view(|view| view.access().quotas.contains_key(name)).await;
+        let quota = find(view.access(), name)?.clone();
+        Ok(self.measure_quota(quota).await)
+    }
+
+    /// Creates a quota. Fails if the name is taken.
+    pub async fn create_quota(
+        &self,
+        caller: &Caller,
+        name: AccessName,
+        settings: QuotaSettings,
+    ) -> Result<QuotaInfo, ServiceError> {
+        self.authorize(caller, Need::Cluster(ClusterAccess::Admin))?;
+        let check = |policy: &AccessPolicy, name: &AccessName| match find(policy, name) {
+            Ok(_) => Err(ServiceError::Conflict(format!("quota '{name}' already exists"))),
+            Err(_) => Ok(()),
+        };
+        self.store_quota(settings.validate(name)?, check).await
+    }
+
+    /// Replaces an existing quota. A rate that changes starts with a full budget.
+    pub async fn replace_quota(
+        &self,
+        caller: &Caller,
+        name: AccessName,
+        settings: QuotaSettings,
+    ) -> Result<QuotaInfo, ServiceError> {
+        self.authorize(caller, Need::Cluster(ClusterAccess::Admin))?;
+        self.store_quota(settings.validate(name)?, |policy, name| find(policy, name).map(drop))
+            .await
+    }
+
+    /// Deletes a quota.
+    pub async fn delete_quota(
+        &self,
+        caller: &Caller,
+        name: &AccessName,
+    ) -> Result<(), ServiceError> {
+        self.authorize(caller, Need::Cluster(ClusterAccess::Admin))?;
+        let removal = || (AccessEdit::Remove(AccessKey::Quota(name.clone())), ());
+        self.edit_access(|policy| find(policy, name).map(|_| removal())).await?;
+        self.lock_usage().0.ledger.retain(|other| other != name);
+        Ok(())
+    }
+
+    /// Returns the usage of all quotas without asking other nodes. Stored bytes are those of the
+    /// last measurement, which covers only the quotas that limit them.
+    pub fn quota_metrics(&self) -> Vec<QuotaInfo> {
+        let view = self.view();
+        let quotas = &view.access().quotas;
+        let mut sizes = Default::default();
+        if quotas.values().any(|quota| quota.limits.stored_bytes.is_some()) {
+            let (mut usage, ..) = self.lock_usage();
+            self.start_measuring(&mut usage.storage);
+            sizes = usage.storage.sizes.clone();
+        }
+        let info = |quota: &Arc<Quota>| {
+            let total = |_| total_bytes(&view, &TopicScope::of(quota), &sizes);
+            self.quota_info(&view, quota.clone(), quota.limits.stored_bytes.map(total))
+        };
+        quotas.values().map(info).collect()
+    }
+
+    async fn store_quota(
+        &self,
+        quota: Quota,
+        check: impl Fn(&AccessPolicy, &AccessName) -> Result<(), ServiceError>,
+    ) -> Result<QuotaInfo, ServiceError> {
+        let put = || (AccessEdit::from(AccessRecord::Quota(quota.clone())), ());
+        self.edit_access(|policy| check(policy, &quota.name).map(|()| put())).await?;
+        if quota.limits.stored_bytes.is_some() {
+            self.start_measuring(&mut self.lock_usage().0.storage);
+        }
+        Ok(self.measure_quota(Arc::new(quota)).await)
+    }
+
+    async fn measure_quota(&self, quota: Arc<Quota>) -> QuotaInfo {
+        self.measure_quotas(vec![quota]).await.pop().expect("one result per quota")
+    }
+
+    async fn measure_quotas(&self, quotas: Vec<Arc<Quota>>) -> Vec<QuotaInfo> {
+        let view = self.view();
+        let scopes: Vec<TopicScope> = quotas.iter().map(|quota| TopicScope::of(quota)).collect();
+        let mut partitions = BTreeSet::new();
+        for scope in &scopes {
+            partitions.extend(partitions_in(&view, scope));
+        }
+        // A quota must stay manageable while a shard does not respond.
+        let sizes = self.partition_sizes(&partitions).await.unwrap_or_default();
+        let infos = quotas.into_iter().zip(&scopes).map(|(quota, scope)| {
+            let is_known = partitions_in(&view, scope).all(|id| sizes.contains_key(&id));
+            self.quota_info(&view, quota, is_known.then(|| total_bytes(&view, scope, &sizes)))
+        });
+        infos.collect()
+    }
+
+    fn quota_info(&self, view: &View, quota: Arc<Quota>, stored_bytes: Option<u64>) -> QuotaInfo {
+        let topics = TopicScope::of(&quota).topics(view).count() as u64;
+        let connections = self.0.quota_state.connections.total(&quota.name);
+        let (usage, ..) = self.lock_usage();
+        let counts = Limit::ALL.map(|limit| (limit, usage.ledger.throttled(&quota.name, limit)));
+        let matters =
+            |(limit, count): &(Limit, u64)| *count > 0 || limit.of(&quota.limits).is_some();
+        let throttled = counts.into_iter().filter(matters).collect();
+        QuotaInfo { quota, topics, stored_bytes, connections, throttled }
+    }
+}
+
+impl QuotaSettings {
+    fn validate(self, name: AccessName) -> Result<Quota, ServiceError> {
+        let Self { principal, topics, is_shared, limits } = self;
+        let principal = principal.map_or(Ok(Selector::everyone()), |text| text.parse());
+        let principal = principal.map_err(|error| ServiceError::invalid("principal", error))?;
+        let topics = topics.unwrap_or_else(|| vec![">".to_owned()]);
+        if !(1..=QUOTA_TOPICS_MAX).contains(&topics.len()) {
+            let reason = format!("a quota needs 1 to {QUOTA_TOPICS_MAX} patterns");
+            return Err(ServiceError::invalid("topics", reason));
+        }
+        let parse = |text: &String| {
+            let invalid = |error| ServiceError::invalid("topics", format!("'{text}': {error}"));
+            text.parse::<GrantPattern>().map_err(invalid)
+        };
+        let topics = topics.iter().map(parse).collect::<Result<_, _>>()?;
+        for limit in Limit::ALL {
+            let min = u64::from(limit.is_rate());
+            if limit.of(&limits).is_some_and(|value| !(min..=NUMBER_MAX).contains(&value)) {
+                let reason = format!("must be from {min} to {NUMBER_MAX}, or null for no limit");
+                return Err(ServiceError::invalid(limit.name(), reason));
+            }
+        }
+        Ok(Quota { name, principal, topics, is_shared, limits })
+    }
+}
+
+fn find<'a>(policy: &'a AccessPolicy, name: &AccessName) -> Result<&'a Arc<Quota>, ServiceError> {
+    let missing = || ServiceError::NotFound(format!("quota '{name}' does not exist"));
+    policy.quotas.get(name).ok_or_else(missing)
+}

@@ -1,0 +1,77 @@
+//! Quotas that operators configure: rates, connections, topics and stored bytes.
+//!
+//! The definitions are in the cluster metadata, and each node enforces them on its own clients.
+//! A request that no quota selects takes no lock here, and starts no task.
+
+mod bucket;
+mod budget;
+mod connections;
+mod consume;
+mod creation;
+pub mod definitions;
+mod ledger;
+mod publish;
+mod storage;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::time::Time;
+
+use crate::{Caller, Service};
+use budget::{Budget, Limit};
+pub(crate) use connections::ConnectionClaims;
+pub use publish::Write;
+
+/// The wait that is reported for a limit that only a deletion lifts. Front ends round it up to a
+/// minute.
+const CAPACITY_RETRY_AFTER: Duration = Duration::from_millis(59_999);
+
+impl crate::ServiceError {
+    /// Returns the time after which a rate quota admits a request that it has rejected.
+    pub(crate) fn rate_limit_wait(&self) -> Option<Duration> {
+        let Self::QuotaExceeded { retry_after, .. } = self else { return None };
+        Some(*retry_after).filter(|wait| *wait != CAPACITY_RETRY_AFTER)
+    }
+}
+
+/// The usage that a node has counted.
+#[derive(Debug, Default)]
+pub(crate) struct QuotaState {
+    usage: Mutex<Usage>,
+    connections: Arc<connections::ConnectionCounts>,
+}
+
+/// The state that one request checks and charges as a whole.
+#[derive(Debug, Default)]
+struct Usage {
+    ledger: ledger::Ledger,
+    creations: creation::PendingCreations,
+    storage: storage::StoredBytes,
+}
+
+impl Service {
+    /// Returns whether the cluster has any quota.
+    pub fn has_quotas(&self) -> bool {
+        !self.view().access().quotas.is_empty()
+    }
+
+    /// Returns the quotas that select the caller, and set at least one of `limits`.
+    fn budgets(&self, caller: &Caller, limits: &[Limit]) -> Vec<Budget> {
+        Budget::select(&self.view(), caller.identity.as_deref(), limits)
+    }
+
+    /// Locks the usage. The view and the time are read under the lock, so that neither is older
+    /// than what the previous holder saw.
+    fn lock_usage(&self) -> (MutexGuard<'_, Usage>, Arc<View>, Time) {
+        let mut usage = lock(&self.0.quota_state.usage);
+        let (view, now) = (self.view(), Time(0) + self.uptime());
+        usage.ledger.sweep(now, |name| view.access().quotas.contains_key(name));
+        (usage, view, now)
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

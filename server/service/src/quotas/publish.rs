@@ -1,0 +1,204 @@
+//! The quotas on writes: publish rates, stored bytes, and topics that a publish creates.
+//!
+//! All messages of a request to one topic are admitted or rejected together, which keeps their
+//! order. They are charged before they are submitted, and refunded if they are not stored.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use sprawl_core::broker::log::{Draft, Envelope, ExtendedMessage, PublishRequest};
+use sprawl_core::ids::TopicName;
+
+use super::budget::{Budget, Limit};
+use super::creation::TopicCounts;
+use super::ledger::{Cost, PUBLISH};
+use crate::response::{self, StoredAt};
+use crate::{Caller, Service, ServiceError};
+
+/// The limits that can reject a write.
+const WRITE_LIMITS: [Limit; 4] =
+    [Limit::PublishMessages, Limit::PublishBytes, Limit::Topics, Limit::StoredBytes];
+/// The bytes that a header counts in addition to its name and value, as in an append.
+const HEADER_BYTES: usize = 4;
+
+/// A publish or an append, as the quotas see it.
+pub struct Write {
+    topic: TopicName,
+    cost: Cost,
+    may_create: bool,
+}
+
+impl Write {
+    pub(crate) fn publish(request: &PublishRequest) -> Self {
+        let Draft { envelope, payload } = &request.draft;
+        let Envelope { id, key, content_type, headers, .. } = envelope;
+        let texts: usize = [key, content_type].into_iter().flatten().map(String::len).sum();
+        let headers = headers.iter().map(|(name, value)| name.len() + value.len() + HEADER_BYTES);
+        let bytes = (id.as_str().len() + texts + headers.sum::<usize>() + payload.len()) as u64;
+        Self { topic: request.topic.clone(), cost: Cost { messages: 1, bytes }, may_create: true }
+    }
+
+    pub(crate) fn atomic(topic: &TopicName, messages: &[ExtendedMessage]) -> Self {
+        let bytes: usize = messages.iter().map(ExtendedMessage::bytes).sum();
+        let cost = Cost { messages: messages.len() as u64, bytes: bytes as u64 };
+        Self { topic: topic.clone(), cost, may_create: false }
+    }
+}
+
+/// The budget that the writes of one request have taken. Dropping it keeps the charge.
+#[derive(Default)]
+pub(crate) struct WriteCharge {
+    budgets: Vec<Budget>,
+    /// The admitted writes, in order.
+    writes: Vec<Write>,
+    /// The missing topics for which this request holds a reservation.
+    reserved: BTreeSet<TopicName>,
+    rejected: BTreeMap<TopicName, ServiceError>,
+}
+
+impl Service {
+    /// Charges all of the writes or none. Without a quota, `writes` is not evaluated.
+    pub fn charge_writes(
+        &self,
+        caller: &Caller,
+        writes: impl Iterator<Item = Write>,
+    ) -> Result<WriteCharge, ServiceError> {
+        let charge = self.charge_each_topic(caller, writes);
+        let Some(error) = charge.longest_rejection() else { return Ok(charge) };
+        self.settle_writes(charge, std::iter::repeat(Some(&error)));
+        Err(error)
+    }
+
+    /// Refunds the writes that were certainly not stored. `errors` has an item for each write.
+    pub fn settle_writes<'a>(
+        &self,
+        charge: WriteCharge,
+        errors: impl IntoIterator<Item = Option<&'a ServiceError>>,
+    ) {
+        let WriteCharge { budgets, writes, mut reserved, .. } = charge;
+        let mut refunds: BTreeMap<TopicName, Cost> = BTreeMap::new();
+        for (write, error) in writes.into_iter().zip(errors) {
+            match error {
+                // The topic may yet be created, so its reservation runs out instead.
+                Some(error) if error.may_be_stored() => {
+                    reserved.remove(&write.topic);
+                }
+                Some(_) => refunds.entry(write.topic).or_default().add(write.cost),
+                None => {}
+            }
+        }
+        if refunds.is_empty() && reserved.is_empty() {
+            return;
+        }
+        let (mut usage, ..) = self.lock_usage();
+        reserved.iter().for_each(|name| usage.creations.release(name));
+        for (topic, cost) in &refunds {
+            for budget in covering(&budgets, topic) {
+                usage.ledger.refund(budget, PUBLISH, *cost);
+            }
+        }
+    }
+
+    /// Submits the messages that the quotas admit, and returns a result for every message. Fails as
+    /// a whole if the quotas admit none.
+    pub(crate) async fn submit_within_quota(
+        &self,
+        caller: &Caller,
+        mut items: Vec<PublishRequest>,
+    ) -> Result<Vec<Result<StoredAt, ServiceError>>, ServiceError> {
+        let charge = self.charge_each_topic(caller, items.iter().map(Write::publish));
+        let mut rejections = Vec::new();
+        if let Some(error) = charge.longest_rejection() {
+            if charge.writes.is_empty() {
+                return Err(error);
+            }
+            rejections.extend(items.iter().map(|item| charge.rejected.get(&item.topic).cloned()));
+            items.retain(|item| !charge.rejected.contains_key(&item.topic));
+        }
+        let spans = self.trace_publishes(caller, &mut items);
+        let responses = self.submit_batch(items).await;
+        let results: Vec<_> = responses.into_iter().map(response::published).collect();
+        spans.end(&results);
+        self.settle_writes(charge, results.iter().map(|result| result.as_ref().err()));
+        if rejections.is_empty() {
+            return Ok(results);
+        }
+        let mut results = results.into_iter();
+        let merged =
+            rejections.into_iter().filter_map(|one| one.map(Err).or_else(|| results.next()));
+        Ok(merged.collect())
+    }
+
+    /// Decides on each topic against the budgets from before the request, then charges the writes
+    /// to the admitted topics.
+    fn charge_each_topic(
+        &self,
+        caller: &Caller,
+        writes: impl Iterator<Item = Write>,
+    ) -> WriteCharge {
+        let budgets = self.budgets(caller, &WRITE_LIMITS);
+        if budgets.is_empty() {
+            return WriteCharge::default();
+        }
+        let mut charge = WriteCharge { writes: writes.collect(), ..WriteCharge::default() };
+        let topics = sum_by_topic(&charge.writes);
+        let (mut usage, view, now) = self.lock_usage();
+        if budgets.iter().any(|budget| budget.limit(Limit::StoredBytes).is_some()) {
+            self.start_measuring(&mut usage.storage);
+        }
+        let (mut counts, mut admitted, mut deferred) = (TopicCounts::default(), vec![], vec![]);
+        for Write { topic, cost, may_create } in topics {
+            let mut verdict =
+                covering(&budgets, &topic).try_for_each(|one| usage.check_storage(&view, one));
+            let must_wait =
+                usage.ledger.longest_wait(covering(&budgets, &topic), PUBLISH, now).is_some();
+            if verdict.is_ok() && must_wait {
+                deferred.push(topic);
+                continue;
+            }
+            if verdict.is_ok() && may_create && self.creates_implicitly(&topic) {
+                let is_new = usage.reserve_topic(&view, &budgets, &mut counts, &topic, now);
+                verdict =
+                    is_new.map(|is_new| charge.reserved.extend(is_new.then(|| topic.clone())));
+            }
+            match verdict {
+                Ok(()) => admitted.push((topic, cost)),
+                Err(error) => drop(charge.rejected.insert(topic, error)),
+            }
+        }
+        for (topic, cost) in &admitted {
+            covering(&budgets, topic).for_each(|one| usage.ledger.take(one, PUBLISH, *cost, now));
+        }
+        // The waits are computed last, because the admitted topics may share budgets with these.
+        for topic in deferred {
+            let error = usage.ledger.check(covering(&budgets, &topic), PUBLISH, now).err();
+            charge.rejected.extend(error.map(|error| (topic, error)));
+        }
+        drop(usage);
+        charge.writes.retain(|write| !charge.rejected.contains_key(&write.topic));
+        WriteCharge { budgets, ..charge }
+    }
+}
+
+impl WriteCharge {
+    fn longest_rejection(&self) -> Option<ServiceError> {
+        self.rejected.values().max_by_key(|error| error.retry_after()).cloned()
+    }
+}
+
+fn covering<'a>(budgets: &'a [Budget], topic: &'a TopicName) -> impl Iterator<Item = &'a Budget> {
+    budgets.iter().filter(move |budget| budget.covers(topic))
+}
+
+/// Merges the writes to each topic, in the order in which the topics first appear.
+fn sum_by_topic(writes: &[Write]) -> Vec<Write> {
+    let (mut positions, mut sums) = (BTreeMap::new(), Vec::new());
+    for Write { topic, cost, may_create } in writes {
+        let at = *positions.entry(topic).or_insert_with(|| {
+            sums.push(Write { topic: topic.clone(), cost: Cost::default(), may_create: false });
+            sums.len() - 1
+        });
+        sums[at].cost.add(*cost);
+        sums[at].may_create |= may_create;
+    }
+    sums
+}

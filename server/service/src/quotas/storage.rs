@@ -1,0 +1,127 @@
+//! The limit on stored bytes. It is soft: publishes are checked against the last measurement.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::ids::{PartitionId, TopicName};
+
+use super::budget::{Budget, BudgetKey, Limit, TopicScope};
+use super::{CAPACITY_RETRY_AFTER, Usage};
+use crate::topics::partitions_of;
+use crate::{Service, ServiceError};
+
+/// The pause between measurements.
+const MEASURE_INTERVAL: Duration = Duration::from_secs(2);
+/// The maximum number of totals that are cached between measurements.
+const TOTALS_MAX: usize = 100_000;
+
+/// The bytes on the disk of each partition's leader.
+pub(super) type PartitionSizes = BTreeMap<PartitionId, u64>;
+
+/// The last measurement of the topics that have a limit on stored bytes.
+#[derive(Debug, Default)]
+pub(super) struct StoredBytes {
+    is_measuring: bool,
+    pub(super) sizes: PartitionSizes,
+    totals: BTreeMap<BudgetKey, u64>,
+}
+
+impl Service {
+    /// Starts the task that measures, unless it runs. It ends with the last limit on stored bytes.
+    pub(super) fn start_measuring(&self, storage: &mut StoredBytes) {
+        if std::mem::replace(&mut storage.is_measuring, true) {
+            return;
+        }
+        let service = self.clone();
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                () = service.shutting_down() => {}
+                _ = service.0.node.ended() => {}
+                () = service.keep_measuring() => {}
+            }
+        });
+    }
+
+    async fn keep_measuring(&self) {
+        while let Some(partitions) = self.limited_partitions() {
+            if let Ok(mut sizes) = self.partition_sizes(&partitions).await {
+                let (mut usage, ..) = self.lock_usage();
+                // A partition whose leader does not report keeps its last size.
+                let known = usage.storage.sizes.iter().filter(|(id, _)| partitions.contains(id));
+                for (id, bytes) in known {
+                    sizes.entry(*id).or_insert(*bytes);
+                }
+                usage.storage.sizes = sizes;
+                usage.storage.totals.clear();
+            }
+            tokio::time::sleep(MEASURE_INTERVAL).await;
+        }
+    }
+
+    /// Returns the partitions to measure. If no quota limits stored bytes, ends the measuring.
+    fn limited_partitions(&self) -> Option<BTreeSet<PartitionId>> {
+        let (mut usage, view, _) = self.lock_usage();
+        let quotas = view.access().quotas.values();
+        let limited = quotas.filter(|quota| quota.limits.stored_bytes.is_some());
+        let scopes: Vec<TopicScope> = limited.map(|quota| TopicScope::of(quota)).collect();
+        if scopes.is_empty() {
+            usage.storage = StoredBytes::default();
+            return None;
+        }
+        drop(usage);
+        Some(scopes.iter().flat_map(|scope| partitions_in(&view, scope)).collect())
+    }
+
+    /// Measures partitions. One is missing if neither its leader nor this node reports it.
+    pub(super) async fn partition_sizes(
+        &self,
+        partitions: &BTreeSet<PartitionId>,
+    ) -> Result<PartitionSizes, ServiceError> {
+        let stats = self.partition_stats(partitions.iter().copied().collect()).await?;
+        let wanted = stats.into_iter().filter(|(id, _)| partitions.contains(id));
+        // A purged partition still reports the size of its last block, which only further entries
+        // close. A rejected publisher could never free those bytes.
+        Ok(wanted.map(|(id, one)| (id, if one.on_disk == 0 { 0 } else { one.bytes })).collect())
+    }
+}
+
+impl Usage {
+    /// Checks that the topics of a budget are below its limit on stored bytes, if it has one.
+    pub(super) fn check_storage(
+        &mut self,
+        view: &View,
+        budget: &Budget,
+    ) -> Result<(), ServiceError> {
+        let Some(limit) = budget.limit(Limit::StoredBytes) else { return Ok(()) };
+        let StoredBytes { sizes, totals, .. } = &mut self.storage;
+        if totals.len() >= TOTALS_MAX {
+            totals.clear();
+        }
+        let total = totals.entry(budget.key());
+        let stored = *total.or_insert_with(|| total_bytes(view, &budget.scope(), sizes));
+        if stored < limit {
+            return Ok(());
+        }
+        let advice = format!(
+            "its topics hold {stored} bytes, and waiting does not help unless retention removes \
+             some: purge a topic or raise the limit"
+        );
+        Err(self.ledger.reject(budget, Limit::StoredBytes, &advice, CAPACITY_RETRY_AFTER))
+    }
+}
+
+/// Sums the sizes of the partitions in a scope.
+pub(super) fn total_bytes(view: &View, scope: &TopicScope, sizes: &PartitionSizes) -> u64 {
+    let known = partitions_in(view, scope).filter_map(|id| sizes.get(&id));
+    known.fold(0, |total, bytes| total.saturating_add(*bytes))
+}
+
+pub(super) fn partitions_in<'a>(
+    view: &'a View,
+    scope: &'a TopicScope,
+) -> impl Iterator<Item = PartitionId> {
+    let topics = scope.topics(view).filter_map(move |name: &TopicName| view.topics.get(name));
+    topics.flat_map(move |topic| partitions_of(view, topic)).map(|partition| partition.id)
+}

@@ -1,0 +1,175 @@
+//! Parsing of schemas together with their references, and a bounded cache of the results.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use lru::LruCache;
+use sprawl_core::cluster::metadata::{SettingValue, View};
+
+use super::engine::{Format, REFERENCES_MAX, Reference, Schema, schema_id};
+use super::error::RegistryError;
+use super::store::{Registry, SchemaReference, SchemaType};
+use crate::ServiceError;
+
+/// The maximum number of cached schemas.
+const ENTRIES_MAX: usize = 1_000;
+/// The maximum size of the texts from which the cached schemas were parsed, in bytes.
+const CACHED_BYTES_MAX: usize = 8 << 20;
+/// The maximum size of a schema with all that it refers to, directly or not, in bytes.
+const RESOLVED_BYTES_MAX: usize = 2 << 20;
+
+/// The parsed schemas that were used most recently. Clones share their entries.
+#[derive(Clone, Debug, Default)]
+pub struct SchemaCache(Arc<Shared>);
+
+/// The reason why a payload cannot be decoded.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DecodeError {
+    /// The view has no schema with the payload's id. A newer view may have it.
+    #[error("schema {0} does not exist")]
+    UnknownId(u32),
+    /// The payload does not fit its schema.
+    #[error("{0}")]
+    Invalid(String),
+}
+
+#[derive(Debug, Default)]
+struct Shared {
+    entries: Mutex<Entries>,
+    misses: AtomicU64,
+}
+
+#[derive(Debug)]
+struct Entries {
+    by_id: LruCache<u32, Entry>,
+    bytes: usize,
+}
+
+#[derive(Debug)]
+struct Entry {
+    /// The setting that described the schema. An import can reuse the id of a deleted schema.
+    source: Arc<SettingValue>,
+    schema: Arc<Schema>,
+    bytes: usize,
+}
+
+impl Default for Entries {
+    fn default() -> Self {
+        Self { by_id: LruCache::unbounded(), bytes: 0 }
+    }
+}
+
+/// Returns whether a payload starts with the five-byte header of Confluent's wire format.
+#[cfg(not(madsim))]
+pub fn is_wire_format(payload: &[u8]) -> bool {
+    schema_id(payload).is_some()
+}
+
+impl SchemaCache {
+    /// Converts a payload in wire format to JSON. Call it off the threads that serve connections.
+    pub(crate) fn to_json(&self, view: &View, payload: &[u8]) -> Result<String, DecodeError> {
+        let Some((id, body)) = schema_id(payload) else {
+            return Err(DecodeError::Invalid("the payload has no schema id".to_owned()));
+        };
+        match self.get(Registry(view), id) {
+            Ok(schema) => schema.to_json(body).map_err(|why| DecodeError::Invalid(why.to_string())),
+            Err(RegistryError::NoSchema(_)) => Err(DecodeError::UnknownId(id)),
+            Err(error) => Err(DecodeError::Invalid(error.to_string())),
+        }
+    }
+
+    /// Returns the number of times that a stored schema had to be parsed.
+    pub(super) fn misses(&self) -> u64 {
+        self.0.misses.load(Ordering::Relaxed)
+    }
+
+    /// Returns a stored schema, and parses it unless it is cached.
+    pub(super) fn get(
+        &self,
+        registry: Registry<'_>,
+        id: u32,
+    ) -> Result<Arc<Schema>, RegistryError> {
+        let source = registry.schema_entry(id);
+        let source = source.ok_or_else(|| RegistryError::NoSchema(id.to_string()))?;
+        if let Some(entry) = self.lock().by_id.get(&id).filter(|entry| entry.source == *source) {
+            return Ok(entry.schema.clone());
+        }
+        self.0.misses.fetch_add(1, Ordering::Relaxed);
+        let stored = registry.schema(id)?;
+        let text = registry.text(id, &stored)?;
+        let (schema, bytes) = parse(registry, stored.schema_type, &text, &stored.references)
+            .map_err(|error| ServiceError::Corrupt(format!("stored schema {id}: {error}")))?;
+        let schema = Arc::new(schema);
+        self.insert(id, Entry { source: source.clone(), schema: schema.clone(), bytes });
+        Ok(schema)
+    }
+
+    fn insert(&self, id: u32, entry: Entry) {
+        let mut entries = self.lock();
+        entries.bytes += entry.bytes;
+        if let Some(replaced) = entries.by_id.put(id, entry) {
+            entries.bytes -= replaced.bytes;
+        }
+        while (entries.by_id.len() > ENTRIES_MAX || entries.bytes > CACHED_BYTES_MAX)
+            && let Some((_, evicted)) = entries.by_id.pop_lru()
+        {
+            entries.bytes -= evicted.bytes;
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Entries> {
+        self.0.entries.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Parses a schema, and returns it with the size of all the texts that it consists of.
+pub(super) fn parse(
+    registry: Registry<'_>,
+    schema_type: SchemaType,
+    text: &str,
+    references: &[SchemaReference],
+) -> Result<(Schema, usize), RegistryError> {
+    let mut resolver =
+        Resolver { registry, names: BTreeSet::new(), texts: Vec::new(), bytes: text.len() };
+    resolver.resolve(references)?;
+    let format = match schema_type {
+        SchemaType::Avro => Format::Avro,
+        SchemaType::Json => Format::Json,
+        SchemaType::Protobuf => Format::Protobuf,
+    };
+    Schema::parse(format, text, &resolver.texts)
+        .map(|schema| (schema, resolver.bytes))
+        .map_err(|error| RegistryError::InvalidSchema(error.to_string()))
+}
+
+/// Collects the texts of references, dependencies first. The first use of a name decides.
+struct Resolver<'a> {
+    registry: Registry<'a>,
+    names: BTreeSet<String>,
+    texts: Vec<Reference>,
+    bytes: usize,
+}
+
+impl Resolver<'_> {
+    /// Recurses at most [`REFERENCES_MAX`] levels deep, because each level adds a name.
+    fn resolve(&mut self, references: &[SchemaReference]) -> Result<(), RegistryError> {
+        for SchemaReference { name, id, .. } in references {
+            if !self.names.insert(name.clone()) {
+                continue;
+            }
+            let stored = self.registry.schema(*id)?;
+            self.bytes += stored.text_bytes;
+            if self.names.len() > REFERENCES_MAX || self.bytes > RESOLVED_BYTES_MAX {
+                return Err(RegistryError::TooLarge(format!(
+                    "with its indirect references, it has more than {REFERENCES_MAX} references \
+                     or {RESOLVED_BYTES_MAX} bytes"
+                )));
+            }
+            self.resolve(&stored.references)?;
+            let text = self.registry.text(*id, &stored)?;
+            self.texts.push(Reference { name: name.clone(), text });
+        }
+        Ok(())
+    }
+}

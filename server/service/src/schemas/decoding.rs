@@ -1,0 +1,85 @@
+//! The decoding of fetched messages by their schemas.
+
+use bytes::Bytes;
+use serde_json::value::RawValue;
+use sprawl_core::broker::log::Record;
+
+use super::cache::SchemaCache;
+use super::engine::schema_id;
+use super::runner::Lane;
+use super::store::Registry;
+use crate::Service;
+
+/// The amount of JSON after which the other messages of a response are not decoded, in bytes.
+const DECODED_BYTES_MAX: usize = 32 << 20;
+
+/// The result of decoding a payload in wire format.
+#[derive(Clone)]
+pub struct DecodedPayload {
+    pub(crate) schema_id: u32,
+    /// The payload as JSON, or the reason why it cannot be decoded.
+    pub(crate) json: Result<Box<RawValue>, String>,
+}
+
+/// Returns the schema id and the payload of each record that is in wire format.
+pub fn encoded_payloads<'a>(
+    records: impl IntoIterator<Item = &'a Record>,
+) -> Vec<Option<(u32, Bytes)>> {
+    let of = |record: &Record| {
+        let payload = record.message().ok()??.payload?;
+        let (id, _) = schema_id(&payload)?;
+        Some((id, payload))
+    };
+    records.into_iter().map(of).collect()
+}
+
+impl Service {
+    /// Decodes the result of [`encoded_payloads`]. It never fails as a whole, because the messages
+    /// may already be leased.
+    pub async fn decode_payloads(
+        &self,
+        payloads: Vec<Option<(u32, Bytes)>>,
+    ) -> Vec<Option<DecodedPayload>> {
+        let ids: Vec<Option<u32>> = payloads.iter().map(|one| Some(one.as_ref()?.0)).collect();
+        if ids.iter().all(Option::is_none) {
+            return vec![None; ids.len()];
+        }
+        let view = self.view();
+        let has_unknown =
+            ids.iter().flatten().any(|id| Registry(&view).schema_entry(*id).is_none());
+        let lag = if has_unknown { self.catch_up_registry().await.err() } else { None };
+        let decoded = self.with_registry(Lane::Decoding, move |registry, cache| {
+            let mut room = DECODED_BYTES_MAX;
+            let mut decode = |(schema_id, payload): (u32, Bytes)| {
+                let json = match &lag {
+                    Some(lag) if registry.schema_entry(schema_id).is_none() => Err(lag.to_string()),
+                    Some(_) | None => decode_within(registry, cache, &payload, &mut room),
+                };
+                DecodedPayload { schema_id, json }
+            };
+            payloads.into_iter().map(|one| one.map(&mut decode)).collect::<Vec<_>>()
+        });
+        decoded.await.unwrap_or_else(|error| {
+            let failed = |schema_id| DecodedPayload { schema_id, json: Err(error.to_string()) };
+            ids.into_iter().map(|id| id.map(failed)).collect()
+        })
+    }
+}
+
+fn decode_within(
+    registry: Registry<'_>,
+    cache: &SchemaCache,
+    payload: &[u8],
+    room: &mut usize,
+) -> Result<Box<RawValue>, String> {
+    if *room == 0 {
+        let limit = DECODED_BYTES_MAX >> 20;
+        return Err(format!(
+            "the response has {limit} MiB of decoded messages; read fewer at once"
+        ));
+    }
+    let json = cache.to_json(registry.0, payload).map_err(|error| error.to_string())?;
+    *room = room.saturating_sub(json.len());
+    // A JSON payload may have line breaks between its tokens, and an event must fit on one line.
+    RawValue::from_string(json.replace(['\r', '\n'], " ")).map_err(|error| error.to_string())
+}

@@ -1,0 +1,332 @@
+//! The operations of the registry that clients can request.
+
+use super::access::{CREDENTIAL, owner};
+use super::cache::SchemaCache;
+use super::error::RegistryError;
+use super::registration::{self, Candidate, NewSchema};
+use super::runner::Lane;
+use super::store::{Registry, SchemaReference, SchemaType};
+use super::subject::{Compatibility, Mode, SubjectName, Version, VersionSelector};
+use super::{deletion, policy};
+use crate::authorization::Need;
+use crate::{Caller, Service};
+
+type Outcome<T> = Result<T, RegistryError>;
+
+/// A registered schema.
+pub struct SchemaInfo {
+    pub(crate) id: u32,
+    pub(crate) schema_type: SchemaType,
+    pub(crate) text: String,
+    pub(crate) references: Vec<SchemaReference>,
+}
+
+/// A version of a subject.
+pub struct VersionInfo {
+    pub(crate) subject: SubjectName,
+    pub(crate) version: u32,
+    pub(crate) schema: SchemaInfo,
+}
+
+/// The form in which the text of a Protobuf schema is returned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TextForm {
+    Source,
+    /// A `FileDescriptorProto` in base64.
+    Serialized,
+}
+
+/// The treatment of deleted versions and subjects in a listing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Deleted {
+    Excluded,
+    Included,
+    Only,
+}
+
+impl Deleted {
+    fn lists(self, is_deleted: bool) -> bool {
+        self == Self::Included || is_deleted == (self == Self::Only)
+    }
+}
+
+impl Service {
+    /// Returns the schema with an id.
+    pub async fn schema(&self, caller: &Caller, id: u32, form: TextForm) -> Outcome<SchemaInfo> {
+        self.authorize(caller, CREDENTIAL)?;
+        // A schema never changes, so only an unknown one needs a newer view.
+        if Registry(&self.view()).schema_entry(id).is_none() {
+            self.catch_up_registry().await?;
+        }
+        self.with_registry(Lane::Requests, move |registry, cache| {
+            describe_schema(registry, cache, id, form)
+        })
+        .await?
+    }
+
+    /// Returns the subjects and versions that have a schema, as far as the caller may see them.
+    pub async fn schema_versions(
+        &self,
+        caller: &Caller,
+        id: u32,
+        deleted: Deleted,
+    ) -> Outcome<Vec<(SubjectName, u32)>> {
+        let visible = self.visibility(caller)?;
+        self.read_registry(move |registry, _| {
+            registry.schema(id)?;
+            let mut found = Vec::new();
+            for subject in registry.subjects()? {
+                let versions = subject.versions.iter();
+                let listed = versions.filter(|one| one.id == id && deleted.lists(one.is_deleted));
+                found.extend(listed.map(|version| (subject.name.clone(), version.number)));
+            }
+            found.retain(|(name, _)| owner(name).is_none_or(|topic| visible.has_topic(&topic)));
+            Ok(found)
+        })
+        .await
+    }
+
+    /// Returns the subjects that the caller may see, ordered by name.
+    pub async fn subjects(&self, caller: &Caller, deleted: Deleted) -> Outcome<Vec<SubjectName>> {
+        let visible = self.visibility(caller)?;
+        self.read_registry(move |registry, _| {
+            let mut subjects = registry.subjects()?;
+            subjects.retain(|subject| {
+                !subject.versions.is_empty()
+                    && deleted.lists(subject.live().next().is_none())
+                    && owner(&subject.name).is_none_or(|topic| visible.has_topic(&topic))
+            });
+            Ok(subjects.into_iter().map(|subject| subject.name).collect())
+        })
+        .await
+    }
+
+    /// Returns the numbers of a subject's versions, in ascending order.
+    pub async fn subject_versions(
+        &self,
+        caller: &Caller,
+        name: SubjectName,
+        deleted: Deleted,
+    ) -> Outcome<Vec<u32>> {
+        self.authorize_subject_read(caller, Some(&name))?;
+        self.read_registry(move |registry, _| {
+            let versions = registry.subject(&name)?.listed(deleted != Deleted::Excluded)?;
+            let listed = versions.iter().filter(|version| deleted.lists(version.is_deleted));
+            Ok(listed.map(|version| version.number).collect())
+        })
+        .await
+    }
+
+    /// Returns one version of a subject.
+    pub async fn subject_version(
+        &self,
+        caller: &Caller,
+        (name, selector): (SubjectName, VersionSelector),
+        with_deleted: bool,
+        form: TextForm,
+    ) -> Outcome<VersionInfo> {
+        self.authorize_subject_read(caller, Some(&name))?;
+        self.read_registry(move |registry, cache| {
+            let version = registry.subject(&name)?.find(selector, with_deleted)?;
+            describe_version(registry, cache, (name, version), form)
+        })
+        .await
+    }
+
+    /// Returns the ids of the schemas that refer to a version.
+    pub async fn referring_schemas(
+        &self,
+        caller: &Caller,
+        (name, selector): (SubjectName, VersionSelector),
+    ) -> Outcome<Vec<u32>> {
+        self.authorize_subject_read(caller, Some(&name))?;
+        self.read_registry(move |registry, _| {
+            let version = registry.subject(&name)?.find(selector, true)?;
+            deletion::referrers(registry, &name, version.number)
+        })
+        .await
+    }
+
+    /// Returns the version of a subject that has a schema.
+    pub async fn look_up_schema(
+        &self,
+        caller: &Caller,
+        (name, new): (SubjectName, NewSchema),
+        with_deleted: bool,
+        form: TextForm,
+    ) -> Outcome<VersionInfo> {
+        self.authorize_reads(caller, &name, &new)?;
+        self.read_registry(move |registry, cache| {
+            let subject = registry.subject(&name)?;
+            subject.listed(with_deleted)?;
+            let candidate = Candidate::parse(registry, &new, with_deleted)?;
+            let version = candidate.find(registry, &subject, with_deleted)?;
+            let version = version.ok_or_else(|| RegistryError::NotRegistered(name.to_string()))?;
+            describe_version(registry, cache, (name, version), form)
+        })
+        .await
+    }
+
+    /// Returns the reasons why a schema cannot follow one version of a subject or, without one, the
+    /// versions that its compatibility level covers.
+    pub async fn check_compatibility(
+        &self,
+        caller: &Caller,
+        (name, new): (SubjectName, NewSchema),
+        selector: Option<VersionSelector>,
+    ) -> Outcome<Vec<String>> {
+        self.authorize_reads(caller, &name, &new)?;
+        self.read_registry(move |registry, cache| {
+            let subject = registry.subject(&name)?;
+            let only = match selector {
+                Some(VersionSelector::Latest) => subject.live().next_back(),
+                Some(number) => Some(subject.find(number, false)?),
+                None => None,
+            };
+            let candidate = Candidate::parse(registry, &new, false)?;
+            candidate.incompatibilities((registry, cache), &subject, only)
+        })
+        .await
+    }
+
+    /// Adds a schema to a subject, unless it is there, and returns its id.
+    pub async fn register_schema(
+        &self,
+        caller: &Caller,
+        (name, new): (SubjectName, NewSchema),
+    ) -> Outcome<u32> {
+        // Serializers register the files that they import, which changes nothing if they exist.
+        if owner(&name).is_some() {
+            self.authorize_registration(caller, &name)?;
+        }
+        self.authorize_reads(caller, &name, &new)?;
+        // Every producer registers its schemas when it starts, which must not need a write.
+        let lookup = (name.clone(), new.clone());
+        if let Ok(found) = self.look_up_schema(caller, lookup, false, TextForm::Source).await
+            && new.is_satisfied_by(found.schema.id, found.version)
+        {
+            return Ok(found.schema.id);
+        }
+        self.authorize_registration(caller, &name)?;
+        // All subjects share the ids.
+        if new.id.is_some() {
+            self.authorize(caller, Need::ADMIN)?;
+        }
+        self.edit_registry(move |edit, cache| registration::register(edit, cache, &name, &new))
+            .await
+    }
+
+    /// Deletes all versions of a subject, and returns their numbers.
+    pub async fn delete_subject(
+        &self,
+        caller: &Caller,
+        name: SubjectName,
+        permanent: bool,
+    ) -> Outcome<Vec<u32>> {
+        self.authorize_subject_change(caller, Some(&name))?;
+        self.edit_registry(move |edit, _| deletion::delete_subject(edit, &name, permanent)).await
+    }
+
+    /// Deletes one version of a subject, and returns its number.
+    pub async fn delete_subject_version(
+        &self,
+        caller: &Caller,
+        (name, selector): (SubjectName, VersionSelector),
+        permanent: bool,
+    ) -> Outcome<u32> {
+        self.authorize_subject_change(caller, Some(&name))?;
+        self.edit_registry(move |edit, _| {
+            deletion::delete_version(edit, &name, selector, permanent)
+        })
+        .await
+    }
+
+    /// Returns the compatibility level of a subject or of the registry. With `inherit`, a subject
+    /// without one has that of the registry.
+    pub async fn compatibility(
+        &self,
+        caller: &Caller,
+        name: Option<SubjectName>,
+        inherit: bool,
+    ) -> Outcome<Compatibility> {
+        self.authorize_subject_read(caller, name.as_ref())?;
+        self.read_registry(move |registry, _| {
+            let level = policy::read(registry, name.as_ref(), inherit)?.compatibility;
+            level.ok_or_else(|| RegistryError::NoCompatibility(label(name.as_ref())))
+        })
+        .await
+    }
+
+    /// Sets or removes the compatibility level of a subject or of the registry, and returns the
+    /// previous one.
+    pub async fn set_compatibility(
+        &self,
+        caller: &Caller,
+        name: Option<SubjectName>,
+        level: Option<Compatibility>,
+    ) -> Outcome<Option<Compatibility>> {
+        self.authorize_subject_change(caller, name.as_ref())?;
+        self.edit_registry(move |edit, _| policy::set_compatibility(edit, name.as_ref(), level))
+            .await
+    }
+
+    /// Returns the mode of a subject or of the registry. With `inherit`, a subject without one has
+    /// that of the registry.
+    pub async fn registry_mode(
+        &self,
+        caller: &Caller,
+        name: Option<SubjectName>,
+        inherit: bool,
+    ) -> Outcome<Mode> {
+        self.authorize_subject_read(caller, name.as_ref())?;
+        self.read_registry(move |registry, _| {
+            let mode = policy::read(registry, name.as_ref(), inherit)?.mode;
+            mode.ok_or_else(|| RegistryError::NoMode(label(name.as_ref())))
+        })
+        .await
+    }
+
+    /// Sets or removes the mode of a subject or of the registry, and returns the previous one.
+    pub async fn set_registry_mode(
+        &self,
+        caller: &Caller,
+        name: Option<SubjectName>,
+        mode: Option<Mode>,
+        force: bool,
+    ) -> Outcome<Option<Mode>> {
+        self.authorize_subject_change(caller, name.as_ref())?;
+        self.edit_registry(move |edit, _| policy::set_mode(edit, name.as_ref(), mode, force)).await
+    }
+
+    /// Checks that the caller may read a subject, and those to which a schema refers.
+    fn authorize_reads(&self, caller: &Caller, name: &SubjectName, new: &NewSchema) -> Outcome<()> {
+        let mut names = new.references.iter().map(|reference| &reference.subject).chain([name]);
+        Ok(names.try_for_each(|name| self.authorize_subject_read(caller, Some(name)))?)
+    }
+}
+
+fn label(name: Option<&SubjectName>) -> String {
+    name.map(ToString::to_string).unwrap_or_default()
+}
+
+fn describe_schema(
+    registry: Registry<'_>,
+    cache: &SchemaCache,
+    id: u32,
+    form: TextForm,
+) -> Outcome<SchemaInfo> {
+    let (stored, schema) = (registry.schema(id)?, cache.get(registry, id)?);
+    let text = if form == TextForm::Serialized { schema.serialized() } else { None };
+    let text = text.unwrap_or_else(|| schema.text()).to_owned();
+    Ok(SchemaInfo { id, schema_type: stored.schema_type, text, references: stored.references })
+}
+
+fn describe_version(
+    registry: Registry<'_>,
+    cache: &SchemaCache,
+    (subject, version): (SubjectName, Version),
+    form: TextForm,
+) -> Outcome<VersionInfo> {
+    let schema = describe_schema(registry, cache, version.id, form)?;
+    Ok(VersionInfo { subject, version: version.number, schema })
+}

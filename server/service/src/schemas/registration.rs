@@ -1,0 +1,200 @@
+//! The lookup, the compatibility check and the registration of a schema that a client sends.
+
+use std::collections::BTreeSet;
+
+use sprawl_core::ids::IdHash;
+use sprawl_core::wire;
+
+use super::cache::{self, SchemaCache};
+use super::engine::{REFERENCES_MAX, Schema, can_read};
+use super::error::RegistryError;
+use super::store::{Edit, Registry, SchemaReference, SchemaType, StoredSchema};
+use super::subject::{
+    Mode, NAME_BYTES_MAX, NUMBER_MAX, Subject, SubjectName, Version, VersionSelector,
+};
+
+/// The maximum size of a schema's text, in bytes. It must fit into one change of the metadata.
+pub(super) const TEXT_BYTES_MAX: usize = 512 << 10;
+/// The maximum number of incompatibilities that a check reports.
+const REASONS_MAX: usize = 20;
+
+/// A schema as a client sent it.
+#[derive(Clone, Debug)]
+pub struct NewSchema {
+    pub(crate) schema_type: SchemaType,
+    pub(crate) text: String,
+    pub(crate) references: Vec<NewReference>,
+    /// The id to give to the schema, in import mode.
+    pub(crate) id: Option<u32>,
+    /// The number to give to the version.
+    pub(crate) version: Option<u32>,
+}
+
+/// A reference as a client sent it.
+#[derive(Clone, Debug)]
+pub struct NewReference {
+    pub(crate) name: String,
+    pub(crate) subject: SubjectName,
+    pub(crate) version: VersionSelector,
+}
+
+/// A schema that is valid, and whose references exist.
+pub(super) struct Candidate {
+    schema: Schema,
+    stored: StoredSchema,
+}
+
+impl Candidate {
+    /// Parses a schema. With `with_deleted`, it may refer to deleted versions.
+    pub(super) fn parse(
+        registry: Registry<'_>,
+        new: &NewSchema,
+        with_deleted: bool,
+    ) -> Result<Self, RegistryError> {
+        let NewSchema { schema_type, text, .. } = new;
+        if text.len() > TEXT_BYTES_MAX || new.references.len() > REFERENCES_MAX {
+            return Err(RegistryError::TooLarge(format!(
+                "the limits are {TEXT_BYTES_MAX} bytes and {REFERENCES_MAX} references"
+            )));
+        }
+        let references = find_references(registry, new, with_deleted)?;
+        let (schema, _) = cache::parse(registry, *schema_type, text, &references)?;
+        let named: BTreeSet<_> =
+            references.iter().map(|one| (&one.name, &one.subject, one.version, one.id)).collect();
+        let digest = IdHash::of(&wire::encode(&(schema_type, schema.canonical(), named))).0;
+        let stored =
+            StoredSchema { schema_type: *schema_type, references, digest, text_bytes: text.len() };
+        Ok(Self { schema, stored })
+    }
+
+    /// Returns the newest version of a subject that has this schema.
+    pub(super) fn find(
+        &self,
+        registry: Registry<'_>,
+        subject: &Subject,
+        with_deleted: bool,
+    ) -> Result<Option<Version>, RegistryError> {
+        for version in subject.versions.iter().rev().filter(|one| with_deleted || !one.is_deleted) {
+            if registry.schema(version.id)?.digest == self.stored.digest {
+                return Ok(Some(*version));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the reasons why this schema cannot follow `only`, or else the versions that the
+    /// subject's compatibility level covers. They describe the newest version that conflicts.
+    pub(super) fn incompatibilities(
+        &self,
+        (registry, cache): (Registry<'_>, &SchemaCache),
+        subject: &Subject,
+        only: Option<Version>,
+    ) -> Result<Vec<String>, RegistryError> {
+        let level = registry.policy(subject)?.compatibility.unwrap_or_default();
+        let count = if level.is_transitive() { usize::MAX } else { 1 };
+        let covered = || subject.live().rev().take(count).collect::<Vec<_>>();
+        let mut reasons = Vec::new();
+        for Version { number, id, .. } in only.map_or_else(covered, |version| vec![version]) {
+            if level.is_backward() {
+                let found = can_read(&self.schema, &*cache.get(registry, id)?).into_iter();
+                reasons.extend(found.map(|why| format!("it cannot read version {number}: {why}")));
+            }
+            if level.is_forward() {
+                let found = can_read(&*cache.get(registry, id)?, &self.schema).into_iter();
+                reasons.extend(found.map(|why| format!("version {number} cannot read it: {why}")));
+            }
+            if !reasons.is_empty() {
+                break;
+            }
+        }
+        reasons.truncate(REASONS_MAX);
+        Ok(reasons)
+    }
+}
+
+impl NewSchema {
+    /// Returns whether an existing version has the id and the number that the client asks for.
+    pub(super) fn is_satisfied_by(&self, id: u32, version: u32) -> bool {
+        self.id.is_none_or(|wanted| wanted == id)
+            && self.version.is_none_or(|wanted| wanted == version)
+    }
+}
+
+/// Adds a schema to a subject, unless it is there. Returns the schema's id, which is the same in
+/// every subject.
+pub(super) fn register(
+    edit: &mut Edit<'_>,
+    cache: &SchemaCache,
+    name: &SubjectName,
+    new: &NewSchema,
+) -> Result<u32, RegistryError> {
+    let registry = edit.registry;
+    let mut subject = registry.subject(name)?;
+    let candidate = Candidate::parse(registry, new, false)?;
+    let existing = candidate.find(registry, &subject, false)?;
+    if let Some(existing) = existing.filter(|one| new.is_satisfied_by(one.id, one.number)) {
+        return Ok(existing.id);
+    }
+    let refuse =
+        |reason: &str| Err(RegistryError::NotPermitted(format!("subject '{name}' {reason}")));
+    let next = subject.versions.last().map_or(1, |last| last.number + 1);
+    let number = new.version.unwrap_or(next);
+    let id = match (registry.policy(&subject)?.mode.unwrap_or_default(), new.id) {
+        (Mode::ReadOnly, _) => return refuse("is in read-only mode"),
+        (Mode::Import, None) => return refuse("is in import mode, so the schema needs an id"),
+        (Mode::Import, Some(id)) => id,
+        (Mode::ReadWrite, Some(_)) => return refuse("accepts an id only in import mode"),
+        (Mode::ReadWrite, None) if number != next => {
+            return refuse(&format!("expects version {next} next, not {number}"));
+        }
+        (Mode::ReadWrite, None) => {
+            let reasons = candidate.incompatibilities((registry, cache), &subject, None)?;
+            if !reasons.is_empty() {
+                return Err(RegistryError::Incompatible(name.to_string(), reasons));
+            }
+            registry.id_of(candidate.stored.digest)?.unwrap_or(registry.state()?.last_id + 1)
+        }
+    };
+    if id > NUMBER_MAX || number > NUMBER_MAX {
+        return refuse(&format!("cannot have an id or a version above {NUMBER_MAX}"));
+    }
+    let Err(place) = subject.versions.binary_search_by_key(&number, |one| one.number) else {
+        return refuse(&format!("already has a version {number}"));
+    };
+    if registry.schema_entry(id).is_none() {
+        edit.add_schema(id, &candidate.stored, &new.text)?;
+    } else if registry.schema(id)?.digest != candidate.stored.digest {
+        return refuse(&format!("cannot use id {id}, which belongs to another schema"));
+    }
+    subject.versions.insert(place, Version { number, id, is_deleted: false });
+    edit.put_subject(&subject)?;
+    Ok(id)
+}
+
+fn find_references(
+    registry: Registry<'_>,
+    new: &NewSchema,
+    with_deleted: bool,
+) -> Result<Vec<SchemaReference>, RegistryError> {
+    let mut found: Vec<SchemaReference> = Vec::new();
+    for NewReference { name, subject, version } in &new.references {
+        if name.is_empty() || name.len() > NAME_BYTES_MAX {
+            let rule = format!("the name of a reference must have 1 to {NAME_BYTES_MAX} bytes");
+            return Err(RegistryError::InvalidSchema(rule));
+        }
+        let invalid =
+            |why: &str| RegistryError::InvalidSchema(format!("reference '{name}': {why}"));
+        if found.iter().any(|earlier| earlier.name == *name) {
+            return Err(invalid("the name appears more than once"));
+        }
+        let version = registry.subject(subject)?.find(*version, with_deleted);
+        let Version { number, id, .. } = version.map_err(|error| invalid(&error.to_string()))?;
+        let schema_type = registry.schema(id)?.schema_type;
+        if schema_type != new.schema_type {
+            return Err(invalid(&format!("its type is {}", schema_type.name())));
+        }
+        let (name, subject) = (name.clone(), subject.clone());
+        found.push(SchemaReference { name, subject, version: number, id });
+    }
+    Ok(found)
+}

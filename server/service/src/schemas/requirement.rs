@@ -1,0 +1,51 @@
+//! The topic setting `schema`: the subject under which a topic's messages must be valid.
+
+use sprawl_core::cluster::metadata::{SettingKey, SettingScope, SettingUpdate, SettingValue, View};
+use sprawl_core::error::Refused;
+use sprawl_core::ids::TopicName;
+use sprawl_core::level::STREAMS_LEVEL;
+
+use super::store::Registry;
+use super::subject::SubjectName;
+use crate::ServiceError;
+
+const SETTING: &str = "schema.subject";
+
+/// Returns the subject that a topic requires.
+pub fn required_subject(view: &View, topic: &TopicName) -> Option<String> {
+    let SettingValue::Text(subject) = &**view.settings.get(&key(topic))? else { return None };
+    Some(subject.clone())
+}
+
+/// Checks that a topic can require `subject`, which need not exist yet.
+pub(crate) fn check_requirement(view: &View, subject: &str) -> Result<(), ServiceError> {
+    subject.parse::<SubjectName>().map_err(|error| ServiceError::invalid("schema", error))?;
+    // An older node would store invalid messages.
+    if view.level < STREAMS_LEVEL {
+        return Err(Refused::FeatureLevel { needed: STREAMS_LEVEL, current: view.level }.into());
+    }
+    Ok(())
+}
+
+/// Returns the update that makes a topic require `subject`, unless it already does.
+pub(crate) fn requirement_update(
+    view: &View,
+    topic: &TopicName,
+    subject: Option<String>,
+) -> Option<SettingUpdate> {
+    (subject != required_subject(view, topic))
+        .then(|| (key(topic), subject.map(SettingValue::Text)))
+}
+
+/// Returns a warning if a topic requires a subject that has no version.
+pub(crate) fn missing_subject_warning(view: &View, topic: &TopicName) -> Option<String> {
+    let name: SubjectName = required_subject(view, topic)?.parse().ok()?;
+    Registry(view).subject(&name).ok()?.listed(false).is_err().then(|| {
+        format!("subject '{name}' has no version; messages are rejected until one is registered")
+    })
+}
+
+fn key(topic: &TopicName) -> SettingKey {
+    let name = SETTING.parse().expect("the setting's name is valid");
+    SettingKey { scope: SettingScope::Topic(topic.clone()), name }
+}

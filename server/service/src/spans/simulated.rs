@@ -1,0 +1,40 @@
+//! The hooks of `spans` in the simulator, which has no OpenTelemetry SDK: traces are always off.
+
+use sprawl_core::broker::command::Appended;
+use sprawl_core::broker::log::{ExtendedMessage, PublishRequest, Record};
+use sprawl_core::broker::request::Delivered;
+use sprawl_core::ids::{PartitionId, SubscriptionId, TopicName};
+
+use crate::messages::publish::StoredAt;
+use crate::{Caller, Service, ServiceError};
+
+pub(crate) struct PublishSpans;
+
+impl PublishSpans {
+    pub(crate) fn end(self, _: &[Result<StoredAt, ServiceError>]) {}
+
+    pub(crate) fn end_atomic(self, _: &Result<Appended, ServiceError>) {}
+}
+
+impl Service {
+    pub(crate) fn trace_publishes(&self, _: &Caller, _: &mut [PublishRequest]) -> PublishSpans {
+        PublishSpans
+    }
+
+    pub(crate) fn trace_append(
+        &self,
+        _: &Caller,
+        _: (&TopicName, u32),
+        _: &mut [ExtendedMessage],
+    ) -> PublishSpans {
+        PublishSpans
+    }
+
+    pub fn trace_produce(&self, _: &Caller, _: PartitionId, _: &[ExtendedMessage]) -> PublishSpans {
+        PublishSpans
+    }
+
+    pub(crate) fn trace_deliveries(&self, _: &'static str, _: &SubscriptionId, _: &[Delivered]) {}
+
+    pub fn trace_reads(&self, _: &'static str, _: (&TopicName, u32), _: &[Record]) {}
+}

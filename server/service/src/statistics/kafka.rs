@@ -1,0 +1,53 @@
+//! The counters of the Kafka listener.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use crate::Service;
+
+/// The traffic of this node's Kafka listener since its start.
+#[derive(Debug, Default)]
+pub(crate) struct KafkaStatistics {
+    /// The open connections.
+    pub(crate) connections: AtomicU64,
+    /// The connections that were closed because of a malformed or oversized request.
+    pub(crate) protocol_errors: AtomicU64,
+    /// The requests for an unsupported API or version.
+    pub(crate) unsupported: AtomicU64,
+    pub(crate) received_bytes: AtomicU64,
+    pub(crate) sent_bytes: AtomicU64,
+    /// Bounded by the number of supported APIs.
+    apis: Mutex<BTreeMap<&'static str, ApiStatistics>>,
+}
+
+/// The completed requests of one API.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ApiStatistics {
+    pub(crate) requests: u64,
+    /// The total time until their responses were ready, including long polls.
+    pub(crate) duration: Duration,
+}
+
+impl KafkaStatistics {
+    /// Counts a completed request.
+    pub(crate) fn record(&self, api: &'static str, duration: Duration) {
+        let mut apis = self.apis.lock().unwrap_or_else(PoisonError::into_inner);
+        let counted = apis.entry(api).or_default();
+        counted.requests += 1;
+        counted.duration += duration;
+    }
+
+    /// Returns the counts of the APIs that have had a request, by name.
+    pub(crate) fn apis(&self) -> BTreeMap<&'static str, ApiStatistics> {
+        self.apis.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+impl Service {
+    /// Returns the counters of the Kafka listener.
+    pub fn kafka_statistics(&self) -> &KafkaStatistics {
+        &self.0.kafka
+    }
+}

@@ -1,0 +1,13 @@
+//! The counters of the listeners. A front end adds to them, and the metrics read them.
+
+#[cfg(not(madsim))]
+pub(crate) mod grpc;
+pub(crate) mod kafka;
+pub mod mqtt;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Adds to a counter.
+pub fn count(counter: &AtomicU64, amount: usize) {
+    counter.fetch_add(amount as u64, Ordering::Relaxed);
+}

@@ -1,0 +1,121 @@
+//! OpenTelemetry: traces and metrics over OTLP/HTTP, configured by the `OTEL_*` variables.
+//!
+//! Like logging, telemetry belongs to the process. It is off until [`Telemetry::start`], and a hook
+//! then costs one branch. Exports run on their own threads, behind bounded queues that never block.
+
+mod client;
+mod config;
+pub mod context;
+mod log_writer;
+pub mod metric_export;
+mod openmetrics;
+mod protobuf;
+mod span_export;
+mod status;
+
+use std::sync::OnceLock;
+use std::time::{Duration, Instant};
+
+use opentelemetry::KeyValue;
+use opentelemetry_sdk::Resource;
+use opentelemetry_sdk::resource::TelemetryResourceDetector;
+use opentelemetry_sdk::trace::SdkTracer;
+
+use client::Collector;
+pub use config::TelemetryError;
+use config::{BatchSettings, Config, Variables};
+pub use log_writer::LogWriter;
+pub(crate) use metric_export::MetricExport;
+use span_export::SpanExport;
+
+/// The longest time for which a stopping process waits for its last exports.
+const FLUSH_WAIT_MAX: Duration = Duration::from_secs(3);
+/// The default service name, and the name of the instrumentation scope.
+const NAME: &str = "sprawl";
+
+static SPANS: OnceLock<SpanExport> = OnceLock::new();
+static METRICS: OnceLock<MetricExport> = OnceLock::new();
+
+/// Validated telemetry settings, with a client for each signal that is on.
+#[derive(Debug)]
+pub struct Telemetry {
+    traces: Option<(Collector, BatchSettings)>,
+    metrics: Option<(Collector, Duration)>,
+    attributes: Vec<(String, String)>,
+}
+
+impl Telemetry {
+    /// Reads the `OTEL_*` variables. Must be called outside an async runtime.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a variable of an enabled signal is invalid, or names a file that is not usable.
+    pub fn from_env() -> Result<Self, TelemetryError> {
+        let Config { traces, metrics, attributes } =
+            Config::read(&Variables(&|name| std::env::var_os(name)))?;
+        let traces = traces.map(|(to, batch)| Collector::new(to).map(|to| (to, batch)));
+        let metrics = metrics.map(|(to, interval)| Collector::new(to).map(|to| (to, interval)));
+        Ok(Self { traces: traces.transpose()?, metrics: metrics.transpose()?, attributes })
+    }
+
+    /// Turns the configured signals on for this process, whose node is named `node`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an exporter cannot be started, or one is already running.
+    pub fn start(self, node: &str) -> Result<(), TelemetryError> {
+        let defaults = [
+            KeyValue::new("service.name", NAME),
+            KeyValue::new("service.version", crate::VERSION),
+            KeyValue::new("service.instance.id", node.to_owned()),
+        ];
+        let configured = self.attributes.into_iter().map(|(key, value)| KeyValue::new(key, value));
+        let resource = Resource::builder_empty().with_detector(Box::new(TelemetryResourceDetector));
+        let resource = resource.with_attributes(defaults).with_attributes(configured).build();
+        let running = || TelemetryError::Start("it is already running".to_owned());
+        if let Some((collector, batch)) = self.traces {
+            tracing::info!(endpoint = collector.endpoint.display_url(), "exporting traces");
+            let export = SpanExport::start(collector, batch, resource.clone())?;
+            SPANS.set(export).map_err(|_| running())?;
+        }
+        if let Some((collector, interval)) = self.metrics {
+            tracing::info!(endpoint = collector.endpoint.display_url(), "exporting metrics");
+            let export = MetricExport::start(collector, interval, resource)?;
+            METRICS.set(export).map_err(|_| running())?;
+        }
+        Ok(())
+    }
+}
+
+/// Exports the queued spans and metrics, and stops. Blocks for at most three seconds.
+pub fn flush() {
+    let deadline = Instant::now() + FLUSH_WAIT_MAX;
+    let spans_ended = SPANS.get().is_none_or(|spans| spans.stop(FLUSH_WAIT_MAX));
+    let left = deadline.saturating_duration_since(Instant::now());
+    let metrics_ended = METRICS.get().is_none_or(|metrics| metrics.stop(left));
+    if !(spans_ended && metrics_ended) {
+        tracing::warn!("timed out exporting the last telemetry");
+    }
+}
+
+/// Returns the tracer, if traces are on.
+#[inline]
+pub fn tracer() -> Option<&'static SdkTracer> {
+    SPANS.get().map(|spans| &spans.tracer)
+}
+
+/// Returns the export of metrics, if it is on.
+pub fn metric_export() -> Option<&'static MetricExport> {
+    METRICS.get()
+}
+
+/// Returns the name of each signal that is on, and the number of its failed exports.
+pub fn export_failures() -> impl Iterator<Item = (&'static str, u64)> {
+    let statuses = [SPANS.get().map(SpanExport::status), METRICS.get().map(MetricExport::status)];
+    statuses.into_iter().flatten().map(|status| (status.signal, status.failures()))
+}
+
+/// Returns the numbers of exported and of dropped spans, if traces are on.
+pub fn span_counts() -> Option<(u64, u64)> {
+    SPANS.get().map(SpanExport::counts)
+}

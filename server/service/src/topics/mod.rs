@@ -1,0 +1,383 @@
+//! Creating, describing, updating, purging and deleting topics.
+
+pub mod auto_split;
+pub mod resize;
+pub mod topic_change;
+pub mod topic_settings;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use sprawl_core::broker::request::Request;
+use sprawl_core::cluster::access::Action;
+use sprawl_core::cluster::event::ControlRequest;
+use sprawl_core::cluster::metadata::{Partition, View};
+use sprawl_core::cluster::topic::{ConfigPatch, Tier, Topic};
+use sprawl_core::error::Refused;
+use sprawl_core::ids::{DiskId, NUMBER_MAX, Offset, SubscriptionId, TopicName};
+use sprawl_io::partition_stats::PartitionStats;
+
+use crate::authorization::{Need, Visibility};
+use crate::cluster::node::StatsByPartition;
+use crate::schemas::missing_subject_warning;
+use crate::topics::topic_change::TopicChange;
+use crate::topics::topic_settings::{PartitioningSettings, TopicSettings, is_dead_letter_topic};
+use crate::{Caller, Protocol, Service, ServiceError, response};
+
+/// The reason for rejecting the name of a system topic.
+pub(crate) const RESERVED_NAME: &str = "names that begin with '_' are reserved for the system";
+
+/// The first levels of the topic names that are reserved for Kafka clients too.
+const RESERVED_FOR_KAFKA: [&str; 6] =
+    ["_sys", "_dead", "_events", "_audit", "__consumer_offsets", "__transaction_state"];
+
+/// A topic and the state of its partitions.
+pub struct TopicInfo {
+    /// The metadata from which the topic was read.
+    pub(crate) view: Arc<View>,
+    pub(crate) topic: Arc<Topic>,
+    /// The partitions, ordered by number.
+    pub(crate) partitions: Vec<PartitionInfo>,
+    subscribers: Vec<SubscriptionId>,
+}
+
+/// The metadata and statistics of a partition.
+pub struct PartitionInfo {
+    pub(crate) metadata: Arc<Partition>,
+    /// The leader's statistics, or else those of the local replica, if there is one.
+    pub(crate) stats: Option<PartitionStats>,
+}
+
+/// Selects how a configure request treats omitted settings and a missing topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConfigureMode {
+    /// Creates the topic if needed, and resets omitted settings to their defaults.
+    Replace,
+    /// Requires the topic to exist, and keeps omitted settings.
+    Update,
+}
+
+/// A topic that the caller may configure.
+pub(crate) struct ConfigureTarget {
+    name: TopicName,
+    mode: ConfigureMode,
+}
+
+/// A topic after a change of its settings.
+pub struct ConfigureOutcome {
+    /// The metadata from which the topic was read.
+    pub(crate) view: Arc<View>,
+    pub(crate) topic: Arc<Topic>,
+    /// Descriptions of settings that are stored but cannot take full effect at present.
+    pub(crate) warnings: Vec<String>,
+}
+
+/// A partition after a purge.
+pub(crate) struct PurgedPartition {
+    pub(crate) partition: u32,
+    /// The first retained offset.
+    pub(crate) start: Offset,
+}
+
+impl Service {
+    /// Describes the topics that the caller may see, ordered by name. Internal topics are included
+    /// only on request.
+    pub async fn list_topics(
+        &self,
+        caller: &Caller,
+        with_internal: bool,
+    ) -> Result<Vec<TopicInfo>, ServiceError> {
+        let visible = self.visibility(caller)?;
+        let view = self.view();
+        let partitions = view.partitions.values().filter(|one| visible.has_topic(&one.topic));
+        let mut stats = self.partition_stats(partitions.map(|one| one.id).collect()).await?;
+        let topics = view.topics.values().filter(|one| with_internal || !one.name.is_internal());
+        let topics = topics.filter(|one| visible.has_topic(&one.name));
+        Ok(topics.map(|topic| TopicInfo::new(&view, topic, &mut stats, &visible)).collect())
+    }
+
+    /// Describes one topic.
+    pub async fn describe_topic(
+        &self,
+        caller: &Caller,
+        name: &TopicName,
+    ) -> Result<TopicInfo, ServiceError> {
+        self.authorize(caller, Need::DescribeTopic(name.as_str()))?;
+        let view = self.view();
+        let topic = find_topic(&view, name)?;
+        let partitions = partitions_of(&view, topic).map(|partition| partition.id).collect();
+        let mut stats = self.partition_stats(partitions).await?;
+        Ok(TopicInfo::new(&view, topic, &mut stats, &self.visibility(caller)?))
+    }
+
+    /// Checks the topic name for [`configure_topic`](Self::configure_topic). This is a separate
+    /// step so that a front end can reject a request before it reads the settings.
+    pub fn prepare_configure(
+        &self,
+        caller: &Caller,
+        name: TopicName,
+        mode: ConfigureMode,
+    ) -> Result<ConfigureTarget, ServiceError> {
+        self.authorize(caller, Need::Topics(Action::Manage, name.as_str()))?;
+        check_not_internal(&name)?;
+        let view = self.view();
+        if mode == ConfigureMode::Update {
+            find_topic(&view, &name)?;
+        } else if is_reserved(&view, &name) {
+            return Err(ServiceError::invalid("topic", RESERVED_NAME));
+        }
+        Ok(ConfigureTarget { name, mode })
+    }
+
+    /// Creates a topic, or changes its settings and grows it. A rejected request changes nothing.
+    /// `subject` sets or clears the subject that the topic requires; `None` keeps it.
+    pub async fn configure_topic(
+        &self,
+        caller: &Caller,
+        target: ConfigureTarget,
+        settings: TopicSettings,
+        partitioning: PartitioningSettings,
+        subject: Option<Option<String>>,
+    ) -> Result<ConfigureOutcome, ServiceError> {
+        self.authorize(caller, Need::Topics(Action::Manage, target.name.as_str()))?;
+        let ConfigureTarget { name, mode } = target;
+        let patch = settings.validate()?;
+        if patch.pinned == Some(Some(Tier::Cloud)) {
+            self.archive()?;
+        }
+        if partitioning.routing.is_some()
+            || partitioning.auto_split.is_some()
+            || matches!(subject, Some(Some(_)))
+            || patch.compaction == Some(true) && self.check_compaction().is_err()
+        {
+            self.await_first_level().await;
+        }
+        if patch.compaction == Some(true) {
+            self.check_compaction()?;
+        }
+        if let Some(Some(target)) = &patch.dead_letter_topic {
+            self.authorize_dead_letter_target(caller, &name, target)?;
+            check_dead_letter_route(&self.view(), &name, target)?;
+        }
+        let reset = mode == ConfigureMode::Replace;
+        let view = self.view();
+        let mut change = TopicChange::plan(&view, name.clone(), (patch, partitioning), reset)?;
+        if let Some(subject) = subject {
+            change.require_subject(&view, subject)?;
+        }
+        self.within_topic_quota(caller, vec![name.clone()], self.change_topic(change)).await?;
+        let view = self.view();
+        let topic = find_topic(&view, &name)?.clone();
+        let warnings = warnings(&view, &topic, self.0.limits.body_bytes_max);
+        Ok(ConfigureOutcome { view, topic, warnings })
+    }
+
+    /// Pins the messages of a topic to a storage tier. With `None`, they move by age again.
+    pub async fn pin_topic(
+        &self,
+        caller: &Caller,
+        name: &TopicName,
+        tier: Option<Tier>,
+    ) -> Result<(), ServiceError> {
+        self.authorize(caller, Need::Topics(Action::Manage, name.as_str()))?;
+        check_not_internal(name)?;
+        find_topic(&self.view(), name)?;
+        if tier == Some(Tier::Cloud) {
+            self.archive()?;
+        }
+        let (name, patch) =
+            (name.clone(), ConfigPatch { pinned: Some(tier), ..Default::default() });
+        self.change_metadata(ControlRequest::ConfigureTopic { name, patch, reset: false }).await
+    }
+
+    /// Deletes a topic and its messages.
+    pub async fn delete_topic(
+        &self,
+        caller: &Caller,
+        name: &TopicName,
+    ) -> Result<(), ServiceError> {
+        self.authorize(caller, Need::Topics(Action::Manage, name.as_str()))?;
+        check_not_internal(name)?;
+        self.change_metadata(ControlRequest::DeleteTopic { name: name.clone() }).await
+    }
+
+    /// Removes the messages of a topic or of one partition, optionally only those below the offset
+    /// `before`. After an error, some partitions may have been purged.
+    pub async fn purge_topic(
+        &self,
+        caller: &Caller,
+        topic: &TopicName,
+        partition: Option<u32>,
+        before: Option<Offset>,
+    ) -> Result<Vec<PurgedPartition>, ServiceError> {
+        self.authorize(caller, Need::Topics(Action::Manage, topic.as_str()))?;
+        check_not_internal(topic)?;
+        if before.is_some() && partition.is_none() {
+            let reason = "offsets are per partition; specify the partition";
+            return Err(ServiceError::invalid("before", reason));
+        }
+        let last = self.partition_count(topic).saturating_sub(1);
+        let below = before.unwrap_or(Offset(NUMBER_MAX));
+        let mut purged = Vec::new();
+        for partition in partition.map_or(0..=last, |one| one..=one) {
+            let start = self.trim(topic, partition, below).await?;
+            purged.push(PurgedPartition { partition, start });
+        }
+        Ok(purged)
+    }
+
+    /// Removes the messages below an offset, and returns the first retained offset.
+    pub async fn trim(
+        &self,
+        topic: &TopicName,
+        partition: u32,
+        below: Offset,
+    ) -> Result<Offset, ServiceError> {
+        let request = Request::Trim { topic: topic.clone(), partition, below };
+        response::trimmed(self.request(request, Duration::ZERO).await)
+    }
+}
+
+impl TopicInfo {
+    fn new(
+        view: &Arc<View>,
+        topic: &Arc<Topic>,
+        stats: &mut StatsByPartition,
+        visible: &Visibility,
+    ) -> Self {
+        let subscribers = view.subscribers.get(&topic.name).into_iter().flat_map(|ids| ids.iter());
+        let subscribers = subscribers.filter(|id| visible.has_group(id)).cloned().collect();
+        let partitions = partitions_of(view, topic)
+            .map(|one| PartitionInfo { metadata: one.clone(), stats: stats.remove(&one.id) });
+        Self {
+            view: view.clone(),
+            topic: topic.clone(),
+            partitions: partitions.collect(),
+            subscribers,
+        }
+    }
+
+    /// Returns the number of retained messages, or `None` if a leader did not report. A follower's
+    /// count is not used: it may lack messages, or still hold removed ones.
+    pub(crate) fn message_count(&self) -> Option<u64> {
+        let stats = self.partitions.iter().map(|one| one.stats.as_ref());
+        stats.map(|stats| stats.filter(|one| one.serving).map(|one| one.messages)).sum()
+    }
+
+    /// Returns the size of the smallest in-sync replica set.
+    pub(crate) fn replication_in_effect(&self) -> usize {
+        self.partitions.iter().map(|one| one.metadata.in_sync.len()).min().unwrap_or(0)
+    }
+
+    /// Returns the nodes that hold a replica.
+    pub(crate) fn replica_nodes(&self) -> BTreeSet<DiskId> {
+        self.partitions.iter().flat_map(|one| &one.metadata.replicas).copied().collect()
+    }
+
+    /// Returns the subscriptions that receive from the topic, and that the caller may see.
+    pub(crate) fn subscribers(&self) -> &[SubscriptionId] {
+        &self.subscribers
+    }
+
+    /// Returns the tier of the oldest messages: the cloud if some are only in the object store.
+    pub(crate) fn oldest_tier(&self) -> Tier {
+        let mut stats = self.partitions.iter().filter_map(|one| one.stats.as_ref());
+        if stats.any(|one| one.on_disk < one.messages) { Tier::Cloud } else { Tier::Disk }
+    }
+}
+
+pub fn find_topic<'a>(view: &'a View, name: &TopicName) -> Result<&'a Arc<Topic>, ServiceError> {
+    view.topics.get(name).ok_or_else(|| Refused::NoTopic(name.clone()).into())
+}
+
+pub(crate) fn partitions_of<'a>(
+    view: &'a View,
+    topic: &'a Topic,
+) -> impl Iterator<Item = &'a Arc<Partition>> {
+    topic.partitions.iter().filter_map(|range| view.partitions.get(&range.partition))
+}
+
+/// Returns whether using this name would create a system topic that clients may not create: any
+/// system topic other than a dead-letter topic.
+pub(crate) fn is_reserved(view: &View, topic: &TopicName) -> bool {
+    topic.is_system() && !is_dead_letter_topic(topic) && !view.topics.contains_key(topic)
+}
+
+/// Returns whether Kafka clients may not create or write a topic. Their tools use other names that
+/// begin with `_`, such as `_schemas`.
+pub fn is_reserved_for_kafka(topic: &TopicName) -> bool {
+    topic.as_str().split('.').next().is_some_and(|first| RESERVED_FOR_KAFKA.contains(&first))
+}
+
+/// Rejects a topic that clients of this protocol may not create or write.
+pub fn check_not_reserved(protocol: Protocol, topic: &TopicName) -> Result<(), ServiceError> {
+    let is_reserved = match protocol {
+        Protocol::Kafka => is_reserved_for_kafka(topic),
+        Protocol::Http | Protocol::WebSocket | Protocol::Mqtt | Protocol::Grpc => topic.is_system(),
+    };
+    if is_reserved {
+        return Err(ServiceError::invalid(
+            "topic",
+            format!("'{topic}' is reserved for the system"),
+        ));
+    }
+    Ok(())
+}
+
+/// Rejects a client's change to a topic that holds the state of the broker's own tasks.
+pub fn check_not_internal(topic: &TopicName) -> Result<(), ServiceError> {
+    if topic.is_internal() {
+        let reason = format!("'{topic}' is reserved for the system, and cannot be changed");
+        return Err(ServiceError::invalid("topic", reason));
+    }
+    Ok(())
+}
+
+/// Checks that the dead letters of `topic` cannot return to it through a chain of dead-letter
+/// topics, where they would circulate and multiply.
+fn check_dead_letter_route(
+    view: &View,
+    topic: &TopicName,
+    target: &TopicName,
+) -> Result<(), ServiceError> {
+    if is_dead_letter_topic(topic) {
+        let reason = format!("'{topic}' holds dead letters, which are never dead-lettered again");
+        return Err(ServiceError::invalid("dead_letter_topic", reason));
+    }
+    let (mut next, mut visited) = (Some(target), BTreeSet::new());
+    while let Some(current) = next.filter(|name| visited.insert(*name)) {
+        if current == topic {
+            let reason = format!("the dead letters of '{topic}' would come back to it");
+            return Err(ServiceError::invalid("dead_letter_topic", reason));
+        }
+        next = view.topics.get(current).and_then(|one| one.config.dead_letter_topic.as_ref());
+    }
+    Ok(())
+}
+
+/// Describes the settings that cannot take full effect in the current cluster. They are still
+/// saved, because nodes may be added or restarted with other options.
+fn warnings(view: &View, topic: &Topic, body_bytes_max: usize) -> Vec<String> {
+    let (config, mut warnings) = (&topic.config, Vec::new());
+    if config.compaction && view.has_moved_ranges(&topic.name) {
+        let warning = "keys of this topic have moved between partitions; compaction keeps a key's \
+             newest message in each partition that has held the key";
+        warnings.push(warning.to_owned());
+    }
+    let in_effect = view.min_in_sync_wanted(config);
+    if let Some(wanted) = config.min_in_sync.filter(|wanted| *wanted > in_effect) {
+        warnings.push(format!(
+            "min_in_sync is {wanted}, but only {in_effect} is in effect: it is limited by \
+             `replication` and by the number of nodes"
+        ));
+    }
+    if let Some(wanted) = config.message_bytes_max.filter(|max| *max as usize > body_bytes_max) {
+        warnings.push(format!(
+            "max_message_bytes is {wanted}, but this node accepts requests of at most \
+             {body_bytes_max} bytes; raise --body-max-size"
+        ));
+    }
+    warnings.extend(missing_subject_warning(view, &topic.name));
+    warnings
+}

@@ -1,0 +1,146 @@
+//! A change of a topic's settings that may also create it, grow it, or change `auto_split` or
+//! `schema`.
+//!
+//! These are separate metadata changes. All are validated against one view before the first starts.
+
+use sprawl_core::cluster::event::ControlRequest;
+use sprawl_core::cluster::metadata::{SettingUpdate, View};
+use sprawl_core::cluster::topic::{ConfigPatch, Resize, Routing, TopicConfig};
+use sprawl_core::error::{Refused, ResizeError};
+use sprawl_core::ids::TopicName;
+use sprawl_core::insight::partitions::AutoSplit;
+use sprawl_core::level::GROUPS_LEVEL;
+
+use super::topic_settings::{PartitioningSettings, parse_routing};
+use crate::schemas::{check_requirement, requirement_update};
+use crate::{Service, ServiceError};
+
+/// The validated steps of a configure request, in order.
+pub struct TopicChange {
+    name: TopicName,
+    /// The configuration and routing of a new topic, if the request names a routing.
+    creation: Option<(TopicConfig, Routing)>,
+    growth: Option<Resize>,
+    patch: ConfigPatch,
+    reset: bool,
+    auto_split: Vec<SettingUpdate>,
+    /// The subject that the topic is to require. `None` keeps the current one.
+    subject: Option<Option<String>>,
+}
+
+impl TopicChange {
+    /// Checks the request as a whole. With `reset`, omitted settings take their defaults.
+    pub(crate) fn plan(
+        view: &View,
+        name: TopicName,
+        (mut patch, partitioning): (ConfigPatch, PartitioningSettings),
+        reset: bool,
+    ) -> Result<Self, ServiceError> {
+        let refuse = |error| Err(Refused::Resize(error).into());
+        let existing = view.topics.get(&name).map(|topic| &topic.config);
+        let config = patch.apply(existing.filter(|_| !reset).unwrap_or(&TopicConfig::default()));
+        let named_routing = partitioning.routing.as_deref().map(parse_routing).transpose()?;
+        let routing = named_routing.unwrap_or(view.routing(&name));
+        let count = patch.partitions.or(existing.map(|config| config.partitions));
+        let grows_to = count.filter(|count| existing.is_some_and(|old| old.partitions != *count));
+        let current = AutoSplit::of(view, &name);
+        let auto_split = match partitioning.auto_split {
+            Some(Some(limits)) => {
+                let floor = current.map(|current| current.partitions_min);
+                Some(limits.validate(floor.unwrap_or_else(|| keyed_count(view, &name, count)))?)
+            }
+            Some(None) => None,
+            None => current.filter(|_| !reset),
+        };
+        if let Some((min_in_sync, replication)) = view.min_in_sync_conflict(&name, &patch, reset) {
+            return Err(Refused::MinInSyncAboveReplication { min_in_sync, replication }.into());
+        }
+        if existing.is_some() && routing != view.routing(&name) {
+            return refuse(ResizeError::RoutingFixed(name.clone(), view.routing(&name).name()));
+        }
+        let growth = grows_to.map(|partitions| Resize::Grow { partitions });
+        let moves = growth.map(|growth| view.plan_resize(&name, &growth)).transpose()?;
+        if auto_split.is_some() && routing == Routing::Modulo {
+            return refuse(ResizeError::Modulo(name));
+        }
+        let moves_keys = auto_split.is_some() || moves.is_some_and(|moves| !moves.is_empty());
+        if moves_keys && config.compaction {
+            return refuse(ResizeError::Compacted(name));
+        }
+        if auto_split.is_some() && view.level < GROUPS_LEVEL {
+            return Err(Refused::FeatureLevel { needed: GROUPS_LEVEL, current: view.level }.into());
+        }
+        let auto_split = match auto_split == current {
+            true => Vec::new(),
+            false => AutoSplit::updates(auto_split, &name),
+        };
+        if existing.is_some() && !auto_split.is_empty() {
+            view.validate_settings(&auto_split).map_err(Refused::Settings)?;
+        }
+        if growth.is_some() {
+            patch.partitions = None;
+        }
+        let creation = named_routing.filter(|_| existing.is_none()).map(|mode| (config, mode));
+        Ok(Self { name, creation, growth, patch, reset, auto_split, subject: None })
+    }
+
+    /// Adds a change of the subject that the topic requires.
+    pub(crate) fn require_subject(
+        &mut self,
+        view: &View,
+        subject: Option<String>,
+    ) -> Result<(), ServiceError> {
+        subject.iter().try_for_each(|subject| check_requirement(view, subject))?;
+        self.subject = Some(subject);
+        Ok(())
+    }
+}
+
+impl Service {
+    /// Commits the steps of a change, and waits a few seconds for the key ranges that it moves.
+    pub async fn change_topic(&self, change: TopicChange) -> Result<(), ServiceError> {
+        let TopicChange { name, creation, growth, patch, reset, auto_split, subject } = change;
+        let has_begun = creation.is_some() || growth.is_some();
+        if let Some((config, routing)) = creation {
+            let request = ControlRequest::CreateTopic { name: name.clone(), config, routing };
+            self.change_metadata(request).await?;
+        }
+        let moves = match growth {
+            Some(growth) => self.start_resize(&name, growth).await?,
+            None => Vec::new(),
+        };
+        // After a creation, this has an effect only if another request created the topic first.
+        let request = ControlRequest::ConfigureTopic { name: name.clone(), patch, reset };
+        let configured = self.change_metadata(request).await;
+        configured.map_err(|error| if has_begun { incomplete(&error) } else { error })?;
+        // The view has the change above, and so every earlier change of the subject.
+        let required = subject.and_then(|new| requirement_update(&self.view(), &name, new));
+        let updates: Vec<_> = auto_split.into_iter().chain(required).collect();
+        if !updates.is_empty() {
+            let stored = self.change_metadata(ControlRequest::Set(updates)).await;
+            stored.map_err(|error| incomplete(&error))?;
+        }
+        self.await_moves(&name, &moves).await;
+        Ok(())
+    }
+}
+
+/// Returns the number of partitions that have a key range once the topic has `count` partitions.
+fn keyed_count(view: &View, name: &TopicName, count: Option<u32>) -> u32 {
+    let count = count.unwrap_or(TopicConfig::default().partitions);
+    if view.topics.get(name).is_none_or(|topic| topic.config.partitions != count) {
+        return count;
+    }
+    let moves = view.range_moves(name);
+    let has_keys = |number: &u32| {
+        view.key_range(name, *number).is_some() || moves.iter().any(|one| one.to == *number)
+    };
+    (0..count).filter(has_keys).count().max(1) as u32
+}
+
+/// Reports the failure of a later step. A rejection would claim that nothing has changed.
+pub fn incomplete(error: &ServiceError) -> ServiceError {
+    ServiceError::OutcomeUnknown(format!(
+        "only part of the change may have taken effect; send the request again: {error}"
+    ))
+}
