@@ -100,7 +100,7 @@ impl Summary {
     }
 }
 
-/// Formats the number of seeds and the real time. `.ci/enough` parses this line.
+/// Formats the number of seeds and the real time. `.ci/simulator.sh` parses this line.
 fn summary_line(seeds: u64, elapsed: Option<Duration>) -> String {
     let took = elapsed.map(|elapsed| format!(" in {:.1} s", elapsed.as_secs_f64()));
     format!("summary: {seeds} seeds{}", took.unwrap_or_default())

@@ -68,9 +68,9 @@ pub(super) const MEMBERS: [(&str, &[&str]); 21] = [
 /// The members that no simulation links.
 pub(super) const UNSIMULATED_MEMBERS: [&str; 5] =
     [SDK, "server/connectors", "server/ctl", "server/grpc", "tools/launcher"];
-/// The crates that core may use: encoding, hashing, cryptography, seeded randomness and
+/// The crates that core may use: encoding, hashing, cryptography, dates, seeded randomness and
 /// persistent collections. None of them does I/O.
-const CORE_ALLOWED: [&str; 15] = [
+const CORE_ALLOWED: [&str; 16] = [
     "bincode",
     "bytes",
     "chacha20poly1305",
@@ -84,6 +84,7 @@ const CORE_ALLOWED: [&str; 15] = [
     "sha2",
     "subtle",
     "thiserror",
+    "time",
     "tracing",
     "zeroize",
 ];
