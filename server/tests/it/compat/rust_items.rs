@@ -1,4 +1,4 @@
-//! The public Rust items of the released version still resolve. Compiling this file is the test.
+//! The public Rust items of the released versions still resolve. Compiling this file is the test.
 
 #![allow(unused_imports, deprecated, reason = "the items are only named")]
 
@@ -12,3 +12,4 @@ macro_rules! members {
 }
 
 include!("../../fixtures/rust-items-0.1.0.txt");
+include!("../../fixtures/rust-items-f0cfa51.txt");
