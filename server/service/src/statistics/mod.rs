@@ -4,6 +4,7 @@
 pub(crate) mod grpc;
 pub(crate) mod kafka;
 pub mod mqtt;
+pub mod snapshot;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

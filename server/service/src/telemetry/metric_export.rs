@@ -1,4 +1,4 @@
-//! The export of metrics: a thread converts each scrape of `/metrics` to OTLP, and posts it.
+//! The export of metrics: a thread converts each scrape to OTLP, and posts it.
 
 use std::error::Error;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
@@ -10,11 +10,12 @@ use reqwest::header::CONTENT_TYPE;
 
 use super::client::Collector;
 use super::config::TelemetryError;
+use super::protobuf;
 use super::status::ExportStatus;
-use super::{openmetrics, protobuf};
+use crate::statistics::snapshot::Family;
 
-/// The OpenMetrics text of a scrape, and its time in nanoseconds since the Unix epoch.
-type Scrape = (String, u64);
+/// The metrics of a scrape, and its time in nanoseconds since the Unix epoch.
+type Scrape = (Vec<Family>, u64);
 
 /// The handle of the thread that exports metrics.
 #[derive(Debug)]
@@ -36,8 +37,7 @@ impl MetricExport {
         let ((queue, scrapes), (running, ended)) = (sync_channel::<Scrape>(1), sync_channel(0));
         let (outcomes, started) = (status.clone(), unix_nanos());
         let run = move || {
-            for (text, time) in scrapes {
-                let families = openmetrics::parse(&text);
+            for (families, time) in scrapes {
                 match post(&collector, protobuf::encode(&resource, &families, (started, time))) {
                     Ok(()) => outcomes.on_success(),
                     Err(error) => outcomes.on_failure(&error),
@@ -50,8 +50,8 @@ impl MetricExport {
         Ok(Self { interval, status, thread: Mutex::new(Some((queue, ended))) })
     }
 
-    /// Queues the text of a scrape, or records why there is none. Never waits for the collector.
-    pub(crate) fn submit(&self, scrape: Result<String, String>) {
+    /// Queues a scrape, or records why there is none. Never waits for the collector.
+    pub(crate) fn submit(&self, scrape: Result<Vec<Family>, String>) {
         let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner);
         let Some((queue, _)) = thread.as_ref() else { return };
         let is_busy = |_| "the previous export has not finished".to_owned();

@@ -8,7 +8,6 @@ mod config;
 pub mod context;
 mod log_writer;
 pub mod metric_export;
-mod openmetrics;
 mod protobuf;
 mod span_export;
 mod status;

@@ -10,23 +10,24 @@ use opentelemetry_proto::tonic::metrics::v1::{self as otlp, AggregationTemporali
 use opentelemetry_proto::tonic::resource::v1::Resource;
 use prost::Message as _;
 
-use super::openmetrics::{Family, Histogram, Labels};
+use crate::statistics::snapshot::{Family, Histogram, Labels, Number, Series};
 
 /// The start of counting and the time of the scrape, in nanoseconds since the Unix epoch.
 type Times = (u64, u64);
 
-/// Encodes one request with all families.
+/// Encodes one request with all families that have a series.
 pub(super) fn encode(
     resource: &opentelemetry_sdk::Resource,
-    families: &[Family<'_>],
+    families: &[Family],
     times: Times,
 ) -> Vec<u8> {
     let attributes = resource.iter().map(|(key, value)| attribute(key.as_str(), &value.as_str()));
     let resource = Resource { attributes: attributes.collect(), ..Default::default() };
     let (name, version) = (super::NAME.to_owned(), crate::VERSION.to_owned());
+    let families = families.iter().filter(|family| !family.is_empty());
     let scope_metrics = vec![otlp::ScopeMetrics {
         scope: Some(InstrumentationScope { name, version, ..Default::default() }),
-        metrics: families.iter().map(|family| metric(family, times)).collect(),
+        metrics: families.map(|family| metric(family, times)).collect(),
         ..Default::default()
     }];
     let metrics =
@@ -34,65 +35,99 @@ pub(super) fn encode(
     ExportMetricsServiceRequest { resource_metrics: vec![metrics] }.encode_to_vec()
 }
 
-fn metric(family: &Family<'_>, times: Times) -> otlp::Metric {
+fn metric(family: &Family, times: Times) -> otlp::Metric {
     let aggregation_temporality = AggregationTemporality::Cumulative.into();
-    let numbers = family.numbers.iter().map(|(labels, value)| number_point(labels, value, times));
-    let data = match family.kind {
-        "histogram" => {
-            let series = family.histograms.iter();
-            let points = series.map(|(labels, value)| histogram_point(labels, value, times));
+    let numbers = |all: &[(Labels, Number)]| {
+        all.iter().map(|(labels, value)| number_point(labels, *value, times)).collect()
+    };
+    let data = match &family.series {
+        Series::Histograms(all) => {
+            let points = all.iter().map(|(labels, value)| histogram_point(labels, value, times));
             let data_points = points.collect();
             Data::Histogram(otlp::Histogram { data_points, aggregation_temporality })
         }
-        "counter" => {
-            let data_points = numbers.collect();
+        Series::Counters(all) => {
+            let data_points = numbers(all);
             Data::Sum(otlp::Sum { data_points, aggregation_temporality, is_monotonic: true })
         }
-        _ => Data::Gauge(otlp::Gauge { data_points: numbers.collect() }),
+        Series::Gauges(all) => Data::Gauge(otlp::Gauge { data_points: numbers(all) }),
     };
-    let (name, description) = (family.name.to_owned(), family.help.clone());
+    let (name, description) = (family.name.to_owned(), family.help.to_owned());
     otlp::Metric { name, description, data: Some(data), ..Default::default() }
 }
 
-fn number_point(labels: &Labels<'_>, value: &str, (start, time): Times) -> otlp::NumberDataPoint {
-    let as_double = |_| Value::AsDouble(value.parse().unwrap_or(f64::NAN));
+fn number_point(labels: &Labels, value: Number, (start, time): Times) -> otlp::NumberDataPoint {
+    let value = match value {
+        Number::Integer(count) => {
+            count.try_into().map_or(Value::AsDouble(count as f64), Value::AsInt)
+        }
+        Number::Float(value) => Value::AsDouble(value),
+    };
     otlp::NumberDataPoint {
         attributes: attributes(labels),
         start_time_unix_nano: start,
         time_unix_nano: time,
-        value: Some(value.parse().map_or_else(as_double, Value::AsInt)),
+        value: Some(value),
         ..Default::default()
     }
 }
 
-/// Converts a histogram. OTLP's bucket counts are not cumulative, and its last bound is implied.
+/// Converts a histogram. In OTLP, the last bound is implied.
 fn histogram_point(
-    labels: &Labels<'_>,
+    labels: &Labels,
     histogram: &Histogram,
     (start, time): Times,
 ) -> otlp::HistogramDataPoint {
-    let mut point = otlp::HistogramDataPoint {
+    let bounds = histogram.buckets.iter().map(|(bound, _)| *bound);
+    otlp::HistogramDataPoint {
         attributes: attributes(labels),
         start_time_unix_nano: start,
         time_unix_nano: time,
         sum: Some(histogram.sum),
+        count: histogram.count(),
+        bucket_counts: histogram.buckets.iter().map(|(_, count)| *count).collect(),
+        explicit_bounds: bounds.filter(|bound| bound.is_finite()).collect(),
         ..Default::default()
-    };
-    for &(bound, cumulative) in &histogram.buckets {
-        point.bucket_counts.push(cumulative.saturating_sub(point.count));
-        point.count = cumulative;
-        if bound.is_finite() {
-            point.explicit_bounds.push(bound);
-        }
     }
-    point
 }
 
-fn attributes(labels: &Labels<'_>) -> Vec<KeyValue> {
+fn attributes(labels: &Labels) -> Vec<KeyValue> {
     labels.iter().map(|(name, value)| attribute(name, value)).collect()
 }
 
 fn attribute(key: &str, value: &str) -> KeyValue {
     let value = AnyValue { value: Some(any_value::Value::StringValue(value.to_owned())) };
     KeyValue { key: key.to_owned(), value: Some(value), ..Default::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn series_keep_their_types_and_empty_metrics_are_left_out() {
+        let mut waits = Histogram::new(&[0.5]);
+        [0.5, 1.0, 1.0].into_iter().for_each(|value| waits.observe(value));
+        let labels = vec![("note", "x\"\n".to_owned())];
+        let families = [
+            Family::new("sent", "", Series::Counters(vec![(labels, Number::Integer(7))])),
+            Family::new("unused", "", Series::Gauges(Vec::new())),
+            Family::new("load", "", Series::Gauges(vec![(Vec::new(), Number::Float(2.0))])),
+            Family::new("wait", "", Series::Histograms(vec![(Vec::new(), waits)])),
+        ];
+        let resource = opentelemetry_sdk::Resource::builder_empty().build();
+        let bytes = encode(&resource, &families, (1, 2));
+        let request = ExportMetricsServiceRequest::decode(&*bytes).expect("a valid request");
+        let metrics = &request.resource_metrics[0].scope_metrics[0].metrics;
+        let data: Vec<_> = metrics.iter().filter_map(|metric| metric.data.as_ref()).collect();
+        let [Data::Sum(sent), Data::Gauge(load), Data::Histogram(wait)] = data[..] else {
+            panic!("{data:?}")
+        };
+        assert_eq!(sent.data_points[0].value, Some(Value::AsInt(7)));
+        assert_eq!(sent.data_points[0].attributes, [attribute("note", "x\"\n")]);
+        assert_eq!(load.data_points[0].value, Some(Value::AsDouble(2.0)));
+        let wait = &wait.data_points[0];
+        assert_eq!((wait.sum, wait.count), (Some(2.5), 3));
+        assert_eq!((&wait.explicit_bounds, &wait.bucket_counts), (&vec![0.5], &vec![1, 2]));
+    }
 }

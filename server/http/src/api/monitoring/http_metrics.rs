@@ -1,15 +1,10 @@
 //! HTTP request metrics: counts by route and status, and latency by route.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _, MetricEncoder};
-use prometheus_client::metrics::MetricType;
-use prometheus_client::metrics::counter::ConstCounter;
-use prometheus_client::metrics::histogram::Histogram;
+use sprawl_server_service::statistics::snapshot::{Family, Histogram, Series};
 
 /// Upper bounds of the latency histogram buckets, in seconds.
 const BUCKETS: [f64; 12] =
@@ -34,7 +29,7 @@ impl HttpMetrics {
             Some(known) => known,
             None => {
                 let new =
-                    RouteStats { counts: BTreeMap::new(), latencies: Histogram::new(BUCKETS) };
+                    RouteStats { counts: BTreeMap::new(), latencies: Histogram::new(&BUCKETS) };
                 stats.entry(route.to_owned()).or_insert(new)
             }
         };
@@ -52,41 +47,20 @@ impl HttpMetrics {
         classes
     }
 
-    /// Writes the metrics in Prometheus format.
-    pub(crate) fn encode(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
-        let stats = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let help = "HTTP requests served, by route and status";
-        let name = "sprawl_http_requests";
-        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
-        for (route, stats) in &*stats {
-            for (status, count) in &stats.counts {
-                let labels = [("route", route.as_str()), ("status", &status.to_string())];
-                let member: MetricEncoder = family.encode_family(&labels)?;
-                ConstCounter::new(*count).encode(member)?;
+    /// Returns the request counts and the latencies.
+    pub(crate) fn families(&self) -> [Family; 2] {
+        let (mut counts, mut latencies) = (Vec::new(), Vec::new());
+        for (route, stats) in &*self.0.lock().unwrap_or_else(PoisonError::into_inner) {
+            for (status, &count) in &stats.counts {
+                let labels = vec![("route", route.clone()), ("status", status.to_string())];
+                counts.push((labels, count.into()));
             }
+            latencies.push((vec![("route", route.clone())], stats.latencies.clone()));
         }
+        let help = "HTTP requests served, by route and status";
+        let counts = Family::new("sprawl_http_requests", help, Series::Counters(counts));
         let help = "Time from receiving the request headers to the response, by route";
         let name = "sprawl_http_request_duration_seconds";
-        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
-        for (route, stats) in &*stats {
-            stats.latencies.encode(family.encode_family(&[("route", route.as_str())])?)?;
-        }
-        Ok(())
+        [counts, Family::new(name, help, Series::Histograms(latencies))]
     }
-}
-
-/// Adapts a `MetricSource` to a Prometheus collector for one scrape.
-#[derive(Debug)]
-pub(crate) struct Scrape<T>(pub(crate) T);
-
-impl<T: MetricSource> Collector for Scrape<T> {
-    fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
-        self.0.write(&mut encoder)
-    }
-}
-
-/// A set of metrics that can be written in Prometheus format.
-pub(crate) trait MetricSource: fmt::Debug + Send + Sync + 'static {
-    /// Writes all metrics.
-    fn write(&self, encoder: &mut DescriptorEncoder) -> fmt::Result;
 }

@@ -1,15 +1,12 @@
-//! Scrapes `/metrics` inside the process, for the export over OTLP.
+//! Takes snapshots of the metrics for the export over OTLP.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::Request;
-use axum::handler::Handler as _;
-use axum::http::HeaderValue;
-use axum::http::header::ACCEPT;
 use sprawl_core::cluster::access::{ClientIdentity, Credential, Principal};
 use sprawl_core::ids::Source;
+use sprawl_server_service::statistics::snapshot::Family;
 use sprawl_server_service::telemetry::metric_export;
 use sprawl_server_service::{Caller, Protocol};
 use tokio::task::JoinHandle;
@@ -43,21 +40,15 @@ pub(crate) fn start_metric_export(state: &ApiState) -> Option<JoinHandle<()>> {
     }))
 }
 
-/// Returns the OpenMetrics text of the node. The node itself is the caller, and may read all of it.
-async fn scrape(state: &ApiState) -> Result<String, String> {
+/// Returns the metrics of the node. The node itself is the caller, and may read all of them.
+async fn scrape(state: &ApiState) -> Result<Vec<Family>, String> {
     let identity = ClientIdentity::new(Principal::bootstrap_admin(), Credential::AdminToken);
-    let mut request: Request = Request::default();
-    request.headers_mut().insert(ACCEPT, HeaderValue::from_static("application/openmetrics-text"));
-    request.extensions_mut().insert(Caller {
+    let caller = Caller {
         source: Source::NODE,
         protocol: Protocol::Http,
         address: Ipv4Addr::LOCALHOST.into(),
         identity: Some(Arc::new(identity)),
-    });
-    let response = super::metrics::metrics.call(request, state.clone()).await;
-    if !response.status().is_success() {
-        return Err(format!("reading the node's metrics failed with {}", response.status()));
-    }
-    let body = axum::body::to_bytes(response.into_body(), usize::MAX).await;
-    String::from_utf8(body.map_err(|error| error.to_string())?.into()).map_err(|it| it.to_string())
+    };
+    let snapshot = super::metrics::snapshot(state, &caller).await;
+    snapshot.map_err(|error| format!("reading the node's metrics failed: {error}"))
 }

@@ -1,22 +1,21 @@
 //! Denied operations and revoked streams.
 
-use std::fmt;
 use std::sync::atomic::Ordering;
 
 use sprawl_server_service::Service;
 
 use super::writer::MetricWriter;
 
-impl MetricWriter<'_, '_> {
-    pub(super) fn authorization(&mut self, service: &Service) -> fmt::Result {
+impl MetricWriter {
+    pub(super) fn authorization(&mut self, service: &Service) {
         if !service.checks_permissions() {
-            return Ok(());
+            return;
         }
         let counters = service.authorization_counters();
         let help = "Operations that were denied for lack of a permission";
-        self.counter("sprawl_permission_denials", help, counters.denials.load(Ordering::Relaxed))?;
+        self.counter("sprawl_permission_denials", help, counters.denials.load(Ordering::Relaxed));
         let help = "Streams that were ended because their client lost access";
         let revoked = counters.revoked_streams.load(Ordering::Relaxed);
-        self.counter("sprawl_revoked_streams", help, revoked)
+        self.counter("sprawl_revoked_streams", help, revoked);
     }
 }

@@ -1,18 +1,14 @@
 //! Cluster metrics: totals, the metadata Raft group, gossip, and peer connections.
 
-use std::fmt;
-
-use prometheus_client::metrics::counter::ConstCounter;
-use prometheus_client::metrics::gauge::ConstGauge;
 use serde::Serialize;
 use sprawl_core::cluster::consensus::RaftStatus;
 use sprawl_core::cluster::gossip::{DropReason, MemberState};
 use sprawl_core::cluster::metadata::View;
 use sprawl_io::membership::Membership;
-use sprawl_server_service::{Caller, Service};
+use sprawl_server_service::{Caller, Service, ServiceError};
 use utoipa::ToSchema;
 
-use super::writer::MetricWriter;
+use super::writer::{Counter, Gauge, MetricWriter};
 use crate::api::cluster::nodes::state;
 
 /// All gossip member states.
@@ -46,70 +42,71 @@ impl Cluster {
     }
 }
 
-impl MetricWriter<'_, '_> {
+impl MetricWriter {
     pub(super) fn cluster(
         &mut self,
         cluster: &Cluster,
         service: &Service,
         caller: &Caller,
         raft: &RaftStatus,
-    ) -> fmt::Result {
-        self.gauge("sprawl_cluster_nodes", "Nodes in the cluster", cluster.nodes as u64)?;
-        self.gauge("sprawl_topics", "Topics in the cluster", cluster.topics as u64)?;
+    ) -> Result<(), ServiceError> {
+        self.gauge("sprawl_cluster_nodes", "Nodes in the cluster", cluster.nodes as u64);
+        self.gauge("sprawl_topics", "Topics in the cluster", cluster.topics as u64);
         self.gauge(
             "sprawl_subscriptions",
             "Subscriptions in the cluster",
             cluster.subscriptions as u64,
-        )?;
-        let view = service.metadata(caller).map_err(|_| fmt::Error)?;
-        self.raft(&view, raft)?;
+        );
+        let view = service.metadata(caller)?;
+        self.raft(&view, raft);
         let policy = service.creation_policy();
-        self.gauge("sprawl_topics_limit", "The value of --max-topics", policy.topics_max as u64)?;
+        self.gauge("sprawl_topics_limit", "The value of --max-topics", policy.topics_max as u64);
         let help = "The value of --max-subscriptions";
-        self.gauge("sprawl_subscriptions_limit", help, policy.subscriptions_max as u64)?;
-        let membership = service.membership(caller).map_err(|_| fmt::Error)?;
-        self.membership(&membership)?;
-        self.peer_traffic(&service.peer_counters(caller).map_err(|_| fmt::Error)?)
+        self.gauge("sprawl_subscriptions_limit", help, policy.subscriptions_max as u64);
+        let membership = service.membership(caller)?;
+        self.membership(&membership);
+        self.peer_traffic(&service.peer_counters(caller)?);
+        Ok(())
     }
 
-    fn raft(&mut self, view: &View, raft: &RaftStatus) -> fmt::Result {
+    fn raft(&mut self, view: &View, raft: &RaftStatus) {
         let version = view.version.0;
         let partitions = || view.partitions.values();
         let leaderless = partitions().filter(|one| view.is_leaderless(one)).count();
         let under_replicated = partitions().filter(|one| view.is_under_replicated(one)).count();
         let has_leader = u64::from(raft.leader.is_some());
-        self.gauge("sprawl_raft_term", "Current term of the metadata Raft group", raft.term)?;
+        self.gauge("sprawl_raft_term", "Current term of the metadata Raft group", raft.term);
         self.gauge(
             "sprawl_raft_has_leader",
             "1 if the metadata Raft group has a leader with a quorum",
             has_leader,
-        )?;
+        );
         let leads = u64::from(raft.is_leader_ready);
-        self.gauge("sprawl_raft_leads", "1 if this node leads the metadata Raft group", leads)?;
+        self.gauge("sprawl_raft_leads", "1 if this node leads the metadata Raft group", leads);
         let voters = raft.voters.len() - raft.undecided.len();
-        self.gauge("sprawl_raft_voters", "Voters in the metadata Raft group", voters as u64)?;
+        self.gauge("sprawl_raft_voters", "Voters in the metadata Raft group", voters as u64);
         self.gauge(
             "sprawl_metadata_version",
             "Metadata version that this node has applied",
             version,
-        )?;
+        );
         let help = "Partitions in the cluster without a running leader";
-        self.gauge("sprawl_partitions_leaderless", help, leaderless as u64)?;
+        self.gauge("sprawl_partitions_leaderless", help, leaderless as u64);
         let help = "Partitions in the cluster with fewer live replicas than required";
-        self.gauge("sprawl_partitions_under_replicated", help, under_replicated as u64)
+        self.gauge("sprawl_partitions_under_replicated", help, under_replicated as u64);
     }
 
-    fn membership(&mut self, membership: &Membership) -> fmt::Result {
+    fn membership(&mut self, membership: &Membership) {
         let counters = &membership.counters;
         let count = |state| membership.members.count(state) as u64;
-        let members = STATES.map(|of| (state(of), ConstGauge::new(count(of))));
-        self.family(("sprawl_members", "Gossip members, by state"), "state", members.into_iter())?;
+        let members = STATES.map(|of| (state(of), Gauge(count(of))));
+        self.family(("sprawl_members", "Gossip members, by state"), "state", members.into_iter());
         let slowness = u64::from(membership.slowness);
         self.gauge(
             "sprawl_gossip_slowness",
             "Steps by which this node has slowed its probing; 0 if healthy",
             slowness,
-        )?;
+        );
         for (name, help, value) in [
             ("sprawl_gossip_datagrams_in", "Gossip datagrams received", counters.datagrams_in),
             ("sprawl_gossip_bytes_in", "Bytes of gossip datagrams received", counters.bytes_in),
@@ -149,26 +146,25 @@ impl MetricWriter<'_, '_> {
                 counters.late_wakes,
             ),
         ] {
-            self.counter(name, help, value)?;
+            self.counter(name, help, value);
         }
-        let dropped =
-            DropReason::ALL.map(|(why, name)| (name, ConstCounter::new(counters.dropped(why))));
+        let dropped = DropReason::ALL.map(|(why, name)| (name, Counter(counters.dropped(why))));
         self.family(
             ("sprawl_gossip_dropped", "Gossip messages dropped, by reason"),
             "reason",
             dropped.into_iter(),
-        )
+        );
     }
 
-    fn peer_traffic(&mut self, counters: &[(&'static str, u64)]) -> fmt::Result {
+    fn peer_traffic(&mut self, counters: &[(&'static str, u64)]) {
         let is_gauge = |name: &str| ["outbound", "inbound"].contains(&name);
         let each = || counters.iter().copied();
         let connections = each().filter(|(name, _)| is_gauge(name));
-        let connections = connections.map(|(name, value)| (name, ConstGauge::new(value)));
+        let connections = connections.map(|(name, value)| (name, Gauge(value)));
         let title = ("sprawl_peer_connections", "Open peer connections, by direction");
-        self.family(title, "direction", connections)?;
+        self.family(title, "direction", connections);
         let events = each().filter(|(name, _)| !is_gauge(name));
-        let events = events.map(|(name, value)| (name, ConstCounter::new(value)));
-        self.family(("sprawl_peer_events", "Peer transport events, by kind"), "what", events)
+        let events = events.map(|(name, value)| (name, Counter(value)));
+        self.family(("sprawl_peer_events", "Peer transport events, by kind"), "what", events);
     }
 }

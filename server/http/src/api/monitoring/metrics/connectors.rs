@@ -1,24 +1,21 @@
 //! The connectors that this node runs.
 
-use std::fmt;
-
-use prometheus_client::metrics::gauge::ConstGauge;
 use sprawl_server_jobs::connectors::ConnectorMetrics;
 
-use super::writer::MetricWriter;
+use super::writer::{Gauge, MetricWriter};
 
-impl MetricWriter<'_, '_> {
-    pub(super) fn connectors(&mut self, metrics: &ConnectorMetrics) -> fmt::Result {
+impl MetricWriter {
+    pub(super) fn connectors(&mut self, metrics: &ConnectorMetrics) {
         let ConnectorMetrics { running, retrying, failed, .. } = *metrics;
         let counts = [("running", running), ("retrying", retrying), ("failed", failed)];
-        let samples = counts.into_iter().map(|(status, count)| (status, ConstGauge::new(count)));
+        let samples = counts.into_iter().map(|(status, count)| (status, Gauge(count)));
         let help = "Connectors on this node, without the paused ones";
-        self.family(("sprawl_connectors", help), "status", samples)?;
+        self.family(("sprawl_connectors", help), "status", samples);
         let help = "Messages that sinks wrote and that sources read";
-        self.counter("sprawl_connector_messages", help, metrics.messages)?;
+        self.counter("sprawl_connector_messages", help, metrics.messages);
         let help = "Messages that connectors sent to a dead-letter topic";
-        self.counter("sprawl_connector_dead_letters", help, metrics.dead_letters)?;
+        self.counter("sprawl_connector_dead_letters", help, metrics.dead_letters);
         let help = "Failed attempts of connectors";
-        self.counter("sprawl_connector_errors", help, metrics.errors)
+        self.counter("sprawl_connector_errors", help, metrics.errors);
     }
 }

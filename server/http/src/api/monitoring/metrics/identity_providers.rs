@@ -1,13 +1,9 @@
 //! The state of the OpenID Connect provider and the LDAP directory.
 
-use std::fmt;
-
-use prometheus_client::metrics::counter::ConstCounter;
-use prometheus_client::metrics::gauge::ConstGauge;
 use sprawl_server_service::Service;
 use sprawl_server_service::auth::external::ProviderStatus;
 
-use super::writer::MetricWriter;
+use super::writer::{Counter, Gauge, MetricWriter};
 
 /// The name and help text of a counter, and its value for a provider.
 type ProviderCounter = (&'static str, &'static str, fn(&ProviderStatus) -> u64);
@@ -19,19 +15,17 @@ const COUNTERS: [ProviderCounter; 4] = [
     ("sprawl_identity_provider_unavailable", "Credentials not verified", |one| one.unavailable),
 ];
 
-impl MetricWriter<'_, '_> {
-    pub(super) fn identity_providers(&mut self, service: &Service) -> fmt::Result {
+impl MetricWriter {
+    pub(super) fn identity_providers(&mut self, service: &Service) {
         let providers = service.identity_providers();
         let up = providers
             .iter()
-            .map(|(name, status)| (*name, ConstGauge::new(u64::from(status.problem.is_none()))));
+            .map(|(name, status)| (*name, Gauge(u64::from(status.problem.is_none()))));
         let help = "1 if the last request to the identity provider succeeded";
-        self.family(("sprawl_identity_provider_up", help), "provider", up)?;
+        self.family(("sprawl_identity_provider_up", help), "provider", up);
         for (metric, help, value) in COUNTERS {
-            let samples =
-                providers.iter().map(|(name, one)| (*name, ConstCounter::new(value(one))));
-            self.family((metric, help), "provider", samples)?;
+            let samples = providers.iter().map(|(name, one)| (*name, Counter(value(one))));
+            self.family((metric, help), "provider", samples);
         }
-        Ok(())
     }
 }

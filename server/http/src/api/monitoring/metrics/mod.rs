@@ -5,7 +5,6 @@
 mod audit;
 mod authentication;
 mod authorization;
-mod classic;
 mod cluster;
 #[cfg(not(madsim))]
 mod connectors;
@@ -29,34 +28,25 @@ mod streams;
 mod system;
 #[cfg(not(madsim))]
 mod telemetry;
+mod text;
 mod tls;
 mod topics;
 mod writer;
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::sync::Arc;
 
 use axum::extract::State;
 use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::future;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _};
-use prometheus_client::metrics::gauge::ConstGauge;
-use prometheus_client::registry::Registry;
 use serde::Serialize;
-use sprawl_core::cluster::consensus::RaftStatus;
-use sprawl_core::cluster::load::LoadMoves;
-use sprawl_server_jobs::streams::JobInfo;
-use sprawl_server_mirrors::MirrorMetrics;
 use sprawl_server_service::cluster::status::NodeStats;
-use sprawl_server_service::groups::metrics::GroupMetrics;
 use sprawl_server_service::host::Reading;
-use sprawl_server_service::{Caller, VERSION};
+use sprawl_server_service::statistics::snapshot::Family;
+use sprawl_server_service::{Caller, ServiceError, VERSION};
 use utoipa::ToSchema;
 
-use super::http_metrics::{MetricSource, Scrape};
 use crate::api::codec::query::Query;
 use crate::api::{ApiState, json};
 use crate::problem::{Kind, Problem, ProblemDocument};
@@ -64,10 +54,8 @@ use cluster::Cluster;
 use object_store::ObjectStore;
 use requests::Router;
 use storage::Storage;
-use writer::MetricWriter;
-
-/// The media type of the text format.
-const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+use text::TextFormat;
+use writer::{Gauge, MetricWriter};
 
 /// The metrics of a node.
 #[derive(Debug, Serialize, ToSchema)]
@@ -122,29 +110,16 @@ pub(crate) async fn metrics(
         }
     };
     query.finish("format")?;
-    let stats = state.service.node_stats(&caller).await?;
-    let tasks = if as_json {
-        None
-    } else {
-        let groups = state.service.group_metrics(&caller, &stats.shards);
-        let jobs = state.jobs.led_jobs(&caller);
-        Some(future::try_join3(groups, mqtt::session_totals(&state, &caller), jobs).await?)
-    };
-    let metrics = gather(&state, stats);
-    let (raft, moves) = state.service.raft_status_and_moves().await;
-    let Some((groups, sessions, jobs)) = tasks else { return Ok(json(StatusCode::OK, &metrics)) };
-    let mirrors = state.mirrors.mirror_metrics().await;
-    let sample = Sample { metrics, groups, sessions, jobs, mirrors, raft, moves, state, caller };
-    let text = render(sample).map_err(|error| {
+    if as_json {
+        let stats = state.service.node_stats(&caller).await?;
+        return Ok(json(StatusCode::OK, &gather(&state, stats)));
+    }
+    let format = TextFormat::accepted(accepts);
+    let text = format.encode(snapshot(&state, &caller).await?).map_err(|error| {
         Problem::new(Kind::NotReady, format!("failed to encode the metrics: {error}"))
     })?;
-    let (text, media_type) = if classic::is_requested(accepts) {
-        (classic::from_openmetrics(&text), classic::MEDIA_TYPE)
-    } else {
-        (text, OPENMETRICS)
-    };
     let mut response = text.into_response();
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(format.media_type()));
     Ok(response)
 }
 
@@ -165,99 +140,74 @@ fn gather(state: &ApiState, stats: NodeStats) -> Metrics {
     }
 }
 
-/// The data of one scrape: core metrics, Raft status and the server's HTTP metrics.
-#[derive(Debug)]
-struct Sample {
-    metrics: Metrics,
-    groups: GroupMetrics,
-    sessions: mqtt::SessionTotals,
-    jobs: Vec<JobInfo>,
-    mirrors: Vec<MirrorMetrics>,
-    raft: RaftStatus,
-    moves: Option<LoadMoves>,
-    state: ApiState,
-    caller: Caller,
-}
+/// Returns all metrics of the node, for the text formats and for OTLP.
+pub(super) async fn snapshot(
+    state: &ApiState,
+    caller: &Caller,
+) -> Result<Vec<Family>, ServiceError> {
+    let service = &state.service;
+    let stats = service.node_stats(caller).await?;
+    let groups = service.group_metrics(caller, &stats.shards);
+    let (sessions, jobs) = (mqtt::session_totals(state, caller), state.jobs.led_jobs(caller));
+    let (groups, sessions, jobs) = future::try_join3(groups, sessions, jobs).await?;
+    let Metrics { cluster, router, storage, object_store, system, node_id, pending } =
+        &gather(state, stats);
+    let (raft, moves) = service.raft_status_and_moves().await;
+    let mirrors = state.mirrors.mirror_metrics().await;
 
-fn render(sample: Sample) -> Result<String, fmt::Error> {
-    let mut registry = Registry::default();
-    registry.register_collector(Box::new(Scrape(sample)));
-    let mut text = String::new();
-    prometheus_client::encoding::text::encode(&mut text, &registry)?;
-    Ok(text)
-}
-
-impl MetricSource for Sample {
-    fn write(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
-        let Metrics { cluster, router, storage, object_store, system, node_id, pending } =
-            &self.metrics;
-        let labels = [("node_id", node_id.as_str()), ("version", VERSION)];
-        let one = ConstGauge::new(1_u64);
-        let kind = one.metric_type();
-        let mut family = encoder.encode_descriptor(
-            "sprawl_node",
-            "Always 1; the labels give the node name and version",
-            None,
-            kind,
-        )?;
-        one.encode(family.encode_family(&labels)?)?;
-        let (name, help) = (
-            "sprawl_subscription_pending",
-            "Unacknowledged messages per subscription, in the partitions this node serves",
-        );
-        let mut family = encoder.encode_descriptor(name, help, None, kind)?;
-        for (subscription, count) in pending {
-            let labels = [("subscription", subscription.as_str())];
-            ConstGauge::new(*count).encode(family.encode_family(&labels)?)?;
-        }
-        let mut out = MetricWriter(encoder);
-        let service = &self.state.service;
-        out.float_gauge(
-            "sprawl_uptime_seconds",
-            "Seconds since the node started",
-            service.uptime().as_secs_f64(),
-        )?;
-        out.cluster(cluster, service, &self.caller, &self.raft)?;
-        if let Some(moves) = &self.moves {
-            let help = "Leadership transfers that this node started to balance load";
-            out.counter("sprawl_load_leader_moves", help, moves.leaders)?;
-            let help = "Replica moves that this node started to balance load";
-            out.counter("sprawl_load_replica_moves", help, moves.replicas)?;
-        }
-        out.kafka(service)?;
-        out.mqtt(&self.state)?;
-        out.mqtt_sessions(&self.sessions)?;
-        #[cfg(not(madsim))]
-        out.grpc(&self.state)?;
-        #[cfg(not(madsim))]
-        out.connectors(&self.state.connectors.connector_metrics())?;
-        out.authentication(service)?;
-        out.identity_providers(service)?;
-        out.insight(service)?;
-        out.resizes(service)?;
-        out.schemas(service)?;
-        out.queries(&self.state.jobs)?;
-        out.jobs(&self.jobs)?;
-        out.mirrors(&self.mirrors)?;
-        #[cfg(not(madsim))]
-        out.telemetry()?;
-        out.tls(service)?;
-        out.authorization(service)?;
-        out.peer_security(service.peer_security())?;
-        out.router(router)?;
-        out.topics(&service.topic_totals())?;
-        out.audit(service)?;
-        out.last_backup(service.last_backup())?;
-        out.groups(&self.groups)?;
-        out.quotas(&service.quota_metrics())?;
-        out.storage(storage)?;
-        out.encryption(service, &self.caller)?;
-        if let Some(usage) = object_store {
-            out.object_store(usage)?;
-        }
-        if let Some(reading) = system {
-            out.system(reading)?;
-        }
-        self.state.http_metrics.encode(encoder)
+    let mut out = MetricWriter::default();
+    let labels = [("node_id", node_id.as_str()), ("version", VERSION)];
+    let help = "Always 1; the labels give the node name and version";
+    out.declared(("sprawl_node", help), std::iter::once((labels, Gauge(1_u64))));
+    let help = "Unacknowledged messages per subscription, in the partitions this node serves";
+    let pending = pending.iter().map(|(id, count)| ([("subscription", id)], Gauge(*count)));
+    out.declared(("sprawl_subscription_pending", help), pending);
+    out.float_gauge(
+        "sprawl_uptime_seconds",
+        "Seconds since the node started",
+        service.uptime().as_secs_f64(),
+    );
+    out.cluster(cluster, service, caller, &raft)?;
+    if let Some(moves) = &moves {
+        let help = "Leadership transfers that this node started to balance load";
+        out.counter("sprawl_load_leader_moves", help, moves.leaders);
+        let help = "Replica moves that this node started to balance load";
+        out.counter("sprawl_load_replica_moves", help, moves.replicas);
     }
+    out.kafka(service);
+    out.mqtt(state);
+    out.mqtt_sessions(&sessions);
+    #[cfg(not(madsim))]
+    out.grpc(state);
+    #[cfg(not(madsim))]
+    out.connectors(&state.connectors.connector_metrics());
+    out.authentication(service);
+    out.identity_providers(service);
+    out.insight(service);
+    out.resizes(service);
+    out.schemas(service);
+    out.queries(&state.jobs);
+    out.jobs(&jobs);
+    out.mirrors(&mirrors);
+    #[cfg(not(madsim))]
+    out.telemetry();
+    out.tls(service);
+    out.authorization(service);
+    out.peer_security(service.peer_security());
+    out.router(router);
+    out.topics(&service.topic_totals());
+    out.audit(service);
+    out.last_backup(service.last_backup());
+    out.groups(&groups);
+    out.quotas(&service.quota_metrics());
+    out.storage(storage);
+    out.encryption(service, caller);
+    if let Some(usage) = object_store {
+        out.object_store(usage);
+    }
+    if let Some(reading) = system {
+        out.system(reading);
+    }
+    out.0.extend(state.http_metrics.families());
+    Ok(out.0)
 }

@@ -1,14 +1,11 @@
 //! The connections and traffic of the MQTT listener, and the sessions that this node stores.
 
-use std::fmt;
 use std::sync::atomic::Ordering::Relaxed;
 
-use prometheus_client::metrics::counter::ConstCounter;
-use prometheus_client::metrics::gauge::ConstGauge;
 use sprawl_core::tasks::mqtt::{SESSIONS_PARTITIONS, SessionStatistics};
 use sprawl_server_service::{Caller, ServiceError};
 
-use super::writer::MetricWriter;
+use super::writer::{Counter, Gauge, MetricWriter};
 use crate::api::{ApiState, ListenerProtocol};
 
 /// The statistics of the session partitions that this node leads, with their numbers.
@@ -71,48 +68,47 @@ pub(super) async fn session_totals(
     state.service.mqtt_totals(caller).await
 }
 
-impl MetricWriter<'_, '_> {
-    pub(super) fn mqtt_sessions(&mut self, totals: &SessionTotals) -> fmt::Result {
+impl MetricWriter {
+    pub(super) fn mqtt_sessions(&mut self, totals: &SessionTotals) {
         let partitions = || totals.iter().map(|(number, one)| (PARTITIONS[*number as usize], one));
         for (name, help, read) in SESSION_GAUGES {
-            let samples = partitions().map(|(label, one)| (label, ConstGauge::new(read(one))));
-            self.family((name, help), "partition", samples)?;
+            let samples = partitions().map(|(label, one)| (label, Gauge(read(one))));
+            self.family((name, help), "partition", samples);
         }
         for (name, help, read) in SESSION_COUNTERS {
-            let samples = partitions().map(|(label, one)| (label, ConstCounter::new(read(one))));
-            self.family((name, help), "partition", samples)?;
+            let samples = partitions().map(|(label, one)| (label, Counter(read(one))));
+            self.family((name, help), "partition", samples);
         }
-        Ok(())
     }
 
-    pub(super) fn mqtt(&mut self, state: &ApiState) -> fmt::Result {
+    pub(super) fn mqtt(&mut self, state: &ApiState) {
         if state.port(ListenerProtocol::Mqtt).is_none() {
-            return Ok(());
+            return;
         }
         let counts = state.service.mqtt_statistics();
         let help = "Open connections of MQTT clients";
-        self.gauge("sprawl_mqtt_connections", help, counts.connections.load(Relaxed))?;
+        self.gauge("sprawl_mqtt_connections", help, counts.connections.load(Relaxed));
         let help = "Subscriptions of the MQTT clients that are connected to this node";
-        self.gauge("sprawl_mqtt_subscriptions", help, counts.subscriptions.load(Relaxed))?;
+        self.gauge("sprawl_mqtt_subscriptions", help, counts.subscriptions.load(Relaxed));
         let help = "Bytes received from MQTT clients";
-        self.counter("sprawl_mqtt_received_bytes", help, counts.received_bytes.load(Relaxed))?;
+        self.counter("sprawl_mqtt_received_bytes", help, counts.received_bytes.load(Relaxed));
         let help = "Bytes sent to MQTT clients";
-        self.counter("sprawl_mqtt_sent_bytes", help, counts.sent_bytes.load(Relaxed))?;
+        self.counter("sprawl_mqtt_sent_bytes", help, counts.sent_bytes.load(Relaxed));
         let help = "Messages published by MQTT clients";
         let received = counts.received_messages.load(Relaxed);
-        self.counter("sprawl_mqtt_received_messages", help, received)?;
+        self.counter("sprawl_mqtt_received_messages", help, received);
         let help = "Messages sent to MQTT clients";
-        self.counter("sprawl_mqtt_sent_messages", help, counts.sent_messages.load(Relaxed))?;
+        self.counter("sprawl_mqtt_sent_messages", help, counts.sent_messages.load(Relaxed));
         let help = "Messages dropped instead of being sent to a connected MQTT client";
-        self.counter("sprawl_mqtt_dropped_messages", help, counts.dropped_messages.load(Relaxed))?;
+        self.counter("sprawl_mqtt_dropped_messages", help, counts.dropped_messages.load(Relaxed));
         let help = "MQTT connections whose CONNECT packet was rejected";
         let rejected = counts.rejected_connections.load(Relaxed);
-        self.counter("sprawl_mqtt_rejected_connections", help, rejected)?;
+        self.counter("sprawl_mqtt_rejected_connections", help, rejected);
         let help = "MQTT connections closed because of a malformed, oversized or forbidden packet";
-        self.counter("sprawl_mqtt_protocol_errors", help, counts.protocol_errors.load(Relaxed))?;
+        self.counter("sprawl_mqtt_protocol_errors", help, counts.protocol_errors.load(Relaxed));
         let help = "MQTT connections closed because the client read too slowly";
-        self.counter("sprawl_mqtt_slow_consumers", help, counts.slow_consumers.load(Relaxed))?;
+        self.counter("sprawl_mqtt_slow_consumers", help, counts.slow_consumers.load(Relaxed));
         let help = "MQTT connections closed because another one took over their session";
-        self.counter("sprawl_mqtt_takeovers", help, counts.takeovers.load(Relaxed))
+        self.counter("sprawl_mqtt_takeovers", help, counts.takeovers.load(Relaxed));
     }
 }

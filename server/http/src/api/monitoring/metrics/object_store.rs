@@ -1,15 +1,13 @@
 //! Object store metrics: requests, transferred bytes and the last backup.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
-use prometheus_client::metrics::counter::ConstCounter;
 use serde::Serialize;
 use sprawl_core::time::WallTime;
 use sprawl_io::archive::RequestCounts;
 use utoipa::ToSchema;
 
-use super::writer::MetricWriter;
+use super::writer::{Counter, MetricWriter};
 
 /// Object store usage.
 #[derive(Debug, Serialize, ToSchema)]
@@ -31,20 +29,20 @@ impl From<RequestCounts> for ObjectStore {
     }
 }
 
-impl MetricWriter<'_, '_> {
-    pub(super) fn last_backup(&mut self, time: Option<WallTime>) -> fmt::Result {
+impl MetricWriter {
+    pub(super) fn last_backup(&mut self, time: Option<WallTime>) {
         let help = "Unix time of the cluster's last complete backup; 0 if it has had none";
-        self.gauge("sprawl_backup_timestamp_seconds", help, time.map_or(0, |time| time.0 / 1_000))
+        self.gauge("sprawl_backup_timestamp_seconds", help, time.map_or(0, |time| time.0 / 1_000));
     }
 
-    pub(super) fn object_store(&mut self, usage: &ObjectStore) -> fmt::Result {
+    pub(super) fn object_store(&mut self, usage: &ObjectStore) {
         let requests =
-            usage.requests.iter().map(|(operation, count)| (*operation, ConstCounter::new(*count)));
+            usage.requests.iter().map(|(operation, count)| (*operation, Counter(*count)));
         let title = ("sprawl_object_requests", "Requests to the object store, by operation");
-        self.family(title, "operation", requests)?;
+        self.family(title, "operation", requests);
         let help = "Bytes sent to the object store";
-        self.counter("sprawl_object_sent_bytes", help, usage.bytes_sent)?;
+        self.counter("sprawl_object_sent_bytes", help, usage.bytes_sent);
         let help = "Bytes read from the object store";
-        self.counter("sprawl_object_read_bytes", help, usage.bytes_read)
+        self.counter("sprawl_object_read_bytes", help, usage.bytes_read);
     }
 }

@@ -1,7 +1,6 @@
 //! Request and message counters: publishing, delivery, admission and forwarding.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use serde::Serialize;
 use sprawl_core::broker::status::Counters;
@@ -128,54 +127,54 @@ impl Router {
     }
 }
 
-impl MetricWriter<'_, '_> {
-    pub(super) fn router(&mut self, router: &Router) -> fmt::Result {
-        self.counter("sprawl_published", "Messages committed", router.published)?;
-        self.counter("sprawl_published_bytes", "Payload bytes committed", router.published_bytes)?;
+impl MetricWriter {
+    pub(super) fn router(&mut self, router: &Router) {
+        self.counter("sprawl_published", "Messages committed", router.published);
+        self.counter("sprawl_published_bytes", "Payload bytes committed", router.published_bytes);
         let help = "Atomic batches committed";
-        self.counter("sprawl_appended_batches", help, router.appended_batches)?;
-        self.counter("sprawl_duplicates", "Publishes recognized as duplicates", router.duplicates)?;
-        self.counter("sprawl_fetched", "Messages read without a subscription", router.fetched)?;
+        self.counter("sprawl_appended_batches", help, router.appended_batches);
+        self.counter("sprawl_duplicates", "Publishes recognized as duplicates", router.duplicates);
+        self.counter("sprawl_fetched", "Messages read without a subscription", router.fetched);
         let help = "Messages delivered to subscribers, including redeliveries";
-        self.counter("sprawl_delivered", help, router.delivered)?;
+        self.counter("sprawl_delivered", help, router.delivered);
         let help = "Deliveries after the first attempt";
-        self.counter("sprawl_redelivered", help, router.redelivered)?;
-        self.counter("sprawl_acknowledged", "Messages acknowledged", router.acknowledged)?;
-        self.counter("sprawl_given_back", "Messages nacked by subscribers", router.given_back)?;
-        self.counter("sprawl_extended", "Ack deadlines extended", router.extended)?;
+        self.counter("sprawl_redelivered", help, router.redelivered);
+        self.counter("sprawl_acknowledged", "Messages acknowledged", router.acknowledged);
+        self.counter("sprawl_given_back", "Messages nacked by subscribers", router.given_back);
+        self.counter("sprawl_extended", "Ack deadlines extended", router.extended);
         let help = "Messages skipped because their TTL expired";
-        self.counter("sprawl_expired", help, router.expired)?;
+        self.counter("sprawl_expired", help, router.expired);
         let help = "Messages skipped by a subscription filter";
-        self.counter("sprawl_filtered", help, router.filtered)?;
+        self.counter("sprawl_filtered", help, router.filtered);
         let help = "Pulls cut short by a limit on unacknowledged messages";
-        self.counter("sprawl_pulls_throttled", help, router.pulls_throttled)?;
+        self.counter("sprawl_pulls_throttled", help, router.pulls_throttled);
         let help = "Messages moved to a dead-letter topic";
-        self.counter("sprawl_dead_lettered", help, router.dead_lettered)?;
+        self.counter("sprawl_dead_lettered", help, router.dead_lettered);
         let help = "Failed attempts to store a dead letter";
-        self.counter("sprawl_dead_letter_failures", help, router.dead_letter_failures)?;
-        self.counter("sprawl_trimmed", "Messages deleted by retention or a purge", router.trimmed)?;
+        self.counter("sprawl_dead_letter_failures", help, router.dead_letter_failures);
+        self.counter("sprawl_trimmed", "Messages deleted by retention or a purge", router.trimmed);
         let help = "Times that size-based retention stopped at a delayed message that it must keep";
-        self.counter("sprawl_retention_blocked", help, router.retention_blocked)?;
+        self.counter("sprawl_retention_blocked", help, router.retention_blocked);
         let help = "Reads that hit a corrupt entry";
-        self.counter("sprawl_unreadable", help, router.unreadable)?;
+        self.counter("sprawl_unreadable", help, router.unreadable);
         let help = "Publishes that waited in the admission queue";
-        self.counter("sprawl_queued", help, router.queued)?;
-        self.counter("sprawl_shed", "Publishes rejected because of overload", router.shed)?;
-        self.counter("sprawl_refused", "Requests rejected", router.refused)?;
+        self.counter("sprawl_queued", help, router.queued);
+        self.counter("sprawl_shed", "Publishes rejected because of overload", router.shed);
+        self.counter("sprawl_refused", "Requests rejected", router.refused);
         let help = "Requests that ended with an unknown outcome";
-        self.counter("sprawl_unknown", help, router.unknown)?;
-        self.counter("sprawl_forwarded", "Requests forwarded between shards", router.forwarded)?;
+        self.counter("sprawl_unknown", help, router.unknown);
+        self.counter("sprawl_forwarded", "Requests forwarded between shards", router.forwarded);
         let help = "Attempts to forward a request to another node";
-        self.counter("sprawl_calls", help, router.calls)?;
+        self.counter("sprawl_calls", help, router.calls);
         let help = "Retries of requests forwarded to another node";
-        self.counter("sprawl_call_retries", help, router.call_retries)?;
-        self.counter("sprawl_asked", "Requests received from other nodes", router.asked)?;
-        self.counter("sprawl_route_hits", "Route cache hits", router.route_hits)?;
-        self.counter("sprawl_route_misses", "Route cache misses", router.route_misses)?;
+        self.counter("sprawl_call_retries", help, router.call_retries);
+        self.counter("sprawl_asked", "Requests received from other nodes", router.asked);
+        self.counter("sprawl_route_hits", "Route cache hits", router.route_hits);
+        self.counter("sprawl_route_misses", "Route cache misses", router.route_misses);
         let help = "Responses that redirected to a newer leader";
-        self.counter("sprawl_redirects", help, router.redirects)?;
+        self.counter("sprawl_redirects", help, router.redirects);
         let opened = router.breakers_opened;
         let help = "Circuit breakers opened for unreachable nodes";
-        self.counter("sprawl_breakers_opened", help, opened)
+        self.counter("sprawl_breakers_opened", help, opened);
     }
 }

@@ -1,16 +1,15 @@
 //! Hot partitions, and the growth, splits and merges of topics.
 
-use std::fmt;
 use std::sync::atomic::Ordering;
 
 use sprawl_server_service::Service;
 
 use super::writer::MetricWriter;
 
-impl MetricWriter<'_, '_> {
-    pub(super) fn resizes(&mut self, service: &Service) -> fmt::Result {
+impl MetricWriter {
+    pub(super) fn resizes(&mut self, service: &Service) {
         let hot = service.hot_partitions().len() as u64;
-        self.gauge("sprawl_hot_partitions", "Hot partitions in the cluster", hot)?;
+        self.gauge("sprawl_hot_partitions", "Hot partitions in the cluster", hot);
         let counters = service.resize_counters();
         [
             ("sprawl_topic_growths", "Partition counts that this node raised", &counters.growths),
@@ -18,6 +17,6 @@ impl MetricWriter<'_, '_> {
             ("sprawl_partition_merges", "Merges that this node started", &counters.merges),
         ]
         .into_iter()
-        .try_for_each(|(name, help, count)| self.counter(name, help, count.load(Ordering::Relaxed)))
+        .for_each(|(name, help, count)| self.counter(name, help, count.load(Ordering::Relaxed)));
     }
 }

@@ -1,8 +1,5 @@
 //! Storage and load metrics: partitions, archiving, admission queues and the read cache.
 
-use std::fmt;
-
-use prometheus_client::metrics::gauge::ConstGauge;
 use serde::Serialize;
 use sprawl_core::broker::status::{AdaptiveCounters, CompactionCounters, LoadLevel, ShardStatus};
 use sprawl_core::state_machine::DiskSpace;
@@ -10,7 +7,7 @@ use sprawl_io::storage::StorageStats;
 use sprawl_server_service::cluster::status::NodeStats;
 use utoipa::ToSchema;
 
-use super::writer::MetricWriter;
+use super::writer::{Gauge, MetricWriter};
 
 /// The name, help text and value of a counter of the adaptive behaviours.
 type AdaptiveMetric = (&'static str, &'static str, fn(&AdaptiveCounters) -> u64);
@@ -167,72 +164,72 @@ impl Storage {
     }
 }
 
-impl MetricWriter<'_, '_> {
-    pub(super) fn storage(&mut self, storage: &Storage) -> fmt::Result {
-        let kind = std::iter::once((storage.storage_type, ConstGauge::new(1_u64)));
+impl MetricWriter {
+    pub(super) fn storage(&mut self, storage: &Storage) {
+        let kind = std::iter::once((storage.storage_type, Gauge(1_u64)));
         self.family(
             ("sprawl_storage_type", "Always 1; the label gives the configured storage type"),
             "type",
             kind,
-        )?;
+        );
         let full = u64::from(storage.disk_full);
         let help = "1 if publishes are rejected because the disk is full";
-        self.gauge("sprawl_disk_full", help, full)?;
-        self.segment_files(storage)?;
-        self.gauge("sprawl_archived_messages", "Messages in the object store", storage.archived)?;
+        self.gauge("sprawl_disk_full", help, full);
+        self.segment_files(storage);
+        self.gauge("sprawl_archived_messages", "Messages in the object store", storage.archived);
         let waiting = storage.archive_waiting_bytes;
         let help = "Bytes waiting to be uploaded to the object store";
-        self.gauge("sprawl_archive_waiting_bytes", help, waiting)?;
+        self.gauge("sprawl_archive_waiting_bytes", help, waiting);
         let failing = storage.archive_failing;
         let help = "Partitions whose last archive attempt failed";
-        self.gauge("sprawl_archive_failing", help, failing)?;
+        self.gauge("sprawl_archive_failing", help, failing);
         let help = "Partitions with a replica on this node";
-        self.gauge("sprawl_partitions", help, storage.partitions)?;
+        self.gauge("sprawl_partitions", help, storage.partitions);
         let help = "Partitions that this node leads and serves";
-        self.gauge("sprawl_partitions_serving", help, storage.serving)?;
+        self.gauge("sprawl_partitions_serving", help, storage.serving);
         let help = "Partitions whose local log is corrupt";
-        self.gauge("sprawl_partitions_damaged", help, storage.damaged)?;
-        self.gauge("sprawl_messages", "Messages retained", storage.messages)?;
+        self.gauge("sprawl_partitions_damaged", help, storage.damaged);
+        self.gauge("sprawl_messages", "Messages retained", storage.messages);
         let in_flight = storage.in_flight_bytes;
-        self.gauge("sprawl_in_flight_bytes", "Bytes waiting to be written to disk", in_flight)?;
+        self.gauge("sprawl_in_flight_bytes", "Bytes waiting to be written to disk", in_flight);
         let level = storage.level as u64;
         let help = "Load of the busiest shard: 0 calm, 1 elevated, 2 high, 3 severe";
-        self.gauge("sprawl_load_level", help, level)?;
+        self.gauge("sprawl_load_level", help, level);
         let waiting = storage.waiting_bytes;
-        self.gauge("sprawl_waiting_bytes", "Bytes of publishes in the admission queues", waiting)?;
+        self.gauge("sprawl_waiting_bytes", "Bytes of publishes in the admission queues", waiting);
         let help = "Clients with queued publishes, on the shard with the most";
-        self.gauge("sprawl_waiting_clients", help, storage.waiting_clients)?;
+        self.gauge("sprawl_waiting_clients", help, storage.waiting_clients);
         let window = storage.window_bytes;
         let help = "Admission window: bytes that may be in flight to the disk";
-        self.gauge("sprawl_window_bytes", help, window)?;
+        self.gauge("sprawl_window_bytes", help, window);
         let seconds = storage.commit_seconds;
         let help = "Smoothed commit latency of the slowest shard";
-        self.float_gauge("sprawl_commit_seconds", help, seconds)?;
-        self.gauge("sprawl_cached_bytes", "Bytes in the read cache", storage.cached_bytes)?;
+        self.float_gauge("sprawl_commit_seconds", help, seconds);
+        self.gauge("sprawl_cached_bytes", "Bytes in the read cache", storage.cached_bytes);
         let CompactionCounters { rounds, removed, failures } = storage.compaction;
         let help = "Rounds of compaction by key completed without an object store";
-        self.counter("sprawl_local_compactions", help, rounds)?;
+        self.counter("sprawl_local_compactions", help, rounds);
         let help = "Messages removed by local compaction";
-        self.counter("sprawl_local_compaction_removed", help, removed)?;
+        self.counter("sprawl_local_compaction_removed", help, removed);
         let help = "Rounds of local compaction abandoned because a message was unreadable";
-        self.counter("sprawl_local_compaction_failures", help, failures)?;
+        self.counter("sprawl_local_compaction_failures", help, failures);
         for (name, help, value) in ADAPTIVE_METRICS {
-            self.counter(name, help, storage.adaptive.iter().map(value).sum())?;
+            self.counter(name, help, storage.adaptive.iter().map(value).sum());
         }
-        self.counter("sprawl_cache_hits", "Reads served from the cache", storage.cache_hits)?;
-        self.counter("sprawl_cache_misses", "Reads served from disk", storage.cache_misses)
+        self.counter("sprawl_cache_hits", "Reads served from the cache", storage.cache_hits);
+        self.counter("sprawl_cache_misses", "Reads served from disk", storage.cache_misses);
     }
 
-    fn segment_files(&mut self, storage: &Storage) -> fmt::Result {
+    fn segment_files(&mut self, storage: &Storage) {
         let help = "Segment files on the local disk";
-        self.gauge("sprawl_segment_files", help, storage.segment_files)?;
+        self.gauge("sprawl_segment_files", help, storage.segment_files);
         let help = "Total size of the segment files";
-        self.gauge("sprawl_segment_file_bytes", help, storage.segment_file_bytes)?;
+        self.gauge("sprawl_segment_file_bytes", help, storage.segment_file_bytes);
         let help = "Bytes of entries in the segment files that have not been deleted";
-        self.gauge("sprawl_segment_live_bytes", help, storage.segment_live_bytes)?;
+        self.gauge("sprawl_segment_live_bytes", help, storage.segment_live_bytes);
         let help = "Bytes appended to segment files, without the copies of the cleaner";
-        self.counter("sprawl_segment_written_bytes", help, storage.segment_written_bytes)?;
+        self.counter("sprawl_segment_written_bytes", help, storage.segment_written_bytes);
         let help = "Bytes that the cleaner copied out of partly unused segment files";
-        self.counter("sprawl_segment_cleaned_bytes", help, storage.segment_cleaned_bytes)
+        self.counter("sprawl_segment_cleaned_bytes", help, storage.segment_cleaned_bytes);
     }
 }

@@ -1,56 +1,91 @@
-//! Writes gauges, counters and labelled families in OpenMetrics text.
+//! Collects gauges, counters and labelled families into the snapshot of one scrape.
 
-use std::fmt;
+use sprawl_server_service::statistics::snapshot::{Family, Labels, Number, Series};
 
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
-use prometheus_client::metrics::counter::ConstCounter;
-use prometheus_client::metrics::gauge::ConstGauge;
+/// The name and the help text of a metric.
+pub(super) type Described = (&'static str, &'static str);
 
-/// Writes the OpenMetrics text of one scrape. Each metrics module adds a method for its own
-/// metrics.
-pub(super) struct MetricWriter<'a, 'e>(pub(super) &'a mut DescriptorEncoder<'e>);
+/// The metrics of one scrape. Each metrics module adds a method for its own metrics.
+#[derive(Default)]
+pub(super) struct MetricWriter(pub(super) Vec<Family>);
 
-impl MetricWriter<'_, '_> {
-    fn put(&mut self, name: &str, help: &str, metric: &impl EncodeMetric) -> fmt::Result {
-        let kind = metric.metric_type();
-        metric.encode(self.0.encode_descriptor(name, help, None, kind)?)
+/// The value of one series. Its type gives the type of the metric, even if that has no series.
+pub(super) trait Sample {
+    const SERIES: fn(Vec<(Labels, Number)>) -> Series;
+
+    fn number(self) -> Number;
+}
+
+/// A total since the node started.
+pub(super) struct Counter<N>(pub(super) N);
+
+/// A current value.
+pub(super) struct Gauge<N>(pub(super) N);
+
+impl<N: Into<Number>> Sample for Counter<N> {
+    const SERIES: fn(Vec<(Labels, Number)>) -> Series = Series::Counters;
+
+    fn number(self) -> Number {
+        self.0.into()
+    }
+}
+
+impl<N: Into<Number>> Sample for Gauge<N> {
+    const SERIES: fn(Vec<(Labels, Number)>) -> Series = Series::Gauges;
+
+    fn number(self) -> Number {
+        self.0.into()
+    }
+}
+
+impl MetricWriter {
+    fn put<S: Sample>(&mut self, name: &'static str, help: &'static str, sample: S) {
+        self.0.push(Family::new(name, help, S::SERIES(vec![(Labels::new(), sample.number())])));
     }
 
-    pub(super) fn gauge(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {
-        self.put(name, help, &ConstGauge::new(value))
+    pub(super) fn gauge(&mut self, name: &'static str, help: &'static str, value: u64) {
+        self.put(name, help, Gauge(value));
     }
 
-    pub(super) fn float_gauge(&mut self, name: &str, help: &str, value: f64) -> fmt::Result {
-        self.put(name, help, &ConstGauge::new(value))
+    pub(super) fn float_gauge(&mut self, name: &'static str, help: &'static str, value: f64) {
+        self.put(name, help, Gauge(value));
     }
 
-    pub(super) fn counter(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {
-        self.put(name, help, &ConstCounter::new(value))
+    pub(super) fn counter(&mut self, name: &'static str, help: &'static str, value: u64) {
+        self.put(name, help, Counter(value));
     }
 
-    /// Writes a metric family with one sample per value of `label`.
-    pub(super) fn family<M: EncodeMetric>(
+    /// Adds a metric with one sample per value of `label`, unless there are none.
+    pub(super) fn family(
         &mut self,
-        described: (&str, &str),
-        label: &str,
-        samples: impl Iterator<Item = (&'static str, M)>,
-    ) -> fmt::Result {
-        self.labelled(described, samples.map(|(value, metric)| ([(label, value)], metric)))
+        described: Described,
+        label: &'static str,
+        samples: impl Iterator<Item = (impl Into<String>, impl Sample)>,
+    ) {
+        self.labelled(described, samples.map(|(value, sample)| ([(label, value)], sample)));
     }
 
-    /// Writes a metric family whose samples have `N` labels, each a name and a value.
-    pub(super) fn labelled<'l, M: EncodeMetric, const N: usize>(
+    /// Adds a metric whose samples have `N` labels, unless there are no samples.
+    pub(super) fn labelled<const N: usize>(
         &mut self,
-        (name, help): (&str, &str),
-        samples: impl Iterator<Item = ([(&'l str, &'static str); N], M)>,
-    ) -> fmt::Result {
+        described: Described,
+        samples: impl Iterator<Item = ([(&'static str, impl Into<String>); N], impl Sample)>,
+    ) {
         let mut samples = samples.peekable();
-        let Some((_, first)) = samples.peek() else { return Ok(()) };
-        let kind = first.metric_type();
-        let mut family = self.0.encode_descriptor(name, help, None, kind)?;
-        for (labels, metric) in samples {
-            metric.encode(family.encode_family(&labels)?)?;
+        if samples.peek().is_some() {
+            self.declared(described, samples);
         }
-        Ok(())
+    }
+
+    /// Like [`labelled`](Self::labelled), but declares the metric even without samples.
+    pub(super) fn declared<S: Sample, const N: usize>(
+        &mut self,
+        (name, help): Described,
+        samples: impl Iterator<Item = ([(&'static str, impl Into<String>); N], S)>,
+    ) {
+        let series = samples.map(|(labels, sample)| {
+            (labels.map(|(name, value)| (name, value.into())).into(), sample.number())
+        });
+        self.0.push(Family::new(name, help, S::SERIES(series.collect())));
     }
 }
