@@ -55,6 +55,7 @@ impl DiskDefect {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::invariants::ExitCause::{Other, Retired};
     use crate::invariants::fixtures::{HOLDS, violations_of};
 
     #[test]
@@ -71,16 +72,20 @@ mod tests {
 
     #[test]
     fn exit_reason_must_name_the_defect() {
-        let ended = |reason: &str, leaves| {
+        let ended = |reason: &str, cause, leaves| {
             let exit = ProcessExit {
                 machine: 0,
                 reason: reason.to_owned(),
+                cause,
                 decommissioning: leaves,
                 is_old: false,
             };
             violations_of(|findings| DiskDefect::ROLLED_BACK.check_exit(&exit, findings))
         };
-        assert_eq!([ended("it was rolled back", false), ended("it is retired", true)], [HOLDS; 2]);
-        assert_eq!(ended("it is retired", false), ["CopiesAreRefused"]);
+        assert_eq!(
+            [ended("it was rolled back", Other, false), ended("it is retired", Retired, true)],
+            [HOLDS; 2]
+        );
+        assert_eq!(ended("it is retired", Retired, false), ["CopiesAreRefused"]);
     }
 }

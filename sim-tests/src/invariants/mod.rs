@@ -74,7 +74,7 @@ pub(crate) use max_deliveries::check_count;
 pub(crate) use messages::{ReadBack, check_messages, check_published};
 pub(crate) use metadata_linearizable::MetadataLinearizable;
 pub(crate) use no_expired_delivery::check_not_expired;
-pub(crate) use nodes_go_on::ProcessExit;
+pub(crate) use nodes_go_on::{ExitCause, ProcessExit};
 pub(crate) use not_before_delay::check_due;
 pub(crate) use nothing_unexpired_deleted::check_removals;
 pub(crate) use number_stands_once::check_numbers;

@@ -45,7 +45,7 @@ export interface NodeStatus {
 export interface Health {
   status: string;
   version: string;
-  findings: { status: string; subject: string; detail: string }[];
+  findings: { code: string; status: string; subject: string; detail: string }[];
 }
 
 export interface TopicSummary {

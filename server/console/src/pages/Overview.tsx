@@ -36,9 +36,9 @@ export function Overview() {
       about={health ? `Sprawl ${health.version}` : "Sprawl"}
       actions={<RangePicker />}
     >
-      {health?.findings.map(({ subject, detail }) => (
+      {health?.findings.map(({ code, subject, detail }) => (
         <Notice key={detail} tone="warn">
-          <strong>{words(subject)}:</strong> {detail}
+          <strong>{words(subject)}:</strong> {detail} <code>{code}</code>
         </Notice>
       ))}
       <PartialNotice of={metrics.data} />

@@ -42,6 +42,8 @@ struct Finding {
     node: String,
     subject: String,
     level: &'static str,
+    /// The code of a node's health finding. Nodes before 0.2.0 send none.
+    code: Option<String>,
     detail: String,
     advice: String,
 }
@@ -105,6 +107,7 @@ fn cluster_finding(node: &str, (detail, advice): (String, &str)) -> Finding {
         node: node.to_owned(),
         subject: CLUSTER_STATUS.to_owned(),
         level: "critical",
+        code: None,
         detail,
         advice: advice.to_owned(),
     }
@@ -120,6 +123,7 @@ fn endpoint_findings(
         node: node.to_owned(),
         subject: path.to_owned(),
         level,
+        code: None,
         detail,
         advice: advice.to_owned(),
     };
@@ -142,7 +146,8 @@ fn endpoint_findings(
             found["status"] == "critical" || CRITICAL_SUBJECTS.contains(&subject.as_str());
         let level = if is_critical { "critical" } else { "warning" };
         let detail = output::plain(&found["detail"]);
-        all.push(finding(level, format!("{subject}: {detail}"), ""));
+        let code = found["code"].as_str().map(str::to_owned);
+        all.push(Finding { code, ..finding(level, format!("{subject}: {detail}"), "") });
     }
     if all.is_empty() {
         all.push(match response.status.is_success() {
@@ -155,11 +160,12 @@ fn endpoint_findings(
 
 impl Finding {
     fn print(&self) -> anyhow::Result<()> {
-        let Self { node, subject, level, detail, advice } = self;
+        let Self { node, subject, level, code, detail, advice } = self;
         let mut text = format!("{level:8}  {node}{subject}");
         if !detail.is_empty() {
             text.push_str(&format!("  {detail}"));
         }
+        text.extend(code.iter().map(|code| format!(" [{code}]")));
         if !advice.is_empty() {
             text.push_str(&format!("\n          {advice}"));
         }
@@ -167,9 +173,10 @@ impl Finding {
     }
 
     fn to_json(&self) -> Value {
-        let Self { node, subject, level, detail, advice } = self;
+        let Self { node, subject, level, code, detail, advice } = self;
         json!({
             "node": node, "check": subject, "status": level, "detail": detail, "advice": advice,
+            "code": code,
         })
     }
 }

@@ -6,12 +6,14 @@ use sprawl_io::peer::PeerSecurity;
 use sprawl_server_formats::duration::rfc3339;
 
 use crate::Service;
+use crate::cluster::health_code::HealthCode;
 
 /// Maximum time before its expiry at which a certificate causes a warning, in milliseconds.
 const WARNING_MILLIS_MAX: u64 = 30 * 86_400_000;
 
 /// A problem with a certificate.
 pub(crate) struct CertificateProblem {
+    pub(crate) code: HealthCode,
     /// Whether new connections fail because of it.
     pub(crate) is_critical: bool,
     pub(crate) detail: String,
@@ -41,9 +43,15 @@ impl Service {
 
 fn problems(status: &CertificateStatus, now: WallTime) -> Vec<CertificateProblem> {
     let listener = status.listener;
-    let warning = |detail| CertificateProblem { is_critical: false, detail };
+    let warning = |code, detail| CertificateProblem { code, is_critical: false, detail };
+    let is_valid = status.leaf.contains(now);
     let leaf = describe(status.leaf, now).map(|state| CertificateProblem {
-        is_critical: !status.leaf.contains(now),
+        code: if is_valid {
+            HealthCode::CertificateExpiring
+        } else {
+            HealthCode::CertificateInvalid
+        },
+        is_critical: !is_valid,
         detail: format!(
             "the certificate for {listener} connections {state}; replace its files, which needs no \
              restart"
@@ -51,13 +59,15 @@ fn problems(status: &CertificateStatus, now: WallTime) -> Vec<CertificateProblem
     });
     // A bundle may still hold an old, unused CA, so this is never critical.
     let ca = status.ca.and_then(|ca| describe(ca, now)).map(|state| {
-        warning(format!("a CA for {listener} connections {state}; replace or remove it"))
+        let detail = format!("a CA for {listener} connections {state}; replace or remove it");
+        warning(HealthCode::CaExpiring, detail)
     });
     let reload = status.problem.as_ref().map(|why| {
-        warning(format!(
+        let detail = format!(
             "the changed TLS files for {listener} connections are not in use; correct them before \
              the next restart: {why}"
-        ))
+        );
+        warning(HealthCode::TlsReloadFailed, detail)
     });
     [leaf, ca, reload].into_iter().flatten().collect()
 }

@@ -21,6 +21,7 @@ use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::health::{HealthFinding, Severity};
+use crate::cluster::health_code::HealthCode;
 use crate::{Caller, Service, ServiceError};
 pub use event::{AuditEvent, AuditOutcome, AuditRecord};
 pub use query::AuditQuery;
@@ -135,6 +136,7 @@ impl Service {
     pub(crate) fn check_audit(&self) -> Option<HealthFinding> {
         let counters = self.audit_counters()?;
         (counters.failing.load(Ordering::Relaxed) > 0).then(|| HealthFinding {
+            code: HealthCode::AuditLogUnwritable,
             subject: "audit",
             severity: Severity::Warning,
             detail: format!(

@@ -11,6 +11,7 @@ use sprawl_io::call::ExitReason;
 
 use super::node::SHARDS_WAIT_MAX;
 use crate::authorization::Need;
+use crate::cluster::health_code::HealthCode;
 use crate::{Caller, Service, ServiceError};
 
 /// The fraction of the disk in use at which health becomes a warning.
@@ -32,6 +33,8 @@ pub enum Severity {
 
 /// A problem that a health check found.
 pub struct HealthFinding {
+    /// The kind of problem.
+    pub code: HealthCode,
     /// The affected component, such as `disk` or `cluster`.
     pub(crate) subject: &'static str,
     pub(crate) severity: Severity,
@@ -95,14 +98,14 @@ impl Service {
 
     async fn findings(&self, view: &View) -> Vec<HealthFinding> {
         if let Some(reason) = self.exit_reason() {
-            return vec![critical("node", reason)];
+            return vec![critical(HealthCode::NodeStopped, "node", reason)];
         }
         let Ok(shards) = self.shard_statuses().await else {
             let detail = format!(
                 "the shards do not respond within {} s: the host is overloaded, or the disk hangs",
                 SHARDS_WAIT_MAX.as_secs()
             );
-            return vec![critical("shards", detail)];
+            return vec![critical(HealthCode::ShardsUnresponsive, "shards", detail)];
         };
         let mut findings = Vec::new();
         findings.extend(self.check_storage_type());
@@ -117,7 +120,9 @@ impl Service {
         findings.extend(self.check_clock().await);
         findings.extend(self.check_seeds());
         let providers = self.identity_provider_problems().into_iter();
-        findings.extend(providers.map(|(subject, detail)| warning(subject, detail)));
+        findings.extend(providers.map(|(subject, detail)| {
+            warning(HealthCode::IdentityProviderUnusable, subject, detail)
+        }));
         findings.extend(self.check_certificates());
         findings.extend(self.check_audit());
         findings.extend(self.check_object_store().await);
@@ -138,7 +143,7 @@ impl Service {
     fn check_storage_type(&self) -> Option<HealthFinding> {
         let detail = "all messages are in memory (--storage-type memory): they are lost when the \
                       node stops";
-        self.0.in_memory.then(|| warning("storage", detail))
+        self.0.in_memory.then(|| warning(HealthCode::StorageInMemory, "storage", detail))
     }
 
     fn check_disk(&self, shards: &[ShardStatus]) -> Option<HealthFinding> {
@@ -146,12 +151,12 @@ impl Service {
         if shards.iter().any(|shard| shard.disk == DiskSpace::Full) {
             let detail = "the disk is full: publishes are rejected, reads continue; free some \
                           space, or raise --disk-max-size";
-            return Some(critical("disk", detail));
+            return Some(critical(HealthCode::DiskFull, "disk", detail));
         }
         let percent = (fullness * 100.0) as u64;
         let detail =
             format!("the disk is {percent} % full; free some space before publishes are rejected");
-        (fullness >= DISK_WARNING).then(|| warning("disk", detail))
+        (fullness >= DISK_WARNING).then(|| warning(HealthCode::DiskNearlyFull, "disk", detail))
     }
 
     fn check_corruption(&self, view: &View, shards: &[ShardStatus]) -> Vec<HealthFinding> {
@@ -165,18 +170,30 @@ impl Service {
         let corrupt = partitions(shards).filter(|partition| partition.damaged.is_some());
         let (repairable, stranded): (Vec<_>, Vec<_>) = corrupt.partition(is_repairable);
         let groups = [
-            (repairable, Severity::Warning, "their leaders repair these replicas; check the disk"),
-            (stranded, Severity::Critical, "start the other replicas' nodes, or restore the data"),
+            (
+                repairable,
+                HealthCode::ReplicasDamaged,
+                Severity::Warning,
+                "their leaders repair these replicas; check the disk",
+            ),
+            (
+                stranded,
+                HealthCode::PartitionsDamaged,
+                Severity::Critical,
+                "start the other replicas' nodes, or restore the data",
+            ),
         ];
         let mut findings = Vec::new();
-        for (group, severity, remedy) in groups.into_iter().filter(|group| !group.0.is_empty()) {
+        for (group, code, severity, remedy) in
+            groups.into_iter().filter(|group| !group.0.is_empty())
+        {
             let names = group.iter().take(NAMED_MAX).filter_map(|partition| {
                 let reason = partition.damaged.as_ref()?;
                 Some(format!("{}/{} ({reason})", partition.topic, partition.number))
             });
             let names = names.collect::<Vec<_>>().join(", ");
             let detail = format!("{} damaged: {names}; {remedy}", group.len());
-            findings.push(HealthFinding { subject: "partitions", severity, detail });
+            findings.push(HealthFinding { code, subject: "partitions", severity, detail });
         }
         findings
     }
@@ -184,22 +201,25 @@ impl Service {
     fn check_serving(&self, view: &View, shards: &[ShardStatus]) -> Option<HealthFinding> {
         let count = self.unserved_count(view, shards);
         let detail = format!("{count} partitions are not served yet; publishes to them get 503");
-        (count > 0).then(|| warning("partitions", detail))
+        (count > 0).then(|| warning(HealthCode::PartitionsNotServed, "partitions", detail))
     }
 
     fn check_archiving(&self, shards: &[ShardStatus]) -> Option<HealthFinding> {
         let failures = || partitions(shards).filter_map(|one| one.archive.problem.as_ref());
         let archived: u64 = partitions(shards).map(|one| one.archive.held.messages).sum();
-        let detail = if self.0.node.archive().is_none() && archived > 0 {
-            format!(
+        let (code, detail) = if self.0.node.archive().is_none() && archived > 0 {
+            let detail = format!(
                 "{archived} messages are in an object store that this node is not configured for, \
                  and cannot be read; start it with its previous --storage-type"
-            )
+            );
+            (HealthCode::ObjectStoreNotConfigured, detail)
         } else {
             let (first, count) = (failures().next()?, failures().count());
-            format!("{count} partitions could not be archived at the last attempt: {first}")
+            let detail =
+                format!("{count} partitions could not be archived at the last attempt: {first}");
+            (HealthCode::ArchivingFailed, detail)
         };
-        Some(warning("archive", detail))
+        Some(warning(code, "archive", detail))
     }
 
     fn check_archive_reads(&self) -> Option<HealthFinding> {
@@ -210,20 +230,24 @@ impl Service {
             misses.len(),
             misses.first()?
         );
-        Some(warning("archive", detail))
+        Some(warning(HealthCode::ArchiveObjectsUnreadable, "archive", detail))
     }
 
     async fn check_quorum(&self, view: &View) -> Option<HealthFinding> {
         let me = self.identity();
         let has_leader = self.raft_status().await.leader.is_some();
         if !view.has_registered(me.disk, me.boot) {
-            return Some(warning("cluster", self.unregistered_reason(view, has_leader)));
+            return Some(warning(
+                HealthCode::NodeNotRegistered,
+                "cluster",
+                self.unregistered_reason(view, has_leader),
+            ));
         }
         let detail = format!(
             "the cluster has no leader: partitions keep serving, but the metadata cannot change; \
              {RESTORE_QUORUM}"
         );
-        (!has_leader).then(|| critical("cluster", detail))
+        (!has_leader).then(|| critical(HealthCode::NoClusterLeader, "cluster", detail))
     }
 
     fn check_nodes(&self, view: &View) -> Option<HealthFinding> {
@@ -241,7 +265,7 @@ impl Service {
             view.nodes.len(),
             down[..down.len().min(NAMED_MAX)].join(", ")
         );
-        (!down.is_empty()).then(|| warning("cluster", detail))
+        (!down.is_empty()).then(|| warning(HealthCode::NodesDown, "cluster", detail))
     }
 
     async fn check_clock(&self) -> Option<HealthFinding> {
@@ -251,7 +275,7 @@ impl Service {
              right, stop all nodes and then start them",
             skew.as_secs_f64()
         );
-        Some(warning("clock", detail))
+        Some(warning(HealthCode::ClockSkew, "clock", detail))
     }
 
     fn check_seeds(&self) -> Option<HealthFinding> {
@@ -261,13 +285,13 @@ impl Service {
              this node is in the wrong cluster, start it with an empty data directory",
             seeds.join(", ")
         );
-        (!seeds.is_empty()).then(|| warning("seeds", detail))
+        (!seeds.is_empty()).then(|| warning(HealthCode::ForeignSeeds, "seeds", detail))
     }
 
     fn check_certificates(&self) -> impl Iterator<Item = HealthFinding> {
         self.certificate_problems().into_iter().map(|problem| match problem.is_critical {
-            true => critical("certificates", problem.detail),
-            false => warning("certificates", problem.detail),
+            true => critical(problem.code, "certificates", problem.detail),
+            false => warning(problem.code, "certificates", problem.detail),
         })
     }
 
@@ -276,7 +300,7 @@ impl Service {
         let error = self.0.node.archive()?.problem().await?;
         let detail =
             format!("the object store is not usable, so messages stay on the disk: {error}");
-        Some(warning("archive", detail))
+        Some(warning(HealthCode::ObjectStoreUnusable, "archive", detail))
     }
 
     /// Explains why the node has not registered with the cluster since it started.
@@ -311,17 +335,17 @@ fn check_load(shards: &[ShardStatus]) -> Option<HealthFinding> {
          than their share get 429; send less, or give the node a faster disk"
     );
     let is_overloaded = shards.iter().any(|shard| shard.admission.level >= LoadLevel::High);
-    is_overloaded.then(|| warning("load", detail))
+    is_overloaded.then(|| warning(HealthCode::Overloaded, "load", detail))
 }
 
 fn partitions(shards: &[ShardStatus]) -> impl Iterator<Item = &PartitionStatus> {
     shards.iter().flat_map(|shard| &shard.partitions)
 }
 
-fn warning(subject: &'static str, detail: impl Into<String>) -> HealthFinding {
-    HealthFinding { subject, severity: Severity::Warning, detail: detail.into() }
+fn warning(code: HealthCode, subject: &'static str, detail: impl Into<String>) -> HealthFinding {
+    HealthFinding { code, subject, severity: Severity::Warning, detail: detail.into() }
 }
 
-fn critical(subject: &'static str, detail: impl Into<String>) -> HealthFinding {
-    HealthFinding { subject, severity: Severity::Critical, detail: detail.into() }
+fn critical(code: HealthCode, subject: &'static str, detail: impl Into<String>) -> HealthFinding {
+    HealthFinding { code, subject, severity: Severity::Critical, detail: detail.into() }
 }

@@ -1,6 +1,7 @@
 //! Cluster status and administration.
 
 pub mod health;
+pub mod health_code;
 pub mod kafka_address;
 pub mod node;
 pub mod status;

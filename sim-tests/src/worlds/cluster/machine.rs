@@ -31,7 +31,7 @@ use crate::env::disk::{DurableState, SimDisk, WriteStage};
 use crate::env::net::SimNetwork;
 use crate::env::object_store::SimObjectStore;
 use crate::event_log::MachineStatus;
-use crate::invariants::{DiskDefect, ProcessExit};
+use crate::invariants::{DiskDefect, ExitCause, ProcessExit};
 use crate::plan::{RETENTION_AFTER_DUE, SimRng};
 use crate::trace::SharedObserver;
 
@@ -105,7 +105,7 @@ struct Inner {
     was_sole_voter: bool,
     rng: SimRng,
     handle: Option<NodeHandle>,
-    exit: Option<String>,
+    exit: Option<(ExitCause, String)>,
     /// Set if the node must refuse to run from this disk.
     disk_defect: Option<DiskDefect>,
     /// Whether the node was asked to decommission.
@@ -241,8 +241,9 @@ impl Machine {
     /// Returns why the process exited on its own, if it did. Cleared by the next kill or start.
     pub(super) fn exit(&self) -> Option<ProcessExit> {
         let inner = self.lock();
-        let (reason, leaves, is_old) = (inner.exit.clone()?, inner.decommissioning, inner.old.0);
-        Some(ProcessExit { machine: self.number, reason, decommissioning: leaves, is_old })
+        let ((cause, reason), leaves, is_old) =
+            (inner.exit.clone()?, inner.decommissioning, inner.old.0);
+        Some(ProcessExit { machine: self.number, reason, cause, decommissioning: leaves, is_old })
     }
 
     /// Starts or restarts the process.
@@ -478,11 +479,11 @@ impl Machine {
     }
 
     async fn run_process(self) {
-        let reason = self.serve().await;
+        let (cause, reason) = self.serve().await;
         self.observer.log_process(self.number, MachineStatus::Stopped, &reason);
         {
             let mut inner = self.lock();
-            (inner.handle, inner.exit) = (None, Some(reason));
+            (inner.handle, inner.exit) = (None, Some((cause, reason)));
             inner.disruptions += 1;
         }
         // The world kills the remaining tasks of the process.
@@ -528,7 +529,7 @@ impl Machine {
         Options { name, shards: 1, cluster, budget, archive, entropy }
     }
 
-    async fn serve(&self) -> String {
+    async fn serve(&self) -> (ExitCause, String) {
         let clock = SimClock::start(self.began, self.wall_error.clone()).with_drift(self.drift());
         let address: SocketAddr = (self.address(), PORT).into();
         let (disk, mut options) = (self.disk(), self.options(address));
@@ -550,7 +551,9 @@ impl Machine {
         };
         let node = match started {
             Ok(node) => node,
-            Err(error) => return format!("it does not start: {error}"),
+            Err(error) => {
+                return (ExitCause::of_failed_start(&error), format!("it does not start: {error}"));
+            }
         };
         self.lock().handle = Some(node.clone());
         let has_clients = protocol_process::is_needed(&self.plan) || self.first_peer.is_some();
@@ -563,9 +566,13 @@ impl Machine {
             None => node.ended().await,
         };
         match ended {
-            ExitReason::Shutdown => "shut down".to_owned(),
-            ExitReason::DiskFailed(reason) => format!("the disk failed: {reason}"),
-            ExitReason::Halted(reason) => format!("halted: {reason}"),
+            ExitReason::Shutdown => (ExitCause::Other, "shut down".to_owned()),
+            ExitReason::DiskFailed(reason) => {
+                (ExitCause::Other, format!("the disk failed: {reason}"))
+            }
+            ExitReason::Halted(reason) => {
+                (ExitCause::of_halt(node.halt_cause()), format!("halted: {reason}"))
+            }
         }
     }
 }

@@ -30,6 +30,9 @@ pub(crate) enum Level {
 /// A problem found by the health check.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Finding {
+    /// The kind of problem, such as `disk_full`. Unlike `detail`, a code never changes; later
+    /// versions may add codes.
+    code: &'static str,
     /// The affected area: `archive`, `certificates`, `cluster`, `clock`, `disk`, `ldap`, `load`,
     /// `oidc`, `partitions`, `seeds`, `shards`, `storage` or `node`.
     subject: &'static str,
@@ -164,11 +167,11 @@ pub(crate) async fn ready(State(service): State<Service>, _: NoQuery) -> Result<
 }
 
 impl From<HealthFinding> for Finding {
-    fn from(HealthFinding { subject, severity, detail }: HealthFinding) -> Self {
+    fn from(HealthFinding { code, subject, severity, detail }: HealthFinding) -> Self {
         let status = match severity {
             Severity::Warning => Level::Warning,
             Severity::Critical => Level::Critical,
         };
-        Self { subject, status, detail }
+        Self { code: code.as_str(), subject, status, detail }
     }
 }

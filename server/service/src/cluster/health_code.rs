@@ -1,0 +1,88 @@
+//! The stable codes of health findings.
+
+/// The kind of problem that a health check found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum HealthCode {
+    /// The node has stopped.
+    NodeStopped,
+    /// The shards do not respond.
+    ShardsUnresponsive,
+    /// Messages are kept only in memory.
+    StorageInMemory,
+    /// The disk will soon be full.
+    DiskNearlyFull,
+    /// The disk is full, so publishes are rejected.
+    DiskFull,
+    /// Publishes wait for the disk.
+    Overloaded,
+    /// Replicas are corrupt, and their leaders repair them.
+    ReplicasDamaged,
+    /// Replicas are corrupt, and no other node leads their partitions.
+    PartitionsDamaged,
+    /// The node does not serve all partitions that it leads yet.
+    PartitionsNotServed,
+    /// Messages are archived, but the node has no object store.
+    ObjectStoreNotConfigured,
+    /// The node's last probe of its object store or its last upload failed.
+    ObjectStoreUnusable,
+    /// The last attempt to archive some partitions failed.
+    ArchivingFailed,
+    /// Recently requested objects are missing or corrupt.
+    ArchiveObjectsUnreadable,
+    /// The node has not registered with a cluster since it started.
+    NodeNotRegistered,
+    /// The metadata Raft group has no leader.
+    NoClusterLeader,
+    /// Nodes of the cluster are down.
+    NodesDown,
+    /// The node's clock differs from cluster time.
+    ClockSkew,
+    /// Seeds belong to another cluster.
+    ForeignSeeds,
+    /// The OpenID Connect provider or the LDAP directory fails.
+    IdentityProviderUnusable,
+    /// A certificate of the node expires soon.
+    CertificateExpiring,
+    /// A certificate of the node has expired, or is not valid yet.
+    CertificateInvalid,
+    /// A CA expires soon, or is outside its validity.
+    CaExpiring,
+    /// Changed TLS files were rejected.
+    TlsReloadFailed,
+    /// The audit log cannot be written.
+    AuditLogUnwritable,
+}
+
+impl HealthCode {
+    /// Returns the code as clients see it. They act on it, so it never changes.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::NodeStopped => "node_stopped",
+            Self::ShardsUnresponsive => "shards_unresponsive",
+            Self::StorageInMemory => "storage_in_memory",
+            Self::DiskNearlyFull => "disk_nearly_full",
+            Self::DiskFull => "disk_full",
+            Self::Overloaded => "overloaded",
+            Self::ReplicasDamaged => "replicas_damaged",
+            Self::PartitionsDamaged => "partitions_damaged",
+            Self::PartitionsNotServed => "partitions_not_served",
+            Self::ObjectStoreNotConfigured => "object_store_not_configured",
+            Self::ObjectStoreUnusable => "object_store_unusable",
+            Self::ArchivingFailed => "archiving_failed",
+            Self::ArchiveObjectsUnreadable => "archive_objects_unreadable",
+            Self::NodeNotRegistered => "node_not_registered",
+            Self::NoClusterLeader => "no_cluster_leader",
+            Self::NodesDown => "nodes_down",
+            Self::ClockSkew => "clock_skew",
+            Self::ForeignSeeds => "foreign_seeds",
+            Self::IdentityProviderUnusable => "identity_provider_unusable",
+            Self::CertificateExpiring => "certificate_expiring",
+            Self::CertificateInvalid => "certificate_invalid",
+            Self::CaExpiring => "ca_expiring",
+            Self::TlsReloadFailed => "tls_reload_failed",
+            Self::AuditLogUnwritable => "audit_log_unwritable",
+        }
+    }
+}
