@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
+use sprawl_core::backoff::Backoff;
 use tokio::time::Instant;
 
 use crate::credentials::Credentials;
@@ -18,10 +19,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for the response to a SQL statement, which the node runs for up to 30 s.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Initial backoff between attempts. It doubles after each one.
-const BACKOFF_MIN: Duration = Duration::from_millis(100);
-/// Maximum backoff, unless a node sends a longer `Retry-After`.
-const BACKOFF_MAX: Duration = Duration::from_secs(2);
+/// The delays between attempts, unless a node sends `Retry-After`.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 /// Time after which a request that is still being retried prints the cause of its failures.
 const RETRY_NOTICE_AFTER: Duration = Duration::from_secs(2);
 /// Upper limit on a node's `Retry-After`.
@@ -320,7 +319,7 @@ impl Client {
         retry_timeout: Duration,
     ) -> Result<NodeResponse, RequestError> {
         let deadline = Instant::now() + retry_timeout;
-        let mut backoff = BACKOFF_MIN;
+        let mut backoff = BACKOFF.min;
         // The number of node failures so far, and the longest `Retry-After` in this round of the
         // nodes.
         let (mut failed, mut after) = (0_usize, None);
@@ -355,7 +354,7 @@ impl Client {
                 return result;
             }
             tokio::time::sleep(rest).await;
-            backoff = (backoff * 2).min(BACKOFF_MAX);
+            backoff = BACKOFF.after(backoff);
         }
     }
 

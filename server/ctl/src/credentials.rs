@@ -76,10 +76,7 @@ impl Credentials {
             let verifier = NodeVerifier::new(tls::read_certificates(&file).context("--ca-cert")?)?;
             builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier))
         } else {
-            let mut roots = RootCertStore::empty();
-            if has_https_node {
-                roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-            }
+            let roots = if has_https_node { tls::system_roots() } else { RootCertStore::empty() };
             builder.with_root_certificates(roots)
         };
         Ok(match (path(self.client_cert_path.as_ref()), path(self.client_key_path.as_ref())) {

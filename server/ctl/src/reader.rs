@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Context as _;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::Method;
 use serde_json::Value;
 use sprawl_core::ids::TopicName;
@@ -43,8 +44,7 @@ impl Reader {
 
     /// Sets the zone whose in-sync replica should serve the reads.
     pub(crate) fn in_zone(self, zone: Option<&str>) -> Self {
-        let escape = |zone: &str| zone.bytes().map(|byte| format!("%{byte:02X}")).collect();
-        let escaped: Option<String> = zone.map(escape);
+        let escaped = zone.map(|zone| utf8_percent_encode(zone, NON_ALPHANUMERIC));
         Self { zone: escaped.map(|zone| format!("&zone={zone}")).unwrap_or_default(), ..self }
     }
 

@@ -33,6 +33,7 @@ const CALENDAR_UNITS: [&str; 6] = ["y", "year", "years", "mo", "month", "months"
 const DURATION_FORMATS: &str =
     "expected a number of seconds, or a value such as 250ms, 10s, 1h30m, 7d or PT10S";
 const NO_FIXED_LENGTH: &str = "months and years have no fixed length; write days, such as 30d";
+const UNIT_ORDER: &str = "write each unit once, from the largest to the smallest, as in 1h30m";
 const TOO_LONG: &str = "the maximum is 100 years";
 
 /// Error for an invalid duration. Holds the input and the reason.
@@ -47,71 +48,97 @@ pub struct InvalidDuration(String, &'static str);
 ///
 /// Fails for any other input, for negative numbers and for durations above [`SPAN_MAX`].
 pub fn parse(text: &str) -> Result<Duration, InvalidDuration> {
-    let trimmed = text.trim();
-    let span = match trimmed.strip_prefix(['P', 'p']) {
-        Some(iso) => parse_iso(iso),
-        None => parse_plain(trimmed),
+    let numbers = text.trim().split(char::is_alphabetic).filter(|part| !part.is_empty());
+    let span = match split_term(text.trim()) {
+        _ if text.contains(',') => {
+            Err("a comma is ambiguous; write 1.5h or 1500s, without separators")
+        }
+        Some((seconds, "", "")) => term(seconds, SECOND_NANOS),
+        Some((_, "M", _)) => {
+            Err("M may mean minutes or months; write m for minutes, or days as 30d")
+        }
+        // Bounds the memory that the terms of a request take.
+        _ if numbers.count() > UNITS.len() => Err(DURATION_FORMATS),
+        _ => terms(text, DURATION_FORMATS).and_then(|terms| sum_descending(&terms)),
     };
     let span = span.and_then(|span| if span > SPAN_MAX { Err(TOO_LONG) } else { Ok(span) });
     span.map_err(|why| InvalidDuration(text.chars().take(32).collect(), why))
 }
 
-fn parse_plain(text: &str) -> Result<Duration, &'static str> {
-    if text.contains(',') {
-        return Err("a comma is ambiguous; write 1.5h or 1500s, without separators");
-    }
-    match split_term(text)? {
-        (seconds, "", "") => term(seconds, SECOND_NANOS),
-        (_, "M", _) => Err("M may mean minutes or months; write m for minutes, or days as 30d"),
-        _ => sum_terms(text, |_| true),
-    }
+/// Parses a SQL interval as milliseconds. It has the spellings of [`parse`], but every number needs
+/// a unit, units come in any order, `M` is minutes, and there is no maximum.
+///
+/// # Errors
+///
+/// The reason, which does not repeat `text`.
+pub fn parse_interval_millis(text: &str) -> Result<f64, &'static str> {
+    let terms = terms(text, "the number or the unit is missing or unknown")?;
+    Ok(terms.iter().map(|&(number, nanos)| number * (nanos as f64 / 1e6)).sum())
 }
 
-/// Parses an ISO 8601 duration after its `P`.
-fn parse_iso(text: &str) -> Result<Duration, &'static str> {
-    let (days, clock) = match text.split_once(['T', 't']) {
+/// A number, and the length of its unit in nanoseconds.
+type Term = (f64, u64);
+
+/// Reads the terms of a plain or ISO 8601 duration. `malformed` is the reason for a syntax error.
+fn terms(text: &str, malformed: &'static str) -> Result<Vec<Term>, &'static str> {
+    let Some(iso) = text.trim().strip_prefix(['P', 'p']) else {
+        return read_terms(text.trim(), |_| true, malformed);
+    };
+    let (days, clock) = match iso.split_once(['T', 't']) {
         Some((days, clock)) => (days, Some(clock)),
-        None => (text, None),
+        None => (iso, None),
     };
     if days.contains(['M', 'm']) {
         return Err(NO_FIXED_LENGTH);
     }
-    let days = match (days, clock) {
-        ("", Some(_)) => Duration::ZERO,
-        _ => sum_terms(days, |unit| matches!(unit, "w" | "d"))?,
+    let mut terms = match (days, clock) {
+        ("", Some(_)) => Vec::new(),
+        _ => read_terms(days, |unit| matches!(unit, "w" | "d"), malformed)?,
     };
-    let clock = clock.map(|clock| sum_terms(clock, |unit| matches!(unit, "h" | "m" | "s")));
-    Ok(days.saturating_add(clock.transpose()?.unwrap_or_default()))
+    if let Some(clock) = clock {
+        terms.extend(read_terms(clock, |unit| matches!(unit, "h" | "m" | "s"), malformed)?);
+    }
+    Ok(terms)
 }
 
-/// Adds up one or more numbers with units, each unit smaller than the one before.
-fn sum_terms(mut text: &str, allowed: fn(&str) -> bool) -> Result<Duration, &'static str> {
-    let (mut sum, mut previous) = (Duration::ZERO, u64::MAX);
+/// Reads one or more numbers with units.
+fn read_terms(
+    mut text: &str,
+    allowed: fn(&str) -> bool,
+    malformed: &'static str,
+) -> Result<Vec<Term>, &'static str> {
+    let mut terms = Vec::new();
     loop {
-        let (number, unit, rest) = split_term(text)?;
+        let (number, unit, rest) = split_term(text).ok_or(malformed)?;
         let unit = unit.to_ascii_lowercase();
         if CALENDAR_UNITS.contains(&unit.as_str()) {
             return Err(NO_FIXED_LENGTH);
         }
         let found = UNITS.iter().find(|(names, _)| names.contains(&unit.as_str()));
-        let &(_, nanos) = found.filter(|_| allowed(&unit)).ok_or(DURATION_FORMATS)?;
-        if nanos >= previous {
-            return Err("write each unit once, from the largest to the smallest, as in 1h30m");
-        }
-        sum = sum.saturating_add(term(number, nanos)?);
+        terms.push((number, found.filter(|_| allowed(&unit)).ok_or(malformed)?.1));
         if rest.is_empty() {
-            return Ok(sum);
+            return Ok(terms);
         }
-        (text, previous) = (rest, nanos);
+        text = rest;
     }
 }
 
+/// Adds up terms, each with a smaller unit than the one before.
+fn sum_descending(terms: &[Term]) -> Result<Duration, &'static str> {
+    if !terms.is_sorted_by(|first, second| first.1 > second.1) {
+        return Err(UNIT_ORDER);
+    }
+    terms.iter().try_fold(Duration::ZERO, |sum, &(number, nanos)| {
+        Ok(sum.saturating_add(term(number, nanos)?))
+    })
+}
+
 /// Splits a text into its first number, the letters after it, and the rest.
-fn split_term(text: &str) -> Result<(f64, &str, &str), &'static str> {
+fn split_term(text: &str) -> Option<(f64, &str, &str)> {
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, rest) = (&text[..end], text[end..].trim_start());
     let (unit, rest) = rest.split_at(rest.find(|c: char| !c.is_alphabetic()).unwrap_or(rest.len()));
-    Ok((number.parse().map_err(|_| DURATION_FORMATS)?, unit, rest.trim_start()))
+    Some((number.parse().ok()?, unit, rest.trim_start()))
 }
 
 fn term(number: f64, unit_nanos: u64) -> Result<Duration, &'static str> {
@@ -259,6 +286,7 @@ mod tests {
             ("1h 30min 0.5s", 5_400_500),
             ("2 days", 172_800_000),
             ("2000us", 2),
+            (" 0w 0d 0h 0m 1s 1ms 1000us 0ns ", 1_002),
             ("PT10S", 10_000),
             ("PT5M", 300_000),
             ("pt0.25s", 250),

@@ -19,6 +19,21 @@ const EXPECTED: &str = "a size is a number of bytes, or a number with KiB, MiB, 
 ///
 /// The reason, which does not repeat `text`.
 pub fn parse(text: &str) -> Result<u64, String> {
+    match read(text)? {
+        // "1.000" is more likely a thousand than one.
+        (_, true) => Err("a number of bytes has no fraction and no thousands separator".to_owned()),
+        (bytes, false) => Ok(bytes),
+    }
+}
+
+/// Like [`parse`], but also rounds down a plain number of bytes, such as the SQL literal `2048.50`.
+#[must_use]
+pub fn parse_decimal(text: &str) -> Option<u64> {
+    read(text).ok().map(|(bytes, _)| bytes)
+}
+
+/// Returns the size, and whether it is written as bytes with a fraction.
+fn read(text: &str) -> Result<(u64, bool), String> {
     let text = text.trim();
     let text = text.strip_prefix('+').unwrap_or(text);
     if text.contains(',') {
@@ -32,16 +47,12 @@ pub fn parse(text: &str) -> Result<u64, String> {
     if matches!(number, "" | ".") || fraction.contains('.') {
         return Err(EXPECTED.to_owned());
     }
-    // "1.000" is more likely a thousand than one.
-    if unit == 1 && !matches!(fraction, "" | "0") {
-        return Err("a number of bytes has no fraction and no thousands separator".to_owned());
-    }
     let fraction = &fraction[..fraction.len().min(FRACTION_DIGITS_MAX)];
     let scale = 10_u128.pow(fraction.len() as u32);
     let scaled = format!("{whole}{fraction}").parse::<u128>().ok();
     let bytes = scaled.and_then(|scaled| scaled.checked_mul(unit.into()));
     let bytes = bytes.and_then(|bytes| u64::try_from(bytes / scale).ok());
-    bytes.ok_or_else(|| "the size is too large".to_owned())
+    Ok((bytes.ok_or("the size is too large")?, unit == 1 && !matches!(fraction, "" | "0")))
 }
 
 /// Returns the number of bytes in a lower-case unit.
@@ -115,6 +126,23 @@ mod tests {
         ] {
             let error = parse(text).expect_err(text);
             assert!(error.contains(cause), "{text}: {error}");
+        }
+    }
+
+    #[test]
+    fn decimal_sizes_have_the_same_units_and_may_have_a_fraction_of_a_byte() {
+        for (text, bytes) in [
+            ("2048.50", 2_048),
+            ("2048.000 B", 2_048),
+            ("2.kb", 2_000),
+            ("1.5 MB", 1_500_000),
+            (".01gb", 10_000_000),
+            ("2KIB", 2_048),
+            ("8MiB", 8 << 20),
+            ("8Mi", 8 << 20),
+            ("0.03125GiB", 32 << 20),
+        ] {
+            assert_eq!(parse_decimal(text), Some(bytes), "{text}");
         }
     }
 }

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
+use sprawl_core::backoff::Backoff;
 use sprawl_core::broker::command::{
     Command, CommandResponse, MirrorCommand, MirrorEnd, PartitionCommand,
 };
@@ -21,8 +22,7 @@ use crate::protocol::{Position, ReplyBody, SourcePage, SourceRequest};
 use crate::supervisor::Worker;
 use crate::topics::{LOST, RECREATED};
 
-const BACKOFF_MIN: Duration = Duration::from_millis(50);
-const BACKOFF_MAX: Duration = Duration::from_secs(2);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 /// The longest run of removed offsets that is filled, so that the older messages stay.
 const FILLED_GAP_MAX: u64 = 1_000_000;
 
@@ -43,7 +43,7 @@ type Fetched = (usize, Offset, SourcePage);
 /// position costs only a round trip.
 pub(crate) async fn copy(worker: Arc<Worker>, partitions: Vec<Followed>) {
     let mut positions: Vec<Option<Offset>> = vec![None; partitions.len()];
-    let (mut unstored, mut backoff) = (Vec::new(), BACKOFF_MIN);
+    let (mut unstored, mut backoff) = (Vec::new(), BACKOFF.min);
     for round in 0_usize.. {
         let unknown = partitions.iter().zip(&positions).filter(|(_, position)| position.is_none());
         let ends = worker.mirrors.local_ends(unknown.map(|(one, _)| one.local).collect()).await;
@@ -61,7 +61,7 @@ pub(crate) async fn copy(worker: Arc<Worker>, partitions: Vec<Followed>) {
             unstored.retain(|(other, ..)| *other != index);
         }
         unstored.iter().for_each(|(index, _, page)| positions[*index] = Some(page.next));
-        backoff = if is_smooth { BACKOFF_MIN } else { BACKOFF_MAX.min(2 * backoff) };
+        backoff = if is_smooth { BACKOFF.min } else { BACKOFF.after(backoff) };
         if !is_smooth {
             sleep(backoff).await;
         }

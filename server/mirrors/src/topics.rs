@@ -154,6 +154,8 @@ pub(crate) const RECREATED: &str = "the source topic was re-created, so its offs
     match; promote the mirror to keep the copy, or delete the copy to start again";
 /// The start of the failure of a topic whose source ends before the copy. The source may reuse
 /// those offsets, so this failure is never cleared.
+///
+/// This is a stored form: it tags such a failure in the metadata, so it must never be reworded.
 pub(crate) const LOST: &str = "the source has lost messages";
 
 pub(crate) fn has_lost_messages(link: &TopicLink) -> bool {

@@ -24,9 +24,9 @@ mod tables;
 mod zoo;
 
 use std::process::ExitCode;
-use std::time::Duration;
 
 use clap::{Parser, Subcommand};
+use sprawl_server::duration::parse as parse_duration;
 
 /// Exit codes other than success.
 pub(crate) mod exit {
@@ -144,19 +144,4 @@ fn quiet_panics() {
     if std::env::var_os("SPRAWL_SIM_PANICS").is_none() {
         std::panic::set_hook(Box::new(|_| {}));
     }
-}
-
-/// Parses a duration such as `90s`, `10m` or `2h`.
-fn parse_duration(text: &str) -> Result<Duration, String> {
-    let invalid = || format!("invalid duration '{text}'; expected a value such as 90s, 10m or 2h");
-    let unit_at = text.find(|c: char| !c.is_ascii_digit()).ok_or_else(invalid)?;
-    let (number, unit) = text.split_at(unit_at);
-    let number: u64 = number.parse().map_err(|_| invalid())?;
-    let seconds = match unit {
-        "s" => 1,
-        "m" => 60,
-        "h" => 3_600,
-        _ => return Err(invalid()),
-    };
-    number.checked_mul(seconds).map(Duration::from_secs).ok_or_else(invalid)
 }

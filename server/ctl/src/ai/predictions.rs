@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::Method;
 use serde_json::Value;
 use sprawl_server_formats::duration;
@@ -74,7 +75,8 @@ pub(super) async fn run(
     };
     let mut query = format!("horizon={}ms", arguments.horizon.as_millis());
     for (name, value) in [("topic", &arguments.topic), ("node", &arguments.node)] {
-        query.extend(value.iter().map(|value| format!("&{name}={}", percent_encode(value))));
+        let encoded = value.as_deref().map(|value| utf8_percent_encode(value, NON_ALPHANUMERIC));
+        query.extend(encoded.map(|value| format!("&{name}={value}")));
     }
     let titles =
         ["RESOURCE", "STATUS", "IN", "VALUE", "LOWER", "UPPER", "PEAK", "CONFIDENCE", "MODEL"];
@@ -100,13 +102,4 @@ pub(super) async fn run(
         output::warn(PARTIAL_NOTICE);
     }
     Ok(true)
-}
-
-/// Encodes the value of a query parameter.
-fn percent_encode(text: &str) -> String {
-    let encode = |byte: u8| match byte.is_ascii_alphanumeric() {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    text.bytes().map(encode).collect()
 }

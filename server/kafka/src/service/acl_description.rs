@@ -38,6 +38,8 @@ fn variant<'a, T: Deserialize<'a>>(name: &str) -> Option<T> {
 }
 
 /// Replaces `%`, `;` and control characters with `%` and their code in two hexadecimal digits.
+///
+/// This is not the percent-encoding of URLs, which escapes UTF-8 bytes: U+0085 is stored as `%85`.
 fn escape(text: &str) -> String {
     let spell = |c: char| match c.is_control() || c == '%' || c == ';' {
         true => format!("%{:02X}", u32::from(c)),

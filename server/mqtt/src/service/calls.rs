@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use sprawl_core::backoff::Backoff;
 use sprawl_core::broker::command::CommandResponse;
 use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::cluster::event::ControlRequest;
@@ -20,18 +21,17 @@ use crate::Mqtt;
 
 /// The time after which an operation is no longer retried. Its connection then closes.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(30);
-const BACKOFF_MIN: Duration = Duration::from_millis(10);
-const BACKOFF_MAX: Duration = Duration::from_millis(500);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
 
 /// The pauses between the attempts of one operation.
-pub(super) struct Backoff {
+pub(super) struct Retries {
     pause: Duration,
     deadline: Instant,
 }
 
-impl Backoff {
+impl Retries {
     pub(super) fn new() -> Self {
-        Self { pause: BACKOFF_MIN, deadline: Instant::now() + RETRY_TIME_MAX }
+        Self { pause: BACKOFF.min, deadline: Instant::now() + RETRY_TIME_MAX }
     }
 
     /// Waits for the next attempt. Returns the error instead if it is permanent, or time is up.
@@ -39,14 +39,14 @@ impl Backoff {
     pub(super) async fn wait(&mut self, error: ServiceError) -> Result<(), ServiceError> {
         if let Some(wait) = error.rate_limit_wait() {
             *self = Self::new();
-            sleep(wait.clamp(BACKOFF_MIN, BACKOFF_MAX)).await;
+            sleep(wait.clamp(BACKOFF.min, BACKOFF.max)).await;
             return Ok(());
         }
         if !is_transient(&error) || Instant::now() >= self.deadline {
             return Err(error);
         }
         sleep(self.pause).await;
-        self.pause = (self.pause * 2).min(BACKOFF_MAX);
+        self.pause = BACKOFF.after(self.pause);
         Ok(())
     }
 }
@@ -69,11 +69,11 @@ pub(super) async fn retry<T, F>(mut attempt: impl FnMut() -> F) -> Result<T, Ser
 where
     F: Future<Output = Result<T, ServiceError>>,
 {
-    let mut backoff = Backoff::new();
+    let mut retries = Retries::new();
     loop {
         match attempt().await {
             Ok(value) => return Ok(value),
-            Err(error) => backoff.wait(error).await?,
+            Err(error) => retries.wait(error).await?,
         }
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use sprawl_core::backoff::Backoff;
 use sprawl_core::broker::command::CommandResponse;
 use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::cluster::group::groups_topic;
@@ -28,10 +29,8 @@ pub const CONCURRENT_COMMANDS_MAX: usize = 64;
 const VIEW_LAG_WAIT: Duration = Duration::from_secs(2);
 /// The time that a join or creation waits for the view versions of the other nodes.
 const VERSION_QUERY_WAIT: Duration = Duration::from_millis(500);
-/// The first backoff between attempts, and the interval at which a lagging view is checked.
-const BACKOFF_MIN: Duration = Duration::from_millis(5);
-/// The longest backoff between attempts.
-const BACKOFF_MAX: Duration = Duration::from_millis(200);
+/// The delays between attempts. The first is also the interval at which a lagging view is checked.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(200));
 
 impl Service {
     /// Returns the view once it meets a condition, or has every change that any node confirmed
@@ -49,7 +48,7 @@ impl Service {
             }
             tokio::select! {
                 biased;
-                () = sleep(BACKOFF_MIN) => {}
+                () = sleep(BACKOFF.min) => {}
                 version = &mut query => newest = version,
             }
         }
@@ -114,8 +113,8 @@ impl Service {
         };
         loop {
             match self.run_command(deadline, &build, coordinator_reply).await {
-                Err(ServiceError::OutcomeUnknown(_)) if Instant::now() + BACKOFF_MAX < deadline => {
-                    sleep(BACKOFF_MAX).await;
+                Err(ServiceError::OutcomeUnknown(_)) if Instant::now() + BACKOFF.max < deadline => {
+                    sleep(BACKOFF.max).await;
                 }
                 result => return result,
             }
@@ -131,7 +130,7 @@ impl Service {
         decode: fn(CommandResponse) -> Result<T, ServiceError>,
     ) -> Result<T, ServiceError> {
         let time_left = || deadline.saturating_duration_since(Instant::now());
-        let mut backoff = BACKOFF_MIN;
+        let mut backoff = BACKOFF.min;
         while !time_left().is_zero() {
             let request = build(&self.view())?;
             let response = timeout(time_left(), self.request(request, Duration::ZERO)).await;
@@ -140,7 +139,7 @@ impl Service {
                 result => return result,
             }
             sleep(backoff.min(time_left())).await;
-            backoff = (backoff * 2).min(BACKOFF_MAX);
+            backoff = BACKOFF.after(backoff);
         }
         Err(Refused::NotReady.into())
     }

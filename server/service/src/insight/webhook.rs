@@ -8,6 +8,7 @@ use bytes::Bytes;
 use reqwest::header::CONTENT_TYPE;
 use reqwest::{Client, StatusCode};
 use rustls::RootCertStore;
+use sprawl_core::backoff::Backoff;
 use sprawl_io::tls::client_config;
 use tokio::sync::mpsc::Receiver;
 
@@ -18,8 +19,8 @@ use crate::settings::WebhookUrl;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of attempts for one event.
 const ATTEMPTS_MAX: u32 = 5;
-/// The backoff after the first attempt. It doubles with each further one.
-const BACKOFF_MIN: Duration = Duration::from_secs(1);
+/// The delays between attempts.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(8));
 
 /// Posts the queued events until the queue is closed.
 pub(super) async fn deliver(url: WebhookUrl, mut queue: Receiver<Bytes>, counters: Arc<Counters>) {
@@ -41,9 +42,8 @@ pub(super) async fn deliver(url: WebhookUrl, mut queue: Receiver<Bytes>, counter
 
 /// Loads the CAs of the system, or those that `SSL_CERT_FILE` or `SSL_CERT_DIR` names.
 async fn system_roots() -> RootCertStore {
-    let found = tokio::task::spawn_blocking(rustls_native_certs::load_native_certs).await;
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(found.map(|found| found.certs).unwrap_or_default());
+    let roots = tokio::task::spawn_blocking(sprawl_io::tls::system_roots).await;
+    let roots = roots.unwrap_or_else(|_| RootCertStore::empty());
     if roots.is_empty() {
         tracing::warn!("found no CA certificates for the webhook; set SSL_CERT_FILE");
     }
@@ -51,10 +51,11 @@ async fn system_roots() -> RootCertStore {
 }
 
 async fn post(client: &Client, url: &WebhookUrl, body: Bytes) -> Result<(), String> {
-    let mut why = String::new();
+    let (mut why, mut delay) = (String::new(), Duration::ZERO);
     for attempt in 0..ATTEMPTS_MAX {
         if attempt > 0 {
-            tokio::time::sleep(BACKOFF_MIN * (1 << (attempt - 1))).await;
+            delay = BACKOFF.after(delay);
+            tokio::time::sleep(delay).await;
         }
         let request = client.post(&url.0).header(CONTENT_TYPE, "application/json");
         why = match request.body(body.clone()).send().await.map(|response| response.status()) {

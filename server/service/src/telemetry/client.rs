@@ -5,7 +5,7 @@ use reqwest::redirect::Policy;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, RootCertStore};
-use sprawl_io::tls::{client_config, provider, read_certificates};
+use sprawl_io::tls::{client_config, provider, read_certificates, system_roots, trusted_roots};
 
 use super::config::{Endpoint, TelemetryError};
 
@@ -29,14 +29,11 @@ impl Collector {
 
 /// Returns TLS settings that trust only the endpoint's CA, or else the system's certificates.
 fn tls_config(endpoint: &Endpoint) -> Result<ClientConfig, TelemetryError> {
-    let mut roots = RootCertStore::empty();
-    if let Some(ca) = &endpoint.ca {
-        for certificate in read_certificates(&ca.value).map_err(|error| ca.invalid(error))? {
-            roots.add(certificate).map_err(|error| ca.invalid(error))?;
-        }
-    } else if endpoint.url.scheme() == "https" {
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    }
+    let roots = match &endpoint.ca {
+        Some(ca) => trusted_roots(Some(&ca.value)).map_err(|error| ca.invalid(error))?,
+        None if endpoint.url.scheme() == "https" => system_roots(),
+        None => RootCertStore::empty(),
+    };
     let Some((certificate, key)) = &endpoint.identity else { return Ok(client_config(roots)) };
     let chain =
         read_certificates(&certificate.value).map_err(|error| certificate.invalid(error))?;

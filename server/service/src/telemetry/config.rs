@@ -278,15 +278,11 @@ impl Setting {
     }
 }
 
+/// Decodes a value. A `%` without two hexadecimal digits is an error, which the library lets pass.
 fn percent_decode(text: &str) -> Option<String> {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next()?.as_bytes().to_vec();
-    for part in parts {
-        let (digits, rest) = part.split_at_checked(2)?;
-        bytes.push(u8::from_str_radix(digits, 16).ok()?);
-        bytes.extend_from_slice(rest.as_bytes());
-    }
-    String::from_utf8(bytes).ok()
+    let decoded = percent_encoding::percent_decode_str(text).decode_utf8().ok()?;
+    let is_all_decoded = decoded.len() + 2 * text.matches('%').count() == text.len();
+    is_all_decoded.then(|| decoded.into_owned())
 }
 
 #[cfg(test)]
@@ -327,5 +323,13 @@ mod tests {
         let config = read(&[(BASE, "http://a"), attributes, ("OTEL_SERVICE_NAME", "d")]);
         let values: Vec<_> = config.attributes.iter().map(|one| one.1.as_str()).collect();
         assert_eq!(values, ["a", "b,c", "d"]);
+    }
+
+    #[test]
+    fn incomplete_percent_escapes_are_rejected() {
+        assert_eq!(percent_decode("a+%25%c3%A9").as_deref(), Some("a+%é"));
+        for text in ["5%", "%2", "%zz", "%%20", "%ff"] {
+            assert_eq!(percent_decode(text), None, "{text}");
+        }
     }
 }

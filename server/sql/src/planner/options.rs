@@ -6,11 +6,12 @@ use std::time::Duration;
 use sprawl_core::cluster::topic::PARTITIONS_MAX;
 use sprawl_core::ids::TopicName;
 use sprawl_core::tasks::jobs::{PARALLELISM_MAX, STATE_BYTES_MAX};
+use sprawl_server_formats::size;
 
 use crate::error::{Result, SqlError, error, quoted, refuse, suggest};
 use crate::statement::{JobOptions, Start};
 use crate::syntax::{Name, Setting};
-use crate::units::{parse_duration, parse_size};
+use crate::units::parse_duration;
 
 const JOB_OPTIONS: [&str; 10] = [
     "topic",
@@ -140,8 +141,10 @@ fn start(setting: &Setting) -> Result<Start> {
 
 fn state_limit(setting: &Setting) -> Result<u64> {
     let range = STATE_BYTES_MIN..=STATE_BYTES_MAX;
-    parse_size(&setting.value.value).filter(|bytes| range.contains(bytes)).ok_or_else(|| {
-        let (least, most) = (STATE_BYTES_MIN >> 10, STATE_BYTES_MAX >> 20);
-        invalid(setting, format!("write a size from '{least}KiB' to '{most}MiB'"))
-    })
+    size::parse_decimal(&setting.value.value).filter(|bytes| range.contains(bytes)).ok_or_else(
+        || {
+            let (least, most) = (STATE_BYTES_MIN >> 10, STATE_BYTES_MAX >> 20);
+            invalid(setting, format!("write a size from '{least}KiB' to '{most}MiB'"))
+        },
+    )
 }

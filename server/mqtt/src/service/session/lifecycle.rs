@@ -17,7 +17,7 @@ use super::context::SessionContext;
 use super::protocol::{ConnectRequest, SessionFailure};
 use super::{MqttSession, Registration};
 use crate::Mqtt;
-use crate::service::calls::{Backoff, retry, unexpected_reply};
+use crate::service::calls::{Retries, retry, unexpected_reply};
 
 /// The longest time for which a connection waits until its client's previous one has ended.
 const PREDECESSOR_WAIT_MAX: Duration = Duration::from_secs(3);
@@ -92,12 +92,12 @@ impl Mqtt {
 
     /// Repeats the call only after a rejection (rule H2).
     async fn connect_session(&self, connect: Connect) -> Result<Connected, SessionFailure> {
-        let (request, mut backoff) = (SessionRequest::Connect(Box::new(connect)), Backoff::new());
+        let (request, mut retries) = (SessionRequest::Connect(Box::new(connect)), Retries::new());
         let reply = loop {
             match self.call_session_task(&request).await {
                 Ok(reply) => break reply,
                 Err(error) if error.may_be_stored() => return Err(error.into()),
-                Err(error) => backoff.wait(error).await?,
+                Err(error) => retries.wait(error).await?,
             }
         };
         if let SessionReply::Refused(error) = reply {

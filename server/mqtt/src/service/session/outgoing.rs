@@ -13,7 +13,7 @@ use sprawl_server_service::{MESSAGES_MAX, Page, ServiceError};
 
 use super::context::SessionContext;
 use super::protocol::{PacketId, SessionFailure};
-use crate::service::calls::{Backoff, retry, unexpected_reply};
+use crate::service::calls::{Retries, retry, unexpected_reply};
 use crate::service::message::StoredMessage;
 
 /// The number of retained messages that one call asks for.
@@ -72,7 +72,7 @@ impl SessionContext {
         let MqttSubscription { filter, options, from } = &cursor.subscription;
         let (filter, after, ends) = (Some(filter.clone()), cursor.after.clone(), from.clone());
         let read = ReadRetained { filter, after, ends, count_max: RETAINED_PAGE_MESSAGES };
-        let mut backoff = Backoff::new();
+        let mut retries = Retries::new();
         let page = loop {
             let reply = self.call(SessionRequest::ReadRetained(read.clone())).await?;
             if let SessionReply::Retained(page) = reply {
@@ -82,7 +82,7 @@ impl SessionContext {
             if error != SessionError::Lagging {
                 return Err(error.into());
             }
-            backoff.wait(ServiceError::Unavailable(error.to_string())).await?;
+            retries.wait(ServiceError::Unavailable(error.to_string())).await?;
         };
         // The packet ids of retained messages do not survive the connection.
         let qos_max = if self.is_persistent { Qos::AtLeastOnce } else { Qos::ExactlyOnce };
@@ -129,7 +129,7 @@ impl SessionContext {
             same.map(|one| one.message.offset.0.saturating_sub(first.offset.0) as usize + 1);
         let count = spans.filter(|span| *span <= MESSAGES_MAX).max().unwrap_or(1);
         let place = (&first.topic, first.number);
-        let mut backoff = Backoff::new();
+        let mut retries = Retries::new();
         loop {
             let read = || self.mqtt.read_mapped(place, first.offset, count, Duration::ZERO);
             let page = retry(read).await?;
@@ -145,7 +145,7 @@ impl SessionContext {
                 return Ok(outgoing);
             }
             let reason = "the partition's leader does not have a queued message yet";
-            backoff.wait(ServiceError::Unavailable(reason.to_owned())).await?;
+            retries.wait(ServiceError::Unavailable(reason.to_owned())).await?;
         }
     }
 

@@ -9,7 +9,7 @@ use sprawl_server_service::{Caller, ServiceError};
 
 use super::context::SessionContext;
 use crate::Mqtt;
-use crate::service::calls::{Backoff, is_transient, retry};
+use crate::service::calls::{Retries, is_transient, retry};
 
 type Outcome = Result<(), ServiceError>;
 
@@ -62,7 +62,7 @@ impl SessionContext {
         let ids: Vec<MessageId> = messages.iter().map(|_| self.mqtt.new_message_id()).collect();
         let mut outcomes: Vec<Outcome> = vec![Err(ServiceError::timed_out()); messages.len()];
         let is_open = |outcome: &Outcome| outcome.as_ref().is_err_and(is_transient);
-        let mut backoff = Backoff::new();
+        let mut retries = Retries::new();
         loop {
             let (mut places, mut batch, mut bytes) = (Vec::new(), Vec::new(), 0);
             for (at, outcome) in outcomes.iter_mut().enumerate().filter(|(_, one)| is_open(one)) {
@@ -82,7 +82,7 @@ impl SessionContext {
             let Some(Err(error)) = outcomes.iter().find(|outcome| is_open(outcome)) else {
                 return Ok(outcomes);
             };
-            backoff.wait(error.clone()).await?;
+            retries.wait(error.clone()).await?;
         }
     }
 
