@@ -25,6 +25,12 @@ pub use sprawl_server_service::{VERSION, auth, host, origins, settings, tls_opti
 #[cfg(not(madsim))]
 pub use sprawl_server_service::{telemetry, tls};
 
+/// The abbreviated commit of this build, or `unknown` if it was built outside a Git checkout.
+pub const COMMIT: &str = env!("BUILD_COMMIT");
+
+/// The version and the commit, as `--version` prints them.
+pub const LONG_VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_COMMIT"), ")");
+
 /// Durations and times as text.
 pub mod duration {
     pub use sprawl_server_formats::duration::*;

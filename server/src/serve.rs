@@ -137,7 +137,7 @@ pub async fn serve_protocols(
     let connectors = Connectors::start(service.clone());
     let mirrors = Mirrors::start(service.clone());
     let ports = describe(&listeners.api, &protocols, &security);
-    let state = ApiState::new(service.clone(), jobs, connectors, mirrors, ports);
+    let state = ApiState::new(service.clone(), jobs, connectors, mirrors, ports, crate::COMMIT);
     service.log_credentials();
     #[cfg(not(madsim))]
     let metric_export = api::start_metric_export(&state);

@@ -2,7 +2,7 @@
 
 #[cfg(not(madsim))]
 fn main() -> std::process::ExitCode {
-    sprawl_server_ctl::run(sprawl_server::VERSION)
+    sprawl_server_ctl::run(sprawl_server::LONG_VERSION)
 }
 
 /// The simulation build has no real network, so the client cannot run.

@@ -10,7 +10,7 @@ use clap::{Arg, ArgAction, Command};
 use super::ConfigError;
 use super::all_options;
 use super::options::{OptionId, OptionSpec, ValueKind};
-use crate::VERSION;
+use crate::LONG_VERSION;
 
 /// A parsed command line.
 pub(super) enum Parsed {
@@ -75,7 +75,7 @@ fn describe(error: &clap::Error, arguments: &[String]) -> String {
 
 fn command() -> Command {
     let mut command = Command::new("sprawl")
-        .version(VERSION)
+        .version(LONG_VERSION)
         .about("Runs a node of Sprawl, a distributed publish/subscribe broker.")
         .after_help(
             "Every option can also be set by an environment variable or in the configuration \

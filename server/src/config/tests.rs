@@ -122,7 +122,7 @@ fn s3_options_parse_and_the_secret_is_redacted() {
 #[test]
 fn help_and_version_are_printed() {
     let output = start(&["--version"], &[]).expect_err("prints the version");
-    assert_eq!(output.trim(), format!("sprawl {}", crate::VERSION));
+    assert_eq!(output.trim(), format!("sprawl {}", crate::LONG_VERSION));
     let output = start(&["--help"], &[]).expect_err("prints the help");
     for option in all_options() {
         assert!(output.contains(&format!("--{}", option.flag)), "{}", option.flag);

@@ -69,18 +69,20 @@ pub struct ApiParts {
     connectors: Connectors,
     mirrors: Mirrors,
     listeners: Vec<ClientListener>,
+commit: &'static str,
     sessions: sse::session::Sessions,
     http_metrics: HttpMetrics,
 }
 
 impl ApiState {
-    /// Creates the state of a node that serves clients on `listeners`.
+    /// Creates the state of a node that was built from `commit` and serves clients on `listeners`.
     pub fn new(
         service: Service,
         jobs: Jobs,
         connectors: Connectors,
         mirrors: Mirrors,
         listeners: Vec<ClientListener>,
+commit: &'static str,
     ) -> Self {
         let (sessions, http_metrics) = (sse::session::Sessions::default(), HttpMetrics::default());
         Self(Arc::new(ApiParts {
@@ -88,7 +90,7 @@ impl ApiState {
             jobs,
             connectors,
             mirrors,
-            listeners,
+            listeners, commit,
             sessions,
             http_metrics,
         }))

@@ -28,6 +28,8 @@ pub(crate) struct Status<'a> {
     boot: u64,
     /// Sprawl version.
     version: &'a str,
+    /// Abbreviated commit of this build, or `unknown`.
+    commit: &'a str,
     /// Address advertised to other nodes.
     address: &'a str,
     /// Port of the HTTP API.
@@ -120,7 +122,7 @@ pub(crate) async fn status(
         node_id: service.node_id(),
         disk_id: identity.disk.to_string(),
         boot: identity.boot.0,
-        version: VERSION,
+        version: VERSION, commit: state.commit,
         address: service.address(),
         http_port: state.port(ListenerProtocol::Http).unwrap_or_default(),
         listeners: state.listeners.clone(),

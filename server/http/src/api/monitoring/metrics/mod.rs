@@ -156,8 +156,8 @@ pub(super) async fn snapshot(
     let mirrors = state.mirrors.mirror_metrics().await;
 
     let mut out = MetricWriter::default();
-    let labels = [("node_id", node_id.as_str()), ("version", VERSION)];
-    let help = "Always 1; the labels give the node name and version";
+    let labels = [("node_id", node_id.as_str()), ("version", VERSION), ("commit", state.commit)];
+    let help = "Always 1; the labels give the node name, version and commit";
     out.declared(("sprawl_node", help), std::iter::once((labels, Gauge(1_u64))));
     let help = "Unacknowledged messages per subscription, in the partitions this node serves";
     let pending = pending.iter().map(|(id, count)| ([("subscription", id)], Gauge(*count)));
