@@ -100,7 +100,7 @@ enum Command {
     /// Plant each known bug, and check that the expected invariant catches it
     #[cfg(zoo)]
     Zoo(zoo::ZooArgs),
-    /// Check that the generated tables in the documentation match the code
+    /// Print the tables of planted bugs, and check the documentation's tables of faults
     #[cfg(zoo)]
     Tables(tables::TablesArgs),
     /// Explain how to build the simulator with planted bugs

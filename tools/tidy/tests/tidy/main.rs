@@ -9,6 +9,7 @@ mod architecture;
 mod cycles;
 mod dependencies;
 mod forbidden_patterns;
+mod links;
 mod lock;
 mod matches;
 mod names;

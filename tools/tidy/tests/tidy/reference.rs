@@ -55,7 +55,10 @@ fn options_and_metrics_are_documented() {
     let options: BTreeSet<_> = sources.flat_map(|source| options(&source.text)).collect();
     assert!(options.len() > 10, "{options:?}");
     assert_clean(&missing(&configuration, CONFIGURATION, &options));
-    for source in tree.iter().filter(|source| source.path.starts_with("server/src/")) {
+    let server =
+        tree.iter().filter(|source| source.path.starts_with("server/") && source.is_product());
+    // The connectors define no metrics, and give their replication slots the same prefix.
+    for source in server.filter(|source| !source.path.starts_with("server/connectors/")) {
         assert_clean(&missing(&metrics, METRICS, &literals(&source.text, "sprawl_")));
     }
 }
