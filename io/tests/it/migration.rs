@@ -256,47 +256,46 @@ async fn corrupt_old_directory_is_rejected_and_keeps_its_format() {
     SHORT.assert_holds(&open_with_small_files(image.path()).await, 1..=100).await;
 }
 
-#[tokio::test]
-async fn entries_that_fit_only_compressed_are_rejected_and_nothing_changes() {
-    let Some(disk) = SmallDisk::mount() else {
-        println!("SKIPPED: this process may not mount a file system");
-        return;
-    };
-    let (image, data) = (folder::empty(), disk.path("data"));
-    let old = OldDirectory::create(image.path()).await;
-    let payload = Bytes::from(vec![b'x'; 1 << 20]);
-    for index in 1..=80 {
-        old.put_entry(LONG.partition, index, LONG.entry_with(index, payload.clone()).bytes());
-        if index.is_multiple_of(8) {
+/// Needs the right to mount a tmpfs.
+mod interop {
+    use super::*;
+
+    #[tokio::test]
+    async fn entries_that_fit_only_compressed_are_rejected_and_nothing_changes() {
+        let disk = SmallDisk::mount();
+        let (image, data) = (folder::empty(), disk.path("data"));
+        let old = OldDirectory::create(image.path()).await;
+        let payload = Bytes::from(vec![b'x'; 1 << 20]);
+        for index in 1..=80 {
+            old.put_entry(LONG.partition, index, LONG.entry_with(index, payload.clone()).bytes());
+            if index.is_multiple_of(8) {
+                old.flush();
+            }
+        }
+        old.finish();
+        folder::copy(image.path(), &data);
+
+        let error = assert_rejected(&data, "80 MiB on a smaller disk").await.to_string();
+        assert!(error.contains("MiB more disk space"), "{error}");
+        assert_eq!(directory_format(&data), Some(1));
+        assert!(!data.join(SEGMENTS).exists());
+    }
+
+    #[tokio::test]
+    async fn migration_needs_no_space_for_a_second_copy() {
+        let disk = SmallDisk::mount();
+        // The entries take 36 MiB of the disk's 64.
+        let (image, data, log) = (folder::empty(), disk.path("data"), TestLog::new(1, 64 << 10));
+        let old = OldDirectory::create(image.path()).await;
+        for table in 0..36 {
+            old.append(log, 16 * table + 1..=16 * (table + 1));
             old.flush();
         }
+        old.compact();
+        old.finish();
+        folder::copy(image.path(), &data);
+
+        log.assert_holds(&open_with_small_files(&data).await, 1..=16 * 36).await;
+        assert_migrated(&data);
     }
-    old.finish();
-    folder::copy(image.path(), &data);
-
-    let error = assert_rejected(&data, "80 MiB on a smaller disk").await.to_string();
-    assert!(error.contains("MiB more disk space"), "{error}");
-    assert_eq!(directory_format(&data), Some(1));
-    assert!(!data.join(SEGMENTS).exists());
-}
-
-#[tokio::test]
-async fn migration_needs_no_space_for_a_second_copy() {
-    let Some(disk) = SmallDisk::mount() else {
-        println!("SKIPPED: this process may not mount a file system");
-        return;
-    };
-    // The entries take 36 MiB of the disk's 64.
-    let (image, data, log) = (folder::empty(), disk.path("data"), TestLog::new(1, 64 << 10));
-    let old = OldDirectory::create(image.path()).await;
-    for table in 0..36 {
-        old.append(log, 16 * table + 1..=16 * (table + 1));
-        old.flush();
-    }
-    old.compact();
-    old.finish();
-    folder::copy(image.path(), &data);
-
-    log.assert_holds(&open_with_small_files(&data).await, 1..=16 * 36).await;
-    assert_migrated(&data);
 }

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use crate::http::{get, request};
 use crate::nodes::{Nodes, all_healthy, has_voters};
-use crate::process::{Node, SPRAWL, SPRAWLCTL, command, eventually, free_port, run};
+use crate::process::{Node, SPRAWL, SPRAWLCTL, command, eventually, reserve_port, run};
 
 /// Publishes until a message with this id is acknowledged.
 #[track_caller]
@@ -17,7 +17,7 @@ pub(crate) fn publish(node: &Node, id: &str) {
 
 /// Starts each node on a new port of `host`, with the first `seeds` nodes as its seeds.
 fn start_on_new_ports(nodes: &mut Nodes, (host, seed_host): (&str, &str), seeds: usize) {
-    let ports: Vec<String> = nodes.ports.iter().map(|_| free_port()).collect();
+    let ports: Vec<String> = nodes.ports.iter().map(|_| reserve_port()).collect();
     let seeds: Vec<_> = ports[..seeds].iter().map(|port| format!("{seed_host}:{port}")).collect();
     nodes.nodes = std::thread::scope(|scope| {
         let launch = |(at, port): (usize, &String)| {

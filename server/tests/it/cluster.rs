@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::http::{get, request};
 use crate::nodes::{Nodes, all_healthy, boot_number, cluster_status, has_voters, nodes_of};
-use crate::process::{Node, SPRAWL, SPRAWLCTL, command, eventually, free_port, run};
+use crate::process::{Node, SPRAWL, SPRAWLCTL, command, eventually, reserve_port, run};
 
 #[test]
 fn nodes_form_one_cluster_in_any_start_order() {
@@ -156,7 +156,7 @@ fn voter_rejoins_from_a_new_address() {
     let (name, data) = (nodes.name(2), nodes.data(2));
     let data = data.to_str().expect("a path in UTF-8").to_owned();
     nodes.kill(2);
-    nodes.ports[2] = free_port();
+    nodes.ports[2] = reserve_port();
     let began = Instant::now();
     nodes.start_bare(2, &["--data-dir", &data]);
     let moved = nodes.wait_for("the node at its new address", |status| {

@@ -6,24 +6,32 @@ mod cli;
 mod interface;
 mod kafka;
 mod openapi;
+mod optional_metrics;
 #[cfg(not(no_compat))]
 mod rust_items;
 mod secured;
 mod stored;
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use sprawl_io::storage::OpenError;
 use sprawl_io::storage::rocks::{RocksOptions, RocksStorage};
+use sprawl_launcher::PortLock;
 
 use crate::archive_verification::files;
 use crate::bad_input::assert_problem;
 use crate::http::{get, request};
 use crate::process::{SPRAWL, command, eventually};
 use stored::Fixture;
+
+/// The port whose holder may use the fixtures' ports, 7101 to 7104.
+const FIXTURE_LOCK_PORT: u16 = 7100;
+/// Long enough for all other tests that take the lock.
+const FIXTURE_LOCK_TIMEOUT: Duration = Duration::from_secs(540);
 
 /// Returns the entries of the fixtures folder whose names start with `prefix`; at least one.
 fn fixtures(prefix: &str) -> BTreeSet<PathBuf> {
@@ -49,11 +57,15 @@ fn binary(name: &str) -> Command {
 }
 
 /// Locks the fixtures' peer ports. They are part of the stored metadata, so tests take turns.
-fn lock_fixture_ports() -> File {
-    let lock = std::env::temp_dir().join("sprawl-fixture-ports.lock");
-    let lock = File::open(&lock).or_else(|_| File::create(&lock)).expect("the lock file opens");
-    lock.lock().expect("the lock is acquired");
-    lock
+fn lock_fixture_ports() -> PortLock {
+    let began = Instant::now();
+    loop {
+        if let Some(lock) = PortLock::try_acquire(FIXTURE_LOCK_PORT).expect("a socket") {
+            return lock;
+        }
+        assert!(began.elapsed() < FIXTURE_LOCK_TIMEOUT, "UDP port {FIXTURE_LOCK_PORT} is in use");
+        std::thread::park_timeout(Duration::from_millis(50));
+    }
 }
 
 #[test]
@@ -135,6 +147,7 @@ fn released_interface_is_still_offered() {
     assert!(!released.is_empty(), "the recorded interface is empty");
 
     let mut offered = interface::http_and_metrics();
+    offered.extend(optional_metrics::offered());
     offered.extend(cli::offered(&released));
     let current = Path::new(env!("CARGO_TARGET_TMPDIR")).join("interface.txt");
     let text: String = offered.iter().map(|line| format!("{line}\n")).collect();

@@ -1,12 +1,11 @@
 //! HTTP compression: responses are compressed on request, and compressed requests are rejected.
 
 use std::io::Read as _;
-use std::process::Command;
 
 use serde_json::{Value, json};
 
 use crate::http::{Connection, Reply, request};
-use crate::process::Node;
+use crate::process::{Node, command, run};
 
 #[track_caller]
 fn get_with_encoding(address: &str, path: &str, accepts: &str) -> Reply {
@@ -15,15 +14,20 @@ fn get_with_encoding(address: &str, path: &str, accepts: &str) -> Reply {
     connection.send_raw(head.as_bytes()).expect("get a response")
 }
 
+/// Publishes and returns a payload that is partly repetitive, and larger than one compression step.
+fn publish_mixed(at: &str) -> String {
+    let mixed: String = (0..40_000_u64).map(|n| format!("{:x} ", n * n * 0x9e37_79b9)).collect();
+    let body = json!({"topic": "t", "payload": mixed}).to_string();
+    assert_eq!(request(at, "POST", "/publish", &body).status, 200);
+    mixed
+}
+
 #[test]
 fn compressed_response_matches_the_plain_response() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let at = &node.address;
-    // The payload is partly repetitive, and larger than one compression step.
-    let mixed: String = (0..40_000_u64).map(|n| format!("{:x} ", n * n * 0x9e37_79b9)).collect();
-    let body = json!({"topic": "t", "payload": mixed}).to_string();
-    assert_eq!(request(at, "POST", "/publish", &body).status, 200);
+    let mixed = publish_mixed(at);
     let path = "/topics/t/messages";
     let plain = get_with_encoding(at, path, "identity");
     assert_eq!(
@@ -54,11 +58,6 @@ fn compressed_response_matches_the_plain_response() {
         }
         assert!(decompressed == plain.body, "{accepts}: the decompressed body differs");
     }
-    let mut curl = Command::new("curl");
-    curl.args(["-sSf", "--max-time", "60", "--compressed", "-H", "accept-encoding: gzip"]);
-    let output = curl.arg(format!("http://{at}{path}")).output().expect("curl runs");
-    let read: Value = serde_json::from_slice(&output.stdout).expect("JSON");
-    assert_eq!(read["messages"][0]["payload"], mixed);
     // Short responses are not compressed.
     let short = get_with_encoding(at, "/topics/t", "gzip, zstd");
     assert_eq!((short.status, short.header("content-encoding")), (200, None));
@@ -77,5 +76,27 @@ fn compressed_request_is_rejected() {
         );
         let reply = connection.send_raw(request.as_bytes()).expect("get a response");
         assert_eq!(reply.status, status, "{encoding}: {}", reply.json());
+    }
+}
+
+/// Needs curl.
+mod interop {
+    use super::*;
+
+    #[test]
+    fn curl_decompresses_a_response() {
+        let folder = tempfile::tempdir().expect("create temp dir");
+        let node = Node::start(&folder.path().join("data"));
+        let mixed = publish_mixed(&node.address);
+        let url = format!("http://{}/topics/t/messages", node.address);
+        let output = run(command("curl").args([
+            "-sSf",
+            "--compressed",
+            "-H",
+            "accept-encoding: gzip",
+            &url,
+        ]));
+        let read: Value = serde_json::from_slice(&output.stdout).expect("JSON");
+        assert_eq!(read["messages"][0]["payload"], mixed);
     }
 }

@@ -5,7 +5,9 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
 use crate::http::{Reply, get, request};
-use crate::process::{Node, SPRAWL, command, eventually, free_port, run, signal};
+use crate::process::{
+    Node, SPRAWL, SPRAWLCTL, Signal, command, eventually, reserve_port, run, signal,
+};
 
 /// Runs a node that must fail to start, and returns its one-line error.
 #[track_caller]
@@ -27,7 +29,8 @@ fn startup_error(arguments: &[&str], variables: &[(&str, &str)]) -> String {
 fn flags_override_variables_which_override_the_file() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let file = folder.path().join("node.toml");
-    fs::write(&file, "node_id = 'of-file'\nbind_port = 21001\nhttp_port = 0\n")
+    let (of_file, of_flag) = (reserve_port(), reserve_port());
+    fs::write(&file, format!("node_id = 'of-file'\nbind_port = {of_file}\nhttp_port = 0\n"))
         .expect("write the file");
     let start = |name: &str, flags: &[&str], variables: &[(&str, &str)]| {
         let mut starting = command(SPRAWL);
@@ -42,12 +45,12 @@ fn flags_override_variables_which_override_the_file() {
         let text = |field: &str| status[field].as_str().expect("valid text").to_owned();
         (text("node_id"), text("address"))
     };
-    let text = |name: &str, port: u16| (name.to_owned(), format!("127.0.0.1:{port}"));
+    let text = |name: &str, port: &str| (name.to_owned(), format!("127.0.0.1:{port}"));
     let variable = [("SPRAWL_NODE_ID", "of-variable")];
-    assert_eq!(start("a", &[], &[]), text("of-file", 21001));
-    assert_eq!(start("b", &[], &variable), text("of-variable", 21001));
-    let flags = ["-nodeId=of-flag", "-bindPort", "21002"];
-    assert_eq!(start("c", &flags, &variable), text("of-flag", 21002));
+    assert_eq!(start("a", &[], &[]), text("of-file", &of_file));
+    assert_eq!(start("b", &[], &variable), text("of-variable", &of_file));
+    let flags = ["-nodeId=of-flag", "-bindPort", &of_flag];
+    assert_eq!(start("c", &flags, &variable), text("of-flag", &of_flag));
 }
 
 #[test]
@@ -58,19 +61,20 @@ fn default_nodes_share_a_working_directory_and_keep_their_names() {
         starting.args(["--http-port", "0", "--bind-port", port]).current_dir(folder.path());
         Node::spawn(starting, folder.path().join(format!("{port}.log")))
     };
-    let (one, two) = (start("7001"), start("7002"));
+    let [first, second, third] = [(); 3].map(|()| reserve_port());
+    let (one, two) = (start(&first), start(&second));
+    let (name, data) = (format!("127.0.0.1:{first}"), format!("data/node-{first}"));
     assert_ne!(one.address, two.address);
     let expected = format!(
-        "sprawl {}: node 127.0.0.1:7001 at 127.0.0.1:7001, HTTP on http://{}, data in \
-         data/node-7001\n",
+        "sprawl {}: node {name} at {name}, HTTP on http://{}, data in {data}\n",
         env!("CARGO_PKG_VERSION"),
         one.address
     );
     assert_eq!(one.line, expected);
-    assert!(folder.path().join("data/node-7002/identity").exists());
+    assert!(folder.path().join(format!("data/node-{second}/identity")).exists());
     drop((one, two));
     let mut moved = command(SPRAWL);
-    moved.args(["--http-port", "0", "--bind-port", "7003", "--data-dir", "data/node-7001"]);
+    moved.args(["--http-port", "0", "--bind-port", &third, "--data-dir", &data]);
     let moved = Node::spawn(
         {
             moved.current_dir(folder.path());
@@ -79,16 +83,14 @@ fn default_nodes_share_a_working_directory_and_keep_their_names() {
         folder.path().join("moved.log"),
     );
     let status = get(&moved.address, "/status").json();
-    assert_eq!((&status["node_id"], &status["boot"]), (&"127.0.0.1:7001".into(), &2.into()));
+    assert_eq!((&status["node_id"], &status["boot"]), (&name.into(), &2.into()));
 }
 
 #[test]
 fn health_port_responds_during_shutdown() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start_with(&folder.path().join("data"), &["--health-port", "0"]);
-    let (_, health) =
-        node.line.split_once("health on http://").expect("the startup line has the address");
-    let health = health.split(',').next().expect("an address").to_owned();
+    let health = node.listener("health").expect("a health port").to_owned();
     assert_eq!(get(&health, "/health").json()["status"], "ok");
     assert_eq!(get(&health, "/health/ready").status, 200);
     let detail = |reply: &Reply| reply.json()["detail"].to_string();
@@ -105,7 +107,7 @@ fn health_port_responds_during_shutdown() {
     let mut interim = [0; 25];
     client.read_exact(&mut interim).expect("get a response");
     assert!(interim.starts_with(b"HTTP/1.1 100"), "{interim:?}");
-    signal(node.pid(), "TERM");
+    signal(node.pid(), Signal::TERM);
     let message = eventually("a node that is not ready any more", || {
         let ready = get(&health, "/health/ready");
         (ready.status == 503).then(|| detail(&ready))
@@ -117,7 +119,7 @@ fn health_port_responds_during_shutdown() {
 
 #[test]
 fn in_memory_node_leaves_no_data() {
-    let (folder, port) = (tempfile::tempdir().expect("create temp dir"), free_port());
+    let (folder, port) = (tempfile::tempdir().expect("create temp dir"), reserve_port());
     let start = || {
         let mut command = command(SPRAWL);
         command.args(["-storageType=memory", "-memoryToDiskAge=10s", "--http-port", "0"]);
@@ -174,7 +176,7 @@ fn variables_shared_with_other_programs_do_not_fail_startup() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let mut starting = command(SPRAWL);
     starting.args(["--http-port", "0", "--data-dir"]).arg(folder.path().join("data"));
-    starting.env("MINIO_ENDPOINT", "http://127.0.0.1:9000");
+    starting.env("MINIO_ENDPOINT", format!("http://127.0.0.1:{}", reserve_port()));
     let node = Node::spawn(starting, folder.path().join("log"));
     assert_eq!(get(&node.address, "/store").json()["storage_type"], "disk");
 }
@@ -244,7 +246,7 @@ fn invalid_config_file_fails_startup_with_one_line() {
 
 #[test]
 fn both_binaries_print_version_and_help() {
-    for program in [SPRAWL, env!("CARGO_BIN_EXE_sprawlctl")] {
+    for program in [SPRAWL, SPRAWLCTL] {
         let version = run(command(program).arg("--version"));
         let message = String::from_utf8(version.stdout).expect("valid text");
         assert!(
@@ -254,7 +256,25 @@ fn both_binaries_print_version_and_help() {
         let help = run(command(program).arg("--help"));
         assert!(help.status.success() && help.stdout.len() > 500, "{program}");
     }
-    let port = free_port();
+    let port = reserve_port();
     let message = startup_error(&["--http-port", &port, "--http-addr", "203.0.113.1"], &[]);
     assert!(message.contains("cannot listen on 203.0.113.1"), "{message}");
+}
+
+#[test]
+fn binaries_status_and_metrics_name_the_same_build() {
+    let folder = tempfile::tempdir().expect("create temp dir");
+    let node = Node::start(&folder.path().join("data"));
+    let (status, version) = (get(&node.address, "/status").json(), env!("CARGO_PKG_VERSION"));
+    assert_eq!(status["version"], version);
+    let commit = status["commit"].as_str().filter(|commit| !commit.is_empty()).expect("a commit");
+    for (name, program) in [("sprawl", SPRAWL), ("sprawlctl", SPRAWLCTL)] {
+        let printed = run(command(program).arg("--version")).stdout;
+        assert_eq!(String::from_utf8_lossy(&printed), format!("{name} {version} ({commit})\n"));
+    }
+    let metrics = String::from_utf8(get(&node.address, "/metrics").body).expect("valid text");
+    let build = metrics.lines().find(|line| line.starts_with("sprawl_node{")).expect("the metric");
+    for label in [format!("version=\"{version}\""), format!("commit=\"{commit}\"")] {
+        assert!(build.contains(&label), "{build}");
+    }
 }

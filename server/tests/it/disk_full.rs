@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::http::{Connection, get, read_all, request};
 use crate::nodes::{Nodes, all_healthy, has_voters, nodes_of};
-use crate::process::{Node, eventually};
+use crate::process::{Node, eventually, run};
 
 /// The size of the payloads that fill the disk.
 const PAYLOAD_BYTES: usize = 1 << 20;
@@ -117,72 +117,6 @@ fn space_is_reclaimed_automatically_before_the_disk_is_full() {
     eventually("disk usage falls", || used().filter(|used| *used < 32 << 20));
 }
 
-/// A small tmpfs, unmounted on drop.
-struct Tmpfs(PathBuf);
-
-impl Tmpfs {
-    fn mount(at: &Path, megabytes: u32) -> Option<Self> {
-        std::fs::create_dir_all(at).expect("create temp dir");
-        let size = format!("size={megabytes}m");
-        let mounted = Command::new("mount")
-            .args(["-t", "tmpfs", "-o", &size, "tmpfs"])
-            .arg(at)
-            .output()
-            .is_ok_and(|output| output.status.success());
-        mounted.then(|| Self(at.to_owned()))
-    }
-
-    fn grow(&self, megabytes: u32) {
-        let size = format!("remount,size={megabytes}m");
-        let grown = Command::new("mount").args(["-o", &size]).arg(&self.0).status();
-        assert!(grown.expect("mount runs").success());
-    }
-}
-
-impl Drop for Tmpfs {
-    fn drop(&mut self) {
-        // Unmount lazily: a node left by a failed test may still be exiting.
-        let _ = Command::new("umount").arg("-l").arg(&self.0).status();
-    }
-}
-
-#[test]
-fn full_disk_rejects_publishes_until_space_is_added() {
-    let folder = tempfile::tempdir().expect("create temp dir");
-    let Some(disk) = Tmpfs::mount(&folder.path().join("disk"), 100) else {
-        println!("SKIPPED: no permission to mount a tmpfs");
-        return;
-    };
-    let node = Node::start(&disk.0.join("data"));
-    let acked = fill(&node.address);
-    assert!(acked > 10, "only {acked} messages fit");
-    assert_critical_but_readable(&node.address, acked);
-    disk.grow(400);
-    let body = r#"{"topic":"t","id":"after","payload":"there is room"}"#;
-    eventually("an accepted publish", || {
-        let mut connection = Connection::open(&node.address).ok()?;
-        let reply = connection.send("POST", "/publish", body.as_bytes()).ok()?;
-        (reply.status == 200).then_some(())
-    });
-    eventually("health", || (get(&node.address, "/health").status == 200).then_some(()));
-    let found = read_all(&node.address, "t");
-    assert_eq!(found.last().map(|message| &message["id"]), Some(&json!("after")));
-    drop(node);
-}
-
-#[test]
-fn deletion_overtakes_writes_blocked_by_a_full_disk() {
-    let folder = tempfile::tempdir().expect("create temp dir");
-    let Some(disk) = Tmpfs::mount(&folder.path().join("disk"), 100) else {
-        println!("SKIPPED: no permission to mount a tmpfs");
-        return;
-    };
-    let node = Node::start(&disk.0.join("data"));
-    fill(&node.address);
-    assert_topic_deletion_frees_space(&node.address);
-    drop(node);
-}
-
 #[test]
 fn node_with_a_full_disk_gives_up_leadership() {
     let mut nodes = Nodes::new(3);
@@ -212,5 +146,68 @@ fn node_with_a_full_disk_gives_up_leadership() {
     for number in full + 1..full + 13 {
         let is_accepted = || (publish(number, "there is room elsewhere") == 200).then_some(());
         eventually("an accepted publish", is_accepted);
+    }
+}
+
+/// Needs the right to mount a tmpfs.
+mod interop {
+    use super::*;
+
+    /// A small tmpfs, unmounted on drop.
+    struct Tmpfs(PathBuf);
+
+    impl Tmpfs {
+        fn mount(at: &Path, megabytes: u32) -> Self {
+            std::fs::create_dir_all(at).expect("create temp dir");
+            let size = format!("size={megabytes}m");
+            let output =
+                run(Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(at));
+            assert!(output.status.success(), "cannot mount a tmpfs: {output:?}");
+            Self(at.to_owned())
+        }
+
+        fn grow(&self, megabytes: u32) {
+            let size = format!("remount,size={megabytes}m");
+            let grown = Command::new("mount").args(["-o", &size]).arg(&self.0).status();
+            assert!(grown.expect("mount runs").success());
+        }
+    }
+
+    impl Drop for Tmpfs {
+        fn drop(&mut self) {
+            // Unmount lazily: a node left by a failed test may still be exiting.
+            let _ = Command::new("umount").arg("-l").arg(&self.0).status();
+        }
+    }
+
+    #[test]
+    fn full_disk_rejects_publishes_until_space_is_added() {
+        let folder = tempfile::tempdir().expect("create temp dir");
+        let disk = Tmpfs::mount(&folder.path().join("disk"), 100);
+        let node = Node::start(&disk.0.join("data"));
+        let acked = fill(&node.address);
+        assert!(acked > 10, "only {acked} messages fit");
+        assert_critical_but_readable(&node.address, acked);
+        disk.grow(400);
+        let body = r#"{"topic":"t","id":"after","payload":"there is room"}"#;
+        eventually("an accepted publish", || {
+            let mut connection = Connection::open(&node.address).ok()?;
+            let reply = connection.send("POST", "/publish", body.as_bytes()).ok()?;
+            (reply.status == 200).then_some(())
+        });
+        eventually("health", || (get(&node.address, "/health").status == 200).then_some(()));
+        let found = read_all(&node.address, "t");
+        assert_eq!(found.last().map(|message| &message["id"]), Some(&json!("after")));
+        drop(node);
+    }
+
+    #[test]
+    fn deletion_overtakes_writes_blocked_by_a_full_disk() {
+        let folder = tempfile::tempdir().expect("create temp dir");
+        let disk = Tmpfs::mount(&folder.path().join("disk"), 100);
+        let node = Node::start(&disk.0.join("data"));
+        fill(&node.address);
+        assert_topic_deletion_frees_space(&node.address);
+        drop(node);
     }
 }

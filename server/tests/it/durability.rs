@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::http::{Connection, get, read_all, request};
 use crate::nodes::{Nodes, all_healthy, effective_replicas, has_voters};
-use crate::process::{Node, eventually};
+use crate::process::{Node, Signal, eventually};
 
 /// Waits for the topic to have a leader, and returns its `trusted` count: how often a possibly
 /// incomplete replica was accepted.
@@ -67,7 +67,7 @@ fn leader_durability_survives_shutdown_and_reports_a_kill() {
     let created = request(&node.address, "PUT", "/topics/t", r#"{"durability":"leader"}"#);
     assert_eq!((created.status, &created.json()["durability"]), (200, &json!("leader")));
     let (pid, mut acked) = (node.pid(), 0);
-    acked += publish_until_stopped(&node, 2_000, || crate::process::signal(pid, "TERM"));
+    acked += publish_until_stopped(&node, 2_000, || crate::process::signal(pid, Signal::TERM));
     assert_eq!(node.wait_for_exit().code(), Some(0));
     let node = Node::start(&data);
     assert_eq!(trusted_count(&node), 0);
@@ -95,7 +95,7 @@ fn replicated_durability_survives_a_leader_kill() {
     let at = (0..3).find(|at| nodes.name(*at) == leader).expect("a matching node exists");
     let pid = nodes.node(at).pid();
     let acked =
-        publish_until_stopped(nodes.node(at), 1_000, || crate::process::signal(pid, "KILL"));
+        publish_until_stopped(nodes.node(at), 1_000, || crate::process::signal(pid, Signal::KILL));
     nodes.kill(at);
     let other = (at + 1) % 3;
     let address = nodes.node(other).address.clone();

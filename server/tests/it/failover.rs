@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use crate::nodes::{Nodes, all_healthy, boot_number, has_voters, nodes_of};
-use crate::process::env_count;
+use crate::process::{Signal, env_count};
 
 /// The default number of rounds per scenario. `SPRAWL_TEST_ROUNDS` overrides it.
 const ROUNDS: usize = if cfg!(debug_assertions) { 1 } else { 2 };
@@ -124,12 +124,12 @@ fn paused_leader_follows_its_successor() {
     let at = nodes.index_of(&before["leader"]);
     let others: Vec<usize> = (0..3).filter(|other| *other != at).collect();
     let began = Instant::now();
-    nodes.signal(&[at], "STOP");
+    nodes.signal(&[at], Signal::STOP);
     let down = |status: &Value| are_down(&nodes, status, &[at]);
     nodes.wait_for_among("the others agree", &others, down);
     println!("a leader paused: the others agree after {:?}", began.elapsed());
     let began = Instant::now();
-    nodes.signal(&[at], "CONT");
+    nodes.signal(&[at], Signal::CONT);
     let after = wait_until_healthy(&nodes);
     println!("the old leader resumed: all agree after {:?}", began.elapsed());
     let name = nodes.name(at);

@@ -60,6 +60,8 @@ fn counter_sum(nodes: &Nodes, field: &str) -> u64 {
 #[test]
 fn message_published_on_any_node_is_received_once_on_another() {
     let nodes = start_three_voters();
+    nodes.create_topics((0..TOPICS).map(|number| format!("t{number}")));
+    nodes.wait_until_balanced();
     for number in 0..TOPICS {
         let body = json!({
             "id": format!("s{number}"), "topics": [format!("t{number}")], "from": "latest",
@@ -117,6 +119,7 @@ fn subscription_spanning_several_leaders_is_served_by_every_node() {
         assert_eq!(outcomes.len(), TOPICS, "{stored}");
         waiting.join().expect("the receiver succeeds")
     });
+    nodes.wait_until_balanced();
     let leaders: BTreeSet<String> = nodes.owners().into_values().collect();
     assert_eq!(leaders.len(), 3, "{leaders:?}");
     let rest = receive(&nodes, 1, "wide", TOPICS - waiting.len());
@@ -128,6 +131,8 @@ fn subscription_spanning_several_leaders_is_served_by_every_node() {
 #[test]
 fn acknowledged_messages_survive_leader_death_and_publishing_resumes() {
     let mut nodes = start_three_voters();
+    nodes.create_topics((0..TOPICS).map(|number| format!("t{number}")));
+    nodes.wait_until_balanced();
     for number in 0..TOPICS {
         let body = json!({ "topic": format!("t{number}"), "payload": "before" });
         expect_ok(&post(&nodes, number, "/publish", &body));

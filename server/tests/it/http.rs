@@ -1,6 +1,6 @@
 //! A hand-written HTTP/1.1 client, which shares no code, and so no bugs, with the server.
 
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
@@ -32,8 +32,8 @@ impl Reply {
 
 /// A keep-alive connection.
 #[derive(Debug)]
-pub(crate) struct Connection {
-    stream: TcpStream,
+pub(crate) struct Connection<S = TcpStream> {
+    stream: S,
     read: Vec<u8>,
 }
 
@@ -45,24 +45,6 @@ impl Connection {
         stream.set_write_timeout(Some(TIMEOUT))?;
         stream.set_nodelay(true)?;
         Ok(Self { stream, read: Vec::new() })
-    }
-
-    /// Sends a request and reads the response. After an error, the outcome of the request is
-    /// unknown.
-    pub(crate) fn send(&mut self, method: &str, path: &str, body: &[u8]) -> io::Result<Reply> {
-        let length = body.len();
-        let head =
-            format!("{method} {path} HTTP/1.1\r\nhost: node\r\ncontent-length: {length}\r\n");
-        let mut request = format!("{head}\r\n").into_bytes();
-        request.extend_from_slice(body);
-        self.stream.write_all(&request)?;
-        self.receive()
-    }
-
-    /// Sends raw bytes and reads a response.
-    pub(crate) fn send_raw(&mut self, bytes: &[u8]) -> io::Result<Reply> {
-        self.stream.write_all(bytes)?;
-        self.receive()
     }
 
     /// Sets the timeout for responses.
@@ -79,6 +61,42 @@ impl Connection {
     pub(crate) fn shutdown(&self) {
         // An error means that the peer has already closed it.
         let _ = self.stream.shutdown(std::net::Shutdown::Both);
+    }
+
+    /// Runs another protocol, such as TLS, beneath HTTP.
+    pub(crate) fn over<S>(self, wrap: impl FnOnce(TcpStream) -> S) -> Connection<S> {
+        Connection { stream: wrap(self.stream), read: self.read }
+    }
+}
+
+impl<S: Read + Write> Connection<S> {
+    /// Sends a request and reads the response. After an error, the outcome of the request is
+    /// unknown.
+    pub(crate) fn send(&mut self, method: &str, path: &str, body: &[u8]) -> io::Result<Reply> {
+        self.send_with("", method, path, body)
+    }
+
+    /// Like `send`, with more headers. Each line of `headers` ends in CRLF.
+    pub(crate) fn send_with(
+        &mut self,
+        headers: &str,
+        method: &str,
+        path: &str,
+        body: &[u8],
+    ) -> io::Result<Reply> {
+        let length = body.len();
+        let head =
+            format!("{method} {path} HTTP/1.1\r\nhost: node\r\ncontent-length: {length}\r\n");
+        let mut request = format!("{head}{headers}\r\n").into_bytes();
+        request.extend_from_slice(body);
+        self.stream.write_all(&request)?;
+        self.receive()
+    }
+
+    /// Sends raw bytes and reads a response.
+    pub(crate) fn send_raw(&mut self, bytes: &[u8]) -> io::Result<Reply> {
+        self.stream.write_all(bytes)?;
+        self.receive()
     }
 
     fn receive(&mut self) -> io::Result<Reply> {
@@ -149,4 +167,23 @@ pub(crate) fn read_all(address: &str, topic: &str) -> Vec<Value> {
             return all;
         }
     }
+}
+
+/// Runs `act`, and asserts that it returns before a poll that began earlier has used up its wait.
+/// Polls with the longest wait that `act` starts and finishes were therefore ended by an event.
+///
+/// `send` makes a request from a method, a path and a body.
+pub(crate) fn before_polls_expire<T>(
+    send: impl Fn(&str, &str, &str) -> Reply + Sync,
+    act: impl FnOnce() -> T,
+) -> T {
+    assert_eq!(send("PUT", "/topics/witness", "{}").status, 200);
+    std::thread::scope(|scope| {
+        let witness = scope.spawn(|| send("GET", "/topics/witness/messages?offset=0&wait=29s", ""));
+        let result = act();
+        assert_eq!(send("POST", "/topics/witness/messages", "x").status, 200);
+        let page = witness.join().expect("the poll ends").json();
+        assert_eq!(page["next_offset"], 1, "the polls ended only when their wait was over");
+        result
+    })
 }

@@ -4,7 +4,7 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::{Command, Output};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Empty};
@@ -13,53 +13,13 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::{Value, json};
 
 use crate::http::{Connection, get, request};
-use crate::process::Node;
+use crate::process::{Node, command, run};
 
 /// The HTTP/2 client connection preface.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-fn curl(arguments: &[&str]) -> Command {
-    let mut curl = Command::new("curl");
-    curl.args(["-sS", "--http2-prior-knowledge", "--max-time", "60"]).args(arguments);
-    curl
-}
-
-/// Runs curl, which times out after a minute.
-#[track_caller]
-fn run_curl(curl: &mut Command) -> Output {
-    curl.output().expect("curl runs")
-}
-
-#[track_caller]
-fn stdout_of(output: &Output) -> String {
-    assert!(output.status.success(), "{output:?}");
-    String::from_utf8(output.stdout.clone()).expect("valid text")
-}
-
-#[test]
-fn http2_is_served_on_the_same_port() {
-    let folder = tempfile::tempdir().expect("create temp dir");
-    let node = Node::start(&folder.path().join("data"));
-    let url = |path: &str| format!("http://{}{path}", node.address);
-    let version = ["-o", "/dev/null", "-w", "%{http_version} %{http_code}\n"];
-    let body = json!({"topic": "t", "payload": "x".repeat(1 << 20)}).to_string();
-    let file = folder.path().join("body");
-    std::fs::write(&file, &body).expect("write the file");
-    let data = format!("@{}", file.display());
-    let publish = run_curl(curl(&version).args(["--data-binary", &data, &url("/publish")]));
-    assert_eq!(stdout_of(&publish), "2 200\n");
-    // The response exceeds the stream window, so it is sent in several parts.
-    let read = run_curl(&mut curl(&[&url("/topics/t/messages")]));
-    let read: Value = serde_json::from_str(&stdout_of(&read)).expect("JSON");
-    assert_eq!(read["messages"][0]["payload"].as_str().map(str::len), Some(1 << 20));
-    let absent = run_curl(curl(&version).arg(url("/nowhere")));
-    assert_eq!(stdout_of(&absent), "2 404\n");
-    // HTTP/1 still works on the same port.
-    assert_eq!(get(&node.address, "/health").status, 200);
-}
-
 /// Opens an HTTP/2 connection, which a background task drives.
-async fn connect(address: &str) -> SendRequest<Empty<Bytes>> {
+pub(crate) async fn connect(address: &str) -> SendRequest<Empty<Bytes>> {
     let stream = tokio::net::TcpStream::connect(address).await.expect("connect to the node");
     let (requests, connection) =
         handshake(TokioExecutor::new(), TokioIo::new(stream)).await.expect("HTTP/2");
@@ -143,15 +103,13 @@ async fn http2_long_poll_does_not_delay_shutdown() {
     // Requests on one connection arrive in order, so this response shows that the poll has arrived.
     let health = requests.send_request(get_request(&node.address, "/health")).await;
     assert_eq!(health.expect("get a response").status(), 200);
-    let began = Instant::now();
-    let stopped = tokio::task::spawn_blocking(move || node.stop());
+    let stopped = tokio::task::spawn_blocking(move || node.stop_drained());
     let response = with_timeout("the poll", polled).await.expect("get a response");
     let response = response.collect().await.expect("a body").to_bytes();
     let response: Value = serde_json::from_slice(&response).expect("JSON");
     assert_eq!(response["messages"], json!([]));
     drop(requests);
-    assert_eq!(stopped.await.expect("the thread finishes").code(), Some(0));
-    assert!(began.elapsed() < Duration::from_secs(15), "{:?}", began.elapsed());
+    stopped.await.expect("the node stops cleanly");
 }
 
 #[test]
@@ -179,4 +137,43 @@ fn incomplete_or_invalid_preface_closes_the_connection() {
     assert!(ended.is_ok() || !rest.is_empty(), "{ended:?}");
     let mut connection = Connection::open(&node.address).expect("connect to the node");
     assert_eq!(connection.send("GET", "/health", b"").expect("get a response").status, 200);
+}
+
+/// Needs curl.
+mod interop {
+    use super::*;
+
+    fn curl(arguments: &[&str]) -> Command {
+        let mut curl = command("curl");
+        curl.args(["-sS", "--http2-prior-knowledge", "--max-time", "60"]).args(arguments);
+        curl
+    }
+
+    #[track_caller]
+    fn stdout_of(output: &Output) -> String {
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout.clone()).expect("valid text")
+    }
+
+    #[test]
+    fn http2_is_served_on_the_same_port() {
+        let folder = tempfile::tempdir().expect("create temp dir");
+        let node = Node::start(&folder.path().join("data"));
+        let url = |path: &str| format!("http://{}{path}", node.address);
+        let version = ["-o", "/dev/null", "-w", "%{http_version} %{http_code}\n"];
+        let body = json!({"topic": "t", "payload": "x".repeat(1 << 20)}).to_string();
+        let file = folder.path().join("body");
+        std::fs::write(&file, &body).expect("write the file");
+        let data = format!("@{}", file.display());
+        let publish = run(curl(&version).args(["--data-binary", &data, &url("/publish")]));
+        assert_eq!(stdout_of(&publish), "2 200\n");
+        // The response exceeds the stream window, so it is sent in several parts.
+        let read = run(&mut curl(&[&url("/topics/t/messages")]));
+        let read: Value = serde_json::from_str(&stdout_of(&read)).expect("JSON");
+        assert_eq!(read["messages"][0]["payload"].as_str().map(str::len), Some(1 << 20));
+        let absent = run(curl(&version).arg(url("/nowhere")));
+        assert_eq!(stdout_of(&absent), "2 404\n");
+        // HTTP/1 still works on the same port.
+        assert_eq!(get(&node.address, "/health").status, 200);
+    }
 }

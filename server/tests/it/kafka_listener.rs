@@ -9,11 +9,10 @@ use crate::http::{get, request};
 use crate::process::{Node, eventually};
 
 /// An ApiVersions request of version 0, with correlation id 7 and no client id.
-const API_VERSIONS: [u8; 14] = [0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 7, 0xff, 0xff];
+pub(crate) const API_VERSIONS: [u8; 14] = [0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 7, 0xff, 0xff];
 
 fn bound_address(node: &Node) -> &str {
-    let (_, rest) = node.line.split_once("Kafka on ").expect("the startup line has the address");
-    rest.split(',').next().expect("an address")
+    node.listener("Kafka").expect("the startup line has the address")
 }
 
 fn await_listed_address(node: &Node, wanted: &Value) {

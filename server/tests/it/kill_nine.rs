@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use serde_json::{Value, json};
 
 use crate::http::{Connection, read_all};
-use crate::process::{Node, eventually, free_port};
+use crate::process::{Node, eventually, reserve_port};
 
 const KILLS: u64 = 20;
 /// The number of publishers, spread over two topics.
@@ -70,7 +70,7 @@ fn start(data: &Path, port: &str) -> Node {
 fn acknowledged_messages_are_not_lost_duplicated_or_moved() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let data = folder.path().join("data");
-    let port = free_port();
+    let port = reserve_port();
     let address = format!("127.0.0.1:{port}");
     let (stop, count, attempts) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
     let acked: Mutex<Acked> = Mutex::default();

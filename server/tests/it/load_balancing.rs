@@ -5,57 +5,48 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use serde_json::json;
+use serde_json::{Value, json};
+use sprawl_core::cluster::controller::SLOW_NODE_COOLDOWN;
 
 use crate::failover::start_cluster;
-use crate::forwarding::{expect_ok, post};
-use crate::http::Connection;
+use crate::http::request;
 use crate::nodes::{Nodes, owners};
 
 const NODES: usize = 6;
 const TOPICS: u64 = 200;
-const PUBLISHERS: u64 = 20;
 /// The rate of the busiest topic, in bytes per second. All topics together have 5.9 times that.
 const HOTTEST: u64 = 80_000;
-/// The interval between the publishes to the busiest topics.
-const BEAT: Duration = Duration::from_millis(250);
+/// The pause between two batches.
+const PAUSE: Duration = Duration::from_millis(500);
+/// The longest time whose traffic one batch carries.
+const BATCH_SPAN_MAX: Duration = Duration::from_secs(8);
 const TARGET: f64 = 1.15;
-/// Time limit for reaching the target.
-const BALANCE_LIMIT: Duration = Duration::from_secs(180);
+/// On a busy machine a node may count as slow, and then leads nothing new until its cooldown ends.
+const TIMEOUT: Duration = SLOW_NODE_COOLDOWN.saturating_mul(4);
 
 fn topic(rank: u64) -> String {
     format!("zipf.{rank}")
 }
 
-/// Returns the number of beats between two publishes to a topic. Quiet topics get fewer messages,
-/// which keeps the request rate within reach of a debug build.
-fn beats_between(rank: u64) -> u64 {
-    match rank {
-        ..=5 => 1,
-        6..=40 => 5,
-        _ => 10,
-    }
-}
-
-/// Publishes to every `PUBLISHERS`th topic from `first` on, until `stop` is set. Adds the payload
-/// bytes that were acknowledged to `stored`.
-fn publish(address: &str, first: u64, stored: &[AtomicU64], stop: &AtomicBool) {
-    let mut connection = Connection::open(address).expect("the node accepts connections");
-    let (began, mut beat) = (Instant::now(), 0);
+/// Publishes until `stop` is set, and adds the payload bytes that were acknowledged to `stored`.
+///
+/// Each batch has a message for every topic, sized for the time since the previous batch. A slow
+/// machine therefore gets fewer and larger messages, with the same rates and the same shares.
+fn publish(address: &str, stored: &[AtomicU64], stop: &AtomicBool) {
+    let mut previous = Instant::now();
     while !stop.load(Ordering::Relaxed) {
-        let ranks = (first..=TOPICS).step_by(PUBLISHERS as usize);
-        let is_due =
-            |rank: &u64| (beat + rank + rank / PUBLISHERS).is_multiple_of(beats_between(*rank));
-        for rank in ranks.filter(is_due) {
-            let bytes = HOTTEST * beats_between(rank) * BEAT.as_millis() as u64 / 1_000 / rank;
-            let body = json!({ "topic": topic(rank), "payload": "x".repeat(bytes as usize) });
-            let reply = connection.send("POST", "/publish", body.to_string().as_bytes());
-            if reply.expect("the node responds").status == 200 {
-                stored[rank as usize - 1].fetch_add(bytes, Ordering::Relaxed);
+        std::thread::park_timeout(PAUSE);
+        let span = std::mem::replace(&mut previous, Instant::now()).elapsed().min(BATCH_SPAN_MAX);
+        let bytes = |rank: u64| HOTTEST * span.as_millis() as u64 / 1_000 / rank;
+        let message =
+            |rank| json!({ "topic": topic(rank), "payload": "x".repeat(bytes(rank) as usize) });
+        let batch = Value::from_iter((1..=TOPICS).map(message)).to_string();
+        let results = request(address, "POST", "/publish/batch", &batch).json();
+        for (at, total) in stored.iter().enumerate() {
+            if results[at]["stored"] == "yes" {
+                total.fetch_add(bytes(at as u64 + 1), Ordering::Relaxed);
             }
         }
-        beat += 1;
-        std::thread::park_timeout((BEAT * beat as u32).saturating_sub(began.elapsed()));
     }
 }
 
@@ -81,33 +72,27 @@ impl Drop for StopOnDrop<'_> {
 #[test]
 fn zipf_load_is_spread_evenly_over_six_nodes() {
     let nodes = start_cluster(NODES);
-    for rank in 1..=TOPICS {
-        let body = json!({ "topic": topic(rank), "payload": "" });
-        expect_ok(&post(&nodes, rank as usize, "/publish", &body));
-    }
+    nodes.create_topics((1..=TOPICS).map(topic));
     assert!(nodes.owners().len() >= TOPICS as usize);
     let before = skew(&nodes, |rank| HOTTEST / rank);
     assert!(before > TARGET, "equal counts give a max/mean of only {before:.3}");
 
     let stored: Vec<AtomicU64> = (0..TOPICS).map(|_| AtomicU64::new(0)).collect();
     let (stop, began) = (AtomicBool::new(false), Instant::now());
+    let address = &nodes.node(0).address;
     std::thread::scope(|scope| {
         let _stop = StopOnDrop(&stop);
-        for first in 1..=PUBLISHERS {
-            let (address, stored, stop) =
-                (&nodes.node(first as usize % NODES).address, &stored, &stop);
-            scope.spawn(move || publish(address, first, stored, stop));
-        }
+        scope.spawn(|| publish(address, &stored, &stop));
         loop {
-            std::thread::park_timeout(4 * BEAT);
+            std::thread::park_timeout(2 * PAUSE);
             let measured = skew(&nodes, |rank| stored[rank as usize - 1].load(Ordering::Relaxed));
             let (offered, elapsed) = (skew(&nodes, |rank| HOTTEST / rank), began.elapsed());
-            if measured < TARGET && offered < TARGET {
+            if (1.0..TARGET).contains(&measured) && offered < TARGET {
                 println!("max/mean fell from {before:.3} to {measured:.3} in {elapsed:.0?}");
                 return;
             }
             assert!(
-                elapsed < BALANCE_LIMIT,
+                elapsed < TIMEOUT,
                 "max/mean is {measured:.3} of stored and {offered:.3} of offered bytes"
             );
         }

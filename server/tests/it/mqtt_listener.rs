@@ -13,7 +13,7 @@ use crate::sprawlctl::stderr_of;
 use crate::sprawlctl_admin::{fails, json_output, succeeds};
 
 /// An MQTT 3.1.1 client with a persistent session. Its packets are shorter than 128 bytes.
-struct Device(TcpStream);
+pub(crate) struct Device(TcpStream);
 
 impl Device {
     fn connect(node: &Node, client_id: &str) -> Self {
@@ -24,11 +24,24 @@ impl Device {
 
     /// Sends CONNECT, without waiting for the response.
     fn open(node: &Node, client_id: &str) -> Self {
-        let socket = TcpStream::connect(bound_address(node, "MQTT")).expect("the node listens");
-        socket.set_read_timeout(Some(Duration::from_secs(60))).expect("set timeout");
-        let mut device = Self(socket);
+        let mut device = Self::dial(node);
         device.send(0x10, &[&text("MQTT"), &[4, 0, 2, 0], &text(client_id)]);
         device
+    }
+
+    /// Connects with a token as the password.
+    pub(crate) fn log_in(node: &Node, client_id: &str, token: &str) -> Self {
+        let mut device = Self::dial(node);
+        let identity = [client_id, "token", token].map(text).concat();
+        device.send(0x10, &[&text("MQTT"), &[4, 0xc0, 2, 0], &identity]);
+        device.expect(&[0x20, 2, 0, 0]);
+        device
+    }
+
+    fn dial(node: &Node) -> Self {
+        let socket = TcpStream::connect(bound_address(node, "MQTT")).expect("the node listens");
+        socket.set_read_timeout(Some(Duration::from_secs(60))).expect("set timeout");
+        Self(socket)
     }
 
     fn subscribe(&mut self, filter: &str) {
@@ -68,8 +81,7 @@ fn start(flags: &[&str]) -> (tempfile::TempDir, Node) {
 }
 
 fn bound_address<'a>(node: &'a Node, protocol: &str) -> &'a str {
-    let named = node.line.split(", ").find_map(|part| part.strip_prefix(protocol));
-    named.and_then(|part| part.strip_prefix(" on ")).expect("the startup line has the address")
+    node.listener(protocol).expect("the startup line has the address")
 }
 
 fn metrics(node: &Node) -> String {

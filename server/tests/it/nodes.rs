@@ -8,8 +8,8 @@ use std::time::Instant;
 
 use serde_json::Value;
 
-use crate::http::{Connection, get};
-use crate::process::{Node, SPRAWL, command, eventually, free_port, run};
+use crate::http::{Connection, get, request};
+use crate::process::{Node, SPRAWL, Signal, command, eventually, reserve_port, run, signal};
 
 /// The nodes of a test cluster. By default, each uses all nodes as its seeds.
 pub(crate) struct Nodes {
@@ -31,7 +31,7 @@ impl Nodes {
         static LARGE_CLUSTER_LOCK: Mutex<()> = Mutex::new(());
         let lock = || LARGE_CLUSTER_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let lock = (count >= LARGE_CLUSTER_NODES).then(lock);
-        let ports: Vec<String> = (0..count).map(|_| free_port()).collect();
+        let ports: Vec<String> = (0..count).map(|_| reserve_port()).collect();
         let addresses: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         Self {
             folder: tempfile::tempdir().expect("create temp dir"),
@@ -59,7 +59,9 @@ impl Nodes {
                 .map(|at| {
                     let mut command = command(SPRAWL);
                     command.current_dir(self.folder.path());
-                    command.args(["--bind-port", &self.ports[*at], "--http-port", "0"]).args(flags);
+                    // Clients keep trying the address of a killed node, so no other may take it.
+                    command.args(["--bind-port", &self.ports[*at], "--http-port", &reserve_port()]);
+                    command.args(flags);
                     let log = self.folder.path().join(format!("{at}.log"));
                     scope.spawn(move || Node::launch(command, log))
                 })
@@ -131,15 +133,13 @@ impl Nodes {
 
     /// Kills the nodes simultaneously with SIGKILL.
     pub(crate) fn kill_together(&mut self, gone: &[usize]) {
-        self.signal(gone, "KILL");
+        self.signal(gone, Signal::KILL);
         gone.iter().for_each(|at| self.kill(*at));
     }
 
     /// Sends a signal to several nodes simultaneously.
-    pub(crate) fn signal(&self, to: &[usize], name: &str) {
-        let pids = to.iter().map(|at| self.node(*at).pid().to_string());
-        let sent = Command::new("kill").arg(format!("-{name}")).args(pids).status();
-        assert!(sent.expect("kill runs").success(), "{name} to {to:?}");
+    pub(crate) fn signal(&self, to: &[usize], kind: Signal) {
+        to.iter().for_each(|at| signal(self.node(*at).pid(), kind));
     }
 
     pub(crate) fn live(&self) -> impl Iterator<Item = usize> {
@@ -182,6 +182,27 @@ impl Nodes {
     #[track_caller]
     pub(crate) fn wait_for(&self, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
         self.wait_for_among(what, &self.live().collect::<Vec<_>>(), condition)
+    }
+
+    /// Waits until the balancer has spread the existing partitions, and returns the status.
+    ///
+    /// A new partition's leader is chosen by hash, and may move soon after. A publish that meets
+    /// the move gets a 503, so a test that accepts none creates its topics first and waits here.
+    #[track_caller]
+    pub(crate) fn wait_until_balanced(&self) -> Value {
+        // Every node must know the latest partitions, or it would report an earlier balance.
+        self.owners();
+        let count = self.nodes.len();
+        self.wait_for("a balanced cluster", |view| all_healthy(view, count) && is_balanced(view))
+    }
+
+    /// Creates topics with the default settings.
+    #[track_caller]
+    pub(crate) fn create_topics(&self, names: impl Iterator<Item = String>) {
+        for name in names {
+            let reply = request(&self.node(0).address, "PUT", &format!("/topics/{name}"), "{}");
+            assert_eq!(reply.status, 200, "{}", reply.json());
+        }
     }
 
     /// Waits until a membership change to `count` voters is complete. Nodes report the new voters

@@ -3,12 +3,12 @@
 
 use std::time::Instant;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::failover::start_cluster;
 use crate::forwarding::{expect_ok, post, receive};
 use crate::http::get;
-use crate::nodes::{Nodes, all_healthy, is_balanced, loads};
+use crate::nodes::{Nodes, loads};
 use crate::process::eventually;
 
 /// Creates a wildcard subscription through each node, and waits until all nodes know all of them.
@@ -31,6 +31,8 @@ fn check_placement(count: usize, topics: usize) {
     let began = Instant::now();
     let nodes = start_cluster(count);
     subscribe(&nodes);
+    nodes.create_topics((0..topics).map(|topic| format!("spread.{topic}")));
+    let status = nodes.wait_until_balanced();
     let mut published = Vec::new();
     for topic in 0..topics {
         for at in 0..count {
@@ -42,8 +44,6 @@ fn check_placement(count: usize, topics: usize) {
         }
     }
     assert_eq!(nodes.owners().len(), topics);
-    let balanced = |status: &Value| all_healthy(status, count) && is_balanced(status);
-    let status = nodes.wait_for("a balanced cluster", balanced);
     println!("{topics} topics on {count} nodes, held and led: {:?}", loads(&status));
     published.sort();
     for at in 0..count {

@@ -1,12 +1,13 @@
 //! Test harness that runs a node or a command as a child process.
 
 use std::fs::File;
-use std::io::{BufRead as _, BufReader};
-use std::net::{TcpListener, UdpSocket};
+use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
+
+use sprawl_launcher::NodeProcess;
+pub(crate) use sprawl_launcher::{Process, Signal};
 
 use crate::http;
 
@@ -40,13 +41,13 @@ pub(crate) fn env_count(variable: &str, default: usize) -> usize {
     number.unwrap_or_else(|| panic!("{variable} must be a number"))
 }
 
-/// Creates a command without the caller's Sprawl, S3 and proxy variables. A node that it starts
-/// binds a free peer port, unless one is given.
+/// Creates a command without the caller's Sprawl, S3, telemetry and proxy variables. A node that it
+/// starts binds a free peer port, unless one is given.
 pub(crate) fn command(program: &str) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
-        if ["SPRAWL_", "MINIO_", "AWS_"].iter().any(|prefix| text.starts_with(prefix))
+        if ["SPRAWL_", "MINIO_", "AWS_", "OTEL_"].iter().any(|prefix| text.starts_with(prefix))
             || text.to_ascii_uppercase().ends_with("_PROXY")
         {
             command.env_remove(&name);
@@ -56,15 +57,17 @@ pub(crate) fn command(program: &str) -> Command {
     command
 }
 
+/// Starts a command. Panics with the name of the program if it is missing.
+#[track_caller]
+pub(crate) fn spawn(command: &mut Command) -> Process {
+    Process::spawn(command).expect("the program is installed")
+}
+
 /// Runs a command to completion. Panics after a minute.
 #[track_caller]
 pub(crate) fn run(command: &mut Command) -> Output {
-    let mut child = command
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .expect("the program starts");
+    let mut child =
+        spawn(command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()));
     let stdout = drain(child.stdout.take().expect("the stream is piped"));
     let stderr = drain(child.stderr.take().expect("the stream is piped"));
     let status = wait_for_exit(&mut child);
@@ -86,22 +89,24 @@ pub(crate) fn wait_for_exit(child: &mut Child) -> ExitStatus {
     eventually("the process exits", || child.try_wait().expect("poll the child process"))
 }
 
-/// Sends a signal by its name.
 #[track_caller]
-pub(crate) fn signal(pid: u32, name: &str) {
-    let sent = Command::new("kill").args([&format!("-{name}"), &pid.to_string()]).status();
-    assert!(sent.expect("kill runs").success(), "{name} to {pid}");
+pub(crate) fn signal(pid: u32, signal: Signal) {
+    sprawl_launcher::signal(pid, signal).expect("the process exists");
 }
 
 /// A running node. Dropping it kills it.
 #[derive(Debug)]
 pub(crate) struct Node {
-    child: Child,
-    /// The HTTP address, as `host:port`.
-    pub(crate) address: String,
-    /// The startup line that the node printed.
-    pub(crate) line: String,
+    launched: NodeProcess,
     log: PathBuf,
+}
+
+impl Deref for Node {
+    type Target = NodeProcess;
+
+    fn deref(&self) -> &NodeProcess {
+        &self.launched
+    }
 }
 
 impl Node {
@@ -116,7 +121,7 @@ impl Node {
     pub(crate) fn start_with(data: &Path, flags: &[&str]) -> Self {
         let mut command = command(SPRAWL);
         if !flags.contains(&"--http-port") {
-            command.args(["--http-port", "0"]);
+            command.args(["--http-port", &reserve_port()]);
         }
         command.arg("--data-dir").arg(data).args(flags);
         Self::spawn(command, data.with_extension("log"))
@@ -135,17 +140,10 @@ impl Node {
     #[track_caller]
     pub(crate) fn launch(mut command: Command, log: PathBuf) -> Self {
         let to = File::options().create(true).append(true).open(&log).expect("a log file");
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(to);
-        let mut child = command.spawn().expect("the program starts");
-        let mut out = BufReader::new(child.stdout.take().expect("the stream is piped"));
-        let mut line = String::new();
-        out.read_line(&mut line).expect("its output is text");
-        let address = line.split("://").nth(1).and_then(|rest| rest.split(',').next());
-        let Some(address) = address.map(str::to_owned) else {
-            let logged = std::fs::read_to_string(&log).unwrap_or_default();
-            panic!("the node printed {line:?} and logged {logged:?}");
-        };
-        Self { child, address, line, log }
+        match NodeProcess::launch(command.stderr(to)) {
+            Ok(launched) => Self { launched, log },
+            Err(error) => panic!("{error}\n{}", std::fs::read_to_string(&log).unwrap_or_default()),
+        }
     }
 
     /// Waits until the node is ready.
@@ -156,11 +154,6 @@ impl Node {
         });
     }
 
-    /// Returns the process id.
-    pub(crate) fn pid(&self) -> u32 {
-        self.child.id()
-    }
-
     /// Returns the node's log so far.
     pub(crate) fn log(&self) -> String {
         std::fs::read_to_string(&self.log).expect("a log file")
@@ -169,42 +162,34 @@ impl Node {
     /// Kills the node with SIGKILL.
     #[track_caller]
     pub(crate) fn kill(mut self) {
-        self.child.kill().expect("the node is running");
-        self.child.wait().expect("wait for the killed process");
+        self.launched.process.kill().expect("the node is running");
+        self.launched.process.wait().expect("wait for the killed process");
     }
 
     /// Stops the node with SIGTERM, and returns its exit status.
     #[track_caller]
     pub(crate) fn stop(mut self) -> ExitStatus {
-        signal(self.pid(), "TERM");
-        wait_for_exit(&mut self.child)
+        signal(self.pid(), Signal::TERM);
+        wait_for_exit(&mut self.launched.process)
+    }
+
+    /// Stops the node, and asserts that every connection ended without being cut off.
+    #[track_caller]
+    pub(crate) fn stop_drained(self) {
+        let log = self.log.clone();
+        assert_eq!(self.stop().code(), Some(0));
+        let log = std::fs::read_to_string(log).expect("a log file");
+        assert!(!log.contains("timed out draining"), "{log}");
     }
 
     /// Waits for the node to exit by itself.
     #[track_caller]
     pub(crate) fn wait_for_exit(mut self) -> ExitStatus {
-        wait_for_exit(&mut self.child)
+        wait_for_exit(&mut self.launched.process)
     }
 }
 
-impl Drop for Node {
-    fn drop(&mut self) {
-        // An error means that the process has already exited.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-/// Returns a free port below the ephemeral range, so that no outgoing connection takes it. No port
-/// is returned twice.
-pub(crate) fn free_port() -> String {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    let first = std::process::id().wrapping_mul(97);
-    let is_free = |port: &u16| {
-        let address = ("127.0.0.1", *port);
-        TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok()
-    };
-    let tried = || (first.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed)) % 20_000) as u16;
-    let mut ports = std::iter::repeat_with(|| 10_000 + tried());
-    ports.find(is_free).expect("a free port exists").to_string()
+/// Returns a port that no other test gets until this process exits, even while nothing listens.
+pub(crate) fn reserve_port() -> String {
+    sprawl_launcher::reserve_port().expect("a free port").to_string()
 }

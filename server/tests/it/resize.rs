@@ -10,6 +10,7 @@ use crate::failover::start_cluster;
 use crate::forwarding::expect_ok;
 use crate::http::{Connection, get, request};
 use crate::load_balancing::StopOnDrop;
+use crate::nodes::Nodes;
 use crate::process::{Node, eventually};
 use crate::sprawlctl_admin::start;
 
@@ -55,27 +56,6 @@ fn metric(at: &str, name: &str) -> u64 {
     value.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no metric {name}"))
 }
 
-/// Returns the leader of each partition of topic `t`.
-#[track_caller]
-fn leaders(at: &str) -> Vec<Value> {
-    let topic = describe(at);
-    let partitions = topic["partitions"].as_array().expect("partitions");
-    partitions.iter().map(|partition| partition["leader"].clone()).collect()
-}
-
-/// Checks that a batch was rejected in part because a partition has left one of the leaders
-/// `before`. A publish at the old leader is not retried then, unlike one that meets a split.
-fn assert_caused_by_leader_change(at: &str, results: &Value, before: &[Vec<Value>]) {
-    for result in results.as_array().expect("a result for each message") {
-        let is_not_ready = result["status"] == 503 && result["stored"] == "no";
-        assert!(result["stored"] == "yes" || is_not_ready, "{result}");
-    }
-    eventually("the leader change that explains a rejection", || {
-        let now = leaders(at);
-        before.iter().flat_map(|old| old.iter().zip(&now)).any(|(a, b)| a != b).then_some(())
-    });
-}
-
 /// Runs `check` while batches with one message for each of [`KEYS`] keys go to topic `t`.
 fn under_load(at: &str, check: impl FnOnce()) {
     let message = |key| json!({"topic": "t", "key": format!("k{key}"), "payload": "x"});
@@ -84,18 +64,9 @@ fn under_load(at: &str, check: impl FnOnce()) {
         let _stop = StopOnDrop(&stop);
         scope.spawn(|| {
             let mut connection = Connection::open(at).expect("the node listens");
-            // The last two readings, because a shard may learn of a new leader after the API does.
-            let mut before = [Vec::new(), Vec::new()];
             while !stop.load(Ordering::Relaxed) {
-                before.swap(0, 1);
-                before[1] = leaders(at);
                 let reply = connection.send("POST", "/publish/batch", batch.to_string().as_bytes());
-                let reply = reply.expect("the node responds");
-                if reply.status == 207 {
-                    assert_caused_by_leader_change(at, &reply.json(), &before);
-                } else {
-                    expect_ok(&reply);
-                }
+                expect_ok(&reply.expect("the node responds"));
                 std::thread::park_timeout(Duration::from_millis(100));
             }
         });
@@ -242,14 +213,38 @@ fn auto_split_is_kept_by_patch_and_a_restart_and_reset_by_put() {
 
 #[test]
 fn busy_topic_splits_to_its_limit_and_merges_when_idle() {
-    let nodes = start_cluster(3);
+    // Placement gives each of three single replicas its own node of four, so the balancer has
+    // nothing to move.
+    check_auto_split(&start_with_topic(4, r#"{"replication":1}"#));
+}
+
+#[test]
+fn busy_replicated_topic_splits_into_its_spare_partitions() {
+    // These splits add no partition, so the cluster stays balanced.
+    let nodes = start_with_topic(3, r#"{"partitions":3}"#);
     let at = &nodes.node(0).address;
-    let limits = json!({"max_partitions": 3, "split_messages_per_second": 5, "sustain": "2s",
-        "merge_after": "3s"});
-    let body = json!({"auto_split": limits}).to_string();
-    eventually("feature level 4", || {
-        (request(at, "PUT", "/topics/t", &body).status == 200).then_some(())
-    });
+    nodes.wait_until_balanced();
+    for partition in [2, 1] {
+        send(at, "POST", &format!("/topics/t/partitions/{partition}/merge"), "");
+        settled(at, "the merge ends", |topic| key_ranges(topic).len() == partition);
+    }
+    check_auto_split(&nodes);
+}
+
+fn start_with_topic(count: usize, config: &str) -> Nodes {
+    let nodes = start_cluster(count);
+    let at = &nodes.node(0).address;
+    eventually("feature level 4", || (get(at, "/offsets").status == 200).then_some(()));
+    send(at, "PUT", "/topics/t", config);
+    nodes
+}
+
+/// Checks that topic `t` goes from one key range to three and back, and rejects no publish.
+fn check_auto_split(nodes: &Nodes) {
+    let at = &nodes.node(0).address;
+    let limits = json!({"min_partitions": 1, "max_partitions": 3, "split_messages_per_second": 5,
+        "sustain": "2s", "merge_after": "3s"});
+    send(at, "PATCH", "/topics/t", &json!({"auto_split": limits}).to_string());
     under_load(at, || {
         settled(at, "three partitions", |topic| key_ranges(topic).len() == 3);
         for node in nodes.live() {

@@ -1,8 +1,7 @@
 //! Tests against an S3 service: the one at `MINIO_ENDPOINT`, or a local moto server. Covers
 //! conformance, archiving, credentials and a missing bucket.
 
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::Stdio;
 
 use serde_json::json;
 use sprawl_io::archive::objects::{S3Keys, S3Options};
@@ -10,9 +9,8 @@ use sprawl_io::archive::s3::S3;
 use sprawl_io::testing::object_store;
 
 use crate::http::{Connection, get};
-use crate::process::{Node, SPRAWL, command, eventually, free_port};
+use crate::process::{Node, Process, SPRAWL, command, eventually, reserve_port, run, spawn};
 use crate::tiering::{FAST_TIERING, check_archiving_across_kills, check_restore, publish};
-use crate::websocket::python_with;
 
 const BUCKET: &str = "sprawl-test";
 
@@ -21,34 +19,28 @@ struct S3Service {
     endpoint: String,
     access_key: String,
     secret_key: String,
-    child: Option<Child>,
-}
-
-impl Drop for S3Service {
-    fn drop(&mut self) {
-        if let Some(child) = &mut self.child {
-            // An error means that the process has already exited.
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-    }
+    _moto: Option<Process>,
 }
 
 impl S3Service {
-    /// Returns the configured service or starts one. Returns `None` if neither is possible.
-    fn find() -> Option<Self> {
+    /// Returns the configured service or starts one.
+    fn find() -> Self {
         let given = |name: &str| Some(std::env::var_os(name)?.into_string().expect("UTF-8"));
         if let Some(endpoint) = given("MINIO_ENDPOINT") {
             let key = |name| given(name).unwrap_or_default();
             let (access_key, secret_key) = (key("MINIO_ACCESS_KEY"), key("MINIO_SECRET_KEY"));
-            return Some(Self { endpoint, access_key, secret_key, child: None });
+            return Self { endpoint, access_key, secret_key, _moto: None };
         }
-        let python: PathBuf = python_with("moto.server")?;
-        let port = free_port();
-        let mut command = Command::new(python);
+        Self::start_moto()
+    }
+
+    fn start_moto() -> Self {
+        let found = run(command("python3").args(["-c", "import moto"]));
+        assert!(found.status.success(), "python3 lacks the package moto: {found:?}");
+        let port = reserve_port();
+        let mut command = command("python3");
         command.args(["-m", "moto.server", "-H", "127.0.0.1", "-p", &port]);
-        let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-        let child = Some(child.expect("start the process"));
+        let moto = spawn(command.stdout(Stdio::null()).stderr(Stdio::null()));
         let address = format!("127.0.0.1:{port}");
         eventually("a bucket", || {
             let mut connection = Connection::open(&address).ok()?;
@@ -56,7 +48,7 @@ impl S3Service {
             (reply.status == 200).then_some(())
         });
         let (access_key, secret_key) = ("somebody".to_owned(), "secret".to_owned());
-        Some(Self { endpoint: format!("http://{address}"), access_key, secret_key, child })
+        Self { endpoint: format!("http://{address}"), access_key, secret_key, _moto: Some(moto) }
     }
 
     fn options(&self) -> S3Options {
@@ -71,15 +63,14 @@ impl S3Service {
         }
     }
 
-    /// Turns credential checks off or on. Returns `None` for an external service.
-    fn accept_any_key(&self, accept: bool) -> Option<()> {
-        let (_, address) = self.child.as_ref().and(self.endpoint.split_once("//"))?;
+    /// Turns moto's credential checks off or on.
+    fn accept_any_key(&self, accept: bool) {
+        let address = self.endpoint.trim_start_matches("http://");
         let mut connection = Connection::open(address).expect("connect to the node");
         // The number of requests that moto accepts without authentication.
         let count: &[u8] = if accept { b"inf" } else { b"0" };
         let reply = connection.send("POST", "/moto-api/reset-auth", count).expect("get a response");
         assert_eq!(reply.status, 200, "{}", reply.head);
-        Some(())
     }
 
     /// Returns the flags that make a node archive to `bucket`.
@@ -95,76 +86,67 @@ impl S3Service {
     }
 }
 
-#[test]
-fn s3_passes_conformance_tests_and_restores_a_cluster() {
-    let Some(service) = S3Service::find() else {
-        println!(
-            "SKIPPED: MINIO_ENDPOINT is not set, and python3 with the package moto is missing"
-        );
-        return;
-    };
-    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let store = runtime.block_on(S3::open(service.options()));
-    runtime.block_on(object_store::check(&store, &format!("test-{}/", std::process::id())));
-    let folder = tempfile::tempdir().expect("create temp dir");
-    check_restore(folder.path(), &service.flags(BUCKET));
-    // A missing bucket is reported, and publishes still succeed.
-    let node = Node::start_with(&folder.path().join("third"), &service.flags("not-there"));
-    publish(&node.address, 0..200);
-    let report = eventually("an archive problem is reported", || {
-        let stats = get(&node.address, "/store").json();
-        (stats["archive"]["problems"] != json!([])).then(|| stats.to_string())
-    });
-    assert!(report.contains("NoSuchBucket"), "{report}");
-}
+/// Needs Python with the package `moto`.
+mod interop {
+    use super::*;
 
-#[test]
-fn cluster_archives_to_s3_across_kills() {
-    let Some(service) = S3Service::find() else {
-        println!("SKIPPED: no S3 service is available");
-        return;
-    };
-    check_archiving_across_kills(&service.flags(BUCKET));
-}
+    #[test]
+    fn s3_passes_conformance_tests_and_restores_a_cluster() {
+        let service = S3Service::find();
+        let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+        let store = runtime.block_on(S3::open(service.options()));
+        runtime.block_on(object_store::check(&store, &format!("test-{}/", std::process::id())));
+        let folder = tempfile::tempdir().expect("create temp dir");
+        check_restore(folder.path(), &service.flags(BUCKET));
+        // A missing bucket is reported, and publishes still succeed.
+        let node = Node::start_with(&folder.path().join("third"), &service.flags("not-there"));
+        publish(&node.address, 0..200);
+        let report = eventually("an archive problem is reported", || {
+            let stats = get(&node.address, "/store").json();
+            (stats["archive"]["problems"] != json!([])).then(|| stats.to_string())
+        });
+        assert!(report.contains("NoSuchBucket"), "{report}");
+    }
 
-#[test]
-fn credentials_are_read_from_the_environment() {
-    let Some(service) = S3Service::find() else {
-        println!("SKIPPED: no S3 service is available");
-        return;
-    };
-    let folder = tempfile::tempdir().expect("create temp dir");
-    let mut starting = command(SPRAWL);
-    starting.args(["--http-port", "0", "--data-dir"]).arg(folder.path().join("data"));
-    starting.args(service.flags_without_keys(BUCKET));
-    starting.env("AWS_ACCESS_KEY_ID", &service.access_key);
-    starting.env("AWS_SECRET_ACCESS_KEY", &service.secret_key);
-    let node = Node::spawn(starting, folder.path().join("log"));
-    publish(&node.address, 0..200);
-    eventually("all messages are archived", || {
-        let stats = get(&node.address, "/store").json();
-        (stats["cloud"]["message_count"] == json!(200)).then_some(())
-    });
-}
+    #[test]
+    fn cluster_archives_to_s3_across_kills() {
+        let service = S3Service::find();
+        check_archiving_across_kills(&service.flags(BUCKET));
+    }
 
-#[test]
-fn rejected_credentials_are_reported_and_do_not_block_publishes() {
-    let require_keys = |service: &S3Service| service.accept_any_key(false);
-    let Some(service) = S3Service::find().filter(|service| require_keys(service).is_some()) else {
-        println!("SKIPPED: needs a local moto server, whose authentication can be switched");
-        return;
-    };
-    let folder = tempfile::tempdir().expect("create temp dir");
-    let node = Node::start_with(folder.path(), &service.flags(BUCKET));
-    publish(&node.address, 0..200);
-    let report = eventually("an archive problem is reported", || {
-        let stats = get(&node.address, "/store").json();
-        (stats["archive"]["problems"] != json!([])).then(|| stats.to_string())
-    });
-    assert!(report.contains("InvalidAccessKeyId"), "{report}");
-    service.accept_any_key(true);
-    eventually("all messages are archived", || {
-        let stats = get(&node.address, "/store").json();
-        (stats["cloud"]["message_count"] == json!(200)).then_some(())
-    });
+    #[test]
+    fn credentials_are_read_from_the_environment() {
+        let service = S3Service::find();
+        let folder = tempfile::tempdir().expect("create temp dir");
+        let mut starting = command(SPRAWL);
+        starting.args(["--http-port", "0", "--data-dir"]).arg(folder.path().join("data"));
+        starting.args(service.flags_without_keys(BUCKET));
+        starting.env("AWS_ACCESS_KEY_ID", &service.access_key);
+        starting.env("AWS_SECRET_ACCESS_KEY", &service.secret_key);
+        let node = Node::spawn(starting, folder.path().join("log"));
+        publish(&node.address, 0..200);
+        eventually("all messages are archived", || {
+            let stats = get(&node.address, "/store").json();
+            (stats["cloud"]["message_count"] == json!(200)).then_some(())
+        });
+    }
+
+    #[test]
+    fn rejected_credentials_are_reported_and_do_not_block_publishes() {
+        let service = S3Service::start_moto();
+        service.accept_any_key(false);
+        let folder = tempfile::tempdir().expect("create temp dir");
+        let node = Node::start_with(folder.path(), &service.flags(BUCKET));
+        publish(&node.address, 0..200);
+        let report = eventually("an archive problem is reported", || {
+            let stats = get(&node.address, "/store").json();
+            (stats["archive"]["problems"] != json!([])).then(|| stats.to_string())
+        });
+        assert!(report.contains("InvalidAccessKeyId"), "{report}");
+        service.accept_any_key(true);
+        eventually("all messages are archived", || {
+            let stats = get(&node.address, "/store").json();
+            (stats["cloud"]["message_count"] == json!(200)).then_some(())
+        });
+    }
 }

@@ -8,7 +8,7 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 
 use crate::http::get;
-use crate::process::{Node, SPRAWL, SPRAWLCTL, command, eventually, free_port, run};
+use crate::process::{Node, SPRAWL, SPRAWLCTL, command, eventually, reserve_port, run};
 
 /// Answers uploads with one status and all other requests with one error, and records the requests.
 struct Mock {
@@ -82,7 +82,7 @@ fn health(node: &Node) -> String {
 }
 
 fn dead_endpoint(scheme: &str) -> String {
-    format!("{scheme}://127.0.0.1:{}", free_port())
+    format!("{scheme}://127.0.0.1:{}", reserve_port())
 }
 
 #[test]

@@ -2,12 +2,11 @@
 //! 0.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
 
 use serde_json::json;
 
 use crate::http::{Connection, get, read_all, request};
-use crate::process::{Node, eventually, signal};
+use crate::process::{Node, Signal, eventually, signal};
 
 #[test]
 fn sigterm_under_load_loses_nothing() {
@@ -60,9 +59,8 @@ fn long_poll_does_not_delay_shutdown() {
         let port = at.rsplit(':').next().and_then(|port| port.parse::<u16>().ok()).expect("a port");
         let open = || connections_to(port, &["01"]);
         eventually("two open connections", || (open() >= 2).then_some(()));
-        let began = Instant::now();
-        assert_eq!(node.stop().code(), Some(0));
-        assert!(began.elapsed() < Duration::from_secs(15), "{:?}", began.elapsed());
+        // The polls would outlast the drain, so they get a response only if the shutdown ends them.
+        node.stop_drained();
         for poll in waiting {
             let reply = poll.join().expect("get a response");
             assert_eq!((reply.status, &reply.json()["messages"]), (200, &json!([])));
@@ -87,6 +85,6 @@ pub(crate) fn connections_to(port: u16, states: &[&str]) -> usize {
 fn sigint_shuts_down_cleanly() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
-    signal(node.pid(), "INT");
+    signal(node.pid(), Signal::INT);
     assert_eq!(node.wait_for_exit().code(), Some(0));
 }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::addresses::publish;
 use crate::http::read_all;
 use crate::nodes::{Nodes, all_healthy, effective_replicas, has_voters};
-use crate::process::{eventually, free_port};
+use crate::process::{eventually, reserve_port};
 
 /// The delay in each direction.
 const DELAY: Duration = Duration::from_millis(150);
@@ -98,7 +98,7 @@ fn bind_datagrams(port: &str) -> Arc<UdpSocket> {
 /// Starts a proxy to a node's port, and returns the proxy's port.
 pub(crate) async fn start_tapped_proxy(node_port: &str, tap: Tap) -> String {
     let node = format!("127.0.0.1:{node_port}").parse().expect("an address");
-    let port = free_port();
+    let port = reserve_port();
     let listener = TcpListener::bind(format!("127.0.0.1:{port}")).await.expect("a port");
     tokio::spawn(proxy_streams(listener, node, tap.clone()));
     tokio::spawn(proxy_datagrams(bind_datagrams(&port), node, tap));

@@ -6,7 +6,7 @@ use std::process::{Command, Output, Stdio};
 use serde_json::{Value, json};
 
 use crate::http::{get, read_all, request};
-use crate::process::{Node, SPRAWLCTL, command, free_port, run, signal, wait_for_exit};
+use crate::process::{Node, SPRAWLCTL, Signal, command, reserve_port, run, signal, wait_for_exit};
 
 pub(crate) fn ctl(address: &str) -> Command {
     let mut ctl = command(SPRAWLCTL);
@@ -69,7 +69,7 @@ fn publish_takes_payloads_from_flags_files_and_stdin() {
 fn failures_print_one_line_and_exit_nonzero() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
-    let unreachable = format!("127.0.0.1:{}", free_port());
+    let unreachable = format!("127.0.0.1:{}", reserve_port());
     let at = &node.address;
     let cases: [(&str, &[&str], i32, &str); 12] = [
         (&unreachable, &["publish", "-t", "t", "-p", "x", "--patience", "1s"], 1, "cannot reach"),
@@ -98,7 +98,7 @@ fn failures_print_one_line_and_exit_nonzero() {
 fn publish_waits_for_a_node_to_start() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let data = folder.path().join("data");
-    let port = free_port();
+    let port = reserve_port();
     let mut child = ctl(&format!("127.0.0.1:{port}"))
         .args(["publish", "-t", "t", "-p", "x", "--patience", "60s"])
         .stdin(Stdio::null())
@@ -135,7 +135,7 @@ fn subscribe_runs_until_interrupted() {
     out.read_line(&mut line).expect("valid text");
     let message: Value = serde_json::from_str(&line).expect("JSON");
     assert_eq!((&message["payload"], &message["attempt"]), (&json!("three"), &json!(1)));
-    signal(child.id(), "INT");
+    signal(child.id(), Signal::INT);
     assert_eq!(wait_for_exit(&mut child).code(), Some(0));
 }
 
@@ -165,7 +165,7 @@ fn topics_status_and_diagnose_report_the_node() {
     let output = run(ctl(at).arg("diagnose"));
     assert!(output.status.success(), "{:?}", lines(&output));
     assert_eq!(lines(&output).last().map(String::as_str), Some("no problems found"));
-    let unreachable = format!("127.0.0.1:{}", free_port());
+    let unreachable = format!("127.0.0.1:{}", reserve_port());
     let output = run(ctl(&unreachable).args(["diagnose", "--output", "json"]));
     assert_eq!(output.status.code(), Some(1));
     let report: Value = serde_json::from_slice(&output.stdout).expect("JSON");

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::http::{get, read_all, request};
-use crate::process::{Node, SPRAWLCTL, command, eventually, free_port, run};
+use crate::process::{Node, SPRAWLCTL, command, eventually, reserve_port, run};
 use crate::sprawlctl::{ctl, lines, stderr_of};
 
 pub(crate) fn start() -> (tempfile::TempDir, Node) {
@@ -119,7 +119,7 @@ fn publish_sends_attributes_and_the_lines_of_a_file() {
 
 #[test]
 fn without_a_node_commands_fail_with_one_line_and_no_secret() {
-    let port = free_port();
+    let port = reserve_port();
     let url = format!("http://user:s3cret@127.0.0.1:{port}");
     let commands =
         ["publish -t t -p x -c 50", "subscribe -t t", "tail t", "topics delete t", "test"];

@@ -6,7 +6,7 @@ use std::process::Output;
 use serde_json::{Value, json};
 
 use crate::http::{get, request};
-use crate::process::{Node, SPRAWLCTL, command, eventually, free_port, run};
+use crate::process::{Node, SPRAWLCTL, command, eventually, reserve_port, run};
 use crate::sprawlctl::{ctl, lines, stderr_of};
 
 /// The row of `series` that holds a burst.
@@ -162,5 +162,5 @@ fn top_prints_plain_frames_to_a_pipe() {
 
 #[test]
 fn top_fails_without_a_node() {
-    assert_fails(&run(ctl(&format!("127.0.0.1:{}", free_port())).arg("top")), "cannot reach");
+    assert_fails(&run(ctl(&format!("127.0.0.1:{}", reserve_port())).arg("top")), "cannot reach");
 }

@@ -6,7 +6,7 @@ use std::process::{Child, Stdio};
 use serde_json::{Value, json};
 
 use crate::http::{get, read_all};
-use crate::process::{eventually, run, signal, wait_for_exit};
+use crate::process::{Signal, eventually, run, signal, wait_for_exit};
 use crate::sprawlctl::ctl;
 use crate::sprawlctl_admin::{fails, json_output, start, succeeds};
 
@@ -101,7 +101,7 @@ fn offsets_are_shown_committed_and_reset() {
 fn member_joins_again_when_removed_and_leaves_on_a_signal() {
     let (_folder, node) = start();
     let at = &node.address;
-    for name in ["INT", "TERM"] {
+    for (name, kind) in [("INT", Signal::INT), ("TERM", Signal::TERM)] {
         let mut member = Running::start(at, "subscribe -g g -t t --session-timeout 10m");
         let first = only_member(at, "");
         succeeds(at, &format!("groups remove-member g {first}"));
@@ -110,7 +110,7 @@ fn member_joins_again_when_removed_and_leaves_on_a_signal() {
         eventually("the acknowledgement", || {
             (get(at, "/offsets/t/g").json()["lag"] == 0).then_some(())
         });
-        signal(member.0.id(), name);
+        signal(member.0.id(), kind);
         assert!(wait_for_exit(&mut member.0).success());
         let printed = BufReader::new(member.0.stdout.take().expect("piped")).lines();
         assert_eq!(printed.map_while(Result::ok).collect::<Vec<_>>(), [name]);

@@ -1,53 +1,66 @@
-//! Server-sent events, with curl as the client. Reconnecting acknowledges messages, and the node
-//! ends streams periodically so that listen-only clients reconnect.
+//! Server-sent events. Reconnecting acknowledges messages, and the node ends streams periodically
+//! so that listen-only clients reconnect.
 
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Mutex};
 
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Empty};
+use hyper::body::Incoming;
+use hyper::client::conn::{http1, http2};
+use hyper::{Request, Response, Version};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::{Value, json};
+use tokio::net::TcpStream;
+use tokio::runtime::{Builder, Runtime};
+use tokio::task::JoinHandle;
 
 use crate::http::{get, request};
-use crate::process::{Node, eventually, wait_for_exit};
+use crate::process::{Node, command, eventually, run};
 
 /// One event: its id and its data.
 pub(crate) type Event = (String, Value);
 
-/// A stream that curl reads into a file.
+/// An open stream, which is read in the background. Dropping it closes the connection.
 pub(crate) struct Stream {
-    curl: Child,
-    output: PathBuf,
+    received: Arc<Mutex<Vec<u8>>>,
+    reader: JoinHandle<hyper::Result<()>>,
+    runtime: Runtime,
 }
 
 impl Stream {
+    /// Opens the stream of a subscription or group member, resuming after the event `last`.
     #[track_caller]
-    fn open(node: &Node, folder: &Path, last: Option<&str>, flags: &[&str]) -> Self {
-        Self::of(node, "s", folder, last, flags)
+    pub(crate) fn of(node: &Node, id: &str, last: Option<&str>) -> Self {
+        let mut request = Request::get(format!("/subscriptions/{id}/stream"));
+        if let Some(last) = last {
+            request = request.header("last-event-id", last);
+        }
+        Self::open(node, request)
     }
 
-    /// Opens the stream of a subscription or group member.
     #[track_caller]
-    pub(crate) fn of(
-        node: &Node,
-        id: &str,
-        folder: &Path,
-        last: Option<&str>,
-        flags: &[&str],
-    ) -> Self {
-        let output = tempfile::Builder::new().tempfile_in(folder).expect("a file");
-        let (file, output) = output.keep().expect("keep the temp file");
-        let mut curl = Command::new("curl");
-        curl.args(["-sSN", "--max-time", "100"]).args(flags);
-        if let Some(last) = last {
-            curl.args(["-H", &format!("last-event-id: {last}")]);
-        }
-        curl.arg(format!("http://{}/subscriptions/{id}/stream", node.address));
-        let curl = curl.stdin(Stdio::null()).stdout(file).spawn().expect("curl runs");
-        Self { curl, output }
+    pub(crate) fn open(node: &Node, request: hyper::http::request::Builder) -> Self {
+        let request = request.header("host", &node.address).body(Empty::new()).expect("a request");
+        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
+        let runtime = runtime.expect("a runtime");
+        let mut response = runtime.block_on(send(&node.address, request)).expect("get a response");
+        assert_eq!(response.status(), 200);
+        assert_eq!(response.headers()["content-type"], "text/event-stream");
+        let received = Arc::<Mutex<Vec<u8>>>::default();
+        let buffer = Arc::clone(&received);
+        let reader = runtime.spawn(async move {
+            while let Some(frame) = response.frame().await {
+                let data = frame?.into_data().unwrap_or_default();
+                buffer.lock().expect("the lock is not poisoned").extend_from_slice(&data);
+            }
+            Ok(())
+        });
+        Self { received, reader, runtime }
     }
 
     fn text(&self) -> String {
-        std::fs::read_to_string(&self.output).expect("a file")
+        let received = self.received.lock().expect("the lock is not poisoned");
+        String::from_utf8_lossy(&received).into_owned()
     }
 
     /// Returns the events that have arrived completely.
@@ -73,17 +86,26 @@ impl Stream {
         eventually("events", || Some(self.events()).filter(|events| events.len() >= count))
     }
 
+    /// Waits until the node ends the response. Panics if the connection breaks instead.
     #[track_caller]
-    pub(crate) fn wait_for_exit(&mut self) -> ExitStatus {
-        wait_for_exit(&mut self.curl)
+    pub(crate) fn wait_for_end(&mut self) {
+        eventually("the end of the stream", || self.reader.is_finished().then_some(()));
+        let ended = self.runtime.block_on(&mut self.reader).expect("the reader finishes");
+        ended.expect("the stream ends cleanly");
     }
 }
 
-impl Drop for Stream {
-    fn drop(&mut self) {
-        // An error means that curl has already exited.
-        let _ = self.curl.kill();
-        let _ = self.curl.wait();
+/// Sends a request on a new connection of its HTTP version.
+async fn send(address: &str, request: Request<Empty<Bytes>>) -> hyper::Result<Response<Incoming>> {
+    let socket = TokioIo::new(TcpStream::connect(address).await.expect("the node listens"));
+    if request.version() == Version::HTTP_2 {
+        let (mut sender, connection) = http2::handshake(TokioExecutor::new(), socket).await?;
+        tokio::spawn(connection);
+        sender.send_request(request).await
+    } else {
+        let (mut sender, connection) = http1::handshake(socket).await?;
+        tokio::spawn(connection);
+        sender.send_request(request).await
     }
 }
 
@@ -112,21 +134,19 @@ fn reconnecting_acknowledges_and_the_rest_is_redelivered() {
     for payload in ["one", "two", "three"] {
         publish(&node, payload);
     }
-    let mut first = Stream::open(&node, folder.path(), None, &["-i"]);
+    let mut first = Stream::of(&node, "s", None);
     let events = first.wait_for(3);
     assert_eq!(payloads(&events), ["one", "two", "three"]);
     assert!(events.iter().all(|(_, data)| data["attempt"] == 1 && data["ack_token"].is_string()));
-    let head = first.text().to_lowercase();
-    assert!(head.contains("content-type: text/event-stream\r\n"), "{head}");
-    assert!(head.contains("\r\n\r\nretry: 100\n\n"), "{head}");
+    assert!(first.text().starts_with("retry: 100\n\n"), "{}", first.text());
     // Without acknowledgements, the node ends the stream cleanly.
-    assert!(first.wait_for_exit().success());
+    first.wait_for_end();
 
-    let second = Stream::open(&node, folder.path(), Some(&events[1].0), &[]);
+    let second = Stream::of(&node, "s", Some(&events[1].0));
     let again = second.wait_for(1);
     assert_eq!((payloads(&again), &again[0].1["attempt"]), (vec!["three"], &json!(2)));
     assert_ne!(again[0].0, events[2].0, "an event has an id of its own");
-    let third = Stream::open(&node, folder.path(), Some(&again[0].0), &[]);
+    let third = Stream::of(&node, "s", Some(&again[0].0));
     eventually("a stream that is open", || third.text().contains("retry").then_some(()));
     drop((second, third));
     let pulled = get(&node.address, "/subscriptions/s/messages?wait=10s").json();
@@ -147,11 +167,12 @@ fn listen_only_client_receives_every_message_once() {
     let mut all = Vec::new();
     let mut last: Option<String> = None;
     for wanted in [1_000, 1_000, 100] {
-        let mut stream = Stream::open(&node, folder.path(), last.as_deref(), &[]);
+        let mut stream = Stream::of(&node, "s", last.as_deref());
         let mut events = stream.wait_for(wanted);
         assert_eq!(events.len(), wanted);
         if wanted == 1_000 {
-            assert!(stream.wait_for_exit().success(), "the stream ends at its message limit");
+            // The stream ends at its message limit.
+            stream.wait_for_end();
         }
         last = events.last().map(|(id, _)| id.clone());
         all.append(&mut events);
@@ -167,7 +188,7 @@ fn explicit_acks_keep_a_stream_open() {
     let node = Node::start(&folder.path().join("data"));
     subscribe(&node, "30s");
     // An unknown session in `Last-Event-ID` does not prevent streaming.
-    let mut stream = Stream::open(&node, folder.path(), Some("nobody-7"), &[]);
+    let mut stream = Stream::of(&node, "s", Some("nobody-7"));
     publish(&node, "one");
     let events = stream.wait_for(1);
     let tokens = json!({"tokens": [events[0].1["ack_token"]]}).to_string();
@@ -179,7 +200,7 @@ fn explicit_acks_keep_a_stream_open() {
     publish(&node, "two");
     assert_eq!(payloads(&stream.wait_for(2)), ["one", "two"]);
     // The second message is not acknowledged, so the stream ends.
-    assert!(stream.wait_for_exit().success());
+    stream.wait_for_end();
 }
 
 #[test]
@@ -193,15 +214,33 @@ fn shutdown_ends_streams_and_unknown_subscription_is_404() {
     );
     assert_eq!(get(&node.address, "/subscriptions/none/stream?max=1").status, 400);
     subscribe(&node, "30s");
-    let mut streams = [&[][..], &["--http2-prior-knowledge"]]
-        .map(|flags| Stream::open(&node, folder.path(), None, flags));
+    let url = format!("http://{}/subscriptions/s/stream", node.address);
+    let over_http2 = Stream::open(&node, Request::get(url).version(Version::HTTP_2));
+    let mut streams = [Stream::of(&node, "s", None), over_http2];
     for stream in &streams {
         eventually("an open stream", || stream.text().contains("retry").then_some(()));
     }
-    let began = Instant::now();
-    assert_eq!(node.stop().code(), Some(0));
-    assert!(began.elapsed() < Duration::from_secs(15), "{:?}", began.elapsed());
+    node.stop_drained();
     for stream in &mut streams {
-        assert!(stream.wait_for_exit().success());
+        stream.wait_for_end();
+    }
+}
+
+/// Needs curl.
+mod interop {
+    use super::*;
+
+    #[test]
+    fn curl_reads_a_stream_to_its_end() {
+        for version in ["--http1.1", "--http2-prior-knowledge"] {
+            let folder = tempfile::tempdir().expect("create temp dir");
+            let node = Node::start(&folder.path().join("data"));
+            subscribe(&node, "3s");
+            publish(&node, "one");
+            let url = format!("http://{}/subscriptions/s/stream", node.address);
+            let output = run(command("curl").args(["-sSN", version, &url]));
+            let text = String::from_utf8_lossy(&output.stdout);
+            assert!(output.status.success() && text.contains(r#""payload":"one""#), "{output:?}");
+        }
     }
 }

@@ -3,12 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::process::Command;
 
 use serde_json::json;
 
 use crate::http::Connection;
-use crate::process::{Node, SPRAWL, command, eventually, signal};
+use crate::process::{Node, SPRAWL, Signal, command, eventually, signal};
 
 /// The number of messages published sequentially.
 const SERIAL: usize = 30;
@@ -70,31 +69,6 @@ fn number(result: &str) -> i64 {
     result.split(' ').next().and_then(|number| number.parse().ok()).unwrap_or(-1)
 }
 
-/// Starts a node under strace. Returns `None` if tracing is not permitted.
-fn start_traced(data: &Path, trace: &Path) -> Option<(Node, u32)> {
-    let allowed = Command::new("strace").args(["-o", "/dev/null", "true"]).output();
-    if !allowed.is_ok_and(|output| output.status.success()) {
-        return None;
-    }
-    let mut traced = command("strace");
-    traced.args(["-f", "-s", "4096", "-e", CALLS, "-o"]).arg(trace).arg(SPRAWL);
-    traced.args(["--http-port", "0", "--data-dir"]).arg(data);
-    let node = Node::spawn(traced, data.with_extension("log"));
-    let children = format!("/proc/{0}/task/{0}/children", node.pid());
-    let child = std::fs::read_to_string(children).expect("read the children of strace");
-    let pid = child.trim().parse().expect("strace started one process");
-    Some((node, pid))
-}
-
-fn publish(address: &str, ids: impl Iterator<Item = String>) {
-    let mut connection = Connection::open(address).expect("connect to the node");
-    for id in ids {
-        let body = json!({"topic": "t", "id": id, "payload": format!("payload of {id}")});
-        let reply = connection.send("POST", "/publish", body.to_string().as_bytes());
-        assert_eq!(reply.expect("get a response").status, 200);
-    }
-}
-
 /// Asserts that a message was written to the log, then synced, and only then acknowledged.
 #[track_caller]
 fn assert_synced_before_ack(calls: &[Syscall], id: &str) {
@@ -118,34 +92,6 @@ fn assert_synced_before_ack(calls: &[Syscall], id: &str) {
 }
 
 #[test]
-fn publish_is_acknowledged_only_after_its_sync() {
-    let folder = tempfile::tempdir().expect("create temp dir");
-    let trace = folder.path().join("record");
-    let Some((node, pid)) = start_traced(&folder.path().join("data"), &trace) else {
-        println!("SKIPPED: strace is missing or may not trace");
-        return;
-    };
-    let ids = |writer: usize, count: usize| (0..count).map(move |n| format!("m-{writer}-{n}-end"));
-    publish(&node.address, ids(0, SERIAL));
-    std::thread::scope(|scope| {
-        for writer in 1..=WRITERS {
-            let address = &node.address;
-            scope.spawn(move || publish(address, ids(writer, MESSAGES_PER_WRITER)));
-        }
-    });
-    signal(pid, "TERM");
-    assert_eq!(node.wait_for_exit().code(), Some(0));
-    let trace = eventually("the trace file", || std::fs::read_to_string(&trace).ok());
-    let calls = parse_trace(&trace);
-    let all =
-        ids(0, SERIAL).chain((1..=WRITERS).flat_map(|writer| ids(writer, MESSAGES_PER_WRITER)));
-    all.for_each(|id| assert_synced_before_ack(&calls, &id));
-    let syncs = calls.iter().filter(|call| call.name == "fdatasync" || call.name == "fsync");
-    let syncs = syncs.count();
-    assert!(syncs >= SERIAL, "{syncs} syncs for {SERIAL} sequential messages");
-}
-
-#[test]
 fn trace_checker_detects_violations() {
     let trace = "7 write(9, \"payload of a\", 12) = 12\n\
                   7 fdatasync(9 <unfinished ...>\n\
@@ -163,5 +109,57 @@ fn trace_checker_detects_violations() {
     ] {
         let result = std::panic::catch_unwind(|| assert_synced_before_ack(&parse_trace(&bad), "a"));
         assert!(result.is_err(), "{bad}");
+    }
+}
+
+/// Needs strace, and the right to trace a child process.
+mod interop {
+    use super::*;
+
+    /// Starts a node under strace. Returns strace, and the process id of the node.
+    fn start_traced(data: &Path, trace: &Path) -> (Node, u32) {
+        let mut traced = command("strace");
+        traced.args(["-f", "-s", "4096", "-e", CALLS, "-o"]).arg(trace).arg(SPRAWL);
+        traced.args(["--http-port", "0", "--data-dir"]).arg(data);
+        let node = Node::spawn(traced, data.with_extension("log"));
+        let children = format!("/proc/{0}/task/{0}/children", node.pid());
+        let child = std::fs::read_to_string(children).expect("read the children of strace");
+        let pid = child.trim().parse().expect("strace started one process");
+        (node, pid)
+    }
+
+    fn publish(address: &str, ids: impl Iterator<Item = String>) {
+        let mut connection = Connection::open(address).expect("connect to the node");
+        for id in ids {
+            let body = json!({"topic": "t", "id": id, "payload": format!("payload of {id}")});
+            let reply = connection.send("POST", "/publish", body.to_string().as_bytes());
+            assert_eq!(reply.expect("get a response").status, 200);
+        }
+    }
+
+    #[test]
+    fn publish_is_acknowledged_only_after_its_sync() {
+        let folder = tempfile::tempdir().expect("create temp dir");
+        let trace = folder.path().join("record");
+        let (node, pid) = start_traced(&folder.path().join("data"), &trace);
+        let ids =
+            |writer: usize, count: usize| (0..count).map(move |n| format!("m-{writer}-{n}-end"));
+        publish(&node.address, ids(0, SERIAL));
+        std::thread::scope(|scope| {
+            for writer in 1..=WRITERS {
+                let address = &node.address;
+                scope.spawn(move || publish(address, ids(writer, MESSAGES_PER_WRITER)));
+            }
+        });
+        signal(pid, Signal::TERM);
+        assert_eq!(node.wait_for_exit().code(), Some(0));
+        let trace = eventually("the trace file", || std::fs::read_to_string(&trace).ok());
+        let calls = parse_trace(&trace);
+        let all =
+            ids(0, SERIAL).chain((1..=WRITERS).flat_map(|writer| ids(writer, MESSAGES_PER_WRITER)));
+        all.for_each(|id| assert_synced_before_ack(&calls, &id));
+        let syncs = calls.iter().filter(|call| call.name == "fdatasync" || call.name == "fsync");
+        let syncs = syncs.count();
+        assert!(syncs >= SERIAL, "{syncs} syncs for {SERIAL} sequential messages");
     }
 }

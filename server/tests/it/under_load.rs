@@ -9,7 +9,7 @@ use crate::failover::{Timings, are_down, rounds, start_cluster, wait_until_healt
 use crate::http::get;
 use crate::load::{Load, topic};
 use crate::nodes::{Nodes, all_healthy, is_balanced, loads};
-use crate::process::{SPRAWLCTL, command, eventually, run};
+use crate::process::{SPRAWLCTL, Signal, command, eventually, run};
 
 /// The number of publishers, each with its own topic.
 const CLIENTS: usize = 6;
@@ -195,12 +195,12 @@ fn killing_leaders_or_a_third_loses_no_acknowledged_message() {
 fn pausing_leaders_or_a_third_loses_no_acknowledged_message() {
     run_fault_rounds("paused", |nodes, failed, load| {
         let others: Vec<usize> = nodes.live().filter(|at| !failed.contains(at)).collect();
-        nodes.signal(failed, "STOP");
+        nodes.signal(failed, Signal::STOP);
         // Once the nodes are marked down, their sessions have expired.
         let down = |view: &Value| are_down(nodes, view, failed);
         nodes.wait_for_among("the others agree that they are down", &others, down);
         load.wait_for_progress_since(Instant::now());
-        nodes.signal(failed, "CONT");
+        nodes.signal(failed, Signal::CONT);
         wait_until_healthy(nodes);
         wait_for_replication(nodes, 3);
         load.wait_for_progress_since(Instant::now());

@@ -69,8 +69,8 @@ struct Message {
 
 /// Prints the results. Fails if a message arrived early or not at all.
 pub(crate) fn run(folder: &Path) -> anyhow::Result<()> {
-    let mut node = Node::start(folder)?;
-    let port = node.address.rsplit(':').next().context("address has no port")?.to_owned();
+    let port = sprawl_launcher::reserve_port()?.to_string();
+    let mut node = Node::start_at(folder, &port)?;
     runtime()?.block_on(async {
         node.ready().await?;
         let run = Arc::new(Run {

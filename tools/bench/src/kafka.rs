@@ -94,7 +94,7 @@ async fn measure(
     duration: Duration,
 ) -> anyhow::Result<f64> {
     let load = Load::prebuilt(BATCH_CONNECTIONS, BATCH);
-    let kafka = node.kafka_address.as_deref().context("the node has no Kafka listener")?;
+    let kafka = node.listener("Kafka").context("the node has no Kafka listener")?;
     match (case, protocol) {
         (Case::Produce, Protocol::Http) => load.publish(&node.address, duration).await,
         (Case::Produce, Protocol::Kafka) => produce(kafka, load, duration).await,

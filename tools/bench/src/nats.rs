@@ -1,12 +1,11 @@
 //! Runs `nats-server` with JetStream as a child process.
 
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail};
+use anyhow::bail;
+use sprawl_launcher::{Process, reserve_port};
 
 /// The path of Debian's `nats-server`, which is often not in `PATH`.
 const DEBIAN_SERVER_PATH: &str = "/usr/sbin/nats-server";
@@ -16,18 +15,8 @@ pub(crate) const START_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A `nats-server` child process, killed on drop.
 pub(crate) struct Server {
-    child: Child,
+    child: Process,
     pub(crate) address: String,
-}
-
-/// Returns a free port below the kernel's ephemeral range, never the same one twice.
-pub(crate) fn free_port() -> anyhow::Result<u16> {
-    static NEXT: AtomicU16 = AtomicU16::new(10_000);
-    let mut candidates =
-        std::iter::repeat_with(|| NEXT.fetch_add(1, Ordering::Relaxed)).take(10_000);
-    candidates
-        .find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
-        .context("no free port found")
 }
 
 /// Finds `nats-server` and prints its version. Prints a hint and returns `None` if it is missing.
@@ -53,7 +42,7 @@ impl Server {
         folder: &Path,
         count: usize,
     ) -> anyhow::Result<Vec<Self>> {
-        let peers = (0..count).map(|_| free_port()).collect::<Result<Vec<u16>, _>>()?;
+        let peers = (0..count).map(|_| reserve_port()).collect::<Result<Vec<u16>, _>>()?;
         let routes: Vec<String> =
             peers.iter().map(|port| format!("nats-route://127.0.0.1:{port}")).collect();
         let routes = routes.join(", ");
@@ -76,13 +65,15 @@ impl Server {
     /// Starts a server with `extra` in its configuration, and waits until it listens.
     async fn start(program: &Path, folder: &Path, extra: &str) -> anyhow::Result<Self> {
         std::fs::create_dir_all(folder)?;
-        let (port, store, config) = (free_port()?, folder.join("store"), folder.join("nats.conf"));
+        let (port, store, config) =
+            (reserve_port()?, folder.join("store"), folder.join("nats.conf"));
         let text =
             format!("host: 127.0.0.1\nport: {port}\njetstream {{\n  store_dir: {store:?}\n}}\n");
         std::fs::write(&config, text + extra)?;
         let mut command = Command::new(program);
         command.arg("-c").arg(config).stdout(Stdio::null()).stderr(Stdio::null());
-        let mut server = Self { child: command.spawn()?, address: format!("127.0.0.1:{port}") };
+        let mut server =
+            Self { child: Process::spawn(&mut command)?, address: format!("127.0.0.1:{port}") };
         let started = Instant::now();
         while started.elapsed() < START_TIMEOUT {
             if let Some(status) = server.child.try_wait()? {
@@ -94,13 +85,5 @@ impl Server {
             tokio::time::sleep(START_INTERVAL).await;
         }
         bail!("nats-server did not listen within {} s", START_TIMEOUT.as_secs())
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        // The process may have exited already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }

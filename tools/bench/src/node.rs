@@ -1,15 +1,15 @@
-//! Runs the `sprawl` binary as a child process.
+//! The nodes of a benchmark: their flags, readiness and resource usage.
 
-use std::io::{BufRead as _, BufReader};
+use std::ops::Deref;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use serde_json::Value;
+use sprawl_launcher::{NodeProcess, Signal, reserve_port, signal};
 
 use super::connection::{Connection, get};
-use super::nats::free_port;
 use super::usage;
 
 /// Poll interval of the readiness check.
@@ -19,12 +19,14 @@ const CLUSTER_TIMEOUT: Duration = Duration::from_secs(60);
 const CLUSTER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A node process, killed on drop.
-pub(crate) struct Node {
-    child: Child,
-    /// The HTTP address, as `host:port`.
-    pub(crate) address: String,
-    /// The address of the Kafka listener, if it is on.
-    pub(crate) kafka_address: Option<String>,
+pub(crate) struct Node(NodeProcess);
+
+impl Deref for Node {
+    type Target = NodeProcess;
+
+    fn deref(&self) -> &NodeProcess {
+        &self.0
+    }
 }
 
 impl Node {
@@ -41,27 +43,14 @@ impl Node {
 
     /// Starts a node with the given flags.
     pub(crate) fn start_with(folder: &Path, flags: &[&str]) -> anyhow::Result<Self> {
-        let program = program()?;
-        let mut child = Command::new(&program)
-            .args(flags)
-            .arg("--data-dir")
-            .arg(folder)
-            .stdout(Stdio::piped())
-            .spawn()
-            .with_context(|| format!("failed to start {program:?}; run cargo build --release"))?;
-        let mut line = String::new();
-        let out = child.stdout.take().context("stdout is not piped")?;
-        BufReader::new(out).read_line(&mut line)?;
-        let after = line.split_once("://").map(|(_, after)| after);
-        let address = after.and_then(|after| after.split([' ', ',', '\n', '/']).next());
-        let address = address.context("the node's first line of output has no address")?.to_owned();
-        let kafka = line.split_once("Kafka on ").and_then(|(_, after)| after.split(',').next());
-        Ok(Self { child, address, kafka_address: kafka.map(str::to_owned) })
+        let mut command = Command::new(program()?);
+        let node = NodeProcess::launch(command.args(flags).arg("--data-dir").arg(folder));
+        node.map(Self).context("failed to start a node; is it built with cargo build --release?")
     }
 
     /// Starts `count` nodes and waits until they form a cluster.
     pub(crate) async fn cluster(folder: &Path, count: usize) -> anyhow::Result<Vec<Self>> {
-        let ports = (0..count).map(|_| free_port()).collect::<Result<Vec<u16>, _>>()?;
+        let ports = (0..count).map(|_| reserve_port()).collect::<Result<Vec<u16>, _>>()?;
         let seeds: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         let seeds = seeds.join(",");
         let mut nodes = Vec::new();
@@ -106,15 +95,10 @@ impl Node {
 
     /// Stops the node with SIGTERM, and waits for its clean shutdown.
     pub(crate) fn shut_down(mut self) -> anyhow::Result<()> {
-        let signalled = Command::new("kill").arg("-TERM").arg(self.pid().to_string()).status();
-        anyhow::ensure!(signalled.context("failed to run kill")?.success(), "kill failed");
-        let status = self.child.wait()?;
+        signal(self.pid(), Signal::TERM)?;
+        let status = self.0.process.wait()?;
         anyhow::ensure!(status.success(), "the node did not shut down cleanly: {status}");
         Ok(())
-    }
-
-    pub(crate) fn pid(&self) -> u32 {
-        self.child.id()
     }
 
     /// Resident memory in bytes.
@@ -125,7 +109,7 @@ impl Node {
     /// The number of voluntary context switches so far, over all threads.
     pub(crate) fn wakeups(&self) -> anyhow::Result<f64> {
         let mut wakeups = 0.0;
-        for task in std::fs::read_dir(format!("/proc/{}/task", self.child.id()))? {
+        for task in std::fs::read_dir(format!("/proc/{}/task", self.pid()))? {
             // The thread may have just exited.
             let Ok(status) = std::fs::read_to_string(task?.path().join("status")) else { continue };
             let line = status.lines().find_map(|l| l.strip_prefix("voluntary_ctxt_switches:"));
@@ -143,14 +127,5 @@ fn program() -> anyhow::Result<PathBuf> {
     match std::env::var_os("BENCH_SERVER") {
         Some(program) => Ok(program.into()),
         None => Ok(std::env::current_exe()?.with_file_name("sprawl")),
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        // No clean shutdown is needed, and the process may have exited already. Its directory is
-        // deleted at the end of the run.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }

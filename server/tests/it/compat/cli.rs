@@ -12,7 +12,7 @@ use std::path::Path;
 use std::process::Command;
 
 use super::binary;
-use crate::process::run;
+use crate::process::{reserve_port, run};
 
 /// Returns the released lines that are still accepted and, when a release is recorded, the lines
 /// that its help text adds.
@@ -35,7 +35,18 @@ fn is_accepted(line: &str, folder: &Path) -> bool {
         // Arguments are parsed in order, and `--help` ends the parsing with success. The second one
         // takes over if a flag consumes the first as its value.
         ["command", program, ref arguments @ ..] => {
-            run(binary(program).args(arguments).args(["--help", "--help"])).status.success()
+            let output = binary(program).args(arguments).args(["--help", "--help"]).output();
+            output.expect("the program starts").status.success()
+        }
+        // These are read after the configuration. A file as the data directory then ends the start.
+        ["variable", "sprawl", name] if name.starts_with("OTEL_") => {
+            fs::write(&config, "").expect("the file is written");
+            let collector = format!("http://127.0.0.1:{}", reserve_port());
+            let mut command = binary("sprawl");
+            command.args(["--http-port=0", "--data-dir"]).arg(config);
+            command.env("OTEL_EXPORTER_OTLP_ENDPOINT", collector);
+            command.env("OTEL_TRACES_SAMPLER", "traceidratio");
+            stderr(command.env(name, not_utf8)).contains(name)
         }
         // A variable that is read is rejected by name; otherwise the missing file is the error.
         ["variable", "sprawl", name] => {
@@ -46,6 +57,11 @@ fn is_accepted(line: &str, folder: &Path) -> bool {
             let succeeds =
                 |command: &mut Command| run(command.args(["completions", "bash"])).status.success();
             succeeds(&mut binary("sprawlctl")) && !succeeds(binary("sprawlctl").env(name, not_utf8))
+        }
+        // A variable of one command has no effect until that runs, but clap lists what it reads.
+        ["variable", "sprawlctl", name, ref subcommand @ ..] => {
+            let help = run(binary("sprawlctl").args(subcommand).arg("--help")).stdout;
+            String::from_utf8_lossy(&help).contains(&format!("[env: {name}]"))
         }
         // Values are checked after the file is read, so an unknown key hides the invalid address.
         ["config-key", key] => {

@@ -4,17 +4,17 @@ use std::collections::BTreeSet;
 
 use super::{binary, openapi};
 use crate::http::{get, request};
-use crate::process::{Node, free_port};
+use crate::process::{Node, reserve_port};
 use crate::tiering::create_store_dir;
 
 /// Labels with a fixed set of values, which dashboards select by name.
 const ENUMERATED_LABELS: [&str; 5] = ["direction", "operation", "reason", "state", "what"];
 
-/// Starts three nodes with an archive and a subscription, so that every metric appears.
+/// Starts three nodes with an archive and a subscription, which some metrics need.
 pub(super) fn http_and_metrics() -> BTreeSet<String> {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let archive = create_store_dir(folder.path());
-    let ports = [free_port(), free_port(), free_port()];
+    let ports = [reserve_port(), reserve_port(), reserve_port()];
     let seeds = ports.each_ref().map(|port| format!("127.0.0.1:{port}")).join(",");
     let nodes = ports.map(|port| {
         let mut command = binary("sprawl");
@@ -30,8 +30,7 @@ pub(super) fn http_and_metrics() -> BTreeSet<String> {
 
     let document = get(address, "/openapi.json").json();
     let mut lines = openapi::flatten(&document);
-    let health = nodes[0].line.split("http://").nth(2).and_then(|rest| rest.split(',').next());
-    let health = health.expect("the first line names the health address");
+    let health = nodes[0].listener("health").expect("a health port");
     for path in document["paths"].as_object().expect("a map of paths").keys() {
         lines.extend(served_methods(address, path).map(|one| format!("served {path} {one}")));
         lines.extend(served_methods(health, path).map(|one| format!("health-port {path} {one}")));
@@ -53,7 +52,7 @@ fn served_methods(address: &str, path: &str) -> impl Iterator<Item = String> {
 }
 
 /// Returns the names, types and labels in one line of OpenMetrics text.
-fn metric_facts(line: &str) -> Vec<String> {
+pub(super) fn metric_facts(line: &str) -> Vec<String> {
     if let Some((name, kind)) = line.strip_prefix("# TYPE ").and_then(|rest| rest.split_once(' ')) {
         return vec![format!("metric {name} is {kind}")];
     }

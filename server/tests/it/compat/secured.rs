@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::stored::{Fixture, assert_fields};
 use super::{binary, fixtures, lock_fixture_ports};
 use crate::http::request;
-use crate::process::{Node, eventually, free_port, run};
+use crate::process::{Node, eventually, reserve_port, run};
 use crate::security::{ADMIN_TOKEN, request_as};
 
 fn start(fixture: &Fixture, name: &str, port: &str) -> Node {
@@ -45,7 +45,7 @@ fn encrypted_data_and_credentials_reopen_and_restore() {
         fixture.assert_migrated("node-1");
 
         let fixture = Fixture::unpack(&path);
-        let node = start(&fixture, "empty", &free_port());
+        let node = start(&fixture, "empty", &reserve_port());
         for what in ["--access", "orders"] {
             let mut restore = binary("sprawlctl");
             let output =

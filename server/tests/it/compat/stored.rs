@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use super::binary;
 use crate::http::request;
-use crate::process::{Node, eventually, free_port, run};
+use crate::process::{Node, eventually, reserve_port, run};
 use crate::restart::SEGMENTS_FORMAT;
 
 /// An unpacked copy of one `format-*` folder.
@@ -36,7 +36,7 @@ impl Fixture {
         let recording = serde_json::from_slice(&text).expect("expected.json is JSON");
         let number = path.to_str().and_then(|path| path.rsplit('-').next()?.parse().ok());
         let format = number.expect("the name ends with the format");
-        Self { folder, recording, format, single_port: free_port() }
+        Self { folder, recording, format, single_port: reserve_port() }
     }
 
     /// Returns the data directory of a node.

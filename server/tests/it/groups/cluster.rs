@@ -22,6 +22,15 @@ fn start(partitions: u32) -> (Nodes, [String; 3]) {
     eventually("the feature level", || {
         (get(&addresses[0], "/offsets").status == 200).then_some(())
     });
+    // The first group creates the coordinators' partitions, which the balancer spreads too.
+    expect_ok(&send(
+        &addresses[0],
+        "POST",
+        "/subscribe",
+        &json!({"group": "first", "topics": ["t"]}),
+    ));
+    expect_ok(&request(&addresses[0], "DELETE", "/consumer-groups/first", ""));
+    nodes.wait_until_balanced();
     (nodes, addresses)
 }
 
@@ -45,7 +54,8 @@ fn new_member_works_at_once_through_every_node() {
 fn unknown_group_is_reported_without_the_wait_for_a_lagging_view() {
     let (_nodes, addresses) = start(1);
     for at in &addresses {
-        eventually("a 404 well before the wait of 2 s ends", || {
+        // A node that waits takes 2 s every time, so one faster response among many is proof.
+        eventually("a 404 without the wait", || {
             let started = Instant::now();
             assert_problem(&get(at, "/consumer-groups/g"), 404, "group 'g'", at);
             (started.elapsed() < Duration::from_secs(1)).then_some(())
@@ -78,7 +88,7 @@ fn every_node_fences_commits_and_each_metric_has_one_source() {
     assert_eq!(reset["lag"], 0);
     expect_ok(&members[0].through(&addresses[1]).call("DELETE", ""));
     expect_ok(&members[1].through(&addresses[2]).call("DELETE", ""));
-    let stream = Stream::of(nodes.node(0), &members[2].id, nodes.folder.path(), None, &[]);
+    let stream = Stream::of(nodes.node(0), &members[2].id, None);
     (0..30).for_each(|key| publish(&addresses[1], &key.to_string(), &["new"]));
     assert!(stream.wait_for(1).iter().all(|(_, message)| message["payload"] == "new"));
 }

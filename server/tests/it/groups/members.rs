@@ -1,13 +1,11 @@
 //! Joining, leaving, sessions, static members and key order, on one node.
 
-use std::time::{Duration, Instant};
-
 use serde_json::json;
 
 use super::{Member, column, fields, list, publish, send, settled_group, start};
 use crate::bad_input::assert_problem;
 use crate::forwarding::expect_ok;
-use crate::http::get;
+use crate::http::{before_polls_expire, get, request};
 use crate::process::{Node, eventually};
 
 #[test]
@@ -95,14 +93,15 @@ fn static_member_replaces_its_predecessor_and_keeps_its_partitions() {
     let other = Member::join(at, &json!({}));
     settled_group(at, &[&old, &other]);
     let (owned, others) = (old.partitions(), other.partitions());
-    let began = Instant::now();
-    let new = std::thread::scope(|scope| {
-        let poll = scope.spawn(|| old.call("GET", "/messages?wait=30s"));
-        let new = Member::join(at, &json!({"id": "worker"}));
-        assert_problem(&poll.join().expect("the poll ends"), 404, "replaced", "a long poll");
-        new
-    });
-    assert!(began.elapsed() < Duration::from_secs(20), "the poll ended with the membership");
+    let replace = || {
+        std::thread::scope(|scope| {
+            let poll = scope.spawn(|| old.call("GET", "/messages?wait=30s"));
+            let new = Member::join(at, &json!({"id": "worker"}));
+            assert_problem(&poll.join().expect("the poll ends"), 404, "replaced", "a long poll");
+            new
+        })
+    };
+    let new = before_polls_expire(|method, path, body| request(at, method, path, body), replace);
     assert_eq!((new.partitions(), other.partitions()), (owned, others));
     let assignments = list(&get(at, "/consumer-groups/g").json()["assignments"]);
     let named: Vec<_> =

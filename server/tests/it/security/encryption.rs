@@ -19,12 +19,12 @@ use crate::tiering::{
 
 const KEY_FILE: &str = "--encryption-key-file";
 
-fn new_key() -> String {
+pub(crate) fn new_key() -> String {
     generate_root_key().expect("a random key")
 }
 
 /// Replaces a key file atomically, and returns its path.
-fn write_keys(folder: &Path, keys: &[&str]) -> String {
+pub(crate) fn write_keys(folder: &Path, keys: &[&str]) -> String {
     let (next, path) = (folder.join("root.next"), folder.join("root.key"));
     fs::write(&next, keys.join("\n")).expect("write the keys");
     fs::rename(next, &path).expect("replace the keys");

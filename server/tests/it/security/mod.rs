@@ -10,10 +10,12 @@ pub(crate) mod encryption;
 
 mod external;
 
+mod https;
+
 mod peer;
 mod peer_tls;
 
-mod pki;
+pub(crate) mod pki;
 
 mod quotas;
 

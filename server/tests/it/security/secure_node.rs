@@ -82,9 +82,7 @@ pub(crate) fn request_as(at: &str, token: &str, method: &str, path: &str, body: 
 /// Sends one request on a new connection. Each line of `headers` ends in CRLF.
 #[track_caller]
 pub(crate) fn request_with(at: &str, headers: &str, method: &str, path: &str, body: &str) -> Reply {
-    let length = body.len();
-    let head = format!("{method} {path} HTTP/1.1\r\nhost: node\r\ncontent-length: {length}\r\n");
-    let request = format!("{head}{headers}\r\n{body}");
-    let sent = Connection::open(at).and_then(|mut open| open.send_raw(request.as_bytes()));
+    let sent = Connection::open(at)
+        .and_then(|mut open| open.send_with(headers, method, path, body.as_bytes()));
     sent.unwrap_or_else(|error| panic!("{method} {path}: {error}"))
 }

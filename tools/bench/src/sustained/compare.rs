@@ -95,7 +95,7 @@ impl Comparison {
     ) -> anyhow::Result<Measurement> {
         let data = settings.data_dir()?;
         let servers = Node::cluster(data.path(), self.nodes).await?;
-        let pids: Vec<u32> = servers.iter().map(Node::pid).collect();
+        let pids: Vec<u32> = servers.iter().map(|node| node.pid()).collect();
         let addresses: Vec<String> = servers.iter().map(|node| node.address.clone()).collect();
         let nodes = Nodes::at(&addresses);
         nodes.create_topics(&json!({"durability": durability})).await?;

@@ -3,10 +3,11 @@
 
 use std::time::Instant;
 
+use sprawl_launcher::reserve_port;
+
 use super::settings::Settings;
 use crate::connection::{Connection, post, take_retries};
 use crate::load::{Limit, Load, TOPICS};
-use crate::nats::free_port;
 use crate::node::Node;
 use crate::nodes::Nodes;
 
@@ -19,7 +20,7 @@ pub(super) async fn run(settings: &Settings, load: Load) -> anyhow::Result<()> {
     println!("|---|---|---|---|");
     let data = settings.data_dir()?;
     // The node keeps its peer address across restarts, as a deployed one does.
-    let port = free_port()?.to_string();
+    let port = reserve_port()?.to_string();
     let flags = ["--bind-port", port.as_str(), "--http-port", "0", "--log-level", "warn"];
     let start = || Node::start_with(data.path(), &flags);
     let node = start()?;

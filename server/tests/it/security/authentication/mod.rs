@@ -9,22 +9,12 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use super::pki::Authority;
-use super::{ADMIN_TOKEN, SecureNode, request_with};
+use super::{ADMIN_TOKEN, SecureNode, https, request_with};
 use crate::bad_input::assert_problem;
 use crate::http::{Connection, Reply, get, request};
-use crate::process::{Node, SPRAWL, command, eventually, run};
+use crate::process::{Node, SPRAWL, command, eventually};
 use crate::sse::Stream;
-use crate::websocket::python;
-
-/// Publishes over a WebSocket to an allowed and to a forbidden topic, and prints the outcomes.
-const WEBSOCKET_CLIENT: &str = r#"
-import json, sys
-from websockets.sync.client import connect
-with connect(sys.argv[1]) as ws:
-    for topic in ["t", "other"]:
-        ws.send(json.dumps({"type": "publish", "topic": topic, "payload": "x"}))
-        print(json.loads(ws.recv(timeout=60))["type"])
-"#;
+use crate::websocket;
 
 /// Returns the header line of Basic authentication.
 fn basic(user: &str, password: &str) -> String {
@@ -98,16 +88,13 @@ fn only_streams_take_a_token_in_the_query_and_keep_its_identity() {
     expect(401, get(&node.address, &format!("/subscriptions/s/messages?{query}")));
     expect(401, get(&node.address, &format!("/subscriptions/s/stream?{query}0")));
     expect(401, get(&node.address, &format!("/subscriptions/s/stream?{query}&{query}")));
-    let flags = ["-G", "-d", &query, "-d", "lastEventId=none"];
-    let stream = Stream::of(&node, "s", node.folder.path(), None, &flags);
+    let path = format!("/subscriptions/s/stream?{query}&lastEventId=none");
+    let stream = Stream::open(&node, hyper::Request::get(path));
     assert_eq!(stream.wait_for(1)[0].1["payload"], "x");
-    let Some(python) = python() else {
-        println!("SKIPPED: python3 with the package websockets is missing");
-        return;
-    };
-    let url = format!("ws://{}/subscriptions/s/ws?{query}", node.address);
-    let output = run(command(&python.to_string_lossy()).args(["-c", WEBSOCKET_CLIENT, &url]));
-    assert_eq!(String::from_utf8_lossy(&output.stdout), "published\nproblem\n", "{output:?}");
+    let path = format!("/subscriptions/s/ws?{query}");
+    for (topic, outcome) in [("t", "published"), ("other", "problem")] {
+        assert_eq!(websocket::publish(&node.address, &path, topic)["type"], outcome);
+    }
 }
 
 #[test]
@@ -120,22 +107,22 @@ fn certificate_is_an_identity_unless_another_credential_is_presented() {
     sprawl.args([&authority.ca, "--tls-cert", &served.cert, "--tls-key", &served.key]);
     sprawl.arg("--data-dir").arg(folder.path().join("data"));
     let node = Node::launch(sprawl, folder.path().join("node.log"));
-    let curl = |path: &str, arguments: &[&str]| -> Value {
-        let mut curl = command("curl");
-        curl.args(["-sS", "--cacert", &authority.ca, "--cert", &client.cert, "--key", &client.key]);
-        let output = run(curl.args(arguments).arg(format!("https://{}{path}", node.address)));
-        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
+    let send = |headers: &str, method: &str, path: &str, body: &[u8]| {
+        let config = https::client_config(&authority.ca, Some(&client));
+        let reply = https::connect(&node.address, config).send_with(headers, method, path, body);
+        reply.expect("get a response").json()
     };
-    let alone = curl("/auth/whoami", &[]);
+    let identity = |headers: &str| send(headers, "GET", "/auth/whoami", b"");
+    let alone = identity("");
     assert_eq!((&alone["principal"], &alone["roles"]), (&json!("cert:billing"), &json!([])));
     assert!(alone["expires_at"].is_string(), "{alone}");
-    let admin = format!("authorization: Bearer {ADMIN_TOKEN}");
-    let role = ["-X", "PUT", "-H", &admin, "-d", r#"{"members":["cert:billing"]}"#];
+    let admin = format!("authorization: Bearer {ADMIN_TOKEN}\r\n");
+    let role = br#"{"members":["cert:billing"]}"#;
     eventually("the role is stored", || {
-        (curl("/auth/roles/r", &role)["name"] == "r").then_some(())
+        (send(&admin, "PUT", "/auth/roles/r", role)["name"] == "r").then_some(())
     });
-    assert_eq!(curl("/auth/whoami", &[])["roles"], json!(["r"]));
-    assert_eq!(curl("/auth/whoami", &["-H", "authorization: Bearer wrong"])["status"], 401);
+    assert_eq!(identity("")["roles"], json!(["r"]));
+    assert_eq!(identity("authorization: Bearer wrong\r\n")["status"], 401);
 }
 
 #[test]

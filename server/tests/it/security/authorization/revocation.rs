@@ -2,7 +2,7 @@
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
@@ -10,11 +10,9 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::{self, HandshakeError, Message, WebSocket};
 
 use super::{Client, grant, message};
+use crate::http::before_polls_expire;
 use crate::process::eventually;
 use crate::security::SecureNode;
-
-/// The promised time from a revocation to the end of a stream.
-const END_WITHIN: Duration = Duration::from_secs(5);
 
 /// An open stream of Server-Sent Events.
 #[derive(Debug)]
@@ -113,32 +111,34 @@ fn check_revocation(revoke: impl FnOnce(&Client), status: u16) {
     admin.subscribe(json!({"id": "empty", "topics": ["quiet"]}));
     ["events", "socket"].into_iter().for_each(|id| subscribe(&admin, id));
     admin.publish("orders");
-    std::thread::scope(|scope| {
-        let polls = ["/subscriptions/empty/messages?wait=30s", "/topics/quiet/messages?wait=30s"];
-        let (node, token) = (&node, &client.token);
-        let polls = polls.map(|path| scope.spawn(move || node.request(token, "GET", path, "")));
-        let mut events = open_events(node, token, "events", "").expect("the stream opens");
-        assert!(events.field("data").is_some_and(|data| data.contains("ack_token")));
-        let mut socket = open_socket(node, token, "socket").expect("the socket opens");
-        send(&mut socket, json!({"type": "credit", "messages": 10}));
-        assert_eq!(receive(&mut socket).expect("a message")["type"], "message");
-        let without_credit = open_socket(node, token, "empty").expect("the socket opens");
+    let open_and_revoke = || {
+        std::thread::scope(|scope| {
+            let polls =
+                ["/subscriptions/empty/messages?wait=30s", "/topics/quiet/messages?wait=30s"];
+            let (node, token) = (&node, &client.token);
+            let polls = polls.map(|path| scope.spawn(move || node.request(token, "GET", path, "")));
+            let mut events = open_events(node, token, "events", "").expect("the stream opens");
+            assert!(events.field("data").is_some_and(|data| data.contains("ack_token")));
+            let mut socket = open_socket(node, token, "socket").expect("the socket opens");
+            send(&mut socket, json!({"type": "credit", "messages": 10}));
+            assert_eq!(receive(&mut socket).expect("a message")["type"], "message");
+            let without_credit = open_socket(node, token, "empty").expect("the socket opens");
 
-        revoke(&admin);
-        let revoked = Instant::now();
-        admin.publish("orders");
-        let mut ends = vec![events.rest()];
-        for mut socket in [socket, without_credit] {
-            ends.push(std::iter::from_fn(|| receive(&mut socket)).collect());
-        }
-        ends.extend(polls.map(|poll| vec![poll.join().expect("the poll ends").json()]));
-        assert!(revoked.elapsed() < END_WITHIN, "{:?}", revoked.elapsed());
-        for end in ends {
-            let [problem] = &end[..] else { panic!("expected only a problem: {end:?}") };
-            let found = problem.get("problem").unwrap_or(problem)["status"].clone();
-            assert_eq!(found, status, "{problem}");
-        }
-    });
+            revoke(&admin);
+            admin.publish("orders");
+            let mut ends = vec![events.rest()];
+            for mut socket in [socket, without_credit] {
+                ends.push(std::iter::from_fn(|| receive(&mut socket)).collect());
+            }
+            ends.extend(polls.map(|poll| vec![poll.join().expect("the poll ends").json()]));
+            for end in ends {
+                let [problem] = &end[..] else { panic!("expected only a problem: {end:?}") };
+                let found = problem.get("problem").unwrap_or(problem)["status"].clone();
+                assert_eq!(found, status, "{problem}");
+            }
+        })
+    };
+    before_polls_expire(|method, path, body| node.admin(method, path, body), open_and_revoke);
     for id in ["events", "socket"] {
         await_in_flight(&admin, id, |leases| leases == 0);
         assert_eq!(admin.pull(id)[0]["attempt"], 1);

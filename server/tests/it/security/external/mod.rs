@@ -1,7 +1,5 @@
 //! OpenID Connect and LDAP, against npm's `oidc-provider` and OpenLDAP's `slapd`.
 
-use std::process::Child;
-
 use serde_json::{Value, json};
 use sprawl_core::cluster::access::ClientIdentity;
 use sprawl_server::auth::external::VerifyError;
@@ -15,17 +13,6 @@ mod oidc;
 mod options;
 
 type Verified = Result<ClientIdentity, VerifyError>;
-
-/// A server process. Dropping it kills it.
-struct Server(Child);
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        // An error means that the process has already exited.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 /// Parses flags as a node does, without starting anything.
 fn parse(flags: &[&str]) -> Result<Config, String> {

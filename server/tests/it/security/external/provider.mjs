@@ -1,5 +1,5 @@
 // Runs oidc-provider on loopback, and a second server through which a test controls it.
-// Usage: node provider.mjs PACKAGE_FOLDER [CERT KEY]. Prints the issuer and the control address.
+// Usage: node provider.mjs [CERT KEY]. Prints the issuer and the control address.
 
 import crypto from 'node:crypto';
 import { once } from 'node:events';
@@ -13,8 +13,9 @@ import { pathToFileURL } from 'node:url';
 // The package warns about its in-memory store at every start.
 console.warn = () => {};
 
-const [folder, cert, key] = process.argv.slice(2);
-const entry = createRequire(`${folder}/`).resolve('oidc-provider');
+const [cert, key] = process.argv.slice(2);
+// Unlike `import`, `require` searches the NODE_PATH.
+const entry = createRequire(import.meta.url).resolve('oidc-provider');
 const { default: Provider } = await import(pathToFileURL(entry));
 
 // `published` lists key ids. A key's type is the start of its id, such as `p256` in `p256-new`.

@@ -1,24 +1,14 @@
 //! Publish and consume rates.
 
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
 use super::{OpenNode, assert_over, batch, message};
 use crate::http::get;
-use crate::process::{eventually, run};
+use crate::process::eventually;
 use crate::sse::Stream;
-use crate::websocket::python;
-
-/// Publishes over a WebSocket, and prints the response.
-const WEBSOCKET_PUBLISH: &str = r#"
-import sys
-from websockets.sync.client import connect
-with connect(f"ws://{sys.argv[1]}/subscriptions/s/ws") as socket:
-    socket.send('{"type":"publish","topic":"t","payload":"x"}')
-    print(socket.recv(timeout=60))
-"#;
+use crate::websocket;
 
 fn wait_until(moment: Instant) {
     eventually("the time has passed", || (Instant::now() >= moment).then_some(()));
@@ -56,12 +46,8 @@ fn publish_rate_covers_every_way_to_write() {
     let results = reply.json();
     assert_eq!((reply.status, &results[1]["status"]), (207, &json!(429)), "{results}");
     assert_eq!((&results[0]["offset"], &results[2]["offset"]), (&json!(0), &json!(1)));
-    if let Some(python) = python() {
-        let output = run(Command::new(python).args(["-c", WEBSOCKET_PUBLISH, &node.address]));
-        assert!(String::from_utf8_lossy(&output.stdout).contains("quota-exceeded"), "{output:?}");
-    } else {
-        println!("SKIPPED: python3 with the package websockets is missing");
-    }
+    let frame = websocket::publish(&node.address, "/subscriptions/s/ws", "t");
+    assert!(frame.to_string().contains("quota-exceeded"), "{frame}");
     assert_eq!((node.message_count("t"), node.message_count("dead")), (json!(600), json!(1)));
 
     node.ok("PUT", "/quotas/q", &json!({"publish_messages_per_second": 2}));
@@ -128,7 +114,7 @@ fn message_rate_shortens_reads_and_slows_streams() {
 
     node.ok("PUT", "/quotas/q", &json!({"consume_messages_per_second": 10}));
     let began = Instant::now();
-    let stream = Stream::of(&node, "s", node.folder.path(), None, &[]);
+    let stream = Stream::of(&node, "s", None);
     let received = stream.wait_for(20).len() as f64;
     assert!(received <= 10.0 + 10.0 * began.elapsed().as_secs_f64(), "{received}");
     node.ok("DELETE", "/quotas/q", &Value::Null);

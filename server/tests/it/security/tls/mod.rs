@@ -1,34 +1,24 @@
-//! TLS for clients, with curl, OpenSSL and Python as independent clients.
+//! TLS for clients.
 
 mod files;
+mod interop;
 mod reload;
 mod setup;
 
+use std::io;
 use std::path::Path;
 use std::process::{Command, Output};
 
 use rcgen::date_time_ymd;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tempfile::TempDir;
 
+use super::https;
 use super::pki::{Authority, Issued};
 use crate::http;
 use crate::process::{Node, SPRAWL, SPRAWLCTL, command, eventually, run};
-use crate::websocket::python;
 
 const ADMIN_TOKEN: &str = "an-admin-token-for-tests";
-
-/// Publishes a large message over a secure WebSocket, and receives it.
-const WEBSOCKET_CLIENT: &str = r#"
-import json, ssl, sys
-from websockets.sync.client import connect
-context = ssl.create_default_context(cafile=sys.argv[2])
-with connect(f"wss://{sys.argv[1]}/subscriptions/s/ws", ssl=context, max_size=None) as ws:
-    ws.send(json.dumps({"type": "publish", "topic": "w", "payload": "x" * 2000000}))
-    assert json.loads(ws.recv(timeout=60))["type"] == "published"
-    ws.send(json.dumps({"type": "credit", "messages": 1}))
-    print(len(json.loads(ws.recv(timeout=60))["payload"]))
-"#;
 
 /// A node with a certificate from its own CA, and a plain health port.
 struct TlsNode {
@@ -57,14 +47,16 @@ impl TlsNode {
         format!("https://{}{path}", self.node.address)
     }
 
-    fn curl(&self, path: &str, arguments: &[&str]) -> Output {
-        let mut curl = command("curl");
-        curl.args(["-sS", "--max-time", "50", "--cacert", &self.authority.ca]);
-        run(curl.args(arguments).arg(self.url(path)))
+    /// Returns the body of a response, or the error of a refused handshake.
+    fn get_as(&self, client: Option<&Issued>, path: &str) -> io::Result<String> {
+        let config = https::client_config(&self.authority.ca, client);
+        let reply = https::connect(&self.node.address, config).send("GET", path, b"")?;
+        Ok(String::from_utf8_lossy(&reply.body).into_owned())
     }
 
-    fn curl_as(&self, client: &Issued, path: &str) -> Output {
-        self.curl(path, &["--cert", &client.cert, "--key", &client.key])
+    #[track_caller]
+    fn get(&self, path: &str) -> String {
+        self.get_as(None, path).expect("get a response")
     }
 
     fn sprawlctl(&self) -> Command {
@@ -89,8 +81,7 @@ fn node_command(folder: &Path) -> Command {
 
 /// Waits until the health port reports readiness, and returns its address.
 fn wait_until_ready(node: &Node) -> String {
-    let (_, rest) = node.line.split_once("health on http://").expect("a plain health port");
-    let (health, _) = rest.split_once(',').expect("more follows");
+    let health = node.listener("health").expect("a health port");
     eventually("the node is ready", || {
         (http::get(health, "/health/ready").status == 200).then_some(())
     });
@@ -113,61 +104,21 @@ fn assert_fails(command: &mut Command, wanted: &str) {
 }
 
 #[test]
-fn http1_http2_and_websocket_are_served_over_tls() {
+fn tls_port_serves_beside_a_stalled_handshake_and_refuses_plain_http() {
     let tls = TlsNode::start(&[]);
     assert!(tls.node.line.contains(&format!("HTTP on {}", tls.url(""))), "{}", tls.node.line);
     // A client that stalls in its handshake delays no other.
     let mut stalled = std::net::TcpStream::connect(&tls.node.address).expect("the node listens");
     std::io::Write::write_all(&mut stalled, &[22, 3, 1]).expect("send a partial record");
-    let body = tls.folder.path().join("body");
-    std::fs::write(&body, json!({"topic": "t", "payload": "x".repeat(1 << 20)}).to_string())
-        .expect("write the body");
-    let data = format!("@{}", body.display());
-    for (flag, wanted) in [("--http1.1", "1.1 200"), ("--http2", "2 200")] {
-        let status = [flag, "-o", "/dev/null", "-w", "%{http_version} %{http_code}"];
-        let publish = [&status[..], &["--data-binary", &data]].concat();
-        assert_eq!(stdout(tls.curl("/publish", &publish)), wanted);
-        let read = stdout(tls.curl("/topics/t/messages", &[flag]));
-        let read: Value = serde_json::from_str(&read).expect("JSON");
-        assert_eq!(read["messages"][0]["payload"].as_str().map(str::len), Some(1 << 20));
-    }
+    assert!(tls.get("/status").contains("node_id"));
 
     let plain = http::request(&tls.node.address, "PUT", "/topics/plain", "{}");
     assert_eq!(plain.status, 400);
     assert_eq!(plain.json()["detail"], "this port requires TLS; use https://");
-    assert!(!stdout(tls.curl("/topics", &[])).contains("plain"));
-    let metrics = stdout(tls.curl("/metrics", &[]));
+    assert!(!tls.get("/topics").contains("plain"));
+    let metrics = tls.get("/metrics");
     assert!(metrics.contains("connections_total{outcome=\"plain_rejected\"} 1\n"), "{metrics}");
     assert_eq!(tls.findings(), [] as [Value; 0]);
-
-    let Some(python) = python() else {
-        return println!("SKIPPED: python3 with the package websockets is missing");
-    };
-    stdout(tls.curl("/subscribe", &["-d", r#"{"id":"s","topics":["w"]}"#]));
-    let arguments = ["-c", WEBSOCKET_CLIENT, &tls.node.address, &tls.authority.ca];
-    let mut client = command(python.to_str().expect("a UTF-8 path"));
-    assert_eq!(stdout(run(client.args(arguments))), "2000000\n");
-}
-
-#[test]
-fn openssl_negotiates_current_versions_only() {
-    if Command::new("openssl").arg("version").output().is_err() {
-        return println!("SKIPPED: openssl is missing");
-    }
-    let tls = TlsNode::start(&[]);
-    let connect = |ca: &str, version: &str| {
-        let mut openssl = command("openssl");
-        openssl.args(["s_client", "-connect", &tls.node.address, "-CAfile", ca, version]);
-        // Level 0 lets OpenSSL offer the old versions.
-        openssl.args(["-verify_return_error", "-cipher", "DEFAULT@SECLEVEL=0"]);
-        run(openssl.args(["-alpn", "http/1.1,h2"]))
-    };
-    for (flag, version) in [("-tls1_2", "TLSv1.2"), ("-tls1_3", "TLSv1.3")] {
-        let text = stdout(connect(&tls.authority.ca, flag));
-        assert!(text.contains(version) && text.contains("ALPN protocol: h2"), "{text}");
-    }
-    assert!(!connect(&tls.authority.ca, "-tls1_1").status.success());
-    assert!(!connect(&Authority::new(tls.folder.path(), "other").ca, "-tls1_3").status.success());
 }
 
 #[test]
@@ -177,16 +128,11 @@ fn mutual_tls_refuses_missing_foreign_and_expired_certificates() {
     let foreign = Authority::new(tls.folder.path(), "other").issue("valid");
     let expired =
         tls.authority.issue_with("old", |params| params.not_after = date_time_ymd(2020, 1, 1));
-    let refused = [
-        tls.curl("/status", &[]),
-        tls.curl_as(&foreign, "/status"),
-        tls.curl_as(&expired, "/status"),
-    ];
-    for output in refused {
-        assert!(!output.status.success() && output.stdout.is_empty(), "{output:?}");
+    for client in [None, Some(&foreign), Some(&expired)] {
+        tls.get_as(client, "/status").expect_err("the handshake fails");
     }
     eventually("the failures are counted", || {
-        let metrics = stdout(tls.curl_as(&valid, "/metrics"));
+        let metrics = tls.get_as(Some(&valid), "/metrics").expect("get a response");
         metrics.contains("connections_total{outcome=\"failed\"} 3\n").then_some(())
     });
 
@@ -220,9 +166,9 @@ fn optional_mode_serves_plain_and_tls_on_one_port() {
         "CA",
     ]);
     assert_eq!(http::get(&tls.node.address, "/status").status, 200);
-    assert!(stdout(tls.curl("/status", &[])).contains("node_id"));
+    assert!(tls.get("/status").contains("node_id"));
     let foreign = Authority::new(tls.folder.path(), "other").issue("client");
-    assert!(!tls.curl_as(&foreign, "/status").status.success());
+    assert!(tls.get_as(Some(&foreign), "/status").is_err());
 }
 
 #[test]
@@ -238,7 +184,7 @@ fn certificate_name_is_the_principal() {
     let named = tls.authority.issue("alice");
     for (client, principal) in [(named, "cert:alice"), (workload, "cert:spiffe://example/billing")]
     {
-        let body = stdout(tls.curl_as(&client, "/auth/whoami"));
+        let body = tls.get_as(Some(&client), "/auth/whoami").expect("get a response");
         assert!(body.contains(&format!(r#""principal":"{principal}""#)), "{body}");
     }
     assert_fails(tls.sprawlctl().arg("status"), "with --token or SPRAWL_TOKEN");

@@ -3,16 +3,16 @@
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::{ClientConfig, ClientConnection, HandshakeKind, RootCertStore, StreamOwned};
-use sprawl_io::tls::{self, CertificateInfo, TlsFiles, TlsMaterial};
+use rustls::{ClientConfig, ClientConnection, HandshakeKind, StreamOwned};
+use sprawl_io::tls::CertificateInfo;
 use time::OffsetDateTime;
 
-use super::{TlsNode, stdout};
+use super::TlsNode;
 use crate::process::eventually;
+use crate::security::https;
 use crate::security::pki::{Authority, Issued};
 
 /// A keep-alive connection over TLS.
@@ -20,15 +20,13 @@ struct Publisher(BufReader<StreamOwned<ClientConnection, TcpStream>>);
 
 impl Publisher {
     fn connect(address: &str, ca: &str) -> Self {
-        Self::connect_with(address, Arc::new(trusting(ca)))
+        Self::connect_with(address, https::client_config(ca, None))
     }
 
     fn connect_with(address: &str, config: Arc<ClientConfig>) -> Self {
-        let name = "127.0.0.1".try_into().expect("a valid name");
-        let session = ClientConnection::new(config, name);
         let socket = TcpStream::connect(address).expect("the node listens");
         socket.set_read_timeout(Some(Duration::from_secs(60))).expect("set the timeout");
-        Self(BufReader::new(StreamOwned::new(session.expect("a session"), socket)))
+        Self(BufReader::new(https::secure(socket, config)))
     }
 
     /// Publishes a message, and returns the name in the certificate of this connection.
@@ -44,12 +42,6 @@ impl Publisher {
         let chain = self.0.get_ref().conn.peer_certificates().expect("a certificate");
         CertificateInfo::of(&chain[0]).and_then(|info| info.name).expect("a name")
     }
-}
-
-fn trusting(ca: &str) -> ClientConfig {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(tls::read_certificates(Path::new(ca)).expect("a CA"));
-    tls::client_config(roots)
 }
 
 fn install(tls: &TlsNode, new: &Issued) {
@@ -82,7 +74,7 @@ fn rotation_under_load_fails_no_request_and_drops_no_connection() {
     });
     assert_eq!(oldest.publish(), "node");
     assert!(tls.findings().is_empty());
-    let metrics = stdout(tls.curl("/metrics", &[]));
+    let metrics = tls.get("/metrics");
     assert!(metrics.contains("sprawl_tls_reloads_total{listener=\"client\"} 2\n"), "{metrics}");
     assert!(tls.node.log().contains("keeping the previous TLS certificate"));
 }
@@ -93,7 +85,7 @@ fn client_of_a_removed_ca_is_refused() {
     let [old, new] = ["old", "new"].map(|name| Authority::new(folder.path(), name));
     let tls = TlsNode::start(&["--tls-client-ca", &old.ca]);
     let [before, after] = [&old, &new].map(|authority| authority.issue("client"));
-    let is_served = |client| tls.curl_as(client, "/status").status.success();
+    let is_served = |client| tls.get_as(Some(client), "/status").is_ok();
     assert!(is_served(&before) && !is_served(&after));
     fs::copy(&new.ca, &old.ca).expect("replace the CA");
     eventually("the new CA is trusted", || is_served(&after).then_some(()));
@@ -113,10 +105,7 @@ fn resumed_session_does_not_outlive_the_client_certificate() {
     let config = eventually("a session is resumed before the certificate expires", || {
         let until = OffsetDateTime::now_utc() + Duration::from_secs(2);
         let brief = tls.authority.issue_with("brief", |params| params.not_after = until);
-        let files = TlsFiles { cert: brief.cert.into(), key: brief.key.into(), ca: None };
-        let mut config = trusting(&tls.authority.ca);
-        config.client_auth_cert_resolver = TlsMaterial::load(&files).expect("a pair").resolver();
-        let config = Arc::new(config);
+        let config = https::client_config(&tls.authority.ca, Some(&brief));
         probe(&config)?;
         (probe(&config)? == HandshakeKind::Resumed).then_some(config)
     });
@@ -134,7 +123,7 @@ fn expiry_shows_in_metrics_and_health() {
     let seconds = until.unix_timestamp();
     let sample =
         format!("sprawl_tls_certificate_expiry_seconds{{listener=\"client\"}} {seconds}\n");
-    assert!(stdout(tls.curl("/metrics", &[])).contains(&sample));
+    assert!(tls.get("/metrics").contains(&sample));
 
     let past = rcgen::date_time_ymd(2020, 1, 1);
     let old = tls.authority.issue_with("old", |params| params.not_after = past);

@@ -9,7 +9,7 @@ use serde_json::Value;
 use sprawl_io::tls::{self, CertificateInfo};
 
 use super::{assert_fails, node_command, stdout, wait_until_ready};
-use crate::process::{Node, SPRAWLCTL, command, eventually, free_port, run};
+use crate::process::{Node, SPRAWLCTL, command, eventually, reserve_port, run};
 
 fn security(dir: &Path, arguments: &str) -> Command {
     let mut sprawlctl = command(SPRAWLCTL);
@@ -81,7 +81,7 @@ fn generated_nodes_form_a_cluster() {
     let config = fs::read_to_string(dir.join("b.toml")).expect("a configuration");
     assert!(config.contains(r#"seeds = ["127.0.0.1:7946", "127.0.0.1:7947"]"#), "{config}");
     assert!(config.contains("http_port = 9071"), "{config}");
-    let ports = [free_port(), free_port()];
+    let ports = [reserve_port(), reserve_port()];
     let seeds = format!("--seeds=127.0.0.1:{},127.0.0.1:{}", ports[0], ports[1]);
     let nodes = [("a", &ports[0]), ("b", &ports[1])]
         .map(|(name, port)| launch(&dir, name, &["--bind-port", port, &seeds]));
