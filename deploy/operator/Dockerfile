@@ -6,6 +6,7 @@ COPY src src
 RUN cargo build --release --locked
 
 FROM debian:bookworm-slim
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --from=build /src/target/release/sprawl-operator /usr/local/bin/
 USER 10001:10001
 EXPOSE 8080

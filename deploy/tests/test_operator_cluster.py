@@ -35,6 +35,14 @@ def test_example_cluster_passes_the_end_to_end_check(cluster):
     assert cluster.api.get(f"{budgets}/{cluster.name}")["status"]["expectedPods"] == 3
 
 
+def test_scale_subresource_selects_the_pods(cluster):
+    options = ["--subresource=scale", "--output=jsonpath={.status.selector}"]
+    selector = cluster.kubectl("get", f"sprawlcluster/{cluster.name}", *options).stdout
+    assert f"instance={cluster.name}" in selector
+    pods = cluster.kubectl("get", "pods", f"--selector={selector}", "--output=name").stdout
+    assert pods.split() == [f"pod/{name}" for name in cluster.pod_names(3)]
+
+
 def test_scaling_to_five_nodes_and_back_loses_nothing(cluster):
     cluster_id, first_pods = cluster.wait_until_ready(3), cluster.pod_uids()
     with under_load(cluster) as disruptions:

@@ -19,6 +19,8 @@ INVALID = [
     ("cluster", {"autoscaling": {"maxReplicas": 9, "maxMonthlyCost": 900}}, ["nodeMonthlyCost"]),
     ("cluster", {"kafka": {"enabled": True, "advertisedAddress": "kafka"}}, ["$(POD_NAME)"]),
     ("cluster", {"env": [{"name": "SPRAWL_FOUND", "value": "true"}]}, ["operator manages this"]),
+    ("cluster", {"bindAddress": "localhost"}, ["spec.bindAddress", '"0.0.0.0", "::"']),
+    ("cluster", {"shutdownDelaySeconds": -1}, ["spec.shutdownDelaySeconds", "or equal to 0"]),
     ("topic", {"cluster": None}, ["spec.cluster", "Required"]),
     ("topic", {"partitions": 2000}, ["spec.partitions", "less than or equal to 1024"]),
     ("topic", {"replication": 1, "minInSync": 2}, ["minInSync must not exceed replication"]),

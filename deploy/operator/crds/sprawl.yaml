@@ -124,6 +124,13 @@ spec:
                   rule: "!has(self.maxMonthlyCost) || has(self.nodeMonthlyCost)"
                 - message: maxMonthlyCost must cover minReplicas nodes at nodeMonthlyCost
                   rule: "!has(self.maxMonthlyCost) || !has(self.nodeMonthlyCost) || double(self.minReplicas) * double(self.nodeMonthlyCost) <= double(self.maxMonthlyCost) + 1e-9"
+              bindAddress:
+                default: 0.0.0.0
+                description: Address on which the nodes listen. IPv6 pods need `::`.
+                enum:
+                - 0.0.0.0
+                - "::"
+                type: string
               clusterKeySecretRef:
                 description: The cluster key file. By default, the operator generates a key.
                 nullable: true
@@ -297,6 +304,11 @@ spec:
                 description: Further labels of the pods.
                 nullable: true
                 type: object
+              podSecurityContext:
+                description: Replaces the default security context, which has user and group 10001.
+                nullable: true
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
               priorityClassName:
                 description: As in a pod.
                 nullable: true
@@ -365,6 +377,13 @@ spec:
                 - NodePort
                 - LoadBalancer
                 type: string
+              shutdownDelaySeconds:
+                default: 5
+                description: Time for services to drop a pod before its node stops accepting connections.
+                format: uint32
+                maximum: 600.0
+                minimum: 0.0
+                type: integer
               storage:
                 default:
                   scaleDownPolicy: Retain
@@ -411,7 +430,7 @@ spec:
                     - optional
                     type: string
                   secretName:
-                    description: Secret with tls.crt, tls.key and ca.crt.
+                    description: Secret with tls.crt, tls.key and, unless the CA is public, ca.crt.
                     maxLength: 253
                     pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
                     type: string
@@ -522,6 +541,10 @@ spec:
                 minimum: 0.0
                 nullable: true
                 type: integer
+              selector:
+                description: Label selector of the pods, for a HorizontalPodAutoscaler.
+                nullable: true
+                type: string
               targetReplicas:
                 description: Size that the operator is working towards.
                 format: uint32
@@ -548,6 +571,7 @@ spec:
     storage: true
     subresources:
       scale:
+        labelSelectorPath: .status.selector
         specReplicasPath: .spec.replicas
         statusReplicasPath: .status.replicas
       status: {}

@@ -21,9 +21,8 @@ spec:
       serviceAccountName: sprawl-operator
       enableServiceLinks: false
       securityContext:
+        # The user comes from the image, or from the platform, as on OpenShift.
         runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
         seccompProfile:
           type: RuntimeDefault
       containers:

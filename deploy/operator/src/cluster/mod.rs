@@ -12,6 +12,8 @@ mod workload;
 
 use std::time::Duration;
 
+use kube::ResourceExt as _;
+
 use self::planner::{Observed, Step};
 use self::volumes::Volumes;
 use self::workload::Workload;
@@ -41,6 +43,7 @@ pub async fn reconcile(scope: Scope, cluster: SprawlCluster) -> Result<Duration>
     if let Err(error) = &result {
         set_progress(&mut status, false, error.reason(), &error.to_string());
     }
+    status.selector = Some(names::selector(&cluster.name_any()));
     status.observed_generation = cluster.metadata.generation;
     status.conditions.observe(cluster.metadata.generation);
     if status != old {

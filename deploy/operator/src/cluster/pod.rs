@@ -57,15 +57,8 @@ pub fn template(cluster: &SprawlCluster) -> Value {
         "spec": {
             "containers": [container(cluster, &settings)],
             "volumes": settings.volumes,
-            "securityContext": {
-                "runAsNonRoot": true,
-                "runAsUser": USER_ID,
-                "runAsGroup": USER_ID,
-                "fsGroup": USER_ID,
-                "fsGroupChangePolicy": "OnRootMismatch",
-                "seccompProfile": {"type": "RuntimeDefault"},
-            },
-            "terminationGracePeriodSeconds": GRACE_PERIOD_SECONDS,
+            "securityContext": security_context(cluster),
+            "terminationGracePeriodSeconds": spec.shutdown_delay_seconds + GRACE_PERIOD_SECONDS,
             "automountServiceAccountToken": false,
             // A service named sprawl would set variables that look like options.
             "enableServiceLinks": false,
@@ -85,14 +78,30 @@ pub fn required_secrets(cluster: &SprawlCluster) -> Vec<(&str, &str)> {
     let spec = &cluster.spec;
     let references = spec.admin_token_secret_ref.iter().chain(&spec.cluster_key_secret_ref);
     let mut required: Vec<_> = references.map(|one| (&*one.name, &*one.key)).collect();
-    let client = spec.tls.iter().map(|tls| &tls.secret_name);
-    for name in client.chain(spec.peer_tls.iter().map(|tls| &tls.secret_name)) {
-        required.extend(TLS_KEYS.map(|key| (name.as_str(), key)));
+    if let Some(tls) = &spec.tls {
+        required.extend(["tls.crt", "tls.key"].map(|key| (tls.secret_name.as_str(), key)));
+    }
+    if let Some(tls) = &spec.peer_tls {
+        required.extend(TLS_KEYS.map(|key| (tls.secret_name.as_str(), key)));
     }
     if let Some(name) = spec.s3.as_ref().and_then(|s3| s3.credentials_secret_name.as_deref()) {
         required.extend([(name, "accessKey"), (name, "secretKey")]);
     }
     required
+}
+
+fn security_context(cluster: &SprawlCluster) -> Value {
+    match &cluster.spec.pod_security_context {
+        Some(context) => json!(context),
+        None => json!({
+            "runAsNonRoot": true,
+            "runAsUser": USER_ID,
+            "runAsGroup": USER_ID,
+            "fsGroup": USER_ID,
+            "fsGroupChangePolicy": "OnRootMismatch",
+            "seccompProfile": {"type": "RuntimeDefault"},
+        }),
+    }
 }
 
 fn container(cluster: &SprawlCluster, settings: &Settings) -> Value {
@@ -119,6 +128,7 @@ fn container(cluster: &SprawlCluster, settings: &Settings) -> Value {
             "failureThreshold": failures,
         })
     };
+    let delay = spec.shutdown_delay_seconds;
     json!({
         "name": "sprawl",
         "image": spec.image,
@@ -131,6 +141,7 @@ fn container(cluster: &SprawlCluster, settings: &Settings) -> Value {
         "startupProbe": probe("/health/live", 2, STARTUP_PROBES_MAX),
         "livenessProbe": probe("/health/live", 10, 6),
         "readinessProbe": probe("/health/ready", 2, 3),
+        "lifecycle": (delay > 0).then(|| json!({"preStop": {"sleep": {"seconds": delay}}})),
         "securityContext": {
             "allowPrivilegeEscalation": false,
             "readOnlyRootFilesystem": true,
@@ -200,7 +211,9 @@ impl Settings {
         self.arg("config", format!("{CONFIG_PATH}/nodes/$(POD_NAME).toml"));
         self.arg("node-id", "$(POD_NAME)");
         self.arg("advertise-addr", "$(POD_IP)");
-        self.arg("bind-addr", "0.0.0.0");
+        self.arg("bind-addr", &cluster.spec.bind_address);
+        // The image sets SPRAWL_HTTP_ADDR to 0.0.0.0, which would override the bind address.
+        self.arg("http-addr", &cluster.spec.bind_address);
         self.arg("bind-port", PEER_PORT);
         self.arg("http-port", HTTP_PORT);
         self.arg("health-port", HEALTH_PORT);
@@ -241,7 +254,11 @@ impl Settings {
     /// Mounts some keys of a Secret, and returns their folder.
     fn mount(&mut self, volume: &str, secret: &str, keys: &[&str]) -> String {
         let items: Vec<_> = keys.iter().map(|key| json!({"key": key, "path": key})).collect();
-        let source = json!({"secretName": secret, "items": items, "defaultMode": 0o440});
+        let mut source = json!({"secretName": secret, "items": items, "defaultMode": 0o440});
+        if volume == TLS_VOLUME {
+            // The Secret of a public CA has no ca.crt. The operator checks the other keys itself.
+            source["optional"] = json!(true);
+        }
         self.volumes.push(json!({"name": volume, "secret": source}));
         format!("{CONFIG_PATH}/{volume}")
     }
@@ -294,6 +311,45 @@ mod tests {
                 assert!(required_secrets(&cluster).contains(&(secret, file)));
             }
         }
+    }
+
+    #[test]
+    fn only_peer_tls_needs_a_ca() {
+        let cluster = cluster(json!({"tls": {"secretName": "a"}, "peerTls": {"secretName": "b"}}));
+        let required = required_secrets(&cluster);
+        assert!(required.contains(&("b", "ca.crt")) && !required.contains(&("a", "ca.crt")));
+        for volume in Settings::of(&cluster).volumes {
+            assert_eq!(volume["secret"]["optional"] == true, volume["name"] == TLS_VOLUME);
+        }
+    }
+
+    #[test]
+    fn security_context_replaces_the_default_user() {
+        let context = |spec| template(&cluster(spec))["spec"]["securityContext"].take();
+        assert_eq!(context(json!({}))["runAsUser"], USER_ID);
+        for own in [json!({}), json!({"runAsNonRoot": true})] {
+            assert_eq!(context(json!({"podSecurityContext": own})), own);
+        }
+    }
+
+    #[test]
+    fn bind_address_applies_to_peers_and_clients() {
+        for (spec, address) in [(json!({}), "0.0.0.0"), (json!({"bindAddress": "::"}), "::")] {
+            let args = Settings::of(&cluster(spec)).args;
+            assert!(args.contains(&format!("--bind-addr={address}")));
+            assert!(args.contains(&format!("--http-addr={address}")));
+        }
+    }
+
+    #[test]
+    fn shutdown_delay_extends_the_grace_period() {
+        let pod = |spec| template(&cluster(spec))["spec"].take();
+        let delayed = pod(json!({}));
+        assert_eq!(delayed["containers"][0]["lifecycle"]["preStop"]["sleep"]["seconds"], 5);
+        assert_eq!(delayed["terminationGracePeriodSeconds"], 65);
+        let immediate = pod(json!({"shutdownDelaySeconds": 0}));
+        assert_eq!(immediate["containers"][0].get("lifecycle"), None);
+        assert_eq!(immediate["terminationGracePeriodSeconds"], 60);
     }
 
     #[test]

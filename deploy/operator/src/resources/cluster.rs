@@ -17,7 +17,11 @@ pub const REPLICAS_MAX: u32 = 100;
 #[derive(Clone, Debug, CustomResource, Deserialize, Serialize, JsonSchema)]
 #[kube(group = "sprawl.dev", version = "v1alpha1", kind = "SprawlCluster", namespaced)]
 #[kube(status = "SprawlClusterStatus", category = "sprawl", doc = "A cluster of Sprawl nodes.")]
-#[kube(scale(spec_replicas_path = ".spec.replicas", status_replicas_path = ".status.replicas"))]
+#[kube(scale(
+    spec_replicas_path = ".spec.replicas",
+    status_replicas_path = ".status.replicas",
+    label_selector_path = ".status.selector"
+))]
 #[kube(
     printcolumn(name = "Target", type_ = "integer", json_path = ".status.targetReplicas"),
     printcolumn(name = "Ready", type_ = "integer", json_path = ".status.readyReplicas"),
@@ -72,6 +76,16 @@ pub struct SprawlClusterSpec {
     /// Type of the client service.
     #[serde(default)]
     pub service_type: ServiceType,
+    /// Address on which the nodes listen. IPv6 pods need `::`.
+    #[serde(default = "any_ipv4_address")]
+    #[schemars(extend("enum" = ["0.0.0.0", "::"]))]
+    pub bind_address: String,
+    /// Time for services to drop a pod before its node stops accepting connections.
+    #[serde(default = "seconds::<5>")]
+    #[schemars(range(max = 600))]
+    pub shutdown_delay_seconds: u32,
+    /// Replaces the default security context, which has user and group 10001.
+    pub pod_security_context: Option<PodField>,
     /// Further environment variables of the nodes.
     #[schemars(length(max = 128))]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"]))]
@@ -125,7 +139,7 @@ impl Default for Storage {
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Tls {
-    /// Secret with tls.crt, tls.key and ca.crt.
+    /// Secret with tls.crt, tls.key and, unless the CA is public, ca.crt.
     #[schemars(length(max = 253), pattern(OBJECT_NAME))]
     pub secret_name: String,
     /// Name that the operator expects in the certificate. Defaults to NAME.NAMESPACE.svc.
@@ -238,6 +252,8 @@ pub struct SprawlClusterStatus {
     pub observed_generation: Option<i64>,
     /// Current size of the StatefulSet.
     pub replicas: Option<u32>,
+    /// Label selector of the pods, for a HorizontalPodAutoscaler.
+    pub selector: Option<String>,
     /// Number of pods that are ready.
     pub ready_replicas: Option<u32>,
     /// Number of pods that match the spec.
@@ -330,6 +346,10 @@ fn default_confidence() -> f64 {
 
 fn default_image() -> String {
     concat!("sprawl:", env!("CARGO_PKG_VERSION")).into()
+}
+
+fn any_ipv4_address() -> String {
+    "0.0.0.0".into()
 }
 
 fn required() -> String {

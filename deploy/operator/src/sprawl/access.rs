@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use hyper::header::HeaderValue;
 use k8s_openapi::api::apps::v1::StatefulSet;
@@ -19,6 +19,9 @@ use crate::cluster::names::{self, ADMIN_TOKEN_VOLUME, HTTP_PORT, SERVER_NAME, TL
 use crate::context::{Scope, is_controlled_by, is_deleted, secret_text};
 use crate::error::{Error, Result};
 use crate::resources::SprawlCluster;
+
+static SYSTEM_CAS: LazyLock<Vec<CertificateDer<'static>>> =
+    LazyLock::new(|| rustls_native_certs::load_native_certs().certs);
 
 /// Builds clients for pods, and reads each Secret once.
 pub struct Connector<'a> {
@@ -119,18 +122,52 @@ fn secret_volume<'a>(pod: &'a Pod, name: &str) -> Option<&'a SecretVolumeSource>
     volumes.iter().find(|volume| volume.name == name)?.secret.as_ref()
 }
 
-/// Returns a TLS client that trusts only the `ca.crt` of a Secret.
 #[expect(deprecated, reason = "ring lacks post-quantum key exchange, as in the nodes")]
 fn tls_connector(secret: &Secret) -> Result<TlsConnector> {
-    let pem = secret_text(secret, "ca.crt")?;
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
-    if roots.is_empty() {
-        let name = secret.name_any();
-        return Err(Error::InvalidSecret(format!(
-            "ca.crt of Secret \"{name}\" has no certificate"
-        )));
-    }
+    let roots = trusted_cas(secret)?;
     let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
     Ok(Arc::new(config).into())
+}
+
+/// Returns only the CAs in the `ca.crt` of a Secret or, if that is absent or empty, the system's.
+fn trusted_cas(secret: &Secret) -> Result<RootCertStore> {
+    let pem = secret.data.as_ref().and_then(|data| data.get("ca.crt"));
+    let mut roots = RootCertStore::empty();
+    let problem = if let Some(pem) = pem.filter(|pem| !pem.0.is_empty()) {
+        roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem.0).flatten());
+        "has no certificate"
+    } else {
+        roots.add_parsable_certificates(SYSTEM_CAS.iter().cloned());
+        "is missing, and the operator has no system CAs"
+    };
+    if roots.is_empty() {
+        let name = secret.name_any();
+        return Err(Error::InvalidSecret(format!("ca.crt of Secret \"{name}\" {problem}")));
+    }
+    Ok(roots)
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::ByteString;
+
+    use super::*;
+
+    fn secret(key: &str, value: &str) -> Secret {
+        Secret { data: Some([(key.into(), ByteString(value.into()))].into()), ..Secret::default() }
+    }
+
+    #[test]
+    fn secret_without_a_ca_uses_those_of_the_system() {
+        let mut system = RootCertStore::empty();
+        system.add_parsable_certificates(SYSTEM_CAS.iter().cloned());
+        for secret in [secret("tls.crt", "leaf"), secret("ca.crt", "")] {
+            assert_eq!(trusted_cas(&secret).expect("system CAs").roots, system.roots);
+        }
+    }
+
+    #[test]
+    fn invalid_ca_does_not_fall_back_to_those_of_the_system() {
+        assert!(matches!(trusted_cas(&secret("ca.crt", "text")), Err(Error::InvalidSecret(_))));
+    }
 }
