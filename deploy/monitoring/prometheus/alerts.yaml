@@ -260,10 +260,18 @@ groups:
 
   - name: sprawl-security
     rules:
+      # A short-lived certificate alerts only once its renewal is overdue. With `unless`, the fixed
+      # limits still apply to older nodes, which export no lifetime.
       - alert: SprawlCertificateExpiring
         expr: |
-          sprawl_tls_certificate_expiry_seconds - time() < 14 * 86400
-          or sprawl_tls_ca_expiry_seconds - time() < 14 * 86400
+          (
+            sprawl_tls_certificate_expiry_seconds - time() < 14 * 86400
+            unless sprawl_tls_certificate_expiry_seconds - time()
+              > sprawl_tls_certificate_lifetime_seconds / 5
+          ) or (
+            sprawl_tls_ca_expiry_seconds - time() < 14 * 86400
+            unless sprawl_tls_ca_expiry_seconds - time() > sprawl_tls_ca_lifetime_seconds / 5
+          )
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -272,8 +280,14 @@ groups:
           runbook_url: docs/operating/runbooks.md#sprawlcertificateexpiring
       - alert: SprawlCertificateExpiryImminent
         expr: |
-          sprawl_tls_certificate_expiry_seconds - time() < 86400
-          or sprawl_tls_ca_expiry_seconds - time() < 86400
+          (
+            sprawl_tls_certificate_expiry_seconds - time() < 86400
+            unless sprawl_tls_certificate_expiry_seconds - time()
+              > sprawl_tls_certificate_lifetime_seconds / 10
+          ) or (
+            sprawl_tls_ca_expiry_seconds - time() < 86400
+            unless sprawl_tls_ca_expiry_seconds - time() > sprawl_tls_ca_lifetime_seconds / 10
+          )
         for: 1m
         labels: {severity: critical}
         annotations:

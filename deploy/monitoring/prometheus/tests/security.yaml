@@ -71,6 +71,40 @@ tests:
               summary: "A peer certificate or CA of n1 has under a day left"
               runbook_url: docs/operating/runbooks.md#sprawlcertificateexpiryimminent
 
+  - name: a certificate for two hours alerts only in the last fifth and tenth of its life
+    interval: 1m
+    input_series:
+      - series: sprawl_tls_certificate_expiry_seconds{instance="n1", listener="peer"}
+        values: 7200x120
+      - series: sprawl_tls_certificate_lifetime_seconds{instance="n1", listener="peer"}
+        values: 7200x120
+    alert_rule_test:
+      - {eval_time: 110m, alertname: SprawlCertificateExpiring, exp_alerts: []}
+      - {eval_time: 108m, alertname: SprawlCertificateExpiryImminent, exp_alerts: []}
+    promql_expr_test:
+      - eval_time: 112m
+        expr: count by (alertname) (ALERTS{alertstate="firing", listener="peer"})
+        exp_samples:
+          - {labels: '{alertname="SprawlCertificateExpiring"}', value: 1}
+          - {labels: '{alertname="SprawlCertificateExpiryImminent"}', value: 1}
+
+  - name: a CA for two hours alerts only in the last fifth and tenth of its life
+    interval: 1m
+    input_series:
+      - series: sprawl_tls_ca_expiry_seconds{instance="n1", listener="peer"}
+        values: 7200x120
+      - series: sprawl_tls_ca_lifetime_seconds{instance="n1", listener="peer"}
+        values: 7200x120
+    alert_rule_test:
+      - {eval_time: 110m, alertname: SprawlCertificateExpiring, exp_alerts: []}
+      - {eval_time: 108m, alertname: SprawlCertificateExpiryImminent, exp_alerts: []}
+    promql_expr_test:
+      - eval_time: 112m
+        expr: count by (alertname) (ALERTS{alertstate="firing", listener="peer"})
+        exp_samples:
+          - {labels: '{alertname="SprawlCertificateExpiring"}', value: 1}
+          - {labels: '{alertname="SprawlCertificateExpiryImminent"}', value: 1}
+
   - name: SprawlSecretReloadFailed
     interval: 1m
     input_series:
