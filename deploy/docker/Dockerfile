@@ -1,5 +1,6 @@
 # From the root of the repository:
-#   docker build -f deploy/docker/Dockerfile -t sprawl:0.1.0 .
+#   docker build -f deploy/docker/Dockerfile -t sprawl:0.2.0 \
+#     --build-arg SPRAWL_COMMIT="$(git rev-parse --short HEAD)" .
 
 # The runtime image must have the C and C++ libraries of the build image, or newer ones.
 ARG BUILD_IMAGE=rust:1.95-bookworm
@@ -11,6 +12,8 @@ RUN apt-get update \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY . .
+# The commit that --version shows. The context has no Git history.
+ARG SPRAWL_COMMIT
 RUN --mount=type=cache,id=sprawl-registry,target=/usr/local/cargo/registry,sharing=locked \
     --mount=type=cache,id=sprawl-target,target=/src/target,sharing=locked \
     cargo build --release --locked -p sprawl-server \

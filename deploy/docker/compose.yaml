@@ -68,7 +68,8 @@ services:
     volumes: ["node-3:/var/lib/sprawl"]
 
   minio:
-    image: ${MINIO_IMAGE:-minio/minio:RELEASE.2025-01-20T14-49-07Z}
+    # MinIO has withdrawn its own images. This fork has the same commands, variables and data format.
+    image: ${MINIO_IMAGE:-pgsty/minio:RELEASE.2026-08-04T00-00-00Z}
     # On a single drive, MinIO serves each top-level directory as a bucket.
     entrypoint: [sh, -c, "mkdir -p /data/sprawl && exec minio server /data"]
     restart: on-failure:5

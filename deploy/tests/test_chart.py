@@ -7,6 +7,8 @@ import os
 import re
 import ssl
 import subprocess
+import sys
+import textwrap
 import tomllib
 from pathlib import Path
 
@@ -515,6 +517,30 @@ def test_node_knows_every_variable(node):
 @pytest.mark.parametrize("probe", ["startupProbe", "livenessProbe", "readinessProbe"])
 def test_probe_needs_no_credentials(node, probe):
     assert node.probe(probe) == 200
+
+
+def test_ipv6_pod_answers_probes_and_clients_with_the_variables_of_the_image(tmp_path):
+    objects = render({"bindAddress": "::"})
+    args, variables = local_command(node_template(objects), objects, {}, tmp_path / "n")
+    args = [arg.replace("=127.0.0.1", "=::1") for arg in args]
+    image = re.search(r"^ENV (.*)", (ROOT / "deploy/docker/Dockerfile").read_text(), re.MULTILINE)
+    variables = dict(pair.split("=") for pair in image[1].split()) | variables
+    probe = """
+        import contextlib, http.client
+        for port in (9070, 9071):
+            with contextlib.suppress(OSError):
+                client = http.client.HTTPConnection("::1", port)
+                client.request("GET", "/health/ready")
+                print(client.getresponse().status)
+    """
+    with contextlib.closing(Sandbox(tmp_path)) as sandbox:
+        process = sandbox.start("node", BINARIES / "sprawl", *args, "--found", env=variables)
+
+        def is_ready():
+            assert process.poll() is None, sandbox.log_tail("node")
+            return sandbox.run(sys.executable, "-c", textwrap.dedent(probe)).stdout == "200\n200\n"
+
+        wait_for("both ports to answer on IPv6", is_ready, 120)
 
 
 def test_node_has_the_name_zone_and_kafka_address_of_its_pod(node, tmp_path):

@@ -18,6 +18,10 @@ config: /etc/sprawl/config/sprawl.toml
 data-dir: /var/lib/sprawl
 node-id: $(POD_NAME)
 bind-addr: {{ quote .Values.bindAddress }}
+{{- if ne .Values.bindAddress "0.0.0.0" }}
+# The image sets SPRAWL_HTTP_ADDR to 0.0.0.0, which would override the bind address.
+http-addr: {{ quote .Values.bindAddress }}
+{{- end }}
 bind-port: "7946"
 http-port: "9070"
 health-port: "9071"

@@ -1,0 +1,12 @@
+"""The restart policy of the systemd unit. test_packages.py has systemd verify the file."""
+
+import configparser
+
+from nodes import ROOT
+
+
+def test_restarts_outlast_an_outage_of_ten_minutes_and_then_end():
+    unit = configparser.ConfigParser(strict=False)
+    unit.read(ROOT / "deploy/package/sprawl.service")
+    seconds = (unit.getint("Unit", "StartLimitBurst") - 1) * unit.getint("Service", "RestartSec")
+    assert 600 <= seconds < unit.getint("Unit", "StartLimitIntervalSec")
