@@ -14,6 +14,9 @@ use std::process::Command;
 use super::binary;
 use crate::process::{reserve_port, run};
 
+const GLOBAL_FLAGS: [&str; 8] =
+    ["--ca-cert", "--cert", "--help", "--nodes", "--output", "--token", "-h", "-n"];
+
 /// Returns the released lines that are still accepted and, when a release is recorded, the lines
 /// that its help text adds.
 pub(super) fn offered(released: &BTreeSet<&str>) -> BTreeSet<String> {
@@ -61,7 +64,8 @@ fn is_accepted(line: &str, folder: &Path) -> bool {
         // A variable of one command has no effect until that runs, but clap lists what it reads.
         ["variable", "sprawlctl", name, ref subcommand @ ..] => {
             let help = run(binary("sprawlctl").args(subcommand).arg("--help")).stdout;
-            String::from_utf8_lossy(&help).contains(&format!("[env: {name}]"))
+            let help = String::from_utf8_lossy(&help);
+            [']', '='].iter().any(|end| help.contains(&format!("[env: {name}{end}")))
         }
         // Values are checked after the file is read, so an unknown key hides the invalid address.
         ["config-key", key] => {
@@ -97,7 +101,11 @@ fn suggest(words: &[&str], lines: &mut BTreeSet<String>) {
             "Arguments:" => lines.extend(values.iter().map(|value| format!("{prefix} {value}"))),
             _ => {}
         }
-        for flag in syntax.split([' ', ',']).filter(|word| word.starts_with('-')) {
+        for flag in syntax.split([' ', ',', '[']).filter(|word| word.starts_with('-')) {
+            // Global flags are recorded once, because each line takes a process.
+            if words.len() > 1 && GLOBAL_FLAGS.contains(&flag) {
+                continue;
+            }
             let mut spellings = vec![flag.to_owned()];
             if let (["sprawl"], Some(name)) = (words, flag.strip_prefix("--")) {
                 spellings.extend(["-", "--"].map(|dashes| format!("{dashes}{}", camel_case(name))));
@@ -106,7 +114,8 @@ fn suggest(words: &[&str], lines: &mut BTreeSet<String>) {
             for flag in spellings {
                 if syntax.contains('<') {
                     lines.extend(values.iter().map(|value| format!("{prefix} {flag}={value}")));
-                } else {
+                }
+                if !syntax.contains(" <") {
                     lines.insert(format!("{prefix} {flag}"));
                 }
             }

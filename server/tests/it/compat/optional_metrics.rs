@@ -22,15 +22,19 @@ use crate::security::{ADMIN_TOKEN, request_as};
 use crate::tiering::create_store_dir;
 
 /// The starts of the samples that appear only once a background task has run.
-const LATE_SAMPLES: [&str; 10] = [
+const LATE_SAMPLES: [&str; 14] = [
+    "sprawl_data_limit_bytes ",
+    "sprawl_encryption_archive_current ",
     "sprawl_group_lag_messages{",
     "sprawl_group_members{",
     "sprawl_grpc_calls_total{",
     "sprawl_kafka_requests_total{",
     "sprawl_mirror_lag_messages{",
     "sprawl_mirror_lag_seconds{",
+    "sprawl_mirror_received_bytes_total{",
     "sprawl_mqtt_sessions{",
     "sprawl_quota_stored_bytes{",
+    "sprawl_recommended_nodes ",
     "sprawl_sql_job_failed{",
     "sprawl_topic_published_total{",
 ];
@@ -76,7 +80,12 @@ fn start(folder: &Path, down: &str) -> Node {
     node.current_dir(folder).env("OTEL_EXPORTER_OTLP_ENDPOINT", format!("http://{down}"));
     node.args(["--http-port=0", "--kafka-port=0", "--mqtt-port=0", "--grpc-port=0"]);
     node.args(["--storage-type=folder", "--archive-folder", &create_store_dir(folder)]);
-    node.args(["--admin-token", ADMIN_TOKEN, "--cluster-key", &new_key()]);
+    node.args([
+        "--admin-token",
+        ADMIN_TOKEN,
+        "--cluster-key-file=secrets/key",
+        "--disk-max-size=1GiB",
+    ]);
     node.args(["--encryption-key-file", &write_keys(folder, &[&new_key()])]);
     node.args(["--tls-mode=optional", "--tls-cert", &cert, "--tls-key", &key]);
     node.args(["--peer-tls-cert", &cert, "--peer-tls-key", &key, "--peer-tls-ca", &authority.ca]);
