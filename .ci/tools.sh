@@ -29,13 +29,19 @@ install_once() (
 find_conda() { command -v micromamba || command -v conda; }
 has_conda() { find_conda >/dev/null; }
 
-# conda_create PREFIX SPEC... The variables keep conda from writing outside the cache.
-conda_create() {
-  has_conda || fail "${*:2} must come from conda-forge; install micromamba or conda"
-  CONDA_PKGS_DIRS=${CONDA_PKGS_DIRS:-$CACHE/conda-packages} \
-    CONDA_REGISTER_ENVS=false MAMBA_REGISTER_ENVS=false \
-    "$(find_conda)" create --yes --quiet --prefix "$1" --override-channels --channel conda-forge "${@:2}"
-}
+# conda_create PREFIX SPEC...
+conda_create() (
+  conda=$(find_conda) || fail "${*:2} must come from conda-forge; install micromamba or conda"
+  # micromamba always records an environment in ~/.conda, so it gets a home folder in the cache,
+  # with links to the user's settings.
+  home=$CACHE/conda-home
+  mkdir -p "$home"/{.conda,.mamba}
+  for file in .condarc .mambarc .netrc .config .conda/.condarc .mamba/{.mambarc,auth}; do
+    [ ! -e "$HOME/$file" ] || ln -sfn "$HOME/$file" "$home/$file"
+  done
+  HOME=$home CONDA_PKGS_DIRS=${CONDA_PKGS_DIRS:-$CACHE/conda-packages} \
+    "$conda" create --yes --quiet --prefix "$1" --override-channels --channel conda-forge "${@:2}"
+)
 
 # use_conda NAME SPEC... puts packages of conda-forge first on PATH.
 use_conda() {

@@ -18,7 +18,7 @@ ADMIN_TOKEN = "admin-token-of-the-interop-tests"
 AUTHENTICATION = ["--admin-token", ADMIN_TOKEN]
 LOG_LINES_SHOWN = 60
 # A node does not inherit these variables, which would change its settings.
-SETTING_PREFIXES = ("SPRAWL_", "OTEL_", "MINIO_", "AWS_")
+SETTING_PREFIXES = ("SPRAWL_", "OTEL_", "MINIO_")
 
 _reservations = []
 

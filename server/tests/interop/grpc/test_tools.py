@@ -70,7 +70,7 @@ def test_health_knows_the_services(client):
         check("other")
 
 
-def test_trace_context_reaches_the_span_and_the_message(tmp_path, monkeypatch):
+def test_trace_context_reaches_the_span_and_the_message(tmp_path):
     spans, trace, parent = [], "0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331"
 
     class Collector(http.server.BaseHTTPRequestHandler):
@@ -84,9 +84,9 @@ def test_trace_context_reaches_the_span_and_the_message(tmp_path, monkeypatch):
     with http.server.HTTPServer(("127.0.0.1", 0), Collector) as collector:
         threading.Thread(target=collector.serve_forever, daemon=True).start()
         endpoint = f"http://127.0.0.1:{collector.server_port}/v1/traces"
-        monkeypatch.setenv("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", endpoint)
-        monkeypatch.setenv("OTEL_BSP_SCHEDULE_DELAY", "50")
-        with GrpcNode(tmp_path) as node, Client(node) as client:
+        variables = {"OTEL_EXPORTER_OTLP_TRACES_ENDPOINT": endpoint}
+        variables["OTEL_BSP_SCHEDULE_DELAY"] = "50"
+        with GrpcNode(tmp_path, variables=variables) as node, Client(node) as client:
             topic, name = node.create_topic("traced"), "sprawl.v1.PublisherService/Publish"
             client.metadata = [("traceparent", f"00-{trace}-{parent}-01")]
             client.Publish(message={"topic": topic})
