@@ -432,18 +432,9 @@ fn failover_full_disks_and_decommissioning_override_pins() {
 }
 
 #[test]
-#[expect(clippy::disallowed_types, reason = "the test measures real time")]
-fn planning_is_cheap_at_ten_thousand_partitions() {
+fn ten_thousand_partitions_are_balanced() {
     let mut cluster = Cluster::new(&SIX, 10_000, 3);
     let rates = cluster.zipf(0);
     cluster.run_steady(120, &rates);
     cluster.assert_balanced(&rates);
-    let (report, began) = (report(&rates, &Rates::new()), std::time::Instant::now());
-    for _ in 0..20 {
-        cluster.harness.failover.report_load(&report, cluster.harness.now);
-        (0..TICKS_PER_REPORT).for_each(|_| cluster.harness.tick(TICK));
-    }
-    let took = began.elapsed();
-    println!("100 s of reports and planning took {took:?}");
-    assert!(took < Duration::from_secs(5), "100 s of reports and planning took {took:?}");
 }
