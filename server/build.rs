@@ -20,6 +20,7 @@ fn main() {
 }
 
 /// Returns the commit in `SPRAWL_COMMIT`, or else that of the checkout.
+#[expect(clippy::disallowed_methods, reason = "this runs at build time")]
 fn commit() -> Option<String> {
     println!("cargo::rerun-if-env-changed=SPRAWL_COMMIT");
     if let Some(given) = env::var("SPRAWL_COMMIT").ok().filter(|given| !given.is_empty()) {

@@ -206,7 +206,7 @@ fn describe(
         (ListenerProtocol::Grpc, grpc),
     ];
     let bound = all.into_iter().filter_map(|(protocol, listener)| {
-        Some(ClientListener { protocol, address: listener?.local_addr().ok()?, tls })
+        Some(ClientListener::new(protocol, listener?.local_addr().ok()?, tls))
     });
     bound.collect()
 }

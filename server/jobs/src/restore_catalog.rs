@@ -6,7 +6,7 @@ use sprawl_core::time::WallTime;
 use sprawl_server_service::archive::archives::read_backup;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::schemas::count_schemas;
-use sprawl_server_service::{Caller, Service, ServiceError};
+use sprawl_server_service::{Caller, ServiceError};
 
 use crate::restored_entry::{RestoredEntry, refusal};
 use crate::{Connectors, Jobs};
@@ -14,12 +14,15 @@ use crate::{Connectors, Jobs};
 /// The result of restoring a catalog.
 pub struct CatalogOutcome {
     /// The number of archived schemas.
-    pub(crate) schemas: u64,
+    pub schemas: u64,
     /// The first clash between an archived schema or subject and one of this cluster.
-    pub(crate) schema_problem: Option<String>,
-    pub(crate) functions: Vec<RestoredEntry>,
-    pub(crate) jobs: Vec<RestoredEntry>,
-    pub(crate) connectors: Vec<RestoredEntry>,
+    pub schema_problem: Option<String>,
+    /// The result for each function.
+    pub functions: Vec<RestoredEntry>,
+    /// The result for each job.
+    pub jobs: Vec<RestoredEntry>,
+    /// The result for each connector.
+    pub connectors: Vec<RestoredEntry>,
 }
 
 impl Jobs {

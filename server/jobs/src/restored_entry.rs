@@ -6,14 +6,21 @@ use sprawl_server_service::{ErrorKind, ServiceError};
 
 /// The result of restoring one entry of the catalog.
 pub struct RestoredEntry {
-    pub(crate) name: String,
-    pub(crate) outcome: EntryOutcome,
+    /// The name of the entry.
+    pub name: String,
+    /// Its state after the restore.
+    pub outcome: EntryOutcome,
 }
 
 /// The state of an archived entry after a restore.
 pub enum EntryOutcome {
     /// This cluster has the entry. `note` explains the consequences of its start offsets.
-    Restored { starts: Vec<StartOffset>, note: Option<&'static str> },
+    Restored {
+        /// Where it starts to read.
+        starts: Vec<StartOffset>,
+        /// An explanation for the user.
+        note: Option<&'static str>,
+    },
     /// The entry was created after the time to restore to.
     CreatedLater,
     /// The entry contradicts this cluster, for this reason.
@@ -22,9 +29,12 @@ pub enum EntryOutcome {
 
 /// The offset at which a restored job or sink starts to read a partition.
 pub struct StartOffset {
-    pub(crate) topic: TopicName,
-    pub(crate) partition: u32,
-    pub(crate) offset: Offset,
+    /// The name of the topic.
+    pub topic: TopicName,
+    /// The number of the partition in its topic.
+    pub partition: u32,
+    /// The first offset to read.
+    pub offset: Offset,
 }
 
 impl RestoredEntry {

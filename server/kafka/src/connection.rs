@@ -113,7 +113,7 @@ pub async fn serve_connection(
 
 fn log_end(service: &Service, permit: &ConnectionPermit, reason: &Closed) {
     if matches!(reason, Closed::Codec(_) | Closed::FrameSize(..) | Closed::Bomb) {
-        count(service.kafka_statistics().protocol_errors, 1);
+        count(&service.kafka_statistics().protocol_errors, 1);
     }
     tracing::debug!(address = %permit.address, %reason, "closing a Kafka connection");
 }

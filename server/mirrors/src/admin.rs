@@ -29,22 +29,32 @@ const SECRET_PREFIX: &str = "mirror-";
 /// The time after a resume in which a topic passes over offsets that its source has removed.
 const SKIP_TIME: Duration = Duration::from_secs(60);
 
+/// A request to create a mirror.
 #[derive(Debug)]
 pub struct NewMirror {
-    pub(crate) name: String,
-    pub(crate) topics: Vec<String>,
-    pub(crate) connection: Connection,
+    /// The name of the mirror.
+    pub name: String,
+    /// The patterns of the topics to copy.
+    pub topics: Vec<String>,
+    /// How to reach the source.
+    pub connection: Connection,
 }
 
 /// A change of a mirror. `None` keeps a value.
 #[derive(Debug)]
 pub struct MirrorPatch {
-    pub(crate) topics: Option<Vec<String>>,
-    pub(crate) urls: Option<Vec<String>>,
-    pub(crate) token_secret: Option<Option<String>>,
-    pub(crate) ca_pem: Option<Option<String>>,
-    pub(crate) rate_limit: Option<Option<u64>>,
-    pub(crate) compresses: Option<bool>,
+    /// The patterns of the topics to copy.
+    pub topics: Option<Vec<String>>,
+    /// The URLs of the source's nodes.
+    pub urls: Option<Vec<String>>,
+    /// The name of the secret that holds the token.
+    pub token_secret: Option<Option<String>>,
+    /// The CA certificates of the source.
+    pub ca_pem: Option<Option<String>>,
+    /// The limit on the rate of copying.
+    pub rate_limit: Option<Option<u64>>,
+    /// Whether the link compresses messages.
+    pub compresses: Option<bool>,
 }
 
 impl Mirrors {

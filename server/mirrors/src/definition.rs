@@ -22,27 +22,28 @@ const DEFINITION_PREFIX: &str = "mirrors.definition.";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Connection {
     /// The base URLs of some of its nodes.
-    pub(crate) urls: Vec<String>,
+    pub urls: Vec<String>,
     /// The name of the secret that holds the bearer token.
-    pub(crate) token_secret: Option<String>,
+    pub token_secret: Option<String>,
     /// The CAs to trust instead of the system's.
-    pub(crate) ca_pem: Option<String>,
+    pub ca_pem: Option<String>,
     /// The maximum bytes per second that each node receives.
-    pub(crate) rate_limit: Option<u64>,
-    pub(crate) compresses: bool,
+    pub rate_limit: Option<u64>,
+    /// Whether the link compresses messages.
+    pub compresses: bool,
 }
 
 /// A mirror.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Mirror {
-    pub(crate) name: String,
+pub struct Mirror {
+    pub name: String,
     /// The random number by which partitions recognize this mirror.
     pub(crate) token: u64,
-    pub(crate) connection: Connection,
-    pub(crate) patterns: Vec<TopicPattern>,
-    pub(crate) created: WallTime,
+    pub connection: Connection,
+    pub patterns: Vec<TopicPattern>,
+    pub created: WallTime,
     /// The source, from the first contact on.
-    pub(crate) source_cluster: Option<ClusterId>,
+    pub source_cluster: Option<ClusterId>,
     pub(crate) is_paused: bool,
     /// The reason why the mirror has stopped until it is resumed.
     pub(crate) failure: Option<String>,
@@ -88,11 +89,11 @@ pub(crate) struct TopicLink {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionReport {
     /// The offset after the last copied message.
-    pub(crate) end: Offset,
+    pub end: Offset,
     /// The highest end that the source is known to have had.
-    pub(crate) source_end: Option<Offset>,
+    pub source_end: Option<Offset>,
     /// Whether the source was read-only at that end.
-    pub(crate) is_source_end_final: bool,
+    pub is_source_end_final: bool,
 }
 
 /// The envelope of a stored value.

@@ -20,27 +20,36 @@ use crate::topics::{CHANGE_TOPICS_MAX, has_lost_messages};
 /// The treatment of messages that the former primary has, and the promoted cluster lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DivergedPolicy {
+    /// Fails the failback.
     Refuse,
+    /// Copies them to another topic.
     Keep,
+    /// Deletes them.
     Discard,
 }
 
 /// A range of such messages.
 #[derive(Debug)]
 pub struct Diverged {
-    pub(crate) topic: TopicName,
-    pub(crate) partition: u32,
-    pub(crate) from: Offset,
-    pub(crate) until: Offset,
-    pub(crate) kept_in: Option<TopicName>,
+    /// The name of the topic.
+    pub topic: TopicName,
+    /// The number of the partition in its topic.
+    pub partition: u32,
+    /// The first diverged offset.
+    pub from: Offset,
+    /// The end of the diverged range.
+    pub until: Offset,
+    /// The topic that keeps a copy.
+    pub kept_in: Option<TopicName>,
 }
 
 /// The outcome of a failback.
 #[derive(Debug)]
 pub struct Failback {
     /// `None` if the failback was refused because messages diverged.
-    pub(crate) mirror: Option<MirrorInfo>,
-    pub(crate) diverged: Vec<Diverged>,
+    pub mirror: Option<MirrorInfo>,
+    /// The ranges that the other cluster lacks.
+    pub diverged: Vec<Diverged>,
 }
 
 impl Mirrors {
@@ -113,7 +122,7 @@ impl Mirrors {
         &self,
         mirror: &mut Mirror,
     ) -> Result<(PromotionRecord, Listing), ServiceError> {
-        let link = Link::new(self, mirror.connection.clone(), None);
+        let link = Link::new(&self.service, mirror.connection.clone(), None);
         let (action, names) = (SourceAction::Promotion, vec![mirror.name.clone()]);
         let reply = link.ask(&SourceRequest { action, names, ..Default::default() }).await?;
         let ReplyBody::Promotion(record) = reply.body else {

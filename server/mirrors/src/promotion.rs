@@ -29,9 +29,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The outcome of a promotion.
 #[derive(Debug)]
 pub struct Promotion {
-    pub(crate) is_forced: bool,
-    pub(crate) at: WallTime,
-    pub(crate) topics: Vec<(TopicName, Vec<PartitionReport>)>,
+    /// Whether the promotion went ahead without the source.
+    pub is_forced: bool,
+    /// The time of the promotion.
+    pub at: WallTime,
+    /// The report on each partition, by topic.
+    pub topics: Vec<(TopicName, Vec<PartitionReport>)>,
 }
 
 impl Promotion {

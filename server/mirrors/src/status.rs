@@ -22,63 +22,85 @@ pub(crate) const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The age from which a report of the source is stale. Its age then counts as lag.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(5);
 
+/// The state of a mirror as a whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MirrorStatus {
+    /// The source has not answered yet.
     Starting,
+    /// At work.
     Running,
+    /// Stopped by a user, until it is resumed.
     Paused,
+    /// The latest attempt failed.
     Retrying,
+    /// A topic can no longer be copied.
     Failed,
+    /// The topics are writable in this cluster.
     Promoted,
 }
 
 /// A mirror with its progress.
 #[derive(Debug)]
 pub struct MirrorInfo {
-    pub(crate) mirror: Mirror,
-    pub(crate) status: MirrorStatus,
-    pub(crate) error: Option<String>,
-    pub(crate) last_contact: Option<WallTime>,
-    pub(crate) topics: Vec<TopicInfo>,
+    /// The stored definition.
+    pub mirror: Mirror,
+    /// The state of the mirror.
+    pub status: MirrorStatus,
+    /// The latest error.
+    pub error: Option<String>,
+    /// When the source last answered.
+    pub last_contact: Option<WallTime>,
+    /// The progress of each topic.
+    pub topics: Vec<TopicInfo>,
     /// The source's topics whose names are taken here.
-    pub(crate) conflicts: Vec<TopicName>,
-    pub(crate) promotion: Option<Promotion>,
+    pub conflicts: Vec<TopicName>,
+    /// The report on the promotion, if there was one.
+    pub promotion: Option<Promotion>,
 }
 
+/// The progress of one mirrored topic.
 #[derive(Debug)]
 pub struct TopicInfo {
-    pub(crate) topic: TopicName,
-    pub(crate) failure: Option<String>,
+    /// The topic that this describes.
+    pub topic: TopicName,
+    /// Why the topic is no longer copied.
+    pub failure: Option<String>,
     /// The local end and the source's end of each partition, where they are known.
-    pub(crate) ends: Vec<(Option<Offset>, Option<Offset>)>,
+    pub ends: Vec<(Option<Offset>, Option<Offset>)>,
     /// The age of the oldest message that may not have been copied.
-    pub(crate) lag: Duration,
+    pub lag: Duration,
 }
 
 /// One mirror in this node's metrics.
 #[derive(Debug)]
 pub struct MirrorMetrics {
-    pub(crate) name: String,
-    pub(crate) copied_messages: u64,
-    pub(crate) received_bytes: u64,
+    /// The name of the mirror.
+    pub name: String,
+    /// Messages that this node copied.
+    pub copied_messages: u64,
+    /// Bytes that this node received from the source.
+    pub received_bytes: u64,
     /// Only the coordinating node reports this.
-    pub(crate) info: Option<MirrorInfo>,
+    pub info: Option<MirrorInfo>,
 }
 
 impl TopicInfo {
-    pub(crate) fn lag_messages(&self) -> u64 {
+    /// Returns the number of messages that are not copied yet.
+    pub fn lag_messages(&self) -> u64 {
         let known = self.ends.iter().filter_map(|(own, source)| own.zip(*source));
         known.map(|(own, source)| source.0.saturating_sub(own.0)).sum()
     }
 }
 
 impl Mirrors {
+    /// Returns all mirrors with their progress.
     pub async fn list_mirrors(&self, caller: &Caller) -> Result<Vec<MirrorInfo>, ServiceError> {
         self.service.authorize(caller, Need::Cluster(ClusterAccess::Monitor))?;
         let all: Vec<Mirror> = Mirror::all(&self.service.view()).collect();
         Ok(join_all(all.into_iter().map(|mirror| self.fresh_mirror_info(mirror))).await)
     }
 
+    /// Returns one mirror with its progress.
     pub async fn describe_mirror(
         &self,
         caller: &Caller,
@@ -174,9 +196,8 @@ impl Mirrors {
             let (own, report) = (own.get(&id).copied(), latest.lags.get(&(topic.clone(), number)));
             // A node that has never heard from the source counts from its own start.
             let unheard = self
-                .0
-                .started
-                .elapsed()
+                .service
+                .uptime()
                 .min(Duration::from_millis(now.0.saturating_sub(mirror.created.0)));
             let silence =
                 report.map_or(unheard, |(_, at)| Duration::from_millis(now.0.saturating_sub(at.0)));

@@ -81,7 +81,7 @@ impl Observations {
 
 impl Worker {
     pub(crate) fn new(mirrors: &Mirrors, mirror: Mirror) -> Self {
-        let link = Link::new(mirrors, mirror.connection.clone(), mirror.source_cluster);
+        let link = Link::new(&mirrors.service, mirror.connection.clone(), mirror.source_cluster);
         Self { mirrors: mirrors.clone(), link, counters: mirrors.state.of(&mirror), mirror }
     }
 

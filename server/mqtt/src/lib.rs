@@ -12,7 +12,7 @@ mod reasons;
 mod service;
 mod transport;
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
 use sprawl_server_service::access::quota::ConnectionPermit;
 use sprawl_server_service::origins::AllowedOrigins;

@@ -48,42 +48,60 @@ pub enum ServiceError {
     Denied(String),
     /// The request exceeds a configured quota, or the limit on failed logins.
     #[error("{detail}")]
-    QuotaExceeded { detail: String, retry_after: Duration },
+    QuotaExceeded {
+        /// Which quota is exhausted.
+        detail: String,
+        /// How long the client should wait.
+        retry_after: Duration,
+    },
 }
 
 /// The class of an error. Each front end maps these to its own status codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorKind {
+    /// The request has an invalid value.
     Invalid,
+    /// The object does not exist.
     NotFound,
+    /// The request contradicts the current state.
     Conflict,
+    /// The request exceeds a size limit.
     TooLarge,
+    /// The client has too much in flight.
     OverQuota,
+    /// The node has too much work.
     Overloaded,
+    /// The request cannot be served now.
     Unavailable,
+    /// There is no room on the disk.
     DiskFull,
+    /// Stored data is damaged.
     Corrupt,
+    /// The request may or may not have taken effect.
     OutcomeUnknown,
+    /// The credentials are missing or invalid.
     Unauthenticated,
+    /// The caller lacks a permission.
     Denied,
+    /// A configured quota is exhausted.
     QuotaExceeded,
 }
 
 impl ServiceError {
     /// Creates the error for an invalid value of `field`.
-    pub(crate) fn invalid(field: &str, reason: impl Display) -> Self {
+    pub fn invalid(field: &str, reason: impl Display) -> Self {
         Self::Invalid(format!("{field}: {reason}"))
     }
 
     /// Creates the error for a request that got no response in time.
-    pub(crate) fn timed_out() -> Self {
+    pub fn timed_out() -> Self {
         let detail = "the request timed out and may or may not have taken effect; send it again \
              to find out (for a publish, use the same message id)";
         Self::OutcomeUnknown(detail.to_owned())
     }
 
     /// Returns the class of the error.
-    pub(crate) fn kind(&self) -> ErrorKind {
+    pub fn kind(&self) -> ErrorKind {
         match self {
             Self::Refused(refused) => classify(refused),
             Self::Invalid(_) => ErrorKind::Invalid,
@@ -101,13 +119,13 @@ impl ServiceError {
     }
 
     /// Returns whether the caller's credential or permissions do not suffice.
-    pub(crate) fn is_access_error(&self) -> bool {
+    pub fn is_access_error(&self) -> bool {
         matches!(self, Self::Unauthenticated(_) | Self::Denied(_))
     }
 
     /// Returns whether a failed publish may still have stored its message: after a timeout, or if
     /// its sequence number is too old to check for a duplicate.
-    pub(crate) fn may_be_stored(&self) -> bool {
+    pub fn may_be_stored(&self) -> bool {
         matches!(
             self,
             Self::OutcomeUnknown(_)
@@ -119,7 +137,7 @@ impl ServiceError {
     }
 
     /// Returns the node's estimate of when a retry can succeed, if it gave one.
-    pub(crate) fn retry_after(&self) -> Option<Duration> {
+    pub fn retry_after(&self) -> Option<Duration> {
         if let Self::Refused(Refused::OverShare { retry_after } | Refused::Busy { retry_after })
         | Self::QuotaExceeded { retry_after, .. } = self
         {

@@ -32,7 +32,7 @@ pub(crate) mod id_generator;
 pub mod insight;
 pub mod messages;
 pub mod monitor;
-pub mod mqtt_admin;
+pub mod mqtt;
 pub mod net;
 pub mod origins;
 pub mod quotas;
@@ -101,7 +101,7 @@ struct Shared {
 
 impl Service {
     /// Creates the service of a running node. Cancelling `shutdown` ends long polls early.
-    pub(crate) fn new(
+    pub fn new(
         node: NodeHandle,
         settings: Settings,
         features: Features,

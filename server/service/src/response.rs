@@ -8,27 +8,33 @@ use sprawl_core::ids::{Offset, PartitionId};
 use crate::ServiceError;
 
 /// The position of a stored message.
-pub(crate) struct StoredAt {
-    pub(crate) partition: u32,
-    pub(crate) offset: Offset,
+pub struct StoredAt {
+    /// The number of the partition in its topic.
+    pub partition: u32,
+    /// The offset of the message.
+    pub offset: Offset,
     /// Whether the message was a duplicate. The position is then that of the original.
-    pub(crate) duplicate: bool,
+    pub duplicate: bool,
 }
 
 /// Consecutive messages of one partition.
 pub struct Page {
-    pub(crate) partition_id: PartitionId,
-    pub(crate) partition: u32,
-    pub(crate) records: Vec<Record>,
+    /// The id of the partition.
+    pub partition_id: PartitionId,
+    /// The number of the partition in its topic.
+    pub partition: u32,
+    /// The records, in order of offset.
+    pub records: Vec<Record>,
     /// The offset at which to continue reading.
-    pub(crate) next: Offset,
+    pub next: Offset,
     /// The first retained offset of the partition.
-    pub(crate) start: Offset,
+    pub start: Offset,
     /// The offset that the next message of the partition will get.
-    pub(crate) end: Offset,
+    pub end: Offset,
 }
 
-pub(crate) fn published(response: Response) -> Result<StoredAt, ServiceError> {
+/// Converts the response to a publish.
+pub fn published(response: Response) -> Result<StoredAt, ServiceError> {
     if let Response::Published { partition, offset, duplicate } = response {
         Ok(StoredAt { partition, offset, duplicate })
     } else {
@@ -36,7 +42,8 @@ pub(crate) fn published(response: Response) -> Result<StoredAt, ServiceError> {
     }
 }
 
-pub(crate) fn appended(response: Response) -> Result<Appended, ServiceError> {
+/// Converts the response to an append.
+pub fn appended(response: Response) -> Result<Appended, ServiceError> {
     if let Response::Command(command) = &response
         && let CommandResponse::Appended(appended) = **command
     {
@@ -45,7 +52,8 @@ pub(crate) fn appended(response: Response) -> Result<Appended, ServiceError> {
     Err(into_error(response))
 }
 
-pub(crate) fn fetched(response: Response) -> Result<Page, ServiceError> {
+/// Converts the response to a fetch.
+pub fn fetched(response: Response) -> Result<Page, ServiceError> {
     if let Response::Fetched { of, partition, records, next, start, end } = response {
         Ok(Page { partition_id: of, partition, records, next, start, end })
     } else {
@@ -76,7 +84,8 @@ pub(crate) fn settled(response: Response) -> Result<(u32, Vec<AckToken>), Servic
     }
 }
 
-pub(crate) fn command(response: Response) -> Result<CommandResponse, ServiceError> {
+/// Converts the response to a command.
+pub fn command(response: Response) -> Result<CommandResponse, ServiceError> {
     if let Response::Command(result) = response { Ok(*result) } else { Err(into_error(response)) }
 }
 

@@ -88,7 +88,7 @@ impl ClientTls {
     /// it in the connection's own task, so that a slow client delays no other.
     ///
     /// `protocols` are offered by ALPN, the preferred first. `wrap` adds layers beneath TLS.
-    pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
+    pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         socket: TcpStream,
         protocols: &[&str],

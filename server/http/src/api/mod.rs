@@ -22,7 +22,7 @@ use crate::problem::{Kind, Problem};
 pub use cluster::status::{ClientListener, ListenerProtocol};
 use monitoring::http_metrics::HttpMetrics;
 #[cfg(not(madsim))]
-pub(crate) use monitoring::otlp::start_metric_export;
+pub use monitoring::otlp::start_metric_export;
 use topics::resize;
 
 mod audit;
@@ -69,7 +69,7 @@ pub struct ApiParts {
     connectors: Connectors,
     mirrors: Mirrors,
     listeners: Vec<ClientListener>,
-commit: &'static str,
+    commit: &'static str,
     sessions: sse::session::Sessions,
     http_metrics: HttpMetrics,
 }
@@ -82,7 +82,7 @@ impl ApiState {
         connectors: Connectors,
         mirrors: Mirrors,
         listeners: Vec<ClientListener>,
-commit: &'static str,
+        commit: &'static str,
     ) -> Self {
         let (sessions, http_metrics) = (sse::session::Sessions::default(), HttpMetrics::default());
         Self(Arc::new(ApiParts {
@@ -90,7 +90,8 @@ commit: &'static str,
             jobs,
             connectors,
             mirrors,
-            listeners, commit,
+            listeners,
+            commit,
             sessions,
             http_metrics,
         }))
@@ -155,7 +156,7 @@ fn connection(extensions: &Extensions) -> &ConnectionPermit {
 }
 
 /// Builds the router for the full API. `openapi::Api` must list the same endpoints.
-pub(crate) fn router(state: ApiState, origins: AllowedOrigins) -> Router {
+pub fn router(state: ApiState, origins: AllowedOrigins) -> Router {
     let router = health_routes()
         .merge(auth_routes())
         .merge(insight_routes())
@@ -228,7 +229,7 @@ pub(crate) fn router(state: ApiState, origins: AllowedOrigins) -> Router {
 }
 
 /// Builds the router for the separate health port.
-pub(crate) fn health_router(state: ApiState, origins: AllowedOrigins) -> Router {
+pub fn health_router(state: ApiState, origins: AllowedOrigins) -> Router {
     with_middleware(health_routes().fallback(no_health_endpoint), state, origins)
 }
 
@@ -373,7 +374,7 @@ fn health_routes() -> Router<ApiState> {
 }
 
 fn with_middleware(router: Router<ApiState>, state: ApiState, origins: AllowedOrigins) -> Router {
-    let router = permissions::enforce(router, &state.service);
+    let router = permissions::enforce(router, &state);
     let router = router.method_not_allowed_fallback(no_method);
     // Inside CORS, so that preflights need no credentials and a page can read a 401.
     let authenticate =

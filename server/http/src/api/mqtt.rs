@@ -5,7 +5,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use serde::Serialize;
 use sprawl_server_formats::duration;
-use sprawl_server_service::mqtt_admin::{MqttSessionInfo, RetainedInfo};
+use sprawl_server_service::mqtt::admin::{MqttSessionInfo, RetainedInfo};
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 

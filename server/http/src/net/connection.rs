@@ -31,16 +31,19 @@ const PING_INTERVAL: Duration = Duration::from_secs(20);
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Per-connection state that is attached to each request as an extension.
-pub(crate) trait Extension: Clone + Send + Sync + 'static {}
+pub trait Extension: Clone + Send + Sync + 'static {}
 
 impl<T: Clone + Send + Sync + 'static> Extension for T {}
 
 /// State shared by all connections of one listener.
 #[derive(Clone, Debug)]
 pub struct ConnectionContext {
-    pub(crate) router: Router,
-    pub(crate) limits: Limits,
-    pub(crate) stopping: CancellationToken,
+    /// Answers the requests.
+    pub router: Router,
+    /// The limits on requests and connections.
+    pub limits: Limits,
+    /// Cancelled when the connection should drain and close.
+    pub stopping: CancellationToken,
 }
 
 /// Serves one connection until it closes.

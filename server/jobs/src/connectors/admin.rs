@@ -25,14 +25,18 @@ const NAME_BYTES_MAX: usize = 100;
 /// A connector as a client described it.
 #[derive(Debug)]
 pub struct NewConnector {
-    pub(crate) name: String,
-    pub(crate) kind: String,
-    pub(crate) topic: String,
+    /// The name of the connector.
+    pub name: String,
+    /// The type of the connector.
+    pub kind: String,
+    /// The name of the topic.
+    pub topic: String,
     /// The configuration as JSON.
-    pub(crate) config: String,
+    pub config: String,
     /// `earliest` or `latest`.
-    pub(crate) start: Option<String>,
-    pub(crate) dead_letter_topic: Option<String>,
+    pub start: Option<String>,
+    /// The topic that receives dead letters.
+    pub dead_letter_topic: Option<String>,
 }
 
 impl Connectors {

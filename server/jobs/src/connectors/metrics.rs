@@ -6,12 +6,18 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 /// The counts of this node's connectors. The totals start with the node.
 #[derive(Debug, Default)]
 pub struct ConnectorMetrics {
-    pub(crate) running: u64,
-    pub(crate) retrying: u64,
-    pub(crate) failed: u64,
-    pub(crate) messages: u64,
-    pub(crate) dead_letters: u64,
-    pub(crate) errors: u64,
+    /// Workers that are running.
+    pub running: u64,
+    /// Workers that retry after an error.
+    pub retrying: u64,
+    /// Workers that have failed.
+    pub failed: u64,
+    /// The number of messages that were transferred.
+    pub messages: u64,
+    /// The number of messages that became dead letters.
+    pub dead_letters: u64,
+    /// The number of failed attempts.
+    pub errors: u64,
 }
 
 /// The totals of all workers of this node.

@@ -21,7 +21,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// The condition of a connector.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConnectorStatus {
+    /// At work.
     Running,
+    /// Stopped by a user, until it is resumed.
     Paused,
     /// The latest step failed, and is repeated.
     Retrying,
@@ -34,21 +36,30 @@ pub enum ConnectorStatus {
 /// The definition and the progress of a connector.
 #[derive(Debug)]
 pub struct ConnectorInfo {
-    pub(crate) name: String,
-    pub(crate) kind: String,
-    pub(crate) topic: TopicName,
+    /// The name of the connector.
+    pub name: String,
+    /// The type of the connector.
+    pub kind: String,
+    /// The name of the topic.
+    pub topic: TopicName,
     /// The configuration as JSON, with its defaults. It holds no secrets.
-    pub(crate) config: String,
+    pub config: String,
     /// Whether a sink started at the end of its topic; `None` for a source.
-    pub(crate) starts_at_latest: Option<bool>,
-    pub(crate) dead_letter_topic: TopicName,
-    pub(crate) created: WallTime,
-    pub(crate) status: ConnectorStatus,
-    pub(crate) error: Option<String>,
+    pub starts_at_latest: Option<bool>,
+    /// The topic that receives dead letters.
+    pub dead_letter_topic: TopicName,
+    /// The time of creation.
+    pub created: WallTime,
+    /// The state of its worker.
+    pub status: ConnectorStatus,
+    /// The latest error.
+    pub error: Option<String>,
     /// The unwritten messages of a sink, or the unread bytes of a source.
-    pub(crate) lag: Option<u64>,
-    pub(crate) messages: Option<u64>,
-    pub(crate) dead_letters: Option<u64>,
+    pub lag: Option<u64>,
+    /// The number of messages that were transferred.
+    pub messages: Option<u64>,
+    /// The number of messages that became dead letters.
+    pub dead_letters: Option<u64>,
 }
 
 impl Connectors {

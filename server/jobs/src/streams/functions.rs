@@ -29,17 +29,22 @@ const BINARY_MAGIC: &[u8] = b"\0asm";
 /// A function to register.
 #[derive(Debug)]
 pub struct FunctionRequest {
-    pub(crate) module: ModuleSource,
-    pub(crate) parameters: Vec<FunctionType>,
-    pub(crate) returns: FunctionType,
+    /// The WebAssembly module.
+    pub module: ModuleSource,
+    /// The type of each parameter.
+    pub parameters: Vec<FunctionType>,
+    /// The type of the result.
+    pub returns: FunctionType,
     /// The name under which the module exports the function; by default, the function's name.
-    pub(crate) export: Option<String>,
+    pub export: Option<String>,
 }
 
 /// A WebAssembly module in one of its formats.
 #[derive(Debug)]
 pub enum ModuleSource {
+    /// The WebAssembly text format.
     Text(String),
+    /// The WebAssembly binary format.
     Binary(Vec<u8>),
 }
 

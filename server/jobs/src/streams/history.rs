@@ -21,9 +21,12 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// The offset in a partition below which a result reflects all messages.
 #[derive(Clone, Debug)]
 pub struct QueryPosition {
-    pub(crate) topic: TopicName,
-    pub(crate) partition: u32,
-    pub(crate) offset: Offset,
+    /// The name of the topic.
+    pub topic: TopicName,
+    /// The number of the partition in its topic.
+    pub partition: u32,
+    /// The position in that partition.
+    pub offset: Offset,
 }
 
 /// The place at which a query continues to read one partition.

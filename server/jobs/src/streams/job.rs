@@ -16,14 +16,14 @@ const NAME_BYTES_MAX: usize = 100;
 
 /// A job in one view.
 #[derive(Clone, Debug)]
-pub(crate) struct JobEntry {
-    pub(crate) name: String,
+pub struct JobEntry {
+    pub name: String,
     /// The topic that holds the state of the tasks.
     pub(super) topic: TopicName,
-    pub(crate) definition: Arc<JobDefinition>,
-    pub(crate) control: JobControl,
+    pub definition: Arc<JobDefinition>,
+    pub control: JobControl,
     /// The number of tasks.
-    pub(crate) parallelism: u32,
+    pub parallelism: u32,
 }
 
 impl JobEntry {
@@ -48,7 +48,7 @@ impl JobEntry {
     }
 
     /// Returns the topics that the job reads, each once.
-    pub(crate) fn sources(&self) -> Vec<&TopicName> {
+    pub fn sources(&self) -> Vec<&TopicName> {
         let mut topics: Vec<_> = self.definition.plan.sources().map(|one| &one.topic).collect();
         topics.dedup();
         topics

@@ -25,7 +25,9 @@ const OUTBOX_BYTES_REPORTED_MIN: u64 = 4 << 20;
 /// The state of a job as a whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobState {
+    /// At work.
     Running,
+    /// Stopped by a user, until it is resumed.
     Paused,
     /// A task has stopped until the job is resumed.
     Failed,
@@ -36,20 +38,23 @@ pub enum JobState {
 /// A job and the progress of its tasks.
 #[derive(Debug)]
 pub struct JobInfo {
-    pub(crate) job: JobEntry,
-    pub(crate) state: JobState,
+    /// The job's entry in the catalog.
+    pub job: JobEntry,
+    /// The state of the job as a whole.
+    pub state: JobState,
     /// The reason why the job is failed or unavailable, or cannot make progress.
-    pub(crate) error: Option<String>,
+    pub error: Option<String>,
     /// The tasks that responded.
-    pub(crate) tasks: Vec<TaskInfo>,
+    pub tasks: Vec<TaskInfo>,
 }
 
 /// The progress of one task.
 #[derive(Debug)]
 pub struct TaskInfo {
-    pub(crate) number: u32,
+    /// The number of the task in its job.
+    pub number: u32,
     /// The progress. Its inputs have the current bounds of their partitions, if those are known.
-    pub(crate) progress: JobProgress,
+    pub progress: JobProgress,
 }
 
 /// The responses of some tasks of a job, by number.
@@ -57,7 +62,7 @@ type TaskReports = Vec<(u32, Result<JobProgress, ServiceError>)>;
 
 impl JobInfo {
     /// Returns the number of messages that some task has yet to read.
-    pub(crate) fn lag(&self) -> u64 {
+    pub fn lag(&self) -> u64 {
         let mut lags = BTreeMap::new();
         for input in self.tasks.iter().flat_map(|task| &task.progress.inputs) {
             let lag: &mut u64 = lags.entry((&input.topic, input.partition)).or_default();
@@ -69,7 +74,7 @@ impl JobInfo {
 
 impl TaskInfo {
     /// Returns the number of messages that the task has yet to read.
-    pub(crate) fn lag(&self) -> u64 {
+    pub fn lag(&self) -> u64 {
         self.progress.inputs.iter().map(input_lag).sum()
     }
 }

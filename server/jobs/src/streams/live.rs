@@ -28,7 +28,12 @@ pub enum LiveEvent {
     /// Rows, as JSON objects.
     Rows(Vec<Bytes>),
     /// The number of skipped input rows has grown to `count`. The reason is that of the first.
-    Skipped { count: u64, reason: Option<String> },
+    Skipped {
+        /// The number of skipped messages.
+        count: u64,
+        /// Why one of them was skipped.
+        reason: Option<String>,
+    },
 }
 
 /// The client's end of a live query. Dropping it ends the query.
@@ -50,12 +55,12 @@ struct LiveRun {
 
 impl LiveQuery {
     /// Returns the next event, or `None` once the query has ended. Cancel safe.
-    pub(crate) async fn next(&mut self) -> Option<LiveEvent> {
+    pub async fn next(&mut self) -> Option<LiveEvent> {
         self.events.recv().await
     }
 
     /// Returns the reason why the query has ended: `Ok` if it has reached its LIMIT.
-    pub(crate) async fn end(self) -> Result<(), ServiceError> {
+    pub async fn end(self) -> Result<(), ServiceError> {
         self.task.await.map_err(|_| interrupted())?
     }
 }

@@ -11,11 +11,12 @@ use sprawl_core::ids::{Offset, TopicName};
 use sprawl_core::tasks::INPUTS_MAX;
 use sprawl_core::time::WallTime;
 use sprawl_server_service::messages::fetch::MESSAGES_MAX;
-use sprawl_server_service::{Caller, Page, Service, ServiceError};
+use sprawl_server_service::{Caller, Page, ServiceError};
 use tokio::time::Instant;
 
 use super::evaluator::QueryInput;
 use super::history::PartitionCursor;
+use crate::Jobs;
 
 /// The time for which a fetch waits for a message.
 const FETCH_WAIT: Duration = Duration::from_secs(1);
@@ -29,7 +30,7 @@ const PAGE_BYTES: usize = 256 << 10;
 const FIRST_PAGE_MESSAGES: usize = 16;
 
 pub(super) struct LiveInputs {
-    service: Service,
+    jobs: Jobs,
     caller: Caller,
     topics: Vec<TopicName>,
     inputs: Vec<Input>,
@@ -60,17 +61,17 @@ pub(super) struct InputActivity {
 
 impl LiveInputs {
     /// Follows all partitions of the topics, from these cursors on.
-    pub(super) fn new(service: &Service, caller: &Caller, cursors: Vec<PartitionCursor>) -> Self {
+    pub(super) fn new(jobs: &Jobs, caller: &Caller, cursors: Vec<PartitionCursor>) -> Self {
         let mut topics: Vec<_> = cursors.iter().map(|cursor| cursor.topic.clone()).collect();
         topics.dedup();
         let inputs = cursors.into_iter().map(Input::new).collect();
-        let (service, caller) = (service.clone(), caller.clone());
-        Self { service, caller, topics, inputs, fetches: FuturesUnordered::new() }
+        let (jobs, caller) = (jobs.clone(), caller.clone());
+        Self { jobs, caller, topics, inputs, fetches: FuturesUnordered::new() }
     }
 
     /// Adds the partitions by which the topics have grown. Returns the partition count of each.
     pub(super) fn follow_growth(&mut self) -> Result<Vec<(TopicName, u32)>, ServiceError> {
-        let (view, mut counts) = (self.service.view(), Vec::new());
+        let (view, mut counts) = (self.jobs.service.view(), Vec::new());
         for topic in &self.topics {
             let known = self.inputs.iter().filter(|input| input.cursor.topic == *topic);
             let mut partition = known.count() as u32;
@@ -131,11 +132,11 @@ impl LiveInputs {
             if !input.records.is_empty() || input.fetched_at.is_some() {
                 continue;
             }
-            input.fetched_at = Some(self.service.now());
-            let (service, caller) = (self.service.clone(), self.caller.clone());
+            input.fetched_at = Some(self.jobs.service.now());
+            let (jobs, caller) = (self.jobs.clone(), self.caller.clone());
             let (cursor, count_max) = (input.cursor.clone(), input.count_max);
             self.fetches.push(Box::pin(async move {
-                (index, service.read_page(&caller, &cursor, count_max, FETCH_WAIT, None).await)
+                (index, jobs.read_page(&caller, &cursor, count_max, FETCH_WAIT, None).await)
             }));
         }
     }

@@ -3,7 +3,7 @@
 //! Jobs run as tasks in the core; this layer creates them and asks for their progress. Queries run
 //! here, on the node that received them.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use sprawl_core::streams::Extensions;
 use sprawl_server_service::Service;

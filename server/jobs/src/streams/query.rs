@@ -26,14 +26,15 @@ pub(super) const QUERY_TIME_MAX: Duration = Duration::from_secs(30);
 #[derive(Debug, Default)]
 pub struct QueryRows {
     /// The JSON objects.
-    pub(crate) rows: Vec<Bytes>,
+    pub rows: Vec<Bytes>,
     /// Whether rows were left out, other than by the query's own LIMIT.
-    pub(crate) is_truncated: bool,
+    pub is_truncated: bool,
     /// The number of input rows that could not be decoded or evaluated.
-    pub(crate) skipped: u64,
+    pub skipped: u64,
     /// The reason why the first of them was skipped.
-    pub(crate) skipped_reason: Option<String>,
-    pub(crate) positions: Vec<QueryPosition>,
+    pub skipped_reason: Option<String>,
+    /// How far the query read each partition.
+    pub positions: Vec<QueryPosition>,
 }
 
 /// A one-off query in progress.

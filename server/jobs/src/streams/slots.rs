@@ -42,13 +42,13 @@ pub(super) struct QuerySlot {
 
 /// The figures of this node's queries.
 #[derive(Debug)]
-pub(crate) struct QueryStatistics {
-    pub(crate) running: u64,
-    pub(crate) live: u64,
+pub struct QueryStatistics {
+    pub running: u64,
+    pub live: u64,
     /// The number of one-off and live queries since the node started.
-    pub(crate) started: u64,
+    pub started: u64,
     /// The number of those that found no free place.
-    pub(crate) rejected: u64,
+    pub rejected: u64,
 }
 
 impl Default for QuerySlots {

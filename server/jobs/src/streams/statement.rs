@@ -19,7 +19,7 @@ use crate::Jobs;
 
 /// A compiled statement.
 #[derive(Debug)]
-pub(crate) struct PreparedStatement {
+pub struct PreparedStatement {
     sql: String,
     statement: Statement,
     /// The view against which it was compiled.
@@ -29,8 +29,10 @@ pub(crate) struct PreparedStatement {
 /// The reason why a statement was not compiled.
 #[derive(Debug, thiserror::Error)]
 pub enum StatementError {
+    /// The statement is invalid.
     #[error(transparent)]
     Sql(SqlError),
+    /// An error of the service layer.
     #[error(transparent)]
     Service(#[from] ServiceError),
 }
@@ -38,9 +40,13 @@ pub enum StatementError {
 /// The result of a statement.
 #[derive(Debug)]
 pub enum StatementOutcome {
+    /// The result of a one-off query.
     Rows(QueryRows),
+    /// A live query that has started.
     Live(LiveQuery),
+    /// A list of jobs.
     Jobs(Vec<JobInfo>),
+    /// A list of custom functions, with their names.
     Functions(Vec<(String, FunctionDefinition)>),
     /// A job that the statement has created.
     Created(JobInfo),
@@ -54,7 +60,7 @@ pub enum StatementOutcome {
 
 impl PreparedStatement {
     /// Returns the action for the audit log and the name of the job, if the statement changes one.
-    pub(crate) fn job_change(&self) -> Option<(&'static str, &str)> {
+    pub fn job_change(&self) -> Option<(&'static str, &str)> {
         match &self.statement {
             Statement::Create(job) => Some(("job.create", &job.name)),
             Statement::Pause(name) => Some(("job.pause", name)),

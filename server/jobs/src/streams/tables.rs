@@ -27,9 +27,10 @@ const AFTER_ALL_VALUES: u8 = 0xFF;
 /// A bound on the first key column, as a client wrote it.
 #[derive(Clone, Debug)]
 pub struct KeyBound {
-    pub(crate) text: String,
+    /// The key, as the client wrote it.
+    pub text: String,
     /// The value of the text, if it is a JSON scalar.
-    pub(crate) json: Option<Value>,
+    pub json: Option<Value>,
 }
 
 /// A scan of a table in the order of its keys. Each task has a part of the keys.

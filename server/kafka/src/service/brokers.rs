@@ -1,14 +1,9 @@
 //! The nodes as Kafka brokers.
 
-use std::time::Duration;
-
-use sprawl_core::cluster::event::ControlRequest;
-use sprawl_core::cluster::metadata::{Node, SettingKey, SettingScope, SettingValue, View};
+use sprawl_core::cluster::metadata::{Node, View};
 use sprawl_core::ids::{DiskId, TopicName};
-use sprawl_core::level::KAFKA_LEVEL;
 use sprawl_server_service::cluster::kafka_address::stored_address;
 use sprawl_server_service::settings::AdvertisedAddress;
-use tokio::time::sleep;
 
 use crate::Kafka;
 

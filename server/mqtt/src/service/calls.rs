@@ -1,19 +1,16 @@
-//! Calls to the session task, reads of the mapped topics, and their retries.
+//! Reads of the mapped topics, and the retries of reads and of calls to the session task.
 
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use sprawl_core::backoff::Backoff;
-use sprawl_core::broker::command::CommandResponse;
 use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::topic::{Routing, TopicConfig};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{NUMBER_MAX, Offset, TopicName};
 use sprawl_core::level::MQTT_LEVEL;
-use sprawl_core::tasks::mqtt::{
-    LogPosition, NodeRun, SessionReply, SessionRequest, sessions_topic, sessions_topic_config,
-};
+use sprawl_core::tasks::mqtt::{LogPosition, NodeRun, sessions_topic, sessions_topic_config};
 use sprawl_server_service::{ErrorKind, Page, ServiceError, response};
 use tokio::time::{Instant, sleep};
 
@@ -78,24 +75,7 @@ where
     }
 }
 
-/// Returns the error for a reply of the wrong type, which comes from another version.
-pub(super) fn unexpected_reply() -> ServiceError {
-    ServiceError::OutcomeUnknown("the MQTT session store sent an unexpected reply".to_owned())
-}
-
 impl Mqtt {
-    /// Sends one request to the session task.
-    pub(super) async fn call_session_task(
-        &self,
-        request: &SessionRequest,
-    ) -> Result<SessionReply, ServiceError> {
-        let response = self.service.request(request.to_request(), Duration::ZERO).await;
-        let CommandResponse::Task(reply) = response::command(response)? else {
-            return Err(unexpected_reply());
-        };
-        SessionReply::decode(&reply).map_err(|_| unexpected_reply())
-    }
-
     /// Returns this run of the node.
     pub(super) fn node_run(&self) -> NodeRun {
         let identity = self.service.node().identity();

@@ -59,7 +59,7 @@ impl Mqtt {
                     state.hub.lock().dispatch(
                         &Arc::new(stored),
                         next,
-                        &self.service.mqtt_statistics(),
+                        self.service.mqtt_statistics(),
                     );
                 }
             }

@@ -40,18 +40,20 @@ impl Protocol {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
     /// The key under which quotas and admission account for the client.
-    pub(crate) source: Source,
-    pub(crate) protocol: Protocol,
+    pub source: Source,
+    /// The protocol of the request.
+    pub protocol: Protocol,
     /// The address of the client's connection.
-    pub(crate) address: IpAddr,
+    pub address: IpAddr,
     /// The result of authentication; `None` before it, and if it is off.
-    pub(crate) identity: Option<Arc<ClientIdentity>>,
+    pub identity: Option<Arc<ClientIdentity>>,
 }
 
 /// A client certificate that the TLS handshake has verified.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientCertificate {
     /// The common name or, without one, the first alternative name.
-    pub(crate) name: String,
-    pub(crate) expires: WallTime,
+    pub name: String,
+    /// The end of the certificate's validity.
+    pub expires: WallTime,
 }

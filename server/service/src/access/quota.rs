@@ -30,7 +30,7 @@ pub struct ClientQuota {
     reserved: Arc<AtomicUsize>,
     quotas: Arc<ClientQuotas>,
     /// The configured quotas towards which the connection counts.
-    pub(crate) claims: ConnectionClaims,
+    pub claims: ConnectionClaims,
 }
 
 /// A reservation of bytes in a client's quota. Dropping it releases the bytes.
@@ -45,9 +45,12 @@ pub struct Reservation {
 #[derive(Clone, Debug)]
 pub struct ConnectionPermit {
     _slot: Arc<OwnedSemaphorePermit>,
-    pub(crate) quota: Arc<ClientQuota>,
-    pub(crate) address: IpAddr,
-    pub(crate) certificate: Option<Arc<ClientCertificate>>,
+    /// The quota of the client.
+    pub quota: Arc<ClientQuota>,
+    /// The client's address.
+    pub address: IpAddr,
+    /// The client's verified certificate, if it presented one.
+    pub certificate: Option<Arc<ClientCertificate>>,
 }
 
 impl Service {
@@ -60,7 +63,7 @@ impl Service {
 
 impl ConnectionPermit {
     /// Returns the caller for requests that arrive on this connection.
-    pub(crate) fn caller(&self, protocol: Protocol) -> Caller {
+    pub fn caller(&self, protocol: Protocol) -> Caller {
         Caller { source: self.quota.source, protocol, address: self.address, identity: None }
     }
 }
@@ -90,7 +93,7 @@ impl ClientQuotas {
 
 impl ClientQuota {
     /// Reserves `bytes` bytes, unless the client has used its share or the budget is exhausted.
-    pub(crate) fn reserve(self: &Arc<Self>, bytes: usize) -> Result<Reservation, ServiceError> {
+    pub fn reserve(self: &Arc<Self>, bytes: usize) -> Result<Reservation, ServiceError> {
         self.try_reserve(bytes).ok_or(ServiceError::OverQuota)
     }
 
@@ -108,14 +111,14 @@ impl ClientQuota {
 
 impl Reservation {
     /// Adds `bytes` to the reservation, and returns whether the quota allowed it.
-    pub(crate) fn grow(&mut self, bytes: usize) -> bool {
+    pub fn grow(&mut self, bytes: usize) -> bool {
         let Some(mut more) = self.quota.try_reserve(bytes) else { return false };
         self.bytes += std::mem::take(&mut more.bytes);
         true
     }
 
     /// Releases all reserved bytes. The reservation can grow again.
-    pub(crate) fn clear(&mut self) {
+    pub fn clear(&mut self) {
         let bytes = std::mem::take(&mut self.bytes);
         self.quota.reserved.fetch_sub(bytes, Ordering::AcqRel);
         self.quota.quotas.reserved.fetch_sub(bytes, Ordering::AcqRel);

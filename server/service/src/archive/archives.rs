@@ -22,42 +22,51 @@ const PROBLEMS_MAX: usize = 8;
 
 /// The archive of one cluster.
 pub struct ArchiveInfo {
-    pub(crate) cluster: ClusterId,
+    /// The cluster that wrote the archive.
+    pub cluster: ClusterId,
     /// Whether this node belongs to the cluster.
-    pub(crate) is_own: bool,
+    pub is_own: bool,
     /// The contents, or the reason why the metadata backup is unreadable.
-    pub(crate) contents: Result<ArchiveContents, String>,
+    pub contents: Result<ArchiveContents, String>,
 }
 
 /// The names in a cluster's latest metadata backup.
 #[derive(Default)]
 pub struct ArchiveContents {
-    pub(crate) nodes: Vec<String>,
-    pub(crate) topics: Vec<TopicName>,
-    pub(crate) subscriptions: Vec<SubscriptionId>,
+    /// The names of the cluster's nodes.
+    pub nodes: Vec<String>,
+    /// The archived topics.
+    pub topics: Vec<TopicName>,
+    /// The archived subscriptions.
+    pub subscriptions: Vec<SubscriptionId>,
     /// The topics of this node's own cluster that have a partition without a complete replica.
-    pub(crate) lost: BTreeSet<TopicName>,
+    pub lost: BTreeSet<TopicName>,
     /// Whether there are schemas, functions, jobs or connectors.
-    pub(crate) has_catalog: bool,
+    pub has_catalog: bool,
 }
 
 /// A position in an archived topic.
 #[derive(Clone, Copy)]
 pub struct ArchivePosition {
-    pub(crate) partition: u32,
-    pub(crate) offset: u64,
+    /// The number of the partition in its topic.
+    pub partition: u32,
+    /// An offset in that partition.
+    pub offset: u64,
 }
 
 /// The result of verifying part of an archived topic.
 #[derive(Default)]
 pub struct VerifyOutcome {
-    pub(crate) objects: u64,
-    pub(crate) messages: u64,
-    pub(crate) bytes: u64,
+    /// The number of objects that were checked.
+    pub objects: u64,
+    /// The number of messages in them.
+    pub messages: u64,
+    /// Their size in bytes.
+    pub bytes: u64,
     /// Descriptions of the first few corrupt objects.
-    pub(crate) problems: Vec<String>,
+    pub problems: Vec<String>,
     /// The position to resume from; `None` at the end of the topic.
-    pub(crate) next: Option<ArchivePosition>,
+    pub next: Option<ArchivePosition>,
 }
 
 impl Service {

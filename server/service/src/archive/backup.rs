@@ -32,22 +32,29 @@ const LAST_BACKUP: &str = "backup.time";
 
 /// The contents of the object store after a backup.
 pub struct BackupReport {
-    pub(crate) cluster: ClusterId,
+    /// The id under which the backup is stored.
+    pub cluster: ClusterId,
     /// The cluster time at the start. All that was acknowledged before it is in the backup.
-    pub(crate) time: WallTime,
-    pub(crate) topics: BTreeMap<TopicName, TopicBackup>,
-    pub(crate) subscriptions: usize,
-    pub(crate) users: usize,
-    pub(crate) catalog: CatalogCounts,
+    pub time: WallTime,
+    /// The result for each topic.
+    pub topics: BTreeMap<TopicName, TopicBackup>,
+    /// The number of subscriptions.
+    pub subscriptions: usize,
+    /// The number of users.
+    pub users: usize,
+    /// The size of the catalog.
+    pub catalog: CatalogCounts,
 }
 
 /// The archived part of one topic.
 #[derive(Default)]
 pub struct TopicBackup {
-    pub(crate) messages: u64,
-    pub(crate) bytes: u64,
+    /// The number of messages.
+    pub messages: u64,
+    /// Their size in bytes.
+    pub bytes: u64,
     /// For each partition, the offset below which the backup is complete.
-    pub(crate) end_offsets: Vec<u64>,
+    pub end_offsets: Vec<u64>,
 }
 
 impl Service {

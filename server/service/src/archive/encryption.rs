@@ -9,9 +9,10 @@ use crate::{Caller, Service, ServiceError};
 /// The keys of a node that encrypts its data.
 #[derive(Debug)]
 pub struct EncryptionStatus {
-    pub(crate) local: KeyringStatus,
+    /// The keys of this node's data directory.
+    pub local: KeyringStatus,
     /// `None` without an object store.
-    pub(crate) archive: Option<ArchiveKeysStatus>,
+    pub archive: Option<ArchiveKeysStatus>,
 }
 
 impl Service {

@@ -29,30 +29,30 @@ const CONCURRENT_LOOKUPS: usize = 8;
 const SUBSCRIBERS_BYTES_MAX: usize = 4 << 20;
 
 /// The result of a restore.
-pub(crate) struct RestoreOutcome {
+pub struct RestoreOutcome {
     /// The number of restored messages.
-    pub(crate) message_count: u64,
+    pub message_count: u64,
     /// A lower bound on the number of messages that had not been archived.
-    pub(crate) lost: u64,
+    pub lost: u64,
     /// The time of the newest restored message.
-    pub(crate) newest_message: Option<WallTime>,
+    pub newest_message: Option<WallTime>,
     /// The subscriptions that resume from their last archived position.
-    pub(crate) subscriptions: Vec<SubscriptionId>,
+    pub subscriptions: Vec<SubscriptionId>,
     /// The subscriptions that were not restored because their ids are in use.
-    pub(crate) names_taken: Vec<SubscriptionId>,
+    pub names_taken: Vec<SubscriptionId>,
     /// The number of archived messages that were left out because they are too new.
-    pub(crate) left_out: u64,
+    pub left_out: u64,
     /// The number of offsets that retention or a purge had removed from the archive.
-    pub(crate) expired: u64,
+    pub expired: u64,
 }
 
 /// The choices of a restore from another cluster.
 #[derive(Clone, Copy)]
 pub struct RestoreOptions {
     /// Overrides the archived retention; `Some(None)` is forever.
-    pub(crate) retention: Option<Option<Duration>>,
+    pub retention: Option<Option<Duration>>,
     /// The time of the last message to restore.
-    pub(crate) until: Option<WallTime>,
+    pub until: Option<WallTime>,
 }
 
 /// Parses the time to restore to.

@@ -24,19 +24,22 @@ pub enum AuditOutcome {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuditEvent {
     /// The kind of action, such as `login` or `publish`.
-    pub(crate) action: String,
+    pub action: String,
     /// The object of the action, such as `topic orders`.
-    pub(crate) resource: String,
-    pub(crate) outcome: AuditOutcome,
+    pub resource: String,
+    /// How the action ended.
+    pub outcome: AuditOutcome,
     /// The principal, if it is not the caller's: that of a login, for example.
-    pub(crate) principal: Option<String>,
-    pub(crate) detail: Option<String>,
+    pub principal: Option<String>,
+    /// More about the outcome.
+    pub detail: Option<String>,
     /// Whether the action took effect, or may have. Such an event is never sampled.
-    pub(crate) may_have_effect: bool,
+    pub may_have_effect: bool,
 }
 
 impl AuditEvent {
-    pub(crate) fn new(
+    /// Creates an event.
+    pub fn new(
         action: impl Into<String>,
         resource: impl Into<String>,
         outcome: AuditOutcome,

@@ -54,14 +54,15 @@ pub(crate) struct AuditLog {
 
 /// The statistics of a node's audit log.
 #[derive(Debug, Default)]
-pub(crate) struct AuditCounters {
-    pub(crate) recorded: AtomicU64,
+pub struct AuditCounters {
+    /// Events that were recorded.
+    pub recorded: AtomicU64,
     /// Failures and denials above the rate limit.
-    pub(crate) suppressed: AtomicU64,
+    pub suppressed: AtomicU64,
     /// Events that a destination lost, because its queue was full.
-    pub(crate) dropped: AtomicU64,
+    pub dropped: AtomicU64,
     /// Events that a destination has yet to store.
-    pub(crate) pending: AtomicU64,
+    pub pending: AtomicU64,
     /// The destinations whose last write failed.
     failing: AtomicU64,
 }

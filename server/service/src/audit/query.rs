@@ -21,22 +21,24 @@ type Decode = fn(&[u8]) -> Option<AuditRecord>;
 #[derive(Debug)]
 pub struct AuditQuery {
     /// The maximum number of events to return.
-    pub(crate) limit: usize,
+    pub limit: usize,
     /// Only events below this offset.
-    pub(crate) before: Option<Offset>,
-    pub(crate) principal: Option<String>,
+    pub before: Option<Offset>,
+    /// Selects the events of one principal.
+    pub principal: Option<String>,
     /// An action, or its first part: `topic` also finds `topic.delete`.
-    pub(crate) action: Option<String>,
-    pub(crate) outcome: Option<AuditOutcome>,
+    pub action: Option<String>,
+    /// Selects the events with this outcome.
+    pub outcome: Option<AuditOutcome>,
 }
 
 /// The result of a search.
 #[derive(Debug, Default)]
-pub(crate) struct AuditPage {
+pub struct AuditPage {
     /// The events with their offsets, newest first.
-    pub(crate) events: Vec<(u64, AuditRecord)>,
+    pub events: Vec<(u64, AuditRecord)>,
     /// The value of `before` that continues the search; `None` if it has reached the oldest event.
-    pub(crate) next: Option<u64>,
+    pub next: Option<u64>,
 }
 
 impl AuditQuery {

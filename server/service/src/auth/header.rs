@@ -12,7 +12,9 @@ const AMBIGUOUS: &str = "the request has more than one credential; send only one
 
 /// The credential in a request's head.
 pub enum Authorization {
+    /// A token.
     Bearer(String),
+    /// A user name and a password.
     Basic(String, Password),
     /// A credential that cannot be used, with the reason.
     Unusable(&'static str),
@@ -20,13 +22,13 @@ pub enum Authorization {
 
 impl Authorization {
     /// Returns the credential of each `Authorization` header.
-    pub(crate) fn all(headers: &HeaderMap) -> impl Iterator<Item = Self> {
+    pub fn all(headers: &HeaderMap) -> impl Iterator<Item = Self> {
         let values = headers.get_all(AUTHORIZATION).iter();
         values.map(|value| Self::parse(value).unwrap_or(Self::Unusable(MALFORMED)))
     }
 
     /// Returns a request's credential, which is unusable if it has several.
-    pub(crate) fn single(mut all: impl Iterator<Item = Self>) -> Option<Self> {
+    pub fn single(mut all: impl Iterator<Item = Self>) -> Option<Self> {
         let first = all.next()?;
         Some(if all.next().is_some() { Self::Unusable(AMBIGUOUS) } else { first })
     }

@@ -23,7 +23,7 @@ const THREAD_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// A password in clear. Its `Debug` output is redacted.
 #[derive(Clone)]
-pub struct Password(pub(crate) String);
+pub struct Password(pub String);
 
 impl Password {
     /// Checks the rules for a new password.

@@ -9,8 +9,10 @@ use sprawl_core::cluster::access::{ScramVerifier, SecretHash};
 
 /// The hash function of a SCRAM mechanism.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Mechanism {
+pub enum Mechanism {
+    /// SCRAM-SHA-256.
     Sha256,
+    /// SCRAM-SHA-512.
     Sha512,
 }
 

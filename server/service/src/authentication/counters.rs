@@ -9,19 +9,25 @@ use crate::{ErrorKind, Service, ServiceError};
 /// The kind of credential in an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Method {
+    /// An API or session token.
     Token,
+    /// A user name and a password.
     Password,
+    /// A TLS client certificate.
     Certificate,
+    /// A token of an OpenID Connect provider.
     Oidc,
+    /// No credentials.
     None,
 }
 
 impl Method {
-    pub(crate) const ALL: [Self; 5] =
+    /// Every variant.
+    pub const ALL: [Self; 5] =
         [Self::Token, Self::Password, Self::Certificate, Self::Oidc, Self::None];
 
     /// Returns the name in metrics and in the audit log.
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Token => "token",
             Self::Password => "password",
@@ -34,10 +40,13 @@ impl Method {
 
 /// The attempts since the node started, indexed by [`Method`].
 #[derive(Debug, Default)]
-pub(crate) struct AuthenticationCounters {
-    pub(crate) succeeded: [AtomicU64; Method::ALL.len()],
-    pub(crate) failed: [AtomicU64; Method::ALL.len()],
-    pub(crate) throttled: [AtomicU64; Method::ALL.len()],
+pub struct AuthenticationCounters {
+    /// Accepted attempts, by method.
+    pub succeeded: [AtomicU64; Method::ALL.len()],
+    /// Rejected attempts, by method.
+    pub failed: [AtomicU64; Method::ALL.len()],
+    /// Attempts over the rate limit, by method.
+    pub throttled: [AtomicU64; Method::ALL.len()],
 }
 
 impl AuthenticationCounters {

@@ -45,12 +45,12 @@ pub struct ScramChallenge {
     /// The version of the user's password; `None` if there is no such user.
     version: Option<SecretHash>,
     /// The server's part of the nonce.
-    pub(crate) nonce: String,
+    pub nonce: String,
 }
 
 impl ScramChallenge {
     /// Returns the salt and the iteration count with which the client must hash its password.
-    pub(crate) fn parameters(&self) -> (&[u8], u32) {
+    pub fn parameters(&self) -> (&[u8], u32) {
         (&self.verifier.salt, self.verifier.iterations)
     }
 }

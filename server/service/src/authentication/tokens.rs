@@ -17,8 +17,11 @@ use crate::{Caller, Service, ServiceError};
 /// The end of a token's validity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expiry {
+    /// The token lasts until it is revoked.
     Never,
+    /// After this time from now.
     In(Duration),
+    /// At this time.
     At(WallTime),
 }
 
@@ -39,17 +42,22 @@ impl Expiry {
 /// The definition of a new API token.
 #[derive(Clone, Debug)]
 pub struct TokenDefinition {
-    pub(crate) name: AccessName,
-    pub(crate) roles: BTreeSet<AccessName>,
-    pub(crate) description: String,
-    pub(crate) expiry: Expiry,
+    /// The token's name.
+    pub name: AccessName,
+    /// The roles that it grants.
+    pub roles: BTreeSet<AccessName>,
+    /// Free text for administrators.
+    pub description: String,
+    /// When it expires.
+    pub expiry: Expiry,
 }
 
 /// A new token, with the only copy of its secret.
 pub struct IssuedToken {
-    pub(crate) token: Token,
+    /// The stored form, without the secret.
+    pub token: Token,
     /// The text that a client presents.
-    pub(crate) text: String,
+    pub text: String,
 }
 
 impl Service {

@@ -18,10 +18,12 @@ use crate::{Caller, Service, ServiceError};
 /// The changes to a user. Omitted fields stay as they are.
 #[derive(Clone, Debug)]
 pub struct UserChange {
-    pub(crate) roles: Option<BTreeSet<AccessName>>,
-    pub(crate) password: Option<Password>,
+    /// Replaces the roles.
+    pub roles: Option<BTreeSet<AccessName>>,
+    /// Replaces the password.
+    pub password: Option<Password>,
     /// The proof with which a user who is not an admin changes their own password.
-    pub(crate) current_password: Option<Password>,
+    pub current_password: Option<Password>,
 }
 
 impl Service {

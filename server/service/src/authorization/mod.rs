@@ -51,18 +51,18 @@ pub enum Need<'a> {
 
 impl Need<'_> {
     /// Read access to the status, metrics and settings of the cluster.
-    pub(crate) const MONITOR: Self = Self::Cluster(ClusterAccess::Monitor);
+    pub const MONITOR: Self = Self::Cluster(ClusterAccess::Monitor);
     /// Full access to the cluster.
-    pub(crate) const ADMIN: Self = Self::Cluster(ClusterAccess::Admin);
+    pub const ADMIN: Self = Self::Cluster(ClusterAccess::Admin);
 }
 
 /// The counts of this node's authorization decisions since its start.
 #[derive(Debug, Default)]
-pub(crate) struct AuthorizationCounters {
+pub struct AuthorizationCounters {
     /// Operations that were denied.
-    pub(crate) denials: AtomicU64,
+    pub denials: AtomicU64,
     /// Streams that were ended because their caller lost access.
-    pub(crate) revoked_streams: AtomicU64,
+    pub revoked_streams: AtomicU64,
 }
 
 impl Service {

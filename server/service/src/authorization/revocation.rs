@@ -103,7 +103,7 @@ impl Service {
 
 impl AccessWatch {
     /// Completes once access is lost. Cancel safe: a new call keeps the time of the next check.
-    pub(crate) async fn lost(&self) -> ServiceError {
+    pub async fn lost(&self) -> ServiceError {
         loop {
             let next_check = {
                 let mut state = self.lock();

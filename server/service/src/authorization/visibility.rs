@@ -23,12 +23,12 @@ impl Service {
 
 impl Visibility {
     /// Returns whether the caller may see a topic.
-    pub(crate) fn has_topic(&self, topic: &TopicName) -> bool {
+    pub fn has_topic(&self, topic: &TopicName) -> bool {
         self.0.as_ref().is_none_or(|granted| granted.sees_topic(topic.as_str()))
     }
 
     /// Returns whether the caller may see a subscription or consumer group.
-    pub(crate) fn has_group(&self, id: &SubscriptionId) -> bool {
+    pub fn has_group(&self, id: &SubscriptionId) -> bool {
         self.0.as_ref().is_none_or(|granted| rules::sees_group(granted, id.as_str()))
     }
 
@@ -45,7 +45,7 @@ impl Visibility {
     }
 
     /// Removes the partitions of the topics that the caller may not see from an assignment.
-    pub(crate) fn filter_member(&self, member: &mut MemberDescription) {
+    pub fn filter_member(&self, member: &mut MemberDescription) {
         member.partitions.retain(|(topic, _)| self.has_topic(topic));
     }
 }

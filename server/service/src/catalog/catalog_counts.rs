@@ -9,10 +9,14 @@ use crate::schemas::count_schemas;
 
 /// The number of entries of each kind in a catalog.
 pub struct CatalogCounts {
-    pub(crate) schemas: u64,
-    pub(crate) functions: usize,
-    pub(crate) jobs: usize,
-    pub(crate) connectors: usize,
+    /// Registered schemas.
+    pub schemas: u64,
+    /// Custom functions.
+    pub functions: usize,
+    /// SQL jobs.
+    pub jobs: usize,
+    /// Sources and sinks.
+    pub connectors: usize,
 }
 
 impl CatalogCounts {

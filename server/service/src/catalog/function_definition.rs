@@ -15,24 +15,31 @@ const CHUNK_BYTES: usize = 60 << 10;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum FunctionType {
+    /// A 64-bit integer.
     Int,
+    /// A 64-bit floating-point number.
     Float,
+    /// UTF-8 text.
     Text,
+    /// True or false.
     Bool,
 }
 
 /// A custom function without its module. This is a stored form: add no fields.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FunctionDefinition {
-    pub(crate) parameters: Vec<FunctionType>,
-    pub(crate) returns: FunctionType,
+    /// The type of each parameter.
+    pub parameters: Vec<FunctionType>,
+    /// The type of the result.
+    pub returns: FunctionType,
     /// The name under which the module exports the function.
-    pub(crate) export: String,
+    pub export: String,
     /// The size of the module.
-    pub(crate) bytes: usize,
+    pub bytes: usize,
     /// The SHA-256 of the module.
-    pub(crate) digest: [u8; 32],
-    pub(crate) created: WallTime,
+    pub digest: [u8; 32],
+    /// The time of creation.
+    pub created: WallTime,
 }
 
 /// A stored definition with its version. Append new variants at the end.
@@ -43,12 +50,12 @@ enum StoredFunction {
 
 impl FunctionDefinition {
     /// Reads the definition of a function.
-    pub(crate) fn of(view: &View, name: &str) -> Option<Self> {
+    pub fn of(view: &View, name: &str) -> Option<Self> {
         decode(view.settings.get(&definition_key(name)?)?)
     }
 
     /// Returns all functions, sorted by name.
-    pub(crate) fn all(view: &View) -> impl Iterator<Item = (&str, Self)> {
+    pub fn all(view: &View) -> impl Iterator<Item = (&str, Self)> {
         let settings = view.settings_with_prefix(&SettingScope::Cluster, DEFINITION_PREFIX);
         settings.filter_map(|(name, value)| {
             Some((name.as_str().strip_prefix(DEFINITION_PREFIX)?, decode(value)?))
@@ -56,7 +63,7 @@ impl FunctionDefinition {
     }
 
     /// Reads the module, which is in WebAssembly's binary or text format.
-    pub(crate) fn module(&self, view: &View, name: &str) -> Option<Vec<u8>> {
+    pub fn module(&self, view: &View, name: &str) -> Option<Vec<u8>> {
         let mut module = Vec::with_capacity(self.bytes);
         for key in self.chunk_keys(name) {
             let SettingValue::Bytes(chunk) = &**view.settings.get(&key)? else { return None };
@@ -66,7 +73,7 @@ impl FunctionDefinition {
     }
 
     /// Returns the writes that store the function.
-    pub(crate) fn to_updates(&self, name: &str, module: &[u8]) -> Vec<SettingUpdate> {
+    pub fn to_updates(&self, name: &str, module: &[u8]) -> Vec<SettingUpdate> {
         let value = |bytes: Vec<u8>| Some(SettingValue::Bytes(bytes.into()));
         let chunks = module.chunks(CHUNK_BYTES).map(|chunk| value(chunk.to_vec()));
         let stored = wire::encode(&StoredFunction::V1(self.clone()));
@@ -75,12 +82,12 @@ impl FunctionDefinition {
     }
 
     /// Returns the writes that delete the function.
-    pub(crate) fn to_removals(&self, name: &str) -> Vec<SettingUpdate> {
+    pub fn to_removals(&self, name: &str) -> Vec<SettingUpdate> {
         self.chunk_keys(name).chain(definition_key(name)).map(|key| (key, None)).collect()
     }
 
     /// Returns whether two definitions differ only in their time of creation.
-    pub(crate) fn is_same_as(&self, other: &Self) -> bool {
+    pub fn is_same_as(&self, other: &Self) -> bool {
         *self == Self { created: self.created, ..other.clone() }
     }
 

@@ -36,16 +36,19 @@ pub struct HealthFinding {
     /// The kind of problem.
     pub code: HealthCode,
     /// The affected component, such as `disk` or `cluster`.
-    pub(crate) subject: &'static str,
-    pub(crate) severity: Severity,
+    pub subject: &'static str,
+    /// How serious the finding is.
+    pub severity: Severity,
     /// The problem and its remedy.
-    pub(crate) detail: String,
+    pub detail: String,
 }
 
 /// The result of all health checks.
-pub(crate) struct HealthReport {
-    pub(crate) cluster_size: usize,
-    pub(crate) findings: Vec<HealthFinding>,
+pub struct HealthReport {
+    /// The number of nodes.
+    pub cluster_size: usize,
+    /// Everything that needs attention.
+    pub findings: Vec<HealthFinding>,
 }
 
 impl Service {

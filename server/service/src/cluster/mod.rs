@@ -20,28 +20,36 @@ use crate::{Caller, Service, ServiceError};
 
 /// The cluster as this node sees it in the metadata, in Raft and in gossip.
 pub struct ClusterSnapshot {
-    pub(crate) view: Arc<View>,
-    pub(crate) raft: RaftStatus,
-    pub(crate) membership: Arc<Membership>,
+    /// The cluster's metadata, as this node knows it.
+    pub view: Arc<View>,
+    /// This node's state in the metadata Raft group.
+    pub raft: RaftStatus,
+    /// The members that gossip knows.
+    pub membership: Arc<Membership>,
 }
 
 /// The cluster and the state of this node's control plane.
 pub struct ClusterStatus {
-    pub(crate) cluster: ClusterSnapshot,
-    pub(crate) control: ControlStatus,
+    /// The state of the cluster.
+    pub cluster: ClusterSnapshot,
+    /// The status of the control plane.
+    pub control: ControlStatus,
 }
 
 /// A committed decision to remove a node.
 pub struct DecommissionOutcome {
-    pub(crate) node_name: String,
+    /// The node that leaves.
+    pub node_name: String,
     /// Whether the node stays until other nodes have its data.
-    pub(crate) waits: bool,
+    pub waits: bool,
 }
 
 /// The cluster after a request to rebalance.
-pub(crate) struct RebalanceOutcome {
-    pub(crate) is_balanced: bool,
-    pub(crate) cluster: ClusterSnapshot,
+pub struct RebalanceOutcome {
+    /// Whether nothing is left to move.
+    pub is_balanced: bool,
+    /// The state of the cluster.
+    pub cluster: ClusterSnapshot,
 }
 
 impl Service {

@@ -19,24 +19,28 @@ use crate::{Caller, Service, ServiceError};
 
 /// The shards of this node, and its cluster.
 pub struct NodeStatus {
-    pub(crate) shards: Vec<ShardStatus>,
-    pub(crate) cluster: ClusterSnapshot,
+    /// The status of each shard.
+    pub shards: Vec<ShardStatus>,
+    /// The state of the cluster.
+    pub cluster: ClusterSnapshot,
 }
 
 /// The counters and storage usage of this node.
 pub struct NodeStats {
-    pub(crate) shards: Vec<ShardStatus>,
-    pub(crate) view: Arc<View>,
+    /// The status of each shard.
+    pub shards: Vec<ShardStatus>,
+    /// The cluster's metadata, as this node knows it.
+    pub view: Arc<View>,
     /// The configured storage: `disk`, `memory`, or the type of the object store.
-    pub(crate) storage_type: &'static str,
+    pub storage_type: &'static str,
     /// The statistics of the host; `None` in simulation.
-    pub(crate) host: Option<Reading>,
+    pub host: Option<Reading>,
     /// The requests to the object store since the start; `None` if the node has no object store.
-    pub(crate) object_store: Option<RequestCounts>,
+    pub object_store: Option<RequestCounts>,
     /// The progress of disk compaction.
-    pub(crate) compaction: ReclaimProgress,
+    pub compaction: ReclaimProgress,
     /// The statistics of the segment files; `None` in simulation.
-    pub(crate) segment_files: Option<StorageStats>,
+    pub segment_files: Option<StorageStats>,
 }
 
 impl Service {

@@ -17,25 +17,29 @@ use crate::{Caller, ErrorKind, Service, ServiceError};
 
 /// A request to join a group, before validation.
 pub struct JoinRequest {
-    pub(crate) group: String,
+    /// The id of the group.
+    pub group: String,
     /// The name of a static member.
-    pub(crate) instance: Option<String>,
+    pub instance: Option<String>,
     /// The member's session timeout; `None` uses the group's.
-    pub(crate) session_timeout: Option<Duration>,
+    pub session_timeout: Option<Duration>,
     /// The settings with which a missing group is created.
-    pub(crate) settings: GroupSettings,
+    pub settings: GroupSettings,
 }
 
 /// A member of a group, as its coordinator reports it.
 pub struct MemberInfo {
-    pub(crate) group: Arc<Subscription>,
-    pub(crate) generation: Generation,
-    pub(crate) member: MemberDescription,
+    /// The group's subscription.
+    pub group: Arc<Subscription>,
+    /// The group's current generation.
+    pub generation: Generation,
+    /// The member and its assignment.
+    pub member: MemberDescription,
 }
 
 impl MemberInfo {
     /// Returns the id under which the member pulls and settles messages.
-    pub(crate) fn id(&self) -> SubscriptionId {
+    pub fn id(&self) -> SubscriptionId {
         self.group.id.member(self.member.id)
     }
 }

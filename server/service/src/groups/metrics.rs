@@ -22,25 +22,32 @@ const GROUPS_MAX: usize = 10_000;
 /// The lag in the partitions that this node leads, and the groups that it coordinates.
 #[derive(Debug)]
 pub struct GroupMetrics {
-    pub(crate) lags: Vec<GroupLag>,
-    pub(crate) groups: Vec<CoordinatedGroup>,
+    /// The lag of each cursor.
+    pub lags: Vec<GroupLag>,
+    /// The groups that this node coordinates.
+    pub groups: Vec<CoordinatedGroup>,
 }
 
 /// The lag of a group in one partition.
 #[derive(Debug)]
 pub struct GroupLag {
-    pub(crate) key: CursorKey,
-    pub(crate) messages: u64,
+    /// The cursor that this is about.
+    pub key: CursorKey,
+    /// The lag in messages.
+    pub messages: u64,
     /// The age of the oldest unacknowledged message; `None` if it was not read in time.
-    pub(crate) time: Option<Duration>,
+    pub time: Option<Duration>,
 }
 
 /// The membership of a group that this node coordinates.
 #[derive(Debug)]
 pub struct CoordinatedGroup {
-    pub(crate) id: SubscriptionId,
-    pub(crate) members: usize,
-    pub(crate) generation: Generation,
+    /// The id of the group.
+    pub id: SubscriptionId,
+    /// The number of members.
+    pub members: usize,
+    /// The group's current generation.
+    pub generation: Generation,
 }
 
 impl Service {

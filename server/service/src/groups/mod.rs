@@ -36,25 +36,29 @@ use commands::{CONCURRENT_COMMANDS_MAX, REPORT_WAIT, coordinator_of};
 /// The topics and settings of a group, before validation.
 pub struct GroupSettings {
     /// The topic names and patterns; `None` keeps those of an existing group.
-    pub(crate) topics: Option<Vec<String>>,
+    pub topics: Option<Vec<String>>,
     /// The start position, which applies only at creation.
-    pub(crate) from: StartFrom,
-    pub(crate) delivery: DeliverySettings,
+    pub from: StartFrom,
+    /// How messages are delivered to the members.
+    pub delivery: DeliverySettings,
     /// The session timeout of members that do not set their own.
-    pub(crate) session_timeout: Option<Duration>,
-    pub(crate) metadata: BTreeMap<String, String>,
+    pub session_timeout: Option<Duration>,
+    /// Labels for the application's own use.
+    pub metadata: BTreeMap<String, String>,
 }
 
 /// A consumer group, its backlog and its members.
 pub struct GroupInfo {
-    pub(crate) backlog: SubscriptionInfo,
-    pub(crate) config: GroupConfig,
+    /// The group's subscription, with its backlog.
+    pub backlog: SubscriptionInfo,
+    /// The settings of its membership.
+    pub config: GroupConfig,
     /// Whether a Kafka client created the group.
-    pub(crate) is_kafka: bool,
+    pub is_kafka: bool,
     /// The name of the node that coordinates the group.
-    pub(crate) coordinator: Option<String>,
+    pub coordinator: Option<String>,
     /// The members; `None` if the coordinator did not respond.
-    pub(crate) membership: Option<GroupDescription>,
+    pub membership: Option<GroupDescription>,
 }
 
 /// Validated [`GroupSettings`].

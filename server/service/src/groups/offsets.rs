@@ -32,52 +32,64 @@ const TIMESTAMP_MIN: Offset = Offset(1_000_000_000);
 /// A selection of cursors. `None` matches every value.
 pub struct CursorFilter {
     /// A group or a plain subscription. `None` selects all groups.
-    pub(crate) group: Option<SubscriptionId>,
-    pub(crate) topic: Option<TopicName>,
-    pub(crate) partition: Option<u32>,
+    pub group: Option<SubscriptionId>,
+    /// Selects one topic.
+    pub topic: Option<TopicName>,
+    /// Selects one partition.
+    pub partition: Option<u32>,
 }
 
 /// The cursor of a group or plain subscription in one partition.
 #[derive(Clone, Debug)]
-pub(crate) struct CursorKey {
-    pub(crate) subscription: Arc<Subscription>,
-    pub(crate) topic: TopicName,
-    pub(crate) partition: u32,
+pub struct CursorKey {
+    /// The subscription's metadata.
+    pub subscription: Arc<Subscription>,
+    /// The name of the topic.
+    pub topic: TopicName,
+    /// The number of the partition in its topic.
+    pub partition: u32,
 }
 
 /// A cursor and its position, or the reason why its partition did not report it.
 #[derive(Debug)]
 pub struct CursorReport {
-    pub(crate) key: CursorKey,
-    pub(crate) position: Result<CursorPosition, ServiceError>,
+    /// The cursor that this is about.
+    pub key: CursorKey,
+    /// The position, or why it could not be read.
+    pub position: Result<CursorPosition, ServiceError>,
 }
 
 /// The positions of the selected cursors, ordered by group, topic and partition.
 pub struct OffsetListing {
-    pub(crate) cursors: Vec<CursorReport>,
+    /// The cursors that the filter selected.
+    pub cursors: Vec<CursorReport>,
     /// Whether more than [`CURSORS_MAX`] cursors were selected.
-    pub(crate) is_truncated: bool,
+    pub is_truncated: bool,
 }
 
 /// A request to commit an offset.
 pub struct OffsetCommit {
-    pub(crate) group: SubscriptionId,
-    pub(crate) topic: TopicName,
-    pub(crate) partition: u32,
+    /// The id of the group.
+    pub group: SubscriptionId,
+    /// The name of the topic.
+    pub topic: TopicName,
+    /// The number of the partition in its topic.
+    pub partition: u32,
     /// The next offset to deliver.
-    pub(crate) offset: Offset,
+    pub offset: Offset,
     /// If set, it must be the group's current generation.
-    pub(crate) generation: Option<Generation>,
+    pub generation: Option<Generation>,
     /// If set, the id of the member that must own the partition.
-    pub(crate) member: Option<SubscriptionId>,
+    pub member: Option<SubscriptionId>,
 }
 
 /// The position of a reset.
 #[derive(Clone, Copy)]
 pub struct ResetPosition {
     /// The request field that holds the position. Errors name it.
-    pub(crate) field: &'static str,
-    pub(crate) to: StartFrom,
+    pub field: &'static str,
+    /// The new position.
+    pub to: StartFrom,
 }
 
 /// Returns the age of the oldest unacknowledged message; zero without lag.

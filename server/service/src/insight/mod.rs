@@ -40,19 +40,24 @@ pub(super) use state::Insight;
 
 /// A request for a forecast.
 pub struct PredictionQuery {
-    pub(crate) resource: Resource,
-    pub(crate) horizon: Duration,
-    pub(crate) topic: Option<TopicName>,
-    pub(crate) node: Option<String>,
+    /// The quantity to forecast.
+    pub resource: Resource,
+    /// How far to look ahead.
+    pub horizon: Duration,
+    /// Selects one topic.
+    pub topic: Option<TopicName>,
+    /// Selects one node.
+    pub node: Option<String>,
 }
 
 /// The thresholds as configured and as applied.
 pub struct ThresholdReport {
-    pub(crate) configured: Thresholds,
+    /// The thresholds as they were set.
+    pub configured: Thresholds,
     /// The coordinator's values after adaptation, by name; `None` if it did not answer.
-    pub(crate) effective: Option<Vec<(String, f64)>>,
+    pub effective: Option<Vec<(String, f64)>>,
     /// After a reload, the other nodes that kept their old values.
-    pub(crate) not_reloaded: Option<Vec<String>>,
+    pub not_reloaded: Option<Vec<String>>,
 }
 
 impl Service {

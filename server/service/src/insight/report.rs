@@ -18,7 +18,8 @@ pub enum ModelState {
 }
 
 impl ModelState {
-    pub(crate) fn of(is_ready: bool) -> Self {
+    /// Returns the state of a model that is ready, or still learns.
+    pub fn of(is_ready: bool) -> Self {
         if is_ready { Self::Ready } else { Self::Learning }
     }
 }
@@ -72,21 +73,28 @@ pub(crate) struct MemberModel {
 
 /// A forecast with its path.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Prediction {
+pub struct Prediction {
     /// `None` while the model is learning.
-    pub(crate) estimate: Option<Estimate>,
-    pub(crate) partial: bool,
-    pub(crate) points: Vec<ForecastPoint>,
+    pub estimate: Option<Estimate>,
+    /// Whether some of the data is missing.
+    pub partial: bool,
+    /// The forecast, step by step.
+    pub points: Vec<ForecastPoint>,
 }
 
 /// The forecast at the horizon.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Estimate {
-    pub(crate) point: ForecastPoint,
-    pub(crate) peak: f64,
-    pub(crate) confidence: f64,
-    pub(crate) model: String,
-    pub(crate) period_seconds: Option<f64>,
+pub struct Estimate {
+    /// The forecast at the horizon.
+    pub point: ForecastPoint,
+    /// The highest value that is expected.
+    pub peak: f64,
+    /// How far the forecast can be trusted.
+    pub confidence: f64,
+    /// The name of the model.
+    pub model: String,
+    /// The period of the series, if it has one.
+    pub period_seconds: Option<f64>,
 }
 
 /// The forecast for one time.
@@ -95,11 +103,11 @@ pub struct ForecastPoint {
     /// The time, in RFC 3339.
     pub(crate) time: String,
     /// The expected value.
-    pub(crate) value: f64,
+    pub value: f64,
     /// The lower end of the 90 % interval.
-    pub(crate) lower: f64,
+    pub lower: f64,
     /// The upper end of the 90 % interval.
-    pub(crate) upper: f64,
+    pub upper: f64,
 }
 
 /// Recent anomalies.

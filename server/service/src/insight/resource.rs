@@ -8,20 +8,27 @@ use crate::monitor::NodeSample;
 /// A resource of a node. This is a sent form: append new variants at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Resource {
+    /// CPU usage.
     Cpu,
+    /// Memory usage.
     Memory,
+    /// Network traffic.
     Network,
+    /// Disk usage.
     Disk,
+    /// Messages published per second.
     MessageRate,
+    /// Bytes published per second.
     ByteRate,
 }
 
 impl Resource {
     /// All resources, in the order of their declaration.
-    pub(crate) const ALL: [Self; 6] =
+    pub const ALL: [Self; 6] =
         [Self::Cpu, Self::Memory, Self::Network, Self::Disk, Self::MessageRate, Self::ByteRate];
 
-    pub(crate) fn name(self) -> &'static str {
+    /// Returns the name that the API uses.
+    pub fn name(self) -> &'static str {
         match self {
             Self::Cpu => "cpu",
             Self::Memory => "memory",
@@ -32,7 +39,8 @@ impl Resource {
         }
     }
 
-    pub(crate) fn unit(self) -> &'static str {
+    /// Returns the unit of its values.
+    pub fn unit(self) -> &'static str {
         match self {
             Self::Cpu | Self::Memory | Self::Disk => "percent",
             Self::Network | Self::ByteRate => "bytes/s",

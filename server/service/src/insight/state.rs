@@ -32,11 +32,11 @@ pub(crate) struct Insight {
 
 /// Counts since the node started. They grow only while it is the coordinator.
 #[derive(Debug, Default)]
-pub(crate) struct Counters {
-    pub(crate) anomalies: AtomicU64,
-    pub(crate) advice_raised: AtomicU64,
-    pub(crate) events_dropped: AtomicU64,
-    pub(crate) webhook_failures: AtomicU64,
+pub struct Counters {
+    pub anomalies: AtomicU64,
+    pub advice_raised: AtomicU64,
+    pub events_dropped: AtomicU64,
+    pub webhook_failures: AtomicU64,
 }
 
 impl Insight {

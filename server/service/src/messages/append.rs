@@ -19,12 +19,16 @@ use crate::{Caller, Service, ServiceError, response};
 
 /// A batch as a client sent it.
 pub struct NewBatch {
-    pub(crate) topic: TopicName,
-    pub(crate) partition: u32,
-    pub(crate) messages: Vec<ExtendedMessage>,
-    pub(crate) writer: Option<WriterSequence>,
+    /// The name of the topic.
+    pub topic: TopicName,
+    /// The number of the partition in its topic.
+    pub partition: u32,
+    /// The messages, in order.
+    pub messages: Vec<ExtendedMessage>,
+    /// The writer, for fencing.
+    pub writer: Option<WriterSequence>,
     /// The offset that the first message must get; otherwise the append fails.
-    pub(crate) expected_offset: Option<u64>,
+    pub expected_offset: Option<u64>,
 }
 
 impl Service {

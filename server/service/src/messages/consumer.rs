@@ -42,17 +42,18 @@ type PendingPull = BoxFuture<'static, Result<Vec<Delivered>, ServiceError>>;
 
 /// Leased messages. Each is redelivered unless it is acknowledged in time.
 pub struct Deliveries {
-    pub(crate) messages: Vec<Delivered>,
+    /// The leased messages.
+    pub messages: Vec<Delivered>,
     /// The subscription scope to put in the ack tokens of the messages.
-    pub(crate) scope: Option<TokenScope>,
+    pub scope: Option<TokenScope>,
     /// The generation of a member's group, if this node knows it.
-    pub(crate) generation: Option<Generation>,
+    pub generation: Option<Generation>,
 }
 
 /// A plain subscription or group member that exists, and can be consumed from.
-pub(crate) struct ConsumerSource {
+pub struct ConsumerSource {
     /// The subscription, or the member's group.
-    pub(crate) subscription: Arc<Subscription>,
+    pub subscription: Arc<Subscription>,
     id: SubscriptionId,
     session: Option<MemberSession>,
 }
@@ -191,23 +192,23 @@ impl Service {
 
 impl Consumer {
     /// Allows `messages` more messages to be leased, up to [`CREDIT_MAX`] in total.
-    pub(crate) fn add_credit(&mut self, messages: usize) {
+    pub fn add_credit(&mut self, messages: usize) {
         self.credit = self.credit.saturating_add(messages).min(CREDIT_MAX);
     }
 
     /// Returns whether the consumer is a member of a group.
-    pub(crate) fn is_member(&self) -> bool {
+    pub fn is_member(&self) -> bool {
         self.member.is_some()
     }
 
     /// Returns the generation of a member's group, if this node knows it.
-    pub(crate) fn generation(&self) -> Option<Generation> {
+    pub fn generation(&self) -> Option<Generation> {
         self.member.as_ref()?.session.generation()
     }
 
     /// Prepares a pull that waits up to `wait`, unless there is one already or no credit is left.
     /// [`next_batch`](Self::next_batch) runs it. The messages of earlier pulls must have been sent.
-    pub(crate) fn start_pull(&mut self, wait: Duration) {
+    pub fn start_pull(&mut self, wait: Duration) {
         if self.credit == 0 || self.pull.is_some() {
             return;
         }
@@ -234,14 +235,14 @@ impl Consumer {
     }
 
     /// Returns the watch on the caller's access, if authentication is on.
-    pub(crate) fn access_watch(&self) -> Option<AccessWatch> {
+    pub fn access_watch(&self) -> Option<AccessWatch> {
         self.access.clone()
     }
 
     /// Returns the result of the started pull. If there is none, completes only with the error that
     /// a member is gone or that the caller has lost access. After the latter, the stream must end
     /// without sending further messages. Cancel safe.
-    pub(crate) async fn next_batch(&mut self) -> Result<Deliveries, ServiceError> {
+    pub async fn next_batch(&mut self) -> Result<Deliveries, ServiceError> {
         let Some(access) = self.access_watch() else { return self.finish_pull().await };
         let deliveries = tokio::select! {
             biased;
@@ -276,7 +277,7 @@ impl Consumer {
 
     /// Records deliveries that the client will never get. Those of a member are released when the
     /// consumer is dropped, because they hold back later messages of their keys.
-    pub(crate) fn abandon(&mut self, tokens: impl Iterator<Item = AckToken>) {
+    pub fn abandon(&mut self, tokens: impl Iterator<Item = AckToken>) {
         // A second release could take a message from the consumer that has leased it since.
         let is_released = self.access.as_ref().is_some_and(AccessWatch::is_lost);
         if let Some(member) = self.member.as_mut().filter(|_| !is_released) {

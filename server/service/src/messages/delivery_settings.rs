@@ -25,11 +25,16 @@ const EXPIRES: RangeInclusive<Duration> =
 /// Delivery settings before validation. `None` omits a setting, and `Some(None)` resets it to its
 /// default or, for `expires`, to never.
 pub struct DeliverySettings {
-    pub(crate) ack_wait: Option<Option<Duration>>,
-    pub(crate) max_deliver: Option<Option<u64>>,
-    pub(crate) backoff: Option<Option<Vec<Duration>>>,
-    pub(crate) filter: Option<Option<Filter>>,
-    pub(crate) expires: Option<Option<Duration>>,
+    /// How long a lease lasts.
+    pub ack_wait: Option<Option<Duration>>,
+    /// The maximum number of deliveries of a message.
+    pub max_deliver: Option<Option<u64>>,
+    /// The delays before redeliveries.
+    pub backoff: Option<Option<Vec<Duration>>>,
+    /// Selects the messages to deliver.
+    pub filter: Option<Option<Filter>>,
+    /// How long the subscription outlives its last use.
+    pub expires: Option<Option<Duration>>,
 }
 
 impl DeliverySettings {

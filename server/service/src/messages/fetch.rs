@@ -22,14 +22,18 @@ pub const WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// A read of one partition.
 pub struct FetchRequest {
-    pub(crate) topic: TopicName,
-    pub(crate) partition: u32,
-    pub(crate) from: FetchFrom,
+    /// The name of the topic.
+    pub topic: TopicName,
+    /// The number of the partition in its topic.
+    pub partition: u32,
+    /// Where to start reading.
+    pub from: FetchFrom,
     /// The partition id from an earlier read. The fetch fails if the topic was re-created since.
-    pub(crate) partition_id: Option<u64>,
-    pub(crate) count_max: usize,
+    pub partition_id: Option<u64>,
+    /// The maximum number of messages.
+    pub count_max: usize,
     /// The time to wait for the first message.
-    pub(crate) wait: Duration,
+    pub wait: Duration,
 }
 
 impl Service {

@@ -34,24 +34,31 @@ const CONTENT_TYPE_BYTES_MAX: usize = 256;
 /// A message as a client sent it, before validation.
 #[derive(Default)]
 pub struct NewMessage {
-    pub(crate) topic: String,
-    pub(crate) payload: Bytes,
+    /// The name of the topic.
+    pub topic: String,
+    /// The body.
+    pub payload: Bytes,
     /// The deduplication id; generated if absent.
-    pub(crate) id: Option<String>,
-    pub(crate) key: Option<String>,
-    pub(crate) content_type: Option<String>,
-    pub(crate) headers: Vec<(String, String)>,
+    pub id: Option<String>,
+    /// The key, which selects the partition.
+    pub key: Option<String>,
+    /// The media type of the payload.
+    pub content_type: Option<String>,
+    /// The headers, by name and value.
+    pub headers: Vec<(String, String)>,
     /// The time to live of the message; defaults to the topic's `ttl`.
-    pub(crate) ttl: Option<Duration>,
+    pub ttl: Option<Duration>,
     /// The time for which subscriptions do not receive the message.
-    pub(crate) delay: Duration,
-    pub(crate) priority: Option<u64>,
+    pub delay: Duration,
+    /// The delivery priority.
+    pub priority: Option<u64>,
     /// The name of an idempotent producer. Requires `sequence`.
-    pub(crate) producer: Option<String>,
-    pub(crate) sequence: Option<u64>,
+    pub producer: Option<String>,
+    /// The producer's sequence number.
+    pub sequence: Option<u64>,
     /// For a conditional publish, the offset that the message must get; otherwise the publish
     /// fails.
-    pub(crate) expected_offset: Option<u64>,
+    pub expected_offset: Option<u64>,
 }
 
 /// A validated message with an id, attributed to the caller that prepared it.
@@ -63,9 +70,12 @@ pub struct PreparedMessage {
 
 /// The result of publishing one message.
 pub struct PublishOutcome {
-    pub(crate) id: MessageId,
-    pub(crate) topic: TopicName,
-    pub(crate) result: Result<StoredAt, ServiceError>,
+    /// The message's id.
+    pub id: MessageId,
+    /// The name of the topic.
+    pub topic: TopicName,
+    /// Where the message is stored, or why it is not.
+    pub result: Result<StoredAt, ServiceError>,
 }
 
 impl Service {
@@ -185,12 +195,12 @@ impl Service {
 
 impl PreparedMessage {
     /// Exempts a message that only marks a deletion from its topic's schema.
-    pub(crate) fn into_tombstone(self) -> Self {
+    pub fn into_tombstone(self) -> Self {
         Self { verdict: Some(Ok(())), ..self }
     }
 
     /// Returns the result of [`Service::check_schemas`] for a message that is stored another way.
-    pub(crate) fn into_verdict(self) -> Result<(), ServiceError> {
+    pub fn into_verdict(self) -> Result<(), ServiceError> {
         self.verdict.expect("the message was checked").map_err(|error| *error)
     }
 

@@ -39,11 +39,11 @@ const RENAMED_HEADERS: [(&str, &str); 4] = [
 
 /// The result of a redrive.
 #[derive(Default)]
-pub(crate) struct RedriveOutcome {
+pub struct RedriveOutcome {
     /// The number of messages that were moved.
-    pub(crate) redriven: usize,
+    pub redriven: usize,
     /// The number of dead letters that remain.
-    pub(crate) remaining: u64,
+    pub remaining: u64,
 }
 
 impl Service {

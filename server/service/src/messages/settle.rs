@@ -23,24 +23,24 @@ pub struct SettleRequest {
 }
 
 /// The result of a settlement.
-pub(crate) struct SettleOutcome {
+pub struct SettleOutcome {
     /// The number of accepted tokens.
-    pub(crate) accepted: u32,
+    pub accepted: u32,
     /// The tokens that match no current delivery of the subscription.
-    pub(crate) expired: Vec<ClientToken>,
+    pub expired: Vec<ClientToken>,
     /// The deliveries that the request ended by an ack or a nack. Empty for a lease extension.
-    pub(crate) finished: Vec<AckToken>,
+    pub finished: Vec<AckToken>,
 }
 
 impl SettleRequest {
     /// Acknowledges messages, so that they are not delivered again.
-    pub(crate) fn ack(tokens: &[String]) -> Result<Self, ServiceError> {
+    pub fn ack(tokens: &[String]) -> Result<Self, ServiceError> {
         Self::new(tokens, Settlement::Ack)
     }
 
     /// Returns messages for redelivery after `delay` (by default, the subscription's backoff), or
     /// dead-letters them.
-    pub(crate) fn nack(
+    pub fn nack(
         tokens: &[String],
         delay: Option<Duration>,
         dead_letter: bool,
@@ -50,13 +50,13 @@ impl SettleRequest {
     }
 
     /// Extends leases to `by` from now (by default, the subscription's `ack_wait`).
-    pub(crate) fn extend(tokens: &[String], by: Option<Duration>) -> Result<Self, ServiceError> {
+    pub fn extend(tokens: &[String], by: Option<Duration>) -> Result<Self, ServiceError> {
         check_duration("by", by)?;
         Self::new(tokens, Settlement::Extend { by })
     }
 
     /// Acknowledges deliveries whose tokens the front end kept on behalf of its client.
-    pub(crate) fn ack_tracked(tokens: Vec<AckToken>) -> Self {
+    pub fn ack_tracked(tokens: Vec<AckToken>) -> Self {
         let tokens = tokens.into_iter().map(|token| ClientToken { token, scope: None });
         Self { tokens: tokens.collect(), settlement: Settlement::Ack }
     }

@@ -19,25 +19,29 @@ use crate::topics::{RESERVED_NAME, is_reserved};
 use crate::{Caller, Service, ServiceError};
 
 /// The validated id and topic patterns of a subscription to create.
-pub(crate) struct NewSubscription {
+pub struct NewSubscription {
     id: SubscriptionId,
     topics: Vec<TopicPattern>,
 }
 
 /// A subscription that exists, and whose start position is fixed.
-pub(crate) struct SubscribeOutcome {
-    pub(crate) id: SubscriptionId,
-    pub(crate) topics: Vec<TopicPattern>,
+pub struct SubscribeOutcome {
+    /// The id of the subscription.
+    pub id: SubscriptionId,
+    /// The topics that it reads.
+    pub topics: Vec<TopicPattern>,
 }
 
 /// A subscription and its backlog. The counts are `None` if a partition leader did not report.
 pub struct SubscriptionInfo {
-    pub(crate) subscription: Arc<Subscription>,
-    pub(crate) is_group: bool,
+    /// The subscription's metadata.
+    pub subscription: Arc<Subscription>,
+    /// Whether it belongs to a consumer group.
+    pub is_group: bool,
     /// The number of unacknowledged messages, including filtered and delayed ones.
-    pub(crate) pending: Option<u64>,
+    pub pending: Option<u64>,
     /// The number of messages that are leased to consumers.
-    pub(crate) in_flight: Option<u64>,
+    pub in_flight: Option<u64>,
 }
 
 impl Service {

@@ -45,41 +45,56 @@ const NODE_METRICS: &[Metric] = &[
 /// The selection of a report.
 #[derive(Debug)]
 pub struct MetricsQuery {
-    pub(crate) resolution: Resolution,
+    /// The step of the series.
+    pub resolution: Resolution,
     /// The length of the history. It is cut to what is kept at the resolution.
-    pub(crate) since: Duration,
-    pub(crate) node: Option<String>,
-    pub(crate) topic: Option<TopicName>,
+    pub since: Duration,
+    /// Selects one node.
+    pub node: Option<String>,
+    /// Selects one topic.
+    pub topic: Option<TopicName>,
     /// The number of a partition of `topic`.
-    pub(crate) partition: Option<u32>,
-    pub(crate) subscription: Option<SubscriptionId>,
+    pub partition: Option<u32>,
+    /// Selects one subscription.
+    pub subscription: Option<SubscriptionId>,
     /// The name of a peer of `node`. This and the next three each select a part of `node`.
-    pub(crate) peer: Option<String>,
-    pub(crate) core: Option<u16>,
-    pub(crate) mount: Option<String>,
-    pub(crate) interface: Option<String>,
-    pub(crate) limit: usize,
+    pub peer: Option<String>,
+    /// Selects one CPU core.
+    pub core: Option<u16>,
+    /// Selects one file system.
+    pub mount: Option<String>,
+    /// Selects one network interface.
+    pub interface: Option<String>,
+    /// The maximum length of each list.
+    pub limit: usize,
 }
 
 /// The metrics of the cluster.
 pub struct MetricsReport {
-    pub(crate) view: Arc<View>,
-    pub(crate) sample: Arc<ClusterSample>,
+    /// The cluster's metadata, as this node knows it.
+    pub view: Arc<View>,
+    /// The latest sample of every node.
+    pub sample: Arc<ClusterSample>,
     /// The nodes whose sample or history is absent.
-    pub(crate) missing: BTreeSet<DiskId>,
-    pub(crate) topics: Vec<TopicRates>,
-    pub(crate) subscriptions: Vec<SubscriptionSample>,
+    pub missing: BTreeSet<DiskId>,
+    /// The rates of the topics.
+    pub topics: Vec<TopicRates>,
+    /// The rates and backlogs of the subscriptions.
+    pub subscriptions: Vec<SubscriptionSample>,
     /// The time of the first value of each series.
-    pub(crate) start: WallTime,
+    pub start: WallTime,
     /// One value per step, or `None` where it is unknown. All series have the same length.
-    pub(crate) series: Vec<(Metric, Vec<Option<f64>>)>,
+    pub series: Vec<(Metric, Vec<Option<f64>>)>,
 }
 
 /// The rates of a topic, and of its active partitions.
 pub struct TopicRates {
-    pub(crate) topic: TopicName,
-    pub(crate) total: PartitionSample,
-    pub(crate) partitions: BTreeMap<PartitionId, PartitionSample>,
+    /// The name of the topic.
+    pub topic: TopicName,
+    /// The sum over the partitions.
+    pub total: PartitionSample,
+    /// The rates of each active partition.
+    pub partitions: BTreeMap<PartitionId, PartitionSample>,
 }
 
 impl Service {

@@ -14,8 +14,9 @@ use crate::host::HostSample;
 #[derive(Clone, Debug, Default)]
 pub struct ClusterSample {
     /// The time of the request.
-    pub(crate) time: WallTime,
-    pub(crate) nodes: BTreeMap<DiskId, NodeSample>,
+    pub time: WallTime,
+    /// The sample of each node that responded.
+    pub nodes: BTreeMap<DiskId, NodeSample>,
     /// The nodes that are down, did not respond, or run an older release.
     pub(crate) missing: Vec<DiskId>,
 }
@@ -26,20 +27,32 @@ pub struct NodeSample {
     /// The start of the second that the node's own rates cover.
     pub(crate) time: WallTime,
     /// Usage in percent. These and `network` are zero without `host`.
-    pub(crate) cpu: f64,
-    pub(crate) memory: f64,
-    pub(crate) disk: f64,
-    pub(crate) network: f64,
+    pub cpu: f64,
+    /// Memory usage in percent.
+    pub memory: f64,
+    /// Disk usage in percent.
+    pub disk: f64,
+    /// Network traffic.
+    pub network: f64,
     pub(crate) disk_free_bytes: u64,
-    pub(crate) message_rate: f64,
-    pub(crate) byte_rate: f64,
-    pub(crate) replica_byte_rate: f64,
-    pub(crate) delivery_rate: f64,
-    pub(crate) ack_rate: f64,
-    pub(crate) backlog: u64,
-    pub(crate) connections: u64,
-    pub(crate) host: Option<HostSample>,
-    pub(crate) peers: Vec<PeerSample>,
+    /// Messages published per second.
+    pub message_rate: f64,
+    /// Bytes published per second.
+    pub byte_rate: f64,
+    /// Bytes replicated per second.
+    pub replica_byte_rate: f64,
+    /// Messages delivered per second.
+    pub delivery_rate: f64,
+    /// Messages acknowledged per second.
+    pub ack_rate: f64,
+    /// The number of unacknowledged messages.
+    pub backlog: u64,
+    /// Open client connections.
+    pub connections: u64,
+    /// The statistics of the machine.
+    pub host: Option<HostSample>,
+    /// The traffic with each peer.
+    pub peers: Vec<PeerSample>,
     /// The active partitions that the node leads.
     pub(crate) partitions: Vec<PartitionSample>,
     /// The subscriptions that are active or have a backlog in those that it leads.
@@ -50,28 +63,31 @@ pub struct NodeSample {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct PartitionSample {
     pub(crate) partition: PartitionId,
-    pub(crate) message_rate: f64,
-    pub(crate) byte_rate: f64,
-    pub(crate) delivery_rate: f64,
+    /// Messages published per second.
+    pub message_rate: f64,
+    /// Bytes published per second.
+    pub byte_rate: f64,
+    /// Messages delivered per second.
+    pub delivery_rate: f64,
 }
 
 /// A subscription's backlog, and its rates averaged over the last five seconds.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct SubscriptionSample {
-    pub(crate) subscription: SubscriptionId,
-    pub(crate) delivery_rate: f64,
-    pub(crate) ack_rate: f64,
-    pub(crate) backlog: u64,
+pub struct SubscriptionSample {
+    pub subscription: SubscriptionId,
+    pub delivery_rate: f64,
+    pub ack_rate: f64,
+    pub backlog: u64,
 }
 
 /// The traffic between a node and one of its peers.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct PeerSample {
-    pub(crate) disk: DiskId,
-    pub(crate) sent_byte_rate: f64,
-    pub(crate) received_byte_rate: f64,
-    pub(crate) round_trip: Option<Duration>,
-    pub(crate) is_congested: bool,
+pub struct PeerSample {
+    pub disk: DiskId,
+    pub sent_byte_rate: f64,
+    pub received_byte_rate: f64,
+    pub round_trip: Option<Duration>,
+    pub is_congested: bool,
 }
 
 impl SubscriptionSample {

@@ -21,12 +21,13 @@ pub struct MeteredStream<S> {
 }
 
 impl<S> MeteredStream<S> {
-    pub(crate) fn new(stream: S, reservation: Reservation) -> Self {
+    /// Wraps a stream whose frames are charged to `reservation`.
+    pub fn new(stream: S, reservation: Reservation) -> Self {
         Self { stream, partial_bytes: 0, reservation }
     }
 
     /// Releases the bytes of a frame that is complete.
-    pub(crate) fn end_frame(&mut self) {
+    pub fn end_frame(&mut self) {
         if std::mem::take(&mut self.partial_bytes) > SMALL_FRAME_BYTES {
             self.reservation.clear();
         }

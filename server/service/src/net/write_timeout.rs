@@ -20,7 +20,8 @@ pub struct WriteTimeout<S> {
 }
 
 impl<S> WriteTimeout<S> {
-    pub(crate) fn new(stream: S, wait_max: Duration) -> Self {
+    /// Wraps a stream whose writes may stall for at most `wait_max`.
+    pub fn new(stream: S, wait_max: Duration) -> Self {
         Self { stream, wait_max, deadline: None }
     }
 

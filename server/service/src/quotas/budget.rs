@@ -14,7 +14,7 @@ const PRINCIPAL_LEVEL: &str = "{principal}";
 
 /// One of the limits of a quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Limit {
+pub enum Limit {
     PublishMessages,
     PublishBytes,
     ConsumeMessages,
@@ -36,7 +36,7 @@ impl Limit {
     ];
 
     /// Returns the name by which clients know the limit.
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::PublishMessages => "publish_messages_per_second",
             Self::PublishBytes => "publish_bytes_per_second",

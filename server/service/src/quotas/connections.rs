@@ -20,7 +20,7 @@ pub(super) struct ConnectionCounts(Mutex<BTreeMap<BudgetKey, u64>>);
 
 /// The budgets towards which one connection counts, until this is dropped.
 #[derive(Debug, Default)]
-pub(crate) struct ConnectionClaims(Mutex<BTreeMap<BudgetKey, Claim>>);
+pub struct ConnectionClaims(Mutex<BTreeMap<BudgetKey, Claim>>);
 
 #[derive(Debug)]
 struct Claim {

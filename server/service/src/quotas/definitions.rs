@@ -19,27 +19,30 @@ use crate::{Caller, Service, ServiceError};
 pub const QUOTA_TOPICS_MAX: usize = 100;
 
 /// A quota as a client sent it, before validation.
-pub(crate) struct QuotaSettings {
+pub struct QuotaSettings {
     /// The selector of principals; `None` selects all.
-    pub(crate) principal: Option<String>,
+    pub principal: Option<String>,
     /// The topic patterns; `None` selects all topics except system topics.
-    pub(crate) topics: Option<Vec<String>>,
-    pub(crate) is_shared: bool,
-    pub(crate) limits: QuotaLimits,
+    pub topics: Option<Vec<String>>,
+    /// Whether all that it matches share one budget.
+    pub is_shared: bool,
+    /// The limits to enforce.
+    pub limits: QuotaLimits,
 }
 
 /// A quota, and its usage by all principals together.
 #[derive(Debug)]
 pub struct QuotaInfo {
-    pub(crate) quota: Arc<Quota>,
+    /// The stored definition.
+    pub quota: Arc<Quota>,
     /// The number of matching topics in the cluster.
-    pub(crate) topics: u64,
+    pub topics: u64,
     /// The bytes in those topics; `None` if a partition's size is unknown.
-    pub(crate) stored_bytes: Option<u64>,
+    pub stored_bytes: Option<u64>,
     /// The connections to this node that count towards the quota.
-    pub(crate) connections: u64,
+    pub connections: u64,
     /// The rejections and stream pauses on this node, by each limit that is or was set.
-    pub(crate) throttled: Vec<(Limit, u64)>,
+    pub throttled: Vec<(Limit, u64)>,
 }
 
 impl Service {

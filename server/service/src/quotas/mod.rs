@@ -30,7 +30,7 @@ const CAPACITY_RETRY_AFTER: Duration = Duration::from_millis(59_999);
 
 impl crate::ServiceError {
     /// Returns the time after which a rate quota admits a request that it has rejected.
-    pub(crate) fn rate_limit_wait(&self) -> Option<Duration> {
+    pub fn rate_limit_wait(&self) -> Option<Duration> {
         let Self::QuotaExceeded { retry_after, .. } = self else { return None };
         Some(*retry_after).filter(|wait| *wait != CAPACITY_RETRY_AFTER)
     }

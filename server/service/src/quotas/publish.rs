@@ -37,7 +37,8 @@ impl Write {
         Self { topic: request.topic.clone(), cost: Cost { messages: 1, bytes }, may_create: true }
     }
 
-    pub(crate) fn atomic(topic: &TopicName, messages: &[ExtendedMessage]) -> Self {
+    /// Describes an atomic batch.
+    pub fn atomic(topic: &TopicName, messages: &[ExtendedMessage]) -> Self {
         let bytes: usize = messages.iter().map(ExtendedMessage::bytes).sum();
         let cost = Cost { messages: messages.len() as u64, bytes: bytes as u64 };
         Self { topic: topic.clone(), cost, may_create: false }
@@ -46,7 +47,7 @@ impl Write {
 
 /// The budget that the writes of one request have taken. Dropping it keeps the charge.
 #[derive(Default)]
-pub(crate) struct WriteCharge {
+pub struct WriteCharge {
     budgets: Vec<Budget>,
     /// The admitted writes, in order.
     writes: Vec<Write>,

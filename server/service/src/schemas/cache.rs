@@ -68,7 +68,7 @@ pub fn is_wire_format(payload: &[u8]) -> bool {
 
 impl SchemaCache {
     /// Converts a payload in wire format to JSON. Call it off the threads that serve connections.
-    pub(crate) fn to_json(&self, view: &View, payload: &[u8]) -> Result<String, DecodeError> {
+    pub fn to_json(&self, view: &View, payload: &[u8]) -> Result<String, DecodeError> {
         let Some((id, body)) = schema_id(payload) else {
             return Err(DecodeError::Invalid("the payload has no schema id".to_owned()));
         };

@@ -16,9 +16,10 @@ const DECODED_BYTES_MAX: usize = 32 << 20;
 /// The result of decoding a payload in wire format.
 #[derive(Clone)]
 pub struct DecodedPayload {
-    pub(crate) schema_id: u32,
+    /// The schema that the payload names.
+    pub schema_id: u32,
     /// The payload as JSON, or the reason why it cannot be decoded.
-    pub(crate) json: Result<Box<RawValue>, String>,
+    pub json: Result<Box<RawValue>, String>,
 }
 
 /// Returns the schema id and the payload of each record that is in wire format.

@@ -45,7 +45,7 @@ impl<'a> Incoming<'a> {
     }
 
     /// Returns the messages of an atomic batch, with their positions.
-    pub(crate) fn batch(
+    pub fn batch(
         topic: &'a TopicName,
         messages: &'a [ExtendedMessage],
     ) -> impl Iterator<Item = (usize, Self)> {
@@ -60,7 +60,7 @@ impl<'a> Incoming<'a> {
 }
 
 /// A payload that must be valid under a subject.
-pub(crate) struct SchemaCheck {
+pub struct SchemaCheck {
     /// The position of the message in its request.
     place: usize,
     subject: Arc<str>,

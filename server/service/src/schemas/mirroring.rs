@@ -39,6 +39,7 @@ impl Service {
         with_digests(Registry(&view), subjects)
     }
 
+    /// Returns a schema in the form that a mirror copies.
     pub fn export_schema(&self, id: u32) -> Result<ExportedSchema, ServiceError> {
         read_schema(Registry(&self.view()), id)
     }
@@ -54,6 +55,7 @@ impl Service {
             .collect()
     }
 
+    /// Stores a schema of another cluster under the same id.
     pub async fn import_schema(
         &self,
         id: u32,

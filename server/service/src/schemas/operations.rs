@@ -15,22 +15,30 @@ type Outcome<T> = Result<T, RegistryError>;
 
 /// A registered schema.
 pub struct SchemaInfo {
-    pub(crate) id: u32,
-    pub(crate) schema_type: SchemaType,
-    pub(crate) text: String,
-    pub(crate) references: Vec<SchemaReference>,
+    /// The id that payloads carry.
+    pub id: u32,
+    /// The language of the schema.
+    pub schema_type: SchemaType,
+    /// The source text of the schema.
+    pub text: String,
+    /// The schemas that this one imports.
+    pub references: Vec<SchemaReference>,
 }
 
 /// A version of a subject.
 pub struct VersionInfo {
-    pub(crate) subject: SubjectName,
-    pub(crate) version: u32,
-    pub(crate) schema: SchemaInfo,
+    /// The name of the subject.
+    pub subject: SubjectName,
+    /// The version in that subject.
+    pub version: u32,
+    /// The schema of this version.
+    pub schema: SchemaInfo,
 }
 
 /// The form in which the text of a Protobuf schema is returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TextForm {
+    /// The source text.
     Source,
     /// A `FileDescriptorProto` in base64.
     Serialized,
@@ -39,8 +47,11 @@ pub enum TextForm {
 /// The treatment of deleted versions and subjects in a listing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deleted {
+    /// Omits soft-deleted entries.
     Excluded,
+    /// Lists them with the others.
     Included,
+    /// Lists only them.
     Only,
 }
 

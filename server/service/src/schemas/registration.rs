@@ -21,21 +21,27 @@ const REASONS_MAX: usize = 20;
 /// A schema as a client sent it.
 #[derive(Clone, Debug)]
 pub struct NewSchema {
-    pub(crate) schema_type: SchemaType,
-    pub(crate) text: String,
-    pub(crate) references: Vec<NewReference>,
+    /// The language of the schema.
+    pub schema_type: SchemaType,
+    /// The source text of the schema.
+    pub text: String,
+    /// The schemas that this one imports.
+    pub references: Vec<NewReference>,
     /// The id to give to the schema, in import mode.
-    pub(crate) id: Option<u32>,
+    pub id: Option<u32>,
     /// The number to give to the version.
-    pub(crate) version: Option<u32>,
+    pub version: Option<u32>,
 }
 
 /// A reference as a client sent it.
 #[derive(Clone, Debug)]
 pub struct NewReference {
-    pub(crate) name: String,
-    pub(crate) subject: SubjectName,
-    pub(crate) version: VersionSelector,
+    /// The name under which the schema is imported.
+    pub name: String,
+    /// The name of the subject.
+    pub subject: SubjectName,
+    /// The version in that subject.
+    pub version: VersionSelector,
 }
 
 /// A schema that is valid, and whose references exist.

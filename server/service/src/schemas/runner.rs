@@ -55,17 +55,17 @@ pub(super) enum Lane {
 }
 
 /// The size of the registry, and this node's counts since its start.
-pub(crate) struct SchemaStatistics {
-    pub(crate) subjects: u64,
-    pub(crate) schemas: u64,
+pub struct SchemaStatistics {
+    pub subjects: u64,
+    pub schemas: u64,
     /// The size of the stored schemas.
-    pub(crate) bytes: u64,
+    pub bytes: u64,
     /// Messages that were valid under their topic's subject.
-    pub(crate) accepted: u64,
+    pub accepted: u64,
     /// Messages that were not.
-    pub(crate) rejected: u64,
+    pub rejected: u64,
     /// Stored schemas that had to be parsed.
-    pub(crate) cache_misses: u64,
+    pub cache_misses: u64,
 }
 
 impl Service {

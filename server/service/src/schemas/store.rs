@@ -40,15 +40,20 @@ const SUBJECT_PREFIX: &str = "schemas.subject.";
 /// This is a stored form: append new variants at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SchemaType {
+    /// Apache Avro.
     Avro,
+    /// JSON Schema.
     Json,
+    /// Protocol Buffers.
     Protobuf,
 }
 
 impl SchemaType {
-    pub(crate) const ALL: [Self; 3] = [Self::Avro, Self::Json, Self::Protobuf];
+    /// Every variant.
+    pub const ALL: [Self; 3] = [Self::Avro, Self::Json, Self::Protobuf];
 
-    pub(crate) fn name(self) -> &'static str {
+    /// Returns the name that the API uses.
+    pub fn name(self) -> &'static str {
         match self {
             Self::Avro => "AVRO",
             Self::Json => "JSON",
@@ -59,11 +64,11 @@ impl SchemaType {
 
 /// A reference of a schema to a version of a subject. This is a stored form.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct SchemaReference {
+pub struct SchemaReference {
     /// The name by which the schema's text refers to it: a type, a file or a URL.
-    pub(crate) name: String,
-    pub(crate) subject: SubjectName,
-    pub(crate) version: u32,
+    pub name: String,
+    pub subject: SubjectName,
+    pub version: u32,
     pub(super) id: u32,
 }
 

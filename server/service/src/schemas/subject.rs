@@ -17,7 +17,8 @@ pub(super) const NUMBER_MAX: u32 = u32::MAX >> 1;
 pub struct SubjectName(String);
 
 impl SubjectName {
-    pub(crate) fn as_str(&self) -> &str {
+    /// Returns the name as text.
+    pub fn as_str(&self) -> &str {
         &self.0
     }
 }
@@ -43,7 +44,9 @@ impl fmt::Display for SubjectName {
 /// The version of a subject that a request names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VersionSelector {
+    /// The newest version.
     Latest,
+    /// The version with this number.
     Number(u32),
 }
 
@@ -64,13 +67,20 @@ impl FromStr for VersionSelector {
 /// This is a stored form: append new variants at the end.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Compatibility {
+    /// Any change is allowed.
     None,
+    /// A new schema reads the data of the latest version.
     #[default]
     Backward,
+    /// A new schema reads the data of every version.
     BackwardTransitive,
+    /// The latest version reads the data of a new schema.
     Forward,
+    /// Every version reads the data of a new schema.
     ForwardTransitive,
+    /// Both `Backward` and `Forward`.
     Full,
+    /// Both `BackwardTransitive` and `ForwardTransitive`.
     FullTransitive,
 }
 
@@ -85,7 +95,8 @@ impl Compatibility {
         Self::FullTransitive,
     ];
 
-    pub(crate) fn name(self) -> &'static str {
+    /// Returns the name that the API uses.
+    pub fn name(self) -> &'static str {
         match self {
             Self::None => "NONE",
             Self::Backward => "BACKWARD",
@@ -127,15 +138,18 @@ impl FromStr for Compatibility {
 /// This is a stored form: append new variants at the end.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mode {
+    /// Changes are allowed.
     #[default]
     ReadWrite,
+    /// Changes are refused.
     ReadOnly,
     /// New versions bring their own ids, and their compatibility is not checked.
     Import,
 }
 
 impl Mode {
-    pub(crate) fn name(self) -> &'static str {
+    /// Returns the name that the API uses.
+    pub fn name(self) -> &'static str {
         match self {
             Self::ReadWrite => "READWRITE",
             Self::ReadOnly => "READONLY",

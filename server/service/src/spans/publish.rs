@@ -24,7 +24,7 @@ const BATCH_BYTES_MAX: usize = 16 << 20;
 const HEADER_OVERHEAD_BYTES: usize = 10;
 
 /// The spans of a write in flight. Empty if traces are off.
-pub(crate) struct PublishSpans(Option<Box<TracedWrite>>);
+pub struct PublishSpans(Option<Box<TracedWrite>>);
 
 struct TracedWrite {
     service: Service,
@@ -131,7 +131,7 @@ impl PublishSpans {
     }
 
     /// Ends the spans of an atomic batch.
-    pub(crate) fn end_atomic(self, result: &Result<Appended, ServiceError>) {
+    pub fn end_atomic(self, result: &Result<Appended, ServiceError>) {
         let Some(write) = self.0 else { return };
         let partition = write.partition;
         write.end(|at| match result {

@@ -8,12 +8,14 @@ use sprawl_core::ids::{PartitionId, SubscriptionId, TopicName};
 use crate::messages::publish::StoredAt;
 use crate::{Caller, Service, ServiceError};
 
-pub(crate) struct PublishSpans;
+/// The spans of a write: none.
+pub struct PublishSpans;
 
 impl PublishSpans {
     pub(crate) fn end(self, _: &[Result<StoredAt, ServiceError>]) {}
 
-    pub(crate) fn end_atomic(self, _: &Result<Appended, ServiceError>) {}
+    /// Ends no span.
+    pub fn end_atomic(self, _: &Result<Appended, ServiceError>) {}
 }
 
 impl Service {
@@ -30,11 +32,13 @@ impl Service {
         PublishSpans
     }
 
+    /// Starts no span.
     pub fn trace_produce(&self, _: &Caller, _: PartitionId, _: &[ExtendedMessage]) -> PublishSpans {
         PublishSpans
     }
 
     pub(crate) fn trace_deliveries(&self, _: &'static str, _: &SubscriptionId, _: &[Delivered]) {}
 
+    /// Records no span.
     pub fn trace_reads(&self, _: &'static str, _: (&TopicName, u32), _: &[Record]) {}
 }

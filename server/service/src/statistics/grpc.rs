@@ -9,26 +9,26 @@ use crate::Service;
 
 /// The traffic of this node's gRPC listener since its start.
 #[derive(Debug, Default)]
-pub(crate) struct GrpcStatistics {
+pub struct GrpcStatistics {
     /// The calls in progress, including open streams.
-    pub(crate) open_calls: AtomicU64,
-    pub(crate) received_bytes: AtomicU64,
-    pub(crate) sent_bytes: AtomicU64,
+    pub open_calls: AtomicU64,
+    pub received_bytes: AtomicU64,
+    pub sent_bytes: AtomicU64,
     /// Bounded by the number of methods times the number of status codes.
     calls: Mutex<BTreeMap<(&'static str, &'static str), CallStatistics>>,
 }
 
 /// The completed calls of one method with one status code.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct CallStatistics {
-    pub(crate) calls: u64,
+pub struct CallStatistics {
+    pub calls: u64,
     /// The total duration, including long polls and streams.
-    pub(crate) duration: Duration,
+    pub duration: Duration,
 }
 
 impl GrpcStatistics {
     /// Counts a completed call.
-    pub(crate) fn record(&self, method: &'static str, code: &'static str, duration: Duration) {
+    pub fn record(&self, method: &'static str, code: &'static str, duration: Duration) {
         let mut calls = self.calls.lock().unwrap_or_else(PoisonError::into_inner);
         let counted = calls.entry((method, code)).or_default();
         counted.calls += 1;
@@ -36,7 +36,7 @@ impl GrpcStatistics {
     }
 
     /// Returns the counts of the completed calls, by method and status code.
-    pub(crate) fn calls(&self) -> BTreeMap<(&'static str, &'static str), CallStatistics> {
+    pub fn calls(&self) -> BTreeMap<(&'static str, &'static str), CallStatistics> {
         self.calls.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }

@@ -1,7 +1,7 @@
 //! The counters of the Kafka listener.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -9,30 +9,30 @@ use crate::Service;
 
 /// The traffic of this node's Kafka listener since its start.
 #[derive(Debug, Default)]
-pub(crate) struct KafkaStatistics {
+pub struct KafkaStatistics {
     /// The open connections.
-    pub(crate) connections: AtomicU64,
+    pub connections: AtomicU64,
     /// The connections that were closed because of a malformed or oversized request.
-    pub(crate) protocol_errors: AtomicU64,
+    pub protocol_errors: AtomicU64,
     /// The requests for an unsupported API or version.
-    pub(crate) unsupported: AtomicU64,
-    pub(crate) received_bytes: AtomicU64,
-    pub(crate) sent_bytes: AtomicU64,
+    pub unsupported: AtomicU64,
+    pub received_bytes: AtomicU64,
+    pub sent_bytes: AtomicU64,
     /// Bounded by the number of supported APIs.
     apis: Mutex<BTreeMap<&'static str, ApiStatistics>>,
 }
 
 /// The completed requests of one API.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct ApiStatistics {
-    pub(crate) requests: u64,
+pub struct ApiStatistics {
+    pub requests: u64,
     /// The total time until their responses were ready, including long polls.
-    pub(crate) duration: Duration,
+    pub duration: Duration,
 }
 
 impl KafkaStatistics {
     /// Counts a completed request.
-    pub(crate) fn record(&self, api: &'static str, duration: Duration) {
+    pub fn record(&self, api: &'static str, duration: Duration) {
         let mut apis = self.apis.lock().unwrap_or_else(PoisonError::into_inner);
         let counted = apis.entry(api).or_default();
         counted.requests += 1;
@@ -40,7 +40,7 @@ impl KafkaStatistics {
     }
 
     /// Returns the counts of the APIs that have had a request, by name.
-    pub(crate) fn apis(&self) -> BTreeMap<&'static str, ApiStatistics> {
+    pub fn apis(&self) -> BTreeMap<&'static str, ApiStatistics> {
         self.apis.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }

@@ -8,27 +8,27 @@ use crate::Service;
 #[derive(Debug, Default)]
 pub struct MqttStatistics {
     /// Open connections.
-    pub(crate) connections: AtomicU64,
+    pub connections: AtomicU64,
     /// Subscriptions of the connected clients.
-    pub(crate) subscriptions: AtomicU64,
+    pub subscriptions: AtomicU64,
     /// Connections whose CONNECT packet was rejected.
-    pub(crate) rejected_connections: AtomicU64,
+    pub rejected_connections: AtomicU64,
     /// Connections closed because of a malformed, oversized or forbidden packet.
-    pub(crate) protocol_errors: AtomicU64,
+    pub protocol_errors: AtomicU64,
     /// Connections closed because the client read too slowly.
-    pub(crate) slow_consumers: AtomicU64,
+    pub slow_consumers: AtomicU64,
     /// Connections closed because another one took over their session.
-    pub(crate) takeovers: AtomicU64,
+    pub takeovers: AtomicU64,
     /// Messages that clients published.
-    pub(crate) received_messages: AtomicU64,
+    pub received_messages: AtomicU64,
     /// Messages sent to clients.
-    pub(crate) sent_messages: AtomicU64,
+    pub sent_messages: AtomicU64,
     /// Messages dropped instead of being sent to a connected client.
-    pub(crate) dropped_messages: AtomicU64,
+    pub dropped_messages: AtomicU64,
     /// Bytes received from clients.
-    pub(crate) received_bytes: AtomicU64,
+    pub received_bytes: AtomicU64,
     /// Bytes sent to clients.
-    pub(crate) sent_bytes: AtomicU64,
+    pub sent_bytes: AtomicU64,
 }
 
 impl Service {

@@ -20,7 +20,7 @@ pub struct TraceHeaders<'a> {
 
 impl<'a> TraceHeaders<'a> {
     /// Finds the headers, ignoring the case of names. Of repeated headers, the last one counts.
-    pub(crate) fn find(headers: impl Iterator<Item = (&'a str, &'a [u8])>) -> Self {
+    pub fn find(headers: impl Iterator<Item = (&'a str, &'a [u8])>) -> Self {
         let mut found = Self::default();
         for (name, value) in headers {
             if name.eq_ignore_ascii_case(TRACEPARENT) {
@@ -33,7 +33,7 @@ impl<'a> TraceHeaders<'a> {
     }
 
     /// Returns the remote span that the headers name, if they are valid.
-    pub(crate) fn context(&self) -> Option<Context> {
+    pub fn context(&self) -> Option<Context> {
         self.parent?;
         let context = TraceContextPropagator::new().extract_with_context(&Context::new(), self);
         context.has_active_span().then_some(context)

@@ -19,9 +19,9 @@ type Scrape = (Vec<Family>, u64);
 
 /// The handle of the thread that exports metrics.
 #[derive(Debug)]
-pub(crate) struct MetricExport {
+pub struct MetricExport {
     /// The time between exports.
-    pub(crate) interval: Duration,
+    pub interval: Duration,
     status: Arc<ExportStatus>,
     /// The thread's queue, and a channel that closes when the thread ends. `None` after `stop`.
     thread: Mutex<Option<(SyncSender<Scrape>, Receiver<()>)>>,
@@ -51,7 +51,7 @@ impl MetricExport {
     }
 
     /// Queues a scrape, or records why there is none. Never waits for the collector.
-    pub(crate) fn submit(&self, scrape: Result<Vec<Family>, String>) {
+    pub fn submit(&self, scrape: Result<Vec<Family>, String>) {
         let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner);
         let Some((queue, _)) = thread.as_ref() else { return };
         let is_busy = |_| "the previous export has not finished".to_owned();

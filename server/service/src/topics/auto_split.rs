@@ -19,12 +19,18 @@ const MERGE_AFTER_FACTOR: u32 = 10;
 /// The limits of `auto_split` before validation. `None` selects the default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AutoSplitSettings {
-    pub(crate) min_partitions: Option<u32>,
-    pub(crate) max_partitions: Option<u32>,
-    pub(crate) split_messages_per_second: Option<u64>,
-    pub(crate) split_bytes_per_second: Option<u64>,
-    pub(crate) sustain: Option<Duration>,
-    pub(crate) merge_after: Option<Duration>,
+    /// Merges stop at this number of partitions.
+    pub min_partitions: Option<u32>,
+    /// Splits stop at this number of partitions.
+    pub max_partitions: Option<u32>,
+    /// The message rate at which a partition splits.
+    pub split_messages_per_second: Option<u64>,
+    /// The byte rate at which a partition splits.
+    pub split_bytes_per_second: Option<u64>,
+    /// How long that rate must last.
+    pub sustain: Option<Duration>,
+    /// How long partitions must be quiet before they merge.
+    pub merge_after: Option<Duration>,
 }
 
 impl AutoSplitSettings {

@@ -35,18 +35,20 @@ const RESERVED_FOR_KAFKA: [&str; 6] =
 /// A topic and the state of its partitions.
 pub struct TopicInfo {
     /// The metadata from which the topic was read.
-    pub(crate) view: Arc<View>,
-    pub(crate) topic: Arc<Topic>,
+    pub view: Arc<View>,
+    /// The topic that this describes.
+    pub topic: Arc<Topic>,
     /// The partitions, ordered by number.
-    pub(crate) partitions: Vec<PartitionInfo>,
+    pub partitions: Vec<PartitionInfo>,
     subscribers: Vec<SubscriptionId>,
 }
 
 /// The metadata and statistics of a partition.
 pub struct PartitionInfo {
-    pub(crate) metadata: Arc<Partition>,
+    /// The partition's entry in the cluster's metadata.
+    pub metadata: Arc<Partition>,
     /// The leader's statistics, or else those of the local replica, if there is one.
-    pub(crate) stats: Option<PartitionStats>,
+    pub stats: Option<PartitionStats>,
 }
 
 /// Selects how a configure request treats omitted settings and a missing topic.
@@ -59,7 +61,7 @@ pub enum ConfigureMode {
 }
 
 /// A topic that the caller may configure.
-pub(crate) struct ConfigureTarget {
+pub struct ConfigureTarget {
     name: TopicName,
     mode: ConfigureMode,
 }
@@ -67,17 +69,19 @@ pub(crate) struct ConfigureTarget {
 /// A topic after a change of its settings.
 pub struct ConfigureOutcome {
     /// The metadata from which the topic was read.
-    pub(crate) view: Arc<View>,
-    pub(crate) topic: Arc<Topic>,
+    pub view: Arc<View>,
+    /// The topic after the change.
+    pub topic: Arc<Topic>,
     /// Descriptions of settings that are stored but cannot take full effect at present.
-    pub(crate) warnings: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 /// A partition after a purge.
-pub(crate) struct PurgedPartition {
-    pub(crate) partition: u32,
+pub struct PurgedPartition {
+    /// The number of the partition in its topic.
+    pub partition: u32,
     /// The first retained offset.
-    pub(crate) start: Offset,
+    pub start: Offset,
 }
 
 impl Service {
@@ -260,33 +264,34 @@ impl TopicInfo {
 
     /// Returns the number of retained messages, or `None` if a leader did not report. A follower's
     /// count is not used: it may lack messages, or still hold removed ones.
-    pub(crate) fn message_count(&self) -> Option<u64> {
+    pub fn message_count(&self) -> Option<u64> {
         let stats = self.partitions.iter().map(|one| one.stats.as_ref());
         stats.map(|stats| stats.filter(|one| one.serving).map(|one| one.messages)).sum()
     }
 
     /// Returns the size of the smallest in-sync replica set.
-    pub(crate) fn replication_in_effect(&self) -> usize {
+    pub fn replication_in_effect(&self) -> usize {
         self.partitions.iter().map(|one| one.metadata.in_sync.len()).min().unwrap_or(0)
     }
 
     /// Returns the nodes that hold a replica.
-    pub(crate) fn replica_nodes(&self) -> BTreeSet<DiskId> {
+    pub fn replica_nodes(&self) -> BTreeSet<DiskId> {
         self.partitions.iter().flat_map(|one| &one.metadata.replicas).copied().collect()
     }
 
     /// Returns the subscriptions that receive from the topic, and that the caller may see.
-    pub(crate) fn subscribers(&self) -> &[SubscriptionId] {
+    pub fn subscribers(&self) -> &[SubscriptionId] {
         &self.subscribers
     }
 
     /// Returns the tier of the oldest messages: the cloud if some are only in the object store.
-    pub(crate) fn oldest_tier(&self) -> Tier {
+    pub fn oldest_tier(&self) -> Tier {
         let mut stats = self.partitions.iter().filter_map(|one| one.stats.as_ref());
         if stats.any(|one| one.on_disk < one.messages) { Tier::Cloud } else { Tier::Disk }
     }
 }
 
+/// Returns a topic of a view, or the error that it does not exist.
 pub fn find_topic<'a>(view: &'a View, name: &TopicName) -> Result<&'a Arc<Topic>, ServiceError> {
     view.topics.get(name).ok_or_else(|| Refused::NoTopic(name.clone()).into())
 }

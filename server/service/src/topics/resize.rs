@@ -20,19 +20,23 @@ const MOVE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The changes that this node has started, for clients or automatically.
 #[derive(Debug, Default)]
-pub(crate) struct ResizeCounters {
-    pub(crate) growths: AtomicU64,
-    pub(crate) splits: AtomicU64,
-    pub(crate) merges: AtomicU64,
+pub struct ResizeCounters {
+    /// Increases of a topic's number of partitions.
+    pub growths: AtomicU64,
+    /// Splits of a partition.
+    pub splits: AtomicU64,
+    /// Merges of partitions.
+    pub merges: AtomicU64,
 }
 
 /// The result of a split or merge.
 pub struct MoveOutcome {
-    pub(crate) range: RangeMove,
+    /// The key range that moves.
+    pub range: RangeMove,
     /// Whether the keys are now routed to the receiver.
-    pub(crate) is_done: bool,
+    pub is_done: bool,
     /// The number of partitions of the topic, including emptied ones.
-    pub(crate) partitions: u32,
+    pub partitions: u32,
 }
 
 impl Service {

@@ -30,7 +30,7 @@ pub struct TopicChange {
 
 impl TopicChange {
     /// Checks the request as a whole. With `reset`, omitted settings take their defaults.
-    pub(crate) fn plan(
+    pub fn plan(
         view: &View,
         name: TopicName,
         (mut patch, partitioning): (ConfigPatch, PartitioningSettings),

@@ -23,32 +23,41 @@ pub const LIFETIME: RangeInclusive<Duration> =
 
 /// Topic settings before validation. `None` omits a setting, and `Some(None)` clears it.
 pub struct TopicSettings {
-    pub(crate) partitions: Option<u32>,
-    pub(crate) replication: Option<u32>,
-    pub(crate) min_in_sync: Option<Option<u32>>,
+    /// The number of partitions.
+    pub partitions: Option<u32>,
+    /// The number of replicas of each partition.
+    pub replication: Option<u32>,
+    /// The smallest ISR that commits.
+    pub min_in_sync: Option<Option<u32>>,
     /// The point at which a publish is acknowledged: `fsync`, `replicated` or `leader`.
-    pub(crate) durability: Option<String>,
-    pub(crate) retention: Option<Option<Duration>>,
-    pub(crate) retention_bytes: Option<Option<u64>>,
-    pub(crate) ttl: Option<Option<Duration>>,
-    pub(crate) max_message_bytes: Option<Option<u32>>,
-    pub(crate) dead_letter_topic: Option<Option<String>>,
-    pub(crate) compaction: Option<bool>,
+    pub durability: Option<String>,
+    /// Retention by age.
+    pub retention: Option<Option<Duration>>,
+    /// Retention by size.
+    pub retention_bytes: Option<Option<u64>>,
+    /// The default lifetime of a message.
+    pub ttl: Option<Option<Duration>>,
+    /// The maximum size of a message.
+    pub max_message_bytes: Option<Option<u32>>,
+    /// The topic that receives dead letters.
+    pub dead_letter_topic: Option<Option<String>>,
+    /// Whether only the latest message of each key is kept.
+    pub compaction: Option<bool>,
     /// The storage tier to pin messages to: `memory`, `disk` or `cloud`.
-    pub(crate) tier: Option<Option<String>>,
+    pub tier: Option<Option<String>>,
 }
 
 /// The settings that govern how keys map to partitions, before validation.
 pub struct PartitioningSettings {
     /// The routing mode: `range` or `modulo`.
-    pub(crate) routing: Option<String>,
+    pub routing: Option<String>,
     /// `None` omits the setting, and `Some(None)` turns it off.
-    pub(crate) auto_split: Option<Option<AutoSplitSettings>>,
+    pub auto_split: Option<Option<AutoSplitSettings>>,
 }
 
 impl TopicSettings {
     /// Checks every value against its range.
-    pub(crate) fn validate(self) -> Result<ConfigPatch, ServiceError> {
+    pub fn validate(self) -> Result<ConfigPatch, ServiceError> {
         let invalid = |field, reason: String| Err(ServiceError::invalid(field, reason));
         if self.partitions.is_some_and(|count| !(1..=PARTITIONS_MAX).contains(&count)) {
             return invalid("partitions", format!("must be from 1 to {PARTITIONS_MAX}"));

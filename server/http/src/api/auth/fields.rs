@@ -15,11 +15,14 @@ use crate::api::codec::decode;
 use crate::api::json;
 use crate::problem::{Kind, Problem};
 
-/// Decodes a password. The usual error for a wrong type would quote the value.
-impl<'de> Deserialize<'de> for Password {
+/// A password in a request. The usual error for a wrong type would quote the value.
+#[derive(Debug)]
+pub(super) struct PasswordField(pub(super) Password);
+
+impl<'de> Deserialize<'de> for PasswordField {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         let text = decode::string(<&RawValue>::deserialize(from)?);
-        text.map(Self).ok_or_else(|| D::Error::custom("must be a JSON string"))
+        text.map(Password).map(Self).ok_or_else(|| D::Error::custom("must be a JSON string"))
     }
 }
 

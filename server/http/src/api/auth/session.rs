@@ -6,12 +6,11 @@ use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use sprawl_core::cluster::access::{ClusterAccess, Permissions};
 use sprawl_server_formats::duration::rfc3339;
-use sprawl_server_service::auth::password::Password;
 use sprawl_server_service::authentication::tokens::IssuedToken;
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
-use super::fields::{secret_json, texts};
+use super::fields::{PasswordField, secret_json, texts};
 use super::roles::RoleGrant;
 use crate::api::codec::decode;
 use crate::api::codec::query::NoQuery;
@@ -97,7 +96,7 @@ struct LoginRequest {
     username: String,
     /// The user's password.
     #[schema(value_type = String, format = Password)]
-    password: Password,
+    password: PasswordField,
 }
 
 /// A new session.
@@ -137,7 +136,7 @@ pub(in crate::api) async fn login(
         Problem::new(Kind::TooLarge, detail)
     })?;
     let LoginRequest { username, password } = decode::parse(&body)?;
-    let IssuedToken { token, text } = service.login(&caller, &username, &password).await?;
+    let IssuedToken { token, text } = service.login(&caller, &username, &password.0).await?;
     let (principal, expires_at) = (token.principal.to_string(), token.expires.map(rfc3339));
     Ok(secret_json(StatusCode::OK, &LoginSession { token: text, principal, expires_at }))
 }

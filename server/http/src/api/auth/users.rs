@@ -6,12 +6,11 @@ use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use sprawl_core::cluster::access::{AccessName, User};
 use sprawl_server_formats::duration::rfc3339;
-use sprawl_server_service::auth::password::Password;
 use sprawl_server_service::authentication::users::UserChange;
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
-use super::fields::{parse, parse_all, texts};
+use super::fields::{PasswordField, parse, parse_all, texts};
 use crate::api::codec::query::{NoQuery, PathParam};
 use crate::api::codec::schema::Deleted;
 use crate::api::codec::{body, decode};
@@ -53,7 +52,7 @@ struct NewUser {
     name: String,
     /// Password of at least 8 characters.
     #[schema(value_type = String, format = Password)]
-    password: Password,
+    password: PasswordField,
     /// Names of existing roles.
     #[serde(default)]
     roles: Vec<String>,
@@ -67,10 +66,10 @@ struct UserPatch {
     roles: Option<Vec<String>>,
     /// Replaces the password, and ends the user's sessions.
     #[schema(value_type = Option<String>, format = Password)]
-    password: Option<Password>,
+    password: Option<PasswordField>,
     /// The password until now. Required unless the caller is a cluster admin.
     #[schema(value_type = Option<String>, format = Password)]
-    current_password: Option<Password>,
+    current_password: Option<PasswordField>,
 }
 
 /// Lists the local users.
@@ -109,7 +108,7 @@ pub(in crate::api) async fn create_user(
     let new: NewUser = decode::parse(&body::read(&service, request).await?.bytes)?;
     let name = parse("name", &new.name)?;
     let roles = parse_all::<AccessName, _>("roles", &new.roles)?;
-    let user = service.create_user(&caller, name, new.password, roles).await?;
+    let user = service.create_user(&caller, name, new.password.0, roles).await?;
     Ok(json(StatusCode::CREATED, &UserInfo::of(&user)))
 }
 
@@ -157,6 +156,7 @@ pub(in crate::api) async fn update_user(
     let patch: UserPatch = decode::parse(&body::read(&service, request).await?.bytes)?;
     let UserPatch { roles, password, current_password } = patch;
     let roles = roles.map(|roles| parse_all::<AccessName, _>("roles", &roles)).transpose()?;
+    let [password, current_password] = [password, current_password].map(|given| Some(given?.0));
     let change = UserChange { roles, password, current_password };
     let user = service.update_user(&caller, &name, change).await?;
     Ok(json(StatusCode::OK, &UserInfo::of(&user)))

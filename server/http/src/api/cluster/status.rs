@@ -1,7 +1,6 @@
 //! GET /status: a summary of the node and its cluster.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -66,7 +65,14 @@ pub struct ClientListener {
     #[schema(value_type = String)]
     pub(crate) address: SocketAddr,
     /// Whether the listener accepts TLS.
-    pub(crate) tls: bool,
+    tls: bool,
+}
+
+impl ClientListener {
+    /// Describes a bound listener.
+    pub fn new(protocol: ListenerProtocol, address: SocketAddr, tls: bool) -> Self {
+        Self { protocol, address, tls }
+    }
 }
 
 /// The protocol of a listener.
@@ -122,7 +128,8 @@ pub(crate) async fn status(
         node_id: service.node_id(),
         disk_id: identity.disk.to_string(),
         boot: identity.boot.0,
-        version: VERSION, commit: state.commit,
+        version: VERSION,
+        commit: state.commit,
         address: service.address(),
         http_port: state.port(ListenerProtocol::Http).unwrap_or_default(),
         listeners: state.listeners.clone(),

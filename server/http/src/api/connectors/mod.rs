@@ -2,8 +2,6 @@
 
 mod documents;
 
-use std::sync::Arc;
-
 use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::StatusCode;

@@ -18,7 +18,7 @@ use crate::api::ApiState;
 const LAST_SCRAPE_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// Starts the periodic export, if it is on. The task ends with one more scrape at shutdown.
-pub(crate) fn start_metric_export(state: &ApiState) -> Option<JoinHandle<()>> {
+pub fn start_metric_export(state: &ApiState) -> Option<JoinHandle<()>> {
     let (export, state) = (metric_export()?, state.clone());
     Some(tokio::spawn(async move {
         let periodic = async {

@@ -21,6 +21,7 @@ use sprawl_server_service::{Caller, Service};
 use utoipa::Modify;
 use utoipa::openapi::OpenApi;
 
+use super::ApiState;
 use crate::console;
 use crate::problem::{Kind, Problem, Stored};
 
@@ -74,14 +75,11 @@ impl Modify for DeclaredPermissions {
 }
 
 /// Enforces the declared permissions on all routes of `router`, if authentication is on.
-pub(super) fn enforce<S: Clone + Send + Sync + 'static>(
-    router: Router<S>,
-    service: &Service,
-) -> Router<S> {
-    if !service.checks_permissions() {
+pub(super) fn enforce(router: Router<ApiState>, state: &ApiState) -> Router<ApiState> {
+    if !state.service.checks_permissions() {
         return router;
     }
-    router.route_layer(middleware::from_fn_with_state(service.clone(), check_route))
+    router.route_layer(middleware::from_fn_with_state(state.clone(), check_route))
 }
 
 async fn check_route(

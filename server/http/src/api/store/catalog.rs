@@ -7,8 +7,8 @@ use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use sprawl_server_jobs::restore_catalog::CatalogOutcome;
 use sprawl_server_jobs::restored_entry::{EntryOutcome, RestoredEntry, StartOffset};
+use sprawl_server_service::Caller;
 use sprawl_server_service::archive::restore::parse_until;
-use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
 use crate::api::ApiState;

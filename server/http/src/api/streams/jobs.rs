@@ -81,7 +81,8 @@ struct JobInput {
 
 /// The jobs that the client may see.
 #[derive(Serialize, ToSchema)]
-pub(crate) struct Jobs {
+#[schema(as = Jobs)]
+pub(crate) struct JobList {
     /// The jobs, sorted by name.
     jobs: Vec<Job>,
 }
@@ -143,7 +144,7 @@ fn inputs_of(task: &TaskInfo) -> impl Iterator<Item = JobInput> {
 /// Lists the jobs.
 #[utoipa::path(
     get, path = "/jobs", tag = "streams",
-    responses((status = 200, description = "The jobs", body = Jobs))
+    responses((status = 200, description = "The jobs", body = JobList))
 )]
 pub(crate) async fn list_jobs(
     State(jobs): State<Jobs>,
@@ -151,7 +152,7 @@ pub(crate) async fn list_jobs(
     _: NoQuery,
 ) -> Result<Response, Problem> {
     let jobs = jobs.list_jobs(&caller).await?.into_iter().map(Into::into).collect();
-    Ok(json(StatusCode::OK, &Jobs { jobs }))
+    Ok(json(StatusCode::OK, &JobList { jobs }))
 }
 
 /// Returns the definition, status and progress of a job.

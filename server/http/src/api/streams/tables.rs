@@ -6,7 +6,7 @@ use serde_json::value::RawValue;
 use sprawl_core::streams::Value;
 use sprawl_server_jobs::Jobs;
 use sprawl_server_jobs::streams::{KeyBound, ROWS_MAX};
-use sprawl_server_service::{Caller, Service};
+use sprawl_server_service::Caller;
 
 use super::rows::{SqlRows, rows_response};
 use crate::api::codec::query::{PathParam, Query};

@@ -1,7 +1,5 @@
 //! Settles delivered messages: POST /subscriptions/{id}/ack, /nack and /extend.
 
-use std::sync::Arc;
-
 use axum::extract::{Request as HttpRequest, State};
 use axum::http::StatusCode;
 use axum::response::Response;

@@ -7,11 +7,12 @@ use sprawl_core::tasks::mqtt::{
     SessionRequest, Update, Updated,
 };
 use sprawl_server_service::authorization::Need;
+use sprawl_server_service::mqtt::unexpected_reply;
 use sprawl_server_service::{Caller, ServiceError};
 
 use super::protocol::SessionFailure;
 use crate::Mqtt;
-use crate::service::calls::{retry, unexpected_reply};
+use crate::service::calls::retry;
 
 /// The state that a session shares with its operations in flight.
 pub(super) struct SessionContext {
@@ -70,7 +71,7 @@ impl SessionContext {
         &self,
         request: SessionRequest,
     ) -> Result<SessionReply, SessionFailure> {
-        Ok(retry(|| self.mqtt.call_session_task(&request)).await?)
+        Ok(retry(|| self.mqtt.service.call_session_task(&request)).await?)
     }
 
     /// Sends one update, which keeps its number when it is repeated (rule H2).

@@ -11,13 +11,14 @@ use sprawl_core::tasks::mqtt::{
     SessionRequest, Will,
 };
 use sprawl_server_service::Caller;
+use sprawl_server_service::mqtt::unexpected_reply;
 use tokio::time::{sleep, timeout};
 
 use super::context::SessionContext;
 use super::protocol::{ConnectRequest, SessionFailure};
 use super::{MqttSession, Registration};
 use crate::Mqtt;
-use crate::service::calls::{Retries, retry, unexpected_reply};
+use crate::service::calls::{Retries, retry};
 
 /// The longest time for which a connection waits until its client's previous one has ended.
 const PREDECESSOR_WAIT_MAX: Duration = Duration::from_secs(3);
@@ -94,7 +95,7 @@ impl Mqtt {
     async fn connect_session(&self, connect: Connect) -> Result<Connected, SessionFailure> {
         let (request, mut retries) = (SessionRequest::Connect(Box::new(connect)), Retries::new());
         let reply = loop {
-            match self.call_session_task(&request).await {
+            match self.service.call_session_task(&request).await {
                 Ok(reply) => break reply,
                 Err(error) if error.may_be_stored() => return Err(error.into()),
                 Err(error) => retries.wait(error).await?,

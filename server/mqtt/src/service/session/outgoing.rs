@@ -9,11 +9,12 @@ use sprawl_core::tasks::mqtt::{
     DeliveryOptions, DiscardReason, MqttSubscription, MqttTopic, Qos, QueuedDelivery, ReadRetained,
     SessionError, SessionReply, SessionRequest,
 };
+use sprawl_server_service::mqtt::unexpected_reply;
 use sprawl_server_service::{MESSAGES_MAX, Page, ServiceError};
 
 use super::context::SessionContext;
 use super::protocol::{PacketId, SessionFailure};
-use crate::service::calls::{Retries, retry, unexpected_reply};
+use crate::service::calls::{Retries, retry};
 use crate::service::message::StoredMessage;
 
 /// The number of retained messages that one call asks for.

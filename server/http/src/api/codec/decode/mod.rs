@@ -25,7 +25,7 @@ const FRAME_FIELDS_MAX: usize = 64;
 ///
 /// 400 that names the encoding, or the field that is unknown, missing or of the wrong type; 422 if
 /// the body has too many values.
-pub(crate) fn parse<'de, T: Deserialize<'de>>(body: &'de [u8]) -> Result<T, Problem> {
+pub fn parse<'de, T: Deserialize<'de>>(body: &'de [u8]) -> Result<T, Problem> {
     parse_with_raw_fields(body, &[])
 }
 
@@ -55,14 +55,14 @@ pub(crate) fn parse_with_raw_fields<'de, T: Deserialize<'de>>(
 }
 
 /// Returns the content of a JSON string, or `None` for other values and for invalid escapes.
-pub(crate) fn string(value: &RawValue) -> Option<String> {
+pub fn string(value: &RawValue) -> Option<String> {
     value.get().starts_with('"').then(|| serde_json::from_str(value.get()).ok()).flatten()
 }
 
 /// Returns a JSON string as a list of one, or the strings in a JSON array. Any other value, and an
 /// array with too many values, gives an empty list.
 #[cfg(not(madsim))]
-pub(crate) fn strings(value: &RawValue) -> Vec<String> {
+pub fn strings(value: &RawValue) -> Vec<String> {
     let is_bounded = budget::check(value.get().as_bytes(), &[]).is_ok();
     let list = is_bounded.then(|| serde_json::from_str::<Vec<&RawValue>>(value.get()).ok());
     list.flatten().unwrap_or_else(|| vec![value]).into_iter().filter_map(string).collect()

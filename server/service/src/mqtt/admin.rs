@@ -26,36 +26,43 @@ const SCRAPE_WAIT: Duration = Duration::from_millis(500);
 
 /// A part of a sorted list. It may be shorter than requested without being the last.
 #[derive(Debug)]
-pub(crate) struct MqttPage<T> {
-    pub(crate) items: Vec<T>,
+pub struct MqttPage<T> {
+    /// The items of this page.
+    pub items: Vec<T>,
     /// The `after` of the next page; `None` on the last page.
-    pub(crate) next: Option<String>,
+    pub next: Option<String>,
 }
 
 /// The state of a session.
 #[derive(Debug)]
 pub struct MqttSessionInfo {
-    pub(crate) client_id: String,
+    /// The client id, which names the session.
+    pub client_id: String,
     /// The name of the node that holds the connection, while there is one.
-    pub(crate) node: Option<String>,
-    pub(crate) expiry: Duration,
+    pub node: Option<String>,
+    /// How long the session outlives its connection.
+    pub expiry: Duration,
     /// The stored subscriptions, each a filter and a QoS.
-    pub(crate) subscriptions: Vec<(String, u8)>,
-    pub(crate) queued: u64,
-    pub(crate) has_will: bool,
+    pub subscriptions: Vec<(String, u8)>,
+    /// The number of queued messages.
+    pub queued: u64,
+    /// Whether the client has set a will.
+    pub has_will: bool,
 }
 
 /// A retained message without its payload.
 #[derive(Debug)]
 pub struct RetainedInfo {
     /// The MQTT topic name.
-    pub(crate) name: String,
+    pub name: String,
     /// The Sprawl topic in which the message was stored.
-    pub(crate) topic: String,
-    pub(crate) qos: u8,
+    pub topic: String,
+    /// The QoS level.
+    pub qos: u8,
     /// The size of the payload.
-    pub(crate) bytes: u64,
-    pub(crate) expires: Option<WallTime>,
+    pub bytes: u64,
+    /// When the message expires.
+    pub expires: Option<WallTime>,
 }
 
 impl Service {

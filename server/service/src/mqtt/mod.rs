@@ -1,0 +1,29 @@
+//! Calls to the task that stores MQTT sessions. They work on a node without an MQTT listener too.
+
+pub mod admin;
+
+use std::time::Duration;
+
+use sprawl_core::broker::command::CommandResponse;
+use sprawl_core::tasks::mqtt::{SessionReply, SessionRequest};
+
+use crate::{Service, ServiceError, response};
+
+impl Service {
+    /// Sends one request to the session task.
+    pub async fn call_session_task(
+        &self,
+        request: &SessionRequest,
+    ) -> Result<SessionReply, ServiceError> {
+        let response = self.request(request.to_request(), Duration::ZERO).await;
+        let CommandResponse::Task(reply) = response::command(response)? else {
+            return Err(unexpected_reply());
+        };
+        SessionReply::decode(&reply).map_err(|_| unexpected_reply())
+    }
+}
+
+/// Returns the error for a reply of the wrong type, which comes from another version.
+pub fn unexpected_reply() -> ServiceError {
+    ServiceError::OutcomeUnknown("the MQTT session store sent an unexpected reply".to_owned())
+}
