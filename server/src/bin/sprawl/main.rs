@@ -7,11 +7,15 @@ mod identity_providers;
 #[cfg(not(madsim))]
 mod listeners;
 #[cfg(not(madsim))]
+mod logging;
+#[cfg(not(madsim))]
 mod node;
 #[cfg(not(madsim))]
 mod peer_security;
 #[cfg(not(madsim))]
 mod security;
+#[cfg(not(madsim))]
+mod signals;
 #[cfg(not(madsim))]
 mod tls;
 

@@ -2,7 +2,7 @@
 //! signal.
 
 use std::collections::BTreeSet;
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, Write as _};
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
@@ -27,16 +27,15 @@ use sprawl_io::peer::{ClusterKey, Sockets as _};
 use sprawl_io::seeds::{Resolver, SeedName, SystemResolver};
 use sprawl_io::start::{Cluster, Options, start_here_with};
 use sprawl_io::storage::rocks::RocksOptions;
-use sprawl_server::config::{CliAction, Config, LogFormat, ObjectStoreConfig, ProtocolConfig};
+use sprawl_server::config::{CliAction, Config, ObjectStoreConfig, ProtocolConfig};
 use sprawl_server::host::Machine;
 use sprawl_server::serve::{Listeners, ProtocolListeners, serve_protocols};
 use sprawl_server::settings::{Features, Limits, MonitorSettings, Settings};
-use sprawl_server::telemetry::{self, LogWriter, Telemetry};
+use sprawl_server::telemetry::{self, Telemetry};
 use sprawl_server::{VERSION, config};
-use tokio::signal::unix::{Signal, SignalKind, signal};
-use tracing_subscriber::EnvFilter;
 
 use crate::listeners::{self, BoundProtocols, ConnectionLimits, bind_hint, listen};
+use crate::signals::{StopSignals, survive_hangups};
 
 /// Maximum time for which a starting node delays clients until it is ready. After that it responds
 /// anyway, so that a node that is waiting for peers can report it.
@@ -76,7 +75,7 @@ fn print(text: &str) -> anyhow::Result<()> {
 }
 
 fn start_runtime(config: Config, protocols: ProtocolConfig) -> anyhow::Result<()> {
-    init_logging(&config)?;
+    crate::logging::init(&config)?;
     config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     raise_descriptor_limit();
     let telemetry = Telemetry::from_env()?;
@@ -89,26 +88,6 @@ fn start_runtime(config: Config, protocols: ProtocolConfig) -> anyhow::Result<()
     telemetry::flush();
     runtime.shutdown_timeout(EXIT_WAIT_MAX);
     ended
-}
-
-fn init_logging(config: &Config) -> anyhow::Result<()> {
-    // openraft is verbose, so it logs only errors unless the filter names it.
-    let names_openraft = config.log_level.contains("openraft");
-    let quiet = if names_openraft { "" } else { ",openraft=error" };
-    // The OpenTelemetry SDK would log every failed export; `telemetry` does so at a low rate.
-    let sdk = if config.log_level.contains("opentelemetry") { "" } else { ",opentelemetry=off" };
-    let filter = EnvFilter::try_new(format!("{}{quiet}{sdk}", config.log_level));
-    let is_json = config.log_format == LogFormat::Json;
-    let filter = filter.context("invalid log level")?;
-    let log = tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_ansi(io::stderr().is_terminal())
-        .with_writer(move || LogWriter { is_json });
-    match config.log_format {
-        LogFormat::Text => log.init(),
-        LogFormat::Json => log.json().init(),
-    }
-    Ok(())
 }
 
 async fn run_node(
@@ -127,6 +106,7 @@ async fn run_node(
     let sockets = crate::peer_security::secure(bind(&mut config).await?, &config, &mut security)?;
     crate::tls::warn_about_exposure(&config, &security);
     let mut signals = StopSignals::listen()?;
+    survive_hangups()?;
     let data = data_dir(&config);
     let memory = config.in_memory.then(|| TmpfsDir::create(&data)).transpose()?;
     let http = listeners.api.local_addr().context("cannot get the address of the HTTP listener")?;
@@ -436,29 +416,6 @@ fn announce(
     print(&format!(
         "sprawl {VERSION}: node {name} at {at}, HTTP on {url}, {health}{others}data in {data}\n"
     ))
-}
-
-/// Listeners for SIGTERM and SIGINT.
-struct StopSignals {
-    terminate: Signal,
-    interrupt: Signal,
-}
-
-impl StopSignals {
-    fn listen() -> anyhow::Result<Self> {
-        let listen = |kind| signal(kind).context("cannot install a signal handler");
-        let (terminate, interrupt) = (SignalKind::terminate(), SignalKind::interrupt());
-        Ok(Self { terminate: listen(terminate)?, interrupt: listen(interrupt)? })
-    }
-
-    /// Waits for either signal.
-    async fn recv(&mut self) {
-        tokio::select! {
-            biased;
-            _ = self.terminate.recv() => {}
-            _ = self.interrupt.recv() => {}
-        }
-    }
 }
 
 #[cfg(test)]
