@@ -2,8 +2,9 @@
 # SECONDS TITLE", and a line "failure TEXT" for each failed test. A step that runs no test framework
 # counts as one test. Variables: title, status (the exit status) and seconds.
 
-# Returns the number before `word` in the current line.
+# Returns the number before `word` in the current line, which is the summary of a test framework.
 function count(word) {
+  has_framework = 1
   return match($0, "[0-9]+ " word) ? substr($0, RSTART, RLENGTH) + 0 : 0
 }
 
@@ -26,16 +27,17 @@ in_nextest_summary && /^ +[A-Z][A-Z0-9 +-]* \[.*s\] / && $1 !~ /^(PASS|SLOW|LEAK
 /^---- .* stdout ----$/ { name($2) }
 
 # pytest
-/^(=+ )?[0-9]+ (passed|failed).* in [0-9.]+s/ { passed += count("passed") }
+/^(=+ )?[0-9]+ (passed|failed|skipped).* in [0-9.]+s/ { passed += count("passed") }
 /^(FAILED|ERROR) [^ ]+\.py/ { sub(/^[A-Z]+ /, ""); sub(/ - .*/, ""); name($0) }
 
 # node --test
-/^ℹ pass [0-9]+$/ { passed += $3 }
+/^ℹ pass [0-9]+$/ { passed += $3; has_framework = 1 }
 /^✖ failing tests:/ { in_node_summary = 1; next }
 in_node_summary && sub(/^✖ /, "") { name($0) }
 
 END {
   if (status != 0 && !named) name("exit status " status)
+  if (!named && !passed && has_framework) name("no test ran")
   if (!named && !passed) passed = 1
   print "step", passed + 0, named + 0, seconds, title
 }

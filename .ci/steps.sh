@@ -30,6 +30,14 @@ step() {
   record "$title" "$STEP_STATUS" $((SECONDS - began)) <"$log"
 }
 
+# Links the binaries into SPRAWL_BINARIES, because a suite that runs cargo may replace the files in
+# target/debug while another suite uses them.
+pin_binaries() {
+  export SPRAWL_BINARIES=$PWD/target/interop
+  mkdir -p "$SPRAWL_BINARIES"
+  ln -f target/debug/{sprawl,sprawlctl} "$SPRAWL_BINARIES"
+}
+
 # record TITLE STATUS SECONDS <OUTPUT
 record() {
   LC_ALL=C awk -v title="$1" -v status="$2" -v seconds="$3" -f .ci/results.awk >>"$STEP_LOGS/results"

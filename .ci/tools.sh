@@ -66,9 +66,11 @@ use_program() {
 # use_cargo_tool CRATE VERSION takes a cargo subcommand from PATH, else from conda-forge, else
 # compiles it, without optimization because that is several times quicker.
 use_cargo_tool() {
-  ! command -v "$1" >/dev/null || return 0
+  local found
+  found=$("$1" --version 2>/dev/null | awk 'NR == 1 { print $2 }') || found=0
+  ! printf '%s\n' "$2" "$found" | sort -C -V || return 0
   install_once "$1" "$2" install_cargo_tool "$1" "$2"
-  export PATH=$PATH:$CACHE/$1/bin
+  export PATH=$CACHE/$1/bin:$PATH
 }
 
 install_cargo_tool() {
