@@ -137,6 +137,7 @@ fn missing_object_is_uploaded_again_before_eviction() {
     });
     let health = get(&node.address, "/health").json()["findings"].to_string();
     assert!(health.contains("missing or corrupt"), "{health}");
+    assert!(health.contains(r#""code":"archive_objects_unreadable""#), "{health}");
 }
 
 /// Removes the segment objects.

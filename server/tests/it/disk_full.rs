@@ -63,6 +63,7 @@ fn assert_critical_but_readable(address: &str, acked: usize) {
     let report = health.json();
     assert_eq!((health.status, &report["status"]), (503, &json!("critical")), "{report}");
     assert_eq!(report["findings"][0]["subject"], "disk", "{report}");
+    assert_eq!(report["findings"][0]["code"], "disk_full", "{report}");
     let found = read_all(address, "t");
     assert!(found.len() >= acked, "{acked} acknowledged, {} found", found.len());
     for (number, message) in found.iter().take(acked).enumerate() {

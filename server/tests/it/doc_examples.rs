@@ -186,7 +186,7 @@ fn search_path() -> OsString {
     std::env::join_paths(folders).expect("no folder has a colon in its name")
 }
 
-/// The examples of the manual and the further checks together must cover every command and endpoint.
+/// The examples of the manual and the further checks must cover every command and endpoint.
 #[test]
 fn examples_cover_every_command_and_endpoint() {
     let folder = tempfile::tempdir().expect("create temp dir");

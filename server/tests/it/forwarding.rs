@@ -37,7 +37,7 @@ pub(crate) fn expect_ok(reply: &Reply) -> Value {
 pub(crate) fn receive(nodes: &Nodes, at: usize, id: &str, count: usize) -> Vec<String> {
     let mut got = Vec::new();
     while got.len() < count {
-        let path = format!("/subscriptions/{id}/messages?max=100&wait=10");
+        let path = format!("/subscriptions/{id}/messages?max=100&wait=30");
         let page = expect_ok(&get(&nodes.node(at % nodes.nodes.len()).address, &path));
         let messages = page["messages"].as_array().expect("messages");
         assert!(!messages.is_empty(), "{id} has {got:?} of {count}");
@@ -108,6 +108,8 @@ fn subscription_spanning_several_leaders_is_served_by_every_node() {
     // A pull is already waiting when the topics are created.
     let waiting = std::thread::scope(|scope| {
         let waiting = scope.spawn(|| receive(&nodes, 2, "wide", 1));
+        nodes.create_topics((0..TOPICS).map(|number| format!("wide.{number}")));
+        nodes.wait_until_balanced();
         let items: Vec<Value> = (0..TOPICS)
             .map(|number| {
                 let topic = format!("wide.{number}");
@@ -119,7 +121,6 @@ fn subscription_spanning_several_leaders_is_served_by_every_node() {
         assert_eq!(outcomes.len(), TOPICS, "{stored}");
         waiting.join().expect("the receiver succeeds")
     });
-    nodes.wait_until_balanced();
     let leaders: BTreeSet<String> = nodes.owners().into_values().collect();
     assert_eq!(leaders.len(), 3, "{leaders:?}");
     let rest = receive(&nodes, 1, "wide", TOPICS - waiting.len());

@@ -59,6 +59,7 @@ fn rotation_under_load_fails_no_request_and_drops_no_connection() {
         let rotation = scope.spawn(|| {
             fs::write(&tls.served.key, "half a key").expect("break the key");
             let finding = eventually("health reports the key", || tls.findings().pop());
+            assert_eq!(finding["code"], "tls_reload_failed", "{finding}");
             assert_eq!(finding["status"], "warning", "{finding}");
             for name in ["second", "third"] {
                 install(&tls, &tls.authority.issue(name));
@@ -119,6 +120,7 @@ fn expiry_shows_in_metrics_and_health() {
     install(&tls, &tls.authority.issue_with("soon", |params| params.not_after = until));
     let is_expiry = |finding: &serde_json::Value| finding.to_string().contains("expires at");
     let finding = eventually("health warns", || tls.findings().into_iter().find(is_expiry));
+    assert_eq!(finding["code"], "certificate_expiring", "{finding}");
     assert_eq!(finding["status"], "warning", "{finding}");
     let seconds = until.unix_timestamp();
     let sample =
