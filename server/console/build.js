@@ -44,7 +44,7 @@ if (process.argv.includes("--check")) {
   const names = new Set([...files.keys(), ...present.keys()]);
   const stale = [...names].filter((name) => files.get(name) !== present.get(name));
   if (stale.length > 0) {
-    console.error(`console/dist is out of date (${stale.join(", ")}); run make console`);
+    console.error(`dist is out of date (${stale.join(", ")}); run make console`);
     process.exit(1);
   }
 } else {

@@ -1,4 +1,4 @@
-//! Tests of the connectors that need no outside server. `server/tests/streams` has the others.
+//! Connector tests that need no outside server. `server/tests/interop/streams` has the others.
 
 mod config;
 mod endpoint;

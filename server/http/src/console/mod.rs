@@ -1,4 +1,4 @@
-//! The files of the web console, embedded from `console/dist`, and how they are served.
+//! The files of the web console, embedded from `server/console/dist`, and how they are served.
 //!
 //! The bundle is committed, so that building the broker needs no Node.js. `make console` rebuilds
 //! it.

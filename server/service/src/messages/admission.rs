@@ -2,8 +2,8 @@
 //!
 //! The CPU and the disk do not distinguish clients. A window that adapts to publish latency
 //! therefore limits the work in flight, and clients beyond it are admitted in fair shares by bytes.
-//! A waiting request has been read in full and counts against its client's [quota](crate::access::quota),
-//! so a client cannot hold a place in the queue by sending slowly.
+//! A waiting request has been read in full and counts against its client's
+//! [quota](crate::access::quota), so a client cannot hold a place in the queue by sending slowly.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

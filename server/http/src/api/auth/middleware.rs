@@ -18,7 +18,7 @@ const QUERY_TOKEN_PREFIX: &str = "access_token=";
 
 const MISSING: &str = "this node requires authentication; send 'Authorization: Bearer TOKEN'";
 
-/// Attaches the authenticated [`Caller`](sprawl_server_service::Caller) to a request, or rejects it. A
+/// Attaches the authenticated `Caller` to a request, or rejects it. A
 /// public route gets no identity, whatever the request presents.
 pub(in crate::api) async fn authenticate(
     State(service): State<Service>,
