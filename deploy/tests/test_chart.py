@@ -473,8 +473,10 @@ class LocalNode:
         template = node_template(self.objects)
         (self.container,) = template["spec"]["containers"]
         args, variables = local_command(template, self.objects, self.secrets, sandbox.folder / "n")
+        # That variable belongs to the tests, not to the chart.
+        program = ["env", "-u", "SPRAWL_BINARIES", BINARIES / "sprawl"]
         # The seeds do not exist here.
-        process = sandbox.start("node", BINARIES / "sprawl", *args, "--found", env=variables)
+        process = sandbox.start("node", *program, *args, "--found", env=variables)
 
         def is_ready():
             assert process.poll() is None, sandbox.log_tail("node")

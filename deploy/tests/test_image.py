@@ -77,7 +77,8 @@ def test_build_stage_has_the_rust_version_of_the_workspace():
 
 def test_build_context_has_every_workspace_member():
     included = re.findall(r"^!(.*)", (REPOSITORY / ".dockerignore").read_text(), re.MULTILINE)
-    assert set(WORKSPACE["members"]) <= set(included)
+    for member in WORKSPACE["members"]:
+        assert any(Path(member).is_relative_to(folder) for folder in included), member
 
 
 def test_compose_runs_this_version_and_publishes_only_on_loopback():

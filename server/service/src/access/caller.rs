@@ -19,7 +19,6 @@ pub enum Protocol {
     /// An MQTT packet.
     Mqtt,
     /// A gRPC call.
-    #[cfg_attr(madsim, expect(dead_code, reason = "gRPC is not simulated"))]
     Grpc,
 }
 

@@ -73,9 +73,10 @@ def test_wildcard_gets_many_retained_messages(connect, name, persistent):
 
 def test_retained_message_keeps_its_properties_until_it_expires(node, connect, name):
     client = connect()
-    client.publish(f"{name}/brief", b"brief", retain=True, MessageExpiryInterval=1)
     lasting = {"UserProperty": [("a", "1")], "MessageExpiryInterval": 600}
     client.publish(f"{name}/lasting", b"lasting", retain=True, **lasting)
+    # Published second, so that its expiry proves that the first is at least a second old.
+    client.publish(f"{name}/brief", b"brief", retain=True, MessageExpiryInterval=1)
     wait_for("the expiry", lambda: node.retained(f"{name}/+") == [f"{name}/lasting"])
     client.subscribe(f"{name}/+")
     message = client.receive()
