@@ -9,7 +9,9 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 
 use libfuzzer_sys::fuzz_target;
-use sprawl_server::{LONG_VERSION, auth, duration, mqtt, origins, settings, size, text, tls_options};
+use sprawl_server::{
+    LONG_VERSION, auth, duration, mqtt, origins, settings, size, text, tls_options,
+};
 use tempfile::TempDir;
 
 #[path = "../../../server/src/config/mod.rs"]
