@@ -57,8 +57,9 @@ fn options_and_metrics_are_documented() {
     assert_clean(&missing(&configuration, CONFIGURATION, &options));
     let server =
         tree.iter().filter(|source| source.path.starts_with("server/") && source.is_product());
-    // The connectors define no metrics, and give their replication slots the same prefix.
-    for source in server.filter(|source| !source.path.starts_with("server/connectors/")) {
+    // These define no metrics, but replication slots and log targets have the same prefix.
+    let others = ["server/connectors/", "server/src/bin/sprawl/logging.rs"];
+    for source in server.filter(|source| !others.iter().any(|path| source.path.starts_with(path))) {
         assert_clean(&missing(&metrics, METRICS, &literals(&source.text, "sprawl_")));
     }
 }
