@@ -37,7 +37,7 @@ impl HaltRecord {
     /// Halts the node, unless it is already stopping. Returns whether it did.
     pub(crate) fn halt(&self, stop: &WatchSender<Option<ExitReason>>, cause: HaltCause) -> bool {
         let reason = ExitReason::Halted(cause.to_string());
-        // Recorded under the channel's lock, so that whoever sees the reason also sees the cause.
+        // Recorded under the channel's lock, so that a reader of the reason also sees the cause.
         stop.set_if(|earlier| earlier.is_none() && self.0.set(cause).is_ok(), Some(reason))
     }
 

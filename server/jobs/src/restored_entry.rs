@@ -16,7 +16,7 @@ pub struct RestoredEntry {
 pub enum EntryOutcome {
     /// This cluster has the entry. `note` explains the consequences of its start offsets.
     Restored {
-        /// Where it starts to read.
+        /// The position at which it starts to read.
         starts: Vec<StartOffset>,
         /// An explanation for the user.
         note: Option<&'static str>,

@@ -36,7 +36,7 @@ pub struct NewMirror {
     pub name: String,
     /// The patterns of the topics to copy.
     pub topics: Vec<String>,
-    /// How to reach the source.
+    /// The connection settings of the source.
     pub connection: Connection,
 }
 

@@ -33,7 +33,7 @@ pub struct QueryRows {
     pub skipped: u64,
     /// The reason why the first of them was skipped.
     pub skipped_reason: Option<String>,
-    /// How far the query read each partition.
+    /// The position that the query reached in each partition.
     pub positions: Vec<QueryPosition>,
 }
 

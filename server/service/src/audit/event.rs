@@ -27,7 +27,7 @@ pub struct AuditEvent {
     pub action: String,
     /// The object of the action, such as `topic orders`.
     pub resource: String,
-    /// How the action ended.
+    /// The outcome of the action.
     pub outcome: AuditOutcome,
     /// The principal, if it is not the caller's: that of a login, for example.
     pub principal: Option<String>,

@@ -48,7 +48,7 @@ pub struct TokenDefinition {
     pub roles: BTreeSet<AccessName>,
     /// Free text for administrators.
     pub description: String,
-    /// When it expires.
+    /// The expiry time.
     pub expiry: Expiry,
 }
 

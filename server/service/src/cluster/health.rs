@@ -37,7 +37,7 @@ pub struct HealthFinding {
     pub code: HealthCode,
     /// The affected component, such as `disk` or `cluster`.
     pub subject: &'static str,
-    /// How serious the finding is.
+    /// The severity of the finding.
     pub severity: Severity,
     /// The problem and its remedy.
     pub detail: String,

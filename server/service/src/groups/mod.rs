@@ -39,7 +39,7 @@ pub struct GroupSettings {
     pub topics: Option<Vec<String>>,
     /// The start position, which applies only at creation.
     pub from: StartFrom,
-    /// How messages are delivered to the members.
+    /// The delivery settings of the members.
     pub delivery: DeliverySettings,
     /// The session timeout of members that do not set their own.
     pub session_timeout: Option<Duration>,

@@ -42,7 +42,7 @@ pub(super) use state::Insight;
 pub struct PredictionQuery {
     /// The quantity to forecast.
     pub resource: Resource,
-    /// How far to look ahead.
+    /// The forecast horizon.
     pub horizon: Duration,
     /// Selects one topic.
     pub topic: Option<TopicName>,

@@ -89,7 +89,7 @@ pub struct Estimate {
     pub point: ForecastPoint,
     /// The highest value that is expected.
     pub peak: f64,
-    /// How far the forecast can be trusted.
+    /// The reliability of the forecast.
     pub confidence: f64,
     /// The name of the model.
     pub model: String,

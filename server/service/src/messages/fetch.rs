@@ -26,7 +26,7 @@ pub struct FetchRequest {
     pub topic: TopicName,
     /// The number of the partition in its topic.
     pub partition: u32,
-    /// Where to start reading.
+    /// The start position.
     pub from: FetchFrom,
     /// The partition id from an earlier read. The fetch fails if the topic was re-created since.
     pub partition_id: Option<u64>,

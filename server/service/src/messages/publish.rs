@@ -74,7 +74,7 @@ pub struct PublishOutcome {
     pub id: MessageId,
     /// The name of the topic.
     pub topic: TopicName,
-    /// Where the message is stored, or why it is not.
+    /// The position of the stored message, or the error.
     pub result: Result<StoredAt, ServiceError>,
 }
 
