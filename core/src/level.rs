@@ -27,6 +27,9 @@ pub const STREAMS_LEVEL: u32 = KAFKA_LEVEL;
 /// The feature level that adds mirrors and read-only topics.
 pub const MIRRORS_LEVEL: u32 = KAFKA_LEVEL;
 
+/// The feature level that adds the owners of long-lived objects, and token rotation.
+pub const OWNERS_LEVEL: u32 = 7;
+
 /// A value that is stored on disk or sent to another node.
 pub trait Versioned {
     /// The lowest feature level at which this value may be stored or sent.

@@ -7,7 +7,9 @@
 use std::io;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use sprawl_core::level::{BASE_LEVEL, GROUPS_LEVEL, KAFKA_LEVEL, SECURITY_LEVEL, SETTINGS_LEVEL};
+use sprawl_core::level::{
+    BASE_LEVEL, GROUPS_LEVEL, KAFKA_LEVEL, OWNERS_LEVEL, SECURITY_LEVEL, SETTINGS_LEVEL,
+};
 use sprawl_core::zoo::{Bug, planted};
 
 use super::{
@@ -17,8 +19,15 @@ use super::{
 use crate::storage::{Disk, Files};
 
 /// The highest feature level that each format may hold, starting with format 1.
-const FORMAT_LEVELS: [u32; FORMAT as usize] =
-    [BASE_LEVEL, SETTINGS_LEVEL, GROUPS_LEVEL, SECURITY_LEVEL, SECURITY_LEVEL, KAFKA_LEVEL];
+const FORMAT_LEVELS: [u32; FORMAT as usize] = [
+    BASE_LEVEL,
+    SETTINGS_LEVEL,
+    GROUPS_LEVEL,
+    SECURITY_LEVEL,
+    SECURITY_LEVEL,
+    KAFKA_LEVEL,
+    OWNERS_LEVEL,
+];
 
 /// The lowest directory format that may hold data of this feature level.
 ///
