@@ -1,6 +1,9 @@
 """The conformance driver: driver.py COMMAND JSON. See ../README.md."""
 
+import contextlib
 import functools
+import http.client
+import itertools
 import json
 import os
 import sys
@@ -9,6 +12,7 @@ import time
 from collections import Counter
 from concurrent.futures import Future
 from typing import Any
+from urllib.parse import urlsplit
 
 import sprawl
 
@@ -72,15 +76,56 @@ def produce(client: sprawl.Client, settings: Settings) -> bool:
     return not failed.is_set()
 
 
-def consume(client: sprawl.Client, settings: Settings) -> bool:
+def manage(client: sprawl.Client, settings: Settings) -> bool:
+    client.create_topic(settings["topic"], partitions=settings["partitions"])
+    client.update_subscription(settings["subscription"], max_deliver=settings["max_deliver"])
+    client.seek(settings["subscription"], settings["seek"])
+    return True
+
+
+def pick(settings: Settings, *names: str) -> Settings:
+    return {name: settings[name] for name in names if name in settings}
+
+
+def open_consumer(client: sprawl.Client, settings: Settings) -> sprawl.Consumer:
     options = sprawl.ConsumerOptions(
-        start="earliest", ack_wait=settings.get("ack_wait"), keyring=keyring(settings)
+        start="earliest",
+        poll_wait=0.2,
+        keyring=keyring(settings),
+        settings=pick(settings, "max_deliver", "backoff"),
+        **pick(settings, "ack_wait", "session_timeout", "update_existing"),
+        **pick(settings, "concurrency", "retry_delay"),
     )
     if "group" in settings:
-        consumer = client.join(settings["group"], settings["topic"], options)
-    else:
-        consumer = client.subscribe(settings["subscription"], settings["topic"], options)
-    seen = set()
+        return client.join(settings["group"], settings["topic"], options)
+    return client.subscribe(settings["subscription"], settings["topic"], options)
+
+
+def work(client: sprawl.Client, settings: Settings) -> bool:
+    url, consumer = urlsplit(settings["handler"]), open_consumer(client, settings)
+
+    def handle(message: sprawl.Message) -> None:
+        payload = (message.payload or b"").decode()
+        body = json.dumps({"key": message.key, "payload": payload, "attempt": message.attempt})
+        with contextlib.closing(http.client.HTTPConnection(url.netloc)) as connection:
+            connection.request("POST", url.path, body)
+            if (response := connection.getresponse()).status != 200:
+                raise RuntimeError(response.read().decode())
+
+    def run() -> None:
+        try:
+            consumer.run(handle)
+        except sprawl.SprawlError as error:
+            print(error, file=sys.stderr, flush=True)
+            os._exit(1)
+
+    threading.Thread(target=run, daemon=True).start()
+    sys.stdin.read()
+    return True
+
+
+def consume(client: sprawl.Client, settings: Settings) -> bool:
+    consumer, seen = open_consumer(client, settings), set()
     for message in consumer:
         position = {"partition": message.partition, "offset": message.offset}
         if message.error:
@@ -96,8 +141,10 @@ def consume(client: sprawl.Client, settings: Settings) -> bool:
         time.sleep(settings.get("hold", 0))
         message.ack()
         seen.add((message.partition, message.offset))
-        if len(seen) == settings["count"]:
-            return True
+        if len(seen) >= settings["count"]:
+            if "seek" not in settings:
+                return True
+            consumer.seek(settings.pop("seek"))
     return False
 
 
@@ -118,11 +165,17 @@ def bench(client: sprawl.Client, settings: Settings) -> bool:
 
 
 def main() -> int:
-    command = {"admin": admin, "produce": produce, "consume": consume, "bench": bench}[sys.argv[1]]
-    settings = json.loads(sys.argv[2])
-    options = {key: settings.get(key) for key in ("token", "ca_cert", "client_cert", "client_key")}
-    with sprawl.Client(settings["nodes"], **options) as client:
-        return 0 if command(client, settings) else 1
+    commands = {one.__name__: one for one in (admin, manage, produce, consume, work, bench)}
+    command, settings = commands[sys.argv[1]], json.loads(sys.argv[2])
+    options = pick(settings, "token", "ca_cert", "client_cert", "client_key", "close_timeout")
+    if tokens := settings.get("tokens"):
+        options["token_provider"] = itertools.chain(tokens, itertools.repeat(tokens[-1])).__next__
+    try:
+        with sprawl.Client(settings["nodes"], **options) as client:
+            return 0 if command(client, settings) else 1
+    except sprawl.CloseError as error:
+        emit(unsent=error.unsent, unsettled=error.unsettled)
+        return 1
 
 
 if __name__ == "__main__":

@@ -1,13 +1,15 @@
 import { Consumer, type ConsumerOptions } from "./consumer.js";
-import { ApiError } from "./errors.js";
-import { Producer, type ProducerOptions } from "./producer.js";
+import { ApiError, CloseError } from "./errors.js";
+import { inRange, TIMER_MS_MAX } from "./limits.js";
+import { Producer, type ProducerOptions, type ProducerOwner } from "./producer.js";
+import * as subscriptions from "./subscriptions.js";
 import type { TopicConfig, TopicDescription, TopicSettings, TopicSummary } from "./topics.js";
 import { Transport, type ClientOptions } from "./transport.js";
 
 /** A connection to a cluster: administers topics, and creates producers and consumers. */
 export class Client {
   readonly #transport: Transport;
-  readonly #producers = new Set<Producer>();
+  readonly #producers: ProducerOwner = { busy: new Set(), isClosed: false };
   readonly #consumers = new Set<Consumer>();
 
   constructor(options: ClientOptions) {
@@ -16,10 +18,7 @@ export class Client {
 
   producer(options: ProducerOptions = {}): Producer {
     this.#transport.checkOpen();
-    const forget = () => this.#producers.delete(producer);
-    const producer: Producer = new Producer(this.#transport, options, forget);
-    this.#producers.add(producer);
-    return producer;
+    return new Producer(this.#transport, options, this.#producers);
   }
 
   /** Creates or resumes a subscription, or joins a consumer group. */
@@ -30,9 +29,37 @@ export class Client {
     return consumer;
   }
 
-  /** Creates a topic, or replaces its configuration: omitted settings take their defaults. */
+  /** Changes only the given delivery settings of a subscription or group. */
+  updateSubscription(
+    id: string,
+    settings: subscriptions.SubscriptionSettings,
+  ): Promise<subscriptions.SubscriptionDescription> {
+    return subscriptions.update(this.#transport, id, settings);
+  }
+
+  /** Moves a subscription or group, and returns its new offsets. */
+  seek(
+    id: string,
+    to: subscriptions.Position,
+    options: subscriptions.SeekOptions = {},
+  ): Promise<subscriptions.PartitionOffset[]> {
+    return subscriptions.seek(this.#transport, id, to, options);
+  }
+
+  /** Creates a topic. If it exists, changes only the given settings. */
   async createTopic(name: string, settings: TopicSettings = {}): Promise<TopicConfig> {
-    return this.#transport.json({ method: "PUT", path: topicPath(name), body: settings });
+    try {
+      return await this.updateTopic(name, settings);
+    } catch (error) {
+      if (!(error instanceof ApiError && error.status === 404)) throw error;
+    }
+    try {
+      const [path, headers] = [topicPath(name), { "if-none-match": "*" }];
+      return await this.#transport.json({ method: "PUT", path, headers, body: settings });
+    } catch (error) {
+      if (!(error instanceof ApiError && error.status === 412)) throw error;
+    }
+    return this.updateTopic(name, settings);
   }
 
   /** Changes only the given settings. */
@@ -61,12 +88,28 @@ export class Client {
     }
   }
 
-  /** Closes the consumers, then the producers that their handlers may use, then all connections. */
-  async close(): Promise<void> {
-    const results = await Promise.allSettled([...this.#consumers].map((one) => one.close()));
-    await Promise.all([...this.#producers].map((producer) => producer.close()));
+  /**
+   * Closes the consumers, then the producers that their handlers may use, then all connections.
+   * Rejects with a `CloseError` if work remains after `timeoutMs`, by default `closeTimeoutMs`.
+   */
+  async close(timeoutMs?: number): Promise<void> {
+    const allowedMs = timeoutMs ?? this.#transport.closeTimeoutMs;
+    // A consumer's own `closeTimeoutMs` may be longer than the client's.
+    const ownMs = [...this.#consumers].map((one) => timeoutMs ?? one.closeTimeoutMs);
+    const totalMs = Math.max(inRange("timeoutMs", allowedMs, 0, TIMER_MS_MAX), ...ownMs);
+    const deadline = performance.now() + totalMs;
+    const errors: unknown[] = [];
+    const closeAll = (children: Iterable<Consumer | Producer>, ms?: number) =>
+      Promise.all([...children].map((one) => one.close(ms).catch((e: unknown) => errors.push(e))));
+    for (const producer of this.#producers.busy) void producer.flush();
+    await closeAll(this.#consumers, timeoutMs);
+    this.#producers.isClosed = true;
+    await closeAll(this.#producers.busy, Math.max(0, Math.floor(deadline - performance.now())));
     this.#transport.close();
-    for (const result of results) if (result.status === "rejected") throw result.reason;
+    const late = errors.filter((error) => error instanceof CloseError);
+    const sum = (field: "unsent" | "unsettled") => late.reduce((all, one) => all + one[field], 0);
+    if (late[0]) throw new CloseError(sum("unsent"), sum("unsettled"), late[0].cause);
+    if (errors.length > 0) throw errors[0];
   }
 }
 

@@ -1,62 +1,96 @@
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { decodePull } from "./codec.js";
-import { SprawlError } from "./errors.js";
+import { ClosedError, CloseError } from "./errors.js";
 import { isAbsent, Leases, TOKENS_MAX, type Lease } from "./leases.js";
-import { backoffMs, inRange, TIMER_MS_MAX, toError } from "./limits.js";
+import { backoffMs, inRange, TIMER_MS_MAX, toError, within } from "./limits.js";
+import { describe, OutageLog } from "./log.js";
 import { Membership, type SubscribeOptions } from "./membership.js";
-import { Message, type Decryption, type Settlement } from "./message.js";
-import type { Call, Transport } from "./transport.js";
+import { Message, NACK_DELAY_MS_MAX, type Decryption, type Settlement } from "./message.js";
+import { Retries, Window } from "./pacing.js";
+import * as subscriptions from "./subscriptions.js";
+import type { Transport } from "./transport.js";
 
 /** Consecutive joins without a successful pull, after which a member gives up. */
 const REJOINS_MAX = 10;
+/** The part of the close timeout that handlers may use. Acks need the rest. */
+const DRAIN_SHARE = 0.75;
+/** The longest time for which `close` waits for an open pull. */
+const LAST_PULL_MS_MAX = 3_000;
+const ACK_BEFORE_PULL_MS_MAX = 1_000;
 
 export interface ConsumerOptions extends SubscribeOptions, Decryption {
-  /** Most messages in one pull. Default: 100; at most 1,000. */
+  /** Applies the delivery settings to an existing subscription or group. Default: false. */
+  updateExisting?: boolean | undefined;
+  /** Handlers that `run` calls at once, but only one for each key. Default: 1; at most 1,000. */
+  concurrency?: number | undefined;
+  /** Delay after a handler's first failure, unless the subscription has a backoff. Default: 2 s. */
+  retryDelayMs?: number | undefined;
+  /** Limit of that delay, which is four times as long at each attempt. Default: 5 minutes. */
+  maxRetryDelayMs?: number | undefined;
+  /** Most messages in one pull; a slow consumer pulls fewer. Default: 100; at most 1,000. */
   batchMessages?: number | undefined;
   /** Unsettled messages at which pulling pauses. Default: 1,000; at most 10,000. */
   maxUnsettled?: number | undefined;
-  /** Duration of a long poll. Default: 10 s; at most 30 s. */
+  /** Duration of a long poll. Default: 2 s; at most 30 s. */
   pollWaitMs?: number | undefined;
   /** Time after a delivery at which its lease is no longer extended. Default: 1 hour. */
   maxLeaseMs?: number | undefined;
-  /** Time during which a failing pull is retried. Default: 5 minutes. */
+  /** Time during which a failing pull is retried. Default: no limit. */
   outageTimeoutMs?: number | undefined;
-  /** Time that `close` waits for handlers, and again for its requests. Default: 30 s. */
+  /** Time after which `close` gives up. Default: the client's. */
   closeTimeoutMs?: number | undefined;
-  /** Receives the errors that the consumer survives. Default: `process.emitWarning`. */
+  /** Receives the errors that the consumer survives. Default: the client's logger. */
   onError?: ((error: Error) => void) | undefined;
 }
 
 function readLimits(options: ConsumerOptions) {
-  const { batchMessages = 100, maxUnsettled = 1_000, pollWaitMs = 10_000 } = options;
-  const { maxLeaseMs = 3_600_000, outageTimeoutMs = 300_000, closeTimeoutMs = 30_000 } = options;
+  const { batchMessages = 100, maxUnsettled = 1_000, pollWaitMs = 2_000 } = options;
+  const { maxLeaseMs = 3_600_000, outageTimeoutMs = Infinity } = options;
+  const { concurrency = 1, retryDelayMs = 2_000, maxRetryDelayMs = 300_000 } = options;
   return {
     batchMessages: inRange("batchMessages", batchMessages, 1, 1_000),
     maxUnsettled: inRange("maxUnsettled", maxUnsettled, 1, TOKENS_MAX),
     pollWaitMs: inRange("pollWaitMs", pollWaitMs, 1, 30_000),
     maxLeaseMs: inRange("maxLeaseMs", maxLeaseMs, 0, Number.MAX_SAFE_INTEGER),
-    outageTimeoutMs: inRange("outageTimeoutMs", outageTimeoutMs, 0, TIMER_MS_MAX),
-    closeTimeoutMs: inRange("closeTimeoutMs", closeTimeoutMs, 1, TIMER_MS_MAX),
+    outageTimeoutMs:
+      outageTimeoutMs === Infinity
+        ? Infinity
+        : inRange("outageTimeoutMs", outageTimeoutMs, 0, TIMER_MS_MAX),
+    concurrency: inRange("concurrency", concurrency, 1, 1_000),
+    maxRetryDelayMs: inRange("maxRetryDelayMs", maxRetryDelayMs, 0, NACK_DELAY_MS_MAX),
+    retryDelayMs: inRange("retryDelayMs", retryDelayMs, 0, maxRetryDelayMs),
   };
 }
 
 /** Receives the messages of a subscription, or a member's share of those of a group. */
 export class Consumer implements AsyncIterable<Message> {
+  /** The time after which `close` gives up. */
+  readonly closeTimeoutMs: number;
   readonly #transport: Transport;
   readonly #options: ConsumerOptions;
   readonly #limits: ReturnType<typeof readLimits>;
   readonly #membership: Membership;
   readonly #leases: Leases;
   readonly #onClose: () => void;
-  readonly #stop = new AbortController();
-  readonly #handlers = new Set<Promise<void>>();
+  readonly #abortPull = new AbortController();
+  readonly #window: Window;
+  readonly #retries: Retries;
+  readonly #outages: OutageLog;
+  readonly #handlers = new Map<Lease, Promise<void>>();
+  readonly #busyKeys = new Set<string>();
+  /** Receivers that wait for a message, a free handler or room for a pull. */
+  readonly #waiters = new Set<{ resolve: () => void; reject: (error: unknown) => void }>();
   /** Messages that were pulled, and not yet handed out. */
   #buffer: Lease[] = [];
   #pulling: Promise<void> | undefined;
+  /** Ends the current pull after its open request. */
+  #endRetries = new AbortController();
   #closing: Promise<void> | undefined;
   #extensions: NodeJS.Timeout | undefined;
-  #wake: (() => void) | undefined;
+  #hasBackoff = false;
+  #wasSingle = false;
+  #seeks = 0;
 
   private constructor(transport: Transport, options: ConsumerOptions, onClose: () => void) {
     const onError = (error: Error) => this.#report(error);
@@ -65,11 +99,16 @@ export class Consumer implements AsyncIterable<Message> {
     this.#options = { ...options };
     this.#onClose = onClose;
     this.#limits = readLimits(options);
+    const { closeTimeoutMs = transport.closeTimeoutMs } = options;
+    this.closeTimeoutMs = inRange("closeTimeoutMs", closeTimeoutMs, 1, TIMER_MS_MAX);
+    this.#window = new Window(this.#limits.batchMessages);
+    this.#retries = new Retries(this.#limits.retryDelayMs, this.#limits.maxRetryDelayMs);
+    this.#outages = new OutageLog(transport.logger, "consuming");
     this.#membership = new Membership(transport, options, onError, onAbsent);
     this.#leases = new Leases(transport, this.#limits.maxLeaseMs, {
       onLost: (leases) => this.#withdraw(leases),
       onAbsent,
-      onRoom: () => this.#wake?.(),
+      onRoom: () => this.#wake(),
       onError,
     });
   }
@@ -81,8 +120,16 @@ export class Consumer implements AsyncIterable<Message> {
     onClose: () => void,
   ): Promise<Consumer> {
     const consumer = new Consumer(transport, options, onClose);
+    const settings = subscriptions.namedSettings(options);
     try {
-      await consumer.#join();
+      if (options.updateExisting && Object.keys(settings).length > 0) {
+        await subscriptions.update(transport, consumer.#membership.name, settings);
+      }
+    } catch (error) {
+      if (!isAbsent(error)) throw error;
+    }
+    try {
+      consumer.#adopt(await consumer.#membership.join());
     } catch (error) {
       // If leaving fails too, the session expires.
       const signal = AbortSignal.timeout(transport.requestTimeoutMs);
@@ -95,16 +142,11 @@ export class Consumer implements AsyncIterable<Message> {
   /** Waits for the next message. Returns null once the consumer is closed. */
   async receive(): Promise<Message | null> {
     while (!this.#isStopped()) {
-      const lease = this.#buffer.shift();
-      if (lease) {
-        return new Message(lease.incoming, this.#options, (how) => this.#settle(lease, how));
-      }
-      this.#pulling ??= this.#pull().finally(() => (this.#pulling = undefined));
-      try {
-        await this.#pulling;
-      } catch (error) {
-        if (!this.#isStopped()) throw error;
-      }
+      // A group holds back a key until its earlier messages are acked. With small pulls, a
+      // caller that collects messages before it acks them would wait for ever.
+      const lease = this.#take(() => true, !this.#membership.isGroup);
+      if (lease) return this.#message(lease);
+      await this.#changed();
     }
     return null;
   }
@@ -119,102 +161,201 @@ export class Consumer implements AsyncIterable<Message> {
   }
 
   /**
-   * Calls `handler` for one message at a time until the consumer is closed. A message that the
-   * handler does not settle is acked if it returns, and nacked if it throws.
+   * Calls `handler` for `concurrency` messages at a time until the consumer is closed. A message
+   * that the handler does not settle is acked if it returns, and nacked with a delay if it throws.
    */
   async run(handler: (message: Message) => unknown): Promise<void> {
-    const handle = async (message: Message) => {
-      try {
-        await handler(message);
-        void message.ack();
-      } catch (error) {
-        void message.nack();
-        // The error's text may quote the payload, so only `onError` receives it.
-        const thrown = toError(error);
-        const summary = new SprawlError(`a handler threw ${thrown.name}; see the option onError`);
-        this.#report(this.#options.onError ? thrown : summary);
-      }
-    };
-    for await (const message of this) {
+    const isFree = (lease: Lease) => !this.#busyKeys.has(handlerKey(lease));
+    let active = 0;
+    const start = (lease: Lease) => {
+      active++;
+      if (lease.incoming.key) this.#busyKeys.add(handlerKey(lease));
       // The handler starts after it is registered, so that a `close` inside it waits for it.
-      const running = Promise.resolve(message).then(handle);
-      this.#handlers.add(running);
-      await running;
-      this.#handlers.delete(running);
+      const running = Promise.resolve().then(async () => {
+        await this.#handle(this.#message(lease), handler);
+        // A nack has dropped the key's revoked messages by now.
+        this.#busyKeys.delete(handlerKey(lease));
+        this.#handlers.delete(lease);
+        active--;
+        this.#wake();
+      });
+      this.#handlers.set(lease, running);
+    };
+    try {
+      while (!this.#isStopped()) {
+        const pauseMs = this.#retries.resumeAt - performance.now();
+        const lease = pauseMs <= 0 && active < this.#limits.concurrency && this.#take(isFree, true);
+        if (lease) start(lease);
+        else await (pauseMs > 0 ? within(pauseMs, this.#changed()) : this.#changed());
+      }
+    } finally {
+      await this.close();
     }
+  }
+
+  /** Works like `Client.seek`, and also discards this consumer's prefetched messages. */
+  async seek(
+    to: subscriptions.Position,
+    options: subscriptions.SeekOptions = {},
+  ): Promise<subscriptions.PartitionOffset[]> {
+    this.#seeks++;
+    try {
+      if (this.#pulling) this.#endRetries.abort();
+      await this.#pulling;
+      if (this.#isStopped()) throw new ClosedError("the consumer is closed");
+      this.#withdraw(this.#buffer);
+      await this.#leases.flush();
+      return await subscriptions.seek(this.#transport, this.#membership.name, to, options);
+    } finally {
+      this.#seeks--;
+      this.#wake();
+    }
+  }
+
+  /** Changes only the given delivery settings of the subscription or group. */
+  async update(
+    settings: subscriptions.SubscriptionSettings,
+  ): Promise<subscriptions.SubscriptionDescription> {
+    const updated = await subscriptions.update(this.#transport, this.#membership.name, settings);
+    this.#adopt(updated);
+    // The leases have the old duration, which may end before the next extension.
+    void this.#leases.extend(Math.round(updated.ack_wait * 1000));
+    return updated;
   }
 
   /**
    * Waits for the handlers of `run`, sends pending acks, returns the messages that were not handed
-   * out, and leaves the group. Rejects if that fails. A handler may call it, but not await it.
+   * out, and leaves the group. Rejects with a `CloseError` if handlers or acks remain after
+   * `timeoutMs`. A handler may call it, but not await it.
    */
-  close(): Promise<void> {
-    this.#closing ??= this.#close();
+  close(timeoutMs: number = this.closeTimeoutMs): Promise<void> {
+    this.#closing ??= this.#close(inRange("timeoutMs", timeoutMs, 0, TIMER_MS_MAX));
     return this.#closing;
   }
 
-  async #close(): Promise<void> {
-    const { closeTimeoutMs } = this.#limits;
-    this.#stop.abort();
-    this.#wake?.();
-    this.#leases.failure = undefined;
-    await this.#pulling?.catch(() => undefined);
-    let timer: NodeJS.Timeout | undefined;
-    const timeout = new Promise((resolve) => (timer = setTimeout(resolve, closeTimeoutMs)));
-    await Promise.race([Promise.all(this.#handlers), timeout]);
-    clearTimeout(timer);
-
-    const deadline = AbortSignal.timeout(closeTimeoutMs);
-    deadline.addEventListener("abort", () => this.#leases.stop());
-    try {
-      // Leaving a group returns its messages without counting an attempt.
-      if (!this.#membership.isGroup) this.#withdraw(this.#buffer);
-      await this.#leases.flush();
-      await this.#membership.leave(deadline);
-    } finally {
-      clearInterval(this.#extensions);
-      this.#leases.stop();
-      this.#onClose();
+  async #close(timeoutMs: number): Promise<void> {
+    const deadline = performance.now() + timeoutMs;
+    const failedBefore = this.#leases.failed;
+    this.#endRetries.abort();
+    this.#wake();
+    const handlers = within(timeoutMs * DRAIN_SHARE, Promise.all(this.#handlers.values()));
+    // Leaving a group returns all its messages, also those of an open pull.
+    const { isGroup } = this.#membership;
+    if (!isGroup && this.#pulling) {
+      await within(Math.min(timeoutMs / 2, LAST_PULL_MS_MAX), this.#pulling);
     }
-    const cause = this.#leases.failure as Error | undefined;
-    if (cause) throw new SprawlError(`messages were not settled: ${cause.message}`, { cause });
+    this.#abortPull.abort();
+    await handlers;
+    if (!isGroup) this.#withdraw(this.#buffer);
+    await within(deadline - performance.now(), this.#leases.flush());
+    const running = [...this.#handlers.keys()].filter((lease) => !lease.result).length;
+    const unsettled = running + this.#leases.queued + this.#leases.failed - failedBefore;
+    const cause = this.#leases.failure;
+    clearInterval(this.#extensions);
+    this.#leases.stop();
+    const remainingMs = Math.max(0, Math.floor(deadline - performance.now()));
+    const leaving = this.#membership.leave(AbortSignal.timeout(remainingMs));
+    await within(
+      remainingMs,
+      leaving.catch((error: unknown) => {
+        this.#report(toError(error), "could not leave the group; the session will expire");
+      }),
+    );
+    this.#onClose();
+    if (unsettled > 0) throw new CloseError(0, unsettled, cause);
   }
 
   #isStopped(): boolean {
-    return this.#stop.signal.aborted;
+    return this.#closing !== undefined;
   }
 
-  async #join(retry?: Partial<Call>): Promise<void> {
-    const ackWaitMs = await this.#membership.join(retry);
-    const extend = () => void this.#leases.extend(ackWaitMs);
+  #adopt(settings: subscriptions.SubscriptionDescription): void {
+    if (this.#isStopped()) return;
+    const ackWaitMs = Math.round(settings.ack_wait * 1000);
+    this.#hasBackoff = Boolean(settings.backoff?.length);
     clearInterval(this.#extensions);
+    const extend = () => void this.#leases.extend(ackWaitMs);
     this.#extensions = setInterval(extend, ackWaitMs / 3).unref();
+    this.#wake();
+  }
+
+  #message(lease: Lease): Message {
+    return new Message(lease.incoming, this.#options, (how) => this.#settle(lease, how));
+  }
+
+  async #handle(message: Message, handler: (message: Message) => unknown): Promise<void> {
+    try {
+      await handler(message);
+      void message.ack();
+      this.#retries.onSuccess();
+    } catch (error) {
+      const { topic, partition, offset, attempt } = message;
+      const now = performance.now();
+      void message.nack(this.#hasBackoff ? undefined : this.#retries.onFailure(attempt, now));
+      const position = `${topic}/${partition} offset ${offset}, attempt ${attempt}`;
+      this.#report(toError(error), `the handler failed for ${position}`);
+    }
+  }
+
+  /** Resolves at the next change of state. Rejects if a pull fails for good. */
+  #changed(): Promise<void> {
+    this.#extensions?.ref(); // There may be no open request that keeps the process alive.
+    return new Promise((resolve, reject) => this.#waiters.add({ resolve, reject }));
+  }
+
+  #wake(): void {
+    this.#extensions?.unref();
+    for (const { resolve } of this.#waiters) resolve();
+    this.#waiters.clear();
+  }
+
+  /** Removes the first eligible message from the buffer, or starts a pull. */
+  #take(isEligible: (lease: Lease) => boolean, isAdaptive: boolean): Lease | undefined {
+    if (this.#seeks > 0) return undefined;
+    const index = this.#buffer.findIndex(isEligible);
+    if (index >= 0) return this.#buffer.splice(index, 1)[0];
+    const { batchMessages, maxUnsettled } = this.#limits;
+    const room = Math.min(batchMessages - this.#buffer.length, maxUnsettled - this.#leases.size);
+    if (this.#pulling || room <= 0) return undefined;
+    const max = isAdaptive ? Math.min(room, this.#window.nextSize(performance.now())) : room;
+    const { signal } = (this.#endRetries = new AbortController());
+    this.#pulling = this.#pull(max, signal)
+      .catch((error: unknown) => {
+        if (!signal.aborted) for (const { reject } of this.#waiters) reject(error);
+      })
+      .finally(() => {
+        this.#pulling = undefined;
+        this.#wake();
+      });
+    return undefined;
   }
 
   /** Makes one successful long poll, joining the group again if necessary. */
-  async #pull(): Promise<void> {
-    const { batchMessages, maxUnsettled, pollWaitMs, outageTimeoutMs } = this.#limits;
-    const { signal } = this.#stop;
-    while (this.#leases.size >= maxUnsettled && !signal.aborted) {
-      this.#extensions?.ref(); // No request is open that would keep the process alive.
-      await new Promise<void>((resolve) => (this.#wake = resolve));
-      this.#extensions?.unref();
-    }
-    const max = Math.min(batchMessages, maxUnsettled - this.#leases.size);
-    const onRetry = (error: Error) => this.#report(error);
-    const retry = { signal, retryTimeoutMs: outageTimeoutMs, onRetry };
+  async #pull(max: number, signal: AbortSignal): Promise<void> {
+    const { pollWaitMs, outageTimeoutMs: retryTimeoutMs } = this.#limits;
+    const onRetry = (error: Error) =>
+      this.#options.onError ? this.#report(error) : this.#outages.failed(error);
+    const retry = { signal: this.#abortPull.signal, retrySignal: signal, retryTimeoutMs, onRetry };
     const timeoutMs = pollWaitMs + this.#transport.requestTimeoutMs;
+    // A message that came alone would pay an attempt if the next one crashed the process.
+    if (this.#wasSingle) await within(ACK_BEFORE_PULL_MS_MAX, this.#leases.flush());
+    const isPrefetch = max > 1 || this.#leases.size > this.#leases.queued;
+    const headers = { ...(isPrefetch && { "sprawl-prefetch": "true" }) };
     for (let rejoins = 0; !signal.aborted; rejoins++) {
       try {
-        if (this.#membership.path === undefined) await this.#join(retry);
+        if (this.#membership.path === undefined) this.#adopt(await this.#membership.join(retry));
         const member = this.#membership.path as string;
         const path = `${member}/messages?max=${max}&wait=${pollWaitMs}ms`;
-        const call = { ...retry, method: "GET", path, binary: true, timeoutMs };
+        const call = { ...retry, method: "GET", path, headers, binary: true, timeoutMs };
         const messages = await this.#transport.request(call, decodePull);
+        this.#wasSingle = messages.length === 1;
+        this.#window.onResponse(messages.length, performance.now());
+        this.#outages.succeeded();
         this.#buffer.push(...this.#leases.add(messages, member));
         return;
       } catch (error) {
         if (!this.#membership.isGroup || !isAbsent(error) || rejoins === REJOINS_MAX) throw error;
+        this.#drop(() => true);
         this.#membership.forget();
         await sleep(backoffMs(rejoins + 1, error), undefined, { signal });
       }
@@ -228,11 +369,11 @@ export class Consumer implements AsyncIterable<Message> {
     return result;
   }
 
-  /** Nacks those of `leases` that were not handed out, and drops the successors of all. */
+  /** Releases those of `leases` that were not handed out, and drops the successors of all. */
   #withdraw(leases: Lease[]): void {
     const withdrawn = new Set(leases);
     this.#buffer = this.#buffer.filter((lease) => {
-      if (withdrawn.has(lease)) void this.#leases.settle(lease, { action: "nack" });
+      if (withdrawn.has(lease)) void this.#leases.settle(lease, { action: "release" });
       return !withdrawn.has(lease);
     });
     for (const lease of leases) this.#dropSuccessors(lease);
@@ -262,14 +403,19 @@ export class Consumer implements AsyncIterable<Message> {
     });
   }
 
-  #report(error: Error): void {
+  #report(error: Error, context?: string): void {
     try {
       if (this.#options.onError) this.#options.onError(error);
-      else process.emitWarning(error);
+      else this.#transport.logger.warn(context ? `${context}: ${describe(error)}` : error.message);
     } catch (thrown) {
       process.emitWarning(toError(thrown));
     }
   }
+}
+
+/** Returns the scope in which handlers run one at a time. It is empty without a key. */
+function handlerKey({ incoming: { topic, key } }: Lease): string {
+  return key ? `${topic} ${key.toString("latin1")}` : "";
 }
 
 /** Returns the scope in which a group orders the message, unless it is unordered. */

@@ -42,7 +42,8 @@ export class ConnectionError extends SprawlError {
     /** The last step that was reached. Only in `request` can the node have received anything. */
     readonly phase: "connect" | "certificate" | "request",
   ) {
-    super(`request to ${node} failed: ${cause.message || cause.name}`, { cause });
+    const kind = phase === "certificate" ? "certificate rejected: " : "";
+    super(`request to ${node} failed: ${kind}${cause.message || cause.name}`, { cause });
   }
 }
 
@@ -51,6 +52,22 @@ export class ProtocolError extends SprawlError {}
 
 /** A call on a closed client or producer. */
 export class ClosedError extends SprawlError {}
+
+/** A failure of the option `tokenProvider`. The request was not sent. */
+export class TokenError extends SprawlError {}
+
+/** `close` gave up on unfinished work. The object is closed nevertheless. */
+export class CloseError extends SprawlError {
+  constructor(
+    /** Messages that failed at the deadline. Their promises tell whether they may be stored. */
+    readonly unsent: number,
+    /** Received messages whose handler or settlement did not finish. They may arrive again. */
+    readonly unsettled: number,
+    cause?: unknown,
+  ) {
+    super(`closed with ${unsent} messages not sent and ${unsettled} not settled`, { cause });
+  }
+}
 
 /** A failed publish. `cause` is the last failure; the problem fields are copied from it. */
 export abstract class PublishError extends SprawlError {

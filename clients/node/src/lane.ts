@@ -1,6 +1,12 @@
 import { decodeResults, encodeBatch, type Published } from "./codec.js";
-import { ApiError, ConnectionError, NotStoredError, OutcomeUnknownError } from "./errors.js";
-import { backoffMs, isTransient, toError } from "./limits.js";
+import {
+  ApiError,
+  ConnectionError,
+  NotStoredError,
+  OutcomeUnknownError,
+  TokenError,
+} from "./errors.js";
+import { backoffMs, toError } from "./limits.js";
 import type { Transport } from "./transport.js";
 
 /** The least time that an attempt gets, even if a message in it is about to time out. */
@@ -42,7 +48,8 @@ export class Lane {
   #lastError: Error | undefined;
   #retryAt = 0;
   #timer: NodeJS.Timeout | undefined;
-  #isSending = false;
+  #inFlight: Pending[] = [];
+  readonly #abandoned = new AbortController();
 
   constructor(
     private readonly transport: Transport,
@@ -73,13 +80,23 @@ export class Lane {
     });
   }
 
+  /** Fails the messages that have no result, and returns their number. */
+  abandon(): number {
+    for (const message of this.#inFlight.splice(0)) message.isAmbiguous = true;
+    const messages = this.#queue.splice(0);
+    for (const message of messages) this.#fail(message, "close timed out", this.#lastError);
+    this.#abandoned.abort();
+    this.#schedule();
+    return messages.length;
+  }
+
   #isFull(): boolean {
     return this.#queue.length >= this.#batchMessages || this.#bytes >= this.settings.batchBytes;
   }
 
   /** Sends the next batch if it is due, or sets the timer. */
   #schedule(): void {
-    if (this.#isSending) return;
+    if (this.#inFlight.length > 0) return;
     clearTimeout(this.#timer);
     const now = performance.now();
     const { lingerMs, deliveryTimeoutMs } = this.settings;
@@ -107,20 +124,22 @@ export class Lane {
   }
 
   async #send(remainingMs: number): Promise<void> {
-    this.#isSending = true;
-    const batch = this.#nextBatch();
+    const batch = (this.#inFlight = this.#nextBatch());
     const node = this.transport.current;
     const outcomes = await this.#publish(batch, remainingMs);
+    if (this.#abandoned.signal.aborted) return;
     if (outcomes instanceof ApiError && outcomes.status === 413 && batch.length > 1) {
       this.#batchMessages = Math.ceil(batch.length / 2);
     } else {
       const retries = this.#resolve(batch, outcomes);
       this.#queue = retries.concat(this.#queue.slice(batch.length));
+      if (this.#lastError) this.transport.publishOutages.failed(this.#lastError);
+      else if (Array.isArray(outcomes)) this.transport.publishOutages.succeeded();
       if (this.#lastError instanceof ApiError && this.#lastError.status >= 502) {
         this.transport.failOver(node);
       }
     }
-    this.#isSending = false;
+    this.#inFlight = [];
     this.#schedule();
   }
 
@@ -137,12 +156,13 @@ export class Lane {
 
   /** Returns an outcome for each message, or the error of the whole request. */
   async #publish(batch: Pending[], remainingMs: number): Promise<(Published | Error)[] | Error> {
+    const { signal } = this.#abandoned;
     const allowedMs = Math.max(remainingMs, ATTEMPT_MS_MIN);
     const timeoutMs = Math.min(this.transport.requestTimeoutMs, allowedMs);
     try {
       const body = encodeBatch(batch.map((message) => message.item));
       const results = await this.transport.attempt(
-        { method: "POST", path: "/publish/batch", body, binary: true, timeoutMs },
+        { method: "POST", path: "/publish/batch", body, binary: true, timeoutMs, signal },
         (response) => decodeResults(response, batch.length),
       );
       return results.map((result) => ("status" in result ? new ApiError(result) : result));
@@ -168,7 +188,7 @@ export class Lane {
       }
       message.isAmbiguous ||= mayBeStored(outcome);
       message.lastError = outcome;
-      if (!isTransient(outcome)) {
+      if (!this.transport.isRetriable(outcome)) {
         this.#fail(message, "the publish failed", outcome);
         continue;
       }
@@ -202,6 +222,7 @@ export class Lane {
 }
 
 function mayBeStored(error: Error): boolean {
+  if (error instanceof TokenError) return false;
   if (error instanceof ConnectionError) return error.phase === "request";
   if (!(error instanceof ApiError)) return true;
   // Authentication and size checks reject a request before it is read, and omit `stored`.

@@ -9,6 +9,8 @@ import type { Transport } from "./transport.js";
 /** The broker's limit for one ack, nack or extend. */
 export const TOKENS_MAX = 10_000;
 const RENEWAL_TIMEOUT_MS_MIN = 1_000;
+/** The responses of an older node to a release. */
+const UNKNOWN_ROUTE_STATUSES = new Set([403, 404, 405]);
 
 /** A delivery that the broker expects to be settled. */
 export interface Lease {
@@ -44,6 +46,8 @@ export class Leases {
   #isExtending = false;
   /** The last error that made a settlement fail. */
   failure: Error | undefined;
+  /** The number of settlements that failed. */
+  failed = 0;
 
   constructor(
     private readonly transport: Transport,
@@ -54,6 +58,11 @@ export class Leases {
   /** The number of leases that are being extended or settled. */
   get size(): number {
     return this.#active.size;
+  }
+
+  /** The number of settlements that are waiting for their result. */
+  get queued(): number {
+    return this.#queue.length;
   }
 
   /** Starts to extend the leases of one pull. */
@@ -130,15 +139,12 @@ export class Leases {
       );
       const batch = this.#queue.slice(0, Math.min(end < 0 ? Infinity : end, TOKENS_MAX));
       const leases = batch.map((queued) => queued.lease);
-      const fields = {
-        dead_letter: action === "dead-letter" || undefined,
-        delay: delayMs === undefined ? undefined : `${delayMs}ms`,
-      };
       let expired: Set<string> | undefined;
       try {
-        expired = await this.#post(leases, action === "ack" ? "ack" : "nack", fields);
+        expired = await this.#send(leases, first);
       } catch (error) {
         this.failure = toError(error);
+        this.failed += batch.length;
         if (!this.#stop.signal.aborted) this.listener.onError(this.failure);
       }
       for (const queued of this.#queue.splice(0, batch.length)) {
@@ -148,6 +154,19 @@ export class Leases {
       this.listener.onRoom();
     }
     this.#sending = undefined;
+  }
+
+  async #send(leases: Lease[], { action, delayMs }: Settlement): Promise<Set<string>> {
+    try {
+      return await this.#post(leases, action === "dead-letter" ? "nack" : action, {
+        dead_letter: action === "dead-letter" || undefined,
+        delay: delayMs === undefined ? undefined : `${delayMs}ms`,
+      });
+    } catch (error) {
+      const isUnknown = error instanceof ApiError && UNKNOWN_ROUTE_STATUSES.has(error.status);
+      if (action !== "release" || !isUnknown) throw error;
+      return this.#send(leases, { action: "nack", delayMs: 0 });
+    }
   }
 
   /** Sends the tokens of leases that have the same path, and returns the rejected ones. */
@@ -161,7 +180,7 @@ export class Leases {
       const call = { method: "POST", path, body: { tokens, ...fields }, signal, ...timing };
       return new Set((await this.transport.json<{ expired: string[] }>(call)).expired);
     } catch (error) {
-      if (!isAbsent(error)) throw error;
+      if (!isAbsent(error) || verb === "release") throw error;
       this.listener.onAbsent(owner);
       return new Set(tokens);
     }

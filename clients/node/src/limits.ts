@@ -1,4 +1,4 @@
-import { ApiError, ConnectionError, ProtocolError } from "./errors.js";
+import { ApiError, ConnectionError, ProtocolError, TokenError } from "./errors.js";
 
 /** The longest delay that Node.js timers support. */
 export const TIMER_MS_MAX = 2 ** 31 - 1;
@@ -18,7 +18,7 @@ export function inRange(name: string, value: number, min: number, max: number): 
 /** Reports whether repeating the request may succeed. */
 export function isTransient(error: unknown): boolean {
   if (error instanceof ApiError) return TRANSIENT_STATUSES.has(error.status);
-  return error instanceof ConnectionError || error instanceof ProtocolError;
+  return [ConnectionError, ProtocolError, TokenError].some((kind) => error instanceof kind);
 }
 
 /** Returns the jittered delay after `failures` consecutive failures, plus any `Retry-After`. */
@@ -26,6 +26,19 @@ export function backoffMs(failures: number, error: unknown): number {
   const ceiling = Math.min(BACKOFF_FIRST_MS * 2 ** (failures - 1), BACKOFF_MS_MAX);
   const retryAfterMs = error instanceof ApiError ? (error.retryAfterMs ?? 0) : 0;
   return retryAfterMs + (ceiling * (1 + Math.random())) / 2;
+}
+
+/** Waits for `work` for up to `ms`, and returns whether it finished. */
+export async function within(ms: number, work: Promise<unknown>): Promise<boolean> {
+  let timer: NodeJS.Timeout | undefined;
+  const timeout = new Promise<boolean>((resolve) => {
+    timer = setTimeout(resolve, Math.max(ms, 0), false);
+  });
+  try {
+    return await Promise.race([work.then(() => true), timeout]);
+  } finally {
+    clearTimeout(timer);
+  }
 }
 
 export function toError(thrown: unknown): Error {

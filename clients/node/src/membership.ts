@@ -3,10 +3,9 @@ import { randomUUID } from "node:crypto";
 import { ProtocolError } from "./errors.js";
 import { isAbsent, renewalTiming } from "./leases.js";
 import { toError } from "./limits.js";
+import { duration, encode, subscriptionPath } from "./subscriptions.js";
+import type { Condition, SubscriptionDescription } from "./subscriptions.js";
 import type { Call, Transport } from "./transport.js";
-
-/** A string, one of several strings, a prefix, or mere presence. */
-export type Condition = string | string[] | { prefix: string } | { exists: boolean };
 
 export interface SubscribeOptions {
   /** Topic names or patterns. */
@@ -32,8 +31,16 @@ export interface SubscribeOptions {
   sessionTimeoutMs?: number | undefined;
 }
 
+interface Joined {
+  id: string;
+  session_timeout?: number;
+  ignored?: string[];
+}
+
 /** A consumer's registration with the broker: a subscription, or membership of a group. */
 export class Membership {
+  /** The id of the subscription or group. */
+  readonly name: string;
   readonly isGroup: boolean;
   /** The path of the subscription or member; undefined until it has joined. */
   path: string | undefined;
@@ -51,36 +58,38 @@ export class Membership {
     if ((subscription === undefined) === (group === undefined)) {
       throw new TypeError("exactly one of subscription and group is required");
     }
-    const duration = (ms?: number | null) => (ms == null ? ms : `${ms}ms`);
+    this.name = (subscription ?? group) as string;
     this.isGroup = group !== undefined;
     this.#body = {
       id: subscription,
       group,
       topics: options.topics,
       from: options.from,
-      filter: options.filter,
-      ack_wait: duration(options.ackWaitMs),
-      max_deliver: options.maxDeliver,
-      backoff: options.backoffMs?.map(duration),
-      expires: duration(options.expiresMs),
+      ...encode(options),
       session_timeout: duration(options.sessionTimeoutMs),
       // With a name, a retried join replaces the member whose response was lost.
       instance_id: options.instanceId ?? (this.isGroup ? randomUUID() : undefined),
     };
   }
 
-  /** Subscribes or joins, and returns the `ack_wait` in effect, in milliseconds. */
-  async join(retry: Partial<Call> = {}): Promise<number> {
+  /** Subscribes or joins, and returns the settings in effect. */
+  async join(retry: Partial<Call> = {}): Promise<SubscriptionDescription> {
     const call = { ...retry, method: "POST", path: "/subscribe", body: this.#body };
-    const joined = await this.transport.json<{ id: string; session_timeout?: number }>(call);
-    const path = `/subscriptions/${encodeURIComponent(joined.id)}`;
+    const joined = await this.transport.json<Joined>(call);
+    const path = subscriptionPath(joined.id);
     this.path = path;
     if (joined.session_timeout) this.#startHeartbeats(path, joined.session_timeout * 1000);
     // An existing subscription or group has its own setting.
     const read = { ...retry, method: "GET", path };
-    const { ack_wait: seconds } = await this.transport.json<{ ack_wait: number }>(read);
-    if (!(seconds > 0)) throw new ProtocolError("the subscription has no ack_wait");
-    return Math.round(seconds * 1000);
+    const settings = await this.transport.json<SubscriptionDescription>(read);
+    if (!(settings.ack_wait > 0)) throw new ProtocolError("the subscription has no ack_wait");
+    if (joined.ignored?.length) {
+      this.transport.logger.warn(
+        `group "${this.name}" has other settings, and ignored ${joined.ignored.join(", ")}; ` +
+          "set updateExisting to change them",
+      );
+    }
+    return settings;
   }
 
   /** Notes that the broker no longer knows the member. */

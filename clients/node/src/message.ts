@@ -3,10 +3,11 @@ import { DecryptionError } from "./errors.js";
 import type { Keyring } from "./keyring.js";
 import { inRange } from "./limits.js";
 
-const NACK_DELAY_MS_MAX = 7 * 24 * 3_600_000;
+export const NACK_DELAY_MS_MAX = 7 * 24 * 3_600_000;
 
 export interface Settlement {
-  action: "ack" | "nack" | "dead-letter";
+  /** A release returns a message without using up a delivery attempt. */
+  action: "ack" | "nack" | "dead-letter" | "release";
   delayMs?: number | undefined;
 }
 

@@ -1,10 +1,10 @@
 import { randomBytes } from "node:crypto";
 
 import { encodeItem, type Published } from "./codec.js";
-import { BufferFullError, ClosedError, NotStoredError } from "./errors.js";
+import { BufferFullError, ClosedError, CloseError, NotStoredError } from "./errors.js";
 import type { Keyring } from "./keyring.js";
 import { Lane, type LaneSettings, type Pending } from "./lane.js";
-import { inRange, toError } from "./limits.js";
+import { inRange, TIMER_MS_MAX, toError, within } from "./limits.js";
 import type { Transport } from "./transport.js";
 
 const MIB = 1024 * 1024;
@@ -49,13 +49,20 @@ export interface SendOptions {
   priority?: number | undefined;
 }
 
+/** The client's record of its producers. It omits idle ones, so that they can be collected. */
+export interface ProducerOwner {
+  readonly busy: Set<Producer>;
+  isClosed: boolean;
+}
+
 /** Publishes messages in batches, and retries them under the same ids. */
 export class Producer {
   readonly #options: ProducerOptions;
   readonly #settings: LaneSettings;
   readonly #bufferBytes: number;
   readonly #lanes: Lane[];
-  readonly #onClose: () => void;
+  readonly #transport: Transport;
+  readonly #owner: ProducerOwner;
   readonly #idPrefix = randomBytes(12).toString("hex");
   #sequence = 0;
   #bufferedBytes = 0;
@@ -65,7 +72,7 @@ export class Producer {
   #isClosed = false;
 
   /** Use `Client.producer`. */
-  constructor(transport: Transport, options: ProducerOptions, onClose: () => void) {
+  constructor(transport: Transport, options: ProducerOptions, owner: ProducerOwner) {
     const { lingerMs = 5, batchMessages = 1_000, batchBytes = MIB } = options;
     const { bufferBytes = 64 * MIB, deliveryTimeoutMs: timeoutMs = 60_000 } = options;
     this.#settings = {
@@ -76,7 +83,8 @@ export class Producer {
     };
     this.#bufferBytes = inRange("bufferBytes", bufferBytes, 1, Number.MAX_SAFE_INTEGER);
     this.#options = { ...options };
-    this.#onClose = onClose;
+    this.#transport = transport;
+    this.#owner = owner;
     const release = (message: Pending) => this.#release(message);
     this.#lanes = Array.from({ length: LANES }, () => new Lane(transport, this.#settings, release));
   }
@@ -91,7 +99,7 @@ export class Producer {
     const id = options.id ?? `${this.#idPrefix}-${sequence.toString(36)}`;
     let item: Buffer;
     try {
-      if (this.#isClosed) throw new ClosedError("the producer is closed");
+      if (this.#isClosed || this.#owner.isClosed) throw new ClosedError("the producer is closed");
       item = this.#encode(topic, payload, id, options);
     } catch (error) {
       return Promise.reject(new NotStoredError(id, "message not stored", toError(error)));
@@ -101,6 +109,7 @@ export class Producer {
       const reason = "message not stored; the buffer is full: await ready() before each send";
       return Promise.reject(new BufferFullError(id, reason));
     }
+    if (this.#bufferedBytes === 0) this.#owner.busy.add(this);
     this.#bufferedBytes += charge;
     const orderKey = options.key === undefined ? undefined : `${topic} ${options.key}`;
     const lane = orderKey === undefined ? this.#keylessLane(item) : this.#keyedLane(orderKey);
@@ -137,11 +146,16 @@ export class Producer {
     await Promise.all(this.#lanes.map((lane) => lane.flush()));
   }
 
-  /** Rejects further sends, and flushes. */
-  async close(): Promise<void> {
+  /**
+   * Rejects further sends, and flushes for up to `timeoutMs`, by default the client's
+   * `closeTimeoutMs`. Then fails the remaining messages, and rejects with a `CloseError`.
+   */
+  async close(timeoutMs: number = this.#transport.closeTimeoutMs): Promise<void> {
+    inRange("timeoutMs", timeoutMs, 0, TIMER_MS_MAX);
     this.#isClosed = true;
-    await this.flush();
-    this.#onClose();
+    await within(timeoutMs, this.flush());
+    const unsent = this.#lanes.reduce((sum, lane) => sum + lane.abandon(), 0);
+    if (unsent > 0) throw new CloseError(unsent, 0);
   }
 
   #encode(topic: string, payload: Payload, id: string, options: SendOptions): Buffer {
@@ -215,6 +229,7 @@ export class Producer {
 
   #release(message: Pending): void {
     this.#bufferedBytes -= message.item.length + MESSAGE_OVERHEAD_BYTES;
+    if (this.#bufferedBytes === 0) this.#owner.busy.delete(this);
     if (this.#room && this.#hasRoom()) {
       this.#room.resolve();
       this.#room = undefined;

@@ -6,8 +6,10 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { createSecureContext, TLSSocket } from "node:tls";
 
 import { MEDIA_TYPE } from "./codec.js";
+import { Credentials, type TokenProvider } from "./credentials.js";
 import { ApiError, ClosedError, ConnectionError, ProtocolError } from "./errors.js";
 import { backoffMs, inRange, isTransient, TIMER_MS_MAX } from "./limits.js";
+import { DEFAULT_LOGGER, OutageLog, type Logger } from "./log.js";
 
 /** Below the 30 s after which a node closes an idle connection. */
 const IDLE_CONNECTION_MS = 15_000;
@@ -18,6 +20,8 @@ export interface ClientOptions {
   nodes: readonly string[];
   /** Bearer token. */
   token?: string | undefined;
+  /** Returns the current token. Called once a minute, and when a node rejects the token. */
+  tokenProvider?: TokenProvider | undefined;
   /** PEM file of the CAs to trust, instead of those of Node.js. */
   caFile?: string | undefined;
   /** PEM file of the client certificate. */
@@ -28,6 +32,10 @@ export interface ClientOptions {
   requestTimeoutMs?: number | undefined;
   /** Time during which administration, joins and acks are retried. Default: 30 s. */
   retryTimeoutMs?: number | undefined;
+  /** Time after which `close` gives up, also that of producers and consumers. Default: 20 s. */
+  closeTimeoutMs?: number | undefined;
+  /** Receives reports of outages and failed handlers. Default: `process.emitWarning`. */
+  logger?: Logger | undefined;
 }
 
 export interface Call {
@@ -37,9 +45,12 @@ export interface Call {
   body?: Buffer | object;
   /** Requests a binary response. */
   binary?: boolean;
+  headers?: Record<string, string>;
   timeoutMs?: number;
   retryTimeoutMs?: number;
   signal?: AbortSignal;
+  /** Ends the retries, but lets the current attempt finish. Default: `signal`. */
+  retrySignal?: AbortSignal;
   onRetry?: (error: Error) => void;
 }
 
@@ -52,9 +63,14 @@ interface Reply {
 /** HTTP requests to a list of nodes, with failover. Redirects are errors. */
 export class Transport {
   readonly requestTimeoutMs: number;
+  readonly closeTimeoutMs: number;
+  readonly logger: Logger;
+  readonly publishOutages: OutageLog;
   readonly #retryTimeoutMs: number;
   readonly #nodes: URL[];
-  readonly #authorization: Record<string, string>;
+  readonly #credentials: Credentials;
+  /** The nodes whose last attempt ended with a certificate error. */
+  readonly #untrusted = new Set<number>();
   readonly #http = new http.Agent({ keepAlive: true, timeout: IDLE_CONNECTION_MS });
   readonly #https: https.Agent;
   #current = 0;
@@ -62,20 +78,20 @@ export class Transport {
 
   constructor(options: ClientOptions) {
     const { nodes, token, caFile, certFile, keyFile = certFile } = options;
-    const { requestTimeoutMs = 10_000, retryTimeoutMs = 30_000 } = options;
+    const { requestTimeoutMs = 10_000, retryTimeoutMs = 30_000, closeTimeoutMs = 20_000 } = options;
     if (typeof nodes !== "object" || nodes.length === 0) {
       throw new TypeError("nodes must be an array of at least one URL");
-    }
-    if (token !== undefined && !/^[\x21-\x7e]+$/.test(token)) {
-      throw new TypeError("token must be printable ASCII without spaces");
     }
     if (keyFile !== undefined && certFile === undefined) {
       throw new TypeError("keyFile requires certFile");
     }
     this.#nodes = nodes.map(parseNode);
-    this.#authorization = token === undefined ? {} : { authorization: `Bearer ${token}` };
     this.requestTimeoutMs = inRange("requestTimeoutMs", requestTimeoutMs, 1, 3_600_000);
     this.#retryTimeoutMs = inRange("retryTimeoutMs", retryTimeoutMs, 0, TIMER_MS_MAX);
+    this.closeTimeoutMs = inRange("closeTimeoutMs", closeTimeoutMs, 1, TIMER_MS_MAX);
+    this.#credentials = new Credentials(token, options.tokenProvider, requestTimeoutMs);
+    this.logger = options.logger ?? DEFAULT_LOGGER;
+    this.publishOutages = new OutageLog(this.logger, "publishing");
     const read = (path?: string) => (path === undefined ? undefined : readFileSync(path));
     const files = { ca: read(caFile), cert: read(certFile), key: read(keyFile) };
     this.#https = new https.Agent({
@@ -90,10 +106,16 @@ export class Transport {
     this.checkOpen();
     const index = this.#current;
     try {
-      const reply = await this.#exchange(this.#nodes[index] as URL, call);
+      const [node, token] = [this.#nodes[index] as URL, await this.#credentials.token()];
+      let reply = await this.#exchange(node, call, token);
+      const fresh = reply.status === 401 ? await this.#credentials.token(token) : token;
+      if (fresh !== token) reply = await this.#exchange(node, call, fresh);
+      this.#untrusted.delete(index);
       if (reply.status < 200 || reply.status > 299) throw parseProblem(reply);
       return decode(reply.body);
     } catch (error) {
+      if (isCertificateError(error)) this.#untrusted.add(index);
+      else this.#untrusted.delete(index);
       const isNodeFailure =
         isTransient(error) && !(error instanceof ApiError && error.status < 500);
       if (isNodeFailure && !call.signal?.aborted) this.failOver(index);
@@ -104,22 +126,27 @@ export class Transport {
   /** Repeats an idempotent request until it succeeds, fails for good, or runs out of time. */
   async request<T>(call: Call, decode: (body: Buffer) => T): Promise<T> {
     const deadline = performance.now() + (call.retryTimeoutMs ?? this.#retryTimeoutMs);
-    let untrusted = 0;
+    const signal = call.retrySignal ?? call.signal;
     for (let failures = 1; ; failures++) {
       try {
         return await this.attempt(call, decode);
       } catch (error) {
-        if (!isTransient(error) || call.signal?.aborted) throw error;
-        if (error instanceof ConnectionError && error.phase === "certificate") untrusted++;
+        if (!this.isRetriable(error) || signal?.aborted) throw error;
         const delayMs = backoffMs(failures, error);
         const isLate = performance.now() + delayMs > deadline;
         // Nodes that cannot be reached do not use up the turn of the others.
         const hasUntriedNodes = error instanceof ConnectionError && failures < this.#nodes.length;
-        if ((isLate && !hasUntriedNodes) || untrusted >= this.#nodes.length) throw error;
+        if (isLate && !hasUntriedNodes) throw error;
         call.onRetry?.(error as Error);
-        await sleep(delayMs, undefined, { signal: call.signal });
+        await sleep(delayMs, undefined, { signal });
       }
     }
+  }
+
+  /** Reports whether another attempt may succeed. Waiting does not repair a certificate. */
+  isRetriable(error: unknown): boolean {
+    if (isCertificateError(error)) return this.#untrusted.size < this.#nodes.length;
+    return isTransient(error);
   }
 
   /** Like `request`, for a JSON response. */
@@ -151,7 +178,8 @@ export class Transport {
     this.#https.destroy();
   }
 
-  #exchange(node: URL, call: Call): Promise<Reply> {
+  #exchange(node: URL, call: Call, token: string | undefined): Promise<Reply> {
+    this.checkOpen();
     const isTls = node.protocol === "https:";
     const isBatch = Buffer.isBuffer(call.body);
     const body = isBatch ? (call.body as Buffer) : call.body && JSON.stringify(call.body);
@@ -161,7 +189,8 @@ export class Transport {
       agent: isTls ? this.#https : this.#http,
       signal: call.signal,
       headers: {
-        ...this.#authorization,
+        ...call.headers,
+        ...(token !== undefined && { authorization: `Bearer ${token}` }),
         accept: call.binary ? MEDIA_TYPE : "application/json",
         ...(body && { "content-type": isBatch ? MEDIA_TYPE : "application/json" }),
       },
@@ -184,6 +213,8 @@ function complete(
       const socket = request.socket;
       const isUntrusted = socket instanceof TLSSocket && Boolean(socket.authorizationError);
       if (phase === "connect" && isUntrusted) phase = "certificate";
+      // In TLS 1.3, the node's verdict on the client's certificate follows the handshake.
+      if (/ alert (\w+ )?(certificate|unknown ca)/.test(cause.message)) phase = "certificate";
       reject(new ConnectionError(node.origin, cause, phase));
       request.destroy();
     };
@@ -212,6 +243,10 @@ function complete(
     });
     request.end(body);
   });
+}
+
+function isCertificateError(error: unknown): boolean {
+  return error instanceof ConnectionError && error.phase === "certificate";
 }
 
 function parseNode(text: string, index: number): URL {

@@ -58,3 +58,22 @@ test("invalid options are rejected without showing secrets", async (t) => {
   assert.throws(() => client.producer({ deliveryTimeoutMs: 100_001 }), RangeError);
   await assert.rejects(client.consumer({ topics: ["t"] }), /exactly one/);
 });
+
+test("createTopic updates a topic that another client has just created", async (t) => {
+  const replies = [problem(404), problem(412), TOPICS];
+  const { client, requests } = await mockNode(t, () => replies.shift());
+  await client.createTopic("t");
+  assert.equal(requests.map(({ method }) => method).join(), "PATCH,PUT,PATCH");
+  assert.equal(requests[1].headers["if-none-match"], "*");
+});
+
+test("a failed token provider is retried, and its token is shared", async (t) => {
+  const { url, requests } = await mockNode(t, () => TOPICS);
+  const tokens = ["", "first", "second"];
+  const client = new Client({ nodes: [url], tokenProvider: async () => tokens.shift() });
+  await Promise.all([client.listTopics(), client.listTopics()]);
+  assert.equal(
+    requests.map(({ headers }) => headers.authorization).join(),
+    "Bearer first,Bearer first",
+  );
+});

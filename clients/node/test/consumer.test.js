@@ -37,18 +37,18 @@ test("close sends acks in a batch, and returns the rest by leaving", async (t) =
   assert.equal(await consumer.receive(), null);
 });
 
-test("close of a subscription nacks what was not handed out", async (t) => {
+test("close of a subscription releases what was not handed out", async (t) => {
   const { consumer, tokens } = await open(t, [pulled(range(3))], { subscription: "s" });
   await consumer.receive();
   await consumer.close();
-  assert.deepEqual(tokens("nack"), ["t1,t2"]);
+  assert.deepEqual(tokens("release"), ["t1,t2"]);
 });
 
 test("close interrupts a long poll, and keeps a subscription", async (t) => {
   const { consumer, requests, sent } = await open(t, [], { subscription: "s" });
   const receiving = consumer.receive();
   await until(() => sent("messages").length > 0);
-  await consumer.close();
+  await consumer.close(100);
   assert.equal(await receiving, null);
   assert.ok(requests.every(({ method }) => method !== "DELETE"));
 });
@@ -81,7 +81,7 @@ for (const [name, options] of [
       options,
     );
     await consumer.receive();
-    await until(() => tokens("nack").includes("t1"));
+    await until(() => tokens("release").includes("t1"));
     assert.equal((await consumer.receive()).offset, 9);
     await consumer.close();
   });
@@ -117,16 +117,16 @@ for (const verb of ["ack", "heartbeat"]) {
   });
 }
 
-test("default warning omits the text of a handler's error", async (t) => {
+test("default warning has the stack of a handler's error", async (t) => {
   const warn = t.mock.method(process, "emitWarning", () => {});
   const { consumer } = await open(t, [pulled(range(1))], { onError: undefined });
   await consumer.run(() => {
     consumer.close();
-    throw new SyntaxError("secret");
+    throw new SyntaxError("no database");
   });
   const warning = inspect(warn.mock.calls.map((call) => call.arguments));
-  assert.match(warning, /SyntaxError/);
-  assert.doesNotMatch(warning, /secret/);
+  assert.match(warning, /SyntaxError: no database/);
+  assert.match(warning, /consumer.test.js/);
 });
 
 test("member survives failures and joins again; a deleted subscription is an error", async (t) => {
@@ -184,3 +184,28 @@ for (const allowPlaintext of [false, true]) {
     await consumer.close();
   });
 }
+
+test("close releases the messages of an open pull", async (t) => {
+  let respond;
+  const pulls = [new Promise((resolve) => (respond = resolve))];
+  const { consumer, sent, tokens } = await open(t, pulls, { subscription: "s" });
+  const receiving = consumer.receive();
+  await until(() => sent("messages").length > 0);
+  const closing = consumer.close();
+  respond(pulled(range(1)));
+  await closing;
+  assert.deepEqual([await receiving, tokens("release")], [null, ["t0"]]);
+});
+
+test("an updated backoff replaces the default delay", async (t) => {
+  const replies = { g: { body: { ack_wait: 30, backoff: [1] } } };
+  const { consumer, sent } = await open(t, [pulled(range(1))], { replies });
+  await assert.rejects(consumer.update({ max_deliver: 1 }), /not one of/);
+  await consumer.update({ backoffMs: [1_000] });
+  await consumer.run(() => {
+    consumer.close();
+    throw new Error("failed");
+  });
+  assert.deepEqual(sent("g")[0].json, { backoff: ["1000ms"] });
+  assert.deepEqual(sent("nack")[0].json, { tokens: ["t0"] });
+});

@@ -1,10 +1,14 @@
 // The conformance driver; see ../../README.md.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import http from "node:http";
+import { text } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { Client, Keyring, NotStoredError } from "sprawl-client";
+import { Client, CloseError, Keyring, NotStoredError } from "sprawl-client";
 
+const ms = (seconds) => seconds && Math.round(seconds * 1000);
 const print = (line) => process.stdout.write(`${JSON.stringify(line)}\n`);
 
 async function admin(client, { topic, partitions }) {
@@ -38,17 +42,55 @@ async function produce(client, { topic, count, keys, rate, traceparent, keyring 
   }
 }
 
-async function consume(client, { topic, group, subscription, count, ack_wait, hold, keyring }) {
-  const ackWaitMs = ack_wait && Math.round(ack_wait * 1000);
-  const source = { topics: [topic], group, subscription, from: "earliest" };
-  const seen = new Set();
-  for await (const message of await client.consumer({ ...source, ackWaitMs, keyring })) {
+async function manage(client, { topic, partitions, subscription, max_deliver, seek }) {
+  await client.createTopic(topic, { partitions });
+  await client.updateSubscription(subscription, { maxDeliver: max_deliver });
+  await client.seek(subscription, seek);
+}
+
+function openConsumer(client, { topic, group, subscription, keyring, concurrency, ...settings }) {
+  return client.consumer({
+    topics: [topic],
+    group,
+    subscription,
+    keyring,
+    concurrency,
+    from: "earliest",
+    pollWaitMs: 200,
+    ackWaitMs: ms(settings.ack_wait),
+    sessionTimeoutMs: ms(settings.session_timeout),
+    retryDelayMs: ms(settings.retry_delay),
+    backoffMs: settings.backoff?.map(ms),
+    maxDeliver: settings.max_deliver,
+    updateExisting: settings.update_existing,
+  });
+}
+
+async function work(client, settings) {
+  const consumer = await openConsumer(client, settings);
+  const running = consumer.run(async ({ key, text: payload, attempt }) => {
+    const request = http.request(settings.handler, { method: "POST", agent: false });
+    request.on("socket", (socket) => socket.unref());
+    request.end(JSON.stringify({ key, payload, attempt }));
+    const [response] = await once(request, "response");
+    const body = await text(response);
+    if (response.statusCode !== 200) throw new Error(body);
+  });
+  await Promise.race([running, text(process.stdin)]);
+}
+
+async function consume(client, { count, hold, seek, ...settings }) {
+  const [consumer, seen] = [await openConsumer(client, settings), new Set()];
+  for await (const message of consumer) {
     const { key, partition, offset, attempt, traceparent = null } = message;
     if (message.error) print({ partition, offset, error: "decryption" });
     else print({ key, payload: message.text, partition, offset, attempt, traceparent });
     if (hold) await sleep(hold * 1000);
     message.ack();
-    if (seen.add(`${partition}/${offset}`).size >= count) break;
+    if (seen.add(`${partition}/${offset}`).size < count) continue;
+    if (seek === undefined) break;
+    await consumer.seek(seek);
+    seek = undefined;
   }
 }
 
@@ -66,17 +108,22 @@ async function bench(client, { topic, seconds, keyring }) {
   print({ messages, seconds: (performance.now() - start) / 1000 });
 }
 
-const command = { admin, produce, consume, bench }[process.argv[2]];
+const command = { admin, manage, produce, consume, work, bench }[process.argv[2]];
 if (!command || process.argv.length !== 4) {
-  console.error("usage: driver.js admin|produce|consume|bench JSON");
+  console.error("usage: driver.js admin|manage|produce|consume|work|bench JSON");
   process.exit(2);
 }
 const settings = JSON.parse(process.argv[3], (_, value) => value ?? undefined);
 const keyring = settings.keyring && Keyring.fromFile(settings.keyring);
 const { nodes, token, ca_cert: caFile, client_cert: certFile, client_key: keyFile } = settings;
-const client = new Client({ nodes, token, caFile, certFile, keyFile });
+const { tokens } = settings;
+const tokenProvider = tokens && (() => (tokens.length > 1 ? tokens.shift() : tokens[0]));
+const credentials = { token, tokenProvider, caFile, certFile, keyFile };
+const client = new Client({ nodes, ...credentials, closeTimeoutMs: ms(settings.close_timeout) });
 try {
-  await command(client, { ...settings, keyring });
-} finally {
-  await client.close();
+  await command(client, { ...settings, keyring }).finally(() => client.close());
+} catch (error) {
+  if (!(error instanceof CloseError)) throw error;
+  print({ unsent: error.unsent, unsettled: error.unsettled });
+  process.exitCode = 1;
 }

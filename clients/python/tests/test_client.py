@@ -62,6 +62,18 @@ def test_mutual_tls(start_node, tmp_path):
     url = start_node(tls=tls).url
     with Client(url, ca_cert=certificate, client_cert=certificate, client_key=key) as client:
         assert client.list_topics() == client.list_topics() == []
-    for arguments in ({"ca_cert": certificate, "retry_timeout": 0}, {}):
-        with Client(url, **arguments) as client, pytest.raises(TransportError):
+    for arguments in ({"ca_cert": certificate}, {}):
+        with Client(url, **arguments) as client, pytest.raises(TransportError, match="certificate"):
             client.list_topics()
+
+
+def test_create_topic_updates_a_topic_that_another_client_has_just_created(node, client):
+    node.script("t", problem(404), problem(412))
+    client.create_topic("t", partitions=2)
+    assert [r.headers["If-None-Match"] for r in node.requests] == [None, "*", None]
+
+
+def test_failed_token_provider_is_retried_and_its_token_is_cached(node):
+    with Client(node.url, token_provider=iter([None, "first", "second"]).__next__) as client:
+        assert client.list_topics() == client.list_topics()
+    assert [r.headers["Authorization"] for r in node.requests] == ["Bearer first"] * 2

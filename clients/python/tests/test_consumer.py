@@ -4,9 +4,10 @@ import asyncio
 import threading
 
 import pytest
-from mock_node import DROP, WAIT_SECONDS, problem, wait_for
+from mock_node import DROP, WAIT_SECONDS, problem, pull_response, wait_for
 
 from sprawl import ApiError, AsyncClient, ClosedError, ConsumerOptions, DecryptionError, Keyring
+from sprawl._pacing import Retries, Window
 
 
 def messages(keys):
@@ -49,12 +50,12 @@ def test_extension_stops_at_max_lease_and_heartbeats_continue(node, client):
     wait_for(lambda: any(r.time > node.seen("extend")[-1].time for r in node.seen("heartbeat")))
 
 
-def test_close_of_a_subscription_nacks_what_was_not_handed_out(node, client):
+def test_close_of_a_subscription_releases_what_was_not_handed_out(node, client):
     node.deliver(*messages("abc"))
     with client.subscribe("s", "t") as consumer:
         consumer.receive().ack()
         held = consumer.receive()
-    assert (node.tokens("ack"), node.tokens("nack"), node.seen("delete")) == (["t0"], ["t2"], [])
+    assert (node.tokens("ack"), node.tokens("release"), node.seen("delete")) == (["t0"], ["t2"], [])
     assert consumer.receive() is None
     with pytest.raises(ClosedError):
         held.ack()
@@ -68,7 +69,7 @@ def test_close_waits_for_the_handler_and_then_leaves(node, client):
     assert entered.wait(WAIT_SECONDS)
     closer = threading.Thread(target=consumer.close)
     closer.start()
-    wait_for(lambda: consumer._is_stopped)
+    wait_for(lambda: consumer._inbox.is_stopped)
     release.set()
     closer.join()
     assert [r.route for r in node.requests[-2:]] == ["ack", "delete"]
@@ -80,14 +81,14 @@ def test_failed_handler_nacks_and_a_group_skips_the_rest_of_the_key(node, client
     def handle(message):
         handled.append(message.offset)
         if message.offset == 0:
-            raise ValueError("secret")
+            raise ValueError("no database")
         consumer.stop()
 
     node.deliver(*messages("aab"))
     with client.join("g", "t") as consumer:
         consumer.run(handle)
     assert (handled, node.tokens("nack"), node.tokens("ack")) == ([0, 2], ["t0"], ["t2"])
-    assert "ValueError" in caplog.text and "secret" not in caplog.text
+    assert "ValueError: no database" in caplog.text and "in handle" in caplog.text
 
 
 def test_dead_letter_discards_only_the_revoked_messages(node, client):
@@ -160,3 +161,83 @@ def test_async_consumer_survives_cancellation_and_closes_gracefully(node):
 
     asyncio.run(main())
     assert (node.tokens("ack"), len(node.seen("delete"))) == (["t0"], 1)
+
+
+def test_close_releases_the_messages_of_an_open_pull(node, client):
+    consumer = client.subscribe("s", "t")
+
+    def respond_during_close(_):
+        wait_for(lambda: consumer._inbox.is_stopped)
+        return 200, {}, pull_response(*messages("a"))
+
+    node.script("messages", respond_during_close)
+    assert consumer.receive(0) is None
+    wait_for(lambda: node.seen("messages"))
+    consumer.close()
+    assert node.tokens("release") == ["t0"]
+
+
+def test_async_handlers_overlap_by_key_and_cancellation_releases(node):
+    async def main():
+        entered = asyncio.Queue()
+
+        async def handle(message):
+            entered.put_nowait(message.offset)
+            await asyncio.Event().wait()
+
+        async with AsyncClient(node.url) as client:
+            consumer = await client.subscribe("s", "t", ConsumerOptions(concurrency=2))
+            running = asyncio.create_task(consumer.run(handle))
+            assert [await entered.get(), await entered.get()] == [0, 2]
+            running.cancel()
+            await asyncio.wait([running])
+            assert entered.empty()
+
+    node.deliver(*messages("aabc"))
+    asyncio.run(main())
+    assert (sorted(node.tokens("release")), node.seen("nack")) == (["t0", "t1", "t2", "t3"], [])
+
+
+@pytest.mark.parametrize("concurrency", [1, 3])
+def test_async_run_resumes_after_a_pause(node, concurrency):
+    async def main():
+        async def handle(message):
+            if message.offset < 12:
+                raise ConnectionError
+            consumer.stop()
+
+        async with AsyncClient(node.url) as client:
+            options = ConsumerOptions(concurrency=concurrency, retry_delay=0.02)
+            consumer = await client.subscribe("s", "t", options)
+            await consumer.run(handle)
+
+    node.deliver(*messages("a" * 13))
+    asyncio.run(main())
+    assert (len(node.tokens("nack")), node.tokens("ack")) == (12, ["t12"])
+
+
+def test_updated_backoff_replaces_the_default_delay(node, client):
+    node.script("g", (200, {}, {"ack_wait": 30, "backoff": [1]}))
+    node.deliver(*messages("a"))
+    with client.join("g", "t") as consumer:
+        consumer.update(backoff=["1s"])
+        consumer.run(lambda _: (consumer.stop(), 1 / 0))
+    assert node.seen("g")[0].body == {"backoff": ["1s"]}
+    assert node.seen("nack")[0].body == {"tokens": ["t0"]}
+
+
+def test_window_doubles_while_fast_and_shrinks_at_once():
+    window, sizes = Window(10), [1]
+    for elapsed in (0, 0, 0, 0, 0.3, 5):
+        window.on_response(sizes[-1], 0)
+        sizes.append(window.next_size(elapsed))
+    assert sizes == [1, 2, 4, 8, 10, 3, 1]
+
+
+def test_retry_delays_grow_and_repeated_failures_pause_until_a_success():
+    retries = Retries(ConsumerOptions())
+    assert [retries.on_failure(n, 50) for n in range(1, 10)] == [2, 8, 32, 128, *[300] * 5]
+    assert retries.resume_at == 0
+    assert (retries.on_failure(10_000, 50), retries.resume_at) == (300, 52)
+    retries.on_success()
+    assert retries.resume_at == 0

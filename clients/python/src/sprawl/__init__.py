@@ -1,5 +1,6 @@
 """Client for the Sprawl pub/sub broker, with blocking and asyncio APIs."""
 
+from . import _namespace
 from ._aio import AsyncClient, AsyncConsumer, AsyncProducer
 from ._client import Client
 from ._codec import Receipt
@@ -7,6 +8,7 @@ from ._consumer import Consumer
 from ._errors import (
     ApiError,
     ClosedError,
+    CloseError,
     DecryptionError,
     KeyringError,
     NotStored,
@@ -26,6 +28,7 @@ __all__ = [
     "AsyncConsumer",
     "AsyncProducer",
     "Client",
+    "CloseError",
     "ClosedError",
     "Consumer",
     "ConsumerOptions",
@@ -42,3 +45,5 @@ __all__ = [
     "SprawlError",
     "TransportError",
 ]
+
+_namespace.install()

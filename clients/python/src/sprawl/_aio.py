@@ -6,25 +6,28 @@ import asyncio
 import contextlib
 import functools
 import threading
+import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
-from ._client import RETRY_TIMEOUT_SECONDS, TIMEOUT_SECONDS, Client, FilePath, Json
+from ._client import CLOSE_TIMEOUT_SECONDS, RETRY_TIMEOUT_SECONDS, TIMEOUT_SECONDS, Client, FilePath
 from ._codec import Receipt
-from ._consumer import Consumer, settling
+from ._consumer import Consumer
+from ._dispatch import CALLS_PER_YIELD
+from ._fork import ProcessLocal
 from ._lane import Outcome
 from ._message import Message
-from ._options import ConsumerOptions, ProducerOptions
+from ._options import ConsumerOptions, ProducerOptions, deadline_after
 from ._producer import Producer, buffer_timeout
-
-#: `send` and `receive` let other tasks run at least once in this many calls.
-CALLS_PER_YIELD = 256
+from ._subscription import Json, Position
 
 
-class AsyncProducer:
+class AsyncProducer(ProcessLocal):
     """The asyncio form of `Producer`, for use on one event loop."""
 
     def __init__(self, producer: Producer) -> None:
         self._producer = producer
+
+    def _reset(self) -> None:
         self._admission = asyncio.Lock()
         self._calls = 0
         self._outcomes_lock = threading.Lock()
@@ -47,6 +50,7 @@ class AsyncProducer:
 
         Cancelling the future does not withdraw the message.
         """
+        self._enter_process()
         producer = self._producer
         future: asyncio.Future[Receipt] = asyncio.get_running_loop().create_future()
         resolve = functools.partial(self._on_outcome, future)
@@ -65,24 +69,29 @@ class AsyncProducer:
 
     async def flush(self) -> None:
         """Waits until every earlier message has its outcome. Failures are in the futures."""
-        await self._flush(is_closing=False)
+        self._enter_process()
+        async with self._admission:
+            is_done = self._producer._begin_flush()
+        await self._producer._changed.until(is_done)
+        self._resolve_futures()
 
-    async def close(self) -> None:
-        """Flushes, and stops the sending threads."""
-        await self._flush(is_closing=True)
-        await asyncio.to_thread(self._producer.close)
+    async def close(self, timeout: float | None = None) -> None:
+        """Flushes, and raises `CloseError` if messages remain after `timeout` seconds."""
+        self._enter_process()
+        deadline = deadline_after(timeout, self._producer._close_timeout)
+        # Sends that wait for buffer space come first.
+        with contextlib.suppress(asyncio.TimeoutError):
+            await asyncio.wait_for(self.flush(), deadline - time.monotonic())
+        try:
+            await asyncio.to_thread(self._producer._close, deadline)
+        finally:
+            self._resolve_futures()
 
     async def __aenter__(self) -> AsyncProducer:  # noqa: PYI034 - Self needs Python 3.11.
         return self
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
-
-    async def _flush(self, *, is_closing: bool) -> None:
-        async with self._admission:
-            is_done = self._producer._begin_flush(is_closing=is_closing)
-        await self._producer._changed.until(is_done)
-        self._resolve_futures()
 
     def _on_outcome(self, future: asyncio.Future[Receipt], outcome: Outcome) -> None:
         """Runs on a sending thread, and wakes the loop once for many outcomes."""
@@ -117,17 +126,17 @@ class AsyncConsumer:
 
         Cancellation loses no message.
         """
-        consumer, message = self._consumer, None
+        inbox, message = self._consumer._inbox, None
 
         def take() -> bool:
             nonlocal message
-            message = consumer._take()
-            return message is not None or consumer._is_stopped
+            message = inbox.take()
+            return message is not None or inbox.is_stopped
 
         self._calls += 1
         if self._calls % CALLS_PER_YIELD == 0:
             await asyncio.sleep(0)
-        await consumer._changed.until(take, timeout)
+        await inbox.changed.until(take, timeout)
         return message
 
     def __aiter__(self) -> AsyncConsumer:
@@ -139,11 +148,22 @@ class AsyncConsumer:
         raise StopAsyncIteration
 
     async def run(self, handler: Callable[[Message], Awaitable[object]]) -> None:
-        """Handles messages until stopped. Acks when the handler returns, and nacks if it raises."""
-        with self._consumer._handling(asyncio.current_task()):
-            async for message in self:
-                with settling(message):
-                    await handler(message)
+        """Handles messages until stopped, in other tasks if `concurrency` is above 1.
+
+        Acks when the handler returns. If it raises, logs the error and nacks with a delay.
+        Cancellation returns the handlers' messages without using up an attempt.
+        """
+        await self._consumer._dispatcher.run_async(handler)
+
+    async def seek(
+        self, to: Position, *, topic: str | None = None, partition: int | None = None
+    ) -> list[Json]:
+        """Works like `AsyncClient.seek`, and also discards this consumer's prefetched messages."""
+        return await asyncio.to_thread(self._consumer.seek, to, topic=topic, partition=partition)
+
+    async def update(self, **settings: object) -> Json:
+        """Changes only the given delivery settings of the subscription or group."""
+        return await asyncio.to_thread(self._consumer.update, **settings)
 
     def stop(self) -> None:
         """Ends iteration and `run`. Messages can be settled until `close`."""
@@ -153,10 +173,11 @@ class AsyncConsumer:
         """Waits until earlier acks and nacks are sent, and raises if any could not be."""
         await asyncio.to_thread(self._consumer.flush)
 
-    async def close(self) -> None:
+    async def close(self, timeout: float | None = None) -> None:
         """Waits for handlers, sends acks, returns buffered messages and leaves the group."""
-        self._consumer._stop_waiting_for(asyncio.current_task())
-        await asyncio.to_thread(self._consumer.close)
+        deadline = deadline_after(timeout, self._consumer._close_timeout)
+        self._consumer._begin_close(deadline, asyncio.current_task())
+        await asyncio.to_thread(self._consumer._close, deadline)
 
     async def __aenter__(self) -> AsyncConsumer:  # noqa: PYI034 - Self needs Python 3.11.
         return self
@@ -178,6 +199,8 @@ class AsyncClient:
         client_key: FilePath | None = None,
         timeout: float = TIMEOUT_SECONDS,
         retry_timeout: float = RETRY_TIMEOUT_SECONDS,
+        close_timeout: float = CLOSE_TIMEOUT_SECONDS,
+        token_provider: Callable[[], str] | None = None,
     ) -> None:
         self._client = Client(
             nodes,
@@ -187,6 +210,8 @@ class AsyncClient:
             client_key=client_key,
             timeout=timeout,
             retry_timeout=retry_timeout,
+            close_timeout=close_timeout,
+            token_provider=token_provider,
         )
 
     def producer(self, options: ProducerOptions | None = None) -> AsyncProducer:
@@ -205,8 +230,18 @@ class AsyncClient:
         """Joins a consumer group, creating it if necessary. Its members divide the partitions."""
         return await _open(lambda: self._client.join(group, topics, options))
 
+    async def update_subscription(self, id: str, **settings: object) -> Json:
+        """Changes only the given delivery settings of a subscription or group."""
+        return await asyncio.to_thread(self._client.update_subscription, id, **settings)
+
+    async def seek(
+        self, id: str, to: Position, *, topic: str | None = None, partition: int | None = None
+    ) -> list[Json]:
+        """Moves a subscription or group to `earliest`, `latest`, an offset or a time."""
+        return await asyncio.to_thread(self._client.seek, id, to, topic=topic, partition=partition)
+
     async def create_topic(self, name: str, **settings: object) -> Json:
-        """Creates a topic, or replaces its configuration. Omitted settings take their defaults."""
+        """Creates a topic. If it exists, changes only the given settings."""
         return await asyncio.to_thread(self._client.create_topic, name, **settings)
 
     async def update_topic(self, name: str, **settings: object) -> Json:
@@ -225,11 +260,12 @@ class AsyncClient:
         """Deletes a topic with its messages."""
         await asyncio.to_thread(self._client.delete_topic, name)
 
-    async def close(self) -> None:
+    async def close(self, timeout: float | None = None) -> None:
         """Closes the client's consumers, then its producers, then its connections."""
-        for consumer in self._client._consumers():
-            consumer._stop_waiting_for(asyncio.current_task())
-        await asyncio.to_thread(self._client.close)
+        deadline = deadline_after(timeout, self._client._close_timeout)
+        for consumer in self._client._children_of(Consumer):
+            consumer._begin_close(deadline, asyncio.current_task())
+        await asyncio.to_thread(self._client.close, timeout)
 
     async def __aenter__(self) -> AsyncClient:  # noqa: PYI034 - Self needs Python 3.11.
         return self

@@ -2,31 +2,44 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import ssl
 import threading
 import weakref
-from collections.abc import Sequence
-from typing import Any, TypeVar
+from collections.abc import Callable, Sequence
+from typing import TypeVar
 
+from . import _subscription
 from ._consumer import Consumer
-from ._options import DURATION_SECONDS_MAX, ConsumerOptions, ProducerOptions, check_range
+from ._credentials import Credentials
+from ._errors import ApiError, CloseError, SprawlError, close_error
+from ._fork import ProcessLocal
+from ._options import (
+    DURATION_SECONDS_MAX,
+    ConsumerOptions,
+    ProducerOptions,
+    check_range,
+    deadline_after,
+)
 from ._producer import Producer
+from ._senders import Senders
+from ._subscription import Json, Position
 from ._transport import Transport, segment
 
 FilePath = str | os.PathLike[str]
-Json = dict[str, Any]
 Child = TypeVar("Child", Producer, Consumer)
 
-TIMEOUT_SECONDS, RETRY_TIMEOUT_SECONDS = 15, 30
+TIMEOUT_SECONDS, RETRY_TIMEOUT_SECONDS, CLOSE_TIMEOUT_SECONDS = 15, 30, 20
 
 
-class Client:
-    """Connections to a cluster. Safe to share between threads, but not across a fork.
+class Client(ProcessLocal):
+    """Connections to a cluster. Safe to share between threads, and to use after a fork.
 
     `timeout` limits each wait for a node. `retry_timeout` limits the retries of administration,
     joins and acks. `client_key` defaults to the file of `client_cert`.
+
+    `token_provider` returns the current token. It is called on any thread: once a minute, and
+    when a node rejects the token.
     """
 
     def __init__(
@@ -39,9 +52,12 @@ class Client:
         client_key: FilePath | None = None,
         timeout: float = TIMEOUT_SECONDS,
         retry_timeout: float = RETRY_TIMEOUT_SECONDS,
+        close_timeout: float = CLOSE_TIMEOUT_SECONDS,
+        token_provider: Callable[[], str] | None = None,
     ) -> None:
         check_range("timeout", timeout, 0.001, DURATION_SECONDS_MAX)
         check_range("retry_timeout", retry_timeout, 0, DURATION_SECONDS_MAX)
+        check_range("close_timeout", close_timeout, 0, DURATION_SECONDS_MAX)
         if client_key and not client_cert:
             raise ValueError("client_key needs client_cert")
         tls = None
@@ -50,14 +66,20 @@ class Client:
             if client_cert:
                 tls.load_cert_chain(client_cert, client_key)
         urls = nodes.split(",") if isinstance(nodes, str) else nodes
-        self._transport = Transport(urls, token, tls, timeout, retry_timeout)
-        self._lock = threading.Lock()
+        self._transport = Transport(
+            urls, Credentials(token, token_provider), tls, timeout, retry_timeout
+        )
+        self._senders, self._close_timeout = Senders(), close_timeout
         self._children: weakref.WeakSet[Producer | Consumer] = weakref.WeakSet()
+
+    def _reset(self) -> None:
+        self._lock = threading.Lock()
 
     def producer(self, options: ProducerOptions | None = None) -> Producer:
         """Creates a producer."""
         self._transport.check_open()
-        return self._adopt(Producer(self._transport, options or ProducerOptions()))
+        options = options or ProducerOptions()
+        return self._adopt(Producer(self._transport, self._senders, options, self._close_timeout))
 
     def subscribe(
         self, id: str, topics: str | Sequence[str], options: ConsumerOptions | None = None
@@ -71,9 +93,29 @@ class Client:
         """Joins a consumer group, creating it if necessary. Its members divide the partitions."""
         return self._consumer(group, topics, options, is_group=True)
 
+    def update_subscription(self, id: str, **settings: object) -> Json:
+        """Changes only the given delivery settings of a subscription or group."""
+        return _subscription.update(self._transport, id, settings)
+
+    def seek(
+        self, id: str, to: Position, *, topic: str | None = None, partition: int | None = None
+    ) -> list[Json]:
+        """Moves a subscription or group to `earliest`, `latest`, an offset or a time."""
+        return _subscription.seek(self._transport, id, to, topic, partition)
+
     def create_topic(self, name: str, **settings: object) -> Json:
-        """Creates a topic, or replaces its configuration. Omitted settings take their defaults."""
-        return self._topic("PUT", name, settings)
+        """Creates a topic. If it exists, changes only the given settings."""
+        try:
+            return self._topic("PATCH", name, settings)
+        except ApiError as error:
+            if error.status != 404:
+                raise
+        try:
+            return self._topic("PUT", name, settings, {"If-None-Match": "*"})
+        except ApiError as error:
+            if error.status != 412:
+                raise
+        return self._topic("PATCH", name, settings)
 
     def update_topic(self, name: str, **settings: object) -> Json:
         """Changes only the given settings, and returns the configuration."""
@@ -91,14 +133,36 @@ class Client:
         """Deletes a topic with its messages."""
         self._topic("DELETE", name)
 
-    def close(self) -> None:
-        """Closes the client's consumers, then its producers, then its connections."""
-        with self._lock:
-            children = sorted(self._children, key=lambda child: isinstance(child, Consumer))
-        with contextlib.ExitStack() as stack:
-            stack.callback(self._transport.close)
-            for child in children:
-                stack.callback(child.close)
+    def close(self, timeout: float | None = None) -> None:
+        """Closes the client's consumers, then its producers, then its connections.
+
+        Raises `CloseError` if work remains after `timeout` seconds, by default `close_timeout`.
+        """
+        deadline = deadline_after(timeout, self._close_timeout)
+        for producer in self._children_of(Producer):
+            producer._begin_flush()
+        errors: list[SprawlError] = []
+
+        def close_all(kind: type[Child]) -> None:
+            for child in self._children_of(kind):
+                try:
+                    child._close(deadline)
+                except SprawlError as error:
+                    errors.append(error)
+
+        try:
+            # All consumers start to close first, so that a stuck one does not use up their time.
+            for consumer in self._children_of(Consumer):
+                consumer._begin_close(deadline)
+            close_all(Consumer)
+            close_all(Producer)
+        finally:
+            self._transport.close()
+        if late := [error for error in errors if isinstance(error, CloseError)]:
+            unsent, unsettled = sum(e.unsent for e in late), sum(e.unsettled for e in late)
+            raise close_error(unsent=unsent, unsettled=unsettled) from late[0].__cause__
+        if errors:
+            raise errors[0]
 
     def __enter__(self) -> Client:  # noqa: PYI034 - Self needs Python 3.11.
         return self
@@ -106,12 +170,15 @@ class Client:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _consumers(self) -> list[Consumer]:
+    def _children_of(self, kind: type[Child]) -> list[Child]:
+        self._enter_process()
         with self._lock:
-            return [child for child in self._children if isinstance(child, Consumer)]
+            return [child for child in self._children if isinstance(child, kind)]
 
-    def _topic(self, method: str, name: str, body: object = None) -> Json:
-        return self._transport.call(method, f"/topics/{segment(name)}", body) or {}
+    def _topic(
+        self, method: str, name: str, body: object = None, headers: dict[str, str] | None = None
+    ) -> Json:
+        return self._transport.call(method, f"/topics/{segment(name)}", body, headers=headers) or {}
 
     def _consumer(
         self,
@@ -123,9 +190,12 @@ class Client:
     ) -> Consumer:
         topics = [topics] if isinstance(topics, str) else topics
         options = options or ConsumerOptions()
-        return self._adopt(Consumer(self._transport, topics, name, is_group, options))
+        return self._adopt(
+            Consumer(self._transport, topics, name, is_group, options, self._close_timeout)
+        )
 
     def _adopt(self, child: Child) -> Child:
+        self._enter_process()
         with self._lock:
             self._children.add(child)
         return child

@@ -29,6 +29,15 @@ class TransportError(RequestError):
     """Failure to connect, or to receive a valid response."""
 
 
+class CloseError(TransportError):
+    """`close` gave up on unfinished work. The object is closed nevertheless."""
+
+    #: Messages that failed at the deadline. Their futures tell whether they may be stored.
+    unsent = 0
+    #: Received messages whose handler or settlement did not finish. They may be delivered again.
+    unsettled = 0
+
+
 class PublishError(SprawlError):
     """Failure to publish the message with the id `id`."""
 
@@ -52,7 +61,7 @@ class KeyringError(SprawlError, ValueError):
 
 
 class ClosedError(SprawlError):
-    """The client, producer or consumer is closed."""
+    """The client, producer or consumer is closed, or belongs to the parent of a fork."""
 
 
 def api_error(
@@ -61,6 +70,12 @@ def api_error(
     error = ApiError(detail, status, type)
     error.is_retriable = status in RETRIABLE_STATUSES
     error.is_ambiguous, error.retry_after = is_ambiguous, retry_after
+    return error
+
+
+def close_error(*, unsent: int = 0, unsettled: int = 0) -> CloseError:
+    error = CloseError(f"closed with {unsent} messages not sent and {unsettled} not settled")
+    error.unsent, error.unsettled = unsent, unsettled
     return error
 
 

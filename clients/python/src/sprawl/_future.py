@@ -5,20 +5,26 @@ to track. Few futures are ever waited on, so this one creates it at the first wa
 """
 
 import _thread
+import os
 import threading
 from concurrent.futures import Future
 from concurrent.futures._base import PENDING
 
 from ._codec import Receipt
+from ._errors import ClosedError
 from ._lane import Outcome
 
 
 class _LazyCondition(_thread.RLock):  # type: ignore[misc]  # Only the type stub is final.
     """A lock with the two methods of a condition that `Future` calls while it holds the lock."""
 
+    __slots__ = ("__dict__", "pid")
+    pid: int
     _waiters: threading.Condition | None = None
 
     def wait(self, timeout: float | None = None) -> bool:
+        if self.pid != os.getpid():
+            raise ClosedError("the message was sent before the fork; the parent gets its outcome")
         if self._waiters is None:
             self._waiters = threading.Condition(self)
         return self._waiters.wait(timeout)
@@ -32,7 +38,9 @@ class _LazyCondition(_thread.RLock):  # type: ignore[misc]  # Only the type stub
 class ReceiptFuture(Future[Receipt]):
     def __init__(self) -> None:
         # Replaces `Future.__init__`. A test checks that both set the same attributes.
-        self._condition = _LazyCondition()  # type: ignore[assignment]
+        condition = _LazyCondition()
+        condition.pid = os.getpid()
+        self._condition = condition  # type: ignore[assignment]
         self._state = PENDING
         self._result = None
         self._exception = None

@@ -17,6 +17,7 @@ from ._errors import (
     TransportError,
 )
 from ._options import ProducerOptions
+from ._senders import Senders
 from ._transport import FAILOVER_STATUSES, Transport, backoff
 
 #: An attempt just before the delivery timeout still gets this long.
@@ -50,11 +51,12 @@ class Record:
 
 
 class Lane:
-    """Batches and retries on its own thread. The producer's lock guards the queue."""
+    """Batches and retries on a sending thread. The producer's lock guards the queue."""
 
     def __init__(
         self,
         transport: Transport,
+        senders: Senders,
         options: ProducerOptions,
         lock: "threading.RLock",
         on_done: Callable[[int, int], None],
@@ -65,31 +67,44 @@ class Lane:
         self._queued_bytes = 0
         self._first_in_flight = math.inf
         self._flush_through = 0
-        self._is_closing = False
+        self._in_flight: list[Record] = []
+        self._senders, self._is_scheduled = senders, False
         self._failures, self._not_before = 0, 0.0
         self._last_error: RequestError | None = None
         # A 413 lowers this limit until the refused messages are done.
         self._retry_messages_max = options.batch_messages
-        self.thread = threading.Thread(target=self._run, name="sprawl-producer", daemon=True)
-        self.thread.start()
+        #: The thread that is running the callbacks of futures.
+        self.thread: threading.Thread | None = None
 
     def append(self, record: Record) -> None:
         """Queues a message, and wakes the thread if it starts or fills the next batch."""
         self._queue.append(record)
         count, bytes_before = len(self._queue), self._queued_bytes
         self._queued_bytes += len(record.item)
-        if (
-            count == 1
-            or count == self._options.batch_messages
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self._senders.submit(self._step)
+        elif (
+            count == self._options.batch_messages
             or bytes_before < self._options.batch_bytes <= self._queued_bytes
         ):
             self._changed.notify()
 
-    def flush(self, sequence: int, *, is_closing: bool) -> None:
+    def flush(self, sequence: int) -> None:
         """Ends the linger of the messages up to `sequence`."""
         self._flush_through = sequence
-        self._is_closing |= is_closing
         self._changed.notify()
+
+    def abandon(self) -> list[tuple[Record, Outcome]]:
+        """Removes the messages that have no outcome, and returns their failures."""
+        for record in self._in_flight:
+            record.may_be_stored = True
+            self._first_in_flight = math.inf
+        records = [*self._in_flight, *self._queue]
+        self._in_flight = []
+        self._queue.clear()
+        self._changed.notify()
+        return [(r, r.failure("close timed out", self._last_error)) for r in records]
 
     def is_done_through(self, sequence: int) -> bool:
         first_queued = self._queue[0].sequence if self._queue else math.inf
@@ -104,34 +119,44 @@ class Lane:
     def _deadline(self, record: Record) -> float:
         return record.queued_at + self._options.delivery_timeout
 
-    def _run(self) -> None:
-        while True:
+    def _step(self) -> bool:
+        """Handles one batch, and returns whether more messages are queued."""
+        with self._changed:
+            batch, is_expired = self._take()
+            if not batch:
+                self._is_scheduled = False
+                return False
+            self._queued_bytes -= sum(len(record.item) for record in batch)
+            self._first_in_flight = batch[0].sequence
+            self._in_flight = [] if is_expired else batch
+        outcomes: list[tuple[Record, Outcome]]
+        if is_expired:
+            outcomes = [(r, r.failure("delivery timed out", self._last_error)) for r in batch]
+        else:
+            results = self._publish(batch)
             with self._changed:
-                batch, is_expired = self._take()
-                if not batch:
-                    return
-                self._queued_bytes -= sum(len(record.item) for record in batch)
-                self._first_in_flight = batch[0].sequence
-            outcomes: list[tuple[Record, Outcome]]
-            if is_expired:
-                outcomes = [(r, r.failure("delivery timed out", self._last_error)) for r in batch]
-            else:
-                outcomes = self._handle_results(batch, self._publish(batch))
-            size = 0
-            for record, outcome in outcomes:
-                record.resolve(outcome)
-                size += len(record.item)
-            with self._changed:
-                self._first_in_flight = math.inf
-                self._on_done(len(outcomes), size)
+                if not self._in_flight:  # `abandon` has failed the batch.
+                    return False
+                self._in_flight = []
+                outcomes = self._handle_results(batch, results)
+            if self._last_error:
+                self._transport.publish_outages.failed(self._last_error)
+            elif outcomes and isinstance(outcomes[0][1], Receipt):
+                self._transport.publish_outages.succeeded()
+        size, self.thread = 0, threading.current_thread()
+        for record, outcome in outcomes:
+            record.resolve(outcome)
+            size += len(record.item)
+        with self._changed:
+            self._first_in_flight, self.thread = math.inf, None
+            self._on_done(len(outcomes), size)
+            self._is_scheduled = bool(self._queue)
+            return self._is_scheduled
 
     def _take(self) -> tuple[list[Record], bool]:
-        """Waits for a batch, or for expired messages. Returns none once the lane has closed."""
+        """Waits for a batch, or for expired messages. Returns none if the queue is empty."""
         queue = self._queue
-        while queue or not self._is_closing:
-            if not queue:
-                self._changed.wait()
-                continue
+        while queue:
             now, expired = time.monotonic(), []
             while queue and self._deadline(queue[0]) <= now:
                 expired.append(queue.popleft())
@@ -217,8 +242,7 @@ class Lane:
         return outcomes[::-1]
 
     def _requeue(self, newest_first: list[Record]) -> None:
-        with self._changed:
-            for record in newest_first:
-                record.is_retry = True
-                self._queued_bytes += len(record.item)
-            self._queue.extendleft(newest_first)
+        for record in newest_first:
+            record.is_retry = True
+            self._queued_bytes += len(record.item)
+        self._queue.extendleft(newest_first)

@@ -16,7 +16,9 @@ class Settlement(NamedTuple):
     is_dead_letter: bool = False
 
 
-ACK, NACK = Settlement("ack"), Settlement("nack")
+ACK = Settlement("ack")
+#: Returns a message without using up a delivery attempt.
+RELEASE = Settlement("release")
 
 
 @dataclass(eq=False, repr=False, slots=True)

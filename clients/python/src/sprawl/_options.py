@@ -1,6 +1,7 @@
 """Settings of producers and consumers. Durations are in seconds."""
 
 import math
+import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
@@ -10,6 +11,7 @@ from ._keyring import Keyring
 DELIVERY_SECONDS_MAX = 100
 BATCH_MESSAGES_MAX = 10_000
 PULL_MESSAGES_MAX = 1_000
+CONCURRENCY_MAX = 1_000
 PULL_WAIT_SECONDS_MAX = 30
 DURATION_SECONDS_MAX = 7 * 24 * 3600
 
@@ -18,6 +20,12 @@ def check_range(name: str, value: float, low: float, high: float = math.inf) -> 
     if not low <= value <= high:
         bounds = f"at least {low}" if high == math.inf else f"from {low} to {high}"
         raise ValueError(f"{name} must be {bounds}; got {value}")
+
+
+def deadline_after(timeout: float | None, default: float) -> float:
+    timeout = default if timeout is None else timeout
+    check_range("timeout", timeout, 0, DURATION_SECONDS_MAX)
+    return time.monotonic() + timeout
 
 
 def duration(seconds: float) -> str:
@@ -59,9 +67,17 @@ class ConsumerOptions:
     session_timeout: float | None = None
     #: Further fields of `POST /subscribe`, such as `max_deliver`, `backoff` and `filter`.
     settings: Mapping[str, object] = field(default_factory=dict)
-    #: Messages in one pull.
+    #: Applies `ack_wait` and `settings` to an existing subscription or group.
+    update_existing: bool = False
+    #: Handlers that `run` calls at once. Messages of one key are handled one at a time.
+    concurrency: int = 1
+    #: Delay after a handler's first failure, unless the subscription has a `backoff`. Each further
+    #: delay is four times as long, up to `max_retry_delay`.
+    retry_delay: float = 2
+    max_retry_delay: float = 300
+    #: Most messages in one pull. A slow consumer pulls fewer.
     prefetch: int = 100
-    #: Duration of a long poll. `close` waits for the current one.
+    #: Duration of a long poll. `seek` and `close` wait for the current one.
     poll_wait: float = 2
     #: Pulls pause while this many messages are unsettled.
     unsettled_messages: int = 10_000
@@ -75,3 +91,6 @@ class ConsumerOptions:
         check_range("poll_wait", self.poll_wait, 0.01, PULL_WAIT_SECONDS_MAX)
         check_range("unsettled_messages", self.unsettled_messages, 1)
         check_range("max_lease", self.max_lease, 0.001)
+        check_range("concurrency", self.concurrency, 1, CONCURRENCY_MAX)
+        check_range("max_retry_delay", self.max_retry_delay, 0, DURATION_SECONDS_MAX)
+        check_range("retry_delay", self.retry_delay, 0, self.max_retry_delay)

@@ -11,28 +11,41 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 
 from ._codec import Receipt, encode_message
-from ._errors import ClosedError, PublishError
+from ._errors import ClosedError, PublishError, close_error
+from ._fork import ProcessLocal
 from ._future import ReceiptFuture
 from ._lane import Lane, Outcome, Record
 from ._monitor import Monitor
-from ._options import ProducerOptions
+from ._options import ProducerOptions, deadline_after
+from ._senders import Senders
 from ._transport import Transport
 
 LANES = 4
 TRACE_HEADERS = ("traceparent", "tracestate")
 
 
-class Producer:
-    """Publishes messages in batches, and is safe to share between threads."""
+class Producer(ProcessLocal):
+    """Publishes messages in batches. Safe to share between threads, and to use after a fork."""
 
-    def __init__(self, transport: Transport, options: ProducerOptions) -> None:
+    def __init__(
+        self, transport: Transport, senders: Senders, options: ProducerOptions, close_timeout: float
+    ) -> None:
+        self._transport, self._senders = transport, senders
+        self._options, self._close_timeout = options, close_timeout
+        self._is_closed = False
+        self._enter_process()
+
+    def _reset(self) -> None:
         # Taking the lock directly is faster than through the monitor.
         self._lock = lock = threading.RLock()
-        self._options, self._changed = options, Monitor(lock)
+        self._changed = Monitor(lock)
+        # With its parent's prefix, a child's messages would be dropped as duplicates.
         self._id_prefix, self._id_numbers = os.urandom(12).hex(), itertools.count()
         self._sequence = self._buffered_messages = self._buffered_bytes = 0
-        self._is_closed = False
-        self._lanes = [Lane(transport, options, lock, self._on_done) for _ in range(LANES)]
+        self._lanes = [
+            Lane(self._transport, self._senders, self._options, lock, self._on_done)
+            for _ in range(LANES)
+        ]
 
     def send(
         self,
@@ -71,17 +84,30 @@ class Producer:
         with self._changed:
             self._changed.wait_for(is_done)
 
-    def close(self) -> None:
-        """Flushes, and stops the sending threads."""
-        self._begin_flush(is_closing=True)
-        for lane in self._lanes:
-            lane.thread.join()
+    def close(self, timeout: float | None = None) -> None:
+        """Flushes for up to `timeout` seconds, by default the client's `close_timeout`.
+
+        Then fails the remaining messages, and raises `CloseError` if there were any.
+        """
+        self._close(deadline_after(timeout, self._close_timeout))
 
     def __enter__(self) -> Producer:  # noqa: PYI034 - Self needs Python 3.11.
         return self
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+    def _close(self, deadline: float) -> None:
+        is_done = self._begin_flush(is_closing=True)
+        with self._changed:
+            self._changed.wait_for(is_done, deadline - time.monotonic())
+            failures = [failure for lane in self._lanes for failure in lane.abandon()]
+        for record, failure in failures:
+            record.resolve(failure)
+        if failures:
+            with self._changed:
+                self._changed.notify_all()
+            raise close_error(unsent=len(failures))
 
     def _prepare(
         self,
@@ -96,6 +122,7 @@ class Producer:
         delay: float | None,
         priority: int | None,
     ) -> Record:
+        self._enter_process()
         is_tombstone = payload is None
         if payload is None:
             if key is None:
@@ -144,12 +171,13 @@ class Producer:
         self, *, is_closing: bool = False, is_waiting: bool = True
     ) -> Callable[[], bool]:
         """Ends the linger of all queued messages, and returns the test for their completion."""
+        self._enter_process()
         if is_waiting and any(lane.thread is threading.current_thread() for lane in self._lanes):
             raise RuntimeError("flush and close would deadlock in a future's callback")
         with self._changed:
             sequence = self._sequence
             for lane in self._lanes:
-                lane.flush(sequence, is_closing=is_closing)
+                lane.flush(sequence)
             if is_closing:
                 self._is_closed = True
                 self._changed.notify_all()

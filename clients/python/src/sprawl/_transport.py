@@ -5,16 +5,18 @@ import email.utils
 import http.client
 import json
 import random
-import re
 import ssl
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 from urllib.parse import quote, urlsplit
 
 from ._codec import MEDIA_TYPE
+from ._credentials import Credentials
 from ._errors import ApiError, ClosedError, RequestError, api_error, transport_error
+from ._fork import ProcessLocal
+from ._log import OutageLog
 
 FAILOVER_STATUSES = frozenset({502, 503, 504})
 BACKOFF_SECONDS_MIN, BACKOFF_SECONDS_MAX = 0.05, 2.0
@@ -54,13 +56,13 @@ class Node:
         self.idle: list[tuple[http.client.HTTPConnection, float]] = []
 
 
-class Transport:
+class Transport(ProcessLocal):
     """Sends requests to the current node, and moves to the next one when it fails."""
 
     def __init__(
         self,
         urls: Sequence[str],
-        token: str | None,
+        credentials: Credentials,
         tls: ssl.SSLContext | None,
         timeout: float,
         retry_timeout: float,
@@ -72,15 +74,17 @@ class Transport:
             raise ValueError("certificates are set, but a node URL does not start with https://")
         if not tls and any(node.is_tls for node in self._nodes):
             tls = ssl.create_default_context()
-        self._headers = {"User-Agent": "sprawl-python"}
-        if token is not None:
-            if not re.fullmatch(r"[ -~]+", token.strip()):
-                raise ValueError("the token must be one non-empty line of printable ASCII")
-            self._headers["Authorization"] = f"Bearer {token.strip()}"
+        self._credentials = credentials
         self._tls, self.timeout, self.retry_timeout = tls, timeout, retry_timeout
-        self._lock = threading.Lock()
+        self.publish_outages = OutageLog("publishing")
         self._is_closed = False
         self.node = self._nodes[0]
+        self._enter_process()
+
+    def _reset(self) -> None:
+        self._lock = threading.Lock()
+        # Closing an inherited socket sends nothing, so the parent's connection stays open.
+        self._close_idle()
 
     def call(
         self,
@@ -90,15 +94,19 @@ class Transport:
         *,
         timeout: float | None = None,
         retry_timeout: float | None = None,
+        headers: Mapping[str, str] | None = None,
+        cancel: threading.Event | None = None,
     ) -> Any:
         """Sends JSON and returns JSON, with retries. The request must be safe to repeat."""
         deadline = time.monotonic() + (retry_timeout or self.retry_timeout)
         content = None if body is None else json.dumps(body).encode()
         failures, was_ambiguous = 0, False
         while True:
+            if cancel and cancel.is_set():
+                raise ClosedError("the request was cancelled by close")
             node = self.node
             try:
-                response = self.send(node, method, path, content, timeout or self.timeout)
+                response = self.send(node, method, path, content, timeout or self.timeout, headers)
                 with contextlib.suppress(ValueError):
                     return json.loads(response)
                 self.fail_over(node)
@@ -123,14 +131,38 @@ class Transport:
         path: str,
         body: bytes | None,
         timeout: float,
+        headers: Mapping[str, str] | None = None,
         *,
         is_binary: bool = False,
     ) -> bytes:
         """Makes one attempt, and returns the body of a 2xx response."""
+        self._enter_process()
         media_type = MEDIA_TYPE if is_binary else "application/json"
-        headers = {**self._headers, "Accept": media_type}
+        headers = {**(headers or {}), "User-Agent": "sprawl-python", "Accept": media_type}
         if body is not None:
             headers["Content-Type"] = media_type
+
+        def exchange(token: str | None) -> bytes:
+            authorization = {"Authorization": f"Bearer {token}"} if token else {}
+            return self._exchange(node, method, path, body, timeout, {**headers, **authorization})
+
+        token = self._credentials.token()
+        try:
+            return exchange(token)
+        except ApiError as error:
+            if error.status != 401 or (fresh := self._credentials.token(rejected=token)) == token:
+                raise
+        return exchange(fresh)
+
+    def _exchange(
+        self,
+        node: Node,
+        method: str,
+        path: str,
+        body: bytes | None,
+        timeout: float,
+        headers: Mapping[str, str],
+    ) -> bytes:
         connection = self._connect(node, timeout)
         try:
             connection.sock.settimeout(timeout)
@@ -144,8 +176,12 @@ class Transport:
         except (OSError, http.client.HTTPException) as error:
             connection.close()
             self.fail_over(node)
+            # In TLS 1.3, the node's verdict on the client's certificate follows the handshake.
+            if _is_certificate_error(error):
+                raise self._connect_error(node, error) from error
             reason = error if isinstance(error, OSError) else "invalid HTTP response"
             raise transport_error(f"{node.name}: {reason}", is_ambiguous=True) from None
+        node.is_untrusted = False
         if 200 <= response.status < 300:
             self._release(node, connection)
             return content
@@ -164,11 +200,15 @@ class Transport:
             raise ClosedError("the client is closed")
 
     def close(self) -> None:
+        self._enter_process()
         with self._lock:
             self._is_closed = True
-            for node in self._nodes:
-                while node.idle:
-                    node.idle.pop()[0].close()
+            self._close_idle()
+
+    def _close_idle(self) -> None:
+        for node in self._nodes:
+            while node.idle:
+                node.idle.pop()[0].close()
 
     def _connect(self, node: Node, timeout: float) -> http.client.HTTPConnection:
         self.check_open()
@@ -192,12 +232,15 @@ class Transport:
         except OSError as cause:
             connection.close()
             self.fail_over(node)
-            node.is_untrusted = isinstance(cause, ssl.SSLCertVerificationError)
-            error = transport_error(f"cannot connect to {node.name}: {cause}", is_ambiguous=False)
-            error.is_retriable = not all(other.is_untrusted for other in self._nodes)
-            raise error from cause
-        node.is_untrusted = False
+            raise self._connect_error(node, cause) from cause
         return connection
+
+    def _connect_error(self, node: Node, cause: Exception) -> RequestError:
+        node.is_untrusted = _is_certificate_error(cause)
+        reason = f"certificate rejected: {cause}" if node.is_untrusted else cause
+        error = transport_error(f"cannot connect to {node.name}: {reason}", is_ambiguous=False)
+        error.is_retriable = not all(other.is_untrusted for other in self._nodes)
+        return error
 
     def _release(self, node: Node, connection: http.client.HTTPConnection) -> None:
         with self._lock:
@@ -205,6 +248,11 @@ class Transport:
                 node.idle.append((connection, time.monotonic()))
                 return
         connection.close()
+
+
+def _is_certificate_error(error: Exception) -> bool:
+    reason = str(getattr(error, "reason", ""))
+    return isinstance(error, ssl.SSLError) and ("CERTIFICATE" in reason or "UNKNOWN_CA" in reason)
 
 
 def _is_open(connection: http.client.HTTPConnection) -> bool:
