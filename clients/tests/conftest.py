@@ -8,6 +8,7 @@ pytest.register_assert_rewrite("drivers", "nodes")
 
 from drivers import LANGUAGES, Driver
 from nodes import Node
+from servers import Proxy
 
 
 @pytest.fixture(params=LANGUAGES)
@@ -30,3 +31,9 @@ def topic(node, request):
 @pytest.fixture
 def driver(language, node, topic):
     return Driver(language, [node], topic)
+
+
+@pytest.fixture
+def proxy(node):
+    with Proxy(node) as started:
+        yield started

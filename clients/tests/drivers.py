@@ -25,7 +25,7 @@ OUTPUT_CHARACTERS_SHOWN = 4000
 class Process:
     """A command whose output goes to files. Leaving the context kills its process group."""
 
-    def __init__(self, command, folder, environment=None):
+    def __init__(self, command, folder, environment=None, stdin=subprocess.DEVNULL):
         self.command = command
         self._folder = tempfile.TemporaryDirectory()
         self.stdout, self.stderr = (Path(self._folder.name, name) for name in ("out", "err"))
@@ -34,7 +34,7 @@ class Process:
                 command,
                 cwd=folder,
                 env={**os.environ, **(environment or {})},
-                stdin=subprocess.DEVNULL,
+                stdin=stdin,
                 stdout=stdout,
                 stderr=stderr,
                 start_new_session=True,
@@ -44,15 +44,27 @@ class Process:
         return self
 
     def __exit__(self, failure, *_):
-        if self.is_running():
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(self._process.pid, signal.SIGKILL)
-            self._process.wait()
+        self.kill()
         if failure:
             print(self.command)
             for output in (self.stdout, self.stderr):
                 print(output.read_text(errors="replace")[-OUTPUT_CHARACTERS_SHOWN:])
         self._folder.cleanup()
+
+    def kill(self):
+        if self.is_running():
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(self._process.pid, signal.SIGKILL)
+            self._process.wait()
+        self.close_input()
+
+    def close_input(self):
+        """Tells the command `work` to close its consumer."""
+        if self._process.stdin:
+            self._process.stdin.close()
+
+    def log(self):
+        return self.stderr.read_text(errors="replace")
 
     def is_running(self):
         return self._process.poll() is None
@@ -82,6 +94,7 @@ class Process:
         wait_for(what, is_met, DRIVER_SECONDS_MAX)
 
     def finish(self):
+        self.close_input()
         assert self.wait() == 0, "the driver failed"
         return self.lines()
 
@@ -110,7 +123,7 @@ class Driver:
 
     def start(self, command, **settings):
         argument = json.dumps({**self.settings, **settings}, default=str)
-        return Process([*self.command, command, argument], CLIENTS.parent)
+        return Process([*self.command, command, argument], CLIENTS.parent, stdin=subprocess.PIPE)
 
     def run(self, command, **settings):
         with self.start(command, **settings) as process:
@@ -120,6 +133,12 @@ class Driver:
         results = self.run("produce", count=count, keys=keys, rate=0, **settings)
         assert sorted(r["index"] for r in results if "error" not in r) == list(range(count))
         return results
+
+
+def publish(node, topic, keys):
+    """Stores one message for each of `keys`, with its index as the payload."""
+    batch = [{"topic": topic, "key": key, "payload": str(n)} for n, key in enumerate(keys)]
+    node.call("POST", "/publish/batch", batch)
 
 
 def stored_messages(node, topic):

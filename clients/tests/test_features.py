@@ -36,6 +36,14 @@ class TlsNode(Node):
         return context
 
 
+def assert_certificate_error_ends_a_send(driver):
+    with driver.start("produce", count=1, keys=1, rate=0) as refused:
+        refused.wait()
+        # A producer that retried would also report the message as unsent when it closes.
+        assert refused.lines() == [{"index": 0, "error": "not_stored"}]
+        assert "certificate" in refused.log()
+
+
 def test_lease_is_extended_while_a_message_is_held(driver, node, topic):
     node.call("POST", "/publish", {"topic": topic, "payload": "slow"})
     with driver.start("consume", subscription=topic, count=1, ack_wait=2, hold=5) as consumer:
@@ -73,7 +81,9 @@ def test_tls_and_token_are_used_and_verified(language, tmp_path):
         topic = node.create_topic("secure")
         driver = Driver(language, [node], topic, token=ADMIN_TOKEN, ca_cert=node.certificate)
         driver.produce(2)
-        assert [m["payload"] for m in driver.run("consume", group="g", count=2)] == ["0", "1"]
+        tokens = ["expired-token", ADMIN_TOKEN, "unused-token"]
+        rotating = Driver(language, [node], topic, tokens=tokens, ca_cert=node.certificate)
+        assert [m["payload"] for m in rotating.run("consume", group="g", count=2)] == ["0", "1"]
 
         with driver.start("produce", count=1, keys=1, rate=0, token="wrong-token") as refused:
             refused.wait()
@@ -82,6 +92,7 @@ def test_tls_and_token_are_used_and_verified(language, tmp_path):
         with distrusting.start("admin", partitions=1) as refused:
             assert refused.wait() != 0
             assert ADMIN_TOKEN not in refused.stderr.read_text()
+        assert_certificate_error_ends_a_send(distrusting)
         assert "untrusted" not in node.topics()
         assert node.payloads(topic) == ["0", "1"]
 

@@ -1,17 +1,35 @@
-"""Each SDK's unit tests, and its README example on the installed package."""
+"""Each SDK's unit tests, its README example on the installed package, and released examples."""
 
 import pytest
-from drivers import LANGUAGES, check
+from drivers import LANGUAGES, check, driver_command
+from interfaces import RELEASED
 from nodes import Node
 
-
-# `make test` already runs those of the Rust SDK.
-@pytest.mark.parametrize(
+# `make test` already runs the unit tests of the Rust SDK, and its examples are slow to build.
+with_rust_as_long = pytest.mark.parametrize(
     "language",
     [pytest.param(name, marks=[pytest.mark.long] if name == "rust" else []) for name in LANGUAGES],
 )
+
+
+@with_rust_as_long
 def test_unit_tests_pass(language):
     check(language, "test")
+
+
+@with_rust_as_long
+def test_released_examples_run_unchanged(language, node, tmp_path_factory):
+    driver_command(language)
+    examples = sorted(RELEASED.glob(f"*/examples/{language}/*.*"))
+    assert examples
+    expected = {"node": "customer-7 paid", "python": "b'hello'"}.get(language, "hello")
+    for example in examples:
+        folder = tmp_path_factory.mktemp("example")
+        output = check(language, "example", example, folder, environment={"SPRAWL_URL": node.url})
+        assert expected in output.splitlines()
+        # The examples use the same names.
+        node.request("DELETE", "/subscriptions/billing")
+        node.request("DELETE", "/topics/orders")
 
 
 @pytest.mark.long
