@@ -2,9 +2,11 @@ package sprawl
 
 import (
 	"cmp"
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
+	"log/slog"
 	"net"
 	"net/http"
 	"net/url"
@@ -12,12 +14,12 @@ import (
 	"strings"
 	"sync/atomic"
 	"time"
-	"unicode"
 )
 
 const (
 	defaultRequestTimeout = 15 * time.Second
 	defaultRetryTimeout   = 30 * time.Second
+	defaultCloseTimeout   = 20 * time.Second
 	connectTimeout        = 5 * time.Second
 	// A node closes a connection after 30 s without a request. A publish that meets that close
 	// has an unknown outcome, so the client closes first.
@@ -50,6 +52,14 @@ type Config struct {
 	RequestTimeout time.Duration
 	// RetryTimeout limits the retries of administration, subscribing and settling. Default: 30 s.
 	RetryTimeout time.Duration
+	// CloseTimeout limits the Close of a producer or consumer. Default: 20 s.
+	CloseTimeout time.Duration
+	// TokenProvider returns the bearer token, instead of Token. The client keeps a token for 60 s,
+	// or until a node rejects it. An error is retried like an outage. The function is not called
+	// concurrently, and must return when its context ends.
+	TokenProvider func(context.Context) (Secret, error)
+	// Logger receives outages, and the errors of consumers without OnError. Default: slog's.
+	Logger *slog.Logger
 }
 
 // Client sends requests to one node at a time, and moves to the next after a connection error, a
@@ -57,10 +67,13 @@ type Config struct {
 type Client struct {
 	nodes          []string
 	current        atomic.Int32
-	authorize      func(http.Header) // A closure, so that fmt cannot reach the token.
+	token          tokenSource
 	transport      *http.Transport
 	requestTimeout time.Duration
 	retryTimeout   time.Duration
+	closeTimeout   time.Duration
+	logger         *slog.Logger
+	outage         outage
 }
 
 // NewClient validates the configuration. It connects on first use.
@@ -69,12 +82,13 @@ func NewClient(config Config) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	if config.RequestTimeout < 0 || config.RetryTimeout < 0 {
+	if min(config.RequestTimeout, config.RetryTimeout, config.CloseTimeout) < 0 {
 		return nil, invalid("timeouts must not be negative")
 	}
-	token := strings.TrimSpace(string(config.Token))
-	if strings.ContainsFunc(token, unicode.IsControl) {
-		return nil, invalid("Token contains a control character")
+	config.RequestTimeout = cmp.Or(config.RequestTimeout, defaultRequestTimeout)
+	token, err := newTokenSource(config)
+	if err != nil {
+		return nil, err
 	}
 	tlsConfig, err := loadTLS(config)
 	if err != nil {
@@ -82,11 +96,7 @@ func NewClient(config Config) (*Client, error) {
 	}
 	return &Client{
 		nodes: nodes,
-		authorize: func(header http.Header) {
-			if token != "" {
-				header.Set("Authorization", "Bearer "+token)
-			}
-		},
+		token: token,
 		transport: &http.Transport{
 			Proxy:               http.ProxyFromEnvironment,
 			DialContext:         (&net.Dialer{Timeout: connectTimeout}).DialContext,
@@ -98,8 +108,10 @@ func NewClient(config Config) (*Client, error) {
 			// HTTP/2 is off: its transport replays requests under rules that exchange cannot see.
 			TLSNextProto: map[string]func(string, *tls.Conn) http.RoundTripper{},
 		},
-		requestTimeout: cmp.Or(config.RequestTimeout, defaultRequestTimeout),
+		requestTimeout: config.RequestTimeout,
 		retryTimeout:   cmp.Or(config.RetryTimeout, defaultRetryTimeout),
+		closeTimeout:   cmp.Or(config.CloseTimeout, defaultCloseTimeout),
+		logger:         config.Logger,
 	}, nil
 }
 

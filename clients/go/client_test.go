@@ -1,12 +1,14 @@
 package sprawl
 
 import (
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -120,4 +122,39 @@ func TestInvalidSettingsAreRejectedWithoutShowingSecrets(t *testing.T) {
 	reject(client.NewProducer(ProducerConfig{MaxInFlight: 5}))
 	reject(client.Subscribe(testContext(t), ConsumerConfig{Subscription: "s", Group: "g"}))
 	equal(t, strings.Contains(fmt.Sprintf("%+v %#v", shown, shown), "hunter2"), false)
+}
+
+func TestCreateThatLosesARaceUpdatesTheTopic(t *testing.T) {
+	var requests record[string]
+	client := connect(t, serve(t, func(w http.ResponseWriter, r *http.Request) {
+		w.WriteHeader([]int{404, 412, 200}[requests.add(r.Method+r.Header.Get("If-None-Match"))-1])
+		io.WriteString(w, "{}")
+	}))
+	must(client.CreateTopic(testContext(t), "t", TopicConfig{}))
+	equal(t, requests.all(), []string{"PATCH", "PUT*", "PATCH"})
+}
+
+func TestProvidedTokenIsRetriedReplacedAndCached(t *testing.T) {
+	var sent record[string]
+	node := serve(t, func(w http.ResponseWriter, r *http.Request) {
+		if sent.add(r.Header.Get("Authorization")) == 1 {
+			w.WriteHeader(401)
+		}
+		io.WriteString(w, "{}")
+	})
+	var log strings.Builder
+	config, calls := Config{Nodes: []string{node}}, 0
+	config.Logger = slog.New(slog.NewTextHandler(&log, nil))
+	config.TokenProvider = func(context.Context) (Secret, error) {
+		if calls++; calls <= 2 {
+			return "", errors.New("no vault")
+		}
+		return Secret(fmt.Sprint(calls)), nil
+	}
+	client := must(NewClient(config))
+	must(client.ListTopics(testContext(t)))
+	must(client.ListTopics(testContext(t)))
+	equal(t, sent.all(), []string{"Bearer 3", "Bearer 4", "Bearer 4"})
+	equal(t, strings.Count(log.String(), "no vault"), 1)
+	equal(t, strings.Count(log.String(), "available again"), 1)
 }

@@ -16,7 +16,9 @@ const (
 	maxPullMessages     = 1_000
 	defaultMaxUnsettled = 1_000
 	defaultMaxLease     = time.Hour
-	pullWait            = 10 * time.Second
+	defaultPollWait     = 2 * time.Second
+	minPollWait         = 10 * time.Millisecond
+	maxPollWait         = 30 * time.Second
 )
 
 // ConsumerConfig configures a [Consumer]. Set either Subscription or Group.
@@ -48,7 +50,8 @@ type ConsumerConfig struct {
 	// SessionTimeout is the time after which a group removes an unresponsive member.
 	SessionTimeout time.Duration
 
-	// PullMessages limits the messages of one pull. Default: 100. Maximum: 1,000.
+	// PullMessages limits the messages of one pull. Default: 100. Maximum: 1,000. A slow consumer
+	// pulls fewer.
 	PullMessages int
 	// MaxUnsettled is the number of leased messages at which the consumer stops pulling.
 	// Default: 1,000. Maximum: 10,000.
@@ -59,9 +62,23 @@ type ConsumerConfig struct {
 	Keyring *Keyring
 	// AllowPlaintext accepts unencrypted payloads and tombstones despite a keyring.
 	AllowPlaintext bool
-	// OnError receives the errors of background requests, most of which the consumer retries. It
-	// may be called concurrently, and must not block or call Flush or Close.
+	// OnError receives the errors of handlers and background requests, instead of the client's
+	// Logger. It may be called concurrently, and must not block or call Flush or Close.
 	OnError func(error)
+
+	// UpdateExisting applies AckWait, MaxDeliver, Backoff, Expires and Filter, where set, to an
+	// existing subscription or group. Otherwise a subscription rejects other values, and a group
+	// ignores them.
+	UpdateExisting bool
+	// Concurrency limits the handlers that Run calls at once. Default: 1. Maximum: 1,000.
+	Concurrency int
+	// RetryDelay is the delay after a message's first failure in Run, which grows fourfold with
+	// each attempt. Default: 2 s. A negative value retries at once. A Backoff takes precedence.
+	RetryDelay time.Duration
+	// MaxRetryDelay limits that growth. Default: 5 minutes. Maximum: 7 days.
+	MaxRetryDelay time.Duration
+	// PollWait is the wait of a long poll, from 10 ms to 30 s. Default: 2 s.
+	PollWait time.Duration
 }
 
 // Consumer receives the messages of a subscription, or of one member of a group.
@@ -71,7 +88,8 @@ type Consumer struct {
 	subscribe   map[string]any
 	stopPulling context.CancelFunc
 	stop        context.CancelFunc
-	puller      sync.WaitGroup
+	abandoned   context.Context // Ends when Close gives up on the handlers.
+	abandon     context.CancelFunc
 	workers     sync.WaitGroup
 	closeOnce   sync.Once
 	closeErr    error
@@ -79,6 +97,9 @@ type Consumer struct {
 	mutex       sync.Mutex // Guards the fields below.
 	changed     condition
 	session     *session
+	ackWait     time.Duration
+	hasBackoff  bool
+	adopted     condition              // Signals a change of the two settings above.
 	waiters     int                    // Calls of Next that wait for a message.
 	buffer      []*Delivery            // Received, and not yet handed out.
 	leases      map[*Delivery]struct{} // Received, and not yet settled on the node.
@@ -87,7 +108,21 @@ type Consumer struct {
 	sentCount   uint64
 	pullErr     error
 	settleErr   error
+	closing     bool // No message is handed out, but those that were can still be settled.
 	closed      bool
+
+	window  window
+	pulling bool
+	seeks   int // Calls of Seek, which hold back pulls.
+	// urgent is set if the last pull had one message, which a crash would cost an attempt. Its
+	// settlement then precedes the next pull, whose message may cause one.
+	urgent bool
+
+	dispatchers int // Calls of Run that wait for a message.
+	running     map[*Delivery]struct{}
+	busyKeys    map[orderingKey]bool
+	failures    int       // Consecutive failures of handlers.
+	pausedUntil time.Time // Zero unless the handlers are paused.
 }
 
 // Subscribe creates or attaches to a subscription, or joins a group. The context covers only this
@@ -96,11 +131,24 @@ func (c *Client) Subscribe(ctx context.Context, config ConsumerConfig) (*Consume
 	config.PullMessages = cmp.Or(config.PullMessages, defaultPullMessages)
 	config.MaxUnsettled = cmp.Or(config.MaxUnsettled, defaultMaxUnsettled)
 	config.MaxLease = cmp.Or(config.MaxLease, defaultMaxLease)
+	config.Concurrency = cmp.Or(config.Concurrency, 1)
+	config.RetryDelay = cmp.Or(config.RetryDelay, defaultRetryDelay)
+	config.MaxRetryDelay = cmp.Or(config.MaxRetryDelay, defaultMaxRetryDelay)
+	config.PollWait = cmp.Or(config.PollWait, defaultPollWait)
 	err := config.validate()
 	if err != nil {
 		return nil, err
 	}
-	consumer := &Consumer{client: c, config: config, leases: map[*Delivery]struct{}{}}
+	consumer := &Consumer{
+		client: c, config: config, leases: map[*Delivery]struct{}{},
+		running: map[*Delivery]struct{}{}, busyKeys: map[orderingKey]bool{},
+	}
+	if settings := config.settings(); config.UpdateExisting && len(settings.fields()) > 0 {
+		err := c.UpdateSubscription(ctx, consumer.name(), settings)
+		if err != nil && !errors.Is(err, ErrNotFound) {
+			return nil, err
+		}
+	}
 	if consumer.subscribe, err = subscribeBody(config); err != nil {
 		return nil, err
 	}
@@ -110,7 +158,8 @@ func (c *Client) Subscribe(ctx context.Context, config ConsumerConfig) (*Consume
 	running, stop := context.WithCancel(context.Background())
 	pulling, stopPulling := context.WithCancel(running)
 	consumer.stop, consumer.stopPulling = stop, stopPulling
-	spawn(&consumer.puller, func() { consumer.pullLoop(pulling) })
+	consumer.abandoned, consumer.abandon = context.WithCancel(context.Background())
+	spawn(&consumer.workers, func() { consumer.pullLoop(pulling) })
 	spawn(&consumer.workers, func() { consumer.settleLoop(running) })
 	spawn(&consumer.workers, func() { consumer.extendLoop(running) })
 	if consumer.isMember() {
@@ -121,40 +170,7 @@ func (c *Client) Subscribe(ctx context.Context, config ConsumerConfig) (*Consume
 
 // Next waits for a message. It retries outages until the context ends, and returns other errors,
 // such as a deleted subscription. After Close, it returns [ErrClosed].
-func (c *Consumer) Next(ctx context.Context) (*Delivery, error) {
-	c.mutex.Lock()
-	defer c.mutex.Unlock()
-	c.waiters++
-	defer func() { c.waiters-- }()
-	for announced := false; ; {
-		switch {
-		case c.closed:
-			return nil, ErrClosed
-		case ctx.Err() != nil:
-			return nil, ctx.Err()
-		case len(c.buffer) > 0:
-			d := c.buffer[0]
-			if now := time.Now(); now.After(d.deadline) {
-				c.forgetEnded(now)
-				continue
-			}
-			c.buffer[0], c.buffer = nil, c.buffer[1:]
-			if len(c.buffer) == 0 {
-				c.changed.broadcast() // Other waiters need a pull.
-			}
-			return d, nil
-		case c.pullErr != nil:
-			err := c.pullErr
-			c.pullErr = nil
-			c.changed.broadcast()
-			return nil, err
-		case !announced:
-			announced = true
-			c.changed.broadcast()
-		}
-		_ = c.changed.wait(ctx, &c.mutex) // The next round checks the context.
-	}
-}
+func (c *Consumer) Next(ctx context.Context) (*Delivery, error) { return c.take(ctx, false) }
 
 // Messages iterates over [Consumer.Next]. It ends after Close, or after yielding an error.
 func (c *Consumer) Messages(ctx context.Context) iter.Seq2[*Delivery, error] {
@@ -168,78 +184,121 @@ func (c *Consumer) Messages(ctx context.Context) iter.Seq2[*Delivery, error] {
 	}
 }
 
-// Run calls a handler for one message at a time. Unless the handler settles the message, Run acks
-// it if the handler returns nil, and otherwise nacks it. Run returns nil after Close, or the
-// error of [Consumer.Next]. To finish the current message, end the context and close afterwards.
-func (c *Consumer) Run(ctx context.Context, handler func(context.Context, *Delivery) error) error {
-	for d, err := range c.Messages(ctx) {
-		if err != nil {
-			return err
-		}
-		// Settling fails only if the handler has settled the message or the consumer is closed.
-		if err := handler(ctx, d); err != nil {
-			c.report(ctx, "handler", err)
-			_ = d.Nack(0)
-		} else {
-			_ = d.Ack()
-		}
-	}
-	return nil
-}
-
 // Flush waits until the queued settlements are sent. It returns the first request that failed
 // since the previous Flush, or the context's error. Late settlements go to OnError instead.
 func (c *Consumer) Flush(ctx context.Context) error {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
-	for target := c.queuedCount; c.sentCount < target; {
-		if err := c.changed.wait(ctx, &c.mutex); err != nil {
-			return err
-		}
+	if err := c.drain(ctx); err != nil {
+		return err
 	}
 	err := c.settleErr
 	c.settleErr = nil
 	return err
 }
 
-// Close sends the queued settlements, returns the messages that were not handed out, and leaves the
-// group. Unsettled messages are delivered again. A subscription continues to exist.
-func (c *Consumer) Close(ctx context.Context) error {
-	c.closeOnce.Do(func() {
-		c.mutex.Lock()
-		c.closed = true
-		c.changed.broadcast()
-		c.mutex.Unlock()
-		c.stopPulling()
-		c.puller.Wait()
-
-		c.mutex.Lock()
-		// Leaving a group returns its messages without counting an attempt.
-		if !c.isMember() {
-			for _, d := range c.buffer {
-				c.enqueue(d, release)
+// take waits for a message, for Next or for a handler.
+func (c *Consumer) take(ctx context.Context, forHandler bool) (*Delivery, error) {
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	waiting := &c.waiters
+	if forHandler {
+		waiting = &c.dispatchers
+	}
+	*waiting++
+	defer func() { *waiting-- }()
+	for announced := false; ; {
+		switch index := c.firstFor(forHandler); {
+		case c.closing:
+			return nil, ErrClosed
+		case ctx.Err() != nil:
+			return nil, ctx.Err()
+		case index >= 0 && time.Now().After(c.buffer[index].deadline):
+			c.forgetEnded(time.Now())
+		case index >= 0:
+			return c.handOut(index, forHandler), nil
+		case c.pullErr != nil:
+			err := c.pullErr
+			c.pullErr = nil
+			c.changed.broadcast()
+			return nil, err
+		case forHandler && !c.pausedUntil.IsZero():
+			end := c.pausedUntil
+			_ = c.awaitFor(ctx, time.Until(end), func() bool {
+				return c.closing || c.pausedUntil != end
+			})
+			if !time.Now().Before(c.pausedUntil) {
+				c.pausedUntil, announced = time.Time{}, false
 			}
+		case !announced:
+			announced = true
+			c.changed.broadcast()
+		default:
+			_ = c.changed.wait(ctx, &c.mutex) // The next round checks the context.
 		}
-		c.buffer = nil
-		c.mutex.Unlock()
-		err := c.Flush(ctx)
-		c.stop()
-		c.workers.Wait()
+	}
+}
 
-		c.mutex.Lock()
-		c.sentCount, c.settlements = c.queuedCount, nil
-		c.changed.broadcast()
-		c.mutex.Unlock()
-		if s, lost := c.currentSession(); !lost {
-			err = errors.Join(err, c.leave(ctx, s))
-		}
-		c.closeErr = err
+// firstFor returns the index of the first message that Next or a handler may have, or -1. The
+// caller holds the mutex.
+func (c *Consumer) firstFor(handler bool) int {
+	if handler && !c.pausedUntil.IsZero() {
+		return -1
+	}
+	return slices.IndexFunc(c.buffer, func(d *Delivery) bool {
+		return !handler || d.Key == "" || !c.busyKeys[orderingKey{d.Topic, d.Key}]
 	})
-	return c.closeErr
+}
+
+// handOut removes a message from the buffer. The caller holds the mutex.
+func (c *Consumer) handOut(index int, toHandler bool) *Delivery {
+	d := c.buffer[index]
+	c.buffer = slices.Delete(c.buffer, index, index+1)
+	if toHandler {
+		c.running[d], c.busyKeys[orderingKey{d.Topic, d.Key}] = struct{}{}, true
+	}
+	if c.waiters+c.dispatchers > 1 {
+		c.changed.broadcast() // The others may need a pull.
+	}
+	return d
+}
+
+// await waits until done holds or the context ends. The caller holds the mutex.
+func (c *Consumer) await(ctx context.Context, done func() bool) error {
+	for !done() {
+		if err := c.changed.wait(ctx, &c.mutex); err != nil && !done() {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c *Consumer) awaitFor(ctx context.Context, limit time.Duration, done func() bool) error {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	return c.await(ctx, done)
+}
+
+// report passes an error to OnError, or else to the log.
+func (c *Consumer) report(ctx context.Context, operation string, err error) {
+	switch {
+	case ctx.Err() != nil:
+	case c.config.OnError != nil:
+		c.config.OnError(fmt.Errorf("%s: %w", operation, err))
+	case operation != "handler" && retryable(err):
+		c.client.logOutage(ctx, err)
+	default:
+		c.client.log().Warn("sprawl: "+operation+" failed", "subscription", c.name(), "error", err)
+	}
+}
+
+func (config *ConsumerConfig) settings() SubscriptionSettings {
+	return SubscriptionSettings{
+		config.AckWait, config.MaxDeliver, config.Backoff, config.Expires, config.Filter,
+	}
 }
 
 func (config *ConsumerConfig) validate() error {
-	negative := func(duration time.Duration) bool { return duration < 0 }
 	switch {
 	case (config.Subscription == "") == (config.Group == ""):
 		return invalid("set either Subscription or Group")
@@ -249,98 +308,14 @@ func (config *ConsumerConfig) validate() error {
 		return invalid("PullMessages must be 1 to %d", maxPullMessages)
 	case config.MaxUnsettled < 0 || config.MaxUnsettled > maxTokens:
 		return invalid("MaxUnsettled must be 1 to %d", maxTokens)
-	case min(config.AckWait, config.SessionTimeout, config.MaxLease) < 0 ||
-		config.Expires < Unlimited || slices.ContainsFunc(config.Backoff, negative):
+	case config.Concurrency < 0 || config.Concurrency > maxConcurrency:
+		return invalid("Concurrency must be 1 to %d", maxConcurrency)
+	case config.PollWait < minPollWait || config.PollWait > maxPollWait:
+		return invalid("PollWait must be %v to %v", minPollWait, maxPollWait)
+	case max(config.RetryDelay, config.MaxRetryDelay) > maxNackDelay:
+		return invalid("RetryDelay and MaxRetryDelay must be at most %v", maxNackDelay)
+	case min(config.SessionTimeout, config.MaxLease, config.MaxRetryDelay) < 0:
 		return invalid("durations must not be negative")
 	}
-	return nil
-}
-
-// pullLoop pulls while Next waits. It has its own context, so that a caller that stops waiting
-// does not abandon leased messages.
-func (c *Consumer) pullLoop(ctx context.Context) {
-	for failures := 0; ; {
-		limit := c.awaitDemand(ctx)
-		if limit == 0 {
-			return
-		}
-		retry, err := c.pull(ctx, limit)
-		if err == nil {
-			failures = 0
-			continue
-		}
-		if retry {
-			c.report(ctx, "pull", err)
-		} else {
-			c.mutex.Lock()
-			c.pullErr = err
-			c.changed.broadcast()
-			c.mutex.Unlock()
-		}
-		failures++
-		sleep(ctx, retryDelay(failures, err))
-	}
-}
-
-// awaitDemand returns the number of messages to pull, or zero once the consumer is closed.
-func (c *Consumer) awaitDemand(ctx context.Context) int {
-	c.mutex.Lock()
-	defer c.mutex.Unlock()
-	for !c.closed {
-		free := c.config.MaxUnsettled - len(c.leases)
-		if c.waiters > 0 && len(c.buffer) == 0 && c.pullErr == nil && free > 0 {
-			return min(free, c.config.PullMessages)
-		}
-		_ = c.changed.wait(ctx, &c.mutex) // The context ends only after closed is set.
-	}
-	return 0
-}
-
-// pull rejoins the group if necessary, and makes one long poll.
-func (c *Consumer) pull(ctx context.Context, limit int) (retry bool, err error) {
-	s, lost := c.currentSession()
-	if lost {
-		if s, err = c.join(ctx); err != nil {
-			return retryable(err), err
-		}
-		c.mutex.Lock()
-		c.session = s
-		c.mutex.Unlock()
-	}
-	body, err := c.client.attempt(ctx, request{
-		method:  "GET",
-		path:    fmt.Sprintf("%s/messages?max=%d&wait=%s", s.path, limit, formatDuration(pullWait)),
-		binary:  true,
-		timeout: pullWait + c.client.requestTimeout,
-	})
-	if err != nil {
-		return c.checkMembership(s, err) || retryable(err), err
-	}
-	deliveries, err := decodePull(body)
-	if err != nil {
-		return false, err
-	}
-	now := time.Now()
-	for _, d := range deliveries {
-		d.consumer, d.session, d.received, d.deadline = c, s, now, now.Add(s.ackWait)
-		if c.config.Keyring != nil {
-			d.decrypt(c.config.Keyring, c.config.AllowPlaintext)
-		}
-	}
-	c.mutex.Lock()
-	defer c.mutex.Unlock()
-	if !s.lost {
-		for _, d := range deliveries {
-			c.leases[d] = struct{}{}
-		}
-		c.buffer = deliveries
-		c.changed.broadcast()
-	}
-	return false, nil
-}
-
-func (c *Consumer) report(ctx context.Context, operation string, err error) {
-	if c.config.OnError != nil && ctx.Err() == nil {
-		c.config.OnError(fmt.Errorf("%s: %w", operation, err))
-	}
+	return config.settings().validate()
 }

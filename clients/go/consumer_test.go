@@ -19,6 +19,8 @@ type mockGroup struct {
 	ackWait, sessionTimeout float64
 	pulls                   chan []item
 	expired                 []string
+	older                   bool // The node has no route to release messages.
+	prefetches              record[string]
 	joins                   record[string]
 	removed                 atomic.Int32 // Members up to this number get 404.
 	failures                atomic.Int32 // This many further requests get 503.
@@ -40,9 +42,14 @@ func (g *mockGroup) handle(w http.ResponseWriter, r *http.Request) {
 	case verb == "subscribe":
 		number := g.joins.add(in.InstanceID)
 		fmt.Fprintf(w, `{"id":"g~%d","session_timeout":%v}`, number, g.sessionTimeout)
-	case member <= g.removed.Load():
+	case verb == "seek":
+		g.calls.add(r.URL.Path)
+	case r.Method == "PATCH":
+		fmt.Fprint(w, `{"ack_wait":600,"backoff":[1]}`)
+	case member <= g.removed.Load(), g.older && verb == "release":
 		problem(w, 404, "")
 	case verb == "messages":
+		g.prefetches.add(r.Header.Get("Sprawl-Prefetch"))
 		select {
 		case items := <-g.pulls:
 			w.Write(encodePull(items))
@@ -123,12 +130,12 @@ func TestCloseSettlesAndLeavesWithoutNackingTheRest(t *testing.T) {
 	matches(t, err, ErrClosed)
 }
 
-func TestCloseOfSubscriptionNacksTheRest(t *testing.T) {
+func TestCloseOfSubscriptionReleasesTheRest(t *testing.T) {
 	var g mockGroup
 	c, ctx := g.start(t, ConsumerConfig{Subscription: "s"}, keyed("abc")), testContext(t)
 	must(c.Next(ctx))
 	matches(t, c.Close(ctx), nil)
-	equal(t, g.calls.all(), []string{"nack[1 2]0ms"})
+	equal(t, g.calls.all(), []string{"release[1 2]"})
 }
 
 func TestCloseGivesUpAfterOneRetryPeriod(t *testing.T) {
@@ -177,7 +184,7 @@ func TestRejectedExtensionReleasesBufferedMessage(t *testing.T) {
 	g := mockGroup{ackWait: 2, expired: []string{"0", "1"}}
 	c, ctx := g.start(t, ConsumerConfig{}, keyed("abc")), testContext(t)
 	held := must(c.Next(ctx))
-	eventually(t, "the release", g.called("nack[1]0ms"))
+	eventually(t, "the release", g.called("release[1]"))
 	equal(t, must(c.Next(ctx)).token, "2")
 	matches(t, errors.Join(held.Ack(), c.Flush(ctx)), nil)
 	matches(t, errors.Join(g.errs.all()...), ErrLeaseExpired)
@@ -231,7 +238,7 @@ func TestRunSurvivesAnOutageAndSettlesByResult(t *testing.T) {
 		return nil
 	}), context.Canceled)
 	matches(t, c.Flush(testContext(t)), nil)
-	equal(t, g.calls.all(), []string{"nack[0]", "ack[1]"})
+	equal(t, g.calls.all(), []string{"nack[0]2000ms", "ack[1]"})
 }
 
 func TestDecryptionErrorAffectsOneMessage(t *testing.T) {
@@ -250,4 +257,42 @@ func TestDecryptionErrorAffectsOneMessage(t *testing.T) {
 		matches(t, d.Ack(), nil)
 	}
 	equal(t, string(must(must(c.Next(ctx)).Payload())), "secret")
+}
+
+func TestReleaseFallsBackToANackOnAnOlderNode(t *testing.T) {
+	g := mockGroup{older: true}
+	c, ctx := g.start(t, ConsumerConfig{Subscription: "s"}, keyed("ab")), testContext(t)
+	must(c.Next(ctx))
+	matches(t, c.Close(ctx), nil)
+	equal(t, g.calls.all(), []string{"nack[1]0ms"})
+}
+
+func TestPullIsAPrefetchWhileAnotherMessageIsHeld(t *testing.T) {
+	var g mockGroup
+	c := g.start(t, ConsumerConfig{PullMessages: 1}, keyed("a"), keyed("b"), keyed("c"))
+	ctx := testContext(t)
+	matches(t, must(c.Next(ctx)).Ack(), nil)
+	must(c.Next(ctx))
+	must(c.Next(ctx))
+	equal(t, g.prefetches.all(), []string{"", "", "true"})
+}
+
+func TestSeekSettlesAndReleasesFirst(t *testing.T) {
+	var g mockGroup
+	c, ctx := g.start(t, ConsumerConfig{}, keyed("ab"), keyed("c")), testContext(t)
+	matches(t, must(c.Next(ctx)).Ack(), nil)
+	matches(t, c.Seek(ctx, Position{To: "earliest"}), nil)
+	equal(t, g.calls.all(), []string{"ack[0]", "release[1]", "/subscriptions/g/seek"})
+	equal(t, must(c.Next(ctx)).Key, "c")
+}
+
+func TestWindowFollowsThePaceOfTheApplication(t *testing.T) {
+	var w window
+	for _, step := range []struct{ count, millis, want int }{
+		{0, 0, 1}, {1, 0, 2}, {2, 1, 4}, {4, 1, 6}, {0, 900, 6}, {6, 190, 3}, {1, 900, 1},
+	} {
+		w.count = step.count
+		now := w.received.Add(time.Duration(step.millis) * time.Millisecond)
+		equal(t, w.resize(now, 6), step.want)
+	}
 }

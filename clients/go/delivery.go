@@ -110,17 +110,7 @@ func (d *Delivery) settle(how action) error {
 	}
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
-	switch {
-	case d.settled:
-		return ErrSettled
-	case c.closed:
-		return ErrClosed
-	}
-	c.enqueue(d, how)
-	if how.verb == "nack" {
-		c.dropSuccessors(d)
-	}
-	return nil
+	return c.settle(d, how)
 }
 
 // follows reports whether a group orders d after the other message.

@@ -1,9 +1,12 @@
 package sprawl
 
 import (
+	"crypto/tls"
 	"errors"
 	"fmt"
+	"net"
 	"net/http"
+	"strings"
 	"time"
 )
 
@@ -27,6 +30,8 @@ var (
 	ErrLeaseExpired = errors.New("sprawl: lease expired")
 	// ErrProtocol matches a response that cannot be decoded.
 	ErrProtocol = errors.New("sprawl: invalid response")
+	// ErrTokenProvider matches a request that was not sent because the TokenProvider failed.
+	ErrTokenProvider = errors.New("sprawl: the token provider failed")
 
 	// ErrUnauthenticated matches an [APIError] with status 401.
 	ErrUnauthenticated = errors.New("sprawl: not authenticated")
@@ -79,6 +84,9 @@ type ConnectionError struct {
 }
 
 func (e *ConnectionError) Error() string {
+	if untrusted(e.Err) {
+		return fmt.Sprintf("sprawl: certificate error at %s: %v", e.Node, e.Err)
+	}
 	return fmt.Sprintf("sprawl: request to %s failed: %v", e.Node, e.Err)
 }
 
@@ -111,22 +119,59 @@ func (e *PublishError) Is(target error) bool {
 
 func (e *PublishError) Unwrap() error { return e.Err }
 
+// CloseError is the work that a Close left undone at its deadline.
+type CloseError struct {
+	// Unsent counts the queued messages that failed. Their futures say whether they may be stored.
+	Unsent int
+	// Unsettled counts the messages whose handler did not finish, or whose settlement is
+	// unconfirmed. They may be delivered again.
+	Unsettled int
+	Err       error
+}
+
+func (e *CloseError) Error() string {
+	return fmt.Sprintf("sprawl: closed with %d unsent and %d unsettled messages: %v",
+		e.Unsent, e.Unsettled, e.Err)
+}
+
+func (e *CloseError) Unwrap() error { return e.Err }
+
 func invalid(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ErrInvalid, fmt.Sprintf(format, args...))
 }
 
 // retryable reports whether a later attempt may succeed.
 func retryable(err error) bool {
-	var connection *ConnectionError
-	if errors.As(err, &connection) {
+	if errors.Is(err, ErrTokenProvider) {
 		return true
 	}
-	var api *APIError
-	if !errors.As(err, &api) {
-		return false
+	if errors.As(err, new(*ConnectionError)) {
+		return !untrusted(err)
 	}
-	return api.Status == http.StatusRequestTimeout || api.Status == http.StatusTooManyRequests ||
-		unavailable(api.Status)
+	code := status(err)
+	return code == http.StatusRequestTimeout || code == http.StatusTooManyRequests ||
+		unavailable(code)
+}
+
+// untrusted reports whether the client or the node rejected the other's certificate.
+func untrusted(err error) bool {
+	var alert *net.OpError
+	if errors.As(err, &alert) && alert.Op == "remote error" {
+		// crypto/tls does not export the alerts that it receives. "error decrypting message" is the
+		// one for a bad signature, as from another CA of the same name.
+		text := alert.Err.Error()
+		return strings.Contains(text, "certificate") || strings.Contains(text, "error decrypting")
+	}
+	return errors.As(err, new(*tls.CertificateVerificationError))
+}
+
+// status returns the HTTP status of an error response, or zero.
+func status(err error) int {
+	var api *APIError
+	if errors.As(err, &api) {
+		return api.Status
+	}
+	return 0
 }
 
 // unavailable reports whether a status calls for another node.
@@ -136,6 +181,9 @@ func unavailable(status int) bool {
 
 // ambiguous reports whether the failed request may have taken effect.
 func ambiguous(err error) bool {
+	if errors.Is(err, ErrTokenProvider) {
+		return false
+	}
 	var connection *ConnectionError
 	if errors.As(err, &connection) {
 		return connection.Sent

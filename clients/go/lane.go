@@ -1,6 +1,7 @@
 package sprawl
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -46,7 +47,9 @@ func (l *lane) add(m *Message) Future {
 		*data = (*data)[:0]
 		l.open = &batch{producer: p, data: data, entries: make([]entry, 0, l.lastCount)}
 		l.queue = append(l.queue, l.open)
-		l.work.broadcast()
+		if len(l.queue) == 1 {
+			spawn(&p.workers, func() { l.run(p.running) })
+		}
 	}
 	b := l.open
 	p.sequence++
@@ -74,29 +77,27 @@ func (l *lane) seal() {
 	}
 }
 
+// run sends batches until the queue is empty.
 func (l *lane) run(ctx context.Context) {
 	p := l.producer
-	for b := l.next(ctx); b != nil; b = l.next(ctx) {
+	for more := true; more; {
+		b := l.next(ctx)
 		l.deliver(ctx, b)
 		p.mutex.Lock()
 		p.buffers.Put(b.data)
 		b.data, b.finished = nil, true
 		l.queue = slices.Delete(l.queue, 0, 1)
+		more = len(l.queue) > 0
 		b.notify()
 		p.mutex.Unlock()
 	}
 }
 
-// next waits for a sealed batch. It returns nil once the producer has stopped and none is left.
+// next waits until the first batch is sealed.
 func (l *lane) next(ctx context.Context) *batch {
 	p := l.producer
 	p.mutex.Lock()
 	defer p.mutex.Unlock()
-	for len(l.queue) == 0 {
-		if l.work.wait(ctx, &p.mutex) != nil && len(l.queue) == 0 {
-			return nil
-		}
-	}
 	b := l.queue[0]
 	if b == l.open {
 		linger, cancel := context.WithDeadline(ctx, b.entries[0].queued.Add(p.config.Linger))
@@ -145,6 +146,7 @@ func (l *lane) expire(ctx context.Context, b *batch, pending []*entry) []*entry 
 		cause := ErrDeliveryTimeout
 		if aborted {
 			cause = ErrClosed
+			p.unsent++
 		}
 		if e.lastErr != nil {
 			cause = fmt.Errorf("%w; last attempt: %w", cause, e.lastErr)
@@ -180,6 +182,7 @@ func (l *lane) send(ctx context.Context, b *batch, pending []*entry) {
 		}
 	}
 	l.lastErr = l.apply(b, pending[:count])
+	l.producer.client.logOutage(ctx, cmp.Or(l.lastErr, err))
 	if l.lastErr == nil {
 		l.failures = 0
 		return

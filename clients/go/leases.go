@@ -3,6 +3,7 @@ package sprawl
 import (
 	"context"
 	"fmt"
+	"net/http"
 	"slices"
 	"time"
 )
@@ -20,8 +21,8 @@ type action struct {
 	deadLetter bool
 }
 
-// release returns a message that the application has not seen, without the subscription's backoff.
-var release = action{verb: "nack", delay: "0ms"}
+// release returns a message for immediate redelivery, without counting an attempt.
+var release = action{verb: "release"}
 
 type settlement struct {
 	delivery *Delivery
@@ -36,6 +37,39 @@ type tokenRequest struct {
 }
 
 type tokenResponse struct{ Expired []string }
+
+// settle queues the settlement of a message that was handed out. The caller holds the mutex.
+func (c *Consumer) settle(d *Delivery, how action) error {
+	switch {
+	case d.settled:
+		return ErrSettled
+	case c.closed:
+		return ErrClosed
+	}
+	c.enqueue(d, how)
+	if how.verb != "ack" {
+		c.dropSuccessors(d)
+	}
+	return nil
+}
+
+// releaseIf releases the selected messages of the buffer. The caller holds the mutex.
+func (c *Consumer) releaseIf(selected func(*Delivery) bool) {
+	c.buffer = slices.DeleteFunc(c.buffer, func(d *Delivery) bool {
+		if selected(d) {
+			c.enqueue(d, release)
+		}
+		return d.settled
+	})
+}
+
+func (c *Consumer) releaseBuffer() { c.releaseIf(func(*Delivery) bool { return true }) }
+
+// drain waits for the settlements that are queued now. The caller holds the mutex.
+func (c *Consumer) drain(ctx context.Context) error {
+	target := c.queuedCount
+	return c.await(ctx, func() bool { return c.sentCount >= target })
+}
 
 // enqueue queues a settlement. The caller holds the mutex.
 func (c *Consumer) enqueue(d *Delivery, how action) {
@@ -66,10 +100,11 @@ func (c *Consumer) settleLoop(ctx context.Context) {
 	defer c.mutex.Unlock()
 	for ctx.Err() == nil {
 		if len(c.settlements) == 0 {
-			_ = c.changed.wait(ctx, &c.mutex) // The loop's condition checks the context.
-			c.mutex.Unlock()
-			sleep(ctx, settleLinger)
-			c.mutex.Lock()
+			if c.await(ctx, func() bool { return len(c.settlements) > 0 }) == nil && !c.urgent {
+				c.mutex.Unlock()
+				sleep(ctx, settleLinger)
+				c.mutex.Lock()
+			}
 			continue
 		}
 		first := c.settlements[0]
@@ -83,6 +118,9 @@ func (c *Consumer) settleLoop(ctx context.Context) {
 		c.mutex.Unlock()
 		err := c.sendSettlement(ctx, first.delivery.session, first.action, tokens)
 		c.mutex.Lock()
+		if err != nil && ctx.Err() != nil {
+			return // Close counts the settlements that are left.
+		}
 		count := len(tokens)
 		if c.closed && retryable(err) {
 			// Close waits for one retry period, and leaves the rest to redelivery.
@@ -106,6 +144,12 @@ func (c *Consumer) sendSettlement(
 	var out tokenResponse
 	in := tokenRequest{Tokens: tokens, Delay: how.delay, DeadLetter: how.deadLetter}
 	err := c.client.call(ctx, "POST", s.path+"/"+how.verb, in, &out)
+	noRoute := status(err) >= http.StatusForbidden && status(err) <= http.StatusMethodNotAllowed
+	if how == release && noRoute {
+		// Older nodes lack the route. A nack costs an attempt, but so would their lease expiry.
+		in.Delay = "0ms"
+		err = c.client.call(ctx, "POST", s.path+"/nack", in, &out)
+	}
 	if c.checkMembership(s, err) {
 		out.Expired, err = tokens, nil
 	}
@@ -120,35 +164,38 @@ func (c *Consumer) sendSettlement(
 // extendLoop checks the leases six times per ack wait, and extends those with less than two
 // thirds left. A failed request is thus repeated, on the next node, before the leases end.
 func (c *Consumer) extendLoop(ctx context.Context) {
-	s, _ := c.currentSession()
-	for wait := s.ackWait / 6; sleep(ctx, wait); {
-		s, due := c.dueLeases()
-		wait = s.ackWait / 6
+	for ctx.Err() == nil {
+		s, ackWait, due := c.awaitDueLeases(ctx)
 		if len(due) == 0 {
 			continue
 		}
-		if err := c.extend(ctx, s, due); err != nil {
+		if err := c.extend(ctx, s, ackWait, due); err != nil {
 			c.checkMembership(s, err)
 			c.report(ctx, "extend", err)
-			wait = max(wait, retryAfter(err))
+			sleep(ctx, retryAfter(err)-ackWait/6)
 		}
 	}
 }
 
-// dueLeases forgets the leases that have ended, and returns those to extend.
-func (c *Consumer) dueLeases() (*session, []*Delivery) {
+// awaitDueLeases waits for the next check, gives up the leases that have ended or reached MaxLease,
+// and returns those to extend.
+func (c *Consumer) awaitDueLeases(ctx context.Context) (*session, time.Duration, []*Delivery) {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
+	tick, cancel := context.WithTimeout(ctx, c.ackWait/6)
+	defer cancel()
+	_ = c.adopted.wait(tick, &c.mutex) // New settings may bring shorter leases.
 	now := time.Now()
 	c.forgetEnded(now)
+	c.releaseIf(func(d *Delivery) bool { return now.Sub(d.received) >= c.config.MaxLease })
 	var due []*Delivery
 	for d := range c.leases {
 		if !d.unextendable && now.Sub(d.received) < c.config.MaxLease &&
-			d.deadline.Sub(now) < c.session.ackWait*2/3 {
+			d.deadline.Sub(now) < c.ackWait*2/3 {
 			due = append(due, d)
 		}
 	}
-	return c.session, due
+	return c.session, c.ackWait, due
 }
 
 // forgetEnded stops tracking the messages whose lease has ended, because the node delivers them
@@ -166,8 +213,10 @@ func (c *Consumer) forgetEnded(now time.Time) {
 	}
 }
 
-func (c *Consumer) extend(ctx context.Context, s *session, due []*Delivery) error {
-	in := tokenRequest{By: formatDuration(s.ackWait)}
+func (c *Consumer) extend(
+	ctx context.Context, s *session, ackWait time.Duration, due []*Delivery,
+) error {
+	in := tokenRequest{By: formatDuration(ackWait)}
 	for _, d := range due {
 		in.Tokens = append(in.Tokens, d.token)
 	}
@@ -175,8 +224,8 @@ func (c *Consumer) extend(ctx context.Context, s *session, due []*Delivery) erro
 	if err != nil {
 		return err
 	}
-	req.timeout = c.upkeepTimeout(s.ackWait)
-	deadline := time.Now().Add(s.ackWait)
+	req.timeout = c.upkeepTimeout(ackWait)
+	deadline := time.Now().Add(ackWait)
 	body, err := c.client.attempt(ctx, req)
 	if err != nil {
 		return err
@@ -198,12 +247,7 @@ func (c *Consumer) extend(ctx context.Context, s *session, due []*Delivery) erro
 	}
 	// A rejected lease has ended, or its partition is moving to another member, which waits until
 	// the message is settled.
-	c.buffer = slices.DeleteFunc(c.buffer, func(d *Delivery) bool {
-		if d.unextendable {
-			c.enqueue(d, release)
-		}
-		return d.unextendable
-	})
+	c.releaseIf(func(d *Delivery) bool { return d.unextendable })
 	return nil
 }
 

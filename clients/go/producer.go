@@ -50,6 +50,7 @@ type Producer struct {
 	config   ProducerConfig
 	idPrefix string
 	seed     maphash.Seed
+	running  context.Context // Ends at the deadline of Close.
 	abort    context.CancelFunc
 	workers  sync.WaitGroup
 	buffers  sync.Pool // *[]byte, for batch.data
@@ -61,6 +62,7 @@ type Producer struct {
 	buffered int
 	space    condition
 	failure  error // The first failure since the last Flush.
+	unsent   int   // The messages that the deadline of Close has failed.
 	closed   bool
 }
 
@@ -70,7 +72,8 @@ type Future struct {
 	index int
 }
 
-// NewProducer starts a producer. Call [Producer.Close] to send its last messages and stop it.
+// NewProducer returns a producer, which has goroutines only while it has messages. Call
+// [Producer.Close] to send its last messages.
 func (c *Client) NewProducer(config ProducerConfig) (*Producer, error) {
 	config.Linger = cmp.Or(config.Linger, defaultLinger)
 	config.BatchMessages = cmp.Or(config.BatchMessages, defaultBatchMessages)
@@ -96,14 +99,12 @@ func (c *Client) NewProducer(config ProducerConfig) (*Producer, error) {
 	}
 	ctx, abort := context.WithCancel(context.Background())
 	p := &Producer{
-		client: c, config: config, idPrefix: prefix + "-", seed: maphash.MakeSeed(), abort: abort,
+		client: c, config: config, idPrefix: prefix + "-", seed: maphash.MakeSeed(),
+		running: ctx, abort: abort,
 	}
 	p.buffers.New = func() any { return new([]byte) }
 	for range config.MaxInFlight {
 		p.lanes = append(p.lanes, &lane{producer: p, maxBytes: config.BatchBytes})
-	}
-	for _, l := range p.lanes {
-		spawn(&p.workers, func() { l.run(ctx) })
 	}
 	return p, nil
 }
@@ -166,9 +167,12 @@ func (p *Producer) Flush(ctx context.Context) error {
 	return failure
 }
 
-// Close rejects further messages, flushes, and stops the producer. If the context ends first, the
-// remaining messages fail with [ErrClosed] as their cause.
+// Close rejects further messages, flushes, and stops the producer. If the client's CloseTimeout
+// passes or the context ends first, the remaining messages fail with [ErrClosed] as their cause,
+// and Close returns a [*CloseError].
 func (p *Producer) Close(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, p.client.closeTimeout)
+	defer cancel()
 	p.mutex.Lock()
 	p.closed = true
 	p.space.broadcast()
@@ -176,6 +180,11 @@ func (p *Producer) Close(ctx context.Context) error {
 	err := p.Flush(ctx)
 	p.abort()
 	p.workers.Wait()
+	p.mutex.Lock()
+	defer p.mutex.Unlock()
+	if p.unsent > 0 {
+		return &CloseError{Unsent: p.unsent, Err: cmp.Or(err, ErrClosed)}
+	}
 	return err
 }
 

@@ -190,7 +190,7 @@ func TestDeliveryTimeoutTellsNotStoredFromUnknown(t *testing.T) {
 	ctx := testContext(t)
 	futures := map[Future]error{}
 	for node, want := range map[string]error{
-		unreachable(t): ErrNotStored, respond("no"): ErrNotStored, respond(""): ErrOutcomeUnknown,
+		respond("no"): ErrNotStored, respond(""): ErrOutcomeUnknown,
 	} {
 		p := must(connect(t, node).NewProducer(ProducerConfig{DeliveryTimeout: 3 * time.Second}))
 		defer p.Close(ctx)
@@ -240,7 +240,9 @@ func TestCancelledCloseFailsTheRemainingMessages(t *testing.T) {
 	})
 	ctx, message := testContext(t), Message{Topic: "t", Key: "a"}
 	sent, queued := must(p.Send(ctx, message)), must(p.Send(ctx, message))
-	matches(t, p.Close(closing), context.Canceled)
+	closed := p.Close(closing)
+	matches(t, closed, context.Canceled)
+	equal(t, closed.(*CloseError).Unsent, 2)
 	_, err := sent.Wait(ctx)
 	matches(t, err, ErrOutcomeUnknown, ErrClosed)
 	_, err = queued.Wait(ctx)
@@ -311,4 +313,21 @@ func TestSendAllocatesPerBatchOnly(t *testing.T) {
 	ctx, message := testContext(t), Message{Topic: "t", Key: "k", Payload: make([]byte, 1024)}
 	equal(t, testing.AllocsPerRun(500, func() { must(p.Send(ctx, message)) }), 0)
 	matches(t, p.Close(ctx), nil)
+}
+
+func TestIdleProducerHasNoGoroutines(t *testing.T) {
+	p, requests := mockProducer(t, ProducerConfig{}, storeAll)
+	for range 2 {
+		must(p.Send(testContext(t), Message{Topic: "t"}))
+		matches(t, p.Flush(testContext(t)), nil)
+		p.workers.Wait()
+	}
+	equal(t, len(requests.all()), 2)
+}
+
+func TestCertificateErrorFailsAPublishWithoutRetries(t *testing.T) {
+	p := must(connect(t, unreachable(t), unreachable(t)).NewProducer(ProducerConfig{}))
+	_, err := p.Publish(testContext(t), Message{Topic: "t"})
+	matches(t, err, ErrNotStored)
+	equal(t, untrusted(err), true)
 }

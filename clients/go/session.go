@@ -5,40 +5,31 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/url"
 	"time"
 )
 
 // session is a subscription, or one membership of a group.
 type session struct {
 	path    string
-	ackWait time.Duration
 	timeout time.Duration // Zero for a subscription.
 	lost    bool          // Guarded by the consumer's mutex.
 }
 
+// deliverySettings is the part of a subscription's description that the consumer depends on.
+type deliverySettings struct {
+	AckWait float64 `json:"ack_wait"`
+	Backoff []float64
+}
+
 // subscribeBody returns the request that creates the subscription or joins the group.
 func subscribeBody(config ConsumerConfig) (map[string]any, error) {
-	fields := map[string]any{}
+	fields := config.settings().fields()
 	setField(fields, "id", config.Subscription)
 	setField(fields, "group", config.Group)
 	setField(fields, "from", config.From)
-	setField(fields, "max_deliver", config.MaxDeliver)
-	setDuration(fields, "ack_wait", config.AckWait)
-	setDuration(fields, "expires", config.Expires)
 	setDuration(fields, "session_timeout", config.SessionTimeout)
 	if len(config.Topics) > 0 {
 		fields["topics"] = config.Topics
-	}
-	if config.Filter != nil {
-		fields["filter"] = config.Filter
-	}
-	if len(config.Backoff) > 0 {
-		var backoff []string
-		for _, delay := range config.Backoff {
-			backoff = append(backoff, formatDuration(delay))
-		}
-		fields["backoff"] = backoff
 	}
 	if config.Group != "" {
 		// With an instance id, a retried join replaces the member that a lost response left
@@ -56,6 +47,7 @@ func subscribeBody(config ConsumerConfig) (map[string]any, error) {
 func (c *Consumer) join(ctx context.Context) (*session, error) {
 	joined := struct {
 		ID             string
+		Ignored        []string
 		SessionTimeout float64 `json:"session_timeout"`
 	}{ID: c.config.Subscription}
 	if c.isMember() || len(c.config.Topics) > 0 {
@@ -63,17 +55,21 @@ func (c *Consumer) join(ctx context.Context) (*session, error) {
 			return nil, err
 		}
 	}
+	if len(joined.Ignored) > 0 {
+		c.client.log().Warn("sprawl: the group ignored settings; set UpdateExisting to apply them",
+			"group", c.config.Group, "settings", joined.Ignored)
+	}
 	s := &session{
-		path:    "/subscriptions/" + url.PathEscape(joined.ID),
+		path:    subscriptionPath(joined.ID),
 		timeout: fromSeconds(joined.SessionTimeout),
 	}
-	var settings struct {
-		AckWait float64 `json:"ack_wait"`
-	}
+	var settings deliverySettings
 	err := c.client.call(ctx, "GET", s.path, nil, &settings)
-	s.ackWait = fromSeconds(settings.AckWait)
-	if err == nil && (s.ackWait <= 0 || c.isMember() && s.timeout <= 0) {
-		err = fmt.Errorf("%w: ack_wait or session_timeout is missing", ErrProtocol)
+	if err == nil {
+		err = c.adopt(settings)
+	}
+	if err == nil && c.isMember() && s.timeout <= 0 {
+		err = fmt.Errorf("%w: session_timeout is missing", ErrProtocol)
 	}
 	if err != nil {
 		cleanup, cancel := context.WithTimeout(context.WithoutCancel(ctx), minUpkeepTimeout)
@@ -82,6 +78,18 @@ func (c *Consumer) join(ctx context.Context) (*session, error) {
 		return nil, err
 	}
 	return s, nil
+}
+
+func (c *Consumer) adopt(settings deliverySettings) error {
+	ackWait := fromSeconds(settings.AckWait)
+	if ackWait <= 0 {
+		return fmt.Errorf("%w: ack_wait is missing", ErrProtocol)
+	}
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	c.ackWait, c.hasBackoff = ackWait, len(settings.Backoff) > 0
+	c.adopted.broadcast()
+	return nil
 }
 
 func (c *Consumer) leave(ctx context.Context, s *session) error {
@@ -93,6 +101,8 @@ func (c *Consumer) leave(ctx context.Context, s *session) error {
 	}
 	return nil
 }
+
+func (c *Consumer) name() string { return cmp.Or(c.config.Group, c.config.Subscription) }
 
 func (c *Consumer) isMember() bool { return c.config.Group != "" }
 

@@ -3,6 +3,7 @@ package sprawl
 import (
 	"context"
 	"maps"
+	"net/http"
 	"net/url"
 	"time"
 )
@@ -58,19 +59,40 @@ type TopicSummary struct {
 	SubscriberCount int    `json:"subscriber_count"`
 }
 
-// CreateTopic creates a topic, or replaces the settings of an existing one. Omitted settings take
-// their defaults, except that an existing topic keeps its partitions and routing.
+// CreateTopic creates a topic. If it exists, CreateTopic changes only the given settings.
 func (c *Client) CreateTopic(
 	ctx context.Context, name string, config TopicConfig,
 ) (TopicConfig, error) {
-	return c.configureTopic(ctx, "PUT", name, config)
+	// The update comes first, because older nodes ignore the condition of the PUT.
+	if updated, err := c.UpdateTopic(ctx, name, config); status(err) != http.StatusNotFound {
+		return updated, err
+	}
+	req, err := jsonRequest("PUT", "/topics/"+url.PathEscape(name), config.fields())
+	if err != nil {
+		return TopicConfig{}, err
+	}
+	req.header = http.Header{"If-None-Match": {"*"}}
+	var out topicDocument
+	if err := c.retry(ctx, req, &out); status(err) == http.StatusPreconditionFailed {
+		return c.UpdateTopic(ctx, name, config)
+	} else if err != nil {
+		return TopicConfig{}, err
+	}
+	return out.config(), nil
 }
 
 // UpdateTopic changes only the given settings.
 func (c *Client) UpdateTopic(
 	ctx context.Context, name string, config TopicConfig,
 ) (TopicConfig, error) {
-	return c.configureTopic(ctx, "PATCH", name, config)
+	if min(config.Retention, config.TTL) < Unlimited {
+		return TopicConfig{}, invalid("Retention and TTL must be positive or Unlimited")
+	}
+	var out topicDocument
+	if err := c.callTopic(ctx, "PATCH", name, config.fields(), &out); err != nil {
+		return TopicConfig{}, err
+	}
+	return out.config(), nil
 }
 
 // DescribeTopic returns a topic's settings and the state of its partitions.
@@ -96,19 +118,6 @@ func (c *Client) ListTopics(ctx context.Context) ([]TopicSummary, error) {
 // DeleteTopic deletes a topic and its messages.
 func (c *Client) DeleteTopic(ctx context.Context, name string) error {
 	return c.callTopic(ctx, "DELETE", name, nil, nil)
-}
-
-func (c *Client) configureTopic(
-	ctx context.Context, method, name string, config TopicConfig,
-) (TopicConfig, error) {
-	if min(config.Retention, config.TTL) < Unlimited {
-		return TopicConfig{}, invalid("Retention and TTL must be positive or Unlimited")
-	}
-	var out topicDocument
-	if err := c.callTopic(ctx, method, name, config.fields(), &out); err != nil {
-		return TopicConfig{}, err
-	}
-	return out.config(), nil
 }
 
 func (c *Client) callTopic(ctx context.Context, method, name string, in, out any) error {

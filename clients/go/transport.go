@@ -4,11 +4,11 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"math/rand/v2"
 	"net/http"
 	"net/http/httptrace"
@@ -29,22 +29,46 @@ type request struct {
 	body         []byte
 	binary       bool          // The body and the response are binary batches.
 	timeout      time.Duration // Replaces the client's request timeout.
+	header       http.Header
 }
 
 // attempt sends a request to the current node once, and returns the body of a 2xx response.
+// It repeats the request only if a token or a certificate is rejected, which has no effect.
 func (c *Client) attempt(ctx context.Context, req request) ([]byte, error) {
-	index := c.current.Load()
-	body, err := c.exchange(ctx, c.nodes[index], req)
-	var api *APIError
-	healthy := err == nil || errors.As(err, &api) && !unavailable(api.Status)
-	if !healthy && !errors.Is(ctx.Err(), context.Canceled) {
-		// Concurrent failures of one node advance the cursor once.
-		c.current.CompareAndSwap(index, (index+1)%int32(len(c.nodes)))
+	token, err := c.token(ctx, nil)
+	if err != nil {
+		return nil, err
+	}
+	body, err := c.send(ctx, token, req)
+	if errors.Is(err, ErrUnauthenticated) {
+		if fresh, err := c.token(ctx, &token); err != nil {
+			return nil, err
+		} else if fresh != token {
+			return c.send(ctx, fresh, req)
+		}
 	}
 	return body, err
 }
 
-func (c *Client) exchange(ctx context.Context, node string, req request) ([]byte, error) {
+// send skips the nodes with a certificate error, and returns such an error only if all have one.
+func (c *Client) send(ctx context.Context, token string, req request) ([]byte, error) {
+	first := c.current.Load()
+	for index := first; ; {
+		body, err := c.exchange(ctx, c.nodes[index], token, req)
+		next := (index + 1) % int32(len(c.nodes))
+		healthy := err == nil || status(err) != 0 && !unavailable(status(err))
+		if !healthy && !errors.Is(ctx.Err(), context.Canceled) {
+			// Concurrent failures of one node advance the cursor once.
+			c.current.CompareAndSwap(index, next)
+		}
+		if next == first || !untrusted(err) {
+			return body, err
+		}
+		index = next
+	}
+}
+
+func (c *Client) exchange(ctx context.Context, node, token string, req request) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(req.timeout, c.requestTimeout))
 	defer cancel()
 	// net/http silently repeats a request that fails on a reused connection. It repeats a POST
@@ -69,12 +93,17 @@ func (c *Client) exchange(ctx context.Context, node string, req request) ([]byte
 		out.Header.Set("Content-Type", mediaType)
 	}
 	out.Header.Set("User-Agent", "sprawl-go/"+Version)
-	c.authorize(out.Header)
+	maps.Copy(out.Header, req.header)
+	if token != "" {
+		out.Header.Set("Authorization", "Bearer "+token)
+	}
 
 	// RoundTrip follows no redirects.
 	response, err := c.transport.RoundTrip(out)
 	if err != nil {
-		return nil, &ConnectionError{Node: node, Sent: connected.Load(), Err: err}
+		// In TLS 1.3, a node rejects a client certificate after the connect, but reads no request.
+		sent := connected.Load() && !untrusted(err)
+		return nil, &ConnectionError{Node: node, Sent: sent, Err: err}
 	}
 	defer response.Body.Close()
 	var body bytes.Buffer
@@ -118,28 +147,27 @@ func parseProblem(response *http.Response, body []byte) *APIError {
 }
 
 // call sends a JSON request, and retries it for the retry timeout and at least once per node.
-// It stops early if no node has a trusted certificate.
 func (c *Client) call(ctx context.Context, method, path string, in, out any) error {
 	req, err := jsonRequest(method, path, in)
 	if err != nil {
 		return err
 	}
+	return c.retry(ctx, req, out)
+}
+
+func (c *Client) retry(ctx context.Context, req request, out any) error {
 	deadline := time.Now().Add(c.retryTimeout)
-	mayBeApplied, untrusted := false, 0
+	mayBeApplied := false
 	for failures := 1; ; failures++ {
 		body, err := c.attempt(ctx, req)
+		c.logOutage(ctx, err)
 		if err == nil {
 			return decodeJSON(body, out)
 		}
-		if method == "DELETE" && mayBeApplied && errors.Is(err, ErrNotFound) {
+		if req.method == "DELETE" && mayBeApplied && errors.Is(err, ErrNotFound) {
 			return nil
 		}
 		mayBeApplied = mayBeApplied || ambiguous(err)
-		if !errors.As(err, new(*tls.CertificateVerificationError)) {
-			untrusted = 0
-		} else if untrusted++; untrusted == len(c.nodes) {
-			return err
-		}
 		wait := retryDelay(failures, err)
 		expired := time.Until(deadline) < wait && failures >= len(c.nodes)
 		if !retryable(err) || expired || wait > max(c.retryTimeout, maxBackoff) {

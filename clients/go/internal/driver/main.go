@@ -2,10 +2,14 @@
 package main
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
+	"net/http"
 	"os"
 	"slices"
 	"strconv"
@@ -23,10 +27,20 @@ type options struct {
 	Token, Keyring, Traceparent string
 	Partitions, Count, Keys     int
 	Rate, Hold, Seconds         float64
-	CACert                      string  `json:"ca_cert"`
-	ClientCert                  string  `json:"client_cert"`
-	ClientKey                   string  `json:"client_key"`
-	AckWait                     float64 `json:"ack_wait"`
+	CACert                      string   `json:"ca_cert"`
+	ClientCert                  string   `json:"client_cert"`
+	ClientKey                   string   `json:"client_key"`
+	AckWait                     float64  `json:"ack_wait"`
+	CloseTimeout                float64  `json:"close_timeout"`
+	SessionTimeout              float64  `json:"session_timeout"`
+	RetryDelay                  *float64 `json:"retry_delay"`
+	MaxDeliver                  int      `json:"max_deliver"`
+	UpdateExisting              bool     `json:"update_existing"`
+	Tokens                      []sprawl.Secret
+	Backoff                     []float64
+	Seek                        json.Number
+	Concurrency                 int
+	Handler                     string
 }
 
 type driver struct {
@@ -40,6 +54,10 @@ type object = map[string]any
 func main() {
 	if err := run(os.Args[1:]); err != nil {
 		fmt.Fprintln(os.Stderr, err)
+		var left *sprawl.CloseError
+		if errors.As(err, &left) {
+			_ = emit(object{"unsent": left.Unsent, "unsettled": left.Unsettled})
+		}
 		os.Exit(1)
 	}
 }
@@ -48,15 +66,23 @@ func run(args []string) (err error) {
 	var d driver
 	commands := map[string]func(context.Context) error{
 		"admin": d.admin, "produce": d.produce, "consume": d.consume, "bench": d.bench,
+		"work": d.work, "manage": d.manage,
 	}
 	if len(args) != 2 || commands[args[0]] == nil {
-		return errors.New("usage: driver admin|produce|consume|bench JSON")
+		return errors.New("usage: driver admin|produce|consume|work|manage|bench JSON")
 	}
 	if err := json.Unmarshal([]byte(args[1]), &d.options); err != nil {
 		return err
 	}
 	config := sprawl.Config{Nodes: d.Nodes, Token: sprawl.Secret(d.Token), CAFile: d.CACert}
 	config.CertFile, config.KeyFile = d.ClientCert, d.ClientKey
+	config.CloseTimeout = seconds(d.CloseTimeout)
+	if calls := 0; len(d.Tokens) > 0 {
+		config.TokenProvider = func(context.Context) (sprawl.Secret, error) {
+			calls++
+			return d.Tokens[min(calls, len(d.Tokens))-1], nil
+		}
+	}
 	if d.client, err = sprawl.NewClient(config); err != nil {
 		return err
 	}
@@ -122,6 +148,7 @@ func (d *driver) produce(ctx context.Context) error {
 	var sendErr error
 	go func() {
 		defer close(futures)
+		defer func() { sendErr = errors.Join(sendErr, producer.Close(ctx)) }()
 		start := time.Now()
 		for i := range d.Count {
 			if d.Rate > 0 {
@@ -141,7 +168,11 @@ func (d *driver) produce(ctx context.Context) error {
 	index := 0
 	for future := range futures {
 		line := object{"index": index}
-		switch receipt, err := future.Wait(ctx); {
+		receipt, err := future.Wait(ctx)
+		if err != nil {
+			fmt.Fprintln(os.Stderr, err)
+		}
+		switch {
 		case err == nil:
 			line["id"], line["partition"] = receipt.ID, receipt.Partition
 			line["offset"] = receipt.Offset
@@ -155,45 +186,117 @@ func (d *driver) produce(ctx context.Context) error {
 		}
 		index++
 	}
-	return errors.Join(sendErr, producer.Close(ctx))
+	return sendErr
+}
+
+func (d *driver) manage(ctx context.Context) error {
+	config := sprawl.TopicConfig{Partitions: d.Partitions}
+	if _, err := d.client.CreateTopic(ctx, d.Topic, config); err != nil {
+		return err
+	}
+	settings := sprawl.SubscriptionSettings{MaxDeliver: d.MaxDeliver}
+	if err := d.client.UpdateSubscription(ctx, d.Subscription, settings); err != nil {
+		return err
+	}
+	return d.client.Seek(ctx, d.Subscription, sprawl.Position{To: d.Seek.String()})
+}
+
+func (d *driver) subscribe(ctx context.Context) (*sprawl.Consumer, error) {
+	config := sprawl.ConsumerConfig{
+		Group: d.Group, Subscription: d.Subscription, Topics: []string{d.Topic},
+		From: "earliest", AckWait: seconds(d.AckWait), Keyring: d.keyring,
+		MaxDeliver: d.MaxDeliver, UpdateExisting: d.UpdateExisting, Concurrency: d.Concurrency,
+		SessionTimeout: seconds(d.SessionTimeout), PollWait: 200 * time.Millisecond,
+	}
+	for _, delay := range d.Backoff {
+		config.Backoff = append(config.Backoff, seconds(delay))
+	}
+	if d.RetryDelay != nil {
+		config.RetryDelay = cmp.Or(seconds(*d.RetryDelay), -1)
+	}
+	return d.client.Subscribe(ctx, config)
+}
+
+func (d *driver) work(ctx context.Context) error {
+	consumer, err := d.subscribe(ctx)
+	if err != nil {
+		return err
+	}
+	go func() {
+		_, _ = io.Copy(io.Discard, os.Stdin)
+		_ = consumer.Close(ctx) // The call below returns the same result.
+	}()
+	return errors.Join(consumer.Run(ctx, d.post), consumer.Close(ctx))
+}
+
+func (d *driver) post(ctx context.Context, message *sprawl.Delivery) error {
+	line := describe(message)
+	call := object{"key": line["key"], "payload": line["payload"], "attempt": message.Attempt}
+	body, err := json.Marshal(call)
+	if err != nil {
+		return err
+	}
+	request, err := http.NewRequestWithContext(ctx, "POST", d.Handler, bytes.NewReader(body))
+	if err != nil {
+		return err
+	}
+	response, err := http.DefaultClient.Do(request)
+	if err != nil {
+		return err
+	}
+	defer response.Body.Close()
+	if body, err = io.ReadAll(response.Body); err != nil || response.StatusCode == http.StatusOK {
+		return err
+	}
+	return errors.New(string(body))
 }
 
 func (d *driver) consume(ctx context.Context) (err error) {
-	consumer, err := d.client.Subscribe(ctx, sprawl.ConsumerConfig{
-		Group: d.Group, Subscription: d.Subscription, Topics: []string{d.Topic},
-		From: "earliest", AckWait: seconds(d.AckWait), Keyring: d.keyring,
-		OnError: func(err error) { fmt.Fprintln(os.Stderr, err) },
-	})
+	consumer, err := d.subscribe(ctx)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, consumer.Close(ctx)) }()
-	for seen := map[[2]int64]bool{}; len(seen) < d.Count; {
+	seen := map[[2]int64]bool{}
+	receive := func() error {
 		message, err := consumer.Next(ctx)
 		if err != nil {
 			return err
 		}
-		line := object{"partition": message.Partition, "offset": message.Offset}
-		if payload, err := message.Payload(); err != nil {
-			line["error"] = "decryption"
-		} else {
-			line["key"] = nullable(message.Key)
-			line["traceparent"] = nullable(message.Traceparent())
-			line["payload"], line["attempt"] = string(payload), message.Attempt
-			if payload == nil {
-				line["payload"] = nil
-			}
-		}
-		if err := emit(line); err != nil {
+		if err := emit(describe(message)); err != nil {
 			return err
 		}
 		time.Sleep(seconds(d.Hold))
-		if err := message.Ack(); err != nil {
+		seen[[2]int64{int64(message.Partition), message.Offset}] = true
+		return message.Ack()
+	}
+	for len(seen) < d.Count {
+		if err := receive(); err != nil {
 			return err
 		}
-		seen[[2]int64{int64(message.Partition), message.Offset}] = true
 	}
-	return nil
+	if d.Seek == "" {
+		return nil
+	}
+	if err := consumer.Seek(ctx, sprawl.Position{To: d.Seek.String()}); err != nil {
+		return err
+	}
+	return receive()
+}
+
+func describe(message *sprawl.Delivery) object {
+	line := object{"partition": message.Partition, "offset": message.Offset}
+	payload, err := message.Payload()
+	if err != nil {
+		line["error"] = "decryption"
+		return line
+	}
+	line["key"], line["traceparent"] = nullable(message.Key), nullable(message.Traceparent())
+	line["payload"], line["attempt"] = string(payload), message.Attempt
+	if payload == nil {
+		line["payload"] = nil
+	}
+	return line
 }
 
 func (d *driver) bench(ctx context.Context) error {
