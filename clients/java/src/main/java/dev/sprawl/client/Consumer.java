@@ -19,8 +19,8 @@ import java.util.Set;
  * token or a deleted subscription, every receive throws {@link SprawlException}.
  */
 public final class Consumer implements AutoCloseable, Iterable<Message> {
-  private static final Duration MAX_HANDLER_WAIT = Duration.ofSeconds(30);
-  private static final Duration LAST_POLL_GRACE = Duration.ofSeconds(2);
+  private static final int MAX_CONCURRENCY = 1000;
+  private static final Duration MAX_LAST_PULL_WAIT = Duration.ofSeconds(3);
 
   /** A callback for {@link #run}. */
   @FunctionalInterface
@@ -33,24 +33,24 @@ public final class Consumer implements AutoCloseable, Iterable<Message> {
   private final Inbox inbox;
   private final Membership membership;
   private final Settler settler;
-  private final Duration pollWait;
   private final Thread pollThread;
   private final Thread settleThread;
   private final Thread leaseThread;
-  private final Set<Thread> handlers = new HashSet<>();
+  private final Handlers handlers;
   private final Object closeLock = new Object();
   private volatile boolean closeAfterHandler;
   private boolean closed;
 
   private Consumer(Builder options) {
     client = options.client;
-    pollWait = options.pollWait;
     Transport transport = client.transport();
-    inbox = new Inbox(options.group, options.maxUnsettled, options.maxLease);
+    inbox = new Inbox(options.group, options.maxPull, options.maxUnsettled, options.maxLease);
     membership = new Membership(transport, options.request, inbox);
     settler = new Settler(transport, membership, inbox);
+    handlers = new Handlers(inbox, membership,
+        new Handlers.Options(options.concurrency, options.retryDelay, options.maxRetryDelay));
     pollThread = Threads.daemon("poller", new Poller(transport, membership, inbox,
-        new Poller.Options(options.maxPull, pollWait, options.keyring, options.allowPlaintext)));
+        new Poller.Options(options.pollWait, options.keyring, options.allowPlaintext)));
     settleThread = Threads.daemon("settler", settler);
     leaseThread = Threads.daemon("leases", new LeaseKeeper(transport, membership, inbox));
   }
@@ -87,105 +87,130 @@ public final class Consumer implements AutoCloseable, Iterable<Message> {
   }
 
   /**
-   * Calls a handler on this thread until the consumer is closed. Unless the handler settles a
-   * message, it is acknowledged when the handler returns, and nacked if it throws.
+   * Calls a handler for each message until the consumer is closed: on this thread, or on up to
+   * {@link Builder#concurrency} others. Messages of one topic and key run one at a time.
+   *
+   * <p>Unless the handler settles a message, it is acknowledged when the handler returns. An
+   * exception is logged, and the message is retried after {@link Builder#retryDelay}. An interrupt
+   * counts no attempt.
    */
   public void run(Handler handler) {
-    synchronized (handlers) {
-      handlers.add(Thread.currentThread());
-    }
-    try {
-      for (Message message : this) {
-        handle(handler, message);
-      }
-    } finally {
-      synchronized (handlers) {
-        handlers.remove(Thread.currentThread());
-        handlers.notifyAll();
-      }
+    handlers.run(Objects.requireNonNull(handler, "handler"), () -> {
       if (closeAfterHandler) {
         close();
       }
-    }
+    });
   }
 
   /**
-   * Waits up to 30 s for running handlers, sends pending settlements, returns the messages that
-   * were not handed out, and leaves the group. In a handler, this happens once it has returned.
-   * Throws {@link SprawlException} if the settlements could not be sent.
+   * Restarts the delivery of the subscription or the whole group at a position. Waits for the open
+   * pull and releases the buffer first, so that the next message is from that position.
+   */
+  public void seek(StartPosition to) {
+    reposition(() -> client.subscriptions().seek(membership.name(), to));
+  }
+
+  /** Seeks in one topic, like {@link #seek(StartPosition)}. */
+  public void seek(StartPosition to, String topic) {
+    reposition(() -> client.subscriptions().seek(membership.name(), to, topic));
+  }
+
+  /** Seeks in one partition, like {@link #seek(StartPosition)}. */
+  public void seek(StartPosition to, String topic, int partition) {
+    reposition(() -> client.subscriptions().seek(membership.name(), to, topic, partition));
+  }
+
+  /** Changes only the given settings of the subscription or group, and adopts them. */
+  public void update(SubscriptionSettings settings) {
+    membership.update(settings);
+  }
+
+  /**
+   * Releases the messages that were not handed out, waits for the handlers, sends pending
+   * settlements, and leaves the group. In a handler, it returns at once, and {@link #run} closes.
+   *
+   * <p>It takes at most the client's close timeout, and interrupts the handlers after three
+   * quarters of it. Throws {@link CloseException} for unfinished work, or {@link SprawlException}
+   * if a settlement failed.
    */
   @Override
   public void close() {
-    if (Thread.currentThread() == settleThread) {
-      throw new IllegalStateException("close would deadlock in the callback of a settlement");
+    close(client.closeDeadline());
+  }
+
+  void close(Deadline deadline) {
+    rejectCallback("close");
+    stop();
+    if (handlers.isCurrentThread()) {
+      return;
+    }
+    synchronized (closeLock) {
+      if (!closed) {
+        closed = true;
+        shutDown(deadline);
+      }
+    }
+  }
+
+  /** Stops handing out messages. */
+  void stop() {
+    if (handlers.isCurrentThread()) {
+      closeAfterHandler = true;
     }
     inbox.stop();
-    synchronized (handlers) {
-      if (handlers.contains(Thread.currentThread())) {
-        closeAfterHandler = true;
-        return;
-      }
-    }
-    // An interrupt often triggers a shutdown, which must still send the pending acks.
-    boolean interrupted = Thread.interrupted();
-    try {
-      synchronized (closeLock) {
-        if (!closed) {
-          closed = true;
-          shutDown();
-        }
-      }
-    } finally {
-      if (interrupted) {
-        Thread.currentThread().interrupt();
-      }
+  }
+
+  private void reposition(Runnable seek) {
+    rejectCallback("seek");
+    inbox.whileDrained(seek);
+  }
+
+  private void rejectCallback(String method) {
+    if (Thread.currentThread() == settleThread) {
+      throw new IllegalStateException(method + " would deadlock in the callback of a settlement");
     }
   }
 
-  private static void handle(Handler handler, Message message) {
-    try {
-      handler.handle(message);
-      message.ack();
-    } catch (InterruptedException e) {
-      throw Threads.interrupted(e);
-    } catch (Exception e) {
-      // The exception's text may quote the payload.
-      Threads.LOG.log(System.Logger.Level.WARNING,
-          "the handler of " + message + " threw " + e.getClass().getName());
-    } finally {
-      message.nack(); // Has no effect on a settled message.
+  /** Ignores interrupts: one often triggers a shutdown, which must still send the pending acks. */
+  private void shutDown(Deadline deadline) {
+    // A cancelled pull may leave messages leased. Only leaving a group releases those.
+    if (!membership.isGroup()) {
+      long wait = Math.min(MAX_LAST_PULL_WAIT.toNanos(), deadline.length() / 2);
+      Threads.join(pollThread, new Deadline(deadline.start(), wait));
+      inbox.releaseAll();
+    }
+    end(pollThread, deadline);
+    Set<Message> unsettled = new HashSet<>(inbox.close(deadline.part(0.75)));
+    handlers.abandon();
+    Threads.join(settleThread, deadline);
+    SprawlException failure = settler.closeFailure();
+    unsettled.addAll(inbox.unconfirmed());
+    settler.abort();
+    end(settleThread, deadline);
+    end(leaseThread, deadline);
+    // On its own thread, so that the deadline can end any of its attempts.
+    Thread leave = Threads.daemon("leave", membership::leave);
+    leave.start();
+    Threads.join(leave, deadline);
+    end(leave, deadline);
+    client.unregister(this);
+    if (!unsettled.isEmpty()) {
+      throw new CloseException(0, unsettled.size());
+    }
+    if (failure != null) {
+      throw failure;
     }
   }
 
-  private void shutDown() {
-    try {
-      synchronized (handlers) {
-        Threads.await(handlers, MAX_HANDLER_WAIT.toNanos(), handlers::isEmpty);
-      }
-      // A cancelled pull may leave messages leased. Only leaving a group releases those.
-      if (!membership.isGroup()) {
-        pollThread.join(pollWait.plus(LAST_POLL_GRACE).toMillis());
-      }
-    } catch (InterruptedException e) {
-      throw Threads.interrupted(e);
-    } finally {
-      pollThread.interrupt();
-      Threads.join(pollThread);
-      inbox.close();
-      Threads.join(settleThread);
-      leaseThread.interrupt();
-      Threads.join(leaseThread);
-      membership.leave();
-      client.unregister(this);
-    }
-    if (settler.closeFailure() != null) {
-      throw settler.closeFailure();
-    }
+  private static void end(Thread thread, Deadline deadline) {
+    thread.interrupt();
+    Threads.join(thread, deadline.withGrace());
   }
 
   /**
    * Options of a consumer. The start position and the delivery settings apply when the subscription
-   * or group is created. A group ignores other values later, and a subscription rejects them.
+   * or group is created. A group ignores other values later, and a subscription rejects them,
+   * unless {@link #updateExisting} is set.
    */
   public static final class Builder {
     private final SprawlClient client;
@@ -195,6 +220,10 @@ public final class Consumer implements AutoCloseable, Iterable<Message> {
     private int maxUnsettled = 1000;
     private Duration pollWait = Duration.ofSeconds(2);
     private Duration maxLease = Duration.ofHours(1);
+    private int concurrency = 1;
+    private Duration retryDelay = Duration.ofSeconds(2);
+    private Duration maxRetryDelay = Duration.ofMinutes(5);
+    private boolean updateExisting;
     private Keyring keyring;
     private boolean allowPlaintext;
 
@@ -243,7 +272,34 @@ public final class Consumer implements AutoCloseable, Iterable<Message> {
       return this;
     }
 
-    /** Limits the messages of one pull, at most 1,000. Default: 100. */
+    /** Applies the given delivery settings to an existing subscription or group. */
+    public Builder updateExisting(boolean value) {
+      updateExisting = value;
+      return this;
+    }
+
+    /** Limits the handlers that {@link Consumer#run} calls at once, at most 1,000. Default: 1. */
+    public Builder concurrency(int value) {
+      concurrency = Checks.range("concurrency", value, 1, MAX_CONCURRENCY);
+      return this;
+    }
+
+    /**
+     * Sets the delay after a message's first failure in {@link Consumer#run}, which grows fourfold
+     * with each attempt. Default: 2 s. A {@link #backoff} takes precedence.
+     */
+    public Builder retryDelay(Duration value) {
+      retryDelay = Checks.range("retryDelay", value, Duration.ZERO, Message.MAX_NACK_DELAY);
+      return this;
+    }
+
+    /** Limits the growth of the retry delay, at most 7 days. Default: 5 minutes. */
+    public Builder maxRetryDelay(Duration value) {
+      maxRetryDelay = Checks.range("maxRetryDelay", value, Duration.ZERO, Message.MAX_NACK_DELAY);
+      return this;
+    }
+
+    /** Limits the messages of a pull, at most 1,000. Default: 100. A slow consumer pulls fewer. */
     public Builder maxPull(int value) {
       maxPull = Checks.range("maxPull", value, 1, 1000);
       return this;
@@ -255,7 +311,7 @@ public final class Consumer implements AutoCloseable, Iterable<Message> {
       return this;
     }
 
-    /** Sets the wait of a long poll, which closing a subscription awaits. Default: 2 s. */
+    /** Sets the wait of a long poll, from 10 ms to 30 s. Default: 2 s. */
     public Builder pollWait(Duration value) {
       pollWait = Checks.range("pollWait", value, Duration.ofMillis(10), Duration.ofSeconds(30));
       return this;
@@ -282,6 +338,9 @@ public final class Consumer implements AutoCloseable, Iterable<Message> {
     /** Subscribes or joins, and starts the consumer. */
     public Consumer build() {
       Consumer consumer = new Consumer(this);
+      if (updateExisting) {
+        consumer.membership.updateExisting();
+      }
       try {
         consumer.membership.join();
       } catch (SprawlException e) {
@@ -291,7 +350,7 @@ public final class Consumer implements AutoCloseable, Iterable<Message> {
       consumer.pollThread.start();
       consumer.settleThread.start();
       consumer.leaseThread.start();
-      client.register(consumer, consumer::close);
+      client.register(consumer);
       return consumer;
     }
   }

@@ -1,9 +1,11 @@
 package dev.sprawl.client;
 
+import java.nio.ByteBuffer;
 import java.time.Duration;
 import java.util.ArrayDeque;
 import java.util.ArrayList;
 import java.util.Deque;
+import java.util.HashSet;
 import java.util.Iterator;
 import java.util.LinkedHashSet;
 import java.util.List;
@@ -16,25 +18,42 @@ import java.util.function.Predicate;
 final class Inbox {
   /** Limit on the tokens in one ack, nack or extend. */
   static final int MAX_TOKENS = 10_000;
+  /** Limit on the time for which a pull waits for the settlement of a lone message. */
+  private static final Duration MAX_SETTLE_WAIT = Duration.ofSeconds(1);
+
+  /** A pull. The messages of a prefetch may wait behind others, so a crash is not their fault. */
+  record Pull(int count, boolean prefetch) {}
 
   /** Messages of one membership that are settled in one request. */
   record Batch(String memberId, Settlement settlement) {}
 
   private final boolean ordered;
+  private final int maxPull;
+  private final Window window;
   private final int maxUnsettled;
   private final long maxLeaseNanos;
   private final Deque<Message> ready = new ArrayDeque<>();
   private final Set<Message> leased = new LinkedHashSet<>();
   // In the order of the calls: an ack that overtook a nack of its key would escape revocation.
   private final List<Map.Entry<Batch, List<Message>>> settling = new ArrayList<>();
-  private int settlingCount;
+  private final Set<Message> unconfirmed = new HashSet<>();
+  private final Set<Message> running = new HashSet<>();
+  private final Set<Map.Entry<String, ByteBuffer>> busyKeys = new HashSet<>();
+  private Message lastSettled;
+  private Deadline pause;
+  private boolean pulling;
+  private boolean lastPullWasSingle;
+  private int seeks;
+  private int dispatchers;
   private int receivers;
   private boolean stopped;
   private boolean closed;
   private SprawlException failure;
 
-  Inbox(boolean ordered, int maxUnsettled, Duration maxLease) {
+  Inbox(boolean ordered, int maxPull, int maxUnsettled, Duration maxLease) {
     this.ordered = ordered;
+    this.maxPull = maxPull;
+    window = new Window(maxPull);
     this.maxUnsettled = maxUnsettled;
     maxLeaseNanos = maxLease.toNanos();
   }
@@ -53,17 +72,104 @@ final class Inbox {
     if (!stopped && ready.isEmpty() && failure != null) {
       throw failure;
     }
+    if (receivers + dispatchers > 0) {
+      notifyAll(); // The others may need a pull.
+    }
     return stopped ? null : ready.pollFirst();
   }
 
-  /** Waits for a receiver that needs a pull. Returns the free capacity, or 0 once stopped. */
-  synchronized int awaitDemand() {
-    Threads.await(this, Long.MAX_VALUE,
-        () -> stopped || receivers > 0 && ready.isEmpty() && capacity() > 0);
-    return stopped ? 0 : capacity();
+  /** Returns the first message whose key is in no other handler, or null once stopped. */
+  synchronized Message takeForHandler() {
+    if (!stopped && Thread.currentThread().isInterrupted()) {
+      throw Threads.interrupted(new InterruptedException());
+    }
+    dispatchers++;
+    try {
+      while (!stopped && firstFree() == null) {
+        if (failure != null) {
+          throw failure;
+        }
+        notifyAll();
+        Deadline known = pause;
+        if (!Threads.await(this, known == null ? Long.MAX_VALUE : known.left(),
+            () -> stopped || failure != null || pause != known || firstFree() != null)) {
+          pause = null;
+        }
+      }
+    } finally {
+      dispatchers--;
+    }
+    if (stopped) {
+      return null;
+    }
+    Message message = firstFree();
+    ready.remove(message);
+    running.add(message);
+    if (message.orderKey() != null) {
+      busyKeys.add(message.orderKey());
+    }
+    notifyAll();
+    return message;
+  }
+
+  /** Settles a handler's message unless the handler did, and frees its key in the same step. */
+  synchronized void finishHandler(Message message, Settlement settlement) {
+    settle(message, settlement);
+    running.remove(message);
+    busyKeys.remove(message.orderKey());
+    notifyAll();
+  }
+
+  /** Starts no handler before a deadline; null ends the pause. */
+  synchronized void pause(Deadline end) {
+    pause = end;
+    notifyAll();
+  }
+
+  /** Waits for a call that needs a pull. Returns null once stopped. */
+  synchronized Pull beginPull() {
+    Threads.await(this, Long.MAX_VALUE, () -> stopped || needsPull());
+    // A group withholds a key while an earlier pull has it. A receiver that collects several
+    // messages of a key before it acks needs them in one pull.
+    int count = Math.min(capacity(),
+        ordered && receivers > 0 ? maxPull : window.resize(System.nanoTime()));
+    pulling = true;
+    // A crash costs a lone message an attempt, and the next message may cause one.
+    if (lastPullWasSingle) {
+      awaitSent(MAX_SETTLE_WAIT.toNanos());
+    }
+    return stopped ? null : new Pull(count, count > 1 || !leased.isEmpty());
+  }
+
+  synchronized void endPull() {
+    pulling = false;
+    notifyAll();
+  }
+
+  /** Runs an action once no pull is open, the buffer is released and the settlements are sent. */
+  void whileDrained(Runnable action) {
+    try {
+      synchronized (this) {
+        seeks++;
+        Threads.await(this, Long.MAX_VALUE, () -> stopped || !pulling);
+        if (stopped) {
+          throw new SprawlException("the consumer is closed", null);
+        }
+        releaseAll();
+        awaitSent(Long.MAX_VALUE);
+      }
+      action.run();
+    } finally {
+      synchronized (this) {
+        seeks--;
+        notifyAll();
+      }
+    }
   }
 
   synchronized void add(List<Message> messages) {
+    window.onResponse(messages.size(), System.nanoTime());
+    lastPullWasSingle = messages.size() == 1;
     ready.addAll(messages);
     leased.addAll(messages);
     notifyAll();
@@ -96,8 +202,8 @@ final class Inbox {
     return batches;
   }
 
-  synchronized void finishSettlements(int count) {
-    settlingCount -= count;
+  synchronized void finishSettlements(List<Message> messages) {
+    messages.forEach(unconfirmed::remove);
     notifyAll();
   }
 
@@ -133,14 +239,27 @@ final class Inbox {
     return Threads.await(this, nanos, () -> stopped);
   }
 
-  /** Releases the messages that were not handed out, and rejects further settlements. */
-  synchronized void close() {
-    // Leaving a group returns its messages without counting an attempt.
+  /** Releases the messages that were not handed out. */
+  synchronized void releaseAll() {
+    release(message -> true);
+  }
+
+  /** Waits for the handlers, and rejects further settlements. Returns the unfinished messages. */
+  synchronized Set<Message> close(Deadline deadline) {
+    Threads.awaitUninterruptibly(this, deadline, running::isEmpty);
+    // Leaving a group releases its messages.
     if (!ordered) {
-      release(message -> true);
+      releaseAll();
+      running.forEach(message -> settle(message, Settlement.RELEASE));
     }
+    ready.clear();
     closed = true;
     notifyAll();
+    return Set.copyOf(running);
+  }
+
+  synchronized Set<Message> unconfirmed() {
+    return Set.copyOf(unconfirmed);
   }
 
   synchronized boolean isClosed() {
@@ -148,7 +267,24 @@ final class Inbox {
   }
 
   private int capacity() {
-    return maxUnsettled - leased.size() - settlingCount;
+    return Math.min(maxPull - ready.size(), maxUnsettled - leased.size() - unconfirmed.size());
+  }
+
+  private boolean needsPull() {
+    return seeks == 0 && capacity() > 0 && (receivers > 0 && ready.isEmpty()
+        || dispatchers > 0 && pause == null && firstFree() == null);
+  }
+
+  /** Returns the first message that a handler may have, or null. */
+  private Message firstFree() {
+    return pause != null ? null : ready.stream()
+        .filter(message -> !busyKeys.contains(message.orderKey())).findFirst().orElse(null);
+  }
+
+  /** Waits for the settlements that are queued now. */
+  private void awaitSent(long nanos) {
+    Message last = lastSettled;
+    Threads.await(this, nanos, () -> stopped || !unconfirmed.contains(last));
   }
 
   /** Stops extending leases. Messages that were handed out can still be settled. */
@@ -197,7 +333,8 @@ final class Inbox {
       settling.add(Map.entry(batch, new ArrayList<>()));
     }
     settling.get(settling.size() - 1).getValue().add(message);
-    settlingCount++;
+    unconfirmed.add(message);
+    lastSettled = message;
     notifyAll();
   }
 }

@@ -8,10 +8,12 @@ import java.util.Collections;
 import java.util.Deque;
 import java.util.HashSet;
 import java.util.List;
+import java.util.Objects;
 import java.util.Set;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicLong;
 
-/** An ordered queue of messages, and the thread that sends it one request at a time. */
+/** An ordered queue of messages. While it has any, a thread sends them one request at a time. */
 final class Lane {
   /** Time by which the last attempt may outlast the delivery timeout. */
   private static final long LAST_ATTEMPT_GRACE_NANOS = TimeUnit.SECONDS.toNanos(5);
@@ -22,7 +24,11 @@ final class Lane {
   private final Transport transport;
   private final Limits limits;
   private final BufferBudget budget;
-  private final Thread thread;
+  // Keeps a producer with queued messages reachable, so that closing its client flushes it.
+  private final Producer owner;
+  private final AtomicLong unsent = new AtomicLong();
+  private volatile Thread thread;
+  private volatile boolean aborted;
 
   // Guarded by this. Every message with a sequence below `completed` has a completed future.
   private final Deque<PendingMessage> queue = new ArrayDeque<>();
@@ -30,6 +36,7 @@ final class Lane {
   private long added;
   private long flushTarget;
   private long completed;
+  private boolean active;
   private boolean closed;
 
   // Used only by the lane's thread.
@@ -39,16 +46,12 @@ final class Lane {
   private Problem lastProblem;
   private ByteBuffer spareBody;
 
-  Lane(int index, Transport transport, Limits limits, BufferBudget budget) {
+  Lane(Producer owner, Transport transport, Limits limits, BufferBudget budget) {
     this.transport = transport;
     this.limits = limits;
     this.budget = budget;
     byteLimit = limits.batchBytes();
-    thread = Threads.daemon("producer-" + index, this::run);
-  }
-
-  void start() {
-    thread.start();
+    this.owner = owner;
   }
 
   boolean isCurrentThread() {
@@ -64,7 +67,10 @@ final class Lane {
     message.sequence = added++;
     queue.addLast(message);
     queuedBytes += message.encoded.length;
-    if (queue.size() == 1 || !wasFull && hasFullBatch()) {
+    if (!active) {
+      Threads.POOL.execute(this::run);
+      active = true;
+    } else if (!wasFull && hasFullBatch()) {
       notifyAll();
     }
     return true;
@@ -86,13 +92,26 @@ final class Lane {
     notifyAll();
   }
 
-  void awaitClose() {
-    Threads.join(thread);
+  /** Waits for the queued messages, and makes them fail at the deadline. */
+  synchronized void drainOrAbort(Deadline deadline) {
+    if (!Threads.awaitUninterruptibly(this, deadline, () -> !active)) {
+      aborted = true;
+      if (thread != null) {
+        thread.interrupt();
+      }
+    }
+  }
+
+  /** Returns the number of messages that the abort failed, or that a blocked callback holds up. */
+  synchronized long awaitClose(Deadline deadline) {
+    Threads.awaitUninterruptibly(this, deadline, () -> !active);
+    return Math.max(unsent.getAndSet(0), added - completed);
   }
 
   private void run() {
+    thread = Thread.currentThread();
     while (true) {
-      // A callback may have set the interrupt flag; only closing ends a lane.
+      // A callback may have set the interrupt flag; an abort also sets `aborted`.
       Thread.interrupted();
       List<PendingMessage> batch = nextBatch();
       if (batch.isEmpty()) {
@@ -102,8 +121,14 @@ final class Lane {
     }
   }
 
-  /** Waits until a batch is due or has expired. Returns no messages once closed and drained. */
+  /** Waits until a batch is due or has expired. Returns no messages once the lane is idle. */
   private synchronized List<PendingMessage> nextBatch() {
+    if (queue.isEmpty()) {
+      active = false;
+      thread = null;
+      notifyAll();
+      return List.of();
+    }
     for (long wait = nanosUntilDue(); wait > 0; wait = nanosUntilDue()) {
       try {
         TimeUnit.NANOSECONDS.timedWait(this, wait);
@@ -127,9 +152,6 @@ final class Lane {
 
   private long nanosUntilDue() {
     PendingMessage first = queue.peekFirst();
-    if (first == null) {
-      return closed ? 0 : Long.MAX_VALUE;
-    }
     long now = System.nanoTime();
     boolean urgent = closed || first.sequence < flushTarget || first.lastProblem != null
         || hasFullBatch() || budget.exhausted();
@@ -142,7 +164,7 @@ final class Lane {
   }
 
   private long timeLeft(PendingMessage message) {
-    return limits.deliveryNanos() - (System.nanoTime() - message.createdAt);
+    return aborted ? 0 : limits.deliveryNanos() - (System.nanoTime() - message.createdAt);
   }
 
   private synchronized void requeue(List<PendingMessage> retries) {
@@ -154,7 +176,7 @@ final class Lane {
     notifyAll();
   }
 
-  /** Fails the messages whose delivery timeout has passed, and returns the others. */
+  /** Fails the messages that have run out of time, and returns the others. */
   private List<PendingMessage> expire(List<PendingMessage> batch) {
     List<PendingMessage> remaining = new ArrayList<>();
     for (PendingMessage message : batch) {
@@ -164,8 +186,11 @@ final class Lane {
       }
       Problem problem = message.lastProblem == null ? lastProblem : message.lastProblem;
       budget.release(message.weight());
+      if (aborted) {
+        unsent.incrementAndGet();
+      }
       message.fail((problem == null ? Problem.local("it was never sent", true, null) : problem)
-          .because("the delivery timeout passed"));
+          .because(aborted ? "the close timeout passed" : "the delivery timeout passed"));
     }
     return remaining;
   }
@@ -203,6 +228,10 @@ final class Lane {
     } catch (RuntimeException e) {
       Problem problem = Problem.local(String.valueOf(e.getMessage()), false, e);
       outcomes = Collections.nCopies(batch.size(), new BatchReader.Outcome(null, problem));
+    }
+    if (!aborted) {
+      transport.outage().record(outcomes.stream().map(BatchReader.Outcome::problem)
+          .filter(Objects::nonNull).findFirst().orElse(null));
     }
     return resolve(batch, outcomes, retryAfter);
   }

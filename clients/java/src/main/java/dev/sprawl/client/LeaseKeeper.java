@@ -43,10 +43,11 @@ final class LeaseKeeper implements Runnable {
 
   private void maintain(Membership.Session session) {
     long now = System.nanoTime();
+    Duration ackWait = membership.ackWait();
     try {
-      List<Message> due = inbox.dueForRenewal(session.ackWait().toNanos() / 3);
+      List<Message> due = inbox.dueForRenewal(ackWait.toNanos() / 3);
       if (!due.isEmpty()) {
-        JsonNode result = post(session, "extend", Map.of("by", Json.duration(session.ackWait()),
+        JsonNode result = post(session, "extend", Map.of("by", Json.duration(ackWait),
             "tokens", due.stream().map(Message::token).toList()));
         inbox.renewed(due, now, Set.copyOf(Json.list(result.path("expired"), JsonNode::asText)));
         heartbeatAt = now;
@@ -71,8 +72,9 @@ final class LeaseKeeper implements Runnable {
         Collections.min(List.of(timeout, transport.requestTimeout())), timeout);
   }
 
-  private static Duration shortestDeadline(Membership.Session session) {
+  private Duration shortestDeadline(Membership.Session session) {
+    Duration ackWait = membership.ackWait();
     return session.sessionTimeout() == null
-        ? session.ackWait() : Collections.min(List.of(session.ackWait(), session.sessionTimeout()));
+        ? ackWait : Collections.min(List.of(ackWait, session.sessionTimeout()));
   }
 }

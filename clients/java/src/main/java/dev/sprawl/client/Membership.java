@@ -10,13 +10,15 @@ import java.util.concurrent.atomic.AtomicReference;
 /** A consumer's subscription, or its membership of a group. */
 final class Membership {
   /** The result of one join. The session timeout is null for a plain subscription. */
-  record Session(String id, Duration ackWait, Duration sessionTimeout) {}
+  record Session(String id, Duration sessionTimeout) {}
 
   private final Transport transport;
   private final Map<String, Object> request;
   private final Inbox inbox;
   private final AtomicReference<Session> session = new AtomicReference<>();
   private volatile String joinedId;
+  private volatile Duration ackWait;
+  private volatile boolean hasBackoff;
 
   Membership(Transport transport, Map<String, Object> request, Inbox inbox) {
     this.transport = transport;
@@ -36,6 +38,37 @@ final class Membership {
     return request.containsKey("group");
   }
 
+  /** Returns the id of the subscription or the group. */
+  String name() {
+    return String.valueOf(request.get(isGroup() ? "group" : "id"));
+  }
+
+  Duration ackWait() {
+    return ackWait;
+  }
+
+  boolean hasBackoff() {
+    return hasBackoff;
+  }
+
+  void update(SubscriptionSettings settings) {
+    adopt(transport.call("PATCH", path(name()), settings.fields()));
+  }
+
+  /** Applies the requested settings to the subscription or group, if it exists. */
+  void updateExisting() {
+    SubscriptionSettings named = SubscriptionSettings.namedIn(request);
+    try {
+      if (!named.fields().isEmpty()) {
+        update(named);
+      }
+    } catch (SprawlException e) {
+      if (e.status() != Problem.NOT_FOUND) {
+        throw e;
+      }
+    }
+  }
+
   /** Returns the session, or null while the membership is lost. */
   Session current() {
     return session.get();
@@ -45,12 +78,13 @@ final class Membership {
     JsonNode joined = transport.call("POST", "/subscribe", request);
     String id = joined.path("id").asText();
     joinedId = id;
-    // An existing group or subscription keeps its own ack_wait, whatever was requested.
-    Duration ackWait = Json.duration(transport.call("GET", path(id), null).path("ack_wait"));
-    if (ackWait == null) {
-      throw new SprawlException("the subscription's description has no ack_wait", null);
+    if (!joined.path("ignored").isEmpty()) {
+      Threads.LOG.log(System.Logger.Level.WARNING, "the existing group " + name() + " ignored "
+          + joined.get("ignored") + "; set updateExisting to apply them");
     }
-    Session started = new Session(id, ackWait, Json.duration(joined.path("session_timeout")));
+    // An existing group or subscription keeps its own ack_wait, whatever was requested.
+    adopt(transport.call("GET", path(id), null));
+    Session started = new Session(id, Json.duration(joined.path("session_timeout")));
     session.set(started);
     return started;
   }
@@ -77,5 +111,14 @@ final class Membership {
         Threads.LOG.log(System.Logger.Level.WARNING, "cannot leave the group: " + e.getMessage());
       }
     }
+  }
+
+  private void adopt(JsonNode description) {
+    Duration wait = Json.duration(description.path("ack_wait"));
+    if (wait == null) {
+      throw new SprawlException("the subscription's description has no ack_wait", null);
+    }
+    ackWait = wait;
+    hasBackoff = !description.path("backoff").isEmpty();
   }
 }

@@ -2,10 +2,12 @@ package dev.sprawl.client;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import java.nio.ByteBuffer;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.Arrays;
 import java.util.List;
+import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 
@@ -16,7 +18,7 @@ import java.util.concurrent.CompletableFuture;
  * if the lease was lost, in which case the message may be delivered again.
  */
 public final class Message {
-  private static final Duration MAX_NACK_DELAY = Duration.ofDays(7);
+  static final Duration MAX_NACK_DELAY = Duration.ofDays(7);
 
   /** A header as stored. Names may repeat, and a value may be null. */
   public record Header(String name, byte[] value) {}
@@ -178,6 +180,11 @@ public final class Message {
 
   String token() {
     return delivery.token();
+  }
+
+  /** Returns the topic and the key, or null without a key. */
+  Map.Entry<String, ByteBuffer> orderKey() {
+    return delivery.key() == null ? null : Map.entry(topic(), ByteBuffer.wrap(delivery.key()));
   }
 
   /** Returns whether a group orders this message after the other one. */

@@ -5,7 +5,7 @@ import java.time.Duration;
 /** Pulls messages while a receiver is waiting, and rejoins after a lost membership. */
 final class Poller implements Runnable {
   /** Pull and decryption options. */
-  record Options(int maxMessages, Duration pollWait, Keyring keyring, boolean allowPlaintext) {}
+  record Options(Duration pollWait, Keyring keyring, boolean allowPlaintext) {}
 
   private final Transport transport;
   private final Membership membership;
@@ -23,8 +23,10 @@ final class Poller implements Runnable {
   public void run() {
     Backoff backoff = new Backoff();
     try {
-      for (int capacity = inbox.awaitDemand(); capacity > 0; capacity = inbox.awaitDemand()) {
-        Problem problem = poll(Math.min(capacity, options.maxMessages()));
+      for (Inbox.Pull pull = inbox.beginPull(); pull != null; pull = inbox.beginPull()) {
+        Problem problem = poll(pull);
+        inbox.endPull();
+        transport.outage().record(problem);
         if (problem == null) {
           backoff.reset();
         } else {
@@ -36,20 +38,23 @@ final class Poller implements Runnable {
       inbox.fail(e);
     } catch (RuntimeException e) {
       inbox.fail(new SprawlException("the consumer stopped: " + e, e));
+    } finally {
+      inbox.endPull();
     }
   }
 
   /** Pulls once. Returns a temporary problem or null, and throws a permanent one. */
-  private Problem poll(int max) {
+  private Problem poll(Inbox.Pull pull) {
     Membership.Session session = membership.current();
     if (session == null) {
       return rejoin();
     }
     String id = session.id();
-    String path = Membership.path(id) + "/messages?max=" + max
+    String path = Membership.path(id) + "/messages?max=" + pull.count()
         + "&wait=" + Json.duration(options.pollWait());
+    var request = new Transport.Request("GET", path, null, BatchWriter.MEDIA_TYPE, null);
     Transport.Response response = transport.attempt(
-        new Transport.Request("GET", path, null, BatchWriter.MEDIA_TYPE, null),
+        pull.prefetch() ? request.withHeader("Sprawl-Prefetch", "true") : request,
         options.pollWait().plus(transport.requestTimeout()));
     Problem problem = response.problem();
     if (problem == null) {

@@ -33,7 +33,7 @@ public final class Producer implements AutoCloseable {
   private final String idPrefix = UUID.randomUUID().toString().replace("-", "") + "-";
   private final AtomicLong nextId = new AtomicLong();
   private final AtomicLong keylessBytes = new AtomicLong();
-  private final Runnable wakeLanes = () -> lanes.forEach(Lane::beginFlush);
+  private final Runnable wakeLanes = this::endLinger;
 
   private Producer(Builder options) {
     client = options.client;
@@ -43,7 +43,7 @@ public final class Producer implements AutoCloseable {
         options.deliveryTimeout.toNanos());
     budget = new BufferBudget(options.bufferBytes);
     for (int index = 0; index < options.maxInFlight; index++) {
-      lanes.add(new Lane(index, client.transport(), limits, budget));
+      lanes.add(new Lane(this, client.transport(), limits, budget));
     }
   }
 
@@ -87,13 +87,28 @@ public final class Producer implements AutoCloseable {
     }
   }
 
-  /** Rejects further messages, and flushes. */
+  /**
+   * Rejects further messages, and flushes for at most the client's close timeout. Then it fails the
+   * remaining messages, and throws {@link CloseException}.
+   */
   @Override
   public void close() {
+    close(client.closeDeadline());
+  }
+
+  void close(Deadline deadline) {
     rejectCallback("close");
     lanes.forEach(Lane::beginClose);
-    lanes.forEach(Lane::awaitClose);
+    lanes.forEach(lane -> lane.drainOrAbort(deadline));
+    long unsent = lanes.stream().mapToLong(lane -> lane.awaitClose(deadline.withGrace())).sum();
     client.unregister(this);
+    if (unsent > 0) {
+      throw new CloseException(unsent, 0);
+    }
+  }
+
+  void endLinger() {
+    lanes.forEach(Lane::beginFlush);
   }
 
   private PendingMessage encode(OutgoingMessage message) {
@@ -224,8 +239,7 @@ public final class Producer implements AutoCloseable {
         throw new IllegalArgumentException("linger must be shorter than deliveryTimeout");
       }
       Producer producer = new Producer(this);
-      producer.lanes.forEach(Lane::start);
-      client.register(producer, producer::close);
+      client.register(producer);
       return producer;
     }
   }

@@ -7,13 +7,17 @@ import java.util.Map;
 
 /** A way to settle messages. Consecutive equal settlements share a request. */
 record Settlement(Kind kind, Duration delay) {
-  /** Returns a message that the application has not seen. */
-  static final Settlement RELEASE = new Settlement(Kind.RELEASE, Duration.ZERO);
+  /** Returns a message for immediate redelivery, without counting an attempt. */
+  static final Settlement RELEASE = new Settlement(Kind.RELEASE, null);
 
   enum Kind { ACK, DEAD_LETTER, NACK, RELEASE }
 
   String action() {
-    return kind == Kind.ACK ? "ack" : "nack";
+    return switch (kind) {
+      case ACK -> "ack";
+      case RELEASE -> "release";
+      case NACK, DEAD_LETTER -> "nack";
+    };
   }
 
   Map<String, Object> body(List<Message> messages) {

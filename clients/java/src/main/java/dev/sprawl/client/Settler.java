@@ -1,12 +1,15 @@
 package dev.sprawl.client;
 
 import com.fasterxml.jackson.databind.JsonNode;
+import java.time.Duration;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
 
-/** Sends acks and nacks. Those that arrive during a request form the next batch. */
+/** Sends settlements. Those that arrive during a request form the next batch. */
 final class Settler implements Runnable {
+  private static final Set<Integer> UNKNOWN_ROUTE = Set.of(403, 404, 405);
+
   private final Transport transport;
   private final Membership membership;
   private final Inbox inbox;
@@ -23,6 +26,11 @@ final class Settler implements Runnable {
     return closeFailure;
   }
 
+  /** Makes the remaining settlements fail without a request. */
+  void abort() {
+    closeFailure = new SprawlException("the close timeout passed", null);
+  }
+
   @Override
   public void run() {
     for (var due = inbox.awaitSettlements(); !due.isEmpty(); due = inbox.awaitSettlements()) {
@@ -34,7 +42,7 @@ final class Settler implements Runnable {
           // A callback may have set the interrupt flag; only closing ends this thread.
           Thread.interrupted();
         }
-        inbox.finishSettlements(messages.size());
+        inbox.finishSettlements(messages);
       }
     }
   }
@@ -46,8 +54,7 @@ final class Settler implements Runnable {
     }
     String action = batch.settlement().action();
     try {
-      JsonNode result = transport.call("POST", Membership.path(batch.memberId()) + "/" + action,
-          batch.settlement().body(messages));
+      JsonNode result = post(batch.memberId(), batch.settlement(), messages);
       Set<String> expired = Set.copyOf(Json.list(result.path("expired"), JsonNode::asText));
       messages.forEach(message -> message.settled.complete(!expired.contains(message.token())));
     } catch (SprawlException e) {
@@ -61,6 +68,19 @@ final class Settler implements Runnable {
         closeFailure = e;
       }
       messages.forEach(message -> message.settled.completeExceptionally(e));
+    }
+  }
+
+  private JsonNode post(String memberId, Settlement settlement, List<Message> messages) {
+    try {
+      return transport.call("POST", Membership.path(memberId) + "/" + settlement.action(),
+          settlement.body(messages));
+    } catch (SprawlException e) {
+      if (settlement.kind() != Settlement.Kind.RELEASE || !UNKNOWN_ROUTE.contains(e.status())) {
+        throw e;
+      }
+      // Older nodes lack the route. A nack costs an attempt, but so would their lease expiry.
+      return post(memberId, new Settlement(Settlement.Kind.NACK, Duration.ZERO), messages);
     }
   }
 }

@@ -4,20 +4,28 @@ import java.net.URI;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.ArrayList;
-import java.util.LinkedHashMap;
+import java.util.Collections;
+import java.util.LinkedHashSet;
 import java.util.List;
-import java.util.Map;
 import java.util.Objects;
+import java.util.Set;
+import java.util.WeakHashMap;
+import java.util.concurrent.Callable;
 import javax.net.ssl.SSLContext;
 
 /** A thread-safe client of one cluster. Closing it closes its producers and consumers. */
 public final class SprawlClient implements AutoCloseable {
   private final Transport transport;
-  private final Map<Object, Runnable> children = new LinkedHashMap<>();
+  private final Duration closeTimeout;
+  private final Object lock = new Object();
+  private final Set<Consumer> consumers = new LinkedHashSet<>();
+  // Weak, so that an idle producer that the application has dropped is collected.
+  private final Set<Producer> producers = Collections.newSetFromMap(new WeakHashMap<>());
   private boolean closed;
 
-  private SprawlClient(Transport transport) {
+  private SprawlClient(Transport transport, Duration closeTimeout) {
     this.transport = transport;
+    this.closeTimeout = closeTimeout;
   }
 
   /** Returns a client with default options for these node URLs. It connects on first use. */
@@ -35,6 +43,11 @@ public final class SprawlClient implements AutoCloseable {
     return new Topics(transport);
   }
 
+  /** Returns the interface to update and seek subscriptions and groups. */
+  public Subscriptions subscriptions() {
+    return new Subscriptions(transport);
+  }
+
   /** Returns a builder of a producer. */
   public Producer.Builder producer() {
     return new Producer.Builder(this);
@@ -50,27 +63,42 @@ public final class SprawlClient implements AutoCloseable {
     return new Consumer.Builder(this, true, id, List.of(topics));
   }
 
+  /**
+   * Closes the consumers, and then the producers, which handlers may still use. They share one
+   * close timeout, after which this throws {@link CloseException}.
+   */
   @Override
   public void close() {
-    List<Runnable> open;
-    synchronized (children) {
+    Deadline deadline = closeDeadline();
+    List<Runnable> steps = new ArrayList<>();
+    synchronized (lock) {
       closed = true;
-      open = new ArrayList<>(children.values());
+      consumers.forEach(consumer -> steps.add(consumer::stop));
+      producers.forEach(producer -> steps.add(producer::endLinger));
+      consumers.forEach(consumer -> steps.add(() -> consumer.close(deadline)));
+      producers.forEach(producer -> steps.add(() -> producer.close(deadline)));
     }
-    RuntimeException failure = null;
-    for (Runnable close : open) {
+    List<RuntimeException> failures = new ArrayList<>();
+    long unsent = 0;
+    long unsettled = 0;
+    for (Runnable step : steps) {
       try {
-        close.run();
+        step.run();
+      } catch (CloseException e) {
+        unsent += e.unsent();
+        unsettled += e.unsettled();
       } catch (RuntimeException e) {
-        if (failure == null) {
-          failure = e;
-        } else {
-          failure.addSuppressed(e);
-        }
+        failures.add(e);
       }
     }
-    if (failure != null) {
-      throw failure;
+    transport.disconnect();
+    if (unsent + unsettled > 0) {
+      failures.add(0, new CloseException(unsent, unsettled));
+    }
+    if (!failures.isEmpty()) {
+      RuntimeException first = failures.remove(0);
+      failures.forEach(first::addSuppressed);
+      throw first;
     }
   }
 
@@ -78,11 +106,23 @@ public final class SprawlClient implements AutoCloseable {
     return transport;
   }
 
+  Deadline closeDeadline() {
+    return Deadline.after(closeTimeout);
+  }
+
+  void register(Consumer consumer) {
+    register(consumers, consumer, consumer::close);
+  }
+
+  void register(Producer producer) {
+    register(producers, producer, producer::close);
+  }
+
   /** Tracks a started producer or consumer, or closes it if the client is closed. */
-  void register(Object child, Runnable close) {
-    synchronized (children) {
+  private <T> void register(Set<T> children, T child, Runnable close) {
+    synchronized (lock) {
       if (!closed) {
-        children.put(child, close);
+        children.add(child);
         return;
       }
     }
@@ -91,8 +131,9 @@ public final class SprawlClient implements AutoCloseable {
   }
 
   void unregister(Object child) {
-    synchronized (children) {
-      children.remove(child);
+    synchronized (lock) {
+      consumers.remove(child);
+      producers.remove(child);
     }
   }
 
@@ -100,12 +141,14 @@ public final class SprawlClient implements AutoCloseable {
   public static final class Builder {
     private final List<String> nodes;
     private String token;
+    private Callable<String> tokenProvider;
     private Path caFile;
     private Path certificateFile;
     private Path keyFile;
     private SSLContext sslContext;
     private Duration requestTimeout = Duration.ofSeconds(15);
     private Duration retryTimeout = Duration.ofSeconds(30);
+    private Duration closeTimeout = Duration.ofSeconds(20);
 
     private Builder(List<String> nodes) {
       if (nodes.isEmpty()) {
@@ -116,10 +159,16 @@ public final class SprawlClient implements AutoCloseable {
 
     /** Sets the bearer token. */
     public Builder token(String value) {
-      if (!value.matches("[!-~]+")) {
-        throw new IllegalArgumentException("a token must be printable ASCII without spaces");
-      }
-      token = value;
+      token = TokenSource.validate(value);
+      return this;
+    }
+
+    /**
+     * Sets a callback that returns the bearer token. The client keeps a token for 60 s, or until a
+     * node rejects it. An exception is retried like an outage. Calls do not overlap.
+     */
+    public Builder tokenProvider(Callable<String> value) {
+      tokenProvider = Objects.requireNonNull(value, "tokenProvider");
       return this;
     }
 
@@ -154,14 +203,25 @@ public final class SprawlClient implements AutoCloseable {
       return this;
     }
 
+    /** Limits the close of the client, a producer or a consumer. Default: 20 s. */
+    public Builder closeTimeout(Duration value) {
+      closeTimeout = Checks.duration("closeTimeout", value);
+      return this;
+    }
+
     /** Reads the TLS files, and returns the client. */
     public SprawlClient build() {
+      if (token != null && tokenProvider != null) {
+        throw new IllegalArgumentException("tokenProvider cannot be combined with token");
+      }
       boolean files = caFile != null || certificateFile != null;
       if (files && sslContext != null) {
         throw new IllegalArgumentException("sslContext cannot be combined with PEM files");
       }
       SSLContext tls = files ? Tls.context(caFile, certificateFile, keyFile) : sslContext;
-      return new SprawlClient(new Transport(nodes, token, tls, requestTimeout, retryTimeout));
+      TokenSource tokens = new TokenSource(token, tokenProvider);
+      return new SprawlClient(
+          new Transport(nodes, tokens, tls, requestTimeout, retryTimeout), closeTimeout);
     }
 
     /** Validates a URL without quoting it, because it may hold a password. */

@@ -2,7 +2,7 @@ package dev.sprawl.client;
 
 import java.time.Instant;
 
-/** The position at which a new subscription or group starts. */
+/** The position at which a new subscription or group starts, or to which one seeks. */
 public final class StartPosition {
   /** The oldest retained message. */
   public static final StartPosition EARLIEST = new StartPosition("earliest");

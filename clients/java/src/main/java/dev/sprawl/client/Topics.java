@@ -11,9 +11,25 @@ public final class Topics {
     this.transport = transport;
   }
 
-  /** Creates or configures a topic. Omitted settings are reset, except partitions and routing. */
+  /** Creates a topic. If it exists, changes only the given settings. */
   public TopicConfig create(String name, TopicSettings settings) {
-    return config(transport.call("PUT", path(name), settings.fields()));
+    try {
+      // The update comes first, because older nodes ignore the condition of the PUT.
+      return update(name, settings);
+    } catch (SprawlException e) {
+      if (e.status() != Problem.NOT_FOUND) {
+        throw e;
+      }
+    }
+    try {
+      Transport.Request put = Transport.Request.json("PUT", path(name), settings.fields());
+      return config(transport.call(put.withHeader("If-None-Match", "*")));
+    } catch (SprawlException e) {
+      if (e.status() != Problem.PRECONDITION_FAILED) {
+        throw e;
+      }
+      return update(name, settings);
+    }
   }
 
   /** Changes only the given settings of an existing topic. */

@@ -13,7 +13,6 @@ import java.net.http.HttpRequest;
 import java.net.http.HttpResponse;
 import java.net.http.HttpTimeoutException;
 import java.nio.ByteBuffer;
-import java.security.cert.CertificateException;
 import java.time.Duration;
 import java.time.Instant;
 import java.time.ZonedDateTime;
@@ -21,6 +20,8 @@ import java.time.format.DateTimeFormatter;
 import java.time.format.DateTimeParseException;
 import java.util.Collections;
 import java.util.List;
+import java.util.Map;
+import java.util.Objects;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
@@ -34,7 +35,16 @@ final class Transport {
   private static final long MAX_RETRY_AFTER_SECONDS = 86_400;
 
   /** A request; {@code body} is null if there is none. */
-  record Request(String method, String path, String contentType, String accept, ByteBuffer body) {
+  record Request(String method, String path, String contentType, String accept, ByteBuffer body,
+      Map<String, String> headers) {
+    Request(String method, String path, String contentType, String accept, ByteBuffer body) {
+      this(method, path, contentType, accept, body, Map.of());
+    }
+
+    Request withHeader(String name, String value) {
+      return new Request(method, path, contentType, accept, body, Map.of(name, value));
+    }
+
     static Request json(String method, String path, Object body) {
       ByteBuffer encoded = body == null ? null : ByteBuffer.wrap(Json.write(body));
       return new Request(method, path, Json.MEDIA_TYPE, Json.MEDIA_TYPE, encoded);
@@ -45,24 +55,28 @@ final class Transport {
   record Response(int node, byte[] body, Duration retryAfter, Problem problem) {}
 
   private final List<String> nodes;
-  private final String token;
+  private final TokenSource tokens;
   private final Duration requestTimeout;
   private final Duration retryTimeout;
-  private final HttpClient http;
+  private final HttpClient.Builder httpBuilder;
+  private final OutageLog outage = new OutageLog();
   private final AtomicInteger current = new AtomicInteger();
+  private HttpClient http;
 
-  Transport(List<String> nodes, String token, SSLContext tls, Duration requestTimeout,
+  Transport(List<String> nodes, TokenSource tokens, SSLContext tls, Duration requestTimeout,
       Duration retryTimeout) {
     this.nodes = nodes;
-    this.token = token;
+    this.tokens = tokens;
     this.requestTimeout = requestTimeout;
     this.retryTimeout = retryTimeout;
     // A connect timeout proves that nothing was sent, so it must precede the request timeout.
     HttpClient.Builder builder = HttpClient.newBuilder()
+        .executor(Threads.POOL)
         .version(HttpClient.Version.HTTP_1_1)
         .followRedirects(HttpClient.Redirect.NEVER)
         .connectTimeout(Collections.min(List.of(MAX_CONNECT_TIME, requestTimeout.dividedBy(2))));
-    http = (tls == null ? builder : builder.sslContext(tls)).build();
+    httpBuilder = tls == null ? builder : builder.sslContext(tls);
+    http = httpBuilder.build();
   }
 
   static String segment(String name) {
@@ -76,9 +90,22 @@ final class Transport {
     return requestTimeout;
   }
 
+  OutageLog outage() {
+    return outage;
+  }
+
+  /** Drops the HttpClient. Java 17 cannot close one, but ends its thread once it is collected. */
+  synchronized void disconnect() {
+    http = null;
+  }
+
   /** Sends an idempotent JSON request, with retries. */
   JsonNode call(String method, String path, Object body) {
-    return call(Request.json(method, path, body), requestTimeout, retryTimeout);
+    return call(Request.json(method, path, body));
+  }
+
+  JsonNode call(Request request) {
+    return call(request, requestTimeout, retryTimeout);
   }
 
   /** Retries for {@code retryFor}, and beyond that until every node has failed once. */
@@ -89,6 +116,7 @@ final class Transport {
     for (int attempts = 1; ; attempts++) {
       Response response = attempt(request, timeout);
       Problem problem = response.problem();
+      outage.record(problem);
       if (problem == null) {
         JsonNode document = Json.read(response.body());
         if (!document.isObject()) {
@@ -101,7 +129,7 @@ final class Transport {
       }
       ambiguous |= !problem.refused();
       long delay = backoff.nextNanos(problem.retryAfter());
-      boolean retry = delay < deadline - System.nanoTime() && !untrusted(problem.cause());
+      boolean retry = delay < deadline - System.nanoTime();
       boolean untriedNode = problem.nodeFailed() && attempts < nodes.size();
       if (!problem.retriable() || !retry && !untriedNode) {
         throw problem.toException();
@@ -110,11 +138,44 @@ final class Transport {
     }
   }
 
-  /** Sends a request to the current node, and moves to the next node if that one fails. */
+  /**
+   * Sends a request to the current node, and moves to the next node if that one fails. Repeats it
+   * only if a token or a certificate is rejected, which has no effect on the node.
+   */
   Response attempt(Request request, Duration timeout) {
-    int node = current.get();
+    try {
+      String token = tokens.get(null).get(timeout.toNanos(), TimeUnit.NANOSECONDS);
+      Response response = send(request, token, timeout);
+      if (response.problem() == null || response.problem().status() != Problem.UNAUTHORIZED) {
+        return response;
+      }
+      String fresh = tokens.get(token).get(timeout.toNanos(), TimeUnit.NANOSECONDS);
+      return Objects.equals(fresh, token) ? response : send(request, fresh, timeout);
+    } catch (ExecutionException | TimeoutException e) {
+      Throwable cause = Objects.requireNonNullElse(e.getCause(), e);
+      return new Response(current.get(), null, Duration.ZERO,
+          Problem.local("the token provider failed: " + cause, true, cause));
+    } catch (InterruptedException e) {
+      throw Threads.interrupted(e);
+    }
+  }
+
+  /** Skips the nodes with a certificate error, and returns such an error only if all have one. */
+  private Response send(Request request, String token, Duration timeout) {
+    int first = current.get();
+    for (int tried = 1; ; tried++) {
+      int node = (first + tried - 1) % nodes.size();
+      Response response = exchange(node, build(node, request, token), timeout);
+      Problem problem = response.problem();
+      if (tried == nodes.size() || problem == null || !Problem.untrusted(problem.cause())) {
+        return response;
+      }
+    }
+  }
+
+  private Response exchange(int node, HttpRequest request, Duration timeout) {
     // HttpRequest's own timeout does not cover the response body.
-    var pending = http.sendAsync(build(node, request), HttpResponse.BodyHandlers.ofByteArray());
+    var pending = http().sendAsync(request, HttpResponse.BodyHandlers.ofByteArray());
     Response response;
     try {
       response = interpret(node, pending.get(timeout.toNanos(), TimeUnit.NANOSECONDS));
@@ -138,14 +199,17 @@ final class Transport {
     current.compareAndSet(node, (node + 1) % nodes.size());
   }
 
-  /** Returns whether a node's certificate was rejected, which waiting does not fix. */
-  private static boolean untrusted(Throwable cause) {
-    return cause != null && (cause instanceof CertificateException || untrusted(cause.getCause()));
+  private synchronized HttpClient http() {
+    if (http == null) {
+      http = httpBuilder.build();
+    }
+    return http;
   }
 
-  private HttpRequest build(int node, Request request) {
+  private HttpRequest build(int node, Request request, String token) {
     HttpRequest.Builder builder = HttpRequest.newBuilder(
         URI.create(nodes.get(node) + request.path())).header("Accept", request.accept());
+    request.headers().forEach(builder::header);
     if (token != null) {
       builder.header("Authorization", "Bearer " + token);
     }
@@ -157,10 +221,13 @@ final class Transport {
   }
 
   private Response unanswered(int node, Throwable cause) {
-    boolean neverSent = cause instanceof ConnectException
+    // In TLS 1.3, a node rejects a client certificate after the connect, but reads no request.
+    boolean untrusted = Problem.untrusted(cause);
+    boolean neverSent = untrusted || cause instanceof ConnectException
         || cause instanceof HttpConnectTimeoutException
         || cause instanceof SSLHandshakeException;
-    String detail = "no response from " + nodes.get(node) + ": " + cause;
+    String detail = (untrusted ? "certificate error at " : "no response from ")
+        + nodes.get(node) + ": " + cause;
     return new Response(node, null, Duration.ZERO, Problem.local(detail, neverSent, cause));
   }
 

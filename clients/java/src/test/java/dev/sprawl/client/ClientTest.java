@@ -8,6 +8,7 @@ import com.sun.net.httpserver.HttpsConfigurator;
 import com.sun.net.httpserver.HttpsParameters;
 import com.sun.net.httpserver.HttpsServer;
 import java.io.IOException;
+import java.lang.ref.WeakReference;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.List;
@@ -51,6 +52,43 @@ class ClientTest {
       Topics topics = SprawlClient.create(node.url()).topics();
       topics.delete("t");
       assertEquals(404, assertThrows(SprawlException.class, () -> topics.delete("t")).status());
+    }
+  }
+
+  @Test
+  void createThatLosesARaceUpdatesTheTopic() throws IOException {
+    try (MockNode node =
+        MockNode.storingAfter(MockNode.problem(404, "no"), MockNode.problem(412, "no"), EMPTY)) {
+      SprawlClient.create(node.url()).topics().create("t", TopicSettings.empty());
+      assertEquals(List.of("PATCH", "PUT", "PATCH"),
+          node.calls.stream().map(MockNode.Call::method).toList());
+    }
+  }
+
+  @Test
+  void providedTokenIsRetriedReplacedAndCached() throws IOException {
+    try (MockNode node = MockNode.storingAfter(MockNode.problem(401, "no"), EMPTY, EMPTY)) {
+      var tokens = List.of("not valid", "old", "new\n").iterator();
+      var client = SprawlClient.builder(List.of(node.url())).tokenProvider(tokens::next).build();
+      client.topics().list();
+      client.topics().list();
+      assertEquals(List.of("Bearer old", "Bearer new", "Bearer new"),
+          node.calls.stream().map(MockNode.Call::authorization).toList());
+    }
+  }
+
+  @Test
+  void droppedProducerIsCollectedOnceIdle() throws IOException {
+    try (MockNode node = MockNode.storingAfter(); var client = SprawlClient.create(node.url())) {
+      Producer producer = client.producer().build();
+      producer.send("t", "x").join();
+      var reference = new WeakReference<>(producer);
+      producer = null;
+      // A thread that the producer had left would keep it reachable.
+      MockNode.eventually(() -> {
+        System.gc();
+        return reference.get() == null;
+      });
     }
   }
 

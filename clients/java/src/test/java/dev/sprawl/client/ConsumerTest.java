@@ -17,6 +17,7 @@ import java.util.Set;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.ExecutionException;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.AfterEach;
@@ -55,6 +56,9 @@ class ConsumerTest {
       Threads.sleep(10_000_000);
       return Objects.requireNonNullElse(pulls.poll(), MockNode.pulled(List.of()));
     }
+    if ("PATCH".equals(call.method())) {
+      return MockNode.json(200, Map.of("ack_wait", deadline, "backoff", List.of(1)));
+    }
     ackGate.join();
     return MockNode.json(call.path().endsWith("/ack") ? ackStatus : 200,
         Map.of("ack_wait", deadline, "expired", expired));
@@ -90,12 +94,12 @@ class ConsumerTest {
   }
 
   @Test
-  void closeOfASubscriptionNacksTheRest() {
+  void closeOfASubscriptionReleasesTheRest() {
     deliver("a", "b", "c");
     try (Consumer consumer = client.subscription("s", "t").build()) {
       next(consumer);
     }
-    assertEquals(List.of("b", "c"), tokens("nack"));
+    assertEquals(List.of("b", "c"), tokens("release"));
   }
 
   @Test
@@ -140,7 +144,7 @@ class ConsumerTest {
     MockNode.eventually(() -> tokens("extend").containsAll(List.of("a", "b")));
     held.ack().join();
     expired.add("b");
-    MockNode.eventually(() -> tokens("nack").contains("b"));
+    MockNode.eventually(() -> tokens("release").contains("b"));
     int heartbeats = node.calls("/heartbeat").size();
     MockNode.eventually(() -> node.calls("/heartbeat").size() > heartbeats);
     deliver("c");
@@ -228,6 +232,102 @@ class ConsumerTest {
         assertEquals(allow, next(consumer).decryptionError().isEmpty());
         assertEquals("ok", next(consumer).text());
       }
+    }
+  }
+
+  @Test
+  void retryDelayGrowsUntilTheSubscriptionHasABackoff() {
+    var options = new Handlers.Options(1, Duration.ofSeconds(2), Duration.ofMinutes(5));
+    assertEquals(Duration.ofSeconds(32), options.delayAfter(3));
+    assertEquals(Duration.ofMinutes(5), options.delayAfter(10_000));
+    deliver("a", "b");
+    Consumer consumer = client.group("g", "t").build();
+    consumer.run(message -> {
+      if ("b".equals(message.text())) {
+        consumer.update(SubscriptionSettings.empty().backoff(Duration.ofSeconds(1)));
+        consumer.close();
+      }
+      throw new IOException("no database");
+    });
+    assertEquals(List.of("2000ms", ""),
+        node.calls("/nack").stream().map(call -> call.json().path("delay").asText()).toList());
+  }
+
+  @Test
+  void concurrentHandlersKeepKeyOrderAcrossAFailure() {
+    deliver("a1", "a2", "b1", "b2", "c1");
+    Consumer consumer = client.group("g", "t").concurrency(2).build();
+    Set<String> started = ConcurrentHashMap.newKeySet();
+    consumer.run(message -> {
+      started.add(message.text());
+      switch (message.text()) {
+        case "a1" -> {
+          MockNode.eventually(() -> started.contains("b2"));
+          throw new IOException("no database");
+        }
+        case "b2" -> MockNode.eventually(() -> started.contains("c1"));
+        case "c1" -> consumer.close();
+        default -> { }
+      }
+    });
+    assertEquals(Set.of("a1", "b1", "b2", "c1"), started);
+    assertEquals(Set.of("b1", "b2", "c1"), Set.copyOf(tokens("ack")));
+  }
+
+  @Test
+  void interruptedHandlerReleasesItsMessage() {
+    deliver("a", "b");
+    try (Consumer consumer = client.subscription("s", "t").build()) {
+      assertThrows(SprawlException.class, () -> consumer.run(message -> {
+        throw new InterruptedException();
+      }));
+    }
+    assertTrue(Thread.interrupted());
+    assertEquals(List.of("a", "b"), tokens("release"));
+  }
+
+  @Test
+  void closeOfTheClientInterruptsHandlersAndCountsWhatIsLeft() throws Exception {
+    deliver("a", "b");
+    ackStatus = 503;
+    var hasty = SprawlClient.builder(List.of(node.url())).closeTimeout(Duration.ZERO).build();
+    Consumer consumer = hasty.group("g", "t").build();
+    var ack = next(consumer).ack();
+    var started = new CompletableFuture<Message>();
+    var run = Threads.POOL.submit(() -> consumer.run(message -> {
+      started.complete(message);
+      new CompletableFuture<>().get();
+    }));
+    started.get();
+    // The node's JSON answer to a publish is invalid, so the producer keeps retrying.
+    var sent = hasty.producer().build().send("t", "x");
+    CloseException error = assertThrows(CloseException.class, hasty::close);
+    assertEquals(List.of(1L, 2L), List.of(error.unsent(), error.unsettled()));
+    assertThrows(ExecutionException.class, ack::get);
+    assertThrows(ExecutionException.class, sent::get);
+    run.get();
+  }
+
+  @Test
+  void seekSettlesAndReleasesFirst() {
+    deliver("a", "b");
+    deliver("c");
+    Consumer consumer = client.group("g", "t").build();
+    next(consumer).ack();
+    consumer.seek(StartPosition.offset(7), "t", 0);
+    assertEquals(List.of("b"), tokens("release"));
+    assertEquals("/subscriptions/g/seek", node.calls.get(node.calls.size() - 1).path());
+    assertEquals("c", next(consumer).text());
+  }
+
+  @Test
+  void windowFollowsThePaceOfTheApplication() {
+    Window window = new Window(6);
+    // The messages of a response, the milliseconds that they took, and the next size.
+    int[][] steps = {{0, 0, 1}, {1, 0, 2}, {4, 1, 6}, {0, 900, 6}, {6, 190, 3}, {1, 900, 1}};
+    for (int[] step : steps) {
+      window.onResponse(step[0], 0);
+      assertEquals(step[2], window.resize(step[1] * 1_000_000L));
     }
   }
 }

@@ -4,6 +4,7 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.ObjectMapper;
+import dev.sprawl.client.CloseException;
 import dev.sprawl.client.Consumer;
 import dev.sprawl.client.Keyring;
 import dev.sprawl.client.Message;
@@ -12,15 +13,22 @@ import dev.sprawl.client.OutgoingMessage;
 import dev.sprawl.client.Producer;
 import dev.sprawl.client.SprawlClient;
 import dev.sprawl.client.StartPosition;
+import dev.sprawl.client.SubscriptionSettings;
 import dev.sprawl.client.TopicSettings;
 import java.io.IOException;
+import java.net.URI;
+import java.net.http.HttpClient;
+import java.net.http.HttpRequest;
+import java.net.http.HttpResponse;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.HashSet;
-import java.util.Iterator;
 import java.util.List;
+import java.util.Optional;
 import java.util.Set;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.ExecutorCompletionService;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
@@ -45,7 +53,7 @@ public final class Driver {
 
   /** Runs one command, and exits with 0 only if it succeeded. */
   public static void main(String[] arguments) throws Exception {
-    require(arguments.length == 2, "usage: Driver admin|produce|consume|bench JSON");
+    require(arguments.length == 2, "usage: Driver admin|produce|consume|work|manage|bench JSON");
     JsonNode options = MAPPER.readTree(arguments[1]);
     List<String> nodes = new ArrayList<>();
     options.get("nodes").forEach(node -> nodes.add(node.asText()));
@@ -60,15 +68,29 @@ public final class Driver {
       builder.clientCertificate(Path.of(options.get("client_cert").asText()),
           Path.of(options.get("client_key").asText()));
     }
+    if (options.hasNonNull("tokens")) {
+      JsonNode tokens = options.get("tokens");
+      AtomicInteger calls = new AtomicInteger();
+      builder.tokenProvider(
+          () -> tokens.get(Math.min(calls.getAndIncrement(), tokens.size() - 1)).asText());
+    }
+    if (options.hasNonNull("close_timeout")) {
+      builder.closeTimeout(seconds(options.get("close_timeout")));
+    }
     try (SprawlClient client = builder.build()) {
       Driver driver = new Driver(options, client);
       switch (arguments[0]) {
         case "admin" -> driver.admin();
         case "produce" -> driver.produce();
         case "consume" -> driver.consume();
+        case "work" -> driver.work();
+        case "manage" -> driver.manage();
         case "bench" -> driver.bench();
         default -> throw new IllegalArgumentException("unknown command " + arguments[0]);
       }
+    } catch (CloseException e) {
+      print("unsent", e.unsent(), "unsettled", e.unsettled());
+      throw e;
     }
   }
 
@@ -130,34 +152,85 @@ public final class Driver {
     require(failures.get() == 0, failures + " messages failed");
   }
 
-  private void consume() throws InterruptedException {
+  private void manage() {
+    String id = options.get("subscription").asText();
+    client.topics().create(
+        topic, TopicSettings.empty().partitions(options.get("partitions").asInt()));
+    client.subscriptions().update(
+        id, SubscriptionSettings.empty().maxDeliver(options.get("max_deliver").asInt()));
+    client.subscriptions().seek(id, StartPosition.offset(options.get("seek").asLong()));
+  }
+
+  private void work() throws InterruptedException, ExecutionException {
+    HttpClient http = HttpClient.newBuilder().version(HttpClient.Version.HTTP_1_1).build();
+    var tasks = new ExecutorCompletionService<Object>(task -> {
+      Thread thread = new Thread(task);
+      thread.setDaemon(true);
+      thread.start();
+    });
+    try (Consumer consumer = consumer()) {
+      tasks.submit(() -> consumer.run(message -> post(http, message)), null);
+      tasks.submit(System.in::readAllBytes);
+      tasks.take().get();
+    }
+  }
+
+  private void post(HttpClient http, Message message) throws IOException, InterruptedException {
+    String body = MAPPER.createObjectNode().put("key", message.key())
+        .put("payload", message.text()).put("attempt", message.attempt()).toString();
+    HttpRequest request = HttpRequest.newBuilder(URI.create(options.get("handler").asText()))
+        .POST(HttpRequest.BodyPublishers.ofString(body)).build();
+    var response = http.send(request, HttpResponse.BodyHandlers.ofString());
+    require(response.statusCode() == 200, response.body());
+  }
+
+  private Consumer consumer() {
     Consumer.Builder builder = options.hasNonNull("group")
         ? client.group(options.get("group").asText(), topic)
         : client.subscription(options.get("subscription").asText(), topic);
-    if (options.hasNonNull("ack_wait")) {
-      builder.ackWait(Duration.ofMillis(Math.round(options.get("ack_wait").asDouble() * 1000)));
+    option("ack_wait").map(Driver::seconds).ifPresent(builder::ackWait);
+    option("session_timeout").map(Driver::seconds).ifPresent(builder::sessionTimeout);
+    option("retry_delay").map(Driver::seconds).ifPresent(builder::retryDelay);
+    option("max_deliver").map(JsonNode::asInt).ifPresent(builder::maxDeliver);
+    option("concurrency").map(JsonNode::asInt).ifPresent(builder::concurrency);
+    option("update_existing").map(JsonNode::asBoolean).ifPresent(builder::updateExisting);
+    List<Duration> backoff = new ArrayList<>();
+    options.path("backoff").forEach(delay -> backoff.add(seconds(delay)));
+    if (!backoff.isEmpty()) {
+      builder.backoff(backoff.toArray(Duration[]::new));
     }
     if (keyring != null) {
       builder.keyring(keyring);
     }
+    return builder.from(StartPosition.EARLIEST).pollWait(Duration.ofMillis(200)).build();
+  }
+
+  private void consume() throws InterruptedException {
     Set<String> seen = new HashSet<>();
-    try (Consumer consumer = builder.from(StartPosition.EARLIEST).build()) {
-      Iterator<Message> messages = consumer.iterator();
+    try (Consumer consumer = consumer()) {
       while (seen.size() < options.get("count").asInt()) {
-        Message message = messages.next();
-        if (message.decryptionError().isPresent()) {
-          print("partition", message.partition(), "offset", message.offset(),
-              "error", "decryption");
-        } else {
-          print("key", message.key(), "payload", message.text(), "partition", message.partition(),
-              "offset", message.offset(), "attempt", message.attempt(),
-              "traceparent", message.traceparent());
-        }
-        TimeUnit.MILLISECONDS.sleep(Math.round(options.path("hold").asDouble() * 1000));
-        message.ack();
-        seen.add(message.partition() + "/" + message.offset());
+        seen.add(receive(consumer));
+      }
+      if (options.hasNonNull("seek")) {
+        consumer.seek(StartPosition.offset(options.get("seek").asLong()));
+        receive(consumer);
       }
     }
+  }
+
+  /** Prints and acknowledges the next message, and returns its position. */
+  private String receive(Consumer consumer) throws InterruptedException {
+    Message message = consumer.iterator().next();
+    if (message.decryptionError().isPresent()) {
+      print("partition", message.partition(), "offset", message.offset(), "error", "decryption");
+    } else {
+      print("key", message.key(), "payload", message.text(), "partition", message.partition(),
+          "offset", message.offset(), "attempt", message.attempt(),
+          "traceparent", message.traceparent());
+    }
+    TimeUnit.MILLISECONDS.sleep(seconds(options.path("hold")).toMillis());
+    message.ack();
+    return message.partition() + "/" + message.offset();
   }
 
   private void bench() {
@@ -174,6 +247,14 @@ public final class Driver {
     }
     print("messages", stored.get(), "seconds", (System.nanoTime() - start) / 1e9);
     require(stored.get() == sent, sent - stored.get() + " messages failed");
+  }
+
+  private Optional<JsonNode> option(String name) {
+    return Optional.ofNullable(options.get(name)).filter(value -> !value.isNull());
+  }
+
+  private static Duration seconds(JsonNode value) {
+    return Duration.ofMillis(Math.round(value.asDouble() * 1000));
   }
 
   private static void print(Object... fields) {
