@@ -2,22 +2,23 @@
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use sprawl_client::{
-    Client, Consumer, Keyring, Message, PendingReceipt, Producer, PublishError, ReceivedMessage,
-    Start, TopicSettings, TraceContext,
+    BoxError, Client, Consumer, Error, Keyring, Message, PendingReceipt, Producer, PublishError,
+    ReceivedMessage, Start, SubscriptionSettings, TopicSettings, TraceContext,
 };
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
 
 /// The number of outcomes for which `produce` waits at once.
 const PENDING_MAX: usize = 1 << 15;
 
-type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
+type Outcome<T = ()> = Result<T, BoxError>;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -39,6 +40,16 @@ struct Options {
     ack_wait: Option<f64>,
     hold: f64,
     seconds: f64,
+    tokens: Vec<String>,
+    close_timeout: Option<f64>,
+    max_deliver: Option<u32>,
+    backoff: Option<Vec<f64>>,
+    update_existing: bool,
+    seek: Option<u64>,
+    session_timeout: Option<f64>,
+    concurrency: Option<usize>,
+    retry_delay: Option<f64>,
+    handler: String,
 }
 
 struct Driver {
@@ -50,14 +61,18 @@ struct Driver {
 #[tokio::main]
 async fn main() -> ExitCode {
     let Err(error) = run().await else { return ExitCode::SUCCESS };
-    for cause in std::iter::successors(Some(error.as_ref()), |&error| error.source()) {
+    let error: &(dyn std::error::Error + 'static) = error.as_ref();
+    for cause in std::iter::successors(Some(error), |&error| error.source()) {
         eprintln!("{cause}");
+        if let Some(Error::Close(it)) = cause.downcast_ref() {
+            println!("{}", json!({"unsent": it.unsent, "unsettled": it.unsettled}));
+        }
     }
     ExitCode::FAILURE
 }
 
 async fn run() -> Outcome {
-    const USAGE: &str = "usage: driver admin|produce|consume|bench JSON";
+    const USAGE: &str = "usage: driver admin|produce|consume|work|manage|bench JSON";
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [command, options] = arguments.as_slice() else { return Err(USAGE.into()) };
     let driver = Driver::new(serde_json::from_str(options)?)?;
@@ -65,6 +80,8 @@ async fn run() -> Outcome {
         "admin" => driver.admin().await,
         "produce" => driver.produce().await,
         "consume" => driver.consume().await,
+        "work" => driver.work().await,
+        "manage" => driver.manage().await,
         "bench" => driver.bench().await,
         _ => Err(USAGE.into()),
     }
@@ -75,6 +92,16 @@ impl Driver {
         let mut builder = Client::builder(&options.nodes);
         if let Some(token) = &options.token {
             builder = builder.token(token);
+        }
+        if !options.tokens.is_empty() {
+            let (tokens, calls) = (options.tokens.clone(), AtomicUsize::new(0));
+            builder = builder.token_provider(move || {
+                let index = calls.fetch_add(1, Ordering::Relaxed).min(tokens.len() - 1);
+                std::future::ready(Ok(tokens[index].clone()))
+            });
+        }
+        if let Some(seconds) = options.close_timeout {
+            builder = builder.close_timeout(Duration::from_secs_f64(seconds));
         }
         if let Some(path) = &options.ca_cert {
             builder = builder.ca_file(path);
@@ -121,11 +148,45 @@ impl Driver {
             sender.send(producer.send(message).await?).await?;
         }
         drop(sender);
+        let closed = producer.close().await;
         printer.await?;
-        Ok(producer.close().await?)
+        Ok(closed?)
     }
 
-    async fn consume(&self) -> Outcome {
+    async fn manage(&self) -> Outcome {
+        let Options { topic, partitions, subscription, max_deliver, seek, .. } = &self.options;
+        self.client.create_topic(topic, TopicSettings::new().partitions(*partitions)).await?;
+        let settings =
+            SubscriptionSettings::new().max_deliver(max_deliver.ok_or("no max_deliver")?);
+        self.client.update_subscription(subscription, settings).await?;
+        Ok(self.client.seek(subscription, Start::Offset(seek.ok_or("no seek")?)).await?)
+    }
+
+    async fn work(&self) -> Outcome {
+        let (consumer, http) = (self.consumer().await?, plain_http_client()?);
+        let (sender, end_of_input) = oneshot::channel();
+        std::thread::spawn(|| {
+            sender.send(std::io::copy(&mut std::io::stdin(), &mut std::io::sink()))
+        });
+        let close = async {
+            let _ = end_of_input.await;
+            consumer.close().await
+        };
+        let run = consumer.run(|message| {
+            let it = describe(&message);
+            let call =
+                json!({"key": it["key"], "payload": it["payload"], "attempt": it["attempt"]});
+            let request = http.post(&self.options.handler).body(call.to_string());
+            async move {
+                let response = request.send().await?;
+                if response.status() == 200 { Ok(()) } else { Err(response.text().await?.into()) }
+            }
+        });
+        tokio::try_join!(run, close)?;
+        Ok(())
+    }
+
+    async fn consumer(&self) -> Outcome<Consumer> {
         let mut builder = match &self.options.group {
             Some(group) => self.client.group(group),
             None => self.client.subscription(&self.options.subscription),
@@ -136,12 +197,31 @@ impl Driver {
         if let Some(keyring) = &self.keyring {
             builder = builder.keyring(keyring.clone());
         }
-        let consumer = builder
+        if let Some(seconds) = self.options.session_timeout {
+            builder = builder.session_timeout(Duration::from_secs_f64(seconds));
+        }
+        if let Some(seconds) = self.options.retry_delay {
+            builder = builder.retry_delay(Duration::from_secs_f64(seconds));
+        }
+        if let Some(delays) = &self.options.backoff {
+            builder = builder.backoff(delays.iter().copied().map(Duration::from_secs_f64));
+        }
+        if let Some(count) = self.options.max_deliver {
+            builder = builder.max_deliver(count);
+        }
+        if let Some(count) = self.options.concurrency {
+            builder = builder.concurrency(count);
+        }
+        let builder = builder
             .topics([&self.options.topic])
             .start(Start::Earliest)
-            .on_error(|operation, error| eprintln!("{operation}: {error}"))
-            .subscribe()
-            .await?;
+            .update_existing(self.options.update_existing)
+            .poll_wait(Duration::from_millis(200));
+        Ok(builder.subscribe().await?)
+    }
+
+    async fn consume(&self) -> Outcome {
+        let consumer = self.consumer().await?;
         let received = self.receive_all(&consumer).await;
         consumer.close().await?;
         received
@@ -156,6 +236,12 @@ impl Driver {
                 sleep(Duration::from_secs_f64(self.options.hold)).await;
             }
             seen.insert((delivery.partition, delivery.offset));
+            delivery.ack()?;
+        }
+        if let Some(offset) = self.options.seek {
+            consumer.seek(Start::Offset(offset)).await?;
+            let delivery = consumer.receive().await?;
+            println!("{}", describe(&delivery));
             delivery.ack()?;
         }
         Ok(())
@@ -186,10 +272,20 @@ impl Driver {
     }
 }
 
+fn plain_http_client() -> Outcome<reqwest::Client> {
+    #[expect(deprecated, reason = "reqwest needs a provider, although this client uses no TLS")]
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    Ok(reqwest::Client::builder()
+        .tls_certs_only([])
+        .no_proxy()
+        .pool_max_idle_per_host(0)
+        .build()?)
+}
+
 async fn print_outcomes(mut pending: mpsc::Receiver<PendingReceipt>) {
     for index in 0_u64.. {
         let Some(receipt) = pending.recv().await else { return };
-        let mut line = match receipt.await {
+        let mut line = match receipt.await.inspect_err(|it| eprintln!("{it}: {}", it.cause())) {
             Ok(it) => json!({"id": it.id, "partition": it.partition, "offset": it.offset}),
             Err(PublishError::NotStored { .. }) => json!({"error": "not_stored"}),
             Err(PublishError::OutcomeUnknown { .. }) => json!({"error": "unknown"}),

@@ -6,14 +6,17 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
-use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
+use reqwest::header::{AUTHORIZATION, HeaderMap};
 use reqwest::{Method, Url};
 use serde_json::Value;
 
 use crate::consumer::ConsumerBuilder;
-use crate::error::{Error, require};
+use crate::error::{BoxError, Error, require};
+use crate::log::OutageLog;
 use crate::producer::ProducerBuilder;
+use crate::subscriptions::{Seek, SubscriptionSettings};
 use crate::tls::TlsFiles;
+use crate::token::{TokenCache, TokenProvider, bearer};
 use crate::topics::{Topic, TopicConfig, TopicList, TopicSettings, TopicSummary};
 use crate::transport::{Request, Transport, decode, resource_path};
 
@@ -39,10 +42,12 @@ pub struct Client {
 pub struct ClientBuilder {
     nodes: Vec<String>,
     token: String,
+    token_provider: Option<TokenProvider>,
     files: TlsFiles,
     tls: Option<rustls::ClientConfig>,
     request_timeout: Duration,
     retry_timeout: Duration,
+    close_timeout: Duration,
 }
 
 impl Client {
@@ -56,10 +61,12 @@ impl Client {
         ClientBuilder {
             nodes: nodes.into_iter().map(Into::into).collect(),
             token: String::new(),
+            token_provider: None,
             files: TlsFiles::default(),
             tls: None,
             request_timeout: Duration::from_secs(15),
             retry_timeout: Duration::from_secs(30),
+            close_timeout: Duration::from_secs(20),
         }
     }
 
@@ -78,14 +85,23 @@ impl Client {
         ConsumerBuilder::new(self.transport.clone(), name.into(), true)
     }
 
-    /// Creates a topic, or replaces the settings of an existing one. Omitted settings take their
-    /// defaults, except that an existing topic keeps its partitions and routing.
+    /// Creates a topic. If it exists, changes only the given settings.
     pub async fn create_topic(
         &self,
         name: &str,
         settings: TopicSettings,
     ) -> Result<TopicConfig, Error> {
-        decode(&self.call_topic(Method::PUT, name, Some(&settings.into_json())).await?)
+        // The update comes first, because older nodes ignore the condition of the PUT.
+        match self.update_topic(name, settings.clone()).await {
+            Err(error) if error.status() == Some(404) => {}
+            updated => return updated,
+        }
+        let (path, body) = (resource_path("topics", name)?, settings.clone().into_json());
+        let put = Request::json(Method::PUT, path, Some(&body)).with_header("if-none-match", "*");
+        match self.transport.call(&put).await {
+            Err(error) if error.status() == Some(412) => self.update_topic(name, settings).await,
+            created => decode(&created?),
+        }
     }
 
     /// Changes only the given settings of a topic.
@@ -113,6 +129,20 @@ impl Client {
         self.call_topic(Method::DELETE, name, None).await.map(drop)
     }
 
+    /// Changes only the given settings of a subscription or group.
+    pub async fn update_subscription(
+        &self,
+        id: &str,
+        settings: SubscriptionSettings,
+    ) -> Result<(), Error> {
+        settings.apply(&self.transport, id).await.map(drop)
+    }
+
+    /// Restarts the delivery of a subscription or group at a position.
+    pub async fn seek(&self, id: &str, to: impl Into<Seek>) -> Result<(), Error> {
+        to.into().apply(&self.transport, id).await
+    }
+
     async fn call_topic(
         &self,
         method: Method,
@@ -128,6 +158,16 @@ impl ClientBuilder {
     /// Sets the bearer token.
     pub fn token(self, token: impl Into<String>) -> Self {
         Self { token: token.into(), ..self }
+    }
+
+    /// Sets a callback that returns the bearer token. The client keeps a token for 60 s, or until
+    /// a node rejects it. A failure of the callback is retried like an outage.
+    pub fn token_provider<F>(self, provider: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<String, BoxError>> + Send + 'static,
+    {
+        let provider: TokenProvider = Box::new(move || Box::pin(provider()));
+        Self { token_provider: Some(provider), ..self }
     }
 
     /// Sets a PEM file of certificate authorities, which replace those of the system.
@@ -161,13 +201,20 @@ impl ClientBuilder {
         Self { retry_timeout, ..self }
     }
 
+    /// Limits the close of a producer or consumer. The default is 20 s.
+    pub fn close_timeout(self, close_timeout: Duration) -> Self {
+        Self { close_timeout, ..self }
+    }
+
     /// Reads the TLS files, and creates the client. It connects on first use.
     ///
     /// # Errors
     ///
     /// [`Error::Invalid`] for an invalid setting or file.
     pub fn build(self) -> Result<Client, Error> {
-        let Self { request_timeout, retry_timeout, .. } = self;
+        let Self { request_timeout, retry_timeout, close_timeout, .. } = self;
+        let has_one_token = self.token.is_empty() || self.token_provider.is_none();
+        require(has_one_token, format_args!("token_provider excludes token"))?;
         require(!self.nodes.is_empty(), format_args!("the list of nodes is empty"))?;
         require(!request_timeout.is_zero(), format_args!("request_timeout must be positive"))?;
         let nodes: Vec<String> =
@@ -193,7 +240,16 @@ impl ClientBuilder {
             .build()
             .map_err(|error| Error::Invalid(format!("cannot create the HTTP client: {error}")))?;
         let current = AtomicUsize::new(0);
-        let transport = Transport { http, nodes, current, request_timeout, retry_timeout };
+        let transport = Transport {
+            http,
+            nodes,
+            current,
+            request_timeout,
+            retry_timeout,
+            close_timeout,
+            tokens: self.token_provider.map(TokenCache::new),
+            outage: OutageLog::default(),
+        };
         Ok(Client { transport: Arc::new(transport) })
     }
 }
@@ -215,10 +271,7 @@ fn authorization(token: &str) -> Result<HeaderMap, Error> {
     if token.is_empty() {
         return Ok(HeaderMap::new());
     }
-    let mut value = HeaderValue::try_from(format!("Bearer {token}"))
-        .map_err(|_| Error::Invalid("the token contains a control character".to_owned()))?;
-    value.set_sensitive(true);
-    Ok(HeaderMap::from_iter([(AUTHORIZATION, value)]))
+    Ok(HeaderMap::from_iter([(AUTHORIZATION, bearer(token)?)]))
 }
 
 impl fmt::Debug for Client {

@@ -5,6 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io, iter};
 
+use rustls::AlertDescription;
+
+/// The error of a handler or a token provider. `?` converts any error into it.
+pub type BoxError = Box<dyn StdError + Send + Sync>;
+
 /// The failure of a call, or the cause of a [`PublishError`].
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -38,6 +43,39 @@ pub enum Error {
     /// This many messages were settled too late, and may be delivered again.
     #[error("the leases of {0} settled messages had expired")]
     LeaseExpired(usize),
+    /// The token provider failed, so the request was not sent.
+    #[error("the token provider failed: {0}")]
+    Token(#[source] Arc<dyn StdError + Send + Sync>),
+    /// A handler of [`Consumer::run`](crate::Consumer::run) failed or panicked.
+    #[error("{topic}/{partition}, offset {offset}, attempt {attempt}: {}", chain(.cause.as_ref()))]
+    #[non_exhaustive]
+    Handler {
+        /// The topic of the message.
+        topic: String,
+        /// The partition of the message.
+        partition: u32,
+        /// The offset of the message.
+        offset: u64,
+        /// The number of the delivery.
+        attempt: u32,
+        /// The handler's error.
+        cause: Arc<dyn StdError + Send + Sync>,
+    },
+    /// A close reached its deadline.
+    #[error(transparent)]
+    Close(CloseError),
+}
+
+/// The work that a close left undone at its deadline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("close timed out with {unsent} unsent and {unsettled} unsettled messages")]
+#[non_exhaustive]
+pub struct CloseError {
+    /// The number of queued messages that failed. Their receipts say whether they may be stored.
+    pub unsent: usize,
+    /// The number of messages whose handler did not finish, or whose settlement is unconfirmed.
+    /// They may be delivered again.
+    pub unsettled: usize,
 }
 
 /// An error response. `problem_type` and `detail` are empty unless it is a problem document.
@@ -100,7 +138,11 @@ impl Error {
 
     /// Returns whether a later attempt may succeed.
     pub fn is_retryable(&self) -> bool {
-        matches!(self, Self::Connection(_)) || matches!(self.status(), Some(408 | 429 | 502..=504))
+        match self {
+            Self::Connection(_) => !self.is_untrusted(),
+            Self::Token(_) => true,
+            other => matches!(other.status(), Some(408 | 429 | 502..=504)),
+        }
     }
 
     /// Returns whether the next request should go to another node.
@@ -112,15 +154,14 @@ impl Error {
     pub(crate) fn is_ambiguous(&self) -> bool {
         match self {
             Self::Connection(error) => error.may_be_sent,
+            Self::Token(_) => false,
             other => other.api().is_none_or(|api| !api.is_refusal),
         }
     }
 
-    /// Returns whether the client rejected the node's certificate.
+    /// Returns whether the client or the node rejected the other's certificate.
     pub(crate) fn is_untrusted(&self) -> bool {
-        let Self::Connection(error) = self else { return false };
-        causes(error.cause.as_ref())
-            .any(|cause| matches!(cause.downcast_ref(), Some(rustls::Error::InvalidCertificate(_))))
+        matches!(self, Self::Connection(error) if is_certificate_error(&error.cause))
     }
 
     pub(crate) fn retry_after(&self) -> Duration {
@@ -134,7 +175,8 @@ impl Error {
 
 impl ConnectionError {
     pub(crate) fn new(node: &str, cause: reqwest::Error) -> Self {
-        let may_be_sent = !cause.is_connect();
+        // In TLS 1.3, a node rejects a client certificate after the connect, but reads no request.
+        let may_be_sent = !cause.is_connect() && !is_certificate_error(&cause);
         Self { node: node.to_owned(), may_be_sent, cause: Arc::new(cause.without_url()) }
     }
 }
@@ -142,6 +184,9 @@ impl ConnectionError {
 impl fmt::Display for ConnectionError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "the request to {} failed", self.node)?;
+        if is_certificate_error(&self.cause) {
+            write!(f, " because a certificate was rejected")?;
+        }
         causes(self.cause.as_ref()).last().map_or(Ok(()), |root| write!(f, ": {root}"))
     }
 }
@@ -169,6 +214,32 @@ impl PublishError {
 /// Returns [`Error::Invalid`] unless `condition` holds.
 pub(crate) fn require(condition: bool, rule: fmt::Arguments<'_>) -> Result<(), Error> {
     if condition { Ok(()) } else { Err(Error::Invalid(rule.to_string())) }
+}
+
+fn is_certificate_error(error: &reqwest::Error) -> bool {
+    const ALERTS: [AlertDescription; 8] = [
+        AlertDescription::BadCertificate,
+        AlertDescription::CertificateExpired,
+        AlertDescription::CertificateRequired,
+        AlertDescription::CertificateRevoked,
+        AlertDescription::CertificateUnknown,
+        // The alert for a bad signature, as from another CA of the same name.
+        AlertDescription::DecryptError,
+        AlertDescription::UnknownCA,
+        AlertDescription::UnsupportedCertificate,
+    ];
+    causes(error).any(|cause| match cause.downcast_ref() {
+        Some(rustls::Error::InvalidCertificate(_)) => true,
+        Some(rustls::Error::AlertReceived(alert)) => ALERTS.contains(alert),
+        Some(_) | None => false,
+    })
+}
+
+/// Returns the texts of an error and its causes.
+fn chain(error: Cause<'_>) -> String {
+    let mut texts: Vec<String> = causes(error).map(ToString::to_string).collect();
+    texts.dedup();
+    texts.join(": ")
 }
 
 type Cause<'a> = &'a (dyn StdError + 'static);

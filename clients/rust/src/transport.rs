@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use reqwest::header::{ACCEPT, CONTENT_TYPE, RETRY_AFTER};
+use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
 use reqwest::{Method, StatusCode};
 use ring::rand::{SecureRandom as _, SystemRandom};
 use serde::de::DeserializeOwned;
@@ -16,6 +16,8 @@ use tokio::time::Instant;
 
 use crate::codec;
 use crate::error::{ApiError, ConnectionError, Error, require};
+use crate::log::OutageLog;
+use crate::token::TokenCache;
 
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
@@ -31,6 +33,9 @@ pub(crate) struct Transport {
     pub(crate) current: AtomicUsize,
     pub(crate) request_timeout: Duration,
     pub(crate) retry_timeout: Duration,
+    pub(crate) close_timeout: Duration,
+    pub(crate) tokens: Option<TokenCache>,
+    pub(crate) outage: OutageLog,
 }
 
 /// A request that can be sent repeatedly.
@@ -40,44 +45,52 @@ pub(crate) struct Request {
     /// The media type of the body and of the response.
     media_type: &'static str,
     body: Option<Bytes>,
+    header: Option<(&'static str, &'static str)>,
 }
 
 impl Request {
     pub(crate) fn json(method: Method, path: impl Into<String>, body: Option<&Value>) -> Self {
         let body = body.map(|body| body.to_string().into());
-        Self { method, path: path.into(), media_type: "application/json", body }
+        Self { method, path: path.into(), media_type: "application/json", body, header: None }
     }
 
     pub(crate) fn binary(method: Method, path: impl Into<String>, body: Option<Bytes>) -> Self {
-        Self { method, path: path.into(), media_type: codec::MEDIA_TYPE, body }
+        Self { method, path: path.into(), media_type: codec::MEDIA_TYPE, body, header: None }
+    }
+
+    pub(crate) fn with_header(self, name: &'static str, value: &'static str) -> Self {
+        Self { header: Some((name, value)), ..self }
     }
 }
 
 impl Transport {
-    /// Sends a request to the current node once, and returns the body of a 2xx response.
+    /// Sends a request to the current node once, and returns the body of a 2xx response. Repeats
+    /// it only if a token or a certificate is rejected, which has no effect on the node.
     pub(crate) async fn attempt(
         &self,
         request: &Request,
         timeout: Duration,
     ) -> Result<Bytes, Error> {
-        let index = self.current.load(Ordering::Relaxed);
-        let result = self.exchange(&self.nodes[index], request, timeout).await;
-        if result.as_ref().is_err_and(Error::is_node_failure) {
-            // Concurrent failures of one node advance the index once.
-            let next = (index + 1) % self.nodes.len();
-            let _ =
-                self.current.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
+        let Some(tokens) = &self.tokens else { return self.send(request, None, timeout).await };
+        let token = tokens.get(None, self.request_timeout).await?;
+        let result = self.send(request, Some(&token), timeout).await;
+        if result.as_ref().is_err_and(|error| error.status() == Some(401)) {
+            let fresh = tokens.get(Some(&token), self.request_timeout).await?;
+            if fresh != token {
+                return self.send(request, Some(&fresh), timeout).await;
+            }
         }
         result
     }
 
-    /// Sends a request, and retries it for the retry timeout and at least once per node. Stops
-    /// early if no node has a trusted certificate.
+    /// Sends a request, and retries it for the retry timeout and at least once per node.
     pub(crate) async fn call(&self, request: &Request) -> Result<Bytes, Error> {
         let began = Instant::now();
-        let (mut failures, mut untrusted, mut may_be_applied) = (0, 0, false);
+        let (mut failures, mut may_be_applied) = (0, false);
         loop {
-            let error = match self.attempt(request, self.request_timeout).await {
+            let result = self.attempt(request, self.request_timeout).await;
+            self.outage.record(result.as_ref().err());
+            let error = match result {
                 Ok(body) => return Ok(body),
                 Err(error) => error,
             };
@@ -86,11 +99,9 @@ impl Transport {
             }
             may_be_applied |= error.is_ambiguous();
             failures += 1;
-            untrusted = if error.is_untrusted() { untrusted + 1 } else { 0 };
             let wait = backoff(failures, &error);
             let is_late = began.elapsed() + wait > self.retry_timeout;
             if !error.is_retryable()
-                || untrusted == self.nodes.len()
                 || (is_late && failures >= self.nodes.len())
                 || wait > self.retry_timeout.max(BACKOFF_MAX)
             {
@@ -100,15 +111,50 @@ impl Transport {
         }
     }
 
+    /// Skips the nodes with a certificate error, and returns such an error only if all have one.
+    async fn send(
+        &self,
+        request: &Request,
+        token: Option<&HeaderValue>,
+        timeout: Duration,
+    ) -> Result<Bytes, Error> {
+        let first = self.current.load(Ordering::Relaxed);
+        let mut index = first;
+        loop {
+            let result = self.exchange(&self.nodes[index], request, token, timeout).await;
+            let next = (index + 1) % self.nodes.len();
+            if result.as_ref().is_err_and(Error::is_node_failure) {
+                // Concurrent failures of one node advance the index once.
+                let _ = self.current.compare_exchange(
+                    index,
+                    next,
+                    Ordering::Relaxed,
+                    Ordering::Relaxed,
+                );
+            }
+            if next == first || !result.as_ref().is_err_and(Error::is_untrusted) {
+                return result;
+            }
+            index = next;
+        }
+    }
+
     async fn exchange(
         &self,
         node: &str,
         request: &Request,
+        token: Option<&HeaderValue>,
         timeout: Duration,
     ) -> Result<Bytes, Error> {
         let failed = |cause| Error::Connection(ConnectionError::new(node, cause));
         let url = format!("{node}{}", request.path);
         let mut builder = self.http.request(request.method.clone(), url).timeout(timeout);
+        if let Some(token) = token {
+            builder = builder.header(AUTHORIZATION, token.clone());
+        }
+        if let Some((name, value)) = request.header {
+            builder = builder.header(name, value);
+        }
         if let Some(body) = &request.body {
             builder = builder.header(CONTENT_TYPE, request.media_type).body(body.clone());
         }

@@ -7,18 +7,23 @@ use std::time::Duration;
 use serde_json::{Map, Value};
 
 use super::Consumer;
+use super::delivery::NACK_DELAY_MAX;
 use super::session::Subscription;
 use super::state::TOKENS_MAX;
 use crate::codec::duration_text;
 use crate::error::{Error, require};
 use crate::keyring::Keyring;
+use crate::subscriptions::SubscriptionSettings;
 use crate::transport::{self, Transport};
 
 const PULL_MESSAGES_MAX: usize = 1_000;
+const CONCURRENCY_MAX: usize = 1_000;
+const POLL_WAIT_MIN: Duration = Duration::from_millis(10);
+const POLL_WAIT_MAX: Duration = Duration::from_secs(30);
 
 type ErrorHook = Box<dyn Fn(&str, &Error) + Send + Sync>;
 
-/// The position at which a new subscription or group starts.
+/// The position at which a new subscription or group starts, or to which one seeks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Start {
@@ -32,7 +37,8 @@ pub enum Start {
     Time(String),
 }
 
-/// The settings of a [`Consumer`]. A group that exists keeps its own delivery settings.
+/// The settings of a [`Consumer`]. An existing subscription rejects other delivery settings, and
+/// a group ignores them, unless [`update_existing`](Self::update_existing) is set.
 #[must_use]
 pub struct ConsumerBuilder {
     transport: Arc<Transport>,
@@ -48,9 +54,25 @@ pub(super) struct Settings {
     pub(super) pull_messages: usize,
     pub(super) max_unsettled: usize,
     pub(super) max_lease: Duration,
+    pub(super) poll_wait: Duration,
+    pub(super) concurrency: usize,
+    pub(super) retry_delay: Duration,
+    pub(super) max_retry_delay: Duration,
+    update_existing: bool,
     pub(super) keyring: Option<Keyring>,
     pub(super) allow_plaintext: bool,
     pub(super) on_error: Option<ErrorHook>,
+}
+
+impl Start {
+    pub(crate) fn into_text(self) -> String {
+        match self {
+            Self::Latest => "latest".to_owned(),
+            Self::Earliest => "earliest".to_owned(),
+            Self::Offset(offset) => offset.to_string(),
+            Self::Time(time) => time,
+        }
+    }
 }
 
 impl ConsumerBuilder {
@@ -59,6 +81,11 @@ impl ConsumerBuilder {
             pull_messages: 100,
             max_unsettled: 1_000,
             max_lease: Duration::from_secs(60 * 60),
+            poll_wait: Duration::from_secs(2),
+            concurrency: 1,
+            retry_delay: Duration::from_secs(2),
+            max_retry_delay: Duration::from_secs(5 * 60),
+            update_existing: false,
             keyring: None,
             allow_plaintext: false,
             on_error: None,
@@ -73,13 +100,7 @@ impl ConsumerBuilder {
 
     /// Sets the position at which a new subscription or group starts.
     pub fn start(self, start: Start) -> Self {
-        let text = match start {
-            Start::Latest => "latest".to_owned(),
-            Start::Earliest => "earliest".to_owned(),
-            Start::Offset(offset) => offset.to_string(),
-            Start::Time(time) => time,
-        };
-        self.field("from", text)
+        self.field("from", start.into_text())
     }
 
     /// Sets the length of a lease. The default is 30 s.
@@ -118,7 +139,40 @@ impl ConsumerBuilder {
         self.field("session_timeout", duration_text(timeout))
     }
 
-    /// Limits the messages of one pull. The default is 100, and the maximum 1,000.
+    /// Applies the given delivery settings to the subscription or group if it exists.
+    pub fn update_existing(mut self, is_enabled: bool) -> Self {
+        self.settings.update_existing = is_enabled;
+        self
+    }
+
+    /// Limits the handlers that [`Consumer::run`] runs at once. The default is 1, and the maximum
+    /// 1,000.
+    pub fn concurrency(mut self, count: usize) -> Self {
+        self.settings.concurrency = count;
+        self
+    }
+
+    /// Sets the delay after a message's first failure in [`Consumer::run`], which grows fourfold
+    /// with each attempt. The default is 2 s. A [`backoff`](Self::backoff) takes precedence.
+    pub fn retry_delay(mut self, delay: Duration) -> Self {
+        self.settings.retry_delay = delay;
+        self
+    }
+
+    /// Limits the growth of the retry delay. The default is 5 minutes, and the maximum 7 days.
+    pub fn max_retry_delay(mut self, delay: Duration) -> Self {
+        self.settings.max_retry_delay = delay;
+        self
+    }
+
+    /// Sets the wait of a long poll, from 10 ms to 30 s. The default is 2 s.
+    pub fn poll_wait(mut self, wait: Duration) -> Self {
+        self.settings.poll_wait = wait;
+        self
+    }
+
+    /// Limits the messages of one pull. The default is 100, and the maximum 1,000. A slow consumer
+    /// pulls fewer.
     pub fn pull_messages(mut self, count: usize) -> Self {
         self.settings.pull_messages = count;
         self
@@ -149,8 +203,9 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Sets a hook for the errors of background requests, most of which the consumer retries. It
-    /// gets the operation (`pull`, `ack`, `nack`, `extend` or `heartbeat`), and must not block.
+    /// Sets a hook that gets the errors of handlers and background requests instead of the log. It
+    /// gets the operation (`handler`, `pull`, `ack`, `nack`, `release`, `extend` or `heartbeat`),
+    /// and must not block. Outages are also logged.
     pub fn on_error(mut self, hook: impl Fn(&str, &Error) + Send + Sync + 'static) -> Self {
         self.settings.on_error = Some(Box::new(hook));
         self
@@ -167,12 +222,30 @@ impl ConsumerBuilder {
         for (name, value, max) in [
             ("pull_messages", settings.pull_messages, PULL_MESSAGES_MAX),
             ("max_unsettled", settings.max_unsettled, TOKENS_MAX),
+            ("concurrency", settings.concurrency, CONCURRENCY_MAX),
         ] {
             require((1..=max).contains(&value), format_args!("{name} must be 1 to {max}"))?;
+        }
+        for (name, value, min, max) in [
+            ("poll_wait", settings.poll_wait, POLL_WAIT_MIN, POLL_WAIT_MAX),
+            ("retry_delay", settings.retry_delay, Duration::ZERO, NACK_DELAY_MAX),
+            ("max_retry_delay", settings.max_retry_delay, Duration::ZERO, NACK_DELAY_MAX),
+        ] {
+            require(
+                (min..=max).contains(&value),
+                format_args!("{name} must be {min:?} to {max:?}"),
+            )?;
         }
         for name in ["instance_id", "session_timeout"] {
             let is_allowed = is_group || !fields.contains_key(name);
             require(is_allowed, format_args!("{name} requires a group"))?;
+        }
+        if settings.update_existing
+            && let Some(named) = SubscriptionSettings::named_in(&fields)
+            && let Err(error) = named.apply(&transport, &name).await
+            && error.status() != Some(404)
+        {
+            return Err(error);
         }
         if is_group {
             // With an instance id, a retried join replaces the member that a lost response left

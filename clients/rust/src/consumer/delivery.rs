@@ -5,17 +5,19 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::state::{Action, Buffered, Ticket};
+use super::state::{Action, Buffered, Taker, Ticket};
 use super::worker::Worker;
 use crate::error::Error;
 use crate::message::ReceivedMessage;
 
 /// The node's limit. A longer delay would fail the other nacks of its request.
-const NACK_DELAY_MAX: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+pub(super) const NACK_DELAY_MAX: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 /// A [`ReceivedMessage`] that waits to be settled. Until then, the consumer extends its lease.
 ///
-/// Dropping it nacks the message, so a handler that returns early or panics loses nothing.
+/// Dropping it nacks the message, so a handler that returns early or panics loses nothing. In
+/// [`Consumer::run`](crate::Consumer::run), the result of the handler settles it instead.
+///
 /// Settlements are queued, and [`Consumer::flush`](crate::Consumer::flush) waits until they are
 /// sent. After the consumer is closed, they fail with [`Error::Closed`].
 #[must_use = "a dropped delivery is nacked"]
@@ -24,11 +26,12 @@ pub struct Delivery {
     worker: Arc<Worker>,
     /// `None` once the message is settled.
     ticket: Option<Arc<Ticket>>,
+    taker: Taker,
 }
 
 impl Delivery {
-    pub(super) fn new(worker: Arc<Worker>, (message, ticket): Buffered) -> Self {
-        Self { message, worker, ticket: Some(ticket) }
+    pub(super) fn new(worker: Arc<Worker>, (message, ticket): Buffered, taker: Taker) -> Self {
+        Self { message, worker, ticket: Some(ticket), taker }
     }
 
     /// Acknowledges the message.
@@ -68,8 +71,10 @@ impl Deref for Delivery {
 
 impl Drop for Delivery {
     fn drop(&mut self) {
-        // After close, the message returns when the member leaves or the lease ends.
-        let _ = self.settle(Action::Nack(None));
+        if self.taker == Taker::Receiver {
+            // After close, the message returns when the member leaves or the lease ends.
+            let _ = self.settle(Action::Nack(None));
+        }
     }
 }
 

@@ -2,23 +2,26 @@
 
 mod builder;
 mod delivery;
+mod handlers;
 mod session;
 mod state;
+mod window;
 mod worker;
 
 use std::fmt;
 use std::sync::Arc;
 
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use self::builder::Settings;
 pub use self::builder::{ConsumerBuilder, Start};
 pub use self::delivery::Delivery;
-use self::session::Subscription;
-use self::state::State;
+use self::session::{DeliverySettings, Subscription};
+use self::state::{Buffered, Phase, State, Taker};
 use self::worker::Worker;
 use crate::error::Error;
+use crate::subscriptions::{Seek, SubscriptionSettings};
 use crate::transport;
 
 /// Receives the messages of a subscription, or of one member of a group. Share it between tasks
@@ -33,16 +36,17 @@ pub struct Consumer {
     ended: watch::Receiver<Option<Result<(), Error>>>,
 }
 
-/// Counts a call of `receive` as demand until the call has its result or is cancelled.
+/// Counts a call in a field of the state until the call has its result or is cancelled.
 struct Waiter<'a> {
     worker: &'a Worker,
+    counter: fn(&mut State) -> &mut usize,
     is_counted: bool,
 }
 
 impl Consumer {
     async fn start(subscription: Subscription, settings: Settings) -> Result<Self, Error> {
         let runtime = transport::runtime()?;
-        let state = State::new(subscription.join().await?);
+        let state = State::new(subscription.join().await?, &settings);
         let worker = Arc::new(Worker::new(subscription, settings, state));
         let ((result, ended), running) = (watch::channel(None), worker.clone());
         runtime.spawn(async move { result.send_replace(Some(running.run().await)) });
@@ -56,18 +60,30 @@ impl Consumer {
     ///
     /// An error that is not retried, such as a deleted subscription, or [`Error::Closed`].
     pub async fn receive(&self) -> Result<Delivery, Error> {
-        self.worker.update(|state| state.waiters += 1);
-        let mut waiter = Waiter { worker: &self.worker, is_counted: true };
-        loop {
-            let ready = self.worker.wait_for(|state| state.has_result().then_some(()));
-            self.while_running(ready).await?;
-            let taken = self
-                .worker
-                .update(|state| state.take(Instant::now()).inspect(|_| waiter.finish(state)));
-            if let Some(result) = taken {
-                return result.map(|buffered| Delivery::new(self.worker.clone(), buffered));
-            }
+        let buffered = self.take(Taker::Receiver).await?;
+        Ok(Delivery::new(self.worker.clone(), buffered, Taker::Receiver))
+    }
+
+    /// Restarts the delivery of the subscription or the whole group at a position. Waits for the
+    /// open pull and releases the buffer first, so that the next message is from that position.
+    pub async fn seek(&self, to: impl Into<Seek>) -> Result<(), Error> {
+        let (to, worker) = (to.into(), &self.worker);
+        let _hold = Waiter::new(worker, |state| &mut state.seeks);
+        let idle = worker.wait_for(|state| (!state.is_pulling).then_some(state.phase));
+        if self.while_running(idle).await? != Phase::Open {
+            return Err(Error::Closed);
         }
+        worker.update(|state| state.release(|_| true));
+        self.while_running(worker.drain()).await?;
+        to.apply(&worker.subscription.transport, &worker.subscription.name).await
+    }
+
+    /// Changes only the given settings of the subscription or group, and adopts them.
+    pub async fn update(&self, settings: SubscriptionSettings) -> Result<(), Error> {
+        let Subscription { transport, name, .. } = &self.worker.subscription;
+        let delivery = DeliverySettings::parse(&settings.apply(transport, name).await?)?;
+        self.worker.update(|state| state.delivery = delivery);
+        Ok(())
     }
 
     /// Waits until the queued settlements are sent.
@@ -80,16 +96,42 @@ impl Consumer {
         self.while_running(self.worker.flush()).await?
     }
 
-    /// Sends the queued settlements, returns the messages that were not handed out, and leaves the
-    /// group. Unsettled messages are delivered again. A subscription continues to exist.
+    /// Releases the messages that were not handed out, waits for the handlers, sends the queued
+    /// settlements, and leaves the group. Unsettled messages are delivered again. A subscription
+    /// continues to exist.
+    ///
+    /// It takes at most the client's close timeout, and cancels the handlers after three quarters
+    /// of it. In a handler it only starts the close, and [`run`](Self::run) returns the result.
     ///
     /// # Errors
     ///
-    /// The first settlement request that failed since the last flush, or the failure to leave. The
-    /// consumer is closed anyway.
+    /// [`Error::Close`] after the timeout, the first settlement request that failed since the last
+    /// flush, or the failure to leave. The consumer is closed anyway.
     pub async fn close(&self) -> Result<(), Error> {
-        self.worker.update(|state| state.is_closed = true);
-        self.end().await
+        self.worker.update(State::begin_close);
+        if self.is_in_handler() { Ok(()) } else { self.end().await }
+    }
+
+    async fn take(&self, taker: Taker) -> Result<Buffered, Error> {
+        let mut waiter = match taker {
+            Taker::Receiver => Waiter::new(&self.worker, |state| &mut state.receivers),
+            Taker::Handler => Waiter::new(&self.worker, |state| &mut state.dispatchers),
+        };
+        loop {
+            let (taken, pause) = self.worker.update(|state| {
+                let taken = state.take(taker, Instant::now()).inspect(|_| waiter.finish(state));
+                (taken, state.paused_until)
+            });
+            if let Some(result) = taken {
+                return result;
+            }
+            let is_ready = |state: &State| state.has_result(taker) || state.paused_until != pause;
+            let ready = self.while_running(self.worker.wait_for(|it| is_ready(it).then_some(())));
+            match pause {
+                Some(end) => timeout_at(end, ready).await.unwrap_or(Ok(()))?,
+                None => ready.await?,
+            }
+        }
     }
 
     /// Runs `work`, unless the background task ends first and can no longer complete it.
@@ -108,9 +150,14 @@ impl Consumer {
     }
 }
 
-impl Waiter<'_> {
+impl<'a> Waiter<'a> {
+    fn new(worker: &'a Worker, counter: fn(&mut State) -> &mut usize) -> Self {
+        worker.update(|state| *counter(state) += 1);
+        Self { worker, counter, is_counted: true }
+    }
+
     fn finish(&mut self, state: &mut State) {
-        state.waiters -= 1;
+        *(self.counter)(state) -= 1;
         self.is_counted = false;
     }
 }
@@ -126,7 +173,7 @@ impl Drop for Waiter<'_> {
 
 impl Drop for Consumer {
     fn drop(&mut self) {
-        self.worker.update(|state| state.is_closed = true);
+        self.worker.update(State::begin_close);
     }
 }
 

@@ -7,6 +7,7 @@ use reqwest::Method;
 use serde_json::Value;
 
 use crate::error::Error;
+use crate::log;
 use crate::transport::{Request, Transport, decode, resource_path};
 
 /// The least timeout of a heartbeat, an extension, or the leave after a failed join.
@@ -22,21 +23,42 @@ pub(super) struct Subscription {
     pub(super) request: Value,
 }
 
-/// A subscription, or one membership of a group, with the settings that are in effect.
+/// A subscription, or one membership of a group.
 pub(super) struct Session {
     pub(super) path: String,
-    pub(super) ack_wait: Duration,
     /// The session timeout of a member; `None` for a subscription.
     pub(super) timeout: Option<Duration>,
 }
 
+/// The settings of the subscription or group that the consumer depends on.
+#[derive(Clone, Copy)]
+pub(super) struct DeliverySettings {
+    pub(super) ack_wait: Duration,
+    pub(super) has_backoff: bool,
+}
+
+pub(super) type Joined = (Arc<Session>, DeliverySettings);
+
+impl DeliverySettings {
+    pub(super) fn parse(description: &Value) -> Result<Self, Error> {
+        let has_backoff = description["backoff"].as_array().is_some_and(|it| !it.is_empty());
+        Ok(Self { ack_wait: period(description, "ack_wait")?, has_backoff })
+    }
+}
+
 impl Subscription {
     /// Subscribes, and reads the settings in effect, which may differ from the requested ones.
-    pub(super) async fn join(&self) -> Result<Arc<Session>, Error> {
+    pub(super) async fn join(&self) -> Result<Joined, Error> {
         let mut joined = Value::Null;
         if self.is_group || self.request.get("topics").is_some() {
             let request = Request::json(Method::POST, "/subscribe", Some(&self.request));
             joined = decode(&self.transport.call(&request).await?)?;
+        }
+        if let Some(names) = joined.get("ignored") {
+            let group = &self.name;
+            log::warn(format_args!(
+                "the existing group {group:?} ignored {names}; set update_existing to apply them"
+            ));
         }
         let id = if self.is_group { joined["id"].as_str() } else { Some(self.name.as_str()) };
         let path = resource_path("subscriptions", id.ok_or_else(|| missing("id"))?)?;
@@ -45,7 +67,7 @@ impl Subscription {
             // If this fails too, the session expires.
             let _ = tokio::time::timeout(UPKEEP_TIMEOUT_MIN, self.leave(&path)).await;
         }
-        session.map(Arc::new)
+        session
     }
 
     /// Ends the membership at `path`. A subscription continues to exist.
@@ -59,11 +81,11 @@ impl Subscription {
         }
     }
 
-    async fn describe(&self, path: &str, joined: &Value) -> Result<Session, Error> {
+    async fn describe(&self, path: &str, joined: &Value) -> Result<Joined, Error> {
         let timeout = self.is_group.then(|| period(joined, "session_timeout")).transpose()?;
         let body = self.transport.call(&Request::json(Method::GET, path, None)).await?;
-        let ack_wait = period(&decode(&body)?, "ack_wait")?;
-        Ok(Session { path: path.to_owned(), ack_wait, timeout })
+        let settings = DeliverySettings::parse(&decode(&body)?)?;
+        Ok((Arc::new(Session { path: path.to_owned(), timeout }), settings))
     }
 }
 

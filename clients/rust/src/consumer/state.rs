@@ -7,12 +7,43 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::session::Session;
+use super::builder::Settings;
+use super::session::{DeliverySettings, Joined, Session};
+use super::window::Window;
 use crate::error::Error;
 use crate::message::ReceivedMessage;
 
 /// The node's limit for the tokens of one ack, nack or extend.
 pub(super) const TOKENS_MAX: usize = 10_000;
+/// The number of consecutive handler failures from which each one pauses the handlers.
+const PAUSE_FAILURES: u32 = 10;
+const RETRY_DELAY_FACTOR: u32 = 4;
+
+/// The progress of a close.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Phase {
+    Open,
+    /// No message is handed out, but those that were can still be settled.
+    Closing,
+    Closed,
+}
+
+/// The kind of call that takes a message.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Taker {
+    Receiver,
+    /// Skips the keys that are in other handlers.
+    Handler,
+}
+
+/// The parameters of a pull.
+pub(super) struct Pull {
+    pub(super) count: usize,
+    /// Whether its messages may wait behind others, so that a crash is not their fault.
+    pub(super) is_prefetch: bool,
+    /// The number of settlements that must be sent first.
+    pub(super) after: u64,
+}
 
 /// A kind of settlement. Consecutive settlements of one kind share a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -21,7 +52,7 @@ pub(super) enum Action {
     /// Without a delay, the subscription's backoff applies.
     Nack(Option<Duration>),
     DeadLetter,
-    /// Returns a message that the application has not seen, for immediate redelivery.
+    /// Returns a message for immediate redelivery, without counting an attempt.
     Release,
 }
 
@@ -31,6 +62,8 @@ pub(super) struct Ticket {
     pub(super) token: String,
     pub(super) session: Arc<Session>,
     offset: u64,
+    /// The topic and the key.
+    key: Option<(String, Bytes)>,
     /// `None` if the message is in no order with others.
     sequence: Option<KeySequence>,
 }
@@ -60,16 +93,33 @@ pub(super) struct State {
     pub(super) session: Arc<Session>,
     /// Whether the group has removed the member of `session`.
     pub(super) is_lost: bool,
-    pub(super) is_closed: bool,
-    /// The calls of `receive` that wait for a message.
-    pub(super) waiters: usize,
+    pub(super) delivery: DeliverySettings,
+    pub(super) phase: Phase,
+    /// The numbers of calls of `receive` and of `run` that wait for a message.
+    pub(super) receivers: usize,
+    pub(super) dispatchers: usize,
+    /// The number of seeks, which hold back pulls.
+    pub(super) seeks: usize,
+    pub(super) is_pulling: bool,
+    /// Whether the last pull had one message, which a crash would cost an attempt. Its settlement
+    /// then precedes the next pull, whose message may cause one.
+    pub(super) is_urgent: bool,
+    /// The end of the pause of the handlers after repeated failures.
+    pub(super) paused_until: Option<Instant>,
+    failures: u32,
+    window: Window,
+    /// The tickets in handlers, by number; `None` once the handler has settled its message.
+    running: BTreeMap<u64, Option<Arc<Ticket>>>,
+    busy_keys: HashSet<(String, Bytes)>,
+    /// The numbers of the tickets whose handlers outlasted a close.
+    abandoned: HashSet<u64>,
     pub(super) pull_error: Option<Error>,
     pub(super) settle_error: Option<Error>,
     /// The numbers of settlements that were queued, and that were sent or given up.
     pub(super) queued: u64,
     pub(super) sent: u64,
     received: u64,
-    /// The messages of the last pull that are not handed out.
+    /// The messages that are not handed out; at most `pull_messages`.
     buffer: VecDeque<Buffered>,
     /// The messages that are not settled on the node, by ticket number; at most `max_unsettled`.
     leases: BTreeMap<u64, Lease>,
@@ -78,12 +128,23 @@ pub(super) struct State {
 }
 
 impl State {
-    pub(super) fn new(session: Arc<Session>) -> Self {
+    pub(super) fn new((session, delivery): Joined, settings: &Settings) -> Self {
         Self {
             session,
             is_lost: false,
-            is_closed: false,
-            waiters: 0,
+            delivery,
+            phase: Phase::Open,
+            receivers: 0,
+            dispatchers: 0,
+            seeks: 0,
+            is_pulling: false,
+            is_urgent: false,
+            paused_until: None,
+            failures: 0,
+            window: Window::new(settings.pull_messages),
+            running: BTreeMap::new(),
+            busy_keys: HashSet::new(),
+            abandoned: HashSet::new(),
             pull_error: None,
             settle_error: None,
             queued: 0,
@@ -95,10 +156,26 @@ impl State {
         }
     }
 
-    /// Returns the number of messages that may be pulled, if a call of `receive` needs a pull.
-    pub(super) fn demand(&self, max_unsettled: usize) -> Option<usize> {
-        let free = max_unsettled.saturating_sub(self.leases.len());
-        (self.waiters > 0 && !self.has_result() && free > 0).then_some(free)
+    /// Returns the number of messages that may be pulled, if a waiting call needs a pull.
+    pub(super) fn demand(&self, settings: &Settings) -> Option<usize> {
+        let free = settings.max_unsettled.saturating_sub(self.leases.len());
+        let free = free.min(settings.pull_messages.saturating_sub(self.buffer.len()));
+        let is_handler_free = self.dispatchers > 0 && self.paused_until.is_none();
+        let is_needed = (self.receivers > 0 && !self.has_result(Taker::Receiver))
+            || (is_handler_free && !self.has_result(Taker::Handler));
+        (is_needed && self.seeks == 0 && free > 0).then_some(free)
+    }
+
+    /// Starts a pull, if one is needed.
+    pub(super) fn begin_pull(&mut self, settings: &Settings, now: Instant) -> Option<Pull> {
+        let free = self.demand(settings)?;
+        // A group withholds a key while an earlier pull has it. A receiver that collects several
+        // messages of a key before it acks needs them in one pull.
+        let is_unpaced = self.session.timeout.is_some() && self.receivers > 0;
+        let count = if is_unpaced { free } else { free.min(self.window.resize(now)) };
+        let is_prefetch = count > 1 || self.leases.values().any(|lease| !lease.is_settled);
+        self.is_pulling = true;
+        Some(Pull { count, is_prefetch, after: if self.is_urgent { self.queued } else { 0 } })
     }
 
     /// Buffers the messages of a pull, unless the membership has ended in the meantime.
@@ -106,6 +183,8 @@ impl State {
         if self.is_lost {
             return;
         }
+        self.window.on_response(messages.len(), now);
+        self.is_urgent = messages.len() == 1;
         let (pull, is_member) = (self.received, self.session.timeout.is_some());
         for (message, token) in messages {
             let is_ordered = is_member && message.deliver_at.is_none();
@@ -118,11 +197,12 @@ impl State {
             });
             self.received += 1;
             let (number, session, offset) = (self.received, self.session.clone(), message.offset);
-            let ticket = Arc::new(Ticket { number, token, session, offset, sequence });
+            let key = message.key.clone().map(|key| (message.topic.clone(), key));
+            let ticket = Arc::new(Ticket { number, token, session, offset, key, sequence });
             let lease = Lease {
                 ticket: ticket.clone(),
                 received: now,
-                deadline: now + self.session.ack_wait,
+                deadline: now + self.delivery.ack_wait,
                 is_extendable: true,
                 is_settled: false,
             };
@@ -132,27 +212,72 @@ impl State {
     }
 
     /// Returns whether `take` is worth calling.
-    pub(super) fn has_result(&self) -> bool {
-        self.is_closed || !self.buffer.is_empty() || self.pull_error.is_some()
+    pub(super) fn has_result(&self, taker: Taker) -> bool {
+        self.phase != Phase::Open || self.pull_error.is_some() || self.first_for(taker).is_some()
     }
 
-    /// Returns the next result of `receive`, which is never a message whose lease has ended.
-    pub(super) fn take(&mut self, now: Instant) -> Option<Result<Buffered, Error>> {
-        if self.is_closed {
+    /// Returns the next result for a taker, which is never a message whose lease has ended.
+    pub(super) fn take(&mut self, taker: Taker, now: Instant) -> Option<Result<Buffered, Error>> {
+        if self.phase != Phase::Open {
             return Some(Err(Error::Closed));
         }
-        let first = self.buffer.front().and_then(|(_, ticket)| self.leases.get(&ticket.number));
+        self.paused_until.take_if(|end| *end <= now);
+        let first = self.first_for(taker).and_then(|it| self.leases.get(&self.buffer[it].1.number));
         if first.is_some_and(|lease| lease.deadline < now) {
             self.forget_ended(now);
         }
-        self.buffer.pop_front().map(Ok).or_else(|| self.pull_error.take().map(Err))
+        let Some(index) = self.first_for(taker) else { return self.pull_error.take().map(Err) };
+        let (message, ticket) = self.buffer.remove(index)?;
+        if taker == Taker::Handler {
+            self.running.insert(ticket.number, Some(ticket.clone()));
+            self.busy_keys.extend(ticket.key.clone());
+        }
+        Some(Ok((message, ticket)))
+    }
+
+    /// Records the success of a handler, and returns its settlement.
+    pub(super) fn on_success(&mut self) -> Action {
+        (self.failures, self.paused_until) = (0, None);
+        Action::Ack
+    }
+
+    /// Records the failure of a handler, and returns its settlement.
+    pub(super) fn on_failure(&mut self, attempt: u32, settings: &Settings, now: Instant) -> Action {
+        if self.delivery.has_backoff || settings.retry_delay.is_zero() {
+            return Action::Nack(None);
+        }
+        // If everything fails, the cause is not the messages, and the backlog keeps its attempts.
+        self.failures = self.failures.saturating_add(1);
+        if self.failures >= PAUSE_FAILURES {
+            self.paused_until = Some(now + settings.retry_delay);
+        }
+        let factor = RETRY_DELAY_FACTOR.saturating_pow(attempt.saturating_sub(1));
+        Action::Nack(Some(
+            settings.retry_delay.saturating_mul(factor).min(settings.max_retry_delay),
+        ))
+    }
+
+    /// Settles a handler's message unless the handler did, and frees its key in the same step.
+    pub(super) fn on_handled(&mut self, ticket: &Ticket, action: Action) {
+        if let Some(ticket) = self.running.remove(&ticket.number).flatten() {
+            // This cannot fail, because close empties `running`.
+            let _ = self.settle(ticket, action);
+        }
+        if let Some(key) = &ticket.key {
+            self.busy_keys.remove(key);
+        }
+    }
+
+    pub(super) fn has_handlers(&self) -> bool {
+        !self.running.is_empty()
     }
 
     /// Queues the application's settlement of a message.
     pub(super) fn settle(&mut self, ticket: Arc<Ticket>, action: Action) -> Result<(), Error> {
-        if self.is_closed {
+        if self.phase == Phase::Closed {
             return Err(Error::Closed);
         }
+        self.running.entry(ticket.number).and_modify(|unsettled| *unsettled = None);
         if action != Action::Ack {
             self.drop_successors(&ticket);
         }
@@ -172,7 +297,8 @@ impl State {
     /// Records the end of the request with the first `count` settlements.
     pub(super) fn on_settled(&mut self, count: usize, error: Option<Error>) {
         // Close waits for one retry period, and leaves the rest to redelivery.
-        let gives_up = self.is_closed && error.as_ref().is_some_and(Error::is_retryable);
+        let gives_up =
+            self.phase == Phase::Closed && error.as_ref().is_some_and(Error::is_retryable);
         let count = if gives_up { self.settlements.len() } else { count };
         for (ticket, _) in self.settlements.drain(..count) {
             self.leases.remove(&ticket.number);
@@ -181,10 +307,14 @@ impl State {
         self.settle_error = self.settle_error.take().or(error);
     }
 
-    /// Forgets the leases that have ended, and returns those with less than two thirds left.
+    /// Forgets the leases that have ended, and releases the buffered messages beyond `max_lease`.
+    /// Returns the leases with less than two thirds left.
     pub(super) fn due_leases(&mut self, now: Instant, max_lease: Duration) -> Vec<Arc<Ticket>> {
         self.forget_ended(now);
-        let horizon = now + self.session.ack_wait * 2 / 3;
+        let overdue = self.leases.iter().filter(|(_, lease)| now - lease.received >= max_lease);
+        let overdue: HashSet<u64> = overdue.map(|(number, _)| *number).collect();
+        self.release(|ticket| overdue.contains(&ticket.number));
+        let horizon = now + self.delivery.ack_wait * 2 / 3;
         let due = self.leases.values().filter(|lease| {
             lease.is_extendable && now - lease.received < max_lease && lease.deadline < horizon
         });
@@ -211,9 +341,7 @@ impl State {
                 lease.deadline = deadline;
             }
         }
-        for ticket in self.unbuffer(|ticket| ended.contains(&ticket.number)) {
-            self.enqueue(ticket, Action::Release);
-        }
+        self.release(|ticket| ended.contains(&ticket.number));
     }
 
     /// Discards the messages of a membership that has ended. The group delivers them again.
@@ -225,12 +353,43 @@ impl State {
         }
     }
 
-    /// Empties the buffer at close. A member sends no nacks, because leaving the group returns its
-    /// messages without counting an attempt.
-    pub(super) fn return_buffer(&mut self) {
-        let tickets = self.unbuffer(|_| true);
-        if self.session.timeout.is_none() {
-            tickets.into_iter().for_each(|ticket| self.enqueue(ticket, Action::Release));
+    /// Releases the selected messages of the buffer.
+    pub(super) fn release(&mut self, is_selected: impl Fn(&Ticket) -> bool) {
+        for ticket in self.unbuffer(is_selected) {
+            self.enqueue(ticket, Action::Release);
+        }
+    }
+
+    pub(super) fn begin_close(&mut self) {
+        self.phase = self.phase.max(Phase::Closing);
+    }
+
+    /// Rejects further settlements, and gives up the running handlers.
+    pub(super) fn close(&mut self) {
+        self.phase = Phase::Closed;
+        self.buffer.clear();
+        for (number, ticket) in std::mem::take(&mut self.running) {
+            self.abandoned.insert(number);
+            // Leaving a group releases its messages.
+            if let Some(ticket) = ticket.filter(|it| it.session.timeout.is_none()) {
+                self.enqueue(ticket, Action::Release);
+            }
+        }
+    }
+
+    /// Returns the number of messages with an abandoned handler or an unconfirmed settlement.
+    pub(super) fn unsettled(&self) -> usize {
+        let others = self.settlements.iter().filter(|(it, _)| !self.abandoned.contains(&it.number));
+        self.abandoned.len() + others.count()
+    }
+
+    /// Returns the index of the first buffered message that a taker may have.
+    fn first_for(&self, taker: Taker) -> Option<usize> {
+        let is_free = |it: &Ticket| it.key.as_ref().is_none_or(|key| !self.busy_keys.contains(key));
+        match taker {
+            Taker::Receiver => (!self.buffer.is_empty()).then_some(0),
+            Taker::Handler if self.paused_until.is_some() => None,
+            Taker::Handler => self.buffer.iter().position(|(_, ticket)| is_free(ticket)),
         }
     }
 

@@ -9,23 +9,27 @@ use reqwest::Method;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::builder::Settings;
 use super::session::{Session, Subscription, UPKEEP_TIMEOUT_MIN};
-use super::state::{Action, State, Ticket};
+use super::state::{Action, Phase, Pull, State, Ticket};
 use crate::codec::{self, duration_text};
-use crate::error::Error;
+use crate::error::{CloseError, Error};
+use crate::log;
 use crate::transport::{Request, backoff, decode};
 
-const PULL_WAIT: Duration = Duration::from_secs(10);
+/// The longest time for which close waits for an open pull.
+const LAST_PULL_WAIT_MAX: Duration = Duration::from_secs(3);
+/// The longest time for which a pull waits for the settlement of a lone message.
+const SETTLE_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The time for which the first settlement waits for others.
 const SETTLE_LINGER: Duration = Duration::from_millis(5);
 
 /// The part of a consumer that its handle, its deliveries and its task share.
 pub(super) struct Worker {
     pub(super) subscription: Subscription,
-    settings: Settings,
+    pub(super) settings: Settings,
     state: Mutex<State>,
     changed: Notify,
 }
@@ -64,20 +68,53 @@ impl Worker {
     /// Waits for the settlements that are queued now, and returns the first failure since the
     /// previous flush.
     pub(super) async fn flush(&self) -> Result<(), Error> {
-        let target = self.state().queued;
-        self.wait_for(|state| (state.sent >= target).then_some(())).await;
+        self.drain().await;
         self.state().settle_error.take().map_or(Ok(()), Err)
     }
 
-    /// Works until the consumer is closed. Then sends the last settlements, and leaves the group.
+    /// Waits for the settlements that are queued now.
+    pub(super) async fn drain(&self) {
+        let target = self.state().queued;
+        self.wait_for(|state| (state.sent >= target).then_some(())).await;
+    }
+
+    /// Works until the consumer is closed, or its close times out.
     pub(super) async fn run(&self) -> Result<(), Error> {
-        let consume = async {
+        let limit = self.subscription.transport.close_timeout;
+        let result = tokio::select! {
+            biased;
+            result = self.serve(limit) => Some(result),
+            () = self.closing_for(limit) => None,
+        };
+        self.update(State::close);
+        match (result, self.state().unsettled()) {
+            (Some(result), 0) => result,
+            (_, unsettled) => Err(Error::Close(CloseError { unsent: 0, unsettled })),
+        }
+    }
+
+    /// Passes an error to the application's hook, or else to the log.
+    pub(super) fn report(&self, operation: &str, error: &Error) {
+        let name = &self.subscription.name;
+        match &self.settings.on_error {
+            Some(hook) => hook(operation, error),
+            None if error.is_retryable() => self.subscription.transport.outage.record(Some(error)),
+            None => log::warn(format_args!("{operation} failed for {name:?}: {error}")),
+        }
+    }
+
+    async fn serve(&self, close_timeout: Duration) -> Result<(), Error> {
+        let handlers = async {
+            let is_done = |state: &State| state.phase != Phase::Open && !state.has_handlers();
             tokio::select! {
                 biased;
-                () = self.wait_for(|state| state.is_closed.then_some(())) => {}
-                never = self.pull_loop() => match never {},
+                () = self.wait_for(|state| is_done(state).then_some(())) => {}
+                () = self.closing_for(close_timeout / 4 * 3) => {}
             }
-            self.update(State::return_buffer);
+        };
+        let consume = async {
+            tokio::join!(self.pull_until_close(close_timeout), handlers);
+            self.update(State::close);
             self.flush().await
         };
         let flushed = tokio::select! {
@@ -91,13 +128,43 @@ impl Worker {
         if is_lost { flushed } else { flushed.and(self.subscription.leave(&session.path).await) }
     }
 
-    /// Pulls while a call of `receive` waits. A cancelled call thus abandons no leased messages.
+    /// Waits until `time` after the start of the close.
+    async fn closing_for(&self, time: Duration) {
+        self.closing().await;
+        sleep(time).await;
+    }
+
+    async fn closing(&self) {
+        self.wait_for(|state| (state.phase != Phase::Open).then_some(())).await;
+    }
+
+    async fn pull_until_close(&self, close_timeout: Duration) {
+        let stop = async {
+            self.closing().await;
+            // A cancelled pull may leave messages leased. Only leaving a group releases those.
+            if !self.subscription.is_group {
+                let idle = self.wait_for(|state| (!state.is_pulling).then_some(()));
+                let _ = timeout(LAST_PULL_WAIT_MAX.min(close_timeout / 2), idle).await;
+                self.update(|state| state.release(|_| true));
+            }
+        };
+        tokio::select! {
+            biased;
+            () = stop => {}
+            never = self.pull_loop() => match never {},
+        }
+    }
+
+    /// Pulls while a call waits for a message. A cancelled call thus abandons no leased messages.
     async fn pull_loop(&self) -> Infallible {
         let mut failures = 0;
         loop {
-            let free = self.wait_for(|state| state.demand(self.settings.max_unsettled)).await;
-            let Err((error, is_retried)) = self.pull(free.min(self.settings.pull_messages)).await
-            else {
+            self.wait_for(|state| state.demand(&self.settings)).await;
+            let pull = self.update(|state| state.begin_pull(&self.settings, Instant::now()));
+            let Some(pull) = pull else { continue };
+            let result = self.pull(pull).await;
+            self.update(|state| state.is_pulling = false);
+            let Err((error, is_retried)) = result else {
                 failures = 0;
                 continue;
             };
@@ -114,21 +181,35 @@ impl Worker {
 
     /// Rejoins the group if necessary, and makes one long poll. An error comes with whether the
     /// consumer retries it.
-    async fn pull(&self, count: usize) -> Result<(), (Error, bool)> {
+    async fn pull(&self, pull: Pull) -> Result<(), (Error, bool)> {
+        let sent = self.wait_for(|state| (state.sent >= pull.after).then_some(()));
+        let _ = timeout(SETTLE_WAIT_MAX, sent).await;
+        if self.state().phase != Phase::Open {
+            return Ok(());
+        }
         let classify = |error: Error, is_lost: bool| {
             let is_retried = is_lost || error.is_retryable();
             (error, is_retried)
         };
         let (mut session, is_lost) = self.session();
         if is_lost {
-            session = self.subscription.join().await.map_err(|error| classify(error, false))?;
-            self.update(|state| (state.session, state.is_lost) = (session.clone(), false));
+            let joined = self.subscription.join().await.map_err(|error| classify(error, false))?;
+            session = joined.0.clone();
+            self.update(|state| {
+                (state.session, state.delivery) = joined;
+                state.is_lost = false;
+            });
         }
-        let wait = duration_text(PULL_WAIT);
-        let path = format!("{}/messages?max={count}&wait={wait}", session.path);
+        let (count, wait) = (pull.count, self.settings.poll_wait);
+        let path = format!("{}/messages?max={count}&wait={}", session.path, duration_text(wait));
+        let mut request = Request::binary(Method::GET, path, None);
+        if pull.is_prefetch {
+            request = request.with_header("sprawl-prefetch", "true");
+        }
         let transport = &self.subscription.transport;
-        let timeout = transport.request_timeout.saturating_add(PULL_WAIT);
-        let body = transport.attempt(&Request::binary(Method::GET, path, None), timeout).await;
+        let body =
+            transport.attempt(&request, transport.request_timeout.saturating_add(wait)).await;
+        transport.outage.record(body.as_ref().err());
         let mut messages = body.and_then(codec::decode_pull).map_err(|error| {
             let is_lost = self.check_membership(&session, &error);
             classify(error, is_lost)
@@ -148,8 +229,12 @@ impl Worker {
         loop {
             let next = self.state().next_settlements();
             let Some((action, tickets)) = next else {
-                self.wait_for(|state| (state.sent < state.queued).then_some(())).await;
-                sleep(SETTLE_LINGER).await;
+                let is_urgent = self
+                    .wait_for(|state| (state.sent < state.queued).then_some(state.is_urgent))
+                    .await;
+                if !is_urgent {
+                    sleep(SETTLE_LINGER).await;
+                }
                 continue;
             };
             let error = self.settle(action, &tickets).await.err();
@@ -163,10 +248,17 @@ impl Worker {
             Action::Nack(None) => ("nack", json!({})),
             Action::Nack(Some(delay)) => ("nack", json!({"delay": duration_text(delay)})),
             Action::DeadLetter => ("nack", json!({"dead_letter": true})),
-            Action::Release => ("nack", json!({"delay": "0ms"})),
+            Action::Release => ("release", json!({})),
         };
-        let response =
-            self.subscription.transport.call(&token_request(verb, tickets, options)).await;
+        let transport = &self.subscription.transport;
+        let mut response = transport.call(&token_request(verb, tickets, options)).await;
+        // Older nodes lack the route. A nack costs an attempt, but so would their lease expiry.
+        if action == Action::Release
+            && response.as_ref().is_err_and(|error| matches!(error.status(), Some(403..=405)))
+        {
+            let nack = token_request("nack", tickets, json!({"delay": "0ms"}));
+            response = transport.call(&nack).await;
+        }
         let expired = match response.and_then(|body| decode::<TokenResponse>(&body)) {
             Ok(response) => response.expired.len(),
             Err(error) if self.check_membership(&tickets[0].session, &error) => tickets.len(),
@@ -186,19 +278,20 @@ impl Worker {
     async fn extend_loop(&self) -> Infallible {
         let mut retry_after = Duration::ZERO;
         loop {
-            let (session, _) = self.session();
-            let is_replaced = |state: &State| !Arc::ptr_eq(&state.session, &session);
-            // A new membership may have shorter leases.
+            let ack_wait = self.state().delivery.ack_wait;
+            // An update or a new membership may bring shorter leases.
+            let is_replaced = |state: &State| state.delivery.ack_wait != ack_wait;
             tokio::select! {
                 biased;
                 () = self.wait_for(|state| is_replaced(state).then_some(())) => {}
-                () = sleep(retry_after.max(session.ack_wait / 6)) => {}
+                () = sleep(retry_after.max(ack_wait / 6)) => {}
             }
             retry_after = Duration::ZERO;
             let due =
                 self.update(|state| state.due_leases(Instant::now(), self.settings.max_lease));
+            let by = self.state().delivery.ack_wait;
             if let Some(first) = due.first()
-                && let Err(error) = self.extend(&due, first.session.ack_wait).await
+                && let Err(error) = self.extend(&due, by).await
             {
                 self.check_membership(&first.session, &error);
                 self.report("extend", &error);
@@ -245,12 +338,6 @@ impl Worker {
             self.update(|state| state.on_membership_lost(session));
         }
         is_lost
-    }
-
-    fn report(&self, operation: &str, error: &Error) {
-        if let Some(hook) = &self.settings.on_error {
-            hook(operation, error);
-        }
     }
 
     /// Returns the session, and whether it is lost.

@@ -1,20 +1,28 @@
 //! The outcomes of a batch's messages: success, failure, or another attempt.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
 
 use crate::codec::{Attempt, PREAMBLE_BYTES};
-use crate::error::{Error, PublishError};
+use crate::error::{CloseError, Error, PublishError};
 use crate::message::{Message, Receipt};
 
 pub(super) type Outcome = Result<Receipt, PublishError>;
 
-/// The first failure of a producer since its last flush.
+/// The failures that a producer's flush and close report.
 #[derive(Clone, Default)]
-pub(super) struct FirstFailure(Arc<Mutex<Option<PublishError>>>);
+pub(super) struct Failures(Arc<Mutex<Record>>);
+
+#[derive(Default)]
+struct Record {
+    /// The first failure since the last flush.
+    first: Option<PublishError>,
+    /// The number of messages that the deadline of close has failed.
+    unsent: usize,
+}
 
 /// A queued message.
 pub(super) struct Entry {
@@ -32,16 +40,30 @@ pub(super) struct Entry {
 /// Consecutive messages of a lane, in the order of the `send` calls.
 pub(super) struct Batch {
     entries: Vec<Entry>,
-    failure: FirstFailure,
+    failure: Failures,
 }
 
-impl FirstFailure {
+impl Failures {
+    /// Returns the first failure. After the deadline of close, its cause is the [`CloseError`].
     pub(super) fn take(&self) -> Option<PublishError> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+        let Record { first, unsent } = std::mem::take(&mut *self.lock());
+        let mut first = first?;
+        if unsent > 0 {
+            let (PublishError::NotStored { cause, .. }
+            | PublishError::OutcomeUnknown { cause, .. }) = &mut first;
+            *cause = Error::Close(CloseError { unsent, unsettled: 0 });
+        }
+        Some(first)
     }
 
     fn record(&self, error: &PublishError) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(|| error.clone());
+        let mut record = self.lock();
+        record.first.get_or_insert_with(|| error.clone());
+        record.unsent += usize::from(matches!(error.cause(), Error::Closed));
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Record> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -74,7 +96,7 @@ impl Entry {
         let _ = self.reply.take().map(|reply| reply.send(outcome));
     }
 
-    fn fail(&mut self, cause: Error, failure: &FirstFailure) {
+    fn fail(&mut self, cause: Error, failure: &Failures) {
         let id = self.message.id.clone();
         let error = if self.may_be_stored {
             PublishError::OutcomeUnknown { id, cause }
@@ -87,7 +109,7 @@ impl Entry {
 }
 
 impl Batch {
-    pub(super) fn new(entries: Vec<Entry>, failure: FirstFailure) -> Self {
+    pub(super) fn new(entries: Vec<Entry>, failure: Failures) -> Self {
         Self { entries, failure }
     }
 
@@ -114,6 +136,14 @@ impl Batch {
         for entry in self.entries.iter_mut().filter(|it| it.is_pending() && is_late(it.queued)) {
             let last = entry.last_error.take().or_else(|| lane_error.cloned().map(Arc::new));
             entry.fail(Error::DeliveryTimeout(last), &self.failure);
+        }
+    }
+
+    /// Fails the pending messages at the deadline of close. The first `in_flight` may be stored.
+    pub(super) fn abort(&mut self, in_flight: usize) {
+        for (index, entry) in self.entries.iter_mut().filter(|it| it.is_pending()).enumerate() {
+            entry.may_be_stored |= index < in_flight;
+            entry.fail(Error::Closed, &self.failure);
         }
     }
 

@@ -9,7 +9,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
-use super::batch::{Batch, Entry, FirstFailure};
+use super::batch::{Batch, Entry, Failures};
 use super::builder::Settings;
 use crate::codec;
 use crate::error::Error;
@@ -27,6 +27,7 @@ pub(super) struct LaneHandle {
     /// The messages up to this count do not linger.
     urgent: watch::Sender<u64>,
     finished: watch::Receiver<u64>,
+    aborted: watch::Sender<bool>,
 }
 
 struct Lane {
@@ -38,6 +39,8 @@ struct Lane {
     urgent: watch::Receiver<u64>,
     /// The request size, which each 413 lowers.
     bytes_max: usize,
+    /// The number of messages in the open request.
+    in_flight: usize,
     failures: usize,
     last_error: Option<Error>,
     not_before: Instant,
@@ -48,7 +51,7 @@ impl LaneHandle {
         runtime: &Handle,
         transport: &Arc<Transport>,
         settings: &Arc<Settings>,
-        failure: &FirstFailure,
+        failure: &Failures,
     ) -> Self {
         let (sender, queue) = mpsc::unbounded_channel();
         let (urgent, urgent_receiver) = watch::channel(0);
@@ -60,12 +63,14 @@ impl LaneHandle {
             carried: None,
             urgent: urgent_receiver,
             bytes_max: settings.batch_bytes,
+            in_flight: 0,
             failures: 0,
             last_error: None,
             not_before: Instant::now(),
         };
-        runtime.spawn(lane.run(finished_sender, failure.clone()));
-        Self { queue: Some(sender), queued: 0, urgent, finished }
+        let aborted = watch::Sender::new(false);
+        runtime.spawn(lane.run(finished_sender, aborted.subscribe(), failure.clone()));
+        Self { queue: Some(sender), queued: 0, urgent, finished, aborted }
     }
 
     pub(super) fn push(&mut self, entry: Entry) -> Result<(), Error> {
@@ -99,14 +104,31 @@ impl LaneHandle {
     pub(super) fn close(&mut self) {
         self.queue = None;
     }
+
+    /// Makes the lane fail its unfinished messages.
+    pub(super) fn abort(&self) {
+        self.aborted.send_replace(true);
+    }
 }
 
 impl Lane {
-    async fn run(mut self, finished: watch::Sender<u64>, failure: FirstFailure) {
+    async fn run(
+        mut self,
+        finished: watch::Sender<u64>,
+        mut aborted: watch::Receiver<bool>,
+        failure: Failures,
+    ) {
         let mut count = 0;
         while let Some(entries) = self.collect(count).await {
             count += entries.len() as u64;
-            self.deliver(Batch::new(entries, failure.clone())).await;
+            let mut batch = Batch::new(entries, failure.clone());
+            // A dropped producer closes the channel, which is no abort.
+            let is_aborted = async { aborted.wait_for(|it| *it).await.is_ok() };
+            tokio::select! {
+                biased;
+                true = is_aborted => batch.abort(std::mem::take(&mut self.in_flight)),
+                () = self.deliver(&mut batch) => {}
+            }
             finished.send_replace(count);
         }
     }
@@ -142,7 +164,7 @@ impl Lane {
     }
 
     /// Gives every message of a batch its outcome.
-    async fn deliver(&mut self, mut batch: Batch) {
+    async fn deliver(&mut self, batch: &mut Batch) {
         let timeout = self.settings.delivery_timeout;
         loop {
             let now = Instant::now();
@@ -152,7 +174,7 @@ impl Lane {
             if now < self.not_before {
                 sleep_until(self.not_before.min(deadline)).await;
             } else {
-                self.send(&mut batch, (deadline - now).max(ATTEMPT_TIME_MIN)).await;
+                self.send(batch, (deadline - now).max(ATTEMPT_TIME_MIN)).await;
             }
         }
     }
@@ -164,7 +186,9 @@ impl Lane {
         let size: usize = messages.iter().map(|message| message.size()).sum();
         let request = Request::binary(Method::POST, "/publish/batch", Some(body.into()));
         let timeout = time_left.min(self.transport.request_timeout);
+        self.in_flight = count;
         let response = self.transport.attempt(&request, timeout).await;
+        self.in_flight = 0;
         let results = match response.and_then(|body| codec::decode_results(body, count)) {
             Ok(results) => results,
             Err(error) if count > 1 && error.status() == Some(413) && !error.is_ambiguous() => {
@@ -173,6 +197,7 @@ impl Lane {
             }
             Err(error) => vec![Err(error); count],
         };
+        self.transport.outage.record(results.iter().find_map(|result| result.as_ref().err()));
         self.last_error = batch.apply(results);
         match &self.last_error {
             Some(error) => {

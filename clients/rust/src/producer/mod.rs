@@ -10,10 +10,11 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-use self::batch::{Entry, FirstFailure, Outcome};
+use self::batch::{Entry, Failures, Outcome};
 pub use self::builder::ProducerBuilder;
 use self::builder::Settings;
 use self::lane::LaneHandle;
@@ -39,7 +40,8 @@ pub struct Producer {
     /// One permit per free byte of the buffer.
     space: Arc<Semaphore>,
     lanes: Mutex<Lanes>,
-    failure: FirstFailure,
+    failure: Failures,
+    close_timeout: Duration,
 }
 
 /// The future of a queued message's outcome. Dropping it does not stop the message.
@@ -60,7 +62,7 @@ struct Lanes {
 impl Producer {
     fn start(transport: &Arc<Transport>, settings: Settings) -> Result<Self, Error> {
         let (runtime, settings) = (transport::runtime()?, Arc::new(settings));
-        let failure = FirstFailure::default();
+        let failure = Failures::default();
         let spawn = |_| LaneHandle::spawn(&runtime, transport, &settings, &failure);
         let handles = (0..settings.max_in_flight).map(spawn).collect();
         Ok(Self {
@@ -71,6 +73,7 @@ impl Producer {
             space: Arc::new(Semaphore::new(settings.buffer_bytes)),
             lanes: Mutex::new(Lanes { handles, sticky: 0, sticky_messages: 0, sticky_bytes: 0 }),
             failure,
+            close_timeout: transport.close_timeout,
             settings,
         })
     }
@@ -114,10 +117,19 @@ impl Producer {
         self.failure.take().map_or(Ok(()), Err)
     }
 
-    /// Rejects further messages, and flushes.
+    /// Rejects further messages, and flushes for at most the client's close timeout. The messages
+    /// that are left then fail with [`Error::Closed`].
+    ///
+    /// # Errors
+    ///
+    /// That of [`flush`](Self::flush). After the timeout, its cause is [`Error::Close`].
     pub async fn close(&self) -> Result<(), PublishError> {
         self.space.close();
         self.lanes().handles.iter_mut().for_each(LaneHandle::close);
+        if let Ok(flushed) = tokio::time::timeout(self.close_timeout, self.flush()).await {
+            return flushed;
+        }
+        self.lanes().handles.iter().for_each(LaneHandle::abort);
         self.flush().await
     }
 

@@ -1,5 +1,6 @@
 //! The client: settings, failover, errors and topic administration.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, SystemTime};
 
 use serde_json::json;
@@ -119,6 +120,9 @@ async fn invalid_settings_are_rejected_without_a_request_or_a_secret() {
         client.producer().batch_messages(0).build().err(),
         client.producer().delivery_timeout(Duration::from_secs(101)).build().err(),
         client.producer().linger(Duration::MAX).build().err(),
+        builder().token("hush").token_provider(std::future::pending).build().err(),
+        client.group("g").concurrency(0).subscribe().await.err(),
+        client.group("g").retry_delay(Duration::MAX).subscribe().await.err(),
         client.group("").subscribe().await.err(),
         client.group("g").pull_messages(1_001).subscribe().await.err(),
         client.subscription("s").instance_id("i").subscribe().await.err(),
@@ -155,4 +159,33 @@ async fn handles_and_futures_can_move_between_threads() {
     let work =
         async { use_all(client.producer().build()?, client.group("g").subscribe().await?).await };
     assert_eq!(can_move(work).await.expect_err("denied").status(), Some(403));
+}
+
+#[tokio::test]
+async fn create_that_loses_a_race_updates_the_topic() {
+    let node = Mock::start(|_, count| Reply::problem([404, 412, 422][count], "no")).await;
+    let result = node.client().create_topic("t", TopicSettings::new().partitions(2)).await;
+    assert_eq!(result.expect_err("the answer to the update").status(), Some(422));
+    let lines: Vec<String> = node.requests().into_iter().map(|request| request.line).collect();
+    assert_eq!(lines, ["PATCH /topics/t", "PUT /topics/t", "PATCH /topics/t"]);
+    assert_eq!(node.requests()[1].headers["if-none-match"], "*");
+}
+
+#[tokio::test]
+async fn provided_token_is_retried_replaced_and_cached() {
+    let node =
+        Mock::start(|_, count| if count == 0 { Reply::problem(401, "no") } else { topic_list() })
+            .await;
+    let calls = AtomicUsize::new(0);
+    let builder = Client::builder([&node.url]).token_provider(move || {
+        let call = calls.fetch_add(1, Ordering::Relaxed);
+        async move { if call == 0 { Err("no vault".into()) } else { Ok(call.to_string()) } }
+    });
+    let client = builder.build().expect("valid settings");
+    for _ in 0..2 {
+        soon(client.list_topics()).await.expect("the list");
+    }
+    let sent: Vec<_> =
+        node.requests().iter().map(|it| it.headers["authorization"].clone()).collect();
+    assert_eq!(sent, ["Bearer 1", "Bearer 2", "Bearer 2"]);
 }

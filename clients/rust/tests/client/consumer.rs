@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use bytes::BufMut as _;
 use serde_json::{Value, json};
 use sprawl_client::{
-    Client, Consumer, ConsumerBuilder, DecryptionError, Delivery, Error, Start, TraceContext,
+    Client, Consumer, ConsumerBuilder, DecryptionError, Delivery, Error, Seek, Start, TraceContext,
 };
 
 use super::encryption::{documented_envelope, documented_keyring};
@@ -14,11 +14,11 @@ use super::mock::{Mock, Reply, Request, soon};
 use super::wire::{Pulled, pull, put};
 
 /// Seconds that no test reaches.
-const LONG: f64 = 600.0;
+pub(super) const LONG: f64 = 600.0;
 
 /// Starts a node that answers pulls with `pulls`, and then with silence. The members are `m1`, `m2`
 /// and so on. `special` can answer any request instead.
-async fn node_with(
+pub(super) async fn node_with(
     (ack_wait, session_timeout): (f64, f64),
     pulls: Vec<Vec<u8>>,
     mut special: impl FnMut(&Request) -> Option<Reply> + Send + 'static,
@@ -37,20 +37,20 @@ async fn node_with(
     .await
 }
 
-async fn node(pulls: Vec<Vec<u8>>) -> Mock {
+pub(super) async fn node(pulls: Vec<Vec<u8>>) -> Mock {
     node_with((LONG, LONG), pulls, |_| None).await
 }
 
-fn message(offset: u64, key: &'static str) -> Pulled {
+pub(super) fn message(offset: u64, key: &'static str) -> Pulled {
     Pulled { offset, key, ..Pulled::default() }
 }
 
 /// Returns a pull response with one message per key, from offset 0.
-fn keyed(keys: &[&'static str]) -> Vec<u8> {
+pub(super) fn keyed(keys: &[&'static str]) -> Vec<u8> {
     pull(&(0..).zip(keys).map(|(offset, key)| message(offset, key)).collect::<Vec<_>>())
 }
 
-async fn start(builder: ConsumerBuilder) -> Consumer {
+pub(super) async fn start(builder: ConsumerBuilder) -> Consumer {
     soon(builder.topics(["t"]).subscribe()).await.expect("subscribed")
 }
 
@@ -60,13 +60,13 @@ async fn next(consumer: &Consumer, offset: u64) -> Delivery {
     delivery
 }
 
-/// Returns the acks, nacks and leaves as text, with one entry per token.
-fn settlements(node: &Mock) -> Vec<String> {
+/// Returns the settlements and leaves as text, with one entry per token.
+pub(super) fn settlements(node: &Mock) -> Vec<String> {
     let mut found = Vec::new();
     for request in node.requests() {
         if request.line.starts_with("DELETE") {
             found.push(request.line);
-        } else if let Some(verb @ ("ack" | "nack")) = request.line.rsplit('/').next() {
+        } else if let Some(verb @ ("ack" | "nack" | "release")) = request.line.rsplit('/').next() {
             let Value::Object(mut options) = request.json() else { panic!("expected an object") };
             let tokens: Vec<String> =
                 serde_json::from_value(options.remove("tokens").into()).expect("tokens");
@@ -79,7 +79,7 @@ fn settlements(node: &Mock) -> Vec<String> {
 }
 
 /// Records the background errors of a consumer.
-fn with_log(builder: ConsumerBuilder) -> (ConsumerBuilder, impl Fn() -> Vec<String>) {
+pub(super) fn with_log(builder: ConsumerBuilder) -> (ConsumerBuilder, impl Fn() -> Vec<String>) {
     let log = Arc::new(Mutex::new(Vec::new()));
     let written = log.clone();
     let builder = builder.on_error(move |operation, error| {
@@ -155,7 +155,7 @@ async fn close_of_a_member_settles_and_leaves_without_nacks() {
 }
 
 #[tokio::test]
-async fn settlements_keep_their_order_and_close_of_a_subscription_nacks_the_rest() {
+async fn settlements_keep_their_order_and_close_of_a_subscription_releases_the_rest() {
     let node = node(vec![keyed(&["k"; 7])]).await;
     let consumer = start(node.client().subscription("s")).await;
     next(&consumer, 0).await.ack().expect("queued");
@@ -172,7 +172,7 @@ async fn settlements_keep_their_order_and_close_of_a_subscription_nacks_the_rest
         r#"nack t3 delay="604800000ms""#,
         "nack t4 dead_letter=true",
         "nack t5",
-        r#"nack t6 delay="0ms""#,
+        "release t6",
     ];
     assert_eq!(settlements(&node), expected);
 }
@@ -230,7 +230,7 @@ async fn leases_end_after_max_lease_and_free_their_slots() {
     let builder = node.client().subscription("s").max_unsettled(2).max_lease(Duration::ZERO);
     let consumer = start(builder).await;
     let _held = [next(&consumer, 0).await, next(&consumer, 1).await, next(&consumer, 2).await];
-    let pulls = node.wait_for("/messages?max=2&", 2).await;
+    let pulls = node.wait_for("/messages?", 2).await;
     assert!(pulls[1].time - pulls[0].time >= Duration::from_secs(2));
     assert!(node.wait_for("/extend", 0).await.is_empty());
 }
@@ -245,10 +245,10 @@ async fn rejected_extension_releases_only_buffered_messages() {
     let (builder, errors) = with_log(node.client().group("g"));
     let consumer = start(builder).await;
     let held = next(&consumer, 0).await;
-    node.wait_for("/nack", 1).await;
+    node.wait_for("/release", 1).await;
     held.ack().expect("queued");
     soon(consumer.flush()).await.expect("sent");
-    assert_eq!(settlements(&node), [r#"nack t1 delay="0ms""#, "ack t0"]);
+    assert_eq!(settlements(&node), ["release t1", "ack t0"]);
     assert_eq!(errors(), [format!("ack: {}", Error::LeaseExpired(1))]);
 }
 
@@ -293,7 +293,7 @@ async fn outage_is_retried_and_a_deleted_subscription_is_an_error() {
 #[tokio::test]
 async fn cancelled_receive_loses_nothing_and_close_ends_a_waiting_one() {
     let node = node(vec![keyed(&["a"])]).await;
-    let consumer = start(node.client().subscription("s")).await;
+    let consumer = start(node.client().group("g")).await;
     tokio::select! {
         biased;
         _ = node.wait_for("/messages?", 1) => {}
@@ -327,4 +327,39 @@ async fn decryption_error_affects_one_message() {
         assert_eq!(next(&consumer, 2).await.payload(), plain);
         assert_eq!(next(&consumer, 3).await.has_null_payload(), allow_plaintext);
     }
+}
+
+#[tokio::test]
+async fn release_falls_back_to_a_nack_on_an_older_node() {
+    let older = |it: &Request| it.line.ends_with("/release").then(|| Reply::problem(404, "no"));
+    let node = node_with((LONG, LONG), vec![keyed(&["a", "b"])], older).await;
+    let consumer = start(node.client().subscription("s")).await;
+    next(&consumer, 0).await.ack().expect("queued");
+    soon(consumer.close()).await.expect("closed");
+    assert_eq!(settlements(&node), ["ack t0", "release t1", r#"nack t1 delay="0ms""#]);
+}
+
+#[tokio::test]
+async fn pull_is_a_prefetch_while_another_message_is_held() {
+    let node = node(vec![keyed(&["a"]); 3]).await;
+    let consumer = start(node.client().subscription("s").pull_messages(1)).await;
+    next(&consumer, 0).await.ack().expect("queued");
+    let _held = [next(&consumer, 0).await, next(&consumer, 0).await];
+    let pulls = node.wait_for("/messages?", 3).await;
+    let marked: Vec<_> =
+        pulls.iter().map(|it| it.headers.contains_key("sprawl-prefetch")).collect();
+    assert_eq!(marked, [false, false, true]);
+}
+
+#[tokio::test]
+async fn seek_settles_and_releases_first() {
+    let node = node(vec![keyed(&["a", "b"]), pull(&[message(7, "a")])]).await;
+    let consumer = start(node.client().group("g")).await;
+    next(&consumer, 0).await.ack().expect("queued");
+    soon(consumer.seek(Seek::to(Start::Offset(7)).topic("t").partition(0))).await.expect("moved");
+    assert_eq!(settlements(&node), ["ack t0", "release t1"]);
+    let last = node.requests().pop().expect("a request");
+    assert_eq!(last.line, "POST /subscriptions/g/seek");
+    assert_eq!(last.json(), json!({"to": "7", "topic": "t", "partition": 0}));
+    drop(next(&consumer, 7).await);
 }

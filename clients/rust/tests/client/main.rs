@@ -3,6 +3,7 @@
 mod administration;
 mod consumer;
 mod encryption;
+mod handlers;
 mod mock;
 mod producer;
 mod wire;

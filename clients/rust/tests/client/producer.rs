@@ -291,3 +291,17 @@ async fn payload_is_encrypted_once_and_a_tombstone_is_not() {
     assert_eq!(keyring.decrypt(&sent[1].payload, b"k"), Ok(Vec::new()));
     assert!(sent[2].payload.is_empty());
 }
+
+#[tokio::test]
+async fn close_fails_the_remaining_messages_at_its_deadline() {
+    let node = Mock::start(|_, _| Reply::Silence).await;
+    let client = Client::builder([&node.url]).close_timeout(Duration::from_millis(10)).build();
+    let producer = client.expect("valid").producer().batch_messages(1).build().expect("valid");
+    let sent = producer.send(Message::new("t", "").key("k")).await.expect("queued");
+    let queued = producer.send(Message::new("t", "").key("k")).await.expect("queued");
+    node.wait_for("/publish", 1).await;
+    let error = soon(producer.close()).await.expect_err("no response");
+    assert!(matches!(error.cause(), Error::Close(it) if it.unsent == 2), "{error:?}");
+    assert!(matches!(sent.await, Err(PublishError::OutcomeUnknown { .. })));
+    assert!(matches!(queued.await, Err(PublishError::NotStored { .. })));
+}

@@ -30,6 +30,7 @@ pub(super) struct Pulled {
     pub(super) offset: u64,
     pub(super) key: &'static str,
     pub(super) is_delayed: bool,
+    pub(super) retries: u32,
     pub(super) priority: Option<u8>,
     pub(super) payload: Option<Vec<u8>>,
 }
@@ -110,7 +111,7 @@ pub(super) fn pull(messages: &[Pulled]) -> Vec<u8> {
             out.put_u64_le(2_000);
         }
         out.extend(message.priority);
-        out.put_u32_le(1);
+        out.put_u32_le(1 + message.retries);
         put(&mut out, format!("t{}", message.offset));
         message.payload.iter().for_each(|payload| put(&mut out, payload));
     }
