@@ -335,6 +335,14 @@ pub enum Bug {
     FailbackContinuesDiverged,
     /// A follower that lags reports a committed offset as beyond the end.
     FollowerReportsItsEnd,
+    /// A second rotation of a token ends the overlap of the first.
+    RotationDropsSecretInUse,
+    /// The expiry of a prefetched message's lease counts as a delivery attempt.
+    PrefetchCharged,
+    /// A job ignores the grants and quotas of its owner.
+    JobOutlivesGrant,
+    /// A dead-letter target keeps receiving messages after its owner has lost a grant.
+    DeadLettersOutliveGrant,
 }
 
 #[cfg(zoo)]

@@ -1,11 +1,14 @@
 //! The computations that a query leaves to code outside the core: registered message formats and
-//! WebAssembly functions. They perform no I/O, and depend only on their arguments.
+//! WebAssembly functions. They perform no I/O, and depend only on their arguments. The node also
+//! admits the steps of jobs here, because they share their budgets with its clients.
 
 use std::cell::Cell;
 use std::fmt;
 
 use super::value::Value;
+use crate::cluster::access::{Action, Actor, Allowance, Traffic};
 use crate::cluster::metadata::View;
+use crate::ids::{PartitionId, TopicName};
 
 /// The decoders and custom functions of a node.
 pub trait Extensions: fmt::Debug + Send + Sync {
@@ -16,8 +19,31 @@ pub trait Extensions: fmt::Debug + Send + Sync {
     /// The schema is unknown, or the payload does not match it.
     fn to_json(&self, view: &View, payload: &[u8]) -> Result<String, FormatError>;
 
+    /// Like [`Self::to_json`], for the job whose task has the partition `task`.
+    ///
+    /// # Errors
+    ///
+    /// Also fails if the job's owner may not read the schema.
+    fn to_json_for_job(
+        &self,
+        view: &View,
+        _task: PartitionId,
+        payload: &[u8],
+    ) -> Result<String, FormatError> {
+        self.to_json(view, payload)
+    }
+
     /// Calls a custom function. Also returns the fuel that the call used.
     fn call(&self, view: &View, name: &str, arguments: &[Value]) -> (Result<Value, String>, u64);
+
+    /// Returns the traffic that a job's next step may have, or `None` if its owner's grants or
+    /// quotas make it wait.
+    fn admit(&self, _job: &Actor) -> Option<Allowance> {
+        Some(Allowance::UNLIMITED)
+    }
+
+    /// Charges a job's owner for messages that a step has consumed or published.
+    fn charge(&self, _job: &Actor, _action: Action, _topic: &TopicName, _used: Traffic) {}
 }
 
 /// The reason why a payload in the registry's wire format cannot be decoded.
@@ -51,13 +77,20 @@ pub struct Environment<'a> {
     view: &'a View,
     extensions: &'a dyn Extensions,
     fuel: Cell<u64>,
+    /// The partition of the task, if the expressions belong to a job.
+    task: Option<PartitionId>,
 }
 
 impl<'a> Environment<'a> {
     /// Creates an environment that has used no fuel.
     #[must_use]
     pub fn new(view: &'a View, extensions: &'a dyn Extensions) -> Self {
-        Self { view, extensions, fuel: Cell::new(0) }
+        Self { view, extensions, fuel: Cell::new(0), task: None }
+    }
+
+    /// Makes the environment that of the job whose task has this partition.
+    pub(crate) fn of_task(self, task: PartitionId) -> Self {
+        Self { task: Some(task), ..self }
     }
 
     /// Calls a custom function.
@@ -83,6 +116,9 @@ impl<'a> Environment<'a> {
     }
 
     pub(super) fn to_json(&self, payload: &[u8]) -> Result<String, FormatError> {
-        self.extensions.to_json(self.view, payload)
+        match self.task {
+            Some(task) => self.extensions.to_json_for_job(self.view, task, payload),
+            None => self.extensions.to_json(self.view, payload),
+        }
     }
 }

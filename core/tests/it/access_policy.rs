@@ -1,6 +1,7 @@
 //! The access policy, grant patterns and the cipher.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use proptest::prelude::*;
 use sprawl_core::cipher::{CipherKey, OVERHEAD_BYTES};
@@ -9,7 +10,7 @@ use sprawl_core::cluster::metadata::{Change, View};
 use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::error::AccessError;
 use sprawl_core::ids::TopicName;
-use sprawl_core::level::SECURITY_LEVEL;
+use sprawl_core::level::{OWNERS_LEVEL, SECURITY_LEVEL};
 use sprawl_core::time::WallTime;
 
 fn parse<T: std::str::FromStr<Err: std::fmt::Debug>>(text: &str) -> T {
@@ -205,4 +206,119 @@ proptest! {
         let expected = topics.all(|topic| !narrow.matches(&topic) || wide.matches(&topic));
         prop_assert_eq!(parse::<GrantPattern>(&granted).covers_topics(&requested, "x"), expected);
     }
+}
+
+/// Returns a view with the token 1, which has the secret `secret` and expires at 1,001.
+fn with_token() -> View {
+    let mut view = secured();
+    view.level = OWNERS_LEVEL;
+    edit(&mut view, role("own", Action::Publish, "{principal}.>", &[]));
+    edit(&mut view, AccessRecord::Token(token(1, "token:ci", &["own"])));
+    view
+}
+
+/// Gives that token a new secret, which expires at 5,000.
+fn rotate(view: &mut View, secret: &str, overlap: Range<u64>) -> Result<(), RotationError> {
+    let (policy, new) = (view.access(), (SecretHash::of(secret.as_bytes()), Some(WallTime(5_000))));
+    let (now, end) = (WallTime(overlap.start), WallTime(overlap.end));
+    let (token, rotations) = policy.rotate(&policy.tokens[&TokenId(1)], new, end, now)?;
+    edit(view, AccessRecord::RotatedToken(token, rotations));
+    Ok(())
+}
+
+/// Returns the time at which each secret ends, or `None` if it is invalid at 500.
+fn ends<const N: usize>(view: &View, secrets: [&str; N]) -> [Option<u64>; N] {
+    secrets.map(|secret| {
+        let identity = view.access().identify(TokenId(1), secret.as_bytes())?;
+        Some(permissions(view, &identity)?.expires()?.0)
+    })
+}
+
+#[test]
+fn open_connection_ends_with_the_overlap_but_the_token_goes_on() {
+    let mut view = with_token();
+    let connected = view.access().identify(TokenId(1), b"secret").expect("the secret");
+    let owner = view.access().tokens[&TokenId(1)].identity();
+    rotate(&mut view, "new", 10..600).expect("a rotation");
+    let at = |identity, now| view.access().permissions(identity, WallTime(now));
+    assert!(at(&connected, 599).is_some() && at(&connected, 600).is_none());
+    assert!(at(&owner, 600).is_some_and(|own| own.allows_topics(Action::Publish, "ci.jobs")));
+    rotate(&mut view, "urgent", 20..20).expect("a rotation");
+    assert_eq!(permissions(&view, &connected), None);
+    assert_eq!(ends(&view, ["secret", "new", "urgent"]), [None, None, Some(5_000)]);
+}
+
+#[test]
+fn later_changes_neither_shorten_nor_extend_an_overlap() {
+    let mut view = with_token();
+    rotate(&mut view, "lost", 10..2_000).expect("a rotation");
+    rotate(&mut view, "new", 20..600).expect("a rotation");
+    edit(&mut view, AccessEdit::Remove(AccessKey::Role(parse("own"))));
+    assert_eq!(ends(&view, ["secret", "lost", "new"]), [1_001, 600, 5_000].map(Some));
+    edit(&mut view, AccessEdit::Remove(AccessKey::Token(TokenId(1))));
+    assert_eq!(view.access().rotations(TokenId(1)), None);
+}
+
+#[test]
+fn rotation_at_the_limit_fails_instead_of_evicting_a_secret() {
+    let mut view = with_token();
+    for number in 0..PREVIOUS_SECRETS_MAX {
+        rotate(&mut view, &number.to_string(), 10..600).expect("a rotation");
+    }
+    assert_eq!(rotate(&mut view, "new", 599..700), Err(RotationError::TooManySecrets));
+    assert_eq!(rotate(&mut view, "new", 5_000..6_000), Err(RotationError::Expired));
+    assert_eq!(rotate(&mut view, "new", 600..700), Ok(()));
+}
+
+#[test]
+fn rotation_is_skipped_below_its_feature_level() {
+    let mut view = with_token();
+    view.level -= 1;
+    rotate(&mut view, "new", 10..600).expect("a proposal");
+    assert_eq!(ends(&view, ["secret", "new"]), [Some(1_001), None]);
+}
+
+/// Returns a job that reads `orders` for the holder of a token or session.
+fn job_of(view: &View, token: &Token) -> Actor {
+    let owner = Owner::of(&token.identity(), view.access()).expect("a known principal");
+    Actor::new("job", "copy", Some(owner), vec![parse("orders")], Vec::new())
+}
+
+fn suspension(view: &View, actor: &Actor, now: u64) -> Option<&'static str> {
+    actor.check_grants(view.access(), WallTime(now)).err().map(|cause| cause.code())
+}
+
+#[test]
+fn owner_ends_with_its_token_and_a_namesake_inherits_nothing() {
+    let (mut view, first) = (secured(), token(1, "token:red", &[]));
+    edit(&mut view, AccessRecord::Token(first.clone()));
+    let job = job_of(&view, &first);
+    assert_eq!(suspension(&view, &job, 0), Some("permission"));
+    edit(&mut view, role("loan", Action::Consume, "orders", &["token:red"]));
+    assert_eq!(suspension(&view, &job, 0), None);
+    assert_eq!(suspension(&view, &job.clone().of_admin(), 0), Some("permission"));
+    assert_eq!(suspension(&view, &job, 5_000), Some("owner_gone"));
+    edit(&mut view, AccessEdit::Remove(AccessKey::Token(first.id)));
+    edit(&mut view, AccessRecord::Token(token(2, "token:red", &[])));
+    assert_eq!(suspension(&view, &job, 0), Some("owner_gone"));
+}
+
+#[test]
+fn owner_outlives_its_session_and_password_but_not_its_user_or_its_groups_role() {
+    let mut view = secured();
+    edit(&mut view, AccessRecord::User(user("ann", 1)));
+    edit(&mut view, role("loan", Action::Consume, "orders", &["user:ann", "ldap-group:red"]));
+    let external = Token { groups: vec!["ldap-group:red".to_owned()], ..token(2, "ldap:bo", &[]) };
+    let jobs = [token(1, "user:ann", &[]), external].map(|session| {
+        edit(&mut view, AccessRecord::Token(session.clone()));
+        let job = job_of(&view, &session);
+        edit(&mut view, AccessEdit::Remove(AccessKey::Token(session.id)));
+        job
+    });
+    let causes = |view: &View| jobs.each_ref().map(|job| suspension(view, job, 5_000));
+    edit(&mut view, AccessRecord::User(user("ann", 2)));
+    assert_eq!(causes(&view), [None, None]);
+    edit(&mut view, AccessRecord::User(User { created: WallTime(77), ..user("ann", 2) }));
+    edit(&mut view, role("loan", Action::Consume, "orders", &["user:ann"]));
+    assert_eq!(causes(&view), [Some("owner_gone"), Some("permission")]);
 }

@@ -226,6 +226,13 @@ groups:
         annotations:
           summary: "A SQL job of {{ $labels.job }} has failed"
           runbook_url: docs/operating/runbooks.md#sprawlsqljobfailed
+      - alert: SprawlActorSuspended
+        expr: max by (namespace, job, kind) (sprawl_actors_suspended) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A {{ $labels.kind }} of {{ $labels.job }} is suspended"
+          runbook_url: docs/operating/runbooks.md#sprawlactorsuspended
       - alert: SprawlConnectorFailed
         expr: sum by (namespace, job) (sprawl_connectors{status="failed"}) > 0
         for: 5m

@@ -121,6 +121,18 @@ impl ConnectorConfig {
         serde_json::to_value(self).expect("options can be serialized")
     }
 
+    /// Returns whether an S3 sink sets `addressing`, which nodes below feature level 7 reject.
+    #[must_use]
+    pub fn sets_addressing(&self) -> bool {
+        matches!(self, Self::S3Sink(options) if options.addressing.is_some())
+    }
+
+    /// Returns whether a webhook sink adds headers, which nodes below feature level 7 reject.
+    #[must_use]
+    pub fn sets_headers(&self) -> bool {
+        matches!(self, Self::WebhookSink(options) if options.headers().count() > 0)
+    }
+
     /// Returns the only host and port that the connector connects to.
     #[must_use]
     pub fn destination(&self) -> &Destination {
@@ -128,7 +140,7 @@ impl ConnectorConfig {
             Self::WebhookSink(options) => &options.url.destination,
             Self::PostgresSink(options) => &options.url.destination,
             Self::PostgresSource(options) => &options.url.destination,
-            Self::S3Sink(options) => &options.endpoint.destination,
+            Self::S3Sink(options) => options.destination(),
         }
     }
 
@@ -154,6 +166,7 @@ impl Environment {
         self.allow_list.check(config.destination())?;
         let password = match config {
             ConnectorConfig::WebhookSink(options) => {
+                options.headers().read(&self.secrets).await?;
                 return options.signing_key(&self.secrets).await.map(drop);
             }
             ConnectorConfig::S3Sink(options) => return options.keys(&self.secrets).await.map(drop),

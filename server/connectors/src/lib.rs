@@ -16,6 +16,7 @@ mod s3;
 mod secrets;
 mod tls;
 mod webhook;
+mod webhook_headers;
 
 pub use allow_list::{AllowList, Destination};
 pub use batch::{

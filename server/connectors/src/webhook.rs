@@ -1,12 +1,13 @@
 //! The webhook sink: one signed POST per message, in the Standard Webhooks format.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use hmac::{Hmac, KeyInit, Mac as _};
-use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
+use reqwest::header::{CONTENT_TYPE, HeaderMap, RETRY_AFTER};
 use reqwest::{Client, Response};
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
@@ -19,6 +20,7 @@ use crate::error::{ConfigError, ConnectorError, check_range, one_line, root_caus
 use crate::http_url::HttpUrl;
 use crate::secrets::{SecretName, Secrets};
 use crate::tls::CaPem;
+use crate::webhook_headers::AddedHeaders;
 use crate::{envelope, tls};
 
 const TIMEOUT_MS_MAX: u64 = 60_000;
@@ -45,6 +47,10 @@ pub struct WebhookSinkConfig {
     max_attempts: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     ca_pem: Option<CaPem>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    headers: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    secret_headers: BTreeMap<String, SecretName>,
 }
 
 fn default_timeout_ms() -> u64 {
@@ -58,7 +64,12 @@ fn default_max_attempts() -> u64 {
 impl WebhookSinkConfig {
     pub(crate) fn validate(&self) -> Result<(), ConfigError> {
         check_range("timeout_ms", self.timeout_ms, 1..=TIMEOUT_MS_MAX)?;
-        check_range("max_attempts", self.max_attempts, 1..=ATTEMPTS_MAX)
+        check_range("max_attempts", self.max_attempts, 1..=ATTEMPTS_MAX)?;
+        self.headers().validate()
+    }
+
+    pub(crate) fn headers(&self) -> AddedHeaders<'_> {
+        AddedHeaders { plain: &self.headers, secret: &self.secret_headers }
     }
 
     /// Reads the key: the base64 after `whsec_`, or else the secret's own bytes.
@@ -141,6 +152,7 @@ impl WebhookSink {
     async fn write_batch(&mut self, batch: &SinkBatch) -> Result<Vec<Rejection>, ConnectorError> {
         let client = self.client().await?;
         let key = self.config.signing_key(&self.environment.secrets).await?;
+        let headers = self.config.headers().read(&self.environment.secrets).await?;
         let range = Some((batch.partition, batch.first_offset, batch.last_offset));
         if self.progress.batch != range {
             self.progress = Progress { batch: range, ..Progress::default() };
@@ -149,7 +161,7 @@ impl WebhookSink {
             if message.offset < self.progress.next_offset {
                 continue;
             }
-            let request = self.request(batch, message);
+            let request = self.request(batch, message, headers.clone());
             if let Some(reason) = self.deliver(&client, &key, &request).await? {
                 self.progress.rejections.push(Rejection { offset: message.offset, reason });
             }
@@ -159,11 +171,16 @@ impl WebhookSink {
         Ok(std::mem::take(&mut self.progress).rejections)
     }
 
-    fn request(&self, batch: &SinkBatch, message: &SinkMessage) -> WebhookRequest {
+    fn request(
+        &self,
+        batch: &SinkBatch,
+        message: &SinkMessage,
+        headers: HeaderMap,
+    ) -> WebhookRequest {
         let id = format!("{:016x}_{}_{}", self.connector_id, batch.partition, message.offset);
         let mut body = String::new();
         envelope::append(&mut body, batch, message);
-        WebhookRequest { id, body: body.into() }
+        WebhookRequest { id, headers, body: body.into() }
     }
 
     /// Delivers one message. Returns the reason if it must be dead-lettered.
@@ -208,6 +225,7 @@ impl Connector for WebhookSink {
 
 struct WebhookRequest {
     id: String,
+    headers: HeaderMap,
     body: Bytes,
 }
 
@@ -216,6 +234,7 @@ impl WebhookRequest {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let request = client
             .post(url.url.clone())
+            .headers(self.headers.clone())
             .header(CONTENT_TYPE, "application/json")
             .header("idempotency-key", &self.id)
             .header("webhook-id", &self.id)

@@ -15,8 +15,8 @@ use crate::credentials::{self, Credentials};
 use crate::output::Format;
 use crate::{
     ai, archive, bench, cluster_admin, connectors, dead_letters, diagnose, fetch, functions,
-    groups, jobs, offsets, output, publish, schemas, show, sql, store, subscribe, subscriptions,
-    tail, test, top, topics,
+    groups, jobs, offsets, output, owners, publish, schemas, show, sql, store, subscribe,
+    subscriptions, tail, test, top, topics,
 };
 
 /// Command-line client for Sprawl: publish, subscribe and administer a cluster.
@@ -89,6 +89,11 @@ enum Command {
     Functions {
         #[command(subcommand)]
         command: Option<functions::Command>,
+    },
+    /// Lists the owners of jobs, connectors and mirrors, and takes over their ownership
+    Owners {
+        #[command(subcommand)]
+        command: Option<owners::Command>,
     },
     /// Lists and manages connectors to webhooks, PostgreSQL and S3
     Connectors {
@@ -302,6 +307,7 @@ async fn dispatch(client: Client, command: Command, format: Format) -> anyhow::R
         Command::Sql(arguments) => sql::sql(&client, arguments, format).await,
         Command::Jobs { command } => jobs::jobs(&client, command, format).await,
         Command::Functions { command } => functions::functions(&client, command, format).await,
+        Command::Owners { command } => owners::owners(&client, command, format).await,
         Command::Connectors { command } => connectors::connectors(&client, command, format).await,
         Command::Schemas { command } => schemas::schemas(&client, command, format).await,
         Command::Quotas { command } => crate::quotas::quotas(&client, command, format).await,

@@ -134,8 +134,8 @@ async fn create(client: &Client, definition: Definition, format: Format) -> anyh
 }
 
 fn describe(connector: &Value) -> anyhow::Result<()> {
-    let names =
-        "name type topic status error lag messages dead_letters dead_letter_topic created_at";
+    let names = "name type topic status error lag messages dead_letters dead_letter_topic \
+                 created_at owner rate_quotas";
     show::fields(names.split(' ').map(|name| (name, &connector[name])))?;
     output::line("")?;
     let config = connector["config"].as_object().into_iter().flat_map(Map::iter);

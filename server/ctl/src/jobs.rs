@@ -122,7 +122,8 @@ pub(crate) fn status_line(job: &Value) -> String {
 /// Prints a job's fields, its statement and its inputs.
 pub(crate) fn describe(job: &Value) -> anyhow::Result<()> {
     let names = "name kind status error sources topic errors_topic parallelism created_at lag \
-                 watermark state_bytes state_limit rows_in rows_out rows_late rows_failed";
+                 watermark state_bytes state_limit rows_in rows_out rows_late rows_failed \
+                 owner rate_quotas";
     show::fields(names.split(' ').map(|name| (name, &job[name])))?;
     output::line(&format!("\n{}\n", plain(&job["sql"]).trim()))?;
     let titles = ["TASK", "TOPIC", "PARTITION", "OFFSET", "LAG"];

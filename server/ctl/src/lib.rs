@@ -28,6 +28,7 @@ mod mirror;
 mod mqtt;
 mod offsets;
 mod output;
+mod owners;
 mod progress;
 mod publish;
 mod quotas;

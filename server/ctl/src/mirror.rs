@@ -284,7 +284,7 @@ fn list(response: &Value) -> anyhow::Result<()> {
 
 fn describe(mirror: &Value) -> anyhow::Result<()> {
     let names = "name status error source source_cluster topics token_secret rate_limit \
-                 compression lag_messages lag_seconds last_contact created_at";
+                 compression lag_messages lag_seconds last_contact created_at owner rate_quotas";
     show::fields(names.split(' ').map(|name| (name, &mirror[name])))?;
     output::line("")?;
     let mut rows = vec![cells(["TOPIC", "STATUS", "LAG", "LAG TIME", "ERROR"])];

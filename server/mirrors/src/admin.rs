@@ -65,7 +65,8 @@ impl Mirrors {
         new: NewMirror,
     ) -> Result<MirrorInfo, ServiceError> {
         self.service.authorize(caller, Need::ADMIN)?;
-        let mirror = self.new_mirror(new.name, parse_patterns(&new.topics)?, new.connection)?;
+        let mirror =
+            self.new_mirror(caller, new.name, parse_patterns(&new.topics)?, new.connection)?;
         let stored = self.service.edit_catalog(|view| match Mirror::find(view, &mirror.name) {
             Ok(old)
                 if old.follows()
@@ -136,6 +137,20 @@ impl Mirrors {
         Ok(self.mirror_info(mirror).await)
     }
 
+    /// Makes the caller the owner of a mirror.
+    pub async fn take_mirror(
+        &self,
+        caller: &Caller,
+        name: &str,
+    ) -> Result<MirrorInfo, ServiceError> {
+        self.service.authorize(caller, Need::ADMIN)?;
+        let edited = self.edit_mirror(name, |mirror| {
+            mirror.owner = Some(self.service.new_owner(caller)?);
+            Ok(())
+        });
+        Ok(self.mirror_info(edited.await?).await)
+    }
+
     /// Deletes a mirror, and keeps its topics. With `is_forced`, it first promotes them.
     pub async fn delete_mirror(
         &self,
@@ -163,10 +178,12 @@ impl Mirrors {
             .await
     }
 
+    /// Removes the links and the owner of a mirror that has ended.
     pub(crate) async fn remove_links(&self, mirror: &Mirror) -> Result<(), ServiceError> {
         let links = mirror.links(&self.service.view());
-        let updates: Vec<_> =
+        let mut updates: Vec<_> =
             links.iter().map(|link| (mirror.link_key(&link.topic), None)).collect();
+        updates.extend(mirror.owner.is_some().then(|| (mirror.owner_key(), None)));
         self.service
             .edit_catalog(|_| {
                 Ok((CatalogChange { updates: updates.clone(), topics: Vec::new() }, ()))
@@ -177,6 +194,7 @@ impl Mirrors {
     /// Checks the settings of a mirror, and gives it a token.
     pub(crate) fn new_mirror(
         &self,
+        caller: &Caller,
         name: String,
         patterns: Vec<TopicPattern>,
         connection: Connection,
@@ -201,6 +219,7 @@ impl Mirrors {
             failure: None,
             phase,
             reverses: None,
+            owner: self.service.owner_for(caller)?,
         })
     }
 
@@ -231,7 +250,9 @@ impl Mirrors {
 }
 
 pub(crate) fn storing(mirror: &Mirror) -> CatalogChange {
-    CatalogChange { updates: vec![mirror.store()], topics: Vec::new() }
+    let mut updates = vec![mirror.store()];
+    updates.extend(mirror.owner.as_ref().map(|owner| mirror.owner_key().set_owner(Some(owner))));
+    CatalogChange { updates, topics: Vec::new() }
 }
 
 pub(crate) fn check_room(view: &View) -> Result<(), ServiceError> {

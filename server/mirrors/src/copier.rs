@@ -11,8 +11,10 @@ use sprawl_core::broker::command::{
 };
 use sprawl_core::broker::log::Record;
 use sprawl_core::broker::request::Request;
+use sprawl_core::cluster::access::{Action, Traffic};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{Offset, PartitionId, TopicName};
+use sprawl_server_service::owners::RECHECK_INTERVAL;
 use sprawl_server_service::{ServiceError, response};
 use tokio::time::sleep;
 
@@ -25,6 +27,8 @@ use crate::topics::{LOST, RECREATED};
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 /// The longest run of removed offsets that is filled, so that the older messages stay.
 const FILLED_GAP_MAX: u64 = 1_000_000;
+/// The size that a message is assumed to have, to turn a quota on messages into a size of fetch.
+const ASSUMED_MESSAGE_BYTES: u64 = 256;
 
 /// A local partition and its source.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -77,9 +81,20 @@ async fn fetch(
 ) -> Result<Vec<Fetched>, LinkError> {
     // The source fills its reply in order, so each partition has its turn at the front.
     let order = (0..partitions.len()).map(|step| (round + step) % partitions.len());
-    let asked: Vec<(usize, Offset)> = order.filter_map(|at| Some((at, positions[at]?))).collect();
+    let mut asked: Vec<(usize, Offset)> =
+        order.filter_map(|at| Some((at, positions[at]?))).collect();
     if asked.is_empty() {
         return Err(LinkError::Unreachable("no local partition is ready".to_owned()));
+    }
+    let mut bytes_max = 0_u64;
+    asked.retain(|(index, _)| {
+        let allowed = allowed_bytes(worker, &partitions[*index].topic);
+        bytes_max = bytes_max.saturating_add(allowed.unwrap_or_default());
+        allowed.is_some()
+    });
+    if asked.is_empty() {
+        sleep(RECHECK_INTERVAL).await;
+        return Ok(Vec::new());
     }
     let position = |&(index, from): &(usize, Offset)| {
         let Followed { topic, number, .. } = &partitions[index];
@@ -87,7 +102,7 @@ async fn fetch(
     };
     let request =
         SourceRequest { positions: asked.iter().map(position).collect(), ..Default::default() };
-    let reply = worker.link.fetch(request).await;
+    let reply = worker.link.fetch(request, bytes_max).await;
     worker.note_copy_error(reply.as_ref().err().map(ToString::to_string));
     let (ReplyBody::Pages(pages), bytes) = reply? else { return Err(LinkError::malformed()) };
     worker.counters.received_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -98,6 +113,13 @@ async fn fetch(
         .collect())
 }
 
+/// Returns the bytes of a topic that the mirror's owner may copy now; `None` if it must wait.
+fn allowed_bytes(worker: &Worker, topic: &TopicName) -> Option<u64> {
+    let actor = worker.mirror.actor(vec![topic.clone()]);
+    let Traffic { messages, bytes, .. } = worker.mirrors.service.admit_actor(&actor).ok()?.write;
+    Some(bytes.min(messages.saturating_mul(ASSUMED_MESSAGE_BYTES)).max(ASSUMED_MESSAGE_BYTES))
+}
+
 /// Stores a page. If that fails, returns the index of its partition and the end of its log, if that
 /// is known.
 async fn store(
@@ -106,6 +128,11 @@ async fn store(
     (index, from, page): Fetched,
 ) -> Option<(usize, Option<Offset>)> {
     let (mirrors, partition) = (&worker.mirrors, &partitions[index]);
+    // The fetch may have waited at the source since before a revocation.
+    let actor = worker.mirror.actor(vec![partition.topic.clone()]);
+    if mirrors.service.actor_status(actor.clone(), false).suspension.is_some() {
+        return Some((index, Some(from)));
+    }
     let commands = match plan(worker, partition, from, &page) {
         Ok(commands) => commands,
         Err(failure) => {
@@ -131,6 +158,8 @@ async fn store(
             }
         };
     }
+    let used = Traffic::of(page.entries.iter().map(|entry| entry.len()));
+    mirrors.service.charge_actor(&actor, Action::Publish, &partition.topic, used);
     (end != page.next).then_some((index, Some(end)))
 }
 

@@ -3,10 +3,12 @@
 //! | Setting | Value |
 //! |---|---|
 //! | `mirrors.definition.NAME` | [`Mirror`] |
+//! | `mirrors.owner.TOKEN` | [`Owner`] |
 //! | `mirrors.topic.TOKEN.HASH` | [`TopicLink`] |
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use sprawl_core::cluster::access::{Actor, Owner};
 use sprawl_core::cluster::metadata::{
     SettingKey, SettingScope, SettingUpdate, SettingValue, View, WriteMode,
 };
@@ -50,6 +52,9 @@ pub struct Mirror {
     pub(crate) phase: Phase,
     /// The token of the other cluster's mirror, if this one was created by a failback from it.
     pub(crate) reverses: Option<u64>,
+    /// The owner, which is a setting of its own.
+    #[serde(skip)]
+    pub(crate) owner: Option<Owner>,
 }
 
 /// The progress of a mirror's promotion. Append new variants at the end.
@@ -105,13 +110,13 @@ enum Stored<T> {
 impl Mirror {
     pub(crate) fn all(view: &View) -> impl Iterator<Item = Self> {
         let stored = view.settings_with_prefix(&SettingScope::Cluster, DEFINITION_PREFIX);
-        stored.filter_map(|(_, value)| decode(value))
+        stored.filter_map(|(_, value)| Self::load(view, value))
     }
 
     pub(crate) fn find(view: &View, name: &str) -> Result<Self, ServiceError> {
         let found =
             key(&format!("{DEFINITION_PREFIX}{name}")).and_then(|key| view.settings.get(&key));
-        let mirror = found.and_then(|value| decode(value));
+        let mirror = found.and_then(|value| Self::load(view, value));
         mirror.ok_or_else(|| ServiceError::NotFound(format!("mirror '{name}' does not exist")))
     }
 
@@ -166,6 +171,20 @@ impl Mirror {
     pub(crate) fn link_key(&self, topic: &TopicName) -> SettingKey {
         let hash = IdHash::of(topic.as_str().as_bytes()).0;
         key(&format!("{}{hash:x}", self.link_prefix())).expect("a valid setting name")
+    }
+
+    pub(crate) fn owner_key(&self) -> SettingKey {
+        key(&format!("mirrors.owner.{:x}", self.token)).expect("a valid setting name")
+    }
+
+    /// Describes the mirror as an actor that writes `topics`.
+    pub(crate) fn actor(&self, topics: Vec<TopicName>) -> Actor {
+        Actor::new("mirror", &self.name, self.owner.clone(), Vec::new(), topics).of_admin()
+    }
+
+    fn load(view: &View, value: &SettingValue) -> Option<Self> {
+        let mirror: Self = decode(value)?;
+        Some(Self { owner: view.owner_at(&mirror.owner_key()), ..mirror })
     }
 
     fn link_prefix(&self) -> String {

@@ -61,7 +61,7 @@ impl Mirrors {
         policy: DivergedPolicy,
     ) -> Result<Failback, ServiceError> {
         self.service.authorize(caller, Need::ADMIN)?;
-        let mut mirror = self.new_mirror(name, Vec::new(), connection)?;
+        let mut mirror = self.new_mirror(caller, name, Vec::new(), connection)?;
         let (record, listing) = self.read_promotion(&mut mirror).await?;
         self.service.sync_catalog().await?;
         let old = Mirror::find(&self.service.view(), &mirror.name).ok();

@@ -104,12 +104,13 @@ impl Link {
     pub(crate) async fn fetch(
         &self,
         mut request: SourceRequest,
+        bytes_max: u64,
     ) -> Result<(ReplyBody, u64), LinkError> {
         let busy_until = *self.busy_until.lock().unwrap_or_else(PoisonError::into_inner);
         sleep_until(busy_until).await;
         let (size, limit) = (self.fetch_bytes.load(Ordering::Relaxed), self.connection.rate_limit);
         request.action = SourceAction::Fetch;
-        request.number = limit.map_or(size, |limit| size.min(limit / 4)) as u32;
+        request.number = limit.map_or(size, |limit| size.min(limit / 4)).min(bytes_max) as u32;
         let reply = self.post("/mirror-source", &request, FETCH_TIMEOUT).await;
         let next_size = if reply.is_ok() { FETCH_BYTES_MAX.min(2 * size) } else { FETCH_BYTES_MIN };
         self.fetch_bytes.store(next_size, Ordering::Relaxed);

@@ -33,6 +33,7 @@ pub(crate) async fn run(worker: Arc<Worker>) {
     let (started, mut synced) = (Instant::now(), Synced::default());
     while worker.mirror.failure.is_none() {
         let syncs = worker.mirror.is_active()
+            && worker.mirrors.service.check_actor_grants(&worker.mirror.actor(Vec::new())).is_ok()
             && worker.mirrors.coordinates_mirrors(&worker.mirrors.service.view());
         match worker.list().await {
             Ok(listing) if syncs => {
@@ -71,7 +72,10 @@ impl Worker {
             .await;
             return Err(LinkError::Unreachable("the mirror is starting".to_owned()));
         }
-        self.counters.latest().conflicts = conflicts(&self.mirrors.service.view(), &listing);
+        let (view, mut latest) = (self.mirrors.service.view(), self.counters.latest());
+        latest.conflicts = conflicts(&view, &listing);
+        let names = listing.topics.iter().map(|topic| &topic.name);
+        latest.missing = names.filter(|name| !view.topics.contains_key(*name)).cloned().collect();
         Ok(listing)
     }
 

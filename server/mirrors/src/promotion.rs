@@ -278,7 +278,14 @@ impl Worker {
         is_sealed: &mut bool,
     ) -> Result<(), ServiceError> {
         let wait = |reason: String| Err(ServiceError::Unavailable(reason));
-        self.sync(&self.list().await?, &mut Synced::default()).await?;
+        let (listing, service) = (self.list().await?, &self.mirrors.service);
+        // A topic that waits for a quota would be left behind.
+        if let Some(cause) =
+            self.mirrors.state.ownership(service, &service.view(), &self.mirror).suspension
+        {
+            return Err(ServiceError::Conflict(format!("the mirror is suspended: {cause}")));
+        }
+        self.sync(&listing, &mut Synced::default()).await?;
         let view = self.mirrors.service.view();
         let mut links = self.mirror.links(&view);
         links.retain(|link| self.mirror.owns(&view, &link.topic));

@@ -9,6 +9,7 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{Offset, TopicName};
 use sprawl_core::time::WallTime;
 use sprawl_server_service::authorization::Need;
+use sprawl_server_service::owners::ActorStatus;
 use sprawl_server_service::{Caller, ServiceError};
 use tokio::time::timeout;
 
@@ -31,6 +32,8 @@ pub enum MirrorStatus {
     Running,
     /// Stopped by a user, until it is resumed.
     Paused,
+    /// Some or all topics wait until the owner has a grant or a quota again.
+    Suspended,
     /// The latest attempt failed.
     Retrying,
     /// A topic can no longer be copied.
@@ -56,6 +59,8 @@ pub struct MirrorInfo {
     pub conflicts: Vec<TopicName>,
     /// The report on the promotion, if there was one.
     pub promotion: Option<Promotion>,
+    /// The owner, and the result of its check.
+    pub ownership: ActorStatus,
 }
 
 /// The progress of one mirrored topic.
@@ -153,6 +158,8 @@ impl Mirrors {
         let failed =
             topics.iter().find_map(|one| Some(format!("{}: {}", one.topic, one.failure.as_ref()?)));
         let transient = latest.link_error.or(latest.copy_error);
+        let ownership = self.state.ownership(&self.service, &view, &mirror);
+        let suspension = ownership.obstacle().map(ToString::to_string);
         let (status, error) = match (mirror.failure.clone().or(failed), transient) {
             _ if promotion.is_some() => (MirrorStatus::Promoted, None),
             _ if !mirror.follows() => (
@@ -161,6 +168,7 @@ impl Mirrors {
             ),
             (Some(failure), _) => (MirrorStatus::Failed, Some(failure)),
             (None, error) if mirror.is_paused => (MirrorStatus::Paused, error),
+            (None, _) if suspension.is_some() => (MirrorStatus::Suspended, suspension),
             (None, error) if mirror.source_cluster.is_none() => (MirrorStatus::Starting, error),
             (None, Some(error)) => (MirrorStatus::Retrying, Some(error)),
             (None, None) => (MirrorStatus::Running, latest.sync_error),
@@ -174,6 +182,7 @@ impl Mirrors {
             topics,
             conflicts,
             promotion,
+            ownership,
         }
     }
 

@@ -9,6 +9,7 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::TopicName;
 use sprawl_core::time::WallTime;
 use sprawl_server_service::Service;
+use sprawl_server_service::owners::ActorStatus;
 use tokio::time::sleep;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -40,6 +41,8 @@ pub(crate) struct Latest {
     /// Each partition's lag, with the time of its report.
     pub(crate) lags: BTreeMap<(TopicName, u32), (SourceLag, WallTime)>,
     pub(crate) conflicts: Vec<TopicName>,
+    /// The source's topics that did not exist here when it last listed them.
+    pub(crate) missing: Vec<TopicName>,
     /// The error of the latest request for the source's state.
     pub(crate) link_error: Option<String>,
     /// The latest errors of this node's copiers, and of its copying of consumers and schemas.
@@ -68,6 +71,17 @@ impl MirrorWorkers {
         self.lock().entry(mirror.token).or_default().clone()
     }
 
+    /// Checks a mirror against its owner's grants and quotas.
+    pub(crate) fn ownership(&self, service: &Service, view: &View, mirror: &Mirror) -> ActorStatus {
+        let topics = mirror.links(view).into_iter().map(|link| link.topic);
+        let actor = mirror.actor(topics.filter(|topic| mirror.owns(view, topic)).collect());
+        let missing = self.of(mirror).latest().missing.clone();
+        let waiting = service.topics_over_quota(&actor, missing.iter()).into_iter().next();
+        let status = service.actor_status(actor, mirror.is_paused);
+        let suspension = status.suspension.or(waiting.map(|(_, cause)| cause));
+        ActorStatus { suspension: suspension.filter(|_| mirror.follows()), ..status }
+    }
+
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Observations>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -94,6 +108,11 @@ impl Mirrors {
     /// Starts the supervisor, which wakes only when the view changes, and ends at shutdown.
     pub fn start(service: Service) -> Self {
         let started = Self { service, state: Arc::default() };
+        let workers = started.state.clone();
+        started.service.register_actors(Arc::new(move |service, view| {
+            let following = Mirror::all(view).filter(Mirror::follows);
+            following.map(|mirror| workers.ownership(service, view, &mirror)).collect()
+        }));
         let mirrors = started.clone();
         tokio::spawn(async move {
             tokio::select! {

@@ -1,5 +1,7 @@
 //! Creates the local topics of a mirror, and keeps their settings equal to the source's.
 
+use std::collections::BTreeMap;
+
 use sprawl_core::cluster::metadata::{
     CatalogChange, SettingKey, SettingScope, SettingValue, View, WriteMode,
 };
@@ -32,7 +34,11 @@ impl Mirrors {
         let view = self.service.view();
         let is_stale =
             |topic: &&SourceTopic| !plan_topic(mirror, &view, topic, listing.version).is_empty();
-        let stale: Vec<&SourceTopic> = listing.topics.iter().filter(is_stale).collect();
+        let mut stale: Vec<&SourceTopic> = listing.topics.iter().filter(is_stale).collect();
+        let names = stale.iter().map(|topic| &topic.name);
+        let waiting =
+            BTreeMap::from_iter(self.service.topics_over_quota(&mirror.actor(Vec::new()), names));
+        stale.retain(|topic| !waiting.contains_key(&topic.name));
         for topics in stale.chunks(CHANGE_TOPICS_MAX) {
             self.edit_following(mirror, |view, change| {
                 for topic in topics {

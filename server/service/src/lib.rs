@@ -35,6 +35,8 @@ pub mod monitor;
 pub mod mqtt;
 pub mod net;
 pub mod origins;
+pub mod owners;
+pub mod pools;
 pub mod quotas;
 pub mod response;
 pub mod schemas;
@@ -82,6 +84,8 @@ struct Shared {
     gate: AdmissionGate,
     quotas: Arc<ClientQuotas>,
     quota_state: quotas::QuotaState,
+    pools: pools::PoolState,
+    actors: owners::ActorSources,
     monitor: Option<Arc<Monitor>>,
     shutdown: CancellationToken,
     resizes: topics::resize::ResizeCounters,
@@ -122,6 +126,8 @@ impl Service {
             gate: AdmissionGate::new(limits.bodies_bytes_max / 4),
             quotas: ClientQuotas::new(limits.bodies_bytes_max),
             quota_state: quotas::QuotaState::default(),
+            pools: pools::PoolState::default(),
+            actors: owners::ActorSources::default(),
             monitor: monitor.map(Monitor::new),
             shutdown,
             resizes: topics::resize::ResizeCounters::default(),

@@ -3,15 +3,19 @@
 //! The metadata holds only hashes and verifiers of secrets. Each node authenticates and authorizes
 //! against its own view, through [`AccessPolicy`].
 
+mod actor;
 mod change;
 mod credential;
 mod name;
+mod owner;
 mod pattern;
 mod permissions;
 mod policy;
 mod quota;
 mod role;
+mod rotation;
 
+pub use actor::{Actor, Allowance, Traffic};
 pub use change::{
     AccessChange, AccessEdit, AccessKey, AccessRecord, PRINCIPAL_SESSIONS_MAX, QUOTAS_MAX,
     ROLES_MAX, SESSIONS_MAX, TOKENS_MAX, USERS_MAX,
@@ -21,8 +25,10 @@ pub use credential::{
     TokenKind, User,
 };
 pub use name::{ACCESS_NAME_BYTES_MAX, AccessName, Principal, PrincipalKind, Selector};
+pub use owner::{Owner, Suspension};
 pub use pattern::GrantPattern;
 pub use permissions::Permissions;
 pub use policy::AccessPolicy;
 pub use quota::{Quota, QuotaLimits};
 pub use role::{ADMIN_ROLE, Action, ClusterAccess, Grant, MONITOR_ROLE, Role};
+pub use rotation::{PREVIOUS_SECRETS_MAX, RotationError, Rotations};

@@ -14,6 +14,7 @@ mod groups;
 mod kafka_groups;
 mod legacy_digest;
 mod nodes;
+mod owners;
 mod partitions;
 mod pins;
 mod resize;

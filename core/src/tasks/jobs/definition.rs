@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::access::Actor;
 use crate::cluster::metadata::{SettingKey, SettingScope, SettingUpdate, SettingValue, View};
 use crate::cluster::topic::TopicConfig;
 use crate::ids::{Offset, PartitionId, TopicName};
@@ -80,6 +81,16 @@ impl JobDefinition {
     #[must_use]
     pub fn of(view: &View, topic: &TopicName) -> Option<Self> {
         read(view, topic, DEFINITION)
+    }
+
+    /// Describes the job with this topic as an actor.
+    #[must_use]
+    pub fn actor(&self, view: &View, topic: &TopicName) -> Actor {
+        let name = topic.as_str().strip_prefix(JOB_PREFIX).unwrap_or_default();
+        let mut reads: Vec<_> = self.plan.sources().map(|source| source.topic.clone()).collect();
+        reads.dedup();
+        let writes = vec![self.output.clone(), self.errors.clone()];
+        Actor::new("job", name, view.owner_at(&SettingKey::task_owner(topic)), reads, writes)
     }
 
     /// Returns the write that stores the definition.

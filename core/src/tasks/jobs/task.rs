@@ -10,6 +10,8 @@ use super::definition::{JobControl, JobDefinition, STATE_BYTES_MAX};
 use super::inputs::{JobInputs, shares};
 use super::messages::{by_destination, payload_bytes_max};
 use super::protocol::{JobProgress, JobReply, JobRequest};
+use crate::broker::log::{ExtendedMessage, Record};
+use crate::cluster::access::{Action, Actor, Allowance, Traffic};
 use crate::ids::TopicName;
 use crate::state_machine::InvariantViolation;
 use crate::streams::{Environment, InputMessage, Mode, Pipeline, Section, Share, State};
@@ -46,6 +48,9 @@ pub struct JobTask {
 struct Job {
     definition: JobDefinition,
     control: JobControl,
+    actor: Actor,
+    /// The limits that the owner's quotas put on the current step.
+    allowance: Allowance,
     /// The task's shares of the partitions and of the keys.
     shares: (Share, Share),
     pipeline: Pipeline,
@@ -80,6 +85,7 @@ enum Cause {
 #[derive(Default)]
 struct Work {
     units: usize,
+    read: Traffic,
     taken: BTreeMap<TopicPartition, usize>,
     failure: Option<(String, Cause)>,
 }
@@ -97,6 +103,10 @@ impl JobTask {
         }
         let Some(job) = &mut self.job else { return };
         job.control = JobControl::of(ctx.view, &self.own.topic).unwrap_or(job.control);
+        // A job that was dropped must not take a last step as one without an owner.
+        if ctx.view.topics.contains_key(&self.own.topic) {
+            job.actor = job.definition.actor(ctx.view, &self.own.topic);
+        }
         job.update_inputs(ctx);
         self.wakeup = Some(Time(0));
     }
@@ -153,6 +163,8 @@ impl Job {
         let shares = shares(&definition, Share { index: own.number, count })?;
         let (pipeline, inputs) = (load_pipeline(&definition, shares.1, ctx), JobInputs::default());
         Some(Self {
+            actor: definition.actor(ctx.view, &own.topic),
+            allowance: Allowance::UNLIMITED,
             definition,
             control,
             shares,
@@ -194,7 +206,11 @@ impl Job {
         if self.outbox_bytes(ctx) > OUTBOX_BYTES_MAX {
             return tick;
         }
-        let env = Environment::new(ctx.view, extensions);
+        // The pages were fetched before this check, so they hold nothing from after a revocation.
+        let unchecked = || planted(Bug::JobOutlivesGrant).then_some(Allowance::UNLIMITED);
+        let Some(allowance) = extensions.admit(&self.actor).or_else(unchecked) else { return tick };
+        self.allowance = allowance;
+        let env = Environment::new(ctx.view, extensions).of_task(ctx.term().0);
         let work = self.work(&env, ctx);
         self.pipeline.flush(&env);
         let units = work.units;
@@ -277,6 +293,7 @@ impl Job {
                 message.is_some_and(|one| !self.pipeline.push(&one, age < SCHEMA_WAIT, env));
             taken += usize::from(!is_waiting);
             work.units += usize::from(!is_waiting);
+            work.read = Traffic::new(work.read.messages + 1, work.read.bytes + record.len() as u64);
             if is_waiting || self.is_step_full(work, env) {
                 break;
             }
@@ -291,6 +308,9 @@ impl Job {
             || rows >= STEP_LIMITS.0
             || bytes >= STEP_LIMITS.1
             || env.fuel() >= STEP_LIMITS.2
+            || work.read.reaches(self.allowance.read)
+            || work.units > 0
+                && Traffic::new(rows as u64, bytes as u64).reaches(self.allowance.write)
     }
 
     /// Writes everything that the step did, or nothing if that exceeds the limits of a step.
@@ -308,7 +328,15 @@ impl Job {
         if planted(Bug::JobStateNotStored) {
             rows.retain(|(key, _)| key.len() == 1);
         }
-        ctx.write_in_bulk(BulkStep { rows, messages, taken: work.taken }).is_ok()
+        let step = BulkStep { rows, messages, taken: work.taken };
+        let traffic = traffic_of(&step, ctx);
+        let is_written = ctx.write_in_bulk(step).is_ok();
+        if let Some(extensions) = ctx.extensions.filter(|_| is_written) {
+            for (action, topic, used) in traffic {
+                extensions.charge(&self.actor, action, &topic, used);
+            }
+        }
+        is_written
     }
 
     /// The size of the table without the state: nearly all of it is the outbox.
@@ -349,6 +377,19 @@ impl Job {
         let has_more = in_range.peek().is_some();
         JobReply::Rows { rows, has_more, inputs: self.inputs.progress(ctx) }
     }
+}
+
+/// Returns the messages that a step consumes from, and publishes to, each partition.
+fn traffic_of(step: &BulkStep, ctx: &TaskContext<'_>) -> Vec<(Action, TopicName, Traffic)> {
+    let reads = step.taken.iter().filter_map(|(name, count)| {
+        let sizes = ctx.input(name)?.page.iter().take(*count).map(Record::len);
+        Some((Action::Consume, name.topic.clone(), Traffic::of(sizes)))
+    });
+    let writes = step.messages.iter().map(|(name, messages)| {
+        let sizes = messages.iter().map(ExtendedMessage::bytes);
+        (Action::Publish, name.topic.clone(), Traffic::of(sizes))
+    });
+    reads.chain(writes).collect()
 }
 
 fn load_pipeline(definition: &JobDefinition, keys: Share, ctx: &TaskContext<'_>) -> Pipeline {

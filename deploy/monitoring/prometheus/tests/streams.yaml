@@ -67,3 +67,17 @@ tests:
             exp_annotations:
               summary: "A connector of sprawl makes no progress"
               runbook_url: docs/operating/runbooks.md#sprawlconnectorretrying
+  - name: a job stays suspended
+    interval: 1m
+    input_series:
+      - series: sprawl_actors_suspended{job="sprawl", instance="n1", kind="job", cause="quota"}
+        values: 1x20
+    alert_rule_test:
+      - {eval_time: 4m, alertname: SprawlActorSuspended, exp_alerts: []}
+      - eval_time: 6m
+        alertname: SprawlActorSuspended
+        exp_alerts:
+          - exp_labels: {severity: warning, job: sprawl, kind: job}
+            exp_annotations:
+              summary: "A job of sprawl is suspended"
+              runbook_url: docs/operating/runbooks.md#sprawlactorsuspended

@@ -1,5 +1,7 @@
 // The responses about mirrors.
 
+import type { Owned } from "./owners";
+
 /** The progress of a mirror, or of one of its topics. */
 export interface Progress {
   status: string;
@@ -26,7 +28,7 @@ export interface Promotion {
   topics: { topic: string; partitions: PromotedPartition[] }[];
 }
 
-export interface Mirror extends Progress {
+export interface Mirror extends Progress, Owned {
   name: string;
   source: string[];
   topics: string[];

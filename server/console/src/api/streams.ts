@@ -1,5 +1,7 @@
 // The responses about SQL jobs, functions and connectors.
 
+import type { Owned } from "./owners";
+
 export interface JobInput {
   task: number;
   topic: string;
@@ -8,7 +10,7 @@ export interface JobInput {
   lag: number | null;
 }
 
-export interface Job {
+export interface Job extends Owned {
   name: string;
   kind: "stream" | "table";
   sql: string;
@@ -55,7 +57,7 @@ export interface SqlFunction {
   bytes: number;
 }
 
-export interface Connector {
+export interface Connector extends Owned {
   name: string;
   type: string;
   topic: string;

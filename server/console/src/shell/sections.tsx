@@ -140,7 +140,6 @@ export const SECTIONS: Section[] = [
     label: "Connectors",
     group: "Processing",
     key: "k",
-    needs: "monitor",
     page: (name) => (name ? <ConnectorPage name={name} /> : <Connectors />),
   },
   {

@@ -78,6 +78,9 @@ pub(crate) async fn diagnose(client: &Client, format: Format) -> anyhow::Result<
                 .map(|problem| cluster_finding(node, problem)),
         );
     }
+    if let Some((node, _)) = clusters.first() {
+        findings.extend(ownerless_actors(client, node).await);
+    }
     let all: Vec<Value> = clusters.into_iter().map(|(_, status)| status).collect();
     findings.extend(
         cluster::find_disagreements(&all).into_iter().map(|problem| cluster_finding("", problem)),
@@ -100,6 +103,29 @@ pub(crate) async fn diagnose(client: &Client, format: Format) -> anyhow::Result<
         }
     }
     Ok(critical == 0)
+}
+
+/// Returns a warning for each actor without an owner. An older node lists none.
+async fn ownerless_actors(client: &Client, node: &str) -> Vec<Finding> {
+    let response = client.request_once(node, Method::GET, "/owners", None, Duration::ZERO).await;
+    let body = response.map(|response| response.body).unwrap_or_default();
+    let actors = body["actors"].as_array().filter(|_| body["authentication"] == true);
+    let finding = |actor: &Value| {
+        let [kind, name] = ["kind", "name"].map(|field| output::plain(&actor[field]));
+        let advice = match kind.as_str() {
+            "job" | "connector" | "mirror" => format!("run `sprawlctl owners take {kind} {name}`"),
+            _ => "set it again".to_owned(),
+        };
+        Finding {
+            node: node.to_owned(),
+            subject: "/owners".to_owned(),
+            level: "warning",
+            code: Some("no_owner".to_owned()),
+            detail: format!("{kind} {name} has no owner, so no grant or quota limits it"),
+            advice: format!("as the principal that should own it, {advice}"),
+        }
+    };
+    actors.into_iter().flatten().filter(|actor| actor["owner"].is_null()).map(finding).collect()
 }
 
 fn cluster_finding(node: &str, (detail, advice): (String, &str)) -> Finding {

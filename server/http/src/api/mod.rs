@@ -9,7 +9,7 @@ use axum::http::header::{ALLOW, CONTENT_TYPE};
 use axum::http::request::Parts;
 use axum::http::{Extensions, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
+use axum::routing::{delete, get, post};
 use axum::{Router, middleware};
 use serde::Serialize;
 use sprawl_server_jobs::{Connectors, Jobs};
@@ -42,6 +42,7 @@ mod mirrors;
 mod monitoring;
 mod mqtt;
 mod openapi;
+mod owners;
 mod permissions;
 mod pipeline;
 mod quotas;
@@ -182,6 +183,7 @@ pub fn router(state: ApiState, origins: AllowedOrigins) -> Router {
         .route("/subscriptions/{id}/ws", get(ws::socket))
         .route("/subscriptions/{id}/ack", post(subscriptions::ack::acknowledge))
         .route("/subscriptions/{id}/nack", post(subscriptions::ack::give_back))
+        .route("/subscriptions/{id}/release", post(subscriptions::ack::release))
         .route("/subscriptions/{id}/extend", post(subscriptions::ack::extend))
         .route("/topics", get(topics::list))
         .route(
@@ -243,6 +245,8 @@ fn auth_routes() -> Router<ApiState> {
         .route("/auth/logout", post(auth::session::logout))
         .route("/auth/tokens", get(list_tokens).post(create_token))
         .route("/auth/tokens/{id}", get(get_token).patch(update_token).delete(revoke_token))
+        .route("/auth/tokens/{id}/rotate", post(auth::tokens::rotate_token))
+        .route("/auth/tokens/{id}/previous-secrets", delete(auth::tokens::end_token_overlap))
         .route("/auth/users", get(list_users).post(create_user))
         .route("/auth/users/{name}", get(get_user).patch(update_user).delete(delete_user))
         .route("/auth/roles", get(list_roles).post(create_role))
@@ -344,6 +348,8 @@ fn stream_routes() -> Router<ApiState> {
         .route("/jobs", get(list_jobs))
         .route("/jobs/{name}", get(get_job).delete(drop_job))
         .route("/jobs/{name}/pause", post(pause_job))
+        .route("/jobs/{name}/take-ownership", post(streams::jobs::take_job))
+        .route("/owners", get(owners::list_owners))
         .route("/jobs/{name}/resume", post(resume_job))
         .route("/tables/{name}/rows", get(streams::tables::table_rows))
         .route("/functions", get(list_functions))

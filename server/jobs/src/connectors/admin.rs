@@ -6,6 +6,7 @@ use sprawl_core::cluster::metadata::{CatalogChange, View};
 use sprawl_core::cluster::topic::{DEAD_LETTERS, TopicConfig};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::TopicName;
+use sprawl_core::level::OWNERS_LEVEL;
 use sprawl_core::tasks::connectors::{connector_topic, connector_topic_config};
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::messages::publish::parse_topic;
@@ -52,6 +53,10 @@ impl Connectors {
         let (settings, config) = parse_settings(new)?;
         self.service.security().connectors.check(&config).await.map_err(invalid_config)?;
         self.service.await_first_level().await;
+        let current = self.service.view().level;
+        if (config.sets_addressing() || config.sets_headers()) && current < OWNERS_LEVEL {
+            return Err(Refused::FeatureLevel { needed: OWNERS_LEVEL, current }.into());
+        }
         let start = match config.kind().is_source() {
             true => None,
             false => Some(self.start_positions(&settings).await?),
@@ -65,8 +70,11 @@ impl Connectors {
             is_paused: false,
             resumes: 0,
             accepted_version: None,
+            owner: self.service.owner_for(caller)?,
         };
-        let created = self.service.edit_catalog(|view| plan_creation(view, &definition)).await?;
+        let create = self.service.edit_catalog(|view| plan_creation(view, &definition));
+        let created =
+            self.service.within_topic_quota(caller, definition.actor().writes, create).await?;
         Ok(self.connector_info(created).await)
     }
 
@@ -76,14 +84,31 @@ impl Connectors {
         caller: &Caller,
         name: &str,
     ) -> Result<ConnectorInfo, ServiceError> {
-        self.service.authorize(caller, Need::MONITOR)?;
+        let visible = self.service.visibility(caller)?;
         let log = parse_name(name)?;
         if !self.service.catch_up_view().await {
             self.service.await_view(|view| view.topics.contains_key(&log)).await;
         }
-        let definition =
-            Definition::find(&self.service.view(), &log).ok_or_else(|| no_connector(name))?;
-        Ok(self.connector_info(definition).await)
+        let found = Definition::find(&self.service.view(), &log);
+        let found = found.filter(|one| visible.has_topic(&one.settings.topic));
+        if found.is_none() {
+            // A hidden connector and a missing one get the same answer.
+            self.service.authorize(caller, Need::DescribeTopic(name))?;
+        }
+        Ok(self.connector_info(found.ok_or_else(|| no_connector(name))?).await.seen_with(&visible))
+    }
+
+    /// Makes the caller the owner of a connector. It keeps its position.
+    pub async fn take_connector(
+        &self,
+        caller: &Caller,
+        name: &str,
+    ) -> Result<ConnectorInfo, ServiceError> {
+        self.service.authorize(caller, Need::ADMIN)?;
+        self.edit_connector(name, |_| {}).await?;
+        let owner = self.service.new_owner(caller)?;
+        let taken = self.edit_connector(name, |one| one.owner = Some(owner.clone())).await?;
+        Ok(self.connector_info(taken).await)
     }
 
     /// Stops a connector's worker. A call to the outside system that is in progress may complete.
@@ -162,7 +187,7 @@ impl Connectors {
                 let old = Definition::find(view, &log).ok_or_else(|| no_connector(name))?;
                 let mut new = old.clone();
                 edit(&mut new);
-                let updates = (new != old).then(|| new.to_update()).into_iter().collect();
+                let updates = if new == old { Vec::new() } else { new.to_updates() };
                 Ok((CatalogChange { updates, topics: Vec::new() }, new))
             })
             .await
@@ -203,6 +228,15 @@ pub(super) fn plan_creation(
         let reason = "other sinks would send its messages back to this sink's topic";
         return Err(ServiceError::invalid("dead_letter_topic", reason));
     }
+    let letters_of = new.settings.dead_letter_topic.as_str().strip_prefix("_dead.");
+    if let Some(other) = letters_of.and_then(|name| name.parse::<TopicName>().ok())
+        && other != new.settings.topic
+        && view.topics.contains_key(&other)
+    {
+        let reason =
+            format!("the default holds the dead letters of \"{other}\"; name another topic");
+        return Err(ServiceError::invalid("dead_letter_topic", reason));
+    }
     let mut outputs = vec![("dead_letter_topic", &new.settings.dead_letter_topic)];
     outputs.extend(new.start.is_none().then_some(("topic", &new.settings.topic)));
     let mut topics = vec![(new.log.clone(), connector_topic_config())];
@@ -210,7 +244,7 @@ pub(super) fn plan_creation(
         check_accepts_any_payload(view, topic).map_err(|why| ServiceError::invalid(field, why))?;
         topics.push((topic.clone(), TopicConfig::default()));
     }
-    Ok((CatalogChange { updates: vec![new.to_update()], topics }, new.clone()))
+    Ok((CatalogChange { updates: new.to_updates(), topics }, new.clone()))
 }
 
 /// Whether existing sinks lead from the dead letters of a new sink to its own topic.
@@ -269,8 +303,8 @@ fn parse_dead_letter_topic(new: &NewConnector) -> Result<TopicName, ServiceError
     let name = new.dead_letter_topic.as_ref().unwrap_or(&default);
     let topic: TopicName =
         name.parse().map_err(|error| ServiceError::invalid("dead_letter_topic", error))?;
-    if topic.is_system() && *name != default {
-        let rule = "names that start with '_' are reserved for the system";
+    if topic.is_system() && *name != default && *name != format!("{DEAD_LETTERS}.{}", new.topic) {
+        let rule = "names that start with '_' are reserved for the system, except _dead.TOPIC";
         return Err(ServiceError::invalid("dead_letter_topic", rule));
     }
     Ok(topic)

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use sprawl_core::backoff::Backoff;
 use sprawl_core::broker::command::CommandResponse;
+use sprawl_core::cluster::access::{Action, Actor, Traffic};
 use sprawl_core::ids::TopicName;
 use sprawl_core::tasks::connectors::{
     ConnectorCommit, ConnectorHealth, ConnectorReply, ConnectorRequest, ConnectorState,
@@ -35,6 +36,7 @@ pub(super) struct Output {
 pub(super) struct CheckpointStore {
     connectors: Connectors,
     log: TopicName,
+    actor: Actor,
     state: ConnectorState,
 }
 
@@ -67,9 +69,9 @@ impl Connectors {
 
 impl CheckpointStore {
     /// Reads the committed state, and waits for as long as the task is unavailable.
-    pub(super) async fn load(connectors: Connectors, log: TopicName) -> Self {
+    pub(super) async fn load(connectors: Connectors, log: TopicName, actor: Actor) -> Self {
         let state = until_answered(&log, || connectors.connector_state(&log)).await;
-        Self { connectors, log, state }
+        Self { connectors, log, actor, state }
     }
 
     pub(super) fn state(&self) -> &ConnectorState {
@@ -83,6 +85,11 @@ impl CheckpointStore {
         output: Output,
     ) -> Result<(), Interruption> {
         let Output { messages, transferred, dead_letters } = output;
+        let traffic = |topic: &TopicName| {
+            let own = messages.iter().filter(|one| one.topic == *topic);
+            Traffic::of(own.map(|one| one.message.bytes()))
+        };
+        let written: Vec<Traffic> = self.actor.writes.iter().map(traffic).collect();
         self.call(&ConnectorRequest::Commit(ConnectorCommit {
             partition: self.state.partition,
             expected_version: self.state.version,
@@ -93,6 +100,9 @@ impl CheckpointStore {
             dead_letters,
         }))
         .await?;
+        for (topic, used) in self.actor.writes.iter().zip(written) {
+            self.connectors.service.charge_actor(&self.actor, Action::Publish, topic, used);
+        }
         self.state.version += 1;
         self.state.checkpoint = checkpoint;
         let counters = &self.connectors.state.counters;

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use sprawl_connectors::{ConfigError, Connector, ConnectorConfig, ConnectorIdentity, Environment};
+use sprawl_core::cluster::access::{Actor, Owner};
 use sprawl_core::cluster::metadata::{SettingKey, SettingScope, SettingUpdate, SettingValue, View};
 use sprawl_core::ids::TopicName;
 use sprawl_core::tasks::connectors::{CONNECTOR_PREFIX, ConnectorFailure, ConnectorState};
@@ -29,6 +30,9 @@ pub(super) struct Definition {
     pub(super) resumes: u64,
     /// The version of the checkpoint at which the connector was last resumed from a failure.
     pub(super) accepted_version: Option<u64>,
+    /// The owner, which is a setting of its own.
+    #[serde(skip)]
+    pub(super) owner: Option<Owner>,
 }
 
 /// The choices of a connector's creator. This is a stored form: add no fields.
@@ -56,7 +60,7 @@ impl Definition {
             return None;
         };
         let StoredDefinition::V1(definition) = wire::decode(bytes).ok()?;
-        Some(definition)
+        Some(Self { owner: view.owner_at(&SettingKey::task_owner(log)), ..definition })
     }
 
     /// Returns all connectors, sorted by name.
@@ -64,10 +68,22 @@ impl Definition {
         view.topics_with_prefix(CONNECTOR_PREFIX).filter_map(|log| Self::find(view, log))
     }
 
-    /// Returns the write that stores this definition.
-    pub(super) fn to_update(&self) -> SettingUpdate {
+    /// Returns the writes that store this definition.
+    pub(super) fn to_updates(&self) -> Vec<SettingUpdate> {
         let bytes = wire::encode(&StoredDefinition::V1(self.clone()));
-        (setting_key(&self.log), Some(SettingValue::Bytes(bytes.into())))
+        let owner = SettingKey::task_owner(&self.log).set_owner(self.owner.as_ref());
+        vec![(setting_key(&self.log), Some(SettingValue::Bytes(bytes.into()))), owner]
+    }
+
+    /// Describes the connector as an actor. Its use of the node's secrets needs a cluster admin.
+    pub(super) fn actor(&self) -> Actor {
+        let (topic, dead) = (self.settings.topic.clone(), self.settings.dead_letter_topic.clone());
+        let (reads, writes) = if self.start.is_some() {
+            (vec![topic], vec![dead])
+        } else {
+            (Vec::new(), vec![topic, dead])
+        };
+        Actor::new("connector", self.name(), self.owner.clone(), reads, writes).of_admin()
     }
 
     pub(super) fn name(&self) -> &str {

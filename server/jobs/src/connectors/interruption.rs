@@ -15,6 +15,8 @@ pub(super) enum Interruption {
     Retry { reason: String, wait_min: Duration },
     /// The connector stops until an operator resumes it.
     Fatal(String),
+    /// The step is repeated once the owner's grants and quotas allow it.
+    Held,
 }
 
 impl Interruption {

@@ -8,6 +8,8 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use sprawl_connectors::{Batching, Connector, ConnectorConfig, REASON_BYTES_MAX};
+use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::cluster::access::{Action, Traffic};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{Offset, TopicName};
 use sprawl_core::tasks::connectors::{COMMIT_BYTES_MAX, COMMIT_MESSAGES_MAX};
@@ -177,15 +179,21 @@ impl<'a> Sink<'a> {
         store: &mut CheckpointStore,
     ) -> Result<InputBatch, Interruption> {
         let (connectors, topic) = (self.connectors, self.topic());
+        let (actor, mut batching) = (self.definition.actor(), self.batching);
+        let allowed = connectors.service.admit_actor(&actor).map_err(|_| Interruption::Held)?.read;
+        batching.messages_max = allowed.messages.min(batching.messages_max as u64) as usize;
+        batching.bytes_max = allowed.bytes.min(batching.bytes_max as u64) as usize;
         let position = &mut self.positions.partitions[number as usize];
         let read = match connectors.service.view().partition_number(topic, number) {
-            Some(_) => {
-                connectors.read_sink_batch((topic, number), position, end, self.batching).await
-            }
+            Some(_) => connectors.read_sink_batch((topic, number), position, end, batching).await,
             None => Err(ReadFailure::Lost("was deleted".to_owned())),
         };
         match read {
-            Ok(input) => Ok(input),
+            Ok(input) => {
+                let used = Traffic::of(input.originals.values().map(ExtendedMessage::bytes));
+                connectors.service.charge_actor(&actor, Action::Consume, topic, used);
+                Ok(input)
+            }
             Err(ReadFailure::Failed(error)) => Err(error.into()),
             Err(ReadFailure::Lost(loss)) => {
                 let loss = format!("partition {number} of topic \"{topic}\" {loss}");
@@ -212,6 +220,9 @@ impl<'a> Sink<'a> {
         mut pending: PendingBatch,
         store: &mut CheckpointStore,
     ) -> Result<(), Interruption> {
+        // After the read, so that nothing that was published after a revocation leaves the node.
+        let checked = self.connectors.service.check_actor_grants(&self.definition.actor());
+        checked.map_err(|_| Interruption::Held)?;
         let rejections = match self.rejections.clone() {
             Some(rejections) => rejections,
             None => self.write(input, store).await?,

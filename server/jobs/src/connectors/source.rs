@@ -62,12 +62,15 @@ impl<'a> Source<'a> {
         if std::mem::take(&mut self.is_caught_up) {
             sleep(POLL_INTERVAL).await;
         }
+        let (service, actor) = (&self.connectors.service, self.definition.actor());
+        service.admit_actor(&actor).map_err(|_| Interruption::Held)?;
         let committed = store.state().checkpoint.clone();
         let batch = self.connector.read(&committed).await?;
         if self.lag.is_none_or(|(_, at)| at.elapsed() >= LAG_INTERVAL) {
             self.lag = Some((batch.lag_bytes, Instant::now()));
         }
         if batch.checkpoint != committed || !batch.messages.is_empty() {
+            service.check_actor_grants(&actor).map_err(|_| Interruption::Held)?;
             let output = self.output(batch.messages, &self.connectors.service.view())?;
             let checkpoint = Bytes::from(batch.checkpoint);
             store.commit(checkpoint.clone(), output).await?;

@@ -6,8 +6,9 @@ use futures_util::future;
 use sprawl_core::ids::TopicName;
 use sprawl_core::tasks::connectors::ConnectorState;
 use sprawl_core::time::WallTime;
-use sprawl_server_service::authorization::Need;
+use sprawl_server_service::authorization::Visibility;
 use sprawl_server_service::groups::commands::REPORT_WAIT;
+use sprawl_server_service::owners::ActorStatus;
 use sprawl_server_service::{Caller, ServiceError};
 use tokio::time::{sleep, timeout};
 
@@ -25,6 +26,8 @@ pub enum ConnectorStatus {
     Running,
     /// Stopped by a user, until it is resumed.
     Paused,
+    /// Waiting until its owner has a grant or a quota again.
+    Suspended,
     /// The latest step failed, and is repeated.
     Retrying,
     /// The connector has stopped until it is resumed.
@@ -60,26 +63,46 @@ pub struct ConnectorInfo {
     pub messages: Option<u64>,
     /// The number of messages that became dead letters.
     pub dead_letters: Option<u64>,
+    /// The owner, and the result of its check.
+    pub ownership: ActorStatus,
+}
+
+impl ConnectorInfo {
+    /// Hides the configuration and the errors, which name outside systems, from all but monitors.
+    pub(super) fn seen_with(mut self, visible: &Visibility) -> Self {
+        if !visible.is_complete() {
+            self.ownership.redact(visible);
+            self.config = "{}".to_owned();
+            let hidden = self.error.map(|_| "only a monitor can see the error".to_owned());
+            self.error = self.ownership.obstacle().map(ToString::to_string).or(hidden);
+        }
+        self
+    }
 }
 
 impl Connectors {
-    /// Lists the connectors, sorted by name.
+    /// Lists the connectors whose topic the caller may see, sorted by name.
     pub async fn list_connectors(
         &self,
         caller: &Caller,
     ) -> Result<Vec<ConnectorInfo>, ServiceError> {
-        self.service.authorize(caller, Need::MONITOR)?;
+        let visible = self.service.visibility(caller)?;
         self.service.catch_up_view().await;
-        let definitions: Vec<Definition> = Definition::all(&self.service.view()).collect();
-        Ok(future::join_all(definitions.into_iter().map(|one| self.connector_info(one))).await)
+        let mut definitions: Vec<Definition> = Definition::all(&self.service.view()).collect();
+        definitions.retain(|one| visible.has_topic(&one.settings.topic));
+        let infos = future::join_all(definitions.into_iter().map(|one| self.connector_info(one)));
+        Ok(infos.await.into_iter().map(|info| info.seen_with(&visible)).collect())
     }
 
     /// Asks a connector's task for its progress.
     pub(super) async fn connector_info(&self, definition: Definition) -> ConnectorInfo {
         let state = self.await_connector_state(&definition.log).await;
         let failure = state.as_ref().and_then(|state| definition.failure(state));
+        let ownership = self.service.actor_status(definition.actor(), definition.is_paused);
+        let suspension = ownership.obstacle().map(ToString::to_string);
         let status = match (&state, failure) {
             _ if definition.is_paused => ConnectorStatus::Paused,
+            _ if suspension.is_some() => ConnectorStatus::Suspended,
             (None, _) => ConnectorStatus::Unavailable,
             (Some(_), None) => ConnectorStatus::Running,
             (Some(_), Some(failure)) if failure.is_fatal => ConnectorStatus::Failed,
@@ -104,7 +127,8 @@ impl Connectors {
             dead_letter_topic,
             created: definition.created,
             status,
-            error: failure.map(|failure| failure.message.clone()),
+            error: suspension.or(failure.map(|failure| failure.message.clone())),
+            ownership,
             lag,
             messages: state.as_ref().map(|state| state.transferred),
             dead_letters: state.as_ref().map(|state| state.dead_letters),

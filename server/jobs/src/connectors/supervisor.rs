@@ -1,6 +1,7 @@
 //! Starts and stops workers, so that each connector runs on the node that leads its topic.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use sprawl_core::tasks::connectors::CONNECTOR_PREFIX;
 use sprawl_server_service::Service;
 use tokio::runtime::{self, Handle};
 use tokio::task::AbortHandle;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::definition::Definition;
 use super::metrics::{ConnectorCounters, ConnectorMetrics, WorkerFlags};
@@ -23,6 +24,8 @@ const RECONCILE_PAUSE: Duration = Duration::from_millis(10);
 const START_RESULTS_MAX: usize = 1;
 /// The pause before the workers' thread is started again, after that has failed.
 const THREAD_RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// The time between checks of the sources that are not reading, and the limit of one check.
+const PROTECT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The workers of this node.
 #[derive(Debug, Default)]
@@ -53,8 +56,13 @@ impl ConnectorWorkers {
 }
 
 impl Connectors {
-    /// Starts the supervisor, which wakes only when the view changes, and ends at shutdown.
+    /// Starts the supervisor, which follows the view, and ends at shutdown.
     pub fn start(service: Service) -> Self {
+        service.register_actors(Arc::new(|service, view| {
+            Definition::all(view)
+                .map(|one| service.actor_status(one.actor(), one.is_paused))
+                .collect()
+        }));
         let started = Self { service, state: Arc::default() };
         let connectors = started.clone();
         tokio::spawn(async move {
@@ -62,6 +70,7 @@ impl Connectors {
                 biased;
                 () = connectors.service.shutting_down() => {}
                 () = connectors.supervise_connectors() => {}
+                () = connectors.protect_databases() => {}
             }
             connectors.state.lock().clear();
         });
@@ -71,14 +80,20 @@ impl Connectors {
     /// Returns the counts of the connectors that this node runs.
     pub fn connector_metrics(&self) -> ConnectorMetrics {
         let workers = &self.state;
-        workers.counters.read(workers.lock().values().map(|worker| &*worker.flags))
+        let is_admitted = |worker: &&RunningWorker| {
+            self.service.actor_status(worker.definition.actor(), false).suspension.is_none()
+        };
+        workers
+            .counters
+            .read(workers.lock().values().filter(is_admitted).map(|worker| &*worker.flags))
     }
 
     async fn supervise_connectors(&self) {
         let mut runtime = None;
         loop {
             let view = self.service.view();
-            let wanted = self.led_connectors(&view);
+            let mut wanted = self.led_connectors(&view);
+            wanted.retain(|_, definition| !definition.is_paused);
             if runtime.is_none() && !wanted.is_empty() {
                 match self.start_worker_thread() {
                     Ok(started) => runtime = Some(started),
@@ -97,7 +112,32 @@ impl Connectors {
         }
     }
 
-    /// Returns the connectors that this node must run.
+    /// Keeps the paused, suspended and failed sources from harming their databases. A source that
+    /// reads does so itself.
+    async fn protect_databases(&self) {
+        loop {
+            sleep(PROTECT_INTERVAL).await;
+            let mut idle = self.led_connectors(&self.service.view());
+            idle.retain(|partition, definition| {
+                let has_stepped = |one: &RunningWorker| one.flags.has_stepped.swap(false, Relaxed);
+                definition.start.is_none()
+                    && !self.state.lock().get(partition).is_some_and(has_stepped)
+            });
+            let checks: Vec<_> = idle.values().map(|one| self.protect_database(one)).collect();
+            futures_util::future::join_all(checks).await;
+        }
+    }
+
+    async fn protect_database(&self, definition: &Definition) {
+        let Ok(config) = definition.config() else { return };
+        let mut source = definition.open(&config, 0, &self.service.security().connectors);
+        // The worker reports the same error when it runs again.
+        if let Ok(Err(error)) = timeout(PROTECT_INTERVAL, source.protect()).await {
+            tracing::debug!(connector = definition.name(), %error, "checked an idle source");
+        }
+    }
+
+    /// Returns the connectors whose topics this node leads.
     fn led_connectors(&self, view: &View) -> BTreeMap<PartitionId, Definition> {
         let me = self.service.node().identity();
         let led = |log: &TopicName| {
@@ -105,7 +145,7 @@ impl Connectors {
             let leads =
                 partition.led_by() == Some(me.disk) && view.has_registered(me.disk, me.boot);
             let definition = leads.then(|| Definition::find(view, log))??;
-            (!definition.is_paused).then_some((partition.id, definition))
+            Some((partition.id, definition))
         };
         view.topics_with_prefix(CONNECTOR_PREFIX).filter_map(led).collect()
     }

@@ -44,7 +44,7 @@ impl Worker {
     pub(super) async fn run(self) {
         loop {
             let (connectors, log) = (self.connectors.clone(), self.definition.log.clone());
-            let mut store = CheckpointStore::load(connectors, log).await;
+            let mut store = CheckpointStore::load(connectors, log, self.definition.actor()).await;
             let has_failed = self.definition.has_failed(store.state());
             self.flags.is_failed.store(has_failed, Relaxed);
             if has_failed {
@@ -56,7 +56,7 @@ impl Worker {
                 Interruption::Fatal(why) => {
                     self.report_failure(&mut store, why, true).await.is_ok()
                 }
-                Interruption::Superseded | Interruption::Retry { .. } => false,
+                Interruption::Superseded | Interruption::Retry { .. } | Interruption::Held => false,
             };
             if !is_reported {
                 sleep(CONFLICT_PAUSE).await;
@@ -76,9 +76,12 @@ impl Worker {
                 Transfer::Sink(sink) => (sink.step(store).await, None),
                 Transfer::Source(source) => (source.step(store).await, source.lag()),
             };
-            self.flags.is_retrying.store(result.is_err(), Relaxed);
+            self.flags
+                .is_retrying
+                .store(matches!(result, Err(Interruption::Retry { .. })), Relaxed);
             match result {
                 Ok(()) => {
+                    self.flags.has_stepped.store(true, Relaxed);
                     if !std::mem::take(&mut pause).is_zero() {
                         tracing::info!(connector = self.definition.name(), "connector recovered");
                     }
@@ -88,6 +91,9 @@ impl Worker {
                     self.report_failure(store, reason, false).await?;
                     pause = STEP_BACKOFF.after(pause);
                     sleep(pause.max(wait_min.min(RETRY_AFTER_MAX))).await;
+                }
+                Err(Interruption::Held) => {
+                    self.connectors.service.actor_admitted(&self.definition.actor()).await;
                 }
                 Err(end @ (Interruption::Superseded | Interruption::Fatal(_))) => return Err(end),
             }

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use sprawl_core::cluster::access::Action;
-use sprawl_core::cluster::metadata::View;
+use sprawl_core::cluster::access::{Action, Owner};
+use sprawl_core::cluster::metadata::{SettingKey, View};
 use sprawl_core::ids::TopicName;
 use sprawl_core::tasks::jobs::{JOB_PREFIX, JobControl, JobDefinition, job_topic};
 use sprawl_server_service::authorization::Need;
-use sprawl_server_service::{Caller, ServiceError};
+use sprawl_server_service::owners::ActorStatus;
+use sprawl_server_service::{Caller, Service, ServiceError};
 
 use crate::Jobs;
 
@@ -22,6 +23,7 @@ pub struct JobEntry {
     pub(super) topic: TopicName,
     pub definition: Arc<JobDefinition>,
     pub control: JobControl,
+    pub(super) owner: Option<Owner>,
     /// The number of tasks.
     pub parallelism: u32,
 }
@@ -43,8 +45,14 @@ impl JobEntry {
             topic: topic.clone(),
             definition: Arc::new(JobDefinition::of(view, topic)?),
             control: JobControl::of(view, topic)?,
+            owner: view.owner_at(&SettingKey::task_owner(topic)),
             parallelism: view.topics.get(topic)?.partitions.len() as u32,
         })
+    }
+
+    /// Checks the job against its owner's grants and quotas.
+    pub(super) fn ownership(&self, service: &Service, view: &View) -> ActorStatus {
+        service.actor_status(self.definition.actor(view, &self.topic), self.control.is_paused)
     }
 
     /// Returns the topics that the job reads, each once.
@@ -74,7 +82,7 @@ impl Jobs {
         Ok(job)
     }
 
-    /// Checks that the caller may do all that a job does, as creating or changing the job requires.
+    /// Checks that the caller may do all that a job does, as creating or resuming the job requires.
     pub(super) fn authorize_job_change(
         &self,
         caller: &Caller,
@@ -83,6 +91,15 @@ impl Jobs {
         for source in definition.plan.sources() {
             self.service.authorize(caller, Need::Topics(Action::Consume, source.topic.as_str()))?;
         }
+        self.authorize_outputs(caller, definition)
+    }
+
+    /// Checks that the caller may manage and write the topics that a job writes.
+    pub(super) fn authorize_outputs(
+        &self,
+        caller: &Caller,
+        definition: &JobDefinition,
+    ) -> Result<(), ServiceError> {
         for topic in [&definition.output, &definition.errors] {
             self.service.authorize(caller, Need::Topics(Action::Manage, topic.as_str()))?;
             self.service.authorize(caller, Need::Topics(Action::Publish, topic.as_str()))?;

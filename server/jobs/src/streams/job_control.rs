@@ -1,12 +1,12 @@
-//! Pausing, resuming and dropping jobs.
+//! Pausing, resuming, taking over and dropping jobs.
 
 use std::time::Duration;
 
 use sprawl_core::cluster::access::Action;
 use sprawl_core::cluster::event::ControlRequest;
-use sprawl_core::cluster::metadata::{CatalogChange, View};
+use sprawl_core::cluster::metadata::{CatalogChange, SettingKey, View};
 use sprawl_core::error::{Refused, SettingsError};
-use sprawl_core::tasks::jobs::{JobControl, STATE_BYTES_MAX};
+use sprawl_core::tasks::jobs::STATE_BYTES_MAX;
 use sprawl_server_formats::size;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::{Caller, ServiceError};
@@ -20,10 +20,20 @@ const RESUME_READS_MAX: u32 = 5;
 /// The interval between those reads.
 const RESUME_READ_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The effect of a change, which decides who may make it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Intent {
+    Run,
+    Pause,
+    Drop,
+}
+
 impl Jobs {
     /// Pauses a job. It keeps its state and its positions.
     pub async fn pause_job(&self, caller: &Caller, name: &str) -> Result<JobInfo, ServiceError> {
-        let job = self.change_job(caller, name, |control| control.is_paused = true).await?;
+        let job = self
+            .change_job(caller, name, Intent::Pause, |job| job.control.is_paused = true)
+            .await?;
         Ok(self.inspect_job(job).await)
     }
 
@@ -35,11 +45,12 @@ impl Jobs {
         state_bytes_max: Option<u64>,
     ) -> Result<JobInfo, ServiceError> {
         state_bytes_max.map_or(Ok(()), check_state_limit)?;
-        let resume = |control: &mut JobControl| {
+        let resume = |JobEntry { control, .. }: &mut JobEntry| {
             (control.is_paused, control.resumes) = (false, control.resumes + 1);
             control.state_bytes_max = state_bytes_max.unwrap_or(control.state_bytes_max);
         };
-        let mut info = self.inspect_job(self.change_job(caller, name, resume).await?).await;
+        let mut info =
+            self.inspect_job(self.change_job(caller, name, Intent::Run, resume).await?).await;
         // A task shows its old failure until its node has applied the change.
         for _ in 0..RESUME_READS_MAX {
             if info.state != JobState::Failed {
@@ -51,9 +62,17 @@ impl Jobs {
         Ok(info)
     }
 
+    /// Makes the caller the owner of a job. It keeps its state and its positions.
+    pub async fn take_job(&self, caller: &Caller, name: &str) -> Result<JobInfo, ServiceError> {
+        self.job_to_change(caller, name, Intent::Run).await?.ok_or_else(|| no_job(name))?;
+        let owner = self.service.new_owner(caller)?;
+        let take = |job: &mut JobEntry| job.owner = Some(owner.clone());
+        Ok(self.inspect_job(self.change_job(caller, name, Intent::Run, take).await?).await)
+    }
+
     /// Deletes a job and its state, but not its output and errors topics.
     pub async fn drop_job(&self, caller: &Caller, name: &str) -> Result<(), ServiceError> {
-        let job = self.job_to_change(caller, name).await?;
+        let job = self.job_to_change(caller, name, Intent::Drop).await?;
         self.delete_job(&job.ok_or_else(|| no_job(name))?).await
     }
 
@@ -62,12 +81,16 @@ impl Jobs {
         &self,
         caller: &Caller,
         name: &str,
+        intent: Intent,
     ) -> Result<Option<JobEntry>, ServiceError> {
-        self.service.authorize(caller, Need::AnyGrant(Action::Manage))?;
+        let owner = JobEntry::find(&self.service.view(), name).and_then(|job| job.owner);
+        if !self.service.is_owner(caller, owner.as_ref()) {
+            self.service.authorize(caller, Need::AnyGrant(Action::Manage))?;
+        }
         check_name(name)?;
         self.service.await_first_level().await;
         self.service.sync_catalog().await?;
-        self.changeable_job(caller, &self.service.view(), name)
+        self.changeable_job(caller, &self.service.view(), name, intent)
     }
 
     pub(super) async fn delete_job(&self, job: &JobEntry) -> Result<(), ServiceError> {
@@ -79,14 +102,20 @@ impl Jobs {
         &self,
         caller: &Caller,
         name: &str,
-        change: impl Fn(&mut JobControl),
+        intent: Intent,
+        change: impl Fn(&mut JobEntry),
     ) -> Result<JobEntry, ServiceError> {
         // A denial is recorded once here, not at each attempt of the change.
-        self.job_to_change(caller, name).await?.ok_or_else(|| no_job(name))?;
+        self.job_to_change(caller, name, intent).await?.ok_or_else(|| no_job(name))?;
         let plan = |view: &View| {
-            let mut job = self.changeable_job(caller, view, name)?.ok_or_else(|| no_job(name))?;
-            change(&mut job.control);
-            let updates = vec![job.control.to_update(&job.topic)];
+            let mut job =
+                self.changeable_job(caller, view, name, intent)?.ok_or_else(|| no_job(name))?;
+            let previous = job.owner.clone();
+            change(&mut job);
+            let mut updates = vec![job.control.to_update(&job.topic)];
+            if job.owner != previous {
+                updates.push(SettingKey::task_owner(&job.topic).set_owner(job.owner.as_ref()));
+            }
             Ok((CatalogChange { updates, topics: Vec::new() }, job))
         };
         self.service.edit_catalog(plan).await.map_err(|error| name_the_job(error, name))
@@ -97,10 +126,21 @@ impl Jobs {
         caller: &Caller,
         view: &View,
         name: &str,
+        intent: Intent,
     ) -> Result<Option<JobEntry>, ServiceError> {
+        if let Some(job) = JobEntry::find(view, name).filter(|_| intent != Intent::Run)
+            && (self.service.is_owner(caller, job.owner.as_ref())
+                || intent == Intent::Drop && self.may_reclaim_name(caller, view, &job))
+        {
+            return Ok(Some(job));
+        }
         let job = self.authorized_job(caller, view, name, |t| Need::Topics(Action::Manage, t))?;
-        if let Some(job) = &job {
-            self.authorize_job_change(caller, &job.definition)?;
+        match &job {
+            Some(job) if intent == Intent::Run => {
+                self.authorize_job_change(caller, &job.definition)?
+            }
+            Some(job) => self.authorize_outputs(caller, &job.definition)?,
+            None => {}
         }
         Ok(job)
     }

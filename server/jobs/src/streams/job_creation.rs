@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use sprawl_core::cluster::metadata::{CatalogChange, View, WriteMode};
+use sprawl_core::cluster::access::{Action, Permissions};
+use sprawl_core::cluster::metadata::{CatalogChange, SettingKey, View, WriteMode};
 use sprawl_core::cluster::topic::TopicConfig;
+use sprawl_core::fair_share::FairShare;
 use sprawl_core::ids::{Offset, PartitionId, TopicName};
 use sprawl_core::streams::Plan;
 use sprawl_core::tasks::INPUTS_MAX;
@@ -13,6 +15,7 @@ use sprawl_core::tasks::jobs::{
 };
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::catalog::function_definition::FunctionDefinition;
+use sprawl_server_service::pools::Pool;
 use sprawl_server_service::schemas::required_subject;
 use sprawl_server_service::topics::{check_not_reserved, find_topic};
 use sprawl_server_service::{Caller, ServiceError};
@@ -22,8 +25,8 @@ use super::job::{JobEntry, check_name};
 use super::query::topics_in_order;
 use crate::Jobs;
 
-/// The maximum number of jobs of a cluster.
-const JOBS_MAX: usize = 1_000;
+/// The pool of jobs of a cluster.
+const JOBS: FairShare = FairShare::above(1_000);
 
 impl Jobs {
     /// Creates a job that was compiled against `basis`. Also returns whether the job is new, which
@@ -64,16 +67,25 @@ impl Jobs {
             name,
             definition: Arc::new(definition),
             control: JobControl { state_bytes_max: options.state_limit, ..JobControl::default() },
+            owner: self.service.owner_for(caller)?,
             parallelism: options.parallelism,
         };
+        let granted = self.service.permissions(caller)?;
+        let mut is_over_share = false;
         let create = self.service.edit_catalog(|view| match JobEntry::find(view, &job.name) {
             Some(existing) if if_not_exists => Ok((CatalogChange::default(), (existing, false))),
             Some(_) | None => {
+                self.check_name_is_free(caller, view, &job)?;
                 check_job(view, basis, &job)?;
+                check_share(view, granted.as_ref()).inspect_err(|_| is_over_share = true)?;
                 Ok((creation(&job, options.partitions), (job.clone(), true)))
             }
         });
-        let (job, is_new) = self.service.within_topic_quota(caller, outputs, create).await?;
+        let created = self.service.within_topic_quota(caller, outputs, create).await;
+        if is_over_share && created.is_err() {
+            self.service.count_pool_rejection(Pool::JOBS);
+        }
+        let (job, is_new) = created?;
         self.service.authorize(caller, Need::DescribeTopic(job.definition.output.as_str()))?;
         Ok((job, is_new))
     }
@@ -99,14 +111,35 @@ pub(super) fn creation(job: &JobEntry, partitions: Option<u32>) -> CatalogChange
         retention: default.retention.filter(|_| !definition.is_table),
         ..TopicConfig::default()
     };
+    let mut updates = vec![definition.to_update(&job.topic), job.control.to_update(&job.topic)];
+    if job.owner.is_some() {
+        updates.push(SettingKey::task_owner(&job.topic).set_owner(job.owner.as_ref()));
+    }
     CatalogChange {
-        updates: vec![definition.to_update(&job.topic), job.control.to_update(&job.topic)],
+        updates,
         topics: vec![
             (definition.output.clone(), output),
             (definition.errors.clone(), default),
             (job.topic.clone(), job_topic_config(job.parallelism)),
         ],
     }
+}
+
+/// Checks that a client's share has room for a job. Without permissions, it holds all of them.
+fn check_share(view: &View, granted: Option<&Permissions>) -> Result<(), ServiceError> {
+    let is_own = |job: &JobEntry| {
+        granted.is_none_or(|granted| match &job.owner {
+            Some(owner) => owner.principal() == granted.principal(),
+            None => granted.allows_topics(Action::Manage, job.definition.output.as_str()),
+        })
+    };
+    let used = view.topics_with_prefix(JOB_PREFIX).count();
+    if JOBS.admits(used, 1, || JobEntry::all(view).filter(is_own).count()) {
+        return Ok(());
+    }
+    Err(ServiceError::Conflict(format!(
+        "the cluster has {used} jobs, and this client has its fair share; drop one first"
+    )))
 }
 
 /// Checks that a job, which was compiled against `basis`, can be added to `view`.
@@ -116,8 +149,11 @@ pub(super) fn check_job(view: &View, basis: &View, job: &JobEntry) -> Result<(),
     if view.topics.contains_key(&job.topic) {
         return conflict(format!("job '{name}' exists; drop it first, or use IF NOT EXISTS"));
     }
-    if view.topics_with_prefix(JOB_PREFIX).count() >= JOBS_MAX {
-        return conflict(format!("the cluster has {JOBS_MAX} jobs, the maximum; drop one first"));
+    if view.topics_with_prefix(JOB_PREFIX).count() >= JOBS.capacity() {
+        return conflict(format!(
+            "the cluster has {} jobs, the maximum; drop one first",
+            JOBS.capacity()
+        ));
     }
     for function in custom_functions(&definition.plan) {
         if FunctionDefinition::of(view, function) != FunctionDefinition::of(basis, function) {

@@ -11,6 +11,7 @@ use sprawl_core::tasks::jobs::{InputProgress, JOB_PREFIX, JobProgress, JobReply,
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::cluster::node::StatsByPartition;
 use sprawl_server_service::groups::commands::{CONCURRENT_COMMANDS_MAX, REPORT_WAIT, bad_reply};
+use sprawl_server_service::owners::ActorStatus;
 use sprawl_server_service::{Caller, ServiceError};
 use tokio::time::Instant;
 
@@ -29,6 +30,8 @@ pub enum JobState {
     Running,
     /// Stopped by a user, until it is resumed.
     Paused,
+    /// Waiting until its owner has a grant or a quota again.
+    Suspended,
     /// A task has stopped until the job is resumed.
     Failed,
     /// A task did not respond in time.
@@ -44,6 +47,8 @@ pub struct JobInfo {
     pub state: JobState,
     /// The reason why the job is failed or unavailable, or cannot make progress.
     pub error: Option<String>,
+    /// The owner, and the result of its check.
+    pub ownership: ActorStatus,
     /// The tasks that responded.
     pub tasks: Vec<TaskInfo>,
 }
@@ -85,12 +90,15 @@ pub fn input_lag(input: &InputProgress) -> u64 {
 }
 
 impl Jobs {
-    /// Describes the jobs whose output topic the caller may see, sorted by name.
+    /// Describes the jobs that the caller owns, or whose output topic it may see, sorted by name.
     pub async fn list_jobs(&self, caller: &Caller) -> Result<Vec<JobInfo>, ServiceError> {
         let visible = self.service.visibility(caller)?;
         self.service.catch_up_view().await;
         let view = self.service.view();
-        let jobs = JobEntry::all(&view).filter(|job| visible.has_topic(&job.definition.output));
+        let jobs = JobEntry::all(&view).filter(|job| {
+            visible.has_topic(&job.definition.output)
+                || self.service.is_owner(caller, job.owner.as_ref())
+        });
         let jobs = jobs.map(with_all_tasks).collect();
         Ok(self.inspect_jobs(jobs, REPORT_WAIT).await)
     }
@@ -99,7 +107,12 @@ impl Jobs {
     pub async fn describe_job(&self, caller: &Caller, name: &str) -> Result<JobInfo, ServiceError> {
         self.service.catch_up_view().await;
         let view = self.service.await_view(|view| JobEntry::find(view, name).is_some()).await;
-        let job = self.authorized_job(caller, &view, name, |topic| Need::DescribeTopic(topic))?;
+        let job = match JobEntry::find(&view, name) {
+            Some(job) if self.service.is_owner(caller, job.owner.as_ref()) => Some(job),
+            Some(_) | None => {
+                self.authorized_job(caller, &view, name, |topic| Need::DescribeTopic(topic))?
+            }
+        };
         Ok(self.inspect_job(job.ok_or_else(|| no_job(name))?).await)
     }
 
@@ -162,7 +175,10 @@ impl Jobs {
             future::join(self.service.partition_stats(partitions), reports).await;
         reports.sort_by(|(one, _), (other, _)| one.name.cmp(&other.name));
         let stats = stats.unwrap_or_default();
-        reports.into_iter().map(|(job, reports)| summarize(&view, &stats, job, reports)).collect()
+        let describe = |(job, reports): (JobEntry, _)| {
+            summarize(&view, &stats, job.ownership(&self.service, &view), job, reports)
+        };
+        reports.into_iter().map(describe).collect()
     }
 
     async fn ask_tasks(
@@ -196,14 +212,20 @@ fn with_all_tasks(job: JobEntry) -> (JobEntry, Vec<u32>) {
 fn summarize(
     view: &View,
     stats: &StatsByPartition,
+    ownership: ActorStatus,
     job: JobEntry,
     reports: TaskReports,
 ) -> JobInfo {
     let (mut tasks, mut silence) = (Vec::new(), None);
+    let mut is_passed = false;
     for (number, report) in reports {
         match report {
             Ok(mut progress) => {
-                progress.inputs.iter_mut().for_each(|input| update_bounds(view, stats, input));
+                for input in &mut progress.inputs {
+                    let position = input.offset;
+                    update_bounds(view, stats, input);
+                    is_passed |= input.offset > position;
+                }
                 tasks.push(TaskInfo { number, progress });
             }
             Err(ServiceError::OutcomeUnknown(_)) => {
@@ -217,9 +239,15 @@ fn summarize(
         (Some(failure), _) => (JobState::Failed, Some(failure)),
         (None, Some(silence)) => (JobState::Unavailable, Some(silence)),
         (None, None) if job.control.is_paused => (JobState::Paused, obstacle(view, &job, &tasks)),
-        (None, None) => (JobState::Running, obstacle(view, &job, &tasks)),
+        (None, None) => match &ownership.suspension {
+            Some(cause) => {
+                let loss = if is_passed { "; retention has passed the job's position" } else { "" };
+                (JobState::Suspended, Some(format!("{cause}{loss}")))
+            }
+            None => (JobState::Running, obstacle(view, &job, &tasks)),
+        },
     };
-    JobInfo { job, state, error, tasks }
+    JobInfo { job, state, error, ownership, tasks }
 }
 
 /// Replaces the end that a task last saw with the current one, and skips removed messages.

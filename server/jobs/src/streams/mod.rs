@@ -8,6 +8,7 @@ use std::sync::Arc;
 use sprawl_core::streams::Extensions;
 use sprawl_server_service::Service;
 
+mod admission;
 mod evaluator;
 #[cfg_attr(madsim, path = "simulated_extensions.rs")]
 mod extensions;
@@ -27,6 +28,8 @@ mod statement;
 mod tables;
 #[cfg(not(madsim))]
 mod wasm;
+#[cfg(not(madsim))]
+mod wasm_limits;
 
 pub use functions::{FunctionRequest, ModuleSource};
 pub use history::QueryPosition;
@@ -54,7 +57,12 @@ impl Jobs {
     /// Gives the node its decoders and custom functions, for which its jobs wait.
     pub fn start(service: Service) -> Self {
         let extensions = extensions::create(&service);
-        service.node().set_extensions(extensions.clone());
+        let admission =
+            admission::JobAdmission { service: service.downgrade(), inner: extensions.clone() };
+        service.node().set_extensions(Arc::new(admission));
+        service.register_actors(Arc::new(|service, view| {
+            job::JobEntry::all(view).map(|job| job.ownership(service, view)).collect()
+        }));
         let state = Arc::new(JobsState { extensions, slots: slots::QuerySlots::default() });
         Self { service, state }
     }

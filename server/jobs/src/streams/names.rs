@@ -1,15 +1,19 @@
-//! The topics, jobs and functions that one caller's statement can name.
+//! The topics, jobs and functions that one caller's statement can name, and the names that its
+//! jobs may take. A job's name stands for its output, so it shares the name space of topics.
 
 use std::cell::OnceCell;
 use std::sync::Arc;
 
+use sprawl_core::cluster::access::{AccessPolicy, Action, Permissions};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::TopicName;
-use sprawl_server_service::authorization::Visibility;
+use sprawl_server_service::authorization::{Need, Visibility};
 use sprawl_server_service::catalog::function_definition::FunctionDefinition;
+use sprawl_server_service::{Caller, ServiceError};
 use sprawl_sql::{Catalog, TopicEntry};
 
 use super::job::JobEntry;
+use crate::Jobs;
 
 /// The maximum number of topics among which an error looks for a similar name.
 const SUGGESTED_TOPICS_MAX: usize = 10_000;
@@ -33,7 +37,10 @@ impl Catalog for VisibleNames {
     }
 
     fn job(&self, name: &str) -> Option<sprawl_sql::JobEntry> {
-        let job = JobEntry::find(&self.view, name)?.definition;
+        let found = JobEntry::find(&self.view, name);
+        // The topic wins, because it has no other name. The job's rows are also in its output.
+        let job =
+            found.filter(|job| !has_name_of_topic(&self.view, &self.visible, job))?.definition;
         self.visible.has_topic(&job.output).then(|| sprawl_sql::JobEntry {
             output: job.output.clone(),
             is_table: job.is_table,
@@ -57,4 +64,53 @@ impl Catalog for VisibleNames {
     fn function_names(&self) -> Vec<String> {
         FunctionDefinition::all(&self.view).map(|(name, _)| name.to_owned()).collect()
     }
+}
+
+impl Jobs {
+    /// Checks that a new job takes no name that belongs to a topic or to another team.
+    pub(super) fn check_name_is_free(
+        &self,
+        caller: &Caller,
+        view: &View,
+        job: &JobEntry,
+    ) -> Result<(), ServiceError> {
+        let name = &job.name;
+        if is_granted(view.access(), name) {
+            self.service.authorize(caller, Need::Topics(Action::Manage, name))?;
+        }
+        if has_name_of_topic(view, &self.service.visibility(caller)?, job) {
+            let detail =
+                format!("topic '{name}' exists, and is not the job's output; rename the job");
+            return Err(ServiceError::Conflict(detail));
+        }
+        Ok(())
+    }
+
+    /// Returns whether a job's name belongs to the caller, and not to the job's owner. The job may
+    /// be older than the caller's grant.
+    pub(super) fn may_reclaim_name(&self, caller: &Caller, view: &View, job: &JobEntry) -> bool {
+        let (policy, name) = (view.access(), job.name.as_str());
+        let holds_name = |granted: Permissions| {
+            [Action::Manage, Action::Publish].iter().all(|one| granted.allows_topics(*one, name))
+        };
+        let of_owner =
+            job.owner.as_ref().and_then(|one| one.permissions(policy, self.service.now()).ok());
+        name != job.definition.output.as_str()
+            && self.service.permissions(caller).ok().flatten().is_some_and(holds_name)
+            && !of_owner.is_some_and(|granted| granted.allows_topics(Action::Manage, name))
+    }
+}
+
+/// Returns whether a job has the name of a visible topic other than its output.
+fn has_name_of_topic(view: &View, visible: &Visibility, job: &JobEntry) -> bool {
+    job.name.parse().is_ok_and(|name: TopicName| {
+        name != job.definition.output && view.topics.contains_key(&name) && visible.has_topic(&name)
+    })
+}
+
+/// Returns whether a role sets a name aside for some principal. A grant on all topics does not.
+fn is_granted(policy: &AccessPolicy, name: &str) -> bool {
+    let grants = policy.roles.values().flat_map(|role| &role.grants);
+    let mut patterns = grants.flat_map(|grant| &grant.topics).filter(|one| one.as_str() != ">");
+    patterns.any(|pattern| name.split('.').any(|principal| pattern.covers_topics(name, principal)))
 }

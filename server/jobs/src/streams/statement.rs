@@ -11,6 +11,7 @@ use sprawl_server_service::{Caller, ServiceError};
 use sprawl_sql::{JobKind, Listing, SqlError, Start, Statement};
 
 use super::job::no_job;
+use super::job_control::Intent;
 use super::job_status::JobInfo;
 use super::live::LiveQuery;
 use super::names::VisibleNames;
@@ -162,7 +163,7 @@ impl Jobs {
         kind: Option<JobKind>,
         if_exists: bool,
     ) -> Result<(), ServiceError> {
-        let Some(job) = self.job_to_change(caller, name).await? else {
+        let Some(job) = self.job_to_change(caller, name, Intent::Drop).await? else {
             return if if_exists { Ok(()) } else { Err(no_job(name)) };
         };
         let is_table = job.definition.is_table;

@@ -22,6 +22,11 @@ impl Service {
 }
 
 impl Visibility {
+    /// Returns whether the caller may see everything, as a monitor does.
+    pub fn is_complete(&self) -> bool {
+        self.0.is_none()
+    }
+
     /// Returns whether the caller may see a topic.
     pub fn has_topic(&self, topic: &TopicName) -> bool {
         self.0.as_ref().is_none_or(|granted| granted.sees_topic(topic.as_str()))

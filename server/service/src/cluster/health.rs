@@ -128,6 +128,7 @@ impl Service {
         }));
         findings.extend(self.check_certificates());
         findings.extend(self.check_audit());
+        findings.extend(self.check_actors());
         findings.extend(self.check_object_store().await);
         findings
     }
@@ -279,6 +280,19 @@ impl Service {
             skew.as_secs_f64()
         );
         Some(warning(HealthCode::ClockSkew, "clock", detail))
+    }
+
+    fn check_actors(&self) -> Option<HealthFinding> {
+        let named = self.actors().into_iter().filter_map(|one| {
+            Some(format!("{} {} ({})", one.actor.kind, one.actor.name, one.obstacle()?))
+        });
+        let named: Vec<String> = named.collect();
+        let detail = format!(
+            "{} suspended: {}; `sprawlctl owners list` shows all",
+            named.len(),
+            named[..named.len().min(NAMED_MAX)].join(", ")
+        );
+        (!named.is_empty()).then(|| warning(HealthCode::ActorsSuspended, "owners", detail))
     }
 
     fn check_seeds(&self) -> Option<HealthFinding> {

@@ -52,6 +52,8 @@ pub enum HealthCode {
     TlsReloadFailed,
     /// The audit log cannot be written.
     AuditLogUnwritable,
+    /// Jobs, connectors or other actors wait, because their owners lack a grant or a quota.
+    ActorsSuspended,
 }
 
 impl HealthCode {
@@ -83,6 +85,7 @@ impl HealthCode {
             Self::CaExpiring => "ca_expiring",
             Self::TlsReloadFailed => "tls_reload_failed",
             Self::AuditLogUnwritable => "audit_log_unwritable",
+            Self::ActorsSuspended => "actors_suspended",
         }
     }
 }

@@ -3,11 +3,13 @@
 //! The definitions are in the cluster metadata, and each node enforces them on its own clients.
 //! A request that no quota selects takes no lock here, and starts no task.
 
+mod actors;
 mod bucket;
 mod budget;
 mod connections;
 mod consume;
 mod creation;
+mod dead_letters;
 pub mod definitions;
 mod ledger;
 mod publish;
@@ -20,13 +22,14 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::time::Time;
 
 use crate::{Caller, Service};
+pub(crate) use budget::TopicScope;
 use budget::{Budget, Limit};
 pub(crate) use connections::ConnectionClaims;
 pub use publish::Write;
 
 /// The wait that is reported for a limit that only a deletion lifts. Front ends round it up to a
 /// minute.
-const CAPACITY_RETRY_AFTER: Duration = Duration::from_millis(59_999);
+pub(crate) const CAPACITY_RETRY_AFTER: Duration = Duration::from_millis(59_999);
 
 impl crate::ServiceError {
     /// Returns the time after which a rate quota admits a request that it has rejected.
@@ -72,6 +75,6 @@ impl Service {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use sprawl_core::cluster::access::{AccessName, GrantPattern};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{PartitionId, TopicName};
 
@@ -25,6 +26,23 @@ pub(super) struct StoredBytes {
     is_measuring: bool,
     pub(super) sizes: PartitionSizes,
     totals: BTreeMap<BudgetKey, u64>,
+    /// The patterns that the measurement covered, by quota.
+    pub(super) measured: MeasuredQuotas,
+    /// The bytes that this node's actors have written since the measurement.
+    pub(super) added: BTreeMap<BudgetKey, u64>,
+}
+
+type MeasuredQuotas = BTreeMap<AccessName, Vec<GrantPattern>>;
+
+impl StoredBytes {
+    /// Returns the measured size of a budget's topics.
+    pub(super) fn total(&mut self, view: &View, budget: &Budget) -> u64 {
+        if self.totals.len() >= TOTALS_MAX {
+            self.totals.clear();
+        }
+        let total = self.totals.entry(budget.key());
+        *total.or_insert_with(|| total_bytes(view, &budget.scope(), &self.sizes))
+    }
 }
 
 impl Service {
@@ -45,7 +63,7 @@ impl Service {
     }
 
     async fn keep_measuring(&self) {
-        while let Some(partitions) = self.limited_partitions() {
+        while let Some((partitions, quotas)) = self.limited_partitions() {
             if let Ok(mut sizes) = self.partition_sizes(&partitions).await {
                 let (mut usage, ..) = self.lock_usage();
                 // A partition whose leader does not report keeps its last size.
@@ -55,23 +73,27 @@ impl Service {
                 }
                 usage.storage.sizes = sizes;
                 usage.storage.totals.clear();
+                usage.storage.added.clear();
+                usage.storage.measured = quotas;
             }
             tokio::time::sleep(MEASURE_INTERVAL).await;
         }
     }
 
     /// Returns the partitions to measure. If no quota limits stored bytes, ends the measuring.
-    fn limited_partitions(&self) -> Option<BTreeSet<PartitionId>> {
+    fn limited_partitions(&self) -> Option<(BTreeSet<PartitionId>, MeasuredQuotas)> {
         let (mut usage, view, _) = self.lock_usage();
         let quotas = view.access().quotas.values();
         let limited = quotas.filter(|quota| quota.limits.stored_bytes.is_some());
-        let scopes: Vec<TopicScope> = limited.map(|quota| TopicScope::of(quota)).collect();
+        let (scopes, quotas): (Vec<TopicScope>, MeasuredQuotas) = limited
+            .map(|quota| (TopicScope::of(quota), (quota.name.clone(), quota.topics.clone())))
+            .unzip();
         if scopes.is_empty() {
             usage.storage = StoredBytes::default();
             return None;
         }
         drop(usage);
-        Some(scopes.iter().flat_map(|scope| partitions_in(&view, scope)).collect())
+        Some((scopes.iter().flat_map(|scope| partitions_in(&view, scope)).collect(), quotas))
     }
 
     /// Measures partitions. One is missing if neither its leader nor this node reports it.
@@ -95,12 +117,7 @@ impl Usage {
         budget: &Budget,
     ) -> Result<(), ServiceError> {
         let Some(limit) = budget.limit(Limit::StoredBytes) else { return Ok(()) };
-        let StoredBytes { sizes, totals, .. } = &mut self.storage;
-        if totals.len() >= TOTALS_MAX {
-            totals.clear();
-        }
-        let total = totals.entry(budget.key());
-        let stored = *total.or_insert_with(|| total_bytes(view, &budget.scope(), sizes));
+        let stored = self.storage.total(view, budget);
         if stored < limit {
             return Ok(());
         }

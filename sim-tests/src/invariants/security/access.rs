@@ -155,6 +155,35 @@ impl AccessHistory {
         }
     }
 
+    /// Checks DeadLetterNeedsGrant for the dead letter of a message. Any node may have sent it, so
+    /// one of them must have known a grant of the owner's role since the message was published.
+    pub(crate) fn on_dead_letter(&self, copy: (&str, Duration), role: &str, findings: &Findings) {
+        self.check_copy("DeadLetterNeedsGrant", copy, role, findings);
+    }
+
+    /// Checks JobNeedsGrant for a job's result of a message, in the same way.
+    pub(crate) fn on_job_result(&self, copy: (&str, Duration), role: &str, findings: &Findings) {
+        self.check_copy("JobNeedsGrant", copy, role, findings);
+    }
+
+    fn check_copy(
+        &self,
+        invariant: &'static str,
+        (id, now): (&str, Duration),
+        role: &str,
+        findings: &Findings,
+    ) {
+        self.on_stored(id, now, findings);
+        let Some(&Publish { sent, .. }) = self.publishes.get(id) else { return };
+        let mut held = self.policies.values().flat_map(|policies| {
+            &policies[policies.partition_point(|(since, _)| *since < sent).saturating_sub(1)..]
+        });
+        if !held.any(|(_, policy)| policy.role(role).is_some_and(|one| !one.grants.is_empty())) {
+            let detail = format!("{id} was copied, though the owner had no grant since {sent:?}");
+            findings.violated(invariant, detail);
+        }
+    }
+
     /// Checks a stream that is still open, on a node that no fault has interrupted.
     pub(crate) fn on_open_stream(&self, request: &Request, now: Duration, findings: &Findings) {
         let from = now.saturating_sub(STREAM_END_LIMIT).max(request.sent);
@@ -202,6 +231,17 @@ mod tests {
         }
         let wildcard = Request { need: consume("canary.b.*"), ..request(11) };
         assert_eq!(served(wildcard, 12), ["WildcardNeedsWholeGrant"]);
+    }
+
+    #[test]
+    fn dead_letter_needs_a_grant_after_its_publish() {
+        let copied = |published| {
+            let mut history = history();
+            history.on_publish("m", second(published), None);
+            violations_of(|findings| history.on_dead_letter(("m", second(22)), "role", findings))
+        };
+        assert_eq!(copied(19), HOLDS);
+        assert_eq!(copied(21), ["DeadLetterNeedsGrant"]);
     }
 
     #[test]

@@ -32,6 +32,12 @@ pub(crate) struct SecurityPlan {
     pub(crate) aimed_percent: u64,
     /// Percentage of starts that first try a wrong root key, or none.
     pub(crate) wrong_key_percent: u64,
+    /// Whether a client sends dead letters to a target whose owner loses its grants.
+    #[serde(default)]
+    pub(crate) rejects_messages: bool,
+    /// Whether a client feeds a SQL job whose owner loses its grants.
+    #[serde(default)]
+    pub(crate) runs_job: bool,
 }
 
 impl SecurityPlan {
@@ -49,6 +55,8 @@ impl SecurityPlan {
             rolls_out_tls: rng.percent(60) && tls_step < TLS_STEPS,
             aimed_percent: rng.pick(&[0, 5, 20]) * u64::from(has_faults),
             wrong_key_percent: 30,
+            runs_job: SimRng::new(seed, STREAM + 8).percent(30),
+            rejects_messages: SimRng::new(seed, STREAM + 7).percent(50),
         }
     }
 }

@@ -14,7 +14,7 @@ import { usePoll } from "../../lib/poll";
 import { href } from "../../lib/route";
 import { hasAccess } from "../../lib/session";
 import { textColumn } from "../security/parts";
-import { LastError, PauseButton, Status } from "../streams/status";
+import { LastError, ownerFacts, PauseButton, Status } from "../streams/status";
 import { lagColumns } from "./Mirrors";
 
 /** Longer than the 60 s that the node gives a switchover, and the time to undo it. */
@@ -115,6 +115,7 @@ function Details({ mirror }: { mirror: Mirror }) {
             ["Token secret", mirror.token_secret],
             ["Rate limit of a node", limit === null ? "None" : byteRate(limit)],
             ["Compression", mirror.compression],
+            ...ownerFacts("mirrors", mirror),
             ["Created", dateTime(mirror.created_at)],
           ]}
         />

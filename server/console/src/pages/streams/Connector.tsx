@@ -13,7 +13,7 @@ import { usePoll } from "../../lib/poll";
 import { href, navigate } from "../../lib/route";
 import { hasAccess } from "../../lib/session";
 import { isSource, lagOf, typeName } from "./Connectors";
-import { LastError, PauseButton, Status } from "./status";
+import { LastError, ownerFacts, PauseButton, Status } from "./status";
 
 function openDelete(connector: Connector): void {
   const { name } = connector;
@@ -59,6 +59,7 @@ function Details({ connector }: { connector: Connector }) {
                 "Dead-letter topic",
                 deadLetters && <Links section="messages" names={[deadLetters]} />,
               ],
+              ...ownerFacts("connectors", connector),
               ["Created", dateTime(connector.created_at)],
             ]}
           />

@@ -14,7 +14,7 @@ import { bytes, count, dateTime, words } from "../../lib/format";
 import { usePoll } from "../../lib/poll";
 import { href, navigate } from "../../lib/route";
 import { textColumn } from "../security/parts";
-import { LastError, PauseButton, Status } from "./status";
+import { LastError, ownerFacts, PauseButton, Status } from "./status";
 
 const INPUT_COLUMNS: Column<JobInput>[] = [
   textColumn("Topic", ({ topic }) => topic),
@@ -96,6 +96,7 @@ function Details({ job }: { job: Job }) {
               ["Errors topic", <Links section="messages" names={[job.errors_topic]} />],
               ["Parallelism", job.parallelism],
               ["Watermark", job.watermark === null ? null : dateTime(job.watermark)],
+              ...ownerFacts("jobs", job),
               ["Created", dateTime(job.created_at)],
             ]}
           />

@@ -1,13 +1,18 @@
-// The status of a job, connector or mirror, and the button that changes it.
+// The status and the owner of a job, connector or mirror, and the buttons that change them.
 
 import { path, send, toError } from "../../api/client";
+import type { Owned } from "../../api/owners";
 import { Badge, type Tone } from "../../components/Badge";
+import { openDialog } from "../../components/Dialog";
+import type { Fact } from "../../components/Facts";
+import { Form } from "../../components/Form";
 import { Notice } from "../../components/States";
 import type { Column } from "../../components/Table";
 import { toast } from "../../components/Toast";
 import { words } from "../../lib/format";
 import { refreshAll } from "../../lib/poll";
 import { href } from "../../lib/route";
+import { hasAccess, identity } from "../../lib/session";
 
 type Section = "jobs" | "connectors" | "mirrors";
 
@@ -55,4 +60,35 @@ export function PauseButton({ section, of: { name, status } }: { section: Sectio
       )
       .finally(refreshAll);
   return <button onClick={() => void change()}>{verb}</button>;
+}
+
+function openTakeOver(section: Section, name: string): void {
+  const action = async () => {
+    await send("POST", path`${section}/${name}/take-ownership`);
+    return `You own ${name}.`;
+  };
+  openDialog(
+    `Take over ${name}`,
+    <Form submit="Take over" action={action}>
+      <p>It then runs under your grants and quotas, also if it is suspended now.</p>
+    </Form>,
+  );
+}
+
+/** The owner, if authentication is on, and the quotas that limit the rate. */
+export function ownerFacts(section: Section, one: Process & Owned): Fact[] {
+  const me = identity.get();
+  const mayTake = one.owner !== me?.principal || one.suspension;
+  const isOffered =
+    mayTake && one.status !== "promoted" && (section === "jobs" || hasAccess("admin"));
+  const owner = (
+    <>
+      {one.owner ?? "None"}{" "}
+      {isOffered && <button onClick={() => openTakeOver(section, one.name)}>Take over</button>}
+    </>
+  );
+  return [
+    ["Owner", me?.authentication ? owner : null],
+    ["Rate quotas", one.rate_quotas?.join(", ") || null],
+  ];
 }

@@ -17,6 +17,7 @@ import { openEditTopic } from "./actions";
 import { KeyRanges } from "./KeyRanges";
 import { Partitions } from "./Partitions";
 import { Settings } from "./Settings";
+import { TopicActors } from "./TopicActors";
 import { TopicGroups } from "./TopicGroups";
 
 const TABS: [string, string][] = [
@@ -24,6 +25,7 @@ const TABS: [string, string][] = [
   ["partitions", "Partitions"],
   ["ranges", "Key ranges"],
   ["groups", "Consumer groups"],
+  ["actors", "Used by"],
   ["traffic", "Traffic"],
   ["settings", "Settings"],
 ];
@@ -81,6 +83,7 @@ function Details({ topic }: { topic: TopicDetails }) {
       {tab === "partitions" && <Partitions topic={topic} />}
       {tab === "ranges" && <KeyRanges topic={topic} />}
       {tab === "groups" && <TopicGroups topic={topic.name} />}
+      {tab === "actors" && <TopicActors topic={topic.name} />}
       {tab === "traffic" && <Traffic name={topic.name} />}
       {tab === "settings" && <Settings topic={topic} />}
     </>

@@ -21,13 +21,14 @@ const RESPONSE_BYTES_MAX: usize = 256 << 10;
 
 /// The `POST` routes that carry message traffic or only read; the login, which the service records;
 /// and SQL, whose handler records the statements that change a job.
-const UNRECORDED: [&str; 15] = [
+const UNRECORDED: [&str; 16] = [
     "/publish",
     "/publish/batch",
     "/topics/{topic}/messages",
     "/topics/{topic}/partitions/{partition}/append",
     "/subscriptions/{id}/ack",
     "/subscriptions/{id}/nack",
+    "/subscriptions/{id}/release",
     "/subscriptions/{id}/extend",
     "/subscriptions/{id}/heartbeat",
     "/offsets",
@@ -73,15 +74,20 @@ const OBJECTS: [(&str, &str); 29] = [
 ];
 
 /// The actions whose name does not follow from their route.
-const SPECIAL_ACTIONS: [(&str, &str); 12] = [
+const SPECIAL_ACTIONS: [(&str, &str); 17] = [
     ("/topics/{topic}/messages", "topic.purge"),
     ("/offsets/{topic}/{group}", "offsets.reset"),
     ("/auth/logout", "logout"),
+    ("/auth/tokens/{id}/rotate", "token.rotate"),
+    ("/auth/tokens/{id}/previous-secrets", "token.overlap.end"),
     ("/jobs/{name}/pause", "job.pause"),
+    ("/jobs/{name}/take-ownership", "job.take_ownership"),
     ("/jobs/{name}/resume", "job.resume"),
     ("/connectors/{name}/pause", "connector.pause"),
+    ("/connectors/{name}/take-ownership", "connector.take_ownership"),
     ("/connectors/{name}/resume", "connector.resume"),
     ("/mirrors/{name}/pause", "mirror.pause"),
+    ("/mirrors/{name}/take-ownership", "mirror.take_ownership"),
     ("/mirrors/{name}/resume", "mirror.resume"),
     ("/mirrors/{name}/promote", "mirror.promote"),
     ("/mirrors/{name}/failback", "mirror.failback"),
@@ -92,7 +98,7 @@ const SPECIAL_ACTIONS: [(&str, &str); 12] = [
 const SELECTED_BY_QUERY: [&str; 2] = ["topic.purge", "mqtt.retained.delete"];
 
 /// The fields of a response that are recorded. None of them ever holds a secret or a payload.
-const RECORDED_FIELDS: [&str; 26] = [
+const RECORDED_FIELDS: [&str; 27] = [
     "id",
     "name",
     "principal",
@@ -101,6 +107,7 @@ const RECORDED_FIELDS: [&str; 26] = [
     "grants",
     "members",
     "expires_at",
+    "previous_secrets",
     "topic",
     "topics",
     "group",

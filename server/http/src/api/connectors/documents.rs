@@ -6,6 +6,8 @@ use sprawl_server_formats::duration;
 use sprawl_server_jobs::connectors::{ConnectorInfo, ConnectorStatus, NewConnector};
 use utoipa::ToSchema;
 
+use crate::api::owners::{Suspension, owner_fields};
+
 /// The settings of a new connector.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -36,7 +38,7 @@ pub(super) struct Connector {
     kind: String,
     /// The topic that a sink reads, or that a source writes.
     topic: String,
-    /// The settings of the type, with their defaults.
+    /// The settings of the type, with their defaults. Empty unless the client is a monitor.
     #[schema(value_type = Object)]
     config: Box<RawValue>,
     /// `earliest` or `latest` for a sink, and `null` for a source.
@@ -44,7 +46,7 @@ pub(super) struct Connector {
     start: Option<&'static str>,
     /// The topic for messages that cannot be transferred.
     dead_letter_topic: String,
-    /// `running`, `paused`, `retrying`, `failed`, or `unavailable` if its partition has no leader.
+    /// `running`, `paused`, `suspended`, `retrying`, `failed`, or `unavailable` without a leader.
     status: &'static str,
     /// The reason why the connector is retrying or has failed, or `null`.
     #[schema(required = true)]
@@ -60,6 +62,12 @@ pub(super) struct Connector {
     dead_letters: Option<u64>,
     /// Time of creation (RFC 3339).
     created_at: String,
+    /// The principal whose grants and quotas apply, or `null` if there is none.
+    owner: Option<String>,
+    /// The reason why the owner may not run it, or `null`.
+    suspension: Option<Suspension>,
+    /// The owner's quotas that limit its rate.
+    rate_quotas: Vec<String>,
 }
 
 /// A list of connectors.
@@ -80,6 +88,7 @@ impl From<ConnectorDefinition> for NewConnector {
 
 impl From<ConnectorInfo> for Connector {
     fn from(info: ConnectorInfo) -> Self {
+        let (owner, suspension, rate_quotas) = owner_fields(&info.ownership);
         Self {
             name: info.name,
             kind: info.kind,
@@ -87,9 +96,13 @@ impl From<ConnectorInfo> for Connector {
             config: RawValue::from_string(info.config).unwrap_or_default(),
             start: info.starts_at_latest.map(|latest| if latest { "latest" } else { "earliest" }),
             dead_letter_topic: info.dead_letter_topic.to_string(),
+            owner,
+            suspension,
+            rate_quotas,
             status: match info.status {
                 ConnectorStatus::Running => "running",
                 ConnectorStatus::Paused => "paused",
+                ConnectorStatus::Suspended => "suspended",
                 ConnectorStatus::Retrying => "retrying",
                 ConnectorStatus::Failed => "failed",
                 ConnectorStatus::Unavailable => "unavailable",

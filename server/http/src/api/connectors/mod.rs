@@ -22,6 +22,7 @@ pub(super) fn routes() -> Router<ApiState> {
         .route("/connectors", get(list_connectors).post(create_connector))
         .route("/connectors/{name}", get(get_connector).delete(delete_connector))
         .route("/connectors/{name}/pause", post(pause_connector))
+        .route("/connectors/{name}/take-ownership", post(take_connector))
         .route("/connectors/{name}/resume", post(resume_connector))
 }
 
@@ -33,6 +34,7 @@ pub(super) fn routes() -> Router<ApiState> {
     get_connector,
     delete_connector,
     pause_connector,
+    take_connector,
     resume_connector
 ))]
 pub(super) struct ConnectorOperations;
@@ -133,6 +135,26 @@ async fn delete_connector(
     query.finish("force")?;
     connectors.delete_connector(&caller, &name, is_forced).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+/// Makes the client the owner of a connector, which then runs under its grants and quotas.
+#[utoipa::path(
+    post, path = "/connectors/{name}/take-ownership", tag = "connectors",
+    params(("name" = String, Path, description = "Connector name")),
+    responses(
+        (status = 200, description = "The connector", body = Connector),
+        (status = 404, description = "The connector does not exist", body = ProblemDocument),
+        (status = 409, description = "Authentication is off", body = ProblemDocument),
+        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+    )
+)]
+async fn take_connector(
+    State(connectors): State<Connectors>,
+    caller: Caller,
+    PathParam(name): PathParam,
+    _: NoQuery,
+) -> Result<Response, Problem> {
+    Ok(json(StatusCode::OK, &Connector::from(connectors.take_connector(&caller, &name).await?)))
 }
 
 /// Pauses a connector. It keeps its position.

@@ -10,6 +10,7 @@ use sprawl_server_mirrors::{
 use utoipa::ToSchema;
 
 use crate::api::codec::{byte_size, schema};
+use crate::api::owners::{Suspension, owner_fields};
 
 /// The compression of the messages on the link.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -124,7 +125,7 @@ pub(super) struct Mirror {
     /// Bytes per second that each node may receive.
     rate_limit: Option<u64>,
     compression: MirrorCompression,
-    /// `starting`, `running`, `paused`, `retrying`, `failed` or `promoted`.
+    /// `starting`, `running`, `paused`, `suspended`, `retrying`, `failed` or `promoted`.
     status: &'static str,
     /// The reason why the mirror has failed, is retrying, or could not copy a consumer or a schema.
     error: Option<String>,
@@ -138,6 +139,12 @@ pub(super) struct Mirror {
     last_contact: Option<String>,
     /// Time of creation.
     created_at: String,
+    /// The principal whose grants and quotas apply, or `null` if there is none.
+    owner: Option<String>,
+    /// The reason why the owner may not run it, or `null`.
+    suspension: Option<Suspension>,
+    /// The owner's quotas that limit its rate.
+    rate_quotas: Vec<String>,
     promotion: Option<PromotionReport>,
     /// The topics.
     mirrored: Vec<MirroredTopic>,
@@ -288,7 +295,10 @@ impl FailbackOptions {
 
 impl From<MirrorInfo> for Mirror {
     fn from(info: MirrorInfo) -> Self {
-        let MirrorInfo { mirror, status, error, last_contact, topics, conflicts, promotion } = info;
+        let (owner, suspension, rate_quotas) = owner_fields(&info.ownership);
+        let MirrorInfo {
+            mirror, status, error, last_contact, topics, conflicts, promotion, ..
+        } = info;
         let is_promoted = status == MirrorStatus::Promoted;
         let copied = topics.into_iter().map(|topic| MirroredTopic::new(topic, is_promoted));
         let mirrored: Vec<_> =
@@ -302,10 +312,14 @@ impl From<MirrorInfo> for Mirror {
             ca_pem,
             rate_limit,
             compression: if compresses { MirrorCompression::Zstd } else { MirrorCompression::None },
+            owner,
+            suspension,
+            rate_quotas,
             status: match status {
                 MirrorStatus::Starting => "starting",
                 MirrorStatus::Running => "running",
                 MirrorStatus::Paused => "paused",
+                MirrorStatus::Suspended => "suspended",
                 MirrorStatus::Retrying => "retrying",
                 MirrorStatus::Failed => "failed",
                 MirrorStatus::Promoted => "promoted",

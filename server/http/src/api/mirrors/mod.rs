@@ -27,6 +27,7 @@ pub(super) fn routes() -> Router<ApiState> {
         .route("/mirrors", get(list_mirrors).post(create_mirror))
         .route("/mirrors/{name}", get(get_mirror).patch(update_mirror).delete(delete_mirror))
         .route("/mirrors/{name}/pause", post(pause_mirror))
+        .route("/mirrors/{name}/take-ownership", post(take_mirror))
         .route("/mirrors/{name}/resume", post(resume_mirror))
         .route("/mirrors/{name}/promote", post(promote_mirror))
         .route("/mirrors/{name}/failback", post(fail_back))
@@ -43,6 +44,7 @@ pub(super) fn routes() -> Router<ApiState> {
     update_mirror,
     delete_mirror,
     pause_mirror,
+    take_mirror,
     resume_mirror,
     promote_mirror,
     fail_back,
@@ -169,6 +171,26 @@ async fn delete_mirror(
     query.finish("force")?;
     mirrors.delete_mirror(&caller, &name, is_forced).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+/// Makes the client the owner of a mirror, which then runs under its grants and quotas.
+#[utoipa::path(
+    post, path = "/mirrors/{name}/take-ownership", tag = "mirrors",
+    params(("name" = String, Path, description = "Mirror name")),
+    responses(
+        (status = 200, description = "The mirror", body = Mirror),
+        (status = 404, description = "The mirror does not exist", body = ProblemDocument),
+        (status = 409, description = "Authentication is off", body = ProblemDocument),
+        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+    )
+)]
+async fn take_mirror(
+    State(mirrors): State<Mirrors>,
+    caller: Caller,
+    PathParam(name): PathParam,
+    _: NoQuery,
+) -> Result<Response, Problem> {
+    Ok(json(StatusCode::OK, &Mirror::from(mirrors.take_mirror(&caller, &name).await?)))
 }
 
 /// Pauses a mirror. Its topics stay read-only.

@@ -44,6 +44,8 @@ enum Permission {
     Topic(Action),
     /// Publish or manage on a topic that only the service can determine.
     PublishOrManage,
+    /// Manage on the output of a job, or being its owner.
+    ManageOrOwn,
     DescribeTopic,
     Group(Action),
     DescribeGroup,
@@ -126,6 +128,7 @@ impl Permission {
             Self::AuditLog => "audit:consume".to_owned(),
             Self::Topic(action) => format!("topic:{}", action.name()),
             Self::PublishOrManage => "topic:publish|manage".to_owned(),
+            Self::ManageOrOwn => "topic:manage".to_owned(),
             Self::DescribeTopic => "topic:describe".to_owned(),
             Self::Group(action) => format!("group:{}", action.name()),
             Self::DescribeGroup => "group:describe".to_owned(),
@@ -154,7 +157,9 @@ impl Permission {
             Self::AdminOrOwnUser if param(&["name"]).is_some_and(|name| is_user(caller, name)) => {
                 CREDENTIAL
             }
-            Self::Index | Self::Authenticated | Self::PublishOrManage => CREDENTIAL,
+            Self::Index | Self::Authenticated | Self::PublishOrManage | Self::ManageOrOwn => {
+                CREDENTIAL
+            }
             Self::Monitor => Need::MONITOR,
             Self::Admin | Self::AdminOrOwnUser => Need::ADMIN,
             Self::AuditLog => Need::Topics(Action::Consume, AUDIT_TOPIC),

@@ -4,7 +4,7 @@ use sprawl_core::cluster::access::Action::{Consume, Manage, Publish};
 
 use super::Permission::{
     self, Admin, AdminOrOwnUser, AuditLog, Authenticated, DescribeGroup, DescribeTopic, Group,
-    Index, Monitor, Public, PublishOrManage, Topic, Unsubscribe,
+    Index, ManageOrOwn, Monitor, Public, PublishOrManage, Topic, Unsubscribe,
 };
 
 /// The method, path and permission of each route. A route that is missing here is denied.
@@ -39,6 +39,7 @@ pub(super) const ROUTES: &[(&str, &str, Permission)] = &[
     ("GET", "/subscriptions/{id}/ws", Group(Consume)),
     ("POST", "/subscriptions/{id}/ack", Group(Consume)),
     ("POST", "/subscriptions/{id}/nack", Group(Consume)),
+    ("POST", "/subscriptions/{id}/release", Group(Consume)),
     ("POST", "/subscriptions/{id}/extend", Group(Consume)),
     ("POST", "/subscriptions/{id}/heartbeat", Group(Consume)),
     ("POST", "/subscriptions/{id}/seek", Group(Manage)),
@@ -59,11 +60,13 @@ pub(super) const ROUTES: &[(&str, &str, Permission)] = &[
     ("GET", "/mqtt/retained", Monitor),
     ("DELETE", "/mqtt/retained", Admin),
     // Streaming SQL
+    ("GET", "/owners", Authenticated),
     ("POST", "/sql", Authenticated),
     ("GET", "/jobs", Authenticated),
     ("GET", "/jobs/{name}", DescribeTopic),
-    ("DELETE", "/jobs/{name}", Topic(Manage)),
-    ("POST", "/jobs/{name}/pause", Topic(Manage)),
+    ("DELETE", "/jobs/{name}", ManageOrOwn),
+    ("POST", "/jobs/{name}/pause", ManageOrOwn),
+    ("POST", "/jobs/{name}/take-ownership", Topic(Manage)),
     ("POST", "/jobs/{name}/resume", Topic(Manage)),
     ("GET", "/tables/{name}/rows", Topic(Consume)),
     ("GET", "/functions", Monitor),
@@ -72,10 +75,10 @@ pub(super) const ROUTES: &[(&str, &str, Permission)] = &[
     ("DELETE", "/functions/{name}", Admin),
     // Schema registry
     ("GET", "/registry/schemas/types", Authenticated),
-    ("GET", "/registry/schemas/ids/{id}", Authenticated),
-    ("GET", "/registry/schemas/ids/{id}/schema", Authenticated),
-    ("GET", "/registry/schemas/ids/{id}/subjects", Authenticated),
-    ("GET", "/registry/schemas/ids/{id}/versions", Authenticated),
+    ("GET", "/registry/schemas/ids/{id}", DescribeTopic),
+    ("GET", "/registry/schemas/ids/{id}/schema", DescribeTopic),
+    ("GET", "/registry/schemas/ids/{id}/subjects", DescribeTopic),
+    ("GET", "/registry/schemas/ids/{id}/versions", DescribeTopic),
     ("GET", "/registry/subjects", Authenticated),
     ("POST", "/registry/subjects/{subject}", DescribeTopic),
     ("DELETE", "/registry/subjects/{subject}", Topic(Manage)),
@@ -99,11 +102,12 @@ pub(super) const ROUTES: &[(&str, &str, Permission)] = &[
     ("PUT", "/registry/mode/{subject}", Topic(Manage)),
     ("DELETE", "/registry/mode/{subject}", Topic(Manage)),
     // Connectors
-    ("GET", "/connectors", Monitor),
+    ("GET", "/connectors", Authenticated),
     ("POST", "/connectors", Admin),
-    ("GET", "/connectors/{name}", Monitor),
+    ("GET", "/connectors/{name}", DescribeTopic),
     ("DELETE", "/connectors/{name}", Admin),
     ("POST", "/connectors/{name}/pause", Admin),
+    ("POST", "/connectors/{name}/take-ownership", Admin),
     ("POST", "/connectors/{name}/resume", Admin),
     // Mirrors
     ("GET", "/mirrors", Monitor),
@@ -112,6 +116,7 @@ pub(super) const ROUTES: &[(&str, &str, Permission)] = &[
     ("PATCH", "/mirrors/{name}", Admin),
     ("DELETE", "/mirrors/{name}", Admin),
     ("POST", "/mirrors/{name}/pause", Admin),
+    ("POST", "/mirrors/{name}/take-ownership", Admin),
     ("POST", "/mirrors/{name}/resume", Admin),
     ("POST", "/mirrors/{name}/promote", Admin),
     ("POST", "/mirrors/{name}/failback", Admin),
@@ -166,6 +171,8 @@ pub(super) const ROUTES: &[(&str, &str, Permission)] = &[
     ("GET", "/auth/tokens/{id}", Admin),
     ("PATCH", "/auth/tokens/{id}", Admin),
     ("DELETE", "/auth/tokens/{id}", Admin),
+    ("POST", "/auth/tokens/{id}/rotate", Admin),
+    ("DELETE", "/auth/tokens/{id}/previous-secrets", Admin),
     ("GET", "/auth/users", Admin),
     ("POST", "/auth/users", Admin),
     ("GET", "/auth/users/{name}", Admin),

@@ -14,6 +14,7 @@ use utoipa::ToSchema;
 use crate::api::codec::query::{NoQuery, PathParam};
 use crate::api::codec::{body, byte_size, decode, schema};
 use crate::api::json;
+use crate::api::owners::{Suspension, owner_fields};
 use crate::problem::{Problem, ProblemDocument};
 
 /// A continuous query that writes its results to a topic. Its figures cover the tasks that
@@ -28,7 +29,7 @@ pub(crate) struct Job {
     sql: String,
     /// The plan in words.
     plan: String,
-    /// `running`, `paused`, `failed`, or `unavailable` if a task did not respond in time.
+    /// `running`, `paused`, `suspended`, `failed`, or `unavailable` if a task did not respond.
     status: &'static str,
     /// The reason why the job has failed, is unavailable or makes no progress; otherwise `null`.
     #[schema(required = true)]
@@ -43,6 +44,12 @@ pub(crate) struct Job {
     parallelism: u32,
     /// Time of creation (RFC 3339).
     created_at: String,
+    /// The principal whose grants and quotas apply, or `null` if there is none.
+    owner: Option<String>,
+    /// The reason why the owner may not run it, or `null`.
+    suspension: Option<Suspension>,
+    /// The owner's quotas that limit its rate.
+    rate_quotas: Vec<String>,
     /// Number of messages that some task has yet to read.
     lag: u64,
     /// Event time below which windows are closed, in epoch milliseconds, or `null`.
@@ -99,6 +106,7 @@ pub(crate) struct ResumeOptions {
 
 impl From<JobInfo> for Job {
     fn from(info: JobInfo) -> Self {
+        let (owner, suspension, rate_quotas) = owner_fields(&info.ownership);
         let (job, definition, tasks) = (&info.job, &info.job.definition, &info.tasks);
         let sum = |figure: fn(&JobProgress) -> u64| tasks.iter().map(|t| figure(&t.progress)).sum();
         Self {
@@ -106,9 +114,13 @@ impl From<JobInfo> for Job {
             kind: if definition.is_table { "table" } else { "stream" },
             sql: definition.sql.clone(),
             plan: definition.explanation.clone(),
+            owner,
+            suspension,
+            rate_quotas,
             status: match info.state {
                 JobState::Running => "running",
                 JobState::Paused => "paused",
+                JobState::Suspended => "suspended",
                 JobState::Failed => "failed",
                 JobState::Unavailable => "unavailable",
             },
@@ -192,6 +204,26 @@ pub(crate) async fn drop_job(
 ) -> Result<Response, Problem> {
     jobs.drop_job(&caller, &name).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// Makes the client the owner of a job, which then runs under its grants and quotas.
+#[utoipa::path(
+    post, path = "/jobs/{name}/take-ownership", tag = "streams",
+    params(("name" = inline(schema::Name), Path, description = "Job name")),
+    responses(
+        (status = 200, description = "The job", body = Job),
+        (status = 404, description = "The job does not exist", body = ProblemDocument),
+        (status = 409, description = "Authentication is off", body = ProblemDocument),
+        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+    )
+)]
+pub(crate) async fn take_job(
+    State(jobs): State<Jobs>,
+    caller: Caller,
+    PathParam(name): PathParam,
+    _: NoQuery,
+) -> Result<Response, Problem> {
+    Ok(json(StatusCode::OK, &Job::from(jobs.take_job(&caller, &name).await?)))
 }
 
 /// Pauses a job. It keeps its state and its positions.

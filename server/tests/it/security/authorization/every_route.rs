@@ -75,6 +75,8 @@ impl Fixture {
         eventually("a stable group", || {
             (admin.get("/consumer-groups/team")["state"] == "stable").then_some(())
         });
+        let schema = json!({"schema": "\"long\""});
+        admin.expect(200, "POST /registry/subjects/orders-key/versions", schema);
         admin.node.token_with(json!({"name": "sample"}));
         let user = json!({"name": "sample", "password": "a long password", "roles": []});
         admin.expect(201, "POST /auth/users", user);
@@ -90,8 +92,9 @@ impl Fixture {
             Some("registry") => "1",
             _ => "sample",
         };
-        // A job that does not exist needs the permissions on the topic of its name.
-        let is_job = template.starts_with("/jobs/") || template.starts_with("/tables/");
+        // A missing job or connector needs the permissions on the topic of its name.
+        let is_job =
+            ["/jobs/", "/tables/", "/connectors/"].iter().any(|one| template.starts_with(one));
         let values = [
             ("{id}", id),
             ("{topic}", "orders"),
@@ -126,6 +129,7 @@ impl Fixture {
             "/subscriptions/{id}" => json!({"max_deliver": 9}),
             "/subscriptions/{id}/ack"
             | "/subscriptions/{id}/nack"
+            | "/subscriptions/{id}/release"
             | "/subscriptions/{id}/extend" => {
                 json!({"tokens": [self.ack_token]})
             }

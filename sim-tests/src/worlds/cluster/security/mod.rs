@@ -5,8 +5,11 @@
 
 mod administrator;
 mod client;
+mod dead_letters;
+mod job_owner;
 mod operator;
 mod token_holder;
+mod token_rotator;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -84,6 +87,13 @@ impl SecurityWorkload {
             self.clients.spawn(client().administer(slot));
             self.clients.spawn(client().send_requests(slot));
             self.clients.spawn(client().open_streams(slot));
+        }
+        self.clients.spawn(client().rotate_tokens());
+        if self.deployment.plan.rejects_messages {
+            self.clients.spawn(client().reject_messages());
+        }
+        if self.deployment.plan.runs_job {
+            self.clients.spawn(client().feed_job());
         }
     }
 

@@ -9,7 +9,7 @@ impl MetricWriter {
         let ConnectorMetrics { running, retrying, failed, .. } = *metrics;
         let counts = [("running", running), ("retrying", retrying), ("failed", failed)];
         let samples = counts.into_iter().map(|(status, count)| (status, Gauge(count)));
-        let help = "Connectors on this node, without the paused ones";
+        let help = "Connectors on this node, without the paused and suspended ones";
         self.family(("sprawl_connectors", help), "status", samples);
         let help = "Messages that sinks wrote and that sources read";
         self.counter("sprawl_connector_messages", help, metrics.messages);

@@ -18,6 +18,7 @@ mod kafka;
 mod mirrors;
 mod mqtt;
 mod object_store;
+mod owners;
 mod peer_security;
 mod quotas;
 mod requests;
@@ -199,7 +200,9 @@ pub(super) async fn snapshot(
     out.audit(service);
     out.last_backup(service.last_backup());
     out.groups(&groups);
+    out.owners(service);
     out.quotas(&service.quota_metrics());
+    out.pools(&service.pool_rejections());
     out.storage(storage);
     out.encryption(service, caller);
     if let Some(usage) = object_store {

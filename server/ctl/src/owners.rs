@@ -1,0 +1,66 @@
+//! `sprawlctl owners`: lists the owners of jobs, connectors and mirrors, and takes them over.
+
+use std::time::Duration;
+
+use clap::Subcommand;
+use reqwest::Method;
+use serde_json::Value;
+use sprawl_core::ids::TopicName;
+
+use crate::client::Client;
+use crate::output::{self, Format, plain};
+use crate::show;
+
+/// The time for which a failed request is retried.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The subcommands of `owners`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Lists what you own, and what reads or writes your topics; the default
+    List {
+        /// List only what reads or writes this topic
+        #[arg(short, long)]
+        topic: Option<TopicName>,
+    },
+    /// Makes you the owner, so that your grants and quotas apply
+    Take {
+        /// The kind of object
+        #[arg(value_parser = ["job", "connector", "mirror"])]
+        kind: String,
+        /// Its name
+        name: TopicName,
+    },
+}
+
+/// Runs a subcommand of `owners`.
+pub(crate) async fn owners(
+    client: &Client,
+    command: Option<Command>,
+    format: Format,
+) -> anyhow::Result<bool> {
+    match command.unwrap_or(Command::List { topic: None }) {
+        Command::List { topic } => {
+            let query = topic.map(|topic| format!("?topic={topic}")).unwrap_or_default();
+            show::one(client, &format!("/owners{query}"), list, format).await
+        }
+        Command::Take { kind, name } => {
+            let (node, path) =
+                (client.with_retries(RETRY_TIMEOUT), format!("/{kind}s/{name}/take-ownership"));
+            let response = node.request(Method::POST, &path, None, Duration::ZERO).await?;
+            let text = format!("{kind} {name} belongs to {}", plain(&response["owner"]));
+            output::result(&response, &text, format)?;
+            Ok(true)
+        }
+    }
+}
+
+fn list(response: &Value) -> anyhow::Result<()> {
+    let titles = ["KIND", "NAME", "OWNER", "READS", "WRITES", "SUSPENDED"];
+    let mut rows = vec![titles.map(str::to_owned).to_vec()];
+    for actor in response["actors"].as_array().into_iter().flatten() {
+        let fields = ["kind", "name", "owner", "reads", "writes"].map(|name| &actor[name]);
+        rows.push(fields.into_iter().chain([&actor["suspension"]["detail"]]).map(plain).collect());
+    }
+    output::table(&rows)
+}

@@ -1,0 +1,45 @@
+//! Admits the steps of this node's jobs under the grants and quotas of their owners.
+
+use std::sync::Arc;
+
+use sprawl_core::cluster::access::{Action, Actor, Allowance, Traffic};
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::ids::{PartitionId, TopicName};
+use sprawl_core::streams::{Extensions, FormatError, Value};
+use sprawl_server_service::owners::WeakService;
+
+/// The extensions that the tasks of jobs get.
+#[derive(Debug)]
+pub(super) struct JobAdmission {
+    pub(super) service: WeakService,
+    pub(super) inner: Arc<dyn Extensions>,
+}
+
+impl Extensions for JobAdmission {
+    fn to_json(&self, view: &View, payload: &[u8]) -> Result<String, FormatError> {
+        self.inner.to_json(view, payload)
+    }
+
+    fn to_json_for_job(
+        &self,
+        view: &View,
+        task: PartitionId,
+        payload: &[u8],
+    ) -> Result<String, FormatError> {
+        self.inner.to_json_for_job(view, task, payload)
+    }
+
+    fn call(&self, view: &View, name: &str, arguments: &[Value]) -> (Result<Value, String>, u64) {
+        self.inner.call(view, name, arguments)
+    }
+
+    fn admit(&self, job: &Actor) -> Option<Allowance> {
+        self.service.upgrade()?.admit_actor(job).ok()
+    }
+
+    fn charge(&self, job: &Actor, action: Action, topic: &TopicName, used: Traffic) {
+        if let Some(service) = self.service.upgrade() {
+            service.charge_actor(job, action, topic, used);
+        }
+    }
+}
