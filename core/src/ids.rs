@@ -285,6 +285,24 @@ impl Source {
     pub const NODE: Self = Self(0);
     /// The source of the appends of tasks, which share the admission queue with clients.
     pub const TASKS: Self = Self(1);
+    /// The bit that marks a publish which must not create its topic.
+    const NO_CREATION: u64 = 1 << 63;
+
+    /// Returns the source for a publish that was admitted only for an existing topic (rule Z12).
+    #[must_use]
+    pub fn without_creation(self) -> Self {
+        Self(self.0 | Self::NO_CREATION)
+    }
+
+    /// Returns the client alone, without the mark of [`Self::without_creation`].
+    #[must_use]
+    pub fn client(self) -> Self {
+        Self(self.0 & !Self::NO_CREATION)
+    }
+
+    pub(crate) fn may_create_topics(self) -> bool {
+        self == self.client()
+    }
 }
 
 name! {

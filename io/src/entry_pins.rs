@@ -32,7 +32,7 @@ impl EntryPins {
     /// Pins the topics of one client's request that do not exist or are already pinned. Returns
     /// `None` if there are none, or if no message has a key or producer.
     pub(crate) fn pin(&self, view: &View, items: &[PublishRequest]) -> Option<Pinned> {
-        let source = items.iter().find(|item| is_ordered(item))?.source;
+        let source = items.iter().find(|item| is_ordered(item))?.source.client();
         let mut all = self.lock();
         let own = all.get(&source);
         let needs_pin = |topic: &&TopicName| {

@@ -27,6 +27,7 @@ use crate::call::{Call, ShardSenders, describe, enqueue};
 #[doc(hidden)]
 pub use crate::compat::handle::*;
 use crate::data_dir::Identity;
+use crate::dead_letter_link::DeadLetterLink;
 use crate::driver::tasks::ExtensionSlot;
 use crate::entry_pins::EntryPins;
 use crate::halt::{HaltCause, HaltRecord};
@@ -58,6 +59,7 @@ pub struct NodeHandle {
     pub(crate) pins: EntryPins,
     pub(crate) stats: mpsc::Sender<Call<Vec<PartitionId>, Vec<PartitionStats>>>,
     pub(crate) monitor: MonitorLink,
+    pub(crate) dead_letters: Arc<[DeadLetterLink]>,
     pub(crate) raft_status: WatchReceiver<RaftStatus>,
     pub(crate) wait_reason: WatchReceiver<Option<String>>,
     pub(crate) membership: WatchReceiver<Arc<Membership>>,
@@ -132,6 +134,12 @@ impl NodeHandle {
     #[must_use]
     pub fn traffic(&self) -> &Counters {
         &self.traffic
+    }
+
+    /// The handles on the dead letters of each shard.
+    #[must_use]
+    pub fn dead_letter_links(&self) -> &[DeadLetterLink] {
+        &self.dead_letters
     }
 
     /// The interface for sampling this node, and for calling the monitors of others.

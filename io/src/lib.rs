@@ -16,6 +16,9 @@ pub mod clock;
 mod compat;
 pub mod contacts;
 pub mod data_dir;
+pub mod dead_letter_link;
+#[cfg(not(madsim))]
+pub mod directory;
 mod discovery;
 mod driver;
 pub mod encryption;
@@ -32,6 +35,8 @@ pub mod partition_stats;
 pub mod peer;
 pub mod raft;
 pub mod reclaim;
+#[cfg(not(madsim))]
+pub mod reload;
 pub mod seeds;
 mod spawn;
 pub mod start;

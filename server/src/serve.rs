@@ -9,7 +9,7 @@ use std::time::Duration;
 use sprawl_io::handle::NodeHandle;
 use sprawl_server_http::api;
 use sprawl_server_http::api::{ApiState, ClientListener, ListenerProtocol};
-use sprawl_server_http::net::connection::{ConnectionContext, serve_connection};
+use sprawl_server_http::net::connection::{ConnectionContext, PING_INTERVAL, serve_connection};
 use sprawl_server_jobs::{Connectors, Jobs};
 use sprawl_server_kafka::Kafka;
 use sprawl_server_mirrors::Mirrors;
@@ -131,6 +131,7 @@ pub async fn serve_protocols(
     let shutdown = CancellationToken::new();
     let service = Service::new(node, settings, features, shutdown.clone());
     let jobs = Jobs::start(service.clone());
+    service.register_actors(Arc::new(Service::dead_letter_actors));
     service.start_monitor();
     service.start_audit();
     service.start_insight();
@@ -143,15 +144,18 @@ pub async fn serve_protocols(
     let metric_export = api::start_metric_export(&state);
     if let Some(listener) = listeners.health {
         let router = api::health_router(state.clone(), origins.clone());
-        let ctx = ConnectionContext { router, limits, stopping: CancellationToken::new() };
+        let (ping_interval, stopping) = (PING_INTERVAL, CancellationToken::new());
+        let ctx = ConnectionContext { router, limits, ping_interval, stopping };
         let slots = Arc::new(Semaphore::new(HEALTH_CONNECTIONS_MAX));
         tokio::spawn(accept_loop(listener, slots, service.clone(), ctx, spawn_plain));
     }
     let slots = ConnectionSlots::new(limits.connections_max);
     let mqtt_slots =
         ConnectionSlots::new(protocols.mqtt_connections_max.unwrap_or(MQTT_CONNECTIONS_DEFAULT));
+    service.limit_mqtt_connections(mqtt_slots.count);
     let acceptor = Acceptor { service: &service, security: &security, shutdown: &shutdown };
-    let accepting = acceptor.http(listeners.api, &slots, api::router(state, origins.clone()));
+    let accepting =
+        acceptor.http(listeners.api, &slots, api::router(state, origins.clone()), PING_INTERVAL);
     service.advertise_kafka(protocols.kafka.as_ref().map(|(_, address)| address.clone()));
     let kafka = protocols.kafka.map(|(listener, _)| {
         let kafka = Kafka::new(service.clone(), protocols.kafka_default_partitions);
@@ -163,7 +167,8 @@ pub async fn serve_protocols(
     });
     #[cfg(not(madsim))]
     let grpc = protocols.grpc.map(|listener| {
-        acceptor.http(listener, &slots, sprawl_server_grpc::router(service.clone()))
+        let router = sprawl_server_grpc::router(service.clone());
+        acceptor.http(listener, &slots, router, sprawl_server_service::net::liveness::PING_INTERVAL)
     });
     #[cfg(madsim)]
     let grpc = None::<std::future::Pending<Infallible>>;
@@ -174,6 +179,7 @@ pub async fn serve_protocols(
         never = if_on(kafka) => match never {},
         never = if_on(mqtt) => match never {},
         never = if_on(grpc) => match never {},
+        never = service.meter_dead_letters() => match never {},
     }
     shutdown.cancel();
     let closed = futures_util::future::join(slots.drained(), mqtt_slots.drained());
@@ -226,13 +232,14 @@ impl Acceptor<'_> {
         listener: TcpListener,
         slots: &ConnectionSlots,
         router: axum::Router,
+        ping_interval: std::time::Duration,
     ) -> Infallible {
         #[cfg(not(madsim))]
         let spawn = api_connection_server(self.security.tls.clone());
         #[cfg(madsim)]
         let spawn = spawn_plain;
         let (limits, stopping) = (*self.service.limits(), self.shutdown.clone());
-        let ctx = ConnectionContext { router, limits, stopping };
+        let ctx = ConnectionContext { router, limits, ping_interval, stopping };
         accept_loop(listener, slots.free.clone(), self.service.clone(), ctx, spawn).await
     }
 

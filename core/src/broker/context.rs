@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::activity::ActivityMeter;
 use super::command::{CommandResponse, CursorPosition};
+use super::dead_letter_gate::DeadLetterGate;
 use super::delivery::{
     DELIVERY_BYTES_MAX, DeadLetter, InputTime, OffsetRange, PullOrigin, Reservation,
 };
@@ -206,6 +207,7 @@ pub(crate) struct ShardResources {
     /// The latest cluster metadata.
     pub(crate) view: Arc<View>,
     pub(crate) dead_letters: DeadLetters,
+    pub(crate) dead_letter_gate: DeadLetterGate,
     pub(crate) range_calls: RangeCalls,
     pub(crate) clock: ClusterClock,
 }

@@ -4,6 +4,7 @@ pub mod activity;
 pub mod admission;
 pub mod command;
 mod context;
+pub mod dead_letter_gate;
 pub mod delivery;
 pub mod event;
 pub mod log;

@@ -6,6 +6,7 @@ pub mod consensus;
 pub mod control;
 pub mod controller;
 pub mod creation;
+pub mod dead_letter_route;
 pub mod dht;
 pub mod event;
 pub mod gossip;

@@ -17,7 +17,7 @@ use crate::harness::{Disk, Node, draft, subscription, topic};
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Returns the id and headers of every message in a topic.
-fn read_topic(node: &mut Node, topic: &str) -> Vec<(String, Vec<(String, String)>)> {
+pub(crate) fn read_topic(node: &mut Node, topic: &str) -> Vec<(String, Vec<(String, String)>)> {
     let (partition, count_max, wait) = (0, 1_000, Duration::ZERO);
     let (topic, from) = (topic.parse().expect("valid name"), FetchFrom::Offset(Offset(0)));
     let id = node.request(Request::Fetch { topic, partition, from, count_max, wait });
@@ -133,7 +133,7 @@ fn dead_letters_of_one_partition_do_not_starve_another() {
 }
 
 /// Dead-letters all messages of one pull, and returns their number.
-fn reject(node: &mut Node) -> u32 {
+pub(crate) fn reject(node: &mut Node) -> u32 {
     let leased = tokens(node);
     let count = settle(node, leased, Settlement::Nack { delay: None, dead_letter: true });
     node.sync();
@@ -205,4 +205,26 @@ fn dead_letter_keeps_original_attributes_and_does_not_expire() {
         let header = (format!("Sprawl-Dead-{name}"), value.to_owned());
         assert!(dead.envelope.headers.contains(&header), "{:?}", dead.envelope.headers);
     }
+}
+
+#[test]
+fn subscription_of_a_dead_letter_topic_gives_up_and_leaves_the_message_there() {
+    let mut node = subscribed(DeliveryPatch::default());
+    node.publish("poison");
+    node.sync();
+    assert_eq!(reject(&mut node), 1);
+    node.request_control(ControlRequest::Unsubscribe { id: subscription() });
+    node.sync();
+    let delivery = DeliveryPatch { max_deliver: Some(2), ..DeliveryPatch::default() };
+    node.subscribe_to("_dead.>".parse().expect("a pattern"), StartFrom::Earliest, delivery);
+    node.sync();
+    for expected in [1, 1, 0] {
+        let leased = tokens(&mut node);
+        assert_eq!(settle(&mut node, leased, NACK), expected);
+        node.sync();
+    }
+    let partitions = node.shards.iter().flat_map(|shard| shard.status().partitions);
+    let pending: Vec<u64> =
+        partitions.flat_map(|one| one.backlogs).map(|one| one.pending).collect();
+    assert_eq!((pending, read_topic(&mut node, "_dead.orders").len()), (vec![0], 1));
 }

@@ -10,6 +10,7 @@ mod compaction;
 mod control_plane;
 mod creation_limits;
 mod cursors;
+mod dead_letter_routes;
 mod dead_letters;
 mod delivery;
 mod failover;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use sprawl_core::broker::Shard;
 use sprawl_core::broker::activity::Activity;
+use sprawl_core::broker::dead_letter_gate::{Allowances, UsageByTopic};
 use sprawl_core::broker::event::{
     ArchiveDone, ArchiveWork, Message, RemoteRead, ShardEffect, ShardInput, TaskOutcome,
 };
@@ -60,6 +61,8 @@ pub(crate) enum Completion {
     Undelivered(SubscriptionId, Vec<AckToken>),
     /// The monitor asks for the activity since its previous request.
     Sample(oneshot::Sender<Activity>),
+    /// The service layer renews the allowances of dead letters, and asks for their usage.
+    Allowances(Allowances, oneshot::Sender<UsageByTopic>),
     /// A call to a task finished.
     Task(RequestId, TaskOutcome),
 }
@@ -248,8 +251,9 @@ where
 
     fn on_request(&mut self, request: Request, reply: oneshot::Sender<Response>) {
         let mut pulled_subscription = None;
-        if let Request::Pull { subscription, .. } | Request::PullAfter { subscription, .. } =
-            &request
+        if let Request::Pull { subscription, .. }
+        | Request::PullAfter { subscription, .. }
+        | Request::Prefetch { subscription, .. } = &request
         {
             pulled_subscription = Some(subscription.clone());
         }
@@ -290,6 +294,14 @@ where
                 self.on_request(Request::Settle { subscription, tokens, verdict }, discarded_reply);
             }
             Completion::Task(id, outcome) => self.handle(ShardInput::TaskDone { id, outcome }),
+            Completion::Allowances(allowances, reply) => {
+                let has_work = !allowances.is_empty();
+                // The service layer stops waiting only at shutdown.
+                let _ = reply.send(self.runner.machine.renew_dead_letter_allowances(allowances));
+                if has_work {
+                    self.handle(ShardInput::Woke);
+                }
+            }
             Completion::Sample(reply) => {
                 // The monitor may have stopped waiting.
                 let _ = reply.send(self.runner.machine.take_activity());

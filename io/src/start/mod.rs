@@ -28,6 +28,7 @@ use crate::archive::{Archive, ArchiveClient, MetadataUploader};
 use crate::call::{ExitReason, ShardSenders};
 use crate::clock::Clock;
 use crate::data_dir::{Directory, Identity, IdentityError, Name};
+use crate::dead_letter_link::DeadLetterLink;
 use crate::discovery::Discovery;
 use crate::driver::inbound::{InboundLanes, ShardInbound};
 use crate::driver::tasks::{ExtensionSlot, TaskLink};
@@ -308,6 +309,7 @@ struct RunningShards {
     inbound: Vec<ShardInbound>,
     reports: mpsc::UnboundedReceiver<(ShardId, Report)>,
     activity: Vec<ActivitySource>,
+    dead_letters: Arc<[DeadLetterLink]>,
     extensions: ExtensionSlot,
 }
 
@@ -372,8 +374,7 @@ where
         let client = |archive| ArchiveClient::new(archive, self.keys.clone(), view.clone());
         let archive = options.archive.clone().map(client);
         let running = self.spawn_shards(node, &links, replicas, options, archive.as_ref());
-        let RunningShards { senders: shards, updates, inbound, reports, activity, extensions } =
-            running;
+        let RunningShards { senders: shards, updates, inbound, reports, activity, .. } = running;
         let ClusterLinks { network, peers, raft, traffic, gossip, fence, .. } = links;
         let (me, io) = ((identity.disk, view.clone()), (network.clone(), links.stats_requests));
         let (monitor, port) = MonitorLink::new(activity);
@@ -416,7 +417,8 @@ where
             identity: Arc::new(identity),
             view,
             view_version,
-            extensions,
+            extensions: running.extensions,
+            dead_letters: running.dead_letters,
             control,
             shards,
             pins: crate::entry_pins::EntryPins::default(),
@@ -465,6 +467,7 @@ where
         let (answers, extensions) = (task_answers(&inboxes), ExtensionSlot::default());
         let tasks =
             TaskLink::new(io, senders.clone(), answers, self.stop.clone(), extensions.clone());
+        let dead_letters = inboxes.iter().map(|(_, to)| dead_letter_link(to.clone())).collect();
         let mut activity: Vec<ActivitySource> = Vec::new();
         for (number, (inbox, completions)) in (0..).zip(inboxes) {
             let samples = completions.clone();
@@ -485,7 +488,8 @@ where
             let driver = ShardLoop::new(shard, me, inbox, io, archive.cloned(), writer, outbox);
             spawn_task(&self.stop, driver.run());
         }
-        RunningShards { senders, updates: control_updates, inbound, reports, activity, extensions }
+        let updates = control_updates;
+        RunningShards { senders, updates, inbound, reports, activity, dead_letters, extensions }
     }
 }
 
@@ -512,4 +516,11 @@ fn shard_budget(budget: ShardOptions, shards: u16) -> ShardOptions {
         older_rate: budget.older_rate.map(|rate| rate.div_ceil(parts)),
         ..budget
     }
+}
+
+fn dead_letter_link(completions: mpsc::UnboundedSender<shard::Completion>) -> DeadLetterLink {
+    // If the shard has stopped, the caller sees that `reply` is dropped.
+    DeadLetterLink(Arc::new(move |allowances, reply| {
+        drop(completions.send(shard::Completion::Allowances(allowances, reply)));
+    }))
 }

@@ -128,7 +128,8 @@ fn print<const N: usize>(
 
 fn describe(session: &Value) -> anyhow::Result<()> {
     let names = ["client_id", "connected", "node", "expiry", "queued", "has_will"];
-    show::fields(names.into_iter().map(|name| (name, &session[name])))?;
+    let paused = session.get("will_paused").map(|reason| ("will_paused", reason));
+    show::fields(names.into_iter().map(|name| (name, &session[name])).chain(paused))?;
     output::line("")?;
     show::items(&session["subscriptions"], ["FILTER", "QOS"], ["filter", "qos"])
 }

@@ -256,7 +256,10 @@ async fn describe(
     }
     let summary = ["name", "message_count", "subscribers"].map(|name| (name, &described[name]));
     let config = described["config"].as_object().into_iter().flatten();
-    show::fields(summary.into_iter().chain(config.map(|(name, value)| (name.as_str(), value))))?;
+    let config = config.map(|(name, value)| (name.as_str(), value));
+    let route = ["dead_letter_owner", "dead_letter_paused"].into_iter();
+    let route = route.filter_map(|name| Some((name, described.get(name)?)));
+    show::fields(summary.into_iter().chain(config).chain(route))?;
     output::line("")?;
     let partitions = described.get_mut("partitions").and_then(Value::as_array_mut);
     for range in partitions.into_iter().flatten().filter_map(|one| one.get_mut("key_range")) {

@@ -90,6 +90,7 @@ struct Submitter<'a> {
     ctx: &'a RequestContext<'a>,
     quota: &'a Arc<ClientQuota>,
     acks: i16,
+    transactional_id: Option<&'a str>,
     /// The time until which a batch may wait for a publish quota.
     deadline: Instant,
     throttle: Duration,
@@ -106,8 +107,17 @@ pub(crate) async fn submit(
 ) -> PendingProduce {
     let deadline = Instant::now() + duration(request.timeout_ms).min(WAIT_MAX);
     let (acks, throttle) = (request.acks, Duration::ZERO);
-    let mut submitter =
-        Submitter { ctx, quota, acks, deadline, throttle, has_bomb: false, wasted: 0 };
+    let transactional_id = request.transactional_id.as_ref().map(|id| id.as_str());
+    let mut submitter = Submitter {
+        ctx,
+        quota,
+        acks,
+        transactional_id,
+        deadline,
+        throttle,
+        has_bomb: false,
+        wasted: 0,
+    };
     let mut topics = Vec::with_capacity(request.topic_data.len());
     for topic in request.topic_data {
         let mut batches = Vec::with_capacity(topic.partition_data.len());
@@ -147,6 +157,9 @@ impl Submitter<'_> {
         self.wasted += 1;
         loop {
             let records = self.decode(batch.clone())?;
+            if records.is_transactional {
+                self.authorize_transaction()?;
+            }
             let keyless = target.missing_keys(&records.messages).take(RECORD_ERRORS_MAX);
             let mut invalid: Vec<i32> = keyless.map(|index| index as i32).collect();
             match self.start(&target, records, &mut invalid).await {
@@ -160,6 +173,13 @@ impl Submitter<'_> {
                 Err(error) => self.await_quota(error).await?,
             }
         }
+    }
+
+    /// Checks that the producer may still use the transactional id that its request names.
+    fn authorize_transaction(&self) -> Result<(), Rejection> {
+        let Some(id) = self.transactional_id else { return Ok(()) };
+        let allowed = self.ctx.kafka.authorize_transactional_id(self.ctx.caller, id).map(drop);
+        allowed.map_err(|error| Rejection::new(error::classify(&error, Scope::Transaction), &error))
     }
 
     fn decode(&mut self, batch: Bytes) -> Result<NewRecords, Rejection> {

@@ -68,7 +68,9 @@ impl Mirrors {
                 ReplyBody::Consumers(self.export_consumers(caller, &view, &topics).await?)
             }
             SourceAction::Subjects => ReplyBody::Subjects(self.service.export_subjects(caller)?),
-            SourceAction::Schema => ReplyBody::Schema(self.service.export_schema(request.number)?),
+            SourceAction::Schema => {
+                ReplyBody::Schema(self.service.export_schema(caller, request.number)?)
+            }
             SourceAction::Promotion => {
                 ReplyBody::Promotion(self.promotion_record(caller, request).await?)
             }
@@ -227,7 +229,10 @@ impl Mirrors {
         drop(
             timeout(FETCH_WAIT, select_all(positions.iter().map(|one| Box::pin(wait(one))))).await,
         );
-        Ok(self.read_mirror_pages(caller, &positions, bytes_max).await)
+        let pages = self.read_mirror_pages(caller, &positions, bytes_max).await;
+        // The grant may have been revoked during the wait (rule Z3).
+        self.readable(caller, &request.positions, FETCH_PARTITIONS_MAX)?;
+        Ok(pages)
     }
 
     async fn read_mirror_pages(

@@ -39,7 +39,9 @@ impl QueuedMessages {
     /// The client that sent the messages.
     pub(crate) fn source(&self) -> Source {
         match self {
-            Self::Separate(messages) => messages.first().map_or(Source::NODE, |one| one.1.source),
+            Self::Separate(messages) => {
+                messages.first().map_or(Source::NODE, |one| one.1.source.client())
+            }
             Self::Atomic(_, batch) => batch.source,
             Self::Produced(_, batch) => batch.source,
         }

@@ -10,6 +10,7 @@ use crate::broker::log::{
     Body, CacheRead, Draft, Envelope, ExtendedMessage, Header, PublishOptions, PublishRequest,
     Record,
 };
+use crate::cluster::dead_letter_route::DeadLetterRoute;
 use crate::cluster::topic::dead_letters;
 use crate::ids::{IdHash, MessageId, Sequence, Source, TopicName};
 use crate::zoo::{Bug, planted};
@@ -32,7 +33,7 @@ const ATTRIBUTES: [&str; 3] = ["Sprawl-Dead-Ttl", "Sprawl-Dead-Producer", "Spraw
 
 impl Partition {
     /// The topic that receives this topic's dead letters, if there is one.
-    pub(super) fn dead_letter_topic(&self) -> Option<TopicName> {
+    fn dead_letter_topic(&self) -> Option<TopicName> {
         let own = dead_letters(&self.view.topic)?;
         Some(self.view.config.dead_letter_topic.clone().unwrap_or(own))
     }
@@ -42,10 +43,21 @@ impl Partition {
         while ctx.may_write()
             && let Some(dead_letter) = self.deliveries.next_dead_letter()
         {
+            if self.dead_letter_topic().is_none() {
+                // The message is already in a dead-letter topic, and stays there. A copy in another
+                // one would return to a subscription to `_dead.>` without end.
+                let source = DeadLetterSource { partition: self.view.id, dead_letter };
+                self.on_dead_letter_done(&source, true, ctx);
+                continue;
+            }
             if ctx.resources.dead_letters.pending() >= DEAD_LETTERS_MAX {
                 self.deliveries.defer_dead_letter(dead_letter);
                 ctx.resources.dead_letters.defer(self.view.id);
                 return;
+            }
+            let (gate, view) = (&mut ctx.resources.dead_letter_gate, &ctx.resources.view);
+            if !gate.admit((self.view.id, &self.view.topic), view, ctx.now.wall) {
+                return self.deliveries.defer_dead_letter(dead_letter);
             }
             match self.replica.read(dead_letter.offset, 1, 0) {
                 CacheRead::Hit(records) => {
@@ -68,6 +80,9 @@ impl Partition {
     ) {
         let now = ctx.now.since_start;
         let original = record.filter(|record| record.header().offset == dead_letter.offset);
+        let Some(source) = original.as_ref().and_then(|one| self.confirm_route(one, ctx)) else {
+            return self.deliveries.on_dead_letter_done(&dead_letter, false, now);
+        };
         let body = original.map(|record| (*record.header(), record.body()));
         let made = body.and_then(|(header, body)| {
             Some((header, self.dead_letter_of(&dead_letter, &header, body.ok()?)?))
@@ -82,8 +97,24 @@ impl Partition {
         let origin = DeadLetterSource { partition: self.view.id, dead_letter };
         let options =
             PublishOptions { priority: header.timing.priority, ..PublishOptions::default() };
-        let request = PublishRequest { source: Source::NODE, topic, draft, terms: options };
+        let request = PublishRequest { source, topic, draft, terms: options };
         ctx.resources.dead_letters.push(origin, DeadLetterMessage { request, extended });
+    }
+
+    /// Returns the source under which a dead letter is sent, unless its route is now paused.
+    fn confirm_route(&self, original: &Record, ctx: &mut Context<'_>) -> Option<Source> {
+        let (gate, view) = (&mut ctx.resources.dead_letter_gate, &ctx.resources.view);
+        // While a view is being applied, this partition may still have the previous target.
+        let current = view.topics.get(&self.view.topic).map(|one| &one.config.dead_letter_topic);
+        if current.is_some_and(|target| *target != self.view.config.dead_letter_topic) {
+            return None;
+        }
+        let Some(route) = DeadLetterRoute::of(view, &self.view.topic) else {
+            return Some(Source::NODE);
+        };
+        let may_create = route.owner.is_none() || !view.topics.contains_key(&route.target);
+        let source = if may_create { Source::NODE } else { Source::NODE.without_creation() };
+        gate.confirm(&route, original.len(), view, ctx.now.wall).then_some(source)
     }
 
     /// Builds the dead letter for a message, in the message's own form. Its id is derived from its

@@ -278,7 +278,7 @@ impl Partition {
         // forever.
         if let Some(max) = self.view.config.message_bytes_max
             && bytes > max as usize
-            && source != Source::NODE
+            && source.client() != Source::NODE
         {
             return Err(Refused::PayloadTooLarge(self.view.topic.clone(), max));
         }

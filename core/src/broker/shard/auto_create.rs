@@ -35,10 +35,10 @@ impl Shard {
         if !self.resources.context(ctx.now, ctx.effects).may_write() {
             return self.reject(reply, Refused::DiskFull, ctx);
         }
-        let report = creation_request(&message);
+        let report = message.source.may_create_topics().then(|| creation_request(&message));
         let deadline = self.topic_deadline(&message, ctx.now.since_start);
         match self.topic_waiters.push(reply, message, deadline) {
-            Ok(()) => ctx.effects.push(ShardEffect::Report(report)),
+            Ok(()) => ctx.effects.extend(report.map(ShardEffect::Report)),
             Err(error) => self.reject(reply, error, ctx),
         }
     }
@@ -95,6 +95,10 @@ impl Shard {
         // A view from before this boot may lack any number of topics.
         if message.source == Source::NODE || !self.is_registered_in(&self.view) {
             return Ok(());
+        }
+        if !message.source.may_create_topics() {
+            // The client's retry is checked against the permissions and quotas for a new topic.
+            return Err(Refused::NotReady);
         }
         let policy = &self.resources.options.creation;
         policy.check_auto_create(&message.topic)?;

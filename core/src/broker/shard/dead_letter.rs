@@ -2,6 +2,7 @@
 
 use super::{InputContext, Shard};
 use crate::broker::command::{AppendBatch, Command, PartitionCommand};
+use crate::broker::dead_letter_gate::{Allowances, UsageByTopic};
 use crate::broker::event::ShardEffect;
 use crate::broker::log::{ExtendedMessage, PublishRequest};
 use crate::broker::partition::DEAD_LETTERS_MAX;
@@ -11,6 +12,19 @@ use crate::error::Refused;
 use crate::ids::RequestId;
 
 impl Shard {
+    /// Replaces the numbers of dead letters that quotas allow, and returns the usage since the
+    /// previous call. Those that have waited start with the next input.
+    pub fn renew_dead_letter_allowances(&mut self, allowances: Allowances) -> UsageByTopic {
+        self.resources.dead_letter_gate.renew(allowances)
+    }
+
+    /// Retries the partitions whose dead letters have waited for a grant or an allowance.
+    pub(super) fn resume_dead_letters(&mut self, ctx: &mut InputContext<'_>) {
+        while let Some(id) = self.resources.dead_letter_gate.pop_released() {
+            self.with_partition(id, ctx, |partition, ctx| partition.start_dead_letters(ctx));
+        }
+    }
+
     pub(super) fn publish_dead_letters(&mut self, ctx: &mut InputContext<'_>) {
         while let Some((id, message)) =
             self.resources.dead_letters.start_next(|| self.request_ids.allocate())
@@ -38,7 +52,7 @@ impl Shard {
             return self.reject(reply, Refused::NotReady, ctx);
         };
         let command = Command::Append(AppendBatch {
-            source: route.source,
+            source: route.source.client(),
             messages: vec![message],
             writer: None,
             expected_offset: None,

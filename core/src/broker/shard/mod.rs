@@ -303,6 +303,7 @@ impl Shard {
     fn finish_input(&mut self, ctx: &mut InputContext<'_>) {
         self.drain_admission(ctx);
         self.publish_load_event(ctx);
+        self.resume_dead_letters(ctx);
         loop {
             self.release_settlements(ctx);
             self.complete_watches(ctx);

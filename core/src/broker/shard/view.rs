@@ -25,6 +25,7 @@ impl Shard {
     pub(super) fn on_view(&mut self, view: Arc<View>, ctx: &mut InputContext<'_>) {
         let old = std::mem::replace(&mut self.view, view.clone());
         self.resources.view = view.clone();
+        self.resources.dead_letter_gate.on_view();
         if !self.is_registered_in(&view) {
             return;
         }

@@ -97,7 +97,14 @@ impl SessionCoordinator {
         let done = |()| SessionReply::Done;
         let result = match request {
             SessionRequest::Connect(connect) => {
-                sessions.connect(&connect, ctx).map(SessionReply::Connected)
+                sessions.connect(&connect, None, ctx).map(SessionReply::Connected)
+            }
+            SessionRequest::ConnectAs(connect, owner) => {
+                sessions.connect(&connect, Some(&owner), ctx).map(SessionReply::Connected)
+            }
+            SessionRequest::ExplainWill(client) => {
+                let paused = sessions.find(&client).and_then(|one| one.will_pause.as_ref());
+                Ok(SessionReply::WillPaused(paused.map(ToString::to_string)))
             }
             SessionRequest::Update(update) => {
                 sessions.update(update, ctx).map(SessionReply::Updated)
@@ -159,10 +166,13 @@ impl SessionCoordinator {
 fn admit(request: SessionRequest, ctx: &TaskContext<'_>) -> Result<SessionRequest, Refused> {
     match &request {
         // The connection would count as broken at once.
-        SessionRequest::Connect(connect) if has_ended(connect.connection.node, ctx.view) => {
+        SessionRequest::Connect(connect) | SessionRequest::ConnectAs(connect, _)
+            if has_ended(connect.connection.node, ctx.view) =>
+        {
             return Err(Refused::NotReady);
         }
         SessionRequest::Connect(_)
+        | SessionRequest::ConnectAs(..)
         | SessionRequest::Update(_)
         | SessionRequest::Disconnect(_)
         | SessionRequest::DeleteRetained(_)
@@ -171,6 +181,7 @@ fn admit(request: SessionRequest, ctx: &TaskContext<'_>) -> Result<SessionReques
         | SessionRequest::ReadRetained(_)
         | SessionRequest::ListSessions { .. }
         | SessionRequest::DescribeSession(_)
+        | SessionRequest::ExplainWill(_)
         | SessionRequest::Statistics(_) => {}
     }
     Ok(request)

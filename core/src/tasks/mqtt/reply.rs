@@ -34,6 +34,8 @@ pub enum SessionReply {
     Statistics(SessionStatistics),
     /// The request failed, and had no effect.
     Refused(SessionError),
+    /// The reply to `ExplainWill`: the reason, if the will is due and waits for a grant.
+    WillPaused(Option<String>),
 }
 
 /// The reason for [`SessionReply::Refused`].

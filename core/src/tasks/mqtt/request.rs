@@ -8,6 +8,7 @@ use super::message::MqttMessage;
 use super::subscription::{LogPosition, MqttSubscription};
 use crate::broker::command::{Command, PartitionCommand, TaskCall};
 use crate::broker::request::Request;
+use crate::cluster::access::Owner;
 use crate::cluster::topic::TopicConfig;
 use crate::ids::{Boot, DiskId, Epoch, IdHash, TopicName};
 use crate::mqtt_topic::{MqttTopic, TopicFilter};
@@ -64,6 +65,10 @@ pub enum SessionRequest {
     DeleteSession(String),
     /// Reads the statistics of this partition.
     Statistics(u32),
+    /// A `Connect` whose will needs a grant of this owner (rule Z11). Needs feature level 7.
+    ConnectAs(Box<Connect>, Box<Owner>),
+    /// Asks why the will of the session with this client id waits. Needs feature level 7.
+    ExplainWill(String),
 }
 
 /// The number of a connection among all that one partition has accepted. It is never reused.
@@ -244,10 +249,13 @@ impl SessionRequest {
     #[must_use]
     pub fn partition(&self) -> u32 {
         match self {
-            Self::Connect(connect) => Self::partition_of(&connect.client),
+            Self::Connect(connect) | Self::ConnectAs(connect, _) => {
+                Self::partition_of(&connect.client)
+            }
             Self::Update(Update { client, .. })
             | Self::Disconnect(Disconnect { client, .. })
             | Self::DescribeSession(client)
+            | Self::ExplainWill(client)
             | Self::DeleteSession(client) => Self::partition_of(client),
             Self::Watch(Watch { partition, .. })
             | Self::ListSessions { partition, .. }
@@ -259,8 +267,13 @@ impl SessionRequest {
     /// Builds the shard request that reaches the task from any node.
     #[must_use]
     pub fn to_request(&self) -> Request {
-        let is_idempotent =
-            !matches!(self, Self::Connect(_) | Self::DeleteSession(_) | Self::DeleteRetained(_));
+        let is_idempotent = !matches!(
+            self,
+            Self::Connect(_)
+                | Self::ConnectAs(..)
+                | Self::DeleteSession(_)
+                | Self::DeleteRetained(_)
+        );
         let call = TaskCall { request: wire::encode(self).into(), is_idempotent };
         Request::Command(Box::new(PartitionCommand {
             topic: sessions_topic(),

@@ -48,6 +48,8 @@ pub(super) enum Part {
     Subscription = b's',
     /// The will.
     Will = b'w',
+    /// The owner of the will, from feature level 7.
+    WillOwner = b'x',
 }
 
 impl Part {

@@ -13,6 +13,7 @@ use super::request::{Connect, ConnectionId, EXPIRY_NEVER, SessionEpoch, Will};
 use super::rows::{self, Part, SessionId};
 use super::subscription::MqttSubscription;
 use super::trie::FilterTrie;
+use crate::cluster::access::{Actor, Owner, Suspension};
 use crate::mqtt_topic::TopicFilter;
 use crate::tasks::runtime::TaskContext;
 use crate::time::{Time, WallTime};
@@ -54,6 +55,8 @@ pub(super) struct Session {
     /// The number of the client's packet ids that await PUBREL.
     pub(super) unreleased: u32,
     pub(super) will_at: Option<Time>,
+    /// The grant for which a will that is due waits.
+    pub(super) will_pause: Option<Box<Suspension>>,
     pub(super) expires_at: Option<Time>,
 }
 
@@ -79,6 +82,7 @@ impl Session {
             queue: Queue::load(row.id, row.sent_below, ctx),
             unreleased: ctx.scan(&Part::Unreleased.key(row.id, &[])).count() as u32,
             will_at: None,
+            will_pause: None,
             expires_at: None,
             row,
         };
@@ -93,12 +97,14 @@ impl Session {
     pub(super) fn attach(
         &mut self,
         connect: &Connect,
+        owner: Option<&Owner>,
         epoch: SessionEpoch,
         ctx: &mut TaskContext<'_>,
     ) -> Connected {
         self.discard_will(ctx);
         if let Some(will) = &connect.will {
             rows::write(&self.will_key(), will, ctx);
+            owner.iter().for_each(|owner| rows::write(&self.will_owner_key(), owner, ctx));
         }
         self.row = SessionRow {
             epoch,
@@ -137,9 +143,16 @@ impl Session {
         self.save(ctx);
     }
 
-    /// Moves the will, if there is one, to the outbox (rule H7).
+    /// Moves the will, if there is one, to the outbox (rule H7). If its owner may not publish it,
+    /// it stays in the session (rule Z11).
     pub(super) fn publish_will(&mut self, ctx: &mut TaskContext<'_>) {
         let Some(will) = rows::read::<Will>(&self.will_key(), ctx) else { return };
+        let (owner, writes) = (rows::read(&self.will_owner_key(), ctx), vec![will.topic.clone()]);
+        let actor = Actor::new("will", &self.client, owner, Vec::new(), writes);
+        if let Err(reason) = actor.check_grants(ctx.view.access(), ctx.now.wall) {
+            self.will_pause = Some(Box::new(reason));
+            return;
+        }
         self.discard_will(ctx);
         if !ctx.is_table_full() && outbox::publish(&will.topic, &will.message, ctx).is_ok() {
             rows::count(|all| &mut all.wills, 1, ctx);
@@ -150,7 +163,10 @@ impl Session {
 
     pub(super) fn discard_will(&mut self, ctx: &mut TaskContext<'_>) {
         rows::delete(&self.will_key(), ctx);
-        (self.row.will_delay_secs, self.will_at) = (None, None);
+        if ctx.get(&self.will_owner_key()).is_some() {
+            rows::delete(&self.will_owner_key(), ctx);
+        }
+        (self.row.will_delay_secs, self.will_at, self.will_pause) = (None, None, None);
     }
 
     /// Frees a packet id of the client.
@@ -235,6 +251,10 @@ impl Session {
 
     fn will_key(&self) -> Vec<u8> {
         Part::Will.key(self.row.id, &[])
+    }
+
+    fn will_owner_key(&self) -> Vec<u8> {
+        Part::WillOwner.key(self.row.id, &[])
     }
 
     /// Derives the timers from the row. Only a new leader finds that wall-clock time has passed.

@@ -16,14 +16,18 @@ use super::rows::{
 };
 use super::session::{Session, SessionRow, SubscriptionIndex};
 use super::watchers::Watchers;
+use crate::cluster::access::Owner;
 use crate::cluster::metadata::View;
+use crate::fair_share::FairShare;
+use crate::ids::ChangeIndex;
 use crate::tasks::runtime::{CallId, TaskContext};
 use crate::time::Time;
 use crate::wire;
 use crate::zoo::{Bug, planted};
 
-/// The maximum number of sessions in a partition.
+/// The maximum number of sessions of one principal in a partition.
 pub const SESSIONS_MAX: usize = 50_000;
+const SESSIONS: FairShare = FairShare::above(SESSIONS_MAX);
 /// The maximum stored size of a will in bytes.
 pub const WILL_BYTES_MAX: usize = 256 << 10;
 
@@ -41,6 +45,8 @@ pub(super) struct Sessions {
     ended: BTreeSet<SessionId>,
     fanout: Option<Fanout>,
     watchers: Watchers,
+    /// The revision of the access policy in the latest view.
+    policy: ChangeIndex,
 }
 
 impl Sessions {
@@ -67,6 +73,7 @@ impl Sessions {
     pub(super) fn connect(
         &mut self,
         connect: &Connect,
+        owner: Option<&Owner>,
         ctx: &mut TaskContext<'_>,
     ) -> Result<Connected, SessionError> {
         self.check_connect(connect, ctx)?;
@@ -86,7 +93,7 @@ impl Sessions {
         rows::write(rows::LAST_EPOCH, &epoch.0, ctx);
         let mut session =
             resumed.unwrap_or_else(|| Box::new(Session::create(connect, epoch.0, ctx)));
-        let connected = session.attach(connect, epoch, ctx);
+        let connected = session.attach(connect, owner, epoch, ctx);
         self.watchers.on_opened(connect.connection);
         self.by_client.insert(connect.client.clone(), session.row.id);
         self.insert(session);
@@ -146,8 +153,17 @@ impl Sessions {
         self.watchers.watch(call, (node, cursor), list, ctx);
     }
 
-    /// Marks the connections of the nodes whose runs have ended as broken.
+    /// Marks the connections of the nodes whose runs have ended as broken, and retries the
+    /// paused wills if grants have changed.
     pub(super) fn on_view(&mut self, view: &View) {
+        if std::mem::replace(&mut self.policy, view.access().revision) != self.policy {
+            let paused = self.by_id.values().filter(|one| one.will_pause.is_some());
+            for id in paused.map(|one| one.row.id).collect::<Vec<_>>() {
+                let Some(mut session) = self.take(id) else { continue };
+                session.will_at = Some(Time(0));
+                self.insert(session);
+            }
+        }
         let mut next = self.by_connection.keys().next();
         while let Some(all) = next.map(|connection| connections_of(connection.node)) {
             if has_ended(all.start().node, view) {
@@ -248,7 +264,10 @@ impl Sessions {
     pub(super) fn check(&self) -> Result<(), String> {
         let (sessions, clients) = (self.by_id.len(), self.by_client.len());
         let (connections, timers) = (self.by_connection.len(), self.timers.len());
-        if sessions == clients && connections + timers <= sessions && sessions <= SESSIONS_MAX {
+        if sessions == clients
+            && connections + timers <= sessions
+            && sessions <= SESSIONS.capacity()
+        {
             return Ok(());
         }
         Err(format!(
@@ -268,11 +287,15 @@ impl Sessions {
         if self.by_connection.contains_key(&connect.connection) {
             return Err(SessionError::Superseded);
         }
+        let held = || self.by_id.values().filter(|one| one.row.owner == connect.owner).count();
         let is_full = match self.find(&connect.client) {
             Some(found) if found.row.owner != connect.owner => return Err(SessionError::NotOwner),
             // A known client frees space when it connects, so it is admitted for longer.
             Some(_) => connect.will.is_some() && ctx.is_table_full(),
-            None => self.by_id.len() >= SESSIONS_MAX || ctx.table_bytes() >= GROWTH_TABLE_BYTES_MAX,
+            None => {
+                !SESSIONS.admits(self.by_id.len(), 1, held)
+                    || ctx.table_bytes() >= GROWTH_TABLE_BYTES_MAX
+            }
         };
         if is_full { Err(SessionError::Full) } else { Ok(()) }
     }
@@ -290,7 +313,9 @@ impl Sessions {
         }
         if session.will_at.take_if(|at| *at <= now).is_some() {
             session.publish_will(ctx);
-            session.save(ctx);
+            if session.will_pause.is_none() {
+                session.save(ctx);
+            }
         }
         Some(session)
     }
@@ -304,6 +329,7 @@ impl Sessions {
     /// Ends a session that was taken, and publishes its will.
     fn end(&mut self, mut session: Box<Session>, ctx: &mut TaskContext<'_>) {
         session.publish_will(ctx);
+        rows::count(|all| &mut all.abandoned, session.will_pause.is_some().into(), ctx);
         for filter in session.subscriptions.keys().cloned().collect::<Vec<_>>() {
             session.remove_subscription(&filter, &mut self.index);
         }

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use sprawl_core::broker::request::{Request, Response};
-use sprawl_core::cluster::metadata::Change;
+use sprawl_core::cluster::access::Action;
+use sprawl_core::cluster::metadata::{Change, View};
 use sprawl_core::cluster::subscription::{Condition, Filter};
 use sprawl_core::ids::{Boot, DiskId, Offset};
 use sprawl_core::level::{MQTT_LEVEL, Versioned};
@@ -18,6 +19,7 @@ use sprawl_core::tasks::mqtt::{
 };
 
 use super::cluster::{Cluster, reply_of};
+use crate::dead_letter_routes::{grant, owner};
 use crate::forwarding::nodes::{self, name};
 
 const CLIENT: &str = "client";
@@ -217,6 +219,33 @@ fn will_is_published_once_and_only_after_a_break() {
     assert_eq!(fixture.stored(), ["delayed"]);
     fixture.fail_over();
     assert_eq!(fixture.stored(), ["delayed"]);
+}
+
+#[test]
+fn will_without_a_grant_waits_until_its_client_returns() {
+    for returns in [false, true] {
+        let mut fixture = Fixture::new();
+        let connect = Connect {
+            client: CLIENT.to_owned(),
+            owner: "user:a".to_owned(),
+            connection: ConnectionId { node: NODE, number: 9 },
+            clean_start: false,
+            expiry_secs: 60,
+            will: will("w", 0),
+        };
+        fixture.ask(SessionRequest::ConnectAs(connect.into(), owner().into()));
+        fixture.watch(None, vec![9]);
+        assert_eq!(fixture.stored(), [""; 0]);
+        fixture.fail_over();
+        let reason = "its owner cert:team lacks the permission publish on topic t".to_owned();
+        let explained = fixture.ask(SessionRequest::ExplainWill(CLIENT.to_owned()));
+        assert_eq!(explained, SessionReply::WillPaused(Some(reason)));
+        if returns {
+            fixture.connect(None);
+        }
+        fixture.cluster.commit(grant(&View::default(), &[Action::Publish]));
+        assert_eq!(fixture.stored().len(), usize::from(!returns));
+    }
 }
 
 #[test]

@@ -114,6 +114,8 @@ export interface Topic {
   name: string;
   config: TopicConfig;
   replication_in_effect: number;
+  dead_letter_owner?: string;
+  dead_letter_paused?: string;
   message_count: number | null;
   subscribers: string[];
   storage_tier: string;

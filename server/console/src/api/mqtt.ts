@@ -13,6 +13,7 @@ export interface MqttSession {
   subscriptions: MqttSubscription[];
   queued: number;
   has_will: boolean;
+  will_paused?: string;
 }
 
 export interface MqttSessions {

@@ -32,6 +32,9 @@ pub(super) struct MqttSession {
     queued: u64,
     /// Whether the session has a will.
     has_will: bool,
+    /// The grant that a will waits for, if it is due and its owner may no longer publish it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    will_paused: Option<String>,
 }
 
 /// A subscription of an MQTT session.
@@ -91,6 +94,7 @@ impl From<MqttSessionInfo> for MqttSession {
             subscriptions: subscriptions.collect(),
             queued: info.queued,
             has_will: info.has_will,
+            will_paused: info.will_paused,
         }
     }
 }

@@ -17,6 +17,8 @@ use crate::Jobs;
 
 /// The pause before a failed read is repeated.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// The longest pause before a quota is checked again, because it may have been raised.
+const QUOTA_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// The offset in a partition below which a result reflects all messages.
 #[derive(Clone, Debug)]
@@ -124,7 +126,7 @@ impl Jobs {
             if !may_retry || deadline.is_some_and(|deadline| Instant::now() + pause >= deadline) {
                 return Err(error);
             }
-            sleep(pause).await;
+            sleep(pause.min(QUOTA_PAUSE_MAX)).await;
         }
     }
 

@@ -107,6 +107,8 @@ impl Kafka {
         target: &ProduceTarget,
         records: NewRecords,
     ) -> Result<impl Future<Output = Result<Appended, ServiceError>> + use<>, ServiceError> {
+        // The grant may have been revoked while the batch waited for a quota.
+        self.service.authorize(caller, Need::Topics(Action::Publish, target.topic.as_str()))?;
         let NewRecords { mut messages, producer, is_transactional, needs_replicas, .. } = records;
         self.state.compression.record(&target.topic, records.compression);
         if target.missing_keys(&messages).next().is_some() {
@@ -118,7 +120,7 @@ impl Kafka {
         if target.append_time.is_some() {
             messages.iter_mut().for_each(|message| message.created = target.append_time);
         }
-        let source = caller.source;
+        let source = caller.share_key();
         let batch = ProducerBatch { source, messages, producer, is_transactional, needs_replicas };
         batch.validate().map_err(Refused::Append)?;
         let write = || Write::atomic(&target.topic, &batch.messages);

@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use sprawl_core::cluster::access::ClientIdentity;
-use sprawl_core::ids::Source;
+use sprawl_core::cluster::access::{ClientIdentity, Principal};
+use sprawl_core::ids::{IdHash, Source};
 use sprawl_core::time::WallTime;
 
 /// The protocol over which a request arrived.
@@ -46,6 +46,21 @@ pub struct Caller {
     pub address: IpAddr,
     /// The result of authentication; `None` before it, and if it is off.
     pub identity: Option<Arc<ClientIdentity>>,
+}
+
+impl Caller {
+    /// Returns the authenticated principal.
+    pub fn principal(&self) -> Option<&Principal> {
+        self.identity.as_ref().map(|identity| &identity.principal)
+    }
+
+    /// Returns the key of the client's share of buffers and queues. Unlike `source`, it separates
+    /// the principals behind one proxy.
+    pub fn share_key(&self) -> Source {
+        let Some(principal) = self.principal() else { return self.source };
+        let mixed = Source(self.source.0 ^ IdHash::of(principal.as_str().as_bytes()).slot());
+        mixed.client().max(Source(1))
+    }
 }
 
 /// A client certificate that the TLS handshake has verified.

@@ -1,4 +1,4 @@
-//! Per-client quotas on the bytes of buffered requests. A client is identified by its address.
+//! Per-client quotas on the bytes of buffered requests. A client is a principal at an address.
 //!
 //! A client's total may not exceed the free part of the shared budget, so a client that sends too
 //! much still leaves space for the others. The core's admission queue applies the same rule.
@@ -11,7 +11,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use sprawl_core::ids::{IdHash, Source};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::quotas::ConnectionClaims;
+use crate::pools::Place;
+use crate::quotas::{ConnectionClaims, lock};
 use crate::{Caller, ClientCertificate, Protocol, Service, ServiceError};
 
 /// The byte budget that all clients share.
@@ -23,20 +24,31 @@ pub(crate) struct ClientQuotas {
     clients: Mutex<BTreeMap<Source, (usize, Arc<AtomicUsize>)>>,
 }
 
-/// One connection's handle on its client's quota. Connections from one address share the quota.
+/// One connection's handle on its client's quota. The connections of a client share the quota.
 #[derive(Debug)]
 pub struct ClientQuota {
     source: Source,
-    reserved: Arc<AtomicUsize>,
+    account: Mutex<Account>,
     quotas: Arc<ClientQuotas>,
     /// The configured quotas towards which the connection counts.
     pub claims: ConnectionClaims,
+}
+
+/// The client for which a connection counts.
+#[derive(Debug)]
+struct Account {
+    key: Source,
+    reserved: Arc<AtomicUsize>,
+    /// The connection's place in its principal's share of the connections.
+    _place: Option<Place>,
 }
 
 /// A reservation of bytes in a client's quota. Dropping it releases the bytes.
 #[derive(Debug)]
 pub struct Reservation {
     bytes: usize,
+    /// The total that includes `bytes`. The connection may since count for another client.
+    total: Arc<AtomicUsize>,
     quota: Arc<ClientQuota>,
 }
 
@@ -83,15 +95,43 @@ impl ClientQuotas {
     /// Registers a connection from `address` until the result is dropped.
     fn register(self: &Arc<Self>, address: IpAddr) -> Arc<ClientQuota> {
         let source = source_of(address);
-        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
-        let (connections, reserved) = clients.entry(source).or_default();
+        let (account, claims) = (Mutex::new(self.open(source, None)), ConnectionClaims::default());
+        Arc::new(ClientQuota { source, account, quotas: self.clone(), claims })
+    }
+
+    fn open(&self, key: Source, place: Option<Place>) -> Account {
+        let mut clients = lock(&self.clients);
+        let (connections, reserved) = clients.entry(key).or_default();
         *connections += 1;
-        let claims = ConnectionClaims::default();
-        Arc::new(ClientQuota { source, reserved: reserved.clone(), quotas: self.clone(), claims })
+        Account { key, reserved: reserved.clone(), _place: place }
+    }
+
+    fn close(&self, key: Source) {
+        let mut clients = lock(&self.clients);
+        if let Some((connections, _)) = clients.get_mut(&key) {
+            *connections -= 1;
+            if *connections == 0 {
+                clients.remove(&key);
+            }
+        }
     }
 }
 
 impl ClientQuota {
+    /// Counts the connection for the principal of its latest authenticated request.
+    pub(crate) fn assign(
+        &self,
+        caller: &Caller,
+        claim: impl FnOnce() -> Result<Option<Place>, ServiceError>,
+    ) -> Result<(), ServiceError> {
+        let (mut account, key) = (lock(&self.account), caller.share_key());
+        if caller.identity.is_some() && account.key != key {
+            let previous = std::mem::replace(&mut *account, self.quotas.open(key, claim()?));
+            self.quotas.close(previous.key);
+        }
+        Ok(())
+    }
+
     /// Reserves `bytes` bytes, unless the client has used its share or the budget is exhausted.
     pub fn reserve(self: &Arc<Self>, bytes: usize) -> Result<Reservation, ServiceError> {
         self.try_reserve(bytes).ok_or(ServiceError::OverQuota)
@@ -100,10 +140,19 @@ impl ClientQuota {
     /// Reserves `bytes` bytes if the client's total then fits in the budget that was free before
     /// the call. A client without reservations may thus take all free bytes.
     fn try_reserve(self: &Arc<Self>, bytes: usize) -> Option<Reservation> {
+        let total = lock(&self.account).reserved.clone();
+        self.try_reserve_in(total, bytes)
+    }
+
+    fn try_reserve_in(
+        self: &Arc<Self>,
+        total: Arc<AtomicUsize>,
+        bytes: usize,
+    ) -> Option<Reservation> {
         let all = self.quotas.reserved.fetch_add(bytes, Ordering::AcqRel);
-        let own = self.reserved.fetch_add(bytes, Ordering::AcqRel);
+        let own = total.fetch_add(bytes, Ordering::AcqRel);
         // On rejection, dropping the reservation releases the bytes again.
-        let reservation = Reservation { bytes, quota: self.clone() };
+        let reservation = Reservation { bytes, total, quota: self.clone() };
         let free = self.quotas.capacity.saturating_sub(all);
         (own.saturating_add(bytes) <= free).then_some(reservation)
     }
@@ -112,7 +161,12 @@ impl ClientQuota {
 impl Reservation {
     /// Adds `bytes` to the reservation, and returns whether the quota allowed it.
     pub fn grow(&mut self, bytes: usize) -> bool {
-        let Some(mut more) = self.quota.try_reserve(bytes) else { return false };
+        if self.bytes == 0 {
+            self.total = lock(&self.quota.account).reserved.clone();
+        }
+        let Some(mut more) = self.quota.try_reserve_in(self.total.clone(), bytes) else {
+            return false;
+        };
         self.bytes += std::mem::take(&mut more.bytes);
         true
     }
@@ -120,7 +174,7 @@ impl Reservation {
     /// Releases all reserved bytes. The reservation can grow again.
     pub fn clear(&mut self) {
         let bytes = std::mem::take(&mut self.bytes);
-        self.quota.reserved.fetch_sub(bytes, Ordering::AcqRel);
+        self.total.fetch_sub(bytes, Ordering::AcqRel);
         self.quota.quotas.reserved.fetch_sub(bytes, Ordering::AcqRel);
     }
 }
@@ -133,13 +187,7 @@ impl Drop for Reservation {
 
 impl Drop for ClientQuota {
     fn drop(&mut self) {
-        let mut clients = self.quotas.clients.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((connections, _)) = clients.get_mut(&self.source) {
-            *connections -= 1;
-            if *connections == 0 {
-                clients.remove(&self.source);
-            }
-        }
+        self.quotas.close(lock(&self.account).key);
     }
 }
 
@@ -153,11 +201,13 @@ fn source_of(address: IpAddr) -> Source {
         }
     };
     // Source 0 is reserved for the node itself.
-    Source(IdHash::of(&bytes).slot().max(1))
+    Source(IdHash::of(&bytes).slot()).client().max(Source(1))
 }
 
 #[cfg(test)]
 mod tests {
+    use sprawl_core::cluster::access::{ClientIdentity, Credential, Principal, TokenId};
+
     use super::*;
 
     fn quotas() -> (Arc<ClientQuotas>, Arc<ClientQuota>, Arc<ClientQuota>) {
@@ -188,6 +238,21 @@ mod tests {
         assert!(reserved.grow(50) && !reserved.grow(101));
         drop((reserved, one, again));
         assert_eq!(quotas.clients.lock().expect("not poisoned").len(), 1);
+    }
+
+    #[test]
+    fn principals_behind_one_address_do_not_share() {
+        let (quotas, one, _other) = quotas();
+        let (address, protocol) = ([127, 0, 0, 1].into(), Protocol::Http);
+        let (proxied, _full) = (quotas.register(address), one.try_reserve(500));
+        assert!(proxied.try_reserve(200).is_none());
+        let identity =
+            ClientIdentity::new(Principal::bootstrap_admin(), Credential::Token(TokenId(1)));
+        let caller =
+            Caller { source: one.source, protocol, address, identity: Some(identity.into()) };
+        assert_eq!(proxied.assign(&caller, || Ok(None)), Ok(()));
+        assert!(proxied.try_reserve(200).is_some());
+        assert_eq!(quotas.connections(), 3);
     }
 
     #[test]

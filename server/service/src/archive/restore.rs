@@ -103,6 +103,8 @@ impl Service {
         }
         let points: Vec<&RestorePoint> = topic.left.iter().flatten().collect();
         check_segments_exist(archive, name, &points).await?;
+        // Reading a large archive takes long enough for a revocation.
+        self.authorize(caller, Need::ADMIN)?;
         let restore = self.change_metadata(topic.request());
         self.within_topic_quota(caller, vec![name.clone()], restore).await?;
         // A repeat succeeds without effect, which must not hide that it asked for another time.

@@ -3,10 +3,10 @@
 use sprawl_core::cluster::access::Action;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::pattern::TopicPattern;
-use sprawl_core::cluster::topic::dead_letters;
 use sprawl_core::ids::{SubscriptionId, TopicName};
 
 use super::Need;
+use super::rules::{Denial, Rules};
 use crate::{Caller, Service, ServiceError};
 
 impl Service {
@@ -55,17 +55,29 @@ impl Service {
         topic: &TopicName,
         target: &TopicName,
     ) -> Result<(), ServiceError> {
-        self.enforce(caller, |rules| {
-            let config = rules.view.topics.get(topic).map(|found| &found.config);
-            let current = config.and_then(|config| config.dead_letter_topic.as_ref());
-            if current == Some(target) || dead_letters(topic).as_ref() == Some(target) {
-                return Ok(());
-            }
-            let copy = [(Action::Consume, topic), (Action::Publish, target)];
-            copy.into_iter()
-                .try_for_each(|(action, name)| rules.check(Need::Topics(action, name.as_str())))
-                .map_err(|denial| denial.because("dead_letter_topic copies messages"))?;
-            rules.check_creation(target)
-        })
+        self.enforce(caller, |rules| check_copy(rules, topic, target))
     }
+
+    /// Like [`Self::authorize_dead_letter_target`], but a denial is not counted or audited.
+    pub(crate) fn may_copy_dead_letters(
+        &self,
+        caller: &Caller,
+        topic: &TopicName,
+        target: &TopicName,
+    ) -> bool {
+        let mut is_allowed = true;
+        let checked = self.enforce(caller, |rules| {
+            is_allowed = check_copy(rules, topic, target).is_ok();
+            Ok(())
+        });
+        checked.is_ok() && is_allowed
+    }
+}
+
+fn check_copy(rules: &Rules<'_>, topic: &TopicName, target: &TopicName) -> Result<(), Denial> {
+    let copy = [(Action::Consume, topic), (Action::Publish, target)];
+    copy.into_iter()
+        .try_for_each(|(action, name)| rules.check(Need::Topics(action, name.as_str())))
+        .map_err(|denial| denial.because("dead_letter_topic copies messages"))?;
+    rules.check_creation(target)
 }

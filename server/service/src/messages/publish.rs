@@ -10,7 +10,7 @@ use bytes::Bytes;
 use sprawl_core::broker::log::{Draft, Envelope, PublishOptions, PublishRequest};
 use sprawl_core::broker::request::Request;
 use sprawl_core::broker::routing::BATCH_ITEMS_MAX;
-use sprawl_core::ids::{MessageId, NUMBER_MAX, Offset, Priority, Sequence, TopicName};
+use sprawl_core::ids::{MessageId, NUMBER_MAX, Offset, Priority, Sequence, Source, TopicName};
 
 use super::admission::Permit;
 use crate::authorization::Need;
@@ -81,7 +81,7 @@ pub struct PublishOutcome {
 impl Service {
     /// Waits until a publish request of `bytes` bytes is admitted.
     pub async fn admit(&self, caller: &Caller, bytes: usize) -> Result<Permit, ServiceError> {
-        let permit = self.0.gate.acquire(caller.source, bytes);
+        let permit = self.0.gate.acquire(caller.share_key(), bytes);
         tokio::time::timeout(ADMISSION_WAIT_MAX, permit)
             .await
             .map_err(|_| ServiceError::AdmissionTimeout)
@@ -109,6 +109,7 @@ impl Service {
             expected: expected.map_err(|error| ServiceError::invalid("expected_offset", error))?,
         };
         let topic = parse_topic(&message.topic)?;
+        let source = self.publish_source(caller, &topic);
         self.authorize(caller, Need::Publish(&topic))?;
         if terms.ttl.is_some_and(|ttl| ttl.as_millis() == 0) {
             let reason = "must be at least 1 ms; omit it to use the topic's ttl";
@@ -116,8 +117,19 @@ impl Service {
         }
         check_envelope(&envelope)?;
         let draft = Draft { envelope, payload: message.payload };
-        let request = PublishRequest { source: caller.source, topic, draft, terms };
+        let request = PublishRequest { source, topic, draft, terms };
         Ok(PreparedMessage { request, verdict: None })
+    }
+
+    /// Returns the source of a publish that is about to be authorized. If its topic exists, nothing
+    /// checks that the caller may create it, so it must not do that after a deletion (rule Z12).
+    pub(crate) fn publish_source(&self, caller: &Caller, topic: &TopicName) -> Source {
+        let view = self.view();
+        let is_checked = self.checks_permissions() || !view.access().quotas.is_empty();
+        match is_checked && view.topics.contains_key(topic) {
+            true => caller.share_key().without_creation(),
+            false => caller.share_key(),
+        }
     }
 
     /// Checks payloads against the schemas that their topics require. Publishing does this too, and

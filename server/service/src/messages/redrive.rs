@@ -1,5 +1,6 @@
 //! Redrive: moving dead letters back to their original topics.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use sprawl_core::broker::command::AppendBatch;
@@ -44,11 +45,15 @@ pub struct RedriveOutcome {
     pub redriven: usize,
     /// The number of dead letters that remain.
     pub remaining: u64,
+    /// The number of those that were passed over, because their original topics are gone.
+    pub skipped: usize,
+    /// The original topics of the skipped dead letters.
+    pub missing_topics: BTreeSet<TopicName>,
 }
 
 impl Service {
     /// Moves up to `max` of the oldest dead letters of `topic` back to their original topics.
-    /// After an error, some may have been moved.
+    /// Those whose topics are gone stay in `topic`. After an error, some may have been moved.
     pub async fn redrive(
         &self,
         caller: &Caller,
@@ -61,6 +66,8 @@ impl Service {
             let reason = format!("{max} is not from 1 to {REDRIVE_MAX}");
             return Err(ServiceError::invalid("max", reason));
         }
+        // A topic that another node has just created must not count as gone.
+        self.catch_up_view().await;
         let mut total = RedriveOutcome::default();
         for partition in 0..self.partition_count(topic) {
             let redrive = |max| self.redrive_partition(caller, topic, partition, max);
@@ -71,6 +78,14 @@ impl Service {
             };
             total.redriven += done.redriven;
             total.remaining += done.remaining;
+            total.skipped += done.skipped;
+            total.missing_topics.extend(done.missing_topics);
+        }
+        if total.redriven == 0 && total.skipped as u64 == total.remaining {
+            // Nothing is held up, so a missing permission is the most useful answer.
+            for missing in &total.missing_topics {
+                self.authorize(caller, Need::Publish(missing))?;
+            }
         }
         Ok(total)
     }
@@ -82,56 +97,93 @@ impl Service {
         partition: u32,
         max: usize,
     ) -> Result<RedriveOutcome, ServiceError> {
-        let (count_max, wait, from) = (max.max(1), Duration::ZERO, FetchFrom::Offset(Offset(0)));
+        let count_max = if max == 0 { 1 } else { REDRIVE_MAX };
+        let (wait, from) = (Duration::ZERO, FetchFrom::Offset(Offset(0)));
         let request = Request::Fetch { topic: topic.clone(), partition, from, count_max, wait };
         let partition_id = || self.view().partition_number(topic, partition).map(|one| one.id);
         let read_from = partition_id();
         let page = response::fetched(self.request(request, wait).await)?;
-        let records = &page.records[..page.records.len().min(max)];
-        let mut items = Vec::with_capacity(records.len());
-        for record in records {
-            // The target comes from a header, which any publisher can write.
-            let original = restore_original(caller.source, topic, partition, record);
-            let authorize =
-                |one: Original| self.authorize(caller, Need::Publish(one.topic())).map(|()| one);
-            match original.and_then(authorize) {
-                Ok(item) => items.push(item),
-                Err(error) if items.is_empty() => return Err(error),
-                // The messages before this one are still redriven.
-                Err(_) => break,
-            }
-        }
-        let checks = self.schema_checks(items.iter().map(Original::incoming).enumerate());
-        match self.run_schema_checks(checks).await.into_iter().next() {
-            Some((0, error)) => return Err(error),
-            Some((at, _)) => items.truncate(at),
-            None => {}
-        }
-        // Count only the stored prefix, so that every trimmed message has been republished.
-        let mut redriven = 0;
-        let charge = self.charge_writes(caller, items.iter().map(Original::write))?;
-        let result = self.store_originals(items, &mut redriven).await;
-        let errors = (0..records.len()).map(|at| result.as_ref().err().filter(|_| at >= redriven));
-        self.settle_writes(charge, errors);
-        if let Err(error) = result
-            && redriven == 0
-        {
-            return Err(error);
-        }
-        let outcome = |start: Offset| RedriveOutcome {
-            redriven,
-            remaining: page.end.0.saturating_sub(start.0),
+        let steps = self.plan_redrive(caller, (topic, partition), &page.records, max).await?;
+        let missing: Vec<_> = steps.iter().map(|step| step.missing.clone()).collect();
+        let outcome = |done: usize, remaining: u64| {
+            let skipped = missing[..done].iter().flatten().count();
+            let missing_topics = missing[..done].iter().flatten().cloned().collect();
+            RedriveOutcome { redriven: done - skipped, remaining, skipped, missing_topics }
         };
-        let below = match records.get(redriven) {
-            Some(next) => next.header().offset,
-            None if records.is_empty() => return Ok(outcome(page.start)),
-            None => page.next,
-        };
+        let is_whole_log = steps.len() == page.records.len() && page.next >= page.end;
+        if steps.is_empty() || is_whole_log && missing.iter().all(Option::is_some) {
+            // No dead letter waits behind these, so they stay where they are.
+            return Ok(outcome(steps.len(), page.end.0.saturating_sub(page.start.0)));
+        }
+        let originals = steps.iter().filter(|step| step.missing.is_none());
+        let charge = self.charge_writes(caller, originals.map(|step| step.request.write()))?;
+        // Count only the stored prefix, so that every trimmed message has been stored again.
+        let (requests, mut done) = (steps.into_iter().map(|step| step.request).collect(), 0);
+        let result = self.store_originals(requests, &mut done).await;
+        let charged = (0..missing.len()).filter(|at| missing[*at].is_none());
+        self.settle_writes(charge, charged.map(|at| result.as_ref().err().filter(|_| at >= done)));
+        if done == 0 {
+            result?;
+        }
         if partition_id() != read_from {
             // The topic was re-created, and these offsets now belong to other dead letters.
-            return Ok(RedriveOutcome { redriven, remaining: 0 });
+            return Ok(outcome(done, 0));
         }
-        self.trim(topic, partition, below).await.map(outcome)
+        let below = page.records.get(done).map_or(page.next, |next| next.header().offset);
+        let start = self.trim(topic, partition, below).await?;
+        let mut outcome = outcome(done, page.end.0.saturating_sub(start.0));
+        outcome.remaining += outcome.skipped as u64;
+        Ok(outcome)
+    }
+
+    /// Plans the redrive of up to `max` of `records`. Stops before the first that is rejected, and
+    /// fails if no earlier one can be redriven.
+    async fn plan_redrive(
+        &self,
+        caller: &Caller,
+        (topic, partition): (&TopicName, u32),
+        records: &[Record],
+        max: usize,
+    ) -> Result<Vec<Step>, ServiceError> {
+        let plan = |record: &Record| {
+            let mut request = restore_original(caller.source, topic, partition, record)?;
+            // The target comes from a header, which any publisher can write.
+            let target = request.topic().clone();
+            if let Original::Published(publish) = &mut request {
+                publish.source = self.publish_source(caller, &target);
+            }
+            let authorize = || self.authorize(caller, Need::Publish(&target));
+            let is_created =
+                matches!(request, Original::Published(_)) && self.creates_implicitly(&target);
+            if self.view().topics.contains_key(&target) {
+                authorize()?;
+            } else if !is_created || authorize().is_err() {
+                let request = request.requeue(topic, partition, record)?;
+                return Ok(Step { request, missing: Some(target) });
+            }
+            Ok::<_, ServiceError>(Step { request, missing: None })
+        };
+        let (mut steps, mut left, mut rejection) = (Vec::new(), max, None);
+        for record in records.iter().filter(|_| max > 0) {
+            match plan(record) {
+                Ok(step) if left == 0 && step.missing.is_none() => break,
+                Ok(step) => {
+                    left -= usize::from(step.missing.is_none());
+                    steps.push(step);
+                }
+                Err(error) => {
+                    rejection = Some(error);
+                    break;
+                }
+            }
+        }
+        let originals = steps.iter().enumerate().filter(|(_, step)| step.missing.is_none());
+        let checks = self.schema_checks(originals.map(|(at, step)| (at, step.request.incoming())));
+        if let Some((at, error)) = self.run_schema_checks(checks).await.into_iter().next() {
+            steps.truncate(at);
+            rejection = Some(error);
+        }
+        rejection.filter(|_| steps.iter().all(|step| step.missing.is_some())).map_or(Ok(steps), Err)
     }
 
     /// Stores messages in order up to the first failure, and counts them in `stored`.
@@ -169,6 +221,14 @@ impl Service {
     }
 }
 
+/// The handling of one dead letter, which is trimmed once `request` is stored.
+struct Step {
+    request: Original,
+    /// The original topic, if it is gone. A log loses only its oldest messages, so `request` then
+    /// appends the dead letter to its own topic again.
+    missing: Option<TopicName>,
+}
+
 /// The request that stores the original of a dead letter again.
 enum Original {
     Published(PublishRequest),
@@ -177,6 +237,30 @@ enum Original {
 }
 
 impl Original {
+    /// Turns this into the request that stores the dead letter itself at the end of its topic.
+    fn requeue(
+        self,
+        topic: &TopicName,
+        partition: u32,
+        record: &Record,
+    ) -> Result<Self, ServiceError> {
+        // Like every dead letter, it is exempt from the topic's `max_message_bytes`.
+        let (source, topic) = (Source::NODE, topic.clone());
+        let id = derived_id("dead", &topic, partition, record);
+        match (self, record.body()?) {
+            (Self::Published(request), Body::Message(mut draft)) => {
+                (draft.envelope.id, draft.envelope.sequence) = (id, None);
+                let terms = PublishOptions { ttl: None, ..request.terms };
+                Ok(Self::Published(PublishRequest { source, topic, draft, terms }))
+            }
+            (Self::Appended(.., batch), Body::Extended(message, _)) => {
+                let messages = vec![ExtendedMessage { id: Some(id), ..message }];
+                Ok(Self::Appended(topic, partition, AppendBatch { source, messages, ..batch }))
+            }
+            _ => unreachable!("an original has the form of its dead letter"),
+        }
+    }
+
     fn write(&self) -> Write {
         match self {
             Self::Published(request) => Write::publish(request),
@@ -199,8 +283,7 @@ impl Original {
     }
 }
 
-/// Rebuilds the original message of a dead letter. The new id derives from the dead letter's
-/// position, so a retried redrive is deduplicated.
+/// Rebuilds the original message of a dead letter.
 fn restore_original(
     source: Source,
     topic: &TopicName,
@@ -217,9 +300,7 @@ fn restore_original(
     // A client may have forged the header, which must not give it access to system topics.
     let origin = origin.filter(|topic| !topic.is_system() || is_dead_letter_topic(topic));
     let origin = origin.ok_or_else(not_dead)?;
-    let position = format!("{topic} {partition} {offset} {}", record.header().time.0);
-    let id = format!("redriven-{:032x}", IdHash::of(position.as_bytes()).0);
-    let id: MessageId = id.parse().map_err(|_| not_dead())?;
+    let id = derived_id("redriven", topic, partition, record);
     let Body::Message(Draft { mut envelope, payload }) = record.body()? else {
         let number = header(&message, ORIGIN_PARTITION).and_then(|number| number.parse().ok());
         let number = number.ok_or_else(not_dead)?;
@@ -238,6 +319,14 @@ fn restore_original(
     restore_headers(&mut envelope.headers);
     let draft = Draft { envelope: Envelope { id, sequence: None, ..envelope }, payload };
     Ok(Original::Published(PublishRequest { source, topic: origin, draft, terms }))
+}
+
+/// Derives an id from a dead letter's position, so that a retried redrive is deduplicated.
+fn derived_id(prefix: &str, topic: &TopicName, partition: u32, record: &Record) -> MessageId {
+    let header = record.header();
+    let position = format!("{topic} {partition} {} {}", header.offset, header.time.0);
+    let id = format!("{prefix}-{:032x}", IdHash::of(position.as_bytes()).0);
+    id.parse().expect("hexadecimal digits form a valid message id")
 }
 
 /// The first header with this name, if its value is text.

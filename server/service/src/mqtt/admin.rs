@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, future, stream};
+use sprawl_core::level::OWNERS_LEVEL;
 use sprawl_core::tasks::mqtt::{
     CLIENT_ID_BYTES_MAX, MqttSubscription, MqttTopic, PAGE_ITEMS_MAX, RETAINED_PARTITION,
     ReadRetained, RetainedMessage, SESSIONS_PARTITIONS, SessionError, SessionReply, SessionRequest,
@@ -48,6 +49,8 @@ pub struct MqttSessionInfo {
     pub queued: u64,
     /// Whether the client has set a will.
     pub has_will: bool,
+    /// The reason why a will that is due has not been published.
+    pub will_paused: Option<String>,
 }
 
 /// A retained message without its payload.
@@ -199,7 +202,7 @@ impl Service {
         &self,
         summary: SessionSummary,
     ) -> Result<Option<MqttSessionInfo>, ServiceError> {
-        if summary.subscriptions == 0 {
+        if summary.subscriptions == 0 && (!summary.has_will || summary.connection.is_some()) {
             return Ok(Some(self.mqtt_session_info(summary, &[])));
         }
         self.find_mqtt_session(&summary.client).await
@@ -212,7 +215,14 @@ impl Service {
         let request = SessionRequest::DescribeSession(client_id.to_owned());
         let Some(reply) = self.administer_sessions(request).await? else { return Ok(None) };
         let SessionReply::Session(summary, subscriptions) = reply else { return Err(bad_reply()) };
-        Ok(Some(self.mqtt_session_info(*summary, &subscriptions)))
+        let mut info = self.mqtt_session_info(*summary, &subscriptions);
+        if info.has_will && info.node.is_none() && self.view().level >= OWNERS_LEVEL {
+            let reply = self.administer_sessions(SessionRequest::ExplainWill(client_id.to_owned()));
+            if let Some(SessionReply::WillPaused(reason)) = reply.await? {
+                info.will_paused = reason;
+            }
+        }
+        Ok(Some(info))
     }
 
     fn mqtt_session_info(
@@ -228,6 +238,7 @@ impl Service {
             subscriptions: subscriptions.iter().map(describe).collect(),
             queued: summary.queued.into(),
             has_will: summary.has_will,
+            will_paused: None,
         }
     }
 

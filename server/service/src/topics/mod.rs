@@ -1,6 +1,7 @@
 //! Creating, describing, updating, purging and deleting topics.
 
 pub mod auto_split;
+mod dead_letter_route;
 pub mod resize;
 pub mod topic_change;
 pub mod topic_settings;
@@ -58,6 +59,8 @@ pub enum ConfigureMode {
     Replace,
     /// Requires the topic to exist, and keeps omitted settings.
     Update,
+    /// Creates the topic. If another request has just done so, keeps omitted settings.
+    Create,
 }
 
 /// A topic that the caller may configure.
@@ -160,14 +163,17 @@ impl Service {
         if patch.compaction == Some(true) {
             self.check_compaction()?;
         }
+        let mut ownership = None;
         if let Some(Some(target)) = &patch.dead_letter_topic {
-            self.authorize_dead_letter_target(caller, &name, target)?;
+            ownership = self.claim_dead_letter_route(caller, (&name, target), mode).await?;
             check_dead_letter_route(&self.view(), &name, target)?;
         }
         let reset = mode == ConfigureMode::Replace;
         let view = self.view();
         let mut change = TopicChange::plan(&view, name.clone(), (patch, partitioning), reset)?;
+        change.ownership = ownership;
         if let Some(subject) = subject {
+            self.authorize_requirement(caller, subject.as_deref())?;
             change.require_subject(&view, subject)?;
         }
         self.within_topic_quota(caller, vec![name.clone()], self.change_topic(change)).await?;

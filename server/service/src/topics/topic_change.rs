@@ -26,6 +26,8 @@ pub struct TopicChange {
     auto_split: Vec<SettingUpdate>,
     /// The subject that the topic is to require. `None` keeps the current one.
     subject: Option<Option<String>>,
+    /// The write that records the owner of the dead-letter target in `patch`.
+    pub(super) ownership: Option<SettingUpdate>,
 }
 
 impl TopicChange {
@@ -81,7 +83,16 @@ impl TopicChange {
             patch.partitions = None;
         }
         let creation = named_routing.filter(|_| existing.is_none()).map(|mode| (config, mode));
-        Ok(Self { name, creation, growth, patch, reset, auto_split, subject: None })
+        Ok(Self {
+            name,
+            creation,
+            growth,
+            patch,
+            reset,
+            auto_split,
+            subject: None,
+            ownership: None,
+        })
     }
 
     /// Adds a change of the subject that the topic requires.
@@ -99,9 +110,11 @@ impl TopicChange {
 impl Service {
     /// Commits the steps of a change, and waits a few seconds for the key ranges that it moves.
     pub async fn change_topic(&self, change: TopicChange) -> Result<(), ServiceError> {
-        let TopicChange { name, creation, growth, patch, reset, auto_split, subject } = change;
-        let has_begun = creation.is_some() || growth.is_some();
-        if let Some((config, routing)) = creation {
+        let TopicChange { name, creation, growth, patch, reset, auto_split, subject, ownership } =
+            change;
+        let mut has_begun = creation.is_some() || growth.is_some();
+        if let Some((mut config, routing)) = creation {
+            config.dead_letter_topic.take_if(|_| ownership.is_some());
             let request = ControlRequest::CreateTopic { name: name.clone(), config, routing };
             self.change_metadata(request).await?;
         }
@@ -109,6 +122,18 @@ impl Service {
             Some(growth) => self.start_resize(&name, growth).await?,
             None => Vec::new(),
         };
+        // A target never exists without its owner, which is a setting of the topic (rule Z10).
+        if let Some(ownership) = ownership {
+            if !self.view().topics.contains_key(&name) {
+                let patch = ConfigPatch { dead_letter_topic: None, ..patch.clone() };
+                let request = ControlRequest::ConfigureTopic { name: name.clone(), patch, reset };
+                self.change_metadata(request).await?;
+                has_begun = true;
+            }
+            let stored = self.change_metadata(ControlRequest::Set(vec![ownership])).await;
+            stored.map_err(|error| if has_begun { incomplete(&error) } else { error })?;
+            has_begun = true;
+        }
         // After a creation, this has an effect only if another request created the topic first.
         let request = ControlRequest::ConfigureTopic { name: name.clone(), patch, reset };
         let configured = self.change_metadata(request).await;

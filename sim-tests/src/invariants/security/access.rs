@@ -158,30 +158,34 @@ impl AccessHistory {
     /// Checks DeadLetterNeedsGrant for the dead letter of a message. Any node may have sent it, so
     /// one of them must have known a grant of the owner's role since the message was published.
     pub(crate) fn on_dead_letter(&self, copy: (&str, Duration), role: &str, findings: &Findings) {
-        self.check_copy("DeadLetterNeedsGrant", copy, role, findings);
+        if let Some(detail) = self.check_copy(copy, role, findings) {
+            findings.violated("DeadLetterNeedsGrant", detail);
+        }
     }
 
     /// Checks JobNeedsGrant for a job's result of a message, in the same way.
     pub(crate) fn on_job_result(&self, copy: (&str, Duration), role: &str, findings: &Findings) {
-        self.check_copy("JobNeedsGrant", copy, role, findings);
+        if let Some(detail) = self.check_copy(copy, role, findings) {
+            findings.violated("JobNeedsGrant", detail);
+        }
     }
 
+    /// Describes a copy that no grant allowed.
     fn check_copy(
         &self,
-        invariant: &'static str,
         (id, now): (&str, Duration),
         role: &str,
         findings: &Findings,
-    ) {
+    ) -> Option<String> {
         self.on_stored(id, now, findings);
-        let Some(&Publish { sent, .. }) = self.publishes.get(id) else { return };
+        let sent = self.publishes.get(id)?.sent;
         let mut held = self.policies.values().flat_map(|policies| {
             &policies[policies.partition_point(|(since, _)| *since < sent).saturating_sub(1)..]
         });
-        if !held.any(|(_, policy)| policy.role(role).is_some_and(|one| !one.grants.is_empty())) {
-            let detail = format!("{id} was copied, though the owner had no grant since {sent:?}");
-            findings.violated(invariant, detail);
+        if held.any(|(_, policy)| policy.role(role).is_some_and(|one| !one.grants.is_empty())) {
+            return None;
         }
+        Some(format!("{id} was copied, though the owner had no grant since {sent:?}"))
     }
 
     /// Checks a stream that is still open, on a node that no fault has interrupted.

@@ -25,7 +25,7 @@ export function SessionPage({ id }: { id: string }) {
                 ["State", sessionState(session), session.node && `On ${session.node}`],
                 ["Queued", count(session.queued), "not acknowledged yet"],
                 ["Expiry", duration(session.expiry), "after the connection ends"],
-                ["Will", session.has_will ? "Set" : "None"],
+                ["Will", describeWill(session)],
               ]}
             />
             <Card title="Subscriptions">
@@ -45,4 +45,9 @@ export function SessionPage({ id }: { id: string }) {
       </Loaded>
     </Page>
   );
+}
+
+function describeWill(session: { has_will: boolean; will_paused?: string }): string {
+  if (session.will_paused) return `Paused: ${session.will_paused}`;
+  return session.has_will ? "Set" : "None";
 }

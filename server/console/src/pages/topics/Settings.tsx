@@ -34,7 +34,7 @@ export function Settings({ topic }: { topic: Topic }) {
                 ? "The node's limit"
                 : bytes(config.max_message_bytes),
             ],
-            ["Dead-letter topic", config.dead_letter_topic ?? `_dead.${name}`],
+            ["Dead-letter topic", describeDeadLetters(topic)],
             [
               "Required schema",
               config.schema ? <Links section="schemas" names={[config.schema.subject]} /> : "None",
@@ -62,4 +62,10 @@ export function Settings({ topic }: { topic: Topic }) {
       </Card>
     </div>
   );
+}
+
+function describeDeadLetters(topic: Topic): string {
+  const target = topic.config.dead_letter_topic ?? `_dead.${topic.name}`;
+  if (topic.dead_letter_paused) return `${target} (paused: ${topic.dead_letter_paused})`;
+  return topic.dead_letter_owner ? `${target} (set by ${topic.dead_letter_owner})` : target;
 }

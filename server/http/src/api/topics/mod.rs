@@ -8,6 +8,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde::Serialize;
+use sprawl_core::cluster::dead_letter_route::DeadLetterRoute;
 use sprawl_core::cluster::metadata;
 use sprawl_core::cluster::metadata::{IsrState, View};
 use sprawl_core::ids::{DiskId, TopicName};
@@ -79,6 +80,12 @@ pub(super) struct Topic {
     moves: Vec<PendingRangeMove>,
     /// The partitions, in order.
     partitions: Vec<Partition>,
+    /// The principal whose grants and quotas apply to `dead_letter_topic`, if one is recorded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    dead_letter_owner: Option<String>,
+    /// The grant or quota for which dead letters have to wait at present, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    dead_letter_paused: Option<String>,
 }
 
 /// A partition of a topic.
@@ -177,7 +184,12 @@ pub(super) async fn one(
     let (view, hot) = (&info.view, service.hot_partitions());
     let describe =
         |one: &PartitionInfo| describe_partition(view, one, hot.contains(&one.metadata.id));
+    let route = DeadLetterRoute::of(view, &name);
     let shown = Topic {
+        dead_letter_paused: route
+            .as_ref()
+            .and_then(|route| service.dead_letter_pause(&caller, route)),
+        dead_letter_owner: route.and_then(|route| Some(route.owner?.principal().to_string())),
         name: name.to_string(),
         config: Config::of(view, &info.topic),
         replication_in_effect: info.replication_in_effect(),

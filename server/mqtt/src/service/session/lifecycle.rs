@@ -6,12 +6,13 @@ use std::sync::atomic::AtomicU64;
 use std::task::Poll;
 use std::time::Duration;
 
+use sprawl_core::level::OWNERS_LEVEL;
 use sprawl_core::tasks::mqtt::{
     CLIENT_ID_BYTES_MAX, Connect, Connected, ConnectionId, SessionError, SessionReply,
     SessionRequest, Will,
 };
-use sprawl_server_service::Caller;
 use sprawl_server_service::mqtt::unexpected_reply;
+use sprawl_server_service::{Caller, ServiceError};
 use tokio::time::{sleep, timeout};
 
 use super::context::SessionContext;
@@ -23,6 +24,8 @@ use crate::service::calls::{Retries, retry};
 /// The longest time for which a connection waits until its client's previous one has ended.
 const PREDECESSOR_WAIT_MAX: Duration = Duration::from_secs(3);
 const PREDECESSOR_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The longest time for which a will waits for a rate quota. Its client may have given up by then.
+const WILL_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The longest time for which the requests of a closed connection are still carried out.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(30);
 
@@ -41,7 +44,9 @@ impl Mqtt {
         self.ensure_watching();
         let will = match will {
             Some((message, delay_secs)) => {
-                let topic = self.check_mqtt_message(&caller, &message).await?;
+                // The session task knows no quotas, so a will is charged in advance (rule Z11).
+                let admitted = timeout(WILL_WAIT_MAX, self.admit_to_outbox(&caller, &message));
+                let topic = admitted.await.map_err(|_| ServiceError::timed_out())??;
                 Some(Will { topic, message, delay_secs })
             }
             None => None,
@@ -55,7 +60,7 @@ impl Mqtt {
             caller.identity.as_ref().map(|one| one.principal.to_string()).unwrap_or_default();
         let connect =
             Connect { client: client.clone(), owner, connection, clean_start, expiry_secs, will };
-        let connected = self.connect_session(connect).await?;
+        let connected = self.connect_session(&caller, connect).await?;
         registration.may_be_open = true;
         let Connected { epoch, is_persistent, session_present, .. } = connected;
         self.state.hub.lock().mailbox(number).is_persistent = is_persistent;
@@ -92,8 +97,17 @@ impl Mqtt {
     }
 
     /// Repeats the call only after a rejection (rule H2).
-    async fn connect_session(&self, connect: Connect) -> Result<Connected, SessionFailure> {
-        let (request, mut retries) = (SessionRequest::Connect(Box::new(connect)), Retries::new());
+    async fn connect_session(
+        &self,
+        caller: &Caller,
+        connect: Connect,
+    ) -> Result<Connected, SessionFailure> {
+        let needs_owner = connect.will.is_some() && self.service.view().level >= OWNERS_LEVEL;
+        let request = match self.service.owner_for(caller)?.filter(|_| needs_owner) {
+            Some(owner) => SessionRequest::ConnectAs(Box::new(connect), Box::new(owner)),
+            None => SessionRequest::Connect(Box::new(connect)),
+        };
+        let mut retries = Retries::new();
         let reply = loop {
             match self.service.call_session_task(&request).await {
                 Ok(reply) => break reply,

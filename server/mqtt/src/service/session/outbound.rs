@@ -281,8 +281,7 @@ impl Outbound {
             let pause = pause.clamp(Duration::from_millis(1), QUOTA_PAUSE_MAX);
             self.pause = Some(Box::pin(tokio::time::sleep(pause)));
         }
-        mqtt.service
-            .charge_consumed(caller, stored.record.iter().map(|record| (&stored.topic, record)));
+        mqtt.service.charge_rows(caller, &stored.topic, 1, stored.bytes() as u64);
         Ok(true)
     }
 

@@ -14,8 +14,24 @@ use crate::service::calls::{Retries, is_transient, retry};
 type Outcome = Result<(), ServiceError>;
 
 impl Mqtt {
-    /// Validates a message that the session task will store, and returns its topic.
-    pub(super) async fn check_mqtt_message(
+    /// Validates a message that the session task will store, charges it to the caller's quotas, and
+    /// returns its topic.
+    pub(super) async fn admit_to_outbox(
+        &self,
+        caller: &Caller,
+        message: &MqttMessage,
+    ) -> Result<TopicName, ServiceError> {
+        let stored = [message.to_extended()];
+        // Each attempt checks the grant, which may be revoked during the wait for a quota.
+        let admit = || async {
+            let topic = self.check_mqtt_message(caller, message).await?;
+            let write = Write::atomic(&topic, &stored);
+            self.service.charge_writes(caller, std::iter::once(write)).map(|_| topic)
+        };
+        retry(admit).await
+    }
+
+    async fn check_mqtt_message(
         &self,
         caller: &Caller,
         message: &MqttMessage,
@@ -92,14 +108,7 @@ impl SessionContext {
         packet_id: u16,
         message: MqttMessage,
     ) -> Result<Operation, ServiceError> {
-        let topic = retry(|| self.mqtt.check_mqtt_message(&self.caller, &message)).await?;
-        let stored = [message.to_extended()];
-        let charge = || {
-            let write = Write::atomic(&topic, &stored);
-            let charged = self.mqtt.service.charge_writes(&self.caller, std::iter::once(write));
-            std::future::ready(charged.map(drop))
-        };
-        retry(charge).await?;
+        let topic = self.mqtt.admit_to_outbox(&self.caller, &message).await?;
         Ok(Operation::Publish { packet_id, topic, message: Box::new(message) })
     }
 

@@ -17,7 +17,12 @@ const PATTERNS: [&str; 6] =
 const FEED_PAUSE_MS: u64 = 100;
 
 impl Client {
-    async fn send_as_admin(&mut self, method: &str, path: &str, body: &Value) -> HttpResult {
+    pub(super) async fn send_as_admin(
+        &mut self,
+        method: &str,
+        path: &str,
+        body: &Value,
+    ) -> HttpResult {
         match self.pick_machine() {
             Some(machine) => self.send(machine.number, ADMIN_TOKEN, (method, path), body).await,
             None => HttpResult::NoResponse,

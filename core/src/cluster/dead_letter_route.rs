@@ -1,0 +1,89 @@
+//! Dead-letter targets that clients have chosen. Such a target copies messages from one topic to
+//! another, so it works only while its owner may do that (rule Z10).
+
+use super::access::{Action, Actor, Owner, Suspension};
+use super::metadata::{SettingKey, SettingScope, SettingUpdate, SettingValue, View};
+use super::topic::dead_letters;
+use crate::ids::TopicName;
+use crate::time::WallTime;
+use crate::wire;
+
+/// The topic setting that holds a target and its owner.
+const SETTING: &str = "dead_letter.owner";
+
+/// The path of a topic's dead letters to a target other than the default one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DeadLetterRoute {
+    /// The topic whose messages are copied.
+    pub topic: TopicName,
+    /// The topic that receives them.
+    pub target: TopicName,
+    /// The client that set the target, if that was recorded.
+    pub owner: Option<Owner>,
+    /// Whether the owner was recorded for another target. The two are separate metadata changes.
+    is_torn: bool,
+}
+
+impl DeadLetterRoute {
+    /// Returns the route of a topic, unless it has the default target.
+    #[must_use]
+    pub fn of(view: &View, topic: &TopicName) -> Option<Self> {
+        let target = view.topics.get(topic)?.config.dead_letter_topic.clone()?;
+        if dead_letters(topic)? == target {
+            return None;
+        }
+        let stored = view.settings.get(&key(topic));
+        let decoded = stored.and_then(|value| {
+            let SettingValue::Bytes(bytes) = &**value else { return None };
+            wire::decode::<(TopicName, Owner)>(bytes).ok()
+        });
+        let (chosen, owner) = decoded.unzip();
+        let is_torn = stored.is_some() && chosen.as_ref() != Some(&target);
+        Some(Self { topic: topic.clone(), target, owner, is_torn })
+    }
+
+    /// Returns the routes of all topics.
+    pub fn all(view: &View) -> impl Iterator<Item = Self> {
+        let custom = view.topics.values().filter(|topic| topic.config.dead_letter_topic.is_some());
+        custom.filter_map(|topic| Self::of(view, &topic.name))
+    }
+
+    /// Returns the write that records the owner of a target. It must precede the change of target.
+    #[must_use]
+    pub fn ownership(topic: &TopicName, target: &TopicName, by: Option<&Owner>) -> SettingUpdate {
+        (key(topic), by.map(|owner| SettingValue::Bytes(wire::encode(&(target, owner)).into())))
+    }
+
+    /// Checks that the owner, if there is one, may copy the messages at present.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason why dead letters must wait.
+    pub fn check(&self, view: &View, now: WallTime) -> Result<(), Suspension> {
+        if self.is_torn {
+            return Err(Suspension::IncompleteChange);
+        }
+        self.actor().check_grants(view.access(), now)?;
+        if let Some(owner) = self.owner.as_ref().filter(|_| !view.topics.contains_key(&self.target))
+        {
+            let (granted, target) = (owner.permissions(view.access(), now)?, self.target.clone());
+            if !granted.allows_topics(Action::Manage, target.as_str()) {
+                return Err(Suspension::Denied(owner.principal().clone(), Action::Manage, target));
+            }
+        }
+        Ok(())
+    }
+
+    /// Describes the route as an actor, which has the name of its topic.
+    #[must_use]
+    pub fn actor(&self) -> Actor {
+        let (reads, writes) = (vec![self.topic.clone()], vec![self.target.clone()]);
+        Actor::new("dead_letters", self.topic.as_str(), self.owner.clone(), reads, writes)
+    }
+}
+
+fn key(topic: &TopicName) -> SettingKey {
+    let name = SETTING.parse().expect("the setting's name is valid");
+    SettingKey { scope: SettingScope::Topic(topic.clone()), name }
+}

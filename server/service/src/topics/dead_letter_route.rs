@@ -1,0 +1,72 @@
+//! The owners and the state of dead-letter targets that clients have chosen (rule Z10).
+
+use sprawl_core::cluster::access::ClusterAccess;
+use sprawl_core::cluster::dead_letter_route::DeadLetterRoute;
+use sprawl_core::cluster::metadata::{SettingUpdate, View};
+use sprawl_core::cluster::topic::dead_letters;
+use sprawl_core::ids::TopicName;
+use sprawl_core::level::OWNERS_LEVEL;
+
+use super::ConfigureMode;
+use crate::owners::ActorStatus;
+use crate::{Caller, Service, ServiceError};
+
+impl Service {
+    /// Describes all routes, for [`Self::register_actors`].
+    pub fn dead_letter_actors(&self, view: &View) -> Vec<ActorStatus> {
+        DeadLetterRoute::all(view).map(|route| self.route_status(view, &route)).collect()
+    }
+
+    /// Returns the reason why dead letters cannot take a route, as far as the caller may see it.
+    pub fn dead_letter_pause(&self, caller: &Caller, route: &DeadLetterRoute) -> Option<String> {
+        let reason = self.route_status(&self.view(), route).suspension?;
+        let granted = self.permissions(caller).ok()?;
+        let is_open = granted.is_none_or(|granted| granted.cluster() >= ClusterAccess::Monitor)
+            || self.is_owner(caller, route.owner.as_ref());
+        // Both topics are named in the description of the first.
+        let shown = if is_open { reason } else { reason.redact(|_| true) };
+        Some(shown.to_string())
+    }
+
+    /// Checks that the caller may name a dead-letter target. Returns the write that makes it the
+    /// owner, unless the owner stays.
+    pub(super) async fn claim_dead_letter_route(
+        &self,
+        caller: &Caller,
+        (topic, target): (&TopicName, &TopicName),
+        mode: ConfigureMode,
+    ) -> Result<Option<SettingUpdate>, ServiceError> {
+        if dead_letters(topic).as_ref() == Some(target) {
+            return Ok(None);
+        }
+        if self.checks_permissions() {
+            // A target that only a stale view still has must not pass as unchanged.
+            self.await_first_level().await;
+            self.catch_up_view().await;
+        }
+        let view = self.view();
+        let is_unchanged = DeadLetterRoute::of(&view, topic).is_some_and(|it| it.target == *target);
+        // A replacement repeats every setting. It must not lend its grants to a paused route.
+        let keeps_owner =
+            mode == ConfigureMode::Replace || !self.may_copy_dead_letters(caller, topic, target);
+        if is_unchanged && keeps_owner {
+            return Ok(None);
+        }
+        self.authorize_dead_letter_target(caller, topic, target)?;
+        let owner = self.owner_for(caller)?.filter(|_| view.level >= OWNERS_LEVEL);
+        let update = DeadLetterRoute::ownership(topic, target, owner.as_ref());
+        Ok(Some(update).filter(|(key, owner)| owner.is_some() || view.settings.contains_key(key)))
+    }
+
+    fn route_status(&self, view: &View, route: &DeadLetterRoute) -> ActorStatus {
+        let (actor, denial) = (route.actor(), route.check(view, self.now()).err());
+        if route.owner.is_none() {
+            let rate_quotas = Vec::new();
+            return ActorStatus { actor, suspension: denial, rate_quotas, is_paused: false };
+        }
+        let no_room = self.topics_over_quota(&actor, actor.writes.iter()).pop();
+        let status = self.actor_status(actor, false);
+        let suspension = denial.or(status.suspension).or(no_room.map(|(_, reason)| reason));
+        ActorStatus { suspension, ..status }
+    }
+}
