@@ -1,5 +1,7 @@
 //! TLS, authentication, authorization, the audit log, quotas and encryption at rest.
 
+mod actors;
+
 mod audit;
 
 mod authentication;
