@@ -144,7 +144,9 @@ impl TraceState {
             Request::Publish(PublishRequest { topic, draft, .. }) => {
                 self.publishes.insert(id, (topic.clone(), draft.clone()));
             }
-            Request::Pull { subscription, .. } | Request::PullAfter { subscription, .. } => {
+            Request::Pull { subscription, .. }
+            | Request::PullAfter { subscription, .. }
+            | Request::Prefetch { subscription, .. } => {
                 self.pulls.on_start(id, subscription.as_str(), elapsed());
             }
             Request::PublishBatch(..)

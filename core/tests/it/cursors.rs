@@ -5,6 +5,7 @@ mod key_order;
 mod model;
 mod offsets;
 mod ownership;
+mod prefetch;
 
 use std::time::Duration;
 

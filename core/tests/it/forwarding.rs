@@ -9,6 +9,7 @@ mod handover;
 mod leader_change;
 pub(crate) mod nodes;
 mod ordering;
+mod prefetch;
 mod ranges;
 
 use std::time::Duration;

@@ -1,5 +1,6 @@
 //! `sprawlctl dead-letters`: lists, redrives and purges the dead letters of a topic.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -205,6 +206,8 @@ impl DeadLetterQueue {
         let (count, _) = self.scan(node).await?;
         let wanted = max.map_or(count, |max| max.min(count));
         let (path, mut redriven, mut left) = (format!("/topics/{}/redrive", self.topic), 0, count);
+        // Skipped messages move to the end of the topic, so a full pass over them ends the loop.
+        let (mut missing, mut skipped_in_a_row) = (BTreeSet::new(), 0);
         while redriven < wanted && left > 0 {
             let body = json!({ "max": (wanted - redriven).min(REDRIVE_MAX) });
             let response = node.request(Method::POST, &path, Some(&body), Duration::ZERO).await;
@@ -213,13 +216,24 @@ impl DeadLetterQueue {
             })?;
             let number = |field: &str| response[field].as_u64().unwrap_or_default();
             (redriven, left) = (redriven + number("redriven"), number("left"));
-            if number("redriven") == 0 {
+            missing.extend(response["missing_topics"].as_array().into_iter().flatten().map(plain));
+            if number("redriven") > 0 {
+                skipped_in_a_row = 0;
+            }
+            skipped_in_a_row += number("skipped");
+            if number("redriven") + number("skipped") == 0 || skipped_in_a_row >= left {
                 break;
             }
         }
-        let text = format!("redrove {redriven} from {}; {left} left", self.topic);
+        let mut text = format!("redrove {redriven} from {}; {left} left", self.topic);
         let topic = self.topic.as_str();
-        output::result(&json!({"topic": topic, "redriven": redriven, "left": left}), &text, format)
+        let mut result = json!({"topic": topic, "redriven": redriven, "left": left});
+        if !missing.is_empty() {
+            let missing = Vec::from_iter(missing);
+            text += &format!("; skipped those of missing topics: {}", missing.join(", "));
+            result["missing_topics"] = json!(missing);
+        }
+        output::result(&result, &text, format)
     }
 
     async fn purge(&self, node: &RetryingClient, format: Format) -> anyhow::Result<()> {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
+use sprawl_server_service::net::liveness::Liveness;
 use sprawl_server_service::{Caller, Service};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -21,6 +22,9 @@ pub(crate) struct Call {
     pub(crate) caller: Caller,
     /// The deadline from `grpc-timeout`.
     pub(crate) deadline: Option<Instant>,
+    /// The value of the metadata `sprawl-prefetch`.
+    pub(crate) prefetch: Option<bool>,
+    pub(crate) liveness: Liveness,
 }
 
 /// The sending half of a streaming call. It waits while the client does not read.

@@ -21,7 +21,9 @@ const COUNT_DEFAULT: usize = 100;
 pub(crate) async fn pull(call: &Call, request: pb::PullRequest) -> CallResult<pb::PullResponse> {
     let id = fields::consumer("subscription", &request.subscription)?;
     let (count_max, wait) = (count_max(request.max), wait(call, request.wait)?);
-    let deliveries = call.service.pull(&call.caller, &id, count_max, wait).await?;
+    let prefetch = call.prefetch.unwrap_or(false);
+    let deliveries =
+        call.service.pull_or_prefetch(&call.caller, &id, count_max, wait, prefetch).await?;
     let mut messages = message::delivered(&deliveries)?;
     let fitting = message::count_fitting(&messages);
     if fitting < messages.len() {
@@ -43,6 +45,15 @@ pub(crate) async fn nack(call: &Call, request: pb::NackRequest) -> CallResult<pb
     let settlement = SettleRequest::nack(&request.tokens, delay, request.dead_letter)?;
     let (accepted, expired) = settle(call, &request.subscription, settlement).await?;
     Ok(pb::NackResponse { accepted, expired })
+}
+
+pub(crate) async fn release(
+    call: &Call,
+    request: pb::ReleaseRequest,
+) -> CallResult<pb::ReleaseResponse> {
+    let settlement = SettleRequest::release(&request.tokens)?;
+    let (accepted, expired) = settle(call, &request.subscription, settlement).await?;
+    Ok(pb::ReleaseResponse { accepted, expired })
 }
 
 pub(crate) async fn extend(

@@ -110,16 +110,18 @@ async fn begin(
         let mut caller = connection.caller(Protocol::Grpc);
         if class != Class::Probe {
             caller = metadata::authenticate(service, connection, &head.headers).await?;
-            if service.has_quotas() {
+            if service.has_quotas() || caller.identity.is_some() {
                 let is_management = matches!(class, Class::Manage | Class::Reflect);
-                service.claim_connection(&caller, &connection.quota.claims, is_management)?;
+                service.claim_connection(&caller, &connection.quota, is_management)?;
             }
         }
         if class == Class::Publish {
             // A client that may publish nowhere is rejected before its request is buffered.
             service.authorize(&caller, Need::AnyGrant(Action::Publish))?;
         }
-        let call = Call { service: service.clone(), caller, deadline };
+        let prefetch = metadata::prefetch(&head.headers)?;
+        let liveness = head.extensions.get().cloned().expect("every HTTP/2 connection is watched");
+        let call = Call { service: service.clone(), caller, deadline, prefetch, liveness };
         let requests = RequestReader::new(service, &connection.quota, body, bytes_max)?;
         Ok(match handler {
             Handler::Unary(handler) => {

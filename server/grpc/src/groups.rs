@@ -84,15 +84,16 @@ pub(crate) async fn join(
         };
         Ok(call.service.join_group(&call.caller, join).await?)
     };
-    let detail = |info: &MemberInfo| {
+    let detail = |(info, _): &(MemberInfo, Vec<&str>)| {
         Some(Detail::Subscription {
             id: info.id().into(),
             topics: fields::texts(&info.group.topics),
         })
     };
-    let MemberInfo { group, generation, member } = audited(call, action, join, detail).await?;
+    let (MemberInfo { group, generation, member }, ignored) =
+        audited(call, action, join, detail).await?;
     let member = Some(describe_member(&group.id, member));
-    Ok(pb::JoinGroupResponse { member, generation: generation.0 })
+    Ok(pb::JoinGroupResponse { member, generation: generation.0, ignored: fields::texts(ignored) })
 }
 
 pub(crate) async fn heartbeat(

@@ -43,6 +43,13 @@ pub(crate) fn timeout(metadata: &HeaderMap) -> CallResult<Option<Duration>> {
     value.to_str().ok().and_then(parse_timeout).map(Some).ok_or_else(invalid)
 }
 
+/// Returns whether the client buffers the messages that it receives, if it says so.
+pub(crate) fn prefetch(metadata: &HeaderMap) -> CallResult<Option<bool>> {
+    let Some(value) = metadata.get("sprawl-prefetch") else { return Ok(None) };
+    let parsed = value.to_str().ok().and_then(|text| text.to_ascii_lowercase().parse().ok());
+    parsed.map(Some).ok_or_else(|| CallError::invalid("sprawl-prefetch", "must be true or false"))
+}
+
 /// Authenticates a call by its `authorization` metadata or, without any, by the certificate of its
 /// connection.
 pub(crate) async fn authenticate(

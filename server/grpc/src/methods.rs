@@ -74,6 +74,7 @@ static METHODS: &[Method] = &[
     (CONSUMER, "Pull", Consume, unary!(consume::pull)),
     (CONSUMER, "Ack", Consume, unary!(consume::ack)),
     (CONSUMER, "Nack", Consume, unary!(consume::nack)),
+    (CONSUMER, "Release", Consume, unary!(consume::release)),
     (CONSUMER, "Extend", Consume, unary!(consume::extend)),
     (CONSUMER, "Fetch", Consume, unary!(consume::fetch)),
     (TOPIC, "PutTopic", Manage, unary!(topics::put)),

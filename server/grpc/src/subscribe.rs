@@ -1,8 +1,10 @@
 //! `ConsumerService.Subscribe`: streams messages as the client grants credit.
 
+use futures_util::FutureExt as _;
 use sprawl_core::broker::request::AckToken;
 use sprawl_proto::v1 as pb;
-use sprawl_server_service::messages::consumer::{Consumer, Deliveries, PULL_MAX, PULL_WAIT_MAX};
+use sprawl_server_service::messages::consumer::{CREDIT_MAX, Consumer, Deliveries, PULL_WAIT_MAX};
+use sprawl_server_service::net::liveness::Liveness;
 use sprawl_server_service::{ErrorKind, ServiceError};
 
 use crate::call::{Call, Responses};
@@ -38,20 +40,28 @@ pub(crate) async fn subscribe(
     mut requests: RequestReader,
     responses: Responses,
 ) -> CallResult<()> {
-    let serve = async {
+    let open = async {
         let first: pb::SubscribeRequest = decode(&requests.first().await?.bytes)?;
         let id = fields::consumer("subscription", &first.subscription)?;
         let source = call.service.consumer_source(&call.caller, &id).await?;
-        let mut stream = DeliveryStream {
-            consumer: call.service.consume(&call.caller, source),
+        let prefetch = call.prefetch.unwrap_or(true);
+        let stream = DeliveryStream {
+            consumer: call.service.consume(&call.caller, source).with_prefetch(prefetch),
             credit: first.credit.into(),
             granted: 0,
             unsent: Vec::new(),
             tokens: Vec::new(),
         };
-        stream.run(id.as_str(), &mut requests, &responses).await
+        Ok((id, stream))
     };
-    call.until_shutdown(serve).await
+    let (id, mut stream) = call.until_shutdown(open).await?;
+    let serve = stream.run(id.as_str(), &mut requests, &responses, call.liveness.clone());
+    let ended = call.until_shutdown(serve.map(Ok)).await;
+    // After the last credit or a shutdown, the client is still there to settle its messages.
+    if !matches!(ended, Ok(Err(_))) {
+        stream.consumer.keep_leases();
+    }
+    ended?
 }
 
 impl DeliveryStream {
@@ -60,6 +70,7 @@ impl DeliveryStream {
         id: &str,
         requests: &mut RequestReader,
         responses: &Responses,
+        mut liveness: Liveness,
     ) -> CallResult<()> {
         let mut is_open = true;
         while is_open || self.credit > 0 || !self.unsent.is_empty() {
@@ -77,13 +88,15 @@ impl DeliveryStream {
                     Some(request) => self.on_request(id, &decode(&request.bytes)?)?,
                     None => is_open = false,
                 },
+                // A frozen client's connection stays open, which must not keep it in its group.
+                () = liveness.silent() => self.consumer.suspend(liveness.heard()).await?,
             }
         }
         Ok(())
     }
 
     fn start_pull(&mut self) {
-        let wanted = self.credit.min(PULL_MAX as u64) as usize;
+        let wanted = self.credit.min(CREDIT_MAX as u64) as usize;
         self.consumer.add_credit(wanted - self.granted);
         self.granted = wanted;
         self.consumer.start_pull(PULL_WAIT_MAX);

@@ -147,6 +147,7 @@ pub enum Stored {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
     kind: Kind,
+    status: StatusCode,
     detail: String,
     publish: Option<(Option<String>, Stored)>,
     /// Seconds after which to retry, if known.
@@ -184,7 +185,12 @@ impl Problem {
     #[must_use]
     pub fn new(kind: Kind, detail: impl Into<String>) -> Self {
         let (detail, retry_after) = (truncate_detail(detail.into()), kind.retry_after());
-        Self { kind, detail, publish: None, retry_after }
+        Self { kind, status: kind.describe().0, detail, publish: None, retry_after }
+    }
+
+    /// Creates the conflict of a conditional request whose condition is false.
+    pub(crate) fn precondition_failed(detail: String) -> Self {
+        Self { status: StatusCode::PRECONDITION_FAILED, ..Self::new(Kind::Conflict, detail) }
     }
 
     /// Creates the problem for a request that may or may not have taken effect.
@@ -227,7 +233,7 @@ impl Problem {
     /// Returns the document to send to the client.
     #[must_use]
     pub fn document(&self) -> ProblemDocument<'_> {
-        let (status, name, title) = self.kind.describe();
+        let (_, name, title) = self.kind.describe();
         let (id, stored) = match &self.publish {
             Some((id, stored)) => (id.as_deref(), Some(*stored)),
             None => (None, None),
@@ -235,7 +241,7 @@ impl Problem {
         ProblemDocument {
             kind: format!("urn:sprawl:problem:{name}"),
             title,
-            status: status.as_u16(),
+            status: self.status.as_u16(),
             detail: &self.detail,
             error: &self.detail,
             id,
@@ -296,10 +302,9 @@ impl From<ArchiveReadError> for Problem {
 
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
-        let (status, ..) = self.kind.describe();
         let body =
             serde_json::to_vec(&self.document()).expect("a problem document serializes to JSON");
-        let mut response = (status, body).into_response();
+        let mut response = (self.status, body).into_response();
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));
         if self.kind == Kind::UpgradeRequired {

@@ -55,7 +55,7 @@ fn token_settles_only_its_own_subscription() {
     let deleted = pull(&node, "audit");
     recreate(&node, "audit");
     pull(&node, "audit");
-    for verb in ["ack", "nack", "extend"] {
+    for verb in ["ack", "nack", "release", "extend"] {
         assert!(!settle(&node, "audit", verb, &billing), "{verb}");
         assert!(!settle(&node, "audit", verb, &deleted), "{verb}");
     }

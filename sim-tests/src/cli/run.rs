@@ -120,6 +120,9 @@ pub(super) struct RunArgs {
     /// Add SQL jobs, their publishers and a source connector; with --world cluster
     #[arg(long)]
     streams: bool,
+    /// Make the subscribers prefetch; with --world cluster
+    #[arg(long)]
+    prefetch: bool,
     /// Run only seeds whose plans meet these conditions, such as object-store or clock-jump
     #[arg(long, value_name = "CONDITION", value_delimiter = ',', value_parser = condition::parse)]
     with: Vec<String>,
@@ -155,6 +158,7 @@ impl RunArgs {
             kafka: false,
             mqtt: false,
             streams: false,
+            prefetch: false,
             with,
             bug,
             is_measured: true,
@@ -225,6 +229,7 @@ impl RunArgs {
             kafka: self.kafka,
             mqtt: self.mqtt,
             streams: self.streams,
+            prefetch: self.prefetch,
         };
         kinds.into_iter().map(spec).collect()
     }

@@ -63,6 +63,9 @@ pub(super) struct SeedOptions {
     /// Add SQL jobs, their publishers and a source connector; with --world cluster
     #[arg(long)]
     streams: bool,
+    /// Make the subscribers prefetch; with --world cluster
+    #[arg(long)]
+    prefetch: bool,
 }
 
 impl SeedOptions {
@@ -106,6 +109,7 @@ impl SeedOptions {
             kafka,
             mqtt,
             streams: self.streams,
+            prefetch: self.prefetch,
         }
     }
 }

@@ -1,8 +1,10 @@
 //! The deliveries and acknowledgements of a cluster's subscriptions. Checks AtLeastOnce,
-//! SubscribedMeansFromHere, MaxDeliveries and CursorNeverRegresses.
+//! SubscribedMeansFromHere, MaxDeliveries, PrefetchIsFree and CursorNeverRegresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use sprawl_core::broker::request::AckToken;
+use sprawl_core::ids::{Offset, PartitionId};
 use sprawl_core::state_machine::InvariantViolation;
 
 use super::MessagePosition;
@@ -28,6 +30,9 @@ pub(crate) struct SubscriptionHistory {
     /// Whether the subscription starts at the next message instead of the earliest.
     pub(crate) latest: bool,
     pub(crate) max_deliver: u64,
+    pub(crate) prefetches: bool,
+    /// The messages for which a nack was sent, whatever its outcome.
+    pub(crate) nacked: BTreeSet<(PartitionId, Offset)>,
     /// The messages that publishers had attempted when the subscription's creation was
     /// acknowledged. `None` until then.
     pub(crate) attempted_before: Option<BTreeSet<String>>,
@@ -63,7 +68,9 @@ impl SubscriptionHistory {
         state.count += 1;
         self.redeliveries += u64::from(state.count > 1);
         let (topic, partition, offset) = place;
-        let most = self.max_deliver + pulled.epoch.saturating_sub(1);
+        // Each leader excuses one expiry of a prefetched message.
+        let excused = if self.prefetches { pulled.epoch } else { 0 };
+        let most = self.max_deliver + excused + pulled.epoch.saturating_sub(1);
         if state.count > most {
             let count = state.count;
             let detail = format!(
@@ -95,6 +102,28 @@ impl SubscriptionHistory {
         Err(InvariantViolation { invariant: "MaxDeliveries", detail })
     }
 
+    /// Checks that a message has paid only for a nack, or for a delivery that it had to itself. A
+    /// later leader does not know the suspects, so its attempt numbers prove nothing.
+    pub(crate) fn check_prefetch(
+        &self,
+        token: AckToken,
+        batch_size: usize,
+        pulled: PullContext,
+    ) -> Result<(), InvariantViolation> {
+        let may_have_paid = !self.prefetches
+            || token.is_suspect()
+            || pulled.epoch > 1
+            || self.nacked.contains(&(token.partition, token.offset));
+        let detail = if token.is_suspect() && batch_size > 1 {
+            format!("the suspect {token} was one of {batch_size} messages")
+        } else if token.attempt_number() > 1 && !may_have_paid {
+            format!("{token} has used up an attempt without a nack, and is no suspect")
+        } else {
+            return Ok(());
+        };
+        Err(InvariantViolation { invariant: "PrefetchIsFree", detail })
+    }
+
     /// Records a subscriber's acknowledgement. `at_ms` is the time at which it succeeded, or `None`
     /// if its outcome is unknown.
     pub(crate) fn on_acknowledged(&mut self, place: MessagePosition, id: &str, at_ms: Option<u64>) {
@@ -120,8 +149,6 @@ impl SubscriptionHistory {
 
 #[cfg(test)]
 mod tests {
-    use sprawl_core::ids::Offset;
-
     use super::*;
 
     fn position() -> MessagePosition {

@@ -53,6 +53,8 @@ pub(crate) struct SeedSpec {
     pub(crate) mqtt: bool,
     /// Whether a cluster gets SQL jobs and a source connector.
     pub(crate) streams: bool,
+    /// Whether a cluster's subscribers prefetch.
+    pub(crate) prefetch: bool,
 }
 
 /// Default number of nodes in a mass-failure run.
@@ -77,6 +79,7 @@ impl SeedSpec {
             kafka: false,
             mqtt: false,
             streams: false,
+            prefetch: false,
         }
     }
 
@@ -116,6 +119,9 @@ impl SeedSpec {
             (WorldKind::Third(_) | WorldKind::Node, _) if self.streams => {
                 Err("--streams requires --world cluster".to_owned())
             }
+            (WorldKind::Third(_) | WorldKind::Node, _) if self.prefetch => {
+                Err("--prefetch requires --world cluster".to_owned())
+            }
             _ if self.streams && self.security => {
                 Err("--streams cannot be combined with --security".to_owned())
             }
@@ -151,6 +157,7 @@ impl SeedSpec {
             let plan = if kafka { plan.with_kafka() } else { plan };
             let plan = if self.mqtt { plan.with_mqtt() } else { plan };
             let plan = if self.streams { plan.with_streams() } else { plan };
+            let plan = if self.prefetch { plan.with_prefetch() } else { plan };
             if security { plan.with_security() } else { plan }
         };
         match kind {
@@ -211,6 +218,9 @@ impl fmt::Display for SeedSpec {
         }
         if self.mqtt {
             f.write_str(" --mqtt")?;
+        }
+        if self.prefetch {
+            f.write_str(" --prefetch")?;
         }
         if self.streams {
             f.write_str(" --streams")?;

@@ -19,6 +19,8 @@ pub(crate) const KAFKA: &str = "kafka";
 pub(crate) const MQTT: &str = "mqtt";
 /// The condition that only plans under `--streams` meet.
 pub(crate) const STREAMS: &str = "streams";
+/// The condition that only plans under `--prefetch` meet.
+pub(crate) const PREFETCH: &str = "prefetch";
 
 /// Condition names, each with its predicate.
 type Conditions<T> = &'static [(&'static str, fn(&T) -> bool)];
@@ -81,6 +83,7 @@ const CLUSTER_CONDITIONS: Conditions<ClusterPlan> = &[
     ("coordinator-faults", |plan| plan.kafka.as_ref().is_some_and(|one| one.aimed_percent > 0)),
     (MQTT, |plan| plan.mqtt.is_some()),
     ("session-faults", |plan| plan.mqtt.as_ref().is_some_and(|one| one.aimed_percent > 0)),
+    (PREFETCH, |plan| plan.subscribers.iter().any(|one| one.prefetches)),
     (STREAMS, |plan| plan.streams.is_some()),
     ("task-faults", |plan| plan.streams.as_ref().is_some_and(|one| one.aimed_percent > 0)),
     ("frequent-checkpoints", |plan| plan.checkpoint_entries <= 10),

@@ -54,14 +54,17 @@ impl Deliveries {
         let Some(subscriber) = self.subscribers.get(id) else { return Vec::new() };
         let leased = subscriber.deadlines().map(|(_, offset)| offset);
         let sent: Vec<Offset> = leased.filter(|offset| !subscriber.is_reserved(*offset)).collect();
-        let retry = |offset| self.retry(id, offset, (None, false), now.cluster);
-        let attempts: Vec<Attempt> = sent.into_iter().filter_map(retry).collect();
+        let expire = |offset| self.expire_lease(id, offset, now.cluster);
+        let attempts: Vec<Attempt> = sent.into_iter().filter_map(expire).collect();
         attempt_records(id, &attempts)
     }
 
     /// Stops serving a subscription until a change of its epoch is committed. The caller has
     /// written its acknowledgements.
     pub(crate) fn suspend(&mut self, id: &SubscriptionId) {
+        if let Some(subscriber) = self.subscribers.get_mut(id) {
+            self.lapses.insert(id.clone(), subscriber.take_lapses());
+        }
         self.remove_subscriber(id);
         self.parked.retain(|(_, other, _)| other != id);
         self.dead_letters.retain(|(other, _)| other != id);

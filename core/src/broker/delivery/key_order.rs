@@ -19,7 +19,7 @@ use crate::time::WallTime;
 pub const KEY_HELD_MAX: usize = 10_000;
 
 /// The hash of a key and a priority. A collision only orders more messages than necessary.
-type KeyHash = u64;
+pub(super) type KeyHash = u64;
 
 /// The offset and the token's `attempt` field, which identify a delivery within a partition.
 pub(crate) type DeliveryId = (Offset, u32);
@@ -200,7 +200,7 @@ impl KeyOrder {
     }
 }
 
-fn key_hash(record: &Record) -> Option<KeyHash> {
+pub(super) fn key_hash(record: &Record) -> Option<KeyHash> {
     let timing = record.header().timing;
     // The reader reports an undecodable record.
     let key = record.key().ok().flatten().filter(|_| timing.due == WallTime(0))?;

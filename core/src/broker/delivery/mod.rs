@@ -36,7 +36,7 @@ use delays::DelayQueue;
 pub use key_order::KEY_HELD_MAX;
 use priorities::PriorityIndex;
 pub(crate) use pull::{PullOrigin, Reservation};
-use subscriber::LogIndex;
+use subscriber::{Lapse, Lapses, LogIndex};
 pub use subscriber::{
     NORMAL_RUN_MAX, READY_MAX, RETRIES_MAX, URGENT_RUN_MAX, WINDOW_BYTES_MAX, WINDOW_MESSAGES_MAX,
 };
@@ -69,6 +69,8 @@ pub(crate) struct Deliveries {
     draining: BTreeSet<SubscriptionId>,
     /// The first offset that is withheld from a subscription. It outlasts the subscriber.
     limits: BTreeMap<SubscriptionId, Offset>,
+    /// The lapses of suspended subscribers, which the partition's next owner inherits.
+    lapses: BTreeMap<SubscriptionId, Lapses>,
     /// The deadline of each lease.
     deadlines: BTreeSet<(Time, SubscriptionId, Offset)>,
     /// The time at which each waiting retry becomes ready.
@@ -103,18 +105,16 @@ impl Deliveries {
         &mut self,
         subscription: &Arc<Subscription>,
         cursor: &Cursor,
-        can_dead_letter: bool,
         inherited_end: Option<Offset>,
         now: InputTime,
     ) {
         let id = &subscription.id;
         if !self.subscribers.contains_key(id) && !self.changing.contains(id) {
-            let mut subscriber = Subscriber::new(
-                subscription.clone(),
-                cursor.clone(),
-                can_dead_letter,
-                self.leader_epoch,
-            );
+            let mut subscriber =
+                Subscriber::new(subscription.clone(), cursor.clone(), self.leader_epoch);
+            if let Some(lapses) = self.lapses.remove(id) {
+                subscriber.inherit_lapses(lapses);
+            }
             self.started += 1;
             subscriber.serial = self.started;
             if subscriber.is_draining() {
@@ -170,6 +170,7 @@ impl Deliveries {
     pub(crate) fn remove_subscription(&mut self, id: &SubscriptionId) {
         self.remove_subscriber(id);
         self.limits.remove(id);
+        self.lapses.remove(id);
         self.changing.remove(id);
     }
 
@@ -305,12 +306,26 @@ impl Deliveries {
                 self.deadlines.insert((to, id, offset));
                 continue;
             }
-            let retried = self.retry(&id, offset, (None, false), now.cluster);
+            let retried = self.expire_lease(&id, offset, now.cluster);
             attempts.entry(id).or_default().extend(retried);
         }
         let records =
             attempts.into_iter().flat_map(|(id, attempts)| attempt_records(&id, &attempts));
         records.collect()
+    }
+
+    /// Ends a lease that was not settled. Returns the attempt to commit, if it counts (rule S10).
+    fn expire_lease(
+        &mut self,
+        id: &SubscriptionId,
+        offset: Offset,
+        now: WallTime,
+    ) -> Option<Attempt> {
+        if self.subscribers.get_mut(id)?.excuse(offset, Lapse::Expired) {
+            self.take_back(id, offset);
+            return None;
+        }
+        self.retry(id, offset, (None, false), now)
     }
 
     /// Makes delayed messages, retries and failed dead letters ready once they are due.

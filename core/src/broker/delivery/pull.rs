@@ -5,15 +5,17 @@ use std::collections::BTreeSet;
 use super::key_order::DeliveryId;
 use super::{Deliveries, InputTime, LogIndex, OffsetRange, Subscriber};
 use crate::broker::log::Record;
+use crate::broker::request::PrefetchOptions;
 use crate::ids::{MemberId, Offset, SubscriptionId};
 use crate::time::{Time, WallTime};
 
-/// The group member that pulls. The default stands for a consumer outside any group.
+/// The consumer that pulls. The default is outside any group, and does not prefetch.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct PullOrigin {
     pub(crate) member: Option<MemberId>,
     /// The last delivery that the member received from the partition.
     pub(crate) received: Option<DeliveryId>,
+    pub(crate) prefetch: Option<PrefetchOptions>,
 }
 
 /// The subscriber and member for which a pull reserved its messages.
@@ -58,7 +60,7 @@ impl Deliveries {
             return None;
         }
         let log = LogIndex { end, delayed: self.delays.offsets(), priorities: &self.priorities };
-        let ranges = subscriber.reserve(log, (count_max, origin.received), now);
+        let ranges = subscriber.reserve(log, (count_max, origin), now);
         self.touched.insert(id.clone());
         subscriber.read_ahead(is_read_ahead.then_some(ranges.first()?.from));
         let deadline = now + subscriber.ack_wait();
@@ -118,9 +120,11 @@ impl Deliveries {
             } else if let Some(withheld) = subscriber.withhold(&record, now.cluster) {
                 self.deadlines.remove(&(withheld.deadline, id.clone(), offset));
                 resumed.extend(withheld.next.map(|next| (offset, next)));
-            } else if let Some(number) = subscriber.mark_sent(offset, record.len()) {
-                outcome.redelivered += u64::from(number > 1);
-                outcome.messages.push((record, subscriber.stamp.attempt(number)));
+            } else if let Some(deadline) = subscriber.defer_suspect(&record) {
+                self.deadlines.remove(&(deadline, id.clone(), offset));
+            } else if let Some((number, is_suspect)) = subscriber.mark_sent(offset, record.len()) {
+                outcome.redelivered += u64::from(number > 1 || is_suspect);
+                outcome.messages.push((record, subscriber.stamp.attempt(number, is_suspect)));
             }
             unread.remove(&offset);
         }

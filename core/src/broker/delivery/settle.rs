@@ -1,16 +1,16 @@
 //! Settlements: acks, nacks, extensions and releases of delivered messages.
 
-use super::{ConsumerId, Deliveries, InputTime, LogIndex};
+use super::{ConsumerId, Deliveries, InputTime, Lapse, LogIndex};
 use crate::broker::log::Attempt;
-use crate::broker::request::{AckToken, Settlement};
+use crate::broker::request::{AckToken, Settlement, StreamId};
 use crate::ids::{Offset, SubscriptionId};
 use crate::time::Time;
 use crate::zoo::{Bug, planted};
 
 impl Deliveries {
     /// Applies a settlement. Returns whether it was accepted, and the attempt to commit, if any.
-    /// The token must be of the cursor's epoch, and a member must own the partition. Settlements
-    /// other than an ack also need the token's attempt to be leased.
+    /// The token must be of the cursor's epoch, and a member must own the partition. A nack,
+    /// extension or release also needs the token's attempt to be leased.
     pub(crate) fn settle(
         &mut self,
         consumer: &ConsumerId,
@@ -30,7 +30,9 @@ impl Deliveries {
             }
             return (is_accepted, None);
         }
-        if !subscriber.stamp.is_epoch_of(token) {
+        // A stream's token may only name the partition, and may precede a rewind.
+        let is_of_stream = matches!(settlement, Settlement::Probe(_) | Settlement::Disconnect(_));
+        if !is_of_stream && !subscriber.stamp.is_epoch_of(token) {
             return (false, None);
         }
         if consumer.member.is_some() && matches!(settlement, Settlement::Nack { .. }) {
@@ -59,6 +61,29 @@ impl Deliveries {
             Settlement::Release => {
                 self.take_back(id, offset);
                 (true, None)
+            }
+            Settlement::Probe(stream) => (subscriber.leases_of(stream).next().is_some(), None),
+            Settlement::Disconnect(stream) => {
+                self.disconnect(id, stream, token, now.time);
+                (true, None)
+            }
+        }
+    }
+
+    /// Ends the leases of a broken stream. Only a suspect that `token` names reached the client;
+    /// the stream's node releases any other.
+    fn disconnect(&mut self, id: &SubscriptionId, stream: StreamId, token: AckToken, now: Time) {
+        let Some(subscriber) = self.subscribers.get(id) else { return };
+        for offset in subscriber.leases_of(stream).collect::<Vec<_>>() {
+            let Some(subscriber) = self.subscribers.get_mut(id) else { return };
+            if subscriber.excuse(offset, Lapse::Disconnected) {
+                self.take_back(id, offset);
+            } else if offset == token.offset
+                && let Some(before) = subscriber.extend(token, now)
+            {
+                // The timer counts the attempt, as soon as the disk has space for it.
+                self.deadlines.remove(&(before, id.clone(), offset));
+                self.deadlines.insert((now, id.clone(), offset));
             }
         }
     }
@@ -90,7 +115,7 @@ impl Deliveries {
     }
 
     /// Ends the lease of a sent message without counting an attempt.
-    fn take_back(&mut self, id: &SubscriptionId, offset: Offset) {
+    pub(super) fn take_back(&mut self, id: &SubscriptionId, offset: Offset) {
         self.revoke_after(id, offset);
         self.release(id, offset);
         self.lease_changed(id, offset);

@@ -25,7 +25,9 @@ use super::transactions::Transactions;
 use super::writers::Writers;
 use crate::checksum::{crc32c, crc32c_append};
 use crate::ids::{EntryIndex, Epoch, Offset, PartitionId, Priority, ProducerId, SubscriptionId};
-use crate::level::{BASE_LEVEL, GROUPS_LEVEL, KAFKA_LEVEL, SETTINGS_LEVEL, Versioned};
+use crate::level::{
+    BASE_LEVEL, GROUPS_LEVEL, KAFKA_LEVEL, OWNERS_LEVEL, SETTINGS_LEVEL, Versioned,
+};
 use crate::time::WallTime;
 use crate::wire;
 use crate::wire::BadFrame;
@@ -43,6 +45,11 @@ const FORMAT_WITH_KAFKA_PARTS: u8 = 4;
 
 /// The lowest tag of a part of feature level 6.
 const KAFKA_PART_MIN: u32 = 21;
+
+/// The frame format of a checkpoint that has a part of feature level 7.
+const FORMAT_WITH_OWNERS_PARTS: u8 = 5;
+/// The lowest tag of a part of feature level 7.
+const OWNERS_PART_MIN: u32 = 24;
 
 /// The tag of the part that holds the transactions.
 const TRANSACTIONS_PART: u32 = 21;
@@ -76,6 +83,7 @@ pub struct Checkpoint {
 impl Versioned for Checkpoint {
     fn level(&self) -> u32 {
         match self.bytes.first() {
+            Some(&FORMAT_WITH_OWNERS_PARTS) => OWNERS_LEVEL,
             Some(&FORMAT_WITH_KAFKA_PARTS) => KAFKA_LEVEL,
             Some(&FORMAT_WITH_GROUPS_PARTS) => GROUPS_LEVEL,
             Some(&FORMAT_WITH_PARTS) => SETTINGS_LEVEL,
@@ -338,6 +346,9 @@ fn take_writers(parts: &mut Parts, end: Offset) -> Result<Writers, BadCheckpoint
 fn encode(stored: &StoredState, parts: &Parts) -> Vec<u8> {
     match parts.keys().next_back() {
         None => wire::encode_state(stored),
+        Some(OWNERS_PART_MIN..) => {
+            wire::encode_state_as(FORMAT_WITH_OWNERS_PARTS, &(stored, parts))
+        }
         Some(KAFKA_PART_MIN..) => wire::encode_state_as(FORMAT_WITH_KAFKA_PARTS, &(stored, parts)),
         Some(GROUPS_PART_MIN..) => {
             wire::encode_state_as(FORMAT_WITH_GROUPS_PARTS, &(stored, parts))
@@ -348,7 +359,7 @@ fn encode(stored: &StoredState, parts: &Parts) -> Vec<u8> {
 
 fn decode(frame: &[u8]) -> Result<(StoredState, Parts), BadFrame> {
     match frame.first() {
-        Some(&format @ (FORMAT_WITH_PARTS..=FORMAT_WITH_KAFKA_PARTS)) => {
+        Some(&format @ (FORMAT_WITH_PARTS..=FORMAT_WITH_OWNERS_PARTS)) => {
             wire::decode_state_as(format, frame)
         }
         _ => Ok((wire::decode_state(frame)?, Parts::new())),
@@ -409,7 +420,7 @@ mod tests {
     fn parts_round_trip_and_raise_the_level() {
         let mut state = State::default();
         assert_eq!(state.checkpoint(PARTITION).level(), BASE_LEVEL);
-        for (tag, level) in [(7, SETTINGS_LEVEL), (99, KAFKA_LEVEL)] {
+        for (tag, level) in [(7, SETTINGS_LEVEL), (99, OWNERS_LEVEL)] {
             state.parts.insert(tag, Bytes::from_static(b"part"));
             let checkpoint = state.checkpoint(PARTITION);
             assert_eq!(checkpoint.level(), level);

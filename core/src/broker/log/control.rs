@@ -127,7 +127,8 @@ impl Versioned for ControlRecord {
             | Self::Released { .. }
             | Self::Compacted { .. }
             | Self::Forgotten { .. } => BASE_LEVEL,
-            Self::TrimCarrying { .. } | Self::Leases { .. } => SETTINGS_LEVEL,
+            Self::TrimCarrying { .. } => SETTINGS_LEVEL,
+            Self::Leases { changes, .. } => changes.level().max(SETTINGS_LEVEL),
             Self::CursorChanged(_) | Self::Range(_) | Self::Compaction(_) => GROUPS_LEVEL,
             Self::Transaction(_) | Self::OffsetCommitted(_) | Self::IndexCreateTimes => KAFKA_LEVEL,
             Self::Skip => MIRRORS_LEVEL,

@@ -152,7 +152,9 @@ impl Cursor {
             return;
         }
         match change.state {
-            LeaseState::Held(_) | LeaseState::Rejected => self.leases.insert(offset, *change),
+            LeaseState::Held(_) | LeaseState::Prefetched { .. } | LeaseState::Rejected => {
+                self.leases.insert(offset, *change)
+            }
             LeaseState::Released => self.leases.remove(&offset),
         };
     }

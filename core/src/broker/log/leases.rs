@@ -1,18 +1,22 @@
 //! Leases in their stored form: written to the log at a handover, and kept in the checkpoint.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 
 use serde::{Deserialize, Serialize};
 
 use super::checkpoint::Parts;
 use super::cursor::Cursor;
 use crate::ids::{Offset, SubscriptionId};
+use crate::level::{OWNERS_LEVEL, SETTINGS_LEVEL, Versioned};
 use crate::time::WallTime;
 use crate::wire;
 use crate::wire::BadFrame;
 
 /// The tag of the checkpoint part that holds the leases.
 const LEASES_TAG: u32 = 16;
+/// The tag of the same part if some lease needs feature level 7.
+const PREFETCHED_LEASES_TAG: u32 = 24;
 
 /// The new state of one delivery of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -35,6 +39,24 @@ pub enum LeaseState {
     Released,
     /// A consumer rejected the message: it is to become a dead letter.
     Rejected,
+    /// A consumer holds a prefetched message or a suspect (rule S10).
+    Prefetched {
+        /// The cluster time at which the lease expires.
+        until: WallTime,
+        /// The stream that holds the message, if any.
+        stream: Option<NonZeroU64>,
+        /// Whether the expiry counts as an attempt.
+        is_suspect: bool,
+    },
+}
+
+impl Versioned for LeaseChange {
+    fn level(&self) -> u32 {
+        match self.state {
+            LeaseState::Held(_) | LeaseState::Released | LeaseState::Rejected => SETTINGS_LEVEL,
+            LeaseState::Prefetched { .. } => OWNERS_LEVEL,
+        }
+    }
 }
 
 /// Returns `parts` with the leases of all cursors added, if there are any.
@@ -43,7 +65,9 @@ pub(super) fn pack(cursors: &BTreeMap<SubscriptionId, Cursor>, parts: &Parts) ->
     let all: Vec<_> = all.filter(|(_, leases)| !leases.is_empty()).collect();
     let mut parts = parts.clone();
     if !all.is_empty() {
-        parts.insert(LEASES_TAG, wire::encode_state(&all).into());
+        let has_prefetched = all.iter().any(|(_, leases)| leases.level() == OWNERS_LEVEL);
+        let tag = if has_prefetched { PREFETCHED_LEASES_TAG } else { LEASES_TAG };
+        parts.insert(tag, wire::encode_state(&all).into());
     }
     parts
 }
@@ -53,7 +77,8 @@ pub(super) fn unpack(
     cursors: &mut BTreeMap<SubscriptionId, Cursor>,
     parts: &mut Parts,
 ) -> Result<(), BadFrame> {
-    let Some(part) = parts.remove(&LEASES_TAG) else { return Ok(()) };
+    let part = parts.remove(&LEASES_TAG).or_else(|| parts.remove(&PREFETCHED_LEASES_TAG));
+    let Some(part) = part else { return Ok(()) };
     for (id, leases) in wire::decode_state::<Vec<(SubscriptionId, Vec<LeaseChange>)>>(&part)? {
         if let Some(cursor) = cursors.get_mut(&id) {
             leases.iter().for_each(|lease| cursor.change_lease(lease));
@@ -67,20 +92,25 @@ mod tests {
     use super::*;
     use crate::broker::log::{Attempt, State};
     use crate::ids::{ChangeIndex, PartitionId};
-    use crate::level::{BASE_LEVEL, SETTINGS_LEVEL, Versioned};
+    use crate::level::BASE_LEVEL;
 
     #[test]
     fn checkpoint_keeps_leases_until_they_are_settled() {
+        let (until, stream) = (WallTime(9), NonZeroU64::new(7));
+        check_round_trip(LeaseState::Held(until), SETTINGS_LEVEL);
+        check_round_trip(LeaseState::Prefetched { until, stream, is_suspect: true }, OWNERS_LEVEL);
+    }
+
+    fn check_round_trip(state: LeaseState, level: u32) {
         let (id, partition): (SubscriptionId, _) = ("s".parse().expect("a name"), PartitionId(1));
         let mut cursor = Cursor::at(ChangeIndex(1), Offset(0));
         for offset in [Offset(0), Offset(1)] {
-            let state = LeaseState::Held(WallTime(9));
             cursor.change_lease(&LeaseChange { offset, attempt: 1, state });
         }
         let mut state = State::default();
         state.cursors.insert(id.clone(), cursor);
         let checkpoint = state.checkpoint(partition);
-        assert_eq!(checkpoint.level(), SETTINGS_LEVEL);
+        assert_eq!(checkpoint.level(), level);
         let (mut opened, _) =
             State::open(partition, &checkpoint.bytes).expect("a valid checkpoint");
         assert_eq!(opened.cursors, state.cursors);

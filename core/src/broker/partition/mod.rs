@@ -326,8 +326,7 @@ impl Partition {
         if served.is_some_and(|served| served.created != subscription.created) {
             self.deliveries.remove_subscription(id);
         }
-        let (can_dead_letter, now) = (self.dead_letter_topic().is_some(), ctx.input_time());
-        self.deliveries.serve(&subscription, cursor, can_dead_letter, inherited_end, now);
+        self.deliveries.serve(&subscription, cursor, inherited_end, ctx.input_time());
         self.reset_barriers(id, ctx);
         self.report_cursor_created(&subscription, ctx);
     }
@@ -356,7 +355,9 @@ impl Partition {
         if !self.replica.serving() {
             return Err(Refused::NotReady);
         }
-        if !matches!(settlement, Settlement::Ack | Settlement::Release) && !ctx.may_write() {
+        if matches!(settlement, Settlement::Nack { .. } | Settlement::Extend { .. })
+            && !ctx.may_write()
+        {
             return Ok(false);
         }
         let (end, now) = (self.replica.state.end, ctx.input_time());
@@ -367,7 +368,6 @@ impl Partition {
             let mut records = attempt_records(id, &[attempt]);
             // The next leader must not mistake a rejection for an ordinary retry.
             if matches!(settlement, Settlement::Nack { dead_letter: true, .. })
-                && self.dead_letter_topic().is_some()
                 && ctx.resources.view.level >= SETTINGS_LEVEL
             {
                 let (offset, state) = (attempt.offset, LeaseState::Rejected);
@@ -384,7 +384,7 @@ impl Partition {
             Settlement::Ack => counters.acknowledged += u64::from(accepted),
             Settlement::Nack { .. } => counters.given_back += u64::from(accepted),
             Settlement::Extend { .. } => counters.extended += u64::from(accepted),
-            Settlement::Release => {}
+            Settlement::Release | Settlement::Probe(_) | Settlement::Disconnect(_) => {}
         }
         Ok(accepted)
     }

@@ -7,8 +7,9 @@ use super::Partition;
 use crate::broker::context::{Context, PendingPull, PullRound, ReadPurpose};
 use crate::broker::delivery::{ConsumerId, PullOrigin};
 use crate::broker::log::{CacheRead, Record};
-use crate::broker::request::{AckToken, Delivered, ReplyTo, Response};
+use crate::broker::request::{AckToken, Delivered, PrefetchOptions, ReplyTo, Response};
 use crate::ids::SubscriptionId;
+use crate::level::OWNERS_LEVEL;
 
 /// The maximum disk reads per round of a pull.
 const PULL_READS_MAX: usize = 16;
@@ -25,12 +26,15 @@ impl Partition {
         consumer: &ConsumerId,
         count_max: usize,
         received: &[AckToken],
+        prefetch: Option<PrefetchOptions>,
         ctx: &mut Context<'_>,
     ) -> bool {
         let until = ctx.now.since_start + SCAN_TIMEOUT;
         let received = received.iter().find(|token| token.partition == self.view.id);
         let received = received.map(|token| (token.offset, token.attempt));
-        let origin = PullOrigin { member: consumer.member, received };
+        // The sender's view may be ahead, but a handover logs the lease at this node's level.
+        let prefetch = prefetch.filter(|_| ctx.resources.view.level >= OWNERS_LEVEL);
+        let origin = PullOrigin { member: consumer.member, received, prefetch };
         let round = PullRound { count_max, read_max: count_max, until, origin };
         self.pull_rounds(reply, &consumer.subscription, round, ctx)
     }

@@ -9,7 +9,10 @@ mod token;
 mod zone;
 
 use std::hash::Hash;
+use std::num::NonZeroU64;
 use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
 
 use super::command::{CommandResponse, PartitionCommand};
 use super::log::{PublishRequest, Record};
@@ -98,6 +101,42 @@ pub enum Request {
     },
     /// A request to this node's replicas, which is not routed to their leaders.
     Local(Box<LocalRequest>),
+    /// A [`PullAfter`](Self::PullAfter) whose messages may wait in the consumer's buffer, so that
+    /// the expiry of their leases counts no attempt (rule S10). Below feature level 7 it is an
+    /// ordinary pull.
+    Prefetch {
+        /// The subscription or member.
+        subscription: SubscriptionId,
+        /// Maximum number of messages.
+        count_max: usize,
+        /// Maximum time to wait for the first message.
+        wait: Duration,
+        /// The token of the last message that a member received from each partition.
+        received: Vec<AckToken>,
+        /// The origin of the pull.
+        options: PrefetchOptions,
+    },
+}
+
+/// The random id of a client's stream, with which leaders label the leases of that stream.
+pub type StreamId = NonZeroU64;
+
+/// The options of a [`Request::Prefetch`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PrefetchOptions {
+    /// The stream that pulls, if any.
+    pub stream: Option<StreamId>,
+    /// Whether the response already has messages of another partition, and so takes no suspect.
+    pub(crate) is_filling: bool,
+}
+
+impl PrefetchOptions {
+    /// The options for a pull of `stream`.
+    #[must_use]
+    pub fn of_stream(stream: StreamId) -> Self {
+        Self { stream: Some(stream), is_filling: false }
+    }
 }
 
 impl Request {
@@ -145,8 +184,13 @@ pub enum Settlement {
         /// The time from now to the new deadline; `None` uses the subscription's `ack_wait`.
         by: Option<Duration>,
     },
-    /// No consumer received the message. It is available again at once, as the same attempt.
+    /// No handler received the message. It is available again at once, as the same attempt.
     Release,
+    /// Changes nothing, and is accepted if the stream has a lease in the token's partition.
+    Probe(StreamId),
+    /// Ends the leases that a broken stream has in the token's partition. That of a suspect ends,
+    /// and counts as an attempt, only if the token names it.
+    Disconnect(StreamId),
 }
 
 /// The response to a [`Request`]. Every request gets exactly one.

@@ -52,6 +52,7 @@ pub fn target(view: &View, request: &Request) -> Option<PartitionId> {
         }
         Request::Pull { subscription, .. }
         | Request::PullAfter { subscription, .. }
+        | Request::Prefetch { subscription, .. }
         | Request::Await { subscription, .. } => {
             let subscription = view.subscriptions.get(&subscription.without_member())?;
             view.partitions_of(subscription).next().map(|partition| partition.id)

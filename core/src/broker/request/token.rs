@@ -10,16 +10,16 @@ use crate::level::SETTINGS_LEVEL;
 
 // The layout of `AckToken::attempt`:
 //
-// bits      31 to 20       19   18 to 15       14 to 0
-// plain     cursor epoch   0    attempt number
-// member    cursor epoch   1    leader epoch   attempt number
+// bits      31 to 20       19   18 to 15       14        13 to 0
+// plain     cursor epoch   0    0              suspect   attempt number
+// member    cursor epoch   1    leader epoch   suspect   attempt number
 const EPOCH_SHIFT: u32 = 20;
 const MEMBER_FLAG: u32 = 1 << 19;
 const LEADER_SHIFT: u32 = 15;
 const LEADER_EPOCHS: u64 = 16;
-/// The highest attempt numbers in a token. Further redeliveries repeat them.
-const PLAIN_ATTEMPT_MAX: u32 = MEMBER_FLAG - 1;
-const MEMBER_ATTEMPT_MAX: u32 = (1 << LEADER_SHIFT) - 1;
+const SUSPECT_FLAG: u32 = 1 << 14;
+/// The highest attempt number in a token, which is above every `max_deliver`.
+const ATTEMPT_MAX: u32 = SUSPECT_FLAG - 1;
 
 /// Identifies one delivery of one message. Clients treat it as opaque text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -37,11 +37,23 @@ impl AckToken {
     /// The number of the delivery attempt, starting at 1.
     #[must_use]
     pub fn attempt_number(&self) -> u32 {
-        self.attempt & number_mask(self.attempt)
+        self.attempt & ATTEMPT_MAX
+    }
+
+    /// Whether the message is a suspect: one that a consumer prefetched and never settled. The
+    /// expiry of this delivery counts as an attempt (rule S10).
+    #[must_use]
+    pub fn is_suspect(&self) -> bool {
+        self.attempt & SUSPECT_FLAG != 0
+    }
+
+    /// Whether the token is for this attempt number.
+    pub(crate) fn is_attempt(&self, number: u32) -> bool {
+        self.attempt_number() == number.min(ATTEMPT_MAX)
     }
 }
 
-/// The bits of [`AckToken::attempt`] other than the attempt number: all zero for a plain
+/// The bits of [`AckToken::attempt`] that name the epochs: all zero for a plain
 /// subscription that was never rewound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TokenStamp(u32);
@@ -54,8 +66,8 @@ impl TokenStamp {
     }
 
     /// Builds the `attempt` field of a token.
-    pub(crate) fn attempt(self, number: u32) -> u32 {
-        self.0 | number.min(number_mask(self.0))
+    pub(crate) fn attempt(self, number: u32, is_suspect: bool) -> u32 {
+        self.0 | number.min(ATTEMPT_MAX) | if is_suspect { SUSPECT_FLAG } else { 0 }
     }
 
     /// Whether any leader issued the token in this epoch of the cursor.
@@ -65,17 +77,8 @@ impl TokenStamp {
 
     /// Whether the token has this stamp.
     pub(crate) fn is_on(self, token: AckToken) -> bool {
-        self.0 == token.attempt - token.attempt_number()
+        self.0 == token.attempt & !(SUSPECT_FLAG | ATTEMPT_MAX)
     }
-
-    /// Whether the token is for this attempt number.
-    pub(crate) fn is_attempt(self, token: AckToken, number: u32) -> bool {
-        token.attempt_number() == number.min(number_mask(self.0))
-    }
-}
-
-fn number_mask(attempt: u32) -> u32 {
-    if attempt & MEMBER_FLAG == 0 { PLAIN_ATTEMPT_MAX } else { MEMBER_ATTEMPT_MAX }
 }
 
 /// Identifies the subscription that a token was issued to. A subscription that is deleted and
@@ -197,13 +200,14 @@ mod tests {
     #[test]
     fn attempt_number_is_independent_of_the_stamp() {
         let token = |attempt| AckToken { partition: PartitionId(1), offset: Offset(0), attempt };
-        assert_eq!(TokenStamp::new(0, None).attempt(7), 7);
-        for (leader, max) in [(None, PLAIN_ATTEMPT_MAX), (Some(Epoch(31)), MEMBER_ATTEMPT_MAX)] {
+        assert_eq!(TokenStamp::new(0, None).attempt(7, false), 7);
+        for leader in [None, Some(Epoch(31))] {
             let stamp = TokenStamp::new(u32::MAX, leader);
-            for number in [1, max, u32::MAX] {
-                let token = token(stamp.attempt(number));
-                assert_eq!(token.attempt_number(), number.min(max));
-                assert!(stamp.is_on(token) && stamp.is_attempt(token, number));
+            for (number, is_suspect) in [(1, true), (ATTEMPT_MAX, true), (u32::MAX, false)] {
+                let token = token(stamp.attempt(number, is_suspect));
+                assert_eq!(token.is_suspect(), is_suspect);
+                assert_eq!(token.attempt_number(), number.min(ATTEMPT_MAX));
+                assert!(stamp.is_on(token) && token.is_attempt(number));
                 assert!(!TokenStamp::new(0, leader).is_epoch_of(token));
             }
         }

@@ -254,6 +254,7 @@ pub(super) fn bytes_of(request: &Request) -> (usize, usize) {
         | Request::Trim { .. }
         | Request::Pull { .. }
         | Request::PullAfter { .. }
+        | Request::Prefetch { .. }
         | Request::Settle { .. }
         | Request::Await { .. }
         | Request::Local(_)
@@ -267,7 +268,10 @@ pub(super) fn is_idempotent(request: &Request) -> bool {
         Request::Publish(_)
         | Request::PublishBatch(..)
         | Request::Fetch { .. }
-        | Request::Settle { verdict: Settlement::Ack, .. } => true,
+        | Request::Settle {
+            verdict: Settlement::Ack | Settlement::Probe(_) | Settlement::Disconnect(_),
+            ..
+        } => true,
         // A repeated purge of everything would also remove the messages published since.
         Request::Trim { below, .. } => below.0 < NUMBER_MAX,
         Request::Command(request) => request.command.is_idempotent(),
@@ -277,6 +281,7 @@ pub(super) fn is_idempotent(request: &Request) -> bool {
         }
         | Request::Pull { .. }
         | Request::PullAfter { .. }
+        | Request::Prefetch { .. }
         | Request::Await { .. }
         | Request::Local(_)
         | Request::Describe => false,
@@ -290,7 +295,10 @@ pub(super) fn is_valid_response(request: &Request, response: &Response) -> bool 
         Response::Batch(_) => matches!(request, Request::PublishBatch(..)),
         Response::Fetched { .. } => matches!(request, Request::Fetch { .. }),
         Response::Trimmed { .. } => matches!(request, Request::Trim { .. }),
-        Response::Pulled(_) => matches!(request, Request::Pull { .. } | Request::PullAfter { .. }),
+        Response::Pulled(_) => matches!(
+            request,
+            Request::Pull { .. } | Request::PullAfter { .. } | Request::Prefetch { .. }
+        ),
         Response::Settled { .. } => matches!(request, Request::Settle { .. }),
         Response::Available(_) => matches!(request, Request::Await { .. }),
         Response::Command(response) => {
@@ -311,6 +319,7 @@ pub(super) fn wait_of(request: &Request) -> Duration {
         | Request::Trim { .. }
         | Request::Pull { .. }
         | Request::PullAfter { .. }
+        | Request::Prefetch { .. }
         | Request::Settle { .. }
         | Request::Command(_)
         | Request::Local(_)

@@ -32,12 +32,13 @@ impl Shard {
             Request::Pull { subscription, count_max, wait } => {
                 self.serve_pull(reply, Poll::first(subscription, count_max), wait, ctx);
             }
-            Request::PullAfter { subscription, count_max, wait, mut received } => {
-                if subscription.split_member().is_none() {
-                    // It is forwarded as an ordinary pull, which every feature level can send.
-                    received.clear();
-                }
-                self.serve_pull(reply, Poll { subscription, count_max, received }, wait, ctx);
+            Request::PullAfter { subscription, count_max, wait, received } => {
+                let poll = Poll { subscription, count_max, received, prefetch: None };
+                self.serve_pull(reply, poll, wait, ctx);
+            }
+            Request::Prefetch { subscription, count_max, wait, received, options } => {
+                let poll = Poll { subscription, count_max, received, prefetch: Some(options) };
+                self.serve_pull(reply, poll, wait, ctx);
             }
             Request::Settle { subscription, tokens, verdict } => {
                 self.settle(reply, &subscription, tokens, verdict, ctx);
@@ -157,6 +158,7 @@ impl Shard {
             | Request::PublishBatch(..)
             | Request::Pull { .. }
             | Request::PullAfter { .. }
+            | Request::Prefetch { .. }
             | Request::Settle { .. }
             | Request::Await { .. }
             | Request::Command(_)
@@ -188,6 +190,7 @@ fn named_partition(request: Request) -> Option<(TopicName, u32)> {
         | Request::PublishBatch(..)
         | Request::Pull { .. }
         | Request::PullAfter { .. }
+        | Request::Prefetch { .. }
         | Request::Settle { .. }
         | Request::Await { .. }
         | Request::Local(_)

@@ -65,6 +65,7 @@ impl Shard {
             | Request::Command(_)
             | Request::Pull { .. }
             | Request::PullAfter { .. }
+            | Request::Prefetch { .. }
             | Request::Settle { .. }
             | Request::Await { .. }
             | Request::Local(_)

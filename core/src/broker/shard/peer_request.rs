@@ -75,7 +75,12 @@ impl Shard {
                 self.pull(reply, Poll::first(subscription, count_max), Duration::ZERO, ctx);
             }
             Request::PullAfter { subscription, count_max, received, .. } => {
-                self.pull(reply, Poll { subscription, count_max, received }, Duration::ZERO, ctx);
+                let poll = Poll { subscription, count_max, received, prefetch: None };
+                self.pull(reply, poll, Duration::ZERO, ctx);
+            }
+            Request::Prefetch { subscription, count_max, received, options, .. } => {
+                let poll = Poll { subscription, count_max, received, prefetch: Some(options) };
+                self.pull(reply, poll, Duration::ZERO, ctx);
             }
             Request::Await { subscription, lasts } => {
                 self.serve_remote_watch(reply, subscription, lasts.min(INBOUND_WAIT_MAX), ctx);

@@ -14,11 +14,12 @@ use super::watchers::WatcherId;
 use super::{InputContext, Shard};
 use crate::broker::delivery::ConsumerId;
 use crate::broker::event::{Message, ShardEffect};
-use crate::broker::request::{ReplyTo, Request, Response};
+use crate::broker::request::{ReplyTo, Response};
 use crate::broker::routing::forwarder::{ForwardPurpose, ForwardTarget, RetryState};
 use crate::cluster::event::Report;
 use crate::error::{GroupError, Refused};
 use crate::ids::{RequestId, ShardId, SubscriptionId, TopicName, shard_of};
+use crate::level::OWNERS_LEVEL;
 use crate::zoo::{Bug, planted};
 
 /// The timeout for polling another node.
@@ -31,10 +32,15 @@ impl Shard {
     pub(super) fn serve_pull(
         &mut self,
         reply: ReplyTo,
-        poll: Poll,
+        mut poll: Poll,
         wait: Duration,
         ctx: &mut InputContext<'_>,
     ) {
+        if poll.subscription.split_member().is_none() {
+            // It is forwarded as an ordinary pull, which every feature level can send.
+            poll.received.clear();
+        }
+        poll.prefetch.take_if(|_| self.view.level < OWNERS_LEVEL);
         match self.check_consumer(&ConsumerId::of(&poll.subscription)) {
             Ok(()) => self.pull(reply, poll, wait, ctx),
             Err(refused) => self.reject(reply, refused, ctx),
@@ -177,7 +183,7 @@ impl Shard {
         }
         for id in self.watchers.poll_order(subscription) {
             let is_served = self.with_partition(id, ctx, |partition, ctx| {
-                partition.pull(reply, &consumer, count_max, &poll.received, ctx)
+                partition.pull(reply, &consumer, count_max, &poll.received, poll.prefetch, ctx)
             });
             if is_served == Some(true) {
                 return self.watchers.set_last_polled(subscription, id);
@@ -244,20 +250,17 @@ impl Shard {
         poll: Poll,
         ctx: &mut InputContext<'_>,
     ) {
-        let request = |Poll { subscription, count_max, received }| {
-            Request::pull_after(subscription, count_max, Duration::ZERO, received)
-        };
         match source {
             PullSource::Shard(shard) if shard == self.id => {
                 self.poll_local(ReplyTo::Pull(id), &poll, ctx);
             }
             PullSource::Shard(to) => {
-                let request = request(poll);
+                let request = poll.into_request();
                 let message = Message::Forward { id, request };
                 ctx.effects.push(ShardEffect::Send { to, message });
             }
             PullSource::Node(disk) => {
-                let request = request(poll);
+                let request = poll.into_request();
                 let leader = ForwardTarget { disk, epochs: Vec::new() };
                 let retry = RetryState::new(ctx.now.since_start + REMOTE_POLL_WAIT);
                 self.start_forward(ForwardPurpose::Pull(id), request, leader, retry, ctx);

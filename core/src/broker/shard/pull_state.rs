@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::{Completion, check_limit};
 use crate::broker::delivery::DELIVERY_BYTES_MAX;
-use crate::broker::request::{AckToken, Delivered, ReplyTo, Response};
+use crate::broker::request::{AckToken, Delivered, PrefetchOptions, ReplyTo, Request, Response};
 use crate::broker::routing::PULLS_MAX;
 use crate::cluster::metadata::View;
 use crate::error::Refused;
@@ -37,12 +37,22 @@ pub(super) struct Poll {
     pub(super) count_max: usize,
     /// The last token that a group member received from each partition.
     pub(super) received: Vec<AckToken>,
+    pub(super) prefetch: Option<PrefetchOptions>,
 }
 
 impl Poll {
     /// Creates a poll that continues no earlier pull.
     pub(super) fn first(subscription: SubscriptionId, count_max: usize) -> Self {
-        Self { subscription, count_max, received: Vec::new() }
+        Self { subscription, count_max, received: Vec::new(), prefetch: None }
+    }
+
+    /// Builds the request that polls another shard or node.
+    pub(super) fn into_request(self) -> Request {
+        let (Self { subscription, count_max, received, prefetch }, wait) = (self, Duration::ZERO);
+        match prefetch {
+            Some(options) => Request::Prefetch { subscription, count_max, wait, received, options },
+            None => Request::pull_after(subscription, count_max, wait, received),
+        }
     }
 }
 
@@ -70,6 +80,7 @@ pub(super) struct ActivePull {
     pub(super) sources: VecDeque<PullSource>,
     count_max: usize,
     received: Vec<AckToken>,
+    prefetch: Option<PrefetchOptions>,
     /// The time at which an empty pull responds, or at which a pull that has messages stops
     /// searching for more.
     deadline: Time,
@@ -87,7 +98,7 @@ pub(super) struct ActivePull {
 
 impl ActivePull {
     pub(super) fn new(reply: ReplyTo, poll: Poll, deadline: Time) -> Self {
-        let Poll { subscription, count_max, received } = poll;
+        let Poll { subscription, count_max, received, prefetch } = poll;
         Self {
             reply,
             subscription,
@@ -96,6 +107,7 @@ impl ActivePull {
             sources: VecDeque::new(),
             count_max,
             received,
+            prefetch,
             deadline,
             is_polling: false,
             last_source: None,
@@ -207,7 +219,8 @@ impl Pulls {
             let subscription = pull.subscription.clone();
             let count_max = pull.count_max - pull.collected.len();
             let received = pull.received.clone();
-            return Some(PullStep::Poll(source, Poll { subscription, count_max, received }));
+            let poll = Poll { subscription, count_max, received, prefetch: pull.prefetch };
+            return Some(PullStep::Poll(source, poll));
         }
         if !pull.collected.is_empty() {
             return self.finish_with_collected(id);
@@ -316,6 +329,13 @@ impl Pulls {
             pull.continue_after(&messages);
         }
         pull.collected.extend(messages);
+        if let Some(prefetch) = &mut pull.prefetch {
+            // A suspect is the only message of its response (rule S10).
+            prefetch.is_filling = true;
+            if pull.collected[0].token.is_suspect() {
+                return self.finish_with_collected(id);
+            }
+        }
         let has_space =
             pull.collected.len() < pull.count_max && pull.collected_bytes < DELIVERY_BYTES_MAX;
         let subscription = view

@@ -11,6 +11,7 @@ use crate::broker::routing::forwarder::{ForwardPurpose, ForwardTarget, RetryStat
 use crate::broker::routing::{ROUTE_WAIT, SETTLEMENTS_MAX};
 use crate::error::Refused;
 use crate::ids::{DiskId, Epoch, PartitionId, RequestId, ShardId, SubscriptionId};
+use crate::level::OWNERS_LEVEL;
 
 /// The settle requests of a shard that have no response yet.
 #[derive(Debug, Default)]
@@ -65,6 +66,12 @@ impl Shard {
             return self.reject(reply, error, ctx);
         }
         if matches!(reply, ReplyTo::Client(_)) {
+            let (needed, current) = (OWNERS_LEVEL, self.view.level);
+            if matches!(settlement, Settlement::Probe(_) | Settlement::Disconnect(_))
+                && current < needed
+            {
+                return self.reject(reply, Refused::FeatureLevel { needed, current }, ctx);
+            }
             let consumer = ConsumerId::of(subscription);
             // The tokens of a plain subscription that no longer exists are reported as expired.
             if (consumer.member.is_some() || self.view.is_group(subscription))

@@ -88,7 +88,12 @@ impl Shard {
                 self.poll_local(reply, &Poll::first(subscription, count_max), ctx);
             }
             Request::PullAfter { subscription, count_max, received, .. } => {
-                self.poll_local(reply, &Poll { subscription, count_max, received }, ctx);
+                let poll = Poll { subscription, count_max, received, prefetch: None };
+                self.poll_local(reply, &poll, ctx);
+            }
+            Request::Prefetch { subscription, count_max, received, options, .. } => {
+                let poll = Poll { subscription, count_max, received, prefetch: Some(options) };
+                self.poll_local(reply, &poll, ctx);
             }
             request @ (Request::Publish(_)
             | Request::PublishBatch(..)

@@ -18,15 +18,23 @@ import { openPurge } from "./topics/actions";
 
 const PREFIX = "_dead.";
 
+interface Redriven {
+  redriven: number;
+  left: number;
+  missing_topics?: string[];
+}
+
 function openRedrive(name: string): void {
   const action = async (read: Read) => {
-    const { redriven, left } = await send<{ redriven: number; left: number }>(
+    const { redriven, left, missing_topics } = await send<Redriven>(
       "POST",
       path`topics/${name}/redrive`,
       { max: scalar(read("max")) },
     );
     reloadMessages();
-    return `Redrove ${plural(redriven, "message")}; ${count(left)} left.`;
+    const summary = `Redrove ${plural(redriven, "message")}; ${count(left)} left.`;
+    if (!missing_topics) return summary;
+    return `${summary} Skipped those of missing topics: ${missing_topics.join(", ")}.`;
   };
   openDialog(
     `Redrive ${name}`,

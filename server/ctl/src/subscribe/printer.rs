@@ -61,11 +61,15 @@ impl Printer {
             let Some(messages) = pulled.get_mut("messages").and_then(Value::as_array_mut) else {
                 bail!("the node's response has no messages");
             };
-            for message in messages {
+            let mut unprinted = Vec::new();
+            let mut messages = messages.iter_mut();
+            while let Some(message) = messages.next() {
                 let is_readable = self.decryptor.decrypt(message)?;
                 let is_shown = is_readable || self.format == Format::Json;
                 if is_shown && !output::write_message(message, self.format)? {
                     self.left = 0;
+                    unprinted.push(message["ack_token"].take());
+                    unprinted.extend(messages.map(|rest| rest["ack_token"].take()));
                     break;
                 }
                 // An acknowledgement would lose the message if the keyring is the wrong one.
@@ -75,6 +79,12 @@ impl Printer {
                 self.left = self.left.saturating_sub(1);
             }
             self.acknowledge(node, id).await?;
+            if !unprinted.is_empty() {
+                let (path, body) =
+                    (format!("/subscriptions/{id}/release"), json!({"tokens": unprinted}));
+                // An older node lacks the route, and redelivers them when their leases expire.
+                let _ = node.request(Method::POST, &path, Some(&body), Duration::ZERO).await;
+            }
         }
         Ok(())
     }

@@ -23,12 +23,11 @@ use tower::ServiceExt as _;
 /// Maximum number of concurrent requests on one HTTP/2 connection.
 #[cfg(not(madsim))]
 const STREAMS_MAX: u32 = 256;
-/// Idle time after which an HTTP/2 connection is pinged.
+/// Idle time after which an HTTP/2 connection of the HTTP API is pinged.
+pub const PING_INTERVAL: Duration = Duration::from_secs(20);
+/// Time without any input, despite a ping, after which an HTTP/2 connection is closed.
 #[cfg(not(madsim))]
-const PING_INTERVAL: Duration = Duration::from_secs(20);
-/// Time allowed for the response to a ping.
-#[cfg(not(madsim))]
-const PING_TIMEOUT: Duration = Duration::from_secs(20);
+const SILENCE_MAX: Duration = Duration::from_secs(40);
 
 /// Per-connection state that is attached to each request as an extension.
 pub trait Extension: Clone + Send + Sync + 'static {}
@@ -42,6 +41,8 @@ pub struct ConnectionContext {
     pub router: Router,
     /// The limits on requests and connections.
     pub limits: Limits,
+    /// The idle time after which an HTTP/2 connection is pinged.
+    pub ping_interval: Duration,
     /// Cancelled when the connection should drain and close.
     pub stopping: CancellationToken,
 }
@@ -120,7 +121,9 @@ async fn http2(
 ) -> Result<(), BoxError> {
     use super::h2::{StreamExecutor, chunked};
     let router = ctx.router.clone();
-    let service = hyper::service::service_fn(move |request| {
+    let (liveness, stream) = sprawl_server_service::net::liveness::Liveness::watch(stream);
+    let service = hyper::service::service_fn(move |mut request: hyper::Request<Incoming>| {
+        request.extensions_mut().insert(liveness.clone());
         let response = handle_request(router.clone(), request, permit.clone());
         async move { chunked(response.await?) }
     });
@@ -130,8 +133,8 @@ async fn http2(
         .timer(ClockTimer)
         .max_concurrent_streams(STREAMS_MAX)
         .max_header_list_size(head_bytes_max)
-        .keep_alive_interval(PING_INTERVAL)
-        .keep_alive_timeout(PING_TIMEOUT)
+        .keep_alive_interval(ctx.ping_interval)
+        .keep_alive_timeout(SILENCE_MAX.saturating_sub(ctx.ping_interval))
         .serve_connection(TokioIo::new(stream), service);
     let connection = pin!(connection);
     run_until_shutdown(connection, &ctx.stopping, |connection| connection.graceful_shutdown()).await

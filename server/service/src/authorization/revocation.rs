@@ -93,7 +93,11 @@ impl Service {
         })
     }
 
-    fn release_in_background(&self, subscription: &SubscriptionId, tokens: Vec<AckToken>) {
+    pub(crate) fn release_in_background(
+        &self,
+        subscription: &SubscriptionId,
+        tokens: Vec<AckToken>,
+    ) {
         if !tokens.is_empty() {
             let (service, subscription) = (self.clone(), subscription.clone());
             tokio::spawn(async move { service.release(&subscription, tokens).await });

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::commands::{CHANGE_WAIT, REPORT_WAIT, bad_reply};
 use super::{GroupSettings, check_session_timeout, parse_name};
 use crate::authorization::Need;
+use crate::messages::delivery_settings::differing_settings;
 use crate::{Caller, ErrorKind, Service, ServiceError};
 
 /// A request to join a group, before validation.
@@ -46,25 +47,29 @@ impl MemberInfo {
 
 impl Service {
     /// Adds a member to a group, which is created if needed. Returns once the group's cursors exist
-    /// and the new generation is committed.
+    /// and the new generation is committed. Also returns the names of the given delivery settings
+    /// that differ from the group's, and so have no effect.
     pub async fn join_group(
         &self,
         caller: &Caller,
         request: JoinRequest,
-    ) -> Result<MemberInfo, ServiceError> {
+    ) -> Result<(MemberInfo, Vec<&'static str>), ServiceError> {
         let group = parse_name("group", &request.group)?;
         let topics = request.settings.topics.as_deref();
         self.authorize_subscription(caller, Action::Consume, &group, topics)?;
         let instance = request.instance.map(|name| parse_name("instance_id", &name)).transpose()?;
         let session_timeout = request.session_timeout.map(check_session_timeout).transpose()?;
         let definition = request.settings.validate(&self.view())?;
+        let given = definition.delivery.clone();
         self.catch_up_view().await;
         self.ensure_group(caller, &group, definition).await?;
         // The view may have shown the group only now.
         self.authorize(caller, Need::Subscription(Action::Consume, &group))?;
         let member = MemberId(self.0.ids.number() & NUMBER_MAX);
         let action = GroupAction::Join { member, instance, session_timeout };
-        self.ask_for_member(&group, action, CHANGE_WAIT).await
+        let info = self.ask_for_member(&group, action, CHANGE_WAIT).await?;
+        let ignored = differing_settings(&given, &info.group.delivery);
+        Ok((info, ignored))
     }
 
     /// Renews a member's session, and returns its generation and partitions.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::BoxFuture;
-use sprawl_core::broker::request::{AckToken, Delivered, Request, TokenScope};
+use futures_util::future::{BoxFuture, ready};
+use sprawl_core::broker::request::{AckToken, Delivered, PrefetchOptions, Request, TokenScope};
 use sprawl_core::cluster::access::Action;
 use sprawl_core::cluster::subscription::Subscription;
 use sprawl_core::error::Refused;
@@ -15,9 +15,11 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use super::fetch::{check_count, check_wait};
+use super::prefetch::{PROBE_INTERVAL_MAX, Prefetcher};
 use crate::authorization::{AccessWatch, Need};
 use crate::groups::members::member_gone;
 use crate::groups::sessions::MemberSession;
+use crate::pools::Place;
 use crate::{Caller, Protocol, Service, ServiceError, response};
 
 /// The maximum number of messages in one pull of a [`Consumer`].
@@ -26,7 +28,7 @@ pub const PULL_MAX: usize = 100;
 /// disconnected.
 pub const PULL_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The maximum credit of a consumer, in messages.
-const CREDIT_MAX: usize = 10_000;
+pub const CREDIT_MAX: usize = 10_000;
 /// The delay before the pull that follows a failed one.
 const PULL_BACKOFF: Duration = Duration::from_secs(1);
 /// The longest pause of a stream that is over its quota. It bounds the time until the stream
@@ -38,7 +40,7 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// The maximum number of partitions in which a member's stream pipelines its pulls.
 const PIPELINED_PARTITIONS_MAX: usize = 1_024;
 
-type PendingPull = BoxFuture<'static, Result<Vec<Delivered>, ServiceError>>;
+pub(super) type PendingPull = BoxFuture<'static, Result<Vec<Delivered>, ServiceError>>;
 
 /// Leased messages. Each is redelivered unless it is acknowledged in time.
 pub struct Deliveries {
@@ -56,6 +58,7 @@ pub struct ConsumerSource {
     pub subscription: Arc<Subscription>,
     id: SubscriptionId,
     session: Option<MemberSession>,
+    place: Option<Place>,
 }
 
 /// The pull loop of one stream. It leases no more messages than the client has granted credit
@@ -70,8 +73,10 @@ pub struct Consumer {
     last_pull_failed: bool,
     keepalive: JoinHandle<()>,
     member: Option<MemberStream>,
+    prefetcher: Option<Prefetcher>,
     /// `None` if authentication is off.
     access: Option<AccessWatch>,
+    _place: Option<Place>,
 }
 
 /// The state that only the stream of a group member has.
@@ -95,15 +100,34 @@ impl Service {
         count_max: usize,
         wait: Duration,
     ) -> Result<Deliveries, ServiceError> {
+        self.pull_or_prefetch(caller, subscription, count_max, wait, false).await
+    }
+
+    /// Like [`pull`](Self::pull). With `prefetch`, the client has a free handler, but may buffer
+    /// messages, so the expiry of a lease counts no attempt unless it is a suspect's (rule S10).
+    pub async fn pull_or_prefetch(
+        &self,
+        caller: &Caller,
+        subscription: &SubscriptionId,
+        count_max: usize,
+        wait: Duration,
+        prefetch: bool,
+    ) -> Result<Deliveries, ServiceError> {
         let need = Need::Subscription(Action::Consume, subscription);
         self.authorize(caller, need)?;
         check_count(count_max)?;
         check_wait(wait)?;
-        let session = self.member_session(subscription).await?;
+        let _place = self.claim_consumer_place(caller, subscription)?;
+        let session = self.member_session(caller, subscription).await?;
         let count_max = self.pull_allowance(caller, subscription, count_max)?;
         // During shutdown, do not wait for messages that might be leased but never delivered.
         let wait = if self.0.shutdown.is_cancelled() { Duration::ZERO } else { wait };
-        let request = Request::Pull { subscription: subscription.clone(), count_max, wait };
+        let (id, options) = (subscription.clone(), PrefetchOptions::default());
+        let request = if prefetch {
+            Request::Prefetch { subscription: id, count_max, wait, received: Vec::new(), options }
+        } else {
+            Request::Pull { subscription: id, count_max, wait }
+        };
         let messages = tokio::select! {
             biased;
             messages = self.lease(subscription, session.as_ref(), request, wait) => messages?,
@@ -123,14 +147,15 @@ impl Service {
         id: &SubscriptionId,
     ) -> Result<ConsumerSource, ServiceError> {
         self.authorize(caller, Need::Subscription(Action::Consume, id))?;
-        let session = self.member_session(id).await?;
+        let place = self.claim_consumer_place(caller, id)?;
+        let session = self.member_session(caller, id).await?;
         let subscription = self.subscription(caller, &id.without_member())?;
-        Ok(ConsumerSource { subscription, id: id.clone(), session })
+        Ok(ConsumerSource { subscription, id: id.clone(), session, place })
     }
 
     /// Opens a consumer without credit. Once its source is gone, its pulls fail.
     pub fn consume(&self, caller: &Caller, source: ConsumerSource) -> Consumer {
-        let ConsumerSource { id, session, .. } = source;
+        let ConsumerSource { id, session, place, .. } = source;
         let (keepalive, member) = match session {
             None => (tokio::spawn(keep_alive(self.clone(), id.clone())), None),
             Some(session) => {
@@ -149,7 +174,9 @@ impl Service {
             credit: 0,
             pull: None,
             last_pull_failed: false,
+            _place: place,
             member,
+            prefetcher: None,
         }
     }
 
@@ -191,9 +218,53 @@ impl Service {
 }
 
 impl Consumer {
+    /// Declares that the client buffers messages (rule S11). Their leases then end when the
+    /// consumer is dropped, unless [`keep_leases`](Self::keep_leases) was called.
+    #[must_use]
+    pub fn with_prefetch(mut self, prefetch: bool) -> Self {
+        self.prefetcher =
+            prefetch.then(|| Prefetcher::new(self.service.clone(), self.subscription.clone()));
+        self
+    }
+
+    /// Lets the client settle the messages that it has received after the stream has ended.
+    pub fn keep_leases(&mut self) {
+        self.prefetcher.iter_mut().for_each(Prefetcher::keep_leases);
+    }
+
+    /// Returns whether the next pull waits until the client has settled its messages.
+    pub fn is_draining(&self) -> bool {
+        self.prefetcher.as_ref().is_some_and(Prefetcher::is_draining)
+    }
+
+    /// Stops leasing messages and renewing a member's session until `resumed` completes. Fails if
+    /// the member or the caller's access is gone by then. Not cancel safe.
+    pub async fn suspend(&mut self, resumed: impl Future<Output = ()>) -> Result<(), ServiceError> {
+        self.stop();
+        match self.access_watch() {
+            None => resumed.await,
+            Some(access) => tokio::select! {
+                biased;
+                error = access.lost() => return Err(error),
+                () = resumed => {}
+            },
+        }
+        // The new source claims a place of its own.
+        self._place = None;
+        let source = self.service.consumer_source(&self.caller, &self.subscription).await?;
+        let mut next = self.service.consume(&self.caller, source);
+        (next.credit, next.access) = (self.credit, self.access.take());
+        next.prefetcher = self.prefetcher.take();
+        *self = next;
+        Ok(())
+    }
+
     /// Allows `messages` more messages to be leased, up to [`CREDIT_MAX`] in total.
     pub fn add_credit(&mut self, messages: usize) {
         self.credit = self.credit.saturating_add(messages).min(CREDIT_MAX);
+        if let Some(prefetcher) = self.prefetcher.as_mut().filter(|_| messages > 0) {
+            prefetcher.on_grant(self.credit);
+        }
     }
 
     /// Returns whether the consumer is a member of a group.
@@ -215,22 +286,32 @@ impl Consumer {
         let (service, id) = (self.service.clone(), self.subscription.clone());
         let (count_max, wait) = (self.credit.min(PULL_MAX), wait.min(PULL_WAIT_MAX));
         let session = self.member.as_ref().map(|member| member.session.clone());
+        if self.prefetcher.as_mut().is_some_and(|one| one.is_catching_up(self.credit)) {
+            self.pull = Some(Box::pin(pause_pulls(PROBE_INTERVAL_MAX, session)));
+            return;
+        }
         let count_max = match service.pull_allowance(&self.caller, &id, count_max) {
             Ok(allowed) => allowed,
             Err(error) => {
                 let pause = error.retry_after().unwrap_or(wait).min(wait).min(QUOTA_PAUSE_MAX);
-                self.pull = Some(Box::pin(pause_for_quota(pause, session)));
+                self.pull = Some(Box::pin(pause_pulls(pause, session)));
                 return;
             }
         };
         let received = self.member.iter().flat_map(|member| member.received.values().copied());
-        let request = Request::pull_after(id.clone(), count_max, wait, received.collect());
+        let received = received.collect();
+        let request = match &mut self.prefetcher {
+            Some(prefetcher) => prefetcher.next_request(count_max, wait, received).left_future(),
+            None => {
+                ready(Ok(Request::pull_after(id.clone(), count_max, wait, received))).right_future()
+            }
+        };
         let backs_off = self.last_pull_failed;
         self.pull = Some(Box::pin(async move {
             if backs_off {
                 tokio::time::sleep(PULL_BACKOFF).await;
             }
-            service.lease(&id, session.as_ref(), request, wait).await
+            service.lease(&id, session.as_ref(), request.await?, wait).await
         }));
     }
 
@@ -258,7 +339,10 @@ impl Consumer {
             let Some(member) = &self.member else { return std::future::pending().await };
             return Err(member.session.ended().await);
         };
-        let result = pull.await;
+        let mut result = pull.await;
+        if let Some(prefetcher) = &mut self.prefetcher {
+            prefetcher.screen(result.as_mut().ok(), self.credit);
+        }
         self.pull = None;
         self.last_pull_failed = result.is_err();
         let messages = result?;
@@ -275,14 +359,35 @@ impl Consumer {
         Ok(self.service.deliveries(&self.subscription, session, messages))
     }
 
-    /// Records deliveries that the client will never get. Those of a member are released when the
-    /// consumer is dropped, because they hold back later messages of their keys.
+    /// Returns whether [`abandon`](Self::abandon) has an effect.
+    pub fn releases_unsent(&self) -> bool {
+        self.is_member() || self.prefetcher.is_some()
+    }
+
+    /// Records deliveries that the client will never get. Those of a member or a prefetching
+    /// client are released by the time that the consumer is dropped.
     pub fn abandon(&mut self, tokens: impl Iterator<Item = AckToken>) {
         // A second release could take a message from the consumer that has leased it since.
         let is_released = self.access.as_ref().is_some_and(AccessWatch::is_lost);
-        if let Some(member) = self.member.as_mut().filter(|_| !is_released) {
+        if let Some(prefetcher) = self.prefetcher.as_mut().filter(|_| !is_released) {
+            prefetcher.abandon(tokens);
+        } else if let Some(member) = self.member.as_mut().filter(|_| !is_released) {
             member.unsent.extend(tokens);
         }
+    }
+
+    fn stop(&mut self) {
+        if let Some(prefetcher) = &mut self.prefetcher {
+            prefetcher.cancel_pull(self.pull.take());
+        }
+        if let Some(MemberStream { unsent, on_close, .. }) = self.member.take() {
+            // An error means that the task has ended with its runtime.
+            let _ = on_close.send((unsent, self.pull.take()));
+            return;
+        }
+        // Both steps can wake other tasks, so their order is part of a simulation's trace.
+        self.pull = None;
+        self.keepalive.abort();
     }
 }
 
@@ -300,19 +405,12 @@ impl MemberStream {
 
 impl Drop for Consumer {
     fn drop(&mut self) {
-        if let Some(MemberStream { unsent, on_close, .. }) = self.member.take() {
-            // An error means that the task has ended with its runtime.
-            let _ = on_close.send((unsent, self.pull.take()));
-            return;
-        }
-        // Both steps can wake other tasks, so their order is part of a simulation's trace.
-        self.pull = None;
-        self.keepalive.abort();
+        self.stop();
     }
 }
 
-/// Takes the place of a pull while a stream is over its quota.
-async fn pause_for_quota(
+/// Takes the place of a pull while a stream is over its quota, or its client is behind.
+async fn pause_pulls(
     pause: Duration,
     session: Option<MemberSession>,
 ) -> Result<Vec<Delivered>, ServiceError> {

@@ -72,6 +72,19 @@ pub fn check_filter(filter: Filter) -> Result<Filter, String> {
     Ok(filter)
 }
 
+/// Returns the names of the settings that `patch` would change.
+pub(crate) fn differing_settings(patch: &DeliveryPatch, current: &Delivery) -> Vec<&'static str> {
+    let Delivery { ack_wait, max_deliver, backoff, filter, expires } = patch.over(current);
+    let all = [
+        ("ack_wait", ack_wait != current.ack_wait),
+        ("max_deliver", max_deliver != current.max_deliver),
+        ("backoff", backoff != current.backoff),
+        ("filter", filter != current.filter),
+        ("expires", expires != current.expires),
+    ];
+    all.into_iter().filter_map(|(name, differs)| differs.then_some(name)).collect()
+}
+
 /// Validates an optional setting, which may be omitted, reset, or set to a value.
 fn resolve<T, U>(
     given: Option<Option<T>>,

@@ -5,6 +5,7 @@ pub mod append;
 pub mod consumer;
 pub mod delivery_settings;
 pub mod fetch;
+mod prefetch;
 pub mod publish;
 pub(crate) mod redrive;
 pub mod settle;

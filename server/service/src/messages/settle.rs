@@ -1,4 +1,4 @@
-//! Settlement of delivered messages: ack, nack and lease extension.
+//! Settlement of delivered messages: ack, nack, release and lease extension.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -28,7 +28,7 @@ pub struct SettleOutcome {
     pub accepted: u32,
     /// The tokens that match no current delivery of the subscription.
     pub expired: Vec<ClientToken>,
-    /// The deliveries that the request ended by an ack or a nack. Empty for a lease extension.
+    /// The deliveries that the request ended. Empty for a lease extension.
     pub finished: Vec<AckToken>,
 }
 
@@ -47,6 +47,11 @@ impl SettleRequest {
     ) -> Result<Self, ServiceError> {
         check_duration("delay", delay)?;
         Self::new(tokens, Settlement::Nack { delay, dead_letter })
+    }
+
+    /// Returns messages that no handler has seen, without counting an attempt.
+    pub fn release(tokens: &[String]) -> Result<Self, ServiceError> {
+        Self::new(tokens, Settlement::Release)
     }
 
     /// Extends leases to `by` from now (by default, the subscription's `ack_wait`).
@@ -84,7 +89,7 @@ impl Service {
     ) -> Result<SettleOutcome, ServiceError> {
         self.authorize(caller, Need::Group(Action::Consume, subscription.as_str()))?;
         let SettleRequest { mut tokens, settlement } = request;
-        let _session = self.member_session(subscription).await?;
+        let _session = self.member_session(caller, subscription).await?;
         self.authorize(caller, Need::Subscription(Action::Consume, subscription))?;
         let scope = self.token_scope(subscription);
         let in_scope = |one: &ClientToken| one.scope.is_none_or(|its| its == scope);
@@ -103,8 +108,10 @@ impl Service {
         let rejected: BTreeSet<AckToken> = rejected.into_iter().collect();
         tokens.retain(|one| !in_scope(one) || rejected.contains(&one.token));
         let finished = match settlement {
-            Settlement::Ack | Settlement::Nack { .. } => own,
-            Settlement::Extend { .. } | Settlement::Release => Vec::new(),
+            Settlement::Ack | Settlement::Nack { .. } | Settlement::Release => own,
+            Settlement::Extend { .. } | Settlement::Probe(_) | Settlement::Disconnect(_) => {
+                Vec::new()
+            }
         };
         Ok(SettleOutcome { accepted, expired: tokens, finished })
     }

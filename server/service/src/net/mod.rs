@@ -1,5 +1,6 @@
 //! Stream wrappers that the listeners of all protocols use.
 
 pub mod lazy_flush;
+pub mod liveness;
 pub mod metered;
 pub mod write_timeout;

@@ -42,8 +42,10 @@ impl Service {
         create: impl Future<Output = Result<T, ServiceError>>,
     ) -> Result<T, ServiceError> {
         let (budgets, view) = (self.budgets(caller, &[Limit::Topics]), self.view());
+        names.retain(|name| !view.topics.contains_key(name));
+        self.check_topic_share(caller, names.len())?;
         let is_limited = |name: &TopicName| budgets.iter().any(|budget| budget.covers(name));
-        names.retain(|name| is_limited(name) && !view.topics.contains_key(name));
+        names.retain(is_limited);
         if names.is_empty() {
             return create.await;
         }
@@ -75,7 +77,7 @@ impl Service {
     }
 
     /// Returns whether using a missing topic creates it.
-    pub(super) fn creates_implicitly(&self, name: &TopicName) -> bool {
+    pub(crate) fn creates_implicitly(&self, name: &TopicName) -> bool {
         self.creation_policy().auto_create_topics || is_dead_letter_topic(name)
     }
 

@@ -397,6 +397,7 @@ pub(super) fn rows(document: &Value) -> Vec<Row> {
         ("POST", "/subscriptions/{id}/seek", &RESET),
         ("POST", "/subscriptions/{id}/ack", &SETTLE),
         ("POST", "/subscriptions/{id}/nack", &SETTLE),
+        ("POST", "/subscriptions/{id}/release", &SETTLE),
         ("POST", "/subscriptions/{id}/extend", &SETTLE),
         ("PUT", "/topics/{topic}", &CONFIGURE),
         ("PATCH", "/topics/{topic}", &CONFIGURE),

@@ -4,7 +4,7 @@ use sprawl_core::zoo::plant;
 
 use crate::cli::determinism::hash_twice;
 use crate::search::case::{SeedSpec, TestCase, WorldKind};
-use crate::search::condition::{GROUPS, KAFKA, LOAD_REPORTS, MQTT, SECURITY, STREAMS};
+use crate::search::condition::{GROUPS, KAFKA, LOAD_REPORTS, MQTT, PREFETCH, SECURITY, STREAMS};
 use crate::search::zoo::{PlantedBug, SearchWorld};
 use crate::trace::RunOptions;
 use crate::until::StopCondition;
@@ -115,6 +115,7 @@ impl BugSearch<'_> {
             kafka,
             mqtt,
             streams: self.bug.needs.contains(&STREAMS),
+            prefetch: self.bug.needs.contains(&PREFETCH),
             ..SeedSpec::new(seed, kind)
         }
         .case();

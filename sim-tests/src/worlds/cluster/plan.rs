@@ -254,6 +254,16 @@ impl ClusterPlan {
         self.with_faster_backfill()
     }
 
+    /// Makes the subscribers prefetch and drop some pulls, unless some nodes start old.
+    pub(crate) fn with_prefetch(mut self) -> Self {
+        if self.upgrades_ms.is_empty() {
+            for one in &mut self.subscribers {
+                (one.prefetches, one.forgets_percent) = (true, one.forgets_percent.max(10));
+            }
+        }
+        self
+    }
+
     /// Lets the much larger logs of an added workload be backfilled within the usual limits.
     fn with_faster_backfill(mut self) -> Self {
         (self.older_bytes, self.older_rate) =

@@ -37,6 +37,9 @@ pub(crate) struct ClusterSubscriber {
     pub(crate) rejects_percent: u64,
     #[serde(default)]
     pub(crate) filter: Option<Filter>,
+    /// Whether the client's pulls prefetch.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) prefetches: bool,
 }
 
 /// Samples one to three subscribers over the given number of topics.
@@ -61,5 +64,6 @@ fn sample_one(rng: &mut SimRng, topics: u64) -> ClusterSubscriber {
         forgets_percent: rng.pick(&[0, 0, 5, 30]),
         rejects_percent: 0,
         filter: None,
+        prefetches: false,
     }
 }

@@ -66,7 +66,7 @@ impl Subscriber {
         !self.leases.get(&previous).is_some_and(|lease| {
             let is_ahead =
                 if lease.is_sent { keys.is_in_current_run(previous) } else { is_reserving };
-            is_ahead && lease.attempt == 1
+            is_ahead && lease.attempt == 1 && !lease.is_suspect
         })
     }
 
@@ -165,11 +165,11 @@ impl Subscriber {
         let is_unread = self.is_inherited(offset)
             && !self.cursor.contains(offset)
             && !self.is_tracked(offset)
-            && self.stamp.is_attempt(token, attempt);
+            && token.is_attempt(attempt);
         if let Some(keys) = self.keys.as_mut().filter(|_| is_unread) {
             keys.inherited.insert(offset);
-            self.leases
-                .insert(offset, Lease { deadline, attempt, priority, bytes: 0, is_sent: true });
+            let lease = Lease::sent(deadline, attempt, priority);
+            self.leases.insert(offset, Lease { is_suspect: token.is_suspect(), ..lease });
         }
     }
 

@@ -2,6 +2,7 @@
 
 mod member;
 mod order;
+mod prefetch;
 mod resume;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,11 +11,13 @@ use std::time::Duration;
 
 pub(super) use order::LogIndex;
 use order::Scans;
+pub(super) use prefetch::{Lapse, Lapses};
 
-use super::key_order::{DeliveryId, KeyOrder};
+use super::PullOrigin;
+use super::key_order::{KeyHash, KeyOrder};
 use super::ready::ReadyQueue;
 use crate::broker::log::{Attempt, Cursor, RangeSet, Record};
-use crate::broker::request::{AckToken, TokenStamp};
+use crate::broker::request::{AckToken, StreamId, TokenStamp};
 use crate::cluster::subscription::Subscription;
 use crate::ids::{Epoch, Offset, Priority, SubscriptionId};
 use crate::time::{Time, WallTime};
@@ -65,6 +68,29 @@ struct Lease {
     bytes: usize,
     /// False while the message is only reserved and still being read.
     is_sent: bool,
+    /// Whether the message may wait in the consumer's buffer.
+    is_prefetched: bool,
+    is_suspect: bool,
+    stream: Option<StreamId>,
+    /// The key of a retry or suspect, outside a group.
+    key: Option<KeyHash>,
+}
+
+impl Lease {
+    /// Creates the lease of a message that an ordinary pull has delivered.
+    fn sent(deadline: Time, attempt: u32, priority: Priority) -> Self {
+        Self {
+            deadline,
+            attempt,
+            priority,
+            bytes: 0,
+            is_sent: true,
+            is_prefetched: false,
+            is_suspect: false,
+            stream: None,
+            key: None,
+        }
+    }
 }
 
 /// A message that waits for redelivery.
@@ -108,8 +134,9 @@ pub(crate) struct Subscriber {
     keys: Option<Box<KeyOrder>>,
     /// The committed cursor, plus the acknowledgements that are not yet committed.
     cursor: Cursor,
-    /// Whether the topic has a dead letter topic.
-    can_dead_letter: bool,
+    lapses: Lapses,
+    /// Pairs of a leased message and a parked suspect of its key, which waits for the lease to end.
+    deferred: BTreeSet<(Offset, Offset)>,
     scans: Scans,
     /// No message at or above this offset is delivered.
     limit: Offset,
@@ -132,7 +159,6 @@ impl Subscriber {
     pub(crate) fn new(
         subscription: Arc<Subscription>,
         cursor: Cursor,
-        can_dead_letter: bool,
         leader_epoch: Epoch,
     ) -> Self {
         let (id, owner) = (&subscription.id, cursor.ownership().assignment.owner);
@@ -142,8 +168,9 @@ impl Subscriber {
             stamp: TokenStamp::new(cursor.ownership().epoch, owner.map(|_| leader_epoch)),
             keys: owner.map(|_| Box::default()),
             subscription,
+            lapses: Lapses::new(&cursor),
+            deferred: BTreeSet::new(),
             cursor,
-            can_dead_letter,
             scans: Scans::default(),
             limit: NO_LIMIT,
             inherited_end: Offset(0),
@@ -239,7 +266,7 @@ impl Subscriber {
     pub(super) fn reserve(
         &mut self,
         log: LogIndex<'_>,
-        (count_max, received): (usize, Option<DeliveryId>),
+        (count_max, origin): (usize, PullOrigin),
         now: Time,
     ) -> Vec<OffsetRange> {
         let deadline = now + self.ack_wait();
@@ -248,16 +275,28 @@ impl Subscriber {
         if left == 0 {
             return ranges;
         }
-        self.begin_pull(received);
+        self.begin_pull(origin.received);
         while left > 0 {
             let Some((offset, priority)) = self.choose(log) else { break };
+            let is_suspect = self.lapses.is_suspect(offset);
+            // Alone in its response, a suspect goes straight to a handler (rule S10).
+            let alone = origin.prefetch.filter(|_| is_suspect);
+            if alone.is_some_and(|pull| pull.is_filling || !ranges.is_empty()) {
+                break;
+            }
             let ready = self.ready.remove(offset);
             if !self.may_reserve(offset, priority) {
                 continue;
             }
-            left -= 1;
+            left = if alone.is_some() { 0 } else { left - 1 };
             let attempt = ready.map_or_else(|| self.cursor.attempts(offset), |(_, number)| number);
-            let lease = Lease { deadline, attempt, priority, bytes: 0, is_sent: false };
+            let lease = Lease {
+                is_sent: false,
+                is_prefetched: origin.prefetch.is_some(),
+                is_suspect,
+                stream: origin.prefetch.and_then(|pull| pull.stream),
+                ..Lease::sent(deadline, attempt, priority)
+            };
             self.leases.insert(offset, lease);
             match ranges.last_mut() {
                 Some(range) if range.from.0 + range.count as u64 == offset.0 => range.count += 1,
@@ -293,14 +332,14 @@ impl Subscriber {
         }
     }
 
-    /// Marks a leased message as sent. Returns its attempt number, or `None` if the lease has
-    /// ended.
-    pub(crate) fn mark_sent(&mut self, offset: Offset, bytes: usize) -> Option<u32> {
+    /// Marks a leased message as sent. Returns its attempt number and whether it is a suspect, or
+    /// `None` if the lease has ended.
+    pub(crate) fn mark_sent(&mut self, offset: Offset, bytes: usize) -> Option<(u32, bool)> {
         let lease = self.leases.get_mut(&offset)?;
         lease.is_sent = true;
         self.leased_bytes += bytes;
         self.leased_bytes -= std::mem::replace(&mut lease.bytes, bytes);
-        Some(lease.attempt)
+        Some((lease.attempt, lease.is_suspect))
     }
 
     /// Ends a lease and makes the message ready with the same attempt number. Returns the deadline
@@ -316,6 +355,7 @@ impl Subscriber {
     /// Acknowledges a message. Returns the deadline of its lease, if it had one.
     pub(crate) fn acknowledge(&mut self, offset: Offset) -> Option<Time> {
         self.cursor.acknowledge(offset);
+        self.lapses.forget(offset..offset.next());
         self.forget_key(offset);
         self.ready.remove(offset);
         self.unpark(offset);
@@ -338,10 +378,14 @@ impl Subscriber {
         lease.map(|lease| lease.deadline = to).is_some()
     }
 
-    /// Whether the message is currently leased under the token's attempt number.
+    /// Whether the message is currently leased under this token.
     pub(crate) fn is_leased(&self, token: AckToken) -> bool {
         let lease = self.leases.get(&token.offset);
-        lease.is_some_and(|lease| lease.is_sent && self.stamp.is_attempt(token, lease.attempt))
+        lease.is_some_and(|lease| {
+            lease.is_sent
+                && token.is_attempt(lease.attempt)
+                && token.is_suspect() == lease.is_suspect
+        })
     }
 
     /// Ends a lease and parks the message. Returns the lease's deadline and the next attempt, which
@@ -355,7 +399,6 @@ impl Subscriber {
     ) -> Option<(Time, Attempt)> {
         let lease = self.end_lease(offset)?;
         let delivery = &self.subscription.delivery;
-        let rejected = rejected && self.can_dead_letter;
         let number = lease.attempt.saturating_add(u32::from(!planted(Bug::AttemptsNotCounted)));
         let backoff = backoff.unwrap_or_else(|| delivery.pause(number));
         let after = WallTime(now.0.saturating_add(backoff.as_millis() as u64));
@@ -372,7 +415,7 @@ impl Subscriber {
     /// Whether attempt `number` exceeds `max_deliver`, so that the message is dead-lettered
     /// instead.
     fn exceeds_max_deliver(&self, number: u32) -> bool {
-        self.can_dead_letter && number > self.subscription.delivery.max_deliver
+        number > self.subscription.delivery.max_deliver
     }
 
     /// Returns the next step for a message whose attempt has been committed, or `None` if the
@@ -428,6 +471,7 @@ impl Subscriber {
     /// Drops the messages below `below`. Returns the deadlines of the leases that this ends.
     pub(crate) fn trim(&mut self, below: Offset) -> Vec<(Time, Offset)> {
         self.cursor.acknowledge_range(Offset(0), below);
+        self.lapses.forget(Offset(0)..below);
         self.forget_keys(Offset(0)..below);
         self.retrying = self.retrying.split_off(&below);
         self.ready.trim(below);
@@ -442,6 +486,7 @@ impl Subscriber {
     pub(crate) fn discard(&mut self, removed: &RangeSet) -> Vec<(Time, Offset)> {
         removed.iter().for_each(|(first, end)| self.cursor.acknowledge_range(first, end));
         removed.iter().for_each(|(first, end)| self.forget_keys(first..end));
+        removed.iter().for_each(|(first, end)| self.lapses.forget(first..end));
         let tracked =
             self.leases.keys().chain(self.parked.keys()).chain(self.dead_lettering.keys());
         let tracked = tracked.copied().chain(self.ready.offsets());
@@ -452,6 +497,7 @@ impl Subscriber {
     fn end_lease(&mut self, offset: Offset) -> Option<Lease> {
         let lease = self.leases.remove(&offset)?;
         self.leased_bytes -= lease.bytes;
+        self.resume_deferred(offset);
         Some(lease)
     }
 

@@ -220,6 +220,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::broker::delivery::PullOrigin;
     use crate::broker::log::Cursor;
     use crate::cluster::subscription::{Delivery, StartFrom, Subscription};
     use crate::ids::{ChangeIndex, Epoch};
@@ -235,7 +236,7 @@ mod tests {
             delivery: Delivery::default(),
             used: WallTime(0),
         };
-        Subscriber::new(Arc::new(subscription), cursor, true, Epoch(1))
+        Subscriber::new(Arc::new(subscription), cursor, Epoch(1))
     }
 
     #[test]
@@ -271,7 +272,7 @@ mod tests {
             let (mut delivered, mut below) = (Vec::new(), 0);
             for trim in trims {
                 let log = LogIndex { end, delayed, priorities: &priorities };
-                for range in subscriber.reserve(log, (1, None), Time(0)) {
+                for range in subscriber.reserve(log, (1, PullOrigin::default()), Time(0)) {
                     delivered.push(range.from.0);
                     subscriber.acknowledge(range.from);
                 }

@@ -20,23 +20,28 @@ impl Subscriber {
         let mut steps = Vec::new();
         for LeaseChange { offset, attempt, state } in self.cursor.take_leases() {
             match state {
-                LeaseState::Held(until) if self.leases.len() < WINDOW_MESSAGES_MAX => {
+                LeaseState::Held(until) | LeaseState::Prefetched { until, .. }
+                    if self.leases.len() < WINDOW_MESSAGES_MAX =>
+                {
                     let left = Duration::from_millis(until.0.saturating_sub(now.cluster.0));
                     let (deadline, priority) = (now.time + left, priorities.priority_of(offset));
-                    let lease = Lease { deadline, attempt, priority, bytes: 0, is_sent: true };
+                    let mut lease = Lease::sent(deadline, attempt, priority);
+                    if let LeaseState::Prefetched { stream, is_suspect, .. } = state {
+                        lease = Lease { is_prefetched: true, is_suspect, stream, ..lease };
+                    }
                     self.leases.insert(offset, lease);
                     if let Some(keys) = &mut self.keys {
                         keys.inherited.insert(offset);
                     }
                 }
                 LeaseState::Rejected if self.keys.is_some() => {
-                    self.defer_rejection(offset, self.can_dead_letter);
+                    self.defer_rejection(offset, true);
                 }
-                LeaseState::Rejected if self.can_dead_letter => {
+                LeaseState::Rejected => {
                     self.dead_lettering.insert(offset, true);
                     steps.push((offset, RetryStep::DeadLetter));
                 }
-                LeaseState::Held(_) | LeaseState::Rejected | LeaseState::Released => {}
+                LeaseState::Held(_) | LeaseState::Prefetched { .. } | LeaseState::Released => {}
             }
         }
         if self.keys.is_some() {
@@ -69,9 +74,14 @@ impl Subscriber {
             return None;
         }
         let (attempt, state) = match self.leases.get(&offset).filter(|lease| lease.is_sent) {
-            Some(lease) => {
-                let left = lease.deadline.since(now.time).as_millis() as u64;
-                (lease.attempt, LeaseState::Held(WallTime(now.cluster.0.saturating_add(left))))
+            Some(&Lease { deadline, attempt, is_prefetched, is_suspect, stream, .. }) => {
+                let left = deadline.since(now.time).as_millis() as u64;
+                let until = WallTime(now.cluster.0.saturating_add(left));
+                if is_prefetched || is_suspect {
+                    (attempt, LeaseState::Prefetched { until, stream, is_suspect })
+                } else {
+                    (attempt, LeaseState::Held(until))
+                }
             }
             None => (self.cursor.attempts(offset), LeaseState::Released),
         };
@@ -96,5 +106,6 @@ impl Subscriber {
             || self.parked.contains_key(&offset)
             || self.dead_lettering.contains_key(&offset)
             || self.cursor.attempts(offset) > 1
+            || self.lapses.contains(offset)
     }
 }

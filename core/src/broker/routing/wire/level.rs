@@ -1,14 +1,19 @@
 //! The feature level that each request and response between nodes requires, based on its wire form.
 
 use super::{
-    PeerRequest, PeerResponse, RequestHead, ResponseHead, WireError, WireOutcome, split_request,
-    split_response,
+    PeerRequest, PeerResponse, RequestHead, ResponseHead, WireError, WireOutcome, WireSettlement,
+    split_request, split_response,
 };
-use crate::level::{BASE_LEVEL, GROUPS_LEVEL, Versioned};
+use crate::level::{BASE_LEVEL, GROUPS_LEVEL, OWNERS_LEVEL, Versioned};
 
 impl Versioned for PeerRequest {
     fn level(&self) -> u32 {
         match split_request(self).0.request {
+            RequestHead::Prefetch(..)
+            | RequestHead::Settle {
+                verdict: WireSettlement::Probe(_) | WireSettlement::Disconnect(_),
+                ..
+            } => OWNERS_LEVEL,
             // Below this level, a member's id does not decode.
             RequestHead::Pull { subscription, .. }
             | RequestHead::Settle { subscription, .. }

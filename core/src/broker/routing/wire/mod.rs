@@ -22,7 +22,9 @@ use crate::broker::command::{CommandResponse, PartitionCommand};
 use crate::broker::log::{
     Draft, Envelope, PublishOptions, PublishRequest, RECORD_BYTES_MAX, Record,
 };
-use crate::broker::request::{AckToken, Delivered, FetchFrom, Request, Response, Settlement};
+use crate::broker::request::{
+    AckToken, Delivered, FetchFrom, PrefetchOptions, Request, Response, Settlement, StreamId,
+};
 use crate::broker::rpc::{Hops, PeerRequest, PeerResponse, RouteHint};
 use crate::cluster::dht::Route;
 #[cfg(not(no_compat))]
@@ -74,6 +76,7 @@ enum RequestHead {
     Await { subscription: SubscriptionId, lasts: Duration },
     Command(Box<PartitionCommand>),
     PullAfter { subscription: SubscriptionId, count_max: u32, received: Vec<WireToken> },
+    Prefetch(SubscriptionId, u32, Vec<WireToken>, PrefetchOptions),
 }
 
 /// A message without its payload.
@@ -110,6 +113,8 @@ enum WireSettlement {
     Nack { delay: Option<Duration>, dead_letter: bool },
     Extend { by: Option<Duration> },
     Release,
+    Probe(StreamId),
+    Disconnect(StreamId),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -233,6 +238,11 @@ fn split_request(peer_request: &PeerRequest) -> (RequestFrame, Vec<&Bytes>) {
             let received = received.iter().map(WireToken::of).collect();
             RequestHead::PullAfter { subscription, count_max, received }
         }
+        Request::Prefetch { subscription, count_max, received, options, wait: _ } => {
+            let (subscription, count_max) = (subscription.clone(), saturating_u32(*count_max));
+            let received = received.iter().map(WireToken::of).collect();
+            RequestHead::Prefetch(subscription, count_max, received, *options)
+        }
         Request::Settle { subscription, tokens, verdict } => {
             let verdict = match *verdict {
                 Settlement::Ack => WireSettlement::Ack,
@@ -241,6 +251,8 @@ fn split_request(peer_request: &PeerRequest) -> (RequestFrame, Vec<&Bytes>) {
                 }
                 Settlement::Extend { by } => WireSettlement::Extend { by },
                 Settlement::Release => WireSettlement::Release,
+                Settlement::Probe(stream) => WireSettlement::Probe(stream),
+                Settlement::Disconnect(stream) => WireSettlement::Disconnect(stream),
             };
             let tokens = tokens.iter().map(WireToken::of).collect();
             RequestHead::Settle { subscription: subscription.clone(), tokens, verdict }
@@ -289,6 +301,11 @@ pub fn decode_request(bytes: Bytes) -> Result<PeerRequest, BadFrame> {
             let (count_max, wait) = (count_max as usize, Duration::ZERO);
             Request::PullAfter { subscription, count_max, wait, received }
         }
+        RequestHead::Prefetch(subscription, count_max, received, options) => {
+            let received = received.into_iter().map(WireToken::decode).collect();
+            let (count_max, wait) = (count_max as usize, Duration::ZERO);
+            Request::Prefetch { subscription, count_max, wait, received, options }
+        }
         RequestHead::Settle { subscription, tokens, verdict } => {
             let verdict = match verdict {
                 WireSettlement::Ack => Settlement::Ack,
@@ -299,6 +316,8 @@ pub fn decode_request(bytes: Bytes) -> Result<PeerRequest, BadFrame> {
                     Settlement::Extend { by: check_settle_duration(by)? }
                 }
                 WireSettlement::Release => Settlement::Release,
+                WireSettlement::Probe(stream) => Settlement::Probe(stream),
+                WireSettlement::Disconnect(stream) => Settlement::Disconnect(stream),
             };
             let tokens = tokens.into_iter().map(WireToken::decode).collect();
             Request::Settle { subscription, tokens, verdict }

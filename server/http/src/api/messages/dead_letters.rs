@@ -30,6 +30,12 @@ pub(crate) struct Redriven {
     redriven: usize,
     /// Number of messages left in the dead-letter topic.
     left: u64,
+    /// Number of those that were passed over because their topics are gone. Omitted if none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    skipped: Option<usize>,
+    /// The topics to create before the skipped messages can be redriven.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    missing_topics: Option<Vec<String>>,
 }
 
 /// Republishes the oldest dead letters to their original topics.
@@ -62,5 +68,9 @@ pub(crate) async fn redrive(
         false => decode::parse(&buffered.bytes)?,
     };
     let outcome = service.redrive(&caller, &topic, params.max.unwrap_or(100)).await?;
-    Ok(json(StatusCode::OK, &Redriven { redriven: outcome.redriven, left: outcome.remaining }))
+    let skipped = Some(outcome.skipped).filter(|count| *count > 0);
+    let missing_topics =
+        skipped.map(|_| outcome.missing_topics.iter().map(ToString::to_string).collect());
+    let (redriven, left) = (outcome.redriven, outcome.remaining);
+    Ok(json(StatusCode::OK, &Redriven { redriven, left, skipped, missing_topics }))
 }

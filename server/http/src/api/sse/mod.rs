@@ -22,6 +22,7 @@ use sprawl_core::ids::{Generation, SubscriptionId};
 use sprawl_server_service::groups::sessions::HEARTBEAT_INTERVAL_MAX;
 use sprawl_server_service::messages::consumer::{Consumer, Deliveries, PULL_WAIT_MAX};
 use sprawl_server_service::messages::settle::SettleRequest;
+use sprawl_server_service::pools::{Place, Pool};
 use sprawl_server_service::schemas::decoding::{DecodedPayload, encoded_payloads};
 use sprawl_server_service::{Caller, ErrorKind, ServiceError};
 use tokio::time::Instant;
@@ -60,6 +61,9 @@ const RETRY_DIRECTIVE: &[u8] = b"retry: 100\n\n";
                  The header takes precedence"),
         ("decode" = Option<bool>, Query,
             description = "If `true`, also decode the payloads that have a schema id"),
+        ("prefetch" = Option<bool>, Query,
+            description = "If `true`, messages that wait in the client's buffer use up no \
+                 delivery attempts"),
     ),
     responses(
         (status = 200, description = "An event stream. A `message` event holds a message with \
@@ -82,7 +86,8 @@ pub(super) async fn stream(
     let subscription = id.consumer()?;
     let last_in_query = query.take("lastEventId");
     let decode = query.boolean("decode")?;
-    query.finish("lastEventId, decode")?;
+    let prefetch = query.boolean("prefetch")?;
+    query.finish("lastEventId, decode, prefetch")?;
     let source = state.service.consumer_source(&caller, &subscription).await?;
     let unacked_age_max = source.subscription.delivery.ack_wait / ACK_WAIT_DIVISOR;
     let last = request.headers().get("last-event-id").and_then(|last| last.to_str().ok());
@@ -93,7 +98,7 @@ pub(super) async fn stream(
     let last = last.filter(|(session, _)| state.service.starts_with_id_of(&caller, session));
     resume(&state, &caller, &subscription, last).await;
     let session = SessionGuard::open(&state, &caller, &subscription)?;
-    let mut consumer = state.service.consume(&caller, source);
+    let mut consumer = state.service.consume(&caller, source).with_prefetch(prefetch);
     if let Some(last) = last.filter(|_| consumer.is_member()) {
         let lost = state.sessions.replace(last, &subscription, &session.id);
         if !lost.is_empty() {
@@ -102,6 +107,7 @@ pub(super) async fn stream(
     }
     consumer.add_credit(EVENTS_MAX);
     let stream = EventStream {
+        caller,
         generation: consumer.generation(),
         consumer,
         scope: None,
@@ -154,6 +160,7 @@ async fn resume(
 struct SessionGuard {
     id: String,
     state: ApiState,
+    _place: Option<Place>,
 }
 
 impl SessionGuard {
@@ -164,8 +171,10 @@ impl SessionGuard {
     ) -> Result<Self, Problem> {
         let scope = state.service.token_scope(subscription);
         let id = format!("{}{scope}", state.service.generate_id_for(caller));
+        let place =
+            state.service.claim_place(caller, Pool::EVENT_STREAMS, session::SESSIONS_MAX)?;
         if state.sessions.open(&id, subscription, Instant::now()) {
-            return Ok(Self { id, state: state.clone() });
+            return Ok(Self { id, state: state.clone(), _place: place });
         }
         let detail = "the node is overloaded: too many event streams are open";
         Err(Problem::new(Kind::Overloaded, detail))
@@ -185,6 +194,7 @@ impl Drop for SessionGuard {
 }
 
 struct EventStream {
+    caller: Caller,
     state: ApiState,
     subscription: SubscriptionId,
     session: SessionGuard,
@@ -243,7 +253,8 @@ impl EventStream {
                     self.scope = scope;
                     if let Some(decoded) = &mut self.decoded {
                         let payloads = encoded_payloads(self.batch.iter().map(|one| &one.record));
-                        *decoded = self.state.service.decode_payloads(payloads).await.into();
+                        *decoded =
+                            self.state.service.decode_payloads(&self.caller, payloads).await.into();
                     }
                 }
                 Err(error) if error.kind() == ErrorKind::NotFound => return None,
@@ -259,6 +270,7 @@ impl EventStream {
     fn time_left(&self) -> Option<Duration> {
         if self.events >= EVENTS_MAX
             || self.bytes >= EVENTS_BYTES_MAX
+            || self.consumer.is_draining()
             || !SessionGuard::is_current(&self.session.id, &self.state, &self.subscription)
         {
             return None;
@@ -308,6 +320,8 @@ impl EventStream {
 
 impl Drop for EventStream {
     fn drop(&mut self) {
+        // The client acknowledges by reconnecting.
+        self.consumer.keep_leases();
         self.consumer.abandon(self.batch.iter().map(|delivered| delivered.token));
     }
 }

@@ -1,4 +1,4 @@
-//! Settles delivered messages: POST /subscriptions/{id}/ack, /nack and /extend.
+//! Settles delivered messages: POST /subscriptions/{id}/ack, /nack, /release and /extend.
 
 use axum::extract::{Request as HttpRequest, State};
 use axum::http::StatusCode;
@@ -40,6 +40,15 @@ pub(crate) struct GiveBack {
     dead_letter: bool,
 }
 
+/// A request to release messages.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Release {
+    /// The `ack_token` of each message, up to 10,000.
+    #[schema(value_type = Vec<schema::Token>, inline, max_items = 10_000)]
+    tokens: Vec<String>,
+}
+
 /// A request to extend ack deadlines.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -53,13 +62,13 @@ pub(crate) struct Extend {
     by: Option<Span>,
 }
 
-/// The result of an ack, nack or extend.
+/// The result of an ack, nack, release or extend.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Settled {
     /// Number of tokens accepted.
     acked: u32,
-    /// Rejected tokens: they match no message delivered to this subscription or, for nack and
-    /// extend, their deadline has passed.
+    /// Rejected tokens: they match no message delivered to this subscription or, except for an
+    /// ack, their deadline has passed.
     expired: Vec<String>,
 }
 
@@ -78,6 +87,13 @@ impl TryFrom<GiveBack> for SettleRequest {
             requested.delay.map(|span| span.0),
             requested.dead_letter,
         )?)
+    }
+}
+
+impl TryFrom<Release> for SettleRequest {
+    type Error = Problem;
+    fn try_from(requested: Release) -> Result<Self, Problem> {
+        Ok(Self::release(&requested.tokens)?)
     }
 }
 
@@ -134,6 +150,31 @@ pub(crate) async fn give_back(
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     handle_settle::<GiveBack>(&state, &caller, id, request).await
+}
+
+/// Returns messages that no handler has seen, without counting a delivery attempt.
+#[utoipa::path(
+    post, path = "/subscriptions/{id}/release", tag = "subscriptions",
+    params(("id" = inline(schema::Consumer), Path, description = "Subscription or member id")),
+    request_body = Release,
+    responses(
+        (status = 200, description = "The request was processed; `expired` lists the rejected \
+             tokens", body = Settled),
+        (status = "4XX", description = "Nothing was released", body = ProblemDocument),
+        (status = 503, description = "Nothing was released; retry", body = ProblemDocument),
+        (status = 504, description = "The outcome is unknown; the deliveries end at their ack \
+             deadlines in any case",
+            body = ProblemDocument),
+    )
+)]
+pub(crate) async fn release(
+    State(state): State<ApiState>,
+    caller: Caller,
+    id: PathParam,
+    _: NoQuery,
+    request: HttpRequest,
+) -> Result<Response, Problem> {
+    handle_settle::<Release>(&state, &caller, id, request).await
 }
 
 /// Extends the ack deadlines of messages that are still being processed.

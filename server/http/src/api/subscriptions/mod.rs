@@ -11,7 +11,7 @@ pub(crate) mod subscribe;
 use std::time::Duration;
 
 use axum::extract::{Request as HttpRequest, State};
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use serde::Serialize;
 use sprawl_core::ids::SubscriptionId;
@@ -28,7 +28,7 @@ use super::codec::{body, decode, schema};
 use super::json;
 use super::messages::{binary_read, fetch};
 use crate::message::Message;
-use crate::problem::{Problem, ProblemDocument};
+use crate::problem::{Kind, Problem, ProblemDocument};
 use delivery_settings::SubscriptionPatch;
 use filter::Filter;
 use member::{AssignedPartition, GroupLink};
@@ -244,6 +244,9 @@ pub(super) struct Pulled {
             description = "Time to wait for the first message, up to 30s. Defaults to no wait"),
         ("decode" = Option<bool>, Query,
             description = "If `true`, also decode the payloads that have a schema id"),
+        ("Sprawl-Prefetch" = Option<bool>, Header,
+            description = "If `true`, the messages may wait in the client's buffer. The first \
+                 expiry of a lease then counts no attempt, and the message is redelivered alone"),
     ),
     responses(
         (status = 200, description = "The available messages, possibly none", body = Pulled),
@@ -259,12 +262,19 @@ pub(super) async fn pull(
     id: PathParam,
     mut query: Query,
     format: ResponseFormat,
+    headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let id = id.consumer()?;
     let (count_max, wait) = (query.max()?, query.wait()?);
     let decode = fetch::parse_decode(&mut query, format)?;
     query.finish("max, wait, decode")?;
-    let deliveries = service.pull(&caller, &id, count_max, wait).await?;
+    // A header, because older nodes reject an unknown parameter.
+    let prefetch = headers
+        .get("sprawl-prefetch")
+        .map_or(Some(false), |value| value.to_str().ok()?.to_ascii_lowercase().parse().ok());
+    let prefetch = prefetch
+        .ok_or_else(|| Problem::new(Kind::Malformed, "Sprawl-Prefetch: must be true or false"))?;
+    let deliveries = service.pull_or_prefetch(&caller, &id, count_max, wait, prefetch).await?;
     if format == ResponseFormat::Binary {
         return binary_read::pull_response(&deliveries);
     }
@@ -275,7 +285,7 @@ pub(super) async fn pull(
     }
     if decode {
         let payloads = encoded_payloads(delivered.iter().map(|one| &one.record));
-        fetch::add_decoded(&mut messages, service.decode_payloads(payloads).await);
+        fetch::add_decoded(&mut messages, service.decode_payloads(&caller, payloads).await);
     }
     let generation = generation.map(|known| known.0);
     Ok(json(StatusCode::OK, &Pulled { messages, generation }))

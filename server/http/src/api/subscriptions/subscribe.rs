@@ -110,6 +110,10 @@ pub(crate) struct Subscribed {
     /// The partitions that are assigned to the member.
     #[serde(skip_serializing_if = "Option::is_none")]
     partitions: Option<Vec<AssignedPartition>>,
+    /// The given delivery settings that differ from those of the existing group, which keeps its
+    /// own. Omitted if there are none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ignored: Option<Vec<&'static str>>,
 }
 
 /// Adds the rule to the schema of [`Subscribe`] that it needs `topics` or `group`.
@@ -200,12 +204,13 @@ async fn join(
     let (delivery, metadata) = (delivery.try_into()?, BTreeMap::new());
     let settings = GroupSettings { topics, from, delivery, session_timeout: None, metadata };
     let request = JoinRequest { group, instance, session_timeout, settings };
-    let info = service.join_group(caller, request).await?;
+    let (info, ignored) = service.join_group(caller, request).await?;
     Ok(Subscribed {
         group: Some(info.group.id.to_string()),
         generation: Some(info.generation.0),
         session_timeout: Some(info.member.session_timeout.as_secs_f64()),
         partitions: Some(AssignedPartition::all_of(&info.member)),
+        ignored: Some(ignored).filter(|names| !names.is_empty()),
         ..Subscribed::new(service, info.id(), &info.group.topics)
     })
 }
@@ -236,6 +241,7 @@ impl Subscribed {
             generation: None,
             session_timeout: None,
             partitions: None,
+            ignored: None,
         }
     }
 }

@@ -3,6 +3,7 @@
 
 use axum::extract::{Request as HttpRequest, State};
 use axum::http::StatusCode;
+use axum::http::header::IF_NONE_MATCH;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use sprawl_core::cluster::metadata::View;
@@ -186,9 +187,15 @@ impl From<Wishes> for TopicSettings {
 /// Omitted settings take their defaults, except for `partitions` and `routing`.
 #[utoipa::path(
     put, path = "/topics/{topic}", tag = "topics",
-    params(("topic" = inline(schema::Name), Path, description = "Topic name")),
+    params(
+        ("topic" = inline(schema::Name), Path, description = "Topic name"),
+        ("If-None-Match" = Option<String>, Header,
+            description = "With `*`, the request only creates the topic, and resets no setting"),
+    ),
     request_body = Wishes,
     responses(
+        (status = 412, description = "The topic exists, and `If-None-Match` is `*`",
+            body = ProblemDocument),
         (status = 200, description = "The topic's new settings", body = Config),
         (status = "4XX", description = "Nothing was changed", body = ProblemDocument),
         (status = 503, description = "Nothing was changed; retry", body = ProblemDocument),
@@ -202,7 +209,10 @@ pub(crate) async fn put(
     _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
-    configure(&service, &caller, topic.parse()?, request, ConfigureMode::Replace).await
+    // Topics have no entity tags, so no other value can match.
+    let only_creates = request.headers().get(IF_NONE_MATCH).is_some_and(|value| value == "*");
+    let mode = if only_creates { ConfigureMode::Create } else { ConfigureMode::Replace };
+    configure(&service, &caller, topic.parse()?, request, mode).await
 }
 
 /// Updates the settings of a topic.
@@ -236,8 +246,14 @@ async fn configure(
     request: HttpRequest,
     mode: ConfigureMode,
 ) -> Result<Response, Problem> {
-    let target = service.prepare_configure(caller, topic, mode)?;
+    let target = service.prepare_configure(caller, topic.clone(), mode)?;
     let buffered = body::read(service, request).await?;
+    if mode == ConfigureMode::Create {
+        service.catch_up_view().await;
+        if service.view().topics.contains_key(&topic) {
+            return Err(Problem::precondition_failed(format!("topic '{topic}' already exists")));
+        }
+    }
     let mut body = decode::parse::<Wishes>(&buffered.bytes)?;
     let partitioning = PartitioningSettings {
         routing: body.routing.take(),

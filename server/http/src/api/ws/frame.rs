@@ -13,7 +13,7 @@ use crate::api::codec::decode;
 use crate::api::codec::integer::JsonInteger;
 use crate::api::messages::fetch;
 use crate::api::messages::publish::Published;
-use crate::api::subscriptions::ack::{Acknowledge, Extend, GiveBack, Settled};
+use crate::api::subscriptions::ack::{Acknowledge, Extend, GiveBack, Release, Settled};
 use crate::message::Message;
 use crate::problem::{Kind, Problem, ProblemDocument};
 
@@ -21,13 +21,13 @@ use crate::problem::{Kind, Problem, ProblemDocument};
 const REF_BYTES_MAX: usize = 256;
 
 /// The frame types that a client may send, for error messages.
-const KINDS: &str = "credit, ack, nack, extend, publish";
+const KINDS: &str = "credit, ack, nack, extend, publish, release";
 
 /// A frame from the client.
 pub(super) enum ClientFrame {
     /// Allows the server to send this many more messages.
     Credit(usize),
-    /// Acks, nacks or extends deliveries.
+    /// Acks, nacks, releases or extends deliveries.
     Settle(SettleRequest),
     /// Publishes a message. Holds the equivalent body of POST /publish.
     Publish(Bytes),
@@ -82,6 +82,7 @@ fn parse_by_type(mut fields: BTreeMap<String, &RawValue>) -> Result<ClientFrame,
         }
         Some("ack") => Ok(ClientFrame::Settle(decode::parse::<Acknowledge>(&rest()?)?.try_into()?)),
         Some("nack") => Ok(ClientFrame::Settle(decode::parse::<GiveBack>(&rest()?)?.try_into()?)),
+        Some("release") => Ok(ClientFrame::Settle(decode::parse::<Release>(&rest()?)?.try_into()?)),
         Some("extend") => Ok(ClientFrame::Settle(decode::parse::<Extend>(&rest()?)?.try_into()?)),
         Some("publish") => Ok(ClientFrame::Publish(rest()?.into())),
         Some(other) => {

@@ -52,11 +52,16 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Opens a WebSocket to consume from a subscription and to publish.
 #[utoipa::path(
     get, path = "/subscriptions/{id}/ws", tag = "subscriptions",
-    params(("id" = inline(schema::Consumer), Path, description = "Subscription or member id")),
+    params(
+        ("id" = inline(schema::Consumer), Path, description = "Subscription or member id"),
+        ("prefetch" = Option<bool>, Query,
+            description = "If `true`, messages that wait in the client's buffer use up no \
+                 delivery attempts"),
+    ),
     responses(
         (status = 101, description = "Frames are JSON objects with a `type`. The client sends \
-             `credit`, `ack`, `nack`, `extend` and `publish`; the server sends `message`, \
-             `acked`, `published` and `problem`"),
+             `credit`, `ack`, `nack`, `release`, `extend` and `publish`; the server sends \
+             `message`, `acked`, `published` and `problem`"),
         (status = 426, description = "The request is not a WebSocket upgrade of version 13",
             body = ProblemDocument),
         (status = "4XX", description = "The request is invalid, or the subscription does not exist",
@@ -67,11 +72,12 @@ pub(super) async fn socket(
     State(state): State<ApiState>,
     caller: Caller,
     id: PathParam,
-    query: Query,
+    mut query: Query,
     mut request: HttpRequest,
 ) -> Result<Response, Problem> {
     let subscription = id.consumer()?;
-    query.finish("")?;
+    let prefetch = query.boolean("prefetch")?;
+    query.finish("prefetch")?;
     let accept = handshake(request.version(), request.headers())?;
     let source = state.service.consumer_source(&caller, &subscription).await?;
     // The WebSocket keeps the slot of the HTTP connection that it replaces.
@@ -82,7 +88,7 @@ pub(super) async fn socket(
         match upgraded.await {
             Ok(stream) => {
                 let caller = Caller { protocol: Protocol::WebSocket, ..caller };
-                let consumer = state.service.consume(&caller, source);
+                let consumer = state.service.consume(&caller, source).with_prefetch(prefetch);
                 let transport =
                     WsTransport::new(stream, reservation, state.service.limits().body_bytes_max)
                         .await;
@@ -175,11 +181,13 @@ impl WsSession {
     async fn run(mut self, mut transport: WsTransport) {
         let (code, reason) = self.event_loop(&mut transport).await;
         tracing::debug!(subscription = %self.subscription, reason, "closing WebSocket");
-        if self.consumer.is_member() {
+        if self.consumer.releases_unsent() {
             // A client cannot acknowledge messages on a closing socket.
             self.consumer.abandon(transport.take_unsent().into_iter());
         }
         if code == Some(CloseCode::Away) {
+            // The client can settle its messages through another node.
+            self.consumer.keep_leases();
             // Respond to the requests that arrived before the shutdown.
             let finish = async {
                 while let Some(frame) = self.in_flight.next().await {
@@ -190,7 +198,7 @@ impl WsSession {
             // disconnect.
             let _ = tokio::time::timeout(DRAIN_TIMEOUT, finish).await;
         }
-        if self.consumer.is_member() || self.consumer.access_watch().is_some() {
+        if self.consumer.releases_unsent() || self.consumer.access_watch().is_some() {
             // Release the unsent messages before the closing handshake, which may take seconds.
             drop(self.consumer);
         }

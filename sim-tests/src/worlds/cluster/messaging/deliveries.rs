@@ -93,7 +93,9 @@ impl MessageHistory {
         let seen =
             self.check_record((&one.topic, one.partition), &one.record, pull.asked_ms, found);
         let Some(seen) = seen else { return };
-        let seen = ObservedMessage { attempt: u64::from(one.token.attempt_number()), ..seen };
+        // A suspect is a redelivery, although it keeps its attempt number.
+        let attempt = u64::from(one.token.attempt_number()) + u64::from(one.token.is_suspect());
+        let seen = ObservedMessage { attempt, ..seen };
         let (partition, newest) = (one.token.partition, self.observer.newest_view());
         let asked = RequestWindow {
             from_ms: pull.asked_ms,

@@ -6,11 +6,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use sprawl_core::broker::log::{Body, Draft};
-use sprawl_core::broker::request::{AckToken, Delivered, Request, Response, Settlement};
+use sprawl_core::broker::request::{
+    AckToken, Delivered, PrefetchOptions, Request, Response, Settlement,
+};
 use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
 use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
 use sprawl_core::cluster::topic::dead_letters;
 use sprawl_core::ids::{Epoch, Offset, PartitionId, SubscriptionId, TopicName};
+use sprawl_core::level::OWNERS_LEVEL;
 use sprawl_core::state_machine::InvariantViolation;
 use sprawl_io::handle::NodeHandle;
 
@@ -121,6 +124,7 @@ impl Subscribers {
         let delivered = SubscriptionHistory {
             latest: plan.latest,
             max_deliver,
+            prefetches: plan.prefetches,
             ..SubscriptionHistory::default()
         };
         {
@@ -271,7 +275,10 @@ impl SubscriberClient {
     /// Creates the subscription, retrying until that succeeds.
     async fn create_subscription(&mut self) {
         while !self.shared.lock().finished {
-            let Some((_, node)) = self.pick_machine() else {
+            // A node that knows the subscription must know the level at which pulls prefetch.
+            let level = if self.plan.prefetches { OWNERS_LEVEL } else { 0 };
+            let picked = self.pick_machine().filter(|(_, node)| node.view().level >= level);
+            let Some((_, node)) = picked else {
                 tokio::time::sleep(PAUSE).await;
                 continue;
             };
@@ -325,7 +332,13 @@ impl SubscriberClient {
         let subscription = self.id.clone();
         let asked_ms = self.shared.now_ms();
         let pull = self.shared.messages.begin_pull(now_ms() < self.overlaps_until_ms);
-        let response = self.request(Request::Pull { subscription, count_max, wait }).await;
+        let request = if self.plan.prefetches {
+            let (received, options) = (Vec::new(), PrefetchOptions::default());
+            Request::Prefetch { subscription, count_max, wait, received, options }
+        } else {
+            Request::Pull { subscription, count_max, wait }
+        };
+        let response = self.request(request).await;
         // An abandoned pull releases its messages if its client has timed out, or if it fails to
         // read them from the object store. They then follow those of later pulls.
         let took_ms = self.shared.now_ms() - asked_ms;
@@ -336,14 +349,14 @@ impl SubscriberClient {
         }
         let Some(Response::Pulled(batch)) = response else { return Vec::new() };
         for one in &batch {
-            self.on_delivery(one, asked_ms, &pull);
+            self.on_delivery(one, batch.len(), asked_ms, &pull);
         }
         batch
     }
 
     /// Checks a delivery: NoPhantom, NoCorruptByteServed, CommittedIsImmutable, and the rules of
     /// the subscription.
-    fn on_delivery(&self, one: &Delivered, asked_ms: u64, pull: &Pull) {
+    fn on_delivery(&self, one: &Delivered, batch_size: usize, asked_ms: u64, pull: &Pull) {
         let messages = &self.shared.messages;
         let mut found = BTreeMap::new();
         messages.check_delivery(&self.name, one, pull, &mut found);
@@ -366,6 +379,7 @@ impl SubscriberClient {
                 inner.subscriptions.get_mut(&self.name).expect("the subscription is registered");
             let checked =
                 delivered.receive(position, id, pulled).and(delivered.check_attempt(id, attempt));
+            let checked = checked.and(delivered.check_prefetch(one.token, batch_size, pulled));
             if let Err(InvariantViolation { invariant, detail }) = checked {
                 messages.findings.violated(invariant, format!("{}: {detail}", self.name));
             }
@@ -409,6 +423,9 @@ impl SubscriberClient {
     async fn nack(&mut self, tokens: Vec<AckToken>, delay: Option<Duration>, dead_letter: bool) {
         if tokens.is_empty() {
             return;
+        }
+        if let Some(history) = self.shared.lock().subscriptions.get_mut(&self.name) {
+            history.nacked.extend(tokens.iter().map(|token| (token.partition, token.offset)));
         }
         let (subscription, settlement) = (self.id.clone(), Settlement::Nack { delay, dead_letter });
         let response =

@@ -1,0 +1,219 @@
+//! The pulls of a stream whose client buffers messages (rules S10 and S11).
+//!
+//! The expiry of a suspect counts as an attempt, so a suspect must not wait behind other messages.
+//! The client may settle through any node, so only the leaders know whether it still holds some.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use sprawl_core::broker::request::{
+    AckToken, Delivered, PrefetchOptions, Request, Settlement, StreamId,
+};
+use sprawl_core::ids::{Offset, PartitionId, SubscriptionId};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+
+use super::consumer::{CREDIT_MAX, PULL_MAX, PendingPull};
+use crate::{Service, ServiceError, response};
+
+/// The pause between the first pulls of a stream, in which other streams take their turns.
+const RAMP_PAUSE: Duration = Duration::from_millis(10);
+/// The bounds on the interval at which a draining stream checks whether its client is idle.
+const PROBE_INTERVAL_MIN: Duration = Duration::from_millis(2);
+pub(super) const PROBE_INTERVAL_MAX: Duration = Duration::from_millis(100);
+/// The number of pulls for which a stream expects a suspect that it refused. Another consumer may
+/// have taken it.
+const DRAINED_PULLS_MAX: u32 = 16;
+
+/// The prefetch state of one stream. Dropping it ends the stream's leases.
+pub(super) struct Prefetcher {
+    service: Service,
+    subscription: SubscriptionId,
+    stream: StreamId,
+    /// The first token of each partition since the client was last idle, and so any suspect's.
+    held: BTreeMap<PartitionId, AckToken>,
+    /// The latest prefetched messages, including settled ones.
+    recent: VecDeque<(PartitionId, Offset)>,
+    /// The most messages of the next pull.
+    window: usize,
+    /// The number of further pulls that first wait until the client holds nothing.
+    drained_pulls: u32,
+    /// Whether the client holds nothing during the pull in flight; `None` without one.
+    is_idle: Option<bool>,
+    /// The highest credit so far, which is taken as the size of the client's buffer.
+    peak_credit: usize,
+    last_grant: Instant,
+    /// Whether leases have expired in the client's buffer.
+    has_overrun: bool,
+    /// The queue of the task that ends leases, which `Drop` cannot wait for. A send fails only
+    /// if that task has ended with its runtime.
+    leftovers: mpsc::UnboundedSender<Leftover>,
+}
+
+/// Leases that a stream gives up when it is suspended or closed.
+enum Leftover {
+    /// A pull, whose response may have arrived without being read.
+    Pull(PendingPull),
+    Tokens(Vec<AckToken>, Settlement),
+}
+
+impl Prefetcher {
+    pub(super) fn new(service: Service, subscription: SubscriptionId) -> Self {
+        let stream = StreamId::MIN.saturating_add(service.0.ids.number());
+        let (leftovers, queue) = mpsc::unbounded_channel();
+        tokio::spawn(end_leases(service.clone(), subscription.clone(), queue));
+        Self {
+            service,
+            subscription,
+            stream,
+            held: BTreeMap::new(),
+            recent: VecDeque::new(),
+            window: 1,
+            drained_pulls: 0,
+            is_idle: None,
+            peak_credit: 0,
+            last_grant: Instant::now(),
+            has_overrun: false,
+            leftovers,
+        }
+    }
+
+    /// Records a grant that has raised the credit to `credit`.
+    pub(super) fn on_grant(&mut self, credit: usize) {
+        (self.peak_credit, self.last_grant) = (self.peak_credit.max(credit), Instant::now());
+    }
+
+    /// Returns whether the client is still working through messages whose leases have expired.
+    /// The leaders no longer count these as held, but the client's grants show its progress.
+    pub(super) fn is_catching_up(&mut self, credit: usize) -> bool {
+        self.has_overrun = self.has_overrun && credit < self.peak_credit && {
+            let view = self.service.view();
+            let subscription = view.subscriptions.get(&self.subscription.without_member());
+            subscription.is_some_and(|one| self.last_grant.elapsed() < one.delivery.ack_wait)
+        };
+        self.has_overrun
+    }
+
+    pub(super) fn is_draining(&self) -> bool {
+        self.drained_pulls > 0
+    }
+
+    /// Returns a future that yields the next pull request once that may be sent.
+    pub(super) fn next_request(
+        &mut self,
+        count_max: usize,
+        wait: Duration,
+        received: Vec<AckToken>,
+    ) -> impl Future<Output = Result<Request, ServiceError>> + use<> {
+        self.is_idle = Some(self.is_draining() || self.held.is_empty());
+        let awaited = self.is_draining().then(|| self.held.values().copied().collect());
+        let is_ramping = (2..count_max).contains(&self.window);
+        let (service, subscription) = (self.service.clone(), self.subscription.clone());
+        let (stream, count_max) = (self.stream, count_max.min(self.window));
+        async move {
+            if let Some(tokens) = awaited {
+                await_idle(&service, &subscription, stream, tokens).await?;
+            } else if is_ramping {
+                sleep(RAMP_PAUSE).await;
+            }
+            let options = PrefetchOptions::of_stream(stream);
+            Ok(Request::Prefetch { subscription, count_max, wait, received, options })
+        }
+    }
+
+    /// Handles the result of a pull. Removes and releases a suspect that would have to wait.
+    pub(super) fn screen(&mut self, pulled: Option<&mut Vec<Delivered>>, credit: usize) {
+        let (Some(is_idle), Some(messages)) = (self.is_idle.take(), pulled) else { return };
+        if is_idle {
+            self.held.clear();
+        }
+        let Some(first) = messages.first().map(|one| one.token) else {
+            (self.window, self.drained_pulls) = (1, 0);
+            return;
+        };
+        self.window = (self.window + self.window / 4 + 1).min(PULL_MAX);
+        self.drained_pulls = self.drained_pulls.saturating_sub(1);
+        if first.is_suspect() {
+            self.has_overrun = self.recent.contains(&(first.partition, first.offset));
+            if self.is_catching_up(credit) || !is_idle {
+                self.drained_pulls = DRAINED_PULLS_MAX;
+                messages.clear();
+                return self.service.release_in_background(&self.subscription, vec![first]);
+            }
+            self.drained_pulls = 0;
+        }
+        for Delivered { token, .. } in messages.iter() {
+            self.held.entry(token.partition).or_insert(*token);
+            if !token.is_suspect() {
+                self.recent.push_back((token.partition, token.offset));
+            }
+        }
+        // Twice the buffer, because a message may be overtaken while it waits there.
+        let kept = (2 * self.peak_credit).min(CREDIT_MAX);
+        self.recent.drain(..self.recent.len().saturating_sub(kept));
+    }
+
+    pub(super) fn abandon(&self, tokens: impl Iterator<Item = AckToken>) {
+        let _ = self.leftovers.send(Leftover::Tokens(tokens.collect(), Settlement::Release));
+    }
+
+    pub(super) fn cancel_pull(&mut self, pull: Option<PendingPull>) {
+        self.is_idle = None;
+        if let Some(pull) = pull {
+            let _ = self.leftovers.send(Leftover::Pull(pull));
+        }
+    }
+
+    /// Leaves the leases of the messages sent so far to the client.
+    pub(super) fn keep_leases(&mut self) {
+        self.held.clear();
+    }
+}
+
+impl Drop for Prefetcher {
+    fn drop(&mut self) {
+        let held = self.held.values().copied().collect();
+        let _ = self.leftovers.send(Leftover::Tokens(held, Settlement::Disconnect(self.stream)));
+    }
+}
+
+/// Waits until a stream has no lease in the partitions of `tokens`.
+async fn await_idle(
+    service: &Service,
+    id: &SubscriptionId,
+    stream: StreamId,
+    mut tokens: Vec<AckToken>,
+) -> Result<(), ServiceError> {
+    let (mut interval, verdict) = (PROBE_INTERVAL_MIN, Settlement::Probe(stream));
+    while !tokens.is_empty() {
+        sleep(interval).await;
+        interval = (2 * interval).min(PROBE_INTERVAL_MAX);
+        let probe = Request::Settle { subscription: id.clone(), tokens: tokens.clone(), verdict };
+        let (_, mut idle) = response::settled(service.request(probe, Duration::ZERO).await)?;
+        idle.sort_unstable();
+        tokens.retain(|token| idle.binary_search(token).is_err());
+    }
+    Ok(())
+}
+
+/// Ends the leases that a stream gives up. If that fails, they expire.
+async fn end_leases(
+    service: Service,
+    subscription: SubscriptionId,
+    mut queue: mpsc::UnboundedReceiver<Leftover>,
+) {
+    while let Some(leftover) = queue.recv().await {
+        let (tokens, verdict) = match leftover {
+            Leftover::Tokens(tokens, verdict) => (tokens, verdict),
+            Leftover::Pull(pull) => {
+                let unread = pull.now_or_never().and_then(Result::ok).unwrap_or_default();
+                (unread.iter().map(|one| one.token).collect(), Settlement::Release)
+            }
+        };
+        if !tokens.is_empty() {
+            let request = Request::Settle { subscription: subscription.clone(), tokens, verdict };
+            service.request(request, Duration::ZERO).await;
+        }
+    }
+}
