@@ -85,7 +85,7 @@ def test_job_without_an_owner_runs_and_is_listed_until_it_is_taken_over(node):
 def test_both_teams_see_a_suspended_job_and_its_owner_can_drop_it(node):
     red, blue = Team(node, "red", "blue.data"), Team(node, "blue")
     fill(node, "blue.data", 1)
-    call(red, "POST /sql", copy("red.copy", "blue.data"))
+    call(red, "POST /sql", copy("red.copy", "blue.data"), 201)
     grant(node, "red", "blue.data")
     [seen] = call(blue, "GET /owners")["actors"]
     assert (seen["owner"], seen["reads"], seen["writes"]) == ("token:red", ["blue.data"], [])
@@ -106,7 +106,7 @@ def test_both_teams_see_a_suspended_job_and_its_owner_can_drop_it(node):
 def test_job_reports_what_was_removed_while_it_was_suspended(node):
     team = Team(node, "gap")
     fill(node, "gap.data", 1)
-    call(team, "POST /sql", copy("gap.copy", "gap.data"))
+    call(team, "POST /sql", copy("gap.copy", "gap.data"), 201)
     read(node, "gap.copy", 1)
     grant(node, "gap")
     # More than the page that the task has fetched ahead.
@@ -125,7 +125,7 @@ def test_job_keeps_to_the_rate_of_its_owner(node, action):
     fill(node, f"{action}.data", 500)
     limit = {f"{action}_messages_per_second": 2}
     node.call("POST", "/quotas", {"name": action, "principal": f"token:{action}"} | limit)
-    call(team, "POST /sql", copy(job, f"{action}.data"))
+    call(team, "POST /sql", copy(job, f"{action}.data"), 201)
     assert len(read(node, job, 3)) < 500
     assert node.get(f"/jobs/{job}")["rate_quotas"] == [action]
     node.call("DELETE", f"/quotas/{action}")
@@ -135,7 +135,7 @@ def test_job_keeps_to_the_rate_of_its_owner(node, action):
 def test_name_of_a_job_neither_hides_nor_blocks_another_team(node):
     early = Team(node, "early")
     fill(node, "early.data", 1)
-    call(early, "POST /sql", copy("late.data", "early.data", "early.one"))
+    call(early, "POST /sql", copy("late.data", "early.data", "early.one"), 201)
     read(node, "early.one", 1)
     late = Team(node, "late")
     call(early, "POST /sql", copy("late.report", "early.data", "early.two"), 403)
@@ -201,4 +201,4 @@ def test_mirror_waits_for_room_for_a_topic_and_cannot_switch_over_without_it(nod
         node.call("DELETE", "/quotas/far")
         wait_for("the mirror", lambda: len(node.get("/mirrors/far")["mirrored"]) == 2)
         read(node, "far.two", 1)
-        node.call("DELETE", "/mirrors/far?force=true")
+        assert node.request("DELETE", "/mirrors/far?force=true")[0] == 204
