@@ -38,6 +38,8 @@ const SERDE: &[(&str, Option<&str>)] = &[
     ("core/src/cluster/access/change.rs", None),
     ("core/src/cluster/access/credential.rs", None),
     ("core/src/cluster/access/name.rs", None),
+    ("core/src/cluster/access/owner.rs", None),
+    ("core/src/cluster/metadata/owners.rs", None),
     ("core/src/cluster/access/quota.rs", None),
     ("core/src/cluster/access/role.rs", None),
     ("core/src/cluster/bootstrap.rs", None),
