@@ -95,7 +95,7 @@ impl ArchiveClient {
     pub async fn clusters(&self) -> Result<BTreeSet<ClusterId>, String> {
         let found = self.list_folders("").await;
         let found = found.map_err(|error| format!("object store request failed: {error}"))?;
-        Ok(found.iter().filter_map(|owner| owner.parse().ok()).collect())
+        Ok(found.iter().filter_map(|name| super::s3_layout::cluster_of_folder(name)).collect())
     }
 
     /// Returns a cluster's newest valid metadata backup, or `None` if it has no backup.

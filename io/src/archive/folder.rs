@@ -78,6 +78,7 @@ impl ObjectStore for Folder {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         // Processes on other machines or in other containers write to the same directory.
         let temp = format!("{TEMP_PREFIX}{:016x}-{number}", self.writer);
+        let depth = name.matches('/').count();
         self.run_blocking(name, move |path| {
             let folder = path.parent().ok_or(ErrorKind::InvalidFilename)?;
             fs::create_dir_all(folder)?;
@@ -89,7 +90,9 @@ impl ObjectStore for Folder {
                 let _ = fs::remove_file(&temp);
                 return Err(error);
             }
-            File::open(folder)?.sync_all()
+            File::open(folder)?.sync_all()?;
+            // Another writer may have created these directories, and not have synced them yet.
+            folder.ancestors().take(depth).try_for_each(crate::directory::sync_parent)
         })
     }
 

@@ -33,6 +33,8 @@ struct Results {
     probed_at: Option<Instant>,
     probe_failure: Option<String>,
     upload_failure: Option<(Instant, String)>,
+    /// The prefix and start of the last listing that failed. Probes repeat it until it succeeds.
+    failed_listing: Option<(String, String)>,
 }
 
 impl StoreHealth {
@@ -79,6 +81,23 @@ impl ArchiveClient {
         results.probe_failure.clone().or(upload.map(|(_, reason)| reason))
     }
 
+    /// Lists one page, and records a failure: a store that serves objects may still fail to list.
+    pub(super) async fn list_page(
+        &self,
+        prefix: &str,
+        after: &str,
+    ) -> Result<Vec<String>, ObjectError> {
+        let page = self.timed(self.objects.list(prefix, after)).await;
+        let listing = Some((prefix.to_owned(), after.to_owned()));
+        let mut results = self.health.results();
+        if page.is_err() {
+            results.failed_listing = listing;
+        } else if results.failed_listing == listing {
+            results.failed_listing = None;
+        }
+        page
+    }
+
     async fn probe(self) {
         let view = self.view();
         let read = async {
@@ -87,7 +106,11 @@ impl ArchiveClient {
                 // No marker exists yet. A not-found response still shows that the store is
                 // reachable.
                 None => self.exists("health-probe").await.map(drop),
-            }
+            }?;
+            let failed = self.health.results().failed_listing.clone();
+            let Some((prefix, after)) = failed else { return Ok(()) };
+            let page = self.list_page(&prefix, &after).await;
+            page.map(drop).map_err(|error| format!("a listing failed: {error}"))
         };
         let result = timeout(PROBE_TIMEOUT, read).await;
         let result =

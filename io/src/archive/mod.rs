@@ -22,6 +22,9 @@ mod read_failures;
 pub mod s3;
 #[cfg(not(madsim))]
 mod s3_http;
+pub mod s3_layout;
+#[cfg(not(madsim))]
+mod s3_transport;
 mod segment;
 mod store_marker;
 mod survivors;
@@ -385,7 +388,7 @@ impl ArchiveClient {
         };
         let (mut folders, mut after) = (BTreeSet::new(), String::new());
         loop {
-            let found = self.timed(self.objects.list(prefix, &after)).await?;
+            let found = self.list_page(prefix, &after).await?;
             folders.extend(found.iter().filter_map(folder));
             let Some(last) = found.last().filter(|_| found.len() >= LISTED_MAX) else {
                 return Ok(folders);
@@ -400,7 +403,7 @@ impl ArchiveClient {
     async fn list_all(&self, prefix: &str) -> Result<Vec<String>, ObjectError> {
         let (mut all, mut after) = (Vec::new(), String::new());
         loop {
-            let mut found = self.timed(self.objects.list(prefix, &after)).await?;
+            let mut found = self.list_page(prefix, &after).await?;
             let is_last = found.len() < LISTED_MAX;
             all.append(&mut found);
             match all.last().filter(|_| !is_last) {

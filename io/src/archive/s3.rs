@@ -1,5 +1,6 @@
 //! An object store backed by the S3 API: Amazon S3, MinIO, Garage and others.
 
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::ops::Range;
 use std::time::Duration;
@@ -21,8 +22,9 @@ use md5::{Digest as _, Md5};
 use super::objects::{
     LISTED_MAX, ObjectError, ObjectFuture, ObjectStore, S3Keys, S3Options, upload_time,
 };
-pub use super::s3_http::{CaBundle, CaBundleError};
+pub use super::s3_http::{CaBundle, CaBundleError, direct_client};
 use super::s3_http::{bucket_client, credentials_client};
+use super::s3_layout::{KeyPrefix, S3Addressing, S3Layout};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for the first byte of a response.
@@ -35,6 +37,7 @@ const ATTEMPTS_MAX: u32 = 2;
 pub struct S3 {
     client: Client,
     bucket: String,
+    prefix: KeyPrefix,
 }
 
 impl S3 {
@@ -48,6 +51,12 @@ impl S3 {
 
     /// Like [`S3::open`], and also trusts the certificates in `bundle`.
     pub async fn open_with(options: S3Options, bundle: &CaBundle) -> Self {
+        Self::open_at(options, S3Layout::default(), bundle).await
+    }
+
+    /// Like [`S3::open_with`], with an addressing style and a key prefix.
+    pub async fn open_at(options: S3Options, layout: S3Layout, bundle: &CaBundle) -> Self {
+        let tls = bundle.tls_config();
         let S3Options { bucket, endpoint, region, keys } = options;
         let region = Region::new(region);
         let credentials = match keys {
@@ -55,14 +64,19 @@ impl S3 {
                 let static_keys = Credentials::new(access_key, secret_key, None, None, "sprawl");
                 SharedCredentialsProvider::new(static_keys)
             }
-            None => default_credentials(region.clone(), credentials_client(bundle)).await,
+            None => default_credentials(region.clone(), credentials_client(tls.clone())).await,
         };
         let timeouts =
             TimeoutConfig::builder().connect_timeout(CONNECT_TIMEOUT).read_timeout(READ_TIMEOUT);
         let mut config = aws_sdk_s3::Config::builder()
             .behavior_version(BehaviorVersion::latest())
-            .http_client(bucket_client(bundle))
+            .http_client(bucket_client(tls))
             .region(region)
+            .force_path_style(match layout.addressing {
+                S3Addressing::Auto => endpoint.is_some(),
+                S3Addressing::Path => true,
+                S3Addressing::Virtual => false,
+            })
             .credentials_provider(credentials)
             // Not every S3 service supports the checksums that newer SDKs send by default.
             .request_checksum_calculation(RequestChecksumCalculation::WhenRequired)
@@ -70,9 +84,9 @@ impl S3 {
             .timeout_config(timeouts.build())
             .retry_config(RetryConfig::standard().with_max_attempts(ATTEMPTS_MAX));
         if let Some(endpoint) = endpoint {
-            config = config.endpoint_url(endpoint).force_path_style(true);
+            config = config.endpoint_url(endpoint);
         }
-        Self { client: Client::from_conf(config.build()), bucket }
+        Self { client: Client::from_conf(config.build()), bucket, prefix: layout.prefix }
     }
 }
 
@@ -136,6 +150,10 @@ fn actual_region<E: ProvideErrorMetadata>(error: &SdkError<E>) -> Option<&str> {
     response.headers().get("x-amz-bucket-region").filter(|_| is_misdirected)
 }
 
+fn invalid_listing(fault: &str) -> ObjectError {
+    ObjectError::Failed(format!("the store's ListObjectsV2 response {fault}"))
+}
+
 /// The value of `Content-MD5`, which buckets with Object Lock require on every upload.
 async fn content_md5(content: Bytes) -> Result<String, ObjectError> {
     let digest = tokio::task::spawn_blocking(move || Md5::digest(&content)).await;
@@ -154,7 +172,7 @@ impl ObjectStore for S3 {
         let timeouts =
             TimeoutConfig::builder().connect_timeout(CONNECT_TIMEOUT).read_timeout(read_timeout);
         let upload_config = aws_sdk_s3::Config::builder().timeout_config(timeouts.build());
-        let put = self.client.put_object().bucket(&self.bucket).key(name);
+        let put = self.client.put_object().bucket(&self.bucket).key(self.prefix.key(name));
         Box::pin(async move {
             let put = put.content_md5(content_md5(content.clone()).await?);
             let put =
@@ -164,9 +182,9 @@ impl ObjectStore for S3 {
     }
 
     fn get<'a>(&'a self, name: &'a str, part: Range<u64>) -> ObjectFuture<'a, (Bytes, u64)> {
-        let get = self.client.get_object().bucket(&self.bucket).key(name);
+        let get = self.client.get_object().bucket(&self.bucket).key(self.prefix.key(name));
         let get = get.range(format!("bytes={}-{}", part.start, part.end.saturating_sub(1))).send();
-        let head = self.client.head_object().bucket(&self.bucket).key(name).send();
+        let head = self.client.head_object().bucket(&self.bucket).key(self.prefix.key(name)).send();
         Box::pin(async move {
             let found = match get.await {
                 // The range starts past the end of the object.
@@ -188,27 +206,44 @@ impl ObjectStore for S3 {
     }
 
     fn list<'a>(&'a self, prefix: &'a str, after: &'a str) -> ObjectFuture<'a, Vec<String>> {
-        let list = self.client.list_objects_v2().bucket(&self.bucket).prefix(prefix);
+        let list =
+            self.client.list_objects_v2().bucket(&self.bucket).prefix(self.prefix.key(prefix));
         let list = list.max_keys(LISTED_MAX as i32);
-        let list = if after.is_empty() { list } else { list.start_after(after) };
+        let list = if after.is_empty() { list } else { list.start_after(self.prefix.key(after)) };
         Box::pin(async move {
-            let (mut names, mut token) = (Vec::new(), None);
+            let (mut names, mut token, mut used) = (Vec::new(), None, BTreeSet::new());
             loop {
                 // A service may return a short page even if more names follow.
                 let part = list.clone().set_continuation_token(token).send();
                 let found = part.await.map_err(to_object_error)?;
-                names
-                    .extend(found.contents().iter().filter_map(|one| one.key().map(str::to_owned)));
-                token = found.next_continuation_token.filter(|_| names.len() < LISTED_MAX);
-                if token.is_none() {
+                for key in found.contents().iter().filter_map(|one| one.key()) {
+                    // Callers delete what is listed, and continue from its end.
+                    let name = self
+                        .prefix
+                        .name(key)
+                        .filter(|name| name.starts_with(prefix) && *name >= after);
+                    let name =
+                        name.ok_or_else(|| invalid_listing("ignores prefix or start-after"))?;
+                    names.extend((name != after).then(|| name.to_owned()));
+                }
+                token = found.next_continuation_token.filter(|token| !token.is_empty());
+                if names.len() >= LISTED_MAX || !found.is_truncated.unwrap_or(token.is_some()) {
+                    names.truncate(LISTED_MAX);
                     return Ok(names);
+                }
+                if token.is_none() {
+                    return Err(invalid_listing("is truncated, but has no continuation token"));
+                }
+                if !used.insert(token.clone()) {
+                    return Err(invalid_listing("repeats a continuation token"));
                 }
             }
         })
     }
 
     fn remove<'a>(&'a self, name: &'a str) -> ObjectFuture<'a, ()> {
-        let remove = self.client.delete_object().bucket(&self.bucket).key(name).send();
+        let remove =
+            self.client.delete_object().bucket(&self.bucket).key(self.prefix.key(name)).send();
         Box::pin(async move {
             match remove.await.map(drop).map_err(to_object_error) {
                 Err(ObjectError::Absent) | Ok(()) => Ok(()),

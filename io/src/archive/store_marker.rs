@@ -28,8 +28,8 @@ const ENCRYPTED_CONTENT: Bytes = Bytes::from_static(b"encrypted: a cluster archi
 
 const STORE_NOT_CHOSEN: &str = "the cluster has not chosen its object store yet";
 const WRONG_STORE: &str = "this node uses another object store than its cluster, or the store \
-     was emptied: configure the same store as on the other nodes, or copy all objects into this \
-     one; if they are permanently lost, run `sprawlctl archive adopt`";
+     was emptied: configure the same store and prefix as on the other nodes, or copy all objects \
+     into this one; if they are permanently lost, run `sprawlctl archive adopt`";
 
 /// Cached result of the latest store marker lookup.
 #[derive(Debug, Default)]

@@ -51,7 +51,7 @@ impl DataDir {
     /// Returns a [`DirError`] if the directory is in use or cannot be accessed.
     pub fn open(path: &Path, options: RocksOptions) -> Result<Self, DirError> {
         let failed = |error| DirError::Io(path.to_owned(), error);
-        fs::create_dir_all(path).map_err(failed)?;
+        crate::directory::create(path).map_err(failed)?;
         let lock = File::create(path.join(LOCK_FILE)).map_err(failed)?;
         match lock.try_lock() {
             Ok(()) => {}

@@ -15,6 +15,7 @@ use super::error::EncryptionError;
 use super::root_keys::{ROOT_KEYS_MAX, RootKeys};
 use super::secret::KEY_BYTES;
 use super::{KeySource, Keyring};
+use crate::reload::Requests;
 
 /// Maximum size of a key file, or of the output of a key command.
 const TEXT_BYTES_MAX: u64 = 64 << 10;
@@ -63,23 +64,26 @@ impl KeySource {
 
 impl Keyring {
     /// Sets the source that [`reload`](Self::reload) reads. A file is also polled, for as long as
-    /// the keyring exists.
+    /// the keyring exists. A command runs again at each reload request.
     pub(crate) fn follow(&self, source: KeySource) {
         // A pipe, as from process substitution, can be read only once.
         if matches!(&source, KeySource::File(path) if !path.is_file()) {
             return;
         }
         let is_command = matches!(source, KeySource::Command(_));
-        if self.0.source.set(source.into()).is_err() || is_command {
+        if self.0.source.set(source.into()).is_err() {
             return;
         }
         let shared = Arc::downgrade(&self.0);
         tokio::spawn(async move {
+            let mut requests = Requests::subscribe();
             loop {
-                tokio::time::sleep(POLL_INTERVAL).await;
+                let is_requested = requests.next_within(POLL_INTERVAL).await;
                 let Some(keyring) = shared.upgrade().map(Self) else { return };
-                // A failure is logged, and shown in the status.
-                let _ = keyring.reload().await;
+                if is_requested || !is_command {
+                    // A failure is logged, and shown in the status.
+                    let _ = keyring.reload().await;
+                }
             }
         });
     }

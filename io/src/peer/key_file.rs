@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::{KeyRing, PeerSecurity};
+use crate::reload::Requests;
 
 /// Maximum size of a key file in bytes.
 const FILE_BYTES_MAX: usize = 64 << 10;
@@ -71,15 +72,16 @@ fn apply(security: &PeerSecurity, keys: KeyRing) -> Result<(), String> {
 }
 
 /// Polls the file. A change counts once two reads in a row agree, because a file that is being
-/// written may end in half a key.
+/// written may end in half a key. After a reload request it counts at once.
 async fn watch(path: PathBuf, security: PeerSecurity, first: KeyRing) {
     let (mut previous, mut handled) = (Ok(first.clone()), Ok(first));
+    let mut requests = Requests::subscribe();
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        let is_requested = requests.next_within(POLL_INTERVAL).await;
         let file = path.clone();
         let reading = move || read(&file).map(|(_, keys)| keys).map_err(|error| error.why);
         let Ok(current) = tokio::task::spawn_blocking(reading).await else { return };
-        if current == previous && current != handled {
+        if (is_requested || current == previous) && current != handled {
             handled.clone_from(&current);
             if let Err(why) = current.clone().and_then(|keys| apply(&security, keys)) {
                 security.counters().key_reload_failures.increment();

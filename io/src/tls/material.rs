@@ -5,10 +5,11 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls::RootCertStore;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{InconsistentKeys, RootCertStore};
 use sha2::{Digest as _, Sha256};
 
 use super::x509::CertificateInfo;
@@ -16,6 +17,13 @@ use crate::certificates::{TlsFiles, Validity};
 
 /// Maximum size of a PEM file.
 const FILE_BYTES_MAX: u64 = 4 << 20;
+
+/// Pairs a chain with its key.
+type Certify = fn(
+    Vec<CertificateDer<'static>>,
+    PrivateKeyDer<'static>,
+    &CryptoProvider,
+) -> Result<CertifiedKey, rustls::Error>;
 
 /// The reason that TLS files cannot be used. It never quotes their content.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -57,6 +65,15 @@ impl TlsMaterial {
         Self::parse(files, &Contents::read(files)?)
     }
 
+    /// Like [`load`](Self::load), for a client, whose certificate may also be of X.509 version 1.
+    ///
+    /// # Errors
+    ///
+    /// As for [`load`](Self::load).
+    pub fn load_client(files: &TlsFiles) -> Result<Self, TlsError> {
+        Self::parse_with(files, &Contents::read(files)?, certify_client)
+    }
+
     /// Returns a resolver that presents the certificate, as a server or as a client.
     #[must_use]
     pub fn resolver(&self) -> Arc<SingleCertAndKey> {
@@ -64,10 +81,18 @@ impl TlsMaterial {
     }
 
     pub(super) fn parse(files: &TlsFiles, contents: &Contents) -> Result<Self, TlsError> {
+        Self::parse_with(files, contents, CertifiedKey::from_der)
+    }
+
+    fn parse_with(
+        files: &TlsFiles,
+        contents: &Contents,
+        certify: Certify,
+    ) -> Result<Self, TlsError> {
         let (chain, mut infos) = parse_certificates(&files.cert, &contents.cert)?;
         let leaf = infos.remove(0);
         let key = parse_key(&files.key, &contents.key)?;
-        let certified = CertifiedKey::from_der(chain, key, &super::provider());
+        let certified = certify(chain, key, &super::provider());
         let certified = certified.map_err(|error| match error {
             rustls::Error::InconsistentKeys(_) => invalid(
                 &files.key,
@@ -78,7 +103,7 @@ impl TlsMaterial {
             }
             _ => invalid(
                 &files.key,
-                "the key must be RSA of 2048 to 4096 bits, ECDSA P-256 or P-384, or Ed25519",
+                "the key must be RSA of 2048 to 4096 bits, ECDSA P-256, P-384 or P-521, or Ed25519",
             ),
         })?;
         let mut roots = None;
@@ -159,6 +184,22 @@ fn parse_certificates(
     let infos: Option<Vec<_>> = certificates.iter().map(|der| CertificateInfo::of(der)).collect();
     let infos = infos.ok_or_else(|| invalid(path, "a certificate in it is not valid X.509"))?;
     Ok((certificates, infos))
+}
+
+fn certify_client(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+    provider: &CryptoProvider,
+) -> Result<CertifiedKey, rustls::Error> {
+    let leaf = chain.first().and_then(|leaf| super::version1::parse(leaf));
+    let Some(public) = leaf.map(|leaf| leaf.public_key().raw.to_vec()) else {
+        return CertifiedKey::from_der(chain, key, provider);
+    };
+    let key = provider.key_provider.load_private_key(key)?;
+    if key.public_key().is_some_and(|own| *own != *public) {
+        return Err(InconsistentKeys::KeyMismatch.into());
+    }
+    Ok(CertifiedKey::new(chain, key))
 }
 
 fn parse_key(path: &Path, pem: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {

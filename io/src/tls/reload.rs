@@ -12,6 +12,7 @@ use sprawl_core::time::WallTime;
 use super::material::{Contents, TlsError, TlsMaterial};
 use crate::certificates::TlsFiles;
 use crate::certificates::{CertificateSource, CertificateStatus};
+use crate::reload::Requests;
 
 /// The time between two reads of the files.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -73,10 +74,11 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
     pub fn watch(self: &Arc<Self>) {
         let weak = Arc::downgrade(self);
         tokio::spawn(async move {
+            let mut requests = Requests::subscribe();
             loop {
-                tokio::time::sleep(POLL_INTERVAL).await;
+                let is_requested = requests.next_within(POLL_INTERVAL).await;
                 let Some(this) = weak.upgrade() else { return };
-                if tokio::task::spawn_blocking(move || this.poll()).await.is_err() {
+                if tokio::task::spawn_blocking(move || this.refresh(is_requested)).await.is_err() {
                     return;
                 }
             }
@@ -88,6 +90,11 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
     /// A change takes effect when two polls in a row see it, so that a half-written file is not
     /// loaded. If the files are unusable, the previous value stays.
     pub fn poll(&self) {
+        self.refresh(false);
+    }
+
+    /// Reads the files once. A reload request says that they are complete, so they apply at once.
+    fn refresh(&self, is_requested: bool) {
         let contents = Contents::read(&self.files);
         let version = contents.as_ref().map(Contents::digest).map_err(TlsError::clone);
         let mut state = self.state();
@@ -96,7 +103,7 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
             state.status.problem = None;
             return;
         }
-        if version != previous {
+        if version != previous && !is_requested {
             return;
         }
         let is_valid = state.status.leaf.contains(now());

@@ -3,6 +3,7 @@
 //! It does not use the archive's client, which takes proxies and credentials from the node's
 //! environment.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use aws_sdk_s3::Client;
@@ -11,16 +12,16 @@ use aws_sdk_s3::config::timeout::TimeoutConfig;
 use aws_sdk_s3::config::{BehaviorVersion, Credentials, Region, RequestChecksumCalculation};
 use aws_sdk_s3::error::{ProvideErrorMetadata as _, SdkError};
 use aws_sdk_s3::operation::put_object::PutObjectError;
-use aws_smithy_http_client::proxy::ProxyConfig;
-use aws_smithy_http_client::tls::rustls_provider::CryptoMode;
-use aws_smithy_http_client::tls::{Provider, TlsContext, TrustStore};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use md5::{Digest as _, Md5};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
+use sprawl_io::archive::s3::direct_client;
+use sprawl_io::archive::s3_layout::check_virtual_host;
 use tracing::Dispatch;
 use tracing::instrument::WithSubscriber as _;
 
+use crate::allow_list::Destination;
 use crate::batch::{Rejection, SinkBatch};
 use crate::connector::{Connector, ConnectorFuture, ConnectorIdentity};
 use crate::envelope;
@@ -28,7 +29,7 @@ use crate::environment::Environment;
 use crate::error::{ConfigError, ConnectorError, check_range, root_cause};
 use crate::http_url::HttpUrl;
 use crate::secrets::{Secret, SecretName, Secrets};
-use crate::tls::CaPem;
+use crate::tls::{self, CaPem};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(120);
@@ -41,7 +42,8 @@ const SPECIAL_BUCKET_SUFFIXES: [&str; 3] = ["--x-s3", "--xa-s3", "--op-s3"];
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct S3SinkConfig {
-    pub(crate) endpoint: HttpUrl,
+    #[serde(deserialize_with = "https_by_default")]
+    endpoint: HttpUrl,
     bucket: String,
     #[serde(default = "default_region")]
     region: String,
@@ -53,6 +55,25 @@ pub struct S3SinkConfig {
     pub(crate) flush_interval_ms: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     ca_pem: Option<CaPem>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) addressing: Option<Addressing>,
+    /// The bucket's own host under virtual addressing. Validation sets it.
+    #[serde(skip)]
+    virtual_host: OnceLock<Destination>,
+}
+
+/// The place of the bucket's name in a URL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Addressing {
+    Path,
+    Virtual,
+}
+
+fn https_by_default<'de, D: Deserializer<'de>>(deserializer: D) -> Result<HttpUrl, D::Error> {
+    let text = String::deserialize(deserializer)?;
+    let url = if text.contains(":/") { text } else { format!("https://{text}") };
+    url.try_into().map_err(serde::de::Error::custom)
 }
 
 fn default_region() -> String {
@@ -86,10 +107,27 @@ impl S3SinkConfig {
                  segment that is '.' or '..'"
             )
         } else {
+            self.resolve_virtual_host()?;
             let allowed = 0..=FLUSH_INTERVAL_MS_MAX;
             return check_range("flush_interval_ms", self.flush_interval_ms, allowed);
         };
         Err(ConfigError::Invalid(reason))
+    }
+
+    fn resolve_virtual_host(&self) -> Result<(), ConfigError> {
+        if self.addressing == Some(Addressing::Virtual) {
+            let service = &self.endpoint.destination;
+            check_virtual_host(&self.bucket, Some(service.host()))
+                .map_err(|error| ConfigError::Invalid(error.to_string()))?;
+            let host = format!("{}.{service}", self.bucket).parse()?;
+            self.virtual_host.get_or_init(|| host);
+        }
+        Ok(())
+    }
+
+    /// Returns the host that receives the requests, which the allow-list must have.
+    pub(crate) fn destination(&self) -> &Destination {
+        self.virtual_host.get().unwrap_or(&self.endpoint.destination)
     }
 
     /// Reads the access key and the secret key.
@@ -121,12 +159,12 @@ impl S3Sink {
     }
 
     async fn client(&mut self) -> Result<Client, ConnectorError> {
-        self.environment.allow_list.check(&self.config.endpoint.destination)?;
+        self.environment.allow_list.check(self.config.destination())?;
         let keys = self.config.keys(&self.environment.secrets).await?;
         if let Some((client, _)) = self.client.as_ref().filter(|(_, used)| *used == keys) {
             return Ok(client.clone());
         }
-        let client = new_client(&self.config, &keys);
+        let client = new_client(&self.config, &keys).await;
         self.client = Some((client.clone(), keys));
         Ok(client)
     }
@@ -170,23 +208,8 @@ fn encode(batch: &SinkBatch) -> (Vec<u8>, String) {
     (body.into_bytes(), digest)
 }
 
-fn new_client(config: &S3SinkConfig, [access_key, secret_key]: &[Secret; 2]) -> Client {
-    let trusted = match &config.ca_pem {
-        Some(ca) => TrustStore::empty().with_pem_certificate(ca.as_bytes()),
-        None => TrustStore::default(),
-    };
-    let tls = TlsContext::builder().with_trust_store(trusted).build().expect("a trust store");
-    let http =
-        aws_smithy_http_client::Builder::new().build_with_connector_fn(move |given, parts| {
-            let mut builder = aws_smithy_http_client::Connector::builder();
-            builder.set_proxy_config(Some(ProxyConfig::disabled()));
-            builder.set_connector_settings(given.cloned());
-            builder.set_sleep_impl(parts.and_then(|parts| parts.sleep_impl()));
-            builder
-                .tls_provider(Provider::Rustls(CryptoMode::Ring))
-                .tls_context(tls.clone())
-                .build()
-        });
+async fn new_client(config: &S3SinkConfig, [access_key, secret_key]: &[Secret; 2]) -> Client {
+    let http = direct_client(tls::client_config(config.ca_pem.as_ref()).await);
     let keys = Credentials::new(access_key.expose(), secret_key.expose(), None, None, "connector");
     let timeouts =
         TimeoutConfig::builder().connect_timeout(CONNECT_TIMEOUT).operation_timeout(UPLOAD_TIMEOUT);
@@ -196,8 +219,8 @@ fn new_client(config: &S3SinkConfig, [access_key, secret_key]: &[Secret; 2]) -> 
         .region(Region::new(config.region.clone()))
         .credentials_provider(keys)
         .endpoint_url(config.endpoint.url.as_str().trim_end_matches('/'))
-        // The bucket must not become part of the host, which is on the allow-list.
-        .force_path_style(true)
+        // The host must be the one that was checked against the allow-list.
+        .force_path_style(config.virtual_host.get().is_none())
         .request_checksum_calculation(RequestChecksumCalculation::WhenRequired)
         .timeout_config(timeouts.build())
         .retry_config(RetryConfig::disabled());

@@ -25,12 +25,6 @@ impl TryFrom<String> for CaPem {
     }
 }
 
-impl CaPem {
-    pub(crate) fn as_bytes(&self) -> &[u8] {
-        self.0.as_bytes()
-    }
-}
-
 /// Returns the settings of a client that trusts `ca`, or else the system's authorities.
 pub(crate) async fn client_config(ca: Option<&CaPem>) -> ClientConfig {
     let roots = match ca {

@@ -82,7 +82,7 @@ impl Credentials {
         Ok(match (path(self.client_cert_path.as_ref()), path(self.client_key_path.as_ref())) {
             (Some(cert), key) => {
                 let files = TlsFiles { key: key.unwrap_or_else(|| cert.clone()), cert, ca: None };
-                let material = TlsMaterial::load(&files).context("--cert and --key")?;
+                let material = TlsMaterial::load_client(&files).context("--cert and --key")?;
                 builder.with_client_cert_resolver(material.resolver())
             }
             (None, Some(_)) => bail!("--key (SPRAWL_KEY) is the key of a certificate; add --cert"),

@@ -63,6 +63,7 @@ fn generate_key(file: Option<&Path>, format: Format) -> anyhow::Result<()> {
     let write = || {
         let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
         let written = writeln!(file, "{key}").and_then(|()| file.sync_all());
+        let written = written.and_then(|()| sprawl_io::directory::sync_parent(path));
         written.inspect_err(|_| drop(std::fs::remove_file(path)))
     };
     let name = path.display().to_string();

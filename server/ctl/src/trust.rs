@@ -101,7 +101,8 @@ pub(crate) fn explain(error: &(dyn StdError + 'static)) -> Option<String> {
             "renew the client certificate"
         }
         Error::AlertReceived(_) => {
-            "a client certificate must be X.509 version 3, from a CA in the node's --tls-client-ca"
+            "a client certificate must be from a CA in the node's --tls-client-ca, and X.509 \
+             version 3 unless that CA signed it directly"
         }
         Error::InvalidMessage(_) => "the node does not seem to serve TLS; use http://",
         _ => return Some(error.to_string()),

@@ -157,11 +157,7 @@ impl ClientTls {
 /// resumes under a CA that was removed.
 fn server_config(material: &TlsMaterial, is_required: bool) -> Result<ServerConfig, TlsError> {
     let verifier = match material.roots.clone() {
-        Some(roots) => {
-            let builder = WebPkiClientVerifier::builder_with_provider(roots, tls::provider());
-            let builder = if is_required { builder } else { builder.allow_unauthenticated() };
-            builder.build().map_err(|error| TlsError::Rejected(error.to_string()))?
-        }
+        Some(roots) => tls::client_verifier(roots, is_required)?,
         None => WebPkiClientVerifier::no_client_auth(),
     };
     let builder = ServerConfig::builder_with_provider(tls::provider());

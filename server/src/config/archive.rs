@@ -7,6 +7,7 @@ use sprawl_core::broker::ArchiveOptions;
 use sprawl_io::archive::objects::{S3Keys, S3Options};
 
 use super::options::OptionId;
+use super::s3::endpoint;
 use super::{ConfigError, RawOptions, Source, path, rate};
 use crate::duration;
 
@@ -53,20 +54,24 @@ impl StorageKind {
     /// Returns the options that do not apply to this storage type.
     fn inapplicable_options(self) -> &'static [OptionId] {
         const FOLDER: OptionId = OptionId::ArchiveFolder;
-        const S3: [OptionId; 5] = [
+        const S3: [OptionId; 7] = [
             OptionId::S3Bucket,
             OptionId::S3Endpoint,
             OptionId::S3AccessKey,
             OptionId::S3SecretKey,
             OptionId::S3Region,
+            OptionId::S3Prefix,
+            OptionId::S3Addressing,
         ];
-        const ARCHIVE_OPTIONS: [OptionId; 10] = [
+        const ARCHIVE_OPTIONS: [OptionId; 12] = [
             FOLDER,
             S3[0],
             S3[1],
             S3[2],
             S3[3],
             S3[4],
+            S3[5],
+            S3[6],
             OptionId::DiskToCloudAge,
             OptionId::SegmentSize,
             OptionId::SegmentAge,
@@ -175,16 +180,6 @@ impl RawOptions {
 
 fn non_empty(text: &str) -> Result<String, &'static str> {
     if text.trim().is_empty() { Err("must not be empty") } else { Ok(text.to_owned()) }
-}
-
-/// Parses an endpoint URL. The scheme defaults to `http://`, which MinIO users often omit.
-fn endpoint(text: &str) -> Result<String, &'static str> {
-    let url = if text.contains("://") { text.to_owned() } else { format!("http://{text}") };
-    let host = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
-    match host {
-        Some(host) if !host.is_empty() && !host.contains(char::is_whitespace) => Ok(url),
-        Some(_) | None => Err("must be a URL such as http://127.0.0.1:9000"),
-    }
 }
 
 pub(super) fn age(text: &str) -> Result<Duration, String> {

@@ -1,4 +1,4 @@
-//! Settings that depend on the environment: `~` in paths, the AWS region, and warnings about
+//! Settings that depend on the environment: `~` in paths, AWS variables, and warnings about
 //! variables that have no effect.
 
 use std::path::Path;
@@ -42,8 +42,8 @@ impl RawOptions {
         Ok(())
     }
 
-    /// Falls back to the region variables of Amazon's tools if the storage type is `s3`.
-    pub(super) fn default_region(&mut self, variables: Variables<'_>) {
+    /// Falls back to the region and endpoint variables of AWS if the storage type is `s3`.
+    pub(super) fn apply_aws_variables(&mut self, variables: Variables<'_>) {
         let storage_type = self.0.get(&OptionId::StorageType);
         if !storage_type.is_some_and(|(_, name)| name.trim().eq_ignore_ascii_case("s3")) {
             return;
@@ -53,6 +53,25 @@ impl RawOptions {
                 self.set_if_absent(OptionId::S3Region, Source::Variable(name), region);
             }
         }
+        let ignores = variables("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS");
+        if ignores.is_some_and(|value| value.trim().eq_ignore_ascii_case("true")) {
+            return;
+        }
+        for name in ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"] {
+            if let Some(url) = variables(name) {
+                self.set_if_absent(OptionId::S3Endpoint, Source::Variable(name), url);
+            }
+        }
+    }
+
+    /// Drops the variables that describe a service. For one named `sprawl-kafka`, Kubernetes sets
+    /// `SPRAWL_KAFKA_PORT=tcp://…` in every pod of the namespace.
+    pub(super) fn drop_service_links(&mut self, warnings: &mut Vec<String>) {
+        self.0.retain(|_, (source, value)| {
+            let is_link = matches!(source, Source::Variable(name) if is_service_link(name, value));
+            warnings.extend(is_link.then(|| format!("ignoring {source}, which is a service link")));
+            !is_link
+        });
     }
 
     /// Warns about `MINIO_*` variables. Called only if the node does not use S3.
@@ -98,8 +117,12 @@ fn is_for_other_program(name: &str, value: &str) -> bool {
     let is_service =
         |pair: &[&str]| matches!(pair, ["SERVICE", "HOST" | "PORT"] | [_, "TCP" | "UDP"]);
     matches!(name, "NODES" | "TOKEN" | "CA_CERT" | "CERT" | "KEY" | "KEYRING")
-        || (name.ends_with("PORT") && value.starts_with("tcp://"))
+        || is_service_link(name, value)
         || words.windows(2).any(is_service)
+}
+
+fn is_service_link(name: &str, value: &str) -> bool {
+    name.ends_with("PORT") && matches!(value.split_once("://"), Some(("tcp" | "udp" | "sctp", _)))
 }
 
 /// Finds the option whose key or variable is most similar to `name`.

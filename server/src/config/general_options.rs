@@ -1,4 +1,4 @@
-//! The table of the node options, except those for security.
+//! The table of the node options, except those for S3 and security.
 
 use sprawl_core::insight::thresholds::Threshold;
 
@@ -262,47 +262,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         "TYPE",
         "Storage for messages: disk (local disk only), s3 or folder (also archive to an object \
          store that all nodes share), or memory (lost when the node stops) [default: disk]",
-    ),
-    option(
-        OptionId::S3Bucket,
-        "s3-bucket",
-        "SPRAWL_STORAGE_S3_BUCKET",
-        "s3_bucket",
-        "NAME",
-        "Bucket for --storage-type s3; it must already exist",
-    ),
-    option(
-        OptionId::S3Endpoint,
-        "s3-endpoint",
-        "MINIO_ENDPOINT",
-        "s3_endpoint",
-        "URL",
-        "URL of the S3 service, such as http://127.0.0.1:9000 [default: Amazon S3]",
-    ),
-    option(
-        OptionId::S3AccessKey,
-        "s3-access-key",
-        "MINIO_ACCESS_KEY",
-        "s3_access_key",
-        "KEY",
-        "S3 access key [default: the AWS credential chain: AWS_ACCESS_KEY_ID, a profile, or the \
-         instance role]",
-    ),
-    option(
-        OptionId::S3SecretKey,
-        "s3-secret-key",
-        "MINIO_SECRET_KEY",
-        "s3_secret_key",
-        "SECRET",
-        "S3 secret key. Prefer the environment variable, which does not appear in the process list",
-    ),
-    option(
-        OptionId::S3Region,
-        "s3-region",
-        "MINIO_REGION",
-        "s3_region",
-        "NAME",
-        "Region of the bucket [default: AWS_REGION, AWS_DEFAULT_REGION, or us-east-1]",
     ),
     option(
         OptionId::ArchiveFolder,

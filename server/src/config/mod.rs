@@ -14,6 +14,7 @@ use sprawl_core::broker::{AdaptiveOptions, ShardOptions};
 use sprawl_core::cluster::creation::CreationPolicy;
 use sprawl_core::cluster::metadata::{CAPACITY_MAX, CAPACITY_NORMAL};
 use sprawl_core::ids::{NAME_BYTES_MAX, SHARDS_MAX};
+use sprawl_io::archive::s3_layout::S3Layout;
 use tracing_subscriber::EnvFilter;
 
 use crate::origins::AllowedOrigins;
@@ -30,6 +31,7 @@ mod general_options;
 mod insight;
 mod options;
 mod protocols;
+mod s3;
 pub mod security;
 #[cfg(test)]
 mod spelling_tests;
@@ -90,6 +92,8 @@ pub struct Config {
     pub capacity: u32,
     /// Object store settings; `None` keeps all messages on disk.
     pub archive: Option<Archive>,
+    /// Addressing style and key prefix, if the object store is S3.
+    pub s3_layout: S3Layout,
     /// Size limit of the database in bytes; `None` allows the whole disk.
     pub disk_max_bytes: Option<u64>,
     /// Age at which messages are evicted from the read cache even if it has space.
@@ -268,6 +272,7 @@ fn read_with_protocols(
         }
     }
     let mut warnings = Vec::new();
+    raw.drop_service_links(&mut warnings);
     raw.expand_home(OptionId::Config, &variables, &mut warnings)?;
     let mut from_file = RawOptions::default();
     if let Some((_, path)) = raw.0.get(&OptionId::Config) {
@@ -278,7 +283,7 @@ fn read_with_protocols(
     }
     raw.expand_home(OptionId::DataDir, &variables, &mut warnings)?;
     raw.expand_home(OptionId::ArchiveFolder, &variables, &mut warnings)?;
-    raw.default_region(&variables);
+    raw.apply_aws_variables(&variables);
     for option in all_options() {
         if matches!(option.key, OptionId::Security(_, ValueKind::Path)) {
             raw.expand_home(option.key, &variables, &mut warnings)?;
@@ -289,6 +294,8 @@ fn read_with_protocols(
     warnings.append(&mut config.warnings);
     if !matches!(config.archive, Some(Archive { place: ObjectStoreConfig::S3(_), .. })) {
         warnings.extend(raw.unused_minio_variables());
+    } else {
+        warnings.extend(raw.plain_s3_endpoint());
     }
     warnings.extend(raw.padded_values());
     let protocols = raw.protocols(config.http.ip())?;
@@ -297,7 +304,7 @@ fn read_with_protocols(
 
 /// Returns all options, in the order of `--help`.
 fn all_options() -> impl Iterator<Item = &'static OptionSpec> + Clone {
-    general_options::OPTIONS.iter().chain(security::TABLES.into_iter().flatten())
+    general_options::OPTIONS.iter().chain(s3::OPTIONS).chain(security::TABLES.into_iter().flatten())
 }
 
 /// Formats a value for a one-line error message, hiding the user and password if it is a URL.
@@ -378,6 +385,7 @@ impl RawOptions {
             zone: self.parsed(OptionId::Zone, name)?.unwrap_or_default(),
             capacity: self.parsed(OptionId::Capacity, capacity)?.unwrap_or(CAPACITY_NORMAL),
             archive: self.archive()?,
+            s3_layout: self.s3_layout()?,
             in_memory: self.in_memory()?,
             disk_max_bytes,
             memory_max_bytes: memory_max_bytes

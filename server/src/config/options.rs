@@ -39,6 +39,8 @@ pub(super) enum OptionId {
     S3AccessKey,
     S3SecretKey,
     S3Region,
+    S3Prefix,
+    S3Addressing,
     DiskToCloudAge,
     SegmentSize,
     SegmentAge,

@@ -128,3 +128,69 @@ fn help_and_version_are_printed() {
         assert!(output.contains(&format!("--{}", option.flag)), "{}", option.flag);
     }
 }
+
+fn with_s3(flags: &[&str], variables: &[(&str, &str)]) -> Result<Config, String> {
+    start(&[&["--storage-type=s3", "--s3-bucket=bucket"], flags].concat(), variables)
+}
+
+fn endpoint_of(config: Config) -> Option<String> {
+    let ObjectStoreConfig::S3(options) = config.archive?.place else { return None };
+    options.endpoint
+}
+
+#[test]
+fn endpoint_without_a_scheme_is_https_unless_it_is_self_hosted() {
+    let secure = ["s3.example.com", "s3.example.com/a:1", "minio:443", "[2001:db8::1]"];
+    let plain = ["minio:9000", "minio", "minio.example.com:9000", "a.b.svc", "[::1]", "10.0.0.9"];
+    for (scheme, addresses) in [("https", &secure[..]), ("http", &plain)] {
+        for address in addresses {
+            let config = with_s3(&["--s3-endpoint", address], &[]).expect("valid");
+            assert_eq!(config.warnings.concat().contains("plain HTTP"), scheme == "http");
+            assert_eq!(endpoint_of(config), Some(format!("{scheme}://{address}")));
+        }
+    }
+}
+
+#[test]
+fn most_specific_endpoint_variable_wins() {
+    let variables = [
+        ("AWS_ENDPOINT_URL", "https://a"),
+        ("AWS_ENDPOINT_URL_S3", "https://b"),
+        ("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "true"),
+        ("MINIO_ENDPOINT", "https://c"),
+    ];
+    for (count, wanted) in
+        (1..).zip([Some("https://a"), Some("https://b"), None, Some("https://c")])
+    {
+        let config = with_s3(&[], &variables[..count]).expect("valid");
+        assert_eq!(endpoint_of(config).as_deref(), wanted);
+    }
+    assert_eq!(start(&[], &variables[..2]), start(&[], &[]));
+}
+
+#[test]
+fn unusable_prefix_or_addressing_is_rejected() {
+    for (flag, wanted) in [
+        ("--s3-prefix=a/../b", "such as team/prod"),
+        ("--s3-prefix=s3://bucket/a", "such as team/prod"),
+        ("--s3-addressing=host", "auto, path or virtual"),
+        ("--s3-addressing=virtual", "not an IP address"),
+    ] {
+        let error = with_s3(&["--s3-endpoint=[::1]:9000", flag], &[]).expect_err(flag);
+        assert!(error.contains(wanted), "{error}");
+    }
+    let inside = format!("--s3-prefix=a/{}/b", sprawl_core::ids::ClusterId(7));
+    assert!(with_s3(&[&inside], &[]).expect_err("nested").contains("cluster ID"));
+    assert!(start(&["--s3-prefix=a"], &[]).expect_err("no S3").contains("--storage-type s3"));
+}
+
+#[test]
+fn service_links_and_empty_variables_leave_the_configuration_unchanged() {
+    let file = file("http_port = 1234");
+    let flags = ["--config", file.path().to_str().expect("UTF-8")];
+    let value = |name: &str| if name.ends_with("_PORT") { "tcp://10.0.0.1:80" } else { "" };
+    let injected: Vec<_> = all_options().map(|one| (one.variable, value(one.variable))).collect();
+    let config = start(&flags, &injected).expect("valid");
+    assert!(config.warnings.concat().contains("SPRAWL_KAFKA_PORT, which is a service link"));
+    assert_eq!(Ok(Config { warnings: Vec::new(), ..config }), start(&flags, &[]));
+}

@@ -97,7 +97,21 @@ mod interop {
         let store = runtime.block_on(S3::open(service.options()));
         runtime.block_on(object_store::check(&store, &format!("test-{}/", std::process::id())));
         let folder = tempfile::tempdir().expect("create temp dir");
-        check_restore(folder.path(), &service.flags(BUCKET));
+        let [outer, inner] =
+            ["", "/1"].map(|end| format!("--s3-prefix=run={}{end}", std::process::id()));
+        let [outer, inner] =
+            [&outer, &inner].map(|prefix| [service.flags(BUCKET), vec![prefix]].concat());
+        check_restore(folder.path(), &inner);
+        // Under the enclosing prefix, the node finds neither its store nor the other archives.
+        let moved = Node::start_with(&folder.path().join("data"), &outer);
+        assert_eq!(get(&moved.address, "/store/archives").json()["archives"], json!([]));
+        eventually("the changed prefix is reported", || {
+            get(&moved.address, "/health")
+                .json()
+                .to_string()
+                .contains("same store and prefix")
+                .then_some(())
+        });
         // A missing bucket is reported, and publishes still succeed.
         let node = Node::start_with(&folder.path().join("third"), &service.flags("not-there"));
         publish(&node.address, 0..200);

@@ -1,23 +1,37 @@
-//! A node and its S3 endpoint: health, redirects, proxies, certificates and checksums, against a
-//! mock on loopback.
+//! A node and its S3 endpoint: health, redirects, proxies, certificates, checksums, addressing and
+//! listings, against a mock on loopback.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+
+use sprawl_io::archive::objects::{ObjectError, ObjectStore as _, S3Keys, S3Options};
+use sprawl_io::archive::s3::S3;
 
 use crate::http::get;
 use crate::process::{Node, SPRAWL, SPRAWLCTL, command, eventually, reserve_port, run};
 
-/// Answers uploads with one status and all other requests with one error, and records the requests.
+/// An S3 endpoint that records its requests.
 struct Mock {
     url: String,
     heads: Arc<Mutex<Vec<String>>>,
 }
 
 impl Mock {
+    /// Answers uploads with one status, and all other requests with one error.
     fn start(upload_status: u16, status: u16, code: &'static str) -> Self {
+        Self::answering(move |head| {
+            match if head.starts_with("PUT") { upload_status } else { status } {
+                200 => (200, String::new()),
+                status => (status, format!("<Error><Code>{code}</Code></Error>")),
+            }
+        })
+    }
+
+    fn answering(mut answer: impl FnMut(&str) -> (u16, String) + Send + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let url = format!("http://{}", listener.local_addr().expect("an address"));
         let heads = Arc::new(Mutex::new(Vec::new()));
@@ -25,10 +39,8 @@ impl Mock {
         std::thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
                 let head = read_request(&stream);
-                let status = if head.starts_with("PUT") { upload_status } else { status };
+                let (status, body) = answer(&head);
                 recorded.lock().expect("the lock is not poisoned").push(head);
-                let error = format!("<Error><Code>{code}</Code></Error>");
-                let body = if status == 200 { "" } else { &error };
                 // An error means that the node has disconnected.
                 let _ = write!(
                     stream,
@@ -142,4 +154,80 @@ fn unusable_ca_bundle_fails_startup() {
         assert_eq!(output.status.code(), Some(1), "{stderr}");
         assert!(stderr.contains("AWS_CA_BUNDLE") && stderr.contains(cause), "{stderr}");
     }
+}
+
+#[test]
+fn virtual_addressing_puts_the_bucket_in_the_host_and_the_prefix_in_the_path() {
+    // The mock is the proxy, so that no name needs to be resolved.
+    let proxy = Mock::start(200, 404, "NoSuchKey");
+    let endpoint = proxy.url.replace("127.0.0.1", "localhost");
+    let variables = [
+        ("HTTP_PROXY", &proxy.url[..]),
+        ("SPRAWL_STORAGE_S3_ADDRESSING", "virtual"),
+        ("SPRAWL_STORAGE_S3_PREFIX", "/team/prod"),
+    ];
+    let _node = start(&endpoint, &variables);
+    proxy.request(&format!("PUT {}/team/prod/", endpoint.replace("//", "//bucket.")));
+}
+
+/// Returns a page of a listing with one key, or none if `key` is empty.
+fn page(key: &str, is_truncated: Option<bool>, token: Option<&str>) -> String {
+    let parts = [
+        (!key.is_empty()).then(|| format!("<Contents><Key>{key}</Key></Contents>")),
+        is_truncated.map(|value| format!("<IsTruncated>{value}</IsTruncated>")),
+        token.map(|token| format!("<NextContinuationToken>{token}</NextContinuationToken>")),
+    ];
+    format!(
+        "<ListBucketResult>{}</ListBucketResult>",
+        parts.map(Option::unwrap_or_default).concat()
+    )
+}
+
+/// Lists the names in `a/` after `a/1`, from a store that answers with `pages` and then fails.
+async fn list(pages: Vec<String>) -> Result<Vec<String>, ObjectError> {
+    let mut pages = pages.into_iter();
+    let mock =
+        Mock::answering(move |_| pages.next().map_or((400, String::new()), |page| (200, page)));
+    let keys = Some(S3Keys { access_key: "somebody".to_owned(), secret_key: "secret".to_owned() });
+    let (bucket, region) = ("bucket".to_owned(), "us-east-1".to_owned());
+    let store = S3::open(S3Options { bucket, endpoint: Some(mock.url), region, keys }).await;
+    store.list("a/", "a/1").await
+}
+
+#[tokio::test]
+async fn listing_obeys_is_truncated_and_never_loops() {
+    let more = |token| page("", Some(true), token);
+    for (is_truncated, token) in [(Some(false), ""), (Some(false), "z"), (None, "")] {
+        let pages = vec![
+            page("a/2", None, Some("x")),
+            more(Some("y")),
+            page("a/3", is_truncated, Some(token)),
+        ];
+        assert_eq!(list(pages).await.expect("a listing"), ["a/2", "a/3"]);
+    }
+    for (pages, wanted) in [
+        (vec![more(None)], "no continuation token"),
+        (vec![more(Some(""))], "no continuation token"),
+        (vec![more(Some("x")), more(Some("y")), more(Some("x"))], "repeats"),
+        (vec![page("b/2", Some(false), None)], "ignores prefix"),
+        (vec![page("a/0", Some(false), None)], "start-after"),
+    ] {
+        let error = list(pages).await.expect_err(wanted).to_string();
+        assert!(error.contains(wanted), "{error}");
+    }
+}
+
+#[test]
+fn broken_listing_is_reported_until_it_works() {
+    static IS_BROKEN: AtomicBool = AtomicBool::new(true);
+    let mock = Mock::answering(|head| match head.contains("list-type=2") {
+        true => (200, page("", Some(IS_BROKEN.load(Ordering::Relaxed)), None)),
+        false => (200, String::new()),
+    });
+    let (node, _folder) = start(&mock.url, &[]);
+    assert_eq!(get(&node.address, "/store/archives").status / 100, 5);
+    let is_reported = || health(&node).contains("no continuation token");
+    eventually("a finding", || is_reported().then_some(()));
+    IS_BROKEN.store(false, Ordering::Relaxed);
+    eventually("no finding", || (!is_reported()).then_some(()));
 }

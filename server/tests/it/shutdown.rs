@@ -42,17 +42,6 @@ fn sigterm_under_load_loses_nothing() {
 }
 
 #[test]
-fn sighup_leaves_the_node_running() {
-    let folder = tempfile::tempdir().expect("create temp dir");
-    let node = Node::start(&folder.path().join("data"));
-    signal(node.pid(), Signal::HUP);
-    eventually("a log line", || node.log().contains("received SIGHUP").then_some(()));
-    let reply = request(&node.address, "POST", "/publish", r#"{"topic":"t","payload":"x"}"#);
-    assert_eq!(reply.status, 200);
-    assert_eq!(node.stop().code(), Some(0));
-}
-
-#[test]
 fn long_poll_does_not_delay_shutdown() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));

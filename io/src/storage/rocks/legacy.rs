@@ -121,7 +121,7 @@ impl<'a> OldLog<'a> {
             return Ok(());
         }
         let folder = self.db.path().join(PRESERVED);
-        fs::create_dir_all(&folder)?;
+        crate::directory::create(&folder)?;
         let [first, last] = [0, u64::MAX].map(|index| entry_key(partition, EntryIndex(index)));
         for table in self.db.live_files().map_err(io::Error::other)? {
             let is_apart = table.start_key.is_some_and(|key| key[..] > last[..])

@@ -111,3 +111,19 @@ async fn unusable_secret_is_reported_by_its_name() {
     let error = fixture.environment.check(&config).await.expect_err("no directory");
     assert!(error.to_string().contains("--connector-secrets-dir"), "{error}");
 }
+
+#[test]
+fn s3_destination_follows_the_addressing_and_defaults_to_https() {
+    for (option, value, wanted) in [
+        ("addressing", "virtual", "lake.a.test:443"),
+        ("addressing", "path", "a.test:443"),
+        ("endpoint", "b.test", "b.test:443"),
+    ] {
+        let config = parse(ConnectorKind::S3Sink, option, json!(value)).expect("valid");
+        assert_eq!(config.destination().to_string(), wanted);
+        assert_eq!(
+            ConnectorConfig::parse(config.kind(), &config.to_json().to_string()),
+            Ok(config)
+        );
+    }
+}

@@ -1,8 +1,8 @@
 //! Writes a set of files, so that a failure leaves no partial set behind.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, chown};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, chown};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
@@ -30,7 +30,7 @@ impl NewFile {
 
     fn write_new(&self, path: &Path) -> io::Result<()> {
         if let Some(parent) = path.parent() {
-            DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
+            sprawl_io::directory::create_with_mode(parent, 0o700)?;
         }
         let mut file = File::options().write(true).create_new(true).mode(self.mode).open(path)?;
         let written = file.write_all(self.text.as_bytes()).and_then(|()| file.sync_all());

@@ -31,6 +31,9 @@ fn append(path: &Path, lines: &[u8]) -> io::Result<()> {
     if !before.is_file() {
         return file.write_all(lines);
     }
+    if before.len() == 0 {
+        sprawl_io::directory::sync_parent(path)?;
+    }
     file.write_all(lines).and_then(|()| file.sync_data()).inspect_err(|_| {
         // The retry must not follow a partial line. If this fails too, it has the same cause.
         let _ = file.set_len(before.len());

@@ -29,6 +29,22 @@ impl Service {
         Ok((merged, updates.iter().map(write).collect()))
     }
 
+    /// Reloads this node's thresholds at each reload request, until the node shuts down.
+    #[cfg(not(madsim))]
+    pub(super) async fn reload_thresholds_on_request(self) {
+        let mut requests = sprawl_io::reload::Requests::subscribe();
+        loop {
+            tokio::select! {
+                biased;
+                () = self.shutting_down() => return,
+                () = requests.next() => {}
+            }
+            if let Err(error) = self.reload_local_thresholds().await {
+                tracing::warn!(%error, "keeping the previous thresholds");
+            }
+        }
+    }
+
     /// Reads this node's configuration file again. After an error the old values stay.
     pub(super) async fn reload_local_thresholds(&self) -> Result<(), ServiceError> {
         let insight = self.insight()?;

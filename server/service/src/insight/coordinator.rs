@@ -37,6 +37,8 @@ impl Service {
         if self.0.insight.is_none() {
             return;
         }
+        #[cfg(not(madsim))]
+        tokio::spawn(self.clone().reload_thresholds_on_request());
         let service = self.clone();
         tokio::spawn(async move {
             let Ok(insight) = service.insight() else { return };

@@ -2,10 +2,10 @@
 
 use reqwest::blocking::Client;
 use reqwest::redirect::Policy;
-use rustls::pki_types::PrivateKeyDer;
-use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, RootCertStore};
-use sprawl_io::tls::{client_config, provider, read_certificates, system_roots, trusted_roots};
+use sprawl_io::tls::{
+    TlsFiles, client_config, reloading_client_config, reloading_identity, trusted_roots,
+};
 
 use super::config::{Endpoint, TelemetryError};
 
@@ -29,20 +29,20 @@ impl Collector {
 
 /// Returns TLS settings that trust only the endpoint's CA, or else the system's certificates.
 fn tls_config(endpoint: &Endpoint) -> Result<ClientConfig, TelemetryError> {
-    let roots = match &endpoint.ca {
-        Some(ca) => trusted_roots(Some(&ca.value)).map_err(|error| ca.invalid(error))?,
-        None if endpoint.url.scheme() == "https" => system_roots(),
-        None => RootCertStore::empty(),
+    let path = endpoint.ca.as_ref().map(|ca| ca.value.clone());
+    let mut config = if path.is_some() || endpoint.url.scheme() == "https" {
+        let loaded = reloading_client_config(move || trusted_roots(path.as_deref()));
+        loaded.map_err(|error| match &endpoint.ca {
+            Some(ca) => ca.invalid(error),
+            None => TelemetryError::Start(error.to_string()),
+        })?
+    } else {
+        client_config(RootCertStore::empty())
     };
-    let Some((certificate, key)) = &endpoint.identity else { return Ok(client_config(roots)) };
-    let chain =
-        read_certificates(&certificate.value).map_err(|error| certificate.invalid(error))?;
-    // The parser's errors may quote the key.
-    let private = PrivateKeyDer::from_pem_file(&key.value).map_err(|_| {
-        key.invalid(format!("cannot read a PEM private key from {}", key.value.display()))
-    })?;
-    let builder = ClientConfig::builder_with_provider(provider());
-    let builder = builder.with_safe_default_protocol_versions();
-    let builder = builder.expect("ring supports TLS 1.2 and 1.3").with_root_certificates(roots);
-    builder.with_client_auth_cert(chain, private).map_err(|error| key.invalid(error))
+    if let Some((certificate, key)) = &endpoint.identity {
+        let files = TlsFiles { cert: certificate.value.clone(), key: key.value.clone(), ca: None };
+        config.client_auth_cert_resolver =
+            reloading_identity(files).map_err(|error| certificate.invalid(error))?;
+    }
+    Ok(config)
 }

@@ -1,4 +1,7 @@
-//! The `OTEL_*` variables. The SDK would ignore an invalid value, so they are parsed here.
+//! The `OTEL_*` variables. The SDK would ignore an invalid value silently, so they are parsed here.
+//!
+//! Platforms set them for all programs, so an unusable one only causes a warning. Its default
+//! applies, unless that could change who receives the data: then the signal is off.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -67,30 +70,39 @@ pub(super) struct Setting<T = String> {
 pub(super) struct Variables<'a>(pub(super) &'a dyn Fn(&str) -> Option<OsString>);
 
 impl Config {
-    pub(super) fn read(variables: &Variables<'_>) -> Result<Self, TelemetryError> {
-        if variables.choice("OTEL_SDK_DISABLED", &["true", "false"])? == Some("true") {
-            return Ok(Self::default());
+    pub(super) fn read(variables: &Variables<'_>) -> Self {
+        if variables.choice("OTEL_SDK_DISABLED", &["true", "false"]) == Some("true") {
+            return Self::default();
         }
         let mut config = Self::default();
-        if let Some(endpoint) = variables.endpoint("TRACES", "OTEL_BSP_EXPORT_TIMEOUT")? {
-            config.traces = Some((endpoint, variables.batch_settings()?));
+        let traces = variables.endpoint("TRACES", "OTEL_BSP_EXPORT_TIMEOUT");
+        if let Some(endpoint) = or_off("traces", traces).flatten() {
+            config.traces = Some((endpoint, variables.batch_settings()));
         }
-        if let Some(endpoint) = variables.endpoint("METRICS", "OTEL_METRIC_EXPORT_TIMEOUT")? {
-            variables
-                .choice("OTEL_EXPORTER_OTLP_METRICS_TEMPORALITY_PREFERENCE", &["cumulative"])?;
-            let interval = variables.millis("OTEL_METRIC_EXPORT_INTERVAL", 60_000)?;
+        let metrics = variables.endpoint("METRICS", "OTEL_METRIC_EXPORT_TIMEOUT");
+        if let Some(endpoint) = or_off("metrics", metrics).flatten() {
+            variables.choice("OTEL_EXPORTER_OTLP_METRICS_TEMPORALITY_PREFERENCE", &["cumulative"]);
+            let interval = variables.millis("OTEL_METRIC_EXPORT_INTERVAL", 60_000);
             config.metrics = Some((endpoint, interval));
         }
         if config.traces.is_none() && config.metrics.is_none() {
-            return Ok(config);
+            return config;
         }
-        if let Some(attributes) = variables.get("OTEL_RESOURCE_ATTRIBUTES")? {
-            config.attributes = attributes.pairs()?;
-        }
-        let service = variables.get("OTEL_SERVICE_NAME")?;
-        config.attributes.extend(service.map(|name| ("service.name".to_owned(), name.value)));
-        Ok(config)
+        config.attributes =
+            variables.parsed("OTEL_RESOURCE_ATTRIBUTES", Setting::pairs).unwrap_or_default();
+        let service = variables.parsed("OTEL_SERVICE_NAME", |name| Ok(name.value.clone()));
+        config.attributes.extend(service.map(|name| ("service.name".to_owned(), name)));
+        config
     }
+}
+
+/// Returns a part that a signal needs, or warns that the signal is off.
+pub(super) fn or_off<T>(signal: &str, part: Result<T, TelemetryError>) -> Option<T> {
+    part.inspect_err(|error| tracing::warn!("not exporting {signal}: {error}")).ok()
+}
+
+fn or_ignored<T>(value: Result<T, TelemetryError>) -> Option<T> {
+    value.inspect_err(|error| tracing::warn!("ignoring {error}")).ok()
 }
 
 impl Endpoint {
@@ -117,36 +129,47 @@ impl Variables<'_> {
         }
     }
 
-    fn choice(
+    /// Parses a variable. An invalid one causes a warning, and counts as unset.
+    fn parsed<T>(
         &self,
         name: &str,
-        choices: &[&'static str],
-    ) -> Result<Option<&'static str>, TelemetryError> {
-        self.get(name)?.map(|setting| setting.choice(choices)).transpose()
+        parse: impl Fn(&Setting) -> Result<T, TelemetryError>,
+    ) -> Option<T> {
+        or_ignored(parse(&or_ignored(self.get(name))??))
     }
 
-    fn number(&self, name: &str, default: u64, max: u64) -> Result<u64, TelemetryError> {
-        self.get(name)?.map_or(Ok(default), |setting| setting.number(max))
+    /// Parses an exporter's option for one signal, or else for all signals.
+    fn parsed_option<T>(
+        &self,
+        signal: &str,
+        option: &str,
+        parse: impl Fn(&Setting) -> Result<T, TelemetryError>,
+    ) -> Option<T> {
+        let own = self.parsed(&format!("OTEL_EXPORTER_OTLP_{signal}_{option}"), &parse);
+        own.or_else(|| self.parsed(&format!("OTEL_EXPORTER_OTLP_{option}"), &parse))
     }
 
-    fn millis(&self, name: &str, default: u64) -> Result<Duration, TelemetryError> {
-        self.number(name, default, MILLIS_MAX).map(Duration::from_millis)
+    fn choice(&self, name: &str, choices: &[&'static str]) -> Option<&'static str> {
+        self.parsed(name, |setting| setting.choice(choices))
+    }
+
+    fn number(&self, name: &str, default: u64, max: u64) -> u64 {
+        self.parsed(name, |setting| setting.number(max)).unwrap_or(default)
+    }
+
+    fn millis(&self, name: &str, default: u64) -> Duration {
+        Duration::from_millis(self.number(name, default, MILLIS_MAX))
     }
 
     /// Returns the endpoint of a signal, if it is on. `deadline` names a second limit on an export.
     fn endpoint(&self, signal: &str, deadline: &str) -> Result<Option<Endpoint>, TelemetryError> {
         let Some(url) = self.url(signal)? else { return Ok(None) };
         let option = |option| self.option(signal, option);
-        if let Some(protocol) = option("PROTOCOL")? {
-            protocol.choice(&["http/protobuf"])?;
-        }
-        if let Some(compression) = option("COMPRESSION")?
-            && compression.choice(&["none", "gzip"])? == "gzip"
-        {
-            tracing::warn!("ignoring {}: telemetry is sent uncompressed", compression.name);
-        }
-        let timeout = option("TIMEOUT")?.map_or(Ok(10_000), |one| one.number(MILLIS_MAX))?;
-        let timeout = Duration::from_millis(timeout).min(self.millis(deadline, MILLIS_MAX)?);
+        self.parsed_option(signal, "PROTOCOL", |one| one.choice(&["http/protobuf"]));
+        self.parsed_option(signal, "COMPRESSION", |one| one.choice(&["none"]));
+        let timeout = self.parsed_option(signal, "TIMEOUT", Setting::timeout).unwrap_or(10_000);
+        let deadline = self.parsed(deadline, Setting::timeout).unwrap_or(MILLIS_MAX);
+        let timeout = Duration::from_millis(timeout.min(deadline));
         let headers = option("HEADERS")?.map(|one| one.headers()).transpose()?.unwrap_or_default();
         let path = |Setting { name, value }: Setting| Setting { name, value: PathBuf::from(value) };
         let identity = match (option("CLIENT_CERTIFICATE")?, option("CLIENT_KEY")?) {
@@ -160,8 +183,8 @@ impl Variables<'_> {
     }
 
     fn url(&self, signal: &str) -> Result<Option<Url>, TelemetryError> {
-        let exporter = self.choice(&format!("OTEL_{signal}_EXPORTER"), &["otlp", "none"])?;
-        if exporter == Some("none") {
+        let exporter = self.get(&format!("OTEL_{signal}_EXPORTER"))?;
+        if exporter.as_ref().is_some_and(|exporter| !exporter.selects_otlp()) {
             return Ok(None);
         }
         if let Some(own) = self.get(&format!("OTEL_EXPORTER_OTLP_{signal}_ENDPOINT"))? {
@@ -169,7 +192,15 @@ impl Variables<'_> {
         }
         let mut url = match self.get("OTEL_EXPORTER_OTLP_ENDPOINT")? {
             Some(base) => base.url()?,
-            None if exporter.is_some() => ENDPOINT_DEFAULT.parse().expect("the default is a URL"),
+            None if exporter.is_some() => {
+                // The default address for gRPC is another one.
+                if let Some(protocol) = self.option(signal, "PROTOCOL")?
+                    && protocol.value.eq_ignore_ascii_case("grpc")
+                {
+                    return Err(protocol.invalid("'grpc' is not supported; use http/protobuf"));
+                }
+                ENDPOINT_DEFAULT.parse().expect("the default is a URL")
+            }
             None => return Ok(None),
         };
         let path = format!("{}/v1/{}", url.path().trim_end_matches('/'), signal.to_lowercase());
@@ -177,18 +208,18 @@ impl Variables<'_> {
         Ok(Some(url))
     }
 
-    fn batch_settings(&self) -> Result<BatchSettings, TelemetryError> {
-        let queue_max = self.number("OTEL_BSP_MAX_QUEUE_SIZE", 2_048, QUEUE_SPANS_MAX)?;
-        let batch = self.number("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", queue_max.min(512), queue_max)?;
-        Ok(BatchSettings {
-            sampler: self.sampler()?,
-            delay: self.millis("OTEL_BSP_SCHEDULE_DELAY", 5_000)?,
+    fn batch_settings(&self) -> BatchSettings {
+        let queue_max = self.number("OTEL_BSP_MAX_QUEUE_SIZE", 2_048, QUEUE_SPANS_MAX);
+        let batch = self.number("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", queue_max.min(512), queue_max);
+        BatchSettings {
+            sampler: self.sampler(),
+            delay: self.millis("OTEL_BSP_SCHEDULE_DELAY", 5_000),
             queue_max: queue_max as usize,
             batch_max: batch as usize,
-        })
+        }
     }
 
-    fn sampler(&self) -> Result<Sampler, TelemetryError> {
+    fn sampler(&self) -> Sampler {
         const DEFAULT: &str = "parentbased_always_on";
         let names = [
             "always_on",
@@ -198,17 +229,17 @@ impl Variables<'_> {
             "parentbased_always_off",
             "parentbased_traceidratio",
         ];
-        let name = self.choice("OTEL_TRACES_SAMPLER", &names)?.unwrap_or(DEFAULT);
+        let name = self.choice("OTEL_TRACES_SAMPLER", &names).unwrap_or(DEFAULT);
         let root_name = name.trim_start_matches("parentbased_");
         let root = match root_name {
             "always_on" => Sampler::AlwaysOn,
             "always_off" => Sampler::AlwaysOff,
             _ => {
-                let ratio = self.get("OTEL_TRACES_SAMPLER_ARG")?;
-                Sampler::TraceIdRatioBased(ratio.map_or(Ok(1.0), |one| one.ratio())?)
+                let ratio = self.parsed("OTEL_TRACES_SAMPLER_ARG", Setting::ratio);
+                Sampler::TraceIdRatioBased(ratio.unwrap_or(1.0))
             }
         };
-        Ok(if root_name == name { root } else { Sampler::ParentBased(Box::new(root)) })
+        if root_name == name { root } else { Sampler::ParentBased(Box::new(root)) }
     }
 }
 
@@ -231,6 +262,20 @@ impl Setting {
         number.ok_or_else(|| {
             self.invalid(format!("must be an integer from 1 to {max}, got '{}'", self.value))
         })
+    }
+
+    /// Parses a timeout in milliseconds, for which 0 means no limit.
+    fn timeout(&self) -> Result<u64, TelemetryError> {
+        if self.value == "0" { Ok(MILLIS_MAX) } else { self.number(MILLIS_MAX) }
+    }
+
+    /// Returns whether a list of exporters turns OTLP on. Warns about the unsupported ones.
+    fn selects_otlp(&self) -> bool {
+        let entry = |text: &str| Self { name: self.name.clone(), value: text.trim().to_owned() };
+        let entries = self.value.split(',').map(entry);
+        let known: Vec<_> =
+            entries.filter_map(|one| or_ignored(one.choice(&["otlp", "none"]))).collect();
+        known.contains(&"otlp") && !known.contains(&"none")
     }
 
     fn ratio(&self) -> Result<f64, TelemetryError> {
@@ -293,7 +338,7 @@ mod tests {
 
     fn read(set: &[(&str, &str)]) -> Config {
         let get = |name: &str| set.iter().find(|one| one.0 == name).map(|one| one.1.into());
-        Config::read(&Variables(&get)).expect("the settings are valid")
+        Config::read(&Variables(&get))
     }
 
     fn urls(set: &[(&str, &str)]) -> [String; 2] {
@@ -309,6 +354,38 @@ mod tests {
         assert_eq!(urls(&[(BASE, "http://a"), ("OTEL_SDK_DISABLED", "TRUE")]), ["", ""]);
         let selected = urls(&[("OTEL_TRACES_EXPORTER", "otlp")]);
         assert_eq!(selected, ["http://localhost:4318/v1/traces", ""]);
+    }
+
+    #[test]
+    fn unusable_destination_turns_only_its_signal_off() {
+        for setting in [
+            ("OTEL_METRICS_EXPORTER", "prometheus"),
+            ("OTEL_METRICS_EXPORTER", "otlp,none"),
+            ("OTEL_EXPORTER_OTLP_METRICS_ENDPOINT", "b:4317"),
+            ("OTEL_EXPORTER_OTLP_METRICS_HEADERS", "tenant"),
+            ("OTEL_EXPORTER_OTLP_METRICS_CLIENT_KEY", "key.pem"),
+        ] {
+            assert_eq!(urls(&[(BASE, "http://a"), setting]), ["http://a/v1/traces", ""]);
+        }
+        for setting in [(BASE, "a:4317"), ("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc")] {
+            assert_eq!(urls(&[("OTEL_TRACES_EXPORTER", "otlp"), setting]), ["", ""]);
+        }
+    }
+
+    #[test]
+    fn other_unusable_values_count_as_unset() {
+        let valid = [(BASE, "http://a"), ("OTEL_EXPORTER_OTLP_TIMEOUT", "0")];
+        let unusable = [
+            ("OTEL_TRACES_EXPORTER", "console, otlp"),
+            ("OTEL_EXPORTER_OTLP_PROTOCOL", "http/json"),
+            ("OTEL_EXPORTER_OTLP_TRACES_TIMEOUT", "5s"),
+            ("OTEL_TRACES_SAMPLER", "xray"),
+            ("OTEL_BSP_MAX_QUEUE_SIZE", "-1"),
+            ("OTEL_RESOURCE_ATTRIBUTES", "a=b,c"),
+        ];
+        let config = read(&[&valid[..], &unusable].concat());
+        assert_eq!(format!("{config:?}"), format!("{:?}", read(&valid)));
+        assert_eq!(config.traces.expect("on").0.timeout, Duration::from_millis(MILLIS_MAX));
     }
 
     #[test]

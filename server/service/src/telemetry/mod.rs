@@ -22,7 +22,7 @@ use opentelemetry_sdk::trace::SdkTracer;
 
 use client::Collector;
 pub use config::TelemetryError;
-use config::{BatchSettings, Config, Variables};
+use config::{BatchSettings, Config, Variables, or_off};
 pub use log_writer::LogWriter;
 pub(crate) use metric_export::MetricExport;
 use span_export::SpanExport;
@@ -48,20 +48,21 @@ impl Telemetry {
     ///
     /// # Errors
     ///
-    /// Fails if a variable of an enabled signal is invalid, or names a file that is not usable.
+    /// None at present: an unusable variable or file causes a warning.
     pub fn from_env() -> Result<Self, TelemetryError> {
         let Config { traces, metrics, attributes } =
-            Config::read(&Variables(&|name| std::env::var_os(name)))?;
-        let traces = traces.map(|(to, batch)| Collector::new(to).map(|to| (to, batch)));
-        let metrics = metrics.map(|(to, interval)| Collector::new(to).map(|to| (to, interval)));
-        Ok(Self { traces: traces.transpose()?, metrics: metrics.transpose()?, attributes })
+            Config::read(&Variables(&|name| std::env::var_os(name)));
+        let connect = |signal, endpoint| or_off(signal, Collector::new(endpoint));
+        let traces = traces.and_then(|(to, batch)| Some((connect("traces", to)?, batch)));
+        let metrics = metrics.and_then(|(to, interval)| Some((connect("metrics", to)?, interval)));
+        Ok(Self { traces, metrics, attributes })
     }
 
     /// Turns the configured signals on for this process, whose node is named `node`.
     ///
     /// # Errors
     ///
-    /// Fails if an exporter cannot be started, or one is already running.
+    /// Fails if an exporter is already running. One that cannot be started causes a warning.
     pub fn start(self, node: &str) -> Result<(), TelemetryError> {
         let defaults = [
             KeyValue::new("service.name", NAME),
@@ -74,13 +75,17 @@ impl Telemetry {
         let running = || TelemetryError::Start("it is already running".to_owned());
         if let Some((collector, batch)) = self.traces {
             tracing::info!(endpoint = collector.endpoint.display_url(), "exporting traces");
-            let export = SpanExport::start(collector, batch, resource.clone())?;
-            SPANS.set(export).map_err(|_| running())?;
+            let export = SpanExport::start(collector, batch, resource.clone());
+            or_off("traces", export)
+                .map_or(Ok(()), |export| SPANS.set(export))
+                .map_err(|_| running())?;
         }
         if let Some((collector, interval)) = self.metrics {
             tracing::info!(endpoint = collector.endpoint.display_url(), "exporting metrics");
-            let export = MetricExport::start(collector, interval, resource)?;
-            METRICS.set(export).map_err(|_| running())?;
+            let export = MetricExport::start(collector, interval, resource);
+            or_off("metrics", export)
+                .map_or(Ok(()), |export| METRICS.set(export))
+                .map_err(|_| running())?;
         }
         Ok(())
     }

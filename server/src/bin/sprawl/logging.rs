@@ -45,6 +45,8 @@ pub(crate) fn init(config: &Config) -> anyhow::Result<()> {
     let filter = filter.context("invalid log level")?;
     let log = tracing_subscriber::fmt()
         .with_env_filter(filter)
+        // The report of a failed write would go to standard error too, and panic if that is closed.
+        .log_internal_errors(false)
         .with_ansi(io::stderr().is_terminal())
         .with_writer(move || LogWriter { is_json });
     match config.log_format {

@@ -17,6 +17,7 @@ use sprawl_io::archive::Archive;
 use sprawl_io::archive::folder::Folder;
 use sprawl_io::archive::objects::ObjectStore;
 use sprawl_io::archive::s3::{CaBundle, S3};
+use sprawl_io::archive::s3_layout::S3Layout;
 use sprawl_io::call::ExitReason;
 use sprawl_io::cgroup;
 use sprawl_io::data_dir::{DataDir, Name};
@@ -35,7 +36,7 @@ use sprawl_server::telemetry::{self, Telemetry};
 use sprawl_server::{VERSION, config};
 
 use crate::listeners::{self, BoundProtocols, ConnectionLimits, bind_hint, listen};
-use crate::signals::{StopSignals, survive_hangups};
+use crate::signals::{StopSignals, reload_on_hangup};
 
 /// Maximum time for which a starting node delays clients until it is ready. After that it responds
 /// anyway, so that a node that is waiting for peers can report it.
@@ -61,7 +62,7 @@ pub(super) fn run() -> ExitCode {
     match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("sprawl: {error:#}");
+            print_error(&format!("{error:#}"));
             ExitCode::FAILURE
         }
     }
@@ -74,16 +75,22 @@ fn print(text: &str) -> anyhow::Result<()> {
     out.flush().context("cannot write to standard output")
 }
 
+/// Writes a line to standard error. Unlike `eprintln!`, it does not panic if that is closed.
+fn print_error(text: &str) {
+    let _ = writeln!(io::stderr(), "sprawl: {text}");
+}
+
 fn start_runtime(config: Config, protocols: ProtocolConfig) -> anyhow::Result<()> {
     crate::logging::init(&config)?;
     config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     raise_descriptor_limit();
-    let telemetry = Telemetry::from_env()?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .max_blocking_threads(READERS_MAX)
         .enable_all()
         .build()
         .context("cannot start the runtime")?;
+    reload_on_hangup(&runtime, config.security.audit.file.clone())?;
+    let telemetry = Telemetry::from_env()?;
     let ended = runtime.block_on(run_node(config, protocols, telemetry));
     telemetry::flush();
     runtime.shutdown_timeout(EXIT_WAIT_MAX);
@@ -106,7 +113,6 @@ async fn run_node(
     let sockets = crate::peer_security::secure(bind(&mut config).await?, &config, &mut security)?;
     crate::tls::warn_about_exposure(&config, &security);
     let mut signals = StopSignals::listen()?;
-    survive_hangups()?;
     let data = data_dir(&config);
     let memory = config.in_memory.then(|| TmpfsDir::create(&data)).transpose()?;
     let http = listeners.api.local_addr().context("cannot get the address of the HTTP listener")?;
@@ -150,7 +156,7 @@ async fn run_node(
         }
         tokio::spawn(async move {
             signals.recv().await;
-            eprintln!("sprawl: received a second stop signal; exiting immediately");
+            print_error("received a second stop signal; exiting immediately");
             in_memory.as_deref().into_iter().for_each(remove_tmpfs_dir);
             std::process::exit(FORCED_EXIT_CODE);
         });
@@ -295,7 +301,7 @@ struct TmpfsDir(PathBuf);
 /// process with the same bind address removes the directory.
 fn remove_tmpfs_dir(memory: &Path) {
     if let Err(error) = std::fs::remove_dir_all(memory) {
-        eprintln!("sprawl: cannot remove {}: {error}", memory.display());
+        print_error(&format!("cannot remove {}: {error}", memory.display()));
     }
 }
 
@@ -360,7 +366,7 @@ async fn start_node(
             ..default
         },
         archive: match &config.archive {
-            Some(archive_config) => Some(open_archive(archive_config).await?),
+            Some(archive_config) => Some(open_archive(archive_config, &config.s3_layout).await?),
             None => None,
         },
         entropy: entropy()?,
@@ -371,7 +377,7 @@ async fn start_node(
 }
 
 /// Opens the object store client. The node starts even if the store is unreachable.
-async fn open_archive(archive: &config::Archive) -> anyhow::Result<Archive> {
+async fn open_archive(archive: &config::Archive, layout: &S3Layout) -> anyhow::Result<Archive> {
     let objects: Arc<dyn ObjectStore> = match &archive.place {
         ObjectStoreConfig::Folder(path) => {
             let folder = Folder::open(path);
@@ -384,7 +390,7 @@ async fn open_archive(archive: &config::Archive) -> anyhow::Result<Archive> {
             let is_plain = options.endpoint.as_ref().is_some_and(|url| url.starts_with("http://"));
             let uses_tls = !is_plain || options.keys.is_none();
             let bundle = if uses_tls { CaBundle::from_env()? } else { CaBundle::default() };
-            Arc::new(S3::open_with(options.clone(), &bundle).await)
+            Arc::new(S3::open_at(options.clone(), layout.clone(), &bundle).await)
         }
     };
     Ok(Archive { objects, options: archive.options })
@@ -413,9 +419,13 @@ fn announce(
     };
     let others = listeners::describe(protocols)?;
     let url = format!("{}://{http}", crate::tls::scheme(config));
-    print(&format!(
+    let printed = print(&format!(
         "sprawl {VERSION}: node {name} at {at}, HTTP on {url}, {health}{others}data in {data}\n"
-    ))
+    ));
+    if let Err(error) = printed {
+        tracing::warn!(%error, url, "started without printing the startup line");
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,6 +1,10 @@
 //! The signals that a node handles.
 
+use std::path::{Path, PathBuf};
+
 use anyhow::Context as _;
+use sprawl_server::settings::AuditSettings;
+use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Listeners for SIGTERM and SIGINT.
@@ -25,16 +29,36 @@ impl StopSignals {
     }
 }
 
-/// Keeps the node running on SIGHUP. By default, that signal would kill it, and systemd would
-/// count this as a clean exit and not restart it.
-pub(crate) fn survive_hangups() -> anyhow::Result<()> {
+/// Reloads the node's files on every SIGHUP. Until this is called, that signal kills the process,
+/// which systemd counts as a clean exit.
+pub(crate) fn reload_on_hangup(
+    runtime: &Runtime,
+    audit_file: Option<PathBuf>,
+) -> anyhow::Result<()> {
+    let _context = runtime.enter();
     let mut hangups = listen(SignalKind::hangup())?;
-    tokio::spawn(async move {
+    runtime.spawn(async move {
         while hangups.recv().await.is_some() {
-            tracing::info!("received SIGHUP; the node keeps running");
+            tracing::info!("received SIGHUP; reloading certificates, keys and thresholds");
+            let audit_file = audit_file.clone();
+            let reloaded = tokio::task::spawn_blocking(move || reload(audit_file.as_deref()));
+            if let Err(error) = reloaded.await {
+                tracing::warn!(%error, "the reload did not finish");
+            }
         }
     });
     Ok(())
+}
+
+fn reload(audit_file: Option<&Path>) {
+    sprawl_io::reload::request();
+    // Every write opens the file anew. This creates it, or reports a problem, before the next
+    // event. A pipe is left alone, because opening it may block.
+    if let Some(path) = audit_file.filter(|path| path.is_file() || !path.exists())
+        && let Err(error) = AuditSettings::open_file(path)
+    {
+        tracing::warn!(%error, path = %path.display(), "cannot reopen the audit file");
+    }
 }
 
 fn listen(kind: SignalKind) -> anyhow::Result<Signal> {

@@ -24,7 +24,7 @@ const BUILD_ONLY: [(&str, &str); 1] =
 /// Packages excluded from the simulated build: members list them only under `cfg(not(madsim))`.
 const REAL: [&str; 12] = [
     "aws-sdk-s3",
-    "aws-smithy-http-client",
+    "aws-smithy-runtime-api",
     "ldap3",
     "opentelemetry",
     "opentelemetry-otlp",

@@ -48,7 +48,11 @@ fn uncovered_bugs(table: &str, bugs: &[&str]) -> Vec<String> {
 #[test]
 fn options_and_metrics_are_documented() {
     let (configuration, metrics) = (read(CONFIGURATION), read(METRICS));
-    let tables = ["server/src/config/general_options.rs", "server/src/config/security/"];
+    let tables = [
+        "server/src/config/general_options.rs",
+        "server/src/config/s3.rs",
+        "server/src/config/security/",
+    ];
     let is_table = |path: &str| tables.iter().any(|table| path.starts_with(table));
     let tree = tree();
     let sources = tree.iter().filter(|source| is_table(&source.path));

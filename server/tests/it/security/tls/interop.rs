@@ -1,5 +1,7 @@
 //! TLS with independent clients: curl, OpenSSL, and Python's `websockets`.
 
+mod certificates;
+
 use std::process::Output;
 
 use serde_json::{Value, json};
