@@ -29,7 +29,7 @@ EVERYTHING = PRODUCTION | {
     "tls": {"secretName": "sprawl-tls", "clientCaSecretName": "sprawl-tls"}
     | {"clientSecretName": "sprawl-client", "serverName": "localhost"},
     "s3": {"bucket": "messages", "region": "eu-west-1", "endpoint": "http://127.0.0.1:9000"}
-    | {"secretName": "sprawl-s3"},
+    | {"secretName": "sprawl-s3", "prefix": "team/prod", "addressing": "path"},
     "kafka": {
         "enabled": True,
         "advertisedAddress": "$(POD_NAME).kafka.example:9092",
@@ -255,6 +255,7 @@ def test_config_file_keeps_types():
         ("fullnameOverride=a.b", "cannot name a StatefulSet"),
         (f"fullnameOverride={'a' * 53}", "at most 52"),
         ("shutdownDelaySeconds=60", "greater than shutdownDelaySeconds"),
+        ("s3.bucket=b,s3.addressing=host", "/s3/addressing"),
         ("s3.secretName=a", "need s3.bucket"),
         ("auth.secretName=a", "needs peerTls.secretName"),
         ("peerTls.secretName=a", "needs clusterKey.secretName"),

@@ -459,6 +459,7 @@ def test_hanging_collector_delays_neither_publishes_nor_shutdown(tmp_path):
         ("OTEL_EXPORTER_OTLP_ENDPOINT", f"http://a:{SECRET}@RECEIVER", "credentials"),
         ("OTEL_EXPORTER_OTLP_HEADERS", f"a=b,{SECRET}", "entry 2 must be KEY=VALUE"),
         ("OTEL_EXPORTER_OTLP_HEADERS", f"a b={SECRET}", "entry 1 is not a valid HTTP header"),
+        ("OTEL_EXPORTER_OTLP_COMPRESSION", "brotli", "use none"),
         ("OTEL_EXPORTER_OTLP_TIMEOUT", "5s", "must be an integer"),
         ("OTEL_EXPORTER_OTLP_CERTIFICATE", "missing.pem", "missing.pem"),
         ("OTEL_EXPORTER_OTLP_CLIENT_KEY", "key.pem", "set both"),
@@ -472,13 +473,11 @@ def test_hanging_collector_delays_neither_publishes_nor_shutdown(tmp_path):
         ("OTEL_SDK_DISABLED", "yes", "use true or false"),
     ],
 )
-def test_invalid_setting_stops_the_node_with_a_clear_error(tmp_path, traces, name, value, reason):
+def test_invalid_setting_only_causes_a_clear_warning(tmp_path, traces, name, value, reason):
     value = value.replace("RECEIVER", traces.url.removeprefix("http://"))
     node = TracedNode(tmp_path, traces.url, {"OTEL_TRACES_SAMPLER": "traceidratio", name: value})
-    node.start()
-    with contextlib.ExitStack() as stack:
-        stack.push(node)
-        assert node.process.wait(30) == 1
+    with node:
+        node.publish("orders")
     log = node.log.read_text()
-    assert re.search(f"^sprawl: {name}: .*{re.escape(reason)}", log, re.MULTILINE), log
-    assert SECRET not in log and not (tmp_path / node.name).exists()
+    assert re.search(f"WARN .* {name}: .*{re.escape(reason)}", log), log
+    assert SECRET not in log

@@ -96,6 +96,10 @@ s3:
   region: ""
   # Default: Amazon S3.
   endpoint: ""
+  # Folder of the bucket, such as team/prod. To change it, copy the objects first.
+  prefix: ""
+  # path, virtual (the bucket is in the host name), or auto. Default: auto.
+  addressing: ""
   # Secret with the keys. Default: the AWS credential chain; see serviceAccount.annotations.
   secretName: ""
   accessKeyKey: accessKey

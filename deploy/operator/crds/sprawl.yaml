@@ -343,6 +343,11 @@ spec:
                 description: The object store for archived messages. It cannot be removed.
                 nullable: true
                 properties:
+                  addressing:
+                    description: Place of the bucket in URLs. Defaults to auto.
+                    nullable: true
+                    pattern: ^(auto|path|virtual)$
+                    type: string
                   bucket:
                     description: Name of an existing bucket.
                     minLength: 1
@@ -357,6 +362,12 @@ spec:
                     description: URL of the service. Defaults to Amazon S3.
                     nullable: true
                     pattern: ^https?://
+                    type: string
+                  prefix:
+                    description: Folder of the bucket that holds the archive.
+                    maxLength: 512
+                    nullable: true
+                    pattern: ^[-_.=/a-zA-Z0-9]*$
                     type: string
                   region:
                     description: Region of the bucket.

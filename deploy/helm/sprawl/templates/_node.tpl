@@ -71,7 +71,7 @@ connector-secrets-dir: /etc/sprawl/connectors
 {{- end }}
 {{- if .Values.s3.bucket }}
 storage-type: s3
-{{- range $field := list "bucket" "region" "endpoint" }}
+{{- range $field := list "bucket" "region" "endpoint" "prefix" "addressing" }}
 {{- with get $.Values.s3 $field }}
 s3-{{ $field }}: {{ quote . }}
 {{- end }}

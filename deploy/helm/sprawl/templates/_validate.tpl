@@ -8,8 +8,8 @@
 {{- if ge (int .Values.shutdownDelaySeconds) (int .Values.terminationGracePeriodSeconds) }}
   {{- fail "terminationGracePeriodSeconds must be greater than shutdownDelaySeconds" }}
 {{- end }}
-{{- if and (or .Values.s3.secretName .Values.s3.endpoint) (not .Values.s3.bucket) }}
-  {{- fail "s3.secretName and s3.endpoint need s3.bucket" }}
+{{- if and (or .Values.s3.secretName .Values.s3.endpoint .Values.s3.prefix) (not .Values.s3.bucket) }}
+  {{- fail "s3.secretName, s3.endpoint and s3.prefix need s3.bucket" }}
 {{- end }}
 {{- include "sprawl.validateSecurity" . }}
 {{- include "sprawl.validateKafka" .Values.kafka }}

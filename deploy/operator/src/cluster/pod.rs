@@ -165,6 +165,8 @@ impl Settings {
             settings.arg("s3-bucket", &s3.bucket);
             s3.endpoint.iter().for_each(|endpoint| settings.arg("s3-endpoint", endpoint));
             s3.region.iter().for_each(|region| settings.arg("s3-region", region));
+            s3.prefix.iter().for_each(|prefix| settings.arg("s3-prefix", prefix));
+            s3.addressing.iter().for_each(|style| settings.arg("s3-addressing", style));
             if let Some(secret) = &s3.credentials_secret_name {
                 for (name, key) in
                     [("MINIO_ACCESS_KEY", "accessKey"), ("MINIO_SECRET_KEY", "secretKey")]

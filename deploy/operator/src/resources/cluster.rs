@@ -174,6 +174,12 @@ pub struct S3 {
     /// URL of the service. Defaults to Amazon S3.
     #[schemars(pattern("^https?://"))]
     pub endpoint: Option<String>,
+    /// Folder of the bucket that holds the archive.
+    #[schemars(length(max = 512), pattern("^[-_.=/a-zA-Z0-9]*$"))]
+    pub prefix: Option<String>,
+    /// Place of the bucket in URLs. Defaults to auto.
+    #[schemars(pattern("^(auto|path|virtual)$"))]
+    pub addressing: Option<String>,
     /// Region of the bucket.
     pub region: Option<String>,
     /// Secret with accessKey and secretKey. Defaults to the AWS credential chain.
