@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rustls::ClientConfig;
 use sprawl_core::cluster::access::ClientIdentity;
-use sprawl_io::tls::{client_config, trusted_roots};
+use sprawl_io::tls::{reloading_client_config, trusted_roots};
 use tokio::task::JoinHandle;
 
 use crate::auth::external::{ProviderStatus, VerifyError};
@@ -17,10 +17,25 @@ pub(super) const GROUPS_MAX: usize = 500;
 /// The maximum length of a reported problem in characters. It may quote the provider.
 const PROBLEM_CHARS_MAX: usize = 400;
 
+/// The reason why the client of a provider cannot start.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum StartError {
+    /// The trusted certificates cannot be loaded.
+    #[error("{0}")]
+    Tls(String),
+    /// A URL is invalid.
+    #[error("'{0}' is not a valid URL")]
+    Url(String),
+    /// Two providers have the same name or issuer.
+    #[error("the provider {0} has the name or the issuer of another")]
+    Duplicate(String),
+}
+
 /// Records the outcome of requests to a provider, and of verifications.
 #[derive(Debug)]
 pub(super) struct ProviderMonitor {
-    name: &'static str,
+    name: String,
     problem: Mutex<Option<String>>,
     failures: AtomicU64,
     accepted: AtomicU64,
@@ -30,9 +45,9 @@ pub(super) struct ProviderMonitor {
 
 impl ProviderMonitor {
     /// Creates the monitor of a provider, which counts as down until it has responded.
-    pub(super) fn new(name: &'static str) -> Self {
+    pub(super) fn new(name: &str) -> Self {
         Self {
-            name,
+            name: name.to_owned(),
             problem: Mutex::new(Some("it has not responded yet".to_owned())),
             failures: AtomicU64::new(0),
             accepted: AtomicU64::new(0),
@@ -50,8 +65,7 @@ impl ProviderMonitor {
     /// Records a failed request. Logs it unless the previous one failed in the same way.
     pub(super) fn on_failure(&self, problem: &str) {
         self.failures.fetch_add(1, Ordering::Relaxed);
-        let printable = problem.chars().map(|one| if one.is_control() { ' ' } else { one });
-        let problem: String = printable.take(PROBLEM_CHARS_MAX).collect();
+        let problem = printable(problem);
         let previous = lock(&self.problem).replace(problem.clone());
         if previous.as_ref() != Some(&problem) {
             tracing::warn!(provider = self.name, problem, "the identity provider is not usable");
@@ -88,12 +102,20 @@ impl<T> Drop for OwnedTask<T> {
     }
 }
 
+/// Shortens a problem to one line for logs and health findings.
+pub(super) fn printable(problem: &str) -> String {
+    let characters = problem.chars().map(|one| if one.is_control() { ' ' } else { one });
+    characters.take(PROBLEM_CHARS_MAX).collect()
+}
+
 /// Locks a mutex whose value is valid after every single operation.
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Returns TLS settings that trust only the certificates in `ca`, or else the system's.
-pub(super) fn tls_config(ca: Option<&Path>) -> Result<ClientConfig, String> {
-    trusted_roots(ca).map(client_config).map_err(|error| error.to_string())
+pub(super) fn tls_config(ca: Option<&Path>) -> Result<ClientConfig, StartError> {
+    let ca = ca.map(Path::to_owned);
+    reloading_client_config(move || trusted_roots(ca.as_deref()))
+        .map_err(|error| StartError::Tls(error.to_string()))
 }

@@ -4,3 +4,5 @@
 pub(crate) mod client;
 pub mod ldap;
 pub mod oidc;
+
+pub use client::StartError;

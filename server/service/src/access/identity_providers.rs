@@ -22,6 +22,10 @@ impl Service {
             );
             Some((name, detail))
         };
-        self.identity_providers().into_iter().filter_map(describe).collect()
+        let usable = self.0.security.ldap.iter().filter(|ldap| ldap.status().problem.is_none());
+        let degraded = usable.flat_map(|ldap| ldap.failed_servers()).map(|problem| {
+            ("ldap", format!("an LDAP server is not usable, so logins use the others: {problem}"))
+        });
+        self.identity_providers().into_iter().filter_map(describe).chain(degraded).collect()
     }
 }

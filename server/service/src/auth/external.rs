@@ -50,6 +50,11 @@ pub trait PasswordVerifier: Debug + Send + Sync {
     /// Verifies a user's password.
     fn verify<'a>(&'a self, user: &'a str, password: &'a str) -> Verification<'a>;
 
+    /// Describes each of the provider's servers that does not work.
+    fn failed_servers(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Returns the state of the provider.
     fn status(&self) -> ProviderStatus {
         ProviderStatus::default()

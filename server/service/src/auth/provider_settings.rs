@@ -3,13 +3,17 @@
 use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::time::Duration;
+
+/// The issuer of Google, whose tokens may also name it without the scheme.
+const GOOGLE_ISSUER: &str = "https://accounts.google.com";
 
 /// The settings of an OpenID Connect provider.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OidcSettings {
     /// The issuer URL, exactly as tokens and the discovery document have it.
     pub issuer: String,
-    /// The value that a token's `aud` claim must contain.
+    /// The audiences, separated by commas. A token must name one of them.
     pub audience: String,
     /// The PEM file of the CAs to trust; `None` means the system's.
     pub ca: Option<PathBuf>,
@@ -21,10 +25,94 @@ pub struct OidcSettings {
     pub roles_claim: Option<String>,
 }
 
+/// One of the OpenID Connect providers that a node trusts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct OidcProvider {
+    /// The name that qualifies its users and groups. At most one provider has none.
+    pub name: Option<String>,
+    /// The issuer, the audiences and the claims of the identity.
+    pub settings: OidcSettings,
+    /// The claim that names the audience.
+    pub audience_claim: String,
+    /// The location of the signing keys.
+    pub keys: KeySource,
+    /// The file with the bearer token that fetches the keys.
+    pub token_file: Option<PathBuf>,
+    /// Whether to accept a token whose groups the provider has left out.
+    pub allows_group_overage: bool,
+}
+
+impl From<OidcSettings> for OidcProvider {
+    fn from(settings: OidcSettings) -> Self {
+        Self {
+            name: None,
+            settings,
+            audience_claim: "aud".to_owned(),
+            keys: KeySource::Discovery,
+            token_file: None,
+            allows_group_overage: false,
+        }
+    }
+}
+
+impl OidcProvider {
+    /// Returns the text before the names of its users and groups. It starts with a symbol, so that
+    /// a selector such as `oidc:team*` does not reach a provider named `team`.
+    #[must_use]
+    pub fn prefix(&self) -> Option<String> {
+        self.name.as_ref().map(|name| format!("@{name}/"))
+    }
+
+    /// Returns whether a token's `iss` claim names this provider.
+    #[must_use]
+    pub fn has_issuer(&self, claim: &str) -> bool {
+        let issuer = &self.settings.issuer;
+        claim == issuer
+            || (issuer == GOOGLE_ISSUER && issuer.strip_prefix("https://") == Some(claim))
+    }
+
+    /// Returns whether tokens for this audience are accepted.
+    #[must_use]
+    pub fn has_audience(&self, claim: &str) -> bool {
+        // The whole text counts too, because a single audience may contain commas.
+        let all = &self.settings.audience;
+        !claim.is_empty() && (claim == all || all.split(',').any(|one| one.trim() == claim))
+    }
+}
+
+/// The location of a provider's JSON Web Key Set.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum KeySource {
+    /// The URL in the issuer's discovery document.
+    Discovery,
+    /// A fixed URL.
+    Url(String),
+    /// A local file.
+    File(PathBuf),
+}
+
+/// The way in which the node connects and binds to a directory's servers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LdapOptions {
+    /// The time that one address has for a whole login, and a name for its resolution.
+    pub timeout: Duration,
+    /// The name, such as `{user}@example.org`, with which a user binds before the search.
+    pub logon_name: Option<String>,
+}
+
+impl Default for LdapOptions {
+    fn default() -> Self {
+        Self { timeout: Duration::from_secs(5), logon_name: None }
+    }
+}
+
 /// The address and layout of a directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LdapSettings {
-    /// The `ldap://` or `ldaps://` URL, which must have a host.
+    /// The `ldap://` or `ldaps://` URLs of the servers, separated by commas.
     pub url: String,
     /// Whether to upgrade an `ldap://` connection to TLS before any bind.
     pub starttls: bool,

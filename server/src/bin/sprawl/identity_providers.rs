@@ -13,12 +13,14 @@ pub(super) fn start(
     config: &ExternalIdentityConfig,
     settings: &mut SecuritySettings,
 ) -> anyhow::Result<()> {
-    if let Some(oidc) = config.oidc.clone() {
-        let verifier = OidcVerifier::start(oidc).map_err(|why| anyhow!("--oidc-ca: {why}"))?;
+    if !config.oidc_providers.is_empty() {
+        let verifier = OidcVerifier::start_all(config.oidc_providers.clone())
+            .map_err(|why| anyhow!("--oidc-ca: {why}"))?;
         settings.oidc = Some(Arc::new(verifier));
     }
     if let Some(ldap) = config.ldap.clone() {
-        let verifier = LdapVerifier::start(ldap).map_err(|why| anyhow!("--ldap-ca: {why}"))?;
+        let verifier = LdapVerifier::start_with(ldap, config.ldap_options.clone())
+            .map_err(|why| anyhow!("--ldap-ca: {why}"))?;
         settings.ldap = Some(Arc::new(verifier));
     }
     Ok(())

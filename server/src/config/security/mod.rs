@@ -20,11 +20,12 @@ pub use peer::{PeerSecurityConfig, PeerTlsOptions};
 pub use tls::ClientTlsConfig;
 
 /// The tables of security options, in the order of `--help`.
-pub(super) const TABLES: [&[OptionSpec]; 7] = [
+pub(super) const TABLES: [&[OptionSpec]; 8] = [
     tls::OPTIONS,
     peer::OPTIONS,
     authentication::OPTIONS,
-    external::OPTIONS,
+    external::oidc::OPTIONS,
+    external::ldap::OPTIONS,
     audit::OPTIONS,
     encryption::OPTIONS,
     connectors::OPTIONS,

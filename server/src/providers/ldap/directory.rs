@@ -1,13 +1,17 @@
 //! The binds and searches of one login.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
-use ldap3::{Ldap, LdapConnAsync, LdapConnSettings, LdapError, Scope, SearchEntry, SearchOptions};
+use ldap3::{
+    Ldap, LdapConnAsync, LdapConnSettings, LdapError, Scope, SearchEntry, SearchOptions, StdStream,
+};
 use sprawl_core::cluster::access::{ClientIdentity, Credential, Principal, PrincipalKind};
+use tokio::net::TcpStream;
 
 use super::names;
 use super::{LdapSettings, UserLookup};
-use crate::providers::client::{GROUPS_MAX, tls_config};
+use crate::providers::client::{GROUPS_MAX, StartError, tls_config};
 
 /// The reason for both an unknown user and a wrong password.
 pub(super) const WRONG_CREDENTIALS: &str = "the user name or password is wrong";
@@ -31,9 +35,17 @@ pub(super) enum DirectoryError {
     Failed(String),
 }
 
+/// One address of a server.
+pub(super) struct Endpoint {
+    /// The server's URL, whose host the certificate must name.
+    pub(super) url: String,
+    pub(super) address: SocketAddr,
+}
+
 /// A client of one directory.
 pub(super) struct Directory {
     settings: LdapSettings,
+    logon_name: Option<String>,
     connection: LdapConnSettings,
 }
 
@@ -47,15 +59,18 @@ struct Search<'a> {
 }
 
 impl Directory {
-    pub(super) fn new(settings: LdapSettings) -> Result<Self, String> {
+    pub(super) fn new(
+        settings: LdapSettings,
+        logon_name: Option<String>,
+    ) -> Result<Self, StartError> {
         let tls = Arc::new(tls_config(settings.ca.as_deref())?);
         let connection = LdapConnSettings::new().set_config(tls).set_starttls(settings.starttls);
-        Ok(Self { settings, connection })
+        Ok(Self { settings, logon_name, connection })
     }
 
     /// Checks that the directory responds, and accepts the service account.
-    pub(super) async fn probe(&self) -> Result<(), DirectoryError> {
-        self.with_connection(|mut ldap| async move {
+    pub(super) async fn probe(&self, endpoint: Endpoint) -> Result<(), DirectoryError> {
+        self.with_connection(endpoint, |mut ldap| async move {
             self.bind_account(&mut ldap).await?;
             // Any result code will do, because a server may hide its root entry.
             let root = ldap.search("", Scope::Base, ANY_ENTRY, NO_ATTRIBUTES).await;
@@ -67,10 +82,11 @@ impl Directory {
     /// Verifies a password, which must not be empty, and reads the user's name and groups.
     pub(super) async fn authenticate(
         &self,
+        endpoint: Endpoint,
         user: &str,
         password: &str,
     ) -> Result<ClientIdentity, DirectoryError> {
-        self.with_connection(|mut ldap| async move {
+        self.with_connection(endpoint, |mut ldap| async move {
             let entry = self.log_in(&mut ldap, user, password).await?;
             let name = names::user_name(&entry, &self.settings.username_attribute);
             let unnamed = || DirectoryError::Rejected("the user's entry has no usable user name");
@@ -85,9 +101,13 @@ impl Directory {
 
     async fn with_connection<T, F: Future<Output = Result<T, DirectoryError>>>(
         &self,
+        endpoint: Endpoint,
         operations: impl FnOnce(Ldap) -> F,
     ) -> Result<T, DirectoryError> {
-        let connected = LdapConnAsync::with_settings(self.connection.clone(), &self.settings.url);
+        let stream = TcpStream::connect(endpoint.address).await.and_then(TcpStream::into_std);
+        let stream = stream.map_err(LdapError::from).map_err(failed("connecting"))?;
+        let settings = self.connection.clone().set_std_stream(StdStream::Tcp(stream));
+        let connected = LdapConnAsync::with_settings(settings, &endpoint.url);
         let (connection, mut ldap) = connected.await.map_err(failed("connecting"))?;
         let operations = operations(ldap.clone());
         let exchange = async move {
@@ -109,6 +129,11 @@ impl Directory {
         user: &str,
         password: &str,
     ) -> Result<SearchEntry, DirectoryError> {
+        // This bind only permits the search. The filter may find another user's entry, so the bind
+        // with that entry's DN still decides.
+        if let Some(template) = &self.logon_name {
+            bind_user(ldap, &template.replace("{user}", user), password).await?;
+        }
         self.bind_account(ldap).await?;
         match &self.settings.users {
             UserLookup::Template(template) => {

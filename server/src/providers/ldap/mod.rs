@@ -6,26 +6,29 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use sprawl_core::cluster::access::ClientIdentity;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use super::client::{OwnedTask, ProviderMonitor};
+use super::client::{OwnedTask, ProviderMonitor, StartError};
 use crate::auth::external::{PasswordVerifier, ProviderStatus, Verification, VerifyError};
 
 mod directory;
 mod names;
+mod servers;
 
-pub use crate::auth::provider_settings::{GroupSearch, LdapSettings, ServiceAccount, UserLookup};
+pub use crate::auth::provider_settings::{
+    GroupSearch, LdapOptions, LdapSettings, ServiceAccount, UserLookup,
+};
 use directory::{Directory, DirectoryError};
 pub(crate) use names::check_filter;
+use servers::Servers;
 
 /// The maximum number of connections that verify passwords.
 const CONNECTIONS_MAX: usize = 16;
-/// The longest wait for one of those connections.
+/// The longest wait for one of those connections, beyond the time that a silent server holds them.
 const QUEUE_WAIT_MAX: Duration = Duration::from_secs(5);
-/// The timeout of all operations on one connection together.
-const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval at which the directory is probed for the health check.
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 /// The maximum length of a user name in bytes.
@@ -35,24 +38,43 @@ const PASSWORD_BYTES_MAX: usize = 1_024;
 
 /// A verifier of the passwords in one directory.
 pub struct LdapVerifier {
+    servers: Servers,
     directory: Arc<Directory>,
     monitor: Arc<ProviderMonitor>,
     connections: Semaphore,
+    queue_wait: Duration,
     _prober: OwnedTask<()>,
 }
 
 impl LdapVerifier {
+    /// Creates a verifier with the default options; see [`start_with`](Self::start_with).
+    ///
+    /// # Errors
+    ///
+    /// Fails if a URL or the CA file is unusable.
+    pub fn start(settings: LdapSettings) -> Result<Self, String> {
+        Self::start_with(settings, LdapOptions::default()).map_err(|error| error.to_string())
+    }
+
     /// Creates a verifier, and starts to probe the directory on the current runtime. The directory
     /// may be down.
     ///
     /// # Errors
     ///
-    /// Fails if the CA file is unusable.
-    pub fn start(settings: LdapSettings) -> Result<Self, String> {
-        let directory = Arc::new(Directory::new(settings)?);
+    /// Fails if a URL or the CA file is unusable.
+    pub fn start_with(settings: LdapSettings, options: LdapOptions) -> Result<Self, StartError> {
+        let servers = Servers::new(&settings.url, options.timeout)?;
+        let directory = Arc::new(Directory::new(settings, options.logon_name)?);
         let monitor = Arc::new(ProviderMonitor::new("ldap"));
-        let _prober = OwnedTask(tokio::spawn(probe(directory.clone(), monitor.clone())));
-        Ok(Self { directory, monitor, connections: Semaphore::new(CONNECTIONS_MAX), _prober })
+        let probes = probe(servers.clone(), directory.clone(), monitor.clone());
+        Ok(Self {
+            servers,
+            directory,
+            monitor,
+            connections: Semaphore::new(CONNECTIONS_MAX),
+            queue_wait: options.timeout.saturating_add(QUEUE_WAIT_MAX),
+            _prober: OwnedTask(tokio::spawn(probes)),
+        })
     }
 
     async fn identify(&self, user: &str, password: &str) -> Result<ClientIdentity, VerifyError> {
@@ -65,12 +87,16 @@ impl LdapVerifier {
         if !is_plausible {
             return Err(VerifyError::Rejected(directory::WRONG_CREDENTIALS.to_owned()));
         }
-        let Ok(Ok(_connection)) = timeout(QUEUE_WAIT_MAX, self.connections.acquire()).await else {
+        let Ok(Ok(_connection)) = timeout(self.queue_wait, self.connections.acquire()).await else {
             return Err(VerifyError::Unavailable("too many LDAP logins are waiting".to_owned()));
         };
         let directory = self.directory.clone();
         let (user, password) = (user.to_owned(), password.to_owned());
-        exchange(&self.monitor, async move { directory.authenticate(&user, &password).await }).await
+        let exchange = move |endpoint| {
+            let (directory, user, password) = (directory.clone(), user.clone(), password.clone());
+            async move { directory.authenticate(endpoint, &user, &password).await }.boxed()
+        };
+        report(&self.monitor, self.servers.run(&exchange).await)
     }
 }
 
@@ -81,6 +107,10 @@ impl PasswordVerifier for LdapVerifier {
             self.monitor.on_verification(&result);
             result
         })
+    }
+
+    fn failed_servers(&self) -> Vec<String> {
+        self.servers.problems()
     }
 
     fn status(&self) -> ProviderStatus {
@@ -95,36 +125,36 @@ impl fmt::Debug for LdapVerifier {
 }
 
 /// Keeps the reported state current between logins.
-async fn probe(directory: Arc<Directory>, monitor: Arc<ProviderMonitor>) {
-    loop {
+async fn probe(servers: Servers, directory: Arc<Directory>, monitor: Arc<ProviderMonitor>) {
+    let exchange = move |endpoint| {
         let directory = directory.clone();
-        // The monitor has recorded the outcome.
-        let _ = exchange(&monitor, async move { directory.probe().await }).await;
+        async move { directory.probe(endpoint).await }.boxed()
+    };
+    loop {
+        // Only the monitor needs the outcome.
+        let _ = report(&monitor, servers.probe(&exchange).await);
         sleep(PROBE_INTERVAL).await;
     }
 }
 
-/// Runs an exchange with the directory, and records whether the directory worked. The exchange has
-/// its own task, because the LDAP library panics on some malformed responses.
-async fn exchange<T: Send + 'static>(
+/// Records whether the directory worked, and returns the result that a client may see.
+fn report<T>(
     monitor: &ProviderMonitor,
-    operations: impl Future<Output = Result<T, DirectoryError>> + Send + 'static,
+    result: Result<T, DirectoryError>,
 ) -> Result<T, VerifyError> {
-    let mut task = OwnedTask(tokio::spawn(timeout(EXCHANGE_TIMEOUT, operations)));
-    let problem = match (&mut task.0).await {
-        Ok(Ok(Ok(value))) => {
+    match result {
+        Ok(value) => {
             monitor.on_success();
-            return Ok(value);
+            Ok(value)
         }
-        Ok(Ok(Err(DirectoryError::Rejected(why)))) => {
+        Err(DirectoryError::Rejected(why)) => {
             monitor.on_success();
-            return Err(VerifyError::Rejected(why.to_owned()));
+            Err(VerifyError::Rejected(why.to_owned()))
         }
-        Ok(Ok(Err(DirectoryError::Failed(problem)))) => problem,
-        Ok(Err(_)) => format!("it did not respond within {} s", EXCHANGE_TIMEOUT.as_secs()),
-        Err(_) => "it sent a malformed response".to_owned(),
-    };
-    monitor.on_failure(&problem);
-    // The client is not authenticated, so it learns nothing about the directory.
-    Err(VerifyError::Unavailable("the LDAP directory is not available".to_owned()))
+        Err(DirectoryError::Failed(problem)) => {
+            monitor.on_failure(&problem);
+            // The client is not authenticated, so it learns nothing about the directory.
+            Err(VerifyError::Unavailable("the LDAP directory is not available".to_owned()))
+        }
+    }
 }

@@ -10,46 +10,75 @@ use sprawl_core::ids::NUMBER_MAX;
 use sprawl_core::time::WallTime;
 use sprawl_server_http::api::codec::decode;
 
-use super::OidcSettings;
+use super::OidcProvider;
 use super::token::MALFORMED;
 use crate::providers::client::GROUPS_MAX;
 
 /// The allowed difference between the clocks of the provider and the node, in milliseconds.
 const LEEWAY_MILLIS: u64 = 60_000;
 
+const BAD_NAME: &str = "the token's user name is invalid";
+const GROUP_OVERAGE: &str = "the provider left the groups out of the token (group overage); have \
+     it send only the groups that are assigned to this application";
+
 /// The fields of a JSON object, whose values are decoded only if they are needed.
 type Claims<'a> = BTreeMap<String, &'a RawValue>;
 
-/// Checks the claims, and returns the identity that they state. An error quotes no claim, because
-/// the signature may not be verified yet.
+pub(super) fn parse(json: &[u8]) -> Result<Claims<'_>, &'static str> {
+    decode::parse(json).map_err(|_| MALFORMED)
+}
+
+/// Checks the claims of a provider's token, and returns the identity that they state. `prefixes`
+/// are those of all named providers. An error quotes no claim, because the signature may not be
+/// verified yet.
 pub(super) fn identity(
-    json: &[u8],
-    settings: &OidcSettings,
+    claims: &Claims<'_>,
+    provider: &OidcProvider,
+    prefixes: &[String],
     now: WallTime,
 ) -> Result<ClientIdentity, &'static str> {
-    let claims: &Claims<'_> = &decode::parse(json).map_err(|_| MALFORMED)?;
-    if string(claims, "iss").as_ref() != Some(&settings.issuer) {
-        return Err("the token is from another issuer");
-    }
-    if !strings(claims, "aud").contains(&settings.audience) {
+    let settings = &provider.settings;
+    if !strings(claims, &provider.audience_claim).iter().any(|one| provider.has_audience(one)) {
         return Err("the token is for another audience");
     }
     let expires = check_lifetime(claims, now)?;
     if claims.contains_key("cnf") {
         return Err("the token is bound to a key of the client, so it is not a bearer token");
     }
-    let groups = strings(claims, &settings.groups_claim).into_iter();
-    let groups: Vec<_> = groups.map(|group| format!("oidc-group:{group}")).collect();
+    let prefix = provider.prefix();
+    let qualify = |name: String| match &prefix {
+        Some(prefix) => Ok(format!("{prefix}{name}")),
+        None if prefixes.iter().any(|other| name.starts_with(other)) => {
+            Err("the token names a user or group of another provider")
+        }
+        None => Ok(name),
+    };
+    let groups = groups(claims, provider)?.into_iter();
+    let groups = groups.map(|group| qualify(group).map(|group| format!("oidc-group:{group}")));
+    let name = qualify(user_name(claims, &settings.username_claim)?)?;
+    let principal = Principal::new(PrincipalKind::Oidc, &name).map_err(|_| BAD_NAME)?;
+    let roles = settings.roles_claim.as_deref().map(|claim| roles(claims, claim));
+    Ok(ClientIdentity {
+        groups: groups.collect::<Result<_, _>>()?,
+        roles: roles.unwrap_or_default(),
+        expires: Some(expires),
+        ..ClientIdentity::new(principal, Credential::External)
+    })
+}
+
+fn groups(claims: &Claims<'_>, provider: &OidcProvider) -> Result<Vec<String>, &'static str> {
+    let claim = &provider.settings.groups_claim;
+    let groups = strings(claims, claim);
+    // Entra ID replaces a long list with a reference to it or, in the implicit flow, with a flag.
+    let is_left_out = find(claims, &format!("_claim_names.{claim}")).is_some()
+        || (claim == "groups" && claims.get("hasgroups").is_some_and(|flag| is_true(flag)));
+    if groups.is_empty() && is_left_out && !provider.allows_group_overage {
+        return Err(GROUP_OVERAGE);
+    }
     if groups.len() > GROUPS_MAX {
         return Err("the token has too many groups");
     }
-    let roles = settings.roles_claim.as_deref().map(|claim| roles(claims, claim));
-    Ok(ClientIdentity {
-        groups,
-        roles: roles.unwrap_or_default(),
-        expires: Some(expires),
-        ..ClientIdentity::new(principal(claims, &settings.username_claim)?, Credential::External)
-    })
+    Ok(groups)
 }
 
 /// Returns the values of a claim that are valid role names. Only scopes are separated by spaces:
@@ -77,14 +106,17 @@ fn check_lifetime(claims: &Claims<'_>, now: WallTime) -> Result<WallTime, &'stat
     Ok(expires)
 }
 
-fn principal(claims: &Claims<'_>, claim: &str) -> Result<Principal, &'static str> {
+fn user_name(claims: &Claims<'_>, claim: &str) -> Result<String, &'static str> {
     let name = string(claims, claim).ok_or("the token lacks the claim that names the user")?;
     // Many providers let users enter any address.
-    let is_unverified = |verified: &&RawValue| verified.get().trim_matches('"') != "true";
-    if claim == "email" && claims.get("email_verified").is_some_and(is_unverified) {
+    if claim == "email" && claims.get("email_verified").is_some_and(|flag| !is_true(flag)) {
         return Err("the token's email address is not verified");
     }
-    Principal::new(PrincipalKind::Oidc, &name).map_err(|_| "the token's user name is invalid")
+    if name.is_empty() { Err(BAD_NAME) } else { Ok(name) }
+}
+
+fn is_true(flag: &RawValue) -> bool {
+    flag.get().trim_matches('"') == "true"
 }
 
 /// Finds a claim by a dotted path. Names may contain dots themselves, as URLs do.
@@ -96,7 +128,7 @@ fn find<'a>(claims: &Claims<'a>, path: &str) -> Option<&'a RawValue> {
     claims.get(path).copied().or_else(|| path.match_indices('.').find_map(nested))
 }
 
-fn string(claims: &Claims<'_>, path: &str) -> Option<String> {
+pub(super) fn string(claims: &Claims<'_>, path: &str) -> Option<String> {
     find(claims, path).and_then(decode::string)
 }
 

@@ -1,5 +1,7 @@
 //! OpenID Connect discovery: finds and downloads a provider's signing keys.
 
+use std::fs::File;
+use std::io::{self, Read as _};
 use std::path::Path;
 use std::time::Duration;
 
@@ -11,7 +13,8 @@ use sprawl_server_http::api::codec::decode;
 use sprawl_server_service::auth::provider_settings::is_loopback;
 
 use super::keys::KeySet;
-use crate::providers::client::tls_config;
+use super::{KeySource, OidcProvider};
+use crate::providers::client::{StartError, tls_config};
 
 /// The timeout of one request, including its body.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -20,7 +23,8 @@ const DOCUMENT_BYTES_MAX: usize = 1 << 20;
 
 /// A client of one provider.
 pub(super) struct Discovery {
-    issuer: String,
+    provider: OidcProvider,
+    /// The configured key set, or else the discovery document.
     document: Url,
     client: Client,
 }
@@ -33,24 +37,35 @@ struct ProviderMetadata {
 }
 
 impl Discovery {
-    pub(super) fn new(issuer: &str, ca: Option<&Path>) -> Result<Self, String> {
-        let document = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
-        let document = Url::parse(&document).map_err(|error| format!("invalid issuer: {error}"))?;
+    pub(super) fn new(provider: &OidcProvider) -> Result<Self, StartError> {
+        let url = if let KeySource::Url(url) = &provider.keys {
+            url.clone()
+        } else {
+            let issuer = provider.settings.issuer.trim_end_matches('/');
+            format!("{issuer}/.well-known/openid-configuration")
+        };
+        let document = Url::parse(&url).map_err(|_| StartError::Url(url))?;
         // A redirect could lead to plain HTTP.
         let client = Client::builder().redirect(Policy::none()).timeout(REQUEST_TIMEOUT);
-        let client = client.tls_backend_preconfigured(tls_config(ca)?);
+        let client = client.tls_backend_preconfigured(tls_config(provider.settings.ca.as_deref())?);
         // Only loopback providers use plain HTTP, for which a proxy must not answer.
         let client = if is_loopback(document.host_str()) { client.no_proxy() } else { client };
-        let client = client.build().map_err(describe)?;
-        Ok(Self { issuer: issuer.to_owned(), document, client })
+        let client = client.build().map_err(|error| StartError::Tls(describe(error)))?;
+        Ok(Self { provider: provider.clone(), document, client })
     }
 
-    /// Downloads the discovery document, and then the keys that it points to.
+    /// Reads the keys from their file or URL, or from the URL in the discovery document.
     pub(super) async fn fetch_keys(&self) -> Result<KeySet, String> {
+        if let KeySource::File(path) = &self.provider.keys {
+            return KeySet::parse(read_file(path).await?.as_bytes());
+        }
         let document = self.get(&self.document).await?;
+        if self.provider.keys != KeySource::Discovery {
+            return KeySet::parse(&document);
+        }
         let ProviderMetadata { issuer, jwks_uri } = decode::parse(&document)
             .map_err(|_| "its discovery document is not JSON with an issuer and a jwks_uri")?;
-        if issuer != self.issuer {
+        if issuer != self.provider.settings.issuer {
             return Err(format!("its discovery document names another issuer: {issuer:?}"));
         }
         let url = Url::parse(&jwks_uri).map_err(|_| "its jwks_uri is not a URL")?;
@@ -68,10 +83,27 @@ impl Discovery {
     }
 
     async fn download(&self, url: &Url) -> Result<Vec<u8>, String> {
-        let request = self.client.get(url.clone()).header(ACCEPT, "application/json");
+        let mut request = self.client.get(url.clone()).header(ACCEPT, "application/json");
+        // A Kubernetes API server names its keys by another address, for which its own CA vouches.
+        // Any other host could use the token against the issuer.
+        let is_trusted =
+            url.origin() == self.document.origin() || self.provider.settings.ca.is_some();
+        let token_file = self.provider.token_file.as_ref().filter(|_| is_trusted);
+        if let Some(path) = token_file {
+            // Read each time, because the kubelet replaces the token before it expires.
+            request = request.bearer_auth(read_file(path).await?.trim());
+        }
         let mut response = request.send().await.map_err(describe)?;
-        if response.status() != StatusCode::OK {
-            return Err(format!("the status is {}", response.status()));
+        let status = response.status();
+        if token_file.is_none()
+            && matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
+        {
+            return Err(format!(
+                "the status is {status}; set --oidc-token-file and --oidc-jwks-url"
+            ));
+        }
+        if status != StatusCode::OK {
+            return Err(format!("the status is {status}"));
         }
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(describe)? {
@@ -82,6 +114,19 @@ impl Discovery {
         }
         Ok(body)
     }
+}
+
+async fn read_file(path: &Path) -> Result<String, String> {
+    let owned = path.to_owned();
+    let read = tokio::task::spawn_blocking(move || {
+        let text = io::read_to_string(File::open(owned)?.take(DOCUMENT_BYTES_MAX as u64 + 1))?;
+        match text.len() {
+            1..=DOCUMENT_BYTES_MAX => Ok(text),
+            _ => Err(io::Error::other(format!("it must have 1 to {DOCUMENT_BYTES_MAX} bytes"))),
+        }
+    });
+    let read = read.await.unwrap_or_else(|error| Err(io::Error::other(error)));
+    read.map_err(|error| format!("cannot read {}: {error}", path.display()))
 }
 
 fn describe(error: reqwest::Error) -> String {

@@ -1,128 +1,67 @@
-//! Verification of the JSON Web Tokens that an OpenID Connect provider issues.
+//! Verification of the JSON Web Tokens that OpenID Connect providers issue.
 //!
-//! One background task fetches the provider's signing keys. A request waits for it only if its
-//! token names a key that the node does not have.
+//! A token's `iss` claim selects one provider, and only that provider's keys and settings apply.
 
-use std::num::NonZeroUsize;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
-
-use lru::LruCache;
 use sprawl_core::cluster::access::{ClientIdentity, SecretHash};
-use sprawl_core::time::WallTime;
-use tokio::sync::{Notify, Semaphore, watch};
-use tokio::time::{sleep, timeout};
 
-use super::client::{OwnedTask, ProviderMonitor, lock};
+use super::client::{ProviderMonitor, StartError};
 use crate::auth::external::{ProviderStatus, TokenVerifier, Verification, VerifyError};
-pub use crate::auth::provider_settings::OidcSettings;
+pub use crate::auth::provider_settings::{KeySource, OidcProvider, OidcSettings};
 use crate::duration::wall_now;
 
 mod claims;
 mod discovery;
+mod issuer;
 mod keys;
 mod token;
 
-use discovery::Discovery;
-use keys::{KeySet, SignatureError};
+use issuer::Issuer;
 use token::SignedToken;
 
-/// The interval at which the keys are fetched, and so the time for which a removed key still works.
-const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
-/// The interval at which the keys are fetched after a failure.
-const RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// The minimum time between two fetches, which keeps clients from flooding the provider.
-const FETCH_GAP_MIN: Duration = Duration::from_secs(2);
-/// The longest time for which a request waits for new keys.
-const KEY_WAIT_MAX: Duration = Duration::from_secs(10);
-/// The maximum number of requests that wait for new keys.
-const KEY_WAITERS_MAX: usize = 1_024;
-/// The maximum number of verified tokens that are cached.
-const CACHED_TOKENS_MAX: NonZeroUsize = NonZeroUsize::new(4_096).expect("non-zero constant");
-
-/// A verifier of the tokens of one provider.
+/// A verifier of the tokens of one or more providers.
 pub struct OidcVerifier {
-    settings: OidcSettings,
-    shared: Arc<Shared>,
-    waiters: Semaphore,
-    _refresher: OwnedTask<()>,
-}
-
-/// The state that requests share with the task that fetches keys.
-struct Shared {
-    latest: watch::Sender<LatestFetch>,
-    fetches_started: AtomicU64,
-    fetch_wanted: Notify,
-    monitor: ProviderMonitor,
-}
-
-/// The state after the most recent attempt to fetch keys.
-struct LatestFetch {
-    /// The attempt's number, from 1.
-    number: u64,
-    has_succeeded: bool,
-    /// The keys of the most recent successful attempt.
-    trusted: Arc<TrustedKeys>,
-}
-
-/// Signing keys, and the tokens that they verified. Replacing the keys drops those tokens too.
-struct TrustedKeys {
-    keys: KeySet,
-    verified: Mutex<LruCache<SecretHash, ClientIdentity>>,
+    issuers: Vec<Issuer>,
+    /// The prefixes of the named providers.
+    prefixes: Vec<String>,
+    verifications: ProviderMonitor,
 }
 
 impl OidcVerifier {
-    /// Creates a verifier, and starts to fetch keys on the current runtime. The provider may be
-    /// down.
+    /// Creates a verifier for one provider; see [`start_all`](Self::start_all).
     ///
     /// # Errors
     ///
     /// Fails if the issuer is not a URL, or the CA file is unusable.
     pub fn start(settings: OidcSettings) -> Result<Self, String> {
-        let discovery = Discovery::new(&settings.issuer, settings.ca.as_deref())?;
-        let trusted = TrustedKeys::new(KeySet::default());
-        let shared = Arc::new(Shared {
-            latest: watch::Sender::new(LatestFetch { number: 0, has_succeeded: false, trusted }),
-            fetches_started: AtomicU64::new(0),
-            fetch_wanted: Notify::new(),
-            monitor: ProviderMonitor::new("oidc"),
-        });
-        let _refresher = OwnedTask(tokio::spawn(refresh_keys(discovery, shared.clone())));
-        Ok(Self { settings, shared, waiters: Semaphore::new(KEY_WAITERS_MAX), _refresher })
+        Self::start_all(vec![settings.into()]).map_err(|error| error.to_string())
+    }
+
+    /// Creates a verifier, and starts to fetch keys on the current runtime. The providers may be
+    /// down.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a URL or a CA file is unusable, or if two providers share a name or an issuer.
+    pub fn start_all(providers: Vec<OidcProvider>) -> Result<Self, StartError> {
+        check_distinct(&providers)?;
+        let prefixes = providers.iter().filter_map(OidcProvider::prefix).collect();
+        let issuers = providers.into_iter().map(Issuer::start).collect::<Result<_, _>>()?;
+        Ok(Self { issuers, prefixes, verifications: ProviderMonitor::new("oidc") })
     }
 
     async fn identify(&self, text: &str) -> Result<ClientIdentity, VerifyError> {
         let (hash, now) = (SecretHash::of(text.as_bytes()), wall_now());
-        let mut trusted = self.shared.latest.borrow().trusted.clone();
-        if let Some(identity) = trusted.cached(&hash, now) {
+        if let Some(identity) = self.issuers.iter().find_map(|issuer| issuer.cached(&hash, now)) {
             return Ok(identity);
         }
         let token = SignedToken::parse(text).map_err(rejected)?;
         // The claims are checked first, so that stale and foreign tokens cause no fetch.
-        let identity = claims::identity(&token.claims, &self.settings, now).map_err(rejected)?;
-        let mut signature = trusted.keys.verify(&token);
-        if signature == Err(SignatureError::UnknownKey) {
-            trusted = self.fresh_keys().await.ok_or_else(|| {
-                let why = "the signing keys of the OpenID Connect provider cannot be fetched";
-                VerifyError::Unavailable(why.to_owned())
-            })?;
-            signature = trusted.keys.verify(&token);
-        }
-        signature.map_err(|error| VerifyError::Rejected(error.to_string()))?;
-        lock(&trusted.verified).put(hash, identity.clone());
-        Ok(identity)
-    }
-
-    /// Waits for a fetch that starts after this call; an earlier one may predate a new key.
-    async fn fresh_keys(&self) -> Option<Arc<TrustedKeys>> {
-        let _waiter = self.waiters.try_acquire().ok()?;
-        let started = self.shared.fetches_started.load(Ordering::SeqCst);
-        self.shared.fetch_wanted.notify_one();
-        let mut latest = self.shared.latest.subscribe();
-        let fetched = latest.wait_for(|fetch| fetch.number > started);
-        let fetch = timeout(KEY_WAIT_MAX, fetched).await.ok()?.ok()?;
-        fetch.has_succeeded.then(|| fetch.trusted.clone())
+        let claims = claims::parse(&token.claims).map_err(rejected)?;
+        let named = claims::string(&claims, "iss").unwrap_or_default();
+        let issuer = self.issuers.iter().find(|issuer| issuer.provider.has_issuer(&named));
+        let issuer = issuer.ok_or_else(|| rejected("the token is from another issuer"))?;
+        let identity = claims::identity(&claims, &issuer.provider, &self.prefixes, now);
+        issuer.verify(&token, hash, identity.map_err(rejected)?).await
     }
 }
 
@@ -130,60 +69,39 @@ impl TokenVerifier for OidcVerifier {
     fn verify<'a>(&'a self, token: &'a str) -> Verification<'a> {
         Box::pin(async move {
             let result = self.identify(token).await;
-            self.shared.monitor.on_verification(&result);
+            self.verifications.on_verification(&result);
             result
         })
     }
 
     fn status(&self) -> ProviderStatus {
-        self.shared.monitor.status()
+        let (mut problems, mut failures) = (Vec::new(), 0);
+        for issuer in &self.issuers {
+            let (status, url) = (issuer.status(), &issuer.provider.settings.issuer);
+            problems.extend(status.problem.map(|problem| format!("{url}: {problem}")));
+            failures += status.failures;
+        }
+        let problem = (!problems.is_empty()).then(|| problems.join("; "));
+        ProviderStatus { problem, failures, ..self.verifications.status() }
     }
 }
 
 impl std::fmt::Debug for OidcVerifier {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("OidcVerifier").field("settings", &self.settings).finish_non_exhaustive()
+        let providers: Vec<_> = self.issuers.iter().map(|issuer| &issuer.provider).collect();
+        f.debug_struct("OidcVerifier").field("providers", &providers).finish_non_exhaustive()
     }
 }
 
-impl TrustedKeys {
-    fn new(keys: KeySet) -> Arc<Self> {
-        Arc::new(Self { keys, verified: Mutex::new(LruCache::sparse(CACHED_TOKENS_MAX)) })
-    }
-
-    fn cached(&self, token: &SecretHash, now: WallTime) -> Option<ClientIdentity> {
-        let mut verified = lock(&self.verified);
-        verified.get(token).filter(|identity| identity.expires > Some(now)).cloned()
-    }
-}
-
-/// Fetches the keys on a timer and on request, one fetch at a time.
-async fn refresh_keys(discovery: Discovery, shared: Arc<Shared>) {
-    loop {
-        let number = shared.fetches_started.fetch_add(1, Ordering::SeqCst) + 1;
-        let fetched = discovery.fetch_keys().await;
-        let problem = match &fetched {
-            Ok(keys) => keys.is_empty().then_some("it publishes no supported signing key"),
-            Err(problem) => Some(problem.as_str()),
-        };
-        match problem {
-            Some(problem) => shared.monitor.on_failure(problem),
-            None => shared.monitor.on_success(),
-        }
-        let interval = if problem.is_some() { RETRY_INTERVAL } else { REFRESH_INTERVAL };
-        shared.latest.send_modify(|latest| {
-            (latest.number, latest.has_succeeded) = (number, fetched.is_ok());
-            if let Some(keys) = fetched.ok().filter(|keys| *keys != latest.trusted.keys) {
-                latest.trusted = TrustedKeys::new(keys);
-            }
-        });
-        sleep(FETCH_GAP_MIN).await;
-        tokio::select! {
-            biased;
-            () = shared.fetch_wanted.notified() => {}
-            () = sleep(interval - FETCH_GAP_MIN) => {}
+/// Checks that each token, and each principal, belongs to only one provider.
+pub(crate) fn check_distinct(providers: &[OidcProvider]) -> Result<(), StartError> {
+    for (at, one) in providers.iter().enumerate() {
+        let issuer = &one.settings.issuer;
+        if providers[..at].iter().any(|other| other.name == one.name || other.has_issuer(issuer)) {
+            return Err(StartError::Duplicate(issuer.clone()));
         }
     }
+    Ok(())
 }
 
 fn rejected(why: &'static str) -> VerifyError {

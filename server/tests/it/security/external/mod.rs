@@ -8,6 +8,8 @@ use sprawl_server::config::{self, CliAction, Config};
 
 use super::secure_node::{ADMIN_TOKEN, SecureNode};
 
+mod active_directory;
+mod issuers;
 mod ldap;
 mod oidc;
 mod options;

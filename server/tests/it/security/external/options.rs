@@ -38,6 +38,15 @@ fn useless_and_unsafe_options_give_one_line_errors() {
         (LDAP, "--ldap-bind-dn=cn=me --ldap-bind-password=", "must not be empty"),
         (LDAP, "--ldap-group-filter=(member={dn})", "requires --ldap-group-base"),
         (LDAP, "--ldap-group-base=o=test --ldap-group-filter=(cn=*)", "in every group"),
+        (USERS, "--ldap-url=ldaps://a.test,ldap://b.test", "unencrypted"),
+        (USERS, "--ldap-url=,", "must not be empty"),
+        (LDAP, "--ldap-timeout=0", "above 0"),
+        (LDAP, "--ldap-user-dn={user}@a)(b", "{user}@DOMAIN"),
+        ("--ldap-url=ldaps://a.test", "--ldap-user-dn={user}@a", "requires --ldap-user-base"),
+        ("--oidc-audience=a", "--oidc-issuer=https://a.test,https://b.test", "--oidc-provider"),
+        (OIDC, "--oidc-audience=", "must not be empty"),
+        (OIDC, "--oidc-jwks-url=http://id.test/keys", "must use https"),
+        (OIDC, "--oidc-jwks-file=f --oidc-token-file=t", "cannot be combined"),
     ] {
         let error = parse(&with_admin_token(&[words(base), words(flags)].concat()));
         let error = error.expect_err(flags);
@@ -60,4 +69,26 @@ fn allowed_plaintext_gives_a_warning_and_the_password_is_redacted() {
     assert!(!format!("{config:?}").contains("hush"));
     let ldap = config.security.external.ldap.expect("a directory");
     assert_eq!(ldap.username_attribute, "sAMAccountName");
+}
+
+#[test]
+fn invalid_named_providers_give_their_reason() {
+    let valid = "b issuer=https://b.test audience=a";
+    for (items, wanted) in [
+        ("b", "must be 'NAME issuer=URL"),
+        (&format!("a/{valid}"), "lower-case letters"),
+        (&format!("{valid},second"), "repeat audience="),
+        (&format!("{valid} colour=red"), "unknown key"),
+        (&format!("{valid} ca=f ca=g"), "given twice"),
+        (&format!("{valid},b issuer=https://c.test audience=a"), "of another"),
+        ("b issuer=https://id.test audience=a", "of another"),
+        ("b issuer=https://b.test", "requires --oidc-audience"),
+        ("b issuer=https://me:hush@b.test audience=a", "without a user"),
+    ] {
+        let flags = [words(OIDC), vec!["--oidc-provider", items]].concat();
+        let error = parse(&with_admin_token(&flags)).expect_err(items);
+        assert!(error.contains(wanted) && !error.contains("hush"), "{items}: {error}");
+    }
+    let error = parse(&["--oidc-provider", valid]).expect_err("the admin token is missing");
+    assert!(error.contains("requires --admin-token"), "{error}");
 }
