@@ -117,8 +117,12 @@ def test_token_has_the_grants_of_its_resource_until_that_is_deleted(cluster):
     eventually("the token to work", lambda: publish(cluster, "orders.paid", bearer) == 200, 20)
     assert publish(cluster, "payroll", bearer) == 403
 
+    cluster.call("POST", "/auth/tokens/billing/rotate", {})
     user.change(grants=[{"actions": ["publish"], "topics": ["payroll"]}])
     eventually("the new grant", lambda: publish(cluster, "payroll", bearer) == 200, 20)
+    eventually("the new secret", lambda: secret(cluster, "billing").get("rotations") == "2", 40)
+    bearer = f"Bearer {secret(cluster, 'billing')['token']}"
+    eventually("it to work", lambda: publish(cluster, "payroll", bearer) == 200, 20)
     assert publish(cluster, "orders.paid", bearer) == 403
     assert token not in str(user.get()) + cluster.operator.log() + str(cluster.list("events"))
 

@@ -31,6 +31,9 @@ struct Credential {
     /// The description of a token.
     #[serde(default)]
     description: String,
+    /// The number of times that a token was rotated.
+    #[serde(default)]
+    rotations: u64,
     roles: BTreeSet<String>,
 }
 
@@ -139,11 +142,31 @@ impl Account<'_> {
 
     /// Keeps the token that the Secret holds, or else replaces it: Sprawl shows a token only once.
     async fn apply_token(&self, existing: Option<Credential>) -> Result<()> {
-        let secret = self.scope.get_owned(self.user, &self.user.secret_name()).await?;
-        let stored = secret.and_then(|secret| secret_text(&secret, "token").ok());
+        let secret: Option<Secret> =
+            self.scope.get_owned(self.user, &self.user.secret_name()).await?;
+        let stored = |key: &str| secret_text(secret.as_ref()?, key).ok();
+        let rotations: u64 = stored("rotations").and_then(|text| text.parse().ok()).unwrap_or(0);
+        let stored = stored("token");
         if let Some(token) = existing {
+            let rotate = format!("/auth/tokens/{}/rotate", token.id);
             if stored.is_some_and(|stored| stored.starts_with(&format!("sprawl_{}_", token.id))) {
+                // After a rotation by hand, the stored secret ends with its overlap.
+                if token.rotations > rotations {
+                    let options = json!({"if_rotations": token.rotations});
+                    let rotated = self.node.send(Method::POST, &rotate, Some(&options)).await?;
+                    self.write_rotated(&rotated).await?;
+                }
                 return self.apply_roles(&token).await;
+            }
+            // A rotation keeps what the token owns. Sprawl rejects it below feature level 7.
+            let options = json!({"overlap": 0, "expires_in": null});
+            match self.node.send(Method::POST, &rotate, Some(&options)).await {
+                Ok(rotated) => {
+                    self.write_rotated(&rotated).await?;
+                    return self.apply_roles(&token).await;
+                }
+                Err(Error::Rejected(_)) => {}
+                Err(error) => return Err(error),
             }
             // By id, so that a stale response cannot revoke a newer token.
             self.node.delete(&format!("/auth/tokens/{}", token.id)).await?;
@@ -153,6 +176,15 @@ impl Account<'_> {
         let created = self.node.send(Method::POST, "/auth/tokens", Some(&body)).await?;
         self.write_secret(&[("token", created["token"].as_str().unwrap_or_default())]).await?;
         self.scope.event(self.user, "Created", &format!("created token {name}")).await;
+        Ok(())
+    }
+
+    async fn write_rotated(&self, rotated: &Value) -> Result<()> {
+        let token = rotated["token"].as_str().unwrap_or_default();
+        let rotations = rotated["rotations"].to_string();
+        self.write_secret(&[("token", token), ("rotations", rotations.as_str())]).await?;
+        let message = format!("rotated token {}", self.user.user_name());
+        self.scope.event(self.user, "Rotated", &message).await;
         Ok(())
     }
 

@@ -78,12 +78,18 @@ scenario("a quota is created and edited, and the data key is rotated", async () 
   await ui.inspect("audit");
 });
 
-scenario("a token is shown once, and revoking it signs its holder out", async () => {
+scenario("a token is shown once and rotated, and revoking it signs its holder out", async () => {
   await ui.visit("access");
   await ui.click("Create token");
   await ui.submit({ Name: "deploy", Roles: "admin" });
+  await ui.click("Done");
+  await ui.click("Rotate deploy");
+  await ui.submit({ Overlap: "1h" });
   const token = await ui.dialog.getByLabel("The new token").inputValue();
   await ui.click("Done");
+  await ui.click("End overlap of deploy");
+  await ui.submit({ "Type deploy to confirm": "deploy" });
+  await ui.see("Revoked the previous secrets of deploy.");
   await signOut();
   await signInWithToken(token);
   await ui.inspect("tokens");

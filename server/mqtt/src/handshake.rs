@@ -8,7 +8,7 @@ use rmqtt_codec::types::QoS;
 use rmqtt_codec::v5::{Connect, ConnectAck, ConnectAckReason, Packet};
 use sprawl_server_service::access::quota::ConnectionPermit;
 use sprawl_server_service::auth::password::Password;
-use sprawl_server_service::authentication::Presented;
+use sprawl_server_service::authentication::{Presented, TOKEN_USER};
 use sprawl_server_service::origins::AllowedOrigins;
 use sprawl_server_service::{Caller, Protocol, ServiceError};
 use tokio::time::{Instant, timeout};
@@ -23,8 +23,6 @@ use crate::{Mqtt, convert, count, reasons};
 
 /// The time that a client has to send its CONNECT packet.
 const CONNECT_WAIT_MAX: Duration = Duration::from_secs(10);
-/// The user name with which the password is a token.
-const TOKEN_USER: &str = "token";
 
 /// An accepted CONNECT.
 struct Opened {
@@ -95,7 +93,7 @@ async fn open(
         return Err(ConnectAckReason::BadAuthenticationMethod);
     }
     let caller = authenticate(&connect, permit, mqtt).await?;
-    let claimed = mqtt.service.claim_connection(&caller, &permit.quota.claims, false);
+    let claimed = mqtt.service.claim_connection(&caller, &permit.quota, false);
     claimed.map_err(|error| reasons::for_connect(&error.into()))?;
     let is_assigned = connect.client_id.is_empty();
     let client =

@@ -18,6 +18,9 @@ from nodes import Node, reserve_port
 
 # The directory format of the current binaries, without Kafka clients.
 FORMAT = 5
+# The format after a ROTATION, which no release supports.
+NEWEST_FORMAT = 7
+ROTATION = ("POST", "/auth/tokens/app/rotate", {})
 # The format of release 0f7b3ea, which lacks NEW_FEATURES. Release f0cfa51 has them, and FORMAT.
 FIRST_FORMAT = 1
 # Only fixtures need fixed ports.
@@ -111,8 +114,10 @@ def main():
                     assert status(cluster, node, *request) == 409, f"{request} beside the release"
             formats = [directory_format(cluster, name) for name in NODES]
             assert formats == [FORMAT] * upgraded + [old_format] * (3 - upgraded)
-        # A node can go back while its format is unchanged.
         if old_format == FORMAT:
+            cluster.call("POST", "/auth/tokens", {"name": "app"})
+            assert status(cluster, NODES[0], *ROTATION) == 409, "a rotation beside the release"
+            # A node can go back while its format is unchanged.
             restart(NODES[0], released)
         restart(NODES[0])
         restart(NODES[2])
@@ -120,6 +125,9 @@ def main():
         for request in NEW_FEATURES:
             wait_for(str(request), lambda r=request: status(cluster, NODES[0], *r) == 200)
         assert all(directory_format(cluster, name) == FORMAT for name in NODES)
+        if old_format == FORMAT:
+            wait_for("a rotation", lambda: status(cluster, NODES[0], *ROTATION) == 200)
+            assert directory_format(cluster, NODES[0]) == NEWEST_FORMAT
         assert {message["id"] for message in cluster.pull("audit")} == set(sent)
         print(f"upgraded three nodes; all {len(sent)} messages were delivered")
 

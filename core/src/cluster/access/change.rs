@@ -6,7 +6,9 @@ use super::credential::{Token, TokenId, User};
 use super::name::AccessName;
 use super::quota::Quota;
 use super::role::Role;
+use super::rotation::Rotations;
 use crate::ids::ChangeIndex;
+use crate::level::{OWNERS_LEVEL, SECURITY_LEVEL, Versioned};
 
 /// The maximum number of roles.
 pub const ROLES_MAX: usize = 1_000;
@@ -32,6 +34,17 @@ pub enum AccessRecord {
     Token(Token),
     /// A quota.
     Quota(Quota),
+    /// An API token that has been rotated.
+    RotatedToken(Token, Rotations),
+}
+
+impl Versioned for AccessRecord {
+    fn level(&self) -> u32 {
+        match self {
+            Self::Role(_) | Self::User(_) | Self::Token(_) | Self::Quota(_) => SECURITY_LEVEL,
+            Self::RotatedToken(..) => OWNERS_LEVEL,
+        }
+    }
 }
 
 /// The identity of an [`AccessRecord`].
@@ -54,7 +67,7 @@ impl AccessRecord {
         match self {
             Self::Role(role) => AccessKey::Role(role.name.clone()),
             Self::User(user) => AccessKey::User(user.name.clone()),
-            Self::Token(token) => AccessKey::Token(token.id),
+            Self::Token(token) | Self::RotatedToken(token, _) => AccessKey::Token(token.id),
             Self::Quota(quota) => AccessKey::Quota(quota.name.clone()),
         }
     }
@@ -69,6 +82,15 @@ pub enum AccessEdit {
     /// Removes a record. A role is also removed from all users and tokens, so that a later role of
     /// the same name is not theirs. A user's sessions end.
     Remove(AccessKey),
+}
+
+impl Versioned for AccessEdit {
+    fn level(&self) -> u32 {
+        match self {
+            Self::Put(record) => record.level(),
+            Self::Remove(_) => SECURITY_LEVEL,
+        }
+    }
 }
 
 impl From<AccessRecord> for AccessEdit {

@@ -94,7 +94,7 @@ impl Token {
         self.expires.is_some_and(|expires| now >= expires)
     }
 
-    /// Returns the identity of a client that has presented this token.
+    /// Returns the token's identity, which stays valid when the token is rotated.
     #[must_use]
     pub fn identity(&self) -> ClientIdentity {
         let groups = self.groups.clone();
@@ -157,12 +157,25 @@ pub struct User {
 pub enum Credential {
     /// The admin token.
     AdminToken,
-    /// An API token or a session.
+    /// An API token or a session, whatever its secret is.
     Token(TokenId),
     /// A local user's password, by its [version](PasswordVerifiers::version).
     Password(SecretHash),
     /// A client certificate, an OpenID Connect token or an LDAP password.
     External,
+    /// One secret of an API token or a session. A rotation ends it after the overlap.
+    TokenSecret(TokenId, SecretHash),
+}
+
+impl Credential {
+    /// Returns the id, if this is an API token or a session.
+    #[must_use]
+    pub fn token_id(self) -> Option<TokenId> {
+        match self {
+            Self::Token(id) | Self::TokenSecret(id, _) => Some(id),
+            Self::AdminToken | Self::Password(_) | Self::External => None,
+        }
+    }
 }
 
 /// The result of authentication. Its permissions are looked up anew for each operation.

@@ -14,6 +14,7 @@ use super::name::{AccessName, Principal, PrincipalKind, Selector};
 use super::permissions::Permissions;
 use super::quota::Quota;
 use super::role::{ADMIN_ROLE, Role};
+use super::rotation::Rotations;
 use crate::error::AccessError;
 use crate::ids::ChangeIndex;
 use crate::time::WallTime;
@@ -33,6 +34,8 @@ pub struct AccessPolicy {
     pub quotas: OrdMap<AccessName, Arc<Quota>>,
     /// The id of each API token, by its principal.
     api_tokens: OrdMap<Principal, TokenId>,
+    /// The rotations of each token that has had any.
+    rotations: OrdMap<TokenId, Arc<Rotations>>,
     /// The roles of each member that a role names exactly.
     members: OrdMap<Selector, OrdSet<AccessName>>,
     /// The members that end in `*`, each with its role.
@@ -54,6 +57,12 @@ impl AccessPolicy {
         self.tokens.get(self.api_tokens.get(&principal)?)
     }
 
+    /// Returns the rotations of a token, if it has had any.
+    #[must_use]
+    pub fn rotations(&self, id: TokenId) -> Option<&Rotations> {
+        self.rotations.get(&id).map(|rotations| &**rotations)
+    }
+
     /// Returns a client's permissions, or `None` if its credential was revoked or has expired.
     #[must_use]
     pub fn permissions(&self, identity: &ClientIdentity, now: WallTime) -> Option<Permissions> {
@@ -62,10 +71,10 @@ impl AccessPolicy {
         let mut expires = identity.expires;
         match identity.credential {
             Credential::AdminToken => names.push(ADMIN_ROLE),
-            Credential::Token(id) => {
+            Credential::Token(id) | Credential::TokenSecret(id, _) => {
                 let token = self.tokens.get(&id).filter(|token| token.principal == *principal)?;
                 names.extend(token.roles.iter().map(AccessName::as_str));
-                expires = token.expires;
+                expires = self.secret_expiry(token, identity.credential);
             }
             Credential::Password(version) => {
                 let user = self.users.get(principal.name());
@@ -136,6 +145,10 @@ impl AccessPolicy {
                 }
                 self.tokens.insert(token.id, Arc::new(token));
             }
+            AccessRecord::RotatedToken(token, rotations) => {
+                self.rotations.insert(token.id, Arc::new(rotations));
+                self.insert(&AccessRecord::Token(token));
+            }
             AccessRecord::Quota(quota) => {
                 self.quotas.insert(quota.name.clone(), Arc::new(quota));
             }
@@ -156,7 +169,8 @@ impl AccessPolicy {
                 self.roles.remove(&role.name);
             }
             AccessRecord::User(user) => drop(self.users.remove(&user.name)),
-            AccessRecord::Token(token) => {
+            AccessRecord::Token(token) | AccessRecord::RotatedToken(token, _) => {
+                self.rotations.remove(&token.id);
                 if token.kind == TokenKind::Api {
                     self.api_tokens.remove(&token.principal);
                 }
@@ -180,7 +194,8 @@ impl AccessPolicy {
                 self.check_roles(roles)?;
                 check_count("users", self.users.contains_key(name), self.users.len(), USERS_MAX)
             }
-            AccessRecord::Token(Token { id, kind: TokenKind::Api, principal, roles, .. }) => {
+            AccessRecord::Token(Token { id, kind: TokenKind::Api, principal, roles, .. })
+            | AccessRecord::RotatedToken(Token { id, principal, roles, .. }, _) => {
                 self.check_roles(roles)?;
                 let holder = self.api_tokens.get(principal);
                 if holder.is_some_and(|holder| holder != id) {
@@ -231,7 +246,9 @@ impl AccessPolicy {
                     false => Vec::new(),
                 }
             }
-            AccessRecord::Role(_) | AccessRecord::Quota(_) => Vec::new(),
+            AccessRecord::Role(_) | AccessRecord::Quota(_) | AccessRecord::RotatedToken(..) => {
+                Vec::new()
+            }
         }
     }
 
@@ -260,7 +277,8 @@ impl AccessPolicy {
         let users = users.map(|old| User { roles: rest(&old.roles), ..User::clone(old) });
         let tokens = self.tokens.values().filter(|token| token.roles.contains(name));
         let tokens = tokens.map(|old| Token { roles: rest(&old.roles), ..Token::clone(old) });
-        let records = users.map(AccessRecord::User).chain(tokens.map(AccessRecord::Token));
+        let records =
+            users.map(AccessRecord::User).chain(tokens.map(|token| self.token_record(token)));
         Ok(records.map(|record| (record.key(), Some(record))).collect())
     }
 }

@@ -20,7 +20,7 @@ use crate::ids::{
     SubscriptionId, TopicName,
 };
 use crate::level::{
-    BASE_LEVEL, GROUPS_LEVEL, KAFKA_LEVEL, SECURITY_LEVEL, SETTINGS_LEVEL, STREAMS_LEVEL, Versioned,
+    BASE_LEVEL, GROUPS_LEVEL, KAFKA_LEVEL, SETTINGS_LEVEL, STREAMS_LEVEL, Versioned,
 };
 use crate::time::WallTime;
 
@@ -490,7 +490,7 @@ impl Versioned for Change {
             Self::UpdateSubscription { patch, .. } => SETTINGS_LEVEL.max(patch.level()),
             Self::CreateGroup { delivery, .. } => GROUPS_LEVEL.max(delivery.filter.level()),
             Self::ConfigureGroup { delivery, .. } => GROUPS_LEVEL.max(delivery.level()),
-            Self::Access(_) => SECURITY_LEVEL,
+            Self::Access(change) => change.edit.level(),
             Self::ExtendGroup { .. } => KAFKA_LEVEL,
             Self::Catalog { .. } => STREAMS_LEVEL,
         }

@@ -30,6 +30,8 @@ export interface Token {
   created_at: string;
   expires_at: string | null;
   expired: boolean;
+  rotations: number;
+  previous_secrets: { expires_at: string }[];
 }
 
 export interface User {

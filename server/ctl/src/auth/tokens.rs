@@ -1,4 +1,4 @@
-//! `sprawlctl tokens`: lists, shows, creates, updates and revokes tokens.
+//! `sprawlctl tokens`: lists, shows, creates, updates, rotates and revokes tokens.
 
 use clap::{Args, Subcommand};
 use reqwest::Method;
@@ -40,6 +40,21 @@ pub(crate) enum Command {
         #[command(flatten)]
         settings: TokenSettings,
     },
+    /// Gives an API token a new secret and prints it; the principal and the roles stay
+    Rotate {
+        /// The name or id of the token
+        name: AccessName,
+        /// Keep the old secret valid for this long; 0 revokes all old secrets [default: 24h]
+        #[arg(long, value_name = "DURATION", value_parser = values::seconds)]
+        overlap: Option<Value>,
+        #[command(flatten)]
+        expiry: TokenExpiry,
+    },
+    /// Revokes the secrets that rotations of an API token have replaced
+    EndOverlap {
+        /// The name or id of the token
+        name: AccessName,
+    },
     /// Revokes an API token or a session
     #[command(visible_alias = "revoke")]
     Delete {
@@ -54,6 +69,13 @@ pub(crate) struct TokenSettings {
     /// A role; repeat the flag for more. Replaces the token's roles; '' removes all
     #[arg(long = "role", value_name = "ROLE", value_delimiter = ',')]
     roles: Vec<String>,
+    #[command(flatten)]
+    expiry: TokenExpiry,
+}
+
+/// The end of a token's validity.
+#[derive(Debug, Args)]
+pub(crate) struct TokenExpiry {
     /// The lifetime from now, or never
     #[arg(long, value_name = "DURATION", value_parser = values::seconds_or_none)]
     expires_in: Option<Value>,
@@ -67,8 +89,8 @@ impl TokenSettings {
     fn fields(self) -> Map<String, Value> {
         values::object([
             ("roles", given_list(self.roles)),
-            ("expires_in", self.expires_in),
-            ("expires_at", self.expires_at),
+            ("expires_in", self.expiry.expires_in),
+            ("expires_at", self.expiry.expires_at),
         ])
     }
 }
@@ -101,6 +123,26 @@ pub(crate) async fn tokens(
             anyhow::ensure!(!fields.is_empty(), "no setting was given; try --help");
             let token = send(client, Method::PATCH, &path, Some(fields.into())).await?;
             report(&token, &format!("updated token {name}"), format)
+        }
+        Command::Rotate { name, overlap, expiry } => {
+            // A request that arrives late must not replace the secret of a later attempt.
+            let current = client.get(&format!("{PATH}/{name}")).await?;
+            let rotations = current.get("rotations").cloned();
+            anyhow::ensure!(rotations.is_some(), "the node cannot rotate tokens; upgrade it first");
+            let fields = values::object([
+                ("overlap", overlap),
+                ("expires_in", expiry.expires_in),
+                ("expires_at", expiry.expires_at),
+                ("if_rotations", rotations),
+            ]);
+            let path = format!("{PATH}/{name}/rotate");
+            let token = send(client, Method::POST, &path, Some(fields.into())).await?;
+            report(&token, &plain(&token["token"]), format)
+        }
+        Command::EndOverlap { name } => {
+            let path = format!("{PATH}/{name}/previous-secrets");
+            let token = send(client, Method::DELETE, &path, None).await?;
+            report(&token, &format!("revoked the previous secrets of token {name}"), format)
         }
         Command::Delete { name } => {
             let deleted = send(client, Method::DELETE, &format!("{PATH}/{name}"), None).await?;

@@ -11,8 +11,8 @@ use sprawl_core::cluster::access::Principal;
 use sprawl_server_service::access::quota::ConnectionPermit;
 use sprawl_server_service::auth::password::Password;
 use sprawl_server_service::auth::scram;
-use sprawl_server_service::authentication::Presented;
 use sprawl_server_service::authentication::scram::ScramChallenge;
+use sprawl_server_service::authentication::{Presented, TOKEN_USER};
 use sprawl_server_service::{Caller, ErrorKind, Protocol, Service, ServiceError};
 
 use super::messages::{self, ClientFirst, ScramExchange};
@@ -25,9 +25,6 @@ const MECHANISMS: [(&str, Mechanism); 4] = [
     ("SCRAM-SHA-512", Mechanism::Scram(scram::Mechanism::Sha512)),
     ("OAUTHBEARER", Mechanism::Bearer),
 ];
-
-/// The user name with which PLAIN carries a bearer token as the password.
-const TOKEN_USER: &str = "token";
 
 /// The challenge with which OAUTHBEARER reports a rejected token.
 const BEARER_ERROR: &str = r#"{"status":"invalid_token"}"#;

@@ -45,7 +45,7 @@ fn restorable(policy: &AccessPolicy, now: WallTime) -> Vec<AccessRecord> {
     let users = policy.users.values().map(|user| AccessRecord::User((**user).clone()));
     let tokens = (policy.tokens.values())
         .filter(|token| token.kind == TokenKind::Api && !token.is_expired(now))
-        .map(|token| AccessRecord::Token((**token).clone()));
+        .map(|token| policy.token_record((**token).clone()));
     let quotas = policy.quotas.values().map(|quota| AccessRecord::Quota((**quota).clone()));
     roles.chain(users).chain(tokens).chain(quotas).collect()
 }
@@ -59,7 +59,7 @@ fn is_present(policy: &AccessPolicy, record: &AccessRecord) -> Result<bool, Serv
         AccessRecord::User(user) => {
             ("user", user.name.as_str(), policy.users.get(&user.name).map(|own| **own == *user))
         }
-        AccessRecord::Token(token) => {
+        AccessRecord::Token(token) | AccessRecord::RotatedToken(token, _) => {
             let name = token.principal.name();
             ("token", name, policy.token_named(name).map(|own| **own == *token))
         }

@@ -1,11 +1,9 @@
 //! Verification of bearer tokens. A valid token is never rate-limited, and touches no table.
 
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use sprawl_core::cluster::access::{
-    ClientIdentity, Credential, Principal, SecretHash, Token, TokenId,
-};
+use sprawl_core::cluster::access::{ClientIdentity, Credential, Principal, SecretHash, TokenId};
 use sprawl_core::ids::Source;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -85,9 +83,19 @@ impl Service {
         (method, result)
     }
 
+    /// Returns whether a password has the form of a bearer token.
+    pub(super) fn is_bearer(&self, text: &str) -> bool {
+        let security = &self.0.security;
+        // The header of a JSON Web Token starts with `{`, which Base64 turns into `e`.
+        let is_jwt = text.starts_with('e') && text.split('.').count() == 3;
+        token::parse(text).is_some()
+            || (is_jwt && security.oidc.is_some())
+            || security.admin_token.is_some_and(|admin| admin.verify(text.as_bytes()))
+    }
+
     /// Returns the principal that a token's id names, whether or not its secret is right.
     pub(super) fn token_principal(&self, text: &str) -> Option<Principal> {
-        Some(self.stored_token(token::parse(text)?.0)?.principal.clone())
+        Some(self.view().access().tokens.get(&token::parse(text)?.0)?.principal.clone())
     }
 
     async fn verify_token(
@@ -95,33 +103,47 @@ impl Service {
         id: TokenId,
         secret: &str,
     ) -> Result<ClientIdentity, ServiceError> {
-        let token = match self.stored_token(id) {
-            Some(token) => Some(token),
-            // Boxed, because the wait would enlarge the future of every request.
-            None => Box::pin(self.await_token(id)).await?,
-        };
-        match token.filter(|token| token.hash.verify(secret.as_bytes())) {
-            Some(token) if token.is_expired(self.now()) => Err(rejected("the token has expired")),
-            Some(token) => Ok(token.identity()),
-            None => Err(rejected(UNKNOWN)),
+        if let Some(result) = self.verify_known_secret(id, secret) {
+            return result;
         }
+        // Boxed, because the wait would enlarge the future of every request.
+        Box::pin(self.await_secret(id, secret)).await?;
+        self.verify_known_secret(id, secret).unwrap_or_else(|| Err(rejected(UNKNOWN)))
     }
 
-    fn stored_token(&self, id: TokenId) -> Option<Arc<Token>> {
-        self.view().access().tokens.get(&id).cloned()
+    /// Verifies a secret, or returns `None` if this node's view does not have it.
+    fn verify_known_secret(
+        &self,
+        id: TokenId,
+        secret: &str,
+    ) -> Option<Result<ClientIdentity, ServiceError>> {
+        let (view, now) = (self.view(), self.now());
+        let policy = view.access();
+        let (token, identity) = (policy.tokens.get(&id)?, policy.identify(id, secret.as_bytes())?);
+        Some(if token.is_expired(now) {
+            Err(rejected("the token has expired"))
+        } else if policy.secret_expiry(token, identity.credential).is_some_and(|end| now >= end) {
+            Err(rejected("the token was rotated, and the overlap has ended; use its new secret"))
+        } else {
+            if identity.credential != Credential::TokenSecret(id, token.hash) {
+                self.0.authenticator.counters.previous_secrets.fetch_add(1, Ordering::Relaxed);
+            }
+            Ok(identity)
+        })
     }
 
-    /// Waits briefly for a token that another node may just have created.
-    async fn await_token(&self, id: TokenId) -> Result<Option<Arc<Token>>, ServiceError> {
+    /// Waits briefly for a token that another node may just have created or rotated.
+    async fn await_secret(&self, id: TokenId, secret: &str) -> Result<(), ServiceError> {
         self.check_view_is_recent()?;
         if self.view().nodes.len() > 1 {
             if self.0.authenticator.bearer.view_queries.take((), Instant::now()).is_ok() {
-                let arrival = self.await_view(|view| view.access().tokens.contains_key(&id));
+                let arrival =
+                    self.await_view(|view| view.access().identify(id, secret.as_bytes()).is_some());
                 drop(timeout(VIEW_WAIT_MAX, arrival).await);
             } else {
                 sleep(VIEW_QUERY_INTERVAL).await;
             }
         }
-        Ok(self.stored_token(id))
+        Ok(())
     }
 }

@@ -47,6 +47,8 @@ pub struct AuthenticationCounters {
     pub failed: [AtomicU64; Method::ALL.len()],
     /// Attempts over the rate limit, by method.
     pub throttled: [AtomicU64; Method::ALL.len()],
+    /// Accepted attempts with a secret that a rotation has replaced.
+    pub previous_secrets: AtomicU64,
 }
 
 impl AuthenticationCounters {

@@ -5,6 +5,7 @@ mod bearer;
 pub mod counters;
 mod passwords;
 mod roles;
+pub mod rotation;
 pub mod scram;
 mod sessions;
 pub mod tokens;
@@ -33,6 +34,8 @@ use counters::{AuthenticationCounters, Method};
 use passwords::{Freshness, PasswordState};
 use scram::ScramState;
 
+/// The user name with which a client sends a bearer token as its password.
+pub const TOKEN_USER: &str = "token";
 /// The maximum length of the description of a role or token, in bytes.
 const DESCRIPTION_BYTES_MAX: usize = 1_024;
 /// The number of logins, or of changes of their own password, that a user may make at once.
@@ -92,6 +95,14 @@ impl Service {
         caller: Caller,
         presented: Presented<'_>,
     ) -> Result<Caller, ServiceError> {
+        // The form decides, so that a user who is named `token` can still send a password.
+        let presented = if let Presented::Password(TOKEN_USER, password) = presented
+            && self.is_bearer(&password.0)
+        {
+            Presented::Bearer(&password.0)
+        } else {
+            presented
+        };
         let (method, result) = match presented {
             Presented::Bearer(token) => self.verify_bearer(&caller, token).await,
             Presented::Password(user, password) => {

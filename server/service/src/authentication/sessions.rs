@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use sprawl_core::cluster::access::{
-    AccessEdit, AccessKey, AccessRecord, ClientIdentity, ClusterAccess, Credential, Token,
-    TokenKind,
+    AccessEdit, AccessKey, AccessRecord, ClientIdentity, ClusterAccess, Token, TokenKind,
 };
 use sprawl_core::time::WallTime;
 
@@ -57,7 +56,7 @@ impl Service {
                  session to end";
             ServiceError::Conflict(detail.to_owned())
         };
-        let Some(Credential::Token(id)) = caller.identity.as_ref().map(|one| one.credential) else {
+        let Some(id) = caller.identity.as_ref().and_then(|one| one.credential.token_id()) else {
             return Err(not_a_session());
         };
         let removal = self.edit_access(|policy| match policy.tokens.get(&id).map(|one| one.kind) {

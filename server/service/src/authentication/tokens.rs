@@ -30,7 +30,7 @@ impl Expiry {
         WallTime(now.0.saturating_add(u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX)))
     }
 
-    fn time(self, now: WallTime) -> Option<WallTime> {
+    pub(super) fn time(self, now: WallTime) -> Option<WallTime> {
         match self {
             Self::Never => None,
             Self::In(lifetime) => Some(Self::after(now, lifetime)),
@@ -124,7 +124,7 @@ impl Service {
             }
             token.roles = roles.clone().unwrap_or(token.roles);
             token.expires = expiry.map_or(token.expires, |expiry| expiry.time(self.now()));
-            Ok((AccessRecord::Token(token.clone()).into(), token))
+            Ok((policy.token_record(token.clone()).into(), token))
         })
         .await
     }
@@ -142,14 +142,20 @@ impl Service {
         .await
     }
 
-    /// Generates an API token without roles or expiry. It has an unused id and a 256-bit secret.
+    /// Generates a 256-bit secret.
+    pub(super) fn generate_secret(&self) -> String {
+        let random = &self.0.authenticator.secrets;
+        [random.generate(), random.generate()].concat()
+    }
+
+    /// Generates an API token without roles or expiry. It has an unused id.
     pub(super) fn issue_token(&self, policy: &AccessPolicy, principal: Principal) -> IssuedToken {
         let random = &self.0.authenticator.secrets;
         let mut id = TokenId(random.number());
         while policy.tokens.contains_key(&id) {
             id = TokenId(random.number());
         }
-        let secret = [random.generate(), random.generate()].concat();
+        let secret = self.generate_secret();
         let token = Token {
             id,
             kind: TokenKind::Api,
@@ -165,7 +171,10 @@ impl Service {
     }
 }
 
-fn find<'a>(policy: &'a AccessPolicy, key: &AccessName) -> Result<&'a Arc<Token>, ServiceError> {
+pub(super) fn find<'a>(
+    policy: &'a AccessPolicy,
+    key: &AccessName,
+) -> Result<&'a Arc<Token>, ServiceError> {
     let by_id = key.as_str().parse::<TokenId>().ok().and_then(|id| policy.tokens.get(&id));
     by_id.or_else(|| policy.token_named(key.as_str())).ok_or_else(|| not_found("token", key))
 }

@@ -143,6 +143,17 @@ def test_revocation_ends_open_streams_and_releases_leases(node, client, topic, t
         assert admin.pull(topic, 1)[0].id == leased.id
 
 
+def test_stream_of_a_rotated_token_ends_with_the_overlap(node, client, topic, token):
+    path = f"/auth/tokens/{token['id']}"
+    with subscribe(client, client.subscription(topic), 5) as consuming:
+        with Client(node, f"Bearer {node.call('POST', f'{path}/rotate')['token']}") as rotated:
+            rotated.publish(topic, [b"during"])
+        assert [one.payload for one in consuming.receive(1)] == [b"during"]
+        node.call("DELETE", f"{path}/previous-secrets")
+        with fails(Code.UNAUTHENTICATED):
+            next(consuming.responses)
+
+
 def test_publish_quota_says_when_to_retry(node, client, topic, token):
     limit = {"principal": f"token:{token['name']}", "publish_messages_per_second": 1}
     node.call("POST", "/quotas", {"name": "slow", **limit})

@@ -109,6 +109,23 @@ def test_api_token_authenticates_as_a_bearer_token(node, topic):
     assert_authentication_fails(node, bearer(node, token + "x"))
 
 
+def test_connection_of_a_rotated_token_ends_with_the_overlap(node, topic):
+    old = node.call("POST", "/auth/tokens", {"name": "rotated", "roles": ["shop"]})["token"]
+    errors = []
+    on_error = {"error_cb": lambda error: errors.append(error.code())}
+    client = producer(node, {**login(node, "token", password=old), **on_error})
+    send(client, topic, [b"before"])
+    new = node.call("POST", "/auth/tokens/rotated/rotate")["token"]
+    send(client, topic, [b"during"])
+    node.call("DELETE", "/auth/tokens/rotated/previous-secrets")
+    client.produce(topic, b"too late")
+    wait_for("the rejection", lambda: client.poll(0.1) and KafkaError._AUTHENTICATION in errors)
+    client.purge()
+    send(producer(node, login(node, "token", password=new)), topic, [b"after"])
+    stored = node.call("GET", f"/topics/{topic}/messages?offset=0")["messages"]
+    assert [one["payload"] for one in stored] == ["before", "during", "after"]
+
+
 def test_kcat_authenticates(node, topic):
     flags = [f"-X{key}={value}" for key, value in login(node, "ann", "SCRAM-SHA-512").items()]
     kcat(node, *flags, "-P", "-t", topic, lines=numbered(3))

@@ -114,6 +114,19 @@ def test_session_belongs_to_its_principal(connect, dial, name, clean):
     owner.assert_nothing_waits(name)
 
 
+def test_session_outlives_the_rotation_of_its_token(node, connect, name):
+    old = connect(name, persistent=True, password=create_token(node, "meter"))
+    token = node.call("POST", "/auth/tokens/meter/rotate")["token"]
+    assert old.subscribe(f"shop/{name}") == 1
+    node.call("DELETE", "/auth/tokens/meter/previous-secrets")
+    old.assert_closed_with(NOT_AUTHORIZED)
+    connect(**ANN).publish(f"shop/{name}", b"queued")
+    new = connect(name, persistent=True, password=token)
+    assert new.receive().payload == b"queued"
+    node.call("POST", "/auth/tokens/meter/rotate", {"overlap": "600ms"})
+    new.assert_closed_with(NOT_AUTHORIZED)
+
+
 def test_revoking_a_token_closes_its_connection(node, connect):
     client = connect(password=create_token(node, "revoked"))
     node.call("DELETE", "/auth/tokens/revoked")

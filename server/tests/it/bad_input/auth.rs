@@ -4,6 +4,7 @@ use super::groups::FieldCase;
 
 const TOKENS: &str = "/auth/tokens";
 const TOKEN: &str = "/auth/tokens/{id}";
+const ROTATE: &str = "/auth/tokens/{id}/rotate";
 const USERS: &str = "/auth/users";
 const USER: &str = "/auth/users/{name}";
 const ROLES: &str = "/auth/roles";
@@ -17,7 +18,7 @@ pub(super) const ACCESS_NAMES: [(&str, u16, &str); 4] = [
     ("user:a", 422, "a name must have"),
 ];
 
-pub(super) const AUTH_FIELDS: [FieldCase; 34] = [
+pub(super) const AUTH_FIELDS: [FieldCase; 38] = [
     ("POST", "/auth/login", "", r#"{"username":"a"}"#, 400, "missing field `password`"),
     ("POST", "/auth/login", "", r#"{"username":"a","password":1}"#, 400, "must be a JSON string"),
     ("POST", "/auth/login", "", r#"{"username":"a","password":""}"#, 401, "is wrong"),
@@ -34,6 +35,10 @@ pub(super) const AUTH_FIELDS: [FieldCase; 34] = [
     ("PATCH", TOKEN, "", "{}", 404, "does not exist"),
     ("PATCH", TOKEN, "", r#"{"expires_at":"soon"}"#, 422, "expires_at: "),
     ("PATCH", TOKEN, "", r#"{"expires_in":1,"expires_at":"2999-01-01"}"#, 422, "together"),
+    ("POST", ROTATE, "", "{}", 404, "does not exist"),
+    ("POST", ROTATE, "", r#"{"overlap":"366d"}"#, 422, "at most 365 days"),
+    ("POST", ROTATE, "", r#"{"expires_at":"soon"}"#, 422, "expires_at: "),
+    ("DELETE", "/auth/tokens/{id}/previous-secrets", "", "", 404, "does not exist"),
     ("POST", USERS, "", r#"{"name":"a:b","password":"12345678"}"#, 422, "name: "),
     ("POST", USERS, "", r#"{"name":"a","password":"1234567"}"#, 422, "password: "),
     ("POST", USERS, "", r#"{"name":"a","password":"12345678\n"}"#, 422, "line break"),

@@ -3,7 +3,9 @@
 mod access;
 mod grants;
 mod plaintext;
+mod rotation;
 
 pub(crate) use access::{AccessChecks, Request};
 pub(crate) use grants::{ABSENT_TOPIC, Need, TOPICS};
 pub(crate) use plaintext::{CANARY, GossipNonces, check_sent, check_stored};
+pub(crate) use rotation::check_secret;

@@ -65,6 +65,58 @@ function openEditToken({ id, name, roles }: Token): void {
   );
 }
 
+function openRotateToken({ id, name, rotations }: Token): void {
+  const rotate = async (read: Read) => {
+    const expiry = scalar(read("expires_in")) ?? undefined;
+    const { token } = await send<{ token: string }>("POST", path`auth/tokens/${id}/rotate`, {
+      overlap: scalar(read("overlap")),
+      expires_in: expiry === "never" ? null : expiry,
+      if_rotations: rotations,
+    });
+    return { report: `Rotated token ${name}.`, next: () => showSecret(name, token) };
+  };
+  const hint = "The old secret works for this long. 0 revokes all old secrets now";
+  openDialog(
+    `Rotate ${name}`,
+    <Form submit="Rotate" action={rotate}>
+      <Field name="overlap" label="Overlap" initial="24h" hint={hint} isRequired />
+      <Field name="expires_in" label="Expires in" hint="A duration, or never. Empty keeps it" />
+    </Form>,
+  );
+}
+
+function openEndOverlap({ id, name }: Token): void {
+  const end = async () => {
+    await send("DELETE", path`auth/tokens/${id}/previous-secrets`);
+    return `Revoked the previous secrets of ${name}.`;
+  };
+  openDialog(
+    `End overlap of ${name}`,
+    <Form submit="End overlap" action={end} confirm={name} isDangerous>
+      <p>Clients without the newest secret lose access, and their open streams end.</p>
+    </Form>,
+  );
+}
+
+function Rotation({ token }: { token: Token }) {
+  const ends = token.previous_secrets.map(({ expires_at }) => dateTime(expires_at));
+  return (
+    <div class="row">
+      <button aria-label={`Rotate ${token.name}`} onClick={() => openRotateToken(token)}>
+        Rotate
+      </button>
+      {ends.length > 0 && (
+        <>
+          <button aria-label={`End overlap of ${token.name}`} onClick={() => openEndOverlap(token)}>
+            End overlap
+          </button>
+          <span>Overlap until {ends.join("; ")}</span>
+        </>
+      )}
+    </div>
+  );
+}
+
 export function Tokens() {
   return (
     <RecordList<Token>
@@ -85,6 +137,7 @@ export function Tokens() {
             return expires_at ? dateTime(expires_at) : "Never";
           },
         },
+        { title: "Secret", cell: (token) => token.kind === "api" && <Rotation token={token} /> },
         {
           title: "Actions",
           cell: (token) => (

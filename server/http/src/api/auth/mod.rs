@@ -19,10 +19,9 @@ impl Modify for SecuritySchemes {
     fn modify(&self, document: &mut OpenApi) {
         let bearer = "The admin token, an API token, a session token or an OpenID Connect token. \
              Event streams and WebSockets also take it in the query parameter `access_token`";
-        let schemes = [
-            ("bearer", HttpAuthScheme::Bearer, bearer),
-            ("basic", HttpAuthScheme::Basic, "The name and password of a local or LDAP user"),
-        ];
+        let basic = "The name and password of a local or LDAP user, or `token` and a bearer token";
+        let schemes =
+            [("bearer", HttpAuthScheme::Bearer, bearer), ("basic", HttpAuthScheme::Basic, basic)];
         let mut requirements = Vec::new();
         for (name, scheme, description) in schemes {
             let scheme = HttpBuilder::new().scheme(scheme).description(Some(description)).build();

@@ -1,12 +1,13 @@
-//! /auth/tokens: creates, lists, changes and revokes tokens.
+//! /auth/tokens: creates, lists, changes, rotates and revokes tokens.
 
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
-use sprawl_core::cluster::access::{AccessName, Token, TokenKind};
+use sprawl_core::cluster::access::{AccessName, Rotations, Token, TokenKind};
 use sprawl_core::time::WallTime;
 use sprawl_server_formats::duration::{Span, parse_time, rfc3339};
+use sprawl_server_service::authentication::rotation::RotationOptions;
 use sprawl_server_service::authentication::tokens::{Expiry, IssuedToken, TokenDefinition};
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
@@ -40,13 +41,32 @@ struct TokenInfo {
     expires_at: Option<String>,
     /// Whether that time has passed.
     expired: bool,
-    /// The token itself. Only in the response that creates it.
+    /// Number of times that the token was rotated.
+    rotations: u64,
+    /// Time of the latest rotation.
+    #[schema(required = true)]
+    rotated_at: Option<String>,
+    /// The replaced secrets that are still valid, oldest first.
+    previous_secrets: Vec<PreviousSecret>,
+    /// The token itself. Only in the response that creates or rotates it.
     #[serde(skip_serializing_if = "Option::is_none")]
     token: Option<String>,
 }
 
+/// A secret that a rotation has replaced.
+#[derive(Serialize, ToSchema)]
+struct PreviousSecret {
+    /// Time at which its overlap ends.
+    expires_at: String,
+}
+
 impl TokenInfo {
-    fn of(token: &Token, now: WallTime) -> Self {
+    fn of(token: &Token, service: &Service) -> Self {
+        Self::new(token, service.view().access().rotations(token.id), service.now())
+    }
+
+    fn new(token: &Token, rotations: Option<&Rotations>, now: WallTime) -> Self {
+        let ends = rotations.into_iter().flat_map(|all| all.overlaps(token, now));
         Self {
             id: token.id.to_string(),
             name: token.principal.name().to_owned(),
@@ -60,6 +80,9 @@ impl TokenInfo {
             created_at: rfc3339(token.created),
             expires_at: token.expires.map(rfc3339),
             expired: token.is_expired(now),
+            rotations: rotations.map_or(0, |all| all.count),
+            rotated_at: rotations.map(|all| rfc3339(all.latest)),
+            previous_secrets: ends.map(|end| PreviousSecret { expires_at: rfc3339(end) }).collect(),
             token: None,
         }
     }
@@ -108,6 +131,36 @@ struct TokenPatch {
     expires_at: Option<Option<String>>,
 }
 
+/// The options of a rotation.
+#[derive(Default, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct TokenRotation {
+    /// Time for which the replaced secret stays valid; 24 hours by default. 0 revokes it, and all
+    /// earlier secrets, at once.
+    #[schema(value_type = Option<schema::Span>, inline)]
+    overlap: Option<Span>,
+    /// New lifetime of the token. `null` means never. By default, the expiry stays.
+    #[serde(default, deserialize_with = "schema::given")]
+    #[schema(value_type = Option<schema::Span>, inline)]
+    expires_in: Option<Option<Span>>,
+    /// New time at which the token expires, in RFC 3339. `null` means never.
+    #[serde(default, deserialize_with = "schema::given")]
+    #[schema(value_type = Option<String>)]
+    expires_at: Option<Option<String>>,
+    /// Rotates only if the token's `rotations` has this value.
+    if_rotations: Option<u64>,
+}
+
+fn changed_expiry(
+    lifetime: Option<Option<Span>>,
+    time: Option<Option<String>>,
+) -> Result<Option<Expiry>, Problem> {
+    match (lifetime, time) {
+        (None, None) => Ok(None),
+        (lifetime, time) => expiry(lifetime.flatten(), time.flatten()).map(Some),
+    }
+}
+
 fn expiry(lifetime: Option<Span>, time: Option<String>) -> Result<Expiry, Problem> {
     match (lifetime, time) {
         (Some(_), Some(_)) => Err(invalid("expires_at", "cannot be used together with expires_in")),
@@ -131,8 +184,8 @@ pub(in crate::api) async fn list_tokens(
     caller: Caller,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    let (all, now) = (service.list_tokens(&caller).await?, service.now());
-    let tokens = all.iter().map(|token| TokenInfo::of(token, now)).collect();
+    let all = service.list_tokens(&caller).await?;
+    let tokens = all.iter().map(|token| TokenInfo::of(token, &service)).collect();
     Ok(json(StatusCode::OK, &TokenList { count: all.len(), tokens }))
 }
 
@@ -162,7 +215,7 @@ pub(in crate::api) async fn create_token(
         expiry: expiry(new.expires_in, new.expires_at)?,
     };
     let IssuedToken { token, text } = service.create_token(&caller, definition).await?;
-    let info = TokenInfo { token: Some(text), ..TokenInfo::of(&token, service.now()) };
+    let info = TokenInfo { token: Some(text), ..TokenInfo::of(&token, &service) };
     Ok(secret_json(StatusCode::CREATED, &info))
 }
 
@@ -182,7 +235,7 @@ pub(in crate::api) async fn get_token(
     _: NoQuery,
 ) -> Result<Response, Problem> {
     let token = service.describe_token(&caller, &id.parse()?).await?;
-    Ok(json(StatusCode::OK, &TokenInfo::of(&token, service.now())))
+    Ok(json(StatusCode::OK, &TokenInfo::of(&token, &service)))
 }
 
 /// Changes the roles or the expiry of an API token.
@@ -207,12 +260,65 @@ pub(in crate::api) async fn update_token(
     let id = id.parse()?;
     let patch: TokenPatch = decode::parse(&body::read(&service, request).await?.bytes)?;
     let roles = patch.roles.map(|roles| parse_all::<AccessName, _>("roles", &roles)).transpose()?;
-    let expiry = match (patch.expires_in, patch.expires_at) {
-        (None, None) => None,
-        (lifetime, time) => Some(expiry(lifetime.flatten(), time.flatten())?),
-    };
+    let expiry = changed_expiry(patch.expires_in, patch.expires_at)?;
     let token = service.update_token(&caller, &id, roles, expiry).await?;
-    Ok(json(StatusCode::OK, &TokenInfo::of(&token, service.now())))
+    Ok(json(StatusCode::OK, &TokenInfo::of(&token, &service)))
+}
+
+/// Gives an API token a new secret.
+///
+/// The id, the principal and the roles stay, and the replaced secret works until the overlap ends.
+/// Only this response holds the new token. If it is lost, rotate again.
+#[utoipa::path(
+    post, path = "/auth/tokens/{id}/rotate", tag = "auth",
+    params(("id" = String, Path, description = "Token id, or the name of an API token")),
+    request_body = Option<TokenRotation>,
+    responses(
+        (status = 200, description = "The token with its new secret", body = TokenInfo),
+        (status = 404, description = "The token does not exist", body = ProblemDocument),
+        (status = 409, description = "The token cannot be rotated now", body = ProblemDocument),
+        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+    )
+)]
+pub(in crate::api) async fn rotate_token(
+    State(service): State<Service>,
+    caller: Caller,
+    id: PathParam,
+    _: NoQuery,
+    request: Request,
+) -> Result<Response, Problem> {
+    let id = id.parse()?;
+    let body = body::read(&service, request).await?;
+    let given: TokenRotation =
+        if body.bytes.is_empty() { TokenRotation::default() } else { decode::parse(&body.bytes)? };
+    let mut options = RotationOptions::default();
+    options.overlap = given.overlap.map(|Span(overlap)| overlap);
+    options.expiry = changed_expiry(given.expires_in, given.expires_at)?;
+    options.if_rotations = given.if_rotations;
+    let (issued, rotations) = service.rotate_token(&caller, &id, options).await?;
+    let info = TokenInfo::new(&issued.token, Some(&rotations), service.now());
+    Ok(secret_json(StatusCode::OK, &TokenInfo { token: Some(issued.text), ..info }))
+}
+
+/// Ends the overlap of a rotation: revokes every secret of a token except the newest.
+#[utoipa::path(
+    delete, path = "/auth/tokens/{id}/previous-secrets", tag = "auth",
+    params(("id" = String, Path, description = "Token id, or the name of an API token")),
+    responses(
+        (status = 200, description = "The token", body = TokenInfo),
+        (status = 404, description = "The token does not exist", body = ProblemDocument),
+        (status = 409, description = "The token was rotated meanwhile", body = ProblemDocument),
+        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+    )
+)]
+pub(in crate::api) async fn end_token_overlap(
+    State(service): State<Service>,
+    caller: Caller,
+    id: PathParam,
+    _: NoQuery,
+) -> Result<Response, Problem> {
+    let token = service.end_token_overlap(&caller, &id.parse()?).await?;
+    Ok(json(StatusCode::OK, &TokenInfo::of(&token, &service)))
 }
 
 /// Revokes an API token or a session.

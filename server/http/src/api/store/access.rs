@@ -65,7 +65,7 @@ pub(crate) async fn restore_access(
         *match record {
             AccessRecord::Role(_) => &mut restored.roles,
             AccessRecord::User(_) => &mut restored.users,
-            AccessRecord::Token(_) => &mut restored.tokens,
+            AccessRecord::Token(_) | AccessRecord::RotatedToken(..) => &mut restored.tokens,
             AccessRecord::Quota(_) => &mut restored.quotas,
         } += 1;
     }

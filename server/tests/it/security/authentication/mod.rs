@@ -2,6 +2,7 @@
 
 mod options;
 mod passwords;
+mod rotation;
 mod tokens;
 
 use base64::Engine as _;
@@ -136,4 +137,21 @@ fn credentials_prepared_without_authentication_work_once_it_is_on() {
     let node = SecureNode::start_in(folder, &[]);
     assert_eq!(expect(200, whoami(&node, token))["principal"], "token:app");
     assert!(node.log().contains("authentication is on"), "{}", node.log());
+}
+
+#[test]
+fn token_works_as_a_basic_password_beside_a_user_named_token() {
+    let node = SecureNode::start();
+    let token = node.token_with(json!({"name": "app"}));
+    expect(201, node.admin("POST", "/auth/users", r#"{"name":"token","password":"long enough"}"#));
+    let get = |path, password: &str| {
+        request_with(&node.address, &basic("token", password), "GET", path, "")
+    };
+    for (password, principal) in
+        [(&*token, "token:app"), (ADMIN_TOKEN, "admin:bootstrap"), ("long enough", "user:token")]
+    {
+        assert_eq!(expect(200, get("/auth/whoami", password))["principal"], principal);
+        expect(200, get("/registry/subjects", password));
+        expect(401, get("/registry/subjects", &format!("{password}0")));
+    }
 }

@@ -239,3 +239,13 @@ fn event_id_acknowledges_only_for_the_principal_that_received_it() {
         (admin.get("/subscriptions/s")["pending"] == 0).then_some(())
     });
 }
+
+#[test]
+fn streams_of_a_rotated_token_end_with_the_overlap() {
+    let rotate = |admin: &Client| {
+        let send = |method, path| admin.node.admin(method, path, "").status;
+        assert_eq!(send("POST", "/auth/tokens/app/rotate"), 200);
+        assert_eq!(send("DELETE", "/auth/tokens/app/previous-secrets"), 200);
+    };
+    check_revocation(rotate, 401);
+}

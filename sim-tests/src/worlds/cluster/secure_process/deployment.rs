@@ -25,10 +25,12 @@ const ROOT_STEPS_MAX: u64 = (ROOT_KEYS_MAX as u64 - 1) * ROTATION_STEPS;
 const ROOT_KEY_STREAM: u64 = 60_000;
 
 /// The events that a run counts. Each must occur in a sweep.
-const EVENTS: [&str; 16] = [
+const EVENTS: [&str; 18] = [
     "role changes",
     "tokens created",
     "tokens revoked",
+    "tokens rotated",
+    "overlaps ended",
     "requests served",
     "requests unauthenticated",
     "requests denied",

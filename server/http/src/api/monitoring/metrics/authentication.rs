@@ -14,6 +14,10 @@ impl MetricWriter {
         let credentials = credentials.map(|(kind, count)| (kind, Gauge(count)));
         self.family(("sprawl_credentials", help), "kind", credentials.into_iter());
         let counters = service.authentication_counters();
+        let help = "API tokens in the cluster that have a valid previous secret";
+        self.gauge("sprawl_tokens_in_overlap", help, service.tokens_in_overlap());
+        let uses = counters.previous_secrets.load(Ordering::Relaxed);
+        self.counter("sprawl_previous_secret_uses", "Previous secrets of tokens accepted", uses);
         for (name, help, counts) in [
             ("sprawl_authentications", "Credentials accepted", &counters.succeeded),
             ("sprawl_authentication_failures", "Credentials not accepted", &counters.failed),
