@@ -61,6 +61,7 @@ enum Leftover {
 impl Prefetcher {
     pub(super) fn new(service: Service, subscription: SubscriptionId) -> Self {
         let stream = StreamId::MIN.saturating_add(service.0.ids.number());
+        // Bounded by the stream's suspensions, which are seconds apart and add one item each.
         let (leftovers, queue) = mpsc::unbounded_channel();
         tokio::spawn(end_leases(service.clone(), subscription.clone(), queue));
         Self {

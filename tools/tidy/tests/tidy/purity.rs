@@ -97,6 +97,7 @@ const SERDE: &[(&str, Option<&str>)] = &[
     ("core/src/tasks/runtime/outbox.rs", Some("WriterRow")),
     ("core/src/tasks/transactions/protocol.rs", None),
     ("core/src/tasks/transactions/row.rs", None),
+    ("core/src/broker/request/mod.rs", Some("PrefetchOptions")),
     ("core/src/broker/routing/wire/error.rs", None),
     ("core/src/broker/routing/wire/mod.rs", None),
     ("core/src/broker/log/entry.rs", None),
