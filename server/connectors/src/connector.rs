@@ -53,6 +53,12 @@ pub trait Connector: Send {
         Box::pin(async { Ok(()) })
     }
 
+    /// Keeps what a source created in the outside system from harming that system. The node calls
+    /// it periodically, on an instance of its own, while the source is not reading.
+    fn protect(&mut self) -> ConnectorFuture<'_, ()> {
+        Box::pin(async { Ok(()) })
+    }
+
     /// Removes what the connector created in the outside system for its own use, such as a
     /// replication slot. The node calls it when the connector is deleted. It may be repeated.
     fn release(&mut self) -> ConnectorFuture<'_, ()> {

@@ -193,7 +193,12 @@ impl LogReader {
         row: &[Value<'_>],
     ) -> Result<SourceMessage, ConnectorError> {
         let table = context.table;
-        let omitted = self.columns.iter().zip(row).filter(|(_, value)| **value == Value::Unchanged);
+        // Only PostgreSQL 18 and newer log generated columns.
+        let generated: Vec<&String> =
+            table.columns.iter().filter(|one| one.is_generated).map(|one| &one.name).collect();
+        let mut published: Vec<_> = self.columns.iter().zip(row).collect();
+        published.retain(|((name, _), _)| !generated.contains(&name));
+        let omitted = published.iter().filter(|(_, value)| **value == Value::Unchanged);
         let omitted: Vec<_> = omitted.filter_map(|((name, _), _)| table.position(name)).collect();
         let mut current: Vec<Option<String>> = Vec::new();
         if !omitted.is_empty()
@@ -205,7 +210,7 @@ impl LogReader {
             }
         }
         let mut fields = Vec::new();
-        for ((name, kind), value) in self.columns.iter().zip(row) {
+        for ((name, kind), value) in published {
             let text = match value {
                 Value::Null => None,
                 Value::Text(text) => Some(*text),

@@ -4,6 +4,7 @@ mod change;
 mod checkpoint;
 mod log_reader;
 pub mod pgoutput;
+mod publication;
 mod row;
 mod session;
 mod sink;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio_postgres::types::PgLsn;
 
+use super::publication::Publication;
 use super::session::{Session, timed_for};
 use super::table::{IDENTIFIER_BYTES_MAX, Table, quote};
 use crate::connector::ConnectorIdentity;
@@ -17,7 +18,8 @@ const DROP_TIMEOUT: Duration = Duration::from_secs(20);
 const STATUS: &str = "SELECT pg_current_wal_flush_lsn(), s.slot_name IS NOT NULL, \
     s.confirmed_flush_lsn, coalesce(s.wal_status = 'lost', false), \
     EXISTS (SELECT FROM pg_publication p JOIN pg_publication_rel r ON r.prpubid = p.oid \
-            WHERE p.pubname = $1::name AND r.prrelid = to_regclass($2)) \
+            WHERE p.pubname = $1::name AND r.prrelid = to_regclass($2) \
+            AND (p.pubinsert OR p.pubupdate OR p.pubdelete)) \
     FROM (SELECT) one LEFT JOIN pg_replication_slots s ON s.slot_name = $1::name";
 
 const ADVANCE: &str = "SELECT pg_replication_slot_advance(slot_name, $2::pg_lsn)::text \
@@ -27,6 +29,10 @@ const ADVANCE: &str = "SELECT pg_replication_slot_advance(slot_name, $2::pg_lsn)
 const DROP: &str = "SELECT CASE WHEN active_pid IS NULL \
     THEN pg_drop_replication_slot(slot_name)::text ELSE pg_terminate_backend(active_pid)::text END \
     FROM pg_replication_slots WHERE slot_name = $1::name";
+
+const IS_ORPHAN: &str = "SELECT \
+    EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1::name) \
+    AND NOT EXISTS (SELECT FROM pg_publication WHERE pubname = $1::name)";
 
 pub(super) struct Slot {
     pub(super) name: String,
@@ -69,18 +75,34 @@ impl Slot {
         // The slot can only decode changes that were made while the publication existed.
         if !status.publishes_table {
             self.drop_all(session).await?;
-            let (name, rows) = (quote(&self.name), table.own_rows());
-            let options = "publish_via_partition_root = true";
-            session
-                .run(&format!("CREATE PUBLICATION {name} FOR TABLE {rows} WITH ({options})"))
-                .await?;
+            Publication(&self.name).create(session, table).await?;
         } else if let Some(confirmed) = status.confirmed {
             return Ok(confirmed);
         } else if status.exists {
             return Err(ConnectorError::retryable("the replication slot is still being created"));
         }
         let create = "SELECT lsn FROM pg_create_logical_replication_slot($1::name, 'pgoutput')";
-        Ok(session.query_value::<PgLsn>(create, &[&self.name]).await?.into())
+        let created = session.query_value::<PgLsn>(create, &[&self.name]).await;
+        if matches!(created, Err(ConnectorError::Fatal { .. }))
+            && !self.status(session, table).await?.exists
+        {
+            self.drop_publication(session).await?;
+        }
+        Ok(created?.into())
+    }
+
+    /// Keeps the table writable, and drops a slot that can never be read again: it would retain the
+    /// log until the server's disk is full. Fails if the publication had to be turned off.
+    pub(super) async fn protect(&self, session: &Session) -> Result<(), ConnectorError> {
+        let ended = Publication(&self.name).repair(session).await?;
+        if ended.is_some() || session.query_value::<bool>(IS_ORPHAN, &[&self.name]).await? {
+            self.drop_slot(session).await?;
+        }
+        let Some(reason) = ended else { return Ok(()) };
+        Err(ConnectorError::fatal(format!(
+            "stopped publishing and dropped the replication slot: {reason}; delete the connector \
+             and create it again"
+        )))
     }
 
     /// Checks that the slot still has every change after `lsn`. Returns the end of the log.
@@ -91,7 +113,9 @@ impl Slot {
         lsn: u64,
     ) -> Result<u64, ConnectorError> {
         let status = self.status(session, table).await?;
-        let problem = if !status.exists {
+        let problem = if !status.publishes_table {
+            "has no publication of the table any more"
+        } else if !status.exists {
             "does not exist"
         } else if status.is_lost {
             "has exceeded max_slot_wal_keep_size"
@@ -99,8 +123,6 @@ impl Slot {
             "was advanced or created again by another client"
         } else if status.log_end < lsn {
             "belongs to a database that was restored to an earlier time"
-        } else if !status.publishes_table {
-            "has no publication of the table any more"
         } else {
             return Ok(status.log_end);
         };
@@ -118,17 +140,26 @@ impl Slot {
 
     /// Drops the slot and the publication, if they exist.
     pub(super) async fn drop_all(&self, session: &Session) -> Result<(), ConnectorError> {
-        let drop_both = async {
+        self.drop_slot(session).await?;
+        self.drop_publication(session).await
+    }
+
+    async fn drop_publication(&self, session: &Session) -> Result<(), ConnectorError> {
+        let sql = format!("DROP PUBLICATION IF EXISTS {}", quote(&self.name));
+        timed_for(DROP_TIMEOUT, session.run(&sql)).await?
+    }
+
+    async fn drop_slot(&self, session: &Session) -> Result<(), ConnectorError> {
+        let attempts = async {
             for _ in 0..DROP_ATTEMPTS_MAX {
                 if session.query(DROP, &[&self.name]).await?.is_empty() {
-                    let name = quote(&self.name);
-                    return session.run(&format!("DROP PUBLICATION IF EXISTS {name}")).await;
+                    return Ok(());
                 }
                 tokio::time::sleep(DROP_BACKOFF).await;
             }
             Err(ConnectorError::retryable(format!("replication slot \"{}\" is in use", self.name)))
         };
-        timed_for(DROP_TIMEOUT, drop_both).await?
+        timed_for(DROP_TIMEOUT, attempts).await?
     }
 
     async fn status(&self, session: &Session, table: &Table) -> Result<SlotStatus, ConnectorError> {

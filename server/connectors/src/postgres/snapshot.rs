@@ -19,6 +19,12 @@ const PAGE_ROWS_MAX: usize = 2_000;
 const VISIBILITY: &str = "SELECT pg_current_wal_insert_lsn(), pg_snapshot_xmax(s)::text::int8, \
     ARRAY(SELECT pg_snapshot_xip(s)::text::int8) FROM pg_current_snapshot() s";
 
+const INTERRUPT: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity a \
+    WHERE a.application_name = current_setting('application_name') AND a.usename = session_user \
+    AND a.datname = current_database() AND a.pid <> pg_backend_pid() AND a.backend_xid IS NULL \
+    AND a.pid IN (SELECT unnest(pg_blocking_pids(pid)) FROM pg_locks \
+                  WHERE NOT granted AND mode = 'AccessExclusiveLock')";
+
 pub(super) struct SnapshotReader {
     page: Option<Pin<Box<RowStream>>>,
     /// The number of rows received from `page`.
@@ -48,6 +54,16 @@ impl SnapshotReader {
             checkpoint.overlap = SnapshotOverlap::new(lsn, row.try_get(1)?, &running);
         }
         Ok(Self { page: None, page_rows: 0, last_key: progress.last_key, pending: Vec::new() })
+    }
+
+    /// Ends the connector's snapshot and fails, if a statement such as `ALTER TABLE` waits for it:
+    /// all other uses of the table queue behind that statement. `control` is another session.
+    pub(super) async fn give_way(control: &Session) -> Result<(), ConnectorError> {
+        if !control.query(INTERRUPT, &[]).await?.is_empty() {
+            let reason = "the snapshot gives way to a statement that needs to lock the table";
+            return Err(ConnectorError::retryable(reason));
+        }
+        Ok(())
     }
 
     /// Fills a batch. After the last row, ends the transaction and the checkpoint's snapshot.
@@ -104,7 +120,7 @@ impl SnapshotReader {
     }
 }
 
-/// The columns that the log has too.
+/// The columns that the log of every version has too.
 fn published_columns(table: &Table) -> impl Iterator<Item = &Column> {
     table.columns.iter().filter(|column| !column.is_generated)
 }

@@ -25,6 +25,8 @@ use crate::tls::CaPem;
 
 /// The time between checkpoints while only other tables change. They let the slot release the log.
 const IDLE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
+/// The time between checks that the source does not get in the way of the application.
+const PROTECT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The options of a PostgreSQL source.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,6 +70,7 @@ struct Cursor {
     /// The last returned checkpoint, and the time at which it was new.
     returned: Vec<u8>,
     returned_at: Instant,
+    protected_at: Instant,
     log_end: u64,
 }
 
@@ -100,12 +103,25 @@ impl PostgresSource {
             Some(cursor) => cursor,
             None => self.open_cursor(checkpoint).await?,
         };
+        if cursor.protected_at.elapsed() >= PROTECT_INTERVAL {
+            self.slot.protect(&cursor.control).await?;
+            if cursor.position.snapshot.is_some() {
+                SnapshotReader::give_way(&cursor.control).await?;
+            }
+            cursor.protected_at = Instant::now();
+        }
         if cursor.reader.is_none() {
             self.start_reader(&mut cursor).await?;
         }
         let batch = cursor.read().await?;
         self.cursor = Some(cursor);
         Ok(batch)
+    }
+
+    async fn protect_database(&self) -> Result<(), ConnectorError> {
+        let session = self.database.connect().await?;
+        self.slot.protect(&session).await?;
+        SnapshotReader::give_way(&session).await
     }
 
     /// Returns the first checkpoint. Once it is committed, a missing slot is an error.
@@ -121,6 +137,7 @@ impl PostgresSource {
     async fn open_cursor(&self, checkpoint: &[u8]) -> Result<Cursor, ConnectorError> {
         let position = Checkpoint::decode(checkpoint)?;
         let (control, bulk) = (self.database.connect().await?, self.database.connect().await?);
+        self.slot.protect(&control).await?;
         // A row security policy then causes an error instead of hiding rows.
         control.run("SET row_security = off").await?;
         // A query lasts until the node has committed all of its rows.
@@ -134,6 +151,7 @@ impl PostgresSource {
             position,
             returned: checkpoint.to_vec(),
             returned_at: Instant::now(),
+            protected_at: Instant::now(),
         })
     }
 
@@ -233,7 +251,18 @@ impl Cursor {
 
 impl Connector for PostgresSource {
     fn read<'a>(&'a mut self, checkpoint: &'a [u8]) -> ConnectorFuture<'a, SourceBatch> {
-        Box::pin(self.read_batch(checkpoint))
+        Box::pin(async move {
+            let result = self.read_batch(checkpoint).await;
+            // A change of the table that stops the source may also stop the application's writes.
+            if matches!(result, Err(ConnectorError::Fatal { .. })) && !checkpoint.is_empty() {
+                self.protect_database().await?;
+            }
+            result
+        })
+    }
+
+    fn protect(&mut self) -> ConnectorFuture<'_, ()> {
+        Box::pin(self.protect_database())
     }
 
     fn confirm<'a>(&'a mut self, checkpoint: &'a [u8]) -> ConnectorFuture<'a, ()> {

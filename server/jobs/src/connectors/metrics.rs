@@ -33,6 +33,8 @@ pub(super) struct ConnectorCounters {
 pub(super) struct WorkerFlags {
     pub(super) is_retrying: AtomicBool,
     pub(super) is_failed: AtomicBool,
+    /// Whether a step has succeeded since the supervisor last looked.
+    pub(super) has_stepped: AtomicBool,
 }
 
 impl ConnectorCounters {

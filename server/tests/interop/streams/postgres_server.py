@@ -23,7 +23,9 @@ NOT_ROOT = ["unshare", "--map-user=65534", "--map-group=65534"] if os.geteuid() 
 class Postgres:
     """A server with the database `shop`, owned by `app`. Its certificate is for `localhost`."""
 
-    def __init__(self) -> None:
+    def __init__(self, programs: str = "") -> None:
+        """Takes the server from the folder `programs`, or else from the PATH."""
+        self.programs = Path(programs)
         self.port = reserve_port()
         self.address = f"127.0.0.1:{self.port}"
         self.url = f"postgres://app@{self.address}/shop?sslmode=disable"
@@ -31,7 +33,8 @@ class Postgres:
         self.folder = Path(tempfile.mkdtemp(prefix="sprawl-postgres-"))
 
     def __enter__(self) -> Self:
-        self._run("initdb", "-N", "-E", "UTF8", "--no-locale", "-U", "postgres", "data")
+        initdb = self.programs / "initdb"
+        self._run(initdb, "-N", "-E", "UTF8", "--no-locale", "-U", "postgres", "data")
         request = ["openssl", "req", "-x509", "-newkey", "ec", "-nodes", "-days", "2"]
         request += ["-pkeyopt", "ec_paramgen_curve:prime256v1", "-subj", "/CN=localhost"]
         request += ["-addext", "subjectAltName=DNS:localhost"]
@@ -43,6 +46,7 @@ class Postgres:
             settings.write(
                 f"port = {self.port}\nlisten_addresses = '127.0.0.1'\nssl = on\nfsync = off\n"
                 f"unix_socket_directories = '{self.folder}'\nwal_level = logical\n"
+                "password_encryption = 'scram-sha-256'\n"
                 "max_replication_slots = 30\ntimezone = 'Asia/Tokyo'\ndatestyle = 'German'\n"
             )
         self.start()
@@ -55,7 +59,7 @@ class Postgres:
             self.stop("immediate")
         shutil.rmtree(self.folder)
 
-    def _run(self, *command: str) -> None:
+    def _run(self, *command: str | Path) -> None:
         done = subprocess.run(
             [*NOT_ROOT, *command], cwd=self.folder, capture_output=True, text=True, check=False
         )
@@ -66,11 +70,11 @@ class Postgres:
         return ["psql", *options, "-U", user, "-d", database]
 
     def start(self) -> None:
-        self._run("pg_ctl", "-D", "data", "-l", "log", "start")
+        self._run(self.programs / "pg_ctl", "-D", "data", "-l", "log", "start")
 
     def stop(self, mode: str) -> None:
         """Stops the server. The mode `immediate` is a crash."""
-        self._run("pg_ctl", "-D", "data", "-m", mode, "stop")
+        self._run(self.programs / "pg_ctl", "-D", "data", "-m", mode, "stop")
 
     def run(self, sql: str, **login: str) -> str:
         """Runs statements, each in its own transaction, and returns their output."""

@@ -1,0 +1,140 @@
+//! The publication of a source, which must never make the application's writes fail.
+//!
+//! PostgreSQL accepts any table into a publication, and only then rejects `UPDATE` and `DELETE` of
+//! rows that the log cannot identify. It decides that for each partition, at each statement.
+
+use tokio_postgres::error::SqlState;
+
+use super::session::{Session, timed};
+use super::table::{Table, quote};
+use crate::error::ConnectorError;
+
+/// Statements that queue behind a waiting one are delayed for at most this time. It exceeds the
+/// default `deadlock_timeout`, after which autovacuum gives way.
+const BEGIN: &str = "BEGIN; SET LOCAL lock_timeout = '2s'";
+
+/// Since version 18, a publication must include the generated columns of a replica identity.
+const IS_VERSION_18: &str = "SELECT current_setting('server_version_num')::int >= 180000";
+const WITH_GENERATED: &str = "publish_generated_columns = stored";
+
+/// `to_jsonb` reads a column that older versions lack.
+const STATE: &str = "SELECT p.pubinsert OR p.pubupdate OR p.pubdelete, \
+    obj_description(p.oid, 'pg_publication'), \
+    EXISTS (SELECT FROM pg_publication_rel r WHERE r.prpubid = p.oid), \
+    coalesce(to_jsonb(p) ->> 'pubgencols' = 'n', false) \
+    FROM pg_publication p WHERE p.pubname = $1::name";
+
+/// Finds the published table or partition with the worst replica identity. It reads only the
+/// catalog, whereas `pg_partition_tree` would lock every partition.
+const WORST_IDENTITY: &str = "WITH RECURSIVE tree AS (\
+    SELECT r.prrelid AS oid FROM pg_publication_rel r JOIN pg_publication p ON p.oid = r.prpubid \
+    WHERE p.pubname = $1::name UNION ALL \
+    SELECT c.oid FROM tree JOIN pg_inherits h ON h.inhparent = tree.oid \
+    JOIN pg_class c ON c.oid = h.inhrelid AND c.relispartition) \
+    SELECT c.oid::regclass::text, c.relreplident <> 'f' AND i.indexrelid IS NULL, \
+    c.relreplident = 'f' AND EXISTS (SELECT FROM pg_attribute a \
+        WHERE a.attrelid = c.oid AND a.attgenerated = 'v' AND NOT a.attisdropped), \
+    coalesce(NOT i.indisprimary, false) \
+    FROM tree JOIN pg_class c ON c.oid = tree.oid AND c.relkind = 'r' AND c.relpersistence = 'p' \
+    LEFT JOIN pg_index i ON i.indrelid = c.oid AND i.indisvalid AND i.indimmediate \
+    AND CASE c.relreplident WHEN 'd' THEN i.indisprimary WHEN 'i' THEN i.indisreplident END \
+    ORDER BY 2 DESC, 3 DESC, 4 DESC LIMIT 1";
+
+const WITHDRAW: &str = "SELECT format($$ALTER PUBLICATION %1$I SET (publish = ''); \
+    COMMENT ON PUBLICATION %1$I IS %2$L$$, $1, $2)";
+
+/// A publication, by its name.
+pub(super) struct Publication<'a>(pub(super) &'a str);
+
+/// The reason why a table or a partition cannot be published.
+#[derive(Debug, thiserror::Error)]
+enum BadIdentity {
+    #[error(
+        "table {0} has no replica identity, so publishing it makes UPDATE and DELETE fail; it \
+         needs a primary key, and REPLICA IDENTITY DEFAULT or FULL"
+    )]
+    Missing(String),
+    #[error(
+        "table {0} has a virtual generated column and REPLICA IDENTITY FULL, so publishing it \
+         makes UPDATE and DELETE fail; it needs REPLICA IDENTITY DEFAULT"
+    )]
+    VirtualColumn(String),
+    #[error(
+        "the replica identity of table {0} is not its primary key; it needs REPLICA IDENTITY \
+         DEFAULT or FULL"
+    )]
+    OtherIndex(String),
+}
+
+impl Publication<'_> {
+    /// Creates the publication, unless the table's writes would then fail. After an error, the
+    /// caller drops the session, which rolls the transaction back.
+    pub(super) async fn create(
+        &self,
+        session: &Session,
+        table: &Table,
+    ) -> Result<(), ConnectorError> {
+        let mut options = vec!["publish_via_partition_root = true"];
+        if session.query_value::<bool>(IS_VERSION_18, &[]).await? {
+            options.push(WITH_GENERATED);
+        }
+        let (name, rows, options) = (quote(self.0), table.own_rows(), options.join(", "));
+        let create = format!("CREATE PUBLICATION {name} FOR TABLE {rows} WITH ({options})");
+        session.run(&format!("{BEGIN}; {create}")).await?;
+        if let Some(problem) = self.bad_identity(session).await? {
+            return Err(ConnectorError::fatal(problem.to_string()));
+        }
+        probe_writes(session, table).await?;
+        session.run("COMMIT").await
+    }
+
+    /// Adapts the publication to the table as it is now. If the table's writes would fail anyway,
+    /// turns the publication off. Returns the reason why it is off.
+    pub(super) async fn repair(&self, session: &Session) -> Result<Option<String>, ConnectorError> {
+        let Some(state) = session.query(STATE, &[self.0]).await?.pop() else { return Ok(None) };
+        let (is_on, comment): (bool, Option<String>) = (state.try_get(0)?, state.try_get(1)?);
+        let (has_table, lacks_generated): (bool, bool) = (state.try_get(2)?, state.try_get(3)?);
+        if !is_on {
+            return Ok(comment);
+        }
+        // An earlier release created the publication, or the server was upgraded since.
+        if lacks_generated {
+            let alter = format!("ALTER PUBLICATION {} SET ({WITH_GENERATED})", quote(self.0));
+            session.run(&format!("{BEGIN}; {alter}; COMMIT")).await?;
+        }
+        let reason = match self.bad_identity(session).await? {
+            None if !has_table => "the table was dropped, or left the publication".to_owned(),
+            None | Some(BadIdentity::OtherIndex(_)) => return Ok(None),
+            Some(problem) => problem.to_string(),
+        };
+        // The comment keeps the reason for whichever node runs the connector next.
+        let withdraw: String = session.query_value(WITHDRAW, &[self.0, &reason]).await?;
+        session.run(&format!("{BEGIN}; {withdraw}; COMMIT")).await?;
+        Ok(Some(reason))
+    }
+
+    async fn bad_identity(&self, session: &Session) -> Result<Option<BadIdentity>, ConnectorError> {
+        let Some(row) = session.query(WORST_IDENTITY, &[self.0]).await?.pop() else {
+            return Ok(None);
+        };
+        let table = row.try_get(0)?;
+        Ok(match (row.try_get(1)?, row.try_get(2)?, row.try_get(3)?) {
+            (true, _, _) => Some(BadIdentity::Missing(table)),
+            (_, true, _) => Some(BadIdentity::VirtualColumn(table)),
+            (_, _, true) => Some(BadIdentity::OtherIndex(table)),
+            (false, false, false) => None,
+        })
+    }
+}
+
+/// Lets the server apply its own rules, which a later version may extend. `UPDATE` has the same
+/// ones. `EXPLAIN` checks every partition and runs nothing, whereas `WHERE false` would skip the
+/// partitions and fire statement triggers.
+async fn probe_writes(session: &Session, table: &Table) -> Result<(), ConnectorError> {
+    let probe = format!("SAVEPOINT probe; EXPLAIN DELETE FROM {}", table.own_rows());
+    match timed(session.client.batch_execute(&probe)).await? {
+        Err(error) if error.code() != Some(&SqlState::INSUFFICIENT_PRIVILEGE) => Err(error.into()),
+        // An owner may have revoked its own DELETE.
+        Ok(()) | Err(_) => session.run("ROLLBACK TO probe").await,
+    }
+}
