@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use sprawl_core::cluster::metadata::View;
+use sprawl_core::cluster::metadata::{SettingKey, View};
+use sprawl_core::ids::PartitionId;
 use sprawl_core::streams::{Extensions, FormatError, Value};
+use sprawl_core::time::WallTime;
 use sprawl_server_service::Service;
 use sprawl_server_service::catalog::function_definition::FunctionDefinition;
 use sprawl_server_service::schemas::{DecodeError, SchemaCache};
 
-use super::wasm::CompiledFunction;
+use super::wasm::{CompiledFunction, compiles_on_older_nodes};
 
 /// A compiled function, or the reason why this node cannot compile it.
 type Compiled = Result<Arc<CompiledFunction>, String>;
@@ -17,6 +19,7 @@ type Compiled = Result<Arc<CompiledFunction>, String>;
 #[derive(Debug)]
 struct NodeExtensions {
     schemas: SchemaCache,
+    checks_permissions: bool,
     /// The functions that were called, by name. Each insertion removes those that no longer exist,
     /// so the limits on functions also bound this map.
     functions: Mutex<BTreeMap<String, (FunctionDefinition, Compiled)>>,
@@ -24,12 +27,17 @@ struct NodeExtensions {
 
 /// Creates the extensions of a node.
 pub(super) fn create(service: &Service) -> Arc<dyn Extensions> {
-    Arc::new(NodeExtensions { schemas: service.schemas().clone(), functions: Mutex::default() })
+    Arc::new(NodeExtensions {
+        schemas: service.schemas().clone(),
+        checks_permissions: service.checks_permissions(),
+        functions: Mutex::default(),
+    })
 }
 
-/// Checks that a module implements a function. This takes CPU time.
-pub(super) fn check_module(definition: FunctionDefinition, module: &[u8]) -> Result<(), String> {
-    CompiledFunction::new(definition, module).map(drop)
+/// Checks that a module implements a function, and returns whether nodes of every release can run
+/// it. This takes CPU time.
+pub(super) fn check_module(definition: FunctionDefinition, module: &[u8]) -> Result<bool, String> {
+    CompiledFunction::new(definition, module).map(|_| compiles_on_older_nodes(module))
 }
 
 impl Extensions for NodeExtensions {
@@ -38,6 +46,24 @@ impl Extensions for NodeExtensions {
             DecodeError::UnknownId(id) => FormatError::UnknownSchema(id),
             DecodeError::Invalid(reason) => FormatError::Invalid(reason),
         })
+    }
+
+    fn to_json_for_job(
+        &self,
+        view: &View,
+        task: PartitionId,
+        payload: &[u8],
+    ) -> Result<String, FormatError> {
+        let task = view.partitions.get(&task).filter(|_| self.checks_permissions);
+        if let Some(owner) = task.and_then(|one| view.owner_at(&SettingKey::task_owner(&one.topic)))
+        {
+            // Expiry suspends the job between steps. Here it would turn good rows into errors.
+            let granted = owner.permissions(view.access(), WallTime(0));
+            let granted = granted.map_err(|gone| FormatError::Invalid(gone.to_string()))?;
+            let checked = self.schemas.check_payload(view, Some(&granted), payload);
+            checked.map_err(|denial| FormatError::Invalid(denial.to_string()))?;
+        }
+        self.to_json(view, payload)
     }
 
     fn call(&self, view: &View, name: &str, arguments: &[Value]) -> (Result<Value, String>, u64) {

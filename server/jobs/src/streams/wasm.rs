@@ -10,7 +10,9 @@ use wasmi::{
     Store, StoreLimits, StoreLimitsBuilder, TrapCode, Val, ValType,
 };
 
-/// The fuel of one call, including the module's start function and `alloc`.
+use super::wasm_limits::checked_binary;
+
+/// The fuel of one call, including the module's start function, `_initialize` and `alloc`.
 const FUEL_MAX: u64 = 1_000_000;
 /// The maximum size of a module's memory.
 const MEMORY_BYTES_MAX: usize = 4 << 20;
@@ -31,6 +33,8 @@ const BYTES_PER_FUEL: usize = 32;
 
 const MEMORY_EXPORT: &str = "memory";
 const ALLOC_EXPORT: &str = "alloc";
+/// Runs the constructors of a module that a toolchain built as a library.
+const INITIALIZE_EXPORT: &str = "_initialize";
 
 /// A function whose module is compiled, and has the exports that its signature needs.
 #[derive(Debug)]
@@ -42,8 +46,10 @@ pub(super) struct CompiledFunction {
 impl CompiledFunction {
     /// Compiles a module in the binary or the text format, and instantiates it once.
     pub(super) fn new(definition: FunctionDefinition, source: &[u8]) -> Result<Self, String> {
+        let binary = checked_binary(source);
+        let binary = binary.map_err(|error| format!("the module is invalid: {error}"))?;
         // An engine never frees code, so each module has its own.
-        let module = Module::new(&Engine::new(&engine_config()), source);
+        let module = Module::new(&Engine::new(&engine_config()), binary);
         let module = module.map_err(|error| format!("the module is invalid: {error}"))?;
         if let Some(import) = module.imports().next() {
             let (from, name) = (import.module(), import.name());
@@ -53,7 +59,7 @@ impl CompiledFunction {
         }
         let function = Self { definition, module };
         function.check_exports()?;
-        Instance::new(function.new_store(), &function.module, &[]).map_err(|error| {
+        function.instantiate(&mut function.new_store()).map_err(|error| {
             format!(
                 "the module cannot start: {}; it may have {TABLES_MAX} tables of \
                  {TABLE_ELEMENTS_MAX} elements, and {} MiB of memory exported as {MEMORY_EXPORT:?}",
@@ -75,7 +81,7 @@ impl CompiledFunction {
         }
         let mut store = self.new_store();
         let mut bytes = self.definition.bytes;
-        let instance = Instance::new(&mut store, &self.module, &[]);
+        let instance = self.instantiate(&mut store);
         let result = instance.map_err(|error| describe(&error)).and_then(|instance| {
             let result = self.run(&mut store, instance, arguments);
             bytes += memory(&store, instance).map_or(0, |memory| memory.data_size(&store));
@@ -83,6 +89,14 @@ impl CompiledFunction {
         });
         let used = FUEL_MAX - store.get_fuel().unwrap_or(0);
         (result, used + INSTANCE_FUEL + (bytes / BYTES_PER_FUEL) as u64)
+    }
+
+    fn instantiate(&self, store: &mut Store<StoreLimits>) -> Result<Instance, wasmi::Error> {
+        let instance = Instance::new(&mut *store, &self.module, &[])?;
+        if let Some(initialize) = instance.get_func(&*store, INITIALIZE_EXPORT) {
+            initialize.call(store, &[], &mut [])?;
+        }
+        Ok(instance)
     }
 
     fn run(
@@ -175,11 +189,19 @@ impl CompiledFunction {
     }
 }
 
+/// Returns whether nodes of feature level 6 and below can compile a valid module.
+pub(super) fn compiles_on_older_nodes(source: &[u8]) -> bool {
+    let mut config = engine_config();
+    config.enforced_limits(EnforcedLimits::strict()).wasm_simd(false);
+    Module::new(&Engine::new(&config), source).is_ok()
+}
+
 fn engine_config() -> Config {
     let mut config = Config::default();
     // Lazy compilation would charge its fuel to the first call, and so depend on the cache.
     config.compilation_mode(CompilationMode::Eager).consume_fuel(true);
-    config.enforced_limits(EnforcedLimits::strict()).ignore_custom_sections(true);
+    // The results of relaxed SIMD may differ between versions of the interpreter.
+    config.wasm_relaxed_simd(false).ignore_custom_sections(true);
     config.set_max_recursion_depth(CALL_DEPTH_MAX).set_max_stack_height(STACK_BYTES_MAX);
     config
 }
@@ -250,5 +272,59 @@ fn describe(error: &wasmi::Error) -> String {
             format!("its stack exceeded {CALL_DEPTH_MAX} calls or {STACK_BYTES_MAX} bytes")
         }
         Some(_) | None => error.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use sprawl_core::time::WallTime;
+
+    use super::*;
+
+    /// Returns a module whose function `f` takes and returns an integer.
+    fn module(body: &str, rest: &str) -> String {
+        format!(r#"(module (func (export "f") (param i64) (result i64) {body}) {rest})"#)
+    }
+
+    fn call_with_one(module: &str) -> Result<Value, String> {
+        let definition = FunctionDefinition {
+            parameters: vec![FunctionType::Int],
+            returns: FunctionType::Int,
+            export: "f".to_owned(),
+            bytes: module.len(),
+            digest: [0; 32],
+            created: WallTime(0),
+        };
+        CompiledFunction::new(definition, module.as_bytes())?.call(&[Value::Int(1)]).0
+    }
+
+    #[test]
+    fn initialize_runs_before_the_call_and_uses_its_fuel() {
+        let with = |body: &str| {
+            let initialize = format!(r#"(func (export "_initialize") {body})"#);
+            let rest = format!("(global (mut i64) (i64.const 0)) {initialize}");
+            call_with_one(&module("local.get 0 global.get 0 i64.add", &rest))
+        };
+        assert_eq!(with("i64.const 100 global.set 0"), Ok(Value::Int(101)));
+        assert!(with("(loop br 0)").expect_err("endless").contains("units of fuel"));
+    }
+
+    #[test]
+    fn simd_runs_and_gives_the_canonical_nan() {
+        let with =
+            |body| module(&format!("local.get 0 i64x2.splat {body} i64x2.extract_lane 1"), "");
+        assert_eq!(call_with_one(&with("i64x2.neg")), Ok(Value::Int(-1)));
+        assert_eq!(call_with_one(&with("f64x2.neg f64x2.sqrt")), Ok(Value::Int(0x7ff8 << 48)));
+        assert!(call_with_one(&with("i32x4.relaxed_trunc_f32x4_s")).is_err());
+        assert!(!compiles_on_older_nodes(with("i64x2.neg").as_bytes()));
+        assert!(compiles_on_older_nodes(module("local.get 0", "").as_bytes()));
+    }
+
+    #[test]
+    fn small_functions_are_accepted_up_to_the_limit() {
+        let with = |count| call_with_one(&module("local.get 0", &"(func)".repeat(count)));
+        assert_eq!(with(1_000), Ok(Value::Int(1)));
+        let error = with(10_000).expect_err("too many");
+        assert!(error.contains("10001 functions, and the limit is 10000"), "{error}");
     }
 }
