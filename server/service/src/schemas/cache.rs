@@ -9,6 +9,7 @@ use sprawl_core::cluster::metadata::{SettingValue, View};
 
 use super::engine::{Format, REFERENCES_MAX, Reference, Schema, schema_id};
 use super::error::RegistryError;
+use super::readers::IndexCache;
 use super::store::{Registry, SchemaReference, SchemaType};
 use crate::ServiceError;
 
@@ -38,6 +39,7 @@ pub enum DecodeError {
 struct Shared {
     entries: Mutex<Entries>,
     misses: AtomicU64,
+    index: IndexCache,
 }
 
 #[derive(Debug)]
@@ -77,6 +79,10 @@ impl SchemaCache {
             Err(RegistryError::NoSchema(_)) => Err(DecodeError::UnknownId(id)),
             Err(error) => Err(DecodeError::Invalid(error.to_string())),
         }
+    }
+
+    pub(super) fn index(&self) -> &IndexCache {
+        &self.0.index
     }
 
     /// Returns the number of times that a stored schema had to be parsed.

@@ -8,7 +8,7 @@ use super::cache::SchemaCache;
 use super::engine::schema_id;
 use super::runner::Lane;
 use super::store::Registry;
-use crate::Service;
+use crate::{Caller, Service, ServiceError};
 
 /// The amount of JSON after which the other messages of a response are not decoded, in bytes.
 const DECODED_BYTES_MAX: usize = 32 << 20;
@@ -39,31 +39,41 @@ impl Service {
     /// may already be leased.
     pub async fn decode_payloads(
         &self,
+        caller: &Caller,
         payloads: Vec<Option<(u32, Bytes)>>,
     ) -> Vec<Option<DecodedPayload>> {
         let ids: Vec<Option<u32>> = payloads.iter().map(|one| Some(one.as_ref()?.0)).collect();
         if ids.iter().all(Option::is_none) {
             return vec![None; ids.len()];
         }
-        let view = self.view();
-        let has_unknown =
-            ids.iter().flatten().any(|id| Registry(&view).schema_entry(*id).is_none());
+        let fail = |error: ServiceError| {
+            let failed = |schema_id| DecodedPayload { schema_id, json: Err(error.to_string()) };
+            ids.iter().map(|id| id.map(failed)).collect::<Vec<_>>()
+        };
+        let (view, granted) = match self.permissions(caller) {
+            Ok(granted) => (self.view(), granted),
+            Err(error) => return fail(error),
+        };
+        let reader = self.schemas().reader(&view, granted.as_ref());
+        let is_known =
+            |id: &u32| Registry(&view).schema_entry(*id).is_some() && reader.has_schema(*id);
+        let has_unknown = !ids.iter().flatten().all(is_known);
         let lag = if has_unknown { self.catch_up_registry().await.err() } else { None };
         let decoded = self.with_registry(Lane::Decoding, move |registry, cache| {
             let mut room = DECODED_BYTES_MAX;
             let mut decode = |(schema_id, payload): (u32, Bytes)| {
                 let json = match &lag {
                     Some(lag) if registry.schema_entry(schema_id).is_none() => Err(lag.to_string()),
-                    Some(_) | None => decode_within(registry, cache, &payload, &mut room),
+                    Some(_) | None => cache
+                        .check_payload(registry.0, granted.as_ref(), &payload)
+                        .map_err(|error| error.to_string())
+                        .and_then(|()| decode_within(registry, cache, &payload, &mut room)),
                 };
                 DecodedPayload { schema_id, json }
             };
             payloads.into_iter().map(|one| one.map(&mut decode)).collect::<Vec<_>>()
         });
-        decoded.await.unwrap_or_else(|error| {
-            let failed = |schema_id| DecodedPayload { schema_id, json: Err(error.to_string()) };
-            ids.into_iter().map(|id| id.map(failed)).collect()
-        })
+        decoded.await.unwrap_or_else(fail)
     }
 }
 

@@ -62,6 +62,12 @@ pub enum RegistryError {
     /// The mode or a limit of the registry forbids the change.
     #[error("{0}")]
     NotPermitted(String),
+    /// The registry, or the caller's share of it, has reached this limit.
+    #[error(
+        "the registry holds at most {0}, and a reserve for principals that have few; delete \
+         unused versions or subjects permanently"
+    )]
+    Full(String),
     /// Another schema refers to the version.
     #[error("schema {referrer} refers to version {version} of subject '{subject}'")]
     Referenced {

@@ -35,12 +35,21 @@ impl Service {
     pub fn export_subjects(&self, caller: &Caller) -> Result<ExportedSubjects, ServiceError> {
         let view = self.view();
         let mut subjects = Registry(&view).subjects().map_err(into_error)?;
-        subjects.retain(|subject| self.authorize_subject_read(caller, Some(&subject.name)).is_ok());
+        let granted = self.permissions(caller)?;
+        let reader = self.schemas().reader(&view, granted.as_ref());
+        // Deserializers fetch referenced versions by their subjects, so the copy needs those too.
+        subjects.retain_mut(|Subject { name, versions, .. }| {
+            reader.has_subject(name) || {
+                versions.retain(|version| reader.has_reference(name, version.number));
+                !versions.is_empty()
+            }
+        });
         with_digests(Registry(&view), subjects)
     }
 
     /// Returns a schema in the form that a mirror copies.
-    pub fn export_schema(&self, id: u32) -> Result<ExportedSchema, ServiceError> {
+    pub fn export_schema(&self, caller: &Caller, id: u32) -> Result<ExportedSchema, ServiceError> {
+        self.authorize_schema_read(caller, id)?;
         read_schema(Registry(&self.view()), id)
     }
 
@@ -119,6 +128,8 @@ impl Service {
         self.edit_catalog(|view| {
             let mut edit = Edit::new(Registry(view)).map_err(into_error)?;
             change(&mut edit).map_err(into_error)?;
+            // A copy holds the schemas of many principals, so it may use the whole reserve.
+            edit.check_share(|_| false).map_err(into_error)?;
             Ok((CatalogChange { updates: edit.finish(), topics: Vec::new() }, ()))
         })
         .await

@@ -11,9 +11,11 @@ mod enforcement;
 #[cfg_attr(madsim, path = "simulated.rs")]
 mod engine;
 mod error;
+mod grants;
 mod mirroring;
 mod operations;
 mod policy;
+mod readers;
 mod registration;
 mod requirement;
 mod runner;

@@ -1,6 +1,5 @@
 //! The operations of the registry that clients can request.
 
-use super::access::{CREDENTIAL, owner};
 use super::cache::SchemaCache;
 use super::error::RegistryError;
 use super::registration::{self, Candidate, NewSchema};
@@ -64,11 +63,7 @@ impl Deleted {
 impl Service {
     /// Returns the schema with an id.
     pub async fn schema(&self, caller: &Caller, id: u32, form: TextForm) -> Outcome<SchemaInfo> {
-        self.authorize(caller, CREDENTIAL)?;
-        // A schema never changes, so only an unknown one needs a newer view.
-        if Registry(&self.view()).schema_entry(id).is_none() {
-            self.catch_up_registry().await?;
-        }
+        self.find_readable_schema(caller, id).await?;
         self.with_registry(Lane::Requests, move |registry, cache| {
             describe_schema(registry, cache, id, form)
         })
@@ -82,8 +77,10 @@ impl Service {
         id: u32,
         deleted: Deleted,
     ) -> Outcome<Vec<(SubjectName, u32)>> {
-        let visible = self.visibility(caller)?;
-        self.read_registry(move |registry, _| {
+        self.find_readable_schema(caller, id).await?;
+        let granted = self.permissions(caller)?;
+        self.read_registry(move |registry, cache| {
+            let reader = cache.reader(registry.0, granted.as_ref());
             registry.schema(id)?;
             let mut found = Vec::new();
             for subject in registry.subjects()? {
@@ -91,7 +88,7 @@ impl Service {
                 let listed = versions.filter(|one| one.id == id && deleted.lists(one.is_deleted));
                 found.extend(listed.map(|version| (subject.name.clone(), version.number)));
             }
-            found.retain(|(name, _)| owner(name).is_none_or(|topic| visible.has_topic(&topic)));
+            found.retain(|(name, _)| reader.has_subject(name));
             Ok(found)
         })
         .await
@@ -99,13 +96,14 @@ impl Service {
 
     /// Returns the subjects that the caller may see, ordered by name.
     pub async fn subjects(&self, caller: &Caller, deleted: Deleted) -> Outcome<Vec<SubjectName>> {
-        let visible = self.visibility(caller)?;
-        self.read_registry(move |registry, _| {
+        let granted = self.permissions(caller)?;
+        self.read_registry(move |registry, cache| {
+            let reader = cache.reader(registry.0, granted.as_ref());
             let mut subjects = registry.subjects()?;
             subjects.retain(|subject| {
                 !subject.versions.is_empty()
                     && deleted.lists(subject.live().next().is_none())
-                    && owner(&subject.name).is_none_or(|topic| visible.has_topic(&topic))
+                    && reader.has_subject(&subject.name)
             });
             Ok(subjects.into_iter().map(|subject| subject.name).collect())
         })
@@ -136,7 +134,12 @@ impl Service {
         with_deleted: bool,
         form: TextForm,
     ) -> Outcome<VersionInfo> {
-        self.authorize_subject_read(caller, Some(&name))?;
+        let (view, granted) = (self.view(), self.permissions(caller)?);
+        if !self.schemas().reader(&view, granted.as_ref()).has_subject(&name) {
+            // The schema that refers to this version may be new.
+            self.catch_up_view().await;
+            self.authorize_version_read(caller, &name, selector)?;
+        }
         self.read_registry(move |registry, cache| {
             let version = registry.subject(&name)?.find(selector, with_deleted)?;
             describe_version(registry, cache, (name, version), form)
@@ -144,16 +147,20 @@ impl Service {
         .await
     }
 
-    /// Returns the ids of the schemas that refer to a version.
+    /// Returns the ids of the readable schemas that refer to a version.
     pub async fn referring_schemas(
         &self,
         caller: &Caller,
         (name, selector): (SubjectName, VersionSelector),
     ) -> Outcome<Vec<u32>> {
         self.authorize_subject_read(caller, Some(&name))?;
-        self.read_registry(move |registry, _| {
+        let granted = self.permissions(caller)?;
+        self.read_registry(move |registry, cache| {
             let version = registry.subject(&name)?.find(selector, true)?;
-            deletion::referrers(registry, &name, version.number)
+            let mut ids = deletion::referrers(registry, &name, version.number)?;
+            let reader = cache.reader(registry.0, granted.as_ref());
+            ids.retain(|id| reader.has_schema(*id));
+            Ok(ids)
         })
         .await
     }
@@ -207,7 +214,7 @@ impl Service {
         (name, new): (SubjectName, NewSchema),
     ) -> Outcome<u32> {
         // Serializers register the files that they import, which changes nothing if they exist.
-        if owner(&name).is_some() {
+        if name.as_str().ends_with("-value") || name.as_str().ends_with("-key") {
             self.authorize_registration(caller, &name)?;
         }
         self.authorize_reads(caller, &name, &new)?;
@@ -223,8 +230,10 @@ impl Service {
         if new.id.is_some() {
             self.authorize(caller, Need::ADMIN)?;
         }
-        self.edit_registry(move |edit, cache| registration::register(edit, cache, &name, &new))
-            .await
+        self.edit_registry(caller, move |edit, cache| {
+            registration::register(edit, cache, &name, &new)
+        })
+        .await
     }
 
     /// Deletes all versions of a subject, and returns their numbers.
@@ -235,7 +244,8 @@ impl Service {
         permanent: bool,
     ) -> Outcome<Vec<u32>> {
         self.authorize_subject_change(caller, Some(&name))?;
-        self.edit_registry(move |edit, _| deletion::delete_subject(edit, &name, permanent)).await
+        self.edit_registry(caller, move |edit, _| deletion::delete_subject(edit, &name, permanent))
+            .await
     }
 
     /// Deletes one version of a subject, and returns its number.
@@ -246,7 +256,7 @@ impl Service {
         permanent: bool,
     ) -> Outcome<u32> {
         self.authorize_subject_change(caller, Some(&name))?;
-        self.edit_registry(move |edit, _| {
+        self.edit_registry(caller, move |edit, _| {
             deletion::delete_version(edit, &name, selector, permanent)
         })
         .await
@@ -277,8 +287,10 @@ impl Service {
         level: Option<Compatibility>,
     ) -> Outcome<Option<Compatibility>> {
         self.authorize_subject_change(caller, name.as_ref())?;
-        self.edit_registry(move |edit, _| policy::set_compatibility(edit, name.as_ref(), level))
-            .await
+        self.edit_registry(caller, move |edit, _| {
+            policy::set_compatibility(edit, name.as_ref(), level)
+        })
+        .await
     }
 
     /// Returns the mode of a subject or of the registry. With `inherit`, a subject without one has
@@ -306,7 +318,24 @@ impl Service {
         force: bool,
     ) -> Outcome<Option<Mode>> {
         self.authorize_subject_change(caller, name.as_ref())?;
-        self.edit_registry(move |edit, _| policy::set_mode(edit, name.as_ref(), mode, force)).await
+        self.edit_registry(caller, move |edit, _| {
+            policy::set_mode(edit, name.as_ref(), mode, force)
+        })
+        .await
+    }
+
+    /// Checks that a schema exists, and that the caller may read it.
+    async fn find_readable_schema(&self, caller: &Caller, id: u32) -> Outcome<()> {
+        let (view, granted) = (self.view(), self.permissions(caller)?);
+        // A schema never changes, so only a refusal needs a newer view.
+        if Registry(&view).schema_entry(id).is_none()
+            || !self.schemas().reader(&view, granted.as_ref()).has_schema(id)
+        {
+            self.catch_up_registry().await?;
+            Registry(&self.view()).schema(id)?;
+            self.authorize_schema_read(caller, id)?;
+        }
+        Ok(())
     }
 
     /// Checks that the caller may read a subject, and those to which a schema refers.

@@ -1,5 +1,7 @@
 //! The topic setting `schema`: the subject under which a topic's messages must be valid.
 
+use std::collections::BTreeMap;
+
 use sprawl_core::cluster::metadata::{SettingKey, SettingScope, SettingUpdate, SettingValue, View};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::TopicName;
@@ -15,6 +17,17 @@ const SETTING: &str = "schema.subject";
 pub fn required_subject(view: &View, topic: &TopicName) -> Option<String> {
     let SettingValue::Text(subject) = &**view.settings.get(&key(topic))? else { return None };
     Some(subject.clone())
+}
+
+/// Returns the topics that require each subject.
+pub(super) fn requirements(view: &View) -> BTreeMap<String, Vec<TopicName>> {
+    let mut found = BTreeMap::<_, Vec<_>>::new();
+    for (key, value) in view.settings.iter().filter(|(key, _)| key.name.as_str() == SETTING) {
+        if let (SettingScope::Topic(topic), SettingValue::Text(subject)) = (&key.scope, &**value) {
+            found.entry(subject.clone()).or_default().push(topic.clone());
+        }
+    }
+    found
 }
 
 /// Checks that a topic can require `subject`, which need not exist yet.

@@ -11,9 +11,11 @@ use tokio::time::timeout;
 
 use super::cache::SchemaCache;
 use super::error::RegistryError;
+use super::grants::may_register;
 use super::store::{Edit, Registry};
 use crate::monitor::blocking;
-use crate::{Service, ServiceError};
+use crate::pools::Pool;
+use crate::{Caller, Service, ServiceError};
 
 /// The maximum number of threads that work for one [`Lane`] at a time.
 const THREADS_MAX: usize = 4;
@@ -132,7 +134,11 @@ impl Service {
 
     /// Commits the change that `plan` makes, and returns its result. The result, also an error,
     /// counts only if the registry has not changed since `plan` read it.
-    pub(super) async fn edit_registry<T, F>(&self, plan: F) -> Result<T, RegistryError>
+    pub(super) async fn edit_registry<T, F>(
+        &self,
+        caller: &Caller,
+        plan: F,
+    ) -> Result<T, RegistryError>
     where
         T: Send + 'static,
         F: Fn(&mut Edit<'_>, &SchemaCache) -> Result<T, RegistryError> + Send + Sync + 'static,
@@ -140,10 +146,15 @@ impl Service {
         self.await_first_level().await;
         let (plan, _turn) = (Arc::new(plan), self.0.schemas.turn.lock().await);
         for _ in 0..ATTEMPTS_MAX {
-            let plan = plan.clone();
+            let (plan, granted) = (plan.clone(), self.permissions(caller)?);
             let planned = self.with_registry(Lane::Requests, move |registry, cache| {
                 let mut edit = Edit::new(registry)?;
-                let result = plan(&mut edit, cache);
+                let result = plan(&mut edit, cache).and_then(|value| {
+                    edit.check_share(|name| {
+                        granted.as_ref().is_none_or(|granted| may_register(granted, name))
+                    })?;
+                    Ok(value)
+                });
                 let updates = if result.is_ok() { edit.finish() } else { Vec::new() };
                 Ok::<_, RegistryError>((registry.state()?.revision, updates, result))
             });
@@ -154,6 +165,9 @@ impl Service {
                 Ok::<_, RegistryError>((CatalogChange { updates, topics: Vec::new() }, is_current))
             };
             if self.edit_catalog(commit).await? {
+                if matches!(result, Err(RegistryError::Full(_))) {
+                    self.count_pool_rejection(Pool::SCHEMAS);
+                }
                 return result;
             }
         }

@@ -8,12 +8,14 @@
 //! | `schemas.text.ID.N` | Chunk N of a schema's text, as it was registered |
 //! | `schemas.digest.HASH` | The id of the schema with this digest |
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sprawl_core::cluster::metadata::{SettingKey, SettingScope, SettingUpdate, SettingValue, View};
+use sprawl_core::fair_share::FairShare;
 use sprawl_core::ids::IdHash;
 use sprawl_core::wire;
 
@@ -21,14 +23,14 @@ use super::error::RegistryError;
 use super::subject::{Policy, Subject, SubjectName};
 use crate::ServiceError;
 
-/// The maximum number of subjects.
-const SUBJECTS_MAX: u64 = 10_000;
+/// The pool of subjects.
+const SUBJECTS: FairShare = FairShare::above(10_000);
 /// The maximum number of versions of one subject, including deleted ones.
 const SUBJECT_VERSIONS_MAX: usize = 1_000;
-/// The maximum number of versions of all subjects, and therefore of schemas.
-const VERSIONS_MAX: u64 = 50_000;
-/// The maximum size of all schemas, in bytes. Every node holds them in memory.
-const STORED_BYTES_MAX: u64 = 64 << 20;
+/// The pool of versions of all subjects, and therefore of schemas.
+const VERSIONS: FairShare = FairShare::above(50_000);
+/// The pool of bytes of all schemas. Every node holds them in memory.
+const STORED_BYTES: FairShare = FairShare::above(64 << 20);
 /// The size of a chunk of text, which leaves room for its key within the size of a setting.
 const CHUNK_BYTES: usize = 60 << 10;
 
@@ -203,13 +205,10 @@ impl<'a> Edit<'a> {
         state.subjects = state.subjects + u64::from(old.is_empty()) - u64::from(subject.is_empty());
         state.versions = state.versions + subject.versions.len() as u64 - old.versions.len() as u64;
         if subject.versions.len() > SUBJECT_VERSIONS_MAX {
-            return Err(full(&format!("{SUBJECT_VERSIONS_MAX} versions of a subject")));
-        }
-        if state.subjects > SUBJECTS_MAX {
-            return Err(full(&format!("{SUBJECTS_MAX} subjects")));
-        }
-        if state.versions > VERSIONS_MAX {
-            return Err(full(&format!("{VERSIONS_MAX} versions")));
+            return Err(RegistryError::NotPermitted(format!(
+                "the registry holds at most {SUBJECT_VERSIONS_MAX} versions of a subject; delete \
+                 unused versions permanently"
+            )));
         }
         let value = (!subject.is_empty()).then(|| encode(subject));
         self.updates.push((subject_key(&subject.name), value));
@@ -225,9 +224,6 @@ impl<'a> Edit<'a> {
         self.state.last_id = self.state.last_id.max(id);
         self.state.schemas += 1;
         self.state.bytes += schema.stored_bytes();
-        if self.state.bytes > STORED_BYTES_MAX {
-            return Err(full(&format!("{} MiB of schemas", STORED_BYTES_MAX >> 20)));
-        }
         self.updates.push((schema_key(id), Some(encode(schema))));
         for (number, chunk) in text.as_bytes().chunks(CHUNK_BYTES).enumerate() {
             let chunk = SettingValue::Bytes(Bytes::copy_from_slice(chunk));
@@ -252,6 +248,37 @@ impl<'a> Edit<'a> {
         Ok(())
     }
 
+    /// Checks that the change fits the share of a client that holds the subjects of `is_own`.
+    pub(super) fn check_share(
+        &self,
+        is_own: impl Fn(&SubjectName) -> bool,
+    ) -> Result<(), RegistryError> {
+        let exceeded = |held: Option<[usize; 3]>| {
+            let pools = [
+                (SUBJECTS, "subjects", self.before.subjects, self.state.subjects),
+                (VERSIONS, "versions", self.before.versions, self.state.versions),
+                (STORED_BYTES, "bytes of schemas", self.before.bytes, self.state.bytes),
+            ];
+            pools.into_iter().enumerate().find_map(|(at, (pool, unit, before, after))| {
+                let (used, wanted) = (before as usize, after.saturating_sub(before) as usize);
+                let fits = pool.admits(used, wanted, || held.map_or(used, |held| held[at]));
+                (!fits).then(|| RegistryError::Full(format!("{} {unit}", pool.open())))
+            })
+        };
+        // Counting reads the whole registry, and is needless if even its sole holder has room.
+        if exceeded(None).is_none() {
+            return Ok(());
+        }
+        let mut own = self.registry.subjects()?;
+        own.retain(|subject| is_own(&subject.name));
+        let versions = own.iter().flat_map(|subject| &subject.versions);
+        let mut bytes = 0;
+        for id in versions.clone().map(|version| version.id).collect::<BTreeSet<_>>() {
+            bytes += self.registry.schema(id)?.stored_bytes() as usize;
+        }
+        exceeded(Some([own.len(), versions.count(), bytes])).map_or(Ok(()), Err)
+    }
+
     /// Returns the updates of the settings map, which are empty if nothing has changed.
     pub(super) fn finish(mut self) -> Vec<SettingUpdate> {
         if !self.updates.is_empty() || self.state != self.before {
@@ -260,12 +287,6 @@ impl<'a> Edit<'a> {
         }
         self.updates
     }
-}
-
-fn full(limit: &str) -> RegistryError {
-    RegistryError::NotPermitted(format!(
-        "the registry holds at most {limit}; delete unused versions or subjects permanently"
-    ))
 }
 
 fn corrupt() -> RegistryError {

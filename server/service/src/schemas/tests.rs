@@ -10,7 +10,7 @@ use super::error::RegistryError;
 use super::registration::{self, NewReference, NewSchema, TEXT_BYTES_MAX};
 use super::store::{Edit, Registry, SchemaType};
 use super::subject::VersionSelector::{self, Latest, Number};
-use super::subject::{Compatibility, Mode, SubjectName};
+use super::subject::{Compatibility, Mode, Policy, Subject, SubjectName};
 use super::{deletion, policy};
 
 const ID: &str = r#"{"name":"id","type":"long"}"#;
@@ -236,4 +236,22 @@ fn plain_json_may_fit_any_version_and_the_error_describes_the_newest() {
     let reason = fixture.validate(br#"{"amount":true}"#).expect_err("invalid").error.to_string();
     assert!(reason.contains("version 2") && reason.contains("amount"), "{reason}");
     assert_eq!(fixture.cache.misses(), 2);
+}
+
+#[test]
+fn full_registry_keeps_a_reserve_for_other_teams() {
+    let mut fixture = Fixture::default();
+    let policy = Policy { mode: Some(Mode::ReadOnly), ..Policy::default() };
+    let mut add = |team: &str, numbers: std::ops::Range<u32>| {
+        fixture.edit(|edit| {
+            for number in numbers {
+                let empty = Subject::empty(name(&format!("{team}.{number}")));
+                edit.put_subject(&Subject { policy, ..empty })?;
+            }
+            edit.check_share(|subject| subject.as_str().starts_with(team))
+        })
+    };
+    (0..200).for_each(|step| assert_eq!(add("red", step * 50..step * 50 + 50), Ok(())));
+    assert_eq!(add("red", 10_000..10_001), Err(RegistryError::Full("10000 subjects".into())));
+    assert_eq!(add("blue", 0..1), Ok(()));
 }

@@ -90,7 +90,7 @@ pub(crate) async fn fetch(
         let id: MessageId =
             id.parse().map_err(|error| Problem::new(Kind::Impossible, format!("id: {error}")))?;
         let page = service.find_message(&caller, &topic, &id, partition).await?;
-        return page_response(&service, (format, decode), &topic, &page).await;
+        return page_response(&service, &caller, (format, decode), &topic, &page).await;
     }
     let partition = query.number("partition", 0)?;
     let from = match (query.take("at"), query.offset("offset")?) {
@@ -113,11 +113,12 @@ pub(crate) async fn fetch(
     let request =
         FetchRequest { topic: topic.clone(), partition, from, partition_id, count_max, wait };
     let page = service.fetch_in_zone(&caller, request, zone.as_deref()).await?;
-    page_response(&service, (format, decode), &topic, &page).await
+    page_response(&service, &caller, (format, decode), &topic, &page).await
 }
 
 async fn page_response(
     service: &Service,
+    caller: &Caller,
     (format, decode): (ResponseFormat, bool),
     topic: &TopicName,
     page: &Page,
@@ -130,7 +131,10 @@ async fn page_response(
         messages.push(Message::of(topic, page.partition, record).map_err(corrupt_entry)?);
     }
     if decode {
-        add_decoded(&mut messages, service.decode_payloads(encoded_payloads(&page.records)).await);
+        add_decoded(
+            &mut messages,
+            service.decode_payloads(caller, encoded_payloads(&page.records)).await,
+        );
     }
     let (next_offset, end_offset, start_offset) = (page.next.0, page.end.0, page.start.0);
     let (partition, partition_id) = (page.partition, page.partition_id.0);

@@ -137,7 +137,7 @@ impl From<RegistryError> for Failure {
             RegistryError::InvalidVersion(_) => (Kind::Impossible, 42202),
             RegistryError::InvalidCompatibility(_) => (Kind::Impossible, 42203),
             RegistryError::InvalidMode(_) => (Kind::Impossible, 42204),
-            RegistryError::NotPermitted(_) => (Kind::Impossible, 42205),
+            RegistryError::NotPermitted(_) | RegistryError::Full(_) => (Kind::Impossible, 42205),
             RegistryError::Referenced { .. } => (Kind::Impossible, 42206),
             RegistryError::InvalidSubject(_) => (Kind::Impossible, 42208),
             RegistryError::TooLarge(_) => (Kind::Impossible, 42209),
