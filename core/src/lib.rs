@@ -17,6 +17,7 @@ pub mod cluster;
 mod compat;
 pub mod digest;
 pub mod error;
+pub mod fair_share;
 pub mod ids;
 pub mod insight;
 pub mod level;

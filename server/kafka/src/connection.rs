@@ -199,7 +199,7 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
         let (service, caller) =
             (&self.kafka.service, self.session.caller().ok_or(Closed::Unauthenticated)?);
         service.permissions(caller)?;
-        service.claim_connection(caller, &self.permit.quota.claims, false)?;
+        service.claim_connection(caller, &self.permit.quota, false)?;
         let (kafka, version) = (self.kafka, head.version);
         Ok(RequestContext { service, kafka, caller, version, client_id: &head.client_id })
     }

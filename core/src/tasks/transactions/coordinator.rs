@@ -10,15 +10,17 @@ use super::protocol::{
 use super::row::TransactionRow;
 use super::transaction::{TABLE_FULL, Transaction};
 use crate::error::Refused;
+use crate::fair_share::FairShare;
 use crate::ids::SubscriptionId;
 use crate::state_machine::InvariantViolation;
 use crate::tasks::runtime::{CallId, Task, TaskContext, TaskEvent};
 use crate::time::Time;
 use crate::wire;
 
-/// The maximum number of transactional ids per coordinator. Their rows leave space in the table for
-/// the participants of open transactions.
+/// The maximum number of transactional ids with one first level, per coordinator. Their rows leave
+/// space in the table for a reserve of other ids, and for the participants of open transactions.
 pub const TRANSACTIONAL_IDS_MAX: usize = 100_000;
+const IDS: FairShare = FairShare::above(TRANSACTIONAL_IDS_MAX);
 
 /// The maximum number of timers that one step handles.
 const STEP_TIMERS_MAX: usize = 256;
@@ -60,7 +62,7 @@ impl Task for TransactionCoordinator {
 
     fn check(&self) -> Result<(), InvariantViolation> {
         let (ids, timers) = (self.by_id.len(), self.timers.len());
-        if ids != timers || ids > TRANSACTIONAL_IDS_MAX {
+        if ids != timers || ids > IDS.capacity() {
             let detail = format!("{ids} transactional ids have {timers} timers");
             return Err(InvariantViolation { invariant: "BoundsHold", detail });
         }
@@ -106,7 +108,8 @@ impl TransactionCoordinator {
         ctx: &mut TaskContext<'_>,
     ) -> Result<TransactionReply, Refused> {
         ctx.check_writable()?;
-        if ctx.is_table_full() || self.by_id.len() >= TRANSACTIONAL_IDS_MAX {
+        let held = || self.by_id.keys().filter(|one| namespace(one) == namespace(&id)).count();
+        if ctx.is_table_full() || !IDS.admits(self.by_id.len(), 1, held) {
             return Err(TABLE_FULL);
         }
         let row = TransactionRow::new(init, ctx.now.wall);
@@ -164,4 +167,10 @@ impl TransactionCoordinator {
         self.timers.insert((transaction.wakeup(), transaction.id.clone()));
         self.by_id.insert(transaction.id.clone(), transaction);
     }
+}
+
+/// Returns the first of an id's levels, if it has several. The coordinator knows no principals, but
+/// grants separate teams by that level.
+fn namespace(id: &SubscriptionId) -> Option<&str> {
+    id.as_str().split_once('.').map(|(first, _)| first)
 }

@@ -273,7 +273,7 @@ pub(super) async fn delete_quota(
 /// Counts the connection of an authenticated request towards its principal's quotas. Returns the
 /// rejection if one of them has no room.
 pub(super) fn limit_connections(service: &Service, request: &HttpRequest) -> Option<Response> {
-    if !service.has_quotas() {
+    if !service.has_quotas() && !service.checks_permissions() {
         return None;
     }
     let caller = caller(request.extensions());
@@ -282,8 +282,8 @@ pub(super) fn limit_connections(service: &Service, request: &HttpRequest) -> Opt
         && ["/publish", "/batch", "/messages", "/append"].iter().any(|end| route.ends_with(end));
     let is_consume = request.method() == Method::GET
         && ["/messages", "/stream", "/ws"].iter().any(|end| route.ends_with(end));
-    let claims = &connection(request.extensions()).quota.claims;
-    let error = service.claim_connection(&caller, claims, !is_publish && !is_consume).err()?;
+    let quota = &connection(request.extensions()).quota;
+    let error = service.claim_connection(&caller, quota, !is_publish && !is_consume).err()?;
     let problem = Problem::from(error);
     let problem = if is_publish { problem.of_publish(None, Stored::No) } else { problem };
     let mut response = problem.into_response();

@@ -9,7 +9,7 @@ use sprawl_core::ids::TopicName;
 use sprawl_core::streams::{
     Environment, Extensions, FormatError, InputMessage, QueryRun, StateTooLarge, Value,
 };
-use sprawl_server_service::ServiceError;
+use sprawl_server_service::{Caller, Service, ServiceError};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::slots::{QuerySlot, interrupted, run_blocking};
@@ -35,17 +35,25 @@ pub(super) struct Evaluator {
     _cancel: DropGuard,
 }
 
-/// Extensions whose functions fail at once after their query has ended.
+/// Extensions that decode only the caller's schemas, and whose functions fail at once after their
+/// query has ended.
 #[derive(Debug)]
 struct CancellableExtensions {
     inner: Arc<dyn Extensions>,
     ended: CancellationToken,
+    service: Service,
+    caller: Caller,
 }
 
 impl Evaluator {
-    pub(super) fn new(jobs: &Jobs, run: QueryRun, slot: QuerySlot) -> Self {
+    pub(super) fn new(jobs: &Jobs, caller: &Caller, run: QueryRun, slot: QuerySlot) -> Self {
         let ended = CancellationToken::new();
-        let extensions = CancellableExtensions { inner: jobs.extensions(), ended: ended.clone() };
+        let extensions = CancellableExtensions {
+            inner: jobs.extensions(),
+            ended: ended.clone(),
+            service: jobs.service.clone(),
+            caller: caller.clone(),
+        };
         Self {
             jobs: jobs.clone(),
             query: Some(Box::new((run, slot))),
@@ -104,6 +112,11 @@ fn push_some(
 
 impl Extensions for CancellableExtensions {
     fn to_json(&self, view: &View, payload: &[u8]) -> Result<String, FormatError> {
+        let granted = self.service.permissions(&self.caller);
+        let schemas = self.service.schemas();
+        let checked =
+            granted.and_then(|granted| schemas.check_payload(view, granted.as_ref(), payload));
+        checked.map_err(|error| FormatError::Invalid(error.to_string()))?;
         self.inner.to_json(view, payload)
     }
 

@@ -78,7 +78,7 @@ impl Jobs {
         check_partition_count(
             topics.iter().map(|t| self.service.partition_count(t) as usize).sum(),
         )?;
-        let slot = self.state.slots.live(&plan)?;
+        let slot = self.live_slot(caller, &plan)?;
         let mut cursors = Vec::new();
         for topic in &topics {
             cursors.extend(self.open_cursors(topic).await?);
@@ -90,7 +90,7 @@ impl Jobs {
         }
         let (sender, events) = mpsc::channel(1);
         let run = LiveRun {
-            evaluator: Evaluator::new(self, QueryRun::live(plan), slot),
+            evaluator: Evaluator::new(self, caller, QueryRun::live(plan), slot),
             events: sender.clone(),
             rows_left: limit.unwrap_or(u64::MAX),
             skipped: 0,

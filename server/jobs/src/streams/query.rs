@@ -55,7 +55,7 @@ impl Jobs {
         caller: &Caller,
         query: Query,
     ) -> Result<QueryRows, ServiceError> {
-        let slot = self.state.slots.one_off().await?;
+        let slot = self.one_off_slot(caller).await?;
         let Query { plan, order, limit, table, .. } = query;
         let (limit, topics) = (limit.unwrap_or(u64::MAX), topics_in_order(&plan));
         let descending = order.iter().map(|order| *order == Direction::Descending).collect();
@@ -64,7 +64,7 @@ impl Jobs {
         let query = OneOffQuery {
             jobs: self,
             caller,
-            evaluator: Evaluator::new(self, run, slot),
+            evaluator: Evaluator::new(self, caller, run, slot),
             deadline: Instant::now() + QUERY_TIME_MAX,
             is_complete: false,
             positions: Vec::new(),

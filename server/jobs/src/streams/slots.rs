@@ -1,14 +1,18 @@
 //! The limits on the queries that a node runs at once, and their counters.
+//!
+//! One principal can reach each limit. The others then share a reserve above it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use sprawl_core::error::Refused;
+use sprawl_core::fair_share::FairShare;
 use sprawl_core::streams::Plan;
-use sprawl_server_service::ServiceError;
 use sprawl_server_service::monitor::blocking;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use sprawl_server_service::pools::{Ledger, Place, Pool};
+use sprawl_server_service::{Caller, ServiceError};
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use crate::Jobs;
@@ -26,9 +30,9 @@ const COMPILERS_MAX: usize = 2;
 
 #[derive(Debug)]
 pub(super) struct QuerySlots {
-    one_off: Arc<Semaphore>,
-    live: Arc<Semaphore>,
-    stateful_live: Arc<Semaphore>,
+    one_off: Ledger,
+    live: Ledger,
+    stateful_live: Ledger,
     compilers: Arc<Semaphore>,
     started: AtomicU64,
     rejected: AtomicU64,
@@ -37,7 +41,7 @@ pub(super) struct QuerySlots {
 /// The place of one query under the limits. Dropping it frees the place.
 #[derive(Debug)]
 pub(super) struct QuerySlot {
-    _permits: Vec<OwnedSemaphorePermit>,
+    _places: Vec<Place>,
 }
 
 /// The figures of this node's queries.
@@ -53,12 +57,12 @@ pub struct QueryStatistics {
 
 impl Default for QuerySlots {
     fn default() -> Self {
-        let semaphore = |permits| Arc::new(Semaphore::new(permits));
+        let pool = |limit| Ledger::new(FairShare::above(limit));
         Self {
-            one_off: semaphore(QUERIES_MAX),
-            live: semaphore(LIVE_QUERIES_MAX),
-            stateful_live: semaphore(STATEFUL_LIVE_QUERIES_MAX),
-            compilers: semaphore(COMPILERS_MAX),
+            one_off: pool(QUERIES_MAX),
+            live: pool(LIVE_QUERIES_MAX),
+            stateful_live: pool(STATEFUL_LIVE_QUERIES_MAX),
+            compilers: Arc::new(Semaphore::new(COMPILERS_MAX)),
             started: AtomicU64::new(0),
             rejected: AtomicU64::new(0),
         }
@@ -66,21 +70,6 @@ impl Default for QuerySlots {
 }
 
 impl QuerySlots {
-    /// Waits for the turn of a one-off query.
-    pub(super) async fn one_off(&self) -> Result<QuerySlot, ServiceError> {
-        let permit = timeout(QUERY_WAIT_MAX, self.one_off.clone().acquire_owned()).await;
-        let permits = permit.ok().and_then(Result::ok).map(|permit| vec![permit]);
-        self.admit(permits, "too many queries run on this node; retry later")
-    }
-
-    /// Admits a live query.
-    pub(super) fn live(&self, plan: &Plan) -> Result<QuerySlot, ServiceError> {
-        let is_stateful = plan.join.is_some() || plan.aggregation.is_some();
-        let needed = std::iter::once(&self.live).chain(is_stateful.then_some(&self.stateful_live));
-        let permits = needed.map(|slots| slots.clone().try_acquire_owned().ok()).collect();
-        self.admit(permits, "too many live queries run on this node; end one, or create a job")
-    }
-
     /// Runs a compiler on a blocking thread, when it is its turn.
     pub(super) async fn compile<T: Send + 'static>(
         &self,
@@ -93,25 +82,53 @@ impl QuerySlots {
         };
         run_blocking(work).await
     }
-
-    fn admit(
-        &self,
-        permits: Option<Vec<OwnedSemaphorePermit>>,
-        rejection: &'static str,
-    ) -> Result<QuerySlot, ServiceError> {
-        let counter = if permits.is_some() { &self.started } else { &self.rejected };
-        counter.fetch_add(1, Ordering::Relaxed);
-        Ok(QuerySlot { _permits: permits.ok_or(Refused::Overloaded(rejection))? })
-    }
 }
 
 impl Jobs {
+    /// Waits for the turn of a one-off query.
+    pub(super) async fn one_off_slot(&self, caller: &Caller) -> Result<QuerySlot, ServiceError> {
+        let place =
+            timeout(QUERY_WAIT_MAX, self.state.slots.one_off.take(caller.principal())).await;
+        let rejection = "too many queries run on this node, and this client has its fair share; \
+            retry later";
+        self.admit_query(place.map(|place| vec![place]).map_err(|_| Pool::QUERIES), rejection)
+    }
+
+    /// Admits a live query.
+    pub(super) fn live_slot(
+        &self,
+        caller: &Caller,
+        plan: &Plan,
+    ) -> Result<QuerySlot, ServiceError> {
+        let slots = &self.state.slots;
+        let mut needed = vec![(&slots.live, Pool::LIVE_QUERIES)];
+        if plan.join.is_some() || plan.aggregation.is_some() {
+            needed.push((&slots.stateful_live, Pool::LIVE_AGGREGATES));
+        }
+        let places = needed.iter().map(|(all, pool)| all.try_take(caller.principal()).ok_or(*pool));
+        let rejection = "too many live queries run on this node, and this client has its fair \
+            share; end one, or create a job";
+        self.admit_query(places.collect(), rejection)
+    }
+
+    fn admit_query(
+        &self,
+        places: Result<Vec<Place>, Pool>,
+        rejection: &'static str,
+    ) -> Result<QuerySlot, ServiceError> {
+        let slots = &self.state.slots;
+        let counter = if places.is_ok() { &slots.started } else { &slots.rejected };
+        counter.fetch_add(1, Ordering::Relaxed);
+        let places = places.inspect_err(|pool| self.service.count_pool_rejection(*pool));
+        Ok(QuerySlot { _places: places.map_err(|_| Refused::Overloaded(rejection))? })
+    }
+
     /// Returns the figures of this node's queries.
     pub fn query_statistics(&self) -> QueryStatistics {
         let slots = &self.state.slots;
         QueryStatistics {
-            running: (QUERIES_MAX - slots.one_off.available_permits()) as u64,
-            live: (LIVE_QUERIES_MAX - slots.live.available_permits()) as u64,
+            running: slots.one_off.used() as u64,
+            live: slots.live.used() as u64,
             started: slots.started.load(Ordering::Relaxed),
             rejected: slots.rejected.load(Ordering::Relaxed),
         }

@@ -85,6 +85,7 @@ impl Kafka {
         if topics.len() > GROUP_TOPICS_MAX {
             return Err(too_many_topics());
         }
+        self.service.check_subscription_share(caller, &id).await?;
         let request = ControlRequest::ExtendGroup { id: id.clone(), topics: topics.to_vec() };
         self.service.change_metadata(request).await?;
         let view =

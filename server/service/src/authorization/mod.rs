@@ -18,6 +18,7 @@ use sprawl_core::ids::{SubscriptionId, TopicName};
 use crate::audit::{AuditEvent, AuditOutcome};
 use crate::{Caller, Service, ServiceError};
 pub use revocation::AccessWatch;
+pub(crate) use rules::uses_group;
 use rules::{Denial, Rules};
 pub use visibility::Visibility;
 
@@ -82,6 +83,19 @@ impl Service {
     /// Checks a permission against this node's view. A denial is counted and audited.
     pub fn authorize(&self, caller: &Caller, need: Need<'_>) -> Result<(), ServiceError> {
         self.enforce(caller, |rules| rules.check(need))
+    }
+
+    /// Like [`Self::authorize`], for a rule of the schema registry. `remedy` ends the denial.
+    pub(crate) fn authorize_if(
+        &self,
+        caller: &Caller,
+        (action, resource, remedy): (Action, String, &'static str),
+        is_allowed: impl FnOnce(&View, &Permissions) -> bool,
+    ) -> Result<(), ServiceError> {
+        let denial = Denial { action: action.name(), resource, reason: Some(remedy) };
+        self.enforce(caller, |rules| {
+            is_allowed(rules.view, rules.permissions).then_some(()).ok_or(denial)
+        })
     }
 
     /// Returns the counts since the node started.

@@ -152,6 +152,12 @@ impl Rules<'_> {
     }
 }
 
+/// Returns whether the client may consume from a subscription or consumer group.
+pub(crate) fn uses_group(permissions: &Permissions, id: &str) -> bool {
+    private_id::is_owned_by(id, permissions.principal())
+        || permissions.allows_group(Action::Consume, id) && reaches(permissions, id)
+}
+
 /// Returns whether the client may list and describe a subscription or consumer group.
 pub(super) fn sees_group(permissions: &Permissions, id: &str) -> bool {
     permissions.cluster() >= ClusterAccess::Monitor

@@ -208,6 +208,7 @@ impl Service {
         });
         if !view.await.subscriptions.contains_key(id) {
             self.authorize_auto_creation(caller, &topics).await?;
+            self.check_subscription_share(caller, id).await?;
             self.check_start_position(from, &topics).await?;
         }
         let created = self.topics_of_new_subscription(id, &topics);

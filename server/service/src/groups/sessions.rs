@@ -15,7 +15,8 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::members::member_gone;
-use crate::{Service, ServiceError};
+use crate::pools::{Place, Pool};
+use crate::{Caller, Service, ServiceError};
 
 /// The maximum number of members for which a node sends heartbeats.
 const SESSIONS_MAX: usize = 100_000;
@@ -51,6 +52,7 @@ struct SessionState {
     generation: AtomicU64,
     /// Whether a handle was dropped since the last heartbeat.
     was_used: AtomicBool,
+    _place: Option<Place>,
 }
 
 impl Service {
@@ -59,6 +61,7 @@ impl Service {
     /// Fails if the member is gone, or if `id` names a group.
     pub(crate) async fn member_session(
         &self,
+        caller: &Caller,
         id: &SubscriptionId,
     ) -> Result<Option<MemberSession>, ServiceError> {
         if id.split_member().is_none() {
@@ -66,7 +69,8 @@ impl Service {
             return if is_group { Err(GroupError::IsAGroup(id.clone()).into()) } else { Ok(None) };
         }
         self.find_member(id).await?;
-        let (session, is_new) = self.0.members.open(id)?;
+        let claim = || self.claim_place(caller, Pool::GROUP_MEMBERS, SESSIONS_MAX);
+        let (session, is_new) = self.0.members.open(id, claim)?;
         if is_new {
             tokio::spawn(send_heartbeats(self.clone(), session.0.clone()));
         }
@@ -113,13 +117,19 @@ impl MemberSessions {
     }
 
     /// Returns a member's session, and whether it is new and needs a task.
-    fn open(&self, id: &SubscriptionId) -> Result<(MemberSession, bool), Refused> {
+    fn open(
+        &self,
+        id: &SubscriptionId,
+        claim: impl FnOnce() -> Result<Option<Place>, ServiceError>,
+    ) -> Result<(MemberSession, bool), ServiceError> {
         let mut table = self.lock();
         if let Some(state) = table.get(id) {
             return Ok((MemberSession(state.clone()), false));
         }
         if table.len() >= SESSIONS_MAX {
-            return Err(Refused::Overloaded("too many members of consumer groups use this node"));
+            return Err(
+                Refused::Overloaded("too many members of consumer groups use this node").into()
+            );
         }
         let state = Arc::new(SessionState {
             id: id.clone(),
@@ -128,6 +138,7 @@ impl MemberSessions {
             ended: CancellationToken::new(),
             generation: AtomicU64::new(0),
             was_used: AtomicBool::new(false),
+            _place: claim()?,
         });
         table.insert(id.clone(), state.clone());
         Ok((MemberSession(state), true))
@@ -186,10 +197,13 @@ mod tests {
     #[test]
     fn session_outlives_its_last_request_by_one_heartbeat() {
         let sessions = MemberSessions::default();
-        let (request, is_new) = sessions.open(&member()).expect("there is room");
+        let (request, is_new) = sessions.open(&member(), || Ok(None)).expect("there is room");
         let task = request.0.clone();
         assert!(is_new && !sessions.remove_if_idle(&task), "a request is open");
-        assert!(!sessions.open(&member()).expect("there is room").1, "one task per member");
+        assert!(
+            !sessions.open(&member(), || Ok(None)).expect("there is room").1,
+            "one task per member"
+        );
         drop(request);
         assert!(!sessions.remove_if_idle(&task), "the end of a request counts as use");
         assert!(sessions.remove_if_idle(&task) && sessions.lock().is_empty());
@@ -198,7 +212,7 @@ mod tests {
     #[test]
     fn ended_session_is_removed_although_a_request_is_open() {
         let sessions = MemberSessions::default();
-        let (request, _) = sessions.open(&member()).expect("there is room");
+        let (request, _) = sessions.open(&member(), || Ok(None)).expect("there is room");
         assert_eq!(request.generation(), None);
         sessions.record_generation(&member(), Generation(3));
         sessions.record_generation(&member(), Generation(2));

@@ -51,7 +51,7 @@ impl Service {
         let expected_offset = expected_offset.map(Offset::try_from).transpose();
         let expected_offset =
             expected_offset.map_err(|error| ServiceError::invalid("expected_offset", error))?;
-        let source = caller.source;
+        let source = caller.share_key();
         let mut batch =
             AppendBatch { source, messages, writer, expected_offset, leader_epoch: None };
         batch.validate_new().map_err(Refused::Append)?;

@@ -71,6 +71,7 @@ impl Service {
         let delivery = settings.validate()?;
         if !self.view().subscriptions.contains_key(&id) {
             self.authorize_auto_creation(caller, &topics).await?;
+            self.check_subscription_share(caller, &id).await?;
             self.check_start_position(from, &topics).await?;
         }
         let created = self.topics_of_new_subscription(&id, &topics);

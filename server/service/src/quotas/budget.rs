@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use sprawl_core::cluster::access::{AccessName, ClientIdentity, Principal, Quota, QuotaLimits};
+use sprawl_core::cluster::access::{
+    AccessName, ClientIdentity, GrantPattern, Principal, Quota, QuotaLimits,
+};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::ids::TopicName;
@@ -129,7 +131,7 @@ impl Budget {
         if self.quota.is_shared {
             TopicScope::of(&self.quota)
         } else {
-            TopicScope::expand(&self.quota, (!name.contains(['.', '*', '>'])).then_some(name))
+            TopicScope::own(self.quota.topics.iter(), name)
         }
     }
 
@@ -147,18 +149,23 @@ impl Budget {
 }
 
 /// The patterns of a quota, with the principal's level filled in.
-pub(super) struct TopicScope(Vec<TopicPattern>);
+pub(crate) struct TopicScope(Vec<TopicPattern>);
 
 impl TopicScope {
     /// Returns the topics that a quota covers for any principal.
     pub(super) fn of(quota: &Quota) -> Self {
-        Self::expand(quota, Some("*"))
+        Self::expand(quota.topics.iter(), Some("*"))
+    }
+
+    /// Returns the topics that patterns cover for the principal with this name.
+    pub(crate) fn own<'a>(patterns: impl Iterator<Item = &'a GrantPattern>, name: &str) -> Self {
+        Self::expand(patterns, (!name.contains(['.', '*', '>'])).then_some(name))
     }
 
     /// Fills in `level`. A pattern that needs a valid level and gets none matches nothing.
-    fn expand(quota: &Quota, level: Option<&str>) -> Self {
+    fn expand<'a>(patterns: impl Iterator<Item = &'a GrantPattern>, level: Option<&str>) -> Self {
         let level = level.unwrap_or(PRINCIPAL_LEVEL);
-        let patterns = quota.topics.iter().map(|one| one.as_str().replace(PRINCIPAL_LEVEL, level));
+        let patterns = patterns.map(|one| one.as_str().replace(PRINCIPAL_LEVEL, level));
         Self(patterns.filter_map(|pattern| pattern.parse().ok()).collect())
     }
 
@@ -168,7 +175,7 @@ impl TopicScope {
 
     /// Returns each existing topic of the scope once. Visits only the names that start like a
     /// pattern.
-    pub(super) fn topics<'a>(&'a self, view: &'a View) -> impl Iterator<Item = &'a TopicName> {
+    pub(crate) fn topics<'a>(&'a self, view: &'a View) -> impl Iterator<Item = &'a TopicName> {
         self.0.iter().enumerate().flat_map(move |(at, pattern)| {
             let prefix = pattern.as_str().split(['*', '>']).next().unwrap_or_default();
             let first: Option<TopicName> = prefix.trim_end_matches('.').parse().ok();

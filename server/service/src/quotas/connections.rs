@@ -8,6 +8,7 @@ use sprawl_core::cluster::access::{AccessName, ClusterAccess, QUOTAS_MAX};
 
 use super::budget::{Budget, BudgetKey, Limit};
 use super::lock;
+use crate::access::quota::ClientQuota;
 use crate::{Caller, Service, ServiceError};
 
 /// The maximum number of budgets towards which one connection counts. Only a proxy that sends the
@@ -29,22 +30,23 @@ struct Claim {
 }
 
 impl Service {
-    /// Counts a connection towards the caller's quotas, unless it counts already. A front end calls
-    /// this for each request, after authentication.
+    /// Counts a connection towards the caller's fair share and quotas, unless it counts already. A
+    /// front end calls this for each request, after authentication.
     ///
     /// A cluster admin's request that `is_management` is exempt, so that a quota can always be
     /// lifted. While authentication is off, every client is a cluster admin.
     pub fn claim_connection(
         &self,
         caller: &Caller,
-        claims: &ConnectionClaims,
+        quota: &ClientQuota,
         is_management: bool,
     ) -> Result<(), ServiceError> {
+        quota.assign(caller, || self.claim_connection_place(caller))?;
         let mut budgets = self.budgets(caller, &[Limit::Connections]);
         if budgets.is_empty() {
             return Ok(());
         }
-        let mut claims = lock(&claims.0);
+        let mut claims = lock(&quota.claims.0);
         if claims.len() + budgets.len() > CLAIMS_MAX {
             let needed: BTreeSet<_> = budgets.iter().map(Budget::key).collect();
             claims.retain(|key, _| needed.contains(key));

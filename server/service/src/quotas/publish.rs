@@ -129,6 +129,20 @@ impl Service {
         Ok(merged.collect())
     }
 
+    /// Returns the topics that the writes would create, if those exceed the caller's fair share.
+    fn topics_over_share(
+        &self,
+        caller: &Caller,
+        writes: &[Write],
+    ) -> BTreeMap<TopicName, ServiceError> {
+        let view = self.view();
+        let names = writes.iter().filter(|write| write.may_create).map(|write| &write.topic);
+        let new =
+            names.filter(|name| !view.topics.contains_key(*name) && self.creates_implicitly(name));
+        let error = self.check_topic_share(caller, new.clone().count()).err();
+        new.filter_map(|name| Some((name.clone(), error.clone()?))).collect()
+    }
+
     /// Decides on each topic against the budgets from before the request, then charges the writes
     /// to the admitted topics.
     fn charge_each_topic(
@@ -137,11 +151,16 @@ impl Service {
         writes: impl Iterator<Item = Write>,
     ) -> WriteCharge {
         let budgets = self.budgets(caller, &WRITE_LIMITS);
-        if budgets.is_empty() {
+        let is_scarce = self.are_topics_scarce(caller, writes.size_hint().0);
+        if budgets.is_empty() && !is_scarce {
             return WriteCharge::default();
         }
         let mut charge = WriteCharge { writes: writes.collect(), ..WriteCharge::default() };
-        let topics = sum_by_topic(&charge.writes);
+        let mut topics = sum_by_topic(&charge.writes);
+        if is_scarce {
+            charge.rejected = self.topics_over_share(caller, &topics);
+            topics.retain(|write| !charge.rejected.contains_key(&write.topic));
+        }
         let (mut usage, view, now) = self.lock_usage();
         if budgets.iter().any(|budget| budget.limit(Limit::StoredBytes).is_some()) {
             self.start_measuring(&mut usage.storage);

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 /// Time for which a session is kept after its connection closes.
 const SESSION_TTL: Duration = Duration::from_secs(300);
 /// Maximum number of sessions.
-const SESSIONS_MAX: usize = 10_000;
+pub(super) const SESSIONS_MAX: usize = 10_000;
 /// Maximum number of ack tokens in all sessions together.
 const TOKENS_MAX: usize = 1_000_000;
 

@@ -1,10 +1,21 @@
-//! The usage of quotas.
+//! The usage of quotas and shared pools.
+
+use std::collections::BTreeMap;
 
 use sprawl_server_service::quotas::definitions::QuotaInfo;
 
 use super::writer::{Counter, Gauge, MetricWriter};
 
 impl MetricWriter {
+    pub(super) fn pools(&mut self, rejections: &BTreeMap<&'static str, u64>) {
+        if rejections.is_empty() {
+            return;
+        }
+        let (name, help) = ("sprawl_pool_rejections", "Requests beyond a principal's fair share");
+        let samples = rejections.iter().map(|(pool, count)| ([("pool", *pool)], Counter(*count)));
+        self.declared((name, help), samples);
+    }
+
     pub(super) fn quotas(&mut self, quotas: &[QuotaInfo]) {
         if quotas.is_empty() {
             return;
