@@ -7,12 +7,14 @@ use super::stored::Fixture;
 use super::{fixtures, lock_fixture_ports};
 use crate::http::request;
 use crate::process::eventually;
+use crate::security::request_as;
 
 /// A request, and the part of its response that must not change.
 #[derive(Deserialize)]
 struct Exchange {
     method: String,
     path: String,
+    token: Option<String>,
     body: Option<Value>,
     status: u16,
     response: Option<Value>,
@@ -36,7 +38,10 @@ fn replay(address: &str, exchange: &Exchange) {
     let Exchange { method, path, status, response, .. } = exchange;
     let body = exchange.body.as_ref().map(Value::to_string).unwrap_or_default();
     eventually(&format!("{method} {path} returns {status} {response:?}"), || {
-        let reply = request(address, method, path, &body);
+        let reply = match &exchange.token {
+            Some(token) => request_as(address, token, method, path, &body),
+            None => request(address, method, path, &body),
+        };
         let is_expected = reply.status == *status
             && response.as_ref().is_none_or(|response| includes(&reply.json(), response));
         let may_repeat = method == "GET" || reply.status == 503;
