@@ -42,6 +42,7 @@ const SERDE: &[(&str, Option<&str>)] = &[
     ("core/src/cluster/metadata/owners.rs", None),
     ("core/src/cluster/access/quota.rs", None),
     ("core/src/cluster/access/role.rs", None),
+    ("core/src/cluster/access/rotation.rs", None),
     ("core/src/cluster/bootstrap.rs", None),
     ("core/src/cluster/dht.rs", Some("Route")),
     ("core/src/cluster/gossip/datagram.rs", None),

@@ -272,7 +272,7 @@ pub(in crate::api) async fn update_token(
 #[utoipa::path(
     post, path = "/auth/tokens/{id}/rotate", tag = "auth",
     params(("id" = String, Path, description = "Token id, or the name of an API token")),
-    request_body = Option<TokenRotation>,
+    request_body = TokenRotation,
     responses(
         (status = 200, description = "The token with its new secret", body = TokenInfo),
         (status = 404, description = "The token does not exist", body = ProblemDocument),

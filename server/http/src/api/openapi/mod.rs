@@ -37,7 +37,7 @@ use binary::BinaryBatches;
 /// The schema name of a problem document.
 const PROBLEM: &str = "ProblemDocument";
 /// The schema names of the request bodies that may be omitted.
-const OPTIONAL_BODIES: [&str; 3] = ["Redrive", "MergeOptions", "ResumeOptions"];
+const OPTIONAL_BODIES: [&str; 4] = ["TokenRotation", "Redrive", "MergeOptions", "ResumeOptions"];
 
 /// The OpenAPI definition. It must list the same endpoints as the router.
 #[derive(OpenApi)]
