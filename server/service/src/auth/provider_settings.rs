@@ -64,6 +64,17 @@ impl OidcProvider {
         self.name.as_ref().map(|name| format!("@{name}/"))
     }
 
+    /// Returns the first provider with the name or the issuer of an earlier one. Each token, and
+    /// each principal, must belong to only one provider.
+    #[must_use]
+    pub fn first_duplicate(providers: &[Self]) -> Option<&Self> {
+        providers.iter().enumerate().find_map(|(at, one)| {
+            let is_same =
+                |other: &Self| other.name == one.name || other.has_issuer(&one.settings.issuer);
+            providers[..at].iter().any(is_same).then_some(one)
+        })
+    }
+
     /// Returns whether a token's `iss` claim names this provider.
     #[must_use]
     pub fn has_issuer(&self, claim: &str) -> bool {

@@ -43,7 +43,9 @@ impl OidcVerifier {
     ///
     /// Fails if a URL or a CA file is unusable, or if two providers share a name or an issuer.
     pub fn start_all(providers: Vec<OidcProvider>) -> Result<Self, StartError> {
-        check_distinct(&providers)?;
+        if let Some(duplicate) = OidcProvider::first_duplicate(&providers) {
+            return Err(StartError::Duplicate(duplicate.settings.issuer.clone()));
+        }
         let prefixes = providers.iter().filter_map(OidcProvider::prefix).collect();
         let issuers = providers.into_iter().map(Issuer::start).collect::<Result<_, _>>()?;
         Ok(Self { issuers, prefixes, verifications: ProviderMonitor::new("oidc") })
@@ -91,17 +93,6 @@ impl std::fmt::Debug for OidcVerifier {
         let providers: Vec<_> = self.issuers.iter().map(|issuer| &issuer.provider).collect();
         f.debug_struct("OidcVerifier").field("providers", &providers).finish_non_exhaustive()
     }
-}
-
-/// Checks that each token, and each principal, belongs to only one provider.
-pub(crate) fn check_distinct(providers: &[OidcProvider]) -> Result<(), StartError> {
-    for (at, one) in providers.iter().enumerate() {
-        let issuer = &one.settings.issuer;
-        if providers[..at].iter().any(|other| other.name == one.name || other.has_issuer(issuer)) {
-            return Err(StartError::Duplicate(issuer.clone()));
-        }
-    }
-    Ok(())
 }
 
 fn rejected(why: &'static str) -> VerifyError {

@@ -9,7 +9,6 @@ use crate::auth::provider_settings::{KeySource, OidcProvider, OidcSettings, is_l
 use crate::config::options::{OptionSpec, ValueKind};
 use crate::config::security::security_option;
 use crate::config::{ConfigError, RawOptions, Source, boolean, path};
-use crate::providers::oidc::check_distinct;
 
 /// The maximum length of a provider's name in bytes.
 const NAME_BYTES_MAX: usize = 32;
@@ -131,7 +130,10 @@ pub(super) fn providers(raw: &RawOptions) -> Result<Vec<OidcProvider>, ConfigErr
     for (number, item) in (1..).zip(items.split_terminator(',')) {
         all.push(named_provider(item).map_err(|error| invalid(format!("item {number}: {error}")))?);
     }
-    check_distinct(&all).map_err(|error| invalid(error.to_string()))?;
+    if let Some(duplicate) = OidcProvider::first_duplicate(&all) {
+        let issuer = &duplicate.settings.issuer;
+        return Err(invalid(format!("{issuer} has the name or the issuer of another provider")));
+    }
     Ok(all)
 }
 
