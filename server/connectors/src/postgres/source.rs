@@ -255,6 +255,8 @@ impl Connector for PostgresSource {
             let result = self.read_batch(checkpoint).await;
             // A change of the table that stops the source may also stop the application's writes.
             if matches!(result, Err(ConnectorError::Fatal { .. })) && !checkpoint.is_empty() {
+                // An unreadable checkpoint is fatal even if the database is unreachable.
+                Checkpoint::decode(checkpoint)?;
                 self.protect_database().await?;
             }
             result
