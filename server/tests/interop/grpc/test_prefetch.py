@@ -4,7 +4,18 @@ import signal
 import subprocess
 import sys
 
-from calls import EARLIEST, Client, Code, GrpcNode, fails, numbered, payloads, seconds, subscribe, tokens
+from calls import (
+    EARLIEST,
+    Client,
+    Code,
+    GrpcNode,
+    fails,
+    numbered,
+    payloads,
+    seconds,
+    subscribe,
+    tokens,
+)
 from nodes import wait_for
 from sprawl.v1.consumer_pb2 import SubscribeRequest
 
