@@ -1,4 +1,5 @@
 import { setTimeout as sleep } from "node:timers/promises";
+import { types } from "node:util";
 
 import { decodePull } from "./codec.js";
 import { ClosedError, CloseError } from "./errors.js";
@@ -165,6 +166,10 @@ export class Consumer implements AsyncIterable<Message> {
    * that the handler does not settle is acked if it returns, and nacked with a delay if it throws.
    */
   async run(handler: (message: Message) => unknown): Promise<void> {
+    // Every message would be dead-lettered, or acked although no code has seen it.
+    if (typeof handler !== "function" || types.isGeneratorFunction(handler)) {
+      throw new TypeError("the handler must be a function, and not a generator");
+    }
     const isFree = (lease: Lease) => !this.#busyKeys.has(handlerKey(lease));
     let active = 0;
     const start = (lease: Lease) => {

@@ -41,6 +41,13 @@ export async function within(ms: number, work: Promise<unknown>): Promise<boolea
   }
 }
 
+/** Wraps any thrown value. It takes only an object's `message`: other fields may be secret. */
 export function toError(thrown: unknown): Error {
-  return thrown instanceof Error ? thrown : new Error(String(thrown));
+  if (thrown instanceof Error) return thrown;
+  try {
+    const { message } = Object(thrown) as { message?: unknown };
+    return new Error(typeof message === "string" ? message : String(thrown));
+  } catch {
+    return new Error("a value without a text form was thrown");
+  }
 }

@@ -182,7 +182,7 @@ export class Transport {
     this.checkOpen();
     const isTls = node.protocol === "https:";
     const isBatch = Buffer.isBuffer(call.body);
-    const body = isBatch ? (call.body as Buffer) : call.body && JSON.stringify(call.body);
+    const body = isBatch ? (call.body as Buffer) : call.body && JSON.stringify(call.body, finite);
     const request = (isTls ? https : http).request(node, {
       method: call.method,
       path: node.pathname.replace(/\/+$/, "") + call.path,
@@ -197,6 +197,17 @@ export class Transport {
     });
     return complete(request, body, node, call.timeoutMs ?? this.requestTimeoutMs);
   }
+}
+
+const UNLIMITED_IF_NULL = new Set(["retention", "retention_bytes", "ttl", "max_message_bytes"]);
+
+/** Rejects NaN and Infinity. JSON would turn them into null, which resets a setting. */
+function finite(name: string, value: unknown): unknown {
+  if (value === Infinity && UNLIMITED_IF_NULL.has(name)) return null;
+  if (typeof value === "number" && !Number.isFinite(value)) {
+    throw new RangeError(`${name} must be a finite number`);
+  }
+  return value;
 }
 
 /** Sends the body and collects the response, noting whether the connection was established. */

@@ -77,3 +77,10 @@ test("a failed token provider is retried, and its token is shared", async (t) =>
     "Bearer first,Bearer first",
   );
 });
+
+test("Infinity removes a topic's limit, and NaN does not", async (t) => {
+  const { client, requests } = await mockNode(t, () => ({ body: {} }));
+  await assert.rejects(client.updateTopic("t", { retention: NaN }), RangeError);
+  await client.updateTopic("t", { retention: Infinity });
+  assert.deepEqual([requests.length, requests[0].json], [1, { retention: null }]);
+});

@@ -209,3 +209,32 @@ test("an updated backoff replaces the default delay", async (t) => {
   assert.deepEqual(sent("g")[0].json, { backoff: ["1000ms"] });
   assert.deepEqual(sent("nack")[0].json, { tokens: ["t0"] });
 });
+
+test("run rejects an unusable handler before it pulls", async (t) => {
+  const { consumer, sent } = await open(t, [pulled(range(1))]);
+  for (const handler of [undefined, { eachMessage() {} }, function* () {}, async function* () {}]) {
+    await assert.rejects(consumer.run(handler), TypeError);
+  }
+  await consumer.close();
+  assert.deepEqual(sent("messages"), []);
+});
+
+test("run survives and reports thrown values that are not errors", async (t) => {
+  const thrown = [Object.create(null), { message: "no database", password: "secret" }, null];
+  const { consumer, errors } = await open(t, [pulled(range(3))]);
+  await consumer.run(({ offset }) => {
+    if (offset === 2) consumer.close();
+    throw thrown[offset];
+  });
+  const texts = errors.map(({ message }) => message);
+  assert.deepEqual(texts, ["a value without a text form was thrown", "no database", "null"]);
+});
+
+test("NaN and Infinity do not reset a setting", async (t) => {
+  const { consumer, requests } = await open(t, []);
+  for (const maxDeliver of [NaN, Infinity]) {
+    await assert.rejects(consumer.update({ maxDeliver }), /max_deliver must be a finite number/);
+  }
+  await consumer.close();
+  assert.ok(requests.every(({ method }) => method !== "PATCH"));
+});

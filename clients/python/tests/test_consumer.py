@@ -241,3 +241,41 @@ def test_retry_delays_grow_and_repeated_failures_pause_until_a_success():
     assert (retries.on_failure(10_000, 50), retries.resume_at) == (300, 52)
     retries.on_success()
     assert retries.resume_at == 0
+
+
+async def coroutine(_message):
+    pass
+
+
+async def missing_await(message):
+    return coroutine(message)
+
+
+def generator(message):
+    yield message
+
+
+@pytest.mark.parametrize("concurrency", [1, 3])
+@pytest.mark.parametrize("handler", [coroutine, generator, None])
+def test_unusable_handler_ends_run_and_costs_no_message(node, client, handler, concurrency):
+    node.deliver(*messages("ab"))
+    consumer = client.subscribe("s", "t", ConsumerOptions(concurrency=concurrency))
+    with consumer, pytest.raises(TypeError, match="the handler"):
+        consumer.run(handler)
+    assert node.seen("ack") == node.seen("nack") == []
+    assert sorted(node.tokens("release")) == (["t0", "t1"] if handler else [])
+
+
+@pytest.mark.parametrize("concurrency", [1, 3])
+@pytest.mark.parametrize("handler", [repr, missing_await, None])
+def test_unusable_handler_ends_async_run_and_costs_no_message(node, handler, concurrency):
+    async def main():
+        async with AsyncClient(node.url) as client:
+            consumer = await client.subscribe("s", "t", ConsumerOptions(concurrency=concurrency))
+            await consumer.run(handler)
+
+    node.deliver(*messages("ab"))
+    with pytest.raises(TypeError, match="the handler"):
+        asyncio.run(main())
+    assert node.seen("ack") == node.seen("nack") == []
+    assert sorted(node.tokens("release")) == (["t0", "t1"] if handler else [])

@@ -4,11 +4,13 @@ import asyncio
 import contextlib
 import contextvars
 import functools
+import inspect
 import threading
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from types import AsyncGeneratorType, CoroutineType, GeneratorType
 
 from ._errors import ClosedError
 from ._inbox import Inbox
@@ -19,6 +21,24 @@ from ._pacing import Retries
 
 #: Coroutines let other tasks run at least once in this many messages.
 CALLS_PER_YIELD = 256
+
+
+class UnusableHandlerError(TypeError):
+    """A handler that fails for every message, so `run` ends instead of using up their attempts."""
+
+
+def check_callable(handler: object) -> None:
+    if not callable(handler):
+        raise UnusableHandlerError(f"the handler must be callable; got {type(handler).__name__}")
+
+
+def check_has_run(result: object) -> None:
+    """Rejects the result of a call that has not run the function's body."""
+    if isinstance(result, CoroutineType):
+        result.close()
+        raise UnusableHandlerError("the handler returned a coroutine; await it in an AsyncConsumer")
+    if isinstance(result, (GeneratorType, AsyncGeneratorType)):
+        raise UnusableHandlerError("the handler must not be a generator")
 
 
 @dataclass
@@ -39,11 +59,12 @@ class Dispatcher:
         self._busy_keys: set[tuple[str, bytes | None]] = set()
 
     def run(self, handler: Callable[[Message], object]) -> None:
+        check_callable(handler)
         run, changed = Run(), self._inbox.changed
 
         def handle(message: Message) -> None:
             with self._handling(run, message, threading.current_thread()):
-                handler(message)
+                check_has_run(handler(message))
 
         def take() -> Message | None:
             with changed:
@@ -67,12 +88,15 @@ class Dispatcher:
             pool.shutdown(wait=False)
 
     async def run_async(self, handler: Callable[[Message], Awaitable[object]]) -> None:
+        check_callable(handler)
         run, count = Run(), 0
         tasks: set[asyncio.Task[None]] = set()
 
         async def handle(message: Message) -> None:
             with self._handling(run, message, asyncio.current_task()):
-                await handler(message)
+                if not inspect.isawaitable(result := handler(message)):
+                    raise UnusableHandlerError("the handler of an AsyncConsumer must be async")
+                check_has_run(await result)
 
         try:
             while message := await self._take_async(run):
@@ -133,6 +157,8 @@ class Dispatcher:
                 self._inbox.handlers[message] = owner
             yield
             settlement = ACK
+        except UnusableHandlerError as error:
+            settlement, run.interruption = RELEASE, error
         except Exception:  # noqa: BLE001 - a failed handler affects only its message.
             log.exception("the handler failed for %r, attempt %d", message, message.attempt)
         except BaseException as error:
