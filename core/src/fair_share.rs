@@ -24,6 +24,11 @@ impl FairShare {
         Self { open: limit - limit.div_ceil(16), capacity: limit }
     }
 
+    /// Creates a pool whose reserve lies between `open` and `capacity`.
+    pub(crate) const fn between(open: usize, capacity: usize) -> Self {
+        Self { open, capacity }
+    }
+
     /// Returns the size of the open part.
     #[must_use]
     pub const fn open(self) -> usize {

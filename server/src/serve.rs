@@ -63,7 +63,7 @@ pub struct ProtocolListeners {
 }
 
 /// The slots under one connection limit.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct ConnectionSlots {
     free: Arc<Semaphore>,
     count: usize,
@@ -146,7 +146,7 @@ pub async fn serve_protocols(
         let router = api::health_router(state.clone(), origins.clone());
         let (ping_interval, stopping) = (PING_INTERVAL, CancellationToken::new());
         let ctx = ConnectionContext { router, limits, ping_interval, stopping };
-        let slots = Arc::new(Semaphore::new(HEALTH_CONNECTIONS_MAX));
+        let slots = ConnectionSlots::new(HEALTH_CONNECTIONS_MAX);
         tokio::spawn(accept_loop(listener, slots, service.clone(), ctx, spawn_plain));
     }
     let slots = ConnectionSlots::new(limits.connections_max);
@@ -240,7 +240,7 @@ impl Acceptor<'_> {
         let spawn = spawn_plain;
         let (limits, stopping) = (*self.service.limits(), self.shutdown.clone());
         let ctx = ConnectionContext { router, limits, ping_interval, stopping };
-        accept_loop(listener, slots.free.clone(), self.service.clone(), ctx, spawn).await
+        accept_loop(listener, slots.clone(), self.service.clone(), ctx, spawn).await
     }
 
     /// Hands each connection to `front_end`, with TLS if it is configured.
@@ -253,7 +253,7 @@ impl Acceptor<'_> {
         let spawn = |socket, permit, front_end| {
             front_ends::open(front_end, socket, permit, self.service.clone(), self.security);
         };
-        accept_loop(listener, slots.free.clone(), self.service.clone(), front_end, spawn).await
+        accept_loop(listener, slots.clone(), self.service.clone(), front_end, spawn).await
     }
 }
 
@@ -266,16 +266,18 @@ async fn if_on(accepting: Option<impl Future<Output = Infallible>>) -> Infallibl
 /// Accepts connections and spawns a task for each, until the future is dropped.
 async fn accept_loop<C: Clone>(
     listener: TcpListener,
-    slots: Arc<Semaphore>,
+    slots: ConnectionSlots,
     service: Service,
     ctx: C,
     spawn: impl Fn(TcpStream, ConnectionPermit, C),
 ) -> Infallible {
     loop {
-        match accept(&listener, &slots).await {
+        match accept(&listener, &slots.free).await {
             Ok((stream, address, slot)) => {
-                let permit = service.connect(address.ip(), slot);
-                spawn(stream, permit, ctx.clone());
+                let others = slots.count - slots.free.available_permits() - 1;
+                if service.admit_connection(address.ip(), others, slots.count) {
+                    spawn(stream, service.connect(address.ip(), slot), ctx.clone());
+                }
             }
             Err(error) => {
                 tracing::warn!(%error, "failed to accept a connection");

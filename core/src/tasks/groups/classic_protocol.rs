@@ -227,7 +227,7 @@ impl MemberAssignment {
         assignments.iter().map(|(member, one)| member.len() + one.bytes()).sum()
     }
 
-    fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         let topics = self.partitions.iter();
         let topics = topics.map(|(name, all)| name.as_str().len() + (all.len() + 2) * NUMBER_BYTES);
         self.data.len() + 3 * NUMBER_BYTES + topics.sum::<usize>()

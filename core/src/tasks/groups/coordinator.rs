@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::classic::ClassicGroups;
 use super::group::Group;
+use super::offsets::Offsets;
 use super::protocol::{GroupAction, GroupReply, GroupRequest};
 use super::rows::{GroupRow, Row};
 use super::state::Groups;
@@ -13,7 +14,7 @@ use crate::broker::event::Freshness;
 use crate::error::Refused;
 use crate::ids::{ChangeIndex, SubscriptionId};
 use crate::state_machine::InvariantViolation;
-use crate::tasks::runtime::{CallId, Task, TaskContext, TaskEvent};
+use crate::tasks::runtime::{CallId, Holder, Task, TaskContext, TaskEvent};
 use crate::time::Time;
 use crate::wire;
 
@@ -42,6 +43,7 @@ struct LoadedGroups {
 impl Task for Coordinator {
     fn handle(&mut self, event: TaskEvent<'_>, ctx: &mut TaskContext<'_>) {
         if matches!(event, TaskEvent::Loaded) {
+            ctx.divide_table(holder_of);
             self.loaded = Some(LoadedGroups::read(ctx));
         }
         let is_ready = |loaded: &mut LoadedGroups| {
@@ -97,6 +99,14 @@ impl LoadedGroups {
         }
         Self { by_id, classic, view, deadline: ctx.now.since_start + VIEW_WAIT }
     }
+}
+
+/// Returns the namespace of the group to which a row belongs.
+fn holder_of(key: &[u8]) -> Option<Holder> {
+    if let Some(group) = Offsets::group_of(key) {
+        return Some(Holder::namespace(group.as_str().as_bytes()));
+    }
+    ClassicGroups::group_of(key).or_else(|| Row::group_of(key)).map(Holder::namespace)
 }
 
 fn on_call(groups: &mut Groups, call: CallId, request: &[u8], ctx: &mut TaskContext<'_>) {

@@ -12,6 +12,7 @@ use crate::cluster::group::{SESSION_TIMEOUT_MAX, SESSION_TIMEOUT_MIN};
 use crate::cluster::metadata::View;
 use crate::error::{GroupError, Refused};
 use crate::ids::{ChangeIndex, Generation, MemberId, SubscriptionId};
+use crate::level::OWNERS_LEVEL;
 use crate::tasks::runtime::{CallId, TaskContext};
 use crate::zoo::{Bug, planted};
 
@@ -131,7 +132,7 @@ impl Groups {
             return Ok(Some(GroupError::TooManyMembers(MEMBERS_MAX)));
         }
         ctx.check_writable()?;
-        if ctx.is_table_full() {
+        if !ctx.has_room_for(id.as_str(), 1) {
             return Err(Refused::Overloaded("the group coordinator has too many members"));
         }
         let timeout =
@@ -141,7 +142,9 @@ impl Groups {
         let group = self.by_id.entry(id.clone()).or_insert_with(new_group);
         group.add(member, instance, timeout, replaces);
         if let Some(replaced) = replaces {
-            self.sessions.end((id.clone(), replaced), Handoff::Release);
+            let handoff =
+                if ctx.view.level >= OWNERS_LEVEL { Handoff::Replace } else { Handoff::Release };
+            self.sessions.end((id.clone(), replaced), handoff);
         }
         self.sessions.begin((id.clone(), member), timeout, ctx.now.since_start);
         self.rebalance(id, ctx);

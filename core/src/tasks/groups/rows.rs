@@ -46,6 +46,11 @@ pub(super) struct MemberRow {
 }
 
 impl Row {
+    /// Returns the group's name in a key.
+    pub(super) fn group_of(key: &[u8]) -> Option<&[u8]> {
+        key.split(|&byte| byte == SEPARATOR).next()
+    }
+
     pub(super) fn decode(key: &[u8], value: &[u8]) -> Option<Self> {
         let mut parts = key.splitn(2, |&byte| byte == SEPARATOR);
         let group = std::str::from_utf8(parts.next()?).ok()?.parse().ok()?;

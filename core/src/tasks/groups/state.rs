@@ -134,7 +134,7 @@ impl Groups {
         let is_unconfirmed = self.unconfirmed.remove(id);
         let Some(group) = self.by_id.get_mut(id) else { return };
         if let Some(mut partitions) = partitions_of(group, ctx.view) {
-            if ctx.is_table_full() && !group.members.is_empty() {
+            if !ctx.has_room_for(id.as_str(), 1) && !group.members.is_empty() {
                 partitions.retain(|partition| group.owners.contains_key(partition));
                 self.starved.insert(id.clone());
             }
@@ -152,8 +152,9 @@ impl Groups {
             self.transfers.on_rebalanced(&group, &BTreeSet::new());
             group.delete(ctx);
         }
-        if !ctx.is_table_full() {
-            self.outdated.extend(std::mem::take(&mut self.starved));
+        let has_room = |id: &SubscriptionId| ctx.has_room_for(id.as_str(), 1);
+        if has_room(id) {
+            self.outdated.extend(self.starved.extract_if(.., has_room));
         }
     }
 

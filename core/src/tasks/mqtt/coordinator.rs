@@ -33,6 +33,7 @@ impl Task for SessionCoordinator {
     fn handle(&mut self, event: TaskEvent<'_>, ctx: &mut TaskContext<'_>) {
         match event {
             TaskEvent::Loaded => {
+                ctx.divide_table(rows::holder_of);
                 self.sessions.load(ctx);
                 self.retained.load(ctx);
                 self.on_view(ctx);

@@ -15,6 +15,7 @@ mod retained;
 mod rows;
 mod session;
 mod sessions;
+mod shares;
 mod sources;
 mod subscription;
 mod trie;

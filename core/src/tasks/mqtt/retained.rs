@@ -8,19 +8,22 @@ use std::time::Duration;
 
 use super::reply::{RetainedMessage, RetainedPage, SessionError, SessionReply};
 use super::request::{CALL_WAIT, PAGE_ITEMS_MAX, ReadRetained};
-use super::rows::{self, STEP_WRITES_MAX};
+use super::rows::{self, RESERVE_TABLE_BYTES_MAX, STEP_WRITES_MAX};
 use super::sources;
+use crate::fair_share::FairShare;
 use crate::ids::IdHash;
 use crate::mqtt_topic::MqttTopic;
 use crate::tasks::runtime::{CallId, TaskContext, row_bytes};
 use crate::time::{Time, WallTime};
 use crate::wire;
 
-/// The maximum size of all retained messages in bytes. Further ones are dropped and counted.
+/// The maximum size of retained messages in bytes, apart from a reserve for the Sprawl topics that
+/// hold few. Further ones are dropped and counted.
 pub const RETAINED_BYTES_MAX: usize = 48 << 20;
 /// The maximum size of one retained message in bytes.
 pub const RETAINED_MESSAGE_BYTES_MAX: usize = 1_536 << 10;
 
+const BYTES: FairShare = FairShare::between(RETAINED_BYTES_MAX, RESERVE_TABLE_BYTES_MAX);
 /// The size from which a page takes no further topics.
 const PAGE_BYTES_MAX: usize = 1 << 20;
 /// The number of rows after which a page ends, however few of them match.
@@ -66,14 +69,16 @@ impl Retained {
         if rows::read(&key, ctx).is_some_and(is_newer) {
             return;
         }
-        self.remove(&key, ctx);
         if new.message.payload.is_empty() {
-            return;
+            return self.remove(&key, ctx);
         }
         let value = wire::encode(new);
-        if value.len() > RETAINED_MESSAGE_BYTES_MAX
-            || self.bytes + row_bytes(&key, &value) > RETAINED_BYTES_MAX
-        {
+        // Only growth needs room, so a topic keeps its values while others use the reserve.
+        let old = ctx.get(&key).map_or(0, |old| row_bytes(&key, old));
+        let held = || rows::holder_of(&key).map_or(0, |topic| ctx.held_bytes(topic));
+        let fits = BYTES.admits(self.bytes, row_bytes(&key, &value).saturating_sub(old), held);
+        self.remove(&key, ctx);
+        if value.len() > RETAINED_MESSAGE_BYTES_MAX || !fits {
             return rows::count(|all| &mut all.retained_dropped, 1, ctx);
         }
         self.on_stored(&key, &value, new.expires_at);

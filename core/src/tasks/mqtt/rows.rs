@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::reply::SessionCounters;
-use crate::tasks::runtime::TaskContext;
+use crate::tasks::runtime::{Holder, TaskContext};
 use crate::wire;
 
 /// The prefix of a session's row, which the client id follows.
@@ -32,6 +32,10 @@ pub(super) const OFFLINE_TABLE_BYTES_MAX: usize = 32 << 20;
 pub(super) const GROWTH_TABLE_BYTES_MAX: usize = 44 << 20;
 /// The table size from which nothing is queued. A full table would stop the inputs.
 pub(super) const ONLINE_TABLE_BYTES_MAX: usize = 52 << 20;
+/// The table size from which a known client may not set a will.
+pub(super) const WILL_TABLE_BYTES_MAX: usize = 53 << 20;
+/// The end of the reserve, in which those who hold little may exceed the other limits.
+pub(super) const RESERVE_TABLE_BYTES_MAX: usize = 55 << 20;
 
 /// The identity of a session: the epoch of the connection that created it.
 pub(super) type SessionId = u64;
@@ -62,6 +66,15 @@ impl Part {
 /// The prefix of all rows that belong to a session.
 pub(super) fn parts_prefix(session: SessionId) -> Vec<u8> {
     [SESSION_PART, &session.to_be_bytes()].concat()
+}
+
+/// Returns the session of a part, or the Sprawl topic of a retained message.
+pub(super) fn holder_of(key: &[u8]) -> Option<Holder> {
+    let number = match key.strip_prefix(SESSION_PART) {
+        Some(rest) => rest.first_chunk(),
+        None => key.strip_prefix(RETAINED)?.last_chunk(),
+    };
+    Some(Holder::numbered(u64::from_be_bytes(*number?)))
 }
 
 pub(super) fn read<T: DeserializeOwned>(key: &[u8], ctx: &TaskContext<'_>) -> Option<T> {

@@ -58,6 +58,8 @@ pub(super) struct Session {
     /// The grant for which a will that is due waits.
     pub(super) will_pause: Option<Box<Suspension>>,
     pub(super) expires_at: Option<Time>,
+    /// The size at which the session counts in its owner's share.
+    pub(super) counted_bytes: usize,
 }
 
 impl Session {
@@ -84,6 +86,7 @@ impl Session {
             will_at: None,
             will_pause: None,
             expires_at: None,
+            counted_bytes: 0,
             row,
         };
         for subscription in ctx.scan(&stored).filter_map(|(_, value)| wire::decode(value).ok()) {

@@ -12,9 +12,10 @@ use super::request::{
 };
 use super::rows::{
     self, GROWTH_TABLE_BYTES_MAX, OFFLINE_TABLE_BYTES_MAX, ONLINE_TABLE_BYTES_MAX, STEP_WRITES_MAX,
-    SessionId,
+    SessionId, WILL_TABLE_BYTES_MAX,
 };
 use super::session::{Session, SessionRow, SubscriptionIndex};
+use super::shares::Shares;
 use super::watchers::Watchers;
 use crate::cluster::access::Owner;
 use crate::cluster::metadata::View;
@@ -45,6 +46,7 @@ pub(super) struct Sessions {
     ended: BTreeSet<SessionId>,
     fanout: Option<Fanout>,
     watchers: Watchers,
+    shares: Shares,
     /// The revision of the access policy in the latest view.
     policy: ChangeIndex,
 }
@@ -61,6 +63,7 @@ impl Sessions {
             self.by_client.insert(client.clone(), row.id);
             let mut session = Session::load(client, row, &mut self.index, ctx);
             session.queue.forget_if_planted(ctx);
+            self.shares.count(&mut session, ctx);
             self.insert(Box::new(session));
         }
         let owners = ctx.scan(rows::SESSION_PART).filter_map(|(key, _)| {
@@ -94,6 +97,7 @@ impl Sessions {
         let mut session =
             resumed.unwrap_or_else(|| Box::new(Session::create(connect, epoch.0, ctx)));
         let connected = session.attach(connect, owner, epoch, ctx);
+        self.shares.count(&mut session, ctx);
         self.watchers.on_opened(connect.connection);
         self.by_client.insert(connect.client.clone(), session.row.id);
         self.insert(session);
@@ -106,7 +110,10 @@ impl Sessions {
         ctx: &mut TaskContext<'_>,
     ) -> Result<Updated, SessionError> {
         let session = self.by_client.get(&update.client).and_then(|id| self.by_id.get_mut(id));
-        session.ok_or(SessionError::Fenced)?.update(update, &mut self.index, ctx)
+        let session = session.ok_or(SessionError::Fenced)?;
+        let result = session.update(update, &self.shares, &mut self.index, ctx);
+        self.shares.count(session, ctx);
+        result
     }
 
     pub(super) fn disconnect(
@@ -185,9 +192,13 @@ impl Sessions {
                 Some(_) => ONLINE_TABLE_BYTES_MAX,
                 None => OFFLINE_TABLE_BYTES_MAX,
             };
-            if ctx.table_bytes() >= limit || !session.queue.push(&row, ctx) {
+            let has_room = self.shares.admits(&session.row.owner, limit, 1, ctx);
+            if !has_room || !session.queue.push(&row, ctx) {
                 dropped += 1;
-            } else if let Some(connection) = session.row.connection {
+                continue;
+            }
+            self.shares.count(session, ctx);
+            if let Some(connection) = session.row.connection {
                 self.watchers.wake(connection);
             }
         }
@@ -279,22 +290,24 @@ impl Sessions {
         if !(1..=CLIENT_ID_BYTES_MAX).contains(&connect.client.len()) {
             return Err(SessionError::InvalidClientId);
         }
-        if let Some(will) = &connect.will
-            && outbox::stored_bytes(&will.topic, &will.message, ctx.view)? > WILL_BYTES_MAX
-        {
+        let will_bytes = match &connect.will {
+            Some(will) => outbox::stored_bytes(&will.topic, &will.message, ctx.view)?,
+            None => 0,
+        };
+        if will_bytes > WILL_BYTES_MAX {
             return Err(SessionError::TooLarge);
         }
         if self.by_connection.contains_key(&connect.connection) {
             return Err(SessionError::Superseded);
         }
         let held = || self.by_id.values().filter(|one| one.row.owner == connect.owner).count();
+        let has_room = |limit| self.shares.admits(&connect.owner, limit, will_bytes + 1, ctx);
         let is_full = match self.find(&connect.client) {
             Some(found) if found.row.owner != connect.owner => return Err(SessionError::NotOwner),
             // A known client frees space when it connects, so it is admitted for longer.
-            Some(_) => connect.will.is_some() && ctx.is_table_full(),
+            Some(_) => connect.will.is_some() && !has_room(WILL_TABLE_BYTES_MAX),
             None => {
-                !SESSIONS.admits(self.by_id.len(), 1, held)
-                    || ctx.table_bytes() >= GROWTH_TABLE_BYTES_MAX
+                !SESSIONS.admits(self.by_id.len(), 1, held) || !has_room(GROWTH_TABLE_BYTES_MAX)
             }
         };
         if is_full { Err(SessionError::Full) } else { Ok(()) }
@@ -321,7 +334,8 @@ impl Sessions {
     }
 
     fn put_back(&mut self, session: Box<Session>, ctx: &mut TaskContext<'_>) {
-        if let Some(session) = self.run_timers(session, ctx) {
+        if let Some(mut session) = self.run_timers(session, ctx) {
+            self.shares.count(&mut session, ctx);
             self.insert(session);
         }
     }
@@ -333,6 +347,7 @@ impl Sessions {
         for filter in session.subscriptions.keys().cloned().collect::<Vec<_>>() {
             session.remove_subscription(&filter, &mut self.index);
         }
+        self.shares.remove(&mut session);
         self.by_client.remove(&session.client);
         rows::delete(&session.key(), ctx);
         self.delete_parts(session.row.id, ctx);

@@ -7,6 +7,7 @@ use super::reply::{SessionCounters, SessionError, Updated};
 use super::request::{DiscardReason, OPERATIONS_MAX, Operation, Update};
 use super::rows::{self, GROWTH_TABLE_BYTES_MAX, Part};
 use super::session::{Session, SubscriptionIndex};
+use super::shares::Shares;
 use super::sources;
 use super::subscription::MqttSubscription;
 use crate::mqtt_topic::TopicFilter;
@@ -25,6 +26,7 @@ impl Session {
     pub(super) fn update(
         &mut self,
         update: Update,
+        shares: &Shares,
         index: &mut SubscriptionIndex,
         ctx: &mut TaskContext<'_>,
     ) -> Result<Updated, SessionError> {
@@ -33,11 +35,11 @@ impl Session {
             if !planted(Bug::MqttTakeoverUnfenced) {
                 return Err(SessionError::Fenced);
             }
-            self.apply_all(operations, index, ctx)?;
+            self.apply_all(operations, shares, index, ctx)?;
         } else if sequence < self.row.last_update.0 {
             return Err(SessionError::Superseded);
         } else if sequence > self.row.last_update.0 {
-            self.row.last_update = (sequence, self.apply_all(operations, index, ctx).err());
+            self.row.last_update = (sequence, self.apply_all(operations, shares, index, ctx).err());
         }
         let result = match self.row.last_update.1 {
             Some(error) => Err(error),
@@ -50,10 +52,11 @@ impl Session {
     fn apply_all(
         &mut self,
         operations: Vec<Operation>,
+        shares: &Shares,
         index: &mut SubscriptionIndex,
         ctx: &mut TaskContext<'_>,
     ) -> Result<(), SessionError> {
-        self.check_limits(&operations, ctx)?;
+        self.check_limits(&operations, shares, ctx)?;
         for operation in &operations {
             if let Operation::Subscribe(new) = operation
                 && self.is_indexed(&new.filter)
@@ -69,6 +72,7 @@ impl Session {
     fn check_limits(
         &self,
         operations: &[Operation],
+        shares: &Shares,
         ctx: &TaskContext<'_>,
     ) -> Result<(), SessionError> {
         if operations.len() > OPERATIONS_MAX {
@@ -97,15 +101,14 @@ impl Session {
             }
         }
         let subscribes = operations.iter().any(|one| matches!(one, Operation::Subscribe(_)));
+        let has_room = shares.admits(&self.row.owner, GROWTH_TABLE_BYTES_MAX, published + 1, ctx);
         if published > PUBLISHED_BYTES_MAX {
             Err(SessionError::TooLarge)
         } else if filters.len() > SUBSCRIPTIONS_MAX {
             Err(SessionError::TooManySubscriptions)
         } else if self.unreleased as usize + taken.len() - freed.len() > UNRELEASED_MAX {
             Err(SessionError::TooManyUnreleased)
-        } else if (grows && ctx.table_bytes() >= GROWTH_TABLE_BYTES_MAX)
-            || (subscribes && ctx.is_table_full())
-        {
+        } else if (grows && !has_room) || (subscribes && ctx.is_table_full()) {
             Err(SessionError::Full)
         } else {
             Ok(())

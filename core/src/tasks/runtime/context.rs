@@ -7,8 +7,9 @@ use bytes::Bytes;
 
 use super::bulk::BulkStep;
 use super::calls::{CallId, Calls};
+use super::holdings::{Holder, HolderOf, Holdings};
 use super::inputs::{InputStatus, Inputs};
-use super::journal::{BatchNumber, Journal, LimitExceeded};
+use super::journal::{BatchNumber, FULL_TABLE_BYTES, Journal, LimitExceeded};
 use super::outbox::Outbox;
 use super::port::{Outgoing, Purpose, TopicPartition};
 use super::table::Section;
@@ -18,6 +19,7 @@ use crate::broker::log::ExtendedMessage;
 use crate::broker::request::Request;
 use crate::cluster::metadata::View;
 use crate::error::Refused;
+use crate::fair_share::FairShare;
 use crate::ids::{Epoch, Offset, PartitionId, RequestId};
 use crate::state_machine::DiskSpace;
 use crate::streams::Extensions;
@@ -127,6 +129,22 @@ impl TaskContext<'_> {
     #[must_use]
     pub fn table_bytes(&self) -> usize {
         self.state.journal.staged.bytes()
+    }
+
+    /// Starts to count the bytes of each holder. A task calls this once it is loaded.
+    pub(in crate::tasks) fn divide_table(&mut self, holder_of: HolderOf) {
+        self.state.journal.holdings = Some(Holdings::new(&self.state.journal.staged, holder_of));
+    }
+
+    /// Returns the size of a holder's rows.
+    pub(in crate::tasks) fn held_bytes(&self, holder: Holder) -> usize {
+        self.state.journal.holdings.as_ref().map_or(0, |all| all.of(holder))
+    }
+
+    /// Returns whether the namespace of `name` may add `wanted` bytes. A full table has no room.
+    pub(in crate::tasks) fn has_room_for(&self, name: &str, wanted: usize) -> bool {
+        let held = || self.held_bytes(Holder::namespace(name.as_bytes()));
+        FairShare::within(FULL_TABLE_BYTES).admits(self.table_bytes(), wanted, held)
     }
 
     /// Checks that a write would commit soon. A task calls this before it writes for a call.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
+use super::holdings::Holdings;
 use super::port::{Outgoing, Purpose, Retry, TopicPartition};
 use super::table::{Table, row_bytes};
 use crate::broker::command::CommandResponse;
@@ -24,6 +25,8 @@ pub const STEP_BYTES_MAX: usize = 4 << 20;
 /// The maximum number of writes in one step.
 pub const STEP_ROWS_MAX: usize = 5_000;
 
+/// The size above which a table is full: two steps below its limit.
+pub(super) const FULL_TABLE_BYTES: usize = TABLE_BYTES_MAX - 2 * STEP_BYTES_MAX;
 /// The size from which a batch takes no further steps. With one more step, it fits an append.
 const BATCH_BYTES: usize = 1 << 20;
 /// The number of rows from which a batch takes no further steps.
@@ -72,6 +75,8 @@ pub(super) struct Journal {
     pub(super) committed_batch: BatchNumber,
     /// The table after all uncommitted batches.
     pub(super) staged: Table,
+    /// The holders of `staged`, if the task divides its table.
+    pub(super) holdings: Option<Holdings>,
     /// Batches that no longer change, so that a retry repeats the first one exactly.
     sealed: VecDeque<Batch>,
     open: Batch,
@@ -91,6 +96,7 @@ impl Journal {
             end,
             committed_batch: 0,
             staged: table,
+            holdings: None,
             sealed: VecDeque::new(),
             open: Batch::default(),
             sequence: 0,
@@ -135,8 +141,12 @@ impl Journal {
 
     /// Stages a write. A write that changes nothing is dropped.
     pub(super) fn write(&mut self, key: Bytes, value: Option<Bytes>) {
-        if self.staged.get(&key) == value.as_ref() {
+        let old = self.staged.get(&key);
+        if old == value.as_ref() {
             return;
+        }
+        if let Some(holdings) = &mut self.holdings {
+            holdings.on_write(&key, old.map(|old| &old[..]), value.as_deref());
         }
         let bytes = row_bytes(&key, value.as_deref().unwrap_or_default());
         self.step_rows += 1;
@@ -180,7 +190,7 @@ impl Journal {
 
     /// Whether the table is within two steps of its limit.
     pub(super) fn is_table_full(&self) -> bool {
-        self.staged.bytes() + 2 * STEP_BYTES_MAX > TABLE_BYTES_MAX
+        self.staged.bytes() > FULL_TABLE_BYTES
     }
 
     /// Appends the oldest uncommitted batch, if that is due.

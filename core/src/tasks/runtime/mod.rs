@@ -4,6 +4,7 @@
 mod bulk;
 mod calls;
 mod context;
+mod holdings;
 mod host;
 mod inputs;
 mod journal;
@@ -17,6 +18,7 @@ mod task;
 pub use bulk::BulkStep;
 pub use calls::CallId;
 pub use context::{REQUESTS_MAX, TaskContext};
+pub(super) use holdings::Holder;
 pub use host::{TaskEffect, TaskFactory, TaskHost, TaskInput, TaskStatus};
 pub use inputs::{INPUTS_MAX, InputStatus};
 pub use journal::{

@@ -13,7 +13,7 @@ use crate::error::Refused;
 use crate::fair_share::FairShare;
 use crate::ids::SubscriptionId;
 use crate::state_machine::InvariantViolation;
-use crate::tasks::runtime::{CallId, Task, TaskContext, TaskEvent};
+use crate::tasks::runtime::{CallId, Holder, Task, TaskContext, TaskEvent};
 use crate::time::Time;
 use crate::wire;
 
@@ -71,7 +71,8 @@ impl Task for TransactionCoordinator {
 }
 
 impl TransactionCoordinator {
-    fn load(&mut self, ctx: &TaskContext<'_>) {
+    fn load(&mut self, ctx: &mut TaskContext<'_>) {
+        ctx.divide_table(|id| Some(Holder::namespace(id)));
         for (key, value) in ctx.scan(&[]) {
             let id = std::str::from_utf8(key).ok().and_then(|id| id.parse().ok());
             if let Some((id, row)) = id.zip(TransactionRow::decode(value)) {
@@ -109,7 +110,7 @@ impl TransactionCoordinator {
     ) -> Result<TransactionReply, Refused> {
         ctx.check_writable()?;
         let held = || self.by_id.keys().filter(|one| namespace(one) == namespace(&id)).count();
-        if ctx.is_table_full() || !IDS.admits(self.by_id.len(), 1, held) {
+        if !ctx.has_room_for(id.as_str(), 1) || !IDS.admits(self.by_id.len(), 1, held) {
             return Err(TABLE_FULL);
         }
         let row = TransactionRow::new(init, ctx.now.wall);

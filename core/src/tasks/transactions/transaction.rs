@@ -213,7 +213,7 @@ impl Transaction {
             return Ok(TransactionError::TooManyParticipants.into());
         }
         if new > 0 || self.row.state != TransactionState::Open {
-            if ctx.is_table_full() {
+            if !ctx.has_room_for(self.id.as_str(), 1) {
                 return Err(TABLE_FULL);
             }
             self.store_for_call(self.row.extended(&added, ctx.now.wall), markers, ctx)?;

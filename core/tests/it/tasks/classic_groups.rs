@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use sprawl_core::broker::request::Response;
 use sprawl_core::cluster::metadata::Change;
-use sprawl_core::error::GroupError;
+use sprawl_core::error::{GroupError, Refused};
 use sprawl_core::ids::{Generation, MemberId, SubscriptionId};
 use sprawl_core::tasks::builtin_task;
 use sprawl_core::tasks::groups::{
@@ -55,12 +56,15 @@ impl Fixture {
         self.cluster.partition(GROUPS_TOPIC, GroupRequest::partition_of(&self.group)).leader.0
     }
 
-    fn ask(&mut self, action: GroupAction) -> GroupReply {
+    fn send(&mut self, action: GroupAction) -> Response {
         let disk = self.coordinator();
         let created = self.cluster.nodes.view(disk).subscriptions[&self.group].created;
         let request = GroupRequest { group: self.group.clone(), created, action }.to_request();
-        let reply = reply_of(self.cluster.request(disk, request));
-        GroupReply::decode(&reply).expect("the reply decodes")
+        self.cluster.request(disk, request)
+    }
+
+    fn ask(&mut self, action: GroupAction) -> GroupReply {
+        GroupReply::decode(&reply_of(self.send(action))).expect("the reply decodes")
     }
 
     fn classic(&mut self, action: ClassicAction) -> ClassicReply {
@@ -224,4 +228,40 @@ fn recreated_group_starts_without_members() {
     fixture.create();
     assert_eq!(fixture.heartbeat("a", 1), UNKNOWN);
     assert_eq!(joined(fixture.join(request("b", JoinKind::New))).generation, 1);
+}
+
+#[test]
+fn team_that_fills_a_coordinator_leaves_a_reserve() {
+    let names = |team: &'static str| {
+        let all = (0..).map(move |number| format!("{team}.{number}").parse().expect("valid name"));
+        all.filter(|id: &SubscriptionId| GroupRequest::partition_of(id) == 0)
+    };
+    let join = |kind, bytes| {
+        let mut join = request("a", kind);
+        join.profile.session_timeout = 600 * SECOND;
+        join.profile.protocols[0].1 = vec![0; bytes].into();
+        GroupAction::Classic(ClassicAction::Join(join.into()))
+    };
+    let http = GroupAction::Join { member: MemberId(1), instance: None, session_timeout: None };
+    let mut fixture = Fixture::new(1);
+    let mut admits = |group: Option<SubscriptionId>, action| {
+        fixture.group = group.expect("the names are endless");
+        fixture.create();
+        match fixture.send(action) {
+            Response::Refused(Refused::Overloaded(_)) => false,
+            response => GroupReply::decode(&reply_of(response)).is_ok(),
+        }
+    };
+    let (mut red, mut blue, large) = (names("red"), names("blue"), 1_000_000);
+    let small = red.next();
+    assert!(admits(small.clone(), join(JoinKind::New, 1)));
+    assert_eq!((0..70).take_while(|_| admits(red.next(), join(JoinKind::New, large))).count(), 55);
+
+    assert!(admits(blue.next(), join(JoinKind::New, large)) && admits(blue.next(), http.clone()));
+    assert!(!admits(red.next(), http));
+    let assignment = MemberAssignment { data: vec![0; large / 2].into(), partitions: Vec::new() };
+    let sync = ClassicAction::Sync(claim("a", 1), vec![("a".to_owned(), assignment)]);
+    assert!(!admits(small.clone(), GroupAction::Classic(sync)));
+    assert!(!admits(small.clone(), join(JoinKind::Known, large)));
+    assert!(admits(small, join(JoinKind::Known, 1)), "a member that does not grow may rejoin");
 }

@@ -37,7 +37,11 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        let mut cluster = Cluster::new(3, builtin_task);
+        Self::with_nodes(3)
+    }
+
+    fn with_nodes(count: u128) -> Self {
+        let mut cluster = Cluster::new(count, builtin_task);
         cluster.create_topic("t", 1);
         let config = sessions_topic_config();
         cluster.commit(Change::CreateTopic { name: sessions_topic(), config });
@@ -374,4 +378,57 @@ proptest! {
         }
         prop_assert!(trie.is_empty());
     }
+}
+
+#[test]
+fn principal_that_fills_the_sessions_leaves_a_reserve() {
+    let (mut fixture, partition) = (Fixture::with_nodes(1), SessionRequest::partition_of(CLIENT));
+    let names = (0..).map(|number| format!("c{number}"));
+    let clients: Vec<_> =
+        names.filter(|one| SessionRequest::partition_of(one) == partition).take(200).collect();
+    let is_refused = |fixture: &mut Fixture, client: &String| {
+        let message = MqttMessage { payload: vec![0; 250_000].into(), ..message("gone") };
+        let reply = fixture.try_connect(|connect| {
+            (connect.client, connect.owner) = (client.clone(), "user:b".to_owned());
+            connect.will = Some(Will { topic: name("t"), message, delay_secs: 0 });
+        });
+        reply == SessionReply::Refused(SessionError::Full)
+    };
+    assert_eq!(clients.iter().position(|one| is_refused(&mut fixture, one)), Some(185));
+
+    fixture.connect(None);
+    fixture.subscribe("a", Qos::AtLeastOnce);
+    fixture.disconnect(true, None);
+    fixture.publish(&message("a"));
+    fixture.cluster.advance(MOMENT);
+    fixture.connect(None);
+    assert_eq!(fixture.update(Vec::new()).len(), 1, "the absent client has its message");
+    assert!(is_refused(&mut fixture, &clients[199]));
+}
+
+#[test]
+fn topic_that_fills_the_retained_messages_leaves_a_reserve() {
+    let mut fixture = Fixture::with_nodes(1);
+    fixture.cluster.create_topic("u", 1);
+    let (partition, topics) = (RETAINED_PARTITION, vec![name("t"), name("u")]);
+    let watch = Watch { partition, node: NODE, cursor: None, topics, gone: Vec::new() };
+    fixture.ask(SessionRequest::Watch(watch));
+    // Returns the numbers of retained and of dropped messages.
+    let mut retain = |topic: &str, numbers: std::ops::Range<usize>, bytes: usize| {
+        for number in numbers {
+            let (payload, bare) = (vec![0; bytes].into(), message(&format!("{topic}/{number}")));
+            let mut request = nodes::message(topic, &format!("m{number}-{bytes}"));
+            let id = request.draft.envelope.id.clone();
+            request.draft = MqttMessage { payload, retain: true, ..bare }.to_draft(id);
+            let response = fixture.cluster.request(1, Request::Publish(request));
+            assert!(matches!(response, Response::Published { .. }), "{response:?}");
+        }
+        fixture.cluster.advance(MOMENT);
+        let reply = fixture.ask(SessionRequest::Statistics(partition));
+        let SessionReply::Statistics(all) = reply else { panic!("{reply:?}") };
+        (all.retained, all.counters.retained_dropped)
+    };
+    assert_eq!(retain("t", 0..51, 1_000_000), (50, 1));
+    assert_eq!(retain("u", 0..5, 1_000_000), (54, 2));
+    assert_eq!(retain("t", 0..1, 999_000), (54, 2), "a value that does not grow is replaced");
 }

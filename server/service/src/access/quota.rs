@@ -92,6 +92,11 @@ impl ClientQuotas {
         clients.values().map(|(connections, _)| connections).sum()
     }
 
+    /// Returns the number of connections from `address` that count for no principal yet.
+    pub(crate) fn unauthenticated(&self, address: IpAddr) -> usize {
+        lock(&self.clients).get(&source_of(address)).map_or(0, |(connections, _)| *connections)
+    }
+
     /// Registers a connection from `address` until the result is dropped.
     fn register(self: &Arc<Self>, address: IpAddr) -> Arc<ClientQuota> {
         let source = source_of(address);

@@ -2,6 +2,7 @@
 //!
 //! This file only keeps their reserves. Each pool enforces its whole limit itself.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use sprawl_core::broker::routing::PULLS_MAX;
@@ -23,6 +24,18 @@ impl Service {
     /// Takes a place in a pool of this node that has `limit` places.
     pub fn claim_place(&self, caller: &Caller, pool: Pool, limit: usize) -> Claim {
         self.claim(caller, (pool, 0), FairShare::within(limit))
+    }
+
+    /// Returns whether a new connection may stay while `used` of `limit` slots are taken. Until it
+    /// authenticates, only its address tells it from those of other teams.
+    pub fn admit_connection(&self, address: IpAddr, used: usize, limit: usize) -> bool {
+        let held = || self.0.quotas.unauthenticated(address);
+        let is_admitted =
+            !self.requires_authentication() || FairShare::within(limit).admits(used, 1, held);
+        if !is_admitted {
+            self.count_pool_rejection(Pool::UNAUTHENTICATED);
+        }
+        is_admitted
     }
 
     /// Takes the place of a connection.

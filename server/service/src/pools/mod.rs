@@ -35,6 +35,7 @@ impl Pool {
     const CONSUMERS: Self = Self("consumers");
     const CONNECTIONS: Self = Self("connections");
     const MQTT_CONNECTIONS: Self = Self("mqtt_connections");
+    const UNAUTHENTICATED: Self = Self("unauthenticated_connections");
     const TOPICS: Self = Self("topics");
     const SUBSCRIPTIONS: Self = Self("subscriptions");
 }

@@ -144,15 +144,28 @@ def test_live_aggregates_keep_a_reserve(node, red, blue):
         wait_for("a free place", lambda: follow(red, "red.live") == 200)
 
 
-def test_fixed_pools_keep_a_reserve_only_for_a_second_team(tmp_path):
-    def connect(team, stack):
-        """Returns the code of an MQTT 3.1.1 CONNACK."""
-        fields = [b"", b"token", team.token.encode()]
-        body = b"\0\4MQTT\4\xc2\0\0" + b"".join(len(one).to_bytes(2) + one for one in fields)
-        client = stack.enter_context(socket.create_connection(("127.0.0.1", port), 30))
-        client.sendall(bytes([0x10, len(body)]) + body)
-        return client.recv(4, socket.MSG_WAITALL)[3]
+def connect(team: Team, port: int, stack: ExitStack) -> int:
+    """Returns the code of an MQTT 3.1.1 CONNACK."""
+    fields = [b"", b"token", team.token.encode()]
+    body = b"\0\4MQTT\4\xc2\0\0" + b"".join(len(one).to_bytes(2) + one for one in fields)
+    client = stack.enter_context(socket.create_connection(("127.0.0.1", port), 30))
+    client.sendall(bytes([0x10, len(body)]) + body)
+    return client.recv(4, socket.MSG_WAITALL)[3]
 
+
+def test_silent_connections_leave_a_reserve_for_other_addresses(tmp_path):
+    port = reserve_port()
+    flags = [*AUTHENTICATION, "--mqtt-max-connections=16", f"--mqtt-port={port}"]
+    with Node(tmp_path, flags) as node, ExitStack() as stack:
+        blue = Team(node, "blue")
+        for _ in range(20):
+            stack.enter_context(socket.create_connection(("127.0.0.1", port), 30, ("127.0.0.2", 0)))
+        assert connect(blue, port, stack) == 0
+        metrics = node.request("GET", "/metrics?format=prometheus")[1]
+        assert 'sprawl_pool_rejections_total{pool="unauthenticated_connections"} 5' in metrics
+
+
+def test_fixed_pools_keep_a_reserve_only_for_a_second_team(tmp_path):
     def subscribe(team, name, topic):
         return team.send("POST", "/subscribe", {"id": name, "topics": [topic]})[0]
 
@@ -169,8 +182,8 @@ def test_fixed_pools_keep_a_reserve_only_for_a_second_team(tmp_path):
         assert [subscribe(red, f"red.{n}", "red.0") for n in range(2)] == [200, 429]
         assert subscribe(blue, "blue.0", "blue.0") == 200
         with ExitStack() as stack:
-            assert [connect(red, stack) == 0 for _ in range(2)] == [True, False]
-            assert connect(blue, stack) == 0
+            assert [connect(red, port, stack) == 0 for _ in range(2)] == [True, False]
+            assert connect(blue, port, stack) == 0
         wait_for("the audit topic", lambda: node.request("GET", "/topics/_audit")[0] == 200)
         assert {publish(red, f"red.{n}") for n in range(8)} == {200, 429}
         assert "fair share of topics" in red.send("PUT", "/topics/red.9", {"partitions": 1})[1]

@@ -204,6 +204,11 @@ impl ClassicGroups {
         ClassicRow::key(id)
     }
 
+    /// Reverses [`Self::key`].
+    pub(in crate::tasks::groups) fn group_of(key: &[u8]) -> Option<&[u8]> {
+        key.strip_prefix(&[PREFIX])
+    }
+
     pub(in crate::tasks::groups) fn wakeup(&self) -> Option<Time> {
         self.timers.first().map(|(at, _)| *at)
     }
@@ -222,25 +227,32 @@ impl ClassicGroups {
         self.by_id.get(id).is_some_and(|entry| entry.group.is_dirty)
     }
 
-    /// Checks that the write that a request may cause would commit soon.
+    /// Checks that the write that a request may cause fits, and would commit soon.
     fn check_capacity(
         &self,
         id: &SubscriptionId,
         action: &ClassicAction,
         ctx: &TaskContext<'_>,
     ) -> Result<(), Refused> {
-        match action {
-            ClassicAction::Join(join) => {
-                let members = self.by_id.get(id).map(|entry| &entry.group.row.members);
-                let is_member = members.is_some_and(|all| all.contains_key(&join.member));
-                if ctx.is_table_full() && !is_member {
-                    return Err(TABLE_FULL);
-                }
-                ctx.check_writable()
+        let stored = |member: &str| self.by_id.get(id)?.group.row.members.get(member);
+        // Members grow a row too, with a larger profile or assignment.
+        let (old, new) = match action {
+            ClassicAction::Join(join) => (
+                stored(&join.member).map_or(0, |one| one.profile.bytes(&join.member)),
+                join.profile.bytes(&join.member),
+            ),
+            ClassicAction::Sync(_, assignments) => {
+                let members = self.by_id.get(id).into_iter().flat_map(|it| &it.group.row.members);
+                let old = members.map(|(_, one)| one.assignment.bytes()).sum();
+                (old, assignments.iter().map(|(_, one)| one.bytes()).sum())
             }
-            ClassicAction::Sync(..) | ClassicAction::Leave(_) => ctx.check_writable(),
-            ClassicAction::Heartbeat(_) | ClassicAction::Describe { .. } => Ok(()),
+            ClassicAction::Leave(_) => (0, 0),
+            ClassicAction::Heartbeat(_) | ClassicAction::Describe { .. } => return Ok(()),
+        };
+        if !ctx.has_room_for(id.as_str(), new.saturating_sub(old)) {
+            return Err(TABLE_FULL);
         }
+        ctx.check_writable()
     }
 
     fn join(

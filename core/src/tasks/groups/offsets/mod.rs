@@ -26,7 +26,7 @@ use crate::broker::log::{
 };
 use crate::broker::request::Response;
 use crate::error::Refused;
-use crate::ids::{ChangeIndex, KafkaProducer, PartitionId, RequestId};
+use crate::ids::{ChangeIndex, KafkaProducer, PartitionId, RequestId, SubscriptionId};
 use crate::tasks::runtime::{CallId, TaskContext};
 use crate::time::Time;
 use crate::zoo::{Bug, planted};
@@ -63,6 +63,12 @@ impl Offsets {
         Self { commits, transactions, ..Self::default() }
     }
 
+    /// Returns the group in a key, if its row holds offsets.
+    pub(super) fn group_of(key: &[u8]) -> Option<SubscriptionId> {
+        let mut prefixes = [rows::COMMIT_PREFIX, rows::TRANSACTION_PREFIX].into_iter();
+        prefixes.find_map(|prefix| rows::parse_key(prefix, key)).map(|((group, _), _)| group)
+    }
+
     /// Executes a request that the group's membership allows.
     pub(super) fn execute(
         &mut self,
@@ -73,11 +79,11 @@ impl Offsets {
         let result = match action {
             OffsetsAction::Read(partitions) => return Ok((self.read(group, &partitions), vec![])),
             OffsetsAction::Commit { producer, offsets, .. } => {
-                check_room(ctx)?;
+                check_room(group, ctx)?;
                 self.commit((group, view), producer, offsets, ctx)
             }
             OffsetsAction::Delete(partitions) => {
-                check_room(ctx)?;
+                check_room(group, ctx)?;
                 if partitions.len() > OFFSETS_PER_REQUEST_MAX {
                     Err(OffsetsError::TooLarge)
                 } else {
@@ -107,7 +113,7 @@ impl Offsets {
                 MarkerKind::Commit => self.commits.is_empty(),
                 MarkerKind::Abort => true,
             };
-        if frees_space { ctx.check_writable() } else { check_room(ctx) }?;
+        if frees_space { ctx.check_writable() } else { check_room(group, ctx) }?;
         let committed = self.transactions.on_marker(group, marker, ctx);
         Ok(self.write(group, committed, ctx))
     }
@@ -211,8 +217,8 @@ impl Offsets {
     }
 }
 
-fn check_room(ctx: &TaskContext<'_>) -> Result<(), Refused> {
-    if ctx.is_table_full() {
+fn check_room((group, _): &GroupId, ctx: &TaskContext<'_>) -> Result<(), Refused> {
+    if !ctx.has_room_for(group.as_str(), 1) {
         return Err(Refused::Overloaded("the group coordinator's table is full"));
     }
     ctx.check_writable()
