@@ -7,6 +7,7 @@ use sprawl_core::cluster::access::{
 };
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::pattern::TopicPattern;
+use sprawl_core::cluster::topic::DEAD_LETTERS;
 use sprawl_core::ids::TopicName;
 
 /// The principal's name while authentication is off.
@@ -166,6 +167,12 @@ impl TopicScope {
     fn expand<'a>(patterns: impl Iterator<Item = &'a GrantPattern>, level: Option<&str>) -> Self {
         let level = level.unwrap_or(PRINCIPAL_LEVEL);
         let patterns = patterns.map(|one| one.as_str().replace(PRINCIPAL_LEVEL, level));
+        Self(patterns.filter_map(|pattern| pattern.parse().ok()).collect())
+    }
+
+    /// Returns the default dead-letter topics of the scope, also those of deleted topics.
+    pub(super) fn dead_letters(&self) -> Self {
+        let patterns = self.0.iter().map(|one| format!("{DEAD_LETTERS}.{}", one.as_str()));
         Self(patterns.filter_map(|pattern| pattern.parse().ok()).collect())
     }
 

@@ -31,6 +31,7 @@ impl Service {
         id: &SubscriptionId,
         count_max: usize,
     ) -> Result<usize, ServiceError> {
+        self.check_dead_letter_room(caller, id)?;
         let mut budgets = self.budgets(caller, &CONSUME);
         if !budgets.is_empty() {
             let subscription = self.view().subscriptions.get(&id.without_member()).cloned();

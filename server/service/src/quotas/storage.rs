@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use sprawl_core::cluster::access::{AccessName, GrantPattern};
 use sprawl_core::cluster::metadata::View;
-use sprawl_core::ids::{PartitionId, TopicName};
+use sprawl_core::ids::{PartitionId, SubscriptionId, TopicName};
 
 use super::budget::{Budget, BudgetKey, Limit, TopicScope};
 use super::{CAPACITY_RETRY_AFTER, Usage};
 use crate::topics::partitions_of;
-use crate::{Service, ServiceError};
+use crate::topics::topic_settings::is_dead_letter_topic;
+use crate::{Caller, Service, ServiceError};
 
 /// The pause between measurements.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(2);
@@ -26,6 +27,7 @@ pub(super) struct StoredBytes {
     is_measuring: bool,
     pub(super) sizes: PartitionSizes,
     totals: BTreeMap<BudgetKey, u64>,
+    dead_letter_totals: BTreeMap<BudgetKey, u64>,
     /// The patterns that the measurement covered, by quota.
     pub(super) measured: MeasuredQuotas,
     /// The bytes that this node's actors have written since the measurement.
@@ -43,9 +45,46 @@ impl StoredBytes {
         let total = self.totals.entry(budget.key());
         *total.or_insert_with(|| total_bytes(view, &budget.scope(), &self.sizes))
     }
+
+    /// Returns the measured size of the default dead-letter topics of a budget's topics.
+    fn dead_letter_total(&mut self, view: &View, budget: &Budget) -> u64 {
+        if self.dead_letter_totals.len() >= TOTALS_MAX {
+            self.dead_letter_totals.clear();
+        }
+        let total = self.dead_letter_totals.entry(budget.key());
+        *total.or_insert_with(|| total_bytes(view, &budget.scope().dead_letters(), &self.sizes))
+    }
 }
 
 impl Service {
+    /// Checks that the caller has room for the dead letters that a pull may cause. A consumer can
+    /// reject the same messages again after each seek, so limiting publishes does not bound them.
+    ///
+    /// They count apart from their topics, so that neither blocks draining the other.
+    pub(super) fn check_dead_letter_room(
+        &self,
+        caller: &Caller,
+        id: &SubscriptionId,
+    ) -> Result<(), ServiceError> {
+        for budget in self.budgets(caller, &[Limit::StoredBytes]) {
+            let (mut usage, view, _) = self.lock_usage();
+            self.start_measuring(&mut usage.storage);
+            let stored = usage.storage.dead_letter_total(&view, &budget);
+            if budget.limit(Limit::StoredBytes).is_some_and(|limit| stored > limit)
+                && let Some(found) = view.subscriptions.get(&id.without_member())
+                && found.matched.iter().any(|one| budget.covers(one) && !is_dead_letter_topic(one))
+            {
+                let advice = format!(
+                    "the dead letters of its topics hold {stored} bytes: redrive or purge them, \
+                     or raise the limit"
+                );
+                let wait = CAPACITY_RETRY_AFTER;
+                return Err(usage.ledger.reject(&budget, Limit::StoredBytes, &advice, wait));
+            }
+        }
+        Ok(())
+    }
+
     /// Starts the task that measures, unless it runs. It ends with the last limit on stored bytes.
     pub(super) fn start_measuring(&self, storage: &mut StoredBytes) {
         if std::mem::replace(&mut storage.is_measuring, true) {
@@ -73,6 +112,7 @@ impl Service {
                 }
                 usage.storage.sizes = sizes;
                 usage.storage.totals.clear();
+                usage.storage.dead_letter_totals.clear();
                 usage.storage.added.clear();
                 usage.storage.measured = quotas;
             }
@@ -93,7 +133,9 @@ impl Service {
             return None;
         }
         drop(usage);
-        Some((scopes.iter().flat_map(|scope| partitions_in(&view, scope)).collect(), quotas))
+        let dead: Vec<_> = scopes.iter().map(TopicScope::dead_letters).collect();
+        let all = scopes.iter().chain(&dead);
+        Some((all.flat_map(|scope| partitions_in(&view, scope)).collect(), quotas))
     }
 
     /// Measures partitions. One is missing if neither its leader nor this node reports it.

@@ -90,3 +90,25 @@ fn connection_limit_leaves_the_quota_manageable() {
     drop(first);
     eventually("the place is free", || (node.publish("t").status == 200).then_some(()));
 }
+
+#[test]
+fn dead_letters_beyond_the_stored_bytes_stop_pulls_until_a_purge() {
+    let node = OpenNode::start();
+    let quota = json!({"name": "q", "topics": ["a.>"], "max_stored_bytes": "150KB"});
+    node.ok("POST", "/quotas", &quota);
+    for (id, topic) in [("first", "a.1"), ("second", "a.1"), ("other", "b"), ("dead", "_dead.>")] {
+        node.ok("POST", "/subscribe", &json!({"id": id, "topics": [topic]}));
+    }
+    node.ok("POST", "/publish", &json!({"topic": "a.1", "payload": "x".repeat(100_000)}));
+    for id in ["first", "second"] {
+        let page = node.ok("GET", &format!("/subscriptions/{id}/messages?wait=30s"), &Value::Null);
+        let rejection = json!({"tokens": [page["messages"][0]["ack_token"]], "dead_letter": true});
+        node.ok("POST", &format!("/subscriptions/{id}/nack"), &rejection);
+    }
+    let pull = |id: &str| get(&node.address, &format!("/subscriptions/{id}/messages?wait=0s"));
+    let refused = eventually("a rejection", || Some(pull("first")).filter(|one| one.status != 200));
+    assert_over(&refused, "the dead letters of its topics");
+    assert_eq!([pull("other").status, pull("dead").status, node.publish("a.1").status], [200; 3]);
+    node.ok("DELETE", "/topics/_dead.a.1/messages", &Value::Null);
+    eventually("a pull succeeds", || (pull("first").status == 200).then_some(()));
+}
