@@ -43,6 +43,8 @@ impl Jobs {
         let backup = read_backup(self.service.archive()?, cluster).await?;
         self.service.await_first_level().await;
         self.service.sync_catalog().await?;
+        // Reading a large backup takes long enough for a revocation.
+        self.service.authorize(caller, Need::ADMIN)?;
         let schema_problem =
             self.service.restore_schemas(&backup).await.err().map(refusal).transpose()?;
         Ok(CatalogOutcome {

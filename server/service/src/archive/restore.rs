@@ -86,7 +86,7 @@ impl Service {
                 let detail = "retention: an existing topic keeps its setting; PATCH it";
                 return Err(ServiceError::Conflict(detail.to_owned()));
             }
-            return self.restore_lost_partitions(cluster, name).await;
+            return self.restore_lost_partitions(caller, cluster, name).await;
         }
         let backup = read_backup(archive, cluster).await?;
         let topic = archive.archived_topic(&backup, archived_topic(&backup, name)?).await;
@@ -169,6 +169,7 @@ impl Service {
     /// Re-creates the partitions that have no complete replica from their archived segments.
     async fn restore_lost_partitions(
         &self,
+        caller: &Caller,
         cluster: ClusterId,
         name: &TopicName,
     ) -> Result<RestoreOutcome, ServiceError> {
@@ -197,6 +198,7 @@ impl Service {
         let points: Vec<_> = restored.iter().filter_map(|(_, point)| point.as_ref()).collect();
         if any_lost {
             check_segments_exist(archive, name, &points).await?;
+            self.authorize(caller, Need::ADMIN)?;
             let origin = |point: &Option<RestorePoint>| point.as_ref().map(|point| point.origin);
             let partitions = restored.iter().map(|(id, point)| (*id, origin(point))).collect();
             self.change_metadata(ControlRequest::Regain { topic: name.clone(), partitions })

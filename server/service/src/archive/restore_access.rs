@@ -25,6 +25,8 @@ impl Service {
         }
         let records = restorable(read_backup(self.archive()?, cluster).await?.access(), self.now());
         self.catch_up_view().await;
+        // An admin that was revoked during the read must not bring credentials back.
+        self.authorize(caller, Need::ADMIN)?;
         let (view, mut missing) = (self.view(), Vec::new());
         for record in &records {
             missing.extend((!is_present(view.access(), record)?).then_some(record));

@@ -115,6 +115,8 @@ impl Service {
             // No dead letter waits behind these, so they stay where they are.
             return Ok(outcome(steps.len(), page.end.0.saturating_sub(page.start.0)));
         }
+        // The grant may have been revoked during the read.
+        self.authorize(caller, Need::Topics(Action::Manage, topic.as_str()))?;
         let originals = steps.iter().filter(|step| step.missing.is_none());
         let charge = self.charge_writes(caller, originals.map(|step| step.request.write()))?;
         // Count only the stored prefix, so that every trimmed message has been stored again.

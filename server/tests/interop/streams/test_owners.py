@@ -7,8 +7,9 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from typing import Any
 
 import pytest
-from connector_calls import JsonObject, append, connector_flags, read
+from connector_calls import JsonObject, append, connector_flags, read, table_config, wait_until
 from nodes import ADMIN_TOKEN, AUTHENTICATION, Node, wait_for
+from postgres_server import Postgres
 from test_teams import Team
 
 API_KEY = "Bearer the-key-of-the-endpoint"
@@ -202,3 +203,33 @@ def test_mirror_waits_for_room_for_a_topic_and_cannot_switch_over_without_it(nod
         wait_for("the mirror", lambda: len(node.get("/mirrors/far")["mirrored"]) == 2)
         read(node, "far.two", 1)
         assert node.request("DELETE", "/mirrors/far?force=true")[0] == 204
+
+
+def test_source_waits_for_the_grant_and_the_quota_of_its_owner(tmp_path):
+    role, admin = "/auth/roles/ops", {"cluster": "admin"}
+    quota = {"name": "q", "principal": "token:ops", "topics": ["rows"], "max_stored_bytes": 1}
+    cases = [
+        (("PUT", role, {}), "lacks the permission", ("PUT", role, admin)),
+        (("POST", "/quotas", quota), "max_stored_bytes", ("DELETE", "/quotas/q")),
+    ]
+    with (
+        Postgres() as postgres,
+        Node(tmp_path, [*AUTHENTICATION, *connector_flags(tmp_path, [postgres.address])]) as node,
+    ):
+        postgres.run("CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (0)")
+        owner, config = Team(node, "ops"), table_config(postgres, "t")
+        node.call("PUT", role, admin)
+        source = {"name": "rows", "type": "postgres_source", "topic": "rows", "config": config}
+        assert owner.send("POST", "/connectors", source)[0] < 300
+        # The admin's own source shows when a change could have arrived.
+        node.call("POST", "/connectors", source | {"name": "witness", "topic": "witness"})
+        read(node, "rows", 1)
+        for count, (restrict, reason, lift) in enumerate(cases, 1):
+            node.call(*restrict)
+            assert reason in wait_until(node, "rows", status="suspended")["error"]
+            postgres.run(f"INSERT INTO t VALUES ({count})")
+            read(node, "witness", count + 1)
+            assert len(read(node, "rows", count)) == count
+            node.call(*lift)
+            ids = [json.loads(one["payload"])["id"] for one in read(node, "rows", count + 1)]
+            assert ids == list(range(count + 1))

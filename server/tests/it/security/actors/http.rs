@@ -1,13 +1,13 @@
-//! Long polls, event streams, live queries and WebSockets.
+//! Long polls, group members, event streams, live queries and WebSockets.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::{self, Message, WebSocket};
 
 use super::tenant::{STEP_WAIT, Tenant, is_readable};
-use super::{Actor, Outcome};
+use super::{Actor, DENIED, Outcome};
 
 pub(super) fn fetch(tenant: &mut Tenant) -> Outcome<Actor> {
     keep_open(tenant, "GET /topics/NAME.in/messages?offset=NEXT&wait=30s", "")
@@ -15,6 +15,24 @@ pub(super) fn fetch(tenant: &mut Tenant) -> Outcome<Actor> {
 
 pub(super) fn pull(tenant: &mut Tenant) -> Outcome<Actor> {
     keep_open(tenant, "GET /subscriptions/NAME/messages?wait=30s", "")
+}
+
+/// A static member, which takes its partitions back at once when it joins again.
+pub(super) fn member(tenant: &mut Tenant) -> Outcome<Actor> {
+    let join = json!({"group": "NAME.g", "topics": ["NAME.in"], "instance_id": "only"});
+    let joined = tenant.attempt("POST /subscribe", join)?;
+    let path = format!("/subscriptions/{}", joined["id"].as_str().expect("a member id"));
+    Ok(Box::new(move |tenant| {
+        let renewed = tenant.attempt(&format!("POST {path}/heartbeat"), Value::Null);
+        let pulled = tenant.attempt(&format!("GET {path}/messages?wait=100ms"), Value::Null);
+        let is_denied = pulled.as_ref().is_err_and(|reason| reason.contains(DENIED));
+        assert_eq!(renewed.is_err(), is_denied, "only a revocation ends the session: {renewed:?}");
+        for message in pulled?["messages"].as_array().expect("messages") {
+            tenant.receive(message.to_string().as_bytes());
+            tenant.send(&format!("POST {path}/ack"), json!({"tokens": [message["ack_token"]]}));
+        }
+        Ok(())
+    }))
 }
 
 pub(super) fn events(tenant: &mut Tenant) -> Outcome<Actor> {

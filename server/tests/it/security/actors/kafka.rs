@@ -1,4 +1,4 @@
-//! Kafka's waiting fetches and open transactions.
+//! Kafka's waiting fetches, group members and open transactions.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -7,11 +7,13 @@ use bytes::{Bytes, BytesMut};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::{
-    AddPartitionsToTxnRequest, EndTxnRequest, FetchRequest, FetchResponse, InitProducerIdRequest,
-    ProduceRequest, ProducerId, RequestHeader, SaslAuthenticateRequest, SaslHandshakeRequest,
-    TopicName, TransactionalId,
+    AddPartitionsToTxnRequest, EndTxnRequest, FetchRequest, FetchResponse, GroupId,
+    HeartbeatRequest, InitProducerIdRequest, JoinGroupRequest, ProduceRequest, ProducerId,
+    RequestHeader, SaslAuthenticateRequest, SaslHandshakeRequest, SyncGroupRequest, TopicName,
+    TransactionalId,
 };
 use kafka_protocol::protocol::{Decodable, Encodable as _, Request, StrBytes};
 use kafka_protocol::records::{
@@ -40,6 +42,34 @@ pub(super) fn fetch(tenant: &mut Tenant) -> Outcome<Actor> {
         tenant.receive(partition.records.as_deref().unwrap_or_default());
         client.start_fetch(tenant);
         outcome(partition.error_code).unwrap_or(Ok(()))
+    }))
+}
+
+/// A static member, which fetches for as long as its heartbeats succeed.
+pub(super) fn member(tenant: &mut Tenant) -> Outcome<Actor> {
+    let mut client = Client::log_in(tenant);
+    let group = GroupId(StrBytes::from_string(tenant.expand("NAME.g")));
+    let join = JoinGroupRequest::default()
+        .with_group_id(group.clone())
+        .with_group_instance_id(Some("only".into()))
+        .with_session_timeout_ms(600_000)
+        .with_rebalance_timeout_ms(600_000)
+        .with_protocol_type("workers".into())
+        .with_protocols(vec![JoinGroupRequestProtocol::default().with_name("all".into())]);
+    let joined = client.call(5, &join, |response| response.error_code)?;
+    let sync = SyncGroupRequest::default()
+        .with_group_id(group.clone())
+        .with_generation_id(joined.generation_id)
+        .with_member_id(joined.member_id.clone());
+    client.call(3, &sync, |response| response.error_code)?;
+    let heartbeat = HeartbeatRequest::default()
+        .with_group_id(group)
+        .with_generation_id(joined.generation_id)
+        .with_member_id(joined.member_id);
+    let mut fetch = fetch(tenant)?;
+    Ok(Box::new(move |tenant| {
+        client.call(3, &heartbeat, |response| response.error_code)?;
+        fetch(tenant)
     }))
 }
 

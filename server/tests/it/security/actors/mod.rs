@@ -2,11 +2,14 @@
 //! and loses nothing.
 //!
 //! Each actor carries the numbered messages of its own tenant: to a client, or into a topic.
+//! All sinks share the checks of the webhook. The PostgreSQL source needs a database, so its cases
+//! are in `interop/streams/test_owners.py`.
 
 mod grpc;
 mod http;
 mod kafka;
 mod mqtt;
+mod recovery;
 mod stored;
 mod tenant;
 
@@ -15,7 +18,8 @@ use std::net::TcpListener;
 
 use super::SecureNode;
 use crate::process::{Node, eventually};
-use tenant::Restriction::{self, ConsumeRate, PublishRate, Revocation, Storage};
+use crate::tiering::{archive_flags, create_store_dir};
+use tenant::Restriction::{self, ConsumeRate, PublishRate, Revocation, Storage, Topics};
 use tenant::{Fixture, STEP_WAIT, Tenant};
 
 /// A result whose error is the reason that Sprawl gave for stopping an actor.
@@ -39,6 +43,7 @@ const STORES: (Restriction, &str) = (Storage, "max_stored_bytes");
 const ACTORS: &[Row] = &[
     ("fetch", http::fetch, DENIED, &[READS]),
     ("pull", http::pull, DENIED, &[READS]),
+    ("member", http::member, DENIED, &[READS]),
     ("events", http::events, DENIED, &[PAUSES]),
     ("live-query", http::live_query, DENIED, &[PAUSES]),
     ("socket-consumer", http::socket_consumer, DENIED, &[PAUSES]),
@@ -46,11 +51,14 @@ const ACTORS: &[Row] = &[
     ("grpc-consumer", grpc::consumer, DENIED, &[PAUSES]),
     ("grpc-publisher", grpc::publisher, DENIED, &[STORES]),
     ("kafka-fetch", kafka::fetch, "TopicAuthorizationFailed", &[(ConsumeRate, "throttle time")]),
+    ("kafka-member", kafka::member, "GroupAuthorizationFailed", &[]),
     ("kafka-transaction", kafka::transaction, "Authorization", &[(Storage, "PolicyViolation")]),
     ("mqtt-session", mqtt::session, mqtt::NOT_AUTHORIZED, &[PAUSES]),
     ("mqtt-share", mqtt::share, mqtt::NOT_AUTHORIZED, &[PAUSES]),
     ("mqtt-publisher", mqtt::publisher, mqtt::NOT_AUTHORIZED, &[(Storage, mqtt::OVER_QUOTA)]),
     ("mqtt-will", mqtt::will, mqtt::NOT_AUTHORIZED, &[(Storage, mqtt::OVER_QUOTA)]),
+    ("redrive", recovery::redrive, DENIED, &[STORES, (PublishRate, "publish_bytes_per_second")]),
+    ("restore", recovery::restore, DENIED, &[(Topics, "max_topics")]),
     ("dead-letters", stored::dead_letters, DENIED, &[STORES, SLOW_READS, SLOW_WRITES]),
     ("job", stored::job, DENIED, &[STORES, SLOW_READS, SLOW_WRITES]),
     ("connector", stored::connector, DENIED, &[SLOW_READS]),
@@ -90,8 +98,12 @@ fn start_nodes<'a>(mapped: impl Iterator<Item = &'a String>) -> Fixture {
     std::fs::write(folder.path().join("key"), "the-key-that-signs-the-webhooks").expect("write");
     let secrets = format!("--connector-secrets-dir={}", folder.path().display());
     let flags = ["--kafka-port=0", "--mqtt-port=0", "--grpc-port=0", &rules, &allowed, &secrets];
-    let node = SecureNode::start_with(&flags);
-    Fixture { node, source: (Node::start(&folder.path().join("data")), folder), webhook }
+    let store = create_store_dir(folder.path());
+    // This node keeps its messages on disk, where they count as stored bytes.
+    let archive = ["--storage-type=folder", "--archive-folder", &store];
+    let node = SecureNode::start_with(&[&flags[..], &archive].concat());
+    let source = Node::start_with(&folder.path().join("data"), &archive_flags(&store));
+    Fixture { node, source: (source, folder), webhook }
 }
 
 /// One kind of actor under one restriction.

@@ -22,7 +22,7 @@ const MARKER: &str = "parcel=";
 /// The servers that all tenants share.
 pub(super) struct Fixture {
     pub(super) node: SecureNode,
-    /// The cluster that mirrors copy from.
+    /// The cluster that mirrors copy from, and whose archive is restored.
     pub(super) source: (Node, tempfile::TempDir),
     pub(super) webhook: Webhook,
 }
@@ -34,6 +34,7 @@ pub(super) enum Restriction {
     ConsumeRate,
     PublishRate,
     Storage,
+    Topics,
 }
 
 pub(super) struct Tenant<'a> {
@@ -73,6 +74,12 @@ impl<'a> Tenant<'a> {
         let (status, response) = self.try_send(&self.token, request, body);
         assert!(status < 300, "{request}: {response}");
         response
+    }
+
+    /// Like [`Self::send`], but returns a refusal.
+    pub(super) fn attempt(&self, request: &str, body: Value) -> Outcome<Value> {
+        let (status, response) = self.try_send(&self.token, request, body);
+        if status < 300 { Ok(response) } else { Err(response.to_string()) }
     }
 
     /// Like [`Self::send`], with the admin token.
@@ -145,12 +152,16 @@ impl<'a> Tenant<'a> {
             Restriction::ConsumeRate => "consume_bytes_per_second",
             Restriction::PublishRate => "publish_bytes_per_second",
             Restriction::Storage => "max_stored_bytes",
+            Restriction::Topics => "max_topics",
         };
         let ballast = json!({"topic": "NAME.ballast", "payload": "x".repeat(20_000)});
         self.send("POST /publish", ballast.clone());
         let quota =
             json!({"name": "NAME", "principal": "token:NAME", "topics": ["NAME.>"], limit: 1});
         self.admin("POST /quotas", quota);
+        if restriction == Restriction::Topics {
+            return;
+        }
         if restriction == Restriction::ConsumeRate {
             // A refusal would mean that the actor has used the budget up itself.
             self.try_send(&self.token, "GET /topics/NAME.ballast/messages?offset=0", Value::Null);
