@@ -55,8 +55,10 @@ pub trait Connector: Send {
 
     /// Keeps what a source created in the outside system from harming that system. The node calls
     /// it periodically, on an instance of its own, while the source is not reading.
-    fn protect(&mut self) -> ConnectorFuture<'_, ()> {
-        Box::pin(async { Ok(()) })
+    ///
+    /// Returns the size of the unread input in bytes, if it is known.
+    fn protect(&mut self) -> ConnectorFuture<'_, Option<u64>> {
+        Box::pin(async { Ok(None) })
     }
 
     /// Removes what the connector created in the outside system for its own use, such as a

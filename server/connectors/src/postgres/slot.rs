@@ -34,6 +34,9 @@ const IS_ORPHAN: &str = "SELECT \
     EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1::name) \
     AND NOT EXISTS (SELECT FROM pg_publication WHERE pubname = $1::name)";
 
+const LAG: &str = "SELECT (SELECT (pg_current_wal_flush_lsn() - confirmed_flush_lsn)::bigint \
+    FROM pg_replication_slots WHERE slot_name = $1::name)";
+
 pub(super) struct Slot {
     pub(super) name: String,
 }
@@ -131,6 +134,12 @@ impl Slot {
              and create it again",
             self.name
         )))
+    }
+
+    /// Returns the size of the log after the slot's position, if the slot exists.
+    pub(super) async fn lag(&self, session: &Session) -> Result<Option<u64>, ConnectorError> {
+        let bytes: Option<i64> = session.query_value(LAG, &[&self.name]).await?;
+        Ok(bytes.map(|bytes| u64::try_from(bytes).unwrap_or(0)))
     }
 
     /// Lets PostgreSQL discard the log before `lsn`.

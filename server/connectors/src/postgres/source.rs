@@ -118,10 +118,11 @@ impl PostgresSource {
         Ok(batch)
     }
 
-    async fn protect_database(&self) -> Result<(), ConnectorError> {
+    async fn protect_database(&self) -> Result<Option<u64>, ConnectorError> {
         let session = self.database.connect().await?;
         self.slot.protect(&session).await?;
-        SnapshotReader::give_way(&session).await
+        SnapshotReader::give_way(&session).await?;
+        self.slot.lag(&session).await
     }
 
     /// Returns the first checkpoint. Once it is committed, a missing slot is an error.
@@ -263,7 +264,7 @@ impl Connector for PostgresSource {
         })
     }
 
-    fn protect(&mut self) -> ConnectorFuture<'_, ()> {
+    fn protect(&mut self) -> ConnectorFuture<'_, Option<u64>> {
         Box::pin(self.protect_database())
     }
 

@@ -111,6 +111,12 @@ impl CheckpointStore {
         Ok(())
     }
 
+    /// Reads the health again, so that [`Self::report`] compares with the stored one.
+    pub(super) async fn reload_health(&mut self) {
+        let stored = until_answered(&self.log, || self.connectors.connector_state(&self.log)).await;
+        self.state.health = stored.health;
+    }
+
     /// Stores the connector's health, unless it is unchanged.
     pub(super) async fn report(&mut self, health: ConnectorHealth) -> Result<(), Interruption> {
         if health != self.state.health {

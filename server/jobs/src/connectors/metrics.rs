@@ -35,6 +35,8 @@ pub(super) struct WorkerFlags {
     pub(super) is_failed: AtomicBool,
     /// Whether a step has succeeded since the supervisor last looked.
     pub(super) has_stepped: AtomicBool,
+    /// Whether the check of idle sources may have replaced the health that the worker stored.
+    pub(super) is_health_stale: AtomicBool,
 }
 
 impl ConnectorCounters {

@@ -74,7 +74,9 @@ impl ConnectorInfo {
             self.ownership.redact(visible);
             self.config = "{}".to_owned();
             let hidden = self.error.map(|_| "only a monitor can see the error".to_owned());
-            self.error = self.ownership.obstacle().map(ToString::to_string).or(hidden);
+            let obstacle =
+                self.ownership.obstacle().filter(|_| self.status != ConnectorStatus::Failed);
+            self.error = obstacle.map(ToString::to_string).or(hidden);
         }
         self
     }
@@ -99,13 +101,15 @@ impl Connectors {
         let state = self.await_connector_state(&definition.log).await;
         let failure = state.as_ref().and_then(|state| definition.failure(state));
         let ownership = self.service.actor_status(definition.actor(), definition.is_paused);
-        let suspension = ownership.obstacle().map(ToString::to_string);
+        // A suspended connector continues by itself, which a failed one does not.
+        let has_failed = failure.is_some_and(|failure| failure.is_fatal);
+        let suspension = ownership.obstacle().filter(|_| !has_failed).map(ToString::to_string);
         let status = match (&state, failure) {
             _ if definition.is_paused => ConnectorStatus::Paused,
             _ if suspension.is_some() => ConnectorStatus::Suspended,
             (None, _) => ConnectorStatus::Unavailable,
             (Some(_), None) => ConnectorStatus::Running,
-            (Some(_), Some(failure)) if failure.is_fatal => ConnectorStatus::Failed,
+            (Some(_), Some(_)) if has_failed => ConnectorStatus::Failed,
             (Some(_), Some(_)) => ConnectorStatus::Retrying,
         };
         let lag = match (&state, &definition.start) {

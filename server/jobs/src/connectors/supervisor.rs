@@ -7,13 +7,15 @@ use std::time::Duration;
 
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{PartitionId, TopicName};
-use sprawl_core::tasks::connectors::CONNECTOR_PREFIX;
+use sprawl_core::tasks::connectors::{CONNECTOR_PREFIX, ConnectorFailure, ConnectorHealth};
 use sprawl_server_service::Service;
 use tokio::runtime::{self, Handle};
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 
+use super::checkpoint::CheckpointStore;
 use super::definition::Definition;
+use super::interruption::Interruption;
 use super::metrics::{ConnectorCounters, ConnectorMetrics, WorkerFlags};
 use super::worker::Worker;
 use crate::Connectors;
@@ -26,6 +28,8 @@ const START_RESULTS_MAX: usize = 1;
 const THREAD_RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// The time between checks of the sources that are not reading, and the limit of one check.
 const PROTECT_INTERVAL: Duration = Duration::from_secs(10);
+/// The further time for storing the result of a check.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The workers of this node.
 #[derive(Debug, Default)]
@@ -123,18 +127,44 @@ impl Connectors {
                 definition.start.is_none()
                     && !self.state.lock().get(partition).is_some_and(has_stepped)
             });
-            let checks: Vec<_> = idle.values().map(|one| self.protect_database(one)).collect();
+            let mut checks = Vec::new();
+            for definition in idle.values() {
+                checks.push(timeout(
+                    PROTECT_INTERVAL + REPORT_TIMEOUT,
+                    self.protect_database(definition),
+                ));
+            }
             futures_util::future::join_all(checks).await;
+            for (partition, worker) in self.state.lock().iter() {
+                worker.flags.is_health_stale.fetch_or(idle.contains_key(partition), Relaxed);
+            }
         }
     }
 
+    /// Checks an idle source, and stores its lag or its failure, which no worker would report.
     async fn protect_database(&self, definition: &Definition) {
         let Ok(config) = definition.config() else { return };
         let mut source = definition.open(&config, 0, &self.service.security().connectors);
-        // The worker reports the same error when it runs again.
-        if let Ok(Err(error)) = timeout(PROTECT_INTERVAL, source.protect()).await {
-            tracing::debug!(connector = definition.name(), %error, "checked an idle source");
+        let connector = definition.name();
+        let checked = timeout(PROTECT_INTERVAL, source.protect()).await.unwrap_or(Ok(None));
+        let (lag, fatal) = match checked.map_err(Interruption::from) {
+            Ok(lag) => (lag, None),
+            Err(Interruption::Fatal(message)) => (None, Some(message)),
+            Err(error) => {
+                tracing::debug!(connector, ?error, "failed to check an idle source");
+                (None, None)
+            }
+        };
+        let mut store =
+            CheckpointStore::load(self.clone(), definition.log.clone(), definition.actor()).await;
+        let mut failure = store.state().health.failure.clone();
+        if let Some(message) = fatal.filter(|_| !definition.has_failed(store.state())) {
+            tracing::error!(connector, error = message, "connector failed");
+            let resumes = definition.resumes;
+            failure = Some(ConnectorFailure { message, is_fatal: true, resumes });
         }
+        // A conflict means that the worker is reading again, and reports for itself.
+        drop(store.report(ConnectorHealth { failure, lag }).await);
     }
 
     /// Returns the connectors whose topics this node leads.

@@ -79,6 +79,9 @@ impl Worker {
             self.flags
                 .is_retrying
                 .store(matches!(result, Err(Interruption::Retry { .. })), Relaxed);
+            if self.flags.is_health_stale.swap(false, Relaxed) {
+                store.reload_health().await;
+            }
             match result {
                 Ok(()) => {
                     self.flags.has_stepped.store(true, Relaxed);

@@ -146,8 +146,30 @@ def test_paused_source_gives_way_too(node, servers):
     source.sql(ATTACH)
     wait_for("the slot to be dropped", lambda: not source.sql(SLOTS))
     source.sql(WRITES)
+    error = wait_for("the error", lambda: node.get(f"/connectors/{source.name}")["error"])
+    assert "dropped the replication slot" in error
     node.call("POST", f"/connectors/{source.name}/resume")
     assert "@_new has no replica identity" in source.error()
+
+
+@pytest.mark.long
+def test_suspended_sources_report_their_lag_and_their_failure(node, servers):
+    *intact, broken = (Source(node, servers[version], PLAIN) for version in (13, 18, 18))
+    for source in (*intact, broken):
+        source.rows(1)
+    node.call("POST", "/quotas", {"name": "full", "max_stored_bytes": 1})
+    for source in (*intact, broken):
+        wait_until(node, source.name, status="suspended")
+        source.sql("CREATE TABLE @_other AS SELECT generate_series(1, 50000)")
+    broken.sql("ALTER TABLE @ DROP CONSTRAINT @_pkey")
+
+    def lags() -> list[int]:
+        return [node.get(f"/connectors/{one.name}")["lag"] or 0 for one in intact]
+
+    assert "dropped the replication slot" in broken.error()
+    wait_for("the lag to grow", lambda: min(lags()) > 1_000_000)
+    node.call("DELETE", "/quotas/full")
+    wait_for("the lag to shrink", lambda: max(lags()) < 1_000_000)
 
 
 @pytest.mark.long
