@@ -471,6 +471,8 @@ def test_hanging_collector_delays_neither_publishes_nor_shutdown(tmp_path):
         ("OTEL_METRIC_EXPORT_INTERVAL", "0", "must be an integer"),
         ("OTEL_RESOURCE_ATTRIBUTES", "share=5%", "entry 1"),
         ("OTEL_SDK_DISABLED", "yes", "use true or false"),
+        ("OTEL_PROPAGATORS", "tracecontext,b3", "use tracecontext"),
+        ("OTEL_LOGS_EXPORTER", "otlp", "use none"),
     ],
 )
 def test_invalid_setting_only_causes_a_clear_warning(tmp_path, traces, name, value, reason):

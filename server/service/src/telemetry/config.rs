@@ -88,6 +88,8 @@ impl Config {
         if config.traces.is_none() && config.metrics.is_none() {
             return config;
         }
+        variables.choice("OTEL_LOGS_EXPORTER", &["none"]);
+        variables.parsed("OTEL_PROPAGATORS", |list| Ok(list.choices(&["tracecontext"])));
         config.attributes =
             variables.parsed("OTEL_RESOURCE_ATTRIBUTES", Setting::pairs).unwrap_or_default();
         let service = variables.parsed("OTEL_SERVICE_NAME", |name| Ok(name.value.clone()));
@@ -269,12 +271,15 @@ impl Setting {
         if self.value == "0" { Ok(MILLIS_MAX) } else { self.number(MILLIS_MAX) }
     }
 
-    /// Returns whether a list of exporters turns OTLP on. Warns about the unsupported ones.
-    fn selects_otlp(&self) -> bool {
+    /// Returns the supported entries of a list, and warns about the others.
+    fn choices(&self, choices: &[&'static str]) -> Vec<&'static str> {
         let entry = |text: &str| Self { name: self.name.clone(), value: text.trim().to_owned() };
-        let entries = self.value.split(',').map(entry);
-        let known: Vec<_> =
-            entries.filter_map(|one| or_ignored(one.choice(&["otlp", "none"]))).collect();
+        self.value.split(',').filter_map(|text| or_ignored(entry(text).choice(choices))).collect()
+    }
+
+    /// Returns whether a list of exporters turns OTLP on.
+    fn selects_otlp(&self) -> bool {
+        let known = self.choices(&["otlp", "none"]);
         known.contains(&"otlp") && !known.contains(&"none")
     }
 
