@@ -81,6 +81,9 @@ pub enum Handoff {
     Release,
     /// The previous owner's session expired. Its leases end at once, and count as attempts.
     Expire,
+    /// The previous owner was a static member that joined again, possibly after a crash. Its leases
+    /// end at once, and count as attempts the second time (rule S10). Needs feature level 7.
+    Replace,
 }
 
 /// The committed position of a cursor, and its lag.

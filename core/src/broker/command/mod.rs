@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::log::{CommittedOffset, LogBounds, TransactionMarker};
 use crate::ids::TopicName;
-use crate::level::{GROUPS_LEVEL, KAFKA_LEVEL, MIRRORS_LEVEL, Versioned};
+use crate::level::{GROUPS_LEVEL, KAFKA_LEVEL, MIRRORS_LEVEL, OWNERS_LEVEL, Versioned};
 pub use append::{APPEND_BATCH_BYTES_MAX, APPEND_BATCH_MESSAGES_MAX, AppendBatch, Appended};
 pub use backup::{BackupCommand, BackupProgress, BackupTarget};
 pub use compact::CompactCommand;
@@ -131,6 +131,14 @@ impl Versioned for Command {
     fn level(&self) -> u32 {
         match self {
             Self::Cursor(command) if command.action.is_of_kafka() => KAFKA_LEVEL,
+            Self::Cursor(command)
+                if matches!(
+                    command.action,
+                    CursorAction::Assign { handoff: Handoff::Replace, .. }
+                ) =>
+            {
+                OWNERS_LEVEL
+            }
             Self::Marker(_) => KAFKA_LEVEL,
             Self::Mirror(_) | Self::Backup(_) => MIRRORS_LEVEL,
             Self::Append(_)

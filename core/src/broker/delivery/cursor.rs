@@ -3,7 +3,8 @@
 //! A change that starts a new epoch stops the subscriber when its record is appended. A new one
 //! starts from the committed cursor. No record of the old epoch can therefore follow the change.
 
-use super::{Deliveries, InputTime, PROGRESS_DELAY, Subscriber, attempt_records};
+use super::{Deliveries, InputTime, Lapse, PROGRESS_DELAY, Subscriber, attempt_records};
+use crate::broker::command::Handoff;
 use crate::broker::log::{Assignment, Attempt, ControlRecord, Cursor};
 use crate::ids::{Offset, SubscriptionId};
 use crate::time::Time;
@@ -49,12 +50,18 @@ impl Deliveries {
         self.touched.insert(id.clone());
     }
 
-    /// Ends all leases of a subscription as if they had expired. Returns the attempts to commit.
-    pub(crate) fn expire_all(&mut self, id: &SubscriptionId, now: InputTime) -> Vec<ControlRecord> {
+    /// Ends all leases of an owner that has gone without leaving. Returns the attempts to commit.
+    pub(crate) fn expire_all(
+        &mut self,
+        id: &SubscriptionId,
+        handoff: Handoff,
+        now: InputTime,
+    ) -> Vec<ControlRecord> {
+        let lapse = if handoff == Handoff::Replace { Lapse::Replaced } else { Lapse::Expired };
         let Some(subscriber) = self.subscribers.get(id) else { return Vec::new() };
         let leased = subscriber.deadlines().map(|(_, offset)| offset);
         let sent: Vec<Offset> = leased.filter(|offset| !subscriber.is_reserved(*offset)).collect();
-        let expire = |offset| self.expire_lease(id, offset, now.cluster);
+        let expire = |offset| self.expire_lease(id, offset, lapse, now.cluster);
         let attempts: Vec<Attempt> = sent.into_iter().filter_map(expire).collect();
         attempt_records(id, &attempts)
     }

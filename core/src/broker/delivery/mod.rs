@@ -306,7 +306,7 @@ impl Deliveries {
                 self.deadlines.insert((to, id, offset));
                 continue;
             }
-            let retried = self.expire_lease(&id, offset, now.cluster);
+            let retried = self.expire_lease(&id, offset, Lapse::Expired, now.cluster);
             attempts.entry(id).or_default().extend(retried);
         }
         let records =
@@ -319,9 +319,10 @@ impl Deliveries {
         &mut self,
         id: &SubscriptionId,
         offset: Offset,
+        lapse: Lapse,
         now: WallTime,
     ) -> Option<Attempt> {
-        if self.subscribers.get_mut(id)?.excuse(offset, Lapse::Expired) {
+        if self.subscribers.get_mut(id)?.excuse(offset, lapse) {
             self.take_back(id, offset);
             return None;
         }

@@ -343,8 +343,8 @@ impl Partition {
             self.write_cursor_change(id, change, ctx);
             return Ok(true);
         }
-        if handoff == Handoff::Expire {
-            let attempts = self.deliveries.expire_all(id, ctx.input_time());
+        if matches!(handoff, Handoff::Expire | Handoff::Replace) {
+            let attempts = self.deliveries.expire_all(id, handoff, ctx.input_time());
             self.write_control_records(attempts, ctx);
         }
         self.start_epoch(id, change, ctx);

@@ -224,7 +224,7 @@ impl Transfer {
                 false => sessions.ended(&(group.id.clone(), member)).unwrap_or(Handoff::Release),
             })
             .collect();
-        let by_precedence = [Handoff::Drain, Handoff::Expire, Handoff::Release];
+        let by_precedence = [Handoff::Drain, Handoff::Expire, Handoff::Replace, Handoff::Release];
         by_precedence.into_iter().find(|one| handoffs.contains(one)).unwrap_or(Handoff::Drain)
     }
 }

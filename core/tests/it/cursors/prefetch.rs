@@ -67,14 +67,28 @@ fn only_the_message_that_crashes_its_worker_is_dead_lettered() {
 
 #[test]
 fn suspects_outlast_the_sessions_of_crashing_members() {
-    let (mut it, mut done) = (Fixture::strict("aaaab", Some(A)), Vec::new());
-    for (generation, member, next) in [(2, A, B), (3, B, A), (4, A, B)] {
-        done.extend(it.work(Some(member), 2));
-        it.run(assignment(generation, next, Handoff::Expire));
+    for handoff in [Handoff::Expire, Handoff::Replace] {
+        let (mut it, mut done) = (Fixture::strict("aaaab", Some(A)), Vec::new());
+        for (generation, member, next) in [(2, A, B), (3, B, A), (4, A, B)] {
+            done.extend(it.work(Some(member), 2));
+            it.run(assignment(generation, next, handoff));
+        }
+        done.extend(it.work(Some(B), 2));
+        done.sort_unstable();
+        assert_eq!((done, it.dead_letters()), (vec![0, 1, 3, 4], 1));
     }
-    done.extend(it.work(Some(B), 2));
-    done.sort_unstable();
-    assert_eq!((done, it.dead_letters()), (vec![0, 1, 3, 4], 1));
+}
+
+#[test]
+fn only_the_first_restart_of_a_static_member_is_free_without_prefetch() {
+    let mut it = Fixture::strict("aa", Some(A));
+    for (generation, member, next) in [(2, A, B), (3, B, A)] {
+        assert_eq!(attempts(&it.pull(Some(member))), [(0, 1), (1, 1)]);
+        it.run(assignment(generation, next, Handoff::Replace));
+    }
+    assert_eq!(it.pull(Some(A)), [], "the key waits for its dead letter");
+    it.advance(SECOND);
+    assert_eq!((attempts(&it.pull(Some(A))), it.dead_letters()), (vec![(1, 1)], 1));
 }
 
 #[test]

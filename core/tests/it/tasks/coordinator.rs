@@ -282,7 +282,7 @@ fn static_member_replaces_its_predecessor() {
     assert_eq!(member_of(fixture.ask(join(3, Some("a"), None))).1.partitions, before);
     assert_eq!(fixture.ask(join(1, Some("a"), None)), fixture.no_member(1));
     assert_eq!(fixture.settled(), [(3, 2), (2, 2)]);
-    assert_eq!(fixture.take_assignments(), [(Some(3), Handoff::Release); 2]);
+    assert_eq!(fixture.take_assignments(), [(Some(3), Handoff::Replace); 2]);
 }
 
 /// Returns a group in which the partition of member 2 still drains from member 1, and a request

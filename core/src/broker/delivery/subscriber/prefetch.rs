@@ -25,9 +25,12 @@ pub(in crate::broker::delivery) enum Lapse {
     Expired,
     /// The stream broke. That is usually an orderly restart, so only the second makes a suspect.
     Disconnected,
+    /// A static member joined again. That may be an orderly restart, so the first is free even
+    /// after an ordinary pull.
+    Replaced,
 }
 
-/// The unacknowledged messages whose prefetched leases have lapsed under this leader.
+/// The unacknowledged messages whose leases have lapsed for free under this leader.
 #[derive(Debug)]
 pub(in crate::broker::delivery) struct Lapses {
     /// The creation of the cursor, and its number of rewinds.
@@ -61,6 +64,11 @@ impl Subscriber {
     /// ends the lease.
     pub(in crate::broker::delivery) fn excuse(&mut self, offset: Offset, lapse: Lapse) -> bool {
         let lease = self.leases.get(&offset).filter(|_| !planted(Bug::PrefetchCharged));
+        if lapse == Lapse::Replaced && lease.is_some_and(|lease| !lease.is_prefetched) {
+            let is_first = !self.lapses.contains(offset);
+            self.lapses.is_suspect.entry(offset).or_insert(false);
+            return is_first;
+        }
         let is_excused = lease.is_some_and(|lease| lease.is_prefetched && !lease.is_suspect);
         if is_excused {
             // A group revokes the later leases of the key. Any of them may be the cause, because
@@ -68,7 +76,7 @@ impl Subscriber {
             let later = self.keys.iter().flat_map(|keys| keys.following(offset));
             let revoked = later.take_while(|at| self.leases.get(at).is_some_and(|one| one.is_sent));
             for offset in revoked.chain([offset]) {
-                let is_suspect = lapse == Lapse::Expired || self.lapses.contains(offset);
+                let is_suspect = lapse != Lapse::Disconnected || self.lapses.contains(offset);
                 self.lapses.is_suspect.insert(offset, is_suspect);
             }
         }
