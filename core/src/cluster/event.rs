@@ -301,6 +301,9 @@ pub enum ControlRequest {
         /// The change.
         change: CatalogChange,
     },
+    /// Run a `Subscribe`, `CreateGroup` or `ConfigureGroup` that may create only these topics (rule
+    /// Z12). The list has no effect below feature level 7.
+    CreatingOnly(Vec<TopicName>, Box<ControlRequest>),
 }
 
 /// The response to a [`ControlRequest`].

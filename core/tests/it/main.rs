@@ -32,6 +32,7 @@ mod resize;
 mod retention;
 mod settings_changes;
 mod single_node;
+mod subscribe_races;
 mod subscriptions;
 mod tasks;
 mod tiering;

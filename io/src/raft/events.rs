@@ -151,6 +151,8 @@ pub fn pending(step: &MetadataWrite) -> Option<(raft_model::LogId, PendingEffect
             | Change::CreateGroup { .. }
             | Change::ExtendGroup { .. }
             | Change::ConfigureGroup { .. }
+            | Change::SubscribeCreating { .. }
+            | Change::ConfigureGroupCreating { .. }
     );
     Some((of_log(entry.log_id), PendingEffects { excluded, creates }))
 }

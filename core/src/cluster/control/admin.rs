@@ -16,7 +16,7 @@ use crate::cluster::metadata::{
 use crate::cluster::topic::{ConfigPatch, KeyRange, TopicConfig};
 use crate::error::Refused;
 use crate::ids::{ChangeIndex, RequestId, SubscriptionId, TopicName};
-use crate::level::Versioned as _;
+use crate::level::{OWNERS_LEVEL, Versioned as _};
 use crate::state_machine::DiskSpace;
 use crate::time::{Now, Time};
 use crate::zoo::{Bug, planted};
@@ -94,17 +94,13 @@ impl Control {
     fn serve(&mut self, received: ReceivedRequest, now: Now, effects: &mut Vec<ControlEffect>) {
         let ReceivedRequest { id, request, received_at: since } = received;
         let refused = match request {
-            ControlRequest::Subscribe { id: subscription, topics, from, delivery } => {
-                let requested = PendingSubscribe::new(subscription, topics, delivery, None, since);
-                self.subscribe(id, requested, from, now, effects)
+            ControlRequest::Subscribe { .. }
+            | ControlRequest::CreateGroup { .. }
+            | ControlRequest::ConfigureGroup { .. } => {
+                self.define_subscription((id, since), request, None, now, effects)
             }
-            ControlRequest::CreateGroup { id: group, topics, from, delivery, config } => {
-                let requested = PendingSubscribe::new(group, topics, delivery, Some(config), since);
-                self.subscribe(id, requested, from, now, effects)
-            }
-            ControlRequest::ConfigureGroup { id: group, topics, delivery, config } => {
-                let change = self.group_change(group, topics, (delivery, config), now);
-                self.propose_valid(id, change, since, effects)
+            ControlRequest::CreatingOnly(topics, request) => {
+                self.define_subscription((id, since), *request, Some(topics), now, effects)
             }
             ControlRequest::ExtendGroup { id: group, topics } => {
                 self.propose_valid(id, self.group_extension(group, topics, now), since, effects)
@@ -161,6 +157,36 @@ impl Control {
         };
         if let Some(refused) = refused {
             reject(id, refused, effects);
+        }
+    }
+
+    /// Serves a request that gives a subscription or group its topics.
+    fn define_subscription(
+        &mut self,
+        (id, since): (RequestId, Time),
+        request: ControlRequest,
+        creatable: Option<Vec<TopicName>>,
+        now: Now,
+        effects: &mut Vec<ControlEffect>,
+    ) -> Option<Refused> {
+        let creatable = creatable.filter(|_| self.view.level >= OWNERS_LEVEL);
+        if let ControlRequest::Subscribe { id: subscription, topics, from, delivery } = request {
+            let requested = PendingSubscribe::new(subscription, topics, delivery, None, since);
+            self.subscribe(id, requested, (from, creatable), now, effects)
+        } else if let ControlRequest::CreateGroup { id: group, topics, from, delivery, config } =
+            request
+        {
+            let requested = PendingSubscribe::new(group, topics, delivery, Some(config), since);
+            self.subscribe(id, requested, (from, creatable), now, effects)
+        } else if let ControlRequest::ConfigureGroup { id: group, topics, delivery, config } =
+            request
+        {
+            let change = self.group_change(group, topics, (delivery, config), now);
+            let change = change.map(|change| change.creating_only(creatable));
+            self.propose_valid(id, change, since, effects)
+        } else {
+            self.serve(ReceivedRequest { id, request, received_at: since }, now, effects);
+            None
         }
     }
 
@@ -337,14 +363,16 @@ impl Control {
         {
             return ControlResponse::Refused(refused);
         }
-        if let Change::ConfigureGroup { id, config, .. } = change
+        if let Change::ConfigureGroup { id, config, .. }
+        | Change::ConfigureGroupCreating { id, config, .. } = change
             && self.view.group(id).is_some_and(|stored| stored != *config)
             && let Err(error) = self.view.validate_group(config)
         {
             return ControlResponse::Refused(Refused::Settings(error));
         }
         if let Change::UpdateSubscription { id, created, .. }
-        | Change::ConfigureGroup { id, created, .. } = change
+        | Change::ConfigureGroup { id, created, .. }
+        | Change::ConfigureGroupCreating { id, created, .. } = change
         {
             return match self.view.subscriptions.get(id) {
                 Some(existing) if existing.created == *created => ControlResponse::Done,

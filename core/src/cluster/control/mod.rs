@@ -223,7 +223,9 @@ impl Control {
             self.committed_starts.remove(id);
             self.last_used.remove(id);
         }
-        if let Change::ConfigureGroup { id, .. } = change {
+        if let Change::ConfigureGroup { id, .. } | Change::ConfigureGroupCreating { id, .. } =
+            change
+        {
             self.committed_starts.retain_consumed(id, &self.view);
         }
         let completed = self.pending_changes.extract_if(.., |_, waiting| waiting.change == *change);

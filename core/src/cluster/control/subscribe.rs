@@ -78,7 +78,7 @@ impl Control {
         &mut self,
         id: RequestId,
         requested: PendingSubscribe,
-        from: StartFrom,
+        (from, creatable): (StartFrom, Option<Vec<TopicName>>),
         now: Now,
         effects: &mut Vec<ControlEffect>,
     ) -> Option<Refused> {
@@ -109,7 +109,7 @@ impl Control {
                 Some(config) => Change::CreateGroup { id, topics, from, delivery, config, at },
                 None => Change::Subscribe { id, topics, from, delivery, at },
             };
-            effects.push(ControlEffect::Propose(change));
+            effects.push(ControlEffect::Propose(change.creating_only(creatable)));
         }
         self.deadlines.insert((requested.deadline, id));
         self.pending_subscribes.insert(id, requested);

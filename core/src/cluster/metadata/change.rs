@@ -20,7 +20,7 @@ use crate::ids::{
     SubscriptionId, TopicName,
 };
 use crate::level::{
-    BASE_LEVEL, GROUPS_LEVEL, KAFKA_LEVEL, SETTINGS_LEVEL, STREAMS_LEVEL, Versioned,
+    BASE_LEVEL, GROUPS_LEVEL, KAFKA_LEVEL, OWNERS_LEVEL, SETTINGS_LEVEL, STREAMS_LEVEL, Versioned,
 };
 use crate::time::WallTime;
 
@@ -432,9 +432,71 @@ pub enum Change {
         /// The request that waits for the change.
         asked: Option<Requester>,
     },
+    /// Like [`Change::Subscribe`] or [`Change::CreateGroup`], but creates only the listed topics.
+    SubscribeCreating {
+        /// The subscription's id.
+        id: SubscriptionId,
+        /// The topic names and patterns.
+        topics: Vec<TopicPattern>,
+        /// The start position.
+        from: StartFrom,
+        /// The delivery settings.
+        delivery: Box<Delivery>,
+        /// The group settings; `None` for a plain subscription.
+        group: Option<GroupConfig>,
+        /// Cluster time of the request.
+        at: WallTime,
+        /// The named topics that may be created.
+        creatable: Vec<TopicName>,
+    },
+    /// Like [`Change::ConfigureGroup`], but creates only the listed topics.
+    ConfigureGroupCreating {
+        /// The group's id.
+        id: SubscriptionId,
+        /// The change that created the group.
+        created: ChangeIndex,
+        /// The new topic names and patterns.
+        topics: Vec<TopicPattern>,
+        /// The delivery settings to change.
+        delivery: Box<DeliveryPatch>,
+        /// The new group settings.
+        config: GroupConfig,
+        /// Cluster time of the request.
+        at: WallTime,
+        /// The named topics that may be created.
+        creatable: Vec<TopicName>,
+    },
 }
 
 impl Change {
+    /// Limits the topics that a change of a subscription creates, if there is a list (rule Z12).
+    pub(in crate::cluster) fn creating_only(self, creatable: Option<Vec<TopicName>>) -> Self {
+        let Some(creatable) = creatable else { return self };
+        match self {
+            Self::Subscribe { id, topics, from, delivery, at } => {
+                let delivery = Box::new(delivery);
+                Self::SubscribeCreating { id, topics, from, delivery, group: None, at, creatable }
+            }
+            Self::CreateGroup { id, topics, from, delivery, config, at } => {
+                let (delivery, group) = (Box::new(delivery), Some(config));
+                Self::SubscribeCreating { id, topics, from, delivery, group, at, creatable }
+            }
+            Self::ConfigureGroup { id, created, topics, delivery, config, at } => {
+                let delivery = Box::new(delivery);
+                Self::ConfigureGroupCreating {
+                    id,
+                    created,
+                    topics,
+                    delivery,
+                    config,
+                    at,
+                    creatable,
+                }
+            }
+            other => other,
+        }
+    }
+
     /// Returns the topic that this change restores, if any.
     pub(in crate::cluster) fn restored_topic(&self) -> Option<&RestoredTopic> {
         let (Self::RestoreTopic { topic, .. } | Self::RestoreTopicWithSettings { topic, .. }) =
@@ -493,6 +555,8 @@ impl Versioned for Change {
             Self::Access(change) => change.edit.level(),
             Self::ExtendGroup { .. } => KAFKA_LEVEL,
             Self::Catalog { .. } => STREAMS_LEVEL,
+            Self::SubscribeCreating { delivery, .. } => OWNERS_LEVEL.max(delivery.filter.level()),
+            Self::ConfigureGroupCreating { delivery, .. } => OWNERS_LEVEL.max(delivery.level()),
         }
     }
 }

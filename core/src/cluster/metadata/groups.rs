@@ -1,5 +1,6 @@
 //! Consumer group metadata. A group is a subscription that has the setting `group`.
 
+use super::subscriptions::RequestedTopics;
 use super::{Change, SettingKey, SettingScope, SettingUpdate, SettingValue, View};
 use crate::cluster::group::{GroupConfig, groups_topic, groups_topic_config};
 use crate::cluster::pattern::TopicPattern;
@@ -62,7 +63,7 @@ impl View {
     pub(super) fn create_group(
         &mut self,
         id: &SubscriptionId,
-        topics: &[TopicPattern],
+        topics: RequestedTopics<'_>,
         from: StartFrom,
         (delivery, config): (&Delivery, &GroupConfig),
         at: WallTime,
@@ -76,7 +77,7 @@ impl View {
     pub(super) fn configure_group(
         &mut self,
         (id, created): (&SubscriptionId, ChangeIndex),
-        topics: &[TopicPattern],
+        topics: RequestedTopics<'_>,
         (delivery, config): (&DeliveryPatch, &GroupConfig),
         at: WallTime,
     ) {

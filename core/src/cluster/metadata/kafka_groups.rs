@@ -25,7 +25,7 @@ impl View {
         if !self.subscriptions.contains_key(id) {
             let delivery = Delivery { expires: GROUP_RETENTION, ..Delivery::default() };
             let settings = (&delivery, &GroupConfig::default());
-            self.create_group(id, &[], StartFrom::Earliest, settings, at);
+            self.create_group(id, (&[], None), StartFrom::Earliest, settings, at);
             if self.is_group(id) {
                 self.put_setting(kafka_key(id), Some(SettingValue::Flag(true)));
             }

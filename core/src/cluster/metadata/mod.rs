@@ -167,9 +167,6 @@ impl View {
             Change::Raise { level } => self.raise_level(*level),
             Change::CreateTopic { name, config } => self.create_topic(name, config),
             Change::RestoreTopic { topic, at } => self.restore_topic(topic, *at),
-            Change::Subscribe { id, topics, from, delivery, at } => {
-                self.subscribe(id, topics, *from, delivery, *at);
-            }
             Change::ConfigureTopic { name, patch, reset } => {
                 self.configure_topic(name, patch, *reset);
             }
@@ -205,12 +202,11 @@ impl View {
             Change::UpdateSubscription { id, created, patch, at } => {
                 self.update_subscription(id, *created, patch, *at);
             }
-            Change::CreateGroup { id, topics, from, delivery, config, at } => {
-                self.create_group(id, topics, *from, (delivery, config), *at);
-            }
-            Change::ConfigureGroup { id, created, topics, delivery, config, at } => {
-                self.configure_group((id, *created), topics, (delivery, config), *at);
-            }
+            Change::Subscribe { .. }
+            | Change::SubscribeCreating { .. }
+            | Change::CreateGroup { .. }
+            | Change::ConfigureGroup { .. }
+            | Change::ConfigureGroupCreating { .. } => self.define_subscription(change),
         }
     }
 

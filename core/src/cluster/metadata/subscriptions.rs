@@ -13,11 +13,53 @@ use crate::ids::{ChangeIndex, SubscriptionId, TopicName};
 use crate::level::Versioned as _;
 use crate::time::WallTime;
 
+/// The patterns of a subscription, and the named topics that may be created; `None` allows all.
+pub(super) type RequestedTopics<'a> = (&'a [TopicPattern], Option<&'a [TopicName]>);
+
 impl View {
+    /// Applies a change that gives a subscription or group its topics, and ignores any other.
+    pub(super) fn define_subscription(&mut self, change: &Change) {
+        if let Change::Subscribe { id, topics, from, delivery, at } = change {
+            self.subscribe(id, (topics, None), *from, delivery, *at);
+        } else if let Change::CreateGroup { id, topics, from, delivery, config, at } = change {
+            self.create_group(id, (topics, None), *from, (delivery, config), *at);
+        } else if let Change::ConfigureGroup { id, created, topics, delivery, config, at } = change
+        {
+            self.configure_group((id, *created), (topics, None), (delivery, config), *at);
+        } else if let Change::SubscribeCreating {
+            id,
+            topics,
+            from,
+            delivery,
+            group,
+            at,
+            creatable,
+        } = change
+        {
+            let topics = (topics.as_slice(), Some(creatable.as_slice()));
+            match group {
+                Some(config) => self.create_group(id, topics, *from, (delivery, config), *at),
+                None => self.subscribe(id, topics, *from, delivery, *at),
+            }
+        } else if let Change::ConfigureGroupCreating {
+            id,
+            created,
+            topics,
+            delivery,
+            config,
+            at,
+            creatable,
+        } = change
+        {
+            let topics = (topics.as_slice(), Some(creatable.as_slice()));
+            self.configure_group((id, *created), topics, (delivery, config), *at);
+        }
+    }
+
     pub(super) fn subscribe(
         &mut self,
         id: &SubscriptionId,
-        topics: &[TopicPattern],
+        (topics, creatable): RequestedTopics<'_>,
         from: StartFrom,
         delivery: &Delivery,
         used: WallTime,
@@ -25,7 +67,7 @@ impl View {
         if self.subscriptions.contains_key(id) {
             return;
         }
-        self.create_named_topics(topics);
+        self.create_named_topics((topics, creatable));
         self.subscribe_only(id, topics, from, delivery, used);
     }
 
@@ -124,13 +166,17 @@ impl View {
     }
 
     /// Replaces the topics of a subscription, and creates the missing ones without wildcards.
-    pub(super) fn replace_topics(&mut self, id: &SubscriptionId, topics: &[TopicPattern]) {
+    pub(super) fn replace_topics(
+        &mut self,
+        id: &SubscriptionId,
+        (topics, creatable): RequestedTopics<'_>,
+    ) {
         let mut topics = topics.to_vec();
         topics.sort();
         topics.dedup();
         let found = self.subscriptions.get(id).filter(|found| found.topics != topics);
         let Some(old) = found.cloned() else { return };
-        self.create_named_topics(&topics);
+        self.create_named_topics((&topics, creatable));
         // The subscription may match the new topics.
         let old = self.subscriptions.get(id).cloned().unwrap_or(old);
         self.replace_subscription(&old, Subscription { topics, ..Subscription::clone(&old) });
@@ -144,9 +190,11 @@ impl View {
         self.put_setting(started_key(&old.id), None);
     }
 
-    fn create_named_topics(&mut self, topics: &[TopicPattern]) {
+    fn create_named_topics(&mut self, (topics, creatable): RequestedTopics<'_>) {
         for name in topics.iter().filter_map(TopicPattern::plain) {
-            self.create_topic(&name, &TopicConfig::default());
+            if creatable.is_none_or(|names| names.contains(&name)) {
+                self.create_topic(&name, &TopicConfig::default());
+            }
         }
     }
 

@@ -1,6 +1,7 @@
 //! Checks of the reads and writes that a subscription or a setting causes later.
 
 use sprawl_core::cluster::access::Action;
+use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::ids::{SubscriptionId, TopicName};
@@ -28,23 +29,41 @@ impl Service {
     }
 
     /// Checks that the caller may create the missing topics that the patterns of a new or changed
-    /// subscription name.
+    /// subscription name, and returns them.
     pub(crate) async fn authorize_auto_creation(
         &self,
         caller: &Caller,
         patterns: &[TopicPattern],
-    ) -> Result<(), ServiceError> {
-        let Some(granted) = self.permissions(caller)? else { return Ok(()) };
+    ) -> Result<Vec<TopicName>, ServiceError> {
         let missing = |view: &View| -> Vec<TopicName> {
             let named = patterns.iter().filter_map(TopicPattern::plain);
             named.filter(|name| !view.topics.contains_key(name)).collect()
         };
+        let Some(granted) = self.permissions(caller)? else { return Ok(missing(&self.view())) };
         // Another node may just have created a topic.
         let may_create = |name: &TopicName| granted.allows_topics(Action::Manage, name.as_str());
         let view = self.await_view(|view| missing(view).iter().all(may_create)).await;
         self.enforce(caller, |rules| {
             missing(&view).iter().try_for_each(|name| rules.check(Need::AutoCreate(name)))
-        })
+        })?;
+        Ok(missing(&view))
+    }
+
+    /// Keeps a subscription's request from creating other topics than the `authorized` ones, such
+    /// as one that is deleted before the request commits (rule Z12).
+    pub(crate) fn creating_only(
+        &self,
+        authorized: Vec<TopicName>,
+        request: ControlRequest,
+    ) -> ControlRequest {
+        let is_restricted = self.checks_permissions()
+            || !self.view().access().quotas.is_empty()
+            || !self.creation_policy().auto_create_topics;
+        if is_restricted {
+            ControlRequest::CreatingOnly(authorized, Box::new(request))
+        } else {
+            request
+        }
     }
 
     /// Checks that the caller may direct the dead letters of `topic` to `target`. That copies

@@ -126,7 +126,7 @@ impl Service {
         let current = self.find_group(id).await?;
         let topics = topics.unwrap_or_else(|| current.topics.clone());
         self.authorize(caller, Need::Subscription(Action::Manage, id))?;
-        self.authorize_auto_creation(caller, &topics).await?;
+        let authorized = self.authorize_auto_creation(caller, &topics).await?;
         let Delivery { ack_wait, max_deliver, backoff, filter, expires } =
             delivery.over(&Delivery::default());
         let replacement = DeliveryPatch {
@@ -137,12 +137,13 @@ impl Service {
             expires: Some(expires),
         };
         let created = self.implicit_topics(&topics);
-        let change = self.change_metadata(ControlRequest::ConfigureGroup {
+        let request = ControlRequest::ConfigureGroup {
             id: id.clone(),
             topics,
             delivery: replacement,
             config: config.clone(),
-        });
+        };
+        let change = self.change_metadata(self.creating_only(authorized, request));
         self.within_topic_quota(caller, created, change).await?;
         // Waits for the cursors of added topics.
         self.ensure_group(caller, id, GroupDefinition { topics: None, from, delivery, config })
@@ -206,14 +207,16 @@ impl Service {
             let found = view.subscriptions.get(id).filter(|_| view.is_group(id));
             view.level >= GROUPS_LEVEL && found.is_none_or(|found| found.topics == topics)
         });
+        let mut authorized = Vec::new();
         if !view.await.subscriptions.contains_key(id) {
-            self.authorize_auto_creation(caller, &topics).await?;
+            authorized = self.authorize_auto_creation(caller, &topics).await?;
             self.check_subscription_share(caller, id).await?;
             self.check_start_position(from, &topics).await?;
         }
         let created = self.topics_of_new_subscription(id, &topics);
         let request =
             ControlRequest::CreateGroup { id: id.clone(), topics, from, delivery, config };
+        let request = self.creating_only(authorized, request);
         self.within_topic_quota(caller, created, self.await_subscribed(id, request)).await.map(drop)
     }
 

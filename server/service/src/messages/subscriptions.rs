@@ -69,14 +69,15 @@ impl Service {
     ) -> Result<SubscribeOutcome, ServiceError> {
         let NewSubscription { id, topics } = subscription;
         let delivery = settings.validate()?;
+        let mut authorized = Vec::new();
         if !self.view().subscriptions.contains_key(&id) {
-            self.authorize_auto_creation(caller, &topics).await?;
+            authorized = self.authorize_auto_creation(caller, &topics).await?;
             self.check_subscription_share(caller, &id).await?;
             self.check_start_position(from, &topics).await?;
         }
         let created = self.topics_of_new_subscription(&id, &topics);
         let request = ControlRequest::Subscribe { id: id.clone(), topics, from, delivery };
-        let subscribed = self.await_subscribed(&id, request);
+        let subscribed = self.await_subscribed(&id, self.creating_only(authorized, request));
         let topics = self.within_topic_quota(caller, created, subscribed).await?;
         Ok(SubscribeOutcome { id, topics })
     }

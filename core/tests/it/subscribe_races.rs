@@ -1,0 +1,69 @@
+//! Subscriptions whose topics are deleted before they commit (rule Z12).
+
+use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
+use sprawl_core::cluster::group::GroupConfig;
+use sprawl_core::cluster::metadata::Change;
+use sprawl_core::cluster::pattern::TopicPattern;
+use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
+use sprawl_core::level::OWNERS_LEVEL;
+
+use crate::forwarding::nodes::name;
+use crate::harness::{Disk, Node, Unsynced, subscription, topic};
+
+fn start(level: u32) -> Node {
+    let mut node = Node::start(Disk::default());
+    node.unsynced.push_back(Unsynced::Change(Change::Raise { level }));
+    node.publish("a");
+    node.sync();
+    node
+}
+
+fn both_topics() -> Vec<TopicPattern> {
+    vec![topic().into(), name("new").into()]
+}
+
+fn subscribe() -> ControlRequest {
+    let (from, delivery) = (StartFrom::Earliest, DeliveryPatch::default());
+    ControlRequest::Subscribe { id: subscription(), topics: both_topics(), from, delivery }
+}
+
+fn create_group(topics: Vec<TopicPattern>) -> ControlRequest {
+    let (id, delivery, config) = (subscription(), DeliveryPatch::default(), GroupConfig::default());
+    ControlRequest::CreateGroup { id, topics, from: StartFrom::Earliest, delivery, config }
+}
+
+/// Proposes a request right behind the deletion of a topic. Returns whether the topic is back.
+fn race(node: &mut Node, request: ControlRequest) -> bool {
+    node.request_control(ControlRequest::DeleteTopic { name: topic() });
+    let id = node.request_control(ControlRequest::CreatingOnly(vec![name("new")], request.into()));
+    node.sync();
+    let response = &node.control_responses[&id];
+    assert!(matches!(response, ControlResponse::Subscribed { .. } | ControlResponse::Done));
+    assert_eq!(node.view.subscriptions[&subscription()].topics.len(), 2);
+    assert!(node.view.topics.contains_key(&name("new")));
+    node.view.topics.contains_key(&topic())
+}
+
+#[test]
+fn new_subscription_or_group_does_not_undo_a_deletion() {
+    for (request, is_group) in [(subscribe(), false), (create_group(both_topics()), true)] {
+        let mut node = start(OWNERS_LEVEL);
+        assert!(!race(&mut node, request));
+        assert_eq!(node.view.is_group(&subscription()), is_group);
+    }
+}
+
+#[test]
+fn changed_group_does_not_undo_a_deletion() {
+    let mut node = start(OWNERS_LEVEL);
+    node.request_control(create_group(vec![topic().into()]));
+    node.sync();
+    let (id, delivery, config) = (subscription(), DeliveryPatch::default(), GroupConfig::default());
+    let request = ControlRequest::ConfigureGroup { id, topics: both_topics(), delivery, config };
+    assert!(!race(&mut node, request));
+}
+
+#[test]
+fn request_is_unrestricted_below_its_feature_level() {
+    assert!(race(&mut start(OWNERS_LEVEL - 1), subscribe()));
+}
