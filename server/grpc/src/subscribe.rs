@@ -44,9 +44,12 @@ pub(crate) async fn subscribe(
         let first: pb::SubscribeRequest = decode(&requests.first().await?.bytes)?;
         let id = fields::consumer("subscription", &first.subscription)?;
         let source = call.service.consumer_source(&call.caller, &id).await?;
-        let prefetch = call.prefetch.unwrap_or(true);
+        let consumer = call.service.consume(&call.caller, source);
         let stream = DeliveryStream {
-            consumer: call.service.consume(&call.caller, source).with_prefetch(prefetch),
+            consumer: match call.prefetch {
+                Some(prefetch) => consumer.with_prefetch(prefetch),
+                None => consumer.with_assumed_prefetch(),
+            },
             credit: first.credit.into(),
             granted: 0,
             unsent: Vec::new(),

@@ -4,7 +4,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tokio_tungstenite::tungstenite::{self, Message};
+use tokio_tungstenite::tungstenite::{self, Message, WebSocket};
 
 use crate::http::{Connection, Reply, get, read_all, request};
 use crate::process::{Node, eventually, run};
@@ -69,17 +69,65 @@ fn release_and_expiry_in_a_buffer_count_no_attempt() {
     assert_eq!(bad.status, 400);
 }
 
-#[test]
-fn closed_websocket_frees_its_prefetched_messages() {
-    let (_folder, node) = start();
+/// Opens a prefetching WebSocket with credit to spare.
+fn open_socket(node: &Node) -> WebSocket<TcpStream> {
     let stream = TcpStream::connect(&node.address).expect("the node listens");
     stream.set_read_timeout(Some(Duration::from_secs(60))).expect("set the timeout");
     let url = format!("ws://{}/subscriptions/s/ws?prefetch=true", node.address);
     let (mut socket, _) = tungstenite::client(url, stream).expect("the socket opens");
-    socket.send(Message::text(r#"{"type":"credit","messages":3}"#)).expect("the frame is sent");
-    (0..3).for_each(|_| assert!(socket.read().expect("a frame").is_text()));
-    drop(socket);
+    socket.send(Message::text(r#"{"type":"credit","messages":9}"#)).expect("the frame is sent");
+    socket
+}
+
+fn receive(socket: &mut WebSocket<TcpStream>, count: usize) -> Vec<Value> {
+    let frames = std::iter::repeat_with(|| socket.read().expect("a frame"));
+    let parse = |frame: Message| serde_json::from_slice(&frame.into_data()).expect("JSON");
+    frames.filter(Message::is_text).take(count).map(parse).collect()
+}
+
+#[test]
+fn closed_websocket_frees_its_prefetched_messages() {
+    let (_folder, node) = start();
+    receive(&mut open_socket(&node), 3);
     assert_eq!(field(&prefetch(&node), "attempt"), [1, 1, 1]);
+}
+
+#[test]
+fn frozen_websocket_gets_no_suspect_until_it_responds() {
+    let (_folder, node) = start();
+    let mut socket = open_socket(&node);
+    let tokens = field(&receive(&mut socket, 3), "ack_token");
+    // With all its credit back, the client seems ready for a suspect.
+    socket.send(Message::text(r#"{"type":"credit","messages":3}"#)).expect("the frame is sent");
+    // Another consumer's empty poll outlasts the time after which the client counts as silent.
+    assert_eq!(
+        get(&node.address, "/subscriptions/s/messages?wait=4").json()["messages"],
+        json!([])
+    );
+    call(&node, "POST", "/subscriptions/s/extend", &json!({"tokens": tokens, "by": "1ms"}));
+    let mut suspects: Vec<Value> = (0..3).flat_map(|_| prefetch(&node)).collect();
+    suspects.sort_by_key(|one| one["offset"].as_u64());
+    assert_eq!(field(&suspects, "payload"), ["a", "b", "c"]);
+
+    suspects.truncate(1);
+    let tokens = field(&suspects, "ack_token");
+    call(&node, "POST", "/subscriptions/s/release", &json!({"tokens": tokens}));
+    assert_eq!(field(&receive(&mut socket, 1), "attempt"), [1]);
+}
+
+#[test]
+fn message_that_crashes_a_static_member_is_dead_lettered() {
+    let (_folder, node) = start();
+    let join = json!({
+        "group": "h", "topics": ["t"], "instance_id": "a", "from": "earliest", "max_deliver": 1,
+        "ack_wait": "1h",
+    });
+    for payload in ["a", "a", "b"] {
+        let member = call(&node, "POST", "/subscribe", &join);
+        let id = member["id"].as_str().expect("an id");
+        let pulled = get(&node.address, &format!("/subscriptions/{id}/messages?max=1&wait=20"));
+        assert_eq!(pulled.json()["messages"][0]["payload"], payload);
+    }
 }
 
 #[test]

@@ -222,9 +222,30 @@ impl Consumer {
     /// consumer is dropped, unless [`keep_leases`](Self::keep_leases) was called.
     #[must_use]
     pub fn with_prefetch(mut self, prefetch: bool) -> Self {
-        self.prefetcher =
-            prefetch.then(|| Prefetcher::new(self.service.clone(), self.subscription.clone()));
+        self.prefetcher = prefetch
+            .then(|| Prefetcher::new(self.service.clone(), self.subscription.clone(), true));
         self
+    }
+
+    /// Like [`with_prefetch`](Self::with_prefetch), for a client that has not declared a buffer. If
+    /// it seems to wait for more messages before it settles any, the consumer stops prefetching.
+    #[must_use]
+    pub fn with_assumed_prefetch(mut self) -> Self {
+        self.prefetcher =
+            Some(Prefetcher::new(self.service.clone(), self.subscription.clone(), false));
+        self
+    }
+
+    /// Returns whether the consumer prefetches.
+    pub fn is_prefetching(&self) -> bool {
+        self.prefetcher.is_some()
+    }
+
+    /// Cancels the started pull of a prefetching consumer, and releases what it has leased.
+    pub fn cancel_prefetch(&mut self) {
+        if let Some(prefetcher) = &mut self.prefetcher {
+            prefetcher.cancel_pull(self.pull.take());
+        }
     }
 
     /// Lets the client settle the messages that it has received after the stream has ended.
@@ -302,16 +323,16 @@ impl Consumer {
         let received = received.collect();
         let request = match &mut self.prefetcher {
             Some(prefetcher) => prefetcher.next_request(count_max, wait, received).left_future(),
-            None => {
-                ready(Ok(Request::pull_after(id.clone(), count_max, wait, received))).right_future()
-            }
+            None => ready(Ok(Some(Request::pull_after(id.clone(), count_max, wait, received))))
+                .right_future(),
         };
         let backs_off = self.last_pull_failed;
         self.pull = Some(Box::pin(async move {
             if backs_off {
                 tokio::time::sleep(PULL_BACKOFF).await;
             }
-            service.lease(&id, session.as_ref(), request.await?, wait).await
+            let Some(request) = request.await? else { return Ok(Vec::new()) };
+            service.lease(&id, session.as_ref(), request, wait).await
         }));
     }
 
@@ -342,6 +363,10 @@ impl Consumer {
         let mut result = pull.await;
         if let Some(prefetcher) = &mut self.prefetcher {
             prefetcher.screen(result.as_mut().ok(), self.credit);
+        }
+        if let Some(mut stalled) = self.prefetcher.take_if(|one| one.is_stalled()) {
+            tracing::debug!(subscription = %self.subscription, "stalled stream stops prefetching");
+            stalled.keep_leases();
         }
         self.pull = None;
         self.last_pull_failed = result.is_err();
@@ -377,9 +402,7 @@ impl Consumer {
     }
 
     fn stop(&mut self) {
-        if let Some(prefetcher) = &mut self.prefetcher {
-            prefetcher.cancel_pull(self.pull.take());
-        }
+        self.cancel_prefetch();
         if let Some(MemberStream { unsent, on_close, .. }) = self.member.take() {
             // An error means that the task has ended with its runtime.
             let _ = on_close.send((unsent, self.pull.take()));

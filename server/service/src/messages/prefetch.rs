@@ -4,6 +4,8 @@
 //! The client may settle through any node, so only the leaders know whether it still holds some.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -25,12 +27,23 @@ pub(super) const PROBE_INTERVAL_MAX: Duration = Duration::from_millis(100);
 /// The number of pulls for which a stream expects a suspect that it refused. Another consumer may
 /// have taken it.
 const DRAINED_PULLS_MAX: u32 = 16;
+/// The longest wait for progress by a client that has not declared its buffer.
+const PATIENCE_MAX: Duration = Duration::from_secs(5);
 
 /// The prefetch state of one stream. Dropping it ends the stream's leases.
 pub(super) struct Prefetcher {
     service: Service,
     subscription: SubscriptionId,
     stream: StreamId,
+    /// Whether the client asked for prefetching. Any other may settle only full batches, so the
+    /// stream must not wait for it indefinitely.
+    is_declared: bool,
+    /// Set by the pull in flight if it gave up waiting for the client to become idle.
+    gave_up: Arc<AtomicBool>,
+    /// The start of the wait for the client to become idle, or its last grant since.
+    waiting_since: Option<Instant>,
+    /// Whether the client neither became idle nor granted credit in time.
+    is_stalled: bool,
     /// The first token of each partition since the client was last idle, and so any suspect's.
     held: BTreeMap<PartitionId, AckToken>,
     /// The latest prefetched messages, including settled ones.
@@ -59,15 +72,19 @@ enum Leftover {
 }
 
 impl Prefetcher {
-    pub(super) fn new(service: Service, subscription: SubscriptionId) -> Self {
+    pub(super) fn new(service: Service, subscription: SubscriptionId, is_declared: bool) -> Self {
         let stream = StreamId::MIN.saturating_add(service.0.ids.number());
-        // Bounded by the stream's suspensions, which are seconds apart and add one item each.
+        // Bounded by the stream's pauses, which are seconds apart and add one item each.
         let (leftovers, queue) = mpsc::unbounded_channel();
         tokio::spawn(end_leases(service.clone(), subscription.clone(), queue));
         Self {
             service,
             subscription,
             stream,
+            is_declared,
+            gave_up: Arc::default(),
+            waiting_since: None,
+            is_stalled: false,
             held: BTreeMap::new(),
             recent: VecDeque::new(),
             window: 1,
@@ -83,49 +100,74 @@ impl Prefetcher {
     /// Records a grant that has raised the credit to `credit`.
     pub(super) fn on_grant(&mut self, credit: usize) {
         (self.peak_credit, self.last_grant) = (self.peak_credit.max(credit), Instant::now());
+        self.waiting_since = self.waiting_since.map(|_| self.last_grant);
     }
 
     /// Returns whether the client is still working through messages whose leases have expired.
     /// The leaders no longer count these as held, but the client's grants show its progress.
     pub(super) fn is_catching_up(&mut self, credit: usize) -> bool {
-        self.has_overrun = self.has_overrun && credit < self.peak_credit && {
-            let view = self.service.view();
-            let subscription = view.subscriptions.get(&self.subscription.without_member());
-            subscription.is_some_and(|one| self.last_grant.elapsed() < one.delivery.ack_wait)
-        };
+        self.has_overrun = self.has_overrun
+            && credit < self.peak_credit
+            && self.last_grant.elapsed() < self.patience();
         self.has_overrun
+    }
+
+    /// Returns the time for which the stream waits for a client that shows no progress.
+    fn patience(&self) -> Duration {
+        let view = self.service.view();
+        let subscription = view.subscriptions.get(&self.subscription.without_member());
+        let ack_wait = subscription.map_or(Duration::ZERO, |one| one.delivery.ack_wait);
+        // The other half is for completing the batch before its first lease expires.
+        if self.is_declared { ack_wait } else { (ack_wait / 2).min(PATIENCE_MAX) }
+    }
+
+    pub(super) fn is_stalled(&self) -> bool {
+        self.is_stalled
     }
 
     pub(super) fn is_draining(&self) -> bool {
         self.drained_pulls > 0
     }
 
-    /// Returns a future that yields the next pull request once that may be sent.
+    /// Returns a future that yields the next pull request once that may be sent, or `None` if the
+    /// stream runs out of patience first.
     pub(super) fn next_request(
         &mut self,
         count_max: usize,
         wait: Duration,
         received: Vec<AckToken>,
-    ) -> impl Future<Output = Result<Request, ServiceError>> + use<> {
+    ) -> impl Future<Output = Result<Option<Request>, ServiceError>> + use<> {
         self.is_idle = Some(self.is_draining() || self.held.is_empty());
         let awaited = self.is_draining().then(|| self.held.values().copied().collect());
+        let is_bounded = self.is_draining() && !self.is_declared;
+        let deadline = is_bounded
+            .then(|| *self.waiting_since.get_or_insert_with(Instant::now) + self.patience());
+        let gave_up = self.gave_up.clone();
         let is_ramping = (2..count_max).contains(&self.window);
         let (service, subscription) = (self.service.clone(), self.subscription.clone());
         let (stream, count_max) = (self.stream, count_max.min(self.window));
         async move {
             if let Some(tokens) = awaited {
-                await_idle(&service, &subscription, stream, tokens).await?;
+                if !await_idle(&service, &subscription, stream, tokens, deadline).await? {
+                    gave_up.store(true, Ordering::Relaxed);
+                    return Ok(None);
+                }
             } else if is_ramping {
                 sleep(RAMP_PAUSE).await;
             }
             let options = PrefetchOptions::of_stream(stream);
-            Ok(Request::Prefetch { subscription, count_max, wait, received, options })
+            Ok(Some(Request::Prefetch { subscription, count_max, wait, received, options }))
         }
     }
 
     /// Handles the result of a pull. Removes and releases a suspect that would have to wait.
     pub(super) fn screen(&mut self, pulled: Option<&mut Vec<Delivered>>, credit: usize) {
         let (Some(is_idle), Some(messages)) = (self.is_idle.take(), pulled) else { return };
+        if self.gave_up.swap(false, Ordering::Relaxed) {
+            self.is_stalled = self.waiting_since.is_some_and(|at| at.elapsed() >= self.patience());
+            return;
+        }
+        self.waiting_since = None;
         if is_idle {
             self.held.clear();
         }
@@ -142,7 +184,8 @@ impl Prefetcher {
                 messages.clear();
                 return self.service.release_in_background(&self.subscription, vec![first]);
             }
-            self.drained_pulls = 0;
+            // The leader would hold back further suspects of this key, which hides a stall.
+            self.drained_pulls = u32::from(!self.is_declared);
         }
         for Delivered { token, .. } in messages.iter() {
             self.held.entry(token.partition).or_insert(*token);
@@ -160,7 +203,8 @@ impl Prefetcher {
     }
 
     pub(super) fn cancel_pull(&mut self, pull: Option<PendingPull>) {
-        self.is_idle = None;
+        // The cancelled pull is polled once more, so it must not share the flag.
+        (self.is_idle, self.waiting_since, self.gave_up) = (None, None, Arc::default());
         if let Some(pull) = pull {
             let _ = self.leftovers.send(Leftover::Pull(pull));
         }
@@ -179,13 +223,15 @@ impl Drop for Prefetcher {
     }
 }
 
-/// Waits until a stream has no lease in the partitions of `tokens`.
+/// Waits until a stream has no lease in the partitions of `tokens`. Returns `false` if it still has
+/// one at the deadline.
 async fn await_idle(
     service: &Service,
     id: &SubscriptionId,
     stream: StreamId,
     mut tokens: Vec<AckToken>,
-) -> Result<(), ServiceError> {
+    deadline: Option<Instant>,
+) -> Result<bool, ServiceError> {
     let (mut interval, verdict) = (PROBE_INTERVAL_MIN, Settlement::Probe(stream));
     while !tokens.is_empty() {
         sleep(interval).await;
@@ -194,8 +240,11 @@ async fn await_idle(
         let (_, mut idle) = response::settled(service.request(probe, Duration::ZERO).await)?;
         idle.sort_unstable();
         tokens.retain(|token| idle.binary_search(token).is_err());
+        if deadline.is_some_and(|at| at <= Instant::now()) {
+            break;
+        }
     }
-    Ok(())
+    Ok(tokens.is_empty())
 }
 
 /// Ends the leases that a stream gives up. If that fails, they expire.

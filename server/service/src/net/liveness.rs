@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep_until};
 /// The idle time after which a connection must be pinged, if its [`Liveness`] is used.
 pub const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// The time without any input after which a client counts as silent.
-const SILENCE: Duration = Duration::from_millis(2_500);
+pub const SILENCE: Duration = Duration::from_millis(2_500);
 
 /// The time at which a connection last received anything.
 #[derive(Clone, Debug)]

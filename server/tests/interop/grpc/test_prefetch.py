@@ -81,6 +81,21 @@ def test_leases_that_expire_in_the_buffer_are_not_sent_again(client: Client, top
         assert payloads(stream.receive(1)) == [b"new"]
 
 
+def test_client_that_settles_only_full_batches_gets_its_suspects(client: Client, topic: str) -> None:
+    for payload in numbered(10):
+        client.Publish(message={"topic": topic, "key": "k", "payload": payload})
+    client.subscription(topic, ack_wait=HOUR)
+    for _ in range(2):
+        with subscribe(client, topic, 10) as stream:
+            stream.receive(10)
+        wait_for("free messages", lambda: in_flight(client, topic) == 0)
+    with subscribe(client, topic, 10, timeout=60) as stream:
+        batch = stream.receive(10)
+        assert payloads(batch) == numbered(10)
+        assert {message.attempt for message in batch} == {1}
+        assert client.Ack(subscription=topic, tokens=tokens(batch)).accepted == 10
+
+
 def test_waiting_streams_share_a_backlog(client: Client, topic: str) -> None:
     client.subscription(topic, ack_wait=HOUR)
     with subscribe(client, topic, 500) as one, subscribe(client, topic, 500) as other:

@@ -77,3 +77,14 @@ def test_shared_subscription_gets_qos_1_at_most_and_no_retained_messages(connect
     client.publish(name, b"retained", retain=True)
     assert client.subscribe(f"$share/g/{name}", 2) == 1
     client.assert_nothing_waits(name)
+
+
+def test_first_expiry_in_the_receive_window_costs_no_attempt(node, connect, name):
+    member = connect()
+    member.subscribe(f"$share/expiry/{name}")
+    ids = [one["id"] for one in node.get("/subscriptions")["subscriptions"]]
+    (shared,) = (one for one in ids if one.startswith("mqtt-share.expiry."))
+    node.call("PATCH", f"/subscriptions/{shared}", {"max_deliver": 1, "ack_wait": "1s"})
+    connect().publish(name, b"work")
+    member.expect(PUBLISH)
+    assert member.receive().payload == b"work"

@@ -23,6 +23,7 @@ use futures_util::stream::FuturesUnordered;
 use sprawl_core::ids::SubscriptionId;
 use sprawl_server_service::access::quota::ClientQuota;
 use sprawl_server_service::messages::consumer::{Consumer, Deliveries, PULL_MAX, PULL_WAIT_MAX};
+use sprawl_server_service::net::liveness;
 use sprawl_server_service::{Caller, ErrorKind, Protocol, ServiceError};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -208,10 +209,18 @@ impl WsSession {
     async fn event_loop(&mut self, transport: &mut WsTransport) -> CloseReason {
         let service = self.state.service.clone();
         loop {
-            self.pull_on_credit(transport);
+            let silent_at =
+                self.consumer.is_prefetching().then(|| self.last_received + liveness::SILENCE);
+            let mut until = self.next_ping().min(self.last_received + IDLE_TIMEOUT);
+            if silent_at.is_some_and(|at| at <= Instant::now()) {
+                // A suspect that is sent to a frozen client would pay for its expiry.
+                self.consumer.cancel_prefetch();
+            } else {
+                self.pull_on_credit(transport);
+                until = silent_at.map_or(until, |at| at.min(until));
+            }
             let can_read =
                 self.in_flight.len() < IN_FLIGHT_MAX && transport.queued() < SEND_QUEUE_MAX;
-            let until = (self.last_ping + PING_INTERVAL).min(self.last_received + IDLE_TIMEOUT);
             tokio::select! {
                 biased;
                 () = service.shutting_down() => {
@@ -239,10 +248,21 @@ impl WsSession {
                     if self.last_received.elapsed() >= IDLE_TIMEOUT {
                         return (Some(CloseCode::Policy), "no frame received for 60 s");
                     }
-                    self.last_ping = Instant::now();
-                    transport.push(Outgoing::Frame(Frame::Ping(bytes::Bytes::new())));
+                    if self.next_ping() <= Instant::now() {
+                        self.last_ping = Instant::now();
+                        transport.push(Outgoing::Frame(Frame::Ping(bytes::Bytes::new())));
+                    }
                 }
             }
+        }
+    }
+
+    /// Returns the time of the next ping. A prefetching client gets one as soon as it is idle.
+    fn next_ping(&self) -> Instant {
+        if self.consumer.is_prefetching() && self.last_ping <= self.last_received {
+            self.last_received + liveness::PING_INTERVAL
+        } else {
+            self.last_ping + PING_INTERVAL
         }
     }
 

@@ -60,9 +60,10 @@ impl SessionContext {
         subscription: &MqttSubscription,
         count_max: usize,
     ) -> Result<Vec<Outgoing>, ServiceError> {
+        let (service, count_max) = (&self.mqtt.service, count_max.min(PULL_MAX));
         loop {
-            let pull =
-                self.mqtt.service.pull(&self.caller, id, count_max.min(PULL_MAX), PULL_WAIT_MAX);
+            // The client's receive window is a buffer (rule S10).
+            let pull = service.pull_or_prefetch(&self.caller, id, count_max, PULL_WAIT_MAX, true);
             let failure = match pull.await {
                 Ok(pulled) if pulled.messages.is_empty() => None,
                 Ok(pulled) => {
