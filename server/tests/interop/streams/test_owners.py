@@ -7,7 +7,14 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from typing import Any
 
 import pytest
-from connector_calls import JsonObject, append, connector_flags, read, table_config, wait_until
+from connector_calls import (
+    JsonObject,
+    append,
+    connector_flags,
+    read,
+    table_config,
+    wait_until,
+)
 from nodes import ADMIN_TOKEN, AUTHENTICATION, Node, wait_for
 from postgres_server import Postgres
 from test_teams import Team
