@@ -1,0 +1,142 @@
+//! The node process of a machine: its options, its start, and the reason why it ends.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::num::NonZeroU64;
+use std::sync::Arc;
+
+use sprawl_core::broker::ShardOptions;
+use sprawl_core::cluster::metadata::FEATURE_LEVEL;
+use sprawl_core::level::{
+    GROUPS_LEVEL, KAFKA_LEVEL, MQTT_LEVEL, SECURITY_LEVEL, SETTINGS_LEVEL, STREAMS_LEVEL,
+};
+use sprawl_io::call::ExitReason;
+use sprawl_io::data_dir::Name;
+use sprawl_io::encryption::EncryptedDisk;
+use sprawl_io::start::{Cluster, Options, start};
+
+use super::{Machine, RngStream, ip};
+use crate::env::clock::SimClock;
+use crate::event_log::MachineStatus;
+use crate::invariants::ExitCause;
+use crate::plan::{RETENTION_AFTER_DUE, SimRng};
+use crate::trace::SharedObserver;
+use crate::worlds::cluster::protocol_process;
+use crate::worlds::cluster::secure_process::{HTTP_PORT, SecureProcess};
+
+/// The peer port.
+const PORT: u16 = 7_946;
+
+impl Machine {
+    /// Returns the drift of the machine's clocks in parts per million; positive means fast.
+    fn drift(&self) -> i64 {
+        let most = self.plan.drift_ppm;
+        let mut rng = SimRng::new(self.plan.seed, RngStream::Drift as u64 + self.number as u64);
+        rng.range(0, 2 * most) as i64 - most as i64
+    }
+
+    /// The current addresses of the initial machines, and of every machine that has moved.
+    fn seeds(&self) -> BTreeSet<SocketAddr> {
+        let initial = (self.first_peer.unwrap_or(0)..).take(self.plan.starts_ms.len());
+        let initial = initial.map(|seed| self.net.address_of(ip(seed)));
+        initial.chain(self.net.changed_addresses()).map(|seed| (seed, PORT).into()).collect()
+    }
+
+    pub(super) async fn run_process(self) {
+        let (cause, reason) = self.serve().await;
+        self.observer.log_process(self.number, MachineStatus::Stopped, &reason);
+        {
+            let mut inner = self.lock();
+            (inner.handle, inner.exit) = (None, Some((cause, reason)));
+            inner.disruptions += 1;
+        }
+        // The world kills the remaining tasks of the process.
+        std::future::pending::<()>().await;
+    }
+
+    /// Returns the options of a starting process.
+    fn options(&self, address: SocketAddr) -> Options {
+        let seeds = if self.bootstraps { BTreeSet::new() } else { self.seeds() };
+        let alone = Cluster::alone(address, (address.ip(), HTTP_PORT).into());
+        // Each earlier level is the starting point of some upgrades.
+        let old_level = match self.plan.groups {
+            Some(_) => GROUPS_LEVEL - 1,
+            None if self.plan.security.is_some() => SECURITY_LEVEL - 1,
+            None if self.plan.kafka.is_some() => KAFKA_LEVEL - 1,
+            None if self.plan.mqtt.is_some() => MQTT_LEVEL - 1,
+            None if self.plan.streams.is_some() => STREAMS_LEVEL - 1,
+            None => 1 + (self.plan.seed % u64::from(SETTINGS_LEVEL - 1)) as u32,
+        };
+        let cluster = Cluster {
+            seeds,
+            zone: format!("z{}", self.number % self.plan.zones.max(1) as usize),
+            snapshot_entries: self.plan.snapshot_entries,
+            packs: self.plan.packs,
+            level: if self.is_old() { old_level } else { FEATURE_LEVEL },
+            ..alone
+        };
+        let name = Name::Given(self.name());
+        let entropy = self.lock().rng.entropy();
+        let plan = &self.plan;
+        let budget = ShardOptions {
+            cache_bytes: plan.cache_bytes,
+            checkpoint_entries: plan.checkpoint_entries,
+            newest_first_bytes: plan.newest_first_bytes,
+            older_bytes: plan.older_bytes,
+            older_rate: NonZeroU64::new(plan.older_rate),
+            adaptive: crate::plan::adaptive_options(plan.adaptive),
+            due_kept: RETENTION_AFTER_DUE,
+            ..ShardOptions::default()
+        };
+        let is_encrypted = self.deployment.is_some() && !self.is_old();
+        let archive = self.object_store.as_ref().map(|store| store.archive(is_encrypted));
+        Options { name, shards: 1, cluster, budget, archive, entropy }
+    }
+
+    async fn serve(&self) -> (ExitCause, String) {
+        let clock = SimClock::start(self.began, self.wall_error.clone()).with_drift(self.drift());
+        let address: SocketAddr = (self.address(), PORT).into();
+        let (disk, mut options) = (self.disk(), self.options(address));
+        self.deployment.iter().for_each(|deployment| deployment.configure(&mut options));
+        // The old version has only the cluster key.
+        let secure = self.deployment.as_ref().filter(|_| !self.is_old()).map(|deployment| {
+            let trace = self.observer.for_machine(self.number);
+            SecureProcess::new(deployment, trace, &options, self.disk_defect())
+        });
+        let sockets =
+            self.net.bind(address).expect("the previous process has released the address");
+        let trace: SharedObserver = Arc::new(self.observer.for_machine(self.number));
+        let started = match &secure {
+            Some(secure) => secure.start(disk, clock, trace, sockets, options).await,
+            None => {
+                let started = start(EncryptedDisk::plain(disk), clock, trace, sockets, options);
+                started.await.map_err(|error| error.to_string())
+            }
+        };
+        let node = match started {
+            Ok(node) => node,
+            Err(error) => {
+                return (ExitCause::of_failed_start(&error), format!("it does not start: {error}"));
+            }
+        };
+        self.lock().handle = Some(node.clone());
+        let has_clients = protocol_process::is_needed(&self.plan) || self.first_peer.is_some();
+        let ended = match &secure {
+            Some(secure) => secure.serve(&node).await,
+            None if has_clients && !self.is_old() => {
+                let entropy = self.lock().rng.entropy();
+                protocol_process::serve(&node, &self.plan, ip(self.number), entropy).await
+            }
+            None => node.ended().await,
+        };
+        match ended {
+            ExitReason::Shutdown => (ExitCause::Other, "shut down".to_owned()),
+            ExitReason::DiskFailed(reason) => {
+                (ExitCause::Other, format!("the disk failed: {reason}"))
+            }
+            ExitReason::Halted(reason) => {
+                (ExitCause::of_halt(node.halt_cause()), format!("halted: {reason}"))
+            }
+        }
+    }
+}
