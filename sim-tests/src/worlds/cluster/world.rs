@@ -119,7 +119,7 @@ impl World {
         });
         let kafka = plan.kafka.as_ref().map(|kafka| {
             let (endpoints, findings) = (endpoints.clone(), findings.clone());
-            KafkaWorkload::new((kafka, plan.seed), endpoints, findings, observer.clone())
+            KafkaWorkload::new((kafka, &plan), endpoints, findings, observer.clone())
         });
         let mqtt = plan.mqtt.as_ref().map(|mqtt| {
             let (endpoints, findings) = (endpoints.clone(), findings.clone());

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
-use kafka_protocol::messages::{FindCoordinatorRequest, MetadataRequest};
+use kafka_protocol::messages::{
+    FindCoordinatorRequest, MetadataRequest, SaslAuthenticateRequest, SaslHandshakeRequest,
+};
 
 use super::KafkaWorkload;
 use super::connection::{Api, Connection, text, topic_name};
@@ -148,6 +150,30 @@ impl Client {
         Some(address)
     }
 
+    /// Opens a connection, and authenticates it if the nodes require that.
+    pub(super) async fn connect(&mut self, address: SocketAddr) -> Option<Connection> {
+        let mut connection = Connection::open(address).await?;
+        let Some(token) = self.shared.token else { return Some(connection) };
+        let (mechanism, message) = match self.rng.percent(50) {
+            true => ("PLAIN", format!("\0token\0{token}")),
+            false => ("OAUTHBEARER", format!("n,,\x01auth=Bearer {token}\x01\x01")),
+        };
+        connection.send(&SaslHandshakeRequest::default().with_mechanism(text(mechanism))).await?;
+        let mut code = connection.receive::<SaslHandshakeRequest>().await?.error_code;
+        if code == 0 {
+            let request = SaslAuthenticateRequest::default().with_auth_bytes(message.into());
+            connection.send(&request).await?;
+            code = connection.receive::<SaslAuthenticateRequest>().await?.error_code;
+        }
+        // Real clients take any error of SASL as final, so a node that cannot decide disconnects.
+        if code != 0 {
+            let detail = format!("{address} refused a valid token over {mechanism}: error {code}");
+            self.shared.findings.violated("ValidCredentialIsAccepted", detail);
+            return None;
+        }
+        Some(connection)
+    }
+
     async fn find_leader(&mut self, at: SocketAddr, of: TopicPartition) -> Option<SocketAddr> {
         let topic = MetadataRequestTopic::default().with_name(Some(topic_name(of.0)));
         let request = MetadataRequest::default()
@@ -174,7 +200,7 @@ impl Client {
     async fn call_at<R: Api>(&mut self, address: SocketAddr, request: &R) -> Option<R::Response> {
         let mut connection = match self.connections.remove(&address) {
             Some(connection) => connection,
-            None => Connection::open(address).await?,
+            None => self.connect(address).await?,
         };
         connection.send(request).await?;
         let response = connection.receive::<R>().await?;

@@ -8,7 +8,8 @@ use kafka_protocol::messages::{
     AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, EndTxnRequest, FetchRequest,
     FindCoordinatorRequest, HeartbeatRequest, InitProducerIdRequest, JoinGroupRequest,
     MetadataRequest, OffsetCommitRequest, OffsetFetchRequest, ProduceRequest, RequestHeader,
-    ResponseHeader, SyncGroupRequest, TopicName, TxnOffsetCommitRequest,
+    ResponseHeader, SaslAuthenticateRequest, SaslHandshakeRequest, SyncGroupRequest, TopicName,
+    TxnOffsetCommitRequest,
 };
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request, StrBytes};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -40,6 +41,8 @@ macro_rules! api {
 }
 
 api!(MetadataRequest, 8, it => first_error(it.topics.iter().map(|topic| topic.error_code)));
+api!(SaslHandshakeRequest, 1, it => it.error_code);
+api!(SaslAuthenticateRequest, 1, it => it.error_code);
 api!(FindCoordinatorRequest, 2, it => it.error_code);
 api!(InitProducerIdRequest, 4, it => it.error_code);
 api!(AddOffsetsToTxnRequest, 2, it => it.error_code);

@@ -21,6 +21,8 @@ use client::Client;
 use super::endpoints::Endpoints;
 use super::kafka_plan::KafkaPlan;
 use super::observer::ClusterObserver;
+use super::plan::ClusterPlan;
+use super::secure_process::ADMIN_TOKEN;
 use crate::invariants::Findings;
 use crate::invariants::kafka::{
     EVENTS, GenerationHistory, OUTPUTS, RecordHistory, TABLE, TopicPartition,
@@ -60,6 +62,8 @@ const COUNTED: [&str; 13] = [
 pub(super) struct KafkaWorkload {
     plan: Arc<KafkaPlan>,
     seed: u64,
+    /// The token with which connections authenticate, if the nodes require one.
+    token: Option<&'static str>,
     endpoints: Endpoints,
     findings: Findings,
     observer: ClusterObserver,
@@ -82,7 +86,7 @@ struct WorkloadState {
 
 impl KafkaWorkload {
     pub(super) fn new(
-        (plan, seed): (&KafkaPlan, u64),
+        (plan, cluster): (&KafkaPlan, &ClusterPlan),
         endpoints: Endpoints,
         findings: Findings,
         observer: ClusterObserver,
@@ -90,7 +94,8 @@ impl KafkaWorkload {
         let counts = COUNTED.map(|event| (event, 0)).into();
         Self {
             plan: Arc::new(plan.clone()),
-            seed,
+            seed: cluster.seed,
+            token: cluster.security.is_some().then_some(ADMIN_TOKEN),
             endpoints,
             findings,
             observer,

@@ -75,7 +75,10 @@ impl Client {
     ) -> Option<Connection> {
         let mut connection = match connection {
             Some(connection) => connection,
-            None => Connection::open(self.locate(&Target::Leader(INPUT)).await?).await?,
+            None => {
+                let address = self.locate(&Target::Leader(INPUT)).await?;
+                self.connect(address).await?
+            }
         };
         for batch in window.iter() {
             connection.send(&batch.request).await?;
