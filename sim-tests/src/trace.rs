@@ -2,6 +2,7 @@
 //! is added to the chain hash and passed to the invariant checkers.
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 use std::hash::Hash;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -19,7 +20,7 @@ use sprawl_core::time::Now;
 use sprawl_io::trace::{NodeObserver, Trace, TraceRaft};
 
 use crate::coverage::{Coverage, CoverageCounts, Phase};
-use crate::event_log::{EventLog, HashHistory, Verbosity};
+use crate::event_log::{EventLog, HashHistory, LineKind, LogFilter, Verbosity};
 use crate::explain;
 use crate::explain::{EventCategory, Lane, Timeline};
 use crate::invariants::{BoundsHold, CommitNeverRegresses, Findings, InFlightPulls};
@@ -53,12 +54,10 @@ struct TraceState {
 }
 
 impl SimTrace {
-    pub(crate) fn new(
-        findings: Findings,
-        RunOptions { log, timeline, hashes: ticks, tamper, until }: RunOptions,
-    ) -> Self {
+    pub(crate) fn new(event_log: EventLog, findings: Findings, options: RunOptions) -> Self {
+        let RunOptions { timeline, tamper, .. } = options;
         let state = TraceState {
-            event_log: EventLog::new(log, until, ticks),
+            event_log,
             timeline,
             coverage: Coverage::default(),
             findings,
@@ -86,7 +85,7 @@ impl SimTrace {
         let mut state = self.lock();
         state.event_log.record(event);
         if state.event_log.prints_changes() {
-            state.event_log.print("world", event);
+            state.event_log.print(LineKind::World, "world", event);
         }
         state.timeline.record(Lane::World, EventCategory::Fault, None, || event.to_owned());
     }
@@ -106,9 +105,12 @@ impl SimTrace {
         self.lock().view.clone()
     }
 
-    /// Adds a client's observation to the chain hash.
-    pub(crate) fn log_client(&self, event: &impl Hash) {
-        self.lock().event_log.record(event);
+    /// Records a client's observation in the chain hash, the timeline and the log.
+    pub(crate) fn log_client(&self, event: &(impl Hash + Debug)) {
+        let mut state = self.lock();
+        state.event_log.record(event);
+        state.event_log.print_client(|| format!("{event:?}"));
+        state.timeline.record(Lane::Clients, EventCategory::Client, None, || format!("{event:?}"));
     }
 
     /// Records a process start, and drops the previous process's pending requests.
@@ -193,9 +195,7 @@ impl Trace<Shard> for SimTrace {
             state.coverage.on_phase(phase, elapsed());
         }
         explain::record_shard_input(&state.timeline, NODE, input);
-        if state.event_log.prints_all() {
-            state.event_log.print(&format!("shard {}", shard.id().0), &format!("<- {input:?}"));
-        }
+        state.event_log.print_shard_input(0, shard.id(), input);
     }
 
     fn handled(&self, shard: &Shard, effects: &[ShardEffect]) {
@@ -210,13 +210,7 @@ impl Trace<Shard> for SimTrace {
         let TraceState { commits, findings, .. } = &mut *state;
         shard.touched().for_each(|one| commits.on_step(one.id(), one.commit(), findings));
         state.findings.on_shard_step(shard);
-        if state.event_log.prints_all() {
-            for effect in effects {
-                state
-                    .event_log
-                    .print(&format!("shard {}", shard.id().0), &format!("-> {effect:?}"));
-            }
-        }
+        state.event_log.print_shard_effects(0, shard.id(), effects);
     }
 }
 
@@ -237,7 +231,7 @@ impl Trace<Control> for SimTrace {
         let mut state = self.lock();
         state.event_log.record((now, input));
         if state.event_log.prints_changes() {
-            state.event_log.print("control", &format!("<- {input:?}"));
+            state.event_log.print(LineKind::Change, "control", &format!("<- {input:?}"));
         }
     }
 
@@ -248,6 +242,7 @@ impl Trace<Control> for SimTrace {
             if let ControlEffect::Show(view) = effect {
                 BoundsHold::on_view(view, &state.findings);
                 state.findings.tiers(|tiers| tiers.on_view(view));
+                state.event_log.on_view(view);
                 state.view = view.clone();
             }
         }
@@ -259,6 +254,7 @@ impl Trace<Control> for SimTrace {
 #[derive(Clone, Debug)]
 pub(crate) struct RunOptions {
     pub(crate) log: Verbosity,
+    pub(crate) filter: LogFilter,
     /// The timeline that records the run's events.
     pub(crate) timeline: Timeline,
     /// Receives the chain hash after each event.
@@ -273,10 +269,19 @@ impl RunOptions {
     pub(crate) fn quiet() -> Self {
         Self {
             log: Verbosity::None,
+            filter: LogFilter::default(),
             timeline: Timeline::default(),
             hashes: None,
             tamper: false,
             until: StopCondition::default(),
         }
+    }
+
+    /// Creates the event log and the findings of a run.
+    pub(crate) fn observers(&self) -> (EventLog, Findings) {
+        let log =
+            EventLog::new(self.log, self.filter.clone(), self.until.time, self.hashes.clone());
+        let findings = Findings::of_run(self.timeline.clone(), log.violation_printer());
+        (log, findings)
     }
 }

@@ -34,7 +34,7 @@ pub(crate) mod exit {
     pub(crate) const SAFETY: u8 = 10;
     /// A liveness invariant was violated: progress was too slow after healing.
     pub(crate) const LIVENESS: u8 = 11;
-    /// A run panicked.
+    /// A run, or the simulator itself, panicked.
     pub(crate) const PANIC: u8 = 12;
     /// Two runs of the same seed differed.
     pub(crate) const NONDETERMINISM: u8 = 13;
@@ -110,8 +110,14 @@ enum Command {
 
 /// Parses the command line and runs the command.
 pub(crate) fn main() -> ExitCode {
-    quiet_panics();
-    let code = match Cli::parse().command {
+    crate::panics::install_hook();
+    let code = std::panic::catch_unwind(|| run_command(Cli::parse().command));
+    // A panic on another thread may not have reached this one.
+    ExitCode::from(code.ok().filter(|_| !crate::panics::has_panicked()).unwrap_or(exit::PANIC))
+}
+
+fn run_command(command: Command) -> u8 {
+    match command {
         Command::Run(command) => command.run(),
         Command::Replay(command) => command.run(),
         Command::Shrink(command) => command.run(),
@@ -134,14 +140,5 @@ pub(crate) fn main() -> ExitCode {
             eprintln!("planted bugs need a separate build; run `cargo sim-zoo zoo`");
             exit::USAGE
         }
-    };
-    ExitCode::from(code)
-}
-
-/// Silences the panic hook unless `SPRAWL_SIM_PANICS` is set. A panic in a run is reported as a
-/// violation instead.
-fn quiet_panics() {
-    if std::env::var_os("SPRAWL_SIM_PANICS").is_none() {
-        std::panic::set_hook(Box::new(|_| {}));
     }
 }

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use sprawl_core::ids::TopicName;
 
 use super::select::RunSelector;
 use super::summary::Summary;
 use super::{exit, parse_duration};
-use crate::event_log::{StatusColumns, Verbosity};
+use crate::event_log::{LogFilter, PartitionName, StatusColumns, Verbosity};
 use crate::search::case::{SeedSpec, TestCase, WorldKind};
 use crate::trace::RunOptions;
 use crate::until::StopCondition;
@@ -18,7 +19,7 @@ enum LogArg {
     /// Nothing
     None,
     /// One line per fault, start, vote, election, and change of a partition's leader or ISR, with a
-    /// status column per machine
+    /// status column per machine; and each violation, with the clients that it names
     Short,
     /// Every input and effect of every state machine
     Full,
@@ -34,6 +35,39 @@ impl From<LogArg> for Verbosity {
     }
 }
 
+// The options that select lines of the log. Faults and violations are always printed.
+#[derive(Args)]
+struct FilterArgs {
+    /// Print only the events of these nodes, by machine number
+    #[arg(long, value_delimiter = ',', value_name = "NUMBER")]
+    node: Vec<usize>,
+    /// Print the events of these clients or messages, and of no others, such as subscriber-0, c1,
+    /// c1-7-0, or the number of a client or connection
+    #[arg(long, value_delimiter = ',', value_name = "NAME")]
+    client: Vec<String>,
+    /// Print only the events of these topics
+    #[arg(long, value_delimiter = ',', value_name = "NAME")]
+    topic: Vec<TopicName>,
+    /// Print only the events of these partitions, each an id or TOPIC/NUMBER
+    #[arg(long, value_delimiter = ',')]
+    partition: Vec<PartitionName>,
+    /// Print nothing before this simulated time, such as 30s
+    #[arg(long, value_parser = parse_duration, value_name = "TIME")]
+    since: Option<Duration>,
+}
+
+impl FilterArgs {
+    fn filter(&self) -> LogFilter {
+        LogFilter {
+            nodes: self.node.clone(),
+            clients: self.client.clone(),
+            topics: self.topic.clone(),
+            partitions: self.partition.clone(),
+            since: self.since.unwrap_or_default(),
+        }
+    }
+}
+
 #[derive(Args)]
 pub(super) struct ReplayArgs {
     #[command(flatten)]
@@ -41,7 +75,9 @@ pub(super) struct ReplayArgs {
     /// Events to print
     #[arg(long, value_enum, default_value = "short")]
     log: LogArg,
-    /// Stop at this simulated time, such as 35s
+    #[command(flatten)]
+    lines: FilterArgs,
+    /// Stop at this simulated time, such as 35s or the time of a violation
     #[arg(long, value_parser = parse_duration, conflicts_with = "hash")]
     until: Option<Duration>,
     /// Print only the chain hash over all events
@@ -73,8 +109,9 @@ impl ReplayArgs {
         let log = if self.hash { Verbosity::None } else { self.log.into() };
         let mut summary = Summary::untimed();
         let until = StopCondition { time: self.until, violated: None };
+        let (filter, tamper) = (self.lines.filter(), self.tamper);
         let result =
-            case.run(RunOptions { log, until, tamper: self.tamper, ..RunOptions::quiet() }, plant);
+            case.run(RunOptions { log, filter, until, tamper, ..RunOptions::quiet() }, plant);
         let (chain, events) = result.chain();
         if self.hash {
             println!("{chain:016x} {events}");

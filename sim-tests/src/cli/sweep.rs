@@ -1,6 +1,7 @@
 //! Runs many seeds in parallel.
 
 use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -110,9 +111,14 @@ pub(super) fn run_parallel<T: Send>(
                     let late = budget.is_some_and(|budget| started.elapsed() > budget);
                     let late = late && !seeds.is_mandatory(number);
                     let Some(seed) = seeds.nth(number).filter(|_| !late) else { return };
-                    let outcome = on_new_thread(|| run(seed));
+                    let outcome = catch_unwind(AssertUnwindSafe(|| on_new_thread(|| run(seed))));
                     let mut done = done.lock().unwrap_or_else(PoisonError::into_inner);
                     let (callback, keep_going) = &mut *done;
+                    let Ok(outcome) = outcome else {
+                        eprintln!("the simulator panicked outside the run of seed {seed}");
+                        *keep_going = false;
+                        return;
+                    };
                     *keep_going = *keep_going && callback(seed, outcome);
                     if !*keep_going {
                         return;

@@ -1,16 +1,28 @@
 //! The event log of a run: folds every event into a chain hash, and prints events as they happen.
 
+mod clients;
 mod columns;
+mod filter;
+mod requests;
+mod steps;
+mod task_calls;
+mod words;
 
+use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
+use sprawl_core::cluster::metadata::View;
 use sprawl_core::digest::Digest;
 
+pub(crate) use clients::ViolationPrinter;
 pub(crate) use columns::{MachineStatus, StatusColumns};
+use filter::LineSelector;
+pub(crate) use filter::{LineKind, LogFilter, PartitionName};
+pub(crate) use requests::{PendingRequests, Subject};
 
 use crate::time::elapsed;
-use crate::until::StopCondition;
 
 /// The events to print during a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +56,12 @@ pub(crate) struct EventLog {
     chain: Digest,
     events: u64,
     verbosity: Verbosity,
-    until: StopCondition,
+    selector: LineSelector,
+    /// The time after which nothing is printed.
+    until: Option<Duration>,
+    violations: ViolationPrinter,
+    /// The pending requests of each machine, if steps are printed.
+    requests: BTreeMap<usize, PendingRequests>,
     hashes: Option<HashHistory>,
     /// The status of each machine, in a cluster run.
     pub(crate) columns: StatusColumns,
@@ -53,14 +70,22 @@ pub(crate) struct EventLog {
 impl EventLog {
     pub(crate) fn new(
         verbosity: Verbosity,
-        until: StopCondition,
+        filter: LogFilter,
+        until: Option<Duration>,
         hashes: Option<HashHistory>,
     ) -> Self {
+        let violations = match verbosity {
+            Verbosity::Short | Verbosity::Full => ViolationPrinter::enabled(until),
+            Verbosity::None | Verbosity::Between(..) => ViolationPrinter::default(),
+        };
         Self {
             chain: Digest::default(),
             events: 0,
             verbosity,
+            selector: LineSelector::new(filter),
             until,
+            violations,
+            requests: BTreeMap::new(),
             hashes,
             columns: StatusColumns::default(),
         }
@@ -68,7 +93,12 @@ impl EventLog {
 
     /// Returns an empty log with the same print settings.
     pub(crate) fn fork(&self) -> Self {
-        Self::new(self.verbosity, self.until, None)
+        let fork = Self::new(self.verbosity, self.selector.filter.clone(), self.until, None);
+        Self { violations: self.violation_printer(), ..fork }
+    }
+
+    pub(crate) fn violation_printer(&self) -> ViolationPrinter {
+        self.violations.clone()
     }
 
     /// Adds an event to the chain hash.
@@ -100,12 +130,34 @@ impl EventLog {
         }
     }
 
-    /// Prints a line with the simulated time and the machine columns, unless the time limit has
-    /// passed.
-    pub(crate) fn print(&self, source: &str, text: &str) {
-        if self.until.is_past_deadline() {
+    /// Lets the filter learn the partitions of the topics that it names.
+    pub(crate) fn on_view(&mut self, view: &View) {
+        if self.verbosity != Verbosity::None {
+            self.selector.on_view(view);
+        }
+    }
+
+    /// Prints an event of a client. The short log has only the clients that the filter names, and
+    /// keeps the events of the others for a violation that names them.
+    pub(crate) fn print_client(&mut self, text: impl FnOnce() -> String) {
+        if !self.prints_changes() {
             return;
         }
-        println!("{:>10.4} {}{source:<10} {text}", elapsed().as_secs_f64(), self.columns);
+        let text = text();
+        self.selector.client_ids.on_event(&text);
+        if self.prints_all() || !self.selector.filter.clients.is_empty() {
+            self.print(LineKind::Step, "client", &text);
+        } else {
+            self.violations.remember(&text);
+        }
+    }
+
+    /// Prints a line with the simulated time and the machine columns, if the filter selects it.
+    pub(crate) fn print(&self, kind: LineKind, source: &str, text: &str) {
+        let now = elapsed();
+        let is_due = now >= self.selector.filter.since && self.until.is_none_or(|end| now <= end);
+        if is_due && self.selector.selects(kind, source, text) {
+            println!("{:>10.4} {}{source:<10} {text}", now.as_secs_f64(), self.columns);
+        }
     }
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use sprawl_core::broker::log::{Body, Draft, Record};
 use sprawl_core::ids::{EntryIndex, Epoch, Offset, PartitionId};
 
-use crate::explain::Timeline;
+use super::Violations;
 use crate::history::ProducerSequence;
 
 /// The durable messages of a partition.
@@ -23,22 +23,16 @@ struct DurableMessages {
 pub(crate) struct LogChecker {
     written: BTreeMap<(PartitionId, Epoch, EntryIndex), u32>,
     durable: BTreeMap<PartitionId, DurableMessages>,
-    violations: BTreeMap<&'static str, String>,
-    timeline: Timeline,
+    violations: Violations,
 }
 
 impl LogChecker {
-    /// Returns a checker that also reports each violation to a timeline.
-    pub(crate) fn with_timeline(timeline: Timeline) -> Self {
-        Self { timeline, ..Self::default() }
+    pub(super) fn new(violations: Violations) -> Self {
+        Self { violations, ..Self::default() }
     }
 
-    fn violated(&mut self, invariant: &'static str, detail: String) {
-        super::record_violation(&mut self.violations, &self.timeline, invariant, detail);
-    }
-
-    pub(crate) fn violations(&self) -> &BTreeMap<&'static str, String> {
-        &self.violations
+    fn violated(&self, invariant: &'static str, detail: String) {
+        self.violations.record(invariant, detail);
     }
 
     /// Checks an entry that was written to the disk, synced or not.
@@ -136,7 +130,7 @@ mod tests {
     }
 
     fn violations(log: &LogChecker) -> Vec<&'static str> {
-        log.violations.keys().copied().collect()
+        log.violations.lock().keys().copied().collect()
     }
 
     #[test]

@@ -46,9 +46,9 @@ pub(crate) mod security;
 pub(crate) mod streams;
 mod tiers;
 mod views_are_prefixes;
+mod violations;
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use sprawl_core::broker::Shard;
@@ -86,8 +86,10 @@ pub(crate) use polls::{FetchPage, check_page, check_seeks, check_skipped};
 pub(crate) use restore_is_a_prefix::OriginalPartition;
 pub(crate) use tiers::{ObjectState, TierChecker};
 pub(crate) use views_are_prefixes::ViewsArePrefixes;
+use violations::Violations;
 
-use crate::explain::{EventCategory, Lane, Timeline};
+use crate::event_log::ViolationPrinter;
+use crate::explain::Timeline;
 
 /// Whether the invariant is about progress rather than safety.
 pub(crate) fn is_liveness(name: &str) -> bool {
@@ -124,31 +126,45 @@ pub(crate) fn is_liveness(name: &str) -> bool {
 }
 
 /// The violations of a run and the state of its checkers. Clones share the state.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct Findings {
     inner: Arc<Mutex<FindingsState>>,
+    violations: Violations,
 }
 
 /// The state behind `Findings`.
 #[derive(Debug, Default)]
 pub(crate) struct FindingsState {
-    pub(crate) violations: BTreeMap<&'static str, String>,
     pub(crate) log: LogChecker,
     /// The tiered storage checker, if the run has an object store.
     pub(crate) tiers: Option<TierChecker>,
     pub(crate) skew: clock_skew::ClockSkew,
     levels: FeatureLevels,
-    timeline: Timeline,
+}
+
+/// Findings for a check that is only tried. Their violations have no time, and are not printed.
+impl Default for Findings {
+    fn default() -> Self {
+        Self::new(Violations::default())
+    }
 }
 
 impl Findings {
-    /// Returns findings that also report each violation to a timeline.
-    pub(crate) fn with_timeline(timeline: Timeline) -> Self {
-        let findings = Self::default();
-        let mut state = findings.lock();
-        (state.log, state.timeline) = (LogChecker::with_timeline(timeline.clone()), timeline);
-        drop(state);
-        findings
+    /// Returns the findings of a run. Each violation gets its time, and goes to the timeline and
+    /// the log.
+    pub(crate) fn of_run(timeline: Timeline, printer: ViolationPrinter) -> Self {
+        Self::new(Violations::of_run(timeline, printer))
+    }
+
+    /// Returns new checkers for another cluster of the run. Their violations are also the run's.
+    pub(crate) fn for_cluster(&self, name: &'static str) -> Self {
+        Self::new(self.violations.in_cluster(name))
+    }
+
+    fn new(violations: Violations) -> Self {
+        let state =
+            FindingsState { log: LogChecker::new(violations.clone()), ..Default::default() };
+        Self { inner: Arc::new(Mutex::new(state)), violations }
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, FindingsState> {
@@ -157,19 +173,15 @@ impl Findings {
 
     /// Records a violation, if it is the first of its invariant.
     pub(crate) fn violated(&self, invariant: &'static str, detail: String) {
-        let FindingsState { violations, timeline, .. } = &mut *self.lock();
-        record_violation(violations, timeline, invariant, detail);
+        self.violations.record(invariant, detail);
     }
 
     /// Passes an observation to the tiered storage checker, if the run has an object store.
     pub(crate) fn tiers(&self, observe: impl FnOnce(&mut TierChecker)) {
-        let FindingsState { violations, timeline, tiers: Some(tiers), .. } = &mut *self.lock()
-        else {
-            return;
-        };
+        let FindingsState { tiers: Some(tiers), .. } = &mut *self.lock() else { return };
         observe(tiers);
         for InvariantViolation { invariant, detail } in tiers.take_violations() {
-            record_violation(violations, timeline, invariant, detail);
+            self.violated(invariant, detail);
         }
     }
 
@@ -183,32 +195,11 @@ impl Findings {
 
     /// Whether an invariant has been violated.
     pub(crate) fn has(&self, invariant: &str) -> bool {
-        let state = self.lock();
-        state.violations.contains_key(invariant) || state.log.violations().contains_key(invariant)
+        self.violations.lock().contains_key(invariant)
     }
 
-    /// Returns all violations, including those found by the log checker.
+    /// Returns the first violation of each invariant.
     pub(crate) fn violations(&self) -> BTreeMap<&'static str, String> {
-        let state = self.lock();
-        let mut all = state.violations.clone();
-        for (invariant, detail) in state.log.violations() {
-            all.entry(invariant).or_insert_with(|| detail.clone());
-        }
-        all
-    }
-}
-
-/// Records a violation and adds it to the timeline, if it is the first of its invariant.
-fn record_violation(
-    violations: &mut BTreeMap<&'static str, String>,
-    timeline: &Timeline,
-    invariant: &'static str,
-    detail: String,
-) {
-    if let Entry::Vacant(slot) = violations.entry(invariant) {
-        timeline.record(Lane::World, EventCategory::Violation, None, || {
-            format!("{invariant}: {detail}")
-        });
-        slot.insert(detail);
+        self.violations.lock().clone()
     }
 }

@@ -38,7 +38,6 @@ mod workload;
 mod world;
 
 use std::collections::BTreeMap;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use madsim::runtime::{Handle, Runtime};
@@ -54,7 +53,6 @@ pub(crate) use plan::{CHAOS_MS, ClusterPlan};
 use world::World;
 
 use crate::coverage::CoverageCounts;
-use crate::event_log::EventLog;
 use crate::invariants::Findings;
 use crate::trace::RunOptions;
 
@@ -170,30 +168,23 @@ pub(crate) fn run_mass_failure(
 /// Runs a world from a seed. A panic is reported as `NoPanic`, with default statistics.
 fn simulate<T, F>(
     seed: u64,
-    RunOptions { log, timeline, hashes, until, .. }: RunOptions,
+    options: RunOptions,
     run_world: impl FnOnce(Findings, ClusterObserver) -> F,
 ) -> (Outcome, T)
 where
     T: Default + Send + 'static,
     F: Future<Output = (Outcome, T)> + Send + 'static,
 {
-    let findings = Findings::with_timeline(timeline.clone());
-    let observer =
-        ClusterObserver::new(findings.clone(), EventLog::new(log, until, hashes), timeline);
+    let (event_log, findings) = options.observers();
+    let observer = ClusterObserver::new(findings.clone(), event_log, options.timeline);
     // The SQL parser looks up the bounds of its thread's stack once. Inside the runtime, madsim
     // would mistake that for the start of a thread.
     _ = stacker::remaining_stack();
     let runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
-    let ran = catch_unwind(AssertUnwindSafe(|| {
+    let ran = crate::panics::catch(&findings, || {
         runtime.block_on(run_on_own_node(run_world(findings.clone(), observer.clone())))
-    }));
-    let (mut outcome, stats) = ran.unwrap_or_else(|panic| {
-        let text = panic.downcast_ref::<String>().map(String::as_str);
-        let text =
-            text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("panic without a message");
-        findings.violated("NoPanic", text.to_owned());
-        Default::default()
     });
+    let (mut outcome, stats) = ran.unwrap_or_default();
     (outcome.chain, outcome.events) = observer.chain();
     (outcome.raft, outcome.compared) = observer.counts();
     outcome.reached = observer.coverage();

@@ -15,8 +15,8 @@ use std::time::Duration;
 
 pub(crate) use measure::{DurationSamples, GossipStats};
 
-use crate::invariants::Findings;
 use crate::plan::SimRng;
+use crate::trace::RunOptions;
 
 /// The fault profile of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
@@ -83,17 +83,9 @@ pub(crate) struct Outcome {
 
 /// Runs the gossip world on this thread.
 pub(crate) fn run(settings: &Settings) -> Outcome {
-    let findings = Findings::default();
-    let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-        world::World::new(settings.clone(), findings.clone()).run()
-    }));
-    let mut outcome = result.unwrap_or_else(|panic| {
-        let text = panic.downcast_ref::<String>().map(String::as_str);
-        let text =
-            text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("panic without a message");
-        findings.violated("NoPanic", text.to_owned());
-        Outcome::default()
-    });
+    let (_, findings) = RunOptions::quiet().observers();
+    let run = || world::World::new(settings.clone(), findings.clone()).run();
+    let mut outcome = crate::panics::catch(&findings, run).unwrap_or_default();
     outcome.violations = findings.violations();
     outcome
 }

@@ -201,6 +201,7 @@ impl World {
                 break;
             }
             self.now = at;
+            crate::time::set_elapsed(std::time::Duration::from_micros(at));
             let event = self.events[slot].take().expect("each event is queued once");
             self.free.push(slot);
             self.steps += 1;

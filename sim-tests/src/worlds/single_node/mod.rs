@@ -5,7 +5,6 @@ mod final_checks;
 mod process;
 
 use std::collections::BTreeMap;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -80,19 +79,12 @@ pub(crate) struct Outcome {
 
 /// Runs a plan on this thread, including the final checks.
 pub(crate) fn run(plan: &NodePlan, options: RunOptions) -> Outcome {
-    let findings = Findings::with_timeline(options.timeline.clone());
-    let (until, trace) = (options.until, SimTrace::new(findings.clone(), options));
+    let (event_log, findings) = options.observers();
+    let (until, trace) = (options.until, SimTrace::new(event_log, findings.clone(), options));
     let runtime = Runtime::with_seed_and_config(plan.seed, madsim::Config::default());
-    let result = catch_unwind(AssertUnwindSafe(|| {
-        runtime.block_on(World::run(plan.clone(), findings.clone(), trace.clone(), until))
-    }));
-    let mut outcome = result.unwrap_or_else(|panic| {
-        let text = panic.downcast_ref::<String>().map(String::as_str);
-        let text =
-            text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("panic without a message");
-        findings.violated("NoPanic", text.to_owned());
-        Outcome::default()
-    });
+    let world = World::run(plan.clone(), findings.clone(), trace.clone(), until);
+    let mut outcome =
+        crate::panics::catch(&findings, || runtime.block_on(world)).unwrap_or_default();
     (outcome.chain, outcome.events) = trace.chain();
     outcome.reached = trace.coverage();
     outcome.violations = findings.violations();

@@ -37,12 +37,7 @@ pub(crate) struct Outcome {
 /// Runs the storage world on this thread. With `is_logged`, prints each batch and event.
 pub(crate) fn run(seed: u64, is_logged: bool) -> Outcome {
     let world = World::new(seed, is_logged);
-    if let Err(panic) = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| world.run())) {
-        let text = panic.downcast_ref::<String>().map(String::as_str);
-        let text =
-            text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("panic without a message");
-        world.findings.violated("NoPanic", text.to_owned());
-    }
+    crate::panics::catch(&world.findings, || world.run());
     let mut counts = std::mem::take(&mut world.state().counts);
     counts.insert(StorageEvent::PartialWrite, world.volume.partial_writes());
     Outcome { counts, violations: world.findings.violations() }

@@ -36,7 +36,7 @@ pub(super) async fn destroy_and_restore(world: &mut World) {
         machine.set_state(MachineState::Gone);
         machine.kill(true);
     }
-    let (observer, findings) = world.observer.for_second_cluster();
+    let (observer, _) = world.observer.for_second_cluster("the restored cluster");
     let bootstrapper = world.bootstrap_machine(&observer);
     bootstrapper.start();
     let limit = world.began.elapsed() + RESTORE_LIMIT;
@@ -57,9 +57,6 @@ pub(super) async fn destroy_and_restore(world: &mut World) {
     violation
         .into_iter()
         .for_each(|violation| world.findings.violated("RestoreIsAPrefix", violation));
-    for (invariant, detail) in findings.violations() {
-        world.findings.violated(invariant, format!("in the restored cluster: {detail}"));
-    }
 }
 
 /// Reads the partitions that have archived data, after waiting for restore points that cover it.

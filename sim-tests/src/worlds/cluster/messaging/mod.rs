@@ -303,8 +303,11 @@ impl MessageHistory {
         for ((id, topic), outcome) in std::mem::take(pending).into_iter().zip(outcomes) {
             match outcome {
                 Response::Published { partition, offset, .. } => {
-                    self.observer
-                        .log_client(&format!("machine {number}: {id} at {partition}/{offset}"));
+                    self.observer.log_client_in(
+                        &topic,
+                        partition,
+                        &format!("machine {number}: {id} at {partition}/{offset}"),
+                    );
                     if sent.early.contains(&topic) {
                         self.early_ack.notify_waiters();
                     } else {

@@ -370,10 +370,11 @@ impl SubscriberClient {
             }
             let (position, attempt) =
                 ((one.topic.clone(), one.partition, *offset), one.token.attempt_number());
-            messages.observer.log_client(&format!(
-                "{}: {id} at {}/{offset}, attempt {attempt}",
-                self.name, one.partition
-            ));
+            messages.observer.log_client_in(
+                &one.topic,
+                one.partition,
+                &format!("{}: {id} at {}/{offset}, attempt {attempt}", self.name, one.partition),
+            );
             let mut inner = self.shared.lock();
             let delivered =
                 inner.subscriptions.get_mut(&self.name).expect("the subscription is registered");

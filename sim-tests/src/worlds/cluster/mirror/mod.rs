@@ -139,7 +139,8 @@ impl MirrorWorld {
         let nodes = Arc::new(ClusterPlan::of_seed(seed, Some(NODES as u32), true));
         let local_link = LinkConfig::reliable(nodes.link.latency_us);
         let net = SimNetwork::new(local_link, SimRng::new(seed, NET_STREAM));
-        let target = Cluster::start(NODES, (&nodes, &net), observer.for_second_cluster());
+        let target =
+            Cluster::start(NODES, (&nodes, &net), observer.for_second_cluster("the target"));
         let source = Cluster::start(0, (&nodes, &net), (observer, findings.clone()));
         let source_urls = link::start(&net, plan.link, 0..NODES);
         Self { plan, net, source, target, source_urls, findings, state: Mutex::default() }
@@ -233,7 +234,7 @@ impl MirrorWorld {
         }
     }
 
-    /// Kills all machines, and adds the target's findings and events to those of the run.
+    /// Kills all machines, and adds the target's events to those of the run.
     async fn finish(&self) -> MirrorCounts {
         for machine in [self.source.endpoints.all(), self.target.endpoints.all()].concat() {
             machine.set_state(MachineState::Gone);
@@ -241,9 +242,6 @@ impl MirrorWorld {
         }
         // A task's resources are freed when it is killed, not when the runtime is dropped.
         sleep(Duration::from_millis(100)).await;
-        for (invariant, detail) in self.target.findings.violations() {
-            self.findings.violated(invariant, format!("in the target: {detail}"));
-        }
         self.log(&format!("the target's events: {:?}", self.target.observer.chain()));
         self.state().counts.clone()
     }

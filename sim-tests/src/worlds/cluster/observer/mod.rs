@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use sprawl_core::cluster::metadata::{IsrMember, IsrState, View};
-use sprawl_core::ids::{DiskId, NodeId, PartitionId};
+use sprawl_core::ids::{DiskId, NodeId, PartitionId, TopicName};
 use sprawl_core::state_machine::InvariantViolation;
 use sprawl_core::testing::placement_checker::PlacementChecker;
 use sprawl_core::testing::raft_model::{RaftCounts, RaftEvent, RaftModel, Voters};
@@ -20,7 +20,7 @@ pub(super) use node_trace::NodeTrace;
 use super::event::Event;
 use super::phase_trigger::PhaseTriggers;
 use crate::coverage::{CoverageCounts, Phase};
-use crate::event_log::{EventLog, MachineStatus};
+use crate::event_log::{EventLog, LineKind, MachineStatus};
 use crate::explain;
 use crate::explain::{EventCategory, Lane, Timeline};
 use crate::invariants::groups::GroupChecks;
@@ -154,7 +154,7 @@ impl ClusterObserver {
         let mut state = self.lock();
         state.event_log.record(event);
         if state.event_log.prints_changes() {
-            state.event_log.print("world", event);
+            state.event_log.print(LineKind::World, "world", event);
         }
         state.timeline.record(Lane::World, EventCategory::Fault, None, || event.to_owned());
     }
@@ -200,10 +200,10 @@ impl ClusterObserver {
 
     /// Returns an observer and findings for a second cluster, which has its own hash chain and its
     /// own partitions.
-    pub(super) fn for_second_cluster(&self) -> (Self, Findings) {
+    pub(super) fn for_second_cluster(&self, name: &'static str) -> (Self, Findings) {
         let state = self.lock();
         let (timeline, event_log) = (state.timeline.clone(), state.event_log.fork());
-        let findings = Findings::with_timeline(timeline.clone());
+        let findings = state.findings.for_cluster(name);
         (Self::new(findings.clone(), event_log, timeline), findings)
     }
 
@@ -211,10 +211,21 @@ impl ClusterObserver {
     pub(super) fn log_client(&self, event: &str) {
         let mut state = self.lock();
         state.event_log.record(event);
-        if state.event_log.prints_all() {
-            state.event_log.print("client", event);
-        }
+        state.event_log.print_client(|| event.to_owned());
         state.timeline.record(Lane::Clients, EventCategory::Client, None, || event.to_owned());
+    }
+
+    /// Records a client's observation of a partition. Only `event` is part of the run's hash.
+    pub(super) fn log_client_in(&self, topic: &TopicName, number: u32, event: &str) {
+        let mut state = self.lock();
+        state.event_log.record(event);
+        let id = state.newest.0.partition_number(topic, number).map(|partition| partition.id);
+        let text = || match id {
+            Some(id) => format!("{event}  # '{topic}', partition {id}"),
+            None => format!("{event}  # '{topic}'"),
+        };
+        state.event_log.print_client(text);
+        state.timeline.record(Lane::Clients, EventCategory::Client, id, text);
     }
 
     /// Returns the hash chain so far, and the number of events in it.
@@ -319,11 +330,8 @@ impl ClusterObserver {
 }
 
 impl ObserverState {
-    fn check(&mut self, checked: Result<(), InvariantViolation>) {
+    fn check(&self, checked: Result<(), InvariantViolation>) {
         if let Err(InvariantViolation { invariant, detail }) = checked {
-            if self.event_log.prints_changes() {
-                self.event_log.print("VIOLATED", &format!("{invariant}: {detail}"));
-            }
             self.findings.violated(invariant, detail);
         }
     }
@@ -331,7 +339,7 @@ impl ObserverState {
     fn log_process(&mut self, machine: usize, what: &str) {
         self.event_log.record((machine, what));
         if self.event_log.prints_changes() {
-            self.event_log.print(&format!("machine {machine}"), what);
+            self.event_log.print(LineKind::Process, &format!("machine {machine}"), what);
         }
         self.timeline
             .record(Lane::Machine(machine), EventCategory::Process, None, || what.to_owned());
@@ -362,7 +370,8 @@ impl ObserverState {
                 | RaftEvent::Purged { .. }
         );
         if self.event_log.prints_all() || (self.event_log.prints_changes() && !quiet) {
-            self.event_log.print(&format!("machine {machine}"), &format!("{event:?}"));
+            let kind = if quiet { LineKind::Step } else { LineKind::Change };
+            self.event_log.print(kind, &format!("machine {machine}"), &format!("{event:?}"));
         }
         match event {
             RaftEvent::Appended(entries) => {
@@ -429,12 +438,13 @@ impl ObserverState {
             self.groups.iter().for_each(|groups| groups.lock().on_view(view, &self.findings));
             self.moves.record(newest, view);
             Phase::of_views(newest, view, |phase| self.phases.on_phase(machine, phase));
+            self.event_log.on_view(view);
             let is_logged = self.timeline.is_enabled() || self.event_log.prints_changes();
             let changes = if is_logged { explain::view_changes(newest, view) } else { Vec::new() };
             for (lane, kind, partition, text) in changes {
                 if self.event_log.prints_changes() {
                     let what = partition.map_or("nodes".to_owned(), |id| format!("partition {id}"));
-                    self.event_log.print(&what, &text);
+                    self.event_log.print(LineKind::Change, &what, &text);
                 }
                 self.timeline.record(lane, kind, partition, || text);
             }

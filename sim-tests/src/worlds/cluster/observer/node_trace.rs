@@ -18,6 +18,7 @@ use sprawl_io::trace::{Observer, TaskObserver, Trace, TraceRaft};
 
 use super::{ClusterObserver, ObserverState};
 use crate::coverage::Phase;
+use crate::event_log::LineKind;
 use crate::explain;
 use crate::explain::{EventCategory, Lane, machine_at};
 use crate::invariants::{BoundsHold, FeatureLevels, Findings};
@@ -83,7 +84,11 @@ impl Trace<Control> for NodeTrace {
         let mut state = self.observer.lock();
         state.event_log.record((self.machine, now, input));
         if state.event_log.prints_all() {
-            state.event_log.print(&format!("control {}", self.machine), &format!("<- {input:?}"));
+            state.event_log.print(
+                LineKind::Step,
+                &format!("control {}", self.machine),
+                &format!("<- {input:?}"),
+            );
         }
         if let ControlInput::Heard { message, .. } = input {
             state.timeline.on_receive(self.lane(), message);
@@ -103,9 +108,11 @@ impl Trace<Control> for NodeTrace {
                 | ControlEffect::Reconfigure(_)
                 | ControlEffect::Joined(_) => {
                     if state.event_log.prints_all() {
-                        state
-                            .event_log
-                            .print(&format!("control {}", self.machine), &format!("{effect:?}"));
+                        state.event_log.print(
+                            LineKind::Step,
+                            &format!("control {}", self.machine),
+                            &format!("{effect:?}"),
+                        );
                     }
                 }
                 // Heartbeats, sent every 200 ms, would flood the timeline.
@@ -140,7 +147,11 @@ impl Trace<Gossip> for NodeTrace {
         let mut state = self.observer.lock();
         state.event_log.record((self.machine, now, input));
         if state.event_log.prints_all() {
-            state.event_log.print(&format!("gossip {}", self.machine), &format!("<- {input:?}"));
+            state.event_log.print(
+                LineKind::Step,
+                &format!("gossip {}", self.machine),
+                &format!("<- {input:?}"),
+            );
         }
     }
 
@@ -155,9 +166,7 @@ impl Trace<Shard> for NodeTrace {
     fn input(&self, shard: &Shard, now: Now, input: &ShardInput) {
         let mut state = self.observer.lock();
         state.event_log.record((self.machine, now, input));
-        if state.event_log.prints_all() {
-            state.event_log.print(&format!("shard {}", self.machine), &format!("<- {input:?}"));
-        }
+        state.event_log.print_shard_input(self.machine, shard.id(), input);
         let true_time = crate::env::clock::wall(elapsed().as_millis() as u64);
         state.findings.lock().skew.sample(shard.cluster_time(now), true_time);
         if let Some(phase) = Phase::of_input(input) {
@@ -169,6 +178,7 @@ impl Trace<Shard> for NodeTrace {
     fn handled(&self, shard: &Shard, effects: &[ShardEffect]) {
         let mut state = self.observer.lock();
         state.event_log.record(effects);
+        state.event_log.print_shard_effects(self.machine, shard.id(), effects);
         let ObserverState { phases, newest, removals, leaders, findings, .. } = &mut *state;
         for effect in effects {
             if let ShardEffect::Tell { partition, message, .. } = effect {
@@ -196,14 +206,13 @@ impl Trace<TaskHost> for NodeTrace {
     fn input(&self, _: &TaskHost, now: Now, input: &TaskInput) {
         let mut state = self.observer.lock();
         state.event_log.record((self.machine, now, input));
-        if state.event_log.prints_all() {
-            state.event_log.print(&format!("tasks {}", self.machine), &format!("<- {input:?}"));
-        }
+        state.event_log.print_task_input(self.machine, input);
     }
 
     fn handled(&self, host: &TaskHost, effects: &[TaskEffect]) {
         let mut state = self.observer.lock();
         state.event_log.record(effects);
+        state.event_log.print_task_effects(self.machine, effects);
         BoundsHold::on_step(host, &state.findings);
         if let Some(groups) = &state.groups {
             groups.lock().on_task_step(host, &state.findings);
