@@ -41,6 +41,12 @@ pub enum Bug {
     BatchFallsApart,
     /// A publish is sent while an earlier one with the same key may still be retried.
     RetriesReordered,
+    /// A task starts after the first page of its table.
+    TableLoadedInPart,
+    /// The extension of a lease is accepted, but leaves its deadline unchanged.
+    ExtensionIgnored,
+    /// A session that was renewed is next examined after five times its timeout.
+    RenewedSessionLingers,
     /// A message is acknowledged before its dead letter is stored.
     BuriedAfterDone,
     /// A subscription from `latest` chooses its start offset at the first pull instead of at

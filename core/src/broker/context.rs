@@ -27,6 +27,7 @@ use crate::ids::{
     ChangeIndex, DiskId, EntryIndex, MessageId, Offset, PartitionId, ReadId, RequestId,
     SubscriptionId,
 };
+use crate::small_limits::Limit;
 use crate::state_machine::DiskSpace;
 use crate::time::{Now, Time, WallTime};
 use crate::zoo::{Bug, planted};
@@ -234,7 +235,11 @@ impl ShardResources {
 
     /// Removes and returns the next deferred seek, if a read slot is free.
     pub(crate) fn next_deferred_seek(&mut self) -> Option<(PartitionId, SubscriptionId)> {
-        if self.reads.len() < READS_MAX { self.deferred_seeks.pop_first() } else { None }
+        if self.reads.len() < Limit::ShardReads.get(READS_MAX) {
+            self.deferred_seeks.pop_first()
+        } else {
+            None
+        }
     }
 
     /// Reserves the next upload slot for a partial segment. Slots are `interval` apart. Urgent
@@ -321,7 +326,7 @@ impl Context<'_> {
         partition: PartitionId,
         purpose: ReadPurpose,
     ) -> Result<ReadId, ReadPurpose> {
-        if self.resources.reads.len() >= READS_MAX {
+        if Limit::ShardReads.is_reached(self.resources.reads.len(), READS_MAX) {
             return Err(purpose);
         }
         self.resources.next_read = self.resources.next_read.next();
@@ -351,7 +356,7 @@ impl Context<'_> {
 
     /// Starts deferred reads for followers while read slots are free.
     pub(crate) fn start_deferred_scans(&mut self) {
-        while self.resources.reads.len() < READS_MAX
+        while self.resources.reads.len() < Limit::ShardReads.get(READS_MAX)
             && let Some((key, (from, bytes_max))) = self.resources.deferred_scans.pop_first()
         {
             self.scan(key, from, bytes_max);
@@ -432,7 +437,8 @@ pub(in crate::broker) struct PendingPull {
 impl PendingPull {
     /// The bytes that may still be added to the response.
     pub(super) fn remaining_bytes(&self) -> usize {
-        DELIVERY_BYTES_MAX.saturating_sub(self.records.iter().map(Record::len).sum())
+        let bytes = self.records.iter().map(Record::len).sum();
+        Limit::DeliveryBytes.applied_to(bytes, DELIVERY_BYTES_MAX).saturating_sub(bytes)
     }
 
     /// Adds the records of the next range. Returns `false` if the range is incomplete: the pull

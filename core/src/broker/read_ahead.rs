@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::delivery::DELIVERY_BYTES_MAX;
 use super::log::Record;
 use crate::ids::{Epoch, Offset, PartitionId};
+use crate::small_limits::Limit;
 use crate::time::Time;
 
 /// The maximum readers that a shard tracks.
@@ -129,7 +130,7 @@ impl ReadAhead {
 
     /// Starts tracking a reader. At the limit, it replaces only a stream that holds nothing.
     fn track(&mut self, log: LogVersion, next: Offset, now: Time) {
-        if self.streams.len() >= STREAMS_MAX {
+        if Limit::ReadAheadStreams.is_reached(self.streams.len(), STREAMS_MAX) {
             let is_empty = |stream: &Stream| stream.records.is_empty() && stream.reserved == 0;
             let Some(at) = self.streams.iter().position(is_empty) else { return };
             self.streams.remove(at);

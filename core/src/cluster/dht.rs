@@ -15,6 +15,7 @@ pub use super::topic::{Key, topic_key};
 #[doc(hidden)]
 pub use crate::compat::cluster::dht::*;
 use crate::ids::{DiskId, Epoch, PartitionId, TopicName};
+use crate::small_limits::Limit;
 
 /// The maximum number of cached routes.
 pub const ROUTES_MAX: usize = 16_384;
@@ -138,7 +139,7 @@ impl Dht {
             return;
         }
         self.order.push_back(cache_key);
-        if self.routes.len() > ROUTES_MAX {
+        if self.routes.len() > Limit::CachedRoutes.applied_to(self.routes.len(), ROUTES_MAX) {
             let oldest = self.order.pop_front().expect("the cache is not empty");
             self.routes.remove(&oldest);
         }

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use lru::LruCache;
 use sprawl_core::broker::log::Record;
+use sprawl_core::small_limits::Limit;
 
 use super::segment::SegmentIndex;
 
@@ -53,7 +54,8 @@ impl SegmentCache {
     pub(super) fn insert_index(&self, name: &Arc<str>, index: &Arc<SegmentIndex>) {
         let mut inner = self.lock();
         inner.indexes.put(name.clone(), index.clone());
-        if inner.indexes.len() > INDEXES_MAX {
+        if inner.indexes.len() > Limit::ArchiveIndexes.applied_to(inner.indexes.len(), INDEXES_MAX)
+        {
             inner.indexes.pop_lru();
         }
     }

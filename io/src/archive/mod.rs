@@ -42,6 +42,7 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::remote::{Origin, RemotePartition};
 use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::{ClusterId, EntryIndex, Epoch, PartitionId};
+use sprawl_core::small_limits::Limit;
 use sprawl_core::wire;
 use sprawl_core::zoo::{Bug, planted};
 use tokio::sync::{Mutex, Semaphore};
@@ -214,7 +215,8 @@ impl ArchiveClient {
         let workers = Arc::new(Semaphore::new(WORKERS_MAX));
         let restorers = Arc::new(Semaphore::new(WORKERS_MAX));
         let next_upload_at = Arc::new(Mutex::new(Instant::now()));
-        let (cache, store_marker) = (SegmentCache::scaled(CACHE_BYTES), Arc::default());
+        let (cache, store_marker) =
+            (SegmentCache::scaled(Limit::ArchiveCacheBytes.get(CACHE_BYTES)), Arc::default());
         let (node_markers, read_failures, health) =
             (Arc::default(), Arc::default(), StoreHealth::new());
         Self {
@@ -520,7 +522,7 @@ async fn pack<S: Storage>(
     // A segment has at least one entry, and never ends inside an atomic batch (rule A1).
     let mut may_end = false;
     loop {
-        let part = storage.scan(partition, next, SCAN_BYTES).await?;
+        let part = storage.scan(partition, next, Limit::ArchiveScanBytes.get(SCAN_BYTES)).await?;
         if part.first().is_none_or(|(index, _)| *index != next) {
             return Err(unreadable(next, "the entry is missing".to_owned()).into());
         }

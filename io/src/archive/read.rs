@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sprawl_core::broker::log::Record;
 use sprawl_core::ids::Offset;
+use sprawl_core::small_limits::Limit;
 use sprawl_core::time::WallTime;
 use tokio::time::Instant;
 
@@ -83,7 +84,7 @@ impl ArchiveClient {
         location: &SegmentLocation,
     ) -> Result<SegmentIndex, ArchiveReadError> {
         let (partition, end) = (location.home.partition, location.segment.object_bytes);
-        let mut at = end.saturating_sub(TAIL_BYTES);
+        let mut at = end.saturating_sub(Limit::ArchiveTailBytes.get(TAIL_BYTES));
         let mut tail = self.read_range(name, location, at..end).await?;
         let corrupt =
             |error| ArchiveReadError::Damaged(format!("failed to read the object {name}: {error}"));
@@ -163,7 +164,8 @@ impl ArchiveClient {
         let (rows, mut raw, mut bytes) = (&index.rows[number..], 0, 0);
         let wanted = rows.iter().take_while(|row| {
             let is_first = raw == 0;
-            let is_wanted = raw < bytes_max && bytes < READ_AHEAD_BYTES;
+            let is_wanted = raw < bytes_max
+                && !Limit::ArchiveReadAheadBytes.is_reached(bytes, READ_AHEAD_BYTES);
             (raw, bytes) = (raw + row.raw as usize, bytes + u64::from(row.bytes));
             is_first || is_wanted
         });

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use sprawl_core::broker::log::{Record, Segment};
 use sprawl_core::checksum::crc32c;
 use sprawl_core::ids::{EntryIndex, Epoch, Offset, PartitionId};
+use sprawl_core::small_limits::Limit;
 use sprawl_core::time::WallTime;
 
 /// Marks the start and the end of a segment. The last byte is the format version.
@@ -114,7 +115,7 @@ impl SegmentBuilder {
         self.block.extend_from_slice(&bytes.to_le_bytes());
         self.block.extend_from_slice(record.bytes());
         self.log_bytes += record.len() as u64;
-        let is_full = self.block.len() >= BLOCK_BYTES;
+        let is_full = Limit::ArchiveBlockBytes.is_reached(self.block.len(), BLOCK_BYTES);
         if is_full {
             self.seal();
         }

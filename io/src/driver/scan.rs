@@ -4,6 +4,7 @@ use bytes::Bytes;
 use sprawl_core::broker::log::{Record, drop_partial_batch};
 use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::{EntryIndex, PartitionId};
+use sprawl_core::small_limits::Limit;
 
 use crate::storage::{ReadError, Storage};
 
@@ -22,7 +23,7 @@ pub(super) async fn whole_batches<S: Storage>(
     let mut failure = None;
     while let Some(last) = records.last().filter(|last| last.is_continued()) {
         let next = last.header().index.next();
-        match read(storage, partition, next, CONTINUATION_BYTES).await {
+        match read(storage, partition, next, Limit::ScanBytes.get(CONTINUATION_BYTES)).await {
             Ok(more) if more.first().is_some_and(|first| first.header().index == next) => {
                 let rest = more.iter().take_while(|record| record.is_continued()).count();
                 records.extend(more.into_iter().take(rest + 1));

@@ -23,6 +23,7 @@ use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::{
     ClusterId, DiskId, EntryIndex, Offset, PartitionId, ReadId, RequestId, ShardId, SubscriptionId,
 };
+use sprawl_core::small_limits::Limit;
 use sprawl_core::time::WallTime;
 use tokio::sync::{mpsc, oneshot};
 
@@ -189,7 +190,7 @@ where
                         ShardInput::LogEndsAsked { by, ask }
                     }
                 }),
-                _ = self.inbox.completions.recv_many(&mut completions, INPUTS_MAX) => {}
+                _ = self.inbox.completions.recv_many(&mut completions, Limit::ShardInputs.get(INPUTS_MAX)) => {}
                 Some((from, message)) = self.inbox.local_messages.recv() => {
                     self.handle(ShardInput::Received { from, message });
                 }
@@ -197,7 +198,7 @@ where
                 all = self.links.latencies.changed(), if self.links.uses_latencies => {
                     self.handle(ShardInput::Latencies(all));
                 }
-                count = self.inbox.requests.recv_many(&mut requests, INPUTS_MAX) => {
+                count = self.inbox.requests.recv_many(&mut requests, Limit::ShardInputs.get(INPUTS_MAX)) => {
                     if count == 0 {
                         return;
                     }
@@ -222,7 +223,7 @@ where
         mut requests: Vec<Call<Request, Response>>,
         mut peers: Vec<PeerCall>,
     ) {
-        while requests.len() < INPUTS_MAX
+        while !Limit::ShardInputs.is_reached(requests.len(), INPUTS_MAX)
             && let Ok(pending) = self.inbox.requests.try_recv()
         {
             requests.push(pending);
@@ -231,14 +232,14 @@ where
         while let Ok((from, message)) = self.inbox.local_messages.try_recv() {
             self.handle(ShardInput::Received { from, message });
         }
-        for _ in 0..INPUTS_MAX {
+        for _ in 0..Limit::ShardInputs.get(INPUTS_MAX) {
             let Ok(batch) = self.inbox.replicas.try_recv() else { break };
             self.on_replica_batch(batch);
         }
         for Call { request, reply } in requests {
             self.on_request(request, reply);
         }
-        while peers.len() < INPUTS_MAX
+        while !Limit::ShardInputs.is_reached(peers.len(), INPUTS_MAX)
             && let Ok(pending) = self.inbox.peers.try_recv()
         {
             peers.push(pending);

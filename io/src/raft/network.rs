@@ -19,6 +19,7 @@ use openraft::raft::{
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use sprawl_core::small_limits::Limit;
 use sprawl_core::wire;
 use sprawl_core::zoo::{Bug, planted};
 use tokio::time::Instant;
@@ -244,7 +245,8 @@ impl<N: Network> MemberClient<N> {
         let total = data.len() as u64;
         let mut at = 0;
         loop {
-            let end = (at + CHUNK_BYTES).min(data.len());
+            let end =
+                (at + Limit::RaftChunkBytes.applied_to(data.len(), CHUNK_BYTES)).min(data.len());
             let bytes = data.slice(at..end);
             let chunk = SnapshotChunk { vote, meta: meta.clone(), at: at as u64, total, bytes };
             let rpc = RaftRequest::Piece(chunk);
@@ -269,7 +271,7 @@ fn truncate_to_frame(entries: &mut Vec<Entry>) -> Option<LogId> {
     let mut bytes = 0;
     let fits = |entry: &&Entry| {
         bytes += wire::length(entry);
-        bytes <= ENTRIES_BYTES_MAX
+        bytes <= Limit::RaftAppendBytes.applied_to(bytes, ENTRIES_BYTES_MAX)
     };
     let count = entries.iter().take_while(fits).count().max(1);
     let is_truncated = count < entries.len();

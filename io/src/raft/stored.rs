@@ -12,6 +12,7 @@ use sprawl_core::checksum::{crc32c, crc32c_append};
 use sprawl_core::cluster::metadata::{View, snapshot_level};
 use sprawl_core::ids::{ChangeIndex, ClusterId};
 use sprawl_core::level::{BASE_LEVEL, Versioned};
+use sprawl_core::small_limits::Limit;
 use sprawl_core::wire;
 use sprawl_core::zoo::{Bug, planted};
 
@@ -330,7 +331,7 @@ async fn log<S: Storage>(storage: &S) -> Result<BTreeMap<u64, Entry>, BadMetadat
     let mut log: BTreeMap<u64, Entry> = BTreeMap::new();
     loop {
         let next = log.last_key_value().map_or(0, |(last, _)| last + 1);
-        let part = storage.changes(ChangeIndex(next), READ_BYTES).await?;
+        let part = storage.changes(ChangeIndex(next), Limit::RaftReadBytes.get(READ_BYTES)).await?;
         if part.is_empty() {
             return Ok(log);
         }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use sprawl_core::broker::log::{Recovery, Replica};
 use sprawl_core::ids::{Epoch, PartitionId, ShardId, shard_of};
+use sprawl_core::small_limits::Limit;
 
 use crate::storage::{ReadError, Storage};
 
@@ -58,7 +59,9 @@ async fn recover_replica<S: Storage>(
     let mut recovery = Recovery::begin(partition, checkpoint.as_deref());
     unreadable.into_iter().for_each(|unreadable| recovery.damage(unreadable));
     'log: loop {
-        let part = storage.scan(partition, recovery.from(), RECOVERY_READ_BYTES).await;
+        let part = storage
+            .scan(partition, recovery.from(), Limit::RecoveryReadBytes.get(RECOVERY_READ_BYTES))
+            .await;
         let part = match part {
             Ok(part) => part,
             Err(ReadError::Unreadable(unreadable)) => {

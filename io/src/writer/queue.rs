@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use sprawl_core::broker::log::WriteBatch;
 use sprawl_core::ids::PartitionId;
+use sprawl_core::small_limits::Limit;
 use sprawl_core::zoo::{Bug, planted};
 
 use super::QUEUE_JOBS_MAX;
@@ -108,7 +109,9 @@ impl Queue {
     }
 
     pub(super) fn push(&mut self, job: Job) {
-        let fits = |last: &&mut Job| last.kind == job.kind && last.bytes < BATCH_BYTES_MAX;
+        let fits = |last: &&mut Job| {
+            last.kind == job.kind && !Limit::WriteBatchBytes.is_reached(last.bytes, BATCH_BYTES_MAX)
+        };
         match self.jobs.back_mut().filter(fits) {
             Some(last) => last.append(job),
             None => self.jobs.push_back(job),

@@ -14,6 +14,8 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, Bu
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
+use sprawl_core::small_limits::Limit;
+
 use crate::Kafka;
 use crate::codec::{self, CodecError, RequestHead};
 use crate::context::RequestContext;
@@ -92,7 +94,7 @@ pub async fn serve_connection(
     let statistics = service.kafka_statistics();
     count(&statistics.connections, 1);
     let ((input, output), (outgoing, queued)) =
-        (tokio::io::split(stream), mpsc::channel(PIPELINE_MAX));
+        (tokio::io::split(stream), mpsc::channel(Limit::KafkaPipeline.get(PIPELINE_MAX)));
     let (session, reader) = (Session::open(service, &permit).await, kafka.new_reader());
     let input = BufReader::new(input);
     let requests = Requests { input, kafka: &kafka, permit: &permit, session, reader, outgoing };

@@ -10,6 +10,8 @@ use bytes::BytesMut;
 use rmqtt_codec::v5::Packet;
 use sprawl_server_service::statistics::mqtt::MqttStatistics;
 
+use sprawl_core::small_limits::Limit;
+
 use crate::codec::{self, Decoder, PacketError, Version};
 use crate::count;
 use crate::link::{Link, Socket};
@@ -96,7 +98,7 @@ impl<S: Socket> Transport<S> {
 
     /// Returns whether so much output is unsent that no more should be produced.
     pub(crate) fn is_congested(&self) -> bool {
-        self.output.len() >= OUTPUT_BYTES_MAX
+        Limit::MqttOutputBytes.is_reached(self.output.len(), OUTPUT_BYTES_MAX)
     }
 
     /// Adds the traffic since the previous call to the node's counters.

@@ -28,6 +28,7 @@ use crate::cluster::subscription::Subscription;
 #[doc(hidden)]
 pub use crate::compat::broker::delivery::*;
 use crate::ids::{Epoch, Offset, Priority, SubscriptionId};
+use crate::small_limits::Limit;
 use crate::time::{Time, WallTime};
 use crate::zoo::{Bug, planted};
 pub(crate) use consumer::ConsumerId;
@@ -366,7 +367,9 @@ impl Deliveries {
         let mut records = Vec::new();
         for (subscription, ranges) in std::mem::take(&mut self.dirty) {
             let ranges: Vec<(Offset, Offset)> = ranges.iter().collect();
-            for acked in ranges.chunks(RECORD_ITEMS_MAX) {
+            for acked in
+                ranges.chunks(Limit::ProgressItems.applied_to(ranges.len(), RECORD_ITEMS_MAX))
+            {
                 let (subscription, acked) = (subscription.clone(), acked.to_vec());
                 records.push(ControlRecord::Progress { subscription, acked });
             }
@@ -488,5 +491,8 @@ pub(crate) fn attempt_records(id: &SubscriptionId, attempts: &[Attempt]) -> Vec<
         subscription: id.clone(),
         attempts: attempts.to_vec(),
     };
-    attempts.chunks(RECORD_ITEMS_MAX).map(record).collect()
+    attempts
+        .chunks(Limit::ProgressItems.applied_to(attempts.len(), RECORD_ITEMS_MAX))
+        .map(record)
+        .collect()
 }

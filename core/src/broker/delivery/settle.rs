@@ -48,6 +48,9 @@ impl Deliveries {
                 let retried = self.retry(id, offset, (delay, dead_letter), now.cluster);
                 (retried.is_some(), retried)
             }
+            Settlement::Extend { .. } if planted(Bug::ExtensionIgnored) => {
+                (subscriber.is_leased(token), None)
+            }
             Settlement::Extend { by } => {
                 let to = now.time + by.unwrap_or_else(|| subscriber.ack_wait());
                 let Some(before) = subscriber.extend(token, to) else {

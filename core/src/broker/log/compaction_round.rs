@@ -13,6 +13,7 @@ use super::state::State;
 use super::survivor_block::{LENGTH_BYTES, pack_survivor};
 use super::survivors::{BlockSummary, CompactionRecord, TombstoneHorizon};
 use crate::ids::Offset;
+use crate::small_limits::Limit;
 use crate::time::WallTime;
 
 /// The size of a block of survivors. A larger message gets a block of its own.
@@ -105,7 +106,8 @@ impl CompactionRound {
             (self.is_rewriting, self.next) = (true, start);
         }
         let left = self.end.offset.0.checked_sub(self.next.0).filter(|left| *left > 0)?;
-        Some((self.next, (left.min(PAGE_MAX.0 as u64) as usize, PAGE_MAX.1)))
+        let count = left.min(Limit::CompactionPage.applied_to(left, PAGE_MAX.0 as u64));
+        Some((self.next, (count as usize, PAGE_MAX.1)))
     }
 
     /// Processes the page that [`Self::next_page`] asked for, and returns the blocks that it fills.
@@ -169,7 +171,9 @@ impl CompactionRound {
         if bytes > BLOCK_BYTES_MAX {
             return Err(BadEntry::Length(message.len()));
         }
-        if let Some(end) = self.open.end.filter(|_| self.open.payload.len() + bytes > BLOCK_BYTES) {
+        let total = self.open.payload.len() + bytes;
+        let is_full = total > Limit::SurvivorBlockBytes.applied_to(total, BLOCK_BYTES);
+        if let Some(end) = self.open.end.filter(|_| is_full) {
             blocks.push(self.close_block(end));
         }
         pack_survivor(&mut self.open.payload, message);

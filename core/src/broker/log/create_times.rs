@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::Offset;
+use crate::small_limits::Limit;
 use crate::time::WallTime;
 
 /// The maximum number of blocks. At the limit, pairs are merged and the block size doubles.
@@ -31,7 +32,12 @@ pub(crate) struct CreateTimes {
 impl CreateTimes {
     /// Starts an index at offset `end`. The earlier messages were appended by `time`.
     pub(super) fn new(end: Offset, time: WallTime) -> Self {
-        Self { origin: (end, time), blocks: VecDeque::new(), block_bytes: BLOCK_BYTES_MIN, room: 0 }
+        Self {
+            origin: (end, time),
+            blocks: VecDeque::new(),
+            block_bytes: Limit::CreateTimeBlockBytes.get(BLOCK_BYTES_MIN),
+            room: 0,
+        }
     }
 
     /// Whether a message from `from` on that precedes the index was appended at or after `at`.
@@ -49,7 +55,7 @@ impl CreateTimes {
     }
 
     fn start_block(&mut self, offset: Offset, created: WallTime) {
-        if self.blocks.len() >= BLOCKS_MAX {
+        if Limit::CreateTimeBlocks.is_reached(self.blocks.len(), BLOCKS_MAX) {
             let (pairs, _) = self.blocks.make_contiguous().as_chunks::<2>();
             let merged = pairs.iter().map(|[one, next]| (one.0, one.1.max(next.1))).collect();
             (self.blocks, self.block_bytes) = (merged, self.block_bytes.saturating_mul(2));

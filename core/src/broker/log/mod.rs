@@ -102,6 +102,7 @@ use crate::cluster::metadata::Partition;
 use crate::digest::Digest;
 use crate::error::ReadFailure;
 use crate::ids::{EntryIndex, Epoch, Offset, PartitionId, ProducerId};
+use crate::small_limits::Limit;
 use crate::time::WallTime;
 use crate::zoo::{Bug, planted};
 
@@ -358,7 +359,8 @@ impl Replica {
     fn checkpoint(&mut self, entries_max: u64) -> Option<Checkpoint> {
         let CheckpointTracker { at, bytes_since, state_bytes, due } = self.checkpointed;
         let entries = self.commit().0 - at.0;
-        let enough = entries >= entries_max || bytes_since >= CHECKPOINT_BYTES;
+        let enough = entries >= entries_max
+            || Limit::CheckpointBytes.is_reached(bytes_since, CHECKPOINT_BYTES);
         let enough = enough && bytes_since + SMALL_STATE_BYTES >= state_bytes;
         if self.is_partial() || !due && (entries == 0 || !enough) {
             return None;

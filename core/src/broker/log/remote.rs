@@ -11,6 +11,7 @@ use super::Segment;
 use crate::broker::status::TierUsage;
 use crate::cluster::remote::RemotePartition;
 use crate::ids::{EntryIndex, Epoch, Offset};
+use crate::small_limits::Limit;
 use crate::time::WallTime;
 use crate::zoo::{Bug, planted};
 
@@ -134,8 +135,11 @@ impl RemoteLog {
     /// `UNCOMPACTED_MAX` of them are uncompacted. This bounds how often data is rewritten. Without
     /// `by_key`, selects many small segments to merge into one.
     pub(crate) fn compactable(&self, by_key: bool, segment_bytes: u64) -> Vec<Segment> {
-        let (bytes_max, least) =
-            if by_key { (COMPACTION_INPUT_MAX.1, 1) } else { (segment_bytes, MERGE_SEGMENTS_MIN) };
+        let (bytes_max, least) = if by_key {
+            (COMPACTION_INPUT_MAX.1, 1)
+        } else {
+            (segment_bytes, Limit::MergedSegments.get(MERGE_SEGMENTS_MIN))
+        };
         let below = self.local_start.map_or(EntryIndex(0), |local_start| local_start.first);
         let released = self.segments.partition_point(|segment| segment.last < below);
         let (mut selected, mut messages, mut bytes) = (Vec::new(), 0, 0);

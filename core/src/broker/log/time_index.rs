@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{EntryIndex, NUMBER_MAX, Offset};
+use crate::small_limits::Limit;
 use crate::time::WallTime;
 
 /// Maximum number of blocks per partition. Beyond it, small neighbours are merged.
@@ -44,7 +45,7 @@ impl TimeIndex {
     /// Adds a committed entry. For a control record, `offset` is that of the next message.
     pub(crate) fn add(&mut self, index: EntryIndex, offset: Offset, time: WallTime, bytes: u64) {
         if let Some(last) = self.blocks.back_mut()
-            && last.bytes < BLOCK_BYTES
+            && !Limit::TimeBlockBytes.is_reached(last.bytes, BLOCK_BYTES)
             && time.0 < last.from.0 + BLOCK_MILLIS
         {
             self.bytes += bytes;
@@ -74,7 +75,7 @@ impl TimeIndex {
     /// when necessary, to keep blocks even: retention removes whole blocks only.
     fn merge_blocks(&mut self) {
         for grain in (1..u64::BITS).map(|doubled| 1 << doubled) {
-            let bytes_max = BLOCK_BYTES.saturating_mul(grain);
+            let bytes_max = Limit::TimeBlockBytes.get(BLOCK_BYTES).saturating_mul(grain);
             let millis_max = BLOCK_MILLIS.saturating_mul(grain);
             let mut joined: VecDeque<Block> = VecDeque::with_capacity(BLOCKS_MAX + 1);
             for block in self.blocks.drain(..) {

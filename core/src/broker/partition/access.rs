@@ -8,6 +8,7 @@ use crate::broker::context::{Context, READS_MAX, ReadPurpose};
 use crate::broker::log::{CacheRead, Record, Segment};
 use crate::broker::read_ahead::{LogVersion, Prefetch};
 use crate::ids::Offset;
+use crate::small_limits::Limit;
 use crate::time::WallTime;
 
 /// The factor by which the local retention of a hot partition grows.
@@ -134,7 +135,7 @@ impl Partition {
         let is_useful = matches!(self.replica.read(from, 1, 0), CacheRead::Miss)
             && !self.replica.state.archive.evicted_segment_at(from).is_some_and(Segment::is_sparse)
             && self.replica.state.survivor_block_at(from).is_none()
-            && ctx.resources.reads.len() < READS_MAX / 2;
+            && ctx.resources.reads.len() < Limit::ShardReads.get(READS_MAX) / 2;
         let purpose = ReadPurpose::Ahead(stream);
         if is_useful && self.start_read(from, (count_max, bytes_max), purpose, ctx).is_ok() {
             ctx.resources.adaptive_counters.read_aheads += 1;

@@ -14,6 +14,7 @@ use crate::broker::command::{RangeCommand, RangeResponse};
 use crate::broker::context::Context;
 use crate::broker::log::{Barrier, Cession, UNPASSED_BARRIERS_MAX};
 use crate::ids::{ChangeIndex, Offset, RequestId, SubscriptionId};
+use crate::small_limits::Limit;
 use crate::time::Time;
 use crate::zoo::{Bug, planted};
 
@@ -236,9 +237,10 @@ impl Partition {
             barrier.number == number && donor.is_some()
         });
         let after = poll.resume_after.take().map_or(Bound::Unbounded, Bound::Excluded);
-        let page = poll.waiting.range((after, Bound::Unbounded)).take(POLL_SUBSCRIPTIONS_MAX);
+        let count_max = Limit::BarrierPoll.applied_to(poll.waiting.len(), POLL_SUBSCRIPTIONS_MAX);
+        let page = poll.waiting.range((after, Bound::Unbounded)).take(count_max);
         let page: Vec<SubscriptionId> = page.cloned().collect();
-        poll.resume_after = page.get(POLL_SUBSCRIPTIONS_MAX - 1).cloned();
+        poll.resume_after = page.get(count_max - 1).cloned();
         poll.at = now + POLL_BACKOFF_MIN;
         let (mut asked, mut beyond) = (Vec::new(), Vec::new());
         for id in page {

@@ -16,6 +16,7 @@ use crate::broker::log::{
 };
 use crate::broker::request::{ReplyTo, Response};
 use crate::ids::{EntryIndex, Offset};
+use crate::small_limits::Limit;
 use crate::time::Time;
 
 /// The size of the uncompacted log from which a round starts at once, unless the survivors are
@@ -153,14 +154,15 @@ impl Partition {
         if compaction.requested.is_some() {
             return Some(now);
         }
-        if new >= old.max(UNCOMPACTED_BYTES_MIN) {
+        if new >= old && Limit::UncompactedBytes.is_reached(new, UNCOMPACTED_BYTES_MIN) {
             return Some(compaction.not_before);
         }
         if state.survivors.end_offset() == state.end {
             return None;
         }
         let millis = old.saturating_sub(SMALL_TABLE_BYTES) * DELAY_MILLIS_PER_RATIO / new.max(1);
-        let delay = Duration::from_millis(millis).clamp(DELAY_MIN, DELAY_MAX);
+        let delay = Duration::from_millis(millis)
+            .clamp(Limit::CompactionDelayMs.interval(DELAY_MIN), DELAY_MAX);
         Some((*compaction.waiting_since.get_or_insert(now) + delay).max(compaction.not_before))
     }
 
@@ -214,7 +216,10 @@ impl Partition {
         let Phase::Running(running) = &mut self.compaction.phase else { return };
         let commit = self.replica.commit();
         while running.uncommitted.pop_front_if(|block| *block <= commit).is_some() {}
-        if running.reading.is_some() || running.uncommitted.len() >= UNCOMMITTED_BLOCKS_MAX {
+        if running.reading.is_some()
+            || Limit::UncommittedBlocks
+                .is_reached(running.uncommitted.len(), UNCOMMITTED_BLOCKS_MAX)
+        {
             return;
         }
         let Some((from, limits)) = running.round.next_page(self.replica.state.start) else {

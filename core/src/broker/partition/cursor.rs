@@ -15,6 +15,7 @@ use crate::broker::log::{Assignment, ControlRecord, CursorChange, CursorChangeKi
 use crate::broker::request::{ReplyTo, Response};
 use crate::error::{GroupError, Refused};
 use crate::ids::{EntryIndex, Generation, MemberId, Offset, RequestId, SubscriptionId};
+use crate::small_limits::Limit;
 use crate::time::Time;
 
 /// The longest wait of a cursor command, for an earlier change and then for its own commit.
@@ -90,7 +91,7 @@ impl Partition {
         command: CursorCommand,
         ctx: &mut Context<'_>,
     ) {
-        if self.cursor_requests.len() >= CURSOR_COMMANDS_MAX {
+        if Limit::CursorCommands.is_reached(self.cursor_requests.len(), CURSOR_COMMANDS_MAX) {
             let why = "4096 offset requests are in progress in this partition; retry later";
             return ctx.refuse(reply, Refused::Overloaded(why));
         }

@@ -13,6 +13,7 @@ use crate::broker::log::ControlRecord;
 use crate::broker::request::{ReplyTo, Response};
 use crate::error::Refused;
 use crate::ids::{EntryIndex, Epoch};
+use crate::small_limits::Limit;
 use crate::time::Time;
 
 /// The longest wait for the commit that confirms leadership. The request is then rejected as not
@@ -66,7 +67,7 @@ impl Partition {
             ctx.respond(reply, response);
         } else if self.view.frozen {
             ctx.refuse(reply, Refused::Frozen);
-        } else if self.fenced.0.len() >= FENCED_MAX {
+        } else if Limit::FencedResponses.is_reached(self.fenced.0.len(), FENCED_MAX) {
             ctx.refuse(
                 reply,
                 Refused::Overloaded(

@@ -7,6 +7,7 @@ use crate::broker::event::ArchiveWork;
 use crate::broker::log::{CompactionOptions, Isolation, LogBounds, Record, Segment};
 use crate::broker::request::{LogRead, ReplyTo};
 use crate::ids::Offset;
+use crate::small_limits::Limit;
 
 /// The maximum messages that one [`LogRead`] returns.
 const READ_MESSAGES_MAX: usize = 10_000;
@@ -29,7 +30,10 @@ impl Partition {
             return ctx.refuse(reply, self.not_serving());
         }
         let LogRead { from, created_since, isolation, bytes_max } = read;
-        let (count_max, bytes_max) = (READ_MESSAGES_MAX, bytes_max.clamp(1, DELIVERY_BYTES_MAX));
+        let (count_max, bytes_max) = (
+            Limit::LogReadMessages.get(READ_MESSAGES_MAX),
+            bytes_max.clamp(1, Limit::DeliveryBytes.get(DELIVERY_BYTES_MAX)),
+        );
         let until = ctx.now.since_start;
         let fetch = |from| Fetch {
             reply,

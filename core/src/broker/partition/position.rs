@@ -8,6 +8,7 @@ use crate::broker::context::{Context, PendingPosition, ReadPurpose};
 use crate::broker::log::{CacheRead, Record};
 use crate::broker::request::{ReplyTo, Response};
 use crate::ids::Offset;
+use crate::small_limits::Limit;
 use crate::time::WallTime;
 
 /// The maximum message times that a leader remembers.
@@ -59,7 +60,7 @@ impl Partition {
     ) {
         if let Some(record) = records.first() {
             let times = &mut self.cursor_requests.oldest.0;
-            if times.len() >= OLDEST_TIMES_MAX {
+            if Limit::OldestTimes.is_reached(times.len(), OLDEST_TIMES_MAX) {
                 times.clear();
             }
             times.insert(pending.position.committed, record.header().time);

@@ -14,6 +14,7 @@ use crate::broker::request::{ProducerBatch, ReplyTo, Response};
 use crate::cluster::topic::Durability;
 use crate::error::{AppendError, Refused};
 use crate::ids::{EntryIndex, KafkaProducer, ProducerId};
+use crate::small_limits::Limit;
 use crate::time::Time;
 use crate::zoo::{Bug, planted};
 
@@ -121,8 +122,9 @@ impl Partition {
             Err(Refused::Frozen)
         } else if is_begin && !ctx.may_write() {
             Err(Refused::DiskFull)
-        } else if records.waiting.len().max(records.markers.len()) >= MARKERS_MAX
-            || is_begin && open >= OPEN_TRANSACTIONS_MAX
+        } else if Limit::WaitingMarkers
+            .is_reached(records.waiting.len().max(records.markers.len()), MARKERS_MAX)
+            || is_begin && Limit::OpenTransactions.is_reached(open, OPEN_TRANSACTIONS_MAX)
         {
             Err(Refused::Overloaded("the partition has too many transactions; retry later"))
         } else {

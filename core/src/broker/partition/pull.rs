@@ -10,6 +10,7 @@ use crate::broker::log::{CacheRead, Record};
 use crate::broker::request::{AckToken, Delivered, PrefetchOptions, ReplyTo, Response};
 use crate::ids::SubscriptionId;
 use crate::level::OWNERS_LEVEL;
+use crate::small_limits::Limit;
 
 /// The maximum disk reads per round of a pull.
 const PULL_READS_MAX: usize = 16;
@@ -91,7 +92,7 @@ impl Partition {
                         break;
                     }
                 }
-                CacheRead::Miss if pull.reads >= PULL_READS_MAX => break,
+                CacheRead::Miss if Limit::PullReads.is_reached(pull.reads, PULL_READS_MAX) => break,
                 CacheRead::Miss => {
                     pull.reads += 1;
                     self.read(range.from, range.count, ReadPurpose::Pull(pull), ctx);

@@ -12,6 +12,7 @@ use crate::broker::request::{FetchFrom, ReplyTo, Response};
 use crate::cluster::remote::RemotePartition;
 use crate::error::{ReadFailure, Refused};
 use crate::ids::{Offset, ReadId};
+use crate::small_limits::Limit;
 use crate::time::WallTime;
 use crate::zoo::{Bug, planted};
 
@@ -35,7 +36,8 @@ impl Partition {
             // A message with an id belongs to no transaction, so an open one need not hide it.
             let isolation =
                 only.as_ref().map_or(Isolation::ReadCommitted, |_| Isolation::ReadUncommitted);
-            let (bytes_max, accepts_follower) = (DELIVERY_BYTES_MAX, false);
+            let (bytes_max, accepts_follower) =
+                (Limit::DeliveryBytes.get(DELIVERY_BYTES_MAX), false);
             Fetch { reply, from, count_max, bytes_max, isolation, only, until, accepts_follower }
         };
         match from {
@@ -204,7 +206,7 @@ impl Partition {
             | ReadPurpose::Compaction(_)
             | ReadPurpose::Ahead(_)
             | ReadPurpose::Position(_)
-            | ReadPurpose::Entries { .. } => DELIVERY_BYTES_MAX,
+            | ReadPurpose::Entries { .. } => Limit::DeliveryBytes.get(DELIVERY_BYTES_MAX),
         };
         if let Err(purpose) = self.start_read(from, (count_max, bytes_max), purpose, ctx) {
             self.reject_read(purpose, ctx);

@@ -12,6 +12,7 @@ use crate::cluster::message::{LogEnd, ReplicaReport};
 use crate::cluster::metadata::IsrMember;
 use crate::error::{ReadFailure, Refused};
 use crate::ids::{Boot, DiskId, EntryIndex};
+use crate::small_limits::Limit;
 use crate::time::Time;
 use crate::zoo::{Bug, planted};
 
@@ -119,7 +120,8 @@ impl Partition {
 
     /// Whether the partition or the shard has reached its limit of uncommitted bytes.
     pub(super) fn is_replication_backlog_full(&self, ctx: &Context<'_>) -> bool {
-        self.uncommitted_bytes >= UNCOMMITTED_BYTES_MAX || ctx.is_replication_backlog_full()
+        Limit::UncommittedBytes.is_reached(self.uncommitted_bytes, UNCOMMITTED_BYTES_MAX)
+            || ctx.is_replication_backlog_full()
     }
 
     /// Applies new metadata, which may change this replica's role or the ISR.

@@ -24,6 +24,7 @@ use crate::cluster::layout::Transfer;
 use crate::cluster::metadata::View;
 use crate::error::Refused;
 use crate::ids::{EntryIndex, IdHash, RequestId};
+use crate::small_limits::Limit;
 use crate::time::Time;
 use crate::zoo::{Bug, planted};
 
@@ -335,8 +336,10 @@ impl Partition {
         });
         let producers = state.ranges.producers().chain(own);
         let producers: Vec<_> = producers.map(|(id, latest)| (id.clone(), latest)).collect();
-        let mut ids = ids.chunks(INHERITANCE_IDS_MAX);
-        let mut producers = producers.chunks(INHERITANCE_PRODUCERS_MAX);
+        let mut ids = ids.chunks(Limit::InheritedIds.applied_to(ids.len(), INHERITANCE_IDS_MAX));
+        let mut producers = producers.chunks(
+            Limit::InheritedProducers.applied_to(producers.len(), INHERITANCE_PRODUCERS_MAX),
+        );
         let parts = std::iter::from_fn(|| {
             let ids = ids.next().unwrap_or_default().to_vec();
             let part =

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::snapshot::SnapshotSender;
 use crate::backoff::Backoff;
 use crate::ids::{Boot, EntryIndex};
+use crate::small_limits::Limit;
 use crate::time::Time;
 use crate::zoo::{Bug, planted};
 
@@ -431,7 +432,8 @@ impl Progress {
     pub(super) fn can_send(&self) -> bool {
         self.stage == ProgressStage::Streaming
             && self.reading.is_none()
-            && (self.in_flight.len() < IN_FLIGHT_MAX && self.in_flight_bytes < IN_FLIGHT_BYTES_MAX
+            && (!Limit::AppendsInFlight.is_reached(self.in_flight.len(), IN_FLIGHT_MAX)
+                && self.in_flight_bytes < IN_FLIGHT_BYTES_MAX
                 || planted(Bug::FlightWithoutBound))
     }
 

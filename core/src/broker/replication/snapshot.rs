@@ -11,6 +11,7 @@ use super::message::{APPEND_BYTES_MAX, SnapshotMeta};
 use super::sources::SourcePolicy;
 use crate::broker::log::Checkpoint;
 use crate::ids::EntryIndex;
+use crate::small_limits::Limit;
 use crate::time::Time;
 
 /// Maximum size of a snapshot: any checkpoint that can be stored, with its marker and checksum.
@@ -57,7 +58,7 @@ impl TransferSlots {
 
     /// Acquires a slot for a backfill request, if one is free and the rate limit allows it.
     pub(super) fn acquire_backfill(&self, now: Time) -> Option<TransferSlot> {
-        Self::acquire(&self.backfills, BACKFILLS_MAX)
+        Self::acquire(&self.backfills, Limit::Backfills.get(BACKFILLS_MAX))
             .filter(|_| self.throttled_until <= now + BURST)
     }
 
@@ -70,7 +71,7 @@ impl TransferSlots {
     }
 
     fn acquire_receive(&self) -> Option<TransferSlot> {
-        Self::acquire(&self.receives, RECEIVES_MAX)
+        Self::acquire(&self.receives, Limit::SnapshotReceives.get(RECEIVES_MAX))
     }
 
     fn acquire(counter: &Arc<()>, max: usize) -> Option<TransferSlot> {
@@ -106,7 +107,8 @@ impl SnapshotSender {
 
     /// The next chunk and its byte position.
     pub(super) fn next_chunk(&self) -> (u64, Bytes) {
-        let end = self.bytes.len().min(self.acked_bytes + APPEND_BYTES_MAX);
+        let bytes_max = Limit::SnapshotChunkBytes.applied_to(self.bytes.len(), APPEND_BYTES_MAX);
+        let end = self.bytes.len().min(self.acked_bytes + bytes_max);
         (self.acked_bytes as u64, self.bytes.slice(self.acked_bytes..end))
     }
 

@@ -15,6 +15,7 @@ use crate::cluster::dht::Dht;
 use crate::cluster::metadata::View;
 use crate::ids::{DiskId, Epoch, NUMBER_MAX, PartitionId, RequestId, SubscriptionId};
 use crate::rng::SeededRng;
+use crate::small_limits::Limit;
 use crate::time::Time;
 
 /// The time for which a node retries forwarding a request to the partition's leader.
@@ -147,7 +148,7 @@ impl Forwarder {
     /// Whether another request with `bytes` of messages fits.
     fn has_capacity(&self, bytes: usize) -> bool {
         let fits_bytes = self.bytes == 0 || self.bytes + bytes <= FORWARDED_BYTES_MAX;
-        self.pending.len() < FORWARDED_MAX && fits_bytes
+        !Limit::ForwardedRequests.is_reached(self.pending.len(), FORWARDED_MAX) && fits_bytes
     }
 
     /// Adds a request, or returns it if a limit is reached.

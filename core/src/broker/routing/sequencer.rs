@@ -12,6 +12,7 @@ use crate::broker::log::PublishRequest;
 use crate::broker::request::ReplyTo;
 use crate::digest::Digest;
 use crate::ids::RequestId;
+use crate::small_limits::Limit;
 use crate::time::Time;
 
 /// The maximum messages per shard that wait for earlier messages of their key or producer.
@@ -95,7 +96,8 @@ impl Sequencer {
         let has_room = |group: &Group| {
             group.blockers > 0
                 && group.queued.len() + messages.len() <= BATCH_ITEMS_MAX
-                && group.bytes + bytes <= GROUP_BYTES_MAX
+                && group.bytes + bytes
+                    <= Limit::PublishGroupBytes.applied_to(group.bytes + bytes, GROUP_BYTES_MAX)
         };
         let joined = blockers.last().copied().filter(|id| has_room(&self.groups[id]));
         let id = joined.unwrap_or_else(|| {

@@ -8,6 +8,7 @@ use crate::broker::log::PublishRequest;
 use crate::broker::request::ReplyTo;
 use crate::error::Refused;
 use crate::ids::TopicName;
+use crate::small_limits::Limit;
 use crate::time::Time;
 
 /// The number of pending topics from which waits are extended and a timeout counts as overload.
@@ -68,7 +69,9 @@ impl TopicWaiters {
         deadline: Time,
     ) -> Result<(), Refused> {
         let bytes = submission.draft.payload.len();
-        if self.len() >= AWAITING_TOPIC_MAX || self.bytes + bytes > AWAITING_TOPIC_BYTES_MAX {
+        if Limit::AwaitingTopic.is_reached(self.len(), AWAITING_TOPIC_MAX)
+            || self.bytes + bytes > AWAITING_TOPIC_BYTES_MAX
+        {
             let why = "10000 messages or 64 MiB already wait for their topics to be created";
             return Err(Refused::Overloaded(why));
         }

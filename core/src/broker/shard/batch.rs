@@ -12,6 +12,7 @@ use crate::broker::routing::forwarder::{ForwardPurpose, ForwardTarget, RetryStat
 use crate::broker::routing::{BATCH_ITEMS_MAX, BATCHES_MAX, ROUTE_WAIT};
 use crate::error::Refused;
 use crate::ids::{DiskId, Epoch, PartitionId, RequestId, ShardId};
+use crate::small_limits::Limit;
 
 /// Messages of a batch with their positions in it.
 pub(super) type BatchItems = Vec<(u32, PublishRequest)>;
@@ -265,7 +266,7 @@ impl Batches {
     }
 
     fn is_full(&self) -> bool {
-        self.pending.len() >= BATCHES_MAX
+        Limit::PendingBatches.is_reached(self.pending.len(), BATCHES_MAX)
     }
 
     fn insert(&mut self, id: RequestId, reply: ReplyTo, len: usize, retry: RetryState) {

@@ -6,6 +6,7 @@ use super::partitions::Partitions;
 use crate::broker::context::{MemoryBudget, ShardResources};
 use crate::broker::log::EvictOutcome;
 use crate::ids::PartitionId;
+use crate::small_limits::Limit;
 use crate::time::Now;
 
 /// The maximum number of unevictable entries, such as uncommitted ones, that one pass skips.
@@ -86,7 +87,7 @@ impl Partitions {
                 live.push_front(id);
             }
         }
-        budget.evictions_max = 2 * live.len() + STALE_SLACK;
+        budget.evictions_max = 2 * live.len() + Limit::EvictionSlack.get(STALE_SLACK);
         budget.evictions = live;
     }
 }

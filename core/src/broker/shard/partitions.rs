@@ -11,6 +11,7 @@ use crate::broker::replication::{Replication, Thresholds};
 use crate::cluster::metadata;
 use crate::cluster::metadata::View;
 use crate::ids::{Boot, DiskId, Epoch, PartitionId};
+use crate::small_limits::Limit;
 use crate::time::Time;
 
 /// The size of the range of write numbers that a partition gets when it is opened. The numbers
@@ -135,7 +136,7 @@ impl Partitions {
         message: ReplicaMessage,
     ) {
         if matches!(message, ReplicaMessage::Match { .. })
-            && self.early_messages.len() < EARLY_MESSAGES_MAX
+            && !Limit::EarlyMessages.is_reached(self.early_messages.len(), EARLY_MESSAGES_MAX)
         {
             self.early_messages.insert(id, (from, message));
         }

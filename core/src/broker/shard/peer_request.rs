@@ -15,6 +15,7 @@ use crate::cluster::dht::Route;
 use crate::cluster::metadata::Partition;
 use crate::error::Refused;
 use crate::ids::{Epoch, PartitionId, RequestId, ShardId, shard_of};
+use crate::small_limits::Limit;
 use crate::time::Time;
 
 /// The maximum number of requests from other nodes in progress in one shard.
@@ -196,7 +197,7 @@ impl InboundRequests {
         if !hops.hold() {
             self.miscounted_hops = Some(hops);
         }
-        if self.pending.len() >= INBOUND_REQUESTS_MAX {
+        if Limit::InboundRequests.is_reached(self.pending.len(), INBOUND_REQUESTS_MAX) {
             return None;
         }
         let inbound = InboundRequest {

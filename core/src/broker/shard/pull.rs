@@ -20,6 +20,7 @@ use crate::cluster::event::Report;
 use crate::error::{GroupError, Refused};
 use crate::ids::{RequestId, ShardId, SubscriptionId, TopicName, shard_of};
 use crate::level::OWNERS_LEVEL;
+use crate::small_limits::Limit;
 use crate::zoo::{Bug, planted};
 
 /// The timeout for polling another node.
@@ -302,7 +303,8 @@ impl Shard {
                 includes_peers && *node != this_node && self.view.nodes.contains_key(node)
             }
         };
-        if subscription.matched.len() > EXACT_SOURCES_TOPICS_MAX {
+        let topics = subscription.matched.len();
+        if topics > Limit::ExactSourceTopics.applied_to(topics, EXACT_SOURCES_TOPICS_MAX) {
             let shards = (0..self.shard_count).map(|index| PullSource::Shard(ShardId(index)));
             let live = self.view.nodes.iter().filter(|(_, node)| node.down.is_none());
             let nodes = live.map(|(disk, _)| PullSource::Node(*disk)).filter(is_eligible);

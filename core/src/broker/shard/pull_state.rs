@@ -15,6 +15,7 @@ use crate::broker::routing::PULLS_MAX;
 use crate::cluster::metadata::View;
 use crate::error::Refused;
 use crate::ids::{DiskId, RequestId, ShardId, SubscriptionId};
+use crate::small_limits::Limit;
 use crate::time::Time;
 
 /// The longest time in which further sources are polled; at most a tenth of the lease.
@@ -171,7 +172,7 @@ impl Pulls {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.active.len() >= PULLS_MAX
+        Limit::PendingPulls.is_reached(self.active.len(), PULLS_MAX)
     }
 
     pub(super) fn insert(&mut self, id: RequestId, pull: ActivePull) {
@@ -336,8 +337,8 @@ impl Pulls {
                 return self.finish_with_collected(id);
             }
         }
-        let has_space =
-            pull.collected.len() < pull.count_max && pull.collected_bytes < DELIVERY_BYTES_MAX;
+        let has_space = pull.collected.len() < pull.count_max
+            && !Limit::DeliveryBytes.is_reached(pull.collected_bytes, DELIVERY_BYTES_MAX);
         let subscription = view
             .subscriptions
             .get(&id_in_view)

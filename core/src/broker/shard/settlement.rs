@@ -12,6 +12,7 @@ use crate::broker::routing::{ROUTE_WAIT, SETTLEMENTS_MAX};
 use crate::error::Refused;
 use crate::ids::{DiskId, Epoch, PartitionId, RequestId, ShardId, SubscriptionId};
 use crate::level::OWNERS_LEVEL;
+use crate::small_limits::Limit;
 
 /// The settle requests of a shard that have no response yet.
 #[derive(Debug, Default)]
@@ -222,7 +223,7 @@ impl SettleRequests {
     }
 
     fn is_full(&self) -> bool {
-        self.pending.len() >= SETTLEMENTS_MAX
+        Limit::PendingSettlements.is_reached(self.pending.len(), SETTLEMENTS_MAX)
     }
 
     fn insert(&mut self, id: RequestId, reply: ReplyTo) {

@@ -9,6 +9,7 @@ use crate::broker::request::{ReplyTo, Request, Response};
 use crate::broker::routing::FORWARDS_MAX;
 use crate::error::Refused;
 use crate::ids::{RequestId, ShardId};
+use crate::small_limits::Limit;
 
 /// The error when a shard has [`FORWARDS_MAX`] requests in flight to sibling shards.
 pub(super) const SIBLINGS_OVERLOADED: &str = "16384 requests between shards are in progress";
@@ -68,7 +69,7 @@ impl Shard {
         request: Request,
         ctx: &mut InputContext<'_>,
     ) -> Option<RequestId> {
-        if self.sibling_requests.pending.len() >= FORWARDS_MAX {
+        if Limit::SiblingRequests.is_reached(self.sibling_requests.pending.len(), FORWARDS_MAX) {
             if let SiblingPurpose::Whole(reply) = purpose {
                 self.reject(reply, Refused::Overloaded(SIBLINGS_OVERLOADED), ctx);
             }

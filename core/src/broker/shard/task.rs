@@ -11,6 +11,7 @@ use crate::broker::request::{ReplyTo, Response};
 use crate::cluster::metadata::View;
 use crate::error::Refused;
 use crate::ids::{EntryIndex, Epoch, PartitionId, RequestId};
+use crate::small_limits::Limit;
 use crate::time::Time;
 
 /// The maximum calls per shard that wait for a task.
@@ -85,7 +86,7 @@ impl Shard {
         let Some(epoch) = self.tasks.running.get(&partition).map(|task| task.epoch) else {
             return self.reject(reply, Refused::NotReady, ctx);
         };
-        if self.tasks.calls.len() >= TASK_CALLS_MAX {
+        if Limit::TaskCalls.is_reached(self.tasks.calls.len(), TASK_CALLS_MAX) {
             let error = Refused::Overloaded("16384 calls to tasks are in progress; retry later");
             return self.reject(reply, error, ctx);
         }

@@ -8,6 +8,7 @@ use super::check_limit;
 use super::pull_state::PullSource;
 use crate::broker::routing::PULLS_MAX;
 use crate::ids::{PartitionId, RequestId, ShardId, SubscriptionId};
+use crate::small_limits::Limit;
 use crate::time::Time;
 
 /// The maximum number of watchers of one subscription in one shard. Beyond it, the watcher that
@@ -83,7 +84,11 @@ impl Watchers {
     /// Removes the entries of members that have neither messages nor a watcher, whenever the number
     /// of entries has doubled. A shard does not learn that a member has left.
     pub(super) fn sweep_members(&mut self, now: Time) {
-        if self.by_subscription.len() < self.sweep_at.max(MEMBER_SWEEP_MIN) {
+        if self.by_subscription.len()
+            < self
+                .sweep_at
+                .max(Limit::MemberSweep.applied_to(self.by_subscription.len(), MEMBER_SWEEP_MIN))
+        {
             return;
         }
         self.by_subscription.retain(|id, watch| {

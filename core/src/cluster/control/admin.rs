@@ -17,6 +17,7 @@ use crate::cluster::topic::{ConfigPatch, KeyRange, TopicConfig};
 use crate::error::Refused;
 use crate::ids::{ChangeIndex, RequestId, SubscriptionId, TopicName};
 use crate::level::{OWNERS_LEVEL, Versioned as _};
+use crate::small_limits::Limit;
 use crate::state_machine::DiskSpace;
 use crate::time::{Now, Time};
 use crate::zoo::{Bug, planted};
@@ -73,7 +74,7 @@ impl Control {
         let early = matches!(request, ControlRequest::Status | ControlRequest::Farewell);
         if self.registered() || early {
             self.serve(ReceivedRequest { id, request, received_at: since }, now, effects);
-        } else if self.deferred.len() < DEFERRED_REQUESTS_MAX {
+        } else if !Limit::DeferredRequests.is_reached(self.deferred.len(), DEFERRED_REQUESTS_MAX) {
             self.deferred.push_back(ReceivedRequest { id, request, received_at: since });
         } else {
             reject(
@@ -314,7 +315,7 @@ impl Control {
         if self.space == DiskSpace::Full && !is_urgent {
             return Some(Refused::DiskFull);
         }
-        if self.pending_changes.len() >= CHANGES_MAX {
+        if Limit::PendingChanges.is_reached(self.pending_changes.len(), CHANGES_MAX) {
             return Some(Refused::Overloaded("too many metadata changes are waiting to commit"));
         }
         effects.push(ControlEffect::Propose(change.clone()));

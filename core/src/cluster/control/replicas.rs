@@ -11,6 +11,7 @@ use crate::cluster::message::{ControlMessage, LogEnds, LogEndsQuery, ReplicaRepo
 use crate::cluster::metadata::{Change, ISR_CHANGES_MAX, IsrChange, View};
 use crate::error::Refused;
 use crate::ids::{DiskId, Epoch, PartitionId, RequestId};
+use crate::small_limits::Limit;
 use crate::time::{Now, Time};
 
 /// The delay that batches ISR changes into one proposal. A returning node rejoins thousands of ISRs
@@ -65,7 +66,7 @@ impl Control {
         let view = &self.view;
         replicas.proposed.retain(|_, isr_change| is_pending(isr_change, view));
         let mut isr_changes = Vec::new();
-        while isr_changes.len() < ISR_CHANGES_MAX
+        while !Limit::IsrChanges.is_reached(isr_changes.len(), ISR_CHANGES_MAX)
             && let Some((_, isr_change)) = replicas.queued.pop_first()
         {
             replicas.proposed.insert(isr_change.partition, isr_change.clone());

@@ -12,6 +12,7 @@ use crate::cluster::message::{ControlMessage, START_QUERY_PARTITIONS_MAX, Subscr
 use crate::cluster::metadata::View;
 use crate::cluster::subscription::Subscription;
 use crate::ids::{ChangeIndex, DiskId, PartitionId, SubscriptionId};
+use crate::small_limits::Limit;
 use crate::time::{Now, Time};
 
 /// The retry interval for start offset requests.
@@ -99,7 +100,9 @@ impl Control {
             }
             for (to, mut partitions) in missing {
                 partitions.sort_unstable();
-                partitions.truncate(START_QUERY_PARTITIONS_MAX);
+                partitions.truncate(
+                    Limit::StartQuery.applied_to(partitions.len(), START_QUERY_PARTITIONS_MAX),
+                );
                 let (subscription, created) = (found.id.clone(), found.created);
                 let request = SubscriptionPartitions { subscription, created, partitions };
                 let message = ControlMessage::AskBegun(request);

@@ -11,6 +11,7 @@ use crate::cluster::subscription::{Delivery, DeliveryPatch, StartFrom, Subscript
 use crate::error::{GroupError, Refused};
 use crate::ids::{RequestId, SubscriptionId, TopicName};
 use crate::level::{GROUPS_LEVEL, KAFKA_LEVEL, Versioned as _};
+use crate::small_limits::Limit;
 use crate::state_machine::DiskSpace;
 use crate::time::{Now, Time};
 
@@ -99,7 +100,7 @@ impl Control {
             if self.space == DiskSpace::Full {
                 return Some(Refused::DiskFull);
             }
-            if self.pending_subscribes.len() >= SUBSCRIBES_MAX {
+            if Limit::PendingSubscribes.is_reached(self.pending_subscribes.len(), SUBSCRIBES_MAX) {
                 return Some(Refused::Overloaded("too many subscriptions are being created"));
             }
             let (delivery, at) =

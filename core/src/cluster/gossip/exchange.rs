@@ -21,6 +21,7 @@ use super::event::GossipEffect;
 use super::members::CONTACTS_MAX;
 use super::update::MemberUpdate;
 use crate::ids::{DiskId, ExchangeId, RequestId};
+use crate::small_limits::Limit;
 use crate::state_machine::InvariantViolation;
 use crate::time::Time;
 
@@ -171,7 +172,7 @@ impl Gossip {
     /// Returns the page of this node's view that starts at `from`, and whether more members follow.
     fn page(&self, from: DiskId) -> (Vec<MemberUpdate>, bool) {
         let mut above = self.table.from(from);
-        let members = above.by_ref().take(PAGE_MEMBERS_MAX);
+        let members = above.by_ref().take(Limit::GossipPage.get(PAGE_MEMBERS_MAX));
         let updates = members
             .map(|m| MemberUpdate::with_description(m, self.suspicions.accusers(m.disk)))
             .collect();

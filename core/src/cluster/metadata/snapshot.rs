@@ -20,6 +20,7 @@ use crate::cluster::subscription::{Delivery, StartFrom, Subscription};
 use crate::cluster::topic::Topic;
 use crate::ids::{ChangeIndex, ClusterId, DiskId, Epoch, PartitionId, SubscriptionId};
 use crate::level::{BASE_LEVEL, SETTINGS_LEVEL, Versioned};
+use crate::small_limits::Limit;
 use crate::time::WallTime;
 use crate::wire;
 use crate::wire::BadFrame;
@@ -228,7 +229,7 @@ fn push_all<T>(
     chunk: impl Fn(Vec<T>) -> Chunk,
 ) {
     loop {
-        let part: Vec<T> = items.by_ref().take(count_max).collect();
+        let part: Vec<T> = items.by_ref().take(Limit::MetadataChunk.get(count_max)).collect();
         if part.is_empty() {
             return;
         }

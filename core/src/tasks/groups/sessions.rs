@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use crate::broker::command::Handoff;
 use crate::ids::{MemberId, SubscriptionId};
+use crate::small_limits::Limit;
 use crate::time::Time;
+use crate::zoo::{Bug, planted};
 
 /// The maximum number of ended sessions that are remembered.
 const ENDED_MAX: usize = 16_384;
@@ -47,7 +49,8 @@ impl Sessions {
     pub(super) fn renew(&mut self, key: &Key, now: Time) -> bool {
         let Some(session) = self.live.get_mut(key) else { return false };
         session.heartbeat = now;
-        let is_due = now.since(session.audited) >= AUDIT_INTERVAL;
+        let is_due =
+            now.since(session.audited) >= Limit::AssignmentAuditMs.interval(AUDIT_INTERVAL);
         if is_due {
             session.audited = now;
         }
@@ -106,13 +109,16 @@ impl Sessions {
 
     /// Sets the due timers of renewed sessions again, until it finds a group with an expired one.
     fn find_expired(&mut self, now: Time) -> Option<SubscriptionId> {
-        for _ in 0..TIMERS_PER_STEP_MAX {
+        for _ in 0..Limit::SessionTimers.get(TIMERS_PER_STEP_MAX) {
             let (_, key) = self.timers.first().filter(|(at, _)| *at <= now)?.clone();
             let session = self.live.get_mut(&key).expect("every timer has a session");
             if session.deadline() <= now {
                 return Some(key.0);
             }
             session.timer = session.deadline();
+            if planted(Bug::RenewedSessionLingers) {
+                session.timer = now + session.timeout * 5;
+            }
             self.timers.pop_first();
             self.timers.insert((session.timer, key));
         }

@@ -12,6 +12,7 @@ use crate::broker::command::{
 };
 use crate::broker::request::{Request, Response};
 use crate::ids::{Generation, MemberId, PartitionId, RequestId, SubscriptionId};
+use crate::small_limits::Limit;
 use crate::tasks::runtime::{REQUESTS_MAX, TaskContext};
 use crate::time::Time;
 
@@ -124,7 +125,10 @@ impl Transfers {
             };
             transfer.attempt = Some(id);
             transfer.candidates.iter_mut().for_each(|candidates| candidates.extend(owner));
-            transfer.candidates.take_if(|candidates| candidates.len() > CANDIDATES_MAX);
+            transfer.candidates.take_if(|candidates| {
+                candidates.len()
+                    > Limit::OwnerCandidates.applied_to(candidates.len(), CANDIDATES_MAX)
+            });
             self.in_flight.insert(id, Attempt { key, generation, owner, handoff });
         }
     }

@@ -13,6 +13,7 @@ use super::protocol::{JobProgress, JobReply, JobRequest};
 use crate::broker::log::{ExtendedMessage, Record};
 use crate::cluster::access::{Action, Actor, Allowance, Traffic};
 use crate::ids::TopicName;
+use crate::small_limits::Limit;
 use crate::state_machine::InvariantViolation;
 use crate::streams::{Environment, InputMessage, Mode, Pipeline, Section, Share, State};
 use crate::tasks::runtime::{BulkStep, CallId, Task, TaskContext, TaskEvent, TopicPartition};
@@ -203,7 +204,8 @@ impl Job {
         }
         let tick = Some(ctx.now.since_start + TICK);
         let Some(extensions) = ctx.extensions else { return tick };
-        if self.outbox_bytes(ctx) > OUTBOX_BYTES_MAX {
+        let waiting = self.outbox_bytes(ctx);
+        if waiting > Limit::JobOutboxBytes.applied_to(waiting, OUTBOX_BYTES_MAX) {
             return tick;
         }
         // The pages were fetched before this check, so they hold nothing from after a revocation.
@@ -286,7 +288,7 @@ impl Job {
         }
         let before = work.taken.get(&name).copied().unwrap_or(0);
         let (mut taken, mut is_waiting) = (before, false);
-        for record in input.page.range(before..).take(RUN_MESSAGES_MAX) {
+        for record in input.page.range(before..).take(Limit::JobRunMessages.get(RUN_MESSAGES_MAX)) {
             let age = Duration::from_millis(ctx.now.wall.0.abs_diff(record.header().time.0));
             let message = InputMessage::of(&name.topic, name.number, record);
             is_waiting =
@@ -304,7 +306,12 @@ impl Job {
 
     fn is_step_full(&self, work: &Work, env: &Environment<'_>) -> bool {
         let (rows, bytes) = self.pipeline.pending_size();
-        work.units >= if self.single_steps > 0 { 1 } else { STEP_UNITS_MAX }
+        work.units
+            >= if self.single_steps > 0 {
+                1
+            } else {
+                Limit::JobStepUnits.applied_to(work.units, STEP_UNITS_MAX)
+            }
             || rows >= STEP_LIMITS.0
             || bytes >= STEP_LIMITS.1
             || env.fuel() >= STEP_LIMITS.2
@@ -368,9 +375,9 @@ impl Job {
         let all = self.pipeline.state.scan(&prefix, &Section::Table.key(&[from]));
         let mut in_range = all.take_while(|(key, _)| &key[1..] < before).peekable();
         let (mut rows, mut bytes) = (Vec::new(), 0);
-        while let Some((key, json)) =
-            in_range.next_if(|_| rows.len() < count_max && bytes < PAGE_BYTES_MAX)
-        {
+        while let Some((key, json)) = in_range.next_if(|_| {
+            rows.len() < count_max && !Limit::JobTablePageBytes.is_reached(bytes, PAGE_BYTES_MAX)
+        }) {
             bytes += key.len() + json.len();
             rows.push((key[1..].to_vec(), json.clone()));
         }

@@ -13,6 +13,7 @@ use super::sources;
 use crate::fair_share::FairShare;
 use crate::ids::IdHash;
 use crate::mqtt_topic::MqttTopic;
+use crate::small_limits::Limit;
 use crate::tasks::runtime::{CallId, TaskContext, row_bytes};
 use crate::time::{Time, WallTime};
 use crate::wire;
@@ -175,8 +176,9 @@ fn read_page(read: &ReadRetained, ctx: &TaskContext<'_>) -> RetainedPage {
     let (mut messages, mut bytes, mut last) = (Vec::new(), 0, &[][..]);
     for (scanned, (key, value)) in ctx.scan_from(&prefix, &from).enumerate() {
         let name = &key[rows::RETAINED.len()..key.len() - KEY_SUFFIX_BYTES];
-        let is_full =
-            messages.len() >= count_max || bytes >= PAGE_BYTES_MAX || scanned >= PAGE_SCANNED_MAX;
+        let is_full = messages.len() >= count_max
+            || bytes >= PAGE_BYTES_MAX
+            || Limit::RetainedScan.is_reached(scanned, PAGE_SCANNED_MAX);
         if is_full && name != last {
             let next = std::str::from_utf8(last).ok().and_then(|last| last.parse().ok());
             return RetainedPage { messages, next };

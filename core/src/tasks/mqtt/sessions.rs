@@ -21,6 +21,7 @@ use crate::cluster::access::Owner;
 use crate::cluster::metadata::View;
 use crate::fair_share::FairShare;
 use crate::ids::ChangeIndex;
+use crate::small_limits::Limit;
 use crate::tasks::runtime::{CallId, TaskContext};
 use crate::time::Time;
 use crate::wire;
@@ -185,7 +186,7 @@ impl Sessions {
     pub(super) fn fan_out(&mut self, mut fanout: Fanout, ctx: &mut TaskContext<'_>) {
         let mut targets = fanout.targets(&self.index).into_iter();
         let mut dropped = 0;
-        for (id, matching) in targets.by_ref().take(STEP_WRITES_MAX) {
+        for (id, matching) in targets.by_ref().take(Limit::MqttStepRows.get(STEP_WRITES_MAX)) {
             let Some(session) = self.by_id.get_mut(&id) else { continue };
             let Some(row) = fanout.delivery(&session.client, &matching) else { continue };
             let limit = match session.row.connection {
@@ -356,10 +357,13 @@ impl Sessions {
     /// Deletes rows of an ended session, and leaves those that do not fit to later steps.
     fn delete_parts(&mut self, id: SessionId, ctx: &mut TaskContext<'_>) {
         let prefix = rows::parts_prefix(id);
-        let keys: Vec<_> =
-            ctx.scan(&prefix).take(STEP_WRITES_MAX).map(|(key, _)| key.to_vec()).collect();
+        let keys: Vec<_> = ctx
+            .scan(&prefix)
+            .take(Limit::MqttStepRows.get(STEP_WRITES_MAX))
+            .map(|(key, _)| key.to_vec())
+            .collect();
         keys.iter().for_each(|key| rows::delete(key, ctx));
-        if keys.len() == STEP_WRITES_MAX {
+        if Limit::MqttStepRows.is_reached(keys.len(), STEP_WRITES_MAX) {
             self.ended.insert(id);
         }
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::reply::{Notices, SessionError, SessionReply};
 use super::request::{CALL_WAIT, ConnectionId, NodeRun, WatchCursor};
 use crate::broker::event::Freshness;
+use crate::small_limits::Limit;
 use crate::tasks::runtime::{CallId, TaskContext};
 use crate::time::Time;
 
@@ -91,7 +92,7 @@ impl Watchers {
     /// Returns a node's watcher, after making space for a notice.
     fn with_space(&mut self, node: NodeRun) -> Option<&mut Watcher> {
         let watcher = self.by_node.get_mut(&node)?;
-        if watcher.open.len() + watcher.wake.len() >= NOTICES_MAX {
+        if Limit::MqttNotices.is_reached(watcher.open.len() + watcher.wake.len(), NOTICES_MAX) {
             (watcher.cursor, watcher.open, watcher.wake) = Default::default();
         }
         Some(watcher)

@@ -9,6 +9,7 @@ use super::journal::{KEY_BYTES_MAX, LimitExceeded, ROW_BYTES_MAX};
 use super::port::TopicPartition;
 use super::table::{Section, row_bytes};
 use crate::broker::log::ExtendedMessage;
+use crate::small_limits::Limit;
 use crate::wire;
 
 /// The size from which an outbox row takes no further messages.
@@ -63,7 +64,7 @@ fn packs(mut messages: &[ExtendedMessage]) -> impl Iterator<Item = &[ExtendedMes
     std::iter::from_fn(move || {
         let mut bytes = 0;
         let has_room = |message: &&ExtendedMessage| {
-            let had_room = bytes < PACK_BYTES;
+            let had_room = !Limit::OutboxRowBytes.is_reached(bytes, PACK_BYTES);
             bytes += message.bytes();
             had_room
         };

@@ -10,6 +10,7 @@ use crate::broker::log::Record;
 use crate::broker::request::Response;
 use crate::cluster::metadata::View;
 use crate::ids::{Offset, PartitionId};
+use crate::small_limits::Limit;
 use crate::time::Time;
 use crate::wire;
 use crate::zoo::{Bug, planted};
@@ -160,7 +161,8 @@ impl Inputs {
                     true => Duration::ZERO,
                     false => FETCH_WAIT,
                 };
-                let request = name.fetch(input.next, PAGE_MESSAGES_MAX, wait);
+                let request =
+                    name.fetch(input.next, Limit::TaskInputPage.get(PAGE_MESSAGES_MAX), wait);
                 outgoing.push((Purpose::Input(name.clone()), request));
             }
         }

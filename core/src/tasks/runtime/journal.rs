@@ -11,6 +11,7 @@ use crate::broker::command::CommandResponse;
 use crate::broker::log::{ExtendedMessage, WriterSequence};
 use crate::broker::request::{Request, Response};
 use crate::ids::{Epoch, Offset};
+use crate::small_limits::Limit;
 use crate::time::Time;
 use crate::zoo::{Bug, planted};
 
@@ -158,7 +159,9 @@ impl Journal {
 
     /// Ends a step. Returns whether it wrote anything.
     pub(super) fn end_step(&mut self) -> bool {
-        if self.open.bytes >= BATCH_BYTES || self.open.writes.len() >= BATCH_ROWS {
+        if self.open.bytes >= BATCH_BYTES
+            || Limit::TaskBatchRows.is_reached(self.open.writes.len(), BATCH_ROWS)
+        {
             self.seal();
         }
         self.step_bytes = 0;
@@ -185,7 +188,7 @@ impl Journal {
     }
 
     pub(super) fn is_backlogged(&self) -> bool {
-        self.sealed.len() >= BACKLOG_BATCHES
+        Limit::TaskBacklog.is_reached(self.sealed.len(), BACKLOG_BATCHES)
     }
 
     /// Whether the table is within two steps of its limit.

@@ -6,7 +6,9 @@ use super::port::{Outgoing, Purpose, Retry, TopicPartition};
 use super::table::Table;
 use crate::broker::request::Response;
 use crate::ids::Offset;
+use crate::small_limits::Limit;
 use crate::time::Time;
+use crate::zoo::{Bug, planted};
 
 /// The maximum number of messages per fetch.
 const PAGE_MESSAGES_MAX: usize = 4_096;
@@ -27,7 +29,8 @@ impl Loader {
     /// Fetches the next page, if that is due.
     pub(super) fn poll(&mut self, log: &TopicPartition, now: Time, outgoing: &mut Outgoing) {
         if self.retry.try_begin(now) {
-            outgoing.push((Purpose::Load, log.fetch(self.next, PAGE_MESSAGES_MAX, Duration::ZERO)));
+            let count_max = Limit::TaskLoadPage.get(PAGE_MESSAGES_MAX);
+            outgoing.push((Purpose::Load, log.fetch(self.next, count_max, Duration::ZERO)));
         }
     }
 
@@ -38,7 +41,7 @@ impl Loader {
             return None;
         };
         self.retry.on_success();
-        if self.next < end {
+        if self.next < end && !planted(Bug::TableLoadedInPart) {
             return None;
         }
         let table = std::mem::take(&mut self.table);

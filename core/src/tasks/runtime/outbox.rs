@@ -18,6 +18,7 @@ use crate::broker::log::{ExtendedMessage, WriterSequence};
 use crate::broker::request::Response;
 use crate::error::{AppendError, Refused};
 use crate::ids::ProducerId;
+use crate::small_limits::Limit;
 use crate::time::Time;
 use crate::wire;
 
@@ -99,7 +100,8 @@ impl Outbox {
         let writer = WriterRow::read(to, journal).unwrap_or_else(new_writer);
         let newest = self.destinations.get(to).and_then(|destination| destination.newest);
         let open = newest.filter(|&(chunk, chunk_batch)| {
-            chunk_batch == journal.open_batch() && writer.count - chunk < CHUNK_MESSAGES_MAX
+            chunk_batch == journal.open_batch()
+                && !Limit::OutboxChunk.is_reached(writer.count - chunk, CHUNK_MESSAGES_MAX)
         });
         let chunk = open.map_or(writer.count, |(chunk, _)| chunk);
         (writer, chunk)

@@ -16,6 +16,7 @@ use crate::broker::request::Response;
 use crate::cluster::metadata::{Partition, View};
 use crate::error::Refused;
 use crate::ids::{Epoch, Offset, PartitionId};
+use crate::small_limits::Limit;
 use crate::state_machine::{DiskSpace, InvariantViolation};
 use crate::streams::Extensions;
 use crate::time::{Now, Time};
@@ -123,7 +124,7 @@ impl Runner {
         if is_bulk {
             self.run_bulk_step(ctx);
         }
-        for _ in 0..ROUNDS_MAX {
+        for _ in 0..Limit::TaskRounds.get(ROUNDS_MAX) {
             if is_bulk || !self.run_round(ctx) {
                 break;
             }

@@ -12,6 +12,7 @@ use super::transaction::{TABLE_FULL, Transaction};
 use crate::error::Refused;
 use crate::fair_share::FairShare;
 use crate::ids::SubscriptionId;
+use crate::small_limits::Limit;
 use crate::state_machine::InvariantViolation;
 use crate::tasks::runtime::{CallId, Holder, Task, TaskContext, TaskEvent};
 use crate::time::Time;
@@ -129,7 +130,11 @@ impl TransactionCoordinator {
 
     fn on_timer(&mut self, ctx: &mut TaskContext<'_>) {
         let now = ctx.now.since_start;
-        let due = self.timers.iter().take_while(|(at, _)| *at <= now).take(STEP_TIMERS_MAX);
+        let due = self
+            .timers
+            .iter()
+            .take_while(|(at, _)| *at <= now)
+            .take(Limit::TransactionTimers.get(STEP_TIMERS_MAX));
         for id in due.map(|(_, id)| id.clone()).collect::<Vec<_>>() {
             if let Some(transaction) = self.take(&id)
                 && let Some(transaction) = transaction.on_timer(&mut self.markers, ctx)
@@ -140,7 +145,7 @@ impl TransactionCoordinator {
     }
 
     fn send_markers(&mut self, ctx: &mut TaskContext<'_>) {
-        for _ in 0..STEP_MARKERS_MAX {
+        for _ in 0..Limit::TransactionMarkers.get(STEP_MARKERS_MAX) {
             let Some(pending) = self.markers.pop_due(ctx.now.since_start) else { return };
             if !self.by_id.get(&pending.id).is_some_and(|found| found.awaits(&pending)) {
                 continue;

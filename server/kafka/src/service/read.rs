@@ -10,6 +10,7 @@ use sprawl_core::broker::request::{LocalRequest, LogRead, LogWatch};
 use sprawl_core::cluster::access::Action;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{Offset, PartitionId, ShardId, TopicName};
+use sprawl_core::small_limits::Limit;
 use sprawl_core::time::WallTime;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::{Caller, Page, ServiceError, WAIT_MAX, response};
@@ -291,7 +292,8 @@ impl Kafka {
     /// Reads a page of each partition that has messages, in order. `bytes` is the total so far.
     /// Returns whether a limit on bytes was reached.
     async fn fill_slots(&self, slots: &mut [Slot], limits: FetchLimits, bytes: &mut usize) -> bool {
-        let (isolation, total_max) = (limits.isolation, limits.bytes_max.min(FETCH_BYTES_MAX));
+        let (isolation, total_max) =
+            (limits.isolation, limits.bytes_max.min(Limit::KafkaFetchBytes.get(FETCH_BYTES_MAX)));
         let mut reads = Vec::new();
         for (at, slot) in slots.iter().enumerate() {
             if let Ok(one @ Progress { id, read, room }) = slot

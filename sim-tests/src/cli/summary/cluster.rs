@@ -46,6 +46,8 @@ pub(super) struct ClusterSummary {
     streams: WorkloadCounts,
     faults: BTreeMap<&'static str, u64>,
     faults_rejected: u64,
+    /// The number of runs that reached each small limit.
+    limits_reached: BTreeMap<String, u64>,
     violations: BTreeMap<&'static str, u64>,
     leader_after: Vec<Duration>,
     converged_after: Vec<Duration>,
@@ -147,6 +149,9 @@ impl ClusterSummary {
         self.kafka.add(&outcome.kafka);
         self.mqtt.add(&outcome.mqtt);
         self.streams.add(&outcome.streams);
+        for limit in &outcome.limits_reached {
+            *self.limits_reached.entry(limit.clone()).or_insert(0) += 1;
+        }
         for (&class, count) in &outcome.faults {
             *self.faults.entry(class).or_insert(0) += count;
         }
@@ -215,6 +220,10 @@ impl ClusterSummary {
             if workload.seeds > 0 {
                 println!("{name}: {}", list(&workload.totals));
             }
+        }
+        if !self.limits_reached.is_empty() {
+            let runs = self.limits_reached.iter().map(|(limit, runs)| format!("{limit} {runs}"));
+            println!("runs that reached a small limit: {}", Vec::from_iter(runs).join(", "));
         }
         println!(
             "faults: {}; rejected by the fault budget: {}",

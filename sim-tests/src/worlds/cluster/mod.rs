@@ -30,6 +30,7 @@ mod secure_process;
 mod security;
 mod security_plan;
 mod short;
+mod small_limits;
 mod streams;
 mod streams_plan;
 mod subscribers;
@@ -98,6 +99,8 @@ pub(crate) struct Outcome {
     pub(crate) mqtt: Vec<(&'static str, u64)>,
     /// How often each event of a `--streams` plan occurred.
     pub(crate) streams: Vec<(&'static str, u64)>,
+    /// The names of the small limits that a node reached.
+    pub(crate) limits_reached: Vec<String>,
     /// Delivery statistics of all subscriptions.
     pub(crate) subscribers: SubscriberCounts,
     /// Replicas and leaderships moved between live nodes, and replicas that joined an ISR while

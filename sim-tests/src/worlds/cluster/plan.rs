@@ -11,6 +11,7 @@ use super::kafka_plan::KafkaPlan;
 use super::messaging::TOPICS;
 use super::mqtt_plan::MqttPlan;
 use super::security_plan::SecurityPlan;
+use super::small_limits::SmallLimits;
 use super::streams_plan::StreamsPlan;
 use super::subscribers::ClusterSubscriber;
 use super::workload::Workload;
@@ -109,6 +110,9 @@ pub(crate) struct ClusterPlan {
     /// Whether nodes compress peer traffic.
     #[serde(default)]
     pub(crate) packs: bool,
+    /// The limits of the nodes that are smaller than in production.
+    #[serde(default, skip_serializing_if = "SmallLimits::is_empty")]
+    pub(crate) limits: SmallLimits,
     /// The subscriptions and their clients.
     pub(crate) subscribers: Vec<ClusterSubscriber>,
     /// The attributes of messages, and the pipelined publisher.
@@ -199,6 +203,7 @@ impl ClusterPlan {
             early: work.pick(&[0, 1, 3, 6]),
             alone: work.pick(&[0, 0, 1, 3]),
             packs: work.percent(12),
+            limits: SmallLimits::default(),
             subscribers: subscribers::sample(
                 &mut SimRng::new(seed, RngStream::Subscribers as u64),
                 TOPICS,

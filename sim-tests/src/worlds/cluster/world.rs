@@ -89,6 +89,7 @@ impl World {
     /// Creates a world with no machines yet.
     pub(super) fn new(plan: ClusterPlan, findings: Findings, observer: ClusterObserver) -> Self {
         let began = tokio::time::Instant::now();
+        plan.limits.install();
         let link = &plan.link;
         let knobs = LinkConfig {
             tail_permille: link.tail_permille,
@@ -392,6 +393,7 @@ impl World {
         self.outcome.subscribers = self.subscribers.counts();
         self.outcome.features = self.messages.feature_counts();
         self.outcome.groups = self.groups.iter().flat_map(GroupWorkload::counts).collect();
+        self.outcome.limits_reached = self.plan.limits.reached();
         self.outcome.observed = self.messages.observed();
         (self.outcome.removed, self.outcome.lost_unsynced) = self.messages.removed();
         self.outcome.snapshots_installed =

@@ -20,6 +20,7 @@ use crate::broker::log::{Attempt, Cursor, RangeSet, Record};
 use crate::broker::request::{AckToken, StreamId, TokenStamp};
 use crate::cluster::subscription::Subscription;
 use crate::ids::{Epoch, Offset, Priority, SubscriptionId};
+use crate::small_limits::Limit;
 use crate::time::{Time, WallTime};
 use crate::zoo::{Bug, planted};
 
@@ -240,7 +241,7 @@ impl Subscriber {
             return 0;
         }
         let tracked = self.leases.len() + self.retrying.len() + self.dead_lettering.len();
-        WINDOW_MESSAGES_MAX.saturating_sub(tracked)
+        Limit::WindowMessages.applied_to(tracked, WINDOW_MESSAGES_MAX).saturating_sub(tracked)
     }
 
     /// Whether the message is leased but has not been sent yet.

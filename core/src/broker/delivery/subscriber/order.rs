@@ -10,6 +10,7 @@ use crate::broker::delivery::key_order::KEY_HELD_MAX;
 use crate::broker::delivery::priorities::{PRIORITIES, PriorityIndex};
 use crate::broker::log::CURSOR_RUNS_MAX;
 use crate::ids::{Offset, Priority};
+use crate::small_limits::Limit;
 use crate::zoo::{Bug, planted};
 
 /// The part of a partition's state that decides which message is next.
@@ -128,8 +129,11 @@ impl Subscriber {
     /// Whether the waiting retries have reached `RETRIES_MAX` or the held messages `KEY_HELD_MAX`,
     /// which stops new deliveries.
     pub(super) fn has_too_many_waiting(&self) -> bool {
-        self.parked.len() >= RETRIES_MAX
-            || self.keys.as_ref().is_some_and(|keys| keys.held().len() >= KEY_HELD_MAX)
+        Limit::WaitingRetries.is_reached(self.parked.len(), RETRIES_MAX)
+            || self
+                .keys
+                .as_ref()
+                .is_some_and(|keys| Limit::HeldMessages.is_reached(keys.held().len(), KEY_HELD_MAX))
     }
 
     fn is_deliverable(&self, offset: Offset, log: LogIndex<'_>) -> bool {
@@ -206,7 +210,8 @@ impl Subscriber {
             true => self.scans.unindexed,
             false => self.scans.by_priority[usize::from(priority.number())],
         };
-        let is_left_to_scan = offset >= scan && self.ready.len() >= READY_MAX;
+        let is_left_to_scan =
+            offset >= scan && Limit::ReadyMessages.is_reached(self.ready.len(), READY_MAX);
         if !is_left_to_scan && !self.cursor.contains(offset) && !self.is_tracked(offset) {
             self.ready.insert(offset, priority, self.cursor.attempts(offset));
         }

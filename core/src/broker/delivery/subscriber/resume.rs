@@ -7,6 +7,7 @@ use crate::broker::delivery::InputTime;
 use crate::broker::delivery::priorities::PriorityIndex;
 use crate::broker::log::{Attempt, LeaseChange, LeaseState};
 use crate::ids::Offset;
+use crate::small_limits::Limit;
 use crate::time::WallTime;
 
 impl Subscriber {
@@ -21,7 +22,8 @@ impl Subscriber {
         for LeaseChange { offset, attempt, state } in self.cursor.take_leases() {
             match state {
                 LeaseState::Held(until) | LeaseState::Prefetched { until, .. }
-                    if self.leases.len() < WINDOW_MESSAGES_MAX =>
+                    if !Limit::WindowMessages
+                        .is_reached(self.leases.len(), WINDOW_MESSAGES_MAX) =>
                 {
                     let left = Duration::from_millis(until.0.saturating_sub(now.cluster.0));
                     let (deadline, priority) = (now.time + left, priorities.priority_of(offset));

@@ -23,6 +23,7 @@ use crate::cluster::metadata::{IsrChange, IsrMember, IsrState, Partition, REPLIC
 use crate::cluster::topic::Durability;
 use crate::error::ReadFailure;
 use crate::ids::{Boot, DiskId, EntryIndex, Epoch, PartitionId};
+use crate::small_limits::Limit;
 use crate::time::Time;
 use crate::zoo::{Bug, Tally, jumble, planted};
 
@@ -459,11 +460,12 @@ impl Leader {
                 }
                 return;
             }
-            match ctx.replica.cache.entries(next, APPEND_BYTES_MAX) {
+            match ctx.replica.cache.entries(next, Limit::AppendBytes.get(APPEND_BYTES_MAX)) {
                 Some(records) if !records.is_empty() => self.send_entries(to, records, ctx),
                 Some(_) | None => {
                     progress.reading = Some(next);
-                    let (partition, bytes_max, is_older) = (self.id, APPEND_BYTES_MAX, false);
+                    let (partition, bytes_max, is_older) =
+                        (self.id, Limit::AppendBytes.get(APPEND_BYTES_MAX), false);
                     let from = next;
                     ctx.duties.push(Action::Read { partition, to, from, bytes_max, is_older });
                 }

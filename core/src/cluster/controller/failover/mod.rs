@@ -25,6 +25,7 @@ use crate::cluster::metadata::{
 };
 use crate::cluster::placement::Candidates;
 use crate::ids::{Boot, DiskId, EntryIndex, Epoch, PartitionId};
+use crate::small_limits::Limit;
 use crate::time::{Time, WallTime};
 use balance::Balancer;
 pub use balance::{BALANCE_AFTER, BALANCE_INTERVAL, MOVES_MAX, SLOW_NODE_COOLDOWN};
@@ -367,7 +368,9 @@ impl Failover {
             by_node.entry(disk).or_default().push(partition);
         }
         for (to, partitions) in by_node {
-            for part in partitions.chunks(LOG_ENDS_PARTITIONS_MAX) {
+            for part in partitions
+                .chunks(Limit::LogEndsQuery.applied_to(partitions.len(), LOG_ENDS_PARTITIONS_MAX))
+            {
                 let request = LogEndsQuery { number, partitions: part.to_vec() };
                 out.push(FailoverAction::Ask { to, ask: request });
             }
@@ -522,7 +525,9 @@ impl Failover {
         out: &mut Vec<FailoverAction>,
     ) {
         let nodes: Vec<(DiskId, Boot)> = std::mem::take(&mut self.failing).into_iter().collect();
-        let mut parts = changes.chunks(PARTITION_CHANGES_MAX).map(<[PartitionChange]>::to_vec);
+        let mut parts = changes
+            .chunks(Limit::PartitionChanges.applied_to(changes.len(), PARTITION_CHANGES_MAX))
+            .map(<[PartitionChange]>::to_vec);
         if !nodes.is_empty() {
             let changes = parts.next().unwrap_or_default();
             out.push(FailoverAction::Decide(Change::Fail { nodes, at, rulings: changes }));

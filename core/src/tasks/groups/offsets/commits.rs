@@ -10,6 +10,7 @@ use crate::broker::log::{CommitStamp, CommittedOffset};
 use crate::broker::request::{Request, Response};
 use crate::cluster::metadata::View;
 use crate::ids::{PartitionId, RequestId};
+use crate::small_limits::Limit;
 use crate::tasks::runtime::TaskContext;
 use crate::time::Time;
 use crate::wire;
@@ -94,7 +95,7 @@ impl Commits {
     /// Starts the attempts that are due, and drops the commits that no longer have a cursor.
     pub(super) fn send_due(&mut self, ctx: &mut TaskContext<'_>) {
         let now = ctx.now.since_start;
-        for _ in 0..ATTEMPTS_MAX {
+        for _ in 0..Limit::OffsetWrites.get(ATTEMPTS_MAX) {
             let is_due = self.wakeup().is_some_and(|at| at <= now);
             let Some((_, key)) = is_due.then(|| self.queue.pop_first()).flatten() else { return };
             let Unapplied { row, number, .. } = &self.unapplied[&key];
@@ -135,7 +136,10 @@ impl Commits {
     }
 
     pub(super) fn wakeup(&self) -> Option<Time> {
-        self.queue.first().map(|(at, _)| *at).filter(|_| self.in_flight.len() < ATTEMPTS_MAX)
+        self.queue
+            .first()
+            .map(|(at, _)| *at)
+            .filter(|_| !Limit::OffsetWrites.is_reached(self.in_flight.len(), ATTEMPTS_MAX))
     }
 
     pub(super) fn check(&self) -> Result<(), String> {

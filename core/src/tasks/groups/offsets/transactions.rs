@@ -7,6 +7,7 @@ use super::protocol::OffsetsError;
 use super::rows::{self, CommitRow, GroupId, TRANSACTION_PREFIX, TransactionRow};
 use crate::broker::log::TransactionMarker;
 use crate::ids::{KafkaProducer, PartitionId};
+use crate::small_limits::Limit;
 use crate::tasks::runtime::TaskContext;
 use crate::time::Time;
 use crate::wire;
@@ -115,7 +116,7 @@ impl TransactionalOffsets {
     }
 
     fn remember(&mut self, key: Key, row: TransactionRow, now: Time) {
-        let at = now + SWEEP_INTERVAL;
+        let at = now + Limit::OffsetSweepMs.interval(SWEEP_INTERVAL);
         if let Some((_, before)) = self.rows.insert(key.clone(), (row, at)) {
             self.sweeps.remove(&(before, key.clone()));
         }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::mqtt::{MqttMessage, OPERATIONS_MAX, Operation, Qos, Updated};
 
 use super::context::{SessionContext, Wanted};
@@ -51,7 +52,8 @@ impl Inbound {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.waiting.len() >= REQUESTS_MAX || self.bytes >= REQUEST_BYTES_MAX
+        Limit::MqttRequests.is_reached(self.waiting.len(), REQUESTS_MAX)
+            || self.bytes >= REQUEST_BYTES_MAX
     }
 
     pub(super) fn push(&mut self, request: ClientRequest, bytes: usize) {

@@ -11,6 +11,7 @@ use futures_util::future::BoxFuture;
 use sprawl_core::broker::request::AckToken;
 use sprawl_core::cluster::access::Action;
 use sprawl_core::ids::SubscriptionId;
+use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::mqtt::{
     DeliveryOptions, DiscardReason, MqttSubscription, Operation, QUEUE_PACKET_ID_MAX, Qos,
     QueuedDelivery, TopicFilter, Updated,
@@ -72,7 +73,7 @@ impl Outbound {
     pub(super) fn new(context: Arc<SessionContext>, receive_max: usize) -> Self {
         Self {
             context,
-            window: receive_max.min(IN_FLIGHT_MAX),
+            window: receive_max.min(Limit::MqttInFlight.get(IN_FLIGHT_MAX)),
             in_flight: BTreeMap::new(),
             last_local_id: PacketId::MAX,
             ready: VecDeque::new(),

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use sprawl_core::broker::request::AckToken;
 use sprawl_core::ids::SubscriptionId;
+use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::mqtt::{
     DeliveryOptions, DiscardReason, MqttSubscription, MqttTopic, Qos, QueuedDelivery, ReadRetained,
     SessionError, SessionReply, SessionRequest,
@@ -72,7 +73,12 @@ impl SessionContext {
     ) -> Result<(Vec<Outgoing>, Option<RetainedCursor>), SessionFailure> {
         let MqttSubscription { filter, options, from } = &cursor.subscription;
         let (filter, after, ends) = (Some(filter.clone()), cursor.after.clone(), from.clone());
-        let read = ReadRetained { filter, after, ends, count_max: RETAINED_PAGE_MESSAGES };
+        let read = ReadRetained {
+            filter,
+            after,
+            ends,
+            count_max: Limit::RetainedPage.get(RETAINED_PAGE_MESSAGES),
+        };
         let mut retries = Retries::new();
         let page = loop {
             let reply = self.call(SessionRequest::ReadRetained(read.clone())).await?;

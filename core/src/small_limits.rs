@@ -1,0 +1,288 @@
+//! Limits that a simulation may shrink, so that a small workload fills pages, caches and tables.
+//!
+//! Each limit stays a constant beside the code that it bounds, which passes it through a [`Limit`].
+//! Without `--cfg madsim` that returns the constant. A simulation keeps its values in a
+//! thread-local, so all its nodes agree, and parallel simulations do not affect each other.
+
+use std::time::Duration;
+
+/// A page size, batch size, capacity or interval that a simulation may shrink.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Limit {
+    /// Disk and object store reads in flight per shard.
+    ShardReads,
+    /// Bytes in one delivery or read.
+    DeliveryBytes,
+    /// Disk reads per round of a pull.
+    PullReads,
+    /// Messages in one read for a Kafka client.
+    LogReadMessages,
+    /// Attempts or acknowledged ranges in one control record.
+    ProgressItems,
+    /// Unacknowledged messages of a subscription in one partition.
+    WindowMessages,
+    /// Waiting retries of a subscription in one partition.
+    WaitingRetries,
+    /// Messages of a group that wait for earlier ones of their key.
+    HeldMessages,
+    /// Due messages that are queued ahead of the backlog.
+    ReadyMessages,
+    /// Subscriptions in one poll of a donor.
+    BarrierPoll,
+    /// Message ids in one step of a key range move.
+    InheritedIds,
+    /// Producers in one step of a key range move.
+    InheritedProducers,
+    /// Size of the uncompacted log from which a compaction starts at once.
+    UncompactedBytes,
+    /// Shortest time for which a new message waits for a compaction.
+    CompactionDelayMs,
+    /// Messages in one read of a compaction.
+    CompactionPage,
+    /// Size of a block of messages that survived a compaction.
+    SurvivorBlockBytes,
+    /// Uncommitted blocks at which a compaction stops reading.
+    UncommittedBlocks,
+    /// Bytes of entries between two checkpoints of a partition.
+    CheckpointBytes,
+    /// Size of a block of the time index.
+    TimeBlockBytes,
+    /// Initial size of a block of the index of create times.
+    CreateTimeBlockBytes,
+    /// Blocks in the index of create times. It must be even.
+    CreateTimeBlocks,
+    /// Archived segments from which they are merged.
+    MergedSegments,
+    /// Bytes of entries in one replication message.
+    AppendBytes,
+    /// Replication messages in flight to one follower.
+    AppendsInFlight,
+    /// Size of a chunk of the snapshot of a partition.
+    SnapshotChunkBytes,
+    /// Backfill requests in flight per shard.
+    Backfills,
+    /// Snapshots that a shard receives at a time.
+    SnapshotReceives,
+    /// Partitions with a replication message that arrived before their metadata.
+    EarlyMessages,
+    /// Size of a group of publishes that waited for earlier ones of their key.
+    PublishGroupBytes,
+    /// Readers that a shard tracks for reading ahead.
+    ReadAheadStreams,
+    /// Message times that a leader remembers for reports of lag.
+    OldestTimes,
+    /// Stale items that the eviction queue may gain.
+    EvictionSlack,
+    /// Topics of a subscription up to which its sources are computed exactly.
+    ExactSourceTopics,
+    /// Watched subscriptions from which those of idle members are removed.
+    MemberSweep,
+    /// Messages per fetch while a task loads its table.
+    TaskLoadPage,
+    /// Messages per fetch from an input of a task.
+    TaskInputPage,
+    /// Rows in one append to the log of a task.
+    TaskBatchRows,
+    /// Waiting appends from which a task gets no timers and no input.
+    TaskBacklog,
+    /// Steps of a task before other tasks get their turn.
+    TaskRounds,
+    /// Messages in one append from the outbox of a task.
+    OutboxChunk,
+    /// Size of a row of the outbox of a job.
+    OutboxRowBytes,
+    /// Messages and closed windows in one step of a job.
+    JobStepUnits,
+    /// Consecutive messages that a job takes from one input.
+    JobRunMessages,
+    /// Size of the outbox at which a job waits.
+    JobOutboxBytes,
+    /// Size of a page of the table of a job.
+    JobTablePageBytes,
+    /// Timers in one step of the transaction coordinator.
+    TransactionTimers,
+    /// Markers in one step of the transaction coordinator.
+    TransactionMarkers,
+    /// Timers in one step of the group coordinator.
+    SessionTimers,
+    /// Interval at which a member's partitions are checked against the assignment.
+    AssignmentAuditMs,
+    /// Possible owners that the transfer of a partition tracks.
+    OwnerCandidates,
+    /// Committed offsets that the group coordinator writes to partitions at a time.
+    OffsetWrites,
+    /// Interval at which the offsets of ended transactions are deleted.
+    OffsetSweepMs,
+    /// Rows that a fan-out or the end of an MQTT session writes in one step.
+    MqttStepRows,
+    /// Notices that wait for a node before it gets a complete list instead.
+    MqttNotices,
+    /// Rows that one page of retained messages scans.
+    RetainedScan,
+    /// Nodes, topics or other items in one chunk of a metadata snapshot.
+    MetadataChunk,
+    /// Partitions in one query for the start offsets of a subscription.
+    StartQuery,
+    /// Partitions in one query for log ends.
+    LogEndsQuery,
+    /// Elections and other changes to partitions in one metadata change.
+    PartitionChanges,
+    /// ISR changes in one metadata change.
+    IsrChanges,
+    /// Members in one message of a gossip exchange.
+    GossipPage,
+    /// Routes that a shard caches.
+    CachedRoutes,
+    /// Size of a chunk of a metadata snapshot in transit.
+    RaftChunkBytes,
+    /// Bytes of metadata entries in one request.
+    RaftAppendBytes,
+    /// Bytes in one read of the metadata log.
+    RaftReadBytes,
+    /// Bytes in one read of the recovery of a partition.
+    RecoveryReadBytes,
+    /// Bytes in each further read that looks for the end of a batch.
+    ScanBytes,
+    /// Inputs that a shard takes from one queue before it performs their effects.
+    ShardInputs,
+    /// Size of a batch of disk writes.
+    WriteBatchBytes,
+    /// Size of a block of an archived segment.
+    ArchiveBlockBytes,
+    /// Bytes in one read of the log for an upload.
+    ArchiveScanBytes,
+    /// Size of the first read from the end of an archived segment.
+    ArchiveTailBytes,
+    /// Bytes that a read from the object store reads ahead.
+    ArchiveReadAheadBytes,
+    /// Capacity of the cache of archived blocks.
+    ArchiveCacheBytes,
+    /// Cached indexes of archived segments.
+    ArchiveIndexes,
+    /// Responses that wait to be written to a Kafka client.
+    KafkaPipeline,
+    /// Bytes of entries in one Kafka fetch.
+    KafkaFetchBytes,
+    /// Unsent bytes from which an MQTT connection produces no more output.
+    MqttOutputBytes,
+    /// Waiting requests from which an MQTT connection is not read.
+    MqttRequests,
+    /// Unacknowledged deliveries to an MQTT client.
+    MqttInFlight,
+    /// Retained messages that one call asks for.
+    RetainedPage,
+
+    // A full table refuses requests. The limits above only divide or delay work.
+    /// Uncommitted bytes of a partition from which publishes are refused.
+    UncommittedBytes,
+    /// Cursor commands in progress per partition.
+    CursorCommands,
+    /// Responses per partition that wait for proof of leadership.
+    FencedResponses,
+    /// Transaction markers per partition that wait for their commit.
+    WaitingMarkers,
+    /// Open transactions per partition.
+    OpenTransactions,
+    /// Pending requests from a shard to other nodes.
+    ForwardedRequests,
+    /// Requests from other nodes in progress in a shard.
+    InboundRequests,
+    /// Pending requests from a shard to the other shards.
+    SiblingRequests,
+    /// Pending pulls per shard.
+    PendingPulls,
+    /// Pending publish batches per shard.
+    PendingBatches,
+    /// Pending settle requests per shard.
+    PendingSettlements,
+    /// Messages per shard that wait for the creation of their topic.
+    AwaitingTopic,
+    /// Calls per shard that wait for a task.
+    TaskCalls,
+    /// Requests that wait for a metadata change to commit.
+    PendingChanges,
+    /// Pending subscribe requests.
+    PendingSubscribes,
+    /// Requests that wait for the registration of a node.
+    DeferredRequests,
+}
+
+impl Limit {
+    /// Returns the limit: `normal`, unless the simulation has set a lower value.
+    #[must_use]
+    #[inline]
+    pub fn get<T: Copy + Ord + TryFrom<u64>>(self, normal: T) -> T {
+        let small = self.small_value().and_then(|small| T::try_from(small).ok());
+        small.map_or(normal, |small| small.min(normal))
+    }
+
+    /// Like [`Limit::get`], and notes for the simulation's summary whether `amount` reaches it.
+    #[must_use]
+    #[inline]
+    pub fn applied_to<T: Copy + Ord + TryFrom<u64>>(self, amount: T, normal: T) -> T {
+        let limit = self.get(normal);
+        if amount >= limit {
+            self.note_reached();
+        }
+        limit
+    }
+
+    /// Whether `amount` is at or above the limit.
+    #[must_use]
+    #[inline]
+    pub fn is_reached<T: Copy + Ord + TryFrom<u64>>(self, amount: T, normal: T) -> bool {
+        amount >= self.applied_to(amount, normal)
+    }
+
+    /// Like [`Limit::get`], for an interval. The simulation's value is in milliseconds.
+    #[must_use]
+    #[inline]
+    pub fn interval(self, normal: Duration) -> Duration {
+        self.small_value().map_or(normal, |millis| Duration::from_millis(millis).min(normal))
+    }
+}
+
+#[cfg(not(madsim))]
+impl Limit {
+    #[inline]
+    const fn small_value(self) -> Option<u64> {
+        None
+    }
+
+    #[inline]
+    const fn note_reached(self) {}
+}
+
+#[cfg(madsim)]
+std::thread_local! {
+    /// The value of each shrunk limit, and whether it was reached.
+    static SHRUNK: std::cell::RefCell<std::collections::BTreeMap<Limit, (u64, bool)>> =
+        const { std::cell::RefCell::new(std::collections::BTreeMap::new()) };
+}
+
+#[cfg(madsim)]
+impl Limit {
+    /// Shrinks these limits on this thread, and restores all others.
+    pub fn shrink(values: impl IntoIterator<Item = (Self, u64)>) {
+        SHRUNK.set(values.into_iter().map(|(limit, value)| (limit, (value, false))).collect());
+    }
+
+    /// Whether this limit is shrunk on this thread, and an amount has reached it.
+    #[must_use]
+    pub fn was_reached(self) -> bool {
+        SHRUNK.with_borrow(|all| all.get(&self).is_some_and(|(_, is_reached)| *is_reached))
+    }
+
+    fn small_value(self) -> Option<u64> {
+        SHRUNK.with_borrow(|all| all.get(&self).map(|(value, _)| *value))
+    }
+
+    fn note_reached(self) {
+        SHRUNK.with_borrow_mut(|all| {
+            if let Some((_, is_reached)) = all.get_mut(&self) {
+                *is_reached = true;
+            }
+        });
+    }
+}

@@ -1,0 +1,248 @@
+//! The part of a plan that `--small-limits` adds: small values for page sizes, batch sizes,
+//! capacities and intervals, so that a short run reaches paging, eviction and full tables.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use sprawl_core::small_limits::Limit::{self, *};
+
+use super::plan::ClusterPlan;
+use crate::plan::SimRng;
+
+/// RNG stream that selects the share of limits to shrink.
+const STREAM: u64 = 17_500;
+
+/// Each limit, and the values that a seed chooses from. A plan may name any value from the first
+/// on. With less, the node could not work, or not within the time limits of the checks.
+const CHOICES: &[(Limit, &[u64])] = &[
+    (ShardReads, &[2, 4, 16]),
+    (DeliveryBytes, &[1, 300, 4_000]),
+    (PullReads, &[1, 2]),
+    (LogReadMessages, &[1, 2, 7]),
+    (ProgressItems, &[1, 2]),
+    (WindowMessages, &[8, 32]),
+    (WaitingRetries, &[2, 8]),
+    (HeldMessages, &[1, 4]),
+    (ReadyMessages, &[1, 3]),
+    (BarrierPoll, &[1, 2]),
+    (InheritedIds, &[4, 16]),
+    (InheritedProducers, &[1]),
+    (UncompactedBytes, &[500, 5_000]),
+    (CompactionDelayMs, &[200, 2_000]),
+    (CompactionPage, &[2, 7]),
+    (SurvivorBlockBytes, &[1, 400]),
+    (UncommittedBlocks, &[1]),
+    (CheckpointBytes, &[300, 5_000]),
+    (TimeBlockBytes, &[1, 1_000]),
+    (CreateTimeBlockBytes, &[1, 500]),
+    (CreateTimeBlocks, &[2, 8]),
+    (MergedSegments, &[2, 4]),
+    (AppendBytes, &[300, 2_000]),
+    (AppendsInFlight, &[1, 2, 4]),
+    (SnapshotChunkBytes, &[200, 1_000]),
+    (Backfills, &[1, 2]),
+    (SnapshotReceives, &[1]),
+    (EarlyMessages, &[1]),
+    (PublishGroupBytes, &[1, 500]),
+    (ReadAheadStreams, &[1, 2]),
+    (OldestTimes, &[1]),
+    (EvictionSlack, &[1, 8]),
+    (ExactSourceTopics, &[1]),
+    (MemberSweep, &[1, 4]),
+    (TaskLoadPage, &[3, 16]),
+    (TaskInputPage, &[2, 8]),
+    (TaskBatchRows, &[1, 4]),
+    (TaskBacklog, &[1, 2]),
+    (TaskRounds, &[1, 2]),
+    (OutboxChunk, &[1, 3]),
+    (OutboxRowBytes, &[1, 200]),
+    (JobStepUnits, &[1, 3]),
+    (JobRunMessages, &[1, 2]),
+    (JobOutboxBytes, &[1, 500]),
+    (JobTablePageBytes, &[1, 100]),
+    (TransactionTimers, &[1]),
+    (TransactionMarkers, &[1, 2]),
+    (SessionTimers, &[1]),
+    (AssignmentAuditMs, &[300, 2_000]),
+    (OwnerCandidates, &[1, 2]),
+    (OffsetWrites, &[1, 2]),
+    (OffsetSweepMs, &[500, 3_000]),
+    (MqttStepRows, &[1, 2]),
+    (MqttNotices, &[1, 2]),
+    (RetainedScan, &[1, 2]),
+    (MetadataChunk, &[1, 3]),
+    (StartQuery, &[1, 2]),
+    (LogEndsQuery, &[1, 3]),
+    (PartitionChanges, &[2, 5]),
+    (IsrChanges, &[1, 3]),
+    (GossipPage, &[1, 2]),
+    (CachedRoutes, &[1, 2]),
+    (RaftChunkBytes, &[500, 2_000]),
+    (RaftAppendBytes, &[1, 300]),
+    (RaftReadBytes, &[1, 300]),
+    (RecoveryReadBytes, &[300, 2_000]),
+    (ScanBytes, &[1, 1_000]),
+    (ShardInputs, &[1, 2]),
+    (WriteBatchBytes, &[500, 4_000]),
+    (ArchiveBlockBytes, &[1, 500]),
+    (ArchiveScanBytes, &[1, 500]),
+    (ArchiveTailBytes, &[32, 100]),
+    (ArchiveReadAheadBytes, &[1, 500]),
+    (ArchiveCacheBytes, &[1, 2_000]),
+    (ArchiveIndexes, &[1, 2]),
+    (KafkaPipeline, &[1, 2]),
+    (KafkaFetchBytes, &[1, 500]),
+    (MqttOutputBytes, &[1, 100]),
+    (MqttRequests, &[1, 2]),
+    (MqttInFlight, &[2, 4]),
+    (RetainedPage, &[1, 2]),
+    (UncommittedBytes, &[1_000, 8_000]),
+    (CursorCommands, &[1, 2]),
+    (FencedResponses, &[1, 2]),
+    (WaitingMarkers, &[1, 2]),
+    (OpenTransactions, &[1, 2]),
+    (ForwardedRequests, &[16, 48]),
+    (InboundRequests, &[16, 48]),
+    (SiblingRequests, &[8, 32]),
+    (PendingPulls, &[4, 8]),
+    (PendingBatches, &[1, 2]),
+    (PendingSettlements, &[1, 3]),
+    (AwaitingTopic, &[1, 4]),
+    (TaskCalls, &[8, 16]),
+    (PendingChanges, &[2, 4]),
+    (PendingSubscribes, &[2, 4]),
+    (DeferredRequests, &[1, 2]),
+];
+
+/// The value of each shrunk limit, by its name. All nodes of a run use the same values.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(try_from = "BTreeMap<String, u64>", into = "BTreeMap<String, u64>")]
+pub(crate) struct SmallLimits(BTreeMap<Limit, u64>);
+
+impl ClusterPlan {
+    /// Shrinks a random subset of the limits.
+    pub(crate) fn with_small_limits(mut self) -> Self {
+        self.limits = SmallLimits::of_seed(self.seed);
+        self
+    }
+}
+
+impl SmallLimits {
+    fn of_seed(seed: u64) -> Self {
+        // Small limits can hide each other: a small page never fills a batch.
+        let percent = SimRng::new(seed, STREAM).pick(&[15, 30, 60]);
+        let choose = |&(limit, values): &(Limit, &[u64])| {
+            // The stream follows from the name, so a new limit changes no other limit of a seed.
+            let stream = sprawl_core::ids::IdHash::of(name_of(limit).as_bytes()).slot();
+            let mut rng = SimRng::new(seed, stream);
+            rng.percent(percent).then(|| (limit, rng.pick(values)))
+        };
+        Self(CHOICES.iter().filter_map(choose).collect())
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn has(&self, limit: Limit) -> bool {
+        self.0.contains_key(&limit)
+    }
+
+    /// Applies the values to all nodes that run on this thread.
+    pub(super) fn install(&self) {
+        Limit::shrink(self.0.clone());
+    }
+
+    /// Returns the names of the limits that a node has reached since [`Self::install`].
+    pub(super) fn reached(&self) -> Vec<String> {
+        self.0.keys().copied().filter(|limit| limit.was_reached()).map(name_of).collect()
+    }
+}
+
+impl TryFrom<BTreeMap<String, u64>> for SmallLimits {
+    type Error = String;
+
+    fn try_from(named: BTreeMap<String, u64>) -> Result<Self, String> {
+        let resolve = |(name, value): (String, u64)| {
+            let Some((limit, values)) = CHOICES.iter().find(|(limit, _)| name_of(*limit) == name)
+            else {
+                let known: Vec<_> = CHOICES.iter().map(|(limit, _)| name_of(*limit)).collect();
+                return Err(format!("unknown limit \"{name}\"; expected {}", known.join(", ")));
+            };
+            if value < values[0] {
+                return Err(format!("the limit \"{name}\" must be at least {}", values[0]));
+            }
+            if *limit == CreateTimeBlocks && value % 2 == 1 {
+                return Err(format!("the limit \"{name}\" must be even"));
+            }
+            Ok((*limit, value))
+        };
+        named.into_iter().map(resolve).collect::<Result<_, _>>().map(Self)
+    }
+}
+
+impl From<SmallLimits> for BTreeMap<String, u64> {
+    fn from(limits: SmallLimits) -> Self {
+        limits.0.into_iter().map(|(limit, value)| (name_of(limit), value)).collect()
+    }
+}
+
+/// Returns the name of a limit in a plan, such as `task-load-page`.
+fn name_of(limit: Limit) -> String {
+    let mut name = String::new();
+    for letter in format!("{limit:?}").chars() {
+        if letter.is_ascii_uppercase() && !name.is_empty() {
+            name.push('-');
+        }
+        name.push(letter.to_ascii_lowercase());
+    }
+    name
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    fn parse(json: &str) -> Result<SmallLimits, String> {
+        serde_json::from_str(json).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn every_limit_is_small_in_some_seeds_and_normal_in_others() {
+        let plans: Vec<_> = (0..100).map(SmallLimits::of_seed).collect();
+        for (limit, values) in CHOICES {
+            assert!(values.is_sorted(), "{limit:?}");
+            let small = plans.iter().filter(|plan| plan.has(*limit)).count();
+            assert!((10..65).contains(&small), "{limit:?} is small in {small} of 100 seeds");
+        }
+        for plan in plans {
+            assert_eq!(parse(&serde_json::to_string(&plan).expect("a plan serializes")), Ok(plan));
+        }
+    }
+
+    #[test]
+    fn unknown_names_and_unusable_values_are_refused() {
+        for (json, reason) in [
+            (r#"{"task-load-pages": 3}"#, "unknown limit \"task-load-pages\""),
+            (r#"{"task-load-page": 0}"#, "must be at least"),
+            (r#"{"create-time-blocks": 3}"#, "must be even"),
+        ] {
+            assert!(parse(json).is_err_and(|error| error.contains(reason)), "{json}");
+        }
+    }
+
+    #[test]
+    fn installed_values_lower_only_their_own_limits() {
+        let limits = parse(r#"{"shard-reads": 4, "compaction-delay-ms": 500}"#).expect("valid");
+        limits.install();
+        assert_eq!((ShardReads.get(256), ShardReads.get(3), PullReads.get(16)), (4, 3, 16));
+        assert_eq!(CompactionDelayMs.interval(Duration::MAX), Duration::from_millis(500));
+        assert!(!ShardReads.is_reached(3, 256) && limits.reached().is_empty());
+        assert!(ShardReads.is_reached(4, 256));
+        assert_eq!(limits.reached(), ["shard-reads"]);
+        SmallLimits::default().install();
+        assert_eq!(ShardReads.get(256), 256);
+    }
+}
