@@ -68,6 +68,10 @@ pub enum Bug {
     MovedBeforeInSync,
     /// A controlled shutdown is ignored, so failover waits for the heartbeat timeout.
     FarewellUnheard,
+    /// A node keeps dialing a peer over a broken link, although another node reaches both.
+    BrokenLinkNotBypassed,
+    /// A node keeps using a relay after the direct link has returned.
+    RelayKeptAfterRepair,
     /// A follower reports entries as durable before syncing them.
     ReplicaAnsweredEarly,
     /// A leader commits entries using an ISR change that it has proposed but that is not committed

@@ -66,6 +66,7 @@ pub struct NodeHandle {
     pub(crate) latencies: WatchReceiver<Arc<[PeerLatency]>>,
     pub(crate) foreign_seeds: WatchReceiver<BTreeSet<std::net::SocketAddr>>,
     pub(crate) traffic: Arc<Counters>,
+    pub(crate) relays: WatchReceiver<crate::peer::Relays>,
     pub(crate) reclaimer: Reclaimer,
     pub(crate) archive: Option<ArchiveClient>,
     pub(crate) keyring: Option<Keyring>,
@@ -128,6 +129,12 @@ impl NodeHandle {
     #[must_use]
     pub fn foreign_seeds(&self) -> BTreeSet<std::net::SocketAddr> {
         self.foreign_seeds.get()
+    }
+
+    /// The peers whose direct link is broken, each with the member that relays to it.
+    #[must_use]
+    pub fn broken_links(&self) -> Vec<(std::net::SocketAddr, std::net::SocketAddr)> {
+        self.relays.get().iter().map(|(to, relay)| (*to, *relay)).collect()
     }
 
     /// The counters of the peer network.

@@ -19,6 +19,7 @@ pub mod metadata;
 pub mod pattern;
 pub mod placement;
 pub mod remote;
+pub mod routes;
 pub mod subscription;
 pub mod time;
 pub mod topic;

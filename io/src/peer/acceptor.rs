@@ -19,7 +19,7 @@ use super::incoming::Responder;
 use super::outbox::Outbox;
 use super::security::{Channel, PeerStream};
 use super::sockets::Halves;
-use super::{Class, KnownBoots, Lane, PeerIdentity, Sockets, framed, lock};
+use super::{Class, KnownBoots, Lane, PeerIdentity, Sockets, framed, lock, relay};
 use crate::sync::watch::{WatchReceiver, WatchSender};
 
 /// Delay after a failed accept, for example when the system is out of file descriptors.
@@ -206,6 +206,9 @@ async fn serve_connection<S: Sockets>(
     };
     drop(handshake_permit);
     hub.clear_warnings(from.ip());
+    if let Some(to) = caller.relay_to {
+        return relay::serve(hub, &caller.peer, Channel { stream, binding }, to).await;
+    }
     let (serial, mut close_signal) = hub.connections.register(&caller);
     if hub.known_boots().check(&caller.peer).is_err() {
         // The boot was superseded during the handshake, before `close_where` could find its
@@ -242,25 +245,16 @@ async fn serve_connection<S: Sockets>(
 
 /// Counts a failed handshake, and logs it once per address and reason.
 fn on_handshake_failed<S: Sockets>(hub: &Hub<S>, from: SocketAddr, failed: &HandshakeError) {
-    let why = match failed {
+    match failed {
         HandshakeError::RefusedByPeer(refusal) => {
             hub.fence(*refusal);
             hub.counters.refused.increment();
-            refusal.to_string()
         }
-        HandshakeError::RefusedLocally(refusal) => {
-            hub.counters.refused.increment();
-            refusal.to_string()
-        }
-        HandshakeError::Protocol(what) => {
-            hub.counters.nonsense.increment();
-            (*what).to_owned()
-        }
-        HandshakeError::Io(error) => {
-            hub.counters.broken.increment();
-            error.to_string()
-        }
-    };
+        HandshakeError::RefusedLocally(_) => hub.counters.refused.increment(),
+        HandshakeError::Protocol(_) => hub.counters.nonsense.increment(),
+        HandshakeError::Io(_) => hub.counters.broken.increment(),
+    }
+    let why = failed.to_string();
     if hub.should_warn(from.ip(), &why) {
         tracing::warn!(%from, why, "inbound peer handshake failed");
     }

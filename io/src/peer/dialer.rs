@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use sprawl_core::backoff::Backoff;
+use sprawl_core::cluster::routes::{Route, RouteInput};
 use sprawl_core::ids::DiskId;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
@@ -16,14 +17,14 @@ use tokio::time::{Instant, sleep, timeout};
 use super::calls::{Calls, Outcome};
 use super::drain::{self, DRAIN_MAX, DRAIN_START_MAX};
 use super::frame::{Frame, Kind};
-use super::framed::{CloseReason, FrameReader};
-use super::handshake::ProvedKeys;
+use super::framed::{CloseReason, FrameReader, ReadState};
+use super::handshake::Dialed;
 use super::hello::HandshakeError;
 use super::hub::Hub;
 use super::outbox::{Outbox, PushError, QueuedFrame};
 use super::security::{Channel, PeerStream};
 use super::{
-    CallError, Class, KeyRing, Lane, NotDelivered, PeerIdentity, Sockets, Unknown, framed,
+    CallError, Class, KeyRing, Lane, NotDelivered, PeerIdentity, Sockets, Unknown, framed, relay,
 };
 use crate::sync::deadline::Deadline;
 use crate::sync::watch::{WatchReceiver, WatchSender};
@@ -183,24 +184,24 @@ async fn reconnect_loop<S: Sockets>(hub: &Arc<Hub<S>>, link: &Arc<Link>) {
         }
         let (mut identity, mut peer_connects) =
             (hub.me.subscribe(), link.peer_connects.subscribe());
-        match connect(hub, link).await {
-            Ok((channel, peer, keys)) => {
-                failure_log.connected(link, &peer);
+        let route = hub.route(link.address);
+        let connected = tokio::select! {
+            biased;
+            () = hub.wait_for_other_route(route) => continue,
+            connected = connect(hub, link, route) => connected,
+        };
+        match connected {
+            Ok((channel, dialed)) => {
+                failure_log.connected(link, &dialed.peer);
                 let connected_at = Instant::now();
-                let ended = run_connection(hub, link, channel, (&peer, keys), &mut identity).await;
-                // After a change of keys, the old connection still carries the responses.
-                if ended != CloseReason::KeysChanged {
-                    link.calls.on_disconnect();
-                }
-                ended.count(&hub.counters);
-                tracing::debug!(
-                    to = %link.address,
-                    class = ?link.class,
-                    ?ended,
-                    "outbound peer connection closed"
-                );
+                let ended =
+                    run_connection(hub, link, channel, (&dialed, route), &mut identity).await;
+                on_closed(hub, link, route, &ended);
                 match ended {
-                    CloseReason::Idle | CloseReason::IdentityChanged | CloseReason::KeysChanged => {
+                    CloseReason::Idle
+                    | CloseReason::IdentityChanged
+                    | CloseReason::KeysChanged
+                    | CloseReason::RouteChanged => {
                         continue;
                     }
                     CloseReason::Closed
@@ -221,6 +222,7 @@ async fn reconnect_loop<S: Sockets>(hub: &Arc<Hub<S>>, link: &Arc<Link>) {
                 tokio::select! {
                     biased;
                     _ = peer_connects.changed() => {}
+                    () = hub.wait_for_other_route(route) => {}
                     () = back_off(&mut delay) => {}
                 }
                 continue;
@@ -230,28 +232,22 @@ async fn reconnect_loop<S: Sockets>(hub: &Arc<Hub<S>>, link: &Arc<Link>) {
     }
 }
 
-/// Connects and performs the handshake, within `connect_max` in total.
+/// Connects and performs the handshake, and reports the result to the router.
 async fn connect<S: Sockets>(
     hub: &Hub<S>,
     link: &Link,
-) -> Result<(Channel, PeerIdentity, ProvedKeys), NotDelivered> {
-    let connecting = async {
-        let (reader, writer) = hub.sockets.connect(link.address).await?;
-        let mut channel = hub.security.connect(PeerStream::new(reader, writer)).await?;
-        let (peer, keys) = hub.handshaker().dial(&mut channel, link.class, link.address).await?;
-        Ok((channel, peer, keys))
-    };
-    let failed = match timeout(hub.timeouts.connect_max, connecting).await {
-        Ok(Ok(connection)) => return Ok(connection),
-        Ok(Err(failed)) => failed,
-        Err(_) => {
-            hub.counters.connect_failures.increment();
-            let why = format!("timed out after {:?}", hub.timeouts.connect_max);
-            return Err(NotDelivered::Unreachable(why));
+    route: Route,
+) -> Result<(Channel, Dialed), NotDelivered> {
+    let failed = match relay::connect(hub, route, (link.class, link.address)).await {
+        Ok(connection) => {
+            hub.report(RouteInput::Connected(route));
+            return Ok(connection);
         }
+        Err(failed) => failed,
     };
     Err(match failed {
         HandshakeError::Io(error) => {
+            hub.report(RouteInput::Failed(route));
             hub.counters.connect_failures.increment();
             NotDelivered::Unreachable(error.to_string())
         }
@@ -271,6 +267,19 @@ async fn connect<S: Sockets>(
     })
 }
 
+fn on_closed<S: Sockets>(hub: &Hub<S>, link: &Link, route: Route, ended: &CloseReason) {
+    // A drained connection still carries the responses.
+    if !ended.needs_drain() {
+        link.calls.on_disconnect();
+    }
+    if *ended == CloseReason::ReadTimeout {
+        hub.report(RouteInput::Failed(route));
+    }
+    ended.count(&hub.counters);
+    let Link { address, class, .. } = link;
+    tracing::debug!(to = %address, ?class, ?ended, "outbound peer connection closed");
+}
+
 /// Fails all queued frames after a failed connection attempt.
 fn fail_queued<S: Sockets>(hub: &Hub<S>, link: &Link, why: &NotDelivered) {
     for item in link.outbox.drain() {
@@ -287,7 +296,7 @@ async fn run_connection<S: Sockets>(
     hub: &Arc<Hub<S>>,
     link: &Arc<Link>,
     Channel { stream: PeerStream { reader, mut writer }, binding }: Channel,
-    (peer, proved): (&PeerIdentity, ProvedKeys),
+    (Dialed { peer, keys: proved, .. }, route): (&Dialed, Route),
     identity: &mut WatchReceiver<PeerIdentity>,
 ) -> CloseReason {
     let _guard = (hub.counters.outbound.increment_scoped(), hub.security.count(binding.is_some()));
@@ -298,22 +307,27 @@ async fn run_connection<S: Sockets>(
         |item: &QueuedFrame| link.prepare_send(item, peer, &hub.counters.dropped_unreachable);
     let settings = (&hub.timeouts, hub.compress);
     // Reconnecting as soon as this node signs with a new key lets the peer remove the old one.
-    let rekey = async {
-        let is_outdated =
-            |keys: &KeyRing| keys.active() != proved.own || !keys.contains(proved.peer);
-        hub.security.wait_for_keys(is_outdated).await;
-        CloseReason::KeysChanged
+    let is_outdated = |keys: &KeyRing| keys.active() != proved.own || !keys.contains(proved.peer);
+    let replace = async {
+        tokio::select! {
+            biased;
+            () = hub.security.wait_for_keys(is_outdated) => CloseReason::KeysChanged,
+            // A direct connection that still works is better than any relay.
+            () = hub.wait_for_other_route(route), if route.relay.is_some() => {
+                CloseReason::RouteChanged
+            }
+        }
     };
     let ended = tokio::select! {
         biased;
         _ = identity.changed() => CloseReason::IdentityChanged,
         ended = link.read_responses(&mut frames) => ended,
         ended = framed::write(
-            &link.outbox, &mut writer, settings, counters, should_send, rekey,
+            &link.outbox, &mut writer, settings, counters, should_send, replace,
         ) => ended,
         () = link.wait_until_idle(hub.timeouts.idle_max) => CloseReason::Idle,
     };
-    if ended == CloseReason::KeysChanged {
+    if ended.needs_drain() {
         let ((reader, unread), (delivered, confirmation)) =
             (frames.into_parts(), oneshot::channel());
         let connection = (PeerStream { reader, writer }, unread);
@@ -329,7 +343,7 @@ async fn run_connection<S: Sockets>(
 async fn drain_connection<S: Sockets>(
     hub: Arc<Hub<S>>,
     link: Arc<Link>,
-    (PeerStream { reader, mut writer }, unread): (PeerStream, BytesMut),
+    (PeerStream { reader, mut writer }, unread): (PeerStream, ReadState),
     peer: DiskId,
     delivered: oneshot::Sender<()>,
 ) {

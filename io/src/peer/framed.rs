@@ -44,11 +44,18 @@ pub(super) enum CloseReason {
     OtherCluster,
     /// The cluster keys changed, so the connection must be proved again.
     KeysChanged,
+    /// The peer is now reached by another route.
+    RouteChanged,
     /// The peer sent `Drain`.
     Drained,
 }
 
 impl CloseReason {
+    /// Whether the connection still works, and is drained before another replaces it.
+    pub(super) fn needs_drain(&self) -> bool {
+        matches!(self, Self::KeysChanged | Self::RouteChanged)
+    }
+
     /// Increments the counter for this reason.
     pub(super) fn count(&self, counters: &Counters) {
         match self {
@@ -56,6 +63,7 @@ impl CloseReason {
             | Self::Idle
             | Self::IdentityChanged
             | Self::KeysChanged
+            | Self::RouteChanged
             | Self::Drained => {}
             Self::Broken(_) => counters.broken.increment(),
             Self::ReadTimeout => counters.silent.increment(),
@@ -66,10 +74,19 @@ impl CloseReason {
     }
 }
 
+/// What a [`FrameReader`] passes on to its successor on the same connection.
+pub(super) struct ReadState {
+    /// The bytes that were read but not decoded yet.
+    buffer: BytesMut,
+    /// The end of the read timeout that is running, if any.
+    silent_at: Option<Instant>,
+}
+
 /// Reads frames.
 pub(super) struct FrameReader<'a, R> {
     reader: R,
     buffer: BytesMut,
+    silent_at: Option<Instant>,
     silence_max: Duration,
     /// The read timeout.
     read_deadline: Deadline,
@@ -87,6 +104,7 @@ impl<'a, R: AsyncRead + Unpin> FrameReader<'a, R> {
         Self {
             reader,
             buffer: read,
+            silent_at: None,
             silence_max: timeouts.silence_max,
             read_deadline,
             counters,
@@ -94,14 +112,14 @@ impl<'a, R: AsyncRead + Unpin> FrameReader<'a, R> {
         }
     }
 
-    /// Returns the reader, and the bytes that were read from it but not decoded yet.
-    pub(super) fn into_parts(self) -> (R, BytesMut) {
-        (self.reader, self.buffer)
+    /// Returns the reader, and the state with which to continue reading from it.
+    pub(super) fn into_parts(self) -> (R, ReadState) {
+        (self.reader, ReadState { buffer: self.buffer, silent_at: self.silent_at })
     }
 
-    /// Continues after the bytes that [`into_parts`](Self::into_parts) returned.
-    pub(super) fn resume(self, buffer: BytesMut) -> Self {
-        Self { buffer, ..self }
+    /// Continues from the state that [`into_parts`](Self::into_parts) returned.
+    pub(super) fn resume(self, ReadState { buffer, silent_at }: ReadState) -> Self {
+        Self { buffer, silent_at, ..self }
     }
 
     /// Returns the next frame that is not a keepalive.
@@ -128,12 +146,14 @@ impl<'a, R: AsyncRead + Unpin> FrameReader<'a, R> {
         if spare < missing.max(SPARE_BYTES_MIN) {
             self.buffer.reserve(missing.max(READ_BYTES));
         }
-        self.read_deadline.set(Some(Instant::now() + self.silence_max));
+        self.silent_at = self.silent_at.or_else(|| Some(Instant::now() + self.silence_max));
+        self.read_deadline.set(self.silent_at);
         let read = tokio::select! {
             biased;
             read = self.reader.read_buf(&mut self.buffer) => read,
             () = &mut self.read_deadline => return Err(CloseReason::ReadTimeout),
         };
+        self.silent_at = None;
         match read {
             Ok(0) => Err(CloseReason::Closed),
             Ok(count) => {

@@ -22,7 +22,7 @@ use super::key::{MAC_BYTES, Role};
 use super::key_ring::{Fingerprint, KeyRing};
 use super::rng::SharedRng;
 use super::security::{Channel, ChannelBinding, PeerStream};
-use super::{Class, KnownBoots, PeerIdentity, Refusal};
+use super::{Class, KnownBoots, PeerIdentity, RELAY_VERSION, Refusal};
 
 /// This node's parameters for a handshake.
 pub(super) struct Handshaker<'a> {
@@ -42,6 +42,17 @@ pub(super) struct Caller {
     pub(super) dialed: SocketAddr,
     /// The key with which the dialer signed.
     pub(super) key: Fingerprint,
+    /// The address to which the dialer wants the connection relayed, if it is not for this node.
+    pub(super) relay_to: Option<SocketAddr>,
+}
+
+/// The result of a dialer's handshake.
+#[derive(Clone, Debug)]
+pub(super) struct Dialed {
+    pub(super) peer: PeerIdentity,
+    pub(super) keys: ProvedKeys,
+    /// The agreed protocol version.
+    pub(super) version: u16,
 }
 
 /// The keys with which the two sides of a connection signed.
@@ -87,9 +98,10 @@ impl Exchange<'_> {
                 Err(HandshakeError::RefusedByPeer(refusal))
             }
             (Reply::Refused(_), _) => Err(HandshakeError::Protocol("refusal has an invalid MAC")),
-            (Reply::Welcome { .. } | Reply::Proof | Reply::Accepted, None) => {
-                Err(self.refuse(Refusal::WrongKey).await)
-            }
+            (
+                Reply::Welcome { .. } | Reply::Proof | Reply::Accepted | Reply::Relay { .. },
+                None,
+            ) => Err(self.refuse(Refusal::WrongKey).await),
             (reply, Some(key)) => {
                 self.transcript.extend(message);
                 Ok((reply, key))
@@ -125,13 +137,14 @@ impl Handshaker<'_> {
         self.known_boots.check(peer)
     }
 
-    /// Runs the dialer's side. Returns the peer's identity once the peer has accepted.
+    /// Runs the dialer's side. Returns once the peer has accepted. With `relay_to`, asks the peer to
+    /// relay the connection, unless its version is too old to understand that.
     pub(super) async fn dial(
         &self,
         Channel { stream, binding }: &mut Channel,
-        class: Class,
-        dialed: SocketAddr,
-    ) -> Result<(PeerIdentity, ProvedKeys), HandshakeError> {
+        (class, dialed): (Class, SocketAddr),
+        relay_to: Option<SocketAddr>,
+    ) -> Result<Dialed, HandshakeError> {
         let nonce = self.rng.nonce();
         let hello = Hello { me: self.me.clone(), class, dialed, keyed: self.keys.signs(), nonce };
         let hello = write_hello(&hello, self.versions);
@@ -149,10 +162,15 @@ impl Handshaker<'_> {
         if let Err(refusal) = self.check_peer(&peer) {
             return Err(exchange.refuse(refusal).await);
         }
-        exchange.send_reply(&Reply::Proof).await?;
+        let relay_to = relay_to.filter(|_| version >= RELAY_VERSION);
+        exchange.send_reply(&relay_to.map_or(Reply::Proof, |to| Reply::Relay { to })).await?;
         match exchange.receive_reply().await? {
-            (Reply::Accepted, key) => Ok((peer, ProvedKeys { own: self.keys.active(), peer: key })),
-            (Reply::Refused(_) | Reply::Welcome { .. } | Reply::Proof, _) => {
+            (Reply::Accepted, key) => Ok(Dialed {
+                peer,
+                keys: ProvedKeys { own: self.keys.active(), peer: key },
+                version,
+            }),
+            (Reply::Refused(_) | Reply::Welcome { .. } | Reply::Proof | Reply::Relay { .. }, _) => {
                 Err(HandshakeError::Protocol("expected an Accepted message"))
             }
         }
@@ -183,14 +201,16 @@ impl Handshaker<'_> {
         }
         let nonce = self.rng.nonce();
         exchange.send_reply(&Reply::Welcome { me: self.me.clone(), version, nonce }).await?;
-        let (Reply::Proof, key) = exchange.receive_reply().await? else {
-            return Err(HandshakeError::Protocol("expected a Proof message"));
+        let (relay_to, key) = match exchange.receive_reply().await? {
+            (Reply::Proof, key) => (None, key),
+            (Reply::Relay { to }, key) if version >= RELAY_VERSION => (Some(to), key),
+            _ => return Err(HandshakeError::Protocol("expected a Proof message")),
         };
         if let Err(refusal) = self.check_peer(&hello.me) {
             return Err(exchange.refuse(refusal).await);
         }
         exchange.send_reply(&Reply::Accepted).await?;
-        Ok(Caller { peer: hello.me, class: hello.class, dialed: hello.dialed, key })
+        Ok(Caller { peer: hello.me, class: hello.class, dialed: hello.dialed, key, relay_to })
     }
 }
 

@@ -132,9 +132,17 @@ pub(super) struct Hello {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Reply {
     Refused(Refusal),
-    Welcome { me: PeerIdentity, version: u16, nonce: [u8; NONCE_BYTES] },
+    Welcome {
+        me: PeerIdentity,
+        version: u16,
+        nonce: [u8; NONCE_BYTES],
+    },
     Proof,
     Accepted,
+    /// In place of `Proof`, from version 2: asks the acceptor to relay the connection.
+    Relay {
+        to: SocketAddr,
+    },
 }
 
 /// The reason why a handshake failed.
@@ -148,6 +156,16 @@ pub(super) enum HandshakeError {
     RefusedByPeer(Refusal),
     /// This node refused the peer.
     RefusedLocally(Refusal),
+}
+
+impl std::fmt::Display for HandshakeError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Io(error) => error.fmt(f),
+            Self::Protocol(what) => f.write_str(what),
+            Self::RefusedByPeer(refusal) | Self::RefusedLocally(refusal) => refusal.fmt(f),
+        }
+    }
 }
 
 impl From<io::Error> for HandshakeError {
@@ -297,6 +315,7 @@ mod tests {
             Reply::Welcome { me, version: 1, nonce },
             Reply::Proof,
             Reply::Accepted,
+            Reply::Relay { to: identity().address },
         ] {
             let message = reply(&payload);
             let (read, sealed, mac) = read_reply(&message).expect("the reply decodes");

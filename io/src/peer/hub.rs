@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use sprawl_core::cluster::routes::{Route, RouteInput};
 use sprawl_core::ids::{ClusterId, DiskId};
 use tokio::sync::{Semaphore, mpsc};
 
@@ -16,7 +17,9 @@ use super::hello::NAME_BYTES_MAX;
 use super::inbox::{Inbound, Inboxes};
 use super::incoming::Datagram;
 use super::location::Location;
+use super::relay::RELAYED_MAX;
 use super::rng::SharedRng;
+use super::router::Relays;
 use super::{
     Class, DATAGRAM_BYTES_MAX, KnownBoots, NotDelivered, Options, Peer, PeerIdentity, PeerTlsMode,
     Refusal, SecurityPolicy, Sockets, Timeouts, lock,
@@ -53,6 +56,12 @@ pub(super) struct Hub<S> {
     pub(super) connection_permits: Arc<Semaphore>,
     /// Permits for inbound handshakes in progress.
     pub(super) handshake_permits: Arc<Semaphore>,
+    /// Permits for connections that this node relays.
+    pub(super) relay_permits: Semaphore,
+    /// The chosen routes. A link replaces its connection when its route changes.
+    pub(super) relays: WatchSender<Relays>,
+    /// The links' reports to the router.
+    reports: mpsc::Sender<RouteInput>,
     /// A copy of `me.cluster`, which is read for every inbound message.
     cluster: Mutex<Option<ClusterId>>,
     pub(super) security: SecurityPolicy,
@@ -69,7 +78,11 @@ pub(super) struct Hub<S> {
 }
 
 impl<S: Sockets> Hub<S> {
-    pub(super) fn new(sockets: S, options: Options) -> (Self, Inbound, NewLinks) {
+    pub(super) fn new(
+        sockets: S,
+        options: Options,
+        reports: mpsc::Sender<RouteInput>,
+    ) -> (Self, Inbound, NewLinks) {
         let Options { disk, boot, run, mut name, address, cluster, .. } = options;
         let Options { key, entropy, pace, packs, versions, .. } = options;
         let rng = SharedRng::new(entropy);
@@ -93,6 +106,9 @@ impl<S: Sockets> Hub<S> {
             me: WatchSender::new(me),
             connection_permits: Arc::new(Semaphore::new(INBOUND_MAX)),
             handshake_permits: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
+            relay_permits: Semaphore::new(RELAYED_MAX),
+            relays: WatchSender::new(Relays::default()),
+            reports,
             security,
             versions,
             known_boots: Mutex::default(),
@@ -155,6 +171,22 @@ impl<S: Sockets> Hub<S> {
             Some(to) => relocated.insert(disk, to),
             None => relocated.remove(&disk),
         };
+    }
+
+    /// Returns the current route to an address.
+    pub(super) fn route(&self, to: SocketAddr) -> Route {
+        Route::new(to, self.relays.subscribe().get().get(&to).copied())
+    }
+
+    /// Waits until `route` is no longer the one to use.
+    pub(super) async fn wait_for_other_route(&self, route: Route) {
+        self.relays.subscribe().wait_for(|all| all.get(&route.to) != route.relay.as_ref()).await;
+    }
+
+    /// Tells the router what became of a connection.
+    pub(super) fn report(&self, report: RouteInput) {
+        // See `REPORTS_MAX` for why a report may be lost.
+        let _ = self.reports.try_send(report);
     }
 
     /// Records a peer's refusal of this node, if the refusal is permanent.

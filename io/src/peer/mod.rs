@@ -35,7 +35,9 @@ mod location;
 mod options;
 mod outbox;
 mod peers;
+mod relay;
 mod rng;
+mod router;
 mod security;
 mod sockets;
 #[cfg(not(madsim))]
@@ -57,6 +59,7 @@ pub use lane::{Class, Lane};
 pub(crate) use location::Location;
 pub use options::{Options, Timeouts};
 pub use peers::Peers;
+pub(crate) use router::Relays;
 pub(crate) use security::SecurityPolicy;
 pub use security::{
     ChannelBinding, PeerSecurity, PeerStream, PeerTls, SecurityCounters, TlsHandshake,
@@ -67,7 +70,9 @@ pub use sprawl_core::cluster::gossip::PeerTlsMode;
 /// Maximum datagram size in bytes, chosen to fit in one packet on common networks.
 pub const DATAGRAM_BYTES_MAX: usize = 1_400;
 /// The oldest and newest peer protocol versions that this build supports.
-pub const VERSIONS: (u16, u16) = (1, 1);
+pub const VERSIONS: (u16, u16) = (1, RELAY_VERSION);
+/// The protocol version that adds relayed connections.
+pub(crate) const RELAY_VERSION: u16 = 2;
 
 /// The destination of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,11 +1,13 @@
 //! `Peers`, the implementation of `Network`, and its options.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use sprawl_core::ids::{ClusterId, DiskId};
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::dialer::Link;
@@ -16,7 +18,7 @@ use super::options::Options;
 use super::outbox::PushError;
 use super::{
     CallError, Counters, KnownBoots, Lane, Network, NotDelivered, Peer, PeerIdentity, Refusal,
-    SecurityPolicy, Sockets, Unknown, acceptor, dialer,
+    Relays, SecurityPolicy, Sockets, Unknown, acceptor, dialer, router,
 };
 use crate::sync::watch::WatchReceiver;
 
@@ -48,11 +50,13 @@ impl<S: Sockets> Peers<S> {
             pace.alive_every * 2 <= pace.silence_max,
             "alive_every must be at most half of silence_max: {pace:?}"
         );
-        let (hub, inbound, new_links) = Hub::new(sockets, options);
+        let (reporter, reports) = mpsc::channel(router::REPORTS_MAX);
+        let (hub, inbound, new_links) = Hub::new(sockets, options, reporter);
         let hub = Arc::new(hub);
         tokio::spawn(acceptor::accept_loop(hub.clone()));
         tokio::spawn(hub.clone().receive_datagrams());
         tokio::spawn(serve_links(hub.clone(), new_links));
+        tokio::spawn(router::run(hub.clone(), reports));
         (Self { hub }, inbound)
     }
 
@@ -66,6 +70,17 @@ impl<S: Sockets> Peers<S> {
     #[must_use]
     pub fn counters(&self) -> &Arc<Counters> {
         &self.hub.counters
+    }
+
+    /// Returns the peers whose direct link is broken, each with the member that relays to it.
+    #[must_use]
+    pub fn broken_links(&self) -> BTreeMap<SocketAddr, SocketAddr> {
+        BTreeMap::clone(&self.relays().get())
+    }
+
+    /// Watches the [broken links](Self::broken_links).
+    pub(crate) fn relays(&self) -> WatchReceiver<Relays> {
+        self.hub.relays.subscribe()
     }
 
     /// Watches this node's peer identity, including its cluster once it has one.

@@ -20,6 +20,7 @@ use sprawl_core::cluster::gossip::{MEMBER_NAME_BYTES_MAX, ZONE_BYTES_MAX};
 use sprawl_core::cluster::metadata::{Registration, View};
 use sprawl_core::cluster::time::{is_far_ahead, start_time};
 use sprawl_core::ids::{Boot, ClusterId, DiskId, PartitionId, SHARDS_MAX, ShardId};
+use sprawl_core::level::OWNERS_LEVEL;
 use sprawl_core::time::{Now, WallTime};
 use sprawl_core::zoo::{Bug, planted};
 use tokio::sync::{mpsc, oneshot};
@@ -253,12 +254,16 @@ fn peer_options(
 ) -> peer::Options {
     let mut entropy = options.entropy;
     entropy.reverse();
+    // A node that emulates a release also speaks only that release's protocol.
+    let is_released = options.cluster.level < OWNERS_LEVEL;
+    let newest = if is_released { peer::RELAY_VERSION - 1 } else { peer::VERSIONS.1 };
     peer::Options {
         name: own_registration.name.clone(),
         cluster,
         key: options.cluster.key.clone(),
         run: own_registration.run,
         packs: options.cluster.packs,
+        versions: (peer::VERSIONS.0, newest),
         ..peer::Options::new(
             (own_registration.disk, own_registration.boot),
             own_registration.address,
@@ -323,6 +328,7 @@ struct ClusterLinks<N> {
     stats_requests: mpsc::Receiver<Incoming>,
     raft: RaftHandle,
     traffic: Arc<Counters>,
+    relays: WatchReceiver<peer::Relays>,
     gossip: GossipHandle,
     discovery: Discovery,
     /// Set to the reason when the cluster permanently rejects this data directory, to prevent
@@ -347,6 +353,7 @@ impl<S: Sockets> ClusterLinks<Peers<S>> {
             stats_requests: inbound.lane(Lane::Census),
             raft: group,
             traffic: network.counters().clone(),
+            relays: network.relays(),
             gossip,
             discovery,
             fence: fence.clone(),
@@ -431,6 +438,7 @@ where
             latencies,
             foreign_seeds: links.discovery.foreign_seeds.subscribe(),
             traffic,
+            relays: links.relays,
             reclaimer: self.to_writer.reclaimer.clone(),
             archive,
             keyring: self.keys.clone(),

@@ -1,5 +1,6 @@
 //! Health checks, and the liveness and readiness probes.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
@@ -120,6 +121,7 @@ impl Service {
         findings.extend(self.check_archive_reads());
         findings.extend(self.check_quorum(view).await);
         findings.extend(self.check_nodes(view));
+        findings.extend(self.check_links(view));
         findings.extend(self.check_clock().await);
         findings.extend(self.check_seeds());
         let providers = self.identity_provider_problems().into_iter();
@@ -270,6 +272,25 @@ impl Service {
             down[..down.len().min(NAMED_MAX)].join(", ")
         );
         (!down.is_empty()).then(|| warning(HealthCode::NodesDown, "cluster", detail))
+    }
+
+    fn check_links(&self, view: &View) -> Option<HealthFinding> {
+        let name = |address: SocketAddr| {
+            let node = view.nodes.values().find(|node| node.address == address);
+            node.map_or_else(|| address.to_string(), |node| node.name.clone())
+        };
+        let links = self.0.node.broken_links();
+        let named = links
+            .iter()
+            .take(NAMED_MAX)
+            .map(|&(to, relay)| format!("{} at {to} (relayed by {})", name(to), name(relay)));
+        let detail = format!(
+            "this node cannot connect to {} nodes directly: {}; check the network and the \
+             firewalls between them",
+            links.len(),
+            named.collect::<Vec<_>>().join(", ")
+        );
+        (!links.is_empty()).then(|| warning(HealthCode::LinksBroken, "network", detail))
     }
 
     async fn check_clock(&self) -> Option<HealthFinding> {

@@ -54,6 +54,8 @@ pub enum HealthCode {
     AuditLogUnwritable,
     /// Jobs, connectors or other actors wait, because their owners lack a grant or a quota.
     ActorsSuspended,
+    /// The node reaches some peers only through a third node.
+    LinksBroken,
 }
 
 impl HealthCode {
@@ -86,6 +88,7 @@ impl HealthCode {
             Self::TlsReloadFailed => "tls_reload_failed",
             Self::AuditLogUnwritable => "audit_log_unwritable",
             Self::ActorsSuspended => "actors_suspended",
+            Self::LinksBroken => "links_broken",
         }
     }
 }

@@ -100,6 +100,12 @@ impl Service {
         Ok(self.0.node.traffic().each().map(|(name, _, value)| (name, value)).collect())
     }
 
+    /// Returns the number of peers that this node reaches only through a third node.
+    pub fn broken_link_count(&self, caller: &Caller) -> Result<usize, ServiceError> {
+        self.authorize(caller, Need::MONITOR)?;
+        Ok(self.0.node.broken_links().len())
+    }
+
     /// Returns the rules by which messages move to the object store, if the node has one.
     pub fn tiering_policy(&self, caller: &Caller) -> Result<Option<ArchiveOptions>, ServiceError> {
         self.authorize(caller, Need::MONITOR)?;

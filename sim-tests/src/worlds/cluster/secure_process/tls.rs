@@ -13,6 +13,7 @@ use crate::plan::SimRng;
 
 /// The start of a TLS handshake record.
 const RECORD_START: [u8; 3] = [0x16, 3, 1];
+/// Added to each byte. XOR would cancel itself on a relayed connection, which is masked twice.
 const MASK: u8 = 0xa5;
 
 /// The TLS of one process. Its RNG provides the channel bindings.
@@ -61,7 +62,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Masked<T> {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         ready!(Pin::new(&mut self.0).poll_read(context, buffer))?;
-        buffer.filled_mut()[before..].iter_mut().for_each(|byte| *byte ^= MASK);
+        buffer.filled_mut()[before..].iter_mut().for_each(|byte| *byte = byte.wrapping_sub(MASK));
         Poll::Ready(Ok(()))
     }
 }
@@ -72,7 +73,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Masked<T> {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let masked: Vec<u8> = bytes.iter().map(|byte| byte ^ MASK).collect();
+        let masked: Vec<u8> = bytes.iter().map(|byte| byte.wrapping_add(MASK)).collect();
         Pin::new(&mut self.0).poll_write(context, &masked)
     }
 

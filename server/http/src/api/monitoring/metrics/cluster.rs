@@ -66,6 +66,8 @@ impl MetricWriter {
         let membership = service.membership(caller)?;
         self.membership(&membership);
         self.peer_traffic(&service.peer_counters(caller)?);
+        let help = "Peers that this node reaches only through a third node";
+        self.gauge("sprawl_peer_links_broken", help, service.broken_link_count(caller)? as u64);
         Ok(())
     }
 

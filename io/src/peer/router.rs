@@ -1,0 +1,68 @@
+//! Drives the core's choice of routes: runs its probes, and publishes the relays to the links.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use sprawl_core::cluster::routes::{Probe, RouteInput, Routes};
+use sprawl_core::time::Time;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use super::hub::Hub;
+use super::{Sockets, relay};
+use crate::sync::deadline::Deadline;
+
+/// Maximum number of queued reports of links. Further ones are dropped: a failure repeats, and a
+/// probe makes up for a lost success.
+pub(super) const REPORTS_MAX: usize = 1_024;
+
+/// The relay of each peer that is not dialed directly.
+pub(crate) type Relays = Arc<BTreeMap<SocketAddr, SocketAddr>>;
+
+/// Chooses routes until the network closes.
+pub(super) async fn run<S: Sockets>(hub: Arc<Hub<S>>, mut reports: mpsc::Receiver<RouteInput>) {
+    let (origin, mut stopped) = (Instant::now(), hub.stop.subscribe());
+    let (mut routes, mut known) = (Routes::new(hub.rng.next_u64() as u16), Arc::default());
+    let (mut running, mut deadline) = (FuturesUnordered::new(), Deadline::default());
+    let mut probes = Vec::new();
+    loop {
+        deadline.set(routes.wakeup().map(|at| origin + Duration::from_micros(at.0)));
+        let input = tokio::select! {
+            biased;
+            _ = stopped.wait_for(|stop| *stop) => return,
+            Some(report) = reports.recv() => report,
+            Some(result) = running.next() => result,
+            () = &mut deadline => RouteInput::Woke,
+        };
+        let (now, newest) = (Time::default() + origin.elapsed(), hub.known_boots());
+        if !Arc::ptr_eq(&known, &newest) {
+            known = newest;
+            let me = hub.me.subscribe().get();
+            let others = known.addresses.iter().filter(|(disk, _)| **disk != me.disk);
+            let others = others.map(|(_, address)| *address).filter(|other| *other != me.address);
+            routes.handle(now, RouteInput::Members(others.collect()), &mut probes);
+        }
+        routes.handle(now, input, &mut probes);
+        running.extend(probes.drain(..).map(|probe| run_probe(hub.clone(), probe)));
+        publish(&hub, Arc::new(routes.relays()));
+    }
+}
+
+async fn run_probe<S: Sockets>(hub: Arc<Hub<S>>, probe: Probe) -> RouteInput {
+    RouteInput::Probed(probe, relay::probe(&hub, probe.route).await)
+}
+
+fn publish<S: Sockets>(hub: &Hub<S>, relays: Relays) {
+    let before = hub.relays.subscribe().get();
+    for (to, relay) in relays.iter().filter(|(to, relay)| before.get(to) != Some(relay)) {
+        tracing::warn!(%to, %relay, "direct link to peer is broken; relaying through another node");
+    }
+    for (to, relay) in before.iter().filter(|(to, _)| !relays.contains_key(to)) {
+        tracing::info!(%to, %relay, "stopped relaying; dialing peer directly");
+    }
+    hub.relays.set(relays);
+}
