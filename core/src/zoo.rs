@@ -293,6 +293,12 @@ pub enum Bug {
     PackedFileNotSynced,
     /// The cleaner installs its copy of a row that has changed in the meantime.
     CleanerRestoresChangedRow,
+    /// A frame that is written during a sync counts as covered by that sync.
+    WriteDuringSyncForgotten,
+    /// A flush may delete a packed file before the cleaner has inserted its rows.
+    PackedFileDeletedEarly,
+    /// Recovery does not verify the encrypted entries of a frame after the sync marker.
+    TornCiphertextTrusted,
     /// Migration deletes old entries before the index that names their copies is durable.
     MigrationReleasesEarly,
     /// The batches of an idempotent Kafka producer are not deduplicated.

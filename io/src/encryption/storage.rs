@@ -44,6 +44,10 @@ impl<S> EncryptedStorage<S> {
 impl<S: Storage> Storage for EncryptedStorage<S> {
     const IS_BLOCKING: bool = S::IS_BLOCKING;
 
+    fn is_blocking(&self) -> bool {
+        self.storage.is_blocking()
+    }
+
     async fn write(&self, batch: &Batch) -> Result<(), CommitError> {
         let encrypted = self.keyring.as_ref().map(|keyring| encrypt(keyring, batch)).transpose()?;
         self.storage.write(encrypted.as_ref().unwrap_or(batch)).await

@@ -25,7 +25,7 @@ pub(super) async fn recover<S: Storage>(
     shards: u16,
 ) -> Result<RecoveredReplicas, ReadError> {
     let mut recovered = Vec::new();
-    if S::IS_BLOCKING {
+    if storage.is_blocking() {
         let tasks = partitions.into_iter().map(|id| (storage.clone(), id)).collect::<Vec<_>>();
         let spawn = |(storage, id)| async move {
             let done = tokio::spawn(recover_replica::<S>(storage, id)).await;

@@ -1,7 +1,7 @@
 //! The storage interface of a node: partition logs, checkpoints, the metadata log and small files.
 //!
-//! Segment files with an index in RocksDB implement it in production. Simulated nodes have a
-//! simpler disk.
+//! Segment files with an index in RocksDB implement it in production. Simulated nodes have the same
+//! store on simulated files, or a simpler disk.
 
 use std::future::Future;
 use std::io;
@@ -186,6 +186,11 @@ pub type Progress = Arc<dyn Fn(usize, usize) + Send + Sync>;
 pub trait Storage: Clone + Send + Sync + 'static {
     /// Whether writes and syncs block the calling thread, and reads run on other threads.
     const IS_BLOCKING: bool = false;
+
+    /// Returns [`IS_BLOCKING`](Self::IS_BLOCKING), unless that is decided at run time.
+    fn is_blocking(&self) -> bool {
+        Self::IS_BLOCKING
+    }
 
     /// Writes a batch, which may be lost until it is synced. Called by one task at a time, possibly
     /// during a sync.

@@ -215,10 +215,13 @@ impl<D: Disk> Writer<D> {
             if !fresh.is_empty() && !fresh.iter().any(Job::is_awaited) {
                 self.linger(&mut fresh).await;
             }
-            if D::Storage::IS_BLOCKING && !fresh.is_empty() {
+            if self.storage.is_blocking() && !fresh.is_empty() {
                 // If the processors are busy, the threads that run first add to this batch.
                 if is_shared {
+                    #[cfg(not(madsim))]
                     std::thread::yield_now();
+                    #[cfg(madsim)]
+                    tokio::task::yield_now().await;
                     self.receive_queued(&mut fresh);
                 }
                 is_shared = fresh.iter().map(|job| job.batch.stores.len()).sum::<usize>() > 1;
@@ -290,7 +293,7 @@ impl<D: Disk> Writer<D> {
     /// Has a written job synced, and then runs its callbacks after those of all earlier jobs.
     async fn complete(&mut self, job: Job) -> Result<(), String> {
         let is_alone = self.unsynced.load(Ordering::Acquire) == 0 && self.queue.is_empty();
-        if D::Storage::IS_BLOCKING && is_alone && !job.is_large() {
+        if self.storage.is_blocking() && is_alone && !job.is_large() {
             sync(&self.storage).await?;
             job.done.into_iter().for_each(|callback| callback());
         } else {

@@ -5,4 +5,5 @@ pub(crate) mod clock;
 pub(crate) mod disk;
 pub(crate) mod net;
 pub(crate) mod object_store;
+pub(crate) mod threads;
 pub(crate) mod volume;

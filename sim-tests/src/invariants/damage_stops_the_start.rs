@@ -21,6 +21,9 @@ impl DiskDefect {
         expected_error: "the metadata are damaged",
         may_start: false,
     };
+    /// The segment store's log lacks frames that were synced.
+    pub(crate) const LOST_SYNCS: Self =
+        Self { expected_error: "is corrupt", ..Self::CORRUPT_METADATA };
     /// The identity file is missing.
     pub(crate) const NO_IDENTITY: Self =
         Self { expected_error: "no identity file", ..Self::CORRUPT_METADATA };

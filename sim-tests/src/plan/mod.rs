@@ -7,6 +7,7 @@ mod features;
 mod object_store;
 mod parts;
 mod rng;
+mod segments;
 mod short;
 
 use std::time::Duration;
@@ -21,6 +22,7 @@ pub(crate) use expand::classes;
 pub(crate) use object_store::ObjectStorePlan;
 pub(crate) use parts::ShrinkableParts;
 pub(crate) use rng::SimRng;
+pub(crate) use segments::SegmentsPlan;
 
 /// The version of the plan format. Plans of other versions are rejected.
 const VERSION: u32 = 5;
@@ -53,6 +55,9 @@ pub(crate) struct NodePlan {
     /// An optional client that purges, redrives and deletes.
     pub(crate) administrator: Option<AdminPlan>,
     pub(crate) disk: DiskLatency,
+    /// Set if the node runs the production segment store instead of the model disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) segments: Option<SegmentsPlan>,
     /// The object store, if the run has one.
     #[serde(default)]
     pub(crate) bucket: Option<ObjectStorePlan>,
@@ -329,6 +334,7 @@ impl NodePlan {
 
     /// Checks that this build supports the plan's version.
     pub(crate) fn validate(&self) -> Result<(), String> {
+        self.segments.map_or(Ok(()), SegmentsPlan::validate)?;
         match self.version {
             VERSION => Ok(()),
             other => Err(format!(

@@ -12,9 +12,10 @@ use std::io;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use serde::{Deserialize, Serialize};
-use sprawl_core::broker::log::{Record, WriteBatch};
+use sprawl_core::broker::log::{self, Record, WriteBatch};
 use sprawl_core::checksum::{crc32c, crc32c_append};
 use sprawl_core::ids::PartitionId;
+use sprawl_core::zoo::{Bug, planted};
 
 use super::files::{Appender, File};
 use super::row::{Extent, append_entry};
@@ -157,6 +158,9 @@ impl StoredFrame {
             let Operation::Append(partition, extent) = operation else { continue };
             let content = file.read_at(start + extent.position, extent.bytes as usize)?;
             for (_, entry) in extent.split(content) {
+                if planted(Bug::TornCiphertextTrusted) && entry.as_deref().is_some_and(is_opaque) {
+                    return Ok(true);
+                }
                 match entry.map(|entry| Record::open(*partition, entry)) {
                     Some(Ok(record)) => digest = add_to_digest(digest, &record),
                     Some(Err(_)) | None => return Ok(false),
@@ -165,6 +169,11 @@ impl StoredFrame {
         }
         Ok(digest == self.frame.digest)
     }
+}
+
+/// Whether an entry's body starts with an impossible length, as an encrypted one does.
+fn is_opaque(entry: &[u8]) -> bool {
+    entry.get(log::HEADER_BYTES..).is_some_and(|body| body.starts_with(&u32::MAX.to_le_bytes()))
 }
 
 fn checksum(header: &[u8], operations: &[u8]) -> u32 {

@@ -241,7 +241,7 @@ impl Index {
     /// Registers a packed file that is durable, and keeps it until `end_install`.
     pub(super) fn begin_install(&mut self, id: FileId, bytes: u64) {
         self.usage.update(id).bytes = bytes;
-        self.installing = Some(id);
+        self.installing = Some(id).filter(|_| !planted(Bug::PackedFileDeletedEarly));
     }
 
     pub(super) fn end_install(&mut self) {

@@ -150,10 +150,13 @@ impl LogSyncer {
         let mut synced = lock(&self.synced);
         let durable = synced.clone().map_err(CommitError::Failed)?;
         let written = lock(&self.written).take();
-        match written.filter(|(_, sequence)| *sequence > durable) {
-            Some((file, sequence)) => self.sync_locked(&mut synced, &file, sequence),
-            None => Ok(()),
+        if let Some((file, sequence)) = written.filter(|(_, sequence)| *sequence > durable) {
+            self.sync_locked(&mut synced, &file, sequence)?;
+            if planted(Bug::WriteDuringSyncForgotten) {
+                *lock(&self.written) = None;
+            }
         }
+        Ok(())
     }
 
     /// Syncs the file that holds the frames up to `sequence`, even if they are durable already.

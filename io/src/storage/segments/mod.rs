@@ -11,6 +11,7 @@ mod cleaner;
 mod files;
 mod frame;
 mod index;
+mod locks;
 mod log;
 mod marker;
 mod migration;
@@ -25,9 +26,7 @@ mod usage;
 use std::io;
 use std::num::NonZeroUsize;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{
-    Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
-};
+use std::sync::{Arc, Mutex, OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use lru::LruCache;
 use sprawl_core::broker::log::WriteBatch;
@@ -40,6 +39,9 @@ use files::failure;
 pub use files::{File, FileId, FileSystem};
 use frame::Frame;
 use index::Index;
+#[cfg(madsim)]
+pub use locks::{LockScheduler, set_lock_scheduler};
+use locks::{lock, lock_exclusive, lock_shared};
 pub use log::MARKER_FILE;
 use log::{LogSyncer, LogWriter};
 pub use marker::{MARKER_BYTES, decode_marker, encode_marker};
@@ -259,11 +261,11 @@ impl SegmentStore {
     }
 
     fn index(&self) -> RwLockReadGuard<'_, Index> {
-        self.index.read().unwrap_or_else(PoisonError::into_inner)
+        lock_shared(&self.index)
     }
 
     fn index_mut(&self) -> RwLockWriteGuard<'_, Index> {
-        self.index.write().unwrap_or_else(PoisonError::into_inner)
+        lock_exclusive(&self.index)
     }
 
     fn open_file(&self, id: FileId) -> io::Result<Arc<dyn File>> {
@@ -278,8 +280,4 @@ impl SegmentStore {
             tracing::warn!(%error, file = %id, "failed to delete a segment file");
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -6,9 +6,12 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use sprawl_core::broker::log::{Header, Record};
 use sprawl_core::ids::{EntryIndex, PartitionId};
+use sprawl_io::storage::segments::Key;
 use sprawl_io::storage::{Batch, Cell, MetadataWrite};
 
+use super::segments::{SegmentDisk, is_frame};
 use super::{CHECKPOINT_INDEX, DiskState, DurableState, SimDisk, WriteStage};
+use crate::env::volume::EntryDamage;
 
 /// The key of a log entry.
 type EntryKey = (PartitionId, EntryIndex);
@@ -60,6 +63,7 @@ impl DiskState {
 
     /// Makes a batch durable.
     pub(super) fn apply(&mut self, batch: &Batch) {
+        self.durable.frames += u64::from(is_frame(batch));
         for store in &batch.stores {
             if store.cut.is_some() || store.cut_after.is_some() {
                 self.recovered.remove(&store.partition);
@@ -86,8 +90,10 @@ impl DiskState {
                 self.durable.checkpoints.insert(store.partition, checkpoint.bytes.clone());
             }
             let replaces_log = store.cut_after == Some(EntryIndex(0));
-            self.durable.snapshots_installed +=
-                u64::from(replaces_log && store.checkpoint.is_some());
+            if replaces_log && store.checkpoint.is_some() {
+                self.durable.snapshots_installed += 1;
+                self.durable.corrupt.remove(&store.partition);
+            }
             if let Some(cut) = store.cut {
                 self.evict(store.partition, cut);
             }
@@ -100,6 +106,7 @@ impl DiskState {
             self.durable.lost_writes.retain(|(partition, _)| partition != erased);
             self.durable.accepted.remove(erased);
             self.durable.trimmed.remove(erased);
+            self.durable.corrupt.remove(erased);
         }
         for step in &batch.metadata {
             let plain = self.plain_step(step);
@@ -123,11 +130,15 @@ impl DiskState {
 impl SimDisk {
     /// Simulates the death of the process that has the disk open. A prefix of its unsynced batches
     /// survives, each batch atomically. After a process crash most survive, because the operating
-    /// system keeps writing; after a power failure few do.
+    /// system keeps writing; after a power failure few do. Under the segment store, the volume
+    /// decides what survives.
     pub(crate) fn crash(&self, power_lost: bool) {
         let mut state = self.lock();
         state.generation += 1;
         state.fail_next_sync = false;
+        if let Some(segments) = &mut state.segments {
+            return segments.end_process(power_lost);
+        }
         let mut kept = true;
         for batch in std::mem::take(&mut state.durable.unsynced) {
             kept &= state.rng.percent(if power_lost { 30 } else { 80 });
@@ -141,6 +152,7 @@ impl SimDisk {
     pub(crate) fn heal(&self) {
         let mut state = self.lock();
         (state.full, state.fail_next_sync, state.stalled_until) = (false, false, None);
+        state.segments.iter_mut().for_each(SegmentDisk::heal);
     }
 
     /// Corrupts the entry or checkpoint selected by `pick`, if `is_allowed` accepts its partition.
@@ -159,50 +171,16 @@ impl SimDisk {
             Some(at) => state.durable.checkpoints.keys().nth(at).copied(),
         };
         let of = of.filter(|of| is_allowed(*of))?;
-        let (state, bit) = (&mut *state, pick.rotate_left(17));
+        let bit = pick.rotate_left(17);
         state.recovered.remove(&of);
-        let DurableState {
-            log,
-            checkpoints: states,
-            trimmed: cut,
-            bad_sectors: bad,
-            lost_writes,
-            ..
-        } = &mut state.durable;
-        if at < entries {
-            let (&key, bytes) = log.iter().nth(at).expect("the index is in range");
-            let bytes = bytes.clone();
-            match kind {
-                Corruption::Bit => drop(log.insert(key, flip_bit(&bytes, bit))),
-                Corruption::Sector => drop(bad.insert(key)),
-                Corruption::Lost => {
-                    let (index, before) = (key.1, key.1.0.checked_sub(1)?);
-                    let neighbours = [EntryIndex(before), index.next()];
-                    let is_inside = neighbours.iter().all(|at| log.contains_key(&(of, *at)));
-                    is_inside.then(|| log.remove(&key))?;
-                    lost_writes.insert(key);
-                }
-                Corruption::Misdirected => drop(log.insert(key, misdirected_entry(log, key, bit)?)),
-            }
-            state.damage_log.mark_corrupt(of);
-            return Some(of);
+        match state.durable.log.keys().nth(at).copied() {
+            Some(key) => state.corrupt_entry(key, kind, bit)?,
+            None => state.corrupt_checkpoint(of, kind, bit)?,
         }
-        let checkpoint = states.get_mut(&of).expect("the index is in range");
-        match kind {
-            Corruption::Bit => *checkpoint = flip_bit(checkpoint, bit),
-            Corruption::Sector => drop(bad.insert((of, CHECKPOINT_INDEX))),
-            Corruption::Lost | Corruption::Misdirected => return None,
-        }
-        // A checkpoint can be rebuilt from an untrimmed log, so no data is lost. An unreadable one
-        // does count, because the node cannot tell whether the log was behind it.
-        if kind == Corruption::Sector || cut.contains(&of) {
-            state.damage_log.mark_corrupt(of);
-        }
+        state.durable.corrupt.insert(of);
         Some(of)
     }
-}
 
-impl SimDisk {
     /// Deletes a file.
     pub(crate) fn remove_file(&self, name: &str) {
         self.lock().durable.files.remove(name);
@@ -212,20 +190,84 @@ impl SimDisk {
     /// one. Returns a description of the target, or `None` if there is no metadata.
     pub(crate) fn corrupt_metadata(&self, pick: u64) -> Option<String> {
         let mut state = self.lock();
+        let store = state.recover_offline().ok()?;
         let DurableState { cells, changes, .. } = &mut state.durable;
         let bit = pick.rotate_left(17);
-        if let Some(snapshot) = cells.get_mut(&Cell::Snapshot).filter(|_| pick & 3 < 2) {
-            *snapshot = flip_bit(snapshot, bit);
-            return Some(format!("{:?}", Cell::Snapshot));
-        }
         let at = (pick >> 2) as usize % (cells.len() + changes.len()).max(1);
-        if let Some((cell, bytes)) = cells.iter_mut().nth(at) {
-            *bytes = flip_bit(bytes, bit);
-            return Some(format!("{cell:?}"));
+        let snapshot = cells.get_key_value(&Cell::Snapshot).filter(|_| pick & 3 < 2);
+        let (what, step) = match snapshot.or(cells.iter().nth(at)) {
+            Some((&cell, bytes)) => {
+                let flipped = flip_bit(bytes, bit);
+                cells.insert(cell, flipped.clone());
+                (format!("{cell:?}"), MetadataWrite::Cell(cell, flipped))
+            }
+            None => {
+                let (&index, bytes) = changes.iter_mut().nth(at - cells.len())?;
+                *bytes = flip_bit(bytes, bit);
+                (format!("entry {index}"), MetadataWrite::Entry(index, bytes.clone()))
+            }
+        };
+        // The store's checksums then cover the flipped bit, so only the node can detect it.
+        store.iter().for_each(|store| state.write_offline(store, step.clone()));
+        Some(what)
+    }
+}
+
+impl DiskState {
+    fn corrupt_entry(&mut self, key: EntryKey, kind: Corruption, bit: u64) -> Option<()> {
+        self.is_settled(key).then_some(())?;
+        let DurableState { log, bad_sectors, lost_writes, .. } = &mut self.durable;
+        let intact = log[&key].clone();
+        let damage = match kind {
+            Corruption::Bit => {
+                log.insert(key, flip_bit(&intact, bit));
+                EntryDamage::Replaced(&log[&key])
+            }
+            Corruption::Sector => {
+                bad_sectors.insert(key);
+                EntryDamage::Unreadable
+            }
+            Corruption::Lost => {
+                let neighbours = [EntryIndex(key.1.0.checked_sub(1)?), key.1.next()];
+                let is_inside = neighbours.iter().all(|at| log.contains_key(&(key.0, *at)));
+                is_inside.then(|| log.remove(&key))?;
+                lost_writes.insert(key);
+                EntryDamage::Zeroed
+            }
+            Corruption::Misdirected => {
+                log.insert(key, misdirected_entry(log, key, bit)?);
+                EntryDamage::Replaced(&log[&key])
+            }
+        };
+        self.segments.iter().for_each(|segments| segments.volume.damage_entry(&intact, damage));
+        self.damage_log.mark_corrupt(key.0);
+        Some(())
+    }
+
+    fn corrupt_checkpoint(&mut self, of: PartitionId, kind: Corruption, bit: u64) -> Option<()> {
+        let checkpoint = self.durable.checkpoints.get_mut(&of)?;
+        match (kind, &self.segments) {
+            (Corruption::Bit, segments) => {
+                let flipped = flip_bit(checkpoint, bit);
+                if let Some(SegmentDisk { volume, .. }) = segments {
+                    volume.damage_value(Key::Checkpoint(of), checkpoint, flipped.clone())?;
+                }
+                *checkpoint = flipped;
+            }
+            (Corruption::Sector, None) => {
+                self.durable.bad_sectors.insert((of, CHECKPOINT_INDEX));
+            }
+            // The segment store does not open with an unreadable table.
+            (Corruption::Sector, Some(_)) | (Corruption::Lost | Corruption::Misdirected, _) => {
+                return None;
+            }
         }
-        let (index, bytes) = changes.iter_mut().nth(at - cells.len())?;
-        *bytes = flip_bit(bytes, bit);
-        Some(format!("entry {index}"))
+        // A checkpoint can be rebuilt from an untrimmed log, so no data is lost. An unreadable one
+        // does count, because the node cannot tell whether the log was behind it.
+        if kind == Corruption::Sector || self.durable.trimmed.contains(&of) {
+            self.damage_log.mark_corrupt(of);
+        }
+        Some(())
     }
 }
 

@@ -3,12 +3,17 @@
 //!
 //! The disk outlives the processes that use it. Each process opens it again, and the pending
 //! operations of a dead process never complete.
+//!
+//! The disk keeps a model of its content, which the checkers read. Either that model also serves
+//! the node, or the production segment store does ([`segments`]).
 
 #[cfg(test)]
 mod contract;
 mod damage;
 mod encryption;
 mod faults;
+mod segments;
+mod storage;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -18,20 +23,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use sprawl_core::broker::log::{Record, Recovery, Replica, WriteBatch};
 use sprawl_core::error::ReadFailure;
-use sprawl_core::ids::{ChangeIndex, EntryIndex, Epoch, Offset, PartitionId};
+use sprawl_core::ids::{ChangeIndex, EntryIndex, Epoch, PartitionId};
 use sprawl_core::level::{BASE_LEVEL, Versioned as _};
-use sprawl_core::time::WallTime;
 use sprawl_io::data_dir::IDENTITY_FILE;
 use sprawl_io::encryption::{KEYS_FILE, ValueKey};
-use sprawl_io::storage::{
-    Batch, Cell, CommitError, Disk, Files, MetadataWrite, OpenError, Progress, ReadError,
-    ReadRange, Reclaim, Storage, Usage,
-};
+use sprawl_io::storage::{Batch, Cell, Files, MetadataWrite, ReadRange};
 
 pub(crate) use damage::DamageLog;
 use encryption::DiskEncryption;
 pub(crate) use faults::Corruption;
+use segments::SegmentDisk;
 
+use super::volume::{SimVolume, VolumeImage};
 use crate::invariants::{FeatureLevels, Findings, check_directory_format};
 use crate::plan::{DiskLatency, SimRng};
 
@@ -57,7 +60,19 @@ pub(crate) struct DurableState {
     changes: BTreeMap<ChangeIndex, Bytes>,
     cells: BTreeMap<Cell, Bytes>,
     /// Batches that the running process has written but not yet synced, in order.
+    /// Under the segment store, they stay here until a recovery shows which have survived.
     unsynced: VecDeque<Batch>,
+    /// The number of synced batches that were not empty. Each is one frame of the segment store.
+    frames: u64,
+    /// Partitions whose log or checkpoint a fault has corrupted since they were last replaced.
+    corrupt: BTreeSet<PartitionId>,
+}
+
+/// A copy of a data directory.
+#[derive(Clone, Default)]
+pub(crate) struct DiskImage {
+    durable: DurableState,
+    volume: Option<VolumeImage>,
 }
 
 /// A disk and its active faults, shared by the world and the process that has it open.
@@ -75,6 +90,8 @@ pub(crate) struct DiskState {
     observer: Option<MetadataObserver>,
     /// Set once a process with a root key has started on the disk.
     encryption: Option<DiskEncryption>,
+    /// Set if the production segment store serves the node.
+    segments: Option<SegmentDisk>,
     latency: DiskLatency,
     rng: SimRng,
     /// Identifies the process that has the disk open. Operations of earlier processes never
@@ -104,13 +121,6 @@ pub(crate) struct SimDisk {
     state: Arc<Mutex<DiskState>>,
 }
 
-/// The disk as opened by one process.
-#[derive(Clone)]
-pub(crate) struct SimStorage {
-    disk: SimDisk,
-    generation: u64,
-}
-
 impl SimDisk {
     pub(crate) fn new(latency: DiskLatency, rng: SimRng, findings: Findings) -> Self {
         let state = DiskState {
@@ -121,6 +131,7 @@ impl SimDisk {
             is_replicated: false,
             observer: None,
             encryption: None,
+            segments: None,
             latency,
             rng,
             generation: 0,
@@ -148,9 +159,15 @@ impl SimDisk {
     }
 
     /// Returns the synced contents, as a copy of the data directory would contain them.
-    pub(crate) fn image(&self) -> DurableState {
-        let durable = self.lock().durable.clone();
-        DurableState { unsynced: VecDeque::new(), ..durable }
+    /// A copy of segment files also holds what was written but not synced.
+    pub(crate) fn image(&self) -> DiskImage {
+        let state = self.lock();
+        let mut durable = state.durable.clone();
+        let volume = state.segments.as_ref().map(|segments| segments.volume.image());
+        if volume.is_none() {
+            durable.unsynced.clear();
+        }
+        DiskImage { durable, volume }
     }
 
     /// Returns the index of the last synced entry of a partition, or `None` if its log is empty.
@@ -213,9 +230,12 @@ impl SimDisk {
     }
 
     /// Replaces the contents with an image. The disk's process must be dead.
-    pub(crate) fn restore(&self, image: DurableState) {
+    pub(crate) fn restore(&self, image: DiskImage) {
         let mut state = self.lock();
-        state.durable = image;
+        state.durable = image.durable;
+        if let Some((segments, volume)) = state.segments.as_mut().zip(image.volume) {
+            segments.volume = SimVolume::from_image(&volume);
+        }
         state.recovered.clear();
         state.load_data_keys();
     }
@@ -255,196 +275,44 @@ impl DiskState {
         }
     }
 
+    /// Whether a batch fits. Space is reserved for deletions, metadata, and checkpoints that allow
+    /// entries to be trimmed.
+    fn has_room_for(&self, batch: &Batch) -> bool {
+        batch.stores.iter().all(WriteBatch::makes_room)
+            || !self.full && self.usage().is_none_or(|(used, capacity_bytes)| used < capacity_bytes)
+    }
+
+    /// Checks a batch, reports it to the checkers, and keeps it until it is synced.
+    fn accept(&mut self, batch: &Batch) {
+        let plain = self.check_and_decrypt(batch);
+        self.check_level(plain.level());
+        self.on_write(&plain);
+        self.durable.unsynced.push_back(batch.clone());
+    }
+
+    /// Makes the oldest unsynced batches durable.
+    fn on_synced(&mut self, batches: usize) {
+        for _ in 0..batches {
+            let batch =
+                self.durable.unsynced.pop_front().expect("the batch was written before the sync");
+            self.apply(&batch);
+        }
+    }
+
     /// Returns the used bytes and the capacity, if the capacity is limited.
     fn usage(&self) -> Option<(usize, usize)> {
         self.capacity.map(|capacity_bytes| (self.durable.log_bytes(), capacity_bytes))
     }
 }
 
-impl SimStorage {
-    /// Returns immediately if the calling process is alive, and hangs forever if it has been
-    /// killed.
-    async fn hang_if_dead(&self) {
-        if self.disk.lock().generation != self.generation {
-            std::future::pending::<()>().await;
-        }
+impl DiskImage {
+    /// Whether no node has used this data directory yet.
+    pub(crate) fn is_new(&self) -> bool {
+        !self.durable.files.contains_key(IDENTITY_FILE)
     }
-
-    async fn read_delay(&self) {
-        let us_max = self.disk.lock().latency.read_us_max;
-        self.disk.delay((20, us_max)).await;
-    }
-}
-
-impl Storage for SimStorage {
-    async fn write(&self, batch: &Batch) -> Result<(), CommitError> {
-        self.hang_if_dead().await;
-        let mut state = self.disk.lock();
-        // Space is reserved for deletions, metadata, and checkpoints that allow entries to be
-        // trimmed.
-        let frees_space = batch.stores.iter().all(WriteBatch::makes_room);
-        if !frees_space
-            && (state.full
-                || state.usage().is_some_and(|(used, capacity_bytes)| used >= capacity_bytes))
-        {
-            return Err(CommitError::NoSpace);
-        }
-        let plain = state.check_and_decrypt(batch);
-        state.check_level(plain.level());
-        state.on_write(&plain);
-        state.durable.unsynced.push_back(batch.clone());
-        Ok(())
-    }
-
-    async fn sync(&self) -> Result<(), CommitError> {
-        self.hang_if_dead().await;
-        let (written, latency) = {
-            let state = self.disk.lock();
-            (state.durable.unsynced.len(), (state.latency.sync_us_min, state.latency.sync_us_max))
-        };
-        self.disk.delay(latency).await;
-        self.hang_if_dead().await;
-        let mut state = self.disk.lock();
-        if std::mem::take(&mut state.fail_next_sync) {
-            return Err(CommitError::Failed("input/output error".to_owned()));
-        }
-        for _ in 0..written {
-            let batch =
-                state.durable.unsynced.pop_front().expect("the batch was written before the sync");
-            state.apply(&batch);
-        }
-        Ok(())
-    }
-
-    /// Does nothing: deleted data takes no space on this disk.
-    async fn reclaim(&self, _: Reclaim, _: Progress) {}
-
-    async fn read(&self, range: ReadRange) -> Result<Vec<Record>, ReadError> {
-        self.read_delay().await;
-        self.hang_if_dead().await;
-        let state = self.disk.lock();
-        Ok(state.durable.messages(range)?)
-    }
-
-    async fn seek(
-        &self,
-        partition: PartitionId,
-        at: WallTime,
-        first: EntryIndex,
-        below: EntryIndex,
-    ) -> Result<Option<Offset>, ReadError> {
-        self.read_delay().await;
-        self.hang_if_dead().await;
-        let state = self.disk.lock();
-        let (mut low, mut high, mut found) = (first.0, below.0, None);
-        while low < high {
-            let middle = low + (high - low) / 2;
-            let record = state.durable.entry(partition, EntryIndex(middle))?;
-            if record.header().time < at {
-                low = middle + 1;
-            } else {
-                high = middle;
-                found = Some(record.header().offset);
-            }
-        }
-        Ok(found)
-    }
-
-    async fn partitions(&self) -> Result<Vec<PartitionId>, ReadError> {
-        self.hang_if_dead().await;
-        let state = self.disk.lock();
-        let logs = state.durable.log.keys().map(|&(partition, _)| partition);
-        let others = state.durable.checkpoints.keys().chain(state.durable.accepted.keys()).copied();
-        let mut all: Vec<_> = logs.chain(others).collect();
-        all.sort();
-        all.dedup();
-        Ok(all)
-    }
-
-    async fn checkpoint(&self, partition: PartitionId) -> Result<Option<Bytes>, ReadError> {
-        self.read_delay().await;
-        self.hang_if_dead().await;
-        let durable = &self.disk.lock().durable;
-        durable.check_sector((partition, CHECKPOINT_INDEX))?;
-        Ok(durable.checkpoints.get(&partition).cloned())
-    }
-
-    async fn accepted(&self, partition: PartitionId) -> Result<Option<Epoch>, ReadError> {
-        self.read_delay().await;
-        self.hang_if_dead().await;
-        Ok(self.disk.lock().durable.accepted.get(&partition).copied())
-    }
-
-    async fn scan(
-        &self,
-        partition: PartitionId,
-        from: EntryIndex,
-        bytes_max: usize,
-    ) -> Result<Vec<(EntryIndex, Bytes)>, ReadError> {
-        self.read_delay().await;
-        self.hang_if_dead().await;
-        let state = self.disk.lock();
-        let (mut found, mut bytes) = (Vec::new(), 0);
-        let all = (partition, from)..=(partition, EntryIndex(u64::MAX));
-        for (&(_, index), record) in state.durable.log.range(all) {
-            let readable = state.durable.check_sector((partition, index));
-            if (bytes >= bytes_max || readable.is_err()) && !found.is_empty() {
-                break;
-            }
-            readable?;
-            bytes += record.len();
-            found.push((index, record.clone()));
-        }
-        Ok(found)
-    }
-
-    async fn changes(
-        &self,
-        from: ChangeIndex,
-        bytes_max: usize,
-    ) -> Result<Vec<(ChangeIndex, Bytes)>, ReadError> {
-        self.read_delay().await;
-        self.hang_if_dead().await;
-        let state = self.disk.lock();
-        let (mut found, mut bytes) = (Vec::new(), 0);
-        for (&index, change) in state.durable.changes.range(from..) {
-            if bytes >= bytes_max && !found.is_empty() {
-                break;
-            }
-            bytes += change.len();
-            found.push((index, change.clone()));
-        }
-        Ok(found)
-    }
-
-    async fn cell(&self, cell: Cell) -> Result<Option<Bytes>, ReadError> {
-        self.read_delay().await;
-        self.hang_if_dead().await;
-        Ok(self.disk.lock().durable.cells.get(&cell).cloned())
-    }
-
-    async fn usage(&self) -> Result<Usage, ReadError> {
-        self.hang_if_dead().await;
-        let state = self.disk.lock();
-        let (used, capacity) = match state.usage() {
-            _ if state.full => (100, 100),
-            Some((used, capacity_bytes)) => {
-                (used.min(capacity_bytes) as u64, capacity_bytes as u64)
-            }
-            None => (10, 100),
-        };
-        Ok(Usage { used, capacity })
-    }
-
-    async fn close(&self) {}
 }
 
 impl DurableState {
-    /// Whether no node has used this data directory yet.
-    pub(crate) fn is_new(&self) -> bool {
-        !self.files.contains_key(IDENTITY_FILE)
-    }
-
     fn log_bytes(&self) -> usize {
         self.log.values().map(Bytes::len).sum()
     }
@@ -544,20 +412,5 @@ impl Files for SimDisk {
     async fn holds_data(&self) -> io::Result<bool> {
         let durable = &self.lock().durable;
         Ok(!durable.changes.is_empty() || !durable.cells.is_empty())
-    }
-}
-
-impl Disk for SimDisk {
-    type Storage = SimStorage;
-    type Files = SimDisk;
-
-    fn files(&self) -> &SimDisk {
-        self
-    }
-
-    async fn open(&self) -> Result<SimStorage, OpenError> {
-        let mut state = self.lock();
-        state.generation += 1;
-        Ok(SimStorage { disk: self.clone(), generation: state.generation })
     }
 }

@@ -9,6 +9,7 @@ use sprawl_io::storage::segments::{File, FileSystem};
 
 use super::inode::Inode;
 use super::{Operation, SimVolume, VolumeFault, injected_error};
+use crate::env::threads::StorePoint;
 
 struct SimFile {
     volume: SimVolume,
@@ -17,11 +18,12 @@ struct SimFile {
 
 impl FileSystem for SimVolume {
     fn list(&self) -> io::Result<Vec<String>> {
-        self.lock().atomically(Operation::Read, |state| Ok(state.names.keys().cloned().collect()))
+        self.enter(StorePoint::Read)
+            .atomically(Operation::Read, |state| Ok(state.names.keys().cloned().collect()))
     }
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn File>> {
-        let inode = self.lock().atomically(Operation::Write, |state| {
+        let inode = self.enter(StorePoint::Write).atomically(Operation::Write, |state| {
             if let Some(&inode) = state.names.get(name) {
                 state.inodes[inode].truncate(0, &mut state.rng);
                 return Ok(inode);
@@ -39,14 +41,14 @@ impl FileSystem for SimVolume {
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn File>> {
-        let inode = self.lock().atomically(Operation::Read, |state| {
+        let inode = self.enter(StorePoint::Read).atomically(Operation::Read, |state| {
             state.names.get(name).copied().ok_or_else(|| ErrorKind::NotFound.into())
         })?;
         Ok(Arc::new(SimFile { volume: self.clone(), inode }))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.lock().atomically(Operation::Write, |state| {
+        self.enter(StorePoint::Remove).atomically(Operation::Write, |state| {
             state.names.remove(name).ok_or(ErrorKind::NotFound)?;
             state.unsynced_names.push((name.to_owned(), None));
             Ok(())
@@ -54,7 +56,7 @@ impl FileSystem for SimVolume {
     }
 
     fn sync_names(&self) -> io::Result<()> {
-        self.lock().atomically(Operation::Sync, |state| {
+        self.enter(StorePoint::Sync).atomically(Operation::Sync, |state| {
             state.durable_names.clone_from(&state.names);
             state.unsynced_names.clear();
             Ok(())
@@ -62,21 +64,15 @@ impl FileSystem for SimVolume {
     }
 
     fn space(&self) -> io::Result<Usage> {
-        self.lock().atomically(Operation::Read, |state| {
+        self.enter(StorePoint::Read).atomically(Operation::Read, |state| {
             Ok(Usage { used: state.used_bytes(), capacity: state.capacity })
         })
     }
 }
 
-impl File for SimFile {
-    fn read_at(&self, position: u64, length: usize) -> io::Result<Bytes> {
-        self.volume.lock().atomically(Operation::Read, |state| {
-            state.inodes[self.inode].read(position as usize, length)
-        })
-    }
-
-    fn write_at(&self, position: u64, bytes: &[u8]) -> io::Result<()> {
-        let mut state = self.volume.lock();
+impl SimFile {
+    fn write_part(&self, point: StorePoint, position: u64, bytes: &[u8]) -> io::Result<()> {
+        let mut state = self.volume.enter(point);
         let crashes = state.begin(Operation::Write)?.is_some();
         let length = state.inodes[self.inode].content().len() as u64;
         let wanted_end = position + bytes.len() as u64;
@@ -93,35 +89,57 @@ impl File for SimFile {
             return Err(injected_error());
         }
         if written < bytes.len() {
-            state.partial_writes += u64::from(written > 0);
+            state.partial_writes += u64::from(written > 0 || point == StorePoint::PartialWrite);
             return Err(ErrorKind::StorageFull.into());
         }
         Ok(())
     }
+}
+
+impl File for SimFile {
+    fn read_at(&self, position: u64, length: usize) -> io::Result<Bytes> {
+        self.volume.enter(StorePoint::Read).atomically(Operation::Read, |state| {
+            state.inodes[self.inode].read(position as usize, length)
+        })
+    }
+
+    /// A write of several sectors takes two steps, between which the process may be killed.
+    fn write_at(&self, position: u64, bytes: &[u8]) -> io::Result<()> {
+        let sector_bytes = self.volume.lock().sector_bytes as u64;
+        let middle = position + bytes.len() as u64 / 2;
+        let boundary = (middle + 1).next_multiple_of(sector_bytes);
+        let (first, rest) = bytes.split_at(bytes.len().min((boundary - position) as usize));
+        self.write_part(StorePoint::Write, position, first)?;
+        if rest.is_empty() {
+            Ok(())
+        } else {
+            self.write_part(StorePoint::PartialWrite, boundary, rest)
+        }
+    }
 
     fn length(&self) -> io::Result<u64> {
-        self.volume.lock().atomically(Operation::Read, |state| {
+        self.volume.enter(StorePoint::Read).atomically(Operation::Read, |state| {
             Ok(state.inodes[self.inode].content().len() as u64)
         })
     }
 
     /// Reserves nothing, like a copy-on-write file system, so a later write can still fail.
     fn allocate(&self, length: u64) -> io::Result<()> {
-        self.volume.lock().atomically(Operation::Write, |state| {
+        self.volume.enter(StorePoint::Write).atomically(Operation::Write, |state| {
             let available = state.inodes[self.inode].content().len() as u64 + state.free_bytes();
             if length > available { Err(ErrorKind::StorageFull.into()) } else { Ok(()) }
         })
     }
 
     fn truncate(&self, length: u64) -> io::Result<()> {
-        self.volume.lock().atomically(Operation::Write, |state| {
+        self.volume.enter(StorePoint::Write).atomically(Operation::Write, |state| {
             state.inodes[self.inode].truncate(length as usize, &mut state.rng);
             Ok(())
         })
     }
 
     fn sync(&self) -> io::Result<()> {
-        let mut guard = self.volume.lock();
+        let mut guard = self.volume.enter(StorePoint::Sync);
         let state = &mut *guard;
         let fault = state.begin(Operation::Sync)?;
         let inode = &mut state.inodes[self.inode];

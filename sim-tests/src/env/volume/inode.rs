@@ -19,7 +19,7 @@ pub(crate) enum Damage {
     Shortened(usize),
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Inode {
     sector_bytes: usize,
     /// The content that reads return.
@@ -29,7 +29,7 @@ pub(super) struct Inode {
     dirty: BTreeSet<usize>,
     /// The shortest length to which the file was truncated since the last sync.
     truncated_to: Option<usize>,
-    unreadable: Range<usize>,
+    unreadable: Vec<Range<usize>>,
 }
 
 impl Inode {
@@ -44,7 +44,7 @@ impl Inode {
     pub(super) fn read(&self, position: usize, length: usize) -> io::Result<Bytes> {
         let start = position.min(self.cache.len());
         let end = position.saturating_add(length).min(self.cache.len());
-        if start.max(self.unreadable.start) < end.min(self.unreadable.end) {
+        if self.unreadable.iter().any(|bad| start.max(bad.start) < end.min(bad.end)) {
             return Err(io::Error::other("the sector is unreadable"));
         }
         Ok(Bytes::copy_from_slice(&self.cache[start..end]))
@@ -113,14 +113,25 @@ impl Inode {
             }
             Damage::UnreadableSector(position) => {
                 let start = position - position % self.sector_bytes;
-                self.unreadable = start..start + self.sector_bytes;
-                self.unreadable.clone()
+                self.make_unreadable(start..start + self.sector_bytes);
+                start..start + self.sector_bytes
             }
             Damage::Shortened(length) => {
                 self.cache.truncate(length);
                 self.durable.truncate(length);
                 length..usize::MAX
             }
+        }
+    }
+
+    pub(super) fn make_unreadable(&mut self, positions: Range<usize>) {
+        self.unreadable.push(positions);
+    }
+
+    /// Replaces bytes in the cache and on the disk, within their lengths.
+    pub(super) fn overwrite(&mut self, position: usize, bytes: &[u8]) {
+        for content in [&mut self.cache, &mut self.durable] {
+            content.iter_mut().skip(position).zip(bytes).for_each(|(old, new)| *old = *new);
         }
     }
 

@@ -2,15 +2,16 @@
 //! index, and the logs of an earlier directory format.
 //!
 //! All three share one crash. The operation that it strikes may be partly done, and all later ones
-//! fail until the volume is restarted.
+//! fail until the volume is restarted. Other simulated threads may run before every operation.
 
 #[cfg(test)]
 mod contract;
+mod corruption;
 mod files;
 mod inode;
 mod table;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,11 +19,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use sprawl_core::broker::log::Record;
 use sprawl_core::ids::PartitionId;
-use sprawl_io::storage::segments::{Key, MARKER_BYTES};
+use sprawl_io::storage::segments::{FileId, Key, MARKER_BYTES, MARKER_FILE, decode_marker};
 
+pub(crate) use corruption::EntryDamage;
 pub(crate) use inode::Damage;
 use inode::Inode;
 
+use crate::env::threads::{StorePoint, pause};
 use crate::plan::SimRng;
 
 /// The capacity of a volume that is not meant to fill up.
@@ -55,6 +58,11 @@ enum Operation {
 #[derive(Clone)]
 pub(crate) struct SimVolume(Arc<Mutex<VolumeState>>);
 
+/// A copy of a volume, with its page cache.
+#[derive(Clone)]
+pub(crate) struct VolumeImage(Arc<VolumeState>);
+
+#[derive(Clone)]
 struct VolumeState {
     rng: SimRng,
     sector_bytes: usize,
@@ -65,7 +73,8 @@ struct VolumeState {
     durable_names: BTreeMap<String, usize>,
     /// The creations and deletions since the directory was last synced.
     unsynced_names: Vec<(String, Option<usize>)>,
-    table: BTreeMap<Key, Bytes>,
+    /// Shared with the open iterators, each of which reads a snapshot.
+    table: Arc<BTreeMap<Key, Bytes>>,
     /// The entries of the earlier format. `None` is an entry in a corrupt block.
     legacy: BTreeMap<(PartitionId, u64), Option<Bytes>>,
     /// The next fault, and the number of matching operations that it lets pass.
@@ -87,7 +96,7 @@ impl SimVolume {
             names: BTreeMap::new(),
             durable_names: BTreeMap::new(),
             unsynced_names: Vec::new(),
-            table: BTreeMap::new(),
+            table: Arc::default(),
             legacy: BTreeMap::new(),
             armed: None,
             struck: None,
@@ -141,6 +150,49 @@ impl SimVolume {
         }
     }
 
+    /// Returns a volume with the content of an image, and without faults.
+    pub(crate) fn from_image(image: &VolumeImage) -> Self {
+        Self::of_new_process(VolumeState::clone(&image.0))
+    }
+
+    pub(crate) fn image(&self) -> VolumeImage {
+        VolumeImage(Arc::new(self.lock().clone()))
+    }
+
+    /// Crashes the process, and moves the content to the returned volume. The old threads may go
+    /// on, because this volume fails all their operations.
+    pub(crate) fn detach(&self) -> Self {
+        let mut state = self.lock();
+        let inodes = std::mem::take(&mut state.inodes);
+        let next = VolumeState { inodes, ..state.clone() };
+        state.struck = Some(VolumeFault::Crash);
+        Self::of_new_process(next)
+    }
+
+    fn of_new_process(mut state: VolumeState) -> Self {
+        (state.armed, state.struck, state.capacity) = (None, None, AMPLE_BYTES);
+        // No handle is open, so a file without any name is gone.
+        let unsynced = state.unsynced_names.iter().filter_map(|(_, inode)| inode.as_ref());
+        let named: BTreeSet<usize> =
+            state.durable_names.values().chain(unsynced).copied().collect();
+        let unnamed = state.inodes.iter_mut().enumerate().filter(|(at, _)| !named.contains(at));
+        unnamed.for_each(|(_, inode)| *inode = Inode::default());
+        Self(Arc::new(Mutex::new(state)))
+    }
+
+    /// Returns the number of frames that the sync marker reports as durable.
+    pub(crate) fn synced_frames(&self) -> u64 {
+        let state = self.lock();
+        let marker = state.names.get(MARKER_FILE).map(|inode| state.inodes[*inode].content());
+        marker.and_then(decode_marker).unwrap_or(0)
+    }
+
+    /// Returns the name and length of the newest log file.
+    pub(crate) fn last_log_file(&self) -> Option<(String, usize)> {
+        let is_log = |name: &str| FileId::parse(name).is_some_and(|id| !id.is_packed());
+        self.lengths().into_iter().rfind(|(name, _)| is_log(name))
+    }
+
     /// Returns the name and length of each file, in the order of the names.
     pub(crate) fn lengths(&self) -> Vec<(String, usize)> {
         let state = self.lock();
@@ -179,6 +231,12 @@ impl SimVolume {
         self.lock().partial_writes
     }
 
+    /// Lets other threads run, and then locks the volume for an operation.
+    fn enter(&self, point: StorePoint) -> MutexGuard<'_, VolumeState> {
+        pause(point);
+        self.lock()
+    }
+
     fn lock(&self) -> MutexGuard<'_, VolumeState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -194,6 +252,9 @@ impl VolumeState {
     }
 
     fn free_bytes(&self) -> u64 {
+        if self.capacity == AMPLE_BYTES {
+            return AMPLE_BYTES;
+        }
         self.capacity.saturating_sub(self.used_bytes())
     }
 

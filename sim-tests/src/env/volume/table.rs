@@ -1,7 +1,8 @@
 //! The database of the simulated volume: the table of the index, and the logs of an earlier format.
 
 use std::io::{self, ErrorKind};
-use std::ops::RangeInclusive;
+use std::ops::{Bound, RangeInclusive};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use sprawl_core::ids::{EntryIndex, PartitionId};
@@ -9,6 +10,7 @@ use sprawl_io::storage::CommitError;
 use sprawl_io::storage::segments::{Changes, Entries, Key, LegacyLog, Table, TableError};
 
 use super::{Operation, SimVolume};
+use crate::env::threads::StorePoint;
 
 /// The free space below which half of the commits fail.
 const COMMIT_BYTES: u64 = 1_024;
@@ -22,32 +24,38 @@ impl SimVolume {
 
 impl Table for SimVolume {
     fn get(&self, key: Key) -> Result<Option<Bytes>, TableError> {
-        let mut state = self.lock();
+        let mut state = self.enter(StorePoint::Read);
         state
             .atomically(Operation::Read, |state| Ok(state.table.get(&key).cloned()))
             .map_err(failed)
     }
 
     fn range(&self, keys: RangeInclusive<Key>) -> Entries<'_> {
-        let found: io::Result<Vec<(Key, Bytes)>> =
-            self.lock().atomically(Operation::Read, |state| {
-                Ok(state.table.range(keys).map(|(key, value)| (*key, value.clone())).collect())
-            });
-        match found {
-            Ok(entries) => Box::new(entries.into_iter().map(Ok)),
-            Err(error) => Box::new(std::iter::once(Err(failed(error)))),
-        }
+        let snapshot = self
+            .enter(StorePoint::Read)
+            .atomically(Operation::Read, |state| Ok(state.table.clone()));
+        let table = match snapshot {
+            Ok(table) => table,
+            Err(error) => return Box::new(std::iter::once(Err(failed(error)))),
+        };
+        let (mut start, end) = (Bound::Included(*keys.start()), Bound::Included(*keys.end()));
+        Box::new(std::iter::from_fn(move || {
+            let (key, value) = table.range((start, end)).next()?;
+            start = Bound::Excluded(*key);
+            Some(Ok((*key, value.clone())))
+        }))
     }
 
     fn commit(&self, changes: &Changes) -> Result<(), CommitError> {
-        let result = self.lock().atomically(Operation::Commit, |state| {
+        let result = self.enter(StorePoint::Commit).atomically(Operation::Commit, |state| {
             let is_full = state.free_bytes() < COMMIT_BYTES && state.rng.percent(50);
             // A commit that reports an error may still have taken effect.
             if !is_full || state.rng.percent(25) {
+                let table = Arc::make_mut(&mut state.table);
                 for (key, value) in changes {
                     match value {
-                        Some(value) => state.table.insert(*key, value.clone()),
-                        None => state.table.remove(key),
+                        Some(value) => table.insert(*key, value.clone()),
+                        None => table.remove(key),
                     };
                 }
             }

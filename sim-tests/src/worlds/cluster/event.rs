@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::coverage::Phase;
 use crate::env::disk::Corruption;
+use crate::env::threads::StorePoint;
 use crate::plan::{FaultClass, SimRng};
 
 /// A fault or a membership change. A `node` field is a random number, taken modulo the number of
@@ -29,6 +30,16 @@ pub(crate) enum Event {
     /// The machine that enters a given protocol phase loses power, after skipping a number of
     /// occurrences.
     PowerIn { phase: Phase, passes: u64, down_ms: u64 },
+    /// A process is killed, or with `power` its machine loses power, when a thread of its segment
+    /// store reaches a point. With `again`, that also happens during the following recovery.
+    CrashInStore {
+        node: u64,
+        point: StorePoint,
+        passes: u64,
+        power: bool,
+        again: bool,
+        down_ms: u64,
+    },
     /// All machines lose power repeatedly.
     PowerAgain { times: u64, each_ms: u64 },
     /// Some processes pause, another machine loses power, and the paused ones resume with stale
@@ -124,6 +135,8 @@ impl Event {
             Event::PowerAll { .. } => "power failure of all",
             Event::PowerAnswered { .. } => "power failure at an answer",
             Event::PowerAt { .. } => "power failure at a write",
+            Event::CrashInStore { power: true, .. } => "power failure at a write",
+            Event::CrashInStore { power: false, .. } => "crash",
             Event::PowerIn { .. } => "power failure in a phase",
             Event::PowerAgain { .. } => "power failure of all, again and again",
             Event::PowerMeanwhile { .. } => "power failure while others stand still",
@@ -181,7 +194,7 @@ impl Event {
     }
 }
 
-fn selector(rng: &mut SimRng) -> u64 {
+pub(super) fn selector(rng: &mut SimRng) -> u64 {
     rng.range(0, 1 << 32)
 }
 

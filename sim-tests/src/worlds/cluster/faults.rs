@@ -35,7 +35,10 @@ impl World {
         self.observer.log_world(&format!("{what:?}"));
         if self.try_inject(what).is_some() {
             // A triggered fault is counted when its trigger fires.
-            let is_triggered = matches!(what, Event::PowerAt { .. } | Event::PowerIn { .. });
+            let is_triggered = matches!(
+                what,
+                Event::PowerAt { .. } | Event::PowerIn { .. } | Event::CrashInStore { .. }
+            );
             *self.outcome.faults.entry(what.class()).or_insert(0) += u64::from(!is_triggered);
             // A deferred fault records its coverage when it takes effect.
             if !is_triggered && !matches!(what, Event::PowerAnswered { .. }) {
@@ -72,6 +75,7 @@ impl World {
                 let fired = self.observer.arm_phase(phase, passes);
                 self.power_off_on_trigger(what, fired, ms(down_ms));
             }
+            Event::CrashInStore { .. } => self.crash_in_store(what)?,
             Event::PowerAgain { times, each_ms } => self.power_cycle_all(times, ms(each_ms)),
             Event::PowerMeanwhile { draw, node, for_ms } => {
                 self.power_off_during_pause(draw, &self.pick(node)?, ms(for_ms));

@@ -29,6 +29,7 @@ mod replicas;
 mod secure_process;
 mod security;
 mod security_plan;
+mod segments;
 mod short;
 mod small_limits;
 mod streams;

@@ -16,7 +16,7 @@ use super::streams_plan::StreamsPlan;
 use super::subscribers::ClusterSubscriber;
 use super::workload::Workload;
 use super::{subscribers, workload};
-use crate::plan::{DiskLatency, ObjectStorePlan, ShrinkableParts, SimRng, schedule};
+use crate::plan::{DiskLatency, ObjectStorePlan, SegmentsPlan, ShrinkableParts, SimRng, schedule};
 
 /// The plan format version. Plans of other versions are rejected.
 const VERSION: u32 = 12;
@@ -85,6 +85,9 @@ pub(crate) struct ClusterPlan {
     pub(crate) adaptive: bool,
     pub(crate) link: LinkPlan,
     pub(crate) disk: DiskLatency,
+    /// Set if nodes run the production segment store instead of the model disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) segments: Option<SegmentsPlan>,
     /// The object store, if the cluster has one.
     #[serde(default)]
     pub(crate) bucket: Option<ObjectStorePlan>,
@@ -190,6 +193,7 @@ impl ClusterPlan {
             adaptive: false,
             link: link(&mut SimRng::new(seed, RngStream::Net as u64), calm),
             disk: disk_latency(&mut SimRng::new(seed, RngStream::Disk as u64)),
+            segments: None,
             bucket: {
                 let mut rng = SimRng::new(seed, RngStream::Bucket as u64);
                 ObjectStorePlan::sample(&mut rng, calm, CHAOS_MS, KEEP_MS_MAX)
@@ -349,6 +353,7 @@ impl ClusterPlan {
 
     /// Checks that this build can run the plan.
     pub(crate) fn validate(&self) -> Result<(), String> {
+        self.segments.map_or(Ok(()), SegmentsPlan::validate)?;
         match self.version {
             VERSION if self.starts_ms.is_empty() => {
                 Err("starts_ms must list at least one node".to_owned())

@@ -120,7 +120,8 @@ impl World {
     ) -> Outcome {
         let started_at = tokio::time::Instant::now();
         let rng = SimRng::new(plan.seed, RngStream::Disk as u64);
-        let disk = SimDisk::new(plan.disk.clone(), rng, findings.clone());
+        let disk =
+            SimDisk::new(plan.disk.clone(), rng, findings.clone()).with_segments(plan.segments);
         let rng = SimRng::new(plan.seed, RngStream::Node as u64);
         let link = net::LinkConfig::reliable(LATENCY_US);
         let net = SimNetwork::new(link, SimRng::new(plan.seed, RngStream::Net as u64));

@@ -1,6 +1,7 @@
 //! Passes of the cleaner, and the check that they free all space.
 
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use sprawl_core::broker::log::Record;
 use sprawl_core::ids::PartitionId;
@@ -12,33 +13,37 @@ use super::{StorageEvent, World};
 use crate::env::volume::LENGTH_BYTES;
 
 /// The observer's record of the cleaner's current round.
-#[derive(Default)]
 struct Round {
     /// The number of files that earlier rounds have cleaned.
     done: usize,
     /// The packed file that is being written.
     file: Option<String>,
-    /// The entries that were deleted meanwhile.
+    /// The entries that were deleted while rows were copied.
     deleted: Vec<(PartitionId, Record)>,
+    /// The content when the observer was last called.
+    model: Arc<Model>,
 }
 
 impl World {
-    /// Runs a pass of a random scope, with concurrent work after some of the copied rows.
+    /// Runs a pass of a random scope.
     pub(super) fn clean(&self, store: &SegmentStore) {
         let scope = self.pick(&[Reclaim::Much, Reclaim::Much, Reclaim::Deleted, Reclaim::All]);
         self.count(StorageEvent::CleanerPass);
         self.log(|| format!("scope: {scope:?}"));
-        let mut round = Round::default();
-        let result = store.clean(scope, &mut |progress| self.observe(store, &mut round, progress));
+        let mut round = Round { done: 0, file: None, deleted: Vec::new(), model: self.model() };
+        let result = store.clean(scope, &mut |progress| self.observe(&mut round, progress));
         self.on_background_result(result);
+        self.state().is_comparison_due = true;
+    }
+
+    pub(super) fn compare_after_cleaning(&self, store: &SegmentStore) {
         if let Err(detail) = self.compare_all(store) {
             self.findings.violated("StoreMatchesModel", format!("after cleaning: {detail}"));
         }
     }
 
-    /// Reclaims all space on a healthy disk, and checks the remaining files.
+    /// Reclaims all space on a healthy disk, and checks the remaining files. No thread may run.
     pub(super) fn reclaim_all(&self, store: &SegmentStore) {
-        let concurrent = self.state().concurrent.clone();
         self.heal();
         self.count(StorageEvent::FullReclaim);
         let result = store.clean(Reclaim::All, &mut |_| ControlFlow::Continue(()));
@@ -49,42 +54,27 @@ impl World {
         } else if let Err(detail) = self.check_files(store) {
             self.findings.violated("ReclaimFreesSpace", detail);
         }
-        self.state().concurrent = concurrent;
     }
 
-    fn observe(
-        &self,
-        store: &SegmentStore,
-        round: &mut Round,
-        progress: CleanerProgress,
-    ) -> ControlFlow<()> {
-        let is_copying = progress.done == round.done;
-        if !is_copying {
-            self.on_round_finished(std::mem::take(round));
+    fn observe(&self, round: &mut Round, progress: CleanerProgress) -> ControlFlow<()> {
+        let before = std::mem::replace(&mut round.model, self.model());
+        if progress.done != round.done {
+            self.on_round_finished(round);
             round.done = progress.done;
-        }
-        if !self.is_stopped() && self.percent(20) {
-            self.count(StorageEvent::WorkDuringCleaning);
-            let before = self.model();
-            if self.percent(20) {
-                self.flush(store);
-            } else {
-                self.work_concurrently(store);
-            }
-            if is_copying {
-                let mut names = self.volume.lengths().into_iter().map(|(name, _)| name);
-                round.file = names.rfind(|name| FileId::parse(name).is_some_and(FileId::is_packed));
-                round.deleted.extend(deleted_entries(before, &self.model()));
-            }
+        } else if !Arc::ptr_eq(&before, &round.model) {
+            let mut names = self.volume.lengths().into_iter().map(|(name, _)| name);
+            round.file = names.rfind(|name| FileId::parse(name).is_some_and(FileId::is_packed));
+            round.deleted.extend(deleted_entries(&before, &round.model));
         }
         if self.percent(2) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 
     /// Counts the round if it has copied an entry that was deleted before the copy was installed.
-    fn on_round_finished(&self, round: Round) {
-        let Some(file) = round.file.filter(|_| !round.deleted.is_empty()) else { return };
+    fn on_round_finished(&self, round: &mut Round) {
+        let deleted = std::mem::take(&mut round.deleted);
+        let Some(file) = round.file.take().filter(|_| !deleted.is_empty()) else { return };
         let mut copies = self.volume.entries_in(&file, &PARTITIONS).into_iter();
-        if copies.any(|copy| round.deleted.contains(&(copy.partition, copy.record))) {
+        if copies.any(|copy| deleted.contains(&(copy.partition, copy.record))) {
             self.count(StorageEvent::ChangedRowSkipped);
         }
     }
@@ -93,7 +83,7 @@ impl World {
         let (model, stats) = (self.model(), store.stats());
         let mut files = self.volume.lengths();
         // The active log file is empty, and unknown to the index, if its first write was rejected.
-        let empty_log = self.last_log_file().filter(|(_, length)| *length == 0);
+        let empty_log = self.volume.last_log_file().filter(|(_, length)| *length == 0);
         files.retain(|file| file.0 != MARKER_FILE && Some(file) != empty_log.as_ref());
         for (name, _) in &files {
             let entries = self.volume.entries_in(name, &PARTITIONS);
@@ -115,11 +105,11 @@ impl World {
     }
 }
 
-fn deleted_entries(before: Model, after: &Model) -> Vec<(PartitionId, Record)> {
+fn deleted_entries(before: &Model, after: &Model) -> Vec<(PartitionId, Record)> {
     let mut deleted = Vec::new();
-    for (partition, log) in before.partitions {
-        let records = log.entries.into_values().filter(|record| !after.holds(partition, record));
-        deleted.extend(records.map(|record| (partition, record)));
+    for (&partition, log) in &before.partitions {
+        let records = log.entries.values().filter(|record| !after.holds(partition, record));
+        deleted.extend(records.map(|record| (partition, record.clone())));
     }
     deleted
 }

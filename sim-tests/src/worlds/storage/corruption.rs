@@ -68,7 +68,8 @@ impl World {
         let mut files = self.volume.lengths();
         files.retain(|(_, length)| *length > 0);
         let any = files.swap_remove(self.range(0, files.len() as u64 - 1) as usize);
-        let last = self.last_log_file().filter(|(_, length)| *length > 0 && self.percent(40));
+        let last =
+            self.volume.last_log_file().filter(|(_, length)| *length > 0 && self.percent(40));
         let (name, length) = last.unwrap_or(any);
         let stored = self.volume.entries_in(&name, &PARTITIONS);
         let position = self.range(0, length as u64 - 1) as usize;

@@ -1,10 +1,11 @@
 //! The storage world: the production segment store on a simulated volume, compared with a model.
 //!
-//! It uses no runtime and no threads. The work of production's other threads runs wherever the
-//! store allows it: inside a commit of the table, and inside the cleaner's observer. A run ends at
-//! its first violation, because the model no longer describes the store after that.
+//! It uses no runtime. Production's threads are simulated ones, which may switch before every lock
+//! and every operation of the volume. A run ends at its first violation, because the model no
+//! longer describes the store after that.
 
 mod cleaning;
+mod concurrency;
 mod corruption;
 mod events;
 mod migration;
@@ -15,10 +16,11 @@ mod steps;
 mod workload;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use sprawl_io::storage::segments::{SegmentOptions, SegmentStore};
+use sprawl_io::storage::segments::SegmentOptions;
 
+use concurrency::Process;
 pub(crate) use events::{EVENTS, StorageEvent};
 use model::{History, Model};
 use workload::Workload;
@@ -44,13 +46,11 @@ pub(crate) fn run(seed: u64, is_logged: bool) -> Outcome {
 }
 
 struct World {
-    /// The handle by which the store's table calls back.
-    this: Weak<World>,
     volume: SimVolume,
     options: SegmentOptions,
     findings: Findings,
     is_logged: bool,
-    /// Never locked during a flush or a pass of the cleaner, because those call back.
+    /// Never locked during a call of the store, in which other threads may run.
     state: Mutex<WorldState>,
 }
 
@@ -58,8 +58,8 @@ struct WorldState {
     rng: SimRng,
     workload: Workload,
     history: History,
-    /// The store that concurrent work uses. There is none during recovery and migration.
-    concurrent: Weak<SegmentStore>,
+    /// Whether a pass of the cleaner has ended since all content was last compared.
+    is_comparison_due: bool,
     /// Whether the store has reported a failure, after which a node exits.
     has_failed: bool,
     counts: BTreeMap<StorageEvent, u64>,
@@ -80,13 +80,12 @@ impl World {
         let state = WorldState {
             rng,
             workload: Workload::new(SimRng::new(seed, 1), has_large_entries),
-            history: History::default(),
-            concurrent: Weak::new(),
+            history: History::new(Model::default()),
+            is_comparison_due: false,
             has_failed: false,
             counts: BTreeMap::new(),
         };
-        Arc::new_cyclic(|this| Self {
-            this: this.clone(),
+        Arc::new(Self {
             volume: SimVolume::new(sector_bytes, SimRng::new(seed, 2)),
             options,
             findings: Findings::default(),
@@ -95,25 +94,33 @@ impl World {
         })
     }
 
-    fn run(&self) {
+    fn run(self: &Arc<Self>) {
         if self.percent(25)
             && let Err(detail) = self.migrate()
         {
             return self.findings.violated("MigrationKeepsEntries", detail);
         }
         let Some(mut store) = self.restart() else { return };
+        let mut process = Process::new(self);
         for _ in 0..self.range(40, 200) {
-            self.step(&store);
+            self.step(&mut process, &store);
             if self.has_violation() {
                 return;
             }
             if self.is_stopped() || self.percent(2) {
+                process.kill();
                 drop(store);
                 let Some(recovered) = self.restart() else { return };
                 store = recovered;
             }
         }
-        if self.percent(50) {
+        self.heal();
+        process.join();
+        if self.is_stopped() {
+            let Some(recovered) = self.restart() else { return };
+            store = recovered;
+        }
+        if self.percent(50) && !self.has_violation() {
             self.reclaim_all(&store);
         }
         if !self.has_violation()
@@ -127,8 +134,8 @@ impl World {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns a copy of the expected content.
-    fn model(&self) -> Model {
+    /// Returns the expected content, without a batch that is being written.
+    fn model(&self) -> Arc<Model> {
         self.state().history.current().clone()
     }
 
@@ -164,11 +171,10 @@ impl World {
         self.volume.has_crashed() || self.state().has_failed
     }
 
-    /// Ends the faults and the concurrent work.
+    /// Ends the faults.
     fn heal(&self) {
         self.volume.disarm();
         self.volume.set_free_bytes(None);
-        self.state().concurrent = Weak::new();
     }
 }
 

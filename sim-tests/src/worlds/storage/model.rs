@@ -1,6 +1,7 @@
 //! The expected content of the store, and the contents that a crash may leave.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use sprawl_core::broker::log::{Record, WriteBatch};
@@ -89,6 +90,11 @@ impl PartitionModel {
         }
     }
 
+    /// The index of the first entry. An empty log starts after all indexes.
+    pub(super) fn start(&self) -> u64 {
+        self.entries.keys().next().copied().unwrap_or(u64::MAX)
+    }
+
     /// The start and exclusive end of each range of consecutive indexes. A log has two while it is
     /// being backfilled.
     pub(super) fn ranges(&self) -> Vec<(u64, u64)> {
@@ -114,53 +120,65 @@ impl PartitionModel {
     }
 }
 
-/// The content that is known to be durable, and the batches since then.
-#[derive(Default)]
+/// The content after each batch since the last recovery. A version is a position in that list.
 pub(super) struct History {
-    synced: Model,
-    unsynced: Vec<Batch>,
-    current: Model,
+    /// The last may be that of a batch which is being written.
+    versions: Vec<Arc<Model>>,
+    /// The version after the last write that has returned.
+    current: usize,
+    /// The latest version that is known to be durable.
+    synced: usize,
 }
 
 impl History {
     /// Starts from content that is durable.
     pub(super) fn new(model: Model) -> Self {
-        Self { synced: model.clone(), unsynced: Vec::new(), current: model }
+        Self { versions: vec![Arc::new(model)], current: 0, synced: 0 }
     }
 
-    pub(super) fn current(&self) -> &Model {
-        &self.current
+    pub(super) fn current(&self) -> &Arc<Model> {
+        &self.versions[self.current]
     }
 
-    pub(super) fn on_written(&mut self, batch: Batch) {
-        self.current.apply(&batch);
-        self.unsynced.push(batch);
+    pub(super) fn version(&self) -> usize {
+        self.current
     }
 
-    pub(super) fn on_synced(&mut self) {
-        for batch in self.unsynced.drain(..) {
-            self.synced.apply(&batch);
-        }
+    /// Returns the contents that a read may see which began at version `first`.
+    pub(super) fn versions_from(&self, first: usize) -> Vec<Arc<Model>> {
+        self.versions[first..].to_vec()
+    }
+
+    pub(super) fn begin_write(&mut self, batch: &Batch) {
+        let mut next = Model::clone(self.current());
+        next.apply(batch);
+        self.versions.push(Arc::new(next));
+    }
+
+    pub(super) fn on_written(&mut self) {
+        self.current += 1;
+    }
+
+    pub(super) fn on_rejected(&mut self) {
+        self.versions.pop();
+    }
+
+    pub(super) fn on_synced(&mut self, version: usize) {
+        self.synced = version;
     }
 
     /// Continues from what a recovery has found, which must be the result of a prefix of the
     /// unsynced batches. Returns whether any were lost.
     pub(super) fn on_recovered(&mut self, found: Model) -> Result<bool, String> {
-        let mut candidate = self.synced.clone();
-        let mut is_prefix = candidate == found;
-        for batch in &self.unsynced {
-            candidate.apply(batch);
-            is_prefix |= candidate == found;
-        }
-        if !is_prefix {
-            let detail = self.synced.compare(&found).err().unwrap_or_default();
+        if !self.versions[self.synced..].iter().any(|version| **version == found) {
+            let detail = self.versions[self.synced].compare(&found).err().unwrap_or_default();
             return Err(format!(
                 "no prefix of the {} unsynced batches gives the recovered content; compared with \
                  the last sync: {detail}",
-                self.unsynced.len()
+                self.current - self.synced
             ));
         }
-        let has_lost = self.current != found;
+        let has_lost = **self.current() != found;
         *self = Self::new(found);
         Ok(has_lost)
     }
@@ -177,11 +195,12 @@ mod tests {
             Batch { metadata: vec![write], ..Batch::default() }
         };
         let recover = |kept: &[usize]| {
-            let (mut history, mut found) = (History::default(), Model::default());
-            history.on_written(batch(0));
-            history.on_synced();
-            history.on_written(batch(1));
-            history.on_written(batch(2));
+            let (mut history, mut found) = (History::new(Model::default()), Model::default());
+            for number in 0..3 {
+                history.begin_write(&batch(number));
+                history.on_written();
+            }
+            history.on_synced(1);
             kept.iter().for_each(|number| found.apply(&batch(*number)));
             history.on_recovered(found).ok()
         };

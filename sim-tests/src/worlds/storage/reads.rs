@@ -1,7 +1,10 @@
 //! Compares the results of the store's reads with the model.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
 
+use bytes::Bytes;
 use sprawl_core::broker::log::Record;
 use sprawl_core::ids::{ChangeIndex, EntryIndex, Offset, PartitionId};
 use sprawl_core::time::WallTime;
@@ -12,6 +15,7 @@ use super::model::{CELLS, Model, PARTITIONS, PartitionModel};
 use crate::plan::SimRng;
 
 const BYTE_LIMITS: [usize; 5] = [0, 150, 400, 2_000, usize::MAX];
+const DIFFERS: &str = "the result differs from the model";
 
 /// Entries, by partition and index.
 pub(super) type EntrySet = BTreeSet<(PartitionId, u64)>;
@@ -73,27 +77,35 @@ fn read_entries(
     }
 }
 
-/// Checks one `changes`, `scan`, `read` and `seek`, each with random bounds.
+/// Returns the contents since a check began, the first of which was current then.
+type Versions<'a> = &'a dyn Fn() -> Vec<Arc<Model>>;
+
+/// Checks one `changes`, `scan`, `read` and `seek`, each with random bounds. Writes may run
+/// meanwhile.
 pub(super) fn check_sample(
     store: &SegmentStore,
-    model: &Model,
+    versions: Versions<'_>,
     rng: &mut SimRng,
 ) -> Result<(), String> {
+    let model = versions().swap_remove(0);
     let end = model.changes.last_key_value().map_or(1, |(last, _)| last + 1);
     let (from, bytes_max) = (rng.range(0, end), rng.pick(&BYTE_LIMITS));
-    let changes = model.changes.range(from..).map(|(at, bytes)| (ChangeIndex(*at), bytes.clone()));
-    let expected = within(changes, bytes_max, |(_, bytes)| bytes.len());
-    agree(store.changes(ChangeIndex(from), bytes_max), &expected)
+    let expected = |model: &Arc<Model>| {
+        let changes = model.changes.range(from..).map(|(at, one)| (ChangeIndex(*at), one.clone()));
+        within(changes, bytes_max, |(_, bytes)| bytes.len())
+    };
+    let found = store.changes(ChangeIndex(from), bytes_max);
+    agree(found, versions().iter().map(expected))
         .map_err(|detail| format!("changes from {from}, {bytes_max} bytes: {detail}"))?;
 
     let partition = rng.pick(&PARTITIONS);
     let log = model.partitions.get(&partition).filter(|log| !log.entries.is_empty());
     let Some(log) = log else { return Ok(()) };
+    let logs = || LogVersions::of(partition, &versions());
     let (start, end) = rng.pick(&log.ranges());
     let from = rng.range(start - 1, end);
-    let entries = log.entries.range(from..).map(|(at, one)| (EntryIndex(*at), one.bytes().clone()));
-    let expected = within(entries, bytes_max, |(_, bytes)| bytes.len());
-    agree(store.scan(partition, EntryIndex(from), bytes_max), &expected).map_err(|detail| {
+    let found = store.scan(partition, EntryIndex(from), bytes_max);
+    logs().check_scan(from, bytes_max, found).map_err(|detail| {
         format!("scan of {partition} from {from}, {bytes_max} bytes: {detail}")
     })?;
 
@@ -104,14 +116,119 @@ pub(super) fn check_sample(
     let from = Offset(rng.range(oldest.offset.0.saturating_sub(2), newest.offset.0 + 2));
     let count_max = rng.pick(&[1, 2, 5, usize::MAX]);
     let range = ReadRange { partition, from, first, below, count_max, bytes_max };
-    agree(store.read(range), &expected_read(log, range))
-        .map_err(|detail| format!("{range:?}: {detail}"))?;
+    let found = store.read(range);
+    logs().check_read(range, found).map_err(|detail| format!("{range:?}: {detail}"))?;
 
     let at = WallTime(rng.range(oldest.time.0.saturating_sub(1), newest.time.0 + 1));
-    let mut headers = log.entries.range(first.0..below.0).map(|(_, record)| record.header());
-    let expected = headers.find(|header| header.time >= at).map(|header| header.offset);
-    agree(store.seek(partition, at, first, below), &expected)
+    let found = store.seek(partition, at, first, below);
+    logs()
+        .check_seek(at, first.0..below.0, found)
         .map_err(|detail| format!("seek of {at:?} in {partition}, {first}..{below}: {detail}"))
+}
+
+/// The contents of one log during a read, which may see parts of several.
+struct LogVersions(Vec<PartitionModel>);
+
+impl LogVersions {
+    fn of(partition: PartitionId, versions: &[Arc<Model>]) -> Self {
+        let log =
+            |model: &Arc<Model>| model.partitions.get(&partition).cloned().unwrap_or_default();
+        let mut logs: Vec<_> = versions.iter().map(log).collect();
+        logs.dedup();
+        Self(logs)
+    }
+
+    /// Whether trims were the only changes to these entries. A node uses the result of a read only
+    /// then, because committed entries are never replaced.
+    fn is_only_trimmed(&self, indexes: &Range<u64>) -> bool {
+        self.0.windows(2).all(|pair| {
+            let start = pair[1].start().clamp(indexes.start, indexes.end);
+            let kept = pair[0].entries.range(start..indexes.end);
+            kept.eq(pair[1].entries.range(indexes.clone()))
+        })
+    }
+
+    /// A scan returns only stored entries. It may stop early at a gap, or if the log has changed.
+    fn check_scan(
+        &self,
+        from: u64,
+        bytes_max: usize,
+        found: Result<Vec<(EntryIndex, Bytes)>, ReadError>,
+    ) -> Result<(), String> {
+        let found = found.map_err(|error| error.to_string())?;
+        let expected = |log: &PartitionModel| {
+            let entries = log.entries.range(from..);
+            let entries = entries.map(|(at, one)| (EntryIndex(*at), one.bytes().clone()));
+            within(entries, bytes_max, |(_, bytes)| bytes.len())
+        };
+        if let [log] = &self.0[..] {
+            let mut expected = expected(log);
+            let next = found.last().zip(expected.get(found.len()));
+            if next.is_some_and(|((last, _), (next, _))| last.next() != *next) {
+                expected.truncate(found.len());
+            }
+            return agree(Ok(found), [expected]);
+        }
+        let holds = |log: &PartitionModel, (index, bytes): &(EntryIndex, Bytes)| {
+            log.entries.get(&index.0).is_some_and(|record| record.bytes() == bytes)
+        };
+        // Whether a version had `entry` as the first one from `from` on.
+        let is_next = |from: u64, entry: &(EntryIndex, Bytes)| {
+            let starts = |log: &PartitionModel| log.entries.range(from..entry.0.0).next().is_none();
+            from <= entry.0.0 && self.0.iter().any(|log| holds(log, entry) && starts(log))
+        };
+        let is_gap = |pair: &[(EntryIndex, Bytes)]| pair[0].0.next() != pair[1].0;
+        // A gap must have been there while both of its sides were.
+        let is_real = |pair: &[(EntryIndex, Bytes)]| {
+            !is_gap(pair) || self.0.iter().any(|log| pair.iter().all(|entry| holds(log, entry)))
+        };
+        let is_valid = match found.first() {
+            Some(first) => is_next(from, first),
+            None => self.0.iter().any(|log| expected(log).is_empty()),
+        };
+        let follows =
+            |pair: &[(EntryIndex, Bytes)]| is_real(pair) && is_next(pair[0].0.0 + 1, &pair[1]);
+        if is_valid && found.windows(2).all(follows) { Ok(()) } else { Err(DIFFERS.to_owned()) }
+    }
+
+    /// A read that a trim overtakes may stop early, but must not fail.
+    fn check_read(
+        &self,
+        range: ReadRange,
+        found: Result<Vec<Record>, ReadError>,
+    ) -> Result<(), String> {
+        if !self.is_only_trimmed(&(range.first.0..range.below.0)) {
+            return Ok(());
+        }
+        let length = found.as_ref().map_or(0, Vec::len);
+        let start = self.0.iter().map(PartitionModel::start).max().unwrap_or(0);
+        let expected = |log: &PartitionModel| {
+            let mut expected = expected_read(log, range);
+            let last = expected.iter().take(length).next_back();
+            if last.is_some_and(|last| last.header().index.0 + 1 < start) {
+                expected.truncate(length);
+            }
+            expected
+        };
+        agree(found, self.0.iter().map(expected))
+    }
+
+    fn check_seek(
+        &self,
+        at: WallTime,
+        indexes: Range<u64>,
+        found: Result<Option<Offset>, ReadError>,
+    ) -> Result<(), String> {
+        let expected = |log: &PartitionModel| {
+            let mut headers = log.entries.range(indexes.clone()).map(|(_, record)| record.header());
+            headers.find(|header| header.time >= at).map(|header| header.offset)
+        };
+        if self.is_only_trimmed(&indexes) {
+            agree(found, self.0.iter().map(expected))
+        } else {
+            Ok(())
+        }
+    }
 }
 
 /// Checks that a store with corrupt entries returns no wrong data and hides no entry. Returns the
@@ -187,7 +304,7 @@ fn read_each(
             if stop == index {
                 return Err(format!("{range:?}: no error for the unreadable entry {index}"));
             }
-            agree(found, &expected_read(log, ReadRange { below: EntryIndex(stop), ..range }))
+            agree(found, [expected_read(log, ReadRange { below: EntryIndex(stop), ..range })])
                 .map_err(|detail| format!("{range:?}: {detail}"))?;
         }
     }
@@ -217,10 +334,11 @@ fn within<T>(
     taken
 }
 
-fn agree<T: PartialEq>(found: Result<T, ReadError>, expected: &T) -> Result<(), String> {
-    match found {
-        Ok(found) if found == *expected => Ok(()),
-        Ok(_) => Err("the result differs from the model".to_owned()),
-        Err(error) => Err(error.to_string()),
-    }
+/// Checks that a read has returned one of the expected results.
+fn agree<T: PartialEq>(
+    found: Result<T, ReadError>,
+    expected: impl IntoIterator<Item = T>,
+) -> Result<(), String> {
+    let found = found.map_err(|error| error.to_string())?;
+    if expected.into_iter().any(|one| one == found) { Ok(()) } else { Err(DIFFERS.to_owned()) }
 }

@@ -1,17 +1,13 @@
 //! Crashes, power losses, and the recovery from them.
 
-use std::ops::RangeInclusive;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
-use bytes::Bytes;
-use sprawl_io::storage::segments::{
-    Changes, Entries, FileId, Key, SegmentStore, Table, TableError,
-};
-use sprawl_io::storage::{CommitError, OpenError};
+use sprawl_io::storage::OpenError;
+use sprawl_io::storage::segments::SegmentStore;
 
 use super::reads::read_all;
 use super::{StorageEvent, World};
-use crate::env::volume::{SimVolume, VolumeFault};
+use crate::env::volume::VolumeFault;
 
 impl World {
     /// Ends the process, and recovers the store. Returns `None` after a violation.
@@ -50,11 +46,11 @@ impl World {
             if self.percent(30) {
                 self.arm(8);
             }
-            let before = self.last_log_file();
+            let before = self.volume.last_log_file();
             let opened = self.open();
             self.volume.disarm();
             if self.volume.struck().is_none() {
-                let lengths = before.zip(self.last_log_file());
+                let lengths = before.zip(self.volume.last_log_file());
                 if lengths.is_some_and(|(old, new)| old.0 == new.0 && new.1 < old.1) {
                     self.count(StorageEvent::TornFrameDropped);
                 }
@@ -67,14 +63,8 @@ impl World {
     }
 
     pub(super) fn open(&self) -> Result<SegmentStore, OpenError> {
-        let table = InterleavingTable { volume: self.volume.clone(), world: self.this.clone() };
-        SegmentStore::open(Arc::new(self.volume.clone()), Arc::new(table), self.options)
-    }
-
-    /// Returns the name and length of the newest log file.
-    pub(super) fn last_log_file(&self) -> Option<(String, usize)> {
-        let is_log = |name: &str| FileId::parse(name).is_some_and(|id| !id.is_packed());
-        self.volume.lengths().into_iter().rfind(|(name, _)| is_log(name))
+        let volume = Arc::new(self.volume.clone());
+        SegmentStore::open(volume.clone(), volume, self.options)
     }
 
     /// Checks the content of a recovered store, from which the run then continues.
@@ -84,43 +74,6 @@ impl World {
         if has_lost {
             self.count(StorageEvent::UnsyncedBatchLost);
         }
-        let store = Arc::new(store);
-        self.state().concurrent = Arc::downgrade(&store);
-        Ok(store)
-    }
-}
-
-/// The volume's table, with the work of other threads before and after a commit takes effect.
-struct InterleavingTable {
-    volume: SimVolume,
-    world: Weak<World>,
-}
-
-impl InterleavingTable {
-    fn interleave(&self) {
-        let Some(world) = self.world.upgrade() else { return };
-        let store = world.state().concurrent.upgrade();
-        let Some(store) = store else { return };
-        while !world.is_stopped() && world.percent(25) {
-            world.count(StorageEvent::WorkDuringCommit);
-            world.work_concurrently(&store);
-        }
-    }
-}
-
-impl Table for InterleavingTable {
-    fn get(&self, key: Key) -> Result<Option<Bytes>, TableError> {
-        self.volume.get(key)
-    }
-
-    fn range(&self, keys: RangeInclusive<Key>) -> Entries<'_> {
-        self.volume.range(keys)
-    }
-
-    fn commit(&self, changes: &Changes) -> Result<(), CommitError> {
-        self.interleave();
-        let result = self.volume.commit(changes);
-        self.interleave();
-        result
+        Ok(Arc::new(store))
     }
 }

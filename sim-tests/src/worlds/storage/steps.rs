@@ -1,57 +1,64 @@
 //! The operations and faults of a running store.
 
+use std::sync::Arc;
+
 use sprawl_io::storage::CommitError;
 use sprawl_io::storage::segments::SegmentStore;
 
+use super::concurrency::{Process, Role};
 use super::reads::{check_sample, read_all};
 use super::workload::describe;
-use super::{StorageEvent, World, WorldState};
+use super::{StorageEvent, World};
 use crate::env::volume::VolumeFault;
+use crate::plan::SimRng;
 
 impl World {
-    /// Runs one random operation, or schedules a fault.
-    pub(super) fn step(&self, store: &SegmentStore) {
+    /// Starts one random operation, or schedules a fault.
+    pub(super) fn step(&self, process: &mut Process, store: &Arc<SegmentStore>) {
         if self.percent(12) {
             self.volume.set_free_bytes(None);
         }
+        if std::mem::take(&mut self.state().is_comparison_due) {
+            // In the writer's place, so that the content does not change meanwhile.
+            process.start(Role::Writer, store, Self::compare_after_cleaning);
+        }
         match self.range(0, 99) {
-            0..=49 => self.write(store, false),
-            50..=58 => self.sync(store),
-            59..=60 => {
-                // No write depends on the marker, so a node continues after an error.
-                let result = store.sync_marker();
-                self.log(|| format!("sync of the marker: {result:?}"));
-            }
-            61..=66 => self.flush(store),
-            67..=73 => self.clean(store),
-            74..=88 => self.read(store),
+            0..=39 => process.start(Role::Writer, store, |world, store| world.write(store, false)),
+            40..=49 => process.start(Role::Writer, store, |world, store| world.write(store, true)),
+            50..=58 => process.start(Role::Syncer, store, Self::sync),
+            59..=60 => process.start(Role::MarkerSyncer, store, Self::sync_marker),
+            61..=66 => process.start(Role::Flusher, store, Self::flush),
+            67..=73 => process.start(Role::Cleaner, store, Self::clean),
+            74..=88 => process.start(Role::Reader, store, Self::read),
             89..=90 => self.fill_disk(),
             91..=98 => self.arm(25),
-            _ => self.reclaim_all(store),
-        }
-    }
-
-    /// Runs what the writer and the readers may do while another thread flushes or cleans.
-    pub(super) fn work_concurrently(&self, store: &SegmentStore) {
-        match self.range(0, 9) {
-            0..=3 => self.write(store, true),
-            4..=5 => self.write(store, false),
-            6 => self.sync(store),
-            _ => self.read(store),
+            _ => {
+                process.join();
+                if !self.is_stopped() && !self.has_violation() {
+                    self.reclaim_all(store);
+                }
+            }
         }
     }
 
     pub(super) fn write(&self, store: &SegmentStore, deletes: bool) {
+        // A node writes nothing after a failed write, which may or may not have taken effect.
+        if self.is_stopped() {
+            return;
+        }
         let batch = {
             let mut guard = self.state();
             let state = &mut *guard;
-            state.workload.batch(state.history.current(), deletes)
+            let batch = state.workload.batch(state.history.current(), deletes);
+            state.history.begin_write(&batch);
+            batch
         };
         self.log(|| describe(&batch));
         match store.write(&batch) {
             Ok(()) => self.count(StorageEvent::Write),
             Err(CommitError::NoSpace) => {
                 self.count(StorageEvent::RejectedWrite);
+                self.state().history.on_rejected();
                 if let Err(detail) = self.compare_all(store) {
                     self.findings.violated("RejectedBatchHasNoEffect", detail);
                 }
@@ -60,13 +67,14 @@ impl World {
             // Recovery may still find the batch.
             Err(CommitError::Failed(reason)) => self.on_failure(&reason),
         }
-        self.state().history.on_written(batch);
+        self.state().history.on_written();
     }
 
     pub(super) fn sync(&self, store: &SegmentStore) {
-        self.log(|| "sync".to_owned());
+        let written = self.state().history.version();
+        self.log(|| format!("sync of version {written}"));
         match store.sync() {
-            Ok(()) => self.state().history.on_synced(),
+            Ok(()) => self.state().history.on_synced(written),
             Err(CommitError::NoSpace) => {
                 let detail = "a failed sync was reported as a full disk".to_owned();
                 self.findings.violated("StoreMatchesModel", detail);
@@ -75,7 +83,13 @@ impl World {
         }
     }
 
-    pub(super) fn flush(&self, store: &SegmentStore) {
+    /// No write depends on the marker, so a node continues after an error.
+    fn sync_marker(&self, store: &SegmentStore) {
+        let result = store.sync_marker();
+        self.log(|| format!("sync of the marker: {result:?}"));
+    }
+
+    fn flush(&self, store: &SegmentStore) {
         self.count(StorageEvent::Flush);
         self.on_background_result(store.flush());
     }
@@ -89,9 +103,9 @@ impl World {
         }
     }
 
-    /// Compares the store's whole content with the model.
+    /// Compares the store's whole content with the model. No write may run meanwhile.
     pub(super) fn compare_all(&self, store: &SegmentStore) -> Result<(), String> {
-        self.unless_stopped(|state| state.history.current().compare(&read_all(store)?))
+        self.unless_stopped(|| self.model().compare(&read_all(store)?))
     }
 
     /// Schedules a fault. A crash strikes within `passes_max` operations.
@@ -112,8 +126,10 @@ impl World {
     }
 
     fn read(&self, store: &SegmentStore) {
-        let result = self
-            .unless_stopped(|state| check_sample(store, state.history.current(), &mut state.rng));
+        let (first, mut rng) =
+            (self.state().history.version(), SimRng::new(self.range(0, 1 << 60), 0));
+        let versions = || self.state().history.versions_from(first);
+        let result = self.unless_stopped(|| check_sample(store, &versions, &mut rng));
         if let Err(detail) = result {
             self.findings.violated("StoreMatchesModel", detail);
         }
@@ -128,15 +144,12 @@ impl World {
         }
     }
 
-    /// Runs a check. It passes if the process has stopped, or crashes during the check.
-    fn unless_stopped(
-        &self,
-        check: impl FnOnce(&mut WorldState) -> Result<(), String>,
-    ) -> Result<(), String> {
+    /// Runs a check. It passes if the process has stopped, or stops during the check.
+    fn unless_stopped(&self, check: impl FnOnce() -> Result<(), String>) -> Result<(), String> {
         if self.is_stopped() {
             return Ok(());
         }
-        let result = check(&mut self.state());
-        if self.volume.has_crashed() { Ok(()) } else { result }
+        let result = check();
+        if self.is_stopped() { Ok(()) } else { result }
     }
 }

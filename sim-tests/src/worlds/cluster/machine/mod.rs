@@ -18,7 +18,7 @@ use super::plan::ClusterPlan;
 use super::secure_process::Deployment;
 use super::sync_trigger::SyncTrigger;
 use crate::env::clock::WallClockOffset;
-use crate::env::disk::{DurableState, SimDisk, WriteStage};
+use crate::env::disk::{DiskImage, SimDisk, WriteStage};
 use crate::env::net::SimNetwork;
 use crate::env::object_store::SimObjectStore;
 use crate::event_log::MachineStatus;
@@ -87,7 +87,7 @@ struct Inner {
     id: Option<madsim::task::NodeId>,
     disk: SimDisk,
     /// The contents of the disk when the latest process started.
-    disk_at_boot: DurableState,
+    disk_at_boot: DiskImage,
     /// Whether the node was the only voter when its latest process started. A rollback would then
     /// rewrite the cluster's history, like rolling back most disks of a larger cluster.
     was_sole_voter: bool,
@@ -122,7 +122,7 @@ impl Machine {
             state: MachineState::New,
             id: None,
             disk,
-            disk_at_boot: DurableState::default(),
+            disk_at_boot: DiskImage::default(),
             was_sole_voter: false,
             rng,
             handle: None,
@@ -339,12 +339,16 @@ impl Machine {
         self.observer.on_wipe(self.number);
     }
 
-    /// Flips a bit of the metadata on the disk, and returns which item was hit. The process must be
-    /// dead, and the next one must detect the corruption.
+    /// Flips a bit of the metadata on the disk, or removes synced frames, and returns what was hit.
+    /// The process must be dead, and the next one must detect the corruption.
     pub(super) fn corrupt_metadata(&self, draw: u64) -> Option<String> {
         let mut inner = self.lock();
-        let what = inner.disk.corrupt_metadata(draw)?;
-        inner.disk_defect = Some(DiskDefect::CORRUPT_METADATA);
+        let (what, defect) = if self.plan.segments.is_some() && draw & (1 << 40) != 0 {
+            (inner.disk.lose_syncs(draw)?, DiskDefect::LOST_SYNCS)
+        } else {
+            (inner.disk.corrupt_metadata(draw)?, DiskDefect::CORRUPT_METADATA)
+        };
+        inner.disk_defect = Some(defect);
         Some(what)
     }
 
@@ -460,7 +464,7 @@ fn empty_disk(
 ) -> SimDisk {
     let own = SimRng::new(plan.seed, rng.range(1 << 20, 1 << 40));
     let disk = SimDisk::new(plan.disk.clone(), own, observer.findings()).replicated();
-    disk.with_observer(move |moment, step| match moment {
+    disk.with_segments(plan.segments).with_observer(move |moment, step| match moment {
         WriteStage::Written => {
             observer.on_write(step);
             sync_trigger.on_write(observer.machine, step);
