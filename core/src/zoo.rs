@@ -331,6 +331,14 @@ pub enum Bug {
     MqttPubrecForgotten,
     /// A will is published after a normal DISCONNECT.
     MqttWillAfterDisconnect,
+    /// An MQTT session goes on queueing the messages of a filter after UNSUBSCRIBE.
+    MqttUnsubscribeIgnored,
+    /// A new leader of a session partition does not start the timers of absent clients.
+    MqttTimersNotRestored,
+    /// A node keeps the connection of a client that stays silent beyond its keep-alive.
+    MqttKeepAliveIgnored,
+    /// The session expiry interval of a DISCONNECT is ignored.
+    MqttDisconnectExpiryIgnored,
     /// A job commits its results without the positions of the messages that caused them.
     JobPositionNotStored,
     /// A job leaves the changes of its state out of the commit.

@@ -14,6 +14,7 @@ use rmqtt_codec::v5::{
     SubscribeAck, SubscribeAckReason, UnsubscribeAck, UnsubscribeAckReason,
 };
 use sprawl_core::tasks::mqtt::{MqttTopic, Qos};
+use sprawl_core::zoo::{Bug, planted};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::codec::Version;
@@ -75,7 +76,8 @@ impl<S: Socket> Connection<S> {
         let (heard_at, silence_max) =
             (Instant::now(), Duration::from_millis(u64::from(keep_alive_secs) * 1_500));
         let timer = || (silence_max, Box::pin(sleep_until(heard_at + silence_max)));
-        let (keep_alive, aliases) = ((keep_alive_secs > 0).then(timer), BTreeMap::new());
+        let has_timer = keep_alive_secs > 0 && !planted(Bug::MqttKeepAliveIgnored);
+        let (keep_alive, aliases) = (has_timer.then(timer), BTreeMap::new());
         let mqtt = mqtt.clone();
         Self { mqtt, transport, session, client, has_expiry, aliases, keep_alive, heard_at }
     }

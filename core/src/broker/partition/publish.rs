@@ -304,7 +304,8 @@ impl Partition {
         if !ctx.may_write() {
             return Err(Refused::DiskFull);
         }
-        if self.is_replication_backlog_full(ctx) {
+        let may_use_reserve = self.uncommitted.is_empty() && ctx.has_replication_reserve();
+        if self.is_replication_backlog_full(ctx) && !may_use_reserve {
             return Err(Refused::Overloaded(
                 "too many bytes wait for replication to the partition's followers; retry later",
             ));

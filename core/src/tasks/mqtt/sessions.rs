@@ -64,6 +64,9 @@ impl Sessions {
             self.by_client.insert(client.clone(), row.id);
             let mut session = Session::load(client, row, &mut self.index, ctx);
             session.queue.forget_if_planted(ctx);
+            if planted(Bug::MqttTimersNotRestored) {
+                (session.will_at, session.expires_at) = (None, None);
+            }
             self.shares.count(&mut session, ctx);
             self.insert(Box::new(session));
         }
@@ -128,7 +131,9 @@ impl Sessions {
         if request.is_normal && !planted(Bug::MqttWillAfterDisconnect) {
             session.discard_will(ctx);
         }
-        if let Some(secs) = request.expiry_secs.filter(|_| session.row.expiry_secs > 0) {
+        if let Some(secs) = request.expiry_secs.filter(|_| session.row.expiry_secs > 0)
+            && !planted(Bug::MqttDisconnectExpiryIgnored)
+        {
             session.row.expiry_secs = secs;
         }
         session.detach(ctx);

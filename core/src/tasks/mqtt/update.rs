@@ -127,6 +127,7 @@ impl Session {
                 rows::write(&self.subscription_key(&new.filter), &new, ctx);
                 self.add_subscription(new, index);
             }
+            Operation::Unsubscribe(_) if planted(Bug::MqttUnsubscribeIgnored) => {}
             Operation::Unsubscribe(filter) => {
                 rows::delete(&self.subscription_key(&filter), ctx);
                 self.remove_subscription(&filter, index);

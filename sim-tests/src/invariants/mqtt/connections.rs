@@ -1,9 +1,10 @@
-//! OneActingConnection, SessionSurvives, WillAtMostOnce and WillOnlyAfterFailure, checked on the
-//! connections of all client ids.
+//! OneActingConnection, SessionSurvives, WillAtMostOnce, WillOnlyAfterFailure and WillIsTimely,
+//! checked on the connections of all client ids.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::Window;
 use crate::invariants::Findings;
 
 /// The number of a connection, which is also the payload of its will.
@@ -22,6 +23,8 @@ struct Connection {
     is_disconnected: bool,
     /// The first arrival of the will at any subscriber.
     will_seen: Option<Duration>,
+    /// The time in which the will must arrive, if it does.
+    will_window: Window,
 }
 
 /// The connections of a run, including failed attempts.
@@ -44,6 +47,7 @@ impl ConnectionHistory {
             is_will_due: false,
             is_disconnected: false,
             will_seen: None,
+            will_window: Window::ANY,
         });
         self.connections.len() - 1
     }
@@ -57,6 +61,11 @@ impl ConnectionHistory {
         if !self.sessions.insert(client_id.to_owned()) && !is_present {
             findings.violated("SessionSurvives", format!("the session of {client_id} is gone"));
         }
+    }
+
+    /// Returns the client ids whose sessions must be present.
+    pub(crate) fn lasting_sessions(&self) -> &BTreeSet<String> {
+        &self.sessions
     }
 
     /// Checks that a connection was entitled to an operation that began at `began` and succeeded.
@@ -92,6 +101,17 @@ impl ConnectionHistory {
         self.connections[index].is_will_due = true;
     }
 
+    /// Records the time in which a will must arrive, if it does.
+    pub(crate) fn expect_will(
+        &mut self,
+        index: ConnectionIndex,
+        window: Window,
+        findings: &Findings,
+    ) {
+        self.connections[index].will_window = window;
+        self.check_will(index, findings);
+    }
+
     /// Records that a normal DISCONNECT took effect.
     pub(crate) fn on_disconnected(&mut self, index: ConnectionIndex, findings: &Findings) {
         self.connections[index].is_disconnected = true;
@@ -123,6 +143,12 @@ impl ConnectionHistory {
 
     fn check_will(&self, index: ConnectionIndex, findings: &Findings) {
         let connection = &self.connections[index];
+        let window = connection.will_window;
+        if let Some(seen) = connection.will_seen.filter(|seen| !window.contains(*seen)) {
+            let id = &connection.client_id;
+            let detail = format!("the will of {id} arrived at {seen:?}, but was due {window}");
+            findings.violated("WillIsTimely", detail);
+        }
         let reason = match connection.will_seen {
             Some(_) if connection.is_disconnected => "ended with a normal DISCONNECT",
             Some(seen) if seen < connection.active_until => "acted afterwards",
@@ -185,6 +211,18 @@ mod tests {
         assert_eq!([receive("s"), receive("t")], [HOLDS; 2]);
         assert_eq!(receive("s"), ["WillAtMostOnce"]);
         assert_eq!(history.missing_will(), None);
+    }
+
+    #[test]
+    fn will_arrives_within_its_window() {
+        let window = Window { earliest: AT(4), latest: AT(6) };
+        let arrives_at = |secs| {
+            let mut history = connected(&[("a", 0, 1)]);
+            history.on_will(0, ("s", AT(secs)), &Findings::default());
+            violations_of(|all| history.expect_will(0, window, all))
+        };
+        assert_eq!(arrives_at(5), HOLDS);
+        assert_eq!([arrives_at(3), arrives_at(7)], [["WillIsTimely"]; 2]);
     }
 
     #[test]

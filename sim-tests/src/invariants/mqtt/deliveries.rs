@@ -28,6 +28,8 @@ struct Subscription {
     /// The arrival of the SUBACK.
     granted: Option<Duration>,
     is_ended: bool,
+    /// Whether several clients share the messages, which then have no order.
+    is_shared: bool,
     received: BTreeSet<usize>,
     /// The newest message received on each topic.
     newest: BTreeMap<String, usize>,
@@ -65,10 +67,18 @@ impl DeliveryHistory {
             qos,
             granted: None,
             is_ended: false,
+            is_shared: false,
             received: BTreeSet::new(),
             newest: BTreeMap::new(),
         });
         self.subscriptions.len() - 1
+    }
+
+    /// Registers a shared subscription, which has received a message once any member has.
+    pub(crate) fn add_shared(&mut self, name: &str) -> SubscriptionIndex {
+        let index = self.add_subscription(name, QoS::AtLeastOnce);
+        self.subscriptions[index].is_shared = true;
+        index
     }
 
     pub(crate) fn on_granted(&mut self, index: SubscriptionIndex, now: Duration) {
@@ -106,7 +116,7 @@ impl DeliveryHistory {
         // The publisher did not wait for a rejected message, or for one before the subscription.
         let is_ordered = message.is_accepted != Some(false)
             && subscription.granted.is_some_and(|granted| granted < message.sent);
-        if number < *newest && is_ordered {
+        if number < *newest && is_ordered && !subscription.is_shared {
             findings.violated("MqttKeepsOrder", format!("{what} after message {newest}"));
         }
         *newest = number.max(*newest);
@@ -181,6 +191,21 @@ mod tests {
         receive(&mut history, qos, &[1]);
         assert_eq!(history.missing().as_deref(), Some("s never received message 3 on t"));
         receive(&mut history, qos, &[3]);
+        assert_eq!(history.missing(), None);
+    }
+
+    #[test]
+    fn shared_subscription_needs_every_message_in_any_order() {
+        let (mut history, qos) = (DeliveryHistory::default(), QoS::AtLeastOnce);
+        let index = history.add_shared("s");
+        history.on_granted(index, Duration::ZERO);
+        for _ in 0..2 {
+            let number = history.add_message("t", qos, Duration::from_secs(1));
+            history.on_answered(number, true);
+        }
+        assert_eq!(receive(&mut history, qos, &[1]), HOLDS);
+        assert_eq!(history.missing().as_deref(), Some("s never received message 0 on t"));
+        assert_eq!(receive(&mut history, qos, &[0]), HOLDS);
         assert_eq!(history.missing(), None);
     }
 

@@ -124,7 +124,7 @@ impl World {
         });
         let mqtt = plan.mqtt.as_ref().map(|mqtt| {
             let (endpoints, findings) = (endpoints.clone(), findings.clone());
-            MqttWorkload::new((mqtt, plan.seed), endpoints, findings, observer.clone())
+            MqttWorkload::new((mqtt, &plan), endpoints, findings, observer.clone())
         });
         let streams = plan.streams.as_ref().map(|streams| {
             let (endpoints, findings) = (endpoints.clone(), findings.clone());

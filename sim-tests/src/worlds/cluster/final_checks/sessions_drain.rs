@@ -1,5 +1,6 @@
-//! MqttAtLeastOnce, WillIsPublished, ReplacedConnectionCloses and RetainedConverges: after healing,
-//! the clients of an `--mqtt` plan receive everything that is due.
+//! MqttAtLeastOnce, WillIsPublished, ReplacedConnectionCloses, RetainedConverges and
+//! SessionExpires: after healing, the clients of an `--mqtt` plan receive everything that is due,
+//! and the sessions of those that never return end.
 
 use std::time::Duration;
 
@@ -15,22 +16,26 @@ const LINGER: Duration = Duration::from_secs(3);
 
 pub(super) async fn stop_workload(world: &mut World) {
     let Some(mqtt) = world.mqtt.clone() else { return };
-    if let Err(detail) = drain(world, &mqtt).await {
-        world.findings.violated("EveryRequestResolves", detail.to_owned());
-    }
+    drain(world, &mqtt).await;
     // The later checks destroy the cluster, and with it the sessions.
     mqtt.finish();
 }
 
-async fn drain(world: &mut World, mqtt: &MqttWorkload) -> Result<(), &'static str> {
+async fn drain(world: &mut World, mqtt: &MqttWorkload) {
+    mqtt.on_recovered();
     let limit = world.began.elapsed() + CONVERGE_LIMIT;
     let set_up = poll_until(world, limit, |_| mqtt.is_set_up().then_some(())).await;
-    set_up.ok_or("an MQTT client cannot subscribe")?;
+    if set_up.is_none() {
+        let detail = "an MQTT client cannot subscribe".to_owned();
+        return world.findings.violated("EveryRequestResolves", detail);
+    }
     world.run_until(world.began.elapsed() + HEALED_ACTIVITY).await;
     mqtt.stop();
     let limit = world.began.elapsed() + DRAIN_LIMIT;
-    let idle = poll_until(world, limit, |_| mqtt.is_idle().then_some(())).await;
-    idle.ok_or("an MQTT client is stuck")?;
+    if poll_until(world, limit, |_| mqtt.is_idle().then_some(())).await.is_none() {
+        return mqtt.report_stuck();
+    }
+    mqtt.take_inventories();
     running_nodes(world).iter().for_each(|(machine, _)| mqtt.read_retained(machine.number));
     let is_drained = |_: &World| {
         let pending = Findings::default();
@@ -42,5 +47,4 @@ async fn drain(world: &mut World, mqtt: &MqttWorkload) -> Result<(), &'static st
     world.run_until(world.began.elapsed() + LINGER).await;
     poll_until(world, limit, is_drained).await;
     mqtt.check_drained(&world.findings);
-    Ok(())
 }

@@ -19,7 +19,7 @@ use crate::worlds::cluster::protocol_process::MQTT_PORT;
 /// Mean backoff before a connection attempt.
 const BACKOFF_MS: u64 = 50;
 /// Time after which a client gives up on a response.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The packet id that a replaced connection uses. No other packet of a client has it.
 const STALE_ID: NonZeroU16 = NonZeroU16::new(1_000).expect("the id is not zero");
 /// Longest delay between a CONNACK and the fault that is aimed at the connection.
@@ -46,6 +46,10 @@ pub(super) struct Link {
     pub(super) options: SessionOptions,
     /// The Session Present flag.
     pub(super) is_resumed: bool,
+    /// The time at which the CONNECT was sent.
+    pub(super) opened: Duration,
+    /// The reason code of the broker's DISCONNECT.
+    pub(super) closed_with: Option<u8>,
 }
 
 impl Client {
@@ -74,19 +78,27 @@ impl Client {
 
     /// Returns the options of a session without a will, in either protocol version.
     pub(super) fn options(&mut self, is_persistent: bool) -> SessionOptions {
-        SessionOptions { is_v5: self.rng.percent(50), is_persistent, will_delay: None }
+        SessionOptions::new(self.rng.percent(50), is_persistent)
     }
 
     /// Connects to random nodes until one accepts.
     pub(super) async fn connect(&mut self, options: SessionOptions) -> Link {
         loop {
-            self.pause(BACKOFF_MS).await;
-            let machines = self.shared.endpoints.all().len() as u64;
-            let machine = self.rng.range(0, machines - 1) as usize;
-            if let Some(link) = self.connect_to(machine, options).await {
+            if let Some(link) = self.try_connect(options).await {
                 return link;
             }
         }
+    }
+
+    /// Connects to one random node. After a failure, the CONNECT may still take effect at any time.
+    pub(super) async fn try_connect(&mut self, options: SessionOptions) -> Option<Link> {
+        self.pause(BACKOFF_MS).await;
+        let machine = self.pick_machine();
+        self.connect_to(machine, options).await
+    }
+
+    fn pick_machine(&mut self) -> usize {
+        self.rng.range(0, self.shared.endpoints.all().len() as u64 - 1) as usize
     }
 
     /// Connects to the persistent session of a client that never ends it.
@@ -106,12 +118,21 @@ impl Client {
         let address = SocketAddr::new(ip(machine), MQTT_PORT);
         let connection = Connection::open(address, options.is_v5).await?;
         let (shared, client_id) = (self.shared.clone(), self.id.clone());
-        let index = shared.state().connections.add(&client_id, elapsed());
-        let mut link = Link { shared, connection, index, options, is_resumed: false };
+        let opened = elapsed();
+        let index = shared.state().connections.add(&client_id, opened);
+        let mut link = Link {
+            shared,
+            connection,
+            index,
+            options,
+            is_resumed: false,
+            opened,
+            closed_with: None,
+        };
         link.log(&format!("opened to machine {machine}"));
-        let (topic, qos) = (format!("{WILLS}{client_id}"), QoS::ExactlyOnce);
-        let will = Message { topic, qos, retain: false, number: Some(index) };
-        link.send(Outgoing::Connect { client_id, options, will }).await?;
+        let will = Message::new(format!("{WILLS}{client_id}"), QoS::ExactlyOnce, Some(index));
+        let token = self.shared.token;
+        link.send(Outgoing::Connect { client_id, token, options, will }).await?;
         let Incoming::ConnAck { code: 0, is_present } = link.response().await? else { return None };
         link.is_resumed = is_present;
         self.shared.state().connections.on_accepted(index, elapsed());
@@ -134,7 +155,7 @@ impl Client {
         if !self.rng.chance(self.shared.plan.aimed_percent) {
             return;
         }
-        let any = self.rng.range(0, self.shared.endpoints.all().len() as u64 - 1) as usize;
+        let any = self.pick_machine();
         let (number, how) = (self.rng.pick(&[connected, any]), self.rng.range(0, 2));
         let delay = Duration::from_millis(self.rng.range(1, FAULT_DELAY_MS_MAX));
         let down = Duration::from_millis(self.rng.range(10, DOWN_MS_MAX));
@@ -166,6 +187,7 @@ impl Link {
         self.log(&format!("receives {packet:?}"));
         if let Some(Incoming::Disconnect(code)) = packet {
             assert!(!matches!(code, 0x81 | 0x82), "the broker rejected a valid packet: {code:#x}");
+            self.closed_with = Some(code);
             return None;
         }
         packet
@@ -176,10 +198,16 @@ impl Link {
         timeout(RESPONSE_TIMEOUT, self.receive()).await.ok()?
     }
 
+    /// Publishes a message of QoS 1 once. Returns `None` unless the broker has accepted it.
+    pub(super) async fn publish(&mut self, message: Message) -> Option<()> {
+        self.send(Outgoing::Publish(message, NonZeroU16::MIN)).await?;
+        matches!(self.response().await?, Incoming::Ack { is_success: true, .. }).then_some(())
+    }
+
     /// Records that the session served this connection at `began` or later. A node serves a session
     /// without expiry on its own, so that proves nothing.
     pub(super) fn on_acted(&self, began: Duration) {
-        if self.options.is_persistent {
+        if self.options.is_persistent() {
             self.shared.state().connections.on_acted(self.index, began, &self.shared.findings);
         }
     }
@@ -188,11 +216,11 @@ impl Link {
     async fn act_after_takeover(mut self, subscribes: bool) {
         self.shared.count("takeovers", 1);
         self.shared.state().replaced.insert(self.index);
-        let (topic, qos) = ("unread".to_owned(), QoS::ExactlyOnce);
-        let message = Message { topic, qos, retain: false, number: Some(self.index) };
+        let qos = QoS::ExactlyOnce;
+        let message = Message::new("unread".to_owned(), qos, Some(self.index));
         let packet = match subscribes {
             true => Outgoing::Subscribe(vec!["unused/#"], qos, STALE_ID),
-            false => Outgoing::Publish { message, id: STALE_ID, dup: false },
+            false => Outgoing::Publish(message, STALE_ID),
         };
         let sent = elapsed();
         _ = self.send(packet).await;

@@ -1,7 +1,7 @@
 //! A client's connection to a node, and the packets that it uses, in MQTT 3.1.1 and 5.
 
 use std::net::SocketAddr;
-use std::num::NonZeroU16;
+use std::num::{NonZeroU16, NonZeroU32};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -12,9 +12,13 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_util::codec::{Decoder, Encoder};
 
+use crate::invariants::mqtt::Subscription;
+
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The expiry of a persistent session. Longer than any run, with its clock jumps.
 const SESSION_EXPIRY_SECS: u32 = 86_400;
+/// The user name that goes with a token. MQTT 3.1.1 allows no password without one.
+const TOKEN_USER: &str = "token";
 /// The lowest reason code that reports a failure.
 const FAILURE: u8 = 0x80;
 
@@ -22,9 +26,13 @@ const FAILURE: u8 = 0x80;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SessionOptions {
     pub(super) is_v5: bool,
-    pub(super) is_persistent: bool,
+    pub(super) is_clean_start: bool,
+    /// MQTT 3.1.1 has no expiry: its session is persistent unless it has a clean start.
+    pub(super) expiry_secs: u32,
     /// The delay of the will in seconds, if there is a will. MQTT 3.1.1 has no delay.
     pub(super) will_delay: Option<u32>,
+    pub(super) keep_alive_secs: u16,
+    pub(super) receive_max: Option<NonZeroU16>,
 }
 
 /// An application message.
@@ -35,6 +43,13 @@ pub(super) struct Message {
     pub(super) retain: bool,
     /// The payload, which is a number or empty.
     pub(super) number: Option<usize>,
+    pub(super) is_duplicate: bool,
+    /// The Message Expiry Interval. This and the following need MQTT 5.
+    pub(super) expiry_secs: Option<u32>,
+    /// Whether the message has all the properties that `labels` derives from its payload.
+    pub(super) is_labelled: bool,
+    /// The Subscription Identifiers of a delivery, in ascending order.
+    pub(super) identifiers: Vec<u32>,
 }
 
 /// The kinds of acknowledgement: PUBACK, PUBREC, PUBREL and PUBCOMP.
@@ -49,11 +64,23 @@ pub(super) enum Ack {
 /// A packet to the broker.
 #[derive(Debug)]
 pub(super) enum Outgoing {
-    Connect { client_id: String, options: SessionOptions, will: Message },
-    Publish { message: Message, id: NonZeroU16, dup: bool },
+    Connect {
+        client_id: String,
+        token: Option<&'static str>,
+        options: SessionOptions,
+        will: Message,
+    },
+    Publish(Message, NonZeroU16),
     Ack(Ack, NonZeroU16),
     Subscribe(Vec<&'static str>, QoS, NonZeroU16),
-    Disconnect { ends_session: bool },
+    /// A SUBSCRIBE with the options and the Subscription Identifier of MQTT 5.
+    SubscribeWith(Subscription, NonZeroU16),
+    Unsubscribe(String, NonZeroU16),
+    Ping,
+    Disconnect {
+        expiry_secs: Option<u32>,
+        keeps_will: bool,
+    },
 }
 
 /// A packet from the broker.
@@ -63,6 +90,8 @@ pub(super) enum Incoming {
     Publish(Message, Option<NonZeroU16>),
     Ack { kind: Ack, id: NonZeroU16, is_success: bool },
     SubAck { id: NonZeroU16, is_granted: bool },
+    UnsubAck,
+    Pong,
     Disconnect(u8),
 }
 
@@ -109,34 +138,90 @@ impl Connection {
     }
 }
 
+impl SessionOptions {
+    /// Returns the options of a session without a will and without a keep-alive.
+    pub(super) fn new(is_v5: bool, is_persistent: bool) -> Self {
+        Self {
+            is_v5,
+            is_clean_start: !is_persistent,
+            expiry_secs: SESSION_EXPIRY_SECS * u32::from(is_persistent),
+            will_delay: None,
+            keep_alive_secs: 0,
+            receive_max: None,
+        }
+    }
+
+    pub(super) fn is_persistent(self) -> bool {
+        self.expiry_secs > 0
+    }
+}
+
 impl Message {
+    /// Returns a message without flags and properties.
+    pub(super) fn new(topic: String, qos: QoS, number: Option<usize>) -> Self {
+        Self {
+            topic,
+            qos,
+            retain: false,
+            number,
+            is_duplicate: false,
+            expiry_secs: None,
+            is_labelled: false,
+            identifiers: Vec::new(),
+        }
+    }
+
     fn payload(&self) -> Bytes {
         self.number.map(|number| number.to_string()).unwrap_or_default().into()
     }
 
-    fn into_publish(self, id: NonZeroU16, dup: bool) -> Box<Publish> {
-        let (payload, Self { topic, qos, retain, .. }) = (self.payload(), self);
-        let (topic, packet_id) = (topic.into(), Some(id));
-        Box::new(Publish { dup, retain, qos, topic, packet_id, payload, properties: None })
+    /// Returns the properties that a broker must pass on unchanged. One user property has a name
+    /// that the broker reserves for its own headers.
+    fn labels(&self) -> v5::PublishProperties {
+        let number = self.number.unwrap_or_default();
+        let property = |name: &str| (name.into(), number.to_string().into());
+        v5::PublishProperties {
+            correlation_data: Some(number.to_be_bytes().to_vec().into()),
+            content_type: Some("text/plain".into()),
+            user_properties: vec![property("number"), property("mqtt-qos")],
+            is_utf8_payload: true,
+            response_topic: Some(format!("replies/{number}").into()),
+            ..v5::PublishProperties::default()
+        }
+    }
+
+    fn into_publish(self, id: NonZeroU16) -> Box<Publish> {
+        let labels = if self.is_labelled { self.labels() } else { Default::default() };
+        let message_expiry_interval = self.expiry_secs.and_then(NonZeroU32::new);
+        let properties = Some(v5::PublishProperties { message_expiry_interval, ..labels });
+        let (payload, Self { topic, qos, retain, is_duplicate: dup, .. }) = (self.payload(), self);
+        let (topic, packet_id) = (topic.into(), Some(id).filter(|_| qos != QoS::AtMostOnce));
+        Box::new(Publish { dup, retain, qos, topic, packet_id, payload, properties })
     }
 }
 
 impl Outgoing {
+    /// A normal DISCONNECT that leaves the session's expiry as it is.
+    pub(super) const LEAVE: Self = Self::Disconnect { expiry_secs: None, keeps_will: false };
+    /// A normal DISCONNECT that, in MQTT 5, also ends the session.
+    pub(super) const END: Self = Self::Disconnect { expiry_secs: Some(0), keeps_will: false };
+
     fn into_v3(self) -> v3::Packet {
         match self {
-            Self::Connect { client_id, options, will } => {
+            Self::Connect { client_id, token, options, will } => {
                 let (message, qos, topic) = (will.payload(), will.qos, will.topic.into());
                 let will = v3::LastWill { qos, retain: false, topic, message };
                 v3::Packet::Connect(Box::new(v3::Connect {
-                    clean_session: !options.is_persistent,
+                    clean_session: options.is_clean_start,
+                    keep_alive: options.keep_alive_secs,
                     last_will: options.will_delay.map(|_| will),
                     client_id: client_id.into(),
+                    username: token.map(|_| TOKEN_USER.into()),
+                    password: token.map(Bytes::from),
                     ..v3::Connect::default()
                 }))
             }
-            Self::Publish { message, id, dup } => {
-                v3::Packet::Publish(message.into_publish(id, dup))
-            }
+            Self::Publish(message, id) => v3::Packet::Publish(message.into_publish(id)),
             Self::Ack(Ack::Accepted, packet_id) => v3::Packet::PublishAck { packet_id },
             Self::Ack(Ack::Received, packet_id) => v3::Packet::PublishReceived { packet_id },
             Self::Ack(Ack::Release, packet_id) => v3::Packet::PublishRelease { packet_id },
@@ -145,6 +230,16 @@ impl Outgoing {
                 packet_id,
                 topic_filters: filters.into_iter().map(|filter| (filter.into(), qos)).collect(),
             },
+            Self::SubscribeWith(Subscription { filter, options, .. }, packet_id) => {
+                v3::Packet::Subscribe {
+                    packet_id,
+                    topic_filters: vec![(filter.into(), options.qos)],
+                }
+            }
+            Self::Unsubscribe(filter, packet_id) => {
+                v3::Packet::Unsubscribe { packet_id, topic_filters: vec![filter.into()] }
+            }
+            Self::Ping => v3::Packet::PingRequest,
             Self::Disconnect { .. } => v3::Packet::Disconnect,
         }
     }
@@ -153,19 +248,20 @@ impl Outgoing {
         let first = |packet_id| v5::PublishAck { packet_id, ..v5::PublishAck::default() };
         let second = |packet_id| v5::PublishAck2 { packet_id, ..v5::PublishAck2::default() };
         match self {
-            Self::Connect { client_id, options, will } => {
-                let expiry = SESSION_EXPIRY_SECS * u32::from(options.is_persistent);
+            Self::Connect { client_id, token, options, will } => {
                 v5::Packet::Connect(Box::new(v5::Connect {
-                    clean_start: !options.is_persistent,
-                    session_expiry_interval_secs: expiry,
+                    clean_start: options.is_clean_start,
+                    session_expiry_interval_secs: options.expiry_secs,
+                    keep_alive: options.keep_alive_secs,
+                    receive_max: options.receive_max,
                     last_will: options.will_delay.map(|delay| will_v5(will, delay)),
                     client_id: client_id.into(),
+                    username: token.map(|_| TOKEN_USER.into()),
+                    password: token.map(Bytes::from),
                     ..v5::Connect::default()
                 }))
             }
-            Self::Publish { message, id, dup } => {
-                v5::Packet::Publish(message.into_publish(id, dup))
-            }
+            Self::Publish(message, id) => v5::Packet::Publish(message.into_publish(id)),
             Self::Ack(Ack::Accepted, id) => v5::Packet::PublishAck(first(id)),
             Self::Ack(Ack::Received, id) => v5::Packet::PublishReceived(first(id)),
             Self::Ack(Ack::Release, id) => v5::Packet::PublishRelease(second(id)),
@@ -179,10 +275,30 @@ impl Outgoing {
                     topic_filters: filters.into_iter().map(|one| (one.into(), options)).collect(),
                 })
             }
-            Self::Disconnect { ends_session } => v5::Packet::Disconnect(v5::Disconnect {
-                session_expiry_interval_secs: ends_session.then_some(0),
-                ..v5::Disconnect::default()
+            Self::SubscribeWith(Subscription { filter, options, identifier }, packet_id) => {
+                v5::Packet::Subscribe(v5::Subscribe {
+                    packet_id,
+                    id: identifier.and_then(NonZeroU32::new),
+                    user_properties: Vec::new(),
+                    topic_filters: vec![(filter.into(), options)],
+                })
+            }
+            Self::Unsubscribe(filter, packet_id) => v5::Packet::Unsubscribe(v5::Unsubscribe {
+                packet_id,
+                user_properties: Vec::new(),
+                topic_filters: vec![filter.into()],
             }),
+            Self::Ping => v5::Packet::PingRequest,
+            Self::Disconnect { expiry_secs, keeps_will } => {
+                v5::Packet::Disconnect(v5::Disconnect {
+                    session_expiry_interval_secs: expiry_secs,
+                    reason_code: match keeps_will {
+                        true => v5::DisconnectReasonCode::DisconnectWithWillMessage,
+                        false => v5::DisconnectReasonCode::NormalDisconnection,
+                    },
+                    ..v5::Disconnect::default()
+                })
+            }
         }
     }
 }
@@ -218,6 +334,8 @@ impl Incoming {
             v3::Packet::SubscribeAck { status, packet_id: id } => {
                 Self::SubAck { id, is_granted: !status.contains(&v3::SubscribeReturnCode::Failure) }
             }
+            v3::Packet::UnsubscribeAck { .. } => Self::UnsubAck,
+            v3::Packet::PingResponse => Self::Pong,
             other => panic!("the broker sent {other:?}"),
         }
     }
@@ -241,6 +359,8 @@ impl Incoming {
                 id: ack.packet_id,
                 is_granted: ack.status.iter().all(|code| (*code as u8) < FAILURE),
             },
+            v5::Packet::UnsubscribeAck(_) => Self::UnsubAck,
+            v5::Packet::PingResponse => Self::Pong,
             v5::Packet::Disconnect(packet) => Self::Disconnect(packet.reason_code as u8),
             other => panic!("the broker sent {other:?}"),
         }
@@ -250,7 +370,13 @@ impl Incoming {
         let number = (!publish.payload.is_empty()).then(|| {
             String::from_utf8_lossy(&publish.payload).parse().expect("the payload is a number")
         });
-        let (topic, qos, retain) = (publish.topic.to_string(), publish.qos, publish.retain);
-        Self::Publish(Message { topic, qos, retain, number }, publish.packet_id)
+        let mut message = Message::new(publish.topic.to_string(), publish.qos, number);
+        (message.retain, message.is_duplicate) = (publish.retain, publish.dup);
+        let mut properties = publish.properties.clone().unwrap_or_default();
+        message.expiry_secs = properties.message_expiry_interval.take().map(NonZeroU32::get);
+        message.identifiers = properties.subscription_ids.drain(..).map(NonZeroU32::get).collect();
+        message.identifiers.sort_unstable();
+        message.is_labelled = properties == message.labels();
+        Self::Publish(message, publish.packet_id)
     }
 }

@@ -21,7 +21,7 @@ impl Client {
             let mut link = self.connect(options).await;
             let is_due = will_delay == Some(0) && self.shared.state().are_wills_consumed;
             if self.operate(&mut link).await.is_some() && self.rng.percent(50) {
-                _ = link.send(Outgoing::Disconnect { ends_session: false }).await;
+                _ = link.send(Outgoing::LEAVE).await;
             } else if is_due {
                 self.shared.state().connections.on_failed(link.index);
             }
@@ -35,7 +35,7 @@ impl Client {
         let mut disconnected = None;
         loop {
             let will_delay = Some(self.rng.pick(&WILL_DELAYS));
-            let options = SessionOptions { is_v5: true, is_persistent: true, will_delay };
+            let options = SessionOptions { will_delay, ..SessionOptions::new(true, true) };
             let mut link = self.connect(options).await;
             if let Some(index) = disconnected.take().filter(|_| !link.is_resumed) {
                 self.shared.state().connections.on_disconnected(index, &self.shared.findings);
@@ -46,7 +46,7 @@ impl Client {
             if self.shared.is_stopped() {
                 return self.end_without_faults().await;
             } else if is_open && self.rng.percent(50) {
-                _ = link.send(Outgoing::Disconnect { ends_session: true }).await;
+                _ = link.send(Outgoing::END).await;
                 disconnected = Some(link.index);
                 drop(link);
                 self.next_round().await;
@@ -70,7 +70,7 @@ impl Client {
             let mut link = self.connect(options).await;
             if !is_normal {
                 self.shared.state().connections.on_failed(link.index);
-            } else if link.send(Outgoing::Disconnect { ends_session: false }).await.is_some() {
+            } else if link.send(Outgoing::LEAVE).await.is_some() {
                 self.shared.state().connections.on_disconnected(link.index, &self.shared.findings);
             }
         }

@@ -6,6 +6,7 @@
 mod client;
 mod connection;
 mod device;
+mod fleet;
 mod publisher;
 mod subscriber;
 
@@ -16,10 +17,13 @@ use madsim::runtime::{Handle, NodeHandle};
 use rmqtt_codec::types::QoS;
 
 use client::Client;
+use fleet::{ClockError, FleetState};
 
 use super::endpoints::Endpoints;
 use super::mqtt_plan::MqttPlan;
 use super::observer::ClusterObserver;
+use super::plan::ClusterPlan;
+use super::secure_process::ADMIN_TOKEN;
 use crate::invariants::Findings;
 use crate::invariants::mqtt::{
     ConnectionHistory, ConnectionIndex, DeliveryHistory, RetainedHistory, RetainedValues,
@@ -59,6 +63,9 @@ const COUNTED: [&str; 14] = [
 pub(super) struct MqttWorkload {
     plan: Arc<MqttPlan>,
     seed: u64,
+    /// The token that clients present, if the nodes require one.
+    token: Option<&'static str>,
+    clock_error: ClockError,
     endpoints: Endpoints,
     findings: Findings,
     observer: ClusterObserver,
@@ -70,8 +77,8 @@ pub(super) struct MqttWorkload {
 #[derive(Default)]
 struct WorkloadState {
     is_stopped: bool,
-    /// The number of publishers and clients with wills that have not ended.
-    running: usize,
+    /// The ids of the clients that must end with the workload and have not, by their RNG streams.
+    running: BTreeMap<u64, String>,
     /// Whether a persistent session has subscribed to the wills.
     are_wills_consumed: bool,
     /// The connections that were replaced, and that the broker has not closed.
@@ -81,20 +88,33 @@ struct WorkloadState {
     connections: ConnectionHistory,
     deliveries: DeliveryHistory,
     retained: RetainedHistory,
+    fleet: FleetState,
     counts: BTreeMap<&'static str, u64>,
 }
 
 impl MqttWorkload {
     pub(super) fn new(
-        (plan, seed): (&MqttPlan, u64),
+        (plan, cluster): (&MqttPlan, &ClusterPlan),
         endpoints: Endpoints,
         findings: Findings,
         observer: ClusterObserver,
     ) -> Self {
         let clients = Handle::current().create_node().name("mqtt").ip(CLIENTS_IP.into()).build();
-        let counts = COUNTED.into_iter().map(|event| (event, 0)).collect();
+        let events = COUNTED.into_iter().chain(plan.fleet.iter().flat_map(|_| fleet::COUNTED));
+        let counts = events.map(|event| (event, 0)).collect();
         let state = Arc::new(Mutex::new(WorkloadState { counts, ..WorkloadState::default() }));
-        Self { plan: Arc::new(plan.clone()), seed, endpoints, findings, observer, clients, state }
+        let (seed, token) = (cluster.seed, cluster.security.is_some().then_some(ADMIN_TOKEN));
+        Self {
+            plan: Arc::new(plan.clone()),
+            seed,
+            token,
+            clock_error: ClockError::of(cluster),
+            endpoints,
+            findings,
+            observer,
+            clients,
+            state,
+        }
     }
 
     /// Starts all clients.
@@ -107,20 +127,26 @@ impl MqttWorkload {
         }
         self.clients.spawn(client("watcher".to_owned()).run_watcher());
         for number in 0..self.plan.publishers {
-            self.spawn_counted(client(format!("publisher-{number}")).run_publisher());
+            self.spawn_counted(client(format!("publisher-{number}")), Client::run_publisher);
         }
         for _ in 0..self.plan.rivals {
-            self.spawn_counted(client("contested".to_owned()).run_rival());
+            self.spawn_counted(client("contested".to_owned()), Client::run_rival);
         }
-        self.spawn_counted(client("device".to_owned()).run_device());
+        self.spawn_counted(client("device".to_owned()), Client::run_device);
+        self.start_fleet();
     }
 
-    fn spawn_counted(&self, client: impl Future<Output = ()> + Send + 'static) {
-        self.state().running += 1;
-        let shared = self.clone();
+    /// Starts a client that must end once the workload has stopped.
+    fn spawn_counted<F>(&self, client: Client, run: impl FnOnce(Client) -> F)
+    where
+        F: Future + Send + 'static,
+    {
+        let (shared, stream) = (self.clone(), client.stream);
+        self.state().running.insert(stream, client.id.clone());
+        let running = run(client);
         self.clients.spawn(async move {
-            client.await;
-            shared.state().running -= 1;
+            running.await;
+            shared.state().running.remove(&stream);
         });
     }
 
@@ -149,7 +175,18 @@ impl MqttWorkload {
 
     /// Whether all clients but the subscribers have ended.
     pub(super) fn is_idle(&self) -> bool {
-        self.state().running == 0
+        self.state().running.is_empty()
+    }
+
+    /// Reports the clients that have not ended.
+    pub(super) fn report_stuck(&self) {
+        let state = self.state();
+        if let Some(detail) = state.fleet.missing_echo() {
+            self.findings.violated("MqttAtLeastOnce", detail);
+        }
+        let ids: Vec<&str> = state.running.values().map(String::as_str).collect();
+        let detail = format!("these MQTT clients are stuck: {}", ids.join(", "));
+        self.findings.violated("EveryRequestResolves", detail);
     }
 
     /// Starts a client that reads the retained values through a machine.
@@ -170,6 +207,9 @@ impl MqttWorkload {
         }
         if let Some(index) = state.replaced.first() {
             findings.violated("ReplacedConnectionCloses", format!("connection {index} is open"));
+        }
+        if self.plan.fleet.is_some() {
+            state.fleet.check_inventory(state.connections.lasting_sessions(), findings);
         }
         let first = state.values.values().next();
         for (id, values) in state.values.values() {

@@ -36,7 +36,7 @@ impl Client {
         loop {
             let mut link = self.resume(options).await;
             if self.publish_on(&mut link, &mut window).await.is_some() {
-                _ = link.send(Outgoing::Disconnect { ends_session: false }).await;
+                _ = link.send(Outgoing::LEAVE).await;
                 return;
             }
             self.abandon(link);
@@ -91,7 +91,8 @@ impl Client {
             true => self.shared.state().retained.add_write(&topic, qos, is_deletion),
             false => self.shared.state().deliveries.add_message(&topic, qos, sent),
         };
-        let message = Message { topic, qos, retain, number: (!is_deletion).then_some(number) };
+        let message =
+            Message { retain, ..Message::new(topic, qos, (!is_deletion).then_some(number)) };
         let flight = InFlight { id, message, number, sent, is_resent: false, is_received: false };
         let packet = flight.packet();
         window.push(flight);
@@ -117,10 +118,10 @@ impl Client {
 impl InFlight {
     /// Returns the packet that continues the exchange.
     fn packet(&self) -> Outgoing {
-        let (id, dup) = (self.id, self.is_resent);
+        let (id, is_duplicate) = (self.id, self.is_resent);
         match self.is_received {
             true => Outgoing::Ack(Ack::Release, id),
-            false => Outgoing::Publish { message: self.message.clone(), id, dup },
+            false => Outgoing::Publish(Message { is_duplicate, ..self.message.clone() }, id),
         }
     }
 

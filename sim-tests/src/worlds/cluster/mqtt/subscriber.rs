@@ -8,15 +8,19 @@ use rmqtt_codec::types::QoS;
 use tokio::time::timeout;
 
 use super::client::{Client, Link};
-use super::connection::{Ack, Incoming, Message, Outgoing};
+use super::connection::{Ack, Incoming, Message, Outgoing, SessionOptions};
 use super::{DATA, STATE, WILLS};
 use crate::invariants::mqtt::{RetainedValues, SubscriptionIndex};
 use crate::time::elapsed;
 
 /// The filters that match all published messages, all retained ones, and all wills.
-const DATA_FILTER: &str = "data/+/+";
+pub(super) const DATA_FILTER: &str = "data/+/+";
 const STATE_FILTER: &str = "state/#";
 const WILLS_FILTER: &str = "wills/+";
+/// The filter whose subscribers share the published messages.
+pub(super) const SHARED_FILTER: &str = "$share/workers/data/+/+";
+/// The most unacknowledged messages of a worker that speaks MQTT 5.
+const WORKER_WINDOW: Option<NonZeroU16> = NonZeroU16::new(8);
 /// The range of the time for which a subscriber keeps a connection.
 const CONNECTED_MS: (u64, u64) = (300, 6_000);
 
@@ -28,9 +32,17 @@ struct Session {
     /// The time of the first SUBSCRIBE.
     subscribed: Duration,
     is_granted: bool,
+    /// Whether the subscriber neither loses nor gives up its connections.
+    is_reliable: bool,
     /// The ids of the QoS 2 messages whose PUBREL has not arrived.
     unreleased: BTreeSet<NonZeroU16>,
     values: RetainedValues,
+}
+
+impl Session {
+    fn is_shared(&self) -> bool {
+        self.filters.contains(&SHARED_FILTER)
+    }
 }
 
 impl Client {
@@ -59,7 +71,28 @@ impl Client {
             let mut session = self.new_session(vec![DATA_FILTER, STATE_FILTER], QoS::ExactlyOnce);
             self.consume(&mut link, &mut session).await;
             self.shared.state().deliveries.on_ended(session.subscription);
-            _ = link.send(Outgoing::Disconnect { ends_session: true }).await;
+            _ = link.send(Outgoing::END).await;
+        }
+    }
+
+    /// Consumes the wills and stays connected, so that it sees them when they are published.
+    pub(super) async fn run_monitor(mut self) {
+        let session = self.new_session(vec![WILLS_FILTER], QoS::ExactlyOnce);
+        let (options, mut session) = (self.options(true), Session { is_reliable: true, ..session });
+        loop {
+            let mut link = self.resume(options).await;
+            self.consume(&mut link, &mut session).await;
+        }
+    }
+
+    /// Consumes a part of the messages of a shared subscription.
+    pub(super) async fn run_worker(mut self, subscription: SubscriptionIndex) {
+        let options = SessionOptions { receive_max: WORKER_WINDOW, ..self.options(true) };
+        let session = self.new_session(vec![SHARED_FILTER], QoS::AtLeastOnce);
+        let mut session = Session { subscription, ..session };
+        loop {
+            let mut link = self.resume(options).await;
+            self.consume(&mut link, &mut session).await;
         }
     }
 
@@ -80,6 +113,7 @@ impl Client {
             subscription: self.shared.state().deliveries.add_subscription(&self.id, qos),
             subscribed: elapsed(),
             is_granted: false,
+            is_reliable: false,
             unreleased: BTreeSet::new(),
             values: RetainedValues::new(),
         }
@@ -98,11 +132,12 @@ impl Client {
         loop {
             let packet = match timeout(end.saturating_sub(elapsed()), link.receive()).await {
                 Ok(packet) => packet?,
-                Err(_) if self.shared.is_stopped() => link.receive().await?,
+                Err(_) if self.shared.is_stopped() || session.is_reliable => link.receive().await?,
                 Err(_) => return None,
             };
             // The connection breaks before the packet arrives, or before its response leaves.
-            let (is_lost, is_handled) = (self.loses_connection(), self.rng.percent(50));
+            let is_lost = !session.is_reliable && self.loses_connection();
+            let is_handled = self.rng.percent(50);
             if is_lost && !is_handled {
                 return None;
             }
@@ -130,7 +165,7 @@ impl Client {
     fn on_granted(&self, session: &mut Session) {
         session.is_granted = true;
         let mut state = self.shared.state();
-        if session.filters.contains(&DATA_FILTER) {
+        if session.filters.contains(&DATA_FILTER) || session.is_shared() {
             state.deliveries.on_granted(session.subscription, elapsed());
         }
         if session.filters.contains(&WILLS_FILTER) {
@@ -164,6 +199,7 @@ impl Client {
                 let received = (topic, message.qos, number);
                 match state.deliveries.on_received(session.subscription, received, findings) {
                     true => "redeliveries",
+                    false if session.is_shared() => "shared deliveries",
                     false => "deliveries",
                 }
             }
@@ -181,7 +217,8 @@ impl Client {
                 "retained values deleted"
             }
         };
-        let data = message.number.filter(|_| topic.starts_with(DATA));
+        // Shared messages do not pass through the session, so they prove nothing about it.
+        let data = message.number.filter(|_| topic.starts_with(DATA) && !session.is_shared());
         let published = data.map(|number| state.deliveries.sent(number));
         drop(state);
         published.into_iter().for_each(|published| link.on_acted(published));
