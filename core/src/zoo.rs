@@ -321,6 +321,20 @@ pub enum Bug {
     ZombieCommitsOffset,
     /// Offsets are reported while a transaction has undecided offsets for them.
     UnstableOffsetServed,
+    /// A Kafka group does not rebalance when a member's session expires.
+    ExpiryStartsNoRebalance,
+    /// The session of a static member lasts ten times its timeout.
+    StaticMemberOutlivesSession,
+    /// The group coordinator accepts offsets in a transaction from any member and generation.
+    ZombieCommitsInTransaction,
+    /// The transaction coordinator gives a transaction ten times its timeout.
+    TransactionOutlivesTimeout,
+    /// A trim forgets the aborted messages that it keeps.
+    TrimForgetsAborted,
+    /// Local compaction removes a tombstone in the round after the one that removed its value.
+    TombstoneRemovedEarly,
+    /// A small topic waits a day for its compaction, like a large one.
+    SmallTableWaitsLong,
     /// An MQTT session accepts the updates of a connection that was taken over.
     MqttTakeoverUnfenced,
     /// A new leader of a session partition drops the queued deliveries.

@@ -208,7 +208,11 @@ impl Transactions {
 
     /// Forgets all offsets below the new start of the log.
     pub(super) fn trim(&mut self, start: Offset) {
-        self.forget_aborted(start);
+        self.forget_aborted(if planted(Bug::TrimForgetsAborted) {
+            Offset(u64::MAX)
+        } else {
+            start
+        });
         if self.first_undecided().is_some_and(|first| first < start) {
             let mut stored = std::mem::take(&mut self.stored);
             stored.producers.values_mut().for_each(|one| one.written.remove_below(start));

@@ -18,6 +18,7 @@ use crate::broker::request::{ReplyTo, Response};
 use crate::ids::{EntryIndex, Offset};
 use crate::small_limits::Limit;
 use crate::time::Time;
+use crate::zoo::{Bug, planted};
 
 /// The size of the uncompacted log from which a round starts at once, unless the survivors are
 /// larger.
@@ -163,6 +164,7 @@ impl Partition {
         let millis = old.saturating_sub(SMALL_TABLE_BYTES) * DELAY_MILLIS_PER_RATIO / new.max(1);
         let delay = Duration::from_millis(millis)
             .clamp(Limit::CompactionDelayMs.interval(DELAY_MIN), DELAY_MAX);
+        let delay = if planted(Bug::SmallTableWaitsLong) { DELAY_MAX } else { delay };
         Some((*compaction.waiting_since.get_or_insert(now) + delay).max(compaction.not_before))
     }
 

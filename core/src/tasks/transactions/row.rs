@@ -10,6 +10,7 @@ use crate::broker::log::{MarkerKind, TransactionMarker};
 use crate::ids::KafkaProducer;
 use crate::time::WallTime;
 use crate::wire;
+use crate::zoo::{Bug, planted};
 
 /// The time without a transaction or a new epoch after which a transactional id is forgotten.
 pub const ID_EXPIRY: Duration = Duration::from_secs(7 * 24 * 3_600);
@@ -89,6 +90,7 @@ impl TransactionRow {
     /// The time until the open transaction times out, or else until the id expires.
     pub(super) fn time_left(&self, now: WallTime) -> Duration {
         let limit = if self.state == TransactionState::Open { self.timeout } else { ID_EXPIRY };
+        let limit = if planted(Bug::TransactionOutlivesTimeout) { limit * 10 } else { limit };
         limit.saturating_sub(Duration::from_millis(now.0.saturating_sub(self.since.0)))
     }
 

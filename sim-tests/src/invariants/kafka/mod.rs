@@ -1,9 +1,14 @@
-//! The checkers of `--kafka` plans. They use only the requests and responses of Kafka clients.
+//! The checkers of `--kafka` plans. They use only the requests and responses of clients.
 
 mod generations;
+mod readers;
 mod records;
+mod topic_state;
 
 pub(crate) use generations::GenerationHistory;
+pub(crate) use readers::{EVEN_IDS, RESULTS, Reader};
 pub(crate) use records::{
-    EVENTS, FetchedRecord, OUTPUTS, RecordHistory, TABLE, TopicPartition, TransactionIndex,
+    EVENTS, FetchedRecord, OUTPUTS, RECENT, RecordHistory, SPLIT, TABLE, TopicPartition,
+    TransactionIndex,
 };
+pub(crate) use topic_state::TopicState;

@@ -1,9 +1,12 @@
-//! ProducedOnceInOrder, ReadsOnlyCommitted, TransactionIsAtomic, CompactionKeepsCommitted and
-//! StableOffsetIsCurrent: compares the writes of producers with the reads of committed readers.
+//! ProducedOnceInOrder, ReadsOnlyCommitted, TransactionIsAtomic, NoSkip, CompactionKeepsCommitted,
+//! TombstoneIsRetained and StableOffsetIsCurrent: compares the writes of producers with the reads
+//! of committed readers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
+use super::Reader;
 use crate::invariants::Findings;
 
 /// The topic of the idempotent producer. Groups commit their offsets for it.
@@ -12,6 +15,10 @@ pub(crate) const EVENTS: &str = "kafka.events";
 pub(crate) const OUTPUTS: &str = "kafka.outputs";
 /// The compacted topic of the transactional producers.
 pub(crate) const TABLE: &str = "kafka.table";
+/// With shared topics, the transactional topic that retention and purges trim.
+pub(crate) const RECENT: &str = "kafka.recent";
+/// With shared topics, the transactional topic that is resized, and that other protocols read.
+pub(crate) const SPLIT: &str = "kafka.split";
 
 /// A topic and a partition number.
 pub(crate) type TopicPartition = (&'static str, i32);
@@ -41,6 +48,9 @@ struct ProducedRecord {
     transaction: Option<TransactionIndex>,
     /// The offset in the first acknowledgement or read.
     offset: Option<i64>,
+    is_tombstone: bool,
+    /// Whether a fetch passed the offset without returning the record.
+    is_skipped: bool,
 }
 
 #[derive(Debug, Default)]
@@ -62,6 +72,10 @@ pub(crate) struct RecordHistory {
     /// The records, by id.
     records: Vec<ProducedRecord>,
     transactions: Vec<Transaction>,
+    /// The highest start of the trimmed topic that a fetch has reported.
+    trimmed_below: i64,
+    /// Whether the run lasts longer than tombstones must stay.
+    pub(crate) may_drop_tombstones: bool,
 }
 
 impl RecordHistory {
@@ -72,8 +86,19 @@ impl RecordHistory {
         key: u64,
         transaction: Option<TransactionIndex>,
     ) -> u64 {
-        self.records.push(ProducedRecord { partition, key, transaction, offset: None });
-        self.records.len() as u64 - 1
+        let (offset, is_tombstone, is_skipped) = (None, false, false);
+        let record =
+            ProducedRecord { partition, key, transaction, offset, is_tombstone, is_skipped };
+        self.records.push(record);
+        self.next_id() - 1
+    }
+
+    pub(crate) fn next_id(&self) -> u64 {
+        self.records.len() as u64
+    }
+
+    pub(crate) fn mark_tombstone(&mut self, id: u64) {
+        self.records[id as usize].is_tombstone = true;
     }
 
     pub(crate) fn add_transaction(&mut self, producer: u64) -> TransactionIndex {
@@ -126,6 +151,52 @@ impl RecordHistory {
         }
     }
 
+    /// Records the offsets that a fetch has passed, and the start of the log that it reported.
+    pub(crate) fn on_page(
+        &mut self,
+        (partition, start): (TopicPartition, i64),
+        passed: Range<i64>,
+        page: &[FetchedRecord],
+    ) {
+        if partition.0 == RECENT {
+            self.trimmed_below = self.trimmed_below.max(start);
+        }
+        if partition.0 == TABLE || passed.end - passed.start == page.len() as i64 {
+            return;
+        }
+        for record in self.records.iter_mut().filter(|one| one.partition == partition) {
+            let Some(offset) = record.offset.filter(|at| passed.contains(at)) else { continue };
+            record.is_skipped |= page.binary_search_by_key(&offset, |one| one.offset).is_err();
+        }
+    }
+
+    /// Checks a record that a reader of another protocol got.
+    pub(crate) fn on_received(&mut self, reader: Reader, id: u64, findings: &Findings) {
+        match self.records.get(id as usize).and_then(|record| record.transaction) {
+            Some(of) => self.on_visible(of.0, &format!("for {reader}, record {id}"), findings),
+            None => findings.violated("NoPhantom", format!("{reader} got the unknown record {id}")),
+        }
+    }
+
+    /// Returns the ids of the records of a partition that are known to be committed.
+    pub(crate) fn committed(&self, partition: TopicPartition) -> impl Iterator<Item = u64> {
+        let is_wanted = move |one: &ProducedRecord| one.partition == partition && self.is_due(one);
+        (0..).zip(&self.records).filter(move |(_, one)| is_wanted(one)).map(|(id, _)| id)
+    }
+
+    /// Returns the offset of a record in a compacted log that has a later one with the same key.
+    pub(crate) fn first_superseded(&self, log: &[FetchedRecord]) -> Option<i64> {
+        let mut offsets = BTreeMap::new();
+        log.iter()
+            .find_map(|one| offsets.insert(self.records.get(one.id as usize)?.key, one.offset))
+    }
+
+    /// Whether a committed reader must get a record, unless it is trimmed or compacted.
+    fn is_due(&self, record: &ProducedRecord) -> bool {
+        record.offset.is_some()
+            && record.transaction.is_none_or(|of| self.transactions[of.0].is_committed)
+    }
+
     /// Checks the response to a stable offset fetch for a producer's group, sent at `sent`.
     pub(crate) fn on_stable_offset(
         &mut self,
@@ -169,10 +240,15 @@ impl RecordHistory {
             }
         }
         let present: BTreeSet<u64> = logs.values().flatten().map(|one| one.id).collect();
-        for (id, record) in (0_u64..).zip(&self.records) {
+        for (id, record) in (0_u64..).zip(&self.records).filter(|(_, one)| self.is_due(one)) {
+            let Some(offset) = record.offset else { continue };
+            let name = || format!("record {id} at {offset} of {:?}", record.partition);
             if !present.contains(&id) {
                 let log = logs.get(&record.partition).map(Vec::as_slice).unwrap_or_default();
-                self.check_missing(id, record, log, findings);
+                self.check_missing((&name(), offset), record, log, findings);
+            }
+            if record.is_skipped {
+                findings.violated("NoSkip", format!("a fetch skipped the committed {}", name()));
             }
         }
         let is_wrong = |one: &Transaction| one.is_committed && one.is_overlooked;
@@ -182,30 +258,36 @@ impl RecordHistory {
         }
     }
 
+    /// Checks that the absence of a committed record from the final log has a reason.
     fn check_missing(
         &self,
-        id: u64,
+        (name, offset): (&str, i64),
         record: &ProducedRecord,
         log: &[FetchedRecord],
         findings: &Findings,
     ) {
-        let Some(offset) = record.offset else { return };
-        let detail = format!("record {id} at {offset} of {:?} is missing", record.partition);
         let Some(TransactionIndex(index)) = record.transaction else {
-            return findings.violated("NothingAckedIsLost", detail);
+            return findings.violated("NothingAckedIsLost", format!("{name} is missing"));
         };
-        if !self.transactions[index].is_committed {
+        let detail = format!("{name} is missing, but transaction {index} committed");
+        if record.partition.0 != TABLE {
+            if record.partition.0 != RECENT || offset >= self.trimmed_below {
+                findings.violated("TransactionIsAtomic", detail);
+            }
             return;
         }
-        let detail = format!("{detail}, but transaction {index} committed");
-        let supersedes = |later: &FetchedRecord| {
-            let key = self.records.get(later.id as usize).map(|one| one.key);
-            later.offset > offset && key == Some(record.key)
-        };
-        if record.partition.0 != TABLE {
-            findings.violated("TransactionIsAtomic", detail);
-        } else if !log.iter().any(supersedes) {
+        let has_key =
+            |one: &ProducedRecord| one.partition == record.partition && one.key == record.key;
+        let is_later = |one: &ProducedRecord| self.is_due(one) && one.offset > record.offset;
+        if self.records.iter().any(|one| has_key(one) && is_later(one)) {
+            return;
+        }
+        let has_value =
+            log.iter().any(|one| self.records.get(one.id as usize).is_some_and(has_key));
+        if !record.is_tombstone || has_value {
             findings.violated("CompactionKeepsCommitted", detail);
+        } else if !self.may_drop_tombstones {
+            findings.violated("TombstoneIsRetained", format!("the tombstone in {detail}"));
         }
     }
 }
@@ -257,6 +339,34 @@ mod tests {
         history.on_commit_sent(transaction);
         assert_eq!(read_back(&mut history, partition, &[1]), HOLDS);
         assert_eq!(read_back(&mut history, partition, &[0]), ["CompactionKeepsCommitted"]);
+    }
+
+    #[test]
+    fn tombstone_stays_for_its_retention_and_outlasts_its_value() {
+        let partition = (TABLE, 0);
+        let (mut history, transaction) = written(&[partition; 2]);
+        history.mark_tombstone(1);
+        history.on_commit_sent(transaction);
+        assert_eq!(read_back(&mut history, partition, &[1]), HOLDS);
+        assert_eq!(read_back(&mut history, partition, &[]), ["TombstoneIsRetained"]);
+        history.may_drop_tombstones = true;
+        assert_eq!(read_back(&mut history, partition, &[]), HOLDS);
+        assert_eq!(read_back(&mut history, partition, &[0]), ["CompactionKeepsCommitted"]);
+        let log = [0, 1].map(|id| FetchedRecord { id, offset: id as i64 });
+        assert_eq!(history.first_superseded(&log), Some(0));
+        assert_eq!(history.first_superseded(&log[1..]), None);
+    }
+
+    #[test]
+    fn only_trimmed_records_may_be_missing_and_none_may_be_skipped() {
+        let partition = (RECENT, 0);
+        let (mut history, transaction) = written(&[partition; 2]);
+        history.on_commit_sent(transaction);
+        assert_eq!(read_back(&mut history, partition, &[1]), ["TransactionIsAtomic"]);
+        history.on_page((partition, 1), 1..1, &[]);
+        assert_eq!(read_back(&mut history, partition, &[1]), HOLDS);
+        history.on_page((partition, 1), 1..2, &[]);
+        assert_eq!(read_back(&mut history, partition, &[1]), ["NoSkip"]);
     }
 
     #[test]

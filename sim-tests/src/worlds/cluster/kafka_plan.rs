@@ -1,11 +1,16 @@
-//! The part of a plan that `--kafka` adds: producers, readers and group members.
+//! The part of a plan that `--kafka` adds: producers, readers and group members. `--kafka-groups`,
+//! `--kafka-admin` and `--shared-topics` extend it.
 
 use serde::{Deserialize, Serialize};
 
+use super::plan::ClusterPlan;
 use crate::plan::SimRng;
 
 /// RNG stream of this part of the plan.
 const STREAM: u64 = 14_000;
+/// RNG streams of the habits that all extensions give the clients, and of the processors.
+const HABITS_STREAM: u64 = 14_001;
+const PROCESSORS_STREAM: u64 = 14_002;
 
 /// The Kafka clients of a run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -20,6 +25,21 @@ pub(crate) struct KafkaPlan {
     pub(crate) transaction_timeout_ms: u64,
     /// Percentage of commits during which the transaction coordinator is killed or paused.
     pub(crate) aimed_percent: u64,
+    /// Percentage of requests during which a client stalls or loses its connection.
+    #[serde(default)]
+    pub(crate) broken_percent: u64,
+    /// Whether producers compress their batches.
+    #[serde(default)]
+    pub(crate) compresses: bool,
+    /// Number of group members that consume, transform and produce in transactions.
+    #[serde(default)]
+    pub(crate) processors: u64,
+    #[serde(default)]
+    pub(crate) has_administrator: bool,
+    /// Whether transactions also write tombstones, and topics that other features resize, trim and
+    /// read.
+    #[serde(default)]
+    pub(crate) shares_topics: bool,
 }
 
 impl KafkaPlan {
@@ -32,6 +52,48 @@ impl KafkaPlan {
             pause_ms: rng.log_range(100, 400),
             transaction_timeout_ms: rng.pick(&[3_000, 6_000]),
             aimed_percent: rng.pick(&[0, 10, 30]) * u64::from(has_faults),
+            broken_percent: 0,
+            compresses: false,
+            processors: 0,
+            has_administrator: false,
+            shares_topics: false,
         }
+    }
+
+    /// Whether the final checks hold the nodes to their timeouts, which needs reliable links.
+    pub(super) fn has_deadlines(&self) -> bool {
+        self.processors > 0 || self.shares_topics
+    }
+}
+
+impl ClusterPlan {
+    /// Adds a Kafka group whose members use transactions.
+    pub(crate) fn with_kafka_groups(self) -> Self {
+        let processors = SimRng::new(self.seed, PROCESSORS_STREAM).range(2, 3);
+        self.extend_kafka(|kafka| kafka.processors = processors)
+    }
+
+    /// Adds a client of Kafka's admin APIs.
+    pub(crate) fn with_kafka_admin(self) -> Self {
+        self.extend_kafka(|kafka| kafka.has_administrator = true)
+    }
+
+    /// Makes other features use the topics of Kafka transactions.
+    pub(crate) fn with_shared_topics(self) -> Self {
+        self.extend_kafka(|kafka| kafka.shares_topics = true)
+    }
+
+    /// Whether the plan has the clients of `--shared-topics`.
+    pub(crate) fn shares_topics(&self) -> bool {
+        self.kafka.as_ref().is_some_and(|kafka| kafka.shares_topics)
+    }
+
+    fn extend_kafka(self, extend: impl FnOnce(&mut KafkaPlan)) -> Self {
+        let mut plan = if self.kafka.is_some() { self } else { self.with_kafka() };
+        let mut rng = SimRng::new(plan.seed, HABITS_STREAM);
+        let kafka = plan.kafka.as_mut().expect("the plan has Kafka clients");
+        (kafka.broken_percent, kafka.compresses) = (rng.pick(&[0, 1, 3]), rng.percent(70));
+        extend(kafka);
+        plan
     }
 }

@@ -324,6 +324,8 @@ impl ClusterPlan {
             ("/kafka/transactional_ids", 0),
             ("/kafka/members", 0),
             ("/kafka/aimed_percent", 0),
+            ("/kafka/broken_percent", 0),
+            ("/kafka/processors", 0),
             ("/mqtt/publishers", 0),
             ("/mqtt/subscribers", 1),
             ("/mqtt/rivals", 0),

@@ -210,7 +210,9 @@ impl ClassicGroup {
         is_transactional: bool,
         now: Time,
     ) -> Result<(), ClassicError> {
-        if from.generation < self.row.generation && planted(Bug::ZombieCommitsOffset) {
+        if from.generation < self.row.generation && planted(Bug::ZombieCommitsOffset)
+            || is_transactional && planted(Bug::ZombieCommitsInTransaction)
+        {
             return Ok(());
         }
         self.find_current(from)?;
@@ -247,7 +249,11 @@ impl ClassicGroup {
     /// Restarts a member's session timeout.
     pub(super) fn renew(&mut self, id: &str, now: Time) {
         if let Some((session, member)) = self.sessions.get_mut(id).zip(self.row.members.get(id)) {
-            (session.heartbeat, session.expires) = (now, now + member.profile.session_timeout);
+            let mut timeout = member.profile.session_timeout;
+            if member.profile.instance.is_some() && planted(Bug::StaticMemberOutlivesSession) {
+                timeout *= 10;
+            }
+            (session.heartbeat, session.expires) = (now, now + timeout);
         }
     }
 
@@ -273,7 +279,10 @@ impl ClassicGroup {
         for id in &gone {
             self.take(id);
         }
-        if is_over || !gone.is_empty() {
+        let is_ignored = self.row.state == ClassicState::Stable
+            && !self.sessions.is_empty()
+            && planted(Bug::ExpiryStartsNoRebalance);
+        if is_over || !gone.is_empty() && !is_ignored {
             self.prepare_rebalance(now);
             self.try_complete_join(now);
         }

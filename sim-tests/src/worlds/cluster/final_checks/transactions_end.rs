@@ -1,9 +1,11 @@
 //! TransactionsEnd: after healing, the coordinators end every transaction of a `--kafka` plan,
-//! including the abandoned ones. The topics and offsets are then read back.
+//! including the abandoned ones. The topics and offsets are then read back, and the extensions of
+//! the workload make their checks of progress.
 
 use std::time::Duration;
 
 use super::{CONVERGE_LIMIT, DRAIN_LIMIT, poll_until};
+use crate::worlds::cluster::kafka_plan::KafkaPlan;
 use crate::worlds::cluster::world::World;
 
 /// Time for which the workload goes on in the healed cluster.
@@ -14,9 +16,13 @@ pub(super) async fn stop_workload(world: &mut World) {
     let (findings, limit) = (world.findings.clone(), world.began.elapsed() + CONVERGE_LIMIT);
     let is_set_up = poll_until(world, limit, |_| kafka.is_set_up().then_some(())).await.is_some();
     world.run_until(world.began.elapsed() + HEALED_ACTIVITY).await;
+    if world.plan.kafka.as_ref().is_some_and(KafkaPlan::has_deadlines) {
+        world.make_links_reliable();
+    }
     kafka.stop();
     if !is_set_up {
-        return findings.violated("WritableWithin", "the Kafka topics do not exist".to_owned());
+        let detail = "the Kafka topics, or their MQTT subscription, do not exist";
+        return findings.violated("WritableWithin", detail.to_owned());
     }
     let limit = world.began.elapsed() + DRAIN_LIMIT;
     if poll_until(world, limit, |_| kafka.is_idle().then_some(())).await.is_none() {
@@ -24,7 +30,9 @@ pub(super) async fn stop_workload(world: &mut World) {
     }
     let (reader, limit) = (kafka.read_back(), world.began.elapsed() + DRAIN_LIMIT);
     if poll_until(world, limit, |_| reader.is_finished().then_some(())).await.is_none() {
-        reader.abort();
-        findings.violated("TransactionsEnd", kafka.awaited());
+        let (invariant, detail) = kafka.awaited();
+        findings.violated(invariant, detail);
     }
+    // The later checks destroy the cluster, and some clients never end by themselves.
+    kafka.finish();
 }

@@ -21,6 +21,8 @@ use crate::worlds::cluster::protocol_process::KAFKA_PORT;
 pub(super) const BACKOFF_MS: u64 = 100;
 /// Most attempts of a request that is retried.
 const ATTEMPTS_MAX: u32 = 20;
+/// Longest time for which the end of a broken request is delayed.
+const STALL_MS_MAX: u64 = 3_000;
 
 /// The errors after which a client looks the broker up again, and retries.
 const RETRIABLE: [ResponseError; 9] = [
@@ -109,8 +111,18 @@ impl Client {
         self.call(target, request).await.filter(|response| R::error_code(response) == 0)
     }
 
-    /// Sends a request until it succeeds, fails permanently, or has used all its attempts.
+    /// Sends a request until it succeeds, fails permanently, or has used all its attempts. Returns
+    /// the response if it holds no error.
     pub(super) async fn retry<R: Api>(
+        &mut self,
+        target: &Target,
+        request: &R,
+    ) -> Option<R::Response> {
+        self.resolve(target, request).await.filter(|response| R::error_code(response) == 0)
+    }
+
+    /// Like `retry`, but also returns a response with a permanent error.
+    pub(super) async fn resolve<R: Api>(
         &mut self,
         target: &Target,
         request: &R,
@@ -118,14 +130,29 @@ impl Client {
         for _ in 0..ATTEMPTS_MAX {
             let response = self.call(target, request).await;
             match response.as_ref().map(R::error_code) {
-                Some(0) => return response,
                 Some(code) if code == ResponseError::ConcurrentTransactions.code() => {}
-                Some(code) if !is_retriable(code) => return None,
+                Some(code) if !is_retriable(code) => return response,
                 Some(_) | None => self.has_unknown_attempt = true,
             }
             self.pause(BACKOFF_MS).await;
         }
         None
+    }
+
+    /// Decides whether the connection breaks at the current request.
+    pub(super) fn breaks_connection(&mut self) -> bool {
+        let is_stopped = self.shared.state().is_stopped;
+        let breaks = !is_stopped && self.rng.chance(self.shared.plan.broken_percent);
+        if breaks {
+            self.shared.count("broken requests", 1);
+        }
+        breaks
+    }
+
+    /// Returns the address of a random machine, which may be down.
+    pub(super) fn pick_host(&mut self) -> Option<IpAddr> {
+        let last = self.shared.endpoints.all().len().checked_sub(1)?;
+        Some(ip(self.rng.range(0, last as u64) as usize))
     }
 
     /// Drops the cached address of a broker.
@@ -138,8 +165,7 @@ impl Client {
         if let Some(address) = self.addresses.get(target) {
             return Some(*address);
         }
-        let last = self.shared.endpoints.all().len().checked_sub(1)?;
-        let any = SocketAddr::new(ip(self.rng.range(0, last as u64) as usize), KAFKA_PORT);
+        let any = SocketAddr::new(self.pick_host()?, KAFKA_PORT);
         let address = match target {
             Target::Any => any,
             Target::Leader(partition) => self.find_leader(any, *partition).await?,
@@ -175,11 +201,7 @@ impl Client {
     }
 
     async fn find_leader(&mut self, at: SocketAddr, of: TopicPartition) -> Option<SocketAddr> {
-        let topic = MetadataRequestTopic::default().with_name(Some(topic_name(of.0)));
-        let request = MetadataRequest::default()
-            .with_topics(Some(vec![topic]))
-            .with_allow_auto_topic_creation(false);
-        let response = self.call_at(at, &request).await?;
+        let response = self.call_at(at, &metadata_request(of.0)).await?;
         let partitions = &response.topics.first()?.partitions;
         let leader = partitions.iter().find(|one| one.partition_index == of.1)?.leader_id;
         let broker = response.brokers.iter().find(|broker| broker.node_id == leader)?;
@@ -202,14 +224,38 @@ impl Client {
             Some(connection) => connection,
             None => self.connect(address).await?,
         };
+        if self.breaks_connection() {
+            self.break_request(connection, request).await;
+            return None;
+        }
         connection.send(request).await?;
         let response = connection.receive::<R>().await?;
         self.connections.insert(address, connection);
         Some(response)
     }
+
+    /// Sends some or all of a request, and gives the connection up. In half of the cases the rest
+    /// still arrives, as from a socket's buffer, after the client has moved on.
+    async fn break_request<R: Api>(&mut self, mut connection: Connection, request: &R) {
+        let (percent, arrives) = (self.rng.pick(&[2, 50, 99, 100]), self.rng.percent(50));
+        let stall = Duration::from_millis(self.rng.log_range(1, STALL_MS_MAX));
+        self.log(&format!("breaks API {} at {percent} %; the rest arrives: {arrives}", R::KEY));
+        let Some(rest) = connection.send_part(request, percent).await else { return };
+        tokio::spawn(async move {
+            tokio::time::sleep(stall).await;
+            if arrives && connection.write(&rest).await.is_some() {
+                connection.receive::<R>().await;
+            }
+        });
+    }
 }
 
-fn is_retriable(code: i16) -> bool {
+pub(super) fn metadata_request(topic: &str) -> MetadataRequest {
+    let topic = MetadataRequestTopic::default().with_name(Some(topic_name(topic)));
+    MetadataRequest::default().with_topics(Some(vec![topic])).with_allow_auto_topic_creation(false)
+}
+
+pub(super) fn is_retriable(code: i16) -> bool {
     RETRIABLE.iter().any(|error| error.code() == code)
 }
 

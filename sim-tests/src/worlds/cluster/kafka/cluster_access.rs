@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::client::{BACKOFF_MS, Client, Target};
 use super::{GROUP, INPUT};
-use crate::invariants::kafka::{EVENTS, OUTPUTS, TABLE, TopicPartition};
+use crate::invariants::kafka::{RECENT, TABLE, TopicPartition};
 use crate::worlds::cluster::machine::{Machine, ip};
 
 /// Time for which a client waits for a node's response.
@@ -23,16 +23,19 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 const FAULT_DELAY_US_MAX: u64 = 80_000;
 /// Longest downtime after an aimed fault. Most downtimes are long enough for a failover.
 const DOWN_MS_MAX: u64 = 4_000;
+/// A retention below the timeout of transactions.
+const SHORT_RETENTION: Duration = Duration::from_secs(1);
 
 impl Client {
     /// Creates the topics, retrying until all exist.
     pub(super) async fn create_topics(mut self) {
-        let topics = [(EVENTS, 1, false), (OUTPUTS, 2, false), (TABLE, 1, true)];
-        while self.pause(BACKOFF_MS).await && !self.shared.is_set_up() {
-            for (topic, partitions, is_compacted) in topics {
+        while self.pause(BACKOFF_MS).await && !self.shared.has_topics() {
+            for (topic, partitions) in self.shared.topics() {
                 let Some(node) = self.pick_node() else { continue };
-                let (partitions, compaction) = (Some(partitions), Some(is_compacted));
-                let patch = ConfigPatch { partitions, compaction, ..ConfigPatch::default() };
+                let (partitions, compaction) = (Some(partitions), Some(topic == TABLE));
+                let retention = (topic == RECENT).then_some(Some(SHORT_RETENTION));
+                let patch =
+                    ConfigPatch { partitions, compaction, retention, ..ConfigPatch::default() };
                 let name = topic.parse().expect("the topic name is valid");
                 let request = ControlRequest::ConfigureTopic { name, patch, reset: false };
                 // A slow node must not hold up the others, so no response is awaited.
@@ -97,7 +100,7 @@ impl Client {
         self.log(&format!("late command to {to:?}: {response:?}"));
     }
 
-    fn pick_node(&mut self) -> Option<NodeHandle> {
+    pub(super) fn pick_node(&mut self) -> Option<NodeHandle> {
         let machines = self.shared.endpoints.all();
         let mut nodes: Vec<NodeHandle> = machines.iter().filter_map(Machine::handle).collect();
         let last = nodes.len().checked_sub(1)?;

@@ -4,13 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use kafka_protocol::messages::{
-    AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, EndTxnRequest, FetchRequest,
-    FindCoordinatorRequest, HeartbeatRequest, InitProducerIdRequest, JoinGroupRequest,
-    MetadataRequest, OffsetCommitRequest, OffsetFetchRequest, ProduceRequest, RequestHeader,
-    ResponseHeader, SaslAuthenticateRequest, SaslHandshakeRequest, SyncGroupRequest, TopicName,
-    TxnOffsetCommitRequest,
-};
+use kafka_protocol::messages::{self, RequestHeader, ResponseHeader, TopicName};
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request, StrBytes};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -21,7 +15,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A request that clients send.
-pub(super) trait Api: Request {
+pub(super) trait Api: Request<Response: Send> + Sync + 'static {
     const VERSION: i16;
 
     /// Returns the first error code in a response, or 0.
@@ -29,8 +23,8 @@ pub(super) trait Api: Request {
 }
 
 macro_rules! api {
-    ($request:ty, $version:expr, $response:ident => $code:expr) => {
-        impl Api for $request {
+    ($request:ident, $version:expr, $response:ident => $code:expr) => {
+        impl Api for messages::$request {
             const VERSION: i16 = $version;
 
             fn error_code($response: &Self::Response) -> i16 {
@@ -66,6 +60,30 @@ api!(AddPartitionsToTxnRequest, 2, it => {
     let partitions = topics.flat_map(|topic| &topic.results_by_partition);
     first_error(partitions.map(|partition| partition.partition_error_code))
 });
+api!(ListOffsetsRequest, 5, it => it.topics[0].partitions[0].error_code);
+api!(DescribeGroupsRequest, 4, it => it.groups[0].error_code);
+api!(DeleteGroupsRequest, 1, it => it.results[0].error_code);
+api!(CreateTopicsRequest, 4, it => it.topics[0].error_code);
+api!(DeleteTopicsRequest, 3, it => it.responses[0].error_code);
+api!(CreatePartitionsRequest, 1, it => it.results[0].error_code);
+api!(DeleteRecordsRequest, 1, it => it.topics[0].partitions[0].error_code);
+api!(DescribeConfigsRequest, 2, it => it.results[0].error_code);
+api!(AlterConfigsRequest, 1, it => it.responses[0].error_code);
+api!(IncrementalAlterConfigsRequest, 0, it => it.responses[0].error_code);
+api!(CreateAclsRequest, 2, it => it.results[0].error_code);
+api!(DescribeAclsRequest, 2, it => it.error_code);
+api!(DeleteAclsRequest, 2, it => match it.filter_results[0].error_code {
+    0 => first_error(it.filter_results[0].matching_acls.iter().map(|acl| acl.error_code)),
+    code => code,
+});
+api!(LeaveGroupRequest, 3, it => match it.error_code {
+    0 => it.members[0].error_code,
+    code => code,
+});
+api!(OffsetDeleteRequest, 0, it => match it.error_code {
+    0 => it.topics[0].partitions[0].error_code,
+    code => code,
+});
 
 fn first_error(mut codes: impl Iterator<Item = i16>) -> i16 {
     codes.find(|code| *code != 0).unwrap_or(0)
@@ -97,7 +115,19 @@ impl Connection {
     pub(super) async fn send<R: Api>(&mut self, request: &R) -> Option<()> {
         let frame = encode(request, self.sent);
         self.sent += 1;
-        self.stream.write_all(&frame).await.ok()?;
+        self.write(&frame).await
+    }
+
+    /// Sends `percent` percent of a request, and returns the rest.
+    pub(super) async fn send_part<R: Api>(&mut self, request: &R, percent: u64) -> Option<Bytes> {
+        let mut frame = encode(request, self.sent);
+        self.sent += 1;
+        let rest = frame.split_off(frame.len() * percent as usize / 100);
+        self.write(&frame).await.map(|()| rest.freeze())
+    }
+
+    pub(super) async fn write(&mut self, bytes: &[u8]) -> Option<()> {
+        self.stream.write_all(bytes).await.ok()?;
         self.stream.flush().await.ok()
     }
 

@@ -3,20 +3,30 @@
 //! Its clients speak the Kafka protocol over TCP. They go on for a few seconds after healing, so
 //! that every run exercises every feature.
 
+mod administrator;
+mod assignments;
+mod batches;
 mod client;
 mod cluster_access;
 mod connection;
+mod group_admin;
 mod members;
+mod mqtt_subscriber;
+mod processors;
 mod producer;
+mod read_back;
 mod reading;
+mod shared_topics;
 mod transactions;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use madsim::runtime::{Handle, NodeHandle};
 
 use client::Client;
+pub(super) use mqtt_subscriber::mqtt_rule;
+use processors::ProcessorsState;
 
 use super::endpoints::Endpoints;
 use super::kafka_plan::KafkaPlan;
@@ -25,7 +35,8 @@ use super::plan::ClusterPlan;
 use super::secure_process::ADMIN_TOKEN;
 use crate::invariants::Findings;
 use crate::invariants::kafka::{
-    EVENTS, GenerationHistory, OUTPUTS, RecordHistory, TABLE, TopicPartition,
+    EVENTS, GenerationHistory, OUTPUTS, RECENT, RESULTS, Reader, RecordHistory, SPLIT, TABLE,
+    TopicPartition, TopicState,
 };
 
 /// RNG stream of the reader at the end of the run. The other clients follow.
@@ -40,7 +51,10 @@ const TRANSACTIONAL: [TopicPartition; 3] = [(OUTPUTS, 0), (OUTPUTS, 1), (TABLE, 
 /// The group of the members.
 const GROUP: &str = "kafka-members";
 
-/// The events that clients count. Each must occur in a sweep.
+/// A local retention that outlasts a run. With an object store, tombstones stay for only that long.
+const LONG_KEEP_MS: u64 = 600_000;
+
+/// The events that the clients of every plan count. Each must occur in a sweep.
 const COUNTED: [&str; 13] = [
     "idempotent batches",
     "lost responses",
@@ -64,6 +78,7 @@ pub(super) struct KafkaWorkload {
     seed: u64,
     /// The token with which connections authenticate, if the nodes require one.
     token: Option<&'static str>,
+    has_object_store: bool,
     endpoints: Endpoints,
     findings: Findings,
     observer: ClusterObserver,
@@ -77,10 +92,17 @@ struct WorkloadState {
     is_stopped: bool,
     /// The number of clients that have not ended.
     running: usize,
-    /// The condition that the final reader waits for.
-    awaited: String,
+    /// The invariant that the final reader waits for, and what is missing.
+    awaited: Option<(&'static str, String)>,
     records: RecordHistory,
     generations: GenerationHistory,
+    processors: ProcessorsState,
+    /// The acknowledged changes of the administrator's topics.
+    scratch: BTreeMap<&'static str, TopicState>,
+    /// The ids of the records that readers of other protocols have received.
+    received: BTreeSet<(Reader, u64)>,
+    /// The id of the first record that was written after the MQTT client had subscribed.
+    mqtt_subscribed_at: Option<u64>,
     counts: BTreeMap<&'static str, u64>,
 }
 
@@ -91,16 +113,28 @@ impl KafkaWorkload {
         findings: Findings,
         observer: ClusterObserver,
     ) -> Self {
-        let counts = COUNTED.map(|event| (event, 0)).into();
+        let events: [(bool, &[&str]); 5] = [
+            (true, &COUNTED),
+            (plan.broken_percent > 0, &["broken requests"]),
+            (plan.processors > 0, &processors::COUNTED),
+            (plan.has_administrator, &administrator::COUNTED),
+            (plan.shares_topics, &shared_topics::COUNTED),
+        ];
+        let events = events.into_iter().filter(|(is_on, _)| *is_on).flat_map(|(_, events)| events);
+        let counts = events.map(|event| (*event, 0)).collect();
+        let mut state = WorkloadState { counts, ..WorkloadState::default() };
+        state.records.may_drop_tombstones =
+            cluster.bucket.as_ref().is_some_and(|bucket| bucket.keep_ms < LONG_KEEP_MS);
         Self {
             plan: Arc::new(plan.clone()),
             seed: cluster.seed,
             token: cluster.security.is_some().then_some(ADMIN_TOKEN),
+            has_object_store: cluster.bucket.is_some(),
             endpoints,
             findings,
             observer,
             clients: Handle::current().create_node().name("kafka").ip(CLIENTS_IP.into()).build(),
-            state: Arc::new(Mutex::new(WorkloadState { counts, ..WorkloadState::default() })),
+            state: Arc::new(Mutex::new(state)),
         }
     }
 
@@ -118,6 +152,24 @@ impl KafkaWorkload {
         for _ in 0..self.plan.members {
             self.spawn(client().run_member());
         }
+        for slot in 0..self.plan.processors {
+            self.spawn_until_read_back(client().supervise(slot));
+        }
+        if self.plan.has_administrator {
+            self.spawn(client().administer());
+        }
+        if self.plan.shares_topics {
+            self.spawn(client().resize());
+            self.spawn(client().purge());
+            self.spawn(client().create_job());
+            self.spawn_until_read_back(client().subscribe());
+            self.spawn_until_read_back(client().subscribe_over_mqtt());
+        }
+    }
+
+    /// Starts a consumer, which goes on after the workload has stopped.
+    fn spawn_until_read_back(&self, client: impl Future<Output = ()> + Send + 'static) {
+        self.clients.spawn(client);
     }
 
     fn spawn(&self, client: impl Future<Output = ()> + Send + 'static) {
@@ -137,11 +189,40 @@ impl KafkaWorkload {
         *self.state().counts.get_mut(event).expect("the event is listed") += times as u64;
     }
 
-    /// Whether all topics exist.
-    pub(super) fn is_set_up(&self) -> bool {
+    /// Returns the topics of the plan, each with its first number of partitions.
+    fn topics(&self) -> Vec<(&'static str, u32)> {
+        let mut topics = vec![(EVENTS, 1), (OUTPUTS, 2), (TABLE, 1)];
+        topics.extend((self.plan.processors > 0).then_some((RESULTS, 1)));
+        if self.plan.shares_topics {
+            topics.extend([(RECENT, 1), (SPLIT, 1)]);
+        }
+        topics
+    }
+
+    fn has_topics(&self) -> bool {
+        self.topics().into_iter().all(|(topic, _)| self.partition_count(topic) > 0)
+    }
+
+    fn partition_count(&self, topic: &str) -> u32 {
         let view = self.observer.newest_view();
-        let exists = |topic: &str| view.topics.keys().any(|name| name.as_str() == topic);
-        [EVENTS, OUTPUTS, TABLE].into_iter().all(exists)
+        let found = view.topics.values().find(|one| one.name.as_str() == topic);
+        found.map_or(0, |topic| topic.partitions.len() as u32)
+    }
+
+    /// Returns the partitions that the idempotent and the transactional producers write.
+    fn partitions(&self) -> Vec<TopicPartition> {
+        let mut partitions = Vec::from_iter([INPUT].into_iter().chain(TRANSACTIONAL));
+        if self.plan.shares_topics {
+            partitions.push((RECENT, 0));
+            partitions
+                .extend((0..self.partition_count(SPLIT) as i32).map(|number| (SPLIT, number)));
+        }
+        partitions
+    }
+
+    /// Whether all topics exist, and the MQTT client, if there is one, has subscribed.
+    pub(super) fn is_set_up(&self) -> bool {
+        self.has_topics() && self.state().mqtt_subscribed_at.is_some() == self.plan.shares_topics
     }
 
     /// Makes the clients end. Each transactional producer leaves a transaction open.
@@ -160,9 +241,10 @@ impl KafkaWorkload {
         self.clients.spawn(Client::new(self, FIRST_STREAM).read_back())
     }
 
-    /// Describes the condition that the client of `read_back` waits for.
-    pub(super) fn awaited(&self) -> String {
-        self.state().awaited.clone()
+    /// Returns the invariant that the client of `read_back` waits for, and what is missing.
+    pub(super) fn awaited(&self) -> (&'static str, String) {
+        let unanswered = || ("TransactionsEnd", "a request gets no response".to_owned());
+        self.state().awaited.clone().unwrap_or_else(unanswered)
     }
 
     /// Kills the clients, and returns how often each event occurred.

@@ -1,19 +1,16 @@
-//! Record batches, and the idempotent producer.
+//! New records, and the idempotent producer.
 
 use std::collections::VecDeque;
 
-use bytes::{Bytes, BytesMut};
 use kafka_protocol::ResponseError;
-use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::{InitProducerIdRequest, ProduceRequest, ProduceResponse};
-use kafka_protocol::records::{
-    Compression, Record, RecordBatchEncoder, RecordEncodeOptions, TimestampType,
-};
+use kafka_protocol::records::Compression;
 
 use super::INPUT;
+use super::batches::{BatchHeader, COMPRESSIONS, NewRecord, ProducerEpoch};
 use super::client::{Client, Target};
-use super::connection::{Api, Connection, topic_name};
-use crate::invariants::kafka::{TopicPartition, TransactionIndex};
+use super::connection::{Api, Connection};
+use crate::invariants::kafka::{TABLE, TopicPartition, TransactionIndex};
 
 /// Most unacknowledged batches of the idempotent producer.
 const IN_FLIGHT_MAX: u64 = 5;
@@ -23,20 +20,13 @@ const BATCH_RECORDS_MAX: u64 = 3;
 const KEYS: u64 = 6;
 /// Percentage of responses that the idempotent producer loses with its connection.
 const LOST_PERCENT: u64 = 5;
-/// The create time of all records, in milliseconds.
-const CREATE_TIME: i64 = 1_700_000_000_000;
+/// With shared topics, the percentage of tombstones among the records of the compacted topic.
+const TOMBSTONE_PERCENT: u64 = 30;
 
-/// A producer id and epoch.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct ProducerEpoch {
-    pub(super) id: i64,
-    pub(super) epoch: i16,
-}
-
-/// A request with one batch, and the ids of its records.
+/// A request with one batch, and its records.
 pub(super) struct Batch {
     pub(super) request: ProduceRequest,
-    ids: Vec<u64>,
+    pub(super) records: Vec<NewRecord>,
 }
 
 impl Client {
@@ -46,7 +36,13 @@ impl Client {
         let (mut window, mut sequence, mut connection) = (VecDeque::new(), 0, None);
         while self.next_round().await {
             for _ in window.len() as u64..self.rng.range(1, IN_FLIGHT_MAX) {
-                window.push_back(self.new_batch(INPUT, producer, &mut sequence, None));
+                let (records, compression) =
+                    (self.new_records(INPUT, None), self.pick_compression());
+                let (partition, is_transactional) = (INPUT, false);
+                let header =
+                    BatchHeader { partition, producer, sequence, is_transactional, compression };
+                sequence += records.len() as i32;
+                window.push_back(Batch { request: header.request(&records), records });
             }
             connection = self.send_window(&mut window, connection).await;
             if connection.is_none() {
@@ -55,7 +51,7 @@ impl Client {
         }
     }
 
-    async fn init_idempotent(&mut self) -> Option<ProducerEpoch> {
+    pub(super) async fn init_idempotent(&mut self) -> Option<ProducerEpoch> {
         let request = InitProducerIdRequest::default().with_transactional_id(None);
         while self.next_round().await {
             if let Some(response) = self.attempt(&Target::Any, &request).await {
@@ -90,7 +86,8 @@ impl Client {
                 return None;
             }
             let code = ProduceRequest::error_code(&response);
-            self.log(&format!("records {:?}: error {code}", batch.ids));
+            let ids = Vec::from_iter(batch.records.iter().map(|record| record.id));
+            self.log(&format!("records {ids:?}: error {code}"));
             if code == 0 {
                 self.on_acknowledged(batch, &response);
             } else if code != ResponseError::DuplicateSequenceNumber.code() {
@@ -102,59 +99,37 @@ impl Client {
         Some(connection)
     }
 
-    /// Registers and encodes a batch of new records, and advances the sequence number.
-    pub(super) fn new_batch(
+    /// Samples and registers the records of a batch.
+    pub(super) fn new_records(
         &mut self,
         partition: TopicPartition,
-        producer: ProducerEpoch,
-        sequence: &mut i32,
         transaction: Option<TransactionIndex>,
-    ) -> Batch {
-        let (mut ids, mut records) = (Vec::new(), Vec::new());
-        for offset in 0..self.rng.range(1, BATCH_RECORDS_MAX) as i64 {
-            let key = self.rng.range(1, KEYS);
+    ) -> Vec<NewRecord> {
+        let has_tombstones = self.shared.plan.shares_topics && partition.0 == TABLE;
+        let mut records = Vec::new();
+        for _ in 0..self.rng.range(1, BATCH_RECORDS_MAX) {
+            // With more keys, more tombstones stay the newest record of theirs.
+            let key = self.rng.range(1, if has_tombstones { KEYS * 3 } else { KEYS });
+            let is_tombstone = has_tombstones && self.rng.percent(TOMBSTONE_PERCENT);
             let id = self.shared.state().records.add_record(partition, key, transaction);
-            ids.push(id);
-            records.push(Record {
-                transactional: transaction.is_some(),
-                control: false,
-                delete_horizon: false,
-                partition_leader_epoch: -1,
-                producer_id: producer.id,
-                producer_epoch: producer.epoch,
-                timestamp_type: TimestampType::Creation,
-                offset,
-                sequence: *sequence,
-                timestamp: CREATE_TIME,
-                key: Some(Bytes::from(format!("k{key}"))),
-                value: Some(Bytes::copy_from_slice(&id.to_be_bytes())),
-                headers: Default::default(),
-            });
-            *sequence += 1;
+            if is_tombstone {
+                self.shared.state().records.mark_tombstone(id);
+                self.shared.count("tombstones", 1);
+            }
+            records.push(NewRecord { is_tombstone, ..NewRecord::new(id, key) });
         }
-        Batch { request: produce_request(partition, &records), ids }
+        records
+    }
+
+    pub(super) fn pick_compression(&mut self) -> Compression {
+        if self.shared.plan.compresses { self.rng.pick(&COMPRESSIONS) } else { Compression::None }
     }
 
     /// Checks the offsets in a successful response.
     pub(super) fn on_acknowledged(&self, batch: &Batch, response: &ProduceResponse) {
         let first = response.responses[0].partition_responses[0].base_offset;
-        for (offset, id) in (first..).zip(&batch.ids) {
-            self.shared.state().records.on_stored(*id, offset, &self.shared.findings);
+        for (offset, record) in (first..).zip(&batch.records) {
+            self.shared.state().records.on_stored(record.id, offset, &self.shared.findings);
         }
     }
-}
-
-fn produce_request((topic, index): TopicPartition, records: &[Record]) -> ProduceRequest {
-    let mut encoded = BytesMut::new();
-    let options = RecordEncodeOptions { version: 2, compression: Compression::None };
-    RecordBatchEncoder::encode(&mut encoded, records, &options).expect("the records are valid");
-    let data =
-        PartitionProduceData::default().with_index(index).with_records(Some(encoded.freeze()));
-    let topic =
-        TopicProduceData::default().with_name(topic_name(topic)).with_partition_data(vec![data]);
-    ProduceRequest::default()
-        .with_transactional_id(None)
-        .with_acks(-1)
-        .with_timeout_ms(5_000)
-        .with_topic_data(vec![topic])
 }

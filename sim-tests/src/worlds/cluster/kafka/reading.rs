@@ -1,41 +1,34 @@
-//! Committed readers, offset fetches, and the read-back at the end of a run.
+//! Committed readers, and offset fetches.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use bytes::{Buf, Bytes};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestTopic;
 use kafka_protocol::messages::{FetchRequest, GroupId, OffsetFetchRequest};
-use kafka_protocol::records::RecordBatchDecoder;
 
-use super::client::{BACKOFF_MS, Client, Target};
+use super::batches::decode_batches;
+use super::client::{Client, Target};
 use super::connection::{text, topic_name};
-use super::{GROUP, INPUT, TRANSACTIONAL, transactional_id};
-use crate::invariants::kafka::{FetchedRecord, TopicPartition};
+use super::{GROUP, INPUT, transactional_id};
+use crate::invariants::kafka::{EVEN_IDS, FetchedRecord, RESULTS, TopicPartition};
 use crate::time::elapsed;
 
-const PARTITIONS: [TopicPartition; 4] =
-    [INPUT, TRANSACTIONAL[0], TRANSACTIONAL[1], TRANSACTIONAL[2]];
 /// The isolation level `read_committed`.
 const READ_COMMITTED: i8 = 1;
-/// The position of the last offset delta in a record batch.
-const LAST_OFFSET_DELTA_AT: usize = 23;
 /// Percentage of fetches that start at an earlier offset, and that follow a compaction request.
 const REWIND_PERCENT: u64 = 15;
 const COMPACTION_PERCENT: u64 = 3;
-/// Time that the compaction before the read-back gets.
-const COMPACTION_WAIT: Duration = Duration::from_secs(3);
 
 /// The result of a fetch.
-struct FetchedPage {
-    records: Vec<FetchedRecord>,
+pub(super) struct FetchedPage {
+    pub(super) records: Vec<FetchedRecord>,
     /// The offset of the next fetch.
-    next: i64,
-    /// The last stable offset and the high watermark.
-    stable: i64,
-    end: i64,
+    pub(super) next: i64,
+    /// The first retained offset, the last stable offset and the high watermark.
+    pub(super) start: i64,
+    pub(super) stable: i64,
+    pub(super) end: i64,
 }
 
 impl Client {
@@ -43,7 +36,7 @@ impl Client {
     pub(super) async fn read_committed(mut self) {
         let mut positions: BTreeMap<TopicPartition, i64> = BTreeMap::new();
         while self.next_round().await {
-            let partition = self.rng.pick(&PARTITIONS);
+            let partition = self.rng.pick(&self.shared.partitions());
             let mut from = positions.get(&partition).copied().unwrap_or(0);
             if self.rng.percent(REWIND_PERCENT) {
                 from = self.rng.range(0, from as u64) as i64;
@@ -69,68 +62,27 @@ impl Client {
 
     /// Checks the offset of a transactional producer's group. Returns whether it was fetched.
     pub(super) async fn check_stable_offset(&mut self, producer: u64) -> bool {
-        let Some(fetched) = self.fetch_offset(transactional_id(producer)).await else {
-            return false;
-        };
+        let (group, sent) = (transactional_id(producer), elapsed());
+        let Some(offset) = self.stable_offset(&group, INPUT).await else { return false };
+        let fetched = (offset, sent);
         self.shared.state().records.on_stable_offset(producer, fetched, &self.shared.findings);
         true
     }
 
     /// Checks the offset of the members' group. Returns whether it was fetched.
     pub(super) async fn check_group_offset(&mut self) -> bool {
-        let Some((offset, sent)) = self.fetch_offset(GROUP.to_owned()).await else { return false };
+        let sent = elapsed();
+        let Some(offset) = self.stable_offset(GROUP, INPUT).await else { return false };
         self.shared.state().generations.on_fetched(offset, sent, &self.shared.findings);
         true
     }
 
-    /// Waits for all transactions to end, and then checks all offsets and records.
-    pub(super) async fn read_back(mut self) {
-        for partition in TRANSACTIONAL {
-            let awaited = format!("the last stable offset of {partition:?} stays below the end");
-            while self.fetch(partition, 0).await.is_none_or(|page| page.stable < page.end) {
-                self.wait_for(&awaited).await;
-            }
-        }
-        for producer in 0..self.shared.plan.transactional_ids {
-            while !self.check_stable_offset(producer).await {
-                self.wait_for("a producer's group has no stable offset").await;
-            }
-        }
-        while !self.check_group_offset().await {
-            self.wait_for("the members' group has no stable offset").await;
-        }
-        self.request_compaction();
-        tokio::time::sleep(COMPACTION_WAIT).await;
-        let mut logs = BTreeMap::new();
-        for partition in PARTITIONS {
-            logs.insert(partition, self.read_log(partition).await);
-        }
-        self.shared.state().records.check_logs(&logs, &self.shared.findings);
-    }
-
-    async fn read_log(&mut self, partition: TopicPartition) -> Vec<FetchedRecord> {
-        let (mut log, mut from) = (Vec::new(), 0);
-        loop {
-            if let Some(page) = self.fetch(partition, from).await {
-                log.extend(page.records);
-                from = page.next;
-                if from >= page.end {
-                    return log;
-                }
-            }
-            let awaited = format!("a committed reader stays at offset {from} of {partition:?}");
-            self.wait_for(&awaited).await;
-        }
-    }
-
-    /// Records the reason why the read-back has not finished, and backs off.
-    async fn wait_for(&mut self, awaited: &str) {
-        self.shared.state().awaited = awaited.to_owned();
-        self.pause(BACKOFF_MS).await;
-    }
-
     /// Fetches committed records, and checks them.
-    async fn fetch(&mut self, partition: TopicPartition, from: i64) -> Option<FetchedPage> {
+    pub(super) async fn fetch(
+        &mut self,
+        partition: TopicPartition,
+        from: i64,
+    ) -> Option<FetchedPage> {
         let position = FetchPartition::default()
             .with_partition(partition.1)
             .with_fetch_offset(from)
@@ -152,45 +104,33 @@ impl Client {
         // Like `auto.offset.reset=earliest`. The read-back notices any record that this skips.
         let from = if is_out_of_range { from.max(data.log_start_offset) } else { from };
         let (records, next) = decode_batches(data.records.clone().unwrap_or_default(), from);
-        self.shared.state().records.on_read(partition, &records, &self.shared.findings);
+        // These two hold copies of other records, which the read-back compares with the originals.
+        if ![RESULTS, EVEN_IDS].contains(&partition.0) {
+            let history = &mut self.shared.state().records;
+            history.on_read(partition, &records, &self.shared.findings);
+            history.on_page((partition, data.log_start_offset), from..next, &records);
+        }
         self.shared.count("records read", records.len());
         Some(FetchedPage {
             records,
             next,
+            start: data.log_start_offset,
             stable: data.last_stable_offset,
             end: data.high_watermark,
         })
     }
 
-    /// Returns a group's stable offset, or -1, and the time at which it was requested.
-    async fn fetch_offset(&mut self, group: String) -> Option<(i64, Duration)> {
+    /// Returns a group's stable offset, or -1.
+    pub(super) async fn stable_offset(&mut self, group: &str, of: TopicPartition) -> Option<i64> {
         let topic = OffsetFetchRequestTopic::default()
-            .with_name(topic_name(INPUT.0))
-            .with_partition_indexes(vec![INPUT.1]);
+            .with_name(topic_name(of.0))
+            .with_partition_indexes(vec![of.1]);
         let request = OffsetFetchRequest::default()
-            .with_group_id(GroupId(text(&group)))
+            .with_group_id(GroupId(text(group)))
             .with_topics(Some(vec![topic]))
             .with_require_stable(true);
-        let sent = elapsed();
-        let response = self.attempt(&Target::GroupCoordinator(group), &request).await?;
+        let response = self.attempt(&Target::GroupCoordinator(group.to_owned()), &request).await?;
         self.shared.count("offset fetches", 1);
-        Some((response.topics[0].partitions[0].committed_offset, sent))
+        Some(response.topics[0].partitions[0].committed_offset)
     }
-}
-
-/// Returns the records from offset `from` on, and the offset after the last batch.
-fn decode_batches(mut batches: Bytes, from: i64) -> (Vec<FetchedRecord>, i64) {
-    let (mut records, mut next) = (Vec::new(), from);
-    while !batches.is_empty() {
-        // The decoder drops the last offset of a batch, which may lie beyond its last record.
-        let first = batches.clone().get_i64();
-        let last_delta = batches.slice(LAST_OFFSET_DELTA_AT..).get_i32();
-        next = next.max(first + i64::from(last_delta) + 1);
-        let batch = RecordBatchDecoder::decode(&mut batches).expect("the batch is valid");
-        for record in batch.records.into_iter().filter(|record| record.offset >= from) {
-            let id = record.value.expect("every record has a value").get_u64();
-            records.push(FetchedRecord { id, offset: record.offset });
-        }
-    }
-    (records, next)
 }

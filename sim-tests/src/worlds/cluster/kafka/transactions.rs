@@ -12,15 +12,17 @@ use kafka_protocol::messages::txn_offset_commit_request::{
 };
 use kafka_protocol::messages::{
     AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, EndTxnRequest, GroupId,
-    InitProducerIdRequest, ProducerId, TransactionalId, TxnOffsetCommitRequest,
+    InitProducerIdRequest, ProduceRequest, ProducerId, TransactionalId, TxnOffsetCommitRequest,
 };
 use sprawl_core::ids::KafkaProducer;
 
+use super::assignments::Membership;
+use super::batches::{BatchHeader, NewRecord, ProducerEpoch};
 use super::client::{Client, Target};
-use super::connection::{text, topic_name};
-use super::producer::{Batch, ProducerEpoch};
+use super::connection::{Api, text, topic_name};
+use super::producer::Batch;
 use super::{INPUT, TRANSACTIONAL, transactional_id};
-use crate::invariants::kafka::{OUTPUTS, TABLE, TopicPartition, TransactionIndex};
+use crate::invariants::kafka::{OUTPUTS, RECENT, SPLIT, TopicPartition, TransactionIndex};
 use crate::time::elapsed;
 
 /// Percentage of transactions with an offset, and of those that get a late marker.
@@ -28,7 +30,7 @@ const OFFSET_PERCENT: u64 = 60;
 const LATE_MARKER_PERCENT: u64 = 30;
 
 /// A producer within one epoch.
-struct Session {
+pub(super) struct Session {
     /// The number of the transactional id.
     number: u64,
     producer: ProducerEpoch,
@@ -59,7 +61,7 @@ impl Client {
     pub(super) async fn run_transactions(mut self, number: u64) {
         let mut session = None;
         while self.next_round().await {
-            if session.is_none() && self.shared.is_set_up() {
+            if session.is_none() && self.shared.has_topics() {
                 session = self.init_session(number).await;
             }
             let Some(current) = &mut session else { continue };
@@ -75,7 +77,7 @@ impl Client {
         }
     }
 
-    async fn init_session(&mut self, number: u64) -> Option<Session> {
+    pub(super) async fn init_session(&mut self, number: u64) -> Option<Session> {
         let id = transactional_id(number);
         let request = InitProducerIdRequest::default()
             .with_transactional_id(Some(TransactionalId(text(&id))))
@@ -99,7 +101,7 @@ impl Client {
                 return None;
             }
             2..=6 => {
-                self.retry(&session.coordinator(), &session.end_request(false)).await?;
+                self.end_transaction(session, false).await?;
                 self.shared.count("aborts", 1);
             }
             7 => {
@@ -118,18 +120,13 @@ impl Client {
     async fn begin(&mut self, session: &mut Session) -> Option<TransactionIndex> {
         let transaction = self.shared.state().records.add_transaction(session.number);
         self.log(&format!("{transaction:?} of {:?}", session.producer));
-        let topic = |name: &str, partitions: Vec<i32>| {
-            AddPartitionsToTxnTopic::default()
-                .with_name(topic_name(name))
-                .with_partitions(partitions)
-        };
-        let request = AddPartitionsToTxnRequest::default()
-            .with_v3_and_below_transactional_id(session.id())
-            .with_v3_and_below_producer_id(ProducerId(session.producer.id))
-            .with_v3_and_below_producer_epoch(session.producer.epoch)
-            .with_v3_and_below_topics(vec![topic(OUTPUTS, vec![0, 1]), topic(TABLE, vec![0])]);
-        self.retry(&session.coordinator(), &request).await?;
-        for partition in TRANSACTIONAL {
+        let mut partitions = TRANSACTIONAL.to_vec();
+        if self.shared.plan.shares_topics {
+            let last = self.shared.partition_count(SPLIT).checked_sub(1)?;
+            partitions.extend([(RECENT, 0), (SPLIT, self.rng.range(0, last.into()) as i32)]);
+        }
+        self.add_partitions(session, &partitions).await?;
+        for partition in partitions {
             let batch = self.transactional_batch(session, transaction, partition);
             let response = self.retry(&Target::Leader(partition), &batch.request).await?;
             self.on_acknowledged(&batch, &response);
@@ -147,42 +144,91 @@ impl Client {
         transaction: TransactionIndex,
         partition: TopicPartition,
     ) -> Batch {
-        let sequence = session.sequences.entry(partition).or_insert(0);
-        let mut batch = self.new_batch(partition, session.producer, sequence, Some(transaction));
-        batch.request.transactional_id = Some(session.id());
-        batch
+        let records = self.new_records(partition, Some(transaction));
+        Batch { request: self.transactional_request(session, partition, &records), records }
+    }
+
+    /// Encodes a batch, and advances the partition's sequence number.
+    pub(super) fn transactional_request(
+        &mut self,
+        session: &mut Session,
+        partition: TopicPartition,
+        records: &[NewRecord],
+    ) -> ProduceRequest {
+        let next = session.sequences.entry(partition).or_insert(0);
+        let (sequence, producer, compression) = (*next, session.producer, self.pick_compression());
+        *next += records.len() as i32;
+        let header =
+            BatchHeader { partition, producer, sequence, is_transactional: true, compression };
+        header.request(records).with_transactional_id(Some(session.id()))
+    }
+
+    pub(super) async fn add_partitions(
+        &mut self,
+        session: &Session,
+        partitions: &[TopicPartition],
+    ) -> Option<()> {
+        let topics = partitions.chunk_by(|one, next| one.0 == next.0).map(|of_topic| {
+            AddPartitionsToTxnTopic::default()
+                .with_name(topic_name(of_topic[0].0))
+                .with_partitions(of_topic.iter().map(|partition| partition.1).collect())
+        });
+        let request = AddPartitionsToTxnRequest::default()
+            .with_v3_and_below_transactional_id(session.id())
+            .with_v3_and_below_producer_id(ProducerId(session.producer.id))
+            .with_v3_and_below_producer_epoch(session.producer.epoch)
+            .with_v3_and_below_topics(topics.collect());
+        self.retry(&session.coordinator(), &request).await.map(drop)
     }
 
     async fn add_offset(&mut self, session: &Session, transaction: TransactionIndex) -> Option<()> {
-        let group = transactional_id(session.number);
+        let (group, outsider) = (transactional_id(session.number), Membership::default());
+        let offset = (INPUT, transaction.offset());
+        self.send_offset(session, (&group, &outsider), offset).await.filter(|code| *code == 0)?;
+        self.shared.state().records.on_offset_added(transaction, elapsed());
+        Some(())
+    }
+
+    /// Adds a group and one of its offsets to the transaction. Returns the group's error code.
+    pub(super) async fn send_offset(
+        &mut self,
+        session: &Session,
+        (group, from): (&str, &Membership),
+        ((topic, index), offset): (TopicPartition, i64),
+    ) -> Option<i16> {
         let request = AddOffsetsToTxnRequest::default()
             .with_transactional_id(session.id())
             .with_producer_id(ProducerId(session.producer.id))
             .with_producer_epoch(session.producer.epoch)
-            .with_group_id(GroupId(text(&group)));
+            .with_group_id(GroupId(text(group)));
         self.retry(&session.coordinator(), &request).await?;
         let partition = TxnOffsetCommitRequestPartition::default()
-            .with_partition_index(INPUT.1)
-            .with_committed_offset(transaction.offset());
+            .with_partition_index(index)
+            .with_committed_offset(offset);
         let topic = TxnOffsetCommitRequestTopic::default()
-            .with_name(topic_name(INPUT.0))
+            .with_name(topic_name(topic))
             .with_partitions(vec![partition]);
         let request = TxnOffsetCommitRequest::default()
             .with_transactional_id(session.id())
             .with_producer_id(ProducerId(session.producer.id))
             .with_producer_epoch(session.producer.epoch)
-            .with_group_id(GroupId(text(&group)))
+            .with_group_id(GroupId(text(group)))
+            .with_generation_id(from.generation)
+            .with_member_id(from.member.clone())
+            .with_group_instance_id(from.instance.clone())
             .with_topics(vec![topic]);
-        self.retry(&Target::GroupCoordinator(group), &request).await?;
-        self.shared.state().records.on_offset_added(transaction, elapsed());
-        Some(())
+        let response = self.resolve(&Target::GroupCoordinator(group.to_owned()), &request).await?;
+        Some(TxnOffsetCommitRequest::error_code(&response))
+    }
+
+    pub(super) async fn end_transaction(&mut self, session: &Session, commits: bool) -> Option<()> {
+        self.retry(&session.coordinator(), &session.end_request(commits)).await.map(drop)
     }
 
     async fn commit(&mut self, session: &Session, transaction: TransactionIndex) -> Option<()> {
-        let coordinator = session.coordinator();
-        self.aim_fault(&coordinator).await;
+        self.aim_fault(&session.coordinator()).await;
         self.shared.state().records.on_commit_sent(transaction);
-        self.retry(&coordinator, &session.end_request(true)).await?;
+        self.end_transaction(session, true).await?;
         self.shared.state().records.on_committed(transaction);
         self.shared.count("commits", 1);
         Some(())
