@@ -194,7 +194,7 @@ impl Trace<Shard> for SimTrace {
         if let Some(phase) = Phase::of_input(input) {
             state.coverage.on_phase(phase, elapsed());
         }
-        explain::record_shard_input(&state.timeline, NODE, input);
+        explain::record_shard_input(&state.timeline, (NODE, shard.id()), input);
         state.event_log.print_shard_input(0, shard.id(), input);
     }
 
@@ -206,7 +206,7 @@ impl Trace<Shard> for SimTrace {
         for effect in effects {
             Phase::of_effect(effect, view, |phase| coverage.on_phase(phase, elapsed()));
         }
-        explain::record_shard_effects(&state.timeline, NODE, effects);
+        explain::record_shard_effects(&state.timeline, (NODE, shard.id()), effects);
         let TraceState { commits, findings, .. } = &mut *state;
         shard.touched().for_each(|one| commits.on_step(one.id(), one.commit(), findings));
         state.findings.on_shard_step(shard);

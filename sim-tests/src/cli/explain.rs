@@ -1,22 +1,30 @@
-//! `explain`: writes an HTML timeline of a run's events and the messages between nodes.
+//! `explain`: writes an HTML page with a run's faults, leaders, messages and violations.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args;
 
-use super::exit;
 use super::failures::git_commit;
 use super::select::RunSelector;
+use super::{exit, parse_duration};
 use crate::explain::{Heading, Timeline, render_page};
 use crate::trace::RunOptions;
+use crate::until::StopCondition;
 
 #[derive(Args)]
 pub(super) struct ExplainArgs {
     #[command(flatten)]
     which: RunSelector,
-    /// Output file: a self-contained HTML page
+    /// Write a self-contained HTML page to this file [default: report.html]
+    #[arg(long, value_name = "FILE", num_args = 0..=1, conflicts_with = "output")]
+    html: Option<Option<PathBuf>>,
+    /// The same as --html FILE
     #[arg(short, long, default_value = "report.html")]
     output: PathBuf,
+    /// Stop at this simulated time, which makes the page smaller
+    #[arg(long, value_parser = parse_duration)]
+    until: Option<Duration>,
 }
 
 impl ExplainArgs {
@@ -27,8 +35,9 @@ impl ExplainArgs {
     fn try_run(&self) -> Result<u8, u8> {
         let (case, plant) = (self.which.case()?, self.which.bug.plant());
         let timeline = Timeline::enabled();
-        let result =
-            case.run(RunOptions { timeline: timeline.clone(), ..RunOptions::quiet() }, plant);
+        let until = StopCondition { time: self.until, violated: None };
+        let result = case
+            .run(RunOptions { timeline: timeline.clone(), until, ..RunOptions::quiet() }, plant);
         let violations = result.violations().iter();
         let (chain, events) = result.chain();
         let heading = Heading {
@@ -39,11 +48,12 @@ impl ExplainArgs {
             chain: format!("{chain:016x} over {events} events"),
         };
         let text = render_page(&heading, &timeline);
-        std::fs::write(&self.output, &text).map_err(|error| {
-            eprintln!("failed to write '{}': {error}", self.output.display());
+        let file = self.html.as_ref().and_then(Option::as_ref).unwrap_or(&self.output);
+        std::fs::write(file, &text).map_err(|error| {
+            eprintln!("failed to write '{}': {error}", file.display());
             exit::USAGE
         })?;
-        println!("{}: {} KiB", self.output.display(), text.len() >> 10);
+        println!("{}: {} KiB", file.display(), text.len() >> 10);
         for (invariant, detail) in result.violations() {
             println!("{invariant}: {detail}");
         }

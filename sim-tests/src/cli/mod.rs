@@ -79,7 +79,7 @@ enum Command {
     Plan(plan::PlanArgs),
     /// Find the smallest plan that still violates the same invariant
     Shrink(shrink::ShrinkArgs),
-    /// Write an HTML timeline of a run's events and messages
+    /// Write an HTML page with a run's faults, leader changes, messages and violations
     Explain(explain::ExplainArgs),
     /// Find the first event that differs between two runs
     Diff(diff::DiffArgs),

@@ -9,7 +9,7 @@ use sprawl_core::broker::event::{Message, ShardEffect, ShardInput, TaskMessage};
 use sprawl_core::broker::log::PublishRequest;
 use sprawl_core::broker::request::{Request, target, target_of};
 use sprawl_core::cluster::metadata::View;
-use sprawl_core::ids::{PartitionId, RequestId, ShardId, TopicName};
+use sprawl_core::ids::{ClusterId, PartitionId, RequestId, ShardId, TopicName};
 use sprawl_core::tasks::{TaskEffect, TaskInput};
 
 use super::task_calls::decode_task_calls;
@@ -28,6 +28,11 @@ impl Subject {
     /// Returns the `Debug` text of an event, with calls to tasks decoded.
     pub(crate) fn describe(&self, event: &impl Debug) -> String {
         decode_task_calls(format!("{event:?}"), self.topic.as_ref().map_or("", TopicName::as_str))
+    }
+
+    /// Returns the partition, if there is exactly one.
+    pub(crate) fn partition(&self) -> Option<PartitionId> {
+        self.partitions.first().copied().filter(|_| self.partitions.len() == 1)
     }
 
     fn of_request(view: &View, request: &Request) -> Self {
@@ -81,6 +86,11 @@ pub(crate) struct PendingRequests {
 }
 
 impl PendingRequests {
+    /// Returns the cluster that the machine belongs to.
+    pub(crate) fn cluster(&self) -> Option<ClusterId> {
+        self.view.cluster
+    }
+
     pub(crate) fn on_shard_input(&mut self, shard: ShardId, input: &ShardInput) -> Subject {
         match input {
             ShardInput::Viewed(view) => {

@@ -5,25 +5,65 @@ use sprawl_core::broker::log::WriteBatch;
 use sprawl_core::broker::replication::message::ReplicaMessage;
 use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::cluster::metadata::View;
-use sprawl_core::ids::{DiskId, PartitionId};
+use sprawl_core::ids::{DiskId, PartitionId, ShardId};
 
+use super::paths::Place;
 use super::{EventCategory, Lane, Timeline, machine_at};
+use crate::event_log::Subject;
 
 /// Records a shard's input.
-pub(crate) fn record_shard_input(timeline: &Timeline, at: Lane, input: &ShardInput) {
+pub(crate) fn record_shard_input(timeline: &Timeline, at: (Lane, ShardId), input: &ShardInput) {
+    let subject = timeline.with_data(|data, _| {
+        let subject = data.requests.entry(at.0).or_default().on_shard_input(at.1, input);
+        data.paths.on_input(at.0, input, &subject);
+        subject
+    });
+    if let Some(subject) = subject {
+        record_input(timeline, at, input, &subject);
+    }
+}
+
+/// Records a shard's effects.
+pub(crate) fn record_shard_effects(
+    timeline: &Timeline,
+    (lane, shard): (Lane, ShardId),
+    effects: &[ShardEffect],
+) {
+    for effect in effects {
+        let before = timeline.with_data(|data, _| {
+            let requests = data.requests.entry(lane).or_default();
+            (requests.on_shard_effect(shard, effect), requests.cluster(), data.flights.len())
+        });
+        let Some((subject, cluster, flights)) = before else { return };
+        record_effect(timeline, (lane, shard), effect, &subject);
+        timeline.with_data(|data, _| {
+            let flight = (data.flights.len() > flights).then_some(flights);
+            data.paths.on_effect((Place { lane, flight }, cluster), effect, &subject);
+        });
+    }
+}
+
+fn record_input(
+    timeline: &Timeline,
+    (at, shard): (Lane, ShardId),
+    input: &ShardInput,
+    subject: &Subject,
+) {
     match input {
         ShardInput::Requested { request: Request::Describe, .. } => {}
         ShardInput::Requested { id, request } => {
-            timeline.record(at, EventCategory::Client, None, || {
-                format!("request {}: {request:?}", id.0)
+            timeline.record(at, EventCategory::Client, subject.partition(), || {
+                format!("request {}: {}", id.0, subject.describe(request))
             });
         }
-        ShardInput::Asked { id, ask, .. } => timeline.on_request(at, *id, ask),
+        ShardInput::Asked { id, ask, .. } => timeline.on_request(at, (shard, *id), ask),
         ShardInput::Called { result: Ok(answer), .. } => {
             timeline.on_receive(at, answer);
         }
         ShardInput::Called { result: Err(failed), .. } => {
-            timeline.record(at, EventCategory::Call, None, || format!("no response: {failed:?}"));
+            timeline.record(at, EventCategory::Call, subject.partition(), || {
+                format!("no response: {failed:?}")
+            });
         }
         ShardInput::Replicated { messages, .. } => {
             for message in messages {
@@ -48,26 +88,7 @@ pub(crate) fn record_shard_input(timeline: &Timeline, at: Lane, input: &ShardInp
             });
         }
         ShardInput::Archived { partition, number, result } => {
-            let text = || match result {
-                Ok(ArchiveDone::Put(segment)) => {
-                    let (first, last) = (segment.first, segment.last);
-                    format!("entries {first} to {last} are in the object store")
-                }
-                Ok(ArchiveDone::Compacted(segments)) => {
-                    let bytes: u64 = segments.iter().map(|one| one.log_bytes).sum();
-                    format!("{} compacted segments with {bytes} bytes", segments.len())
-                }
-                Ok(ArchiveDone::State(state)) => {
-                    format!("partition starts from a checkpoint of {} bytes", state.len())
-                }
-                Ok(ArchiveDone::Unread(unreadable)) => unreadable.to_string(),
-                Ok(ArchiveDone::Unseen(disk)) => format!("{disk} uses a different object store"),
-                Ok(ArchiveDone::Seen(below)) => {
-                    format!("verified that the entries below {below} are still in the object store")
-                }
-                Ok(ArchiveDone::Done) => format!("object store job {number} succeeded"),
-                Err(error) => format!("object store job {number} failed: {error}"),
-            };
+            let text = || describe_archive_result(*number, result);
             timeline.record(at, EventCategory::Disk, Some(*partition), text);
         }
         ShardInput::ReadDone { result: Ok(_), .. }
@@ -82,58 +103,86 @@ pub(crate) fn record_shard_input(timeline: &Timeline, at: Lane, input: &ShardInp
     }
 }
 
-/// Records a shard's effects.
-pub(crate) fn record_shard_effects(timeline: &Timeline, at: Lane, effects: &[ShardEffect]) {
-    for effect in effects {
-        match effect {
-            ShardEffect::Tell { address, partition, message, .. } => {
-                if let Some(to) = machine_at(*address) {
-                    timeline.on_send_with_text(
-                        (at, to),
-                        (EventCategory::Replica, Some(*partition)),
-                        &(partition, message),
-                        || describe_message(message),
-                    );
-                }
+fn record_effect(
+    timeline: &Timeline,
+    (at, shard): (Lane, ShardId),
+    effect: &ShardEffect,
+    subject: &Subject,
+) {
+    match effect {
+        ShardEffect::Tell { address, partition, message, .. } => {
+            if let Some(to) = machine_at(*address) {
+                timeline.on_send_with_text(
+                    (at, to),
+                    (EventCategory::Replica, Some(*partition)),
+                    &(partition, message),
+                    || describe_message(message),
+                );
             }
-            ShardEffect::Call { address, ask, .. } => {
-                if let Some(to) = machine_at(*address) {
-                    timeline.on_send((at, to), EventCategory::Call, None, ask);
-                }
-            }
-            ShardEffect::Answer { id, answer } => timeline.on_response(at, *id, answer),
-            ShardEffect::Reply { response: Response::Described(_), .. } => {}
-            ShardEffect::Reply { id, response } => {
-                timeline.record(at, EventCategory::Client, None, || {
-                    format!("response {}: {response:?}", id.0)
-                });
-            }
-            ShardEffect::Store(store) => {
-                timeline.record(at, EventCategory::Disk, Some(store.partition), || {
-                    describe_write(store)
-                });
-            }
-            ShardEffect::Archive { partition, number, work, .. } => {
-                let text = || format!("object store job {number} starts: {work:?}");
-                timeline.record(at, EventCategory::Disk, Some(*partition), text);
-            }
-            ShardEffect::Recall { partition, segment, wanted, .. } => {
-                let (first, last) = (segment.first, segment.last);
-                let text = || format!("remote read of {wanted:?} from entries {first} to {last}");
-                timeline.record(at, EventCategory::Disk, Some(*partition), text);
-            }
-            ShardEffect::Erase { partition } => {
-                timeline.record(at, EventCategory::Disk, Some(*partition), || "erased".to_owned());
-            }
-            ShardEffect::Report(report) => {
-                timeline.record(at, EventCategory::Control, None, || format!("reports {report:?}"));
-            }
-            ShardEffect::Read { .. }
-            | ShardEffect::Scan { .. }
-            | ShardEffect::Seek { .. }
-            | ShardEffect::Task(_)
-            | ShardEffect::Send { .. } => {}
         }
+        ShardEffect::Call { address, ask, .. } => {
+            if let Some(to) = machine_at(*address) {
+                let kind = (EventCategory::Call, subject.partition());
+                timeline.on_send_with_text((at, to), kind, ask, || subject.describe(&ask.request));
+            }
+        }
+        ShardEffect::Answer { id, answer } => {
+            let text = || subject.describe(&answer.response);
+            timeline.on_response((at, (shard, *id)), subject.partition(), answer, text);
+        }
+        ShardEffect::Reply { response: Response::Described(_), .. } => {}
+        ShardEffect::Reply { id, response } => {
+            timeline.record(at, EventCategory::Client, subject.partition(), || {
+                format!("response {}: {}", id.0, subject.describe(response))
+            });
+        }
+        ShardEffect::Store(store) => {
+            timeline
+                .record(at, EventCategory::Disk, Some(store.partition), || describe_write(store));
+        }
+        ShardEffect::Archive { partition, number, work, .. } => {
+            let text = || format!("object store job {number} starts: {work:?}");
+            timeline.record(at, EventCategory::Disk, Some(*partition), text);
+        }
+        ShardEffect::Recall { partition, segment, wanted, .. } => {
+            let (first, last) = (segment.first, segment.last);
+            let text = || format!("remote read of {wanted:?} from entries {first} to {last}");
+            timeline.record(at, EventCategory::Disk, Some(*partition), text);
+        }
+        ShardEffect::Erase { partition } => {
+            timeline.record(at, EventCategory::Disk, Some(*partition), || "erased".to_owned());
+        }
+        ShardEffect::Report(report) => {
+            timeline.record(at, EventCategory::Control, None, || format!("reports {report:?}"));
+        }
+        ShardEffect::Read { .. }
+        | ShardEffect::Scan { .. }
+        | ShardEffect::Seek { .. }
+        | ShardEffect::Task(_)
+        | ShardEffect::Send { .. } => {}
+    }
+}
+
+fn describe_archive_result(number: u64, result: &Result<ArchiveDone, String>) -> String {
+    match result {
+        Ok(ArchiveDone::Put(segment)) => {
+            let (first, last) = (segment.first, segment.last);
+            format!("entries {first} to {last} are in the object store")
+        }
+        Ok(ArchiveDone::Compacted(segments)) => {
+            let bytes: u64 = segments.iter().map(|one| one.log_bytes).sum();
+            format!("{} compacted segments with {bytes} bytes", segments.len())
+        }
+        Ok(ArchiveDone::State(state)) => {
+            format!("partition starts from a checkpoint of {} bytes", state.len())
+        }
+        Ok(ArchiveDone::Unread(unreadable)) => unreadable.to_string(),
+        Ok(ArchiveDone::Unseen(disk)) => format!("{disk} uses a different object store"),
+        Ok(ArchiveDone::Seen(below)) => {
+            format!("verified that the entries below {below} are still in the object store")
+        }
+        Ok(ArchiveDone::Done) => format!("object store job {number} succeeded"),
+        Err(error) => format!("object store job {number} failed: {error}"),
     }
 }
 

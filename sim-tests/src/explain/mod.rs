@@ -1,8 +1,10 @@
 //! The timeline of a run for the `explain` command: the events on each machine, and the messages
 //! between machines. In other runs it is disabled, and no text is formatted.
 
+mod cuts;
 mod machines;
 mod page;
+mod paths;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{Hash, Hasher};
@@ -11,13 +13,17 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use serde::Serialize;
 use sprawl_core::digest::Digest;
-use sprawl_core::ids::{PartitionId, RequestId};
+use sprawl_core::ids::{PartitionId, RequestId, ShardId};
 
+pub(crate) use cuts::CutLinks;
 pub(crate) use machines::{record_shard_effects, record_shard_input, view_changes};
 pub(crate) use page::{Heading, render_page};
+use paths::Paths;
+
+use crate::event_log::PendingRequests;
 
 /// Maximum length of an event's text in characters. Longer texts are truncated.
-const TEXT_MAX: usize = 240;
+const TEXT_MAX: usize = 400;
 
 /// A row of the timeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -97,19 +103,24 @@ struct TimelineMessage {
     text: String,
 }
 
-/// The recorded events and messages. `page.html` reads them as JSON.
+/// The recorded events and messages. The page reads them as JSON.
 #[derive(Debug, Default, Serialize)]
 struct TimelineData {
     lanes: Vec<String>,
     moments: Vec<TimelineEvent>,
     flights: Vec<TimelineMessage>,
+    paths: Paths,
+    /// The lanes that are cut off from each time on.
+    cuts: Vec<(u64, Vec<usize>)>,
+    #[serde(skip)]
+    requests: BTreeMap<Lane, PendingRequests>,
     /// Indexes of messages in flight, by destination lane and message hash. Identical messages are
     /// assumed to arrive in the order in which they were sent.
     #[serde(skip)]
     in_flight: BTreeMap<(usize, u64), VecDeque<usize>>,
-    /// The source lane of each pending request, by destination lane and request id.
+    /// The source lane of each pending request, by destination lane, shard and request id.
     #[serde(skip)]
-    requesters: BTreeMap<(usize, RequestId), Lane>,
+    requesters: BTreeMap<(usize, (ShardId, RequestId)), Lane>,
 }
 
 /// A handle that records a timeline. Clones share it, and the default is disabled.
@@ -132,7 +143,7 @@ impl Timeline {
     /// Calls `f` with the data and the current time in microseconds, if the timeline is enabled.
     fn with_data<T>(&self, f: impl FnOnce(&mut TimelineData, u64) -> T) -> Option<T> {
         let data = self.data.as_ref()?;
-        let now = madsim::time::TimeHandle::current().elapsed().as_micros() as u64;
+        let now = crate::time::elapsed().as_micros() as u64;
         Some(f(&mut data.lock().unwrap_or_else(PoisonError::into_inner), now))
     }
 
@@ -149,6 +160,22 @@ impl Timeline {
             let (partition, text) = (partition.map(|id| id.0), truncate(text()));
             data.moments.push(TimelineEvent { at_us, lane, kind, partition, text });
         });
+    }
+
+    /// Records a change in the state of a machine's process. `exit` is set if the process has
+    /// ended, and says whether its machine has lost power.
+    pub(crate) fn on_process(&self, machine: usize, what: &str, exit: Option<bool>) {
+        self.record(Lane::Machine(machine), EventCategory::Process, None, || what.to_owned());
+        if let Some(loses_power) = exit {
+            self.with_data(|data, _| data.paths.on_exit(Lane::Machine(machine), loses_power));
+        }
+    }
+
+    /// Records a change of the cut links.
+    pub(crate) fn on_cuts(&self, cuts: &CutLinks) {
+        self.record(Lane::World, EventCategory::Fault, None, || cuts.describe());
+        let lanes = cuts.victims().into_iter().map(|machine| Lane::Machine(machine).number());
+        self.with_data(|data, at_us| data.cuts.push((at_us, lanes.collect())));
     }
 
     /// Records a sent message, described by its `Debug` output.
@@ -199,17 +226,28 @@ impl Timeline {
 
 impl Timeline {
     /// Records the arrival of a peer request.
-    fn on_request(&self, at: Lane, id: RequestId, request: &impl Hash) {
+    fn on_request(&self, at: Lane, id: (ShardId, RequestId), request: &impl Hash) {
         if let Some(from) = self.on_receive(at, request) {
             self.with_data(|data, _| data.requesters.insert((at.number(), id), from));
         }
     }
 
     /// Records the sending of the response to a peer request.
-    fn on_response(&self, at: Lane, id: RequestId, response: &(impl Hash + std::fmt::Debug)) {
+    fn on_response(
+        &self,
+        (at, id): (Lane, (ShardId, RequestId)),
+        partition: Option<PartitionId>,
+        response: &impl Hash,
+        text: impl FnOnce() -> String,
+    ) {
         let requester = self.with_data(|data, _| data.requesters.remove(&(at.number(), id)));
         if let Some(requester) = requester.flatten() {
-            self.on_send((at, requester), EventCategory::Call, None, response);
+            self.on_send_with_text(
+                (at, requester),
+                (EventCategory::Call, partition),
+                response,
+                text,
+            );
         }
     }
 }

@@ -67,6 +67,11 @@ impl SimNetwork {
         self.set(from, to, |config| config.cut = true);
     }
 
+    /// Returns the links that are cut, each as its sender and its receiver.
+    pub(crate) fn cut_links(&self) -> Vec<(IpAddr, IpAddr)> {
+        self.lock().cut_links()
+    }
+
     /// Cuts all links between two groups of machines, in both directions.
     #[cfg(test)]
     pub(crate) fn partition(&self, some: &[IpAddr], others: &[IpAddr]) {

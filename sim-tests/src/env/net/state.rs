@@ -119,6 +119,10 @@ impl NetworkState {
         self.links.entry(link).or_insert(self.default_link)
     }
 
+    pub(super) fn cut_links(&self) -> Vec<(IpAddr, IpAddr)> {
+        self.links.iter().filter(|(_, config)| config.cut).map(|(link, _)| *link).collect()
+    }
+
     fn link(&self, from: SocketAddr, to: SocketAddr) -> LinkConfig {
         let link = (self.addresses.owner(from.ip()), self.addresses.owner(to.ip()));
         self.links.get(&link).copied().unwrap_or(self.default_link)

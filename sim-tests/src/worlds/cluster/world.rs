@@ -290,6 +290,7 @@ impl World {
     }
 
     fn supervise(&mut self) {
+        self.observer.log_cuts(self.machines.len(), || self.net.cut_links());
         self.upgrade();
         self.roll_out_tls();
         for machine in &self.machines {

@@ -4,6 +4,7 @@
 mod node_trace;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use sprawl_core::cluster::metadata::{IsrMember, IsrState, View};
@@ -22,7 +23,7 @@ use super::phase_trigger::PhaseTriggers;
 use crate::coverage::{CoverageCounts, Phase};
 use crate::event_log::{EventLog, LineKind, MachineStatus};
 use crate::explain;
-use crate::explain::{EventCategory, Lane, Timeline};
+use crate::explain::{CutLinks, EventCategory, Lane, Timeline, machine_at};
 use crate::invariants::groups::GroupChecks;
 use crate::invariants::security::AccessChecks;
 use crate::invariants::{
@@ -67,6 +68,8 @@ pub(super) struct ClusterObserver {
 struct ObserverState {
     event_log: EventLog,
     timeline: Timeline,
+    /// The cut links that were last logged.
+    cuts: CutLinks,
     findings: Findings,
     raft: RaftModel,
     views: ViewsArePrefixes,
@@ -107,6 +110,7 @@ impl ClusterObserver {
         let state = ObserverState {
             event_log,
             timeline,
+            cuts: CutLinks::default(),
             findings,
             raft: RaftModel::default(),
             views: ViewsArePrefixes::default(),
@@ -163,13 +167,36 @@ impl ClusterObserver {
     pub(super) fn log_process(&self, machine: usize, status: MachineStatus, what: &str) {
         let mut state = self.lock();
         state.event_log.columns.set(machine, status);
-        state.log_process(machine, what);
+        let has_ended = matches!(status, MachineStatus::Stopped | MachineStatus::PoweredOff);
+        state.log_process(machine, what, has_ended.then_some(status == MachineStatus::PoweredOff));
     }
 
     pub(super) fn log_pause(&self, machine: usize, is_paused: bool) {
         let mut state = self.lock();
         state.event_log.columns.set_paused(machine, is_paused);
-        state.log_process(machine, if is_paused { "pauses" } else { "resumes" });
+        state.log_process(machine, if is_paused { "pauses" } else { "resumes" }, None);
+    }
+
+    /// Logs the cut links between the first `machines` machines, if they have changed. This is not
+    /// part of the run's hash.
+    pub(super) fn log_cuts(&self, machines: usize, links: impl FnOnce() -> Vec<(IpAddr, IpAddr)>) {
+        let mut state = self.lock();
+        if !state.timeline.is_enabled() && !state.event_log.prints_changes() {
+            return;
+        }
+        let number = |ip| match machine_at(SocketAddr::new(ip, 0))? {
+            Lane::Machine(number) => (number < machines).then_some(number),
+            Lane::World | Lane::Clients => None,
+        };
+        let cuts = links().into_iter().filter_map(|(from, to)| number(from).zip(number(to)));
+        let cuts = CutLinks(cuts.collect());
+        if cuts != state.cuts {
+            if state.event_log.prints_changes() {
+                state.event_log.print(LineKind::World, "world", &cuts.describe());
+            }
+            state.timeline.on_cuts(&cuts);
+            state.cuts = cuts;
+        }
     }
 
     /// Arms a trigger that skips `passes` occurrences of `phase`, then resolves to the next machine
@@ -336,13 +363,12 @@ impl ObserverState {
         }
     }
 
-    fn log_process(&mut self, machine: usize, what: &str) {
+    fn log_process(&mut self, machine: usize, what: &str, exit: Option<bool>) {
         self.event_log.record((machine, what));
         if self.event_log.prints_changes() {
             self.event_log.print(LineKind::Process, &format!("machine {machine}"), what);
         }
-        self.timeline
-            .record(Lane::Machine(machine), EventCategory::Process, None, || what.to_owned());
+        self.timeline.on_process(machine, what, exit);
     }
 
     fn on_raft_event(&mut self, machine: usize, node: NodeId, event: &RaftEvent) {

@@ -172,7 +172,7 @@ impl Trace<Shard> for NodeTrace {
         if let Some(phase) = Phase::of_input(input) {
             state.phases.on_phase(self.machine, phase);
         }
-        explain::record_shard_input(&state.timeline, self.lane(), input);
+        explain::record_shard_input(&state.timeline, (self.lane(), shard.id()), input);
     }
 
     fn handled(&self, shard: &Shard, effects: &[ShardEffect]) {
@@ -193,7 +193,7 @@ impl Trace<Shard> for NodeTrace {
             }
             Phase::of_effect(effect, &newest.0, |phase| phases.on_phase(self.machine, phase));
         }
-        explain::record_shard_effects(&state.timeline, self.lane(), effects);
+        explain::record_shard_effects(&state.timeline, (self.lane(), shard.id()), effects);
         FeatureLevels::on_shard_effects(effects, &state.findings);
         state.findings.on_shard_step(shard);
         if let Some(groups) = &state.groups {

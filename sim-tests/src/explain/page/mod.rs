@@ -19,8 +19,15 @@ pub(crate) struct Heading {
     pub(crate) chain: String,
 }
 
-/// The marker for the data in `page.html`.
-const DATA_MARKER: &str = "/*TIMELINE*/null";
+/// The page's markup, with markers for its style, its data and its scripts.
+const TEMPLATE: &str = include_str!("page.html");
+const STYLE: &str = include_str!("page.css");
+const SCRIPTS: [&str; 4] = [
+    include_str!("run.js"),
+    include_str!("chart.js"),
+    include_str!("story.js"),
+    include_str!("controls.js"),
+];
 
 /// Renders the page.
 pub(crate) fn render_page(heading: &Heading, timeline: &Timeline) -> String {
@@ -37,8 +44,10 @@ pub(crate) fn render_page(heading: &Heading, timeline: &Timeline) -> String {
         .map(|recorded| recorded.lock().unwrap_or_else(PoisonError::into_inner));
     let page_data = PageData { heading, timeline: recorded.as_deref().unwrap_or(&empty) };
     let data = serde_json::to_string(&page_data).expect("a timeline serializes to JSON");
-    // Escape `</`, so that no text can close the enclosing script element.
-    include_str!("page.html").replacen(DATA_MARKER, &data.replace("</", "<\\/"), 1)
+    // Without `<`, no text can close the script element, or open a comment that hides its end.
+    let script =
+        format!("const timeline = {};\n{}", data.replace('<', "\\u003c"), SCRIPTS.concat());
+    TEMPLATE.replacen("/*STYLE*/", STYLE, 1).replacen("/*SCRIPT*/", &script, 1)
 }
 
 #[cfg(test)]
@@ -50,17 +59,18 @@ mod tests {
         let heading = Heading {
             command: "cargo sim replay 1".to_owned(),
             commit: "1a2b3c4".to_owned(),
-            violations: vec![("NoPanic".to_owned(), "</script><b>".to_owned())],
+            violations: vec![("NoPanic".to_owned(), "</script><!--<b>".to_owned())],
             plan: serde_json::Value::Null,
             chain: String::new(),
         };
         let page = render_page(&heading, &Timeline::default());
-        assert!(page.contains("<\\/script><b>"), "the text is escaped");
+        assert!(page.contains(r"\u003c/script>\u003c!--\u003cb>"), "the text is escaped");
         assert_eq!(
             page.matches("</script>").count(),
             1,
             "the page has exactly one closing script tag"
         );
-        assert!(!page.contains(DATA_MARKER));
+        assert!(!page.contains("/*SCRIPT*/") && !page.contains("/*STYLE*/"));
+        assert!(!page.contains("innerHTML"), "the scripts insert text only as text");
     }
 }
