@@ -14,6 +14,7 @@ mod faults;
 mod frames;
 mod non_peers;
 mod proxy;
+mod relays;
 mod security;
 
 /// Timeout for anything that is expected to happen.

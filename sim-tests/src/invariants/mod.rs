@@ -109,6 +109,8 @@ pub(crate) fn is_liveness(name: &str) -> bool {
         "GoodputReturns",
         "ServesOnWithin",
         "ServesAgainWithin",
+        "MajorityMakesProgress",
+        "DirectLinksReturn",
         "CopiesAreMade",
         "CopiesAreSpread",
         "RoomReturns",

@@ -17,7 +17,7 @@ use tokio::net::{TcpListener, TcpStream};
 use super::{Loopback, TIMEOUT, any_port, echo, hello, node_at, wait_for_counter};
 
 /// Creates a CA and returns the TLS of a node with a certificate from it, for some other host.
-fn new_tls() -> Arc<dyn PeerTls> {
+pub(super) fn new_tls() -> Arc<dyn PeerTls> {
     let temporary = tempfile::tempdir().expect("create temp dir");
     let folder = temporary.path();
     let [ca_key, key] = [(); 2].map(|()| KeyPair::generate().expect("a key"));

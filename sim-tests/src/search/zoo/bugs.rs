@@ -159,6 +159,8 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     cluster(FrozenForGood, "P4a", "WritableWithin", &["few-nodes"]),
     cluster(VoteForgotten, "M1", "VoteDurable", &["few-nodes"]),
     cluster(LastEntryDropped, "M3", "LogDurable", &["few-nodes"]),
+    cluster(BrokenLinkNotBypassed, "C11", "MajorityMakesProgress", &["liveness"]),
+    cluster(RelayKeptAfterRepair, "C11", "DirectLinksReturn", &["liveness"]),
     cluster(ElectionWithoutJitter, "C8", "LeaderWithin", &["few-nodes", "slow-links"]),
     cluster(LoadIgnored, "M4", "BoundedLoad", &["spare-nodes"]),
     cluster(ChainNotRebuilt, "P6", "CommittedPrefixAgrees", &["few-nodes"]),

@@ -13,6 +13,7 @@ mod groups_plan;
 mod kafka;
 mod kafka_plan;
 mod links;
+mod liveness;
 mod load_reports;
 mod machine;
 mod mass_failure;

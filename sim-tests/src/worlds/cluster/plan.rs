@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::event::{CLASSES, Event};
 use super::groups_plan::GroupsPlan;
 use super::kafka_plan::KafkaPlan;
+use super::liveness::LastingFault;
 use super::messaging::TOPICS;
 use super::mqtt_plan::MqttPlan;
 use super::security_plan::SecurityPlan;
@@ -141,6 +142,9 @@ pub(crate) struct ClusterPlan {
     pub(crate) streams: Option<StreamsPlan>,
     pub(crate) chaos_ms: u64,
     pub(crate) faults: Vec<ClusterFault>,
+    /// The faults that begin when the others heal, and stay until the healthy nodes have progressed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) lasting: Vec<LastingFault>,
 }
 
 /// The baseline quality of every link.
@@ -219,6 +223,7 @@ impl ClusterPlan {
             kafka: None,
             mqtt: None,
             streams: None,
+            lasting: Vec::new(),
             chaos_ms: CHAOS_MS,
             faults: if calm { Vec::new() } else { faults(seed) },
         };
@@ -293,6 +298,7 @@ impl ClusterPlan {
     pub(crate) const PARTS: ShrinkableParts = ShrinkableParts {
         lists: &[
             ("/faults", 0),
+            ("/lasting", 0),
             ("/subscribers", 0),
             ("/starts_ms", 1),
             ("/upgrades_ms", 0),

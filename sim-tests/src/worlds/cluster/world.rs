@@ -185,6 +185,7 @@ impl World {
         }
         self.run_until(age + Duration::from_millis(self.plan.chaos_ms)).await;
         self.heal();
+        super::liveness::run(self).await;
         final_checks::run(self).await;
     }
 

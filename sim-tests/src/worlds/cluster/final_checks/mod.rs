@@ -5,6 +5,7 @@ mod backlog;
 mod converges;
 mod copies_are_made;
 mod copies_are_refused;
+mod direct_links_return;
 mod goodput_returns;
 mod groups_settle;
 mod jobs_drain;
@@ -49,6 +50,7 @@ pub(super) async fn run(world: &mut World) {
     if !has_converged || !writable_within::await_probe(world, &probe).await {
         return;
     }
+    direct_links_return::wait(world).await;
     rotation_finishes::stop_workload(world).await;
     transactions_end::stop_workload(world).await;
     sessions_drain::stop_workload(world).await;

@@ -93,6 +93,7 @@ struct Inner {
     was_sole_voter: bool,
     rng: SimRng,
     handle: Option<NodeHandle>,
+    is_hidden: bool,
     exit: Option<(ExitCause, String)>,
     /// Set if the node must refuse to run from this disk.
     disk_defect: Option<DiskDefect>,
@@ -126,6 +127,7 @@ impl Machine {
             was_sole_voter: false,
             rng,
             handle: None,
+            is_hidden: false,
             exit: None,
             disk_defect: None,
             decommissioning: false,
@@ -183,9 +185,15 @@ impl Machine {
         self.lock().state = state;
     }
 
-    /// Returns the running node, if any.
+    /// Returns the running node, if there is one and it is not hidden.
     pub(super) fn handle(&self) -> Option<NodeHandle> {
-        self.lock().handle.clone()
+        let inner = self.lock();
+        inner.handle.clone().filter(|_| !inner.is_hidden)
+    }
+
+    /// Hides the node from the clients that call it directly, or shows it again.
+    pub(super) fn hide(&self, is_hidden: bool) {
+        self.lock().is_hidden = is_hidden;
     }
 
     /// Returns the last synced entry of a partition on the disk, if any.

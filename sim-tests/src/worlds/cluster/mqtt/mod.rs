@@ -224,6 +224,11 @@ impl MqttWorkload {
     /// Kills the clients, and returns how often each event occurred.
     pub(super) fn finish(&self) -> Vec<(&'static str, u64)> {
         Handle::current().kill(self.clients.id());
+        self.counts()
+    }
+
+    /// Returns how often each event has occurred.
+    pub(super) fn counts(&self) -> Vec<(&'static str, u64)> {
         self.state().counts.iter().map(|(event, count)| (*event, *count)).collect()
     }
 }

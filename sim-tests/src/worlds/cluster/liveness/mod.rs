@@ -1,0 +1,200 @@
+//! MajorityMakesProgress, the check of `--liveness` plans: some faults last, the others heal, and
+//! the healthy majority must serve everything that the protocol can keep available.
+//!
+//! Clients that call a node directly avoid the lost ones, as they would behind a load balancer.
+
+mod faults;
+mod plan;
+mod probe;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use sprawl_core::cluster::metadata::Partition;
+use sprawl_core::ids::{DiskId, TopicName};
+use tokio::time::Instant;
+
+use faults::{Damage, disk_of};
+pub(crate) use plan::LastingFault;
+use probe::Probe;
+
+use super::final_checks::{divergence, poll_until};
+use super::machine::{Machine, MachineState};
+use super::observer::ClusterObserver;
+use super::world::World;
+
+const INVARIANT: &str = "MajorityMakesProgress";
+/// Time limit for the cluster to become ready for the lasting faults.
+const READY_LIMIT: Duration = Duration::from_secs(60);
+/// Time limit for the first probes, which also wait for the recovery from the healed faults.
+const RECOVERY_LIMIT: Duration = Duration::from_secs(30);
+/// Time limit for the optional workloads, whose clients also stall on purpose.
+const WORKLOAD_LIMIT: Duration = Duration::from_secs(60);
+/// Time limit for the last probes, which show that the recovery has lasted.
+const STEADY_LIMIT: Duration = Duration::from_secs(15);
+
+/// Runs the lasting faults of the plan, if it has any. The other faults must have been healed.
+pub(super) async fn run(world: &mut World) {
+    if world.plan.lasting.is_empty() {
+        return;
+    }
+    let limit = world.began.elapsed() + READY_LIMIT;
+    poll_until(world, limit, |world| obstacle(world).is_none().then_some(())).await;
+    if let Some(why) = obstacle(world) {
+        return world
+            .findings
+            .violated("Converges", format!("{READY_LIMIT:?} after healing, {why}"));
+    }
+    let damage = Damage::inflict(world);
+    if let Err(detail) = check_progress(world, &damage.healthy).await {
+        let healthy: Vec<_> = damage.healthy.iter().map(|machine| machine.number).collect();
+        world
+            .findings
+            .violated(INVARIANT, format!("with the healthy machines {healthy:?}, {detail}"));
+    }
+    damage.repair(world);
+}
+
+/// Returns the reason why the lasting faults cannot begin yet, if any.
+///
+/// Links break in the middle of the recovery, as soon as every machine is a member that can relay.
+/// Nodes are lost only once it is known that the others stay.
+fn obstacle(world: &World) -> Option<String> {
+    let staying = || world.machines.iter().filter(|one| one.state() != MachineState::Gone);
+    let is_new = |one: &&Machine| disk_of(world, one).is_none() || one.disk_defect().is_some();
+    if let Some(machine) = staying().find(is_new) {
+        return Some(format!("machine {} is not a member", machine.number));
+    }
+    if world.is_address_change_pending() {
+        return Some("a machine has not registered its new address".to_owned());
+    }
+    let removes_nodes = world.plan.lasting.iter().any(LastingFault::removes_nodes);
+    if !removes_nodes && !staying().any(Machine::is_decommissioning) {
+        return None;
+    }
+    let stopping = staying().find(|one| one.is_stopping() && !one.is_decommissioning());
+    stopping.map(|one| format!("machine {} is stopping", one.number)).or_else(|| divergence(world))
+}
+
+async fn check_progress(world: &mut World, healthy: &[Machine]) -> Result<(), String> {
+    let nodes = healthy.iter().filter_map(|one| Some((one.number, disk_of(world, one)?)));
+    let availability =
+        Arc::new(Availability { observer: world.observer.clone(), nodes: nodes.collect() });
+    probe_all(world, (healthy, &availability), "recovered", RECOVERY_LIMIT).await?;
+    await_workloads(world, &availability).await?;
+    probe_all(world, (healthy, &availability), "steady", STEADY_LIMIT).await
+}
+
+/// Runs a probe through each healthy machine.
+async fn probe_all(
+    world: &mut World,
+    (healthy, availability): (&[Machine], &Arc<Availability>),
+    round: &str,
+    limit: Duration,
+) -> Result<(), String> {
+    let began = Instant::now();
+    let start = |machine: &Machine| {
+        let probe = Probe {
+            name: format!("{round}-{}", machine.number),
+            machine: machine.clone(),
+            messages: world.messages.clone(),
+            metadata: world.metadata.clone(),
+            availability: availability.clone(),
+            deadline: began + limit,
+        };
+        (machine.number, tokio::spawn(probe.run()))
+    };
+    let probes: Vec<_> = healthy.iter().map(start).collect();
+    // Every request of a probe has a timeout.
+    let have_ended = |_: &World| probes.iter().all(|(_, task)| task.is_finished()).then_some(());
+    poll_until(world, Duration::MAX, have_ended).await;
+    world.observer.log_world(&format!("the {round} probes took {:.1?}", began.elapsed()));
+    for (number, task) in probes {
+        if let Err(step) = task.await.expect("a probe is not cancelled") {
+            return Err(format!(
+                "{step} through machine {number} did not succeed within {limit:?}"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Waits until every optional workload has done more of each kind of its work.
+async fn await_workloads(world: &mut World, availability: &Availability) -> Result<(), String> {
+    let before = workload_progress(world);
+    let stalled = |world: &World| {
+        let mut counters = workload_progress(world).into_iter().zip(&before);
+        let stalled = counters.find(|(now, before)| now == *before).map(|((name, _), _)| name);
+        // Any partition may be one that a workload needs.
+        stalled.filter(|_| availability.of_all())
+    };
+    let limit = world.began.elapsed() + WORKLOAD_LIMIT;
+    poll_until(world, limit, |world| stalled(world).is_none().then_some(())).await;
+    stalled(world)
+        .map_or(Ok(()), |name| Err(format!("there were no {name} for {WORKLOAD_LIMIT:?}")))
+}
+
+/// Returns the counters that must advance, for the clients that the plan has.
+fn workload_progress(world: &World) -> Vec<(String, u64)> {
+    let mut progress = Vec::new();
+    let mut add = |workload: &str, counts: Vec<(&str, u64)>, events: &[(&str, bool)]| {
+        for (event, _) in events.iter().filter(|(_, is_expected)| *is_expected) {
+            let count = counts.iter().find(|(name, _)| name == event).expect("the event is listed");
+            progress.push((format!("{event} of the {workload} workload"), count.1));
+        }
+    };
+    if let Some((groups, plan)) = world.groups.as_ref().zip(world.plan.groups.as_ref()) {
+        let (publishes, appends) = (plan.publishers > 0, plan.appenders > 0);
+        let events =
+            [("keyed messages", publishes), ("deliveries", publishes), ("batches", appends)];
+        add("groups", groups.counts(), &events);
+    }
+    if let Some((kafka, plan)) = world.kafka.as_ref().zip(world.plan.kafka.as_ref()) {
+        let events = [
+            ("idempotent batches", true),
+            ("records read", true),
+            ("commits", plan.transactional_ids > 0),
+            ("offset commits", plan.members > 0),
+        ];
+        add("Kafka", kafka.counts(), &events);
+    }
+    if let Some((mqtt, plan)) = world.mqtt.as_ref().zip(world.plan.mqtt.as_ref()) {
+        let events = ["QoS 1 messages", "QoS 2 messages", "deliveries"];
+        add("MQTT", mqtt.counts(), &events.map(|event| (event, plan.publishers > 0)));
+    }
+    if let Some((streams, plan)) = world.streams.as_ref().zip(world.plan.streams.as_ref()) {
+        let has_watermarks = plan.jobs.iter().any(|job| job.query.uses_event_time());
+        add("streams", streams.counts(), &[("events", true), ("watermarks", has_watermarks)]);
+    }
+    progress
+}
+
+/// Decides which partitions the protocol can keep available on the healthy nodes.
+struct Availability {
+    observer: ClusterObserver,
+    /// The machine number and disk id of each healthy node.
+    nodes: BTreeSet<(usize, DiskId)>,
+}
+
+impl Availability {
+    /// A partition needs a healthy ISR member that may lead, and enough healthy nodes for its
+    /// minimum ISR (P4a). They need not hold replicas yet.
+    fn of(&self, partition: &Partition) -> bool {
+        let may_lead = |&(machine, disk): &(usize, DiskId)| {
+            partition.member(disk).is_some_and(|member| member.is_electable())
+                && !self.observer.is_corrupt(machine, partition.id)
+        };
+        self.nodes.len() >= partition.min_in_sync as usize && self.nodes.iter().any(may_lead)
+    }
+
+    /// Also true for a topic that does not exist yet.
+    fn of_topic(&self, topic: &TopicName) -> bool {
+        let view = self.observer.newest_view();
+        (0..).map_while(|number| view.partition_number(topic, number)).all(|one| self.of(one))
+    }
+
+    fn of_all(&self) -> bool {
+        self.observer.newest_view().partitions.values().all(|one| self.of(one))
+    }
+}

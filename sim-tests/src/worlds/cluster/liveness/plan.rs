@@ -1,0 +1,77 @@
+//! The lasting faults of a `--liveness` plan.
+
+use serde::{Deserialize, Serialize};
+
+use crate::plan::SimRng;
+use crate::worlds::cluster::plan::ClusterPlan;
+
+/// RNG stream of the lasting faults.
+const STREAM: u64 = 19_500;
+
+/// A fault that stays after the others have healed. Each number selects among the possible targets.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) enum LastingFault {
+    /// A process is killed, or with `power` its machine loses power.
+    Dead { node: u64, power: bool },
+    /// A process is paused.
+    Paused { node: u64 },
+    /// A node receives nothing from the others.
+    Deaf { node: u64 },
+    /// A node sends nothing to the others.
+    Mute { node: u64 },
+    /// Up to `size` nodes reach only each other.
+    Minority { node: u64, size: u64 },
+    /// The link between two nodes is broken, in one direction or both.
+    Link { node: u64, other: u64, one_way: bool },
+    /// The leader of a partition is cut from its followers.
+    CutLeader { pick: u64 },
+    /// The metadata leader is cut from the other voters.
+    CutController,
+    /// About half of all links are broken, some in one direction only.
+    Ragged { draw: u64 },
+}
+
+impl LastingFault {
+    /// Whether the fault takes nodes out of the healthy majority.
+    pub(super) fn removes_nodes(&self) -> bool {
+        match self {
+            Self::Dead { .. }
+            | Self::Paused { .. }
+            | Self::Deaf { .. }
+            | Self::Mute { .. }
+            | Self::Minority { .. } => true,
+            Self::Link { .. }
+            | Self::CutLeader { .. }
+            | Self::CutController
+            | Self::Ragged { .. } => false,
+        }
+    }
+
+    fn sample(rng: &mut SimRng) -> Self {
+        let (node, other, flag) = (rng.range(0, 999), rng.range(0, 999), rng.percent(50));
+        let link = Self::Link { node, other, one_way: flag };
+        rng.pick(&[
+            Self::Dead { node, power: flag },
+            Self::Paused { node },
+            Self::Deaf { node },
+            Self::Mute { node },
+            Self::Minority { node, size: 1 + other % 4 },
+            link,
+            link,
+            Self::CutLeader { pick: node },
+            Self::CutController,
+            Self::Ragged { draw: node },
+        ])
+    }
+}
+
+impl ClusterPlan {
+    /// Adds one to three lasting faults.
+    pub(crate) fn with_lasting_faults(mut self) -> Self {
+        let mut rng = SimRng::new(self.seed, STREAM);
+        let count = rng.pick(&[1, 1, 2, 2, 3]);
+        self.lasting = (0..count).map(|_| LastingFault::sample(&mut rng)).collect();
+        self
+    }
+}
