@@ -53,7 +53,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     # The binaries run on systems whose C and C++ libraries are as new as those of Debian 12.
     container: rust:1.95-bookworm
-    timeout-minutes: 120
+    timeout-minutes: 180
     steps:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$PWD"
@@ -68,6 +68,10 @@ jobs:
           sprawlctl test
           kill $!
           wait $!
+      - name: The installed simulator verifies a layout
+        run: |
+          cd /
+          sprawl-sim verify --nodes 9 --zones 3 --replication 3 --seeds 1
       - uses: actions/upload-artifact@v4
         with:
           name: release-${{ matrix.runner }}

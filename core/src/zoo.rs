@@ -377,6 +377,10 @@ pub enum Bug {
     RotationDropsSecretInUse,
     /// The expiry of a prefetched message's lease counts as a delivery attempt.
     PrefetchCharged,
+    /// Kafka clients are sent to the first replica of a coordinator, even after a failover.
+    CoordinatorNeverMoves,
+    /// A pull polls nodes that are down, and waits for each connection to time out.
+    PullAwaitsFailedNodes,
     /// A job ignores the grants and quotas of its owner.
     JobOutlivesGrant,
     /// A dead-letter target keeps receiving messages after its owner has lost a grant.

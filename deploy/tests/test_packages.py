@@ -1,11 +1,13 @@
 """The tarball, the Debian package and `cargo install`, used as docs/operating/install.md describes.
 
 DEPLOY_DIST       a folder that `make dist` wrote; otherwise SPRAWL_BINARIES are packaged
+DEPLOY_SIMULATOR  the simulator to package with those; it may have planted bugs
 DEPLOY_INSTALLED  the bin folder of a finished `cargo install`; otherwise the test runs one
 """
 
 import contextlib
 import gzip
+import json
 import os
 import re
 import shutil
@@ -56,7 +58,8 @@ def packages(tmp_path_factory):
         yield REPOSITORY / folder
         return
     out = tmp_path_factory.mktemp("dist")
-    result = dist(out, DIST_BINARIES=BINARIES, DIST_ALLOW_LIBRARIES="1")
+    simulator = {"DIST_SIMULATOR": os.environ["DEPLOY_SIMULATOR"], "DIST_ALLOW_BUGS": "1"}
+    result = dist(out, DIST_BINARIES=BINARIES, DIST_ALLOW_LIBRARIES="1", **simulator)
     assert result.returncode == 0, result.stderr
     yield out
     shutil.rmtree(out)
@@ -97,6 +100,37 @@ def stop_service(root, node):
     assert node.wait(60) == 0
 
 
+def stand_in(path, version, usage="", status=0):
+    """Compiles a program that prints its version, and otherwise its usage."""
+    source = f"""
+        #include <stdio.h>
+        #include <string.h>
+        int main(int count, char **words) {{
+            puts(strcmp(words[1], "--version") ? "{usage}" : "{path.name} {version}");
+            return {status};
+        }}
+    """
+    run("cc", "-x", "c", "-o", path, "-", input=source)
+
+
+@pytest.mark.parametrize(
+    ("simulator", "error"),
+    [
+        ({"version": "1.0.0", "usage": "--bug <BUG>"}, "has planted bugs"),
+        ({"version": "1.0.0", "status": 1}, "was built with --cfg madsim"),
+        ({"version": "0.9.0"}, "does not have the version 1.0.0"),
+    ],
+)
+def test_dist_rejects_an_unfit_simulator(tmp_path, simulator, error):
+    for name in ("sprawl", "sprawlctl"):
+        stand_in(tmp_path / name, "1.0.0")
+    stand_in(tmp_path / "sprawl-sim", **simulator)
+    result = dist(tmp_path / "out", DIST_BINARIES=tmp_path, DIST_SIMULATOR=tmp_path / "sprawl-sim")
+    assert result.returncode == 1
+    assert error in result.stderr
+    assert not (tmp_path / "out").exists()
+
+
 def test_dist_rejects_a_binary_that_needs_another_library(tmp_path):
     (tmp_path / "main.c").write_text("int main(void) { return 0; }")
     run("cc", "-shared", "-o", "librocksdb.so", "main.c", cwd=tmp_path)
@@ -128,7 +162,7 @@ class TestTarball:
         assert [line.rpartition(".")[2] for line in lines] == ["gz: OK", "deb: OK"]
 
     def test_binaries_are_stripped(self, unpacked):
-        for name in ("sprawl", "sprawlctl"):
+        for name in ("sprawl", "sprawlctl", "sprawl-sim"):
             sections = run("readelf", "--sections", "--wide", unpacked / "bin" / name)
             assert ".text" in sections
             assert ".symtab" not in sections
@@ -138,6 +172,24 @@ class TestTarball:
         configuration = unpacked / "etc/sprawl/sprawl.toml"
         with running_node(unpacked / "bin", tmp_path, "--config", configuration) as client:
             run(*SELF_TEST.split(), cwd=tmp_path, env=client)
+
+    def test_simulator_judges_layouts_outside_a_checkout(self, unpacked, tmp_path):
+        def simulate(*arguments):
+            command = [unpacked / "bin/sprawl-sim", *arguments]
+            options = {"capture_output": True, "text": True, "cwd": tmp_path, "env": {}}
+            return subprocess.run(command, check=False, **options)
+
+        assert "Usage: sprawl-sim verify" in simulate("verify", "--help").stdout
+        small = ["verify", "--zones", "3", "--partitions", "6", "--seeds", "1", "--json"]
+        passed = simulate(*small)
+        assert passed.returncode == 0, passed.stdout
+        features = json.loads(passed.stdout)["recovery"]["by-zone"]["features"]
+        assert len(features) == 8
+        assert all(0 < feature["resumed"]["max_ms"] <= 5000 for feature in features)
+        failed = simulate(*small, "--replication", "1")
+        assert failed.returncode == 1, failed.stdout
+        assert json.loads(failed.stdout)["risk"]["zone"]["any_partition_lost"] > 0
+        assert simulate("verify", "--zones", "4").returncode == 2
 
     def test_node_accepts_every_example_in_the_configuration(self, unpacked, root):
         text = (unpacked / "etc/sprawl/sprawl.toml").read_text()
@@ -174,14 +226,18 @@ class TestTarball:
         root.run(SELF_TEST)
         stop_service(root, node)
 
-    @pytest.mark.parametrize("page", ["sprawl", "sprawlctl", "sprawlctl-topics-create"])
-    def test_man_page_has_every_option(self, unpacked, page):
-        program, *subcommands = page.split("-")
+    @pytest.mark.parametrize(
+        "command", ["sprawl", "sprawlctl", "sprawlctl topics create", "sprawl-sim verify"]
+    )
+    def test_man_page_has_every_option(self, unpacked, command):
+        program, *subcommands = command.split()
+        page = command.replace(" ", "-")
         usage = run(unpacked / "bin" / program, *subcommands, "--help")
         options = re.findall(r"^ {2,6}(?:-\w, )?(--[\w-]+)", usage, re.MULTILINE)
         source = gzip.decompress((unpacked / f"share/man/man1/{page}.1.gz").read_bytes()).decode()
         tags = "\n".join(re.findall(r"^\.TP\n(.*)", source, re.MULTILINE)).replace("\\-", "-")
         assert options
+        assert "cargo" not in source
         assert re.findall(r"^(?:\\fB-\w\\fR, )?\\fB(--[\w-]+)", tags, re.MULTILINE) == options
 
     def test_every_subcommand_has_a_man_page(self, unpacked):
@@ -190,7 +246,10 @@ class TestTarball:
         names = re.findall(r'cmd="(sprawlctl\w*)"', script)
         commands = {re.sub(r"__(subcmd__)?", "-", name) for name in names if "_help" not in name}
         pages = {path.name.removesuffix(".1.gz") for path in unpacked.glob("share/man/man1/*")}
-        assert pages == commands | {"sprawl"}
+        usage = run(unpacked / "bin/sprawl-sim", "--help", cwd="/").partition("Options:")[0]
+        names = set(re.findall(r"^  ([a-z-]+)  ", usage, re.MULTILINE)) - {"help"}
+        commands |= {f"sprawl-sim-{name}" for name in names}
+        assert pages == commands | {"sprawl", "sprawl-sim"}
 
     def test_bash_completes_both_programs(self, unpacked):
         script = """
@@ -229,6 +288,7 @@ class TestDebianPackage:
         assert modes == "sprawl 750\nroot 600\n"
         node = start_service(root, UNIT)
         root.run(SELF_TEST)
+        root.run("sprawl-sim verify --help")
         root.run("sprawlctl publish --topic kept --payload before-the-upgrade")
 
         root.run("echo 'zone = \"edited\"' >>/etc/sprawl/sprawl.toml")

@@ -1,12 +1,9 @@
 //! Reports failed runs, and saves their plans for replay.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use super::select::BugArg;
 use crate::search::case::{RunResult, TestCase};
-
-/// The directory for the plans of failed runs.
-const FAILURES_DIR: &str = "target/sim-failures";
 
 /// Saves the plan of a failed or vacuous run, and prints the command that replays it, followed by
 /// the violations. The command names the seed or file in `origin`, or the saved file for a mutated
@@ -44,7 +41,7 @@ pub(super) fn report(origin: Option<&str>, bug: &BugArg, case: &TestCase, result
 
 /// Saves a plan, and returns its path.
 pub(super) fn save_plan(name: &str, case: &TestCase) -> std::io::Result<PathBuf> {
-    let folder = Path::new(FAILURES_DIR);
+    let folder = super::checkout::failures_dir();
     std::fs::create_dir_all(folder)?;
     let path = folder.join(format!("{name}.json"));
     std::fs::write(&path, serde_json::to_vec_pretty(case).expect("a plan serializes to JSON"))?;
@@ -58,8 +55,12 @@ pub(super) fn load_plan(path: &str) -> Result<TestCase, String> {
     serde_json::from_slice(&text).map_err(|error| format!("'{path}' is not a valid plan: {error}"))
 }
 
-/// Returns the short hash of the checked-out git commit, or `unknown`.
+/// Returns the short hash of the checked-out git commit, or `unknown`. An installed simulator
+/// returns the tag of its release.
 pub(super) fn git_commit() -> String {
+    if !super::checkout::is_inside() {
+        return concat!("v", env!("CARGO_PKG_VERSION")).to_owned();
+    }
     let git = std::process::Command::new("git").args(["rev-parse", "--short", "HEAD"]).output();
     let found = git.ok().filter(|output| output.status.success());
     let text = found.and_then(|output| String::from_utf8(output.stdout).ok());

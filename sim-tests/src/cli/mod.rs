@@ -1,5 +1,6 @@
 //! The commands of `sprawl-sim`.
 
+mod checkout;
 mod corpus;
 mod coverage;
 mod determinism;
@@ -20,6 +21,7 @@ mod summary;
 mod sweep;
 #[cfg(zoo)]
 mod tables;
+mod verify;
 #[cfg(zoo)]
 mod zoo;
 
@@ -30,6 +32,8 @@ use sprawl_server::duration::parse as parse_duration;
 
 /// Exit codes other than success.
 pub(crate) mod exit {
+    /// `verify` found that a layout does not survive the failure.
+    pub(crate) const LAYOUT: u8 = 1;
     /// A safety invariant was violated.
     pub(crate) const SAFETY: u8 = 10;
     /// A liveness invariant was violated: progress was too slow after healing.
@@ -59,7 +63,8 @@ pub(crate) mod exit {
 }
 
 #[derive(Parser)]
-#[command(name = "cargo sim", version, about = "Deterministic simulation of Sprawl nodes")]
+#[command(name = "sprawl-sim", bin_name = checkout::command(), version)]
+#[command(about = "Deterministic simulation of Sprawl nodes")]
 #[command(
     after_help = "Exit codes: 0 success, 10 safety violation, 11 liveness violation, 12 panic, 13 \
          nondeterminism, 14 vacuous or too few runs, 2 usage error."
@@ -71,6 +76,8 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
+    /// Simulate the loss of a zone or of a third of the nodes, and judge a cluster's layout
+    Verify(verify::VerifyArgs),
     /// Run a range of seeds
     Run(run::RunArgs),
     /// Replay one seed or plan file
@@ -84,12 +91,14 @@ enum Command {
     /// Find the first event that differs between two runs
     Diff(diff::DiffArgs),
     /// Run the regression corpus: every plan that once failed
+    #[command(hide = !checkout::is_inside())]
     Corpus(corpus::CorpusArgs),
     /// Run new seeds and mutated plans for a given time
     Soak(soak::SoakArgs),
     /// Show which fault classes hit which protocol phases, and fail if a pair is missing
     Coverage(coverage::CoverageArgs),
     /// Run each seed twice in separate processes, and check that the traces are equal
+    #[command(hide = !checkout::is_inside())]
     CheckDeterminism(determinism::DeterminismArgs),
     /// Simulate only the gossip protocol: one long run, or many short runs with faults
     Gossip(gossip::GossipArgs),
@@ -105,6 +114,7 @@ enum Command {
     Tables(tables::TablesArgs),
     /// Explain how to build the simulator with planted bugs
     #[cfg(not(zoo))]
+    #[command(hide = !checkout::is_inside())]
     Zoo,
 }
 
@@ -118,6 +128,11 @@ pub(crate) fn main() -> ExitCode {
 
 fn run_command(command: Command) -> u8 {
     match command {
+        Command::Corpus(_) | Command::CheckDeterminism(_) if !checkout::is_inside() => {
+            eprintln!("this command reads files of Sprawl's sources; run it in a checkout");
+            exit::USAGE
+        }
+        Command::Verify(command) => command.run(),
         Command::Run(command) => command.run(),
         Command::Replay(command) => command.run(),
         Command::Shrink(command) => command.run(),

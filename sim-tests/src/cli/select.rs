@@ -183,9 +183,9 @@ impl BugArg {
         None
     }
 
-    /// Returns the cargo command for a build of the simulator that contains the bug.
+    /// Returns the command for a build of the simulator that contains the bug.
     pub(super) fn tool(&self) -> &'static str {
-        if self.argument().is_empty() { "cargo sim" } else { "cargo sim-zoo" }
+        if self.argument().is_empty() { super::checkout::command() } else { "cargo sim-zoo" }
     }
 
     /// Returns the `--bug` argument with a leading space, or an empty string.

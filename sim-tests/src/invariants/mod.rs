@@ -113,6 +113,8 @@ pub(crate) fn is_liveness(name: &str) -> bool {
         "DirectLinksReturn",
         "CopiesAreMade",
         "CopiesAreSpread",
+        "ResumesWithin",
+        "LostCoordinatorIsReported",
         "RoomReturns",
         "RotationFinishes",
         "TransactionsEnd",

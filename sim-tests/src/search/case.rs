@@ -289,7 +289,7 @@ impl TestCase {
         match self {
             Self::Node(plan) => plan.validate(),
             Self::Cluster(plan) => plan.validate(),
-            Self::Third(plan) => plan.cluster.validate(),
+            Self::Third(plan) => plan.validate(),
         }
     }
 

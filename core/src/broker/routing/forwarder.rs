@@ -199,6 +199,17 @@ impl Forwarder {
         all.map(|(id, _)| *id).collect()
     }
 
+    /// Returns the polls in flight to nodes that are down, with a deadline up to `deadline_max`.
+    pub(crate) fn stranded_polls(&self, view: &View, deadline_max: Time) -> Vec<RequestId> {
+        let is_stranded = |forwarded: &ForwardedRequest| {
+            matches!(forwarded.purpose, ForwardPurpose::Pull(_))
+                && forwarded.retry.deadline <= deadline_max
+                && forwarded.to.as_ref().is_some_and(|to| !view.is_up(to.disk))
+        };
+        let all = self.pending.iter().filter(|(_, forwarded)| is_stranded(forwarded));
+        all.map(|(id, _)| *id).collect()
+    }
+
     /// Schedules the next attempt of a request. Returns `false` if it would miss the deadline.
     pub(crate) fn schedule_retry(&mut self, id: RequestId, immediately: bool, now: Time) -> bool {
         let Some(forwarded) = self.pending.get_mut(&id) else { return false };

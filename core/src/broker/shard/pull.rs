@@ -16,6 +16,7 @@ use crate::broker::delivery::ConsumerId;
 use crate::broker::event::{Message, ShardEffect};
 use crate::broker::request::{ReplyTo, Response};
 use crate::broker::routing::forwarder::{ForwardPurpose, ForwardTarget, RetryState};
+use crate::broker::rpc::CallFailed;
 use crate::cluster::event::Report;
 use crate::error::{GroupError, Refused};
 use crate::ids::{RequestId, ShardId, SubscriptionId, TopicName, shard_of};
@@ -25,6 +26,9 @@ use crate::zoo::{Bug, planted};
 
 /// The timeout for polling another node.
 const REMOTE_POLL_WAIT: Duration = Duration::from_secs(5);
+/// The age from which a poll of a node that is down is abandoned. A node in a controlled shutdown
+/// counts as down too, but responds sooner, and the messages that it has leased must not be lost.
+const STRANDED_POLL_AGE: Duration = Duration::from_millis(250);
 /// The maximum number of matched topics for which a subscription's exact sources are computed.
 const EXACT_SOURCES_TOPICS_MAX: usize = 16;
 
@@ -153,6 +157,18 @@ impl Shard {
             let sources = self.sources_of(&pull.subscription, pull.is_from_peer);
             self.pulls.set_sources(id, sources);
             self.poll_next_source(id, ctx);
+        }
+    }
+
+    /// Ends the polls that wait for failed nodes, so that their pulls go on to other sources
+    /// without waiting for the connections to time out.
+    pub(super) fn abandon_stranded_polls(&mut self, ctx: &mut InputContext<'_>) {
+        if self.pulls.is_empty() || planted(Bug::PullAwaitsFailedNodes) {
+            return;
+        }
+        let deadline_max = ctx.now.since_start + (REMOTE_POLL_WAIT - STRANDED_POLL_AGE);
+        for id in self.forwarder.stranded_polls(&self.view, deadline_max) {
+            self.on_attempt_done(id, Err(CallFailed::Unknown), true, ctx);
         }
     }
 

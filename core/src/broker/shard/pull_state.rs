@@ -17,6 +17,7 @@ use crate::error::Refused;
 use crate::ids::{DiskId, RequestId, ShardId, SubscriptionId};
 use crate::small_limits::Limit;
 use crate::time::Time;
+use crate::zoo::{Bug, planted};
 
 /// The longest time in which further sources are polled; at most a tenth of the lease.
 const FILL_WAIT_MAX: Duration = Duration::from_millis(500);
@@ -88,6 +89,8 @@ pub(super) struct ActivePull {
     /// Whether a poll is in flight.
     is_polling: bool,
     last_source: Option<PullSource>,
+    /// The source of the latest notification. It is reachable, whatever the view says.
+    last_ready: Option<PullSource>,
     /// Whether a source has responded that it has no messages.
     saw_empty: bool,
     /// Whether a source was not ready or did not respond.
@@ -112,6 +115,7 @@ impl ActivePull {
             deadline,
             is_polling: false,
             last_source: None,
+            last_ready: None,
             saw_empty: false,
             saw_not_ready: false,
             collected: Vec::new(),
@@ -144,6 +148,17 @@ impl ActivePull {
         } else {
             Response::Pulled(Vec::new())
         }
+    }
+
+    /// Skips the nodes that are down, each of which would hold up the other sources for a
+    /// connection timeout. They are still watched.
+    fn skip_failed_nodes(&mut self, view: &View) {
+        let (count, last_ready) = (self.sources.len(), self.last_ready);
+        self.sources.retain(|source| {
+            let is_down = matches!(source, PullSource::Node(node) if !view.is_up(*node));
+            !is_down || Some(*source) == last_ready || planted(Bug::PullAwaitsFailedNodes)
+        });
+        self.saw_not_ready |= self.sources.len() < count;
     }
 
     /// Limits the search for more messages once a pull has some: skips nodes that are down, and all
@@ -214,6 +229,7 @@ impl Pulls {
     /// Polls the next source. If none is left, responds or starts watching.
     pub(super) fn advance(&mut self, id: RequestId, view: &View, now: Time) -> Option<PullStep> {
         let pull = self.active.get_mut(&id)?;
+        pull.skip_failed_nodes(view);
         pull.limit_fill(view, now);
         if let Some(source) = pull.sources.pop_front() {
             (pull.is_polling, pull.last_source) = (true, Some(source));
@@ -277,6 +293,7 @@ impl Pulls {
         if pull.is_watch_only {
             return self.finish(id, Response::Available(true));
         }
+        pull.last_ready = Some(source);
         if !pull.sources.contains(&source) {
             pull.sources.push_back(source);
         }

@@ -49,6 +49,7 @@ impl Shard {
         self.apply_range_changes(&old, ctx);
         self.forwarder.reset_breakers(&old, &view);
         self.retry_stranded(&changes.new_epochs, ctx);
+        self.abandon_stranded_polls(ctx);
         self.restart_pulls(&changes.moved_topics, ctx);
         self.resume_topic_waiters(&old, ctx);
         self.tasks.send_view(&view, ctx.effects);

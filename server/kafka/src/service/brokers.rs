@@ -2,6 +2,7 @@
 
 use sprawl_core::cluster::metadata::{Node, View};
 use sprawl_core::ids::{DiskId, TopicName};
+use sprawl_core::zoo::{Bug, planted};
 use sprawl_server_service::cluster::kafka_address::stored_address;
 use sprawl_server_service::settings::AdvertisedAddress;
 
@@ -40,8 +41,11 @@ impl Kafka {
     /// its leader, or else this node. Any node forwards them.
     pub(crate) fn coordinator_broker(&self, topic: &TopicName, partition: u32) -> Option<Broker> {
         let view = self.service.view();
-        let leader = view.partition_number(topic, partition).and_then(|found| found.led_by());
-        let leader = leader.and_then(|disk| self.broker(&view, disk));
+        let found = view.partition_number(topic, partition);
+        if let Some(found) = found.filter(|_| planted(Bug::CoordinatorNeverMoves)) {
+            return self.broker(&view, *found.replicas.first()?);
+        }
+        let leader = found.and_then(|found| self.broker(&view, found.led_by()?));
         leader.or_else(|| self.broker(&view, self.service.identity().disk))
     }
 

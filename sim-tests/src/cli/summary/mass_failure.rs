@@ -1,9 +1,10 @@
-//! The summary of mass-failure runs, including the write outage of each partition.
+//! The summary of mass-failure runs, including the outage of each partition and feature.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{percentile, speed_line, summary_line};
+use super::recovery::{RecoveryTimes, seconds};
+use super::{speed_line, summary_line};
 use crate::cli::exit;
 use crate::worlds::cluster::{MassFailureStats, Outcome, Survivors};
 
@@ -18,7 +19,7 @@ pub(super) struct MassFailureSummary {
     read: u64,
     lost: u64,
     outages: BTreeMap<Survivors, Vec<Option<Duration>>>,
-    restored_after: Vec<Duration>,
+    recoveries: RecoveryTimes,
     violations: BTreeMap<&'static str, u64>,
 }
 
@@ -30,7 +31,7 @@ impl MassFailureSummary {
         self.acknowledged += stats.acknowledged;
         self.read += outcome.messages.1;
         self.lost += outcome.messages.2;
-        self.restored_after.extend(stats.restored_after);
+        self.recoveries.add(stats);
         for &(class, gap) in &stats.gaps {
             self.outages.entry(class).or_default().push(gap);
         }
@@ -57,10 +58,7 @@ impl MassFailureSummary {
         for (class, gaps) in &self.outages {
             let mut durations: Vec<Duration> = gaps.iter().flatten().copied().collect();
             durations.sort();
-            let [p50, p99, max] = [50, 99, 100].map(|percent| match durations.is_empty() {
-                true => "–".to_owned(),
-                false => format!("{:.2} s", percentile(&durations, percent).as_secs_f64()),
-            });
+            let [p50, p99, max] = [50, 99, 100].map(|percent| seconds(&durations, percent));
             let left = match class {
                 Survivors::Left(left) => format!("{left}"),
                 Survivors::NoQuorum(left) => format!("{left}, and no metadata quorum"),
@@ -69,12 +67,7 @@ impl MassFailureSummary {
             let share = 100.0 * count as f64 / all as f64;
             println!("| {left} | {count} | {share:.1} % | {p50} | {p99} | {max} | {never} |");
         }
-        self.restored_after.sort();
-        if !self.restored_after.is_empty() {
-            let [p50, p99, max] =
-                [50, 99, 100].map(|percent| percentile(&self.restored_after, percent));
-            println!("fully replicated again after: p50 {p50:.1?}, p99 {p99:.1?}, max {max:.1?}");
-        }
+        self.recoveries.print();
         let violated: Vec<_> =
             self.violations.iter().map(|(what, count)| format!("{what} {count}")).collect();
         let violated = if violated.is_empty() { "none".to_owned() } else { violated.join(", ") };

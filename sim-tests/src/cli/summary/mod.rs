@@ -4,10 +4,12 @@ mod cluster;
 mod mass_failure;
 mod matrix;
 mod node;
+mod recovery;
 
 use std::time::{Duration, Instant};
 
 use matrix::CoverageMatrix;
+pub(super) use recovery::RecoveryTimes;
 
 use super::exit;
 use crate::search::case::RunResult;

@@ -49,7 +49,7 @@ impl BugSearch<'_> {
     pub(super) fn catches(self, seed: u64) -> Option<bool> {
         let PlantedBug { bug, invariant, world, .. } = *self.bug;
         Some(match world {
-            SearchWorld::Node | SearchWorld::Cluster => {
+            SearchWorld::Node | SearchWorld::Cluster | SearchWorld::Third => {
                 self.case(seed)?.violates(invariant, || plant(Some(bug)))
             }
             SearchWorld::Churn if Settings::of_seed(seed).profile != Profile::Churn => return None,
@@ -95,6 +95,7 @@ impl BugSearch<'_> {
         let kind = match self.bug.world {
             SearchWorld::Node => WorldKind::Node,
             SearchWorld::Cluster | SearchWorld::Twice => WorldKind::Cluster,
+            SearchWorld::Third => WorldKind::Third(crate::worlds::cluster::Scenario::ByZone),
             SearchWorld::Gossip
             | SearchWorld::Churn
             | SearchWorld::Storage

@@ -15,7 +15,7 @@ const RUNS: usize = 20;
 impl ZooArgs {
     pub(super) fn run_short(&self) -> io::Result<u8> {
         let mut bugs = self.bugs();
-        // The gossip, storage and mirror worlds have no plans.
+        // The other worlds have no short plans.
         bugs.retain(|bug| {
             matches!(bug.world, SearchWorld::Node | SearchWorld::Cluster | SearchWorld::Twice)
         });

@@ -303,6 +303,8 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         &["few-nodes", "security", "segments"],
     ),
     storage(MigrationReleasesEarly, "X7", "MigrationKeepsEntries"),
+    third(PullAwaitsFailedNodes, "R7", "ResumesWithin"),
+    third(CoordinatorNeverMoves, "–", "ResumesWithin"),
     mirror(MirrorCopyRepeated, "F11", "MirrorIsPrefix"),
     mirror(PromotedTopicCopies, "F10", "PromotedTakesNoCopies"),
     mirror(MirrorAcceptsPublish, "F10", "MirrorRefusesPublishes"),
@@ -344,6 +346,10 @@ const fn churn(
     needs: RequiredConditions,
 ) -> PlantedBug {
     PlantedBug { bug, rule, invariant, needs, world: SearchWorld::Churn }
+}
+
+const fn third(bug: Bug, rule: &'static str, invariant: &'static str) -> PlantedBug {
+    PlantedBug { bug, rule, invariant, needs: &[], world: SearchWorld::Third }
 }
 
 const fn storage(bug: Bug, rule: &'static str, invariant: &'static str) -> PlantedBug {

@@ -33,6 +33,8 @@ pub(crate) enum SearchWorld {
     Node,
     /// A cluster.
     Cluster,
+    /// A cluster that loses one of its three zones.
+    Third,
     /// The gossip protocol alone.
     Gossip,
     /// The gossip protocol alone, only in runs with link and process failures.

@@ -49,7 +49,10 @@ use sprawl_core::testing::raft_model::RaftCounts;
 #[cfg(zoo)]
 pub(crate) use event::CLASSES;
 pub(crate) use event::classes;
-pub(crate) use mass_failure::{MassFailurePlan, MassFailureStats, Scenario, Survivors};
+pub(crate) use mass_failure::{
+    Feature as ProbedFeature, Layout, MassFailurePlan, MassFailureStats, OUTAGE_LIMIT, Placement,
+    Recovery, Scenario, Survivors,
+};
 use messaging::SubscriberCounts;
 use observer::ClusterObserver;
 pub(crate) use plan::{CHAOS_MS, ClusterPlan};

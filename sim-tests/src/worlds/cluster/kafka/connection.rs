@@ -133,7 +133,12 @@ impl Connection {
 
     /// Receives the response to the oldest unanswered request.
     pub(super) async fn receive<R: Api>(&mut self) -> Option<R::Response> {
-        let mut frame = timeout(RESPONSE_TIMEOUT, self.read_frame()).await.ok()??;
+        self.receive_within::<R>(RESPONSE_TIMEOUT).await
+    }
+
+    /// Like `receive`, with another timeout.
+    pub(super) async fn receive_within<R: Api>(&mut self, limit: Duration) -> Option<R::Response> {
+        let mut frame = timeout(limit, self.read_frame()).await.ok()??;
         let version = <R::Response as HeaderVersion>::header_version(R::VERSION);
         let header = ResponseHeader::decode(&mut frame, version).expect("the header is valid");
         assert_eq!(header.correlation_id, self.received, "responses are in request order");

@@ -12,6 +12,7 @@ mod connection;
 mod group_admin;
 mod members;
 mod mqtt_subscriber;
+pub(super) mod probes;
 mod processors;
 mod producer;
 mod read_back;

@@ -1,27 +1,35 @@
-//! The mass-failure world: a third of the cluster fails while every partition is being written to.
-//! The run measures the write outage and the time to re-replicate, and checks that no acknowledged
-//! message is lost.
+//! The mass-failure world: a third of the cluster fails while every partition is being written to,
+//! and while probes use every other feature. The run measures the outage of each client and the
+//! time to re-replicate, and checks that nothing acknowledged is lost.
 //!
 //! Partitions are classified by the number of surviving ISR members. A partition with none must
 //! report that it is unavailable. Without a metadata quorum, only partitions that lost no replica
 //! stay writable.
 
 mod plan;
+mod probes;
 mod recovery;
+mod setup;
+mod survivors;
 mod writers;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use sprawl_core::broker::request::Response;
 use sprawl_core::cluster::metadata::Partition;
-use sprawl_core::ids::{DiskId, Offset, TopicName};
+use sprawl_core::ids::{Offset, TopicName};
 
-pub(crate) use plan::{MassFailurePlan, Scenario};
+pub(crate) use plan::{Layout, MassFailurePlan, Scenario};
+pub(crate) use probes::{Feature, Recovery};
+pub(super) use probes::{Probe, name_for_coordinator, partition};
+use probes::{Probes, SETTLE_LIMIT};
+use survivors::Damage;
+pub(crate) use survivors::{OUTAGE_LIMIT, Placement, Survivors};
 use writers::Writers;
 
-use super::final_checks::{divergence, poll_until, running_nodes, under_replicated};
-use super::machine::{Machine, MachineState};
+use super::final_checks::{poll_until, running_nodes, under_replicated};
+use super::machine::MachineState;
 use super::messaging::topic;
 use super::observer::ClusterObserver;
 use super::world::World;
@@ -30,45 +38,44 @@ use crate::invariants::Findings;
 
 /// Time limit for the cluster to converge, and for all partitions to be fully replicated.
 const CONVERGE_LIMIT: Duration = Duration::from_secs(60);
-/// Longest write outage allowed for a partition with enough survivors.
-const WRITABLE_LIMIT: Duration = Duration::from_secs(5);
-/// Longest time to keep waiting for a partition to become writable, even after it has exceeded
-/// `WRITABLE_LIMIT`.
+/// Longest time to keep waiting for a client to resume, even after it has exceeded its limit.
 const WAIT_MAX: Duration = Duration::from_secs(20);
 /// Minimum time for which writing continues after the failure.
 const WRITE_AFTER_MIN: Duration = Duration::from_secs(9);
+/// Time within which a probe that has resumed makes progress.
+const ACTIVE_WITHIN: Duration = Duration::from_secs(2);
 /// Time limit for re-replicating all partitions, if enough nodes remain. Includes the minute for
 /// which the controller waits for a dead node.
 const REREPLICATE_LIMIT: Duration = Duration::from_secs(120);
-const REPLICATION_FACTOR: usize = 3;
-/// Fewest acknowledged messages for which a run is meaningful.
-const ACKNOWLEDGED_MIN: u64 = 10_000;
-
-/// The state of a partition after the failure.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Survivors {
-    /// This many ISR members survive.
-    Left(usize),
-    /// This many ISR members survive, but the metadata Raft group has lost its quorum.
-    NoQuorum(usize),
-}
+/// A run is meaningful if as many messages are acknowledged as become due in this time.
+const WRITTEN_MS_MIN: u64 = 16_667;
 
 /// The measurements of a mass-failure run.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MassFailureStats {
     pub(crate) acknowledged: u64,
+    /// Whether too few messages were written for the run to prove anything.
+    is_vacuous: bool,
     /// For each partition, the time from the failure until it accepted a message again, if it did.
     pub(crate) gaps: Vec<(Survivors, Option<Duration>)>,
+    /// The effect of the failure on each writer and probe.
+    pub(crate) recoveries: Vec<(Feature, Recovery)>,
     /// Time until all partitions were fully replicated again, if the failure was permanent.
     pub(crate) restored_after: Option<Duration>,
+    /// The placement just before the failure, if the run got that far.
+    pub(crate) placement: Option<Placement>,
 }
 
 impl MassFailureStats {
-    /// Whether too few messages were written for the run to prove anything.
     pub(crate) fn is_vacuous(&self) -> bool {
-        let had_quorum = self.gaps.iter().all(|(class, _)| matches!(class, Survivors::Left(_)));
-        had_quorum && self.acknowledged < ACKNOWLEDGED_MIN
+        self.is_vacuous
     }
+}
+
+/// The clients of a run.
+struct Clients {
+    writers: Writers,
+    probes: Probes,
 }
 
 /// Runs a plan, from the start of the cluster to the final checks.
@@ -80,168 +87,134 @@ pub(super) async fn run(
     let mut world = World::new(plan.cluster.clone(), findings, observer);
     world.start_machines();
     let writers = Writers::new(world.messages.clone(), world.endpoints.clone());
+    let clients = Clients { writers, probes: Probes::new() };
     let mut stats = MassFailureStats::default();
-    if let Some(classes) = inject_failure(&mut world, &plan, &writers).await {
-        check_recovery(&mut world, &plan, &writers, &classes, &mut stats).await;
-    }
+    execute(&mut world, &plan, &clients, &mut stats).await;
+    clients.probes.kill();
     (world.finish().await, stats)
 }
 
-/// The surviving ISR members of each partition, by topic number.
-type SurvivorsByTopic = BTreeMap<u64, Survivors>;
-
-/// Waits for the cluster to form, starts the writers, and fails a third of the machines. Returns
-/// the survivors of each partition.
-async fn inject_failure(
+async fn execute(
     world: &mut World,
     plan: &MassFailurePlan,
-    writers: &Writers,
-) -> Option<SurvivorsByTopic> {
-    let settled = |world: &World| divergence(world).is_none().then_some(());
-    if poll_until(world, CONVERGE_LIMIT, settled).await.is_none() {
-        let why = divergence(world).unwrap_or_default();
-        world.findings.violated(
-            "Converges",
-            format!("not converged {CONVERGE_LIMIT:?} after the start: {why}"),
-        );
-        return None;
+    clients: &Clients,
+    stats: &mut MassFailureStats,
+) {
+    if setup::start_clients(world, plan, clients).await.is_none() {
+        return;
     }
-    writers.start(plan.partitions, Duration::from_millis(plan.pause_ms), plan.cluster.seed);
-    let all_begun = |world: &World| {
-        let is_replicated = running_nodes(world)
-            .first()
-            .is_some_and(|one| under_replicated(&one.1.view()).next().is_none());
-        (is_replicated && writers.active_partitions() as u64 == plan.partitions).then_some(())
-    };
-    let limit = world.began.elapsed() + CONVERGE_LIMIT;
-    if poll_until(world, limit, all_begun).await.is_none() {
-        let detail = format!(
-            "not fully replicated before the failure; {} of {} partitions accepted a message",
-            writers.active_partitions(),
-            plan.partitions
-        );
-        world.findings.violated("CopiesAreMade", detail);
-        return None;
+    stats.placement = Some(Placement::of(world, &written_topics(plan)));
+    let (damage, struck) = (Damage::of(world, plan), world.began.elapsed());
+    clients.writers.on_failure();
+    clients.probes.on_failure(&damage);
+    inject_failure(world, plan);
+    await_resumption(world, plan, clients, &damage, stats).await;
+    check_writers(world, plan, &clients.writers, &damage, stats);
+    let tracks = &clients.probes.tracks;
+    tracks.end_measurement(&world.findings);
+    world.endpoints.close();
+    let stopped = world.began.elapsed();
+    if !damage.has_quorum && plan.is_permanent() {
+        recovery::recover(world).await;
+    } else {
+        let after = await_rereplication(world, plan, &damage, struck).await;
+        // Restarted machines catch up long before this point, so the time would be meaningless.
+        stats.restored_after = after.filter(|_| plan.is_permanent());
     }
-    world.run_until(world.began.elapsed() + Duration::from_millis(plan.before_ms)).await;
-    let struck: Vec<(Machine, Duration)> = plan
-        .struck
-        .iter()
-        .map(|&(number, down_ms)| (world.machines[number].clone(), Duration::from_millis(down_ms)))
-        .collect();
-    let classes = classify(world, &struck, plan.partitions);
-    writers.on_failure();
-    for (machine, down) in struck {
-        world.observer.log_world(&format!("machine {} loses power", machine.number));
+    poll_until(world, stopped + SETTLE_LIMIT, |_| tracks.are_settled().then_some(())).await;
+    stats.recoveries.extend(tracks.check_settled(&world.findings));
+    read_back(world, plan, &damage).await;
+}
+
+fn written_topics(plan: &MassFailurePlan) -> BTreeSet<TopicName> {
+    (0..plan.partitions).map(topic).collect()
+}
+
+fn inject_failure(world: &World, plan: &MassFailurePlan) {
+    for &(number, down_ms) in &plan.struck {
+        let machine = &world.machines[number];
+        world.observer.log_world(&format!("machine {number} loses power"));
         machine.kill(true);
         if plan.is_permanent() {
             machine.set_state(MachineState::Gone);
             machine.wipe();
         } else {
             machine.set_state(MachineState::Faulted);
-            machine.start_after(down);
+            machine.start_after(Duration::from_millis(down_ms));
         }
     }
-    Some(classes)
 }
 
-/// Classifies each partition by the ISR members that will survive.
-fn classify(world: &World, struck: &[(Machine, Duration)], partitions: u64) -> SurvivorsByTopic {
-    let view = world.observer.newest_view();
-    let disk = |machine: &Machine| Some(machine.handle()?.identity().disk);
-    let disks: BTreeSet<DiskId> = struck.iter().filter_map(|(one, _)| disk(one)).collect();
-    let voters = world.observer.voters();
-    let dead: BTreeSet<_> =
-        struck.iter().filter_map(|(one, _)| world.observer.raft_id(one.number)).collect();
-    let has_quorum = voters.iter().all(|set| set.intersection(&dead).count() * 2 < set.len());
-    let class = |number: u64| {
-        let partition = view.partition_number(&topic(number), 0)?;
-        let left = partition.members().filter(|disk| !disks.contains(disk)).count();
-        Some((number, if has_quorum { Survivors::Left(left) } else { Survivors::NoQuorum(left) }))
-    };
-    (0..partitions).filter_map(class).collect()
-}
-
-/// Waits for partitions to recover as their surviving replicas allow, and reports a violation for
-/// each unmet expectation.
-async fn check_recovery(
+/// Lets the clients go on until all that must resume have done so, and have written enough.
+async fn await_resumption(
     world: &mut World,
     plan: &MassFailurePlan,
-    writers: &Writers,
-    classes: &SurvivorsByTopic,
+    Clients { writers, probes }: &Clients,
+    damage: &Damage,
     stats: &mut MassFailureStats,
 ) {
     let struck = world.began.elapsed();
-    // Machines that restart extend the limit by their downtime.
-    let downtime = plan.struck.iter().map(|&(_, down_ms)| Duration::from_millis(down_ms)).max();
-    let downtime = downtime.filter(|_| !plan.is_permanent()).unwrap_or_default();
-    let limit_of = |class: Survivors| match class {
-        Survivors::Left(0) | Survivors::NoQuorum(0..=2) if plan.is_permanent() => None,
-        Survivors::Left(0) | Survivors::NoQuorum(0..=2) => Some(downtime + WRITABLE_LIMIT),
-        Survivors::Left(_) | Survivors::NoQuorum(_) => Some(WRITABLE_LIMIT),
-    };
-    let written = |_: &World| {
-        let mut waited_for = classes.iter().filter(|(_, class)| limit_of(**class).is_some());
-        waited_for.all(|(&number, _)| writers.gap(number).is_some()).then_some(())
-    };
-    poll_until(world, struck + WAIT_MAX, written).await;
+    let is_served = |number: &u64| damage.partitions[&(topic(*number), 0)].1.limit().is_some();
+    let served: Vec<u64> = (0..plan.partitions).filter(is_served).collect();
     world.run_until(struck + WRITE_AFTER_MIN).await;
     // Three nodes with slow disks need longer to acknowledge enough messages.
-    let enough = |_: &World| (writers.acknowledged() >= ACKNOWLEDGED_MIN).then_some(());
-    poll_until(world, struck + WAIT_MAX, enough).await;
+    let acknowledged_min = served.len() as u64 * WRITTEN_MS_MIN / plan.pause_ms;
+    let has_resumed = |_: &World| {
+        let are_writable = served.iter().all(|&number| writers.gap(number).is_some());
+        let is_enough = writers.acknowledged() >= acknowledged_min;
+        (are_writable && is_enough && probes.tracks.are_active_within(ACTIVE_WITHIN)).then_some(())
+    };
+    poll_until(world, struck + WAIT_MAX, has_resumed).await;
     stats.acknowledged = writers.acknowledged();
-    for (&number, &class) in classes {
-        let gap = writers.gap(number);
-        stats.gaps.push((class, gap));
-        match (limit_of(class), gap) {
-            (Some(limit), None) => {
-                let detail =
-                    format!("partition {number}, {class:?}: not writable within {WAIT_MAX:?}");
-                world
-                    .findings
-                    .violated("WritableWithin", format!("{detail}; the limit is {limit:?}"));
-            }
-            (Some(limit), Some(_)) if writers.longest_outage(number) > limit => {
-                let took = writers.longest_outage(number);
-                let detail =
-                    format!("partition {number}, {class:?}: accepted no message for {took:?}");
-                world.findings.violated("WritableWithin", detail);
-            }
-            (None, Some(gap)) => {
-                let detail = format!(
-                    "partition {number}, {class:?}: must be unavailable, but accepted a message \
-                     after {gap:?}"
-                );
-                world.findings.violated("NothingAckedIsLost", detail);
-            }
-            (Some(_), Some(_)) | (None, None) => {}
-        }
-    }
-    world.endpoints.close();
-    let gone = lost_topics(plan, classes);
-    if classes.values().any(|class| matches!(class, Survivors::NoQuorum(_))) && plan.is_permanent()
-    {
-        recovery::recover(world).await;
-    } else if world.machines.len() - plan.struck.len() >= REPLICATION_FACTOR || !plan.is_permanent()
-    {
-        let after = await_rereplication(world, &gone, struck).await;
-        // Restarted machines catch up long before this point, so the time would be meaningless.
-        stats.restored_after = after.filter(|_| plan.is_permanent());
-    }
-    read_back(world, &gone).await;
+    stats.is_vacuous = stats.acknowledged < acknowledged_min;
 }
 
-/// Checks CopiesAreMade: all surviving partitions are fully replicated again. Returns the time
-/// since the failure.
+/// Checks WritableWithin, and that no partition without enough survivors accepted a message.
+fn check_writers(
+    world: &World,
+    plan: &MassFailurePlan,
+    writers: &Writers,
+    damage: &Damage,
+    stats: &mut MassFailureStats,
+) {
+    for number in 0..plan.partitions {
+        let (class, outlook) = damage.partitions[&(topic(number), 0)];
+        let (gap, outage) = (writers.gap(number), writers.longest_outage(number));
+        stats.gaps.push((class, gap));
+        stats.recoveries.push((Feature::Publishes, Recovery::of(outlook, outage)));
+        let (invariant, what) = match (outlook.limit(), gap) {
+            (Some(limit), _) if gap.is_none() || outage > limit => (
+                "WritableWithin",
+                format!("accepted no message for {outage:?}; the limit is {limit:?}"),
+            ),
+            (None, Some(gap)) => (
+                "NothingAckedIsLost",
+                format!("must be unavailable, but accepted a message after {gap:?}"),
+            ),
+            (Some(_), _) | (None, None) => continue,
+        };
+        world.findings.violated(invariant, format!("partition {number}, {class:?}: {what}"));
+    }
+}
+
+/// Checks CopiesAreMade: all surviving partitions are fully replicated again, if enough nodes
+/// remain for all of them. Returns the time since the failure.
 async fn await_rereplication(
     world: &mut World,
-    gone: &BTreeSet<TopicName>,
+    plan: &MassFailurePlan,
+    damage: &Damage,
     struck: Duration,
 ) -> Option<Duration> {
+    let view = world.observer.newest_view();
+    let wanted = view.topics.values().map(|topic| view.replicas_wanted(&topic.config)).max()?;
+    if plan.is_permanent() && world.machines.len() - plan.struck.len() < wanted {
+        return None;
+    }
     let lacks = |world: &World| {
         let view = running_nodes(world).first()?.1.view();
-        let mut lacking = under_replicated(&view).filter(|one| !gone.contains(&one.topic));
-        lacking.next().map(|one| Partition::clone(one))
+        let mut lacking = under_replicated(&view);
+        let found = lacking.find(|one| !damage.is_lost(&(one.topic.clone(), one.number)));
+        found.map(|one| Partition::clone(one))
     };
     let replicated = |world: &World| lacks(world).is_none().then_some(());
     if poll_until(world, struck + REREPLICATE_LIMIT, replicated).await.is_some() {
@@ -255,19 +228,14 @@ async fn await_rereplication(
     None
 }
 
-/// Returns the topics that have permanently lost their whole ISR.
-fn lost_topics(plan: &MassFailurePlan, classes: &SurvivorsByTopic) -> BTreeSet<TopicName> {
-    let is_gone = |class: &Survivors| matches!(class, Survivors::Left(0) | Survivors::NoQuorum(0));
-    let gone = classes.iter().filter(|(_, class)| plan.is_permanent() && is_gone(class));
-    gone.map(|(&number, _)| topic(number)).collect()
-}
-
 /// Checks NothingAckedIsLost: every surviving partition is read back, and a lost partition returns
 /// an error instead of appearing empty.
-async fn read_back(world: &mut World, gone: &BTreeSet<TopicName>) {
+async fn read_back(world: &mut World, plan: &MassFailurePlan, damage: &Damage) {
+    let mut gone = written_topics(plan);
+    gone.retain(|topic| damage.is_lost(&(topic.clone(), 0)));
     let live = running_nodes(world);
     let Some((machine, node)) = live.first() else { return };
-    for topic in gone {
+    for topic in &gone {
         let request = messaging::fetch(topic, 0, Offset(0), 1, Duration::ZERO);
         let answer = node.request(request).await;
         if !matches!(answer, Response::Refused(_)) {
@@ -278,5 +246,5 @@ async fn read_back(world: &mut World, gone: &BTreeSet<TopicName>) {
             world.findings.violated("NothingAckedIsLost", detail);
         }
     }
-    world.messages.verify_all(&live, gone, CONVERGE_LIMIT).await;
+    world.messages.verify_all(&live, &gone, CONVERGE_LIMIT).await;
 }

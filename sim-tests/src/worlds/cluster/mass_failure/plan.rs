@@ -3,8 +3,10 @@
 
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
+use sprawl_core::cluster::topic::ConfigPatch;
 
-use crate::plan::{ShrinkableParts, SimRng};
+use super::probes::PROBES_MAX;
+use crate::plan::{SegmentsPlan, ShrinkableParts, SimRng};
 use crate::worlds::cluster::plan;
 use crate::worlds::cluster::plan::{ClusterPlan, LinkPlan};
 
@@ -12,7 +14,7 @@ use crate::worlds::cluster::plan::{ClusterPlan, LinkPlan};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Scenario {
-    /// One of three zones fails, and its disks are lost
+    /// One zone fails, and its disks are lost
     ByZone,
     /// A random third fails, and its disks are lost
     #[default]
@@ -35,18 +37,34 @@ enum RngStream {
     Links = 50_001,
     Disk = 50_002,
     Knobs = 50_003,
+    Stack = 50_004,
 }
 
 /// Number of partitions that are written to.
 const PARTITIONS: u64 = 60;
 /// Interval between two messages to each partition.
 const PAUSE_MS: u64 = 100;
+/// The longest such interval. More partitions are written to less often, to limit a run's cost.
+const PAUSE_MS_MAX: u64 = 250;
 /// Duration of writing before the failure.
 const BEFORE_MS: u64 = 10_000;
 /// Highest one-way latency of a link.
 const LATENCY_US_MAX: u64 = 5_000;
 /// Packet loss in half of the seeds: 1 %.
 const LOSS_PERMILLE: u64 = 10;
+
+/// Percentage of seeds whose nodes run the production segment store.
+const SEGMENTS_PERCENT: u64 = 50;
+
+/// The shape of a cluster and of its topics.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct Layout {
+    pub(crate) nodes: usize,
+    pub(crate) zones: usize,
+    pub(crate) replication: u32,
+    pub(crate) min_in_sync: u32,
+    pub(crate) partitions: u64,
+}
 
 /// The plan of a mass-failure run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -55,8 +73,17 @@ pub(crate) struct MassFailurePlan {
     pub(crate) scenario: Scenario,
     /// The machines, links and disks. Has no faults or clients of its own.
     pub(crate) cluster: ClusterPlan,
-    /// Number of partitions. Each has three replicas and one writer.
+    /// Number of partitions. Each has one writer.
     pub(crate) partitions: u64,
+    /// The replication factor and the minimum ISR of all topics but the cluster's own, unless they
+    /// are the defaults.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) replication: Option<u32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) min_in_sync: Option<u32>,
+    /// Number of probes of each feature other than publishing.
+    #[serde(default)]
+    pub(crate) probes: u32,
     /// Interval at which each writer's messages become due, regardless of earlier outcomes.
     pub(crate) pause_ms: u64,
     pub(crate) before_ms: u64,
@@ -67,11 +94,20 @@ pub(crate) struct MassFailurePlan {
 impl MassFailurePlan {
     /// Returns the plan of a seed for a cluster of `nodes` nodes.
     pub(crate) fn of_seed(seed: u64, scenario: Scenario, nodes: usize) -> Self {
+        let zones = if scenario == Scenario::ByZone { 3 } else { 1 };
+        let layout =
+            Layout { nodes, zones, replication: 3, min_in_sync: 2, partitions: PARTITIONS };
+        Self { replication: None, min_in_sync: None, ..Self::of_layout(seed, scenario, layout) }
+    }
+
+    /// Returns the plan of a seed for a given layout.
+    pub(crate) fn of_layout(seed: u64, scenario: Scenario, layout: Layout) -> Self {
+        let Layout { nodes, zones, replication, min_in_sync, partitions } = layout;
         let mut rng = SimRng::new(seed, RngStream::Victims as u64);
         let struck: Vec<usize> = match scenario {
             Scenario::ByZone => {
-                let zone = rng.range(0, 2) as usize;
-                (0..nodes).filter(|number| number % 3 == zone).collect()
+                let zone = rng.range(0, zones as u64 - 1) as usize;
+                (0..nodes).filter(|number| number % zones == zone).collect()
             }
             Scenario::AtRandom | Scenario::Restarts => sample_distinct(nodes / 3, nodes, &mut rng),
         };
@@ -87,9 +123,11 @@ impl MassFailurePlan {
             duplicate_permille: 0,
         };
         let mut knobs = SimRng::new(seed, RngStream::Knobs as u64);
+        let mut stack = SimRng::new(seed, RngStream::Stack as u64);
         let cluster = ClusterPlan {
+            segments: stack.percent(SEGMENTS_PERCENT).then(|| SegmentsPlan::of_seed(seed)),
             starts_ms: vec![0; nodes],
-            zones: if scenario == Scenario::ByZone { 3 } else { 1 },
+            zones: zones as u32,
             link,
             disk: plan::disk_latency(&mut SimRng::new(seed, RngStream::Disk as u64)),
             bucket: None,
@@ -104,13 +142,17 @@ impl MassFailurePlan {
             newest_first_bytes: knobs.pick(&plan::NEWEST_FIRST_BYTES),
             older_bytes: plan::BACKFILL_BYTES as u32,
             older_rate: 0,
-            ..ClusterPlan::of_seed(seed, Some(nodes as u32), true)
+            // The workloads of these features open the listeners, and are never started.
+            ..ClusterPlan::of_seed(seed, Some(nodes as u32), true).with_kafka().with_mqtt()
         };
         Self {
             scenario,
             cluster,
-            partitions: PARTITIONS,
-            pause_ms: PAUSE_MS,
+            partitions,
+            replication: Some(replication),
+            min_in_sync: Some(min_in_sync),
+            probes: PROBES_MAX,
+            pause_ms: (PAUSE_MS * partitions / PARTITIONS).clamp(PAUSE_MS, PAUSE_MS_MAX),
             before_ms: BEFORE_MS,
             struck,
         }
@@ -122,10 +164,38 @@ impl MassFailurePlan {
     pub(crate) const PARTS: ShrinkableParts = ShrinkableParts {
         lists: &[("/struck", 1), ("/cluster/starts_ms", 3)],
         options: &[],
-        numbers: &[("/partitions", 1), ("/before_ms", 0), ("/cluster/link/loss_permille", 0)],
+        numbers: &[
+            ("/probes", 0),
+            ("/partitions", 1),
+            ("/before_ms", 0),
+            ("/cluster/link/loss_permille", 0),
+        ],
         magnitudes: &[],
         pauses: &["/pause_ms"],
     };
+
+    /// Checks that this build can run the plan.
+    pub(crate) fn validate(&self) -> Result<(), String> {
+        let has_listeners = self.cluster.kafka.is_some() && self.cluster.mqtt.is_some();
+        if self.probes > PROBES_MAX {
+            Err(format!("probes is {}; it must be at most {PROBES_MAX}", self.probes))
+        } else if self.probes > 0 && !has_listeners {
+            Err("probes need cluster.kafka and cluster.mqtt".to_owned())
+        } else if self.partitions == 0 || self.pause_ms == 0 {
+            Err("partitions and pause_ms must be at least 1".to_owned())
+        } else {
+            self.cluster.validate()
+        }
+    }
+
+    /// Adds the plan's replication to the settings of a topic.
+    pub(super) fn replicated(&self, patch: ConfigPatch) -> ConfigPatch {
+        ConfigPatch {
+            replication: self.replication,
+            min_in_sync: self.min_in_sync.map(Some),
+            ..patch
+        }
+    }
 
     /// Whether the failed machines never restart.
     pub(crate) fn is_permanent(&self) -> bool {
@@ -165,6 +235,15 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn plan_without_the_later_fields_has_no_probes() {
+        let plan = MassFailurePlan::of_seed(7, Scenario::Restarts, 9);
+        let mut stored = serde_json::to_value(&plan).expect("a plan serializes");
+        stored.as_object_mut().expect("a plan is an object").remove("probes");
+        let parsed: MassFailurePlan = serde_json::from_value(stored).expect("the plan parses");
+        assert_eq!(parsed, MassFailurePlan { probes: 0, ..plan });
     }
 
     #[test]

@@ -15,12 +15,12 @@ use crate::worlds::cluster::machine::Machine;
 use crate::worlds::cluster::messaging::{MessageHistory, topic};
 
 /// Time that a writer waits for a response before it tries another node.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time that a writer needs to detect that a node is down.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
 /// Bounds of the retry backoff, which doubles after each attempt.
-const BACKOFF_MIN: Duration = Duration::from_millis(25);
-const BACKOFF_MAX: Duration = Duration::from_millis(250);
+pub(super) const BACKOFF_MIN: Duration = Duration::from_millis(25);
+pub(super) const BACKOFF_MAX: Duration = Duration::from_millis(250);
 /// RNG stream of the first writer; the others follow.
 const FIRST_STREAM: u64 = 51_000;
 

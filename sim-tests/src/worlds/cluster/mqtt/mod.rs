@@ -7,6 +7,7 @@ mod client;
 mod connection;
 mod device;
 mod fleet;
+pub(super) mod probes;
 mod publisher;
 mod subscriber;
 

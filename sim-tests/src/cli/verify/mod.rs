@@ -1,0 +1,243 @@
+//! `verify`: runs the mass-failure world with an operator's layout, and judges that layout.
+
+mod report;
+mod risk;
+mod verdict;
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use clap::{Args, value_parser};
+use indicatif::{ProgressBar, ProgressStyle};
+use sprawl_core::cluster::placement::OWNERS_MAX;
+
+use report::{FailedRun, Report, Results};
+use verdict::Requirement;
+
+use super::failures::save_plan;
+use super::select::BugArg;
+use super::summary::RecoveryTimes;
+use super::sweep::run_parallel;
+use super::{checkout, exit};
+use crate::search::case::{RunResult, TestCase};
+use crate::trace::RunOptions;
+use crate::worlds::cluster::{Layout, MassFailurePlan, Scenario};
+
+/// The smallest cluster that can lose a node, and the largest that is simulated.
+const NODES_MIN: usize = 3;
+const NODES_MAX: usize = 60;
+
+#[derive(Args)]
+#[command(after_help = "Exit codes: 0 the layout passes, 1 it does not, 10 to 14 a run failed, \
+                        2 usage error.")]
+pub(super) struct VerifyArgs {
+    /// Number of nodes, 3 to 60
+    #[arg(long, default_value_t = 3)]
+    nodes: usize,
+    /// Number of zones, over which the nodes are spread evenly
+    #[arg(long, default_value_t = 1)]
+    zones: usize,
+    /// Replication factor of the topics, 1 to 5
+    #[arg(long, default_value_t = 3)]
+    replication: u32,
+    /// Minimum ISR of the topics [default: half of the replicas, rounded up]
+    #[arg(long)]
+    min_in_sync: Option<u32>,
+    /// Number of partitions in the cluster, at most 1000
+    #[arg(long, default_value_t = 60, value_parser = value_parser!(u64).range(1..=1_000))]
+    partitions: u64,
+    /// Failure that the layout must survive to pass [default: zone, or third with one zone]
+    #[arg(long, value_enum)]
+    survive: Option<Requirement>,
+    /// Number of runs of each kind of failure
+    #[arg(long, default_value_t = 4, value_parser = value_parser!(u64).range(1..=10_000))]
+    seeds: u64,
+    /// First seed
+    #[arg(long, default_value_t = 0)]
+    from: u64,
+    /// Number of parallel runs [default: one per core]
+    #[arg(long)]
+    jobs: Option<usize>,
+    /// Print the results as JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    bug: BugArg,
+}
+
+impl VerifyArgs {
+    pub(super) fn run(&self) -> u8 {
+        let (layout, requirement) = match self.validated() {
+            Ok(valid) => valid,
+            Err(error) => {
+                eprintln!("{error}");
+                return exit::USAGE;
+            }
+        };
+        let report = Report::new(self.simulate(layout), requirement);
+        if self.json {
+            println!("{:#}", report.to_json());
+        } else {
+            report.print();
+        }
+        report.exit_code()
+    }
+
+    /// Returns the layout and the failure that it must survive, unless no cluster can have it.
+    fn validated(&self) -> Result<(Layout, Requirement), String> {
+        let Self { nodes, zones, replication, partitions, .. } = *self;
+        let min_in_sync = self.min_in_sync.unwrap_or(replication.div_ceil(2));
+        let default = if zones > 1 { Requirement::Zone } else { Requirement::Third };
+        let requirement = self.survive.unwrap_or(default);
+        Err(if nodes < NODES_MIN {
+            format!("--nodes is {nodes}; a cluster needs {NODES_MIN} nodes to survive a failure")
+        } else if nodes > NODES_MAX {
+            format!("--nodes is {nodes}; at most {NODES_MAX} nodes can be simulated")
+        } else if !(1..=nodes).contains(&zones) {
+            format!("--zones is {zones}; {nodes} nodes can be in 1 to {nodes} zones")
+        } else if !(1..=OWNERS_MAX).contains(&(replication as usize)) {
+            format!("--replication is {replication}; a topic has 1 to {OWNERS_MAX} replicas")
+        } else if replication as usize > nodes {
+            format!("--replication is {replication}, but each replica needs one of {nodes} nodes")
+        } else if !(1..=replication).contains(&min_in_sync) {
+            format!("--min-in-sync is {min_in_sync}; it must be 1 to --replication ({replication})")
+        } else if requirement == Requirement::Zone && zones == 1 {
+            "--survive zone needs --zones 2 or more: one zone is the whole cluster".to_owned()
+        } else {
+            return Ok((
+                Layout { nodes, zones, replication, min_in_sync, partitions },
+                requirement,
+            ));
+        })
+    }
+
+    /// Runs every seed of every scenario, and shows the progress.
+    fn simulate(&self, layout: Layout) -> Results {
+        let mut scenarios = vec![Scenario::ByZone, Scenario::AtRandom, Scenario::Restarts];
+        scenarios.retain(|&scenario| scenario != Scenario::ByZone || layout.zones > 1);
+        let (count, plant) = (scenarios.len() as u64 * self.seeds, self.bug.plant());
+        let run = |number: u64| {
+            // Each run has its own seed, and so its own placement.
+            let seed = self.from.wrapping_add(number);
+            let scenario = scenarios[(number / self.seeds) as usize];
+            let case = TestCase::Third(MassFailurePlan::of_layout(seed, scenario, layout));
+            let result = case.run(RunOptions::quiet(), plant);
+            (case, result)
+        };
+        let (progress, mut runs) = (Progress::start(count), BTreeMap::new());
+        run_parallel(0..count, self.jobs, None, run, |number, done| {
+            runs.insert(number, done);
+            progress.advance();
+            true
+        });
+        progress.bar.finish_and_clear();
+        let mut results = Results {
+            layout,
+            seeds: self.seeds,
+            scenarios: scenarios.iter().map(|&one| (one, RecoveryTimes::default())).collect(),
+            placements: Vec::new(),
+            failed_runs: Vec::new(),
+        };
+        for (number, (case, result)) in runs {
+            results.failed_runs.extend(self.failure_of(&case, &result));
+            if let RunResult::Third(_, stats) = result {
+                results.scenarios[(number / self.seeds) as usize].1.add(&stats);
+                results.placements.extend(stats.placement);
+            }
+        }
+        results
+    }
+
+    /// Describes a run that failed, and saves its plan.
+    fn failure_of(&self, case: &TestCase, result: &RunResult) -> Option<FailedRun> {
+        let violations = result.violations();
+        let exit_code = match exit::of_violations(violations.keys().copied()) {
+            0 => result.vacuous().map(|_| exit::COVERAGE)?,
+            code => code,
+        };
+        let problems = violations.iter().map(|(invariant, what)| format!("{invariant}: {what}"));
+        let problems = problems.chain(result.vacuous().map(str::to_owned)).collect();
+        let replay = match save_plan(&format!("verify-{}", case.name()), case) {
+            Ok(path) => {
+                format!("{} replay {}{}", self.bug.tool(), path.display(), self.bug.argument())
+            }
+            Err(error) => {
+                format!(
+                    "failed to save the plan in {}: {error}",
+                    checkout::failures_dir().display()
+                )
+            }
+        };
+        Some(FailedRun { exit_code, problems, replay })
+    }
+}
+
+/// The progress on standard error: a bar on a terminal, and otherwise a line per run.
+struct Progress {
+    bar: ProgressBar,
+    runs: u64,
+    started: Instant,
+}
+
+impl Progress {
+    fn start(runs: u64) -> Self {
+        let style = ProgressStyle::with_template("{bar:30} {pos}/{len} failures, {eta} left");
+        let bar = ProgressBar::new(runs).with_style(style.expect("the template is valid"));
+        bar.tick();
+        Self { bar, runs, started: Instant::now() }
+    }
+
+    fn advance(&self) {
+        self.bar.inc(1);
+        if self.bar.is_hidden() {
+            let (done, seconds) = (self.bar.position(), self.started.elapsed().as_secs());
+            eprintln!("simulated {done} of {} failures in {seconds} s", self.runs);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Command {
+        #[command(flatten)]
+        args: VerifyArgs,
+    }
+
+    fn validated(options: &str) -> Result<(Layout, Requirement), String> {
+        Command::parse_from(["verify"].into_iter().chain(options.split(' '))).args.validated()
+    }
+
+    #[test]
+    fn defaults_follow_the_layout() {
+        let layout = Layout { nodes: 9, zones: 3, replication: 5, min_in_sync: 3, partitions: 60 };
+        assert_eq!(
+            validated("--nodes 9 --zones 3 --replication 5"),
+            Ok((layout, Requirement::Zone))
+        );
+        assert_eq!(validated("--nodes 9").map(|valid| valid.1), Ok(Requirement::Third));
+    }
+
+    #[test]
+    fn impossible_layout_is_refused_by_its_option() {
+        for options in [
+            "--nodes 2",
+            "--nodes 61",
+            "--zones 0",
+            "--zones 4",
+            "--replication 0",
+            "--replication 4",
+            "--replication 6 --nodes 9",
+            "--min-in-sync 0",
+            "--min-in-sync 4",
+            "--survive zone",
+        ] {
+            let option = options.split(' ').next().expect("there is an option");
+            assert!(validated(options).is_err_and(|error| error.starts_with(option)), "{options}");
+        }
+    }
+}

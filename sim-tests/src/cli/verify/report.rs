@@ -1,0 +1,155 @@
+//! The results of `verify`, as text and as JSON.
+
+use std::time::Duration;
+
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::risk::{self, Risk};
+use super::verdict::{Requirement, Weakness, percent};
+use crate::cli::exit;
+use crate::cli::summary::RecoveryTimes;
+use crate::worlds::cluster::{Layout, OUTAGE_LIMIT, Placement, Scenario};
+
+/// A run in which the nodes broke a guarantee, or that proves nothing.
+#[derive(Serialize)]
+pub(super) struct FailedRun {
+    #[serde(skip)]
+    pub(super) exit_code: u8,
+    pub(super) problems: Vec<String>,
+    /// The command that repeats the run, or the reason why its plan could not be saved.
+    pub(super) replay: String,
+}
+
+/// The results of all runs.
+pub(super) struct Results {
+    pub(super) layout: Layout,
+    pub(super) seeds: u64,
+    pub(super) scenarios: Vec<(Scenario, RecoveryTimes)>,
+    pub(super) placements: Vec<Placement>,
+    pub(super) failed_runs: Vec<FailedRun>,
+}
+
+/// The results, with their judgement.
+pub(super) struct Report {
+    results: Results,
+    requirement: Requirement,
+    /// A cluster with one zone has no risk for the loss of a zone: it would be certain.
+    zone_risk: Option<Risk>,
+    third_risk: Risk,
+    weaknesses: Vec<Weakness>,
+}
+
+impl Report {
+    pub(super) fn new(results: Results, requirement: Requirement) -> Self {
+        let Results { layout, ref placements, .. } = results;
+        let zone_risk =
+            (layout.zones > 1).then(|| Risk::of(layout, placements, &risk::zones(layout)));
+        let third_risk = Risk::of(layout, placements, &risk::thirds(layout.nodes));
+        let (risk, scenario) = match requirement {
+            Requirement::Zone => (zone_risk.unwrap_or_default(), Scenario::ByZone),
+            Requirement::Third => (third_risk, Scenario::AtRandom),
+        };
+        let mut weaknesses = requirement.weaknesses(layout, risk);
+        let has_losses = |(run, times): &(_, RecoveryTimes)| *run == scenario && times.has_losses();
+        if weaknesses.is_empty() && results.scenarios.iter().any(has_losses) {
+            weaknesses.push(Weakness {
+                problem: "in a run, the surviving replicas of a partition were not in sync".into(),
+                remedy: "raise the minimum ISR".to_owned(),
+            });
+        }
+        Self { results, requirement, zone_risk, third_risk, weaknesses }
+    }
+
+    pub(super) fn exit_code(&self) -> u8 {
+        // The lowest code of a run is the most severe.
+        let of_runs = self.results.failed_runs.iter().map(|run| run.exit_code).min();
+        of_runs.unwrap_or(if self.weaknesses.is_empty() { 0 } else { exit::LAYOUT })
+    }
+
+    pub(super) fn print(&self) {
+        let Layout { nodes, zones, replication, min_in_sync, partitions } = self.results.layout;
+        println!(
+            "Layout: nodes {nodes}, zones {zones}, partitions {partitions}, replication \
+             {replication}, minimum ISR {min_in_sync}"
+        );
+        println!("Runs per failure: {}. All times are simulated.", self.results.seeds);
+        for (scenario, times) in &self.results.scenarios {
+            println!("\n{}", self.title(*scenario));
+            times.print();
+        }
+        self.print_risks();
+        println!("\nVerdict: {}", self.verdict());
+        for Weakness { problem, remedy } in &self.weaknesses {
+            println!("  Problem: {problem}.\n  Remedy:  {remedy}.");
+        }
+        for FailedRun { problems, replay, .. } in &self.results.failed_runs {
+            println!("  {replay}");
+            problems.iter().for_each(|problem| println!("    {problem}"));
+        }
+        if self.exit_code() == 0 && !self.third_risk.is_zero() {
+            let third = Requirement::Third.describe(self.results.layout);
+            println!("  It does not survive {third}: see the risks above.");
+        }
+    }
+
+    pub(super) fn to_json(&self) -> Value {
+        let scenario =
+            |(scenario, times): &(Scenario, RecoveryTimes)| (scenario.name(), times.to_json());
+        json!({
+            "layout": self.results.layout,
+            "seeds": self.results.seeds,
+            "recovery": serde_json::Map::from_iter(self.results.scenarios.iter().map(scenario)),
+            "risk": {"zone": self.zone_risk, "third": self.third_risk},
+            "survive": self.requirement,
+            "passed": self.exit_code() == 0,
+            "verdict": self.verdict(),
+            "weaknesses": self.weaknesses,
+            "failed_runs": self.results.failed_runs,
+        })
+    }
+
+    fn title(&self, scenario: Scenario) -> String {
+        let Layout { nodes, zones, .. } = self.results.layout;
+        let third = nodes / 3;
+        match scenario {
+            Scenario::ByZone => format!("Loss of 1 of {zones} zones, with its disks"),
+            Scenario::AtRandom => format!("Loss of {third} of {nodes} nodes, with their disks"),
+            Scenario::Restarts => format!("Restart of {third} of {nodes} nodes after a power loss"),
+        }
+    }
+
+    fn print_risks(&self) {
+        type Row = (&'static str, fn(Risk) -> f64);
+        let rows: [Row; 5] = [
+            ("share of the partitions that is lost", |risk| risk.partitions_lost),
+            ("chance that any partition is lost", |risk| risk.any_partition_lost),
+            ("chance that a coordinator is lost", |risk| risk.any_coordinator_lost),
+            ("chance that the quorum is lost", |risk| risk.quorum_lost),
+            ("chance that too few nodes are left", |risk| risk.too_few_nodes),
+        ];
+        println!("\nRisk of loss, from the placement of the replicas");
+        println!("| {:<36} | {:>11} | {:>14} |", "after the loss of", "a zone", "a random third");
+        println!("|{:-<38}|{:-<13}|{:-<16}|", "", "", "");
+        for (what, fraction) in rows {
+            let zone = self.zone_risk.map_or("–".to_owned(), |risk| percent(fraction(risk)));
+            println!("| {what:<36} | {zone:>11} | {:>14} |", percent(fraction(self.third_risk)));
+        }
+    }
+
+    fn verdict(&self) -> String {
+        let failure = self.requirement.describe(self.results.layout);
+        let slowest =
+            self.results.scenarios.iter().filter_map(|(_, times)| times.slowest_failover());
+        let slowest = slowest.max().unwrap_or(Duration::ZERO).as_secs_f64();
+        match self.exit_code() {
+            0 => format!(
+                "PASS. This layout survives {failure}. Every feature resumed within {slowest:.2} s; \
+                 the limit is {OUTAGE_LIMIT:?}."
+            ),
+            exit::LAYOUT => format!("FAIL. This layout does not survive {failure}."),
+            exit::COVERAGE => "FAIL. Some runs did too little to prove anything.".to_owned(),
+            _ => "FAIL. The nodes broke a guarantee. Report this with the saved plan.".to_owned(),
+        }
+    }
+}
