@@ -98,6 +98,7 @@ pub(crate) fn is_liveness(name: &str) -> bool {
         "GroupsDrain",
         "GroupsSettle",
         "MovesFinish",
+        "OperationsFinish",
         "EveryRequestResolves",
         "ChangeKnownWithin",
         "FailureDetectedWithin",

@@ -2,7 +2,7 @@
 
 /// The parts of a plan that may be shrunk, as JSON pointers.
 pub(crate) struct ShrinkableParts {
-    /// Lists, each with its minimum length.
+    /// Lists and maps, each with its minimum length.
     pub(crate) lists: &'static [(&'static str, usize)],
     /// Values that may be set to null.
     pub(crate) options: &'static [&'static str],

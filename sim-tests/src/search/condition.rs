@@ -86,6 +86,7 @@ const CLUSTER_CONDITIONS: Conditions<ClusterPlan> = &[
     (PREFETCH, |plan| plan.subscribers.iter().any(|one| one.prefetches)),
     (STREAMS, |plan| plan.streams.is_some()),
     ("task-faults", |plan| plan.streams.as_ref().is_some_and(|one| one.aimed_percent > 0)),
+    ("small-table-pages", |plan| plan.limits.has(sprawl_core::small_limits::Limit::TaskLoadPage)),
     ("frequent-checkpoints", |plan| plan.checkpoint_entries <= 10),
     ("no-object-store", |plan| plan.bucket.is_none()),
 ];

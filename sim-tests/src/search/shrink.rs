@@ -91,8 +91,12 @@ impl<O: Oracle> Shrinker<'_, O> {
         }
     }
 
+    /// Returns the elements of a list, or the values of a map.
     fn elements(&self, pointer: &str) -> Vec<Value> {
-        self.plan.pointer(pointer).and_then(Value::as_array).cloned().unwrap_or_default()
+        match self.plan.pointer(pointer) {
+            Some(Value::Object(map)) => map.values().cloned().collect(),
+            list => list.and_then(Value::as_array).cloned().unwrap_or_default(),
+        }
     }
 
     /// Removes chunks of a list: first halves, then smaller chunks, down to single elements.
@@ -101,9 +105,15 @@ impl<O: Oracle> Shrinker<'_, O> {
         while size > 0 {
             let all = self.elements(pointer);
             let without = |at: usize| {
-                let left = all.iter().take(at).chain(all.iter().skip(at + size));
-                let left: Vec<Value> = left.cloned().collect();
-                (left.len() >= min).then(|| self.with(pointer, left.into())).flatten()
+                let removed = at..all.len().min(at + size);
+                (all.len() - removed.len() >= min).then_some(())?;
+                let (mut left, mut positions) = (self.plan.pointer(pointer)?.clone(), 0..);
+                let mut is_kept = || positions.next().is_some_and(|at| !removed.contains(&at));
+                match &mut left {
+                    Value::Object(map) => map.retain(|_, _| is_kept()),
+                    list => list.as_array_mut()?.retain(|_| is_kept()),
+                }
+                self.with(pointer, left)
             };
             let plans: Vec<Value> = (0..all.len()).step_by(size).filter_map(without).collect();
             if !self.try_candidates(plans) {

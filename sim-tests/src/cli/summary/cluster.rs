@@ -40,6 +40,7 @@ pub(super) struct ClusterSummary {
     events: u64,
     counts: BTreeMap<&'static str, u64>,
     groups: WorkloadCounts,
+    lifecycle: WorkloadCounts,
     security: WorkloadCounts,
     kafka: WorkloadCounts,
     mqtt: WorkloadCounts,
@@ -145,6 +146,7 @@ impl ClusterSummary {
             *self.counts.entry(what).or_insert(0) += count;
         }
         self.groups.add(&outcome.groups);
+        self.lifecycle.add(&outcome.lifecycle);
         self.security.add(&outcome.security);
         self.kafka.add(&outcome.kafka);
         self.mqtt.add(&outcome.mqtt);
@@ -160,10 +162,11 @@ impl ClusterSummary {
         }
     }
 
-    fn workloads(&self) -> [(&'static str, &WorkloadCounts); 5] {
+    fn workloads(&self) -> [(&'static str, &WorkloadCounts); 6] {
         let Self { groups, security, kafka, mqtt, streams, .. } = self;
         [
             ("groups", groups),
+            ("lifecycle", &self.lifecycle),
             ("security", security),
             ("kafka", kafka),
             ("mqtt", mqtt),

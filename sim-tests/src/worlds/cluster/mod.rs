@@ -12,6 +12,7 @@ mod groups;
 mod groups_plan;
 mod kafka;
 mod kafka_plan;
+mod lifecycle;
 mod links;
 mod liveness;
 mod load_reports;
@@ -22,6 +23,7 @@ mod metadata_clients;
 pub(crate) mod mirror;
 mod mqtt;
 mod mqtt_plan;
+mod native;
 mod observer;
 mod phase_trigger;
 mod plan;
@@ -104,6 +106,8 @@ pub(crate) struct Outcome {
     pub(crate) mqtt: Vec<(&'static str, u64)>,
     /// How often each event of a `--streams` plan occurred.
     pub(crate) streams: Vec<(&'static str, u64)>,
+    /// How often each event of a `--lifecycle` plan occurred.
+    pub(crate) lifecycle: Vec<(&'static str, u64)>,
     /// The names of the small limits that a node reached.
     pub(crate) limits_reached: Vec<String>,
     /// Delivery statistics of all subscriptions.

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::event::{CLASSES, Event};
 use super::groups_plan::GroupsPlan;
 use super::kafka_plan::KafkaPlan;
+use super::lifecycle::LifecyclePlan;
 use super::liveness::LastingFault;
 use super::messaging::TOPICS;
 use super::mqtt_plan::MqttPlan;
@@ -114,6 +115,9 @@ pub(crate) struct ClusterPlan {
     /// Whether nodes compress peer traffic.
     #[serde(default)]
     pub(crate) packs: bool,
+    /// The clients that create, change and delete things, and that stall or give up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) lifecycle: Option<LifecyclePlan>,
     /// The limits of the nodes that are smaller than in production.
     #[serde(default, skip_serializing_if = "SmallLimits::is_empty")]
     pub(crate) limits: SmallLimits,
@@ -211,6 +215,7 @@ impl ClusterPlan {
             early: work.pick(&[0, 1, 3, 6]),
             alone: work.pick(&[0, 0, 1, 3]),
             packs: work.percent(12),
+            lifecycle: None,
             limits: SmallLimits::default(),
             subscribers: subscribers::sample(
                 &mut SimRng::new(seed, RngStream::Subscribers as u64),
@@ -300,11 +305,13 @@ impl ClusterPlan {
             ("/faults", 0),
             ("/lasting", 0),
             ("/subscribers", 0),
+            ("/limits", 0),
             ("/starts_ms", 1),
             ("/upgrades_ms", 0),
             ("/groups/members", 1),
             ("/groups/committers", 1),
             ("/groups/plain", 1),
+            ("/lifecycle/clients", 0),
             ("/streams/jobs", 0),
         ],
         options: &["/bucket", "/workload/pipeline"],
@@ -324,6 +331,8 @@ impl ClusterPlan {
             ("/groups/appenders", 0),
             ("/groups/large_batches", 0),
             ("/groups/aimed_percent", 0),
+            ("/lifecycle/abandons_percent", 0),
+            ("/lifecycle/aimed_percent", 0),
             ("/security/tokens", 0),
             ("/security/aimed_percent", 0),
             ("/security/wrong_key_percent", 0),
@@ -350,6 +359,7 @@ impl ClusterPlan {
             "/change_pause_ms",
             "/groups/pause_ms",
             "/groups/resize_pause_ms",
+            "/lifecycle/pause_ms",
             "/security/pause_ms",
             "/security/change_pause_ms",
             "/security/rotation_pause_ms",

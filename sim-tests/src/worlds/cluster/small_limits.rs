@@ -58,7 +58,8 @@ const CHOICES: &[(Limit, &[u64])] = &[
     (OutboxRowBytes, &[1, 200]),
     (JobStepUnits, &[1, 3]),
     (JobRunMessages, &[1, 2]),
-    (JobOutboxBytes, &[1, 500]),
+    // It counts the rows of input positions and writers too, which never go away.
+    (JobOutboxBytes, &[2_000, 4_000]),
     (JobTablePageBytes, &[1, 100]),
     (TransactionTimers, &[1]),
     (TransactionMarkers, &[1, 2]),
@@ -146,6 +147,13 @@ impl SmallLimits {
 
     pub(crate) fn has(&self, limit: Limit) -> bool {
         self.0.contains_key(&limit)
+    }
+
+    /// Whether a limit makes publishes take turns that production would serve together.
+    pub(super) fn caps_concurrency(&self) -> bool {
+        let writes = [AppendBytes, AppendsInFlight, WriteBatchBytes, UncommittedBytes, ShardInputs];
+        let requests = [ForwardedRequests, InboundRequests, SiblingRequests];
+        writes.into_iter().chain(requests).any(|limit| self.has(limit))
     }
 
     /// Applies the values to all nodes that run on this thread.

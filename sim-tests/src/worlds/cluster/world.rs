@@ -9,6 +9,7 @@ use madsim::runtime::Handle;
 use super::endpoints::Endpoints;
 use super::groups::GroupWorkload;
 use super::kafka::KafkaWorkload;
+use super::lifecycle::LifecycleWorkload;
 use super::machine::{Machine, MachineState};
 use super::messaging::{MessageHistory, SubscriberCounts, Subscribers};
 use super::metadata_clients::MetadataHistory;
@@ -59,6 +60,7 @@ pub(super) struct World {
     pub(super) messages: MessageHistory,
     pub(super) subscribers: Subscribers,
     pub(super) groups: Option<GroupWorkload>,
+    pub(super) lifecycle: Option<LifecycleWorkload>,
     pub(super) security: Option<SecurityWorkload>,
     pub(super) kafka: Option<KafkaWorkload>,
     pub(super) mqtt: Option<MqttWorkload>,
@@ -114,6 +116,10 @@ impl World {
         let groups = plan.groups.as_ref().map(|plan| {
             GroupWorkload::new(plan, endpoints.clone(), findings.clone(), observer.clone())
         });
+        let lifecycle = plan.lifecycle.as_ref().map(|lifecycle| {
+            let (endpoints, findings) = (endpoints.clone(), findings.clone());
+            LifecycleWorkload::new((lifecycle, plan.seed), endpoints, findings, observer.clone())
+        });
         let security = plan.security.as_ref().map(|security| {
             let env = (endpoints.clone(), object_store.clone());
             SecurityWorkload::new((security, plan.seed), env, findings.clone(), observer.clone())
@@ -142,6 +148,7 @@ impl World {
             messages,
             subscribers,
             groups,
+            lifecycle,
             security,
             kafka,
             mqtt,
@@ -249,6 +256,7 @@ impl World {
             tokio::spawn(self.subscribers.clone().subscribe(number, plan.clone(), rng));
         }
         self.groups.iter().for_each(|groups| groups.start(self.plan.seed));
+        self.lifecycle.iter().for_each(LifecycleWorkload::start);
         self.security.iter().for_each(SecurityWorkload::start);
         self.kafka.iter().for_each(KafkaWorkload::start);
         self.mqtt.iter().for_each(MqttWorkload::start);
@@ -374,6 +382,7 @@ impl World {
             security.kill_clients();
             self.outcome.security = security.deployment.counts();
         }
+        self.outcome.lifecycle.extend(self.lifecycle.iter().flat_map(LifecycleWorkload::finish));
         self.outcome.kafka = self.kafka.iter().flat_map(KafkaWorkload::finish).collect();
         self.outcome.mqtt = self.mqtt.iter().flat_map(MqttWorkload::finish).collect();
         self.outcome.streams = self.streams.iter().flat_map(StreamsWorkload::finish).collect();

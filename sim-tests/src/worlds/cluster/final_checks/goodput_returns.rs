@@ -35,6 +35,9 @@ const CUT_EVERY_SEEDS: u64 = 4;
 /// Compares sequential with concurrent publishes from some nodes to every other node that leads a
 /// partition. In some seeds the first node was just cut off from one of those leaders.
 pub(super) async fn publish_concurrently(world: &mut World) {
+    if world.plan.limits.caps_concurrency() {
+        return;
+    }
     let first = world.plan.seed as usize;
     if world.plan.seed.is_multiple_of(CUT_EVERY_SEEDS) {
         cut_link_to_leader(world, first).await;

@@ -12,6 +12,7 @@ mod jobs_drain;
 mod leader_within;
 mod load_settles;
 mod no_oscillation;
+mod operations_finish;
 mod proposals_agreed;
 mod restore;
 mod room_returns;
@@ -56,7 +57,9 @@ pub(super) async fn run(world: &mut World) {
     sessions_drain::stop_workload(world).await;
     jobs_drain::stop_workload(world).await;
     groups_settle::drain_workload(world).await;
+    operations_finish::await_clients(world).await;
     no_oscillation::stay_idle(world).await;
+    operations_finish::play_calm_round(world).await;
     load_settles::await_balance(world).await;
     goodput_returns::publish_concurrently(world).await;
     leader_within::kill_leader(world).await;

@@ -15,10 +15,9 @@ use super::{GroupWorkload, Stage};
 use crate::invariants::groups::{Exchange, is_checked};
 use crate::plan::SimRng;
 use crate::time::elapsed;
-use crate::worlds::cluster::machine::{Machine, MachineState};
+use crate::worlds::cluster::machine::Machine;
+use crate::worlds::cluster::native;
 
-/// Time within which a node that no fault affects must respond.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Mean backoff after a failed request.
 pub(super) const BACKOFF_MS: u64 = 100;
 
@@ -57,11 +56,7 @@ impl Client {
 
     /// Picks a random machine that runs a node.
     pub(super) fn pick_node(&mut self) -> Option<(Machine, NodeHandle)> {
-        let mut all = self.shared.endpoints.all();
-        all.retain(|machine| machine.state() != MachineState::Gone && machine.handle().is_some());
-        let last = all.len().checked_sub(1)?;
-        let machine = all.swap_remove(self.rng.range(0, last as u64) as usize);
-        machine.handle().map(|node| (machine, node))
+        native::pick_node(&self.shared.endpoints, &mut self.rng, |_| true)
     }
 
     /// Sends a request. If no node is running, it is rejected as not ready.
@@ -117,37 +112,11 @@ impl Client {
         machine: &Machine,
         response: impl Future<Output = T>,
     ) -> Option<T> {
-        let (disruptions, began) = (machine.disruptions(), elapsed());
-        let mut response = std::pin::pin!(response);
-        while elapsed() - began < RESPONSE_TIMEOUT {
-            if let Ok(done) = tokio::time::timeout(RESPONSE_TIMEOUT / 40, &mut response).await {
-                return Some(done);
-            }
-            // A client's connection breaks when the node's process ends.
-            machine.handle()?;
-        }
-        if machine.disruptions() == disruptions {
-            let detail = format!("machine {} did not respond to {}", machine.number, self.number);
-            self.shared.findings.violated("EveryRequestResolves", detail);
-        }
-        None
+        native::await_response(machine, self.number, &self.shared.findings, response).await
     }
 
     /// Returns the leader epoch of each partition that no running node leads in an earlier one.
     fn sole_leaders(&self) -> BTreeMap<PartitionId, Epoch> {
-        let newest = self.shared.observer.newest_view();
-        let checked = newest.partitions.values().filter(|one| is_checked(&one.topic));
-        let mut leaders: BTreeMap<_, _> = checked.map(|one| (one.id, one.epoch)).collect();
-        for node in self.shared.endpoints.all().iter().filter_map(Machine::handle) {
-            let (view, disk) = (node.view(), node.identity().disk);
-            if view.version < newest.version {
-                leaders.retain(|id, epoch| {
-                    view.partitions
-                        .get(id)
-                        .is_none_or(|old| old.epoch == *epoch || old.leader != disk)
-                });
-            }
-        }
-        leaders
+        native::sole_leaders(&self.shared.endpoints, &self.shared.observer, is_checked)
     }
 }

@@ -22,6 +22,7 @@ use sprawl_core::cluster::metadata::Partition;
 use sprawl_core::ids::{MemberId, TopicName};
 
 use client::Client;
+pub(super) use publishing::{draft, publish_request};
 
 use super::endpoints::Endpoints;
 use super::groups_plan::GroupsPlan;

@@ -18,13 +18,13 @@ const REPEATED_WINDOW: u64 = 12;
 const REPEATED_PERCENT: u64 = 30;
 
 /// Builds a publish without options.
-pub(super) fn publish_request(source: u64, topic: &str, draft: Draft) -> PublishRequest {
+pub(crate) fn publish_request(source: u64, topic: &str, draft: Draft) -> PublishRequest {
     let terms = PublishOptions::default();
     PublishRequest { source: Source(source), topic: name(topic), draft, terms }
 }
 
 /// Builds a message whose payload is its id.
-pub(super) fn draft(id: String, key: Option<String>) -> Draft {
+pub(crate) fn draft(id: String, key: Option<String>) -> Draft {
     let envelope = Envelope {
         id: id.parse().expect("the message id is valid"),
         key,

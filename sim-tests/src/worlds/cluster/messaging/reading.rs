@@ -142,7 +142,10 @@ impl MessageHistory {
                 // Retry until the partition is ready or the limit is reached.
                 Ok(
                     Response::Refused(
-                        Refused::NotReady | Refused::NoTopic(_) | Refused::Damaged(_),
+                        Refused::NotReady
+                        | Refused::NoTopic(_)
+                        | Refused::Damaged(_)
+                        | Refused::Overloaded(_),
                     )
                     | Response::Unknown,
                 ) => {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use sprawl_core::ids::{Offset, PartitionId};
+use sprawl_core::small_limits::Limit;
 use tokio::time::sleep;
 
 use super::CHANGES;
@@ -94,7 +95,9 @@ impl Client {
         let batch = query.evaluate(topics, &check_error_rows(query, grace_ms, topics, findings));
         check_results(query, topics, &batch, findings);
         if query.is_table() {
-            for answer in &self.shared.state().lookups {
+            // An answer of several pages reports only the positions of its oldest page.
+            let is_one_page = !Limit::JobTablePageBytes.was_reached();
+            for answer in self.shared.state().lookups.iter().filter(|_| is_one_page) {
                 check_lookup_positions(answer, topics, findings);
             }
             self.check_table(name, &batch, findings).await?;
