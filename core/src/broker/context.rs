@@ -34,8 +34,6 @@ use crate::zoo::{Bug, planted};
 
 /// The maximum number of disk and object store reads in flight per shard.
 pub(super) const READS_MAX: usize = 256;
-/// The bytes by which partitions without a backlog may exceed the limit on uncommitted entries.
-const REPLICATION_RESERVE_BYTES: usize = 8 << 20;
 
 /// A read in flight.
 #[derive(Debug)]
@@ -372,17 +370,10 @@ impl Context<'_> {
     }
 
     /// Whether the entries that wait only for followers, summed over all partitions, exceed the
-    /// cache size.
-    pub(crate) fn is_replication_backlog_full(&self) -> bool {
+    /// cache size by more than `reserve` bytes.
+    pub(crate) fn is_replication_backlog_full(&self, reserve: usize) -> bool {
         let MemoryBudget { in_flight, uncommitted, .. } = self.resources.budget;
-        uncommitted - in_flight > self.resources.options.cache_bytes
-    }
-
-    /// Whether those entries exceed the cache size by less than the reserve (rule L5).
-    pub(crate) fn has_replication_reserve(&self) -> bool {
-        let MemoryBudget { in_flight, uncommitted, .. } = self.resources.budget;
-        let excess = (uncommitted - in_flight).saturating_sub(self.resources.options.cache_bytes);
-        excess < REPLICATION_RESERVE_BYTES
+        uncommitted - in_flight > self.resources.options.cache_bytes.saturating_add(reserve)
     }
 
     /// Charges a new entry to the memory budget.

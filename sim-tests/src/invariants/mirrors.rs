@@ -15,6 +15,8 @@ use super::Findings;
 
 /// The time by which a cluster's clock may be ahead of a reader's, in milliseconds.
 const CLOCK_TOLERANCE_MS: u64 = 250;
+/// The header that names a message of a transaction, which cannot have an id.
+pub(crate) const ID_HEADER: &str = "id";
 
 /// A topic and a partition number.
 pub(crate) type PartitionKey = (&'static str, u32);
@@ -33,8 +35,21 @@ pub(crate) enum Side {
 pub(crate) struct Attempt {
     pub(crate) side: Side,
     pub(crate) message: ExtendedMessage,
-    /// Only messages to the source have a TTL.
-    pub(crate) has_ttl: bool,
+    pub(crate) fate: Fate,
+}
+
+/// The reason for which a cluster may lack a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fate {
+    Lasts,
+    /// It has a TTL. Only messages to the source do.
+    Expires,
+    /// Compaction removes it for a later message with its key.
+    Compacted,
+    /// Retention may remove it from this time on.
+    RetainedUntil(WallTime),
+    /// Its transaction is aborted, so no reader may ever get it.
+    Aborted,
 }
 
 /// The response to a fetch, which covers the offsets `from..next`.
@@ -113,15 +128,15 @@ impl MirrorHistory {
         }
     }
 
-    /// Returns the id and the payload of a message, unless it was sent with a TTL. The copy of a
+    /// Returns the id and the payload of a message, unless it may be removed. The copy of a
     /// diverged message has its id in a header.
     pub(crate) fn lasting_payload(&self, record: &Record) -> Option<(String, Bytes)> {
         let message = message_of(record);
-        let header = message.headers.iter().find(|(name, _)| name == "sprawl-source-id");
-        let moved = header.and_then(|(_, id)| String::from_utf8(id.as_ref()?.to_vec()).ok());
-        let id = moved.unwrap_or_else(|| id_of(&message));
-        let has_ttl = self.attempts.get(&id).is_some_and(|attempt| attempt.has_ttl);
-        (!has_ttl).then(|| (id, message.payload.unwrap_or_default()))
+        let id = header_of(&message, "sprawl-source-id").unwrap_or_else(|| id_of(&message));
+        // An aborted message is listed, so that it shows if only one cluster has it.
+        let may_go = |sent: &Attempt| !matches!(sent.fate, Fate::Lasts | Fate::Aborted);
+        (!self.attempts.get(&id).is_some_and(may_go))
+            .then(|| (id, message.payload.unwrap_or_default()))
     }
 
     /// Checks the observations so far. `source_ends` is given once both clusters have been read to
@@ -156,19 +171,30 @@ impl MirrorHistory {
         Some(offset >= self.report.as_ref()?.partitions.get(&partition)?.end_offset)
     }
 
-    /// Checks that a page of the target lacks no unexpired message of the source.
+    /// Checks that a page of the target lacks only messages that may have been removed.
     fn check_omissions(&self, page: &Page, findings: &Findings) {
         let from = page.from.max(self.purged.get(&page.partition).copied().unwrap_or(0));
         let covered = (page.partition, from)..(page.partition, page.next.max(from));
         let latest = WallTime(page.received_at.0 + CLOCK_TOLERANCE_MS);
         for (at, id) in self.source_ids.range(covered) {
-            let may_have_expired = match self.source_headers.get(at) {
-                Some(header) => header.timing.is_over(latest),
-                None => self.attempts.get(id).is_some_and(|attempt| attempt.has_ttl),
-            };
-            if !may_have_expired && page.records.iter().all(|one| one.header().offset.0 != at.1) {
+            let is_served = page.records.iter().any(|one| one.header().offset.0 == at.1);
+            if !is_served && !self.may_be_gone((at, id), latest) {
                 findings.violated("MirrorIsPrefix", format!("the target skips {id} at {at:?}"));
             }
+        }
+    }
+
+    fn may_be_gone(&self, (at, id): (&Position, &String), now: WallTime) -> bool {
+        let Some(attempt) = self.attempts.get(id) else { return false };
+        match attempt.fate {
+            Fate::Lasts | Fate::Aborted => false,
+            Fate::Expires => self.source_headers.get(at).is_none_or(|one| one.timing.is_over(now)),
+            Fate::RetainedUntil(time) => time <= now,
+            // A message whose offset no client has seen may be a later one.
+            Fate::Compacted => self.attempts.iter().any(|(other, sent)| {
+                let mut up_to_here = self.source_ids.range((at.0, 0)..=*at);
+                sent.message.key == attempt.message.key && up_to_here.all(|(_, id)| id != other)
+            }),
         }
     }
 
@@ -186,6 +212,10 @@ impl MirrorHistory {
             let detail = format!("no client sent the target's message at {at:?}: {message:?}");
             return findings.violated("MirrorIsPrefix", detail);
         };
+        if attempt.fate == Fate::Aborted {
+            findings
+                .violated("MirrorIsPrefix", format!("the target has the aborted {id} at {at:?}"));
+        }
         if attempt.side == Side::Target {
             if !self.is_promotion_requested || self.is_promoted(at) == Some(false) {
                 let detail = format!("the mirror stored the publish {id} at {at:?}");
@@ -197,8 +227,8 @@ impl MirrorHistory {
             let detail = format!("the source's {id} is at {at:?}, past the reported end");
             findings.violated("PromotedTakesNoCopies", detail);
         }
-        // A message with a TTL may expire before any client has seen it at the source.
-        let must_be_known = is_source_read && !attempt.has_ttl;
+        // Any other message may be removed before a client has seen it at the source.
+        let must_be_known = is_source_read && attempt.fate == Fate::Lasts;
         let original = self.source_ids.get(&at);
         if original.map_or(must_be_known, |original| *original != id) {
             let detail = format!("at {at:?} the target has {id}, and the source {original:?}");
@@ -257,7 +287,13 @@ fn message_of(record: &Record) -> ExtendedMessage {
 }
 
 fn id_of(message: &ExtendedMessage) -> String {
-    message.id.as_ref().map(MessageId::to_string).unwrap_or_default()
+    let named = header_of(message, ID_HEADER);
+    named.or_else(|| message.id.as_ref().map(MessageId::to_string)).unwrap_or_default()
+}
+
+fn header_of(message: &ExtendedMessage, wanted: &str) -> Option<String> {
+    let (_, value) = message.headers.iter().find(|(name, _)| name == wanted)?;
+    String::from_utf8(value.as_ref()?.to_vec()).ok()
 }
 
 #[cfg(test)]
@@ -293,7 +329,7 @@ mod tests {
         let mut history = MirrorHistory::default();
         for (ids, side) in [("abc", Side::Source), ("X", Side::Target)] {
             for message in page(ids, 1).records.iter().map(message_of) {
-                history.on_attempt(Attempt { side, message, has_ttl: false });
+                history.on_attempt(Attempt { side, message, fate: Fate::Lasts });
             }
         }
         history.on_page(Side::Target, target);
@@ -322,6 +358,26 @@ mod tests {
         for (log, time) in [("a.c", 1), ("aab", 1), ("abca", 1), ("az", 1), ("ab", 2)] {
             assert_eq!(check(page(log, time), None), ["MirrorIsPrefix"], "{log} at time {time}");
         }
+    }
+
+    /// Checks a page of the target against a source that has `abc`, all with one key and fate.
+    fn check_fate(target: &str, fate: Fate) -> Vec<&'static str> {
+        let mut history = MirrorHistory::default();
+        for message in page("abc", 1).records.iter().map(message_of) {
+            history.on_attempt(Attempt { side: Side::Source, message, fate });
+        }
+        history.on_page(Side::Source, page("abc", 1));
+        history.on_page(Side::Target, page(target, 1));
+        violations_of(|findings| history.check(None, findings))
+    }
+
+    #[test]
+    fn target_lacks_only_what_compaction_or_retention_may_remove() {
+        assert_eq!(check_fate("..c", Fate::Compacted), HOLDS);
+        assert_eq!(check_fate("ab.", Fate::Compacted), ["MirrorIsPrefix"]);
+        assert_eq!(check_fate("..c", Fate::RetainedUntil(WallTime(5))), HOLDS);
+        assert_eq!(check_fate("..c", Fate::RetainedUntil(WallTime(5_000))), ["MirrorIsPrefix"]);
+        assert_eq!(check_fate("abc", Fate::Aborted), ["MirrorIsPrefix"]);
     }
 
     #[test]

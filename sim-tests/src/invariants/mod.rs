@@ -125,6 +125,7 @@ pub(crate) fn is_liveness(name: &str) -> bool {
         "SupersededRecordsGo",
         "CommittedReachesEveryReader",
         "WillIsPublished",
+        "SessionExpires",
         "ReplacedConnectionCloses",
         "RetainedConverges",
         "JobsDrain",

@@ -304,8 +304,7 @@ impl Partition {
         if !ctx.may_write() {
             return Err(Refused::DiskFull);
         }
-        let may_use_reserve = self.uncommitted.is_empty() && ctx.has_replication_reserve();
-        if self.is_replication_backlog_full(ctx) && !may_use_reserve {
+        if self.is_replication_backlog_full(ctx) {
             return Err(Refused::Overloaded(
                 "too many bytes wait for replication to the partition's followers; retry later",
             ));

@@ -60,7 +60,7 @@ impl Mqtt {
             caller.identity.as_ref().map(|one| one.principal.to_string()).unwrap_or_default();
         let connect =
             Connect { client: client.clone(), owner, connection, clean_start, expiry_secs, will };
-        let connected = self.connect_session(&caller, connect).await?;
+        let mut connected = self.connect_session(&caller, connect).await?;
         registration.may_be_open = true;
         let Connected { epoch, is_persistent, session_present, .. } = connected;
         self.state.hub.lock().mailbox(number).is_persistent = is_persistent;
@@ -75,7 +75,7 @@ impl Mqtt {
             will_topic,
             sequence,
         };
-        if let Err(error) = context.resume(&connected.subscriptions).await {
+        if let Err(error) = context.resume(&mut connected.subscriptions).await {
             // A refused connection has no will.
             registration.may_be_open = !context.disconnect(true, None).await;
             return Err(error.into());

@@ -131,10 +131,14 @@ impl SessionContext {
     }
 
     /// Starts to read the topics of a resumed session, whose permissions may have changed.
-    pub(super) async fn resume(&self, stored: &[MqttSubscription]) -> Result<(), ServiceError> {
+    ///
+    /// Its subscriptions start anew for this node. The node's reader may lag, and would otherwise
+    /// repeat messages of QoS 0 that the previous connection has delivered (rule H4).
+    pub(super) async fn resume(&self, stored: &mut [MqttSubscription]) -> Result<(), ServiceError> {
         let mut ends = Vec::new();
         for subscription in stored {
-            self.ends_of(&self.authorize_filter(&subscription.filter)?, &mut ends).await?;
+            let topics = self.authorize_filter(&subscription.filter)?;
+            subscription.from = self.ends_of(&topics, &mut ends).await?;
         }
         self.mqtt.ensure_tails(&ends);
         Ok(())

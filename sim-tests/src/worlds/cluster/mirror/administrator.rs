@@ -29,7 +29,7 @@ impl Client {
     pub(super) async fn create_topics(&mut self) {
         for (topic, partitions) in TOPICS {
             while !self.world.partitions(Side::Source).contains(&(topic, 0)) {
-                let patch = ConfigPatch { partitions: Some(partitions), ..ConfigPatch::default() };
+                let patch = ConfigPatch { partitions: Some(partitions), ..self.cleanup_of(topic) };
                 let name = topic_name(topic);
                 self.change_source(ControlRequest::ConfigureTopic { name, patch, reset: false })
                     .await;

@@ -23,6 +23,9 @@ pub(crate) enum MirrorEvent {
     PromotedPublish,
     CleanFailback,
     DivergedKept,
+    Compaction,
+    Commit,
+    Abort,
 }
 
 /// All events, with their labels in the summary.
@@ -47,4 +50,7 @@ pub(crate) const EVENTS: &[(MirrorEvent, &str)] = &[
     (MirrorEvent::PromotedPublish, "messages acknowledged by the target"),
     (MirrorEvent::CleanFailback, "failbacks without diverged messages"),
     (MirrorEvent::DivergedKept, "diverged messages kept"),
+    (MirrorEvent::Compaction, "compactions requested"),
+    (MirrorEvent::Commit, "transactions committed at the source"),
+    (MirrorEvent::Abort, "transactions aborted at the source"),
 ];

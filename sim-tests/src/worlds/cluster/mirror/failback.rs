@@ -85,7 +85,7 @@ impl Client {
         }
     }
 
-    /// Reads the messages without a TTL from the topics whose names are those of [`TOPICS`] with a
+    /// Reads the messages that must last from the topics whose names are those of [`TOPICS`] with a
     /// suffix. It adds nothing to the history of the mirror.
     async fn read_logs(&mut self, side: Side, suffix: &str) -> Logs {
         let mut logs = Logs::new();

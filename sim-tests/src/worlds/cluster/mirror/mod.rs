@@ -8,6 +8,7 @@ mod client;
 mod events;
 mod failback;
 mod faults;
+mod features;
 mod link;
 mod plan;
 mod workload;
@@ -98,6 +99,7 @@ struct WorldState {
     last_id: u64,
     is_publishing_paused: bool,
     is_failing_back: bool,
+    has_open_transaction: bool,
     /// The mirror's latest status, for violation reports.
     status: String,
 }
@@ -136,7 +138,9 @@ impl MirrorWorld {
         let plan = MirrorPlan::of_seed(seed);
         observer.log_world(&format!("{plan:?}"));
         // Of this plan, only the settings of the nodes and of their local links are used.
-        let nodes = Arc::new(ClusterPlan::of_seed(seed, Some(NODES as u32), true));
+        let nodes = ClusterPlan::of_seed(seed, Some(NODES as u32), true);
+        let nodes = if plan.has_segments { nodes.with_segments() } else { nodes };
+        let nodes = Arc::new(nodes);
         let local_link = LinkConfig::reliable(nodes.link.latency_us);
         let net = SimNetwork::new(local_link, SimRng::new(seed, NET_STREAM));
         let target =
@@ -196,6 +200,7 @@ impl MirrorWorld {
         for side in [Side::Source, Side::Target] {
             tokio::spawn(self.client().run_reader(side));
         }
+        self.start_features();
         sleep(BACKLOG_TIME).await;
         if self.plan.purges {
             admin.purge_source().await;
@@ -216,6 +221,7 @@ impl MirrorWorld {
     async fn read_back(&self, admin: &mut Client) {
         self.state().is_publishing_paused = true;
         let read = async {
+            admin.await_end_of_transaction().await;
             admin.read_all(Side::Target).await;
             admin.read_all(Side::Source).await
         };

@@ -7,6 +7,8 @@ use crate::plan::SimRng;
 
 /// RNG stream of the plan.
 const STREAM: u64 = 40_000;
+/// RNG stream of the features that the mirror meets.
+const FEATURES_STREAM: u64 = 40_002;
 /// Duration of the fault phase, which begins when the mirror is created.
 pub(super) const CHAOS: Duration = Duration::from_secs(14);
 /// The earliest time of a promotion within the fault phase.
@@ -40,6 +42,16 @@ pub(super) struct MirrorPlan {
     pub(super) promotion_kind: PromotionKind,
     /// Whether a second fault phase begins with the failback.
     pub(super) has_failback_faults: bool,
+    /// The number of shards of each node.
+    pub(super) shards: u16,
+    /// Whether the nodes run the segment store.
+    pub(super) has_segments: bool,
+    /// Whether the last topic is compacted.
+    pub(super) compacts: bool,
+    /// The retention of the last topic, if it is short.
+    pub(super) retention_ms: Option<u64>,
+    /// Whether transactions write to the source's last topic.
+    pub(super) has_transactions: bool,
 }
 
 impl MirrorPlan {
@@ -59,6 +71,7 @@ impl MirrorPlan {
             rng.percent(percent).then_some(at)
         };
         let (growth, promotion) = (time(50, 0), time(60, PROMOTION_MS_MIN));
+        let features = &mut SimRng::new(seed, FEATURES_STREAM);
         Self {
             seed,
             link,
@@ -69,6 +82,11 @@ impl MirrorPlan {
             promotion,
             promotion_kind: rng.pick(&[Planned, Planned, Forced, Forced, PlannedThenForced]),
             has_failback_faults: rng.percent(50),
+            shards: features.range(1, 4) as u16,
+            has_segments: features.percent(50),
+            compacts: features.percent(40),
+            retention_ms: features.percent(30).then(|| features.log_range(1_000, 10_000)),
+            has_transactions: features.percent(50),
         }
     }
 }

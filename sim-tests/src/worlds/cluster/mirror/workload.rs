@@ -13,7 +13,7 @@ use sprawl_core::ids::{Offset, Priority, Source};
 use super::client::Client;
 use super::events::MirrorEvent;
 use super::topic_name;
-use crate::invariants::mirrors::{Attempt, PartitionKey, Side};
+use crate::invariants::mirrors::{Attempt, Fate, PartitionKey, Side};
 
 /// Mean pause between two requests of a publisher to the source, and of any other client.
 const PUBLISH_PAUSE_MS: u64 = 120;
@@ -77,13 +77,16 @@ impl Client {
         side: Side,
         topic: &str,
     ) -> (Vec<ExtendedMessage>, Option<Response>) {
-        let has_ttl = side == Side::Source && self.rng.percent(self.world.plan.ttl_percent);
+        let (key, fate) = self.pick_fate(side, topic);
+        let may_expire = side == Side::Source && fate == Fate::Lasts;
+        let has_ttl = may_expire && self.rng.percent(self.world.plan.ttl_percent);
+        let fate = if has_ttl { Fate::Expires } else { fate };
         let terms = PublishOptions {
             ttl: has_ttl.then(|| Duration::from_millis(self.rng.log_range(TTL_MS.0, TTL_MS.1))),
             priority: Priority::new(self.rng.range(0, 2) as u8).unwrap_or_default(),
             ..PublishOptions::default()
         };
-        let (draft, source) = (self.draft(side, has_ttl), Source(self.number));
+        let (draft, source) = (self.draft(side, key, fate), Source(self.number));
         let messages = vec![draft.clone().into()];
         let request = PublishRequest { source, topic: topic_name(topic), draft, terms };
         (messages, self.request(side, Request::Publish(request)).await)
@@ -95,7 +98,11 @@ impl Client {
         partition: PartitionKey,
     ) -> (Vec<ExtendedMessage>, Option<Response>) {
         let count = self.rng.range(1, BATCH_MAX);
-        let messages: Vec<_> = (0..count).map(|_| self.draft(side, false).into()).collect();
+        let message = |_| {
+            let (key, fate) = self.pick_fate(side, partition.0);
+            self.draft(side, key, fate).into()
+        };
+        let messages: Vec<_> = (0..count).map(message).collect();
         let batch = AppendBatch {
             source: Source(self.number),
             messages: messages.clone(),
@@ -107,19 +114,19 @@ impl Client {
     }
 
     /// Returns a new message, and adds it to the history.
-    fn draft(&mut self, side: Side, has_ttl: bool) -> Draft {
+    fn draft(&mut self, side: Side, key: Option<String>, fate: Fate) -> Draft {
         let mut state = self.world.state();
         state.last_id += 1;
         let envelope = Envelope {
             id: format!("m{}", state.last_id).parse().expect("the message id is valid"),
-            key: None,
+            key,
             sequence: None,
             content_type: None,
             headers: vec![("client".to_owned(), self.number.to_string())],
         };
         let length = self.rng.log_range(1, 1_000) as usize;
         let draft = Draft { envelope, payload: self.rng.bytes(length).into() };
-        state.history.on_attempt(Attempt { side, message: draft.clone().into(), has_ttl });
+        state.history.on_attempt(Attempt { side, message: draft.clone().into(), fate });
         draft
     }
 

@@ -18,10 +18,12 @@ const EXPIRIES: [u32; 4] = [0, 1, 3, 3];
 const WILL_DELAYS: [u32; 3] = [0, 1, 2];
 /// The longest absence of a visitor that returns. It outlasts every session.
 const ABSENCE_MS_MAX: u64 = 5_000;
-/// The time in which a steady cluster notices and stores the end of a connection.
-const NOTICE_LIMIT: Duration = Duration::from_secs(2);
-/// The time in which a steady cluster delivers a will that is due.
-const WILL_LIMIT: Duration = Duration::from_secs(3);
+/// The time in which a node closes the connection of a client that has been silent for too long.
+const CLOSE_LIMIT: Duration = Duration::from_secs(2);
+/// The times in which a steady cluster stores the end of a connection, and delivers a will that is
+/// due. Its links still lose packets, and its leaderships still move.
+const NOTICE_LIMIT: Duration = Duration::from_secs(5);
+const WILL_LIMIT: Duration = Duration::from_secs(5);
 /// The reason code of a DISCONNECT for a silent client.
 const KEEP_ALIVE_TIMEOUT: u8 = 0x8D;
 
@@ -132,7 +134,7 @@ impl Client {
 
     /// Sends nothing more, and leaves the connection open.
     async fn fall_silent(&mut self, visit: &mut Visit) -> Departure {
-        let limit = visit.silence_max() + NOTICE_LIMIT;
+        let limit = visit.silence_max() + CLOSE_LIMIT;
         if timeout(limit, visit.closed()).await.is_err() && visit.is_steady {
             let detail = format!("{} was silent for {limit:?}, and is still connected", self.id);
             self.shared.findings.violated("KeepAliveHolds", detail);
