@@ -42,9 +42,10 @@ async fn serve_clients(node: NodeHandle, plan: &ClusterPlan, host: IpAddr, entro
         let address = AdvertisedAddress { host: host.to_string(), port: KAFKA_PORT };
         protocols.kafka = Some((bind(KAFKA_PORT).await, address));
     }
-    if plan.mqtt.is_some() {
-        protocols.mqtt =
-            Some((bind(MQTT_PORT).await, sprawl_server::mqtt::MqttSettings::default()));
+    if plan.mqtt.is_some() || plan.shares_topics() {
+        let mut settings = sprawl_server::mqtt::MqttSettings::default();
+        settings.rules.extend(plan.shares_topics().then(super::kafka::mqtt_rule));
+        protocols.mqtt = Some((bind(MQTT_PORT).await, settings));
     }
     let settings = Settings {
         in_memory: false,

@@ -80,7 +80,7 @@ impl Client {
     pub(super) async fn administer(mut self) {
         while self.next_round().await && !self.shared.has_topics() {}
         for topic in SCRATCH {
-            if self.run_life(topic).await.is_none() {
+            if self.run_life(topic).await.is_none() && !self.shared.state().is_stopped {
                 self.shared.count("abandoned topics", 1);
             }
         }
