@@ -373,6 +373,10 @@ pub enum Bug {
     FailbackContinuesDiverged,
     /// A follower that lags reports a committed offset as beyond the end.
     FollowerReportsItsEnd,
+    /// A change of the schema registry commits although another one came first.
+    StaleSchemaEditCommits,
+    /// A node reports a schema as missing without catching up.
+    SchemaAbsenceUnconfirmed,
     /// A second rotation of a token ends the overlap of the first.
     RotationDropsSecretInUse,
     /// The expiry of a prefetched message's lease counts as a delivery attempt.

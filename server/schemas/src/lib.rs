@@ -17,15 +17,21 @@
 //! | Float that is not finite | `"NaN"`, `"Infinity"` or `"-Infinity"` |
 //! | Absent Protobuf field | Its default, or `null` if it tracks presence and declares none |
 
+#![cfg_attr(madsim, expect(dead_code, reason = "only JSON Schema and Protobuf use some parts"))]
+
 mod avro;
 mod error;
+#[cfg(not(madsim))]
 mod json;
 mod limits;
 mod output;
+#[cfg(not(madsim))]
 mod protobuf;
 mod reference;
 mod schema;
 mod schema_text;
+#[cfg(madsim)]
+mod simulated;
 pub mod wire;
 
 pub use error::{SchemaError, Violation};

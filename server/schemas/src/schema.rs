@@ -4,11 +4,13 @@ use std::{fmt, thread};
 
 use crate::avro::AvroSchema;
 use crate::error::{SchemaError, Violation};
-use crate::json::JsonSchema;
 use crate::limits::{INCOMPATIBILITIES_MAX, REFERENCES_MAX, SCHEMA_BYTES_MAX, TOTAL_BYTES_MAX};
 use crate::output::Output;
-use crate::protobuf::ProtobufSchema;
 use crate::reference::Reference;
+#[cfg(madsim)]
+use crate::simulated::{JsonSchema, ProtobufSchema};
+#[cfg(not(madsim))]
+use crate::{json::JsonSchema, protobuf::ProtobufSchema};
 
 /// The stack of the thread that parses a schema. Only the pages in use take memory.
 const PARSER_STACK_BYTES: usize = 64 << 20;
@@ -71,6 +73,10 @@ impl Schema {
         references: &[Reference],
     ) -> Result<Self, SchemaError> {
         check_sizes(text, references)?;
+        // A simulation has no threads.
+        if cfg!(madsim) {
+            return Self::compile(format, text, references);
+        }
         // The libraries recurse with large frames, so the caller's stack may be too small.
         thread::scope(|scope| {
             thread::Builder::new()

@@ -7,6 +7,7 @@ mod determinism;
 mod diff;
 mod explain;
 mod failures;
+mod features;
 mod golden;
 mod gossip;
 mod mirror;

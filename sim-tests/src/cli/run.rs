@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 
 use super::failures::report;
+use super::features::FeatureArgs;
 use super::select::{BugArg, check_scenario};
 use super::summary::Summary;
 use super::sweep::Sweep;
@@ -80,9 +81,6 @@ pub(super) fn nodes(text: &str) -> Result<NodeRange, String> {
 pub(super) struct RunArgs {
     #[command(flatten)]
     sweep: Sweep,
-    /// Let nodes adapt to latency and reads, as with --adaptive-placement
-    #[arg(long)]
-    adaptive: bool,
     /// Fault profile
     #[arg(long, value_enum, default_value = "swarm")]
     profile: Profile,
@@ -102,27 +100,8 @@ pub(super) struct RunArgs {
     /// Use short plans: 10s of dense faults, and three to five nodes in a cluster
     #[arg(long)]
     short: bool,
-    /// Send load reports to the controller, so that it balances by load; with --world cluster
-    #[arg(long)]
-    load: bool,
-    /// Add consumer groups, splits and merges, atomic appends and compaction; with --world cluster
-    #[arg(long)]
-    groups: bool,
-    /// Add authentication, encryption and key rotation; with --world cluster
-    #[arg(long)]
-    security: bool,
-    /// Add Kafka producers, transactions, readers and groups; with --world cluster
-    #[arg(long)]
-    kafka: bool,
-    /// Add MQTT publishers, subscribers, wills and retained messages; with --world cluster
-    #[arg(long)]
-    mqtt: bool,
-    /// Add SQL jobs, their publishers and a source connector; with --world cluster
-    #[arg(long)]
-    streams: bool,
-    /// Make the subscribers prefetch; with --world cluster
-    #[arg(long)]
-    prefetch: bool,
+    #[command(flatten)]
+    features: FeatureArgs,
     /// Run only seeds whose plans meet these conditions, such as object-store or clock-jump
     #[arg(long, value_name = "CONDITION", value_delimiter = ',', value_parser = condition::parse)]
     with: Vec<String>,
@@ -142,23 +121,16 @@ impl RunArgs {
         bug: BugArg,
     ) -> Self {
         let (profile, scenario) = (Profile::Swarm, None);
-        let (with, chaos, short, load) = (Vec::new(), None, false, false);
+        let (with, chaos, short) = (Vec::new(), None, false);
         Self {
             sweep,
-            adaptive: false,
             profile,
             world,
             scenario,
             nodes,
             chaos,
             short,
-            load,
-            groups: false,
-            security: false,
-            kafka: false,
-            mqtt: false,
-            streams: false,
-            prefetch: false,
+            features: FeatureArgs::default(),
             with,
             bug,
             is_measured: true,
@@ -218,18 +190,11 @@ impl RunArgs {
         let spec = |kind| SeedSpec {
             seed,
             kind,
-            adaptive: self.adaptive,
             calm,
             nodes: nodes(kind),
             chaos,
             short: self.short,
-            load: self.load,
-            groups: self.groups,
-            security: self.security,
-            kafka: self.kafka,
-            mqtt: self.mqtt,
-            streams: self.streams,
-            prefetch: self.prefetch,
+            features: self.features.0,
         };
         kinds.into_iter().map(spec).collect()
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
+use super::features::FeatureArgs;
 use super::run::Profile;
 use super::{exit, parse_duration};
 use crate::search::case::{SeedSpec, TestCase, WorldKind};
@@ -27,9 +28,6 @@ pub(super) struct SeedOptions {
     /// World in which the seed runs
     #[arg(long, value_enum, default_value = "node")]
     world: WorldArg,
-    /// Let nodes adapt to latency and reads, as with --adaptive-placement
-    #[arg(long)]
-    adaptive: bool,
     /// Fault profile
     #[arg(long, value_enum, default_value = "swarm")]
     profile: Profile,
@@ -45,27 +43,8 @@ pub(super) struct SeedOptions {
     /// Use short plans: 10s of dense faults, and three to five nodes in a cluster
     #[arg(long)]
     short: bool,
-    /// Send load reports to the controller, so that it balances by load; with --world cluster
-    #[arg(long)]
-    load: bool,
-    /// Add consumer groups, splits and merges, atomic appends and compaction; with --world cluster
-    #[arg(long)]
-    groups: bool,
-    /// Add authentication, encryption and key rotation; with --world cluster
-    #[arg(long)]
-    security: bool,
-    /// Add Kafka producers, transactions, readers and groups; with --world cluster
-    #[arg(long)]
-    kafka: bool,
-    /// Add MQTT publishers, subscribers, wills and retained messages; with --world cluster
-    #[arg(long)]
-    mqtt: bool,
-    /// Add SQL jobs, their publishers and a source connector; with --world cluster
-    #[arg(long)]
-    streams: bool,
-    /// Make the subscribers prefetch; with --world cluster
-    #[arg(long)]
-    prefetch: bool,
+    #[command(flatten)]
+    features: FeatureArgs,
 }
 
 impl SeedOptions {
@@ -94,23 +73,8 @@ impl SeedOptions {
             WorldArg::Third => WorldKind::Third(self.scenario.unwrap_or_default()),
         };
         let calm = self.profile == Profile::Calm;
-        let Self { adaptive, nodes, chaos, short, load, groups, security, kafka, mqtt, .. } = *self;
-        SeedSpec {
-            seed,
-            kind,
-            adaptive,
-            calm,
-            nodes,
-            chaos,
-            short,
-            load,
-            groups,
-            security,
-            kafka,
-            mqtt,
-            streams: self.streams,
-            prefetch: self.prefetch,
-        }
+        let Self { nodes, chaos, short, features: FeatureArgs(features), .. } = *self;
+        SeedSpec { seed, kind, calm, nodes, chaos, short, features }
     }
 }
 

@@ -47,13 +47,19 @@ pub(crate) type Headers<'a> = &'a [(String, String)];
 pub(crate) struct HttpClient {
     /// The server's address, if it is not `NODE_ADDRESS`.
     address: Option<String>,
+    token: Option<&'static str>,
     sender: Option<SendRequest<Full<Bytes>>>,
 }
 
 impl HttpClient {
     /// Returns a client of the server at `address`.
     pub(crate) fn of(address: String) -> Self {
-        Self { address: Some(address), sender: None }
+        Self { address: Some(address), ..Self::default() }
+    }
+
+    /// Makes the client send a bearer token with each request.
+    pub(crate) fn with_token(self, token: Option<&'static str>) -> Self {
+        Self { token, ..self }
     }
 
     pub(crate) async fn get(&mut self, path: &str, timeout: Duration) -> HttpResult {
@@ -108,6 +114,9 @@ impl HttpClient {
         let address = self.address.as_deref().unwrap_or(NODE_ADDRESS);
         let mut request =
             hyper::Request::builder().method(method).uri(path).header("host", address);
+        if let Some(token) = self.token {
+            request = request.header("authorization", format!("Bearer {token}"));
+        }
         for (name, value) in headers {
             request = request.header(name, value);
         }

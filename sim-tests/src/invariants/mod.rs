@@ -42,6 +42,7 @@ mod only_wanted;
 mod pipeline_keeps_order;
 mod polls;
 mod restore_is_a_prefix;
+pub(crate) mod schemas;
 pub(crate) mod security;
 pub(crate) mod streams;
 mod tiers;
@@ -129,6 +130,7 @@ pub(crate) fn is_liveness(name: &str) -> bool {
         "ReplacedConnectionCloses",
         "RetainedConverges",
         "JobsDrain",
+        "RegistryServes",
         "MirrorCatchesUp",
         "PromotionFinishes",
         "FailbackFinishes",

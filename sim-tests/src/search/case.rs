@@ -11,7 +11,9 @@ use crate::coverage::CoverageCounts;
 use crate::plan::{NodePlan, ShrinkableParts};
 use crate::trace::RunOptions;
 use crate::until::StopCondition;
-use crate::worlds::cluster::{ClusterPlan, MassFailurePlan, MassFailureStats, Scenario};
+use crate::worlds::cluster::{
+    ADAPTIVE, ClusterPlan, FeatureSet, MassFailurePlan, MassFailureStats, Scenario,
+};
 use crate::worlds::{cluster, on_new_thread, single_node};
 
 /// The world in which a seed runs.
@@ -31,8 +33,6 @@ pub(crate) enum WorldKind {
 pub(crate) struct SeedSpec {
     pub(crate) seed: u64,
     pub(crate) kind: WorldKind,
-    /// Whether the nodes adapt to latency and reads.
-    pub(crate) adaptive: bool,
     /// Whether to leave all faults out.
     pub(crate) calm: bool,
     /// Initial number of nodes, overriding the number sampled from the seed.
@@ -41,20 +41,8 @@ pub(crate) struct SeedSpec {
     pub(crate) chaos: Option<Duration>,
     /// Whether the seed expands to its short plan.
     pub(crate) short: bool,
-    /// Whether a cluster gets load reports.
-    pub(crate) load: bool,
-    /// Whether a cluster gets the clients of groups, moves, appends and compaction.
-    pub(crate) groups: bool,
-    /// Whether a cluster runs with authentication and encryption.
-    pub(crate) security: bool,
-    /// Whether a cluster gets Kafka listeners and clients.
-    pub(crate) kafka: bool,
-    /// Whether a cluster gets MQTT listeners and clients.
-    pub(crate) mqtt: bool,
-    /// Whether a cluster gets SQL jobs and a source connector.
-    pub(crate) streams: bool,
-    /// Whether a cluster's subscribers prefetch.
-    pub(crate) prefetch: bool,
+    /// The optional features, overriding those that the seed chooses.
+    pub(crate) features: Option<FeatureSet>,
 }
 
 /// Default number of nodes in a mass-failure run.
@@ -65,65 +53,24 @@ const CHAOS_MAX: Duration = Duration::from_millis(cluster::CHAOS_MS);
 impl SeedSpec {
     /// Selects a seed's full plan, with faults and default options.
     pub(crate) fn new(seed: u64, kind: WorldKind) -> Self {
-        Self {
-            seed,
-            kind,
-            adaptive: false,
-            calm: false,
-            nodes: None,
-            chaos: None,
-            short: false,
-            load: false,
-            groups: false,
-            security: false,
-            kafka: false,
-            mqtt: false,
-            streams: false,
-            prefetch: false,
-        }
+        Self { seed, kind, calm: false, nodes: None, chaos: None, short: false, features: None }
     }
 
     /// Checks that the options can be combined.
     pub(crate) fn validated(self) -> Result<Self, String> {
+        for feature in self.features.unwrap_or_default().iter() {
+            match (self.kind, feature.name) {
+                (WorldKind::Cluster, _) | (WorldKind::Node, ADAPTIVE) => {}
+                (_, ADAPTIVE) => return Err("--adaptive requires --world node or cluster".into()),
+                (_, name) => return Err(format!("--{name} requires --world cluster")),
+            }
+        }
         match (self.kind, self.nodes) {
             (WorldKind::Third(_), Some(nodes)) if nodes < 3 => {
                 Err(format!("--world third needs at least 3 nodes, but --nodes is {nodes}"))
             }
             (WorldKind::Third(_), _) if self.short => {
                 Err("--short requires --world node or cluster".to_owned())
-            }
-            (WorldKind::Third(_), _) if self.adaptive => {
-                Err("--adaptive requires --world node or cluster".to_owned())
-            }
-            (WorldKind::Third(_) | WorldKind::Node, _) if self.load => {
-                Err("--load requires --world cluster".to_owned())
-            }
-            (WorldKind::Third(_) | WorldKind::Node, _) if self.groups => {
-                Err("--groups requires --world cluster".to_owned())
-            }
-            (WorldKind::Third(_) | WorldKind::Node, _) if self.security => {
-                Err("--security requires --world cluster".to_owned())
-            }
-            (WorldKind::Third(_) | WorldKind::Node, _) if self.kafka => {
-                Err("--kafka requires --world cluster".to_owned())
-            }
-            _ if self.kafka && self.security => {
-                Err("--kafka cannot be combined with --security".to_owned())
-            }
-            (WorldKind::Third(_) | WorldKind::Node, _) if self.mqtt => {
-                Err("--mqtt requires --world cluster".to_owned())
-            }
-            _ if self.mqtt && self.security => {
-                Err("--mqtt cannot be combined with --security".to_owned())
-            }
-            (WorldKind::Third(_) | WorldKind::Node, _) if self.streams => {
-                Err("--streams requires --world cluster".to_owned())
-            }
-            (WorldKind::Third(_) | WorldKind::Node, _) if self.prefetch => {
-                Err("--prefetch requires --world cluster".to_owned())
-            }
-            _ if self.streams && self.security => {
-                Err("--streams cannot be combined with --security".to_owned())
             }
             _ if self.short && self.chaos.is_some() => {
                 Err("--chaos cannot be combined with --short".to_owned())
@@ -146,29 +93,18 @@ impl SeedSpec {
 
     /// Expands the seed to its plan.
     pub(crate) fn case(self) -> TestCase {
-        if self.adaptive {
-            return Self { adaptive: false, ..self }.case().into_adaptive();
-        }
-        let Self { seed, kind, calm, nodes, chaos, short, load, groups, security, kafka, .. } =
-            self;
-        let extend = |plan| {
-            let plan = ClusterPlan { load, ..plan };
-            let plan = if groups { plan.with_groups() } else { plan };
-            let plan = if kafka { plan.with_kafka() } else { plan };
-            let plan = if self.mqtt { plan.with_mqtt() } else { plan };
-            let plan = if self.streams { plan.with_streams() } else { plan };
-            let plan = if self.prefetch { plan.with_prefetch() } else { plan };
-            if security { plan.with_security() } else { plan }
-        };
+        let Self { seed, kind, calm, nodes, chaos, short, features } = self;
         match kind {
-            WorldKind::Node if short => TestCase::Node(NodePlan::short_of_seed(seed, calm)),
-            WorldKind::Cluster if short => {
-                let plan = ClusterPlan::short_of_seed(seed, nodes.map(u32::from), calm);
-                TestCase::Cluster(extend(plan))
+            WorldKind::Node => {
+                let of_seed = if short { NodePlan::short_of_seed } else { NodePlan::of_seed };
+                let mut plan = of_seed(seed, calm);
+                plan.knobs.adaptive |= features.is_some_and(|set| set.contains(ADAPTIVE));
+                TestCase::Node(plan)
             }
-            WorldKind::Node => TestCase::Node(NodePlan::of_seed(seed, calm)),
             WorldKind::Cluster => {
-                let plan = extend(ClusterPlan::of_seed(seed, nodes.map(u32::from), calm));
+                let of_seed = if short { ClusterPlan::short_of_seed } else { ClusterPlan::of_seed };
+                let features = features.unwrap_or_else(|| FeatureSet::of_seed(seed));
+                let plan = of_seed(seed, nodes.map(u32::from), calm).with_features(features);
                 TestCase::Cluster(match chaos {
                     Some(duration) => plan.healed_after(duration),
                     None => plan,
@@ -201,29 +137,11 @@ impl fmt::Display for SeedSpec {
         if self.short {
             f.write_str(" --short")?;
         }
-        if self.adaptive {
-            f.write_str(" --adaptive")?;
+        if self.features == Some(FeatureSet::default()) {
+            f.write_str(" --basic")?;
         }
-        if self.load {
-            f.write_str(" --load")?;
-        }
-        if self.groups {
-            f.write_str(" --groups")?;
-        }
-        if self.security {
-            f.write_str(" --security")?;
-        }
-        if self.kafka {
-            f.write_str(" --kafka")?;
-        }
-        if self.mqtt {
-            f.write_str(" --mqtt")?;
-        }
-        if self.prefetch {
-            f.write_str(" --prefetch")?;
-        }
-        if self.streams {
-            f.write_str(" --streams")?;
+        for feature in self.features.unwrap_or_default().iter() {
+            write!(f, " --{}", feature.name)?;
         }
         if self.calm {
             f.write_str(" --profile calm")?;
@@ -262,18 +180,6 @@ impl TestCase {
                 }
             }
         })
-    }
-
-    /// Turns on the adaptive behaviours. A cluster without zones gets two, so that some replicas
-    /// share one.
-    fn into_adaptive(mut self) -> Self {
-        match &mut self {
-            Self::Node(plan) => plan.knobs.adaptive = true,
-            Self::Cluster(plan) | Self::Third(MassFailurePlan { cluster: plan, .. }) => {
-                (plan.adaptive, plan.zones) = (true, plan.zones.max(2));
-            }
-        }
-        self
     }
 
     /// Whether a run violates `invariant`. The run stops at the first such violation.

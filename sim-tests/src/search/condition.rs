@@ -5,22 +5,7 @@ use super::case::TestCase;
 use crate::plan;
 use crate::plan::{NodePlan, ObjectStorePlan};
 use crate::worlds::cluster;
-use crate::worlds::cluster::ClusterPlan;
-
-/// The condition that only plans under `--load` meet.
-pub(crate) const LOAD_REPORTS: &str = "load";
-/// The condition that only plans under `--groups` meet.
-pub(crate) const GROUPS: &str = "groups";
-/// The condition that only plans under `--security` meet.
-pub(crate) const SECURITY: &str = "security";
-/// The condition that only plans under `--kafka` meet.
-pub(crate) const KAFKA: &str = "kafka";
-/// The condition that only plans under `--mqtt` meet.
-pub(crate) const MQTT: &str = "mqtt";
-/// The condition that only plans under `--streams` meet.
-pub(crate) const STREAMS: &str = "streams";
-/// The condition that only plans under `--prefetch` meet.
-pub(crate) const PREFETCH: &str = "prefetch";
+use crate::worlds::cluster::{ClusterPlan, FEATURES};
 
 /// Condition names, each with its predicate.
 type Conditions<T> = &'static [(&'static str, fn(&T) -> bool)];
@@ -56,7 +41,6 @@ const NODE_CONDITIONS: Conditions<NodePlan> = &[
 const CLUSTER_CONDITIONS: Conditions<ClusterPlan> = &[
     ("few-nodes", |plan| (3..=5).contains(&plan.starts_ms.len())),
     ("spare-nodes", |plan| (4..=7).contains(&plan.starts_ms.len())),
-    ("adaptive", |plan| plan.adaptive),
     ("zones", |plan| plan.zones > 1),
     ("snapshots", |plan| plan.snapshot_entries <= 16),
     ("few-faults", |plan| plan.faults.len() < 20),
@@ -74,17 +58,10 @@ const CLUSTER_CONDITIONS: Conditions<ClusterPlan> = &[
     ("filters", |plan| plan.subscribers.iter().any(|one| one.filter.is_some())),
     ("pipeline", |plan| plan.workload.pipeline.is_some()),
     ("upgrade", |plan| !plan.upgrades_ms.is_empty()),
-    (LOAD_REPORTS, |plan| plan.load),
-    (GROUPS, |plan| plan.groups.is_some()),
     ("large-batches", |plan| plan.groups.as_ref().is_some_and(|one| one.large_batches > 0)),
-    (SECURITY, |plan| plan.security.is_some()),
     ("tls-rollout", |plan| plan.security.as_ref().is_some_and(|one| one.rolls_out_tls)),
-    (KAFKA, |plan| plan.kafka.is_some()),
     ("coordinator-faults", |plan| plan.kafka.as_ref().is_some_and(|one| one.aimed_percent > 0)),
-    (MQTT, |plan| plan.mqtt.is_some()),
     ("session-faults", |plan| plan.mqtt.as_ref().is_some_and(|one| one.aimed_percent > 0)),
-    (PREFETCH, |plan| plan.subscribers.iter().any(|one| one.prefetches)),
-    (STREAMS, |plan| plan.streams.is_some()),
     ("task-faults", |plan| plan.streams.as_ref().is_some_and(|one| one.aimed_percent > 0)),
     ("small-table-pages", |plan| plan.limits.has(sprawl_core::small_limits::Limit::TaskLoadPage)),
     ("frequent-checkpoints", |plan| plan.checkpoint_entries <= 10),
@@ -104,7 +81,8 @@ pub(crate) fn parse(name: &str) -> Result<String, String> {
     let features =
         [names(OBJECT_STORE_CONDITIONS), names(NODE_CONDITIONS), names(CLUSTER_CONDITIONS)]
             .concat();
-    let all = [features, plan::classes(), cluster::classes()].concat();
+    let optional = FEATURES.iter().map(|feature| feature.name).collect();
+    let all = [features, optional, plan::classes(), cluster::classes()].concat();
     let mut all: Vec<String> = all.into_iter().map(class_condition).collect();
     all.sort();
     all.dedup();
@@ -125,7 +103,8 @@ impl TestCase {
             }
             Self::Cluster(plan) | Self::Third(cluster::MassFailurePlan { cluster: plan, .. }) => {
                 let classes = plan.faults.iter().map(|fault| fault.what.class());
-                (meets(CLUSTER_CONDITIONS, name, plan), &plan.bucket, classes.collect())
+                let is_on = FEATURES.iter().any(|one| one.name == name && (one.is_on)(plan));
+                (is_on || meets(CLUSTER_CONDITIONS, name, plan), &plan.bucket, classes.collect())
             }
         };
         is_met

@@ -9,4 +9,10 @@ mod decode;
 mod model;
 mod parse;
 
+#[cfg(not(madsim))]
+use apache_avro::schema::Name;
+
+#[cfg(madsim)]
+use crate::simulated::Name;
+
 pub(crate) use model::AvroSchema;

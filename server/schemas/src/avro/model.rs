@@ -1,6 +1,6 @@
 //! An Avro schema as a table of types that refer to each other by index.
 
-use apache_avro::schema::Name;
+use super::Name;
 
 pub(crate) struct AvroSchema {
     pub(super) nodes: Vec<Node>,

@@ -2,9 +2,9 @@
 
 use std::collections::{HashMap, HashSet};
 
-use apache_avro::schema::Name;
 use serde_json::{Map, Value};
 
+use super::Name;
 use super::model::{AvroSchema, Field, Kind, Node};
 use crate::error::SchemaError;
 use crate::limits::{DECLARATIONS_MAX, NAME_BYTES_MAX};

@@ -6,8 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use lru::LruCache;
 use sprawl_core::cluster::metadata::{SettingValue, View};
+use sprawl_schemas::wire::schema_id;
+use sprawl_schemas::{Format, REFERENCES_MAX, Reference, Schema};
 
-use super::engine::{Format, REFERENCES_MAX, Reference, Schema, schema_id};
 use super::error::RegistryError;
 use super::readers::IndexCache;
 use super::store::{Registry, SchemaReference, SchemaType};
@@ -63,7 +64,6 @@ impl Default for Entries {
 }
 
 /// Returns whether a payload starts with the five-byte header of Confluent's wire format.
-#[cfg(not(madsim))]
 pub fn is_wire_format(payload: &[u8]) -> bool {
     schema_id(payload).is_some()
 }

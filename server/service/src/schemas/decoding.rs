@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use serde_json::value::RawValue;
 use sprawl_core::broker::log::Record;
+use sprawl_schemas::wire::schema_id;
 
 use super::cache::SchemaCache;
-use super::engine::schema_id;
 use super::runner::Lane;
 use super::store::Registry;
 use crate::{Caller, Service, ServiceError};

@@ -8,9 +8,10 @@ use bytes::Bytes;
 use sprawl_core::broker::log::{ExtendedMessage, PublishRequest};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::TopicName;
+use sprawl_schemas::Schema;
+use sprawl_schemas::wire::schema_id;
 
 use super::cache::SchemaCache;
-use super::engine::{Schema, schema_id};
 use super::error::RegistryError;
 use super::requirement::required_subject;
 use super::runner::Lane;

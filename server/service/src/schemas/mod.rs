@@ -8,8 +8,6 @@ mod cache;
 pub mod decoding;
 mod deletion;
 mod enforcement;
-#[cfg_attr(madsim, path = "simulated.rs")]
-mod engine;
 mod error;
 mod grants;
 mod mirroring;
@@ -24,7 +22,6 @@ mod subject;
 #[cfg(all(test, not(madsim)))]
 mod tests;
 
-#[cfg(not(madsim))]
 pub use cache::{DecodeError, SchemaCache, is_wire_format};
 pub use enforcement::Incoming;
 pub use error::RegistryError;

@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex, OnceLock};
 use sprawl_core::cluster::access::{ClusterAccess, Permissions};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{ChangeIndex, TopicName};
+use sprawl_schemas::wire::schema_id;
 
 use super::cache::SchemaCache;
-use super::engine::schema_id;
 use super::error::RegistryError;
 use super::grants;
 use super::requirement::requirements;

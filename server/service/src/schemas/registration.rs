@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use sprawl_core::ids::IdHash;
 use sprawl_core::wire;
+use sprawl_schemas::{REFERENCES_MAX, Schema, can_read};
 
 use super::cache::{self, SchemaCache};
-use super::engine::{REFERENCES_MAX, Schema, can_read};
 use super::error::RegistryError;
 use super::store::{Edit, Registry, SchemaReference, SchemaType, StoredSchema};
 use super::subject::{

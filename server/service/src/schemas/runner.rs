@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use sprawl_core::cluster::metadata::{CatalogChange, View};
 use sprawl_core::level::STREAMS_LEVEL;
+use sprawl_core::zoo::{Bug, planted};
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::timeout;
 
@@ -107,6 +108,9 @@ impl Service {
 
     /// Waits until the view has every change of the registry that any node has confirmed.
     pub(super) async fn catch_up_registry(&self) -> Result<(), ServiceError> {
+        if planted(Bug::SchemaAbsenceUnconfirmed) {
+            return Ok(());
+        }
         // Asking the other nodes writes nothing, but needs all of them.
         if self.catch_up_view().await || self.view().level < STREAMS_LEVEL {
             return Ok(());
@@ -160,7 +164,8 @@ impl Service {
             });
             let (revision, updates, result) = planned.await??;
             let commit = |view: &View| {
-                let is_current = Registry(view).state()?.revision == revision;
+                let is_current = Registry(view).state()?.revision == revision
+                    || planted(Bug::StaleSchemaEditCommits);
                 let updates = if is_current { updates.clone() } else { Vec::new() };
                 Ok::<_, RegistryError>((CatalogChange { updates, topics: Vec::new() }, is_current))
             };

@@ -45,6 +45,9 @@ pub(super) struct ClusterSummary {
     kafka: WorkloadCounts,
     mqtt: WorkloadCounts,
     streams: WorkloadCounts,
+    schemas: WorkloadCounts,
+    /// The number of runs with two or more added workloads.
+    combined: u64,
     faults: BTreeMap<&'static str, u64>,
     faults_rejected: u64,
     /// The number of runs that reached each small limit.
@@ -154,6 +157,8 @@ impl ClusterSummary {
         for limit in &outcome.limits_reached {
             *self.limits_reached.entry(limit.clone()).or_insert(0) += 1;
         }
+        self.schemas.add(&outcome.schemas);
+        self.combined += u64::from(outcome.workloads >= 2);
         for (&class, count) in &outcome.faults {
             *self.faults.entry(class).or_insert(0) += count;
         }
@@ -162,8 +167,8 @@ impl ClusterSummary {
         }
     }
 
-    fn workloads(&self) -> [(&'static str, &WorkloadCounts); 6] {
-        let Self { groups, security, kafka, mqtt, streams, .. } = self;
+    fn workloads(&self) -> [(&'static str, &WorkloadCounts); 7] {
+        let Self { groups, security, kafka, mqtt, streams, schemas, .. } = self;
         [
             ("groups", groups),
             ("lifecycle", &self.lifecycle),
@@ -171,6 +176,7 @@ impl ClusterSummary {
             ("kafka", kafka),
             ("mqtt", mqtt),
             ("streams", streams),
+            ("schemas", schemas),
         ]
     }
 
@@ -217,6 +223,7 @@ impl ClusterSummary {
         let speed = speed_line(self.durations.iter().sum(), elapsed);
         println!("{speed}; per run: median {median:.1?}, min {min:.1?}");
         println!("events: {}, nodes: {}", self.events, self.nodes);
+        println!("runs that combine workloads: {}", self.combined);
         println!("per seed: {}", self.averages());
         println!("total: {}", list(&self.counts));
         for (name, workload) in self.workloads() {

@@ -4,11 +4,10 @@ use sprawl_core::zoo::plant;
 
 use crate::cli::determinism::hash_twice;
 use crate::search::case::{SeedSpec, TestCase, WorldKind};
-use crate::search::condition::{GROUPS, KAFKA, LOAD_REPORTS, MQTT, PREFETCH, SECURITY, STREAMS};
 use crate::search::zoo::{PlantedBug, SearchWorld};
 use crate::trace::RunOptions;
 use crate::until::StopCondition;
-use crate::worlds::cluster::mirror;
+use crate::worlds::cluster::{FeatureSet, mirror};
 use crate::worlds::gossip::{Profile, Settings};
 use crate::worlds::{gossip, on_new_thread, storage};
 
@@ -70,7 +69,7 @@ impl BugSearch<'_> {
             SearchWorld::Twice => {
                 self.case(seed)?;
                 let (seed, id) = (seed.to_string(), self.bug.id());
-                let mut run = vec!["replay", &seed, "--world", "cluster", "--bug", &id];
+                let mut run = vec!["replay", &seed, "--world", "cluster", "--basic", "--bug", &id];
                 run.extend(self.short.then_some("--short"));
                 hash_twice(None, &run, &[]).is_ok_and(|(first, second)| first != second)
             }
@@ -101,25 +100,11 @@ impl BugSearch<'_> {
             | SearchWorld::Storage
             | SearchWorld::Mirror => return None,
         };
-        let adaptive = self.bug.needs.contains(&"adaptive");
-        let load = self.bug.needs.contains(&LOAD_REPORTS);
-        let groups = self.bug.needs.contains(&GROUPS);
-        let kafka = self.bug.needs.contains(&KAFKA);
-        let mqtt = self.bug.needs.contains(&MQTT);
-        let (short, security) = (self.short, self.bug.needs.contains(&SECURITY));
-        let case = SeedSpec {
-            adaptive,
-            short,
-            load,
-            groups,
-            security,
-            kafka,
-            mqtt,
-            streams: self.bug.needs.contains(&STREAMS),
-            prefetch: self.bug.needs.contains(&PREFETCH),
-            ..SeedSpec::new(seed, kind)
-        }
-        .case();
+        // Other features would only make the search slower, and change its recorded seeds.
+        let needed = FeatureSet::matching(|feature| self.bug.needs.contains(&feature.name));
+        let spec =
+            SeedSpec { short: self.short, features: Some(needed), ..SeedSpec::new(seed, kind) };
+        let case = spec.case();
         let has_all = match self.with.is_empty() {
             true => self.bug.needs.iter().all(|name| case.has(name)),
             false => self.with.iter().all(|name| case.has(name)),

@@ -53,6 +53,8 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     node(ManifestNotRebuilt, "P6", "ManifestLinear", &["object-store"]),
     node(LeftoversStay, "O3", "NothingIsLeftBehind", &["object-store", "deletions"]),
     node(KeysByShortHash, "O7", "NothingAckedIsLost", &["compaction", "no-damage"]),
+    cluster(StaleSchemaEditCommits, "–", "SchemaIdsAreStable", &["schemas"]),
+    cluster(SchemaAbsenceUnconfirmed, "–", "SchemasAreEnforced", &["schemas"]),
     node(ReadyBehindTheLog, "–", "KeyOrder", &["priorities"]),
     node(HeadersUnread, "–", "OnlyWanted", &["filters"]),
     node(AttemptsNotCounted, "S4", "MaxDeliveries", &[]),

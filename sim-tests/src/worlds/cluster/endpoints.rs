@@ -2,13 +2,17 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::machine::{Machine, MachineState};
+use super::machine::{Machine, MachineState, ip};
+use super::secure_process::{ADMIN_TOKEN, HTTP_PORT};
+use crate::client::HttpClient;
 use crate::plan::SimRng;
 
 /// The machines of a run, shared by all clients. Clones share the state.
 #[derive(Clone, Default)]
 pub(super) struct Endpoints {
     inner: Arc<Mutex<Inner>>,
+    /// Whether the nodes require authentication.
+    is_secured: bool,
 }
 
 #[derive(Default)]
@@ -18,6 +22,20 @@ struct Inner {
 }
 
 impl Endpoints {
+    pub(super) fn new(is_secured: bool) -> Self {
+        Self { is_secured, ..Self::default() }
+    }
+
+    /// Returns the administrator's token if the nodes require authentication.
+    pub(super) fn admin_token(&self) -> Option<&'static str> {
+        self.is_secured.then_some(ADMIN_TOKEN)
+    }
+
+    /// Returns an HTTP client of a machine that may send every request.
+    pub(super) fn admin_client(&self, machine: usize) -> HttpClient {
+        HttpClient::of(format!("{}:{HTTP_PORT}", ip(machine))).with_token(self.admin_token())
+    }
+
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }

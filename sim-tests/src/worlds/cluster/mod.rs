@@ -29,6 +29,8 @@ mod phase_trigger;
 mod plan;
 mod protocol_process;
 mod replicas;
+mod schemas;
+mod schemas_plan;
 mod secure_process;
 mod security;
 mod security_plan;
@@ -38,6 +40,7 @@ mod small_limits;
 mod streams;
 mod streams_plan;
 mod subscribers;
+mod swarm;
 mod sync_trigger;
 mod workload;
 mod world;
@@ -58,6 +61,7 @@ pub(crate) use mass_failure::{
 use messaging::SubscriberCounts;
 use observer::ClusterObserver;
 pub(crate) use plan::{CHAOS_MS, ClusterPlan};
+pub(crate) use swarm::{ADAPTIVE, FEATURES, FeatureSet};
 use world::World;
 
 use crate::coverage::CoverageCounts;
@@ -110,6 +114,10 @@ pub(crate) struct Outcome {
     pub(crate) lifecycle: Vec<(&'static str, u64)>,
     /// The names of the small limits that a node reached.
     pub(crate) limits_reached: Vec<String>,
+    /// How often each event of a `--schemas` plan occurred.
+    pub(crate) schemas: Vec<(&'static str, u64)>,
+    /// The number of workloads beside the ordinary one.
+    pub(crate) workloads: u64,
     /// Delivery statistics of all subscriptions.
     pub(crate) subscribers: SubscriberCounts,
     /// Replicas and leaderships moved between live nodes, and replicas that joined an ISR while

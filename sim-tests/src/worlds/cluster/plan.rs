@@ -1,5 +1,5 @@
 //! The plan of a cluster run, expanded from its seed. Each fault class is disabled in half of the
-//! seeds, and a disabled class samples no faults.
+//! seeds, and a disabled class samples no faults. `swarm` adds the optional features.
 
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use super::lifecycle::LifecyclePlan;
 use super::liveness::LastingFault;
 use super::messaging::TOPICS;
 use super::mqtt_plan::MqttPlan;
+use super::schemas_plan::SchemasPlan;
 use super::security_plan::SecurityPlan;
 use super::small_limits::SmallLimits;
 use super::streams_plan::StreamsPlan;
@@ -41,6 +42,8 @@ const AGE_MS: u64 = 150_000;
 /// Percentage of runs with an aging phase.
 const AGES_PERCENT: u64 = 5;
 
+/// Most shards of a node in an edited plan.
+const SHARDS_MAX: u16 = 64;
 /// Default size of a node's entry cache.
 pub(super) const CACHE_BYTES: usize = 64 << 20;
 
@@ -71,6 +74,9 @@ pub(crate) struct ClusterPlan {
     pub(crate) starts_ms: Vec<u64>,
     /// Number of zones that the nodes are spread over.
     pub(crate) zones: u32,
+    /// Number of shards of each node.
+    #[serde(default = "one_shard")]
+    pub(crate) shards: u16,
     /// Number of metadata log entries between two snapshots.
     pub(crate) snapshot_entries: u64,
     /// Size of a node's entry cache, and the number of entries between two partition checkpoints.
@@ -126,24 +132,27 @@ pub(crate) struct ClusterPlan {
     /// The attributes of messages, and the pipelined publisher.
     #[serde(default)]
     pub(crate) workload: Workload,
-    /// Whether the controller gets traffic reports, and so balances by load. No seed samples this.
+    /// Whether the controller gets traffic reports, and so balances by load.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) load: bool,
-    /// The clients of groups, moves, appends and compaction. No seed samples this.
+    /// The clients of groups, moves, appends and compaction.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) groups: Option<GroupsPlan>,
-    /// Authentication, encryption, and the clients that exercise them. No seed samples this.
+    /// Authentication, encryption, and the clients that exercise them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) security: Option<SecurityPlan>,
-    /// The Kafka clients. No seed samples this.
+    /// The Kafka clients.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) kafka: Option<KafkaPlan>,
-    /// The MQTT clients. No seed samples this.
+    /// The MQTT clients.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) mqtt: Option<MqttPlan>,
-    /// The SQL jobs and the source connector. No seed samples this.
+    /// The SQL jobs and the source connector.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) streams: Option<StreamsPlan>,
+    /// The clients of the schema registry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) schemas: Option<SchemasPlan>,
     pub(crate) chaos_ms: u64,
     pub(crate) faults: Vec<ClusterFault>,
     /// The faults that begin when the others heal, and stay until the healthy nodes have progressed.
@@ -171,7 +180,7 @@ pub(crate) struct ClusterFault {
 }
 
 impl ClusterPlan {
-    /// Returns the plan of a seed. `nodes` overrides the initial cluster size, and `calm` leaves
+    /// Returns the basic plan of a seed. `nodes` overrides the initial cluster size, and `calm` leaves
     /// all faults out.
     pub(crate) fn of_seed(seed: u64, nodes: Option<u32>, calm: bool) -> Self {
         let mut rng = SimRng::new(seed, RngStream::Nodes as u64);
@@ -192,6 +201,7 @@ impl ClusterPlan {
             seed,
             starts_ms,
             zones,
+            shards: one_shard(),
             snapshot_entries,
             cache_bytes: knobs.pick(&[1, 1_000, CACHE_BYTES, CACHE_BYTES]),
             checkpoint_entries: knobs.pick(&[1, 10, 4_096, 4_096]),
@@ -229,6 +239,7 @@ impl ClusterPlan {
             mqtt: None,
             streams: None,
             lasting: Vec::new(),
+            schemas: None,
             chaos_ms: CHAOS_MS,
             faults: if calm { Vec::new() } else { faults(seed) },
         };
@@ -285,9 +296,18 @@ impl ClusterPlan {
 
     /// Lets the much larger logs of an added workload be backfilled within the usual limits.
     fn with_faster_backfill(mut self) -> Self {
-        (self.older_bytes, self.older_rate) =
-            (self.older_bytes.max(1_000) * 10, self.older_rate * 100);
+        // Once is enough, because several workloads share the work of one.
+        if self.workloads() == 1 {
+            (self.older_bytes, self.older_rate) =
+                (self.older_bytes.max(1_000) * 10, self.older_rate * 100);
+        }
         self
+    }
+
+    /// Turns on the adaptive behaviours. A cluster without zones gets two, so that some replicas
+    /// share one.
+    pub(crate) fn with_adaptive_placement(self) -> Self {
+        Self { adaptive: true, zones: self.zones.max(2), ..self }
     }
 
     /// Shortens the fault phase to at most the given duration, and drops the later faults.
@@ -317,6 +337,7 @@ impl ClusterPlan {
         options: &["/bucket", "/workload/pipeline"],
         numbers: &[
             ("/age_ms", 0),
+            ("/shards", 1),
             ("/clients", 0),
             ("/early", 0),
             ("/alone", 0),
@@ -353,6 +374,7 @@ impl ClusterPlan {
             ("/streams/workers", 0),
             ("/streams/skew_ms", 0),
             ("/streams/aimed_percent", 0),
+            ("/schemas/clients", 1),
             ("/link/tail_permille", 0),
             ("/link/loss_permille", 0),
             ("/link/duplicate_permille", 0),
@@ -370,6 +392,7 @@ impl ClusterPlan {
             "/kafka/pause_ms",
             "/mqtt/pause_ms",
             "/streams/pause_ms",
+            "/schemas/pause_ms",
         ],
     };
 
@@ -380,14 +403,8 @@ impl ClusterPlan {
             VERSION if self.starts_ms.is_empty() => {
                 Err("starts_ms must list at least one node".to_owned())
             }
-            VERSION if self.kafka.is_some() && self.security.is_some() => {
-                Err("a plan cannot have both kafka and security".to_owned())
-            }
-            VERSION if self.mqtt.is_some() && self.security.is_some() => {
-                Err("a plan cannot have both mqtt and security".to_owned())
-            }
-            VERSION if self.streams.is_some() && self.security.is_some() => {
-                Err("a plan cannot have both streams and security".to_owned())
+            VERSION if !(1..=SHARDS_MAX).contains(&self.shards) => {
+                Err(format!("shards must be from 1 to {SHARDS_MAX}"))
             }
             VERSION => Ok(()),
             other => Err(format!(
@@ -395,6 +412,10 @@ impl ClusterPlan {
             )),
         }
     }
+}
+
+fn one_shard() -> u16 {
+    1
 }
 
 fn link(rng: &mut SimRng, calm: bool) -> LinkPlan {

@@ -1,6 +1,6 @@
-//! The process of a node under `--kafka`, `--mqtt` or `--streams`: it serves HTTP and those
-//! protocols, without authentication.
+//! The listeners of a node whose plan has clients that connect over TCP.
 
+use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr};
 
 use sprawl_io::call::ExitReason;
@@ -17,11 +17,11 @@ pub(super) const MQTT_PORT: u16 = 1_883;
 
 /// Whether the plan has clients that connect to this process.
 pub(super) fn is_needed(plan: &ClusterPlan) -> bool {
-    plan.kafka.is_some() || plan.mqtt.is_some() || plan.streams.is_some()
+    plan.kafka.is_some() || plan.mqtt.is_some() || plan.streams.is_some() || plan.schemas.is_some()
 }
 
-/// Serves clients until the node exits. They reach it at `host`, even after its peer address has
-/// changed.
+/// Serves clients without authentication until the node exits. They reach it at `host`, even after
+/// its peer address has changed.
 pub(super) async fn serve(
     node: &NodeHandle,
     plan: &ClusterPlan,
@@ -31,11 +31,18 @@ pub(super) async fn serve(
     tokio::select! {
         biased;
         reason = node.ended() => reason,
-        () = serve_clients(node.clone(), plan, host, entropy) => panic!("the server stopped"),
+        never = serve_clients(node.clone(), plan, host, entropy, Features::default()) => match never {},
     }
 }
 
-async fn serve_clients(node: NodeHandle, plan: &ClusterPlan, host: IpAddr, entropy: [u8; 32]) {
+/// Serves HTTP, and the other protocols that the plan has clients for.
+pub(super) async fn serve_clients(
+    node: NodeHandle,
+    plan: &ClusterPlan,
+    host: IpAddr,
+    entropy: [u8; 32],
+    features: Features,
+) -> Infallible {
     let listeners = Listeners { api: bind(HTTP_PORT).await, health: None };
     let mut protocols = ProtocolListeners::default();
     if plan.kafka.is_some() {
@@ -54,8 +61,8 @@ async fn serve_clients(node: NodeHandle, plan: &ClusterPlan, host: IpAddr, entro
         host: None,
         limits: Limits::default(),
     };
-    let (features, stop) = (Features::default(), std::future::pending());
-    serve_protocols(listeners, protocols, node, settings, features, stop).await;
+    serve_protocols(listeners, protocols, node, settings, features, std::future::pending()).await;
+    panic!("the server stopped")
 }
 
 async fn bind(port: u16) -> TcpListener {

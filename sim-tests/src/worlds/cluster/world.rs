@@ -17,6 +17,7 @@ use super::mqtt::MqttWorkload;
 use super::observer::ClusterObserver;
 use super::plan::ClusterPlan;
 use super::replicas::ReplicaChecker;
+use super::schemas::SchemasWorkload;
 use super::security::SecurityWorkload;
 use super::streams::StreamsWorkload;
 use super::{Outcome, final_checks, load_reports, metadata_clients};
@@ -65,6 +66,7 @@ pub(super) struct World {
     pub(super) kafka: Option<KafkaWorkload>,
     pub(super) mqtt: Option<MqttWorkload>,
     pub(super) streams: Option<StreamsWorkload>,
+    pub(super) schemas: Option<SchemasWorkload>,
     pub(super) replicas: ReplicaChecker,
     pub(super) outcome: Outcome,
     /// Raft members whose disks were destroyed.
@@ -108,7 +110,7 @@ impl World {
         let object_store =
             plan.bucket.clone().map(|plan| SimObjectStore::new(plan, rng, began, findings.clone()));
         let plan = Arc::new(plan);
-        let endpoints = Endpoints::default();
+        let endpoints = Endpoints::new(plan.security.is_some());
         let metadata = MetadataHistory::new(endpoints.clone(), findings.clone(), observer.clone());
         let messages = MessageHistory::new(endpoints.clone(), findings.clone(), observer.clone());
         let subscribers = Subscribers::new(messages.clone(), began, object_store.is_some());
@@ -136,6 +138,10 @@ impl World {
             let (endpoints, findings) = (endpoints.clone(), findings.clone());
             StreamsWorkload::new((streams, plan.seed), endpoints, findings, observer.clone())
         });
+        let schemas = plan.schemas.as_ref().map(|schemas| {
+            let (endpoints, findings) = (endpoints.clone(), findings.clone());
+            SchemasWorkload::new((schemas, plan.seed), endpoints, findings, observer.clone())
+        });
         Self {
             plan,
             net,
@@ -153,6 +159,7 @@ impl World {
             kafka,
             mqtt,
             streams,
+            schemas,
             replicas,
             outcome: Outcome::default(),
             destroyed: Default::default(),
@@ -261,6 +268,7 @@ impl World {
         self.kafka.iter().for_each(KafkaWorkload::start);
         self.mqtt.iter().for_each(MqttWorkload::start);
         self.streams.iter().for_each(StreamsWorkload::start);
+        self.schemas.iter().for_each(SchemasWorkload::start);
     }
 
     /// Advances to `time`, restarting any process that exits in the meantime.
@@ -386,6 +394,8 @@ impl World {
         self.outcome.kafka = self.kafka.iter().flat_map(KafkaWorkload::finish).collect();
         self.outcome.mqtt = self.mqtt.iter().flat_map(MqttWorkload::finish).collect();
         self.outcome.streams = self.streams.iter().flat_map(StreamsWorkload::finish).collect();
+        self.outcome.schemas = self.schemas.iter().flat_map(SchemasWorkload::finish).collect();
+        self.outcome.workloads = self.plan.workloads();
         for machine in &self.machines {
             machine.kill(false);
         }

@@ -91,7 +91,7 @@ const CORE_ALLOWED: [&str; 16] = [
 /// Additional crates that core's tests may use.
 const CORE_TESTS_ALLOWED: [&str; 3] = ["crc32c", "insta", "proptest"];
 /// Crates that must never be linked into a simulation.
-const NEVER_SIMULATED: [&str; 12] = [
+const NEVER_SIMULATED: [&str; 11] = [
     "rocksdb",
     "reqwest",
     "sysinfo",
@@ -100,7 +100,6 @@ const NEVER_SIMULATED: [&str; 12] = [
     "sprawl-client",
     "sprawl-connectors",
     "sprawl-proto",
-    "sprawl-schemas",
     "sprawl-launcher",
     "sprawl-server-ctl",
     "sprawl-server-grpc",

@@ -14,6 +14,7 @@ mod load_settles;
 mod no_oscillation;
 mod operations_finish;
 mod proposals_agreed;
+mod registry_serves;
 mod restore;
 mod room_returns;
 mod rotation_finishes;
@@ -52,6 +53,7 @@ pub(super) async fn run(world: &mut World) {
         return;
     }
     direct_links_return::wait(world).await;
+    registry_serves::stop_workload(world).await;
     rotation_finishes::stop_workload(world).await;
     transactions_end::stop_workload(world).await;
     sessions_drain::stop_workload(world).await;

@@ -64,7 +64,7 @@ impl Machine {
             None if self.plan.security.is_some() => SECURITY_LEVEL - 1,
             None if self.plan.kafka.is_some() => KAFKA_LEVEL - 1,
             None if self.plan.mqtt.is_some() => MQTT_LEVEL - 1,
-            None if self.plan.streams.is_some() => STREAMS_LEVEL - 1,
+            None if self.plan.streams.is_some() || self.plan.schemas.is_some() => STREAMS_LEVEL - 1,
             None => 1 + (self.plan.seed % u64::from(SETTINGS_LEVEL - 1)) as u32,
         };
         let cluster = Cluster {
@@ -90,7 +90,7 @@ impl Machine {
         };
         let is_encrypted = self.deployment.is_some() && !self.is_old();
         let archive = self.object_store.as_ref().map(|store| store.archive(is_encrypted));
-        Options { name, shards: 1, cluster, budget, archive, entropy }
+        Options { name, shards: plan.shards, cluster, budget, archive, entropy }
     }
 
     async fn serve(&self) -> (ExitCause, String) {
@@ -122,7 +122,7 @@ impl Machine {
         self.lock().handle = Some(node.clone());
         let has_clients = protocol_process::is_needed(&self.plan) || self.first_peer.is_some();
         let ended = match &secure {
-            Some(secure) => secure.serve(&node).await,
+            Some(secure) => secure.serve(&node, &self.plan).await,
             None if has_clients && !self.is_old() => {
                 let entropy = self.lock().rng.entropy();
                 protocol_process::serve(&node, &self.plan, ip(self.number), entropy).await

@@ -1,11 +1,10 @@
-//! The process of a node under `--security`: it unlocks its disk, secures its sockets, serves the
-//! HTTP API with authentication, and reloads its keys.
+//! The process of a node under `--security`: it unlocks its disk, secures its sockets, serves its
+//! clients with authentication, and reloads its keys.
 
 mod deployment;
 mod tls;
 
 use std::convert::Infallible;
-use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -18,14 +17,15 @@ use sprawl_io::encryption::{EncryptedDisk, EncryptionError};
 use sprawl_io::handle::NodeHandle;
 use sprawl_io::peer::{KeyRing, PeerSecurity, PeerTls, PeerTlsMode};
 use sprawl_io::start::{Options, start};
-use sprawl_server::serve::{Listeners, serve_with_features};
-use sprawl_server::settings::{AuditSettings, Features, Limits, SecuritySettings, Settings};
-use tokio::net::TcpListener;
+use sprawl_server::settings::{AuditSettings, Features, SecuritySettings};
 
 pub(super) use deployment::{Deployment, PROMOTED, ROTATION_STEPS, Setting};
 use tls::SimTls;
 
+use super::machine::ip;
 use super::observer::NodeTrace;
+use super::plan::ClusterPlan;
+use super::protocol_process::serve_clients;
 use crate::env::clock::SimClock;
 use crate::env::disk::SimDisk;
 use crate::env::net::{SimSockets, Traffic};
@@ -34,7 +34,7 @@ use crate::invariants::{DiskDefect, Findings};
 use crate::plan::SimRng;
 use crate::trace::SharedObserver;
 
-/// The client port. Nodes open it only under `--security`, `--kafka`, `--mqtt` or `--streams`.
+/// The client port. Nodes open it only if the plan has clients that connect over TCP.
 pub(super) const HTTP_PORT: u16 = 9_070;
 pub(super) const ADMIN_TOKEN: &str = "the-canary-admin-token";
 /// Interval at which a process reads the deployed keys.
@@ -157,33 +157,24 @@ impl SecureProcess {
     }
 
     /// Serves clients and follows the deployed keys until the node exits.
-    pub(super) async fn serve(&self, node: &NodeHandle) -> ExitReason {
+    pub(super) async fn serve(&self, node: &NodeHandle, plan: &ClusterPlan) -> ExitReason {
         self.trace.on_first_view(&node.view());
         tokio::select! {
             biased;
             reason = node.ended() => reason,
             never = self.follow_cluster_keys(node) => match never {},
             never = self.follow_root_keys(node) => match never {},
-            () = self.serve_http(node.clone()) => panic!("the HTTP server stopped"),
+            never = self.serve_clients(node.clone(), plan) => match never {},
         }
     }
 
-    async fn serve_http(&self, node: NodeHandle) {
-        let api = TcpListener::bind((Ipv4Addr::UNSPECIFIED, HTTP_PORT)).await;
-        let api = api.expect("the previous process has released the port");
-        let settings = Settings {
-            in_memory: false,
-            address: node.identity().name.clone(),
-            entropy: SimRng::new(self.seed, RngStream::Server as u64).entropy(),
-            host: None,
-            limits: Limits::default(),
-        };
+    async fn serve_clients(&self, node: NodeHandle, plan: &ClusterPlan) -> Infallible {
+        let entropy = SimRng::new(self.seed, RngStream::Server as u64).entropy();
         let admin_token = Some(SecretHash::of(ADMIN_TOKEN.as_bytes()));
         let audit = AuditSettings { has_topic: true, ..AuditSettings::default() };
         let security = SecuritySettings { admin_token, audit, ..SecuritySettings::default() };
         let features = Features { security, ..Features::default() };
-        let listeners = Listeners { api, health: None };
-        serve_with_features(listeners, node, settings, features, std::future::pending()).await;
+        serve_clients(node, plan, ip(self.trace.machine), entropy, features).await
     }
 
     /// Applies the deployed cluster keys. Returns whether the node now signs with a key.

@@ -18,9 +18,8 @@ use super::{CHANGES, CONNECTOR_TOPIC, EVENT_TOPICS, StreamsWorkload, topic_name}
 use crate::client::{HttpClient, HttpResult};
 use crate::invariants::streams::CUSTOMERS;
 use crate::plan::SimRng;
-use crate::worlds::cluster::machine::{Machine, ip};
+use crate::worlds::cluster::machine::Machine;
 use crate::worlds::cluster::messaging::fetch;
-use crate::worlds::cluster::secure_process::HTTP_PORT;
 
 /// Mean backoff after a failed request.
 pub(super) const BACKOFF_MS: u64 = 100;
@@ -167,6 +166,6 @@ impl Client {
     /// Returns an HTTP client of a random machine; `None` if that one has the old version.
     fn pick_server(&mut self) -> Option<HttpClient> {
         let machine = self.pick_machine().filter(|machine| !machine.is_old())?;
-        Some(HttpClient::of(format!("{}:{HTTP_PORT}", ip(machine.number))))
+        Some(self.shared.endpoints.admin_client(machine.number))
     }
 }

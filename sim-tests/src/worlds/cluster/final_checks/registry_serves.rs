@@ -1,0 +1,21 @@
+//! RegistryServes: after healing, the schema registry accepts changes, and returns every schema
+//! that it has acknowledged.
+
+use std::time::Duration;
+
+use super::{CONVERGE_LIMIT, poll_until};
+use crate::worlds::cluster::world::World;
+
+/// Time for which the workload goes on in the healed cluster.
+const HEALED_ACTIVITY: Duration = Duration::from_secs(2);
+
+pub(super) async fn stop_workload(world: &mut World) {
+    let Some(schemas) = world.schemas.clone() else { return };
+    world.run_until(world.began.elapsed() + HEALED_ACTIVITY).await;
+    let (reader, limit) = (schemas.read_back(), world.began.elapsed() + CONVERGE_LIMIT);
+    if poll_until(world, limit, |_| reader.is_finished().then_some(())).await.is_none() {
+        let detail = "the registry accepts no change, or does not return an acknowledged schema";
+        world.findings.violated("RegistryServes", detail.to_owned());
+    }
+    schemas.finish();
+}
