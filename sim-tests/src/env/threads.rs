@@ -1,7 +1,8 @@
 //! Simulated threads for the blocking code of the segment store.
 //!
-//! Each is a coroutine with its own stack, and runs only when its owner resumes it. It pauses before
-//! every lock of the store and every operation of the volume, so the seed decides all interleavings.
+//! Each is a coroutine with its own stack, and runs only when its owner resumes it. It pauses
+//! before every lock of the store and every operation of the volume, so the seed decides all
+//! interleavings.
 
 use generator::{Generator, Gn};
 use serde::{Deserialize, Serialize};
@@ -13,7 +14,7 @@ use crate::plan::SimRng;
 const STACK_WORDS: usize = 64 << 10;
 
 /// What a paused thread does next.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum StorePoint {
     /// Takes a lock.
@@ -93,6 +94,10 @@ impl<T> Threads<T> {
 
     pub(crate) fn tags(&self) -> impl Iterator<Item = &T> {
         self.running.iter().map(|thread| &thread.tag)
+    }
+
+    pub(crate) fn tags_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        self.running.iter_mut().map(|thread| &mut thread.tag)
     }
 
     /// Picks one of the threads that are ready and not blocked. Panics on a deadlock.

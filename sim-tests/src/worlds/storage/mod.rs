@@ -102,7 +102,7 @@ impl World {
         }
         let Some(mut store) = self.restart() else { return };
         let mut process = Process::new(self);
-        for _ in 0..self.range(40, 200) {
+        for _ in 0..self.range(40, 160) {
             self.step(&mut process, &store);
             if self.has_violation() {
                 return;

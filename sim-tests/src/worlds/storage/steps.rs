@@ -5,7 +5,7 @@ use std::sync::Arc;
 use sprawl_io::storage::CommitError;
 use sprawl_io::storage::segments::SegmentStore;
 
-use super::concurrency::{Process, Role};
+use super::concurrency::{APPEND, CLEAN, COMPARE, DELETE, FLUSH, Process, READ, SYNC, SYNC_MARKER};
 use super::reads::{check_sample, read_all};
 use super::workload::describe;
 use super::{StorageEvent, World};
@@ -19,17 +19,16 @@ impl World {
             self.volume.set_free_bytes(None);
         }
         if std::mem::take(&mut self.state().is_comparison_due) {
-            // In the writer's place, so that the content does not change meanwhile.
-            process.start(Role::Writer, store, Self::compare_after_cleaning);
+            process.start(COMPARE, store);
         }
         match self.range(0, 99) {
-            0..=39 => process.start(Role::Writer, store, |world, store| world.write(store, false)),
-            40..=49 => process.start(Role::Writer, store, |world, store| world.write(store, true)),
-            50..=58 => process.start(Role::Syncer, store, Self::sync),
-            59..=60 => process.start(Role::MarkerSyncer, store, Self::sync_marker),
-            61..=66 => process.start(Role::Flusher, store, Self::flush),
-            67..=73 => process.start(Role::Cleaner, store, Self::clean),
-            74..=88 => process.start(Role::Reader, store, Self::read),
+            0..=41 => process.start(APPEND, store),
+            42..=47 => process.start(DELETE, store),
+            48..=58 => process.start(SYNC, store),
+            59..=60 => process.start(SYNC_MARKER, store),
+            61..=64 => process.start(FLUSH, store),
+            65..=73 => process.start(CLEAN, store),
+            74..=88 => process.start(READ, store),
             89..=90 => self.fill_disk(),
             91..=98 => self.arm(25),
             _ => {
@@ -84,12 +83,12 @@ impl World {
     }
 
     /// No write depends on the marker, so a node continues after an error.
-    fn sync_marker(&self, store: &SegmentStore) {
+    pub(super) fn sync_marker(&self, store: &SegmentStore) {
         let result = store.sync_marker();
         self.log(|| format!("sync of the marker: {result:?}"));
     }
 
-    fn flush(&self, store: &SegmentStore) {
+    pub(super) fn flush(&self, store: &SegmentStore) {
         self.count(StorageEvent::Flush);
         self.on_background_result(store.flush());
     }
@@ -125,9 +124,9 @@ impl World {
         self.volume.set_free_bytes(Some(free));
     }
 
-    fn read(&self, store: &SegmentStore) {
-        let (first, mut rng) =
-            (self.state().history.version(), SimRng::new(self.range(0, 1 << 60), 0));
+    pub(super) fn read(&self, store: &SegmentStore) {
+        let mut rng = SimRng::new(self.range(0, 1 << 60), 0);
+        let first = self.state().history.version();
         let versions = || self.state().history.versions_from(first);
         let result = self.unless_stopped(|| check_sample(store, &versions, &mut rng));
         if let Err(detail) = result {

@@ -12,7 +12,7 @@ use crate::env::disk::SimDisk;
 use crate::env::threads::{StorePoint, Threads};
 use crate::plan::SimRng;
 
-/// How long a thread stays at a point at which a trigger has fired, so that the fault strikes there.
+/// How long a thread stays where it has fired a trigger, so that the fault strikes there.
 const TRIGGER_HOLD: Duration = Duration::from_millis(2);
 /// The time for which a thread that the node waits for is preempted. It is the shortest sleep.
 const PREEMPTION: Duration = Duration::from_millis(1);
