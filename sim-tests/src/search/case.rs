@@ -8,11 +8,11 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::coverage::CoverageCounts;
-use crate::plan::{NodePlan, ShrinkableParts};
+use crate::plan::{NodePlan, SegmentsPlan, ShrinkableParts};
 use crate::trace::RunOptions;
 use crate::until::StopCondition;
 use crate::worlds::cluster::{
-    ADAPTIVE, ClusterPlan, FeatureSet, MassFailurePlan, MassFailureStats, Scenario,
+    ADAPTIVE, ClusterPlan, FeatureSet, MassFailurePlan, MassFailureStats, SEGMENTS, Scenario,
 };
 use crate::worlds::{cluster, on_new_thread, single_node};
 
@@ -60,8 +60,10 @@ impl SeedSpec {
     pub(crate) fn validated(self) -> Result<Self, String> {
         for feature in self.features.unwrap_or_default().iter() {
             match (self.kind, feature.name) {
-                (WorldKind::Cluster, _) | (WorldKind::Node, ADAPTIVE) => {}
-                (_, ADAPTIVE) => return Err("--adaptive requires --world node or cluster".into()),
+                (WorldKind::Cluster, _) | (WorldKind::Node, ADAPTIVE | SEGMENTS) => {}
+                (_, name @ (ADAPTIVE | SEGMENTS)) => {
+                    return Err(format!("--{name} requires --world node or cluster"));
+                }
                 (_, name) => return Err(format!("--{name} requires --world cluster")),
             }
         }
@@ -99,6 +101,8 @@ impl SeedSpec {
                 let of_seed = if short { NodePlan::short_of_seed } else { NodePlan::of_seed };
                 let mut plan = of_seed(seed, calm);
                 plan.knobs.adaptive |= features.is_some_and(|set| set.contains(ADAPTIVE));
+                let has_segments = features.is_some_and(|set| set.contains(SEGMENTS));
+                plan.segments = has_segments.then(|| SegmentsPlan::of_seed(seed));
                 TestCase::Node(plan)
             }
             WorldKind::Cluster => {

@@ -61,7 +61,7 @@ pub(crate) use mass_failure::{
 use messaging::SubscriberCounts;
 use observer::ClusterObserver;
 pub(crate) use plan::{CHAOS_MS, ClusterPlan};
-pub(crate) use swarm::{ADAPTIVE, FEATURES, FeatureSet};
+pub(crate) use swarm::{ADAPTIVE, FEATURES, FeatureSet, SEGMENTS};
 use world::World;
 
 use crate::coverage::CoverageCounts;

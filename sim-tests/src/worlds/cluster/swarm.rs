@@ -124,6 +124,13 @@ pub(crate) const FEATURES: &[Feature] = &[
         is_on: |plan| plan.adaptive,
     },
     Feature {
+        name: SEGMENTS,
+        help: "Run the production segment store instead of the model disk, and tear its writes",
+        percent: 50,
+        enable: ClusterPlan::with_segments,
+        is_on: |plan| plan.segments.is_some(),
+    },
+    Feature {
         name: "shards",
         help: "Give each node two to four shards instead of one",
         percent: 75,
@@ -156,8 +163,9 @@ pub(crate) const FEATURES: &[Feature] = &[
     },
 ];
 
-/// The one feature that a single node has too.
+/// The features that a single node has too.
 pub(crate) const ADAPTIVE: &str = "adaptive";
+pub(crate) const SEGMENTS: &str = "segments";
 
 /// A set of [`FEATURES`]. The empty set selects the basic plan.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
