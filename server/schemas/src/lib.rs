@@ -17,8 +17,6 @@
 //! | Float that is not finite | `"NaN"`, `"Infinity"` or `"-Infinity"` |
 //! | Absent Protobuf field | Its default, or `null` if it tracks presence and declares none |
 
-#![cfg_attr(madsim, expect(dead_code, reason = "only JSON Schema and Protobuf use some parts"))]
-
 mod avro;
 mod error;
 #[cfg(not(madsim))]
