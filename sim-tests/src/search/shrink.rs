@@ -206,6 +206,14 @@ mod tests {
         runs_max: u64,
     }
 
+    #[test]
+    fn map_keeps_only_the_entries_that_the_failure_needs() {
+        let fails = |plan: &Value| plan["faults"]["b"] == 0 && plan["faults"]["e"] == 0;
+        let mut oracle = PredicateOracle { fails, runs: 0, runs_max: 100 };
+        let plan = json!({"faults": {"a": 0, "b": 0, "c": 0, "d": 0, "e": 0}});
+        assert_eq!(shrink(plan, &PARTS, &mut oracle), json!({"faults": {"b": 0, "e": 0}}));
+    }
+
     impl<F: Fn(&Value) -> bool> Oracle for PredicateOracle<F> {
         fn first_failing(&mut self, plans: Vec<Value>) -> Option<Value> {
             self.runs += plans.len() as u64;

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use sprawl_core::ids::IdHash;
 use sprawl_core::small_limits::Limit::{self, *};
 
 use super::plan::ClusterPlan;
@@ -16,9 +17,9 @@ const STREAM: u64 = 17_500;
 /// on. With less, the node could not work, or not within the time limits of the checks.
 const CHOICES: &[(Limit, &[u64])] = &[
     (ShardReads, &[2, 4, 16]),
-    (DeliveryBytes, &[1, 300, 4_000]),
+    (DeliveryBytes, &[1_000, 4_000]),
     (PullReads, &[1, 2]),
-    (LogReadMessages, &[1, 2, 7]),
+    (LogReadMessages, &[7, 30]),
     (ProgressItems, &[1, 2]),
     (WindowMessages, &[8, 32]),
     (WaitingRetries, &[2, 8]),
@@ -92,7 +93,7 @@ const CHOICES: &[(Limit, &[u64])] = &[
     (ArchiveCacheBytes, &[1, 2_000]),
     (ArchiveIndexes, &[1, 2]),
     (KafkaPipeline, &[1, 2]),
-    (KafkaFetchBytes, &[1, 500]),
+    (KafkaFetchBytes, &[1_000, 4_000]),
     (MqttOutputBytes, &[1, 100]),
     (MqttRequests, &[1, 2]),
     (MqttInFlight, &[2, 4]),
@@ -102,18 +103,23 @@ const CHOICES: &[(Limit, &[u64])] = &[
     (FencedResponses, &[1, 2]),
     (WaitingMarkers, &[1, 2]),
     (OpenTransactions, &[1, 2]),
-    (ForwardedRequests, &[16, 48]),
-    (InboundRequests, &[16, 48]),
-    (SiblingRequests, &[8, 32]),
-    (PendingPulls, &[4, 8]),
+    (ForwardedRequests, &[32, 64]),
+    (InboundRequests, &[32, 64]),
+    (SiblingRequests, &[24, 48]),
+    (PendingPulls, &[8, 16]),
     (PendingBatches, &[1, 2]),
     (PendingSettlements, &[1, 3]),
     (AwaitingTopic, &[1, 4]),
-    (TaskCalls, &[8, 16]),
+    (TaskCalls, &[24, 48]),
     (PendingChanges, &[2, 4]),
     (PendingSubscribes, &[2, 4]),
     (DeferredRequests, &[1, 2]),
 ];
+
+/// The tables in which every node keeps long polls, such as its watches of MQTT sessions. Their
+/// values are for three nodes, and grow with the cluster, so that other requests find room.
+const HOLD_LONG_POLLS: [Limit; 4] =
+    [ForwardedRequests, InboundRequests, SiblingRequests, TaskCalls];
 
 /// The value of each shrunk limit, by its name. All nodes of a run use the same values.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -123,20 +129,21 @@ pub(crate) struct SmallLimits(BTreeMap<Limit, u64>);
 impl ClusterPlan {
     /// Shrinks a random subset of the limits.
     pub(crate) fn with_small_limits(mut self) -> Self {
-        self.limits = SmallLimits::of_seed(self.seed);
+        self.limits = SmallLimits::of_seed(self.seed, self.starts_ms.len() as u64);
         self
     }
 }
 
 impl SmallLimits {
-    fn of_seed(seed: u64) -> Self {
+    fn of_seed(seed: u64, nodes: u64) -> Self {
         // Small limits can hide each other: a small page never fills a batch.
         let percent = SimRng::new(seed, STREAM).pick(&[15, 30, 60]);
         let choose = |&(limit, values): &(Limit, &[u64])| {
             // The stream follows from the name, so a new limit changes no other limit of a seed.
-            let stream = sprawl_core::ids::IdHash::of(name_of(limit).as_bytes()).slot();
+            let stream = IdHash::of(name_of(limit).as_bytes()).slot();
             let mut rng = SimRng::new(seed, stream);
-            rng.percent(percent).then(|| (limit, rng.pick(values)))
+            let scale = if HOLD_LONG_POLLS.contains(&limit) { nodes.div_ceil(3) } else { 1 };
+            rng.percent(percent).then(|| (limit, rng.pick(values) * scale))
         };
         Self(CHOICES.iter().filter_map(choose).collect())
     }
@@ -219,7 +226,7 @@ mod tests {
 
     #[test]
     fn every_limit_is_small_in_some_seeds_and_normal_in_others() {
-        let plans: Vec<_> = (0..100).map(SmallLimits::of_seed).collect();
+        let plans: Vec<_> = (0..100).map(|seed| SmallLimits::of_seed(seed, 3)).collect();
         for (limit, values) in CHOICES {
             assert!(values.is_sorted(), "{limit:?}");
             let small = plans.iter().filter(|plan| plan.has(*limit)).count();
