@@ -140,7 +140,7 @@ impl MirrorWorld {
         // Of this plan, only the settings of the nodes and of their local links are used.
         let nodes = ClusterPlan::of_seed(seed, Some(NODES as u32), true);
         let nodes = if plan.has_segments { nodes.with_segments() } else { nodes };
-        let nodes = Arc::new(nodes);
+        let nodes = Arc::new(ClusterPlan { shards: plan.shards, ..nodes });
         let local_link = LinkConfig::reliable(nodes.link.latency_us);
         let net = SimNetwork::new(local_link, SimRng::new(seed, NET_STREAM));
         let target =
