@@ -22,13 +22,16 @@ impl StopCondition {
         self.time.is_some_and(|time| elapsed() > time)
     }
 
+    /// Whether the run should stop now.
+    pub(crate) fn holds(self, findings: &Findings) -> bool {
+        self.is_past_deadline() || self.violated.is_some_and(|name| findings.has(name))
+    }
+
     /// Runs `world` until it finishes or the condition holds. The condition is checked only when
     /// the world wakes anyway: a timer would add an event and change the run.
     pub(crate) async fn drive(self, findings: &Findings, world: impl Future<Output = ()>) {
         let mut world = pin!(world);
-        let should_stop =
-            || self.is_past_deadline() || self.violated.is_some_and(|name| findings.has(name));
-        std::future::poll_fn(|context| match should_stop() {
+        std::future::poll_fn(|context| match self.holds(findings) {
             true => Poll::Ready(()),
             false => world.as_mut().poll(context),
         })

@@ -39,6 +39,14 @@ pub(super) fn report(origin: Option<&str>, bug: &BugArg, case: &TestCase, result
     }
 }
 
+/// Saves the plan of a failed run of `mirror`, `storage` or `gossip`, and prints how to use it.
+pub(super) fn report_plan(bug: &BugArg, case: &TestCase) {
+    match save_plan(&case.name(), case) {
+        Ok(path) => println!("  or: {} replay {}{}", bug.tool(), path.display(), bug.argument()),
+        Err(reason) => println!("  failed to save the plan: {reason}"),
+    }
+}
+
 /// Saves a plan, and returns its path.
 pub(super) fn save_plan(name: &str, case: &TestCase) -> std::io::Result<PathBuf> {
     let folder = super::checkout::failures_dir();

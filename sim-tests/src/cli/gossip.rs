@@ -6,10 +6,14 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use sprawl_core::cluster::gossip::MemberEventKind;
 
-use super::failures::git_commit;
+use super::failures::{git_commit, report_plan};
 use super::select::BugArg;
 use super::{exit, parse_duration};
-use crate::worlds::gossip::{DurationSamples, GossipStats, Outcome, Profile, Settings, run};
+use crate::search::case::TestCase;
+use crate::trace::RunOptions;
+use crate::worlds::gossip::{
+    DurationSamples, GossipPlan, GossipStats, Outcome, Profile, Settings, run,
+};
 use crate::worlds::on_new_thread;
 
 /// Limit on the 99th percentile of the time for a membership change to reach all live nodes, in
@@ -64,11 +68,17 @@ pub(super) struct GossipArgs {
 impl GossipArgs {
     pub(super) fn run(self) -> u8 {
         let plant = self.bug.plant();
-        let run_one = |settings: &Settings| {
-            on_new_thread(|| {
+        let run_one = |replay_command: &str, settings: &Settings| {
+            let plan = GossipPlan::new(settings.clone());
+            let outcome = on_new_thread(|| {
                 plant();
-                run(settings)
-            })
+                run(&plan, RunOptions::quiet())
+            });
+            if !outcome.violations.is_empty() {
+                println!("{replay_command}   # at commit {}", git_commit());
+                report_plan(&self.bug, &TestCase::Gossip(plan));
+            }
+            outcome
         };
         let seed = self.seed.unwrap_or(0);
         let started = Instant::now();
@@ -80,11 +90,8 @@ impl GossipArgs {
                     break;
                 }
                 let settings = Settings::of_seed(seed);
-                summary.add(
-                    &format!("{command} --short --seed {seed}"),
-                    settings.profile,
-                    &run_one(&settings),
-                );
+                let replay_command = format!("{command} --short --seed {seed}");
+                summary.add(settings.profile, &run_one(&replay_command, &settings));
             }
         } else {
             let settings = self.settings(seed);
@@ -92,7 +99,7 @@ impl GossipArgs {
                 "{command} --nodes {} --hours {} --profile {:?} --pause-ms {} --seed {seed}",
                 self.nodes, self.hours, self.profile, self.pause_ms
             );
-            summary.add(&replay_command.to_lowercase(), settings.profile, &run_one(&settings));
+            summary.add(settings.profile, &run_one(&replay_command.to_lowercase(), &settings));
         }
         summary.check_percentiles();
         summary.print(started.elapsed());
@@ -130,7 +137,7 @@ struct GossipSummary {
 }
 
 impl GossipSummary {
-    fn add(&mut self, replay_command: &str, profile: Profile, outcome: &Outcome) {
+    fn add(&mut self, profile: Profile, outcome: &Outcome) {
         self.runs += 1;
         match profile {
             Profile::Calm | Profile::Third => self.stats.add(&outcome.stats),
@@ -142,9 +149,6 @@ impl GossipSummary {
         self.traffic.0 += outcome.bytes_per_second;
         self.traffic.1 += outcome.datagrams_per_second;
         self.converged.extend(outcome.converged_after);
-        if !outcome.violations.is_empty() {
-            println!("{replay_command}   # at commit {}", git_commit());
-        }
         for (invariant, detail) in &outcome.violations {
             let short: String = detail.chars().take(2_000).collect();
             println!("  {invariant}: {short}");

@@ -5,13 +5,14 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 
-use super::failures::git_commit;
+use super::failures::{git_commit, report_plan};
 use super::select::BugArg;
 use super::sweep::run_parallel;
 use super::{exit, parse_duration};
 use crate::event_log::Verbosity;
+use crate::search::case::TestCase;
 use crate::trace::RunOptions;
-use crate::worlds::cluster::mirror::{self, EVENTS, MirrorCounts};
+use crate::worlds::cluster::mirror::{self, EVENTS, MirrorCounts, MirrorPlan};
 
 /// The number of runs from which every event must have occurred.
 const COVERAGE_RUNS_MIN: u64 = 20;
@@ -50,7 +51,7 @@ impl MirrorArgs {
         let run = |seed| {
             crate::worlds::on_new_thread(|| {
                 plant();
-                mirror::run(seed, RunOptions { log, ..RunOptions::quiet() })
+                mirror::run(&MirrorPlan::of_seed(seed), RunOptions { log, ..RunOptions::quiet() })
             })
         };
         let command = format!("{} mirror{}", self.bug.tool(), self.bug.argument());
@@ -65,6 +66,7 @@ impl MirrorArgs {
             if !outcome.violations.is_empty() {
                 failures += 1;
                 println!("{command} --seed {seed} --log   # at commit {}", git_commit());
+                report_plan(&self.bug, &TestCase::Mirror(MirrorPlan::of_seed(seed)));
             }
             for (invariant, detail) in outcome.violations {
                 println!("  {invariant}: {detail}");

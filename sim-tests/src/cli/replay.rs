@@ -103,7 +103,9 @@ impl ReplayArgs {
                 SeedSpec { short: self.which.is_short(), ..SeedSpec::new(seed, WorldKind::Node) };
             before.case().run(RunOptions::quiet(), plant);
         }
-        if !self.hash && self.log != LogArg::None && !matches!(case, TestCase::Node(_)) {
+        let has_columns =
+            matches!(case, TestCase::Cluster(_) | TestCase::Third(_) | TestCase::Mirror(_));
+        if !self.hash && self.log != LogArg::None && has_columns {
             println!("{}", StatusColumns::legend());
         }
         let log = if self.hash { Verbosity::None } else { self.log.into() };

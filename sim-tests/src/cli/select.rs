@@ -20,6 +20,12 @@ enum WorldArg {
     Cluster,
     /// A cluster that loses a third of its nodes
     Third,
+    /// Two clusters and a mirror between them, as in `mirror`
+    Mirror,
+    /// The segment store alone, as in `storage`
+    Storage,
+    /// The gossip protocol alone, as in `gossip --short`
+    Gossip,
 }
 
 /// Options for expanding a seed to a plan.
@@ -70,6 +76,9 @@ impl SeedOptions {
         let kind = match self.world {
             WorldArg::Node => WorldKind::Node,
             WorldArg::Cluster => WorldKind::Cluster,
+            WorldArg::Mirror => WorldKind::Mirror,
+            WorldArg::Storage => WorldKind::Storage,
+            WorldArg::Gossip => WorldKind::Gossip,
             WorldArg::Third => WorldKind::Third(self.scenario.unwrap_or_default()),
         };
         let calm = self.profile == Profile::Calm;

@@ -1,5 +1,6 @@
 //! `shrink`: finds the smallest plan that still violates the same invariant.
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -11,8 +12,14 @@ use super::failures::save_plan;
 use super::select::RunSelector;
 use super::{exit, parse_duration};
 use crate::search::case::{RunResult, TestCase};
-use crate::search::shrink::{Oracle, shrink};
+use crate::search::shrink::{Oracle, Shrunk, shrink};
 use crate::trace::RunOptions;
+use crate::until::StopCondition;
+
+/// Default number of seeds per candidate.
+const SEEDS: u64 = 3;
+/// The same for a storage plan. Its runs are fast, and any change alters all later operations.
+const STORAGE_SEEDS: u64 = 100;
 
 #[derive(Args)]
 pub(super) struct ShrinkArgs {
@@ -23,9 +30,12 @@ pub(super) struct ShrinkArgs {
     #[arg(long)]
     invariant: Option<String>,
     /// Number of seeds to try per candidate, because removing part of a plan shifts all random
-    /// choices
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=100))]
-    seeds: u64,
+    /// choices [default: 3, or 100 in the storage world]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=100))]
+    seeds: Option<u64>,
+    /// Number of parallel runs [default: one per core]
+    #[arg(long)]
+    jobs: Option<NonZeroUsize>,
     /// Stop shrinking after this much real time
     #[arg(long, value_parser = parse_duration, default_value = "10m")]
     budget: Duration,
@@ -57,27 +67,34 @@ impl ShrinkArgs {
             ProgressStyle::with_template("{spinner} {elapsed} {msg}")
                 .expect("the template is valid"),
         );
+        let seeds = if matches!(case, TestCase::Storage(_)) { STORAGE_SEEDS } else { SEEDS };
         let mut oracle = ParallelOracle {
             invariant,
+            panic_place: panic_place(&result.violations()[invariant]).map(str::to_owned),
             plant,
-            seeds: self.seeds,
-            jobs: std::thread::available_parallelism().map_or(1, Into::into),
+            seeds: self.seeds.unwrap_or(seeds),
+            jobs: self.jobs.or(std::thread::available_parallelism().ok()).map_or(1, Into::into),
             deadline: Instant::now() + self.budget,
             runs: 0,
             bar,
         };
-        let small = shrink(plan, case.parts(), &mut oracle);
+        let Shrunk { plan: small, dropped, interrupted_at } =
+            shrink(plan, case.parts(), &mut oracle);
         oracle.bar.finish_and_clear();
         let small: TestCase =
             serde_json::from_value(small).expect("the shrunk plan was run, so it is valid");
         let after = small.run(RunOptions::quiet(), plant);
-        self.print_comparison((&case, &result), (&small, &after), oracle.runs);
+        print_comparison((&case, &result), (&small, &after));
+        if !dropped.is_empty() {
+            println!("dropped: {}", Vec::from_iter(dropped).join(", "));
+        }
+        self.print_stop(interrupted_at, oracle.runs, oracle.seeds);
         let path = match &self.output {
             Some(path) => {
                 let text = serde_json::to_vec_pretty(&small).expect("a plan serializes to JSON");
                 std::fs::write(path, text).map(|()| path.clone())
             }
-            None => save_plan(&format!("{}-small", case.name()), &small),
+            None => save_plan(&format!("{}-small", small.name()), &small),
         };
         let path = path.map_err(|error| {
             eprintln!("failed to save the plan: {error}");
@@ -102,32 +119,46 @@ impl ShrinkArgs {
         }
     }
 
-    fn print_comparison(
-        &self,
-        before: (&TestCase, &RunResult),
-        after: (&TestCase, &RunResult),
-        runs: u64,
-    ) {
-        let sizes = |(case, result): (&TestCase, &RunResult)| {
-            let (faults, nodes) = case.size();
-            [faults as u64, nodes as u64, result.operations(), result.chain().1]
-        };
-        println!("{:<12} {:>10} {:>10} {:>8}", "", "before", "after", "left");
-        let (before, after) = (sizes(before), sizes(after));
-        for (what, (was, is)) in ["faults", "nodes", "operations", "events"]
-            .into_iter()
-            .zip(before.into_iter().zip(after))
-        {
-            let left = 100.0 * is as f64 / was.max(1) as f64;
-            println!("{what:<12} {was:>10} {is:>10} {left:>6.1} %");
+    fn print_stop(&self, interrupted_at: Option<String>, runs: u64, seeds: u64) {
+        match interrupted_at {
+            Some(part) => println!(
+                "stopped after {runs} runs: the budget of {:?} ran out at {part}; to go on, shrink \
+                 the saved plan",
+                self.budget
+            ),
+            None => println!(
+                "stopped after {runs} runs: no further step keeps the violation, with {seeds} \
+                 seeds each"
+            ),
         }
-        println!("after {runs} runs");
     }
+}
+
+fn print_comparison(before: (&TestCase, &RunResult), after: (&TestCase, &RunResult)) {
+    let sizes = |(case, result): (&TestCase, &RunResult)| {
+        let (faults, nodes) = case.size();
+        let faults = result.drawn_faults().unwrap_or(faults as u64);
+        [faults, nodes as u64, result.operations(), result.chain().1]
+    };
+    println!("{:<12} {:>10} {:>10} {:>8}", "", "before", "after", "left");
+    let rows = sizes(before).into_iter().zip(sizes(after));
+    for (what, (was, is)) in ["faults", "nodes", "operations", "events"].into_iter().zip(rows) {
+        if was > 0 {
+            println!("{what:<12} {was:>10} {is:>10} {:>6.1} %", 100.0 * is as f64 / was as f64);
+        }
+    }
+}
+
+/// Returns the source location in the detail of a `NoPanic` violation.
+fn panic_place(detail: &str) -> Option<&str> {
+    detail.split_once("panicked at ")?.1.split(": ").next()
 }
 
 /// An `Oracle` that runs candidate plans in parallel.
 struct ParallelOracle<P> {
     invariant: &'static str,
+    /// Where the run must panic. A reduced plan may cause an unrelated panic.
+    panic_place: Option<String>,
     plant: P,
     seeds: u64,
     jobs: usize,
@@ -139,7 +170,10 @@ struct ParallelOracle<P> {
 impl<P: Fn() + Sync + Copy> ParallelOracle<P> {
     /// Whether a run of the plan violates the invariant.
     fn violates(&self, case: &TestCase) -> bool {
-        case.violates(self.invariant, self.plant)
+        let until = StopCondition { time: None, violated: Some(self.invariant) };
+        let result = case.run(RunOptions { until, ..RunOptions::quiet() }, self.plant);
+        let detail = result.violations().get(self.invariant);
+        detail.is_some_and(|detail| panic_place(detail) == self.panic_place.as_deref())
     }
 
     /// Returns a candidate plan with its seed offset by `seed`, or `None` if the plan is invalid.
@@ -147,7 +181,7 @@ impl<P: Fn() + Sync + Copy> ParallelOracle<P> {
         let mut case: TestCase = serde_json::from_value(plan.clone()).ok()?;
         case.prune_faults();
         *case.seed_mut() = case.seed_mut().wrapping_add(seed);
-        Some(case)
+        case.validate().is_ok().then_some(case)
     }
 }
 
@@ -176,6 +210,11 @@ impl<P: Fn() + Sync + Copy> Oracle for ParallelOracle<P> {
             }
         }
         None
+    }
+
+    fn complete(&self, plan: &Value) -> Option<Value> {
+        let case: TestCase = serde_json::from_value(plan.clone()).ok()?;
+        case.validate().ok().and_then(|()| serde_json::to_value(case).ok())
     }
 
     fn is_exhausted(&self) -> bool {

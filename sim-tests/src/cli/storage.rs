@@ -5,11 +5,14 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 
-use super::failures::git_commit;
+use super::failures::{git_commit, report_plan};
 use super::select::BugArg;
 use super::sweep::run_parallel;
 use super::{exit, parse_duration};
-use crate::worlds::storage::{self, EVENTS, Outcome, StorageEvent};
+use crate::event_log::Verbosity;
+use crate::search::case::TestCase;
+use crate::trace::RunOptions;
+use crate::worlds::storage::{self, EVENTS, Outcome, StorageEvent, StoragePlan};
 
 /// The number of runs from which every event must have occurred.
 const COVERAGE_RUNS_MIN: u64 = 500;
@@ -39,16 +42,21 @@ pub(super) struct StorageArgs {
 
 impl StorageArgs {
     pub(super) fn run(self) -> u8 {
-        let (plant, is_logged, started) = (self.bug.plant(), self.log, Instant::now());
+        let (plant, started) = (self.bug.plant(), Instant::now());
+        let log = if self.log { Verbosity::Short } else { Verbosity::None };
         let command = format!("{} storage{}", self.bug.tool(), self.bug.argument());
         let run = |seed| {
             plant();
-            storage::run(seed, is_logged)
+            storage::run(&StoragePlan::of_seed(seed), RunOptions { log, ..RunOptions::quiet() })
         };
         let mut summary = StorageSummary::default();
         let seeds = self.seed..self.seed.saturating_add(self.seeds);
         run_parallel(seeds, self.jobs, self.budget, run, |seed, outcome| {
-            summary.add(&format!("{command} --seed {seed} --log"), outcome);
+            if !outcome.violations.is_empty() {
+                println!("{command} --seed {seed} --log   # at commit {}", git_commit());
+                report_plan(&self.bug, &TestCase::Storage(StoragePlan::of_seed(seed)));
+            }
+            summary.add(outcome);
             summary.violated.len() < FAILURES_MAX
         });
         summary.finish(started.elapsed())
@@ -65,13 +73,10 @@ struct StorageSummary {
 }
 
 impl StorageSummary {
-    fn add(&mut self, replay_command: &str, outcome: Outcome) {
+    fn add(&mut self, outcome: Outcome) {
         self.runs += 1;
         for (event, count) in outcome.counts {
             *self.counts.entry(event).or_default() += count;
-        }
-        if !outcome.violations.is_empty() {
-            println!("{replay_command}   # at commit {}", git_commit());
         }
         for (invariant, detail) in outcome.violations {
             println!("  {invariant}: {detail}");

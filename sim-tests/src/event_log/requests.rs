@@ -12,7 +12,7 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{ClusterId, PartitionId, RequestId, ShardId, TopicName};
 use sprawl_core::tasks::{TaskEffect, TaskInput};
 
-use super::task_calls::decode_task_calls;
+use super::task_calls::{decode_task_calls, shorten_bytes};
 
 /// What a request and its response are about.
 #[derive(Clone, Debug, Default)]
@@ -27,7 +27,8 @@ pub(crate) struct Subject {
 impl Subject {
     /// Returns the `Debug` text of an event, with calls to tasks decoded.
     pub(crate) fn describe(&self, event: &impl Debug) -> String {
-        decode_task_calls(format!("{event:?}"), self.topic.as_ref().map_or("", TopicName::as_str))
+        let topic = self.topic.as_ref().map_or("", TopicName::as_str);
+        shorten_bytes(&decode_task_calls(format!("{event:?}"), topic))
     }
 
     /// Returns the partition, if there is exactly one.

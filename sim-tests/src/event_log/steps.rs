@@ -3,6 +3,7 @@
 use std::fmt::Debug;
 
 use sprawl_core::broker::event::{ShardEffect, ShardInput, TaskMessage};
+use sprawl_core::broker::request::Response;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::ShardId;
 use sprawl_core::tasks::{TaskEffect, TaskInput};
@@ -30,7 +31,9 @@ impl EventLog {
             let subject = requests.on_shard_effect(shard, effect);
             if let ShardEffect::Task(TaskMessage::View(view)) = effect {
                 self.print_view(&shard_name(machine, shard), "->", view);
-            } else {
+            } else if !matches!(effect, ShardEffect::Reply { response: Response::Described(_), .. })
+            {
+                // The checkers ask for that description all the time, and it names every partition.
                 self.print_step(&shard_name(machine, shard), "->", &subject, effect);
             }
         }

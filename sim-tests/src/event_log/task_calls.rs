@@ -1,7 +1,9 @@
-//! Replaces the encoded calls to tasks, and their replies, in the `Debug` text of an event.
+//! Makes the byte strings in the `Debug` text of an event readable: decodes the calls to tasks and
+//! their replies, and shortens the others.
 
 use std::fmt::Debug;
 
+use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use sprawl_core::tasks::connectors::{CONNECTOR_PREFIX, ConnectorReply, ConnectorRequest};
 use sprawl_core::tasks::groups::{GROUPS_TOPIC, GroupReply, GroupRequest};
@@ -9,6 +11,9 @@ use sprawl_core::tasks::jobs::{JOB_PREFIX, JobReply, JobRequest};
 use sprawl_core::tasks::mqtt::{SESSIONS_TOPIC, SessionReply, SessionRequest};
 use sprawl_core::tasks::transactions::{TRANSACTIONS_TOPIC, TransactionReply, TransactionRequest};
 use sprawl_core::wire;
+
+/// The number of bytes that are shown of a byte string. A record's id is among the first.
+const SHOWN_BYTES_MAX: usize = 128;
 
 type Decoder = fn(&[u8]) -> Option<String>;
 
@@ -33,6 +38,24 @@ pub(super) fn decode_task_calls(text: String, topic: &str) -> String {
 
 fn decode<T: DeserializeOwned + Debug>(bytes: &[u8]) -> Option<String> {
     wire::decode::<T>(bytes).ok().map(|value| format!("{value:?}"))
+}
+
+/// Cuts long byte strings short. One large batch would otherwise fill megabytes of the log.
+pub(super) fn shorten_bytes(mut text: &str) -> String {
+    let mut short = String::new();
+    while let Some((before, after)) = text.split_once("b\"") {
+        short.extend([before, "b\""]);
+        let literal = &text[before.len()..];
+        // The marker also occurs at the end of a string, such as "job".
+        let parsed = before.ends_with([' ', '(', '[']).then(|| parse_bytes(literal)).flatten();
+        text = after;
+        if let Some((bytes, rest)) = parsed.filter(|(bytes, _)| bytes.len() > SHOWN_BYTES_MAX) {
+            let shown = format!("{:?}", Bytes::copy_from_slice(&bytes[..SHOWN_BYTES_MAX]));
+            short += &format!("{}… ({} bytes)", &shown[2..], bytes.len());
+            text = rest;
+        }
+    }
+    short + text
 }
 
 /// Replaces the byte string after each `marker`.
@@ -69,7 +92,6 @@ fn parse_bytes(text: &str) -> Option<(Vec<u8>, &str)> {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
     use sprawl_core::broker::command::TaskReply;
 
     use super::*;
@@ -78,6 +100,13 @@ mod tests {
     fn every_byte_is_parsed_back() {
         let bytes = Bytes::from_iter(0..=u8::MAX);
         assert_eq!(parse_bytes(&format!("{bytes:?})")), Some((bytes.to_vec(), ")")));
+    }
+
+    #[test]
+    fn only_long_byte_strings_are_shortened() {
+        let text = format!("{:?}", ("job", Bytes::from("ab"), Bytes::from("x".repeat(500))));
+        let shown = "x".repeat(SHOWN_BYTES_MAX);
+        assert_eq!(shorten_bytes(&text), format!(r#"("job", b"ab", b"{shown}"… (500 bytes))"#));
     }
 
     #[test]

@@ -9,6 +9,7 @@ mod parts;
 mod rng;
 mod segments;
 mod short;
+mod version;
 
 use std::time::Duration;
 
@@ -23,6 +24,7 @@ pub(crate) use object_store::ObjectStorePlan;
 pub(crate) use parts::ShrinkableParts;
 pub(crate) use rng::SimRng;
 pub(crate) use segments::SegmentsPlan;
+pub(crate) use version::check_version;
 
 /// The version of the plan format. Plans of other versions are rejected.
 const VERSION: u32 = 5;

@@ -1,6 +1,7 @@
 //! The parts of a plan that shrinking and mutation may remove or change.
 
-/// The parts of a plan that may be shrunk, as JSON pointers.
+/// The parts of a plan that may be shrunk, as JSON pointers. The shrinker finds the fields that a
+/// plan may omit by itself.
 pub(crate) struct ShrinkableParts {
     /// Lists and maps, each with its minimum length.
     pub(crate) lists: &'static [(&'static str, usize)],

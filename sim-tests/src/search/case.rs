@@ -3,17 +3,23 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::hash::Hasher;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use sprawl_core::digest::Digest;
 
 use crate::coverage::CoverageCounts;
 use crate::plan::{NodePlan, SegmentsPlan, ShrinkableParts};
 use crate::trace::RunOptions;
 use crate::until::StopCondition;
+use crate::worlds::cluster::mirror::{self, MirrorCounts, MirrorEvent, MirrorPlan};
 use crate::worlds::cluster::{
     ADAPTIVE, ClusterPlan, FeatureSet, MassFailurePlan, MassFailureStats, SEGMENTS, Scenario,
 };
+use crate::worlds::gossip::{self, GossipPlan};
+use crate::worlds::storage::{self, StorageEvent, StoragePlan};
 use crate::worlds::{cluster, on_new_thread, single_node};
 
 /// The world in which a seed runs.
@@ -25,6 +31,12 @@ pub(crate) enum WorldKind {
     Cluster,
     /// A cluster that loses a third of its nodes.
     Third(Scenario),
+    /// Two clusters, and a mirror between them.
+    Mirror,
+    /// The segment store alone.
+    Storage,
+    /// The gossip protocol alone, in a short run.
+    Gossip,
 }
 
 /// A seed and the options with which it expands to a plan. It displays as the arguments of
@@ -68,6 +80,14 @@ impl SeedSpec {
             }
         }
         match (self.kind, self.nodes) {
+            (WorldKind::Mirror | WorldKind::Storage | WorldKind::Gossip, _) => {
+                match self.short || self.calm || self.nodes.is_some() || self.chaos.is_some() {
+                    true => {
+                        Err("this world takes no --short, --profile, --nodes or --chaos".into())
+                    }
+                    false => Ok(self),
+                }
+            }
             (WorldKind::Third(_), Some(nodes)) if nodes < 3 => {
                 Err(format!("--world third needs at least 3 nodes, but --nodes is {nodes}"))
             }
@@ -114,6 +134,9 @@ impl SeedSpec {
                     None => plan,
                 })
             }
+            WorldKind::Mirror => TestCase::Mirror(MirrorPlan::of_seed(seed)),
+            WorldKind::Storage => TestCase::Storage(StoragePlan::of_seed(seed)),
+            WorldKind::Gossip => TestCase::Gossip(GossipPlan::new(gossip::Settings::of_seed(seed))),
             WorldKind::Third(scenario) => {
                 let nodes = usize::from(nodes.unwrap_or(MASS_FAILURE_NODES));
                 TestCase::Third(MassFailurePlan::of_seed(seed, scenario, nodes))
@@ -128,6 +151,9 @@ impl fmt::Display for SeedSpec {
         match self.kind {
             WorldKind::Node => {}
             WorldKind::Cluster => f.write_str(" --world cluster")?,
+            WorldKind::Mirror => f.write_str(" --world mirror")?,
+            WorldKind::Storage => f.write_str(" --world storage")?,
+            WorldKind::Gossip => f.write_str(" --world gossip")?,
             WorldKind::Third(scenario) => {
                 write!(f, " --world third --scenario {}", scenario.name())?
             }
@@ -161,6 +187,9 @@ pub(crate) enum TestCase {
     Node(NodePlan),
     Cluster(ClusterPlan),
     Third(MassFailurePlan),
+    Mirror(MirrorPlan),
+    Storage(StoragePlan),
+    Gossip(GossipPlan),
 }
 
 /// The result of running a `TestCase`.
@@ -168,6 +197,9 @@ pub(crate) enum RunResult {
     Node(single_node::Outcome),
     Cluster(cluster::Outcome),
     Third(cluster::Outcome, MassFailureStats),
+    Mirror(cluster::Outcome, MirrorCounts),
+    Storage(storage::Outcome),
+    Gossip(gossip::Outcome),
 }
 
 impl TestCase {
@@ -182,6 +214,12 @@ impl TestCase {
                     let (outcome, stats) = cluster::run_mass_failure(plan, options);
                     RunResult::Third(outcome, stats)
                 }
+                Self::Mirror(plan) => {
+                    let (outcome, counts) = mirror::run(plan, options);
+                    RunResult::Mirror(outcome, counts)
+                }
+                Self::Storage(plan) => RunResult::Storage(storage::run(plan, options)),
+                Self::Gossip(plan) => RunResult::Gossip(gossip::run(plan, options)),
             }
         })
     }
@@ -199,6 +237,9 @@ impl TestCase {
         match self {
             Self::Node(plan) => plan.validate(),
             Self::Cluster(plan) => plan.validate(),
+            Self::Mirror(plan) => plan.validate(),
+            Self::Storage(plan) => plan.validate(),
+            Self::Gossip(plan) => plan.validate(),
             Self::Third(plan) => plan.validate(),
         }
     }
@@ -209,6 +250,9 @@ impl TestCase {
             Self::Node(_) => &NodePlan::PARTS,
             Self::Cluster(_) => &ClusterPlan::PARTS,
             Self::Third(_) => &MassFailurePlan::PARTS,
+            Self::Mirror(_) => &MirrorPlan::PARTS,
+            Self::Storage(_) => &StoragePlan::PARTS,
+            Self::Gossip(_) => &GossipPlan::PARTS,
         }
     }
 
@@ -221,15 +265,20 @@ impl TestCase {
                 let nodes = plan.cluster.starts_ms.len();
                 plan.struck.retain(|&(number, _)| number < nodes);
             }
+            Self::Gossip(plan) => plan.prune_faults(),
+            Self::Mirror(_) | Self::Storage(_) => {}
         }
     }
 
-    /// Returns the numbers of faults and of nodes.
+    /// Returns the numbers of planned faults and of nodes.
     pub(crate) fn size(&self) -> (usize, usize) {
         match self {
             Self::Node(plan) => (plan.faults.len(), 1),
             Self::Cluster(plan) => (plan.faults.len(), plan.starts_ms.len()),
             Self::Third(plan) => (plan.struck.len(), plan.cluster.starts_ms.len()),
+            Self::Mirror(plan) => (plan.faults.len(), 2 * mirror::NODES),
+            Self::Storage(_) => (0, 1),
+            Self::Gossip(plan) => plan.size(),
         }
     }
 
@@ -239,12 +288,25 @@ impl TestCase {
             Self::Node(plan) => &mut plan.seed,
             Self::Cluster(plan) => &mut plan.seed,
             Self::Third(plan) => &mut plan.cluster.seed,
+            Self::Mirror(plan) => &mut plan.seed,
+            Self::Storage(plan) => &mut plan.seed,
+            Self::Gossip(plan) => &mut plan.settings.seed,
         }
     }
 
-    /// Returns the name under which the plan is saved, without an extension.
+    /// Returns the name under which the plan is saved, without an extension. It ends with a hash
+    /// of the plan, because one seed has a different plan for each set of flags.
     pub(crate) fn name(&self) -> String {
+        let mut hash = Digest::default();
+        hash.write(&serde_json::to_vec(self).expect("a plan serializes to JSON"));
+        format!("{}-{:08x}", self.world_and_seed(), hash.finish() as u32)
+    }
+
+    fn world_and_seed(&self) -> String {
         match self {
+            Self::Mirror(plan) => format!("mirror-{}", plan.seed),
+            Self::Storage(plan) => format!("storage-{}", plan.seed),
+            Self::Gossip(plan) => format!("gossip-{}", plan.settings.seed),
             Self::Node(plan) => format!("node-{}", plan.seed),
             Self::Cluster(plan) => format!("cluster-{}", plan.seed),
             Self::Third(plan) => {
@@ -260,7 +322,26 @@ impl RunResult {
     pub(crate) fn violations(&self) -> &BTreeMap<&'static str, String> {
         match self {
             Self::Node(outcome) => &outcome.violations,
-            Self::Cluster(outcome) | Self::Third(outcome, _) => &outcome.violations,
+            Self::Cluster(outcome) | Self::Third(outcome, _) | Self::Mirror(outcome, _) => {
+                &outcome.violations
+            }
+            Self::Storage(outcome) => &outcome.violations,
+            Self::Gossip(outcome) => &outcome.violations,
+        }
+    }
+
+    /// Returns the number of faults, in a world that draws them during the run.
+    pub(crate) fn drawn_faults(&self) -> Option<u64> {
+        use MirrorEvent::{LinkCut, SourceFault, TargetFault};
+        use StorageEvent::{PowerLoss, ProcessCrash};
+        match self {
+            Self::Mirror(_, counts) => Some(
+                [LinkCut, SourceFault, TargetFault].iter().filter_map(|one| counts.get(one)).sum(),
+            ),
+            Self::Storage(outcome) => Some(
+                [PowerLoss, ProcessCrash].iter().filter_map(|one| outcome.counts.get(one)).sum(),
+            ),
+            Self::Node(_) | Self::Cluster(_) | Self::Third(..) | Self::Gossip(_) => None,
         }
     }
 
@@ -268,7 +349,9 @@ impl RunResult {
     pub(crate) fn operations(&self) -> u64 {
         match self {
             Self::Node(outcome) => outcome.operations,
-            Self::Cluster(outcome) => outcome.operations,
+            Self::Cluster(outcome) | Self::Mirror(outcome, _) => outcome.operations,
+            Self::Storage(outcome) => outcome.steps,
+            Self::Gossip(_) => 0,
             Self::Third(_, stats) => stats.acknowledged,
         }
     }
@@ -277,6 +360,8 @@ impl RunResult {
     pub(crate) fn vacuous(&self) -> Option<&str> {
         match self {
             Self::Node(outcome) => outcome.vacuous.as_deref(),
+            // The sweeps of these worlds check their events over many runs.
+            Self::Mirror(..) | Self::Storage(_) | Self::Gossip(_) => None,
             Self::Cluster(outcome) => {
                 outcome.is_vacuous().then_some("too few messages were read back")
             }
@@ -288,9 +373,13 @@ impl RunResult {
 
     /// Returns the protocol phases that the faults coincided with.
     pub(crate) fn coverage(&self) -> &CoverageCounts {
+        static NONE: LazyLock<CoverageCounts> = LazyLock::new(CoverageCounts::default);
         match self {
             Self::Node(outcome) => &outcome.reached,
-            Self::Cluster(outcome) | Self::Third(outcome, _) => &outcome.reached,
+            Self::Cluster(outcome) | Self::Third(outcome, _) | Self::Mirror(outcome, _) => {
+                &outcome.reached
+            }
+            Self::Storage(_) | Self::Gossip(_) => &NONE,
         }
     }
 
@@ -298,7 +387,36 @@ impl RunResult {
     pub(crate) fn chain(&self) -> (u64, u64) {
         match self {
             Self::Node(outcome) => (outcome.chain, outcome.events),
-            Self::Cluster(outcome) | Self::Third(outcome, _) => (outcome.chain, outcome.events),
+            Self::Cluster(outcome) | Self::Third(outcome, _) | Self::Mirror(outcome, _) => {
+                (outcome.chain, outcome.events)
+            }
+            Self::Storage(outcome) => outcome.chain,
+            Self::Gossip(outcome) => (outcome.chain, outcome.steps),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plans_of_every_world_are_valid_and_round_trip_through_json() {
+        use WorldKind::{Cluster, Gossip, Mirror, Node, Storage, Third};
+        for kind in [Node, Cluster, Third(Scenario::default()), Mirror, Storage, Gossip] {
+            for case in (0..6).map(|seed| SeedSpec::new(seed, kind).case()) {
+                assert_eq!(case.validate(), Ok(()));
+                let text = serde_json::to_string(&case).expect("a plan serializes");
+                assert_eq!(serde_json::from_str::<TestCase>(&text).ok(), Some(case));
+            }
+        }
+    }
+
+    #[test]
+    fn plans_of_one_seed_with_different_flags_have_different_names() {
+        let full = SeedSpec::new(17, WorldKind::Cluster);
+        let [one, other] = [full, SeedSpec { short: true, ..full }].map(|spec| spec.case().name());
+        assert!(one.starts_with("cluster-17-") && other.starts_with("cluster-17-"));
+        assert_ne!(one, other);
     }
 }

@@ -97,6 +97,7 @@ impl TestCase {
             all.iter().any(|(known, has)| *known == name && has(plan))
         }
         let (is_met, object_store, classes): (_, _, Vec<_>) = match self {
+            Self::Mirror(_) | Self::Storage(_) | Self::Gossip(_) => return false,
             Self::Node(plan) => {
                 let classes = plan.faults.iter().map(|fault| fault.what.class());
                 (meets(NODE_CONDITIONS, name, plan), &plan.bucket, classes.collect())

@@ -6,6 +6,7 @@ mod matrix;
 mod node;
 mod recovery;
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use matrix::CoverageMatrix;
@@ -23,6 +24,8 @@ pub(super) struct Summary {
     nodes: node::NodeSummary,
     clusters: cluster::ClusterSummary,
     mass_failures: mass_failure::MassFailureSummary,
+    /// The runs of the worlds whose own commands have their statistics, and what they violated.
+    others: (u64, BTreeSet<&'static str>),
     node_coverage: CoverageMatrix,
     cluster_coverage: CoverageMatrix,
 }
@@ -40,6 +43,7 @@ impl Summary {
             nodes: Default::default(),
             clusters: Default::default(),
             mass_failures: Default::default(),
+            others: Default::default(),
             node_coverage: CoverageMatrix::new(plan::classes(), &Phase::SINGLE_NODE),
             cluster_coverage: CoverageMatrix::new(
                 crate::worlds::cluster::classes(),
@@ -57,6 +61,10 @@ impl Summary {
             RunResult::Cluster(outcome) => {
                 self.clusters.add(outcome);
                 self.cluster_coverage.add(&outcome.reached);
+            }
+            RunResult::Mirror(..) | RunResult::Storage(_) | RunResult::Gossip(_) => {
+                self.others.0 += 1;
+                self.others.1.extend(result.violations().keys());
             }
             RunResult::Third(outcome, stats) => self.mass_failures.add(outcome, stats),
         }
@@ -76,6 +84,12 @@ impl Summary {
         if self.mass_failures.seeds() > 0 {
             self.mass_failures.print(elapsed);
             codes.push(self.mass_failures.exit_code());
+        }
+        if let (runs @ 1.., violated) = &self.others {
+            let names = Vec::from_iter(violated.iter().copied());
+            let list = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+            println!("mirror, storage and gossip: {runs} runs; violated: {list}");
+            codes.push(exit::of_violations(names.iter().copied()));
         }
         match codes.is_empty() {
             true => exit::COVERAGE,

@@ -5,11 +5,8 @@ use sprawl_core::zoo::plant;
 use crate::cli::determinism::hash_twice;
 use crate::search::case::{SeedSpec, TestCase, WorldKind};
 use crate::search::zoo::{PlantedBug, SearchWorld};
-use crate::trace::RunOptions;
-use crate::until::StopCondition;
-use crate::worlds::cluster::{FeatureSet, mirror};
+use crate::worlds::cluster::FeatureSet;
 use crate::worlds::gossip::{Profile, Settings};
-use crate::worlds::{gossip, on_new_thread, storage};
 
 /// Number of runs within which full plans must catch each bug.
 pub(super) const RUNS_MAX: usize = 200;
@@ -47,25 +44,16 @@ impl BugSearch<'_> {
     /// if its plan lacks a required condition.
     pub(super) fn catches(self, seed: u64) -> Option<bool> {
         let PlantedBug { bug, invariant, world, .. } = *self.bug;
+        let violates =
+            |kind| SeedSpec::new(seed, kind).case().violates(invariant, || plant(Some(bug)));
         Some(match world {
             SearchWorld::Node | SearchWorld::Cluster | SearchWorld::Third => {
                 self.case(seed)?.violates(invariant, || plant(Some(bug)))
             }
             SearchWorld::Churn if Settings::of_seed(seed).profile != Profile::Churn => return None,
-            SearchWorld::Gossip | SearchWorld::Churn => on_new_thread(|| {
-                plant(Some(bug));
-                gossip::run(&Settings::of_seed(seed)).violations.contains_key(invariant)
-            }),
-            SearchWorld::Storage => on_new_thread(|| {
-                plant(Some(bug));
-                storage::run(seed, false).violations.contains_key(invariant)
-            }),
-            SearchWorld::Mirror => on_new_thread(|| {
-                plant(Some(bug));
-                let until = StopCondition { time: None, violated: Some(invariant) };
-                let (outcome, _) = mirror::run(seed, RunOptions { until, ..RunOptions::quiet() });
-                outcome.violations.contains_key(invariant)
-            }),
+            SearchWorld::Gossip | SearchWorld::Churn => violates(WorldKind::Gossip),
+            SearchWorld::Storage => violates(WorldKind::Storage),
+            SearchWorld::Mirror => violates(WorldKind::Mirror),
             SearchWorld::Twice => {
                 self.case(seed)?;
                 let (seed, id) = (seed.to_string(), self.bug.id());

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::plan::SimRng;
 
 /// The settings of a directed link. A rate of 0 consumes no random numbers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct LinkConfig {
     /// Minimum and maximum of the normal latency, in microseconds.
     pub(crate) latency_us: (u64, u64),

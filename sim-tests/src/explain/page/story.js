@@ -30,7 +30,7 @@ function contextRows() {
   const row = (m, text) => ({ at_us: m.at_us, lane: m.lane, text, event: m, style: m.kind });
   const elections = new Map(leaderSpans(state.partition).map(led => [led.moment, led]));
   const change = m => {
-    const isr = /ISR: .*(?=, version)/.exec(m.text)?.[0].replaceAll(" Full", "");
+    const isr = /ISR: .*(?=, version)/.exec(m.text)?.[0].replaceAll(" Whole", "");
     const led = elections.get(m);
     if (state.partition === null) return row(m, `partition ${m.partition}: ${m.text}`);
     if (!led) return row(m, isr);

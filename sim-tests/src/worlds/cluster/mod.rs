@@ -180,8 +180,8 @@ pub(crate) fn run_mass_failure(
     plan: &MassFailurePlan,
     options: RunOptions,
 ) -> (Outcome, MassFailureStats) {
-    let (plan, seed) = (plan.clone(), plan.cluster.seed);
-    let run_world = |findings, observer| mass_failure::run(plan, findings, observer);
+    let (plan, seed, until) = (plan.clone(), plan.cluster.seed, options.until);
+    let run_world = |findings, observer| mass_failure::run(plan, findings, observer, until);
     simulate(seed, options, run_world)
 }
 

@@ -7,19 +7,27 @@
 
 mod measure;
 mod network;
+mod plan;
 mod schedule;
+mod trace;
 mod world;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 pub(crate) use measure::{DurationSamples, GossipStats};
+pub(crate) use plan::GossipPlan;
 
 use crate::plan::SimRng;
 use crate::trace::RunOptions;
 
 /// The fault profile of a run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum, Serialize, Deserialize,
+)]
+#[serde(rename_all = "snake_case")]
 pub(crate) enum Profile {
     /// 1 % loss and 0.5 to 5 ms latency; single nodes occasionally leave, join, crash and restart
     Calm,
@@ -30,18 +38,22 @@ pub(crate) enum Profile {
 }
 
 /// The settings of a gossip run.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub(crate) struct Settings {
     pub(crate) seed: u64,
     pub(crate) nodes: usize,
     pub(crate) profile: Profile,
     /// Simulated duration, excluding the warm-up.
+    #[serde(rename = "duration_ms", with = "plan::milliseconds")]
     pub(crate) duration: Duration,
     /// Longest random process pause, in all profiles except churn. Zero disables these pauses.
+    #[serde(rename = "pause_max_ms", with = "plan::milliseconds")]
     pub(crate) pause_max: Duration,
     /// Number of steps between two checks of a state machine's bounds.
     pub(crate) check_each: u64,
     /// Time limit for a change to reach all nodes, measured from the first node that learns of it.
+    #[serde(rename = "propagation_max_ms", with = "plan::milliseconds")]
     pub(crate) propagation_max: Duration,
 }
 
@@ -82,9 +94,11 @@ pub(crate) struct Outcome {
 }
 
 /// Runs the gossip world on this thread.
-pub(crate) fn run(settings: &Settings) -> Outcome {
-    let (_, findings) = RunOptions::quiet().observers();
-    let run = || world::World::new(settings.clone(), findings.clone()).run();
+pub(crate) fn run(plan: &GossipPlan, options: RunOptions) -> Outcome {
+    let (event_log, findings) = options.observers();
+    let trace = trace::GossipTrace::new(event_log, options);
+    let run =
+        || world::World::new(plan.settings.clone(), findings.clone(), trace).run(&plan.faults);
     let mut outcome = crate::panics::catch(&findings, run).unwrap_or_default();
     outcome.violations = findings.violations();
     outcome
@@ -96,7 +110,8 @@ mod tests {
 
     fn short(profile: Profile, nodes: usize, seed: u64) -> Outcome {
         let duration = Duration::from_secs(60);
-        run(&Settings { profile, nodes, duration, ..Settings::of_seed(seed) })
+        let settings = Settings { profile, nodes, duration, ..Settings::of_seed(seed) };
+        run(&GossipPlan::new(settings), RunOptions::quiet())
     }
 
     #[test]
@@ -111,7 +126,7 @@ mod tests {
     #[test]
     fn short_runs_of_every_profile_pass_and_measure_changes() {
         for seed in 0..12 {
-            let outcome = run(&Settings::of_seed(seed));
+            let outcome = run(&GossipPlan::new(Settings::of_seed(seed)), RunOptions::quiet());
             assert_eq!(outcome.violations, BTreeMap::new(), "cargo sim gossip --seed {seed}");
             assert!(outcome.stats.changes() > 0, "seed {seed} measured nothing");
         }

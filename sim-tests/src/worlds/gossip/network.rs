@@ -3,6 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use serde::{Deserialize, Serialize};
+
 use crate::plan::SimRng;
 
 /// Lowest latency, in microseconds. The highest is ten times as much.
@@ -15,7 +17,7 @@ const JITTER: u64 = 500;
 const DELAY_MAX: u64 = 300_000;
 
 /// A network partition between one group of nodes and the rest.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Cut {
     /// The nodes of one side.
     pub(super) side: BTreeSet<usize>,
@@ -24,7 +26,7 @@ pub(super) struct Cut {
 }
 
 /// The current network faults. Rates are per thousand datagrams.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct LinkFaults {
     pub(super) loss: u64,
     pub(super) duplicates: u64,

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use serde::{Deserialize, Serialize};
+
 use super::network::{Cut, LinkFaults};
 use super::{Profile, Settings, WARM_UP};
 use crate::plan::SimRng;
@@ -18,7 +20,8 @@ const THIRD_UPTIME: u64 = 25 * SECOND;
 const CHURN_STEP: (u64, u64) = (200_000, 5 * SECOND);
 
 /// A scheduled action of the simulator.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub(super) enum ScheduledAction {
     /// The node announces that it leaves, and exits.
     Leave(usize),
@@ -36,7 +39,21 @@ pub(super) enum ScheduledAction {
     Heal,
 }
 
-/// Returns all actions of a run, ordered by time.
+impl ScheduledAction {
+    /// Returns the node that the action concerns, if it concerns only one.
+    pub(super) fn node(&self) -> Option<usize> {
+        match *self {
+            Self::Leave(node)
+            | Self::Join(node)
+            | Self::Kill(node)
+            | Self::Start(node)
+            | Self::Pause(node, _) => Some(node),
+            Self::SetLinkFaults(_) | Self::Heal => None,
+        }
+    }
+}
+
+/// Returns the actions of a run before healing, ordered by time.
 pub(super) fn expand(settings: &Settings) -> Vec<(u64, ScheduledAction)> {
     let mut rng = SimRng::new(settings.seed, 2);
     let (from, duration) = (WARM_UP.as_micros() as u64, settings.duration.as_micros() as u64);
@@ -120,7 +137,6 @@ fn churn(rng: &mut SimRng, nodes: usize, from: u64, until: u64) -> Vec<(u64, Sch
         }
     }
     actions.retain(|(at, _)| *at < until);
-    actions.push((until, ScheduledAction::Heal));
     actions
 }
 

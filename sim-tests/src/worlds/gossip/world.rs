@@ -19,7 +19,8 @@ use sprawl_core::time::{Now, Time, WallTime};
 
 use super::measure::{GossipMonitor, GroundTruth, Observer};
 use super::network::{LinkFaults, Network};
-use super::schedule::{ScheduledAction, expand};
+use super::schedule::ScheduledAction;
+use super::trace::GossipTrace;
 use super::{Outcome, Profile, Settings, WARM_UP};
 use crate::invariants::{BoundsHold, Findings};
 use crate::plan::SimRng;
@@ -81,6 +82,7 @@ pub(super) struct World {
     rng: SimRng,
     monitor: GossipMonitor,
     findings: Findings,
+    trace: GossipTrace,
     effects: Vec<GossipEffect>,
     chain: Digest,
     steps: u64,
@@ -103,7 +105,7 @@ fn node_at(address: SocketAddr) -> usize {
 }
 
 impl World {
-    pub(super) fn new(settings: Settings, findings: Findings) -> Self {
+    pub(super) fn new(settings: Settings, findings: Findings, trace: GossipTrace) -> Self {
         let strict = settings.profile != Profile::Churn;
         let propagation_max = settings.propagation_max;
         let mut monitor =
@@ -124,6 +126,7 @@ impl World {
             rng: SimRng::new(settings.seed, 3),
             monitor,
             findings,
+            trace,
             effects: Vec::new(),
             chain: Digest::default(),
             steps: 0,
@@ -181,9 +184,14 @@ impl World {
     }
 
     /// Runs the simulation to its end.
-    pub(super) fn run(mut self) -> Outcome {
-        for (at, action) in expand(&self.settings) {
-            self.schedule(at, QueuedEvent::Action(action));
+    pub(super) fn run(mut self, faults: &[(u64, ScheduledAction)]) -> Outcome {
+        let mut end = self.monitor.from + self.settings.duration.as_micros() as u64;
+        for (at, action) in faults {
+            self.schedule(*at, QueuedEvent::Action(action.clone()));
+        }
+        if self.settings.profile == Profile::Churn {
+            self.schedule(end, QueuedEvent::Action(ScheduledAction::Heal));
+            end += CONVERGES_MAX;
         }
         if !self.settings.pause_max.is_zero() && self.settings.profile != Profile::Churn {
             for node in 0..self.settings.nodes {
@@ -192,20 +200,25 @@ impl World {
             }
         }
         self.schedule(POLL_INTERVAL, QueuedEvent::Poll);
-        let mut end = self.monitor.from + self.settings.duration.as_micros() as u64;
-        if self.settings.profile == Profile::Churn {
-            end += CONVERGES_MAX;
-        }
         while let Some(Reverse((at, sequence, slot))) = self.heap.pop() {
             if at > end || self.converged_after.is_some() {
                 break;
             }
             self.now = at;
             crate::time::set_elapsed(std::time::Duration::from_micros(at));
+            if self.trace.until.holds(&self.findings) {
+                // The final checks would report what had no time to happen.
+                return Outcome {
+                    steps: self.steps,
+                    chain: self.chain.finish(),
+                    ..Outcome::default()
+                };
+            }
             let event = self.events[slot].take().expect("each event is queued once");
             self.free.push(slot);
             self.steps += 1;
             self.on_event(sequence, event);
+            self.trace.on_step(&self.chain);
         }
         self.finish()
     }
@@ -318,6 +331,7 @@ impl World {
         let now =
             Now { since_start: Time(self.now - began), wall: WallTime(1_700_000_000_000 + wall) };
         let mut effects = std::mem::take(&mut self.effects);
+        self.trace.on_input(node, &input);
         machine.handle(now, input, &mut effects);
         if self.steps.is_multiple_of(self.settings.check_each) {
             BoundsHold::on_step(machine, &self.findings);
@@ -373,6 +387,7 @@ impl World {
                     .get(&event.member)
                     .copied()
                     .expect("every member is a simulated node");
+                self.trace.on_member_event(node, owner, event.kind);
                 let subject = &self.nodes[owner];
                 let same = subject.disk == event.member && subject.machine.is_some();
                 let truth = GroundTruth { running_boot: same.then_some(subject.boot) };
@@ -428,6 +443,7 @@ impl World {
     }
 
     fn perform(&mut self, action: ScheduledAction) {
+        self.trace.on_action(&action);
         match action {
             ScheduledAction::Leave(node) => self.input(node, GossipInput::Leave),
             ScheduledAction::Join(node) => {
@@ -501,6 +517,7 @@ impl World {
             dice: rng_seed,
         };
         own.machine = Some(Gossip::new(seed, Now::default()));
+        self.trace.on_process(node, "starts");
         self.monitor.on_start(node);
         self.monitor.on_restart(self.now, self.nodes[node].disk);
         self.wake_at(node, self.now);
@@ -515,6 +532,7 @@ impl World {
         if let Some(shown) = own.members.take() {
             own.contacts = shown.contacts();
         }
+        self.trace.on_process(node, "stops");
         self.monitor.on_exit(node);
     }
 

@@ -2,7 +2,7 @@
 //!
 //! It uses no runtime. Production's threads are simulated ones, which may switch before every lock
 //! and every operation of the volume. A run ends at its first violation, because the model no
-//! longer describes the store after that.
+//! longer describes the store after that. Each step counts as a millisecond of simulated time.
 
 mod cleaning;
 mod concurrency;
@@ -10,6 +10,7 @@ mod corruption;
 mod events;
 mod migration;
 mod model;
+mod plan;
 mod reads;
 mod recovery;
 mod steps;
@@ -17,39 +18,55 @@ mod workload;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use sprawl_io::storage::segments::SegmentOptions;
 
 use concurrency::Process;
 pub(crate) use events::{EVENTS, StorageEvent};
 use model::{History, Model};
+use plan::STEPS_MAX;
+pub(crate) use plan::StoragePlan;
 use workload::Workload;
 
 use crate::env::volume::SimVolume;
+use crate::event_log::{EventLog, LineKind};
+use crate::explain::{EventCategory, Lane, Timeline};
 use crate::invariants::Findings;
 use crate::plan::SimRng;
+use crate::time::{elapsed, set_elapsed};
+use crate::trace::RunOptions;
+use crate::until::StopCondition;
 
 /// The result and statistics of a storage run.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Outcome {
     pub(crate) counts: BTreeMap<StorageEvent, u64>,
     pub(crate) violations: BTreeMap<&'static str, String>,
+    /// The hash of all counted events, and their number.
+    pub(crate) chain: (u64, u64),
+    pub(crate) steps: u64,
 }
 
-/// Runs the storage world on this thread. With `is_logged`, prints each batch and event.
-pub(crate) fn run(seed: u64, is_logged: bool) -> Outcome {
-    let world = World::new(seed, is_logged);
+/// Runs the storage world on this thread.
+pub(crate) fn run(plan: &StoragePlan, options: RunOptions) -> Outcome {
+    set_elapsed(Duration::ZERO);
+    let world = World::new(plan.clone(), options);
     crate::panics::catch(&world.findings, || world.run());
     let mut counts = std::mem::take(&mut world.state().counts);
     counts.insert(StorageEvent::PartialWrite, world.volume.partial_writes());
-    Outcome { counts, violations: world.findings.violations() }
+    let (chain, steps) = (world.event_log().chain(), elapsed().as_millis() as u64);
+    Outcome { counts, violations: world.findings.violations(), chain, steps }
 }
 
 struct World {
     volume: SimVolume,
     options: SegmentOptions,
     findings: Findings,
-    is_logged: bool,
+    plan: StoragePlan,
+    event_log: Mutex<EventLog>,
+    timeline: Timeline,
+    until: StopCondition,
     /// Never locked during a call of the store, in which other threads may run.
     state: Mutex<WorldState>,
 }
@@ -66,17 +83,13 @@ struct WorldState {
 }
 
 impl World {
-    fn new(seed: u64, is_logged: bool) -> Arc<Self> {
-        let mut rng = SimRng::new(seed, 0);
-        let has_large_entries = rng.percent(8);
-        let sector_bytes = if has_large_entries { 4_096 } else { rng.pick(&[16, 32, 64, 512]) };
-        let options = SegmentOptions {
-            file_bytes: rng.pick(&[512, 1_024, 2_048, 4_096, 16_384, 262_144]),
-            reserve_bytes: rng.pick(&[0, 0, 64, 256]),
-        };
-        if is_logged {
-            println!("{options:?}, sectors of {sector_bytes} bytes");
-        }
+    fn new(plan: StoragePlan, run_options: RunOptions) -> Arc<Self> {
+        let StoragePlan {
+            seed, sector_bytes, file_bytes, reserve_bytes, has_large_entries, ..
+        } = plan;
+        let (_, rng) = StoragePlan::sample(seed);
+        let options = SegmentOptions { file_bytes, reserve_bytes };
+        let (event_log, findings) = run_options.observers();
         let state = WorldState {
             rng,
             workload: Workload::new(SimRng::new(seed, 1), has_large_entries),
@@ -86,23 +99,31 @@ impl World {
             counts: BTreeMap::new(),
         };
         Arc::new(Self {
-            volume: SimVolume::new(sector_bytes, SimRng::new(seed, 2)),
+            volume: SimVolume::new(sector_bytes as usize, SimRng::new(seed, 2)),
             options,
-            findings: Findings::default(),
-            is_logged,
+            findings,
+            plan,
+            event_log: Mutex::new(event_log),
+            timeline: run_options.timeline,
+            until: run_options.until,
             state: Mutex::new(state),
         })
     }
 
     fn run(self: &Arc<Self>) {
-        if self.percent(25)
+        self.log(|| format!("{:?}", self.plan));
+        if self.plan.migrates
             && let Err(detail) = self.migrate()
         {
             return self.findings.violated("MigrationKeepsEntries", detail);
         }
         let Some(mut store) = self.restart() else { return };
         let mut process = Process::new(self);
-        for _ in 0..self.range(40, 160) {
+        for step in 1..=self.range(40, STEPS_MAX).min(self.plan.steps_max) {
+            set_elapsed(Duration::from_millis(step));
+            if self.until.is_past_deadline() {
+                return;
+            }
             self.step(&mut process, &store);
             if self.has_violation() {
                 return;
@@ -152,14 +173,28 @@ impl World {
     }
 
     fn count(&self, event: StorageEvent) {
+        self.event_log().record((elapsed(), event as u8));
         self.log(|| format!("{event:?}"));
         *self.state().counts.entry(event).or_default() += 1;
     }
 
     fn log(&self, line: impl FnOnce() -> String) {
-        if self.is_logged {
-            println!("{}", line());
+        let event_log = self.event_log();
+        if !event_log.prints_changes() && !self.timeline.is_enabled() {
+            return;
         }
+        let line = line();
+        if event_log.prints_changes() {
+            // Syncs and faults concern every partition.
+            let kind =
+                if line.starts_with("partition") { LineKind::Change } else { LineKind::World };
+            event_log.print(kind, "store", &line);
+        }
+        self.timeline.record(Lane::Machine(0), EventCategory::Disk, None, || line);
+    }
+
+    fn event_log(&self) -> MutexGuard<'_, EventLog> {
+        self.event_log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn has_violation(&self) -> bool {
@@ -182,16 +217,20 @@ impl World {
 mod tests {
     use super::*;
 
+    fn run_seed(seed: u64) -> Outcome {
+        run(&StoragePlan::of_seed(seed), RunOptions::quiet())
+    }
+
     #[test]
     fn runs_are_deterministic_and_differ_by_seed() {
-        assert_eq!(run(7, false), run(7, false));
-        assert_ne!(run(7, false), run(8, false));
+        assert_eq!(run_seed(7), run_seed(7));
+        assert_ne!(run_seed(7), run_seed(8));
     }
 
     #[test]
     fn first_seeds_pass() {
         for seed in 0..20 {
-            let violations = run(seed, false).violations;
+            let violations = run_seed(seed).violations;
             assert_eq!(violations, BTreeMap::new(), "cargo sim storage --seed {seed}");
         }
     }

@@ -109,6 +109,9 @@ impl World {
 
     /// Schedules a fault. A crash strikes within `passes_max` operations.
     pub(super) fn arm(&self, passes_max: u64) {
+        if !self.plan.interrupts_operations {
+            return;
+        }
         let (fault, passes) = match self.range(0, 9) {
             0..=4 => (VolumeFault::Crash, self.range(0, passes_max)),
             5..=6 => (VolumeFault::CrashAtCommit, self.range(0, 1)),
@@ -119,6 +122,9 @@ impl World {
     }
 
     pub(super) fn fill_disk(&self) {
+        if !self.plan.fills_disk {
+            return;
+        }
         let free = self.range(0, 1_500);
         self.log(|| format!("{free} bytes are free"));
         self.volume.set_free_bytes(Some(free));

@@ -35,6 +35,7 @@ use super::observer::ClusterObserver;
 use super::world::World;
 use super::{Outcome, messaging};
 use crate::invariants::Findings;
+use crate::until::StopCondition;
 
 /// Time limit for the cluster to converge, and for all partitions to be fully replicated.
 const CONVERGE_LIMIT: Duration = Duration::from_secs(60);
@@ -83,13 +84,14 @@ pub(super) async fn run(
     plan: MassFailurePlan,
     findings: Findings,
     observer: ClusterObserver,
+    until: StopCondition,
 ) -> (Outcome, MassFailureStats) {
-    let mut world = World::new(plan.cluster.clone(), findings, observer);
+    let mut world = World::new(plan.cluster.clone(), findings.clone(), observer);
     world.start_machines();
     let writers = Writers::new(world.messages.clone(), world.endpoints.clone());
     let clients = Clients { writers, probes: Probes::new() };
     let mut stats = MassFailureStats::default();
-    execute(&mut world, &plan, &clients, &mut stats).await;
+    until.drive(&findings, execute(&mut world, &plan, &clients, &mut stats)).await;
     clients.probes.kill();
     (world.finish().await, stats)
 }

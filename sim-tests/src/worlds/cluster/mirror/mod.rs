@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use client::Client;
 pub(crate) use events::{EVENTS, MirrorEvent};
-use plan::MirrorPlan;
+pub(crate) use plan::MirrorPlan;
 
 use super::endpoints::Endpoints;
 use super::machine::{Machine, MachineState};
@@ -37,7 +37,7 @@ use crate::plan::SimRng;
 use crate::trace::RunOptions;
 
 /// The number of nodes in each cluster.
-const NODES: usize = 3;
+pub(crate) const NODES: usize = 3;
 /// The mirrored topics in the order of their names, with their initial numbers of partitions.
 const TOPICS: [(&str, u32); 2] = [("orders.eu", 2), ("orders.us", 1)];
 /// RNG streams of the network and of the first client.
@@ -56,13 +56,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) type MirrorCounts = BTreeMap<MirrorEvent, u64>;
 
 /// Runs the mirror world on this thread, including the final checks.
-pub(crate) fn run(seed: u64, options: RunOptions) -> (Outcome, MirrorCounts) {
-    let until = options.until;
-    simulate(seed, options, |findings, observer| async move {
+pub(crate) fn run(plan: &MirrorPlan, options: RunOptions) -> (Outcome, MirrorCounts) {
+    let (plan, until) = (plan.clone(), options.until);
+    simulate(plan.seed, options, |findings, observer| async move {
         // The clients and the relay need a madsim node with an address.
         let node = Handle::current().create_node().name("clients").ip(link::NEAR).build();
         let task = node.spawn(async move {
-            let world = Arc::new(MirrorWorld::start(seed, findings.clone(), observer));
+            let world = Arc::new(MirrorWorld::start(plan, findings.clone(), observer));
             until.drive(&findings, world.execute()).await;
             world.finish().await
         });
@@ -134,8 +134,8 @@ impl Cluster {
 }
 
 impl MirrorWorld {
-    fn start(seed: u64, findings: Findings, observer: ClusterObserver) -> Self {
-        let plan = MirrorPlan::of_seed(seed);
+    fn start(plan: MirrorPlan, findings: Findings, observer: ClusterObserver) -> Self {
+        let seed = plan.seed;
         observer.log_world(&format!("{plan:?}"));
         // Of this plan, only the settings of the nodes and of their local links are used.
         let nodes = ClusterPlan::of_seed(seed, Some(NODES as u32), true);
@@ -157,7 +157,7 @@ impl MirrorWorld {
             let detail = "the topics or the mirror could not be created".to_owned();
             return self.findings.violated("EveryRequestResolves", detail);
         }
-        let promotion = self.plan.promotion.map(|after| {
+        let promotion = self.plan.promotion_ms.map(Duration::from_millis).map(|after| {
             let mut admin = self.client();
             tokio::spawn(async move {
                 sleep(after).await;
@@ -208,7 +208,7 @@ impl MirrorWorld {
         admin.create_mirror().await;
         tokio::spawn(self.client().watch_mirror());
         tokio::spawn(self.client().run_stale_copier());
-        if let Some(after) = self.plan.growth {
+        if let Some(after) = self.plan.growth_ms.map(Duration::from_millis) {
             let mut admin = self.client();
             tokio::spawn(async move {
                 sleep(after).await;
@@ -304,7 +304,8 @@ mod tests {
 
     #[test]
     fn runs_are_deterministic() {
-        let [first, second] = [0, 0].map(|seed| on_new_thread(|| run(seed, RunOptions::quiet())));
+        let plan = MirrorPlan::of_seed(0);
+        let [first, second] = [(); 2].map(|()| on_new_thread(|| run(&plan, RunOptions::quiet())));
         assert_eq!(first.0.violations, BTreeMap::new());
         assert_eq!((first.0.chain, first.1), (second.0.chain, second.1));
     }

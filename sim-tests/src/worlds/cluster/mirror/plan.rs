@@ -1,21 +1,24 @@
-//! The settings of a mirror run, expanded from its seed.
+//! The plan of a mirror run, expanded from its seed.
 
-use std::time::Duration;
+use serde::{Deserialize, Serialize};
 
 use crate::env::net::LinkConfig;
-use crate::plan::SimRng;
+use crate::plan::{ShrinkableParts, SimRng, check_version};
 
+/// The plan format version. Plans of other versions are rejected.
+const VERSION: u32 = 1;
 /// RNG stream of the plan.
 const STREAM: u64 = 40_000;
 /// RNG stream of the features that the mirror meets.
 const FEATURES_STREAM: u64 = 40_002;
 /// Duration of the fault phase, which begins when the mirror is created.
-pub(super) const CHAOS: Duration = Duration::from_secs(14);
+const CHAOS_MS: u64 = 14_000;
 /// The earliest time of a promotion within the fault phase.
 const PROMOTION_MS_MIN: u64 = 4_000;
 
 /// The way in which the administrator promotes the mirror.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub(super) enum PromotionKind {
     Planned,
     Forced,
@@ -23,39 +26,67 @@ pub(super) enum PromotionKind {
     PlannedThenForced,
 }
 
-#[derive(Clone, Debug)]
-pub(super) struct MirrorPlan {
-    pub(super) seed: u64,
+/// The plan of a mirror run.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct MirrorPlan {
+    version: u32,
+    pub(crate) seed: u64,
     /// The link between the clusters, in each direction. It stays slow and lossy after healing.
     pub(super) link: LinkConfig,
     /// Mean pause between two faults.
     pub(super) fault_pause_ms: u64,
     /// Percentage of the source's messages that have a short TTL.
+    #[serde(default)]
     pub(super) ttl_percent: u64,
     /// Whether the source is purged before the mirror starts.
+    #[serde(default)]
     pub(super) purges: bool,
     /// The time in the fault phase at which a topic gets another partition.
-    pub(super) growth: Option<Duration>,
+    pub(super) growth_ms: Option<u64>,
     /// The time in the fault phase at which the promotion begins. Without one, it begins when the
     /// mirror has caught up after healing.
-    pub(super) promotion: Option<Duration>,
+    pub(super) promotion_ms: Option<u64>,
     pub(super) promotion_kind: PromotionKind,
     /// Whether a second fault phase begins with the failback.
+    #[serde(default)]
     pub(super) has_failback_faults: bool,
+    /// Duration of each fault phase.
+    pub(super) chaos_ms: u64,
+    /// The positions, within a fault phase, of the faults that take effect. The faults themselves
+    /// are drawn during the run, because they depend on which machines are up.
+    pub(crate) faults: Vec<u64>,
     /// The number of shards of each node.
     pub(super) shards: u16,
     /// Whether the nodes run the segment store.
+    #[serde(default)]
     pub(super) has_segments: bool,
     /// Whether the last topic is compacted.
+    #[serde(default)]
     pub(super) compacts: bool,
     /// The retention of the last topic, if it is short.
     pub(super) retention_ms: Option<u64>,
     /// Whether transactions write to the source's last topic.
+    #[serde(default)]
     pub(super) has_transactions: bool,
 }
 
 impl MirrorPlan {
-    pub(super) fn of_seed(seed: u64) -> Self {
+    /// The parts of the plan that the shrinker may reduce.
+    pub(crate) const PARTS: ShrinkableParts = ShrinkableParts {
+        lists: &[("/faults", 0)],
+        options: &[],
+        numbers: &[
+            ("/shards", 1),
+            ("/link/tail_permille", 0),
+            ("/link/loss_permille", 0),
+            ("/promotion_ms", 0),
+        ],
+        magnitudes: &[],
+        pauses: &[],
+    };
+
+    pub(crate) fn of_seed(seed: u64) -> Self {
         use PromotionKind::{Forced, Planned, PlannedThenForced};
         let rng = &mut SimRng::new(seed, STREAM);
         let latency_us = rng.log_range(10_000, 120_000);
@@ -67,19 +98,21 @@ impl MirrorPlan {
             ..LinkConfig::reliable((latency_us, latency_us * 5 / 4))
         };
         let mut time = |percent, min_ms| {
-            let at = Duration::from_millis(rng.range(min_ms, CHAOS.as_millis() as u64));
+            let at = rng.range(min_ms, CHAOS_MS);
             rng.percent(percent).then_some(at)
         };
-        let (growth, promotion) = (time(50, 0), time(60, PROMOTION_MS_MIN));
+        let (growth_ms, promotion_ms) = (time(50, 0), time(60, PROMOTION_MS_MIN));
         let features = &mut SimRng::new(seed, FEATURES_STREAM);
+        let fault_pause_ms = rng.log_range(600, 3_000);
         Self {
+            version: VERSION,
             seed,
             link,
-            fault_pause_ms: rng.log_range(600, 3_000),
+            fault_pause_ms,
             ttl_percent: rng.pick(&[0, 20, 50]),
             purges: rng.percent(50),
-            growth,
-            promotion,
+            growth_ms,
+            promotion_ms,
             promotion_kind: rng.pick(&[Planned, Planned, Forced, Forced, PlannedThenForced]),
             has_failback_faults: rng.percent(50),
             shards: features.range(1, 4) as u16,
@@ -87,6 +120,18 @@ impl MirrorPlan {
             compacts: features.percent(40),
             retention_ms: features.percent(30).then(|| features.log_range(1_000, 10_000)),
             has_transactions: features.percent(50),
+            chaos_ms: CHAOS_MS,
+            // More than twice as many as a phase draws on average.
+            faults: (0..2 * CHAOS_MS / fault_pause_ms + 10).collect(),
         }
+    }
+
+    /// Checks that this build can run the plan.
+    pub(crate) fn validate(&self) -> Result<(), String> {
+        check_version(self.version, VERSION)?;
+        if self.fault_pause_ms == 0 || self.shards == 0 {
+            return Err("fault_pause_ms and shards must be at least 1".to_owned());
+        }
+        Ok(())
     }
 }
