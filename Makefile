@@ -2,6 +2,7 @@
 # make test          runs the Rust tests and the simulator; one crate: make test AREA=core/replication
 # make test-interop  runs the tests that need outside programs; one suite: make test-interop SUITE=kafka
 # make test-all      runs both, with their slow cases
+# make sim-coverage  reports the lines that simulation runs, by module
 # make lint          checks formatting, lints and the dependency policy
 # make build         builds sprawl and sprawlctl into target/debug
 # make release       builds optimized binaries into target/release
@@ -14,7 +15,7 @@
 # Other tools go into ~/.cache/sprawl. The variables at the top of .ci/scenarios, .ci/interop and
 # .ci/test-all can be set on the command line: make test CLUSTER_SEEDS=1000
 
-.PHONY: help build run release dist test test-interop test-all lint console openapi fuzz
+.PHONY: help build run release dist test test-interop test-all sim-coverage lint console openapi fuzz
 .DEFAULT_GOAL := help
 
 help:
@@ -46,6 +47,9 @@ test-interop:
 test-all:
 	@.ci/need
 	@.ci/test-all
+
+sim-coverage:
+	@.ci/sim-coverage
 
 lint:
 	@.ci/need

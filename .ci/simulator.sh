@@ -12,12 +12,12 @@ scenarios() {
     END { if (ran + 0 < wanted + 0) { print "only " ran + 0 " of " wanted " seeds ran"; exit 1 } }'
 }
 
-# thirds SEEDS runs each way of losing a third of nine nodes.
+# thirds SEEDS [ARGUMENT...] runs each way of losing a third of nine nodes.
 thirds() {
   local scenario
   for scenario in by-zone at-random restarts; do
     step "$1 losses of a third of nine nodes: $scenario" \
-      simulate run --world third --scenario "$scenario" --seeds "$1"
+      simulate run --world third --scenario "$scenario" --seeds "$@"
   done
 }
 

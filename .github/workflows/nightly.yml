@@ -11,14 +11,14 @@ permissions:
 jobs:
   simulation:
     # `make test-all`; hours of new seeds; and the checks that are too slow for each push: each
-    # planted bug from many start seeds, the table of faults and phases, two build profiles that
-    # must produce the same history, and full-size tiered storage with MinIO.
+    # planted bug from many start seeds, the table of faults and phases, the lines that simulation
+    # runs, two build profiles that must produce the same history, and full-size tiered storage.
     runs-on: ubuntu-24.04
     timeout-minutes: 350
     strategy:
       fail-fast: false
       matrix:
-        part: [all, soak, zoo, coverage, determinism, drill]
+        part: [all, soak, zoo, coverage, lines, determinism, drill]
     steps:
       - uses: actions/checkout@v4
         with:

@@ -1,0 +1,37 @@
+# Sums an LCOV file by module, which is a folder down to the second level under src. Then prints
+# each of `areas`, and fails if one has less than `minimum` percent.
+
+function row(name, covered, lines) {
+  return sprintf("%-44s %6d of %6d lines %6.1f %%", name, covered, lines, lines ? 100 * covered / lines : 0)
+}
+
+BEGIN { count = split(areas, area, " ") }
+
+/^SF:/ {
+  file = substr($0, 4 + length(root))
+  match(file, /^.*\/src(\/[^\/.]+)?(\/[^\/.]+)?\//)
+  module = substr(file, 1, RLENGTH - 1)
+}
+
+/^DA:/ {
+  is_covered = $0 !~ /,0$/
+  lines[module]++
+  covered[module] += is_covered
+  for (number = 1; number <= count; number++) {
+    if (index(file, area[number] "/") != 1) continue
+    area_lines[number]++
+    area_covered[number] += is_covered
+  }
+}
+
+END {
+  for (module in lines) print row(module, covered[module], lines[module]) | "sort"
+  close("sort")
+  print ""
+  for (number = 1; number <= count; number++) {
+    is_low = !area_lines[number] || 100 * area_covered[number] < minimum * area_lines[number]
+    print row(area[number], area_covered[number], area_lines[number]) (is_low ? ", below " minimum " %" : "")
+    failed += is_low
+  }
+  exit failed > 0
+}
