@@ -141,13 +141,6 @@ pub(crate) const FEATURES: &[Feature] = &[
         is_on: |plan| plan.shards > 1,
     },
     Feature {
-        name: "segments",
-        help: "Store the logs in the production segment store, on simulated files",
-        percent: 60,
-        enable: ClusterPlan::with_segments,
-        is_on: |plan| plan.segments.is_some(),
-    },
-    Feature {
         name: "small-limits",
         help: "Shrink some limits, page sizes and intervals of the nodes",
         percent: 40,
