@@ -111,8 +111,10 @@ impl Service {
         if planted(Bug::SchemaAbsenceUnconfirmed) {
             return Ok(());
         }
+        // Until a node has joined, its view lacks the other nodes and the feature level too.
+        let has_joined = self.view().has_registered(self.identity().disk, self.identity().boot);
         // Asking the other nodes writes nothing, but needs all of them.
-        if self.catch_up_view().await || self.view().level < STREAMS_LEVEL {
+        if has_joined && (self.catch_up_view().await || self.view().level < STREAMS_LEVEL) {
             return Ok(());
         }
         let synced = timeout(SYNC_WAIT_MAX, self.sync_catalog()).await;
