@@ -144,8 +144,8 @@ impl Report {
         let slowest = slowest.max().unwrap_or(Duration::ZERO).as_secs_f64();
         match self.exit_code() {
             0 => format!(
-                "PASS. This layout survives {failure}. Every feature resumed within {slowest:.2} s; \
-                 the limit is {OUTAGE_LIMIT:?}."
+                "PASS. This layout survives {failure}. Every feature resumed within \
+                 {slowest:.2} s; the limit is {OUTAGE_LIMIT:?}."
             ),
             exit::LAYOUT => format!("FAIL. This layout does not survive {failure}."),
             exit::COVERAGE => "FAIL. Some runs did too little to prove anything.".to_owned(),

@@ -55,6 +55,8 @@ const LOSS_PERMILLE: u64 = 10;
 
 /// Percentage of seeds whose nodes run the production segment store.
 const SEGMENTS_PERCENT: u64 = 50;
+/// Most shards of a node.
+const SHARDS_MAX: u64 = 4;
 
 /// The shape of a cluster and of its topics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -126,6 +128,7 @@ impl MassFailurePlan {
         let mut stack = SimRng::new(seed, RngStream::Stack as u64);
         let cluster = ClusterPlan {
             segments: stack.percent(SEGMENTS_PERCENT).then(|| SegmentsPlan::of_seed(seed)),
+            shards: stack.range(1, SHARDS_MAX) as u16,
             starts_ms: vec![0; nodes],
             zones: zones as u32,
             link,
@@ -163,9 +166,10 @@ impl MassFailurePlan {
     /// The parts of the plan that the shrinker may reduce.
     pub(crate) const PARTS: ShrinkableParts = ShrinkableParts {
         lists: &[("/struck", 1), ("/cluster/starts_ms", 3)],
-        options: &[],
+        options: &["/cluster/segments"],
         numbers: &[
             ("/probes", 0),
+            ("/cluster/shards", 1),
             ("/partitions", 1),
             ("/before_ms", 0),
             ("/cluster/link/loss_permille", 0),
