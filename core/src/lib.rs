@@ -5,9 +5,9 @@
 //! or entropy and do no I/O.
 //!
 //! Start with the [`Machine`](state_machine::Machine) trait, then read [`broker`] (the data plane)
-//! and [`cluster`] (the control plane). [`testing`], [`zoo`] and [`small_limits`] hold the checkers,
-//! planted bugs and shrinkable limits for the simulator. The other modules are the types and
-//! helpers that both planes share.
+//! and [`cluster`] (the control plane). [`testing`], [`zoo`] and [`small_limits`] hold the
+//! checkers, planted bugs and shrinkable limits for the simulator. The other modules are the types
+//! and helpers that both planes share.
 
 pub mod backoff;
 pub mod broker;

@@ -178,6 +178,7 @@ where
             self.runner.update_deadline();
             let mut completions = Vec::new();
             let (mut requests, mut peers) = (Vec::new(), Vec::new());
+            let inputs_max = Limit::ShardInputs.get(INPUTS_MAX);
             tokio::select! {
                 biased;
                 reason = self.inbox.stopped.wait_for(Option::is_some) => {
@@ -190,7 +191,7 @@ where
                         ShardInput::LogEndsAsked { by, ask }
                     }
                 }),
-                _ = self.inbox.completions.recv_many(&mut completions, Limit::ShardInputs.get(INPUTS_MAX)) => {}
+                _ = self.inbox.completions.recv_many(&mut completions, inputs_max) => {}
                 Some((from, message)) = self.inbox.local_messages.recv() => {
                     self.handle(ShardInput::Received { from, message });
                 }
@@ -198,7 +199,7 @@ where
                 all = self.links.latencies.changed(), if self.links.uses_latencies => {
                     self.handle(ShardInput::Latencies(all));
                 }
-                count = self.inbox.requests.recv_many(&mut requests, Limit::ShardInputs.get(INPUTS_MAX)) => {
+                count = self.inbox.requests.recv_many(&mut requests, inputs_max) => {
                     if count == 0 {
                         return;
                     }

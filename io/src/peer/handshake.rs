@@ -137,8 +137,8 @@ impl Handshaker<'_> {
         self.known_boots.check(peer)
     }
 
-    /// Runs the dialer's side. Returns once the peer has accepted. With `relay_to`, asks the peer to
-    /// relay the connection, unless its version is too old to understand that.
+    /// Runs the dialer's side. Returns once the peer has accepted. With `relay_to`, asks the peer
+    /// to relay the connection, unless its version is too old to understand that.
     pub(super) async fn dial(
         &self,
         Channel { stream, binding }: &mut Channel,

@@ -148,6 +148,16 @@ impl ClusterSummary {
         for &(what, count) in &outcome.features {
             *self.counts.entry(what).or_insert(0) += count;
         }
+        self.add_features(outcome);
+        for (&class, count) in &outcome.faults {
+            *self.faults.entry(class).or_insert(0) += count;
+        }
+        for &invariant in outcome.violations.keys() {
+            *self.violations.entry(invariant).or_insert(0) += 1;
+        }
+    }
+
+    fn add_features(&mut self, outcome: &Outcome) {
         self.groups.add(&outcome.groups);
         self.lifecycle.add(&outcome.lifecycle);
         self.security.add(&outcome.security);
@@ -159,12 +169,6 @@ impl ClusterSummary {
         }
         self.schemas.add(&outcome.schemas);
         self.combined += u64::from(outcome.workloads >= 2);
-        for (&class, count) in &outcome.faults {
-            *self.faults.entry(class).or_insert(0) += count;
-        }
-        for &invariant in outcome.violations.keys() {
-            *self.violations.entry(invariant).or_insert(0) += 1;
-        }
     }
 
     fn workloads(&self) -> [(&'static str, &WorkloadCounts); 7] {

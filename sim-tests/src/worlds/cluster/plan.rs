@@ -155,7 +155,7 @@ pub(crate) struct ClusterPlan {
     pub(crate) schemas: Option<SchemasPlan>,
     pub(crate) chaos_ms: u64,
     pub(crate) faults: Vec<ClusterFault>,
-    /// The faults that begin when the others heal, and stay until the healthy nodes have progressed.
+    /// The faults that begin when the others heal, and last until the healthy nodes progress.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) lasting: Vec<LastingFault>,
 }
@@ -180,8 +180,8 @@ pub(crate) struct ClusterFault {
 }
 
 impl ClusterPlan {
-    /// Returns the basic plan of a seed. `nodes` overrides the initial cluster size, and `calm` leaves
-    /// all faults out.
+    /// Returns the basic plan of a seed. `nodes` overrides the initial cluster size, and `calm`
+    /// leaves all faults out.
     pub(crate) fn of_seed(seed: u64, nodes: Option<u32>, calm: bool) -> Self {
         let mut rng = SimRng::new(seed, RngStream::Nodes as u64);
         let sampled = rng.pick(&[1, 2, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7, 9, 12, 15]);

@@ -28,10 +28,11 @@ pub(super) async fn serve(
     host: IpAddr,
     entropy: [u8; 32],
 ) -> ExitReason {
+    let clients = serve_clients(node.clone(), plan, host, entropy, Features::default());
     tokio::select! {
         biased;
         reason = node.ended() => reason,
-        never = serve_clients(node.clone(), plan, host, entropy, Features::default()) => match never {},
+        never = clients => match never {},
     }
 }
 

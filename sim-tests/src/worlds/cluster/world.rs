@@ -78,6 +78,23 @@ pub(super) struct World {
     pub(super) began: tokio::time::Instant,
 }
 
+/// Creates the network with the baseline quality of its links.
+fn network(plan: &ClusterPlan) -> SimNetwork {
+    let link = &plan.link;
+    let knobs = LinkConfig {
+        tail_permille: link.tail_permille,
+        tail_us_max: link.tail_us_max,
+        loss_permille: link.loss_permille,
+        duplicate_permille: link.duplicate_permille,
+        ..LinkConfig::reliable(link.latency_us)
+    };
+    let net = SimNetwork::new(knobs, SimRng::new(plan.seed, RngStream::Net as u64));
+    if plan.adaptive {
+        shorten_links_within_zones(&net, plan);
+    }
+    net
+}
+
 /// Divides the latency between the initial machines of one zone by four, until the faults heal.
 fn shorten_links_within_zones(net: &SimNetwork, plan: &ClusterPlan) {
     let (count, zones) = (plan.starts_ms.len(), plan.zones.max(1) as usize);
@@ -94,18 +111,7 @@ impl World {
     pub(super) fn new(plan: ClusterPlan, findings: Findings, observer: ClusterObserver) -> Self {
         let began = tokio::time::Instant::now();
         plan.limits.install();
-        let link = &plan.link;
-        let knobs = LinkConfig {
-            tail_permille: link.tail_permille,
-            tail_us_max: link.tail_us_max,
-            loss_permille: link.loss_permille,
-            duplicate_permille: link.duplicate_permille,
-            ..LinkConfig::reliable(link.latency_us)
-        };
-        let net = SimNetwork::new(knobs, SimRng::new(plan.seed, RngStream::Net as u64));
-        if plan.adaptive {
-            shorten_links_within_zones(&net, &plan);
-        }
+        let net = network(&plan);
         let rng = SimRng::new(plan.seed, RngStream::Bucket as u64);
         let object_store =
             plan.bucket.clone().map(|plan| SimObjectStore::new(plan, rng, began, findings.clone()));

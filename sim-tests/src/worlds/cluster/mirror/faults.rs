@@ -27,7 +27,7 @@ impl Client {
             if Instant::now() >= chaos_end {
                 break;
             }
-            // A fault that the plan leaves out is still drawn, so that the later ones stay the same.
+            // A fault that the plan leaves out is still drawn, so that later ones stay the same.
             let is_planned = self.world.plan.faults.contains(&position);
             let duration = if self.rng.percent(30) {
                 self.cut_link(is_planned)

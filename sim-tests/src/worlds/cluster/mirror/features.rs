@@ -121,7 +121,7 @@ impl Client {
         let marker = TransactionMarker { producer, number: 1, kind };
         let response = self.command(Side::Source, PARTITION, Command::Marker(marker)).await;
         self.log(&format!("{marker:?}: {response:?}"));
-        matches!(response, Some(Response::Command(response)) if *response == CommandResponse::Marked)
+        matches!(response, Some(Response::Command(reply)) if *reply == CommandResponse::Marked)
     }
 
     /// Sends one batch of a transaction to the source's leader.
