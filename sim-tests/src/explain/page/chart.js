@@ -113,10 +113,10 @@ function drawFlight(f) {
 }
 function drawMoment(m) {
   const [px, py] = [x(m.at_us), y(m.lane)];
-  if (m.kind === "violation") stroke([[px, TOP], [px, height]], color("bad"), 2);
+  if (m === state.violation) stroke([[px, TOP], [px, height]], color("bad"), 2);
   const isMajor = MAJOR.includes(m.kind);
   pen.globalAlpha = !isMajor && state.cone && !isCause(m) ? .3 : 1;
-  dot(px, py, m.kind === "violation" ? 6 : m.kind === "fault" ? 4 : 2.5, KINDS[m.kind][0]);
+  dot(px, py, m === state.violation ? 6 : m.lane === WORLD ? 4 : 2.5, KINDS[m.kind][0]);
   pen.globalAlpha = 1;
 }
 function drawPath() {
@@ -148,7 +148,8 @@ function label(text, near, row, name) {
 function drawLabels(events) {
   const above = (text, us, lane, name) => label(text, x(us), y(lane) - 8, name);
   const of = kind => events.filter(one => one.kind === kind && one.lane !== undefined);
-  for (const m of of("violation")) above(m.text.split(":")[0], m.at_us, WORLD, "bad");
+  const found = state.violation;
+  if (found) above(found.text.split(":")[0], found.at_us, WORLD, "bad");
   if (y(1) - y(0) < LABEL_HEIGHT + 4) return;
   const ack = paths.get(state.message)?.steps.find(step => step.kind === "ack");
   if (ack) above(`${state.message} acknowledged`, ack.at_us, CLIENTS, "path");

@@ -1,5 +1,5 @@
 // The header, the controls, and the selection.
-const ZOOM_US = 40_000, CAUSES_MAX = 300;
+const ZOOM_US = 40_000, LEAD_US = 4_000_000, CAUSES_MAX = 300;
 
 function choose(one) {
   state.chosen = one;
@@ -43,8 +43,15 @@ function follow({ message, partition }) {
 }
 function explain(violation) {
   state.violation = violation ?? null;
-  follow(violation ? suspects(violation.text) : { message: null, partition: null });
-  show(0, (violation?.at_us || end) * 1.02);
+  for (const line of $("found").children) {
+    line.className = !violation || violation.text.startsWith(line.firstChild.textContent + ":")
+      ? "current" : "";
+  }
+  follow(violation ? suspects(violation) : { message: null, partition: null });
+  // Some runs begin with minutes without faults.
+  const [first] = paths.get(state.message)?.steps ?? [], to = violation?.at_us || end;
+  const from = Math.max(0, Math.min(faults[0]?.at_us ?? 0, first?.at_us ?? to, to) - LEAD_US);
+  show(from, to + (to - from) * .02);
 }
 
 function fillHeader() {
@@ -130,4 +137,5 @@ function listenToChart() {
 fillHeader();
 fillControls();
 listenToChart();
-explain(violations[0]);
+// What a client saw of a message says more than the internal check that failed before it.
+explain(violations.find(violation => suspects(violation).isNamed) ?? violations[0]);

@@ -34,8 +34,7 @@ const topics = new Map(changes.map(m => [m.partition, /^'([^']*)'/.exec(m.text)[
 function faultName(text) {
   const name = /^([A-Z]\w+) \{/.exec(text)?.[1], ms = /(?:for|down)_ms: (\d+)/.exec(text)?.[1];
   if (!name) return text;
-  const words = name.replace(/(?<=.)[A-Z]/g, " $&").toLowerCase();
-  return ms ? `${words} for ${ms < 1e3 ? ms + " ms" : (ms / 1e3).toFixed(1) + " s"}` : words;
+  return ms ? `${name}, ${ms < 1e3 ? ms + " ms" : (ms / 1e3).toFixed(1) + " s"}` : name;
 }
 
 // Turns changes of a value into spans of time.
@@ -58,7 +57,7 @@ function leaderSpans(partition) {
 }
 
 // Returns the message and the partition that a violation is about, as far as its text tells.
-function suspects(text) {
+function suspects({ text }) {
   const number = pattern => Number(pattern.exec(text)?.[1] ?? NaN);
   const topic = [...topics].find(([, name]) => text.includes(`'${name}'`));
   let partition = number(/partition (\d+)/);
@@ -66,9 +65,9 @@ function suspects(text) {
   const [entry, offset] = [number(/(?:entry|index) (\d+)/), number(/offset (\d+)/)];
   const isThere = place => place[0] === partition && (place[1] === entry || place[2] === offset);
   const words = (text.match(/\w[\w.\/-]*\w/g) ?? []).filter(word => /\D/.test(word));
-  const message = words.find(word => /\d/.test(word) && paths.has(word))
-    ?? [...paths].find(([, path]) => path.places.some(isThere))?.[0] ?? null;
-  return { message, partition: paths.get(message)?.places[0]?.[0] ?? partition };
+  const named = words.find(word => /\d/.test(word) && paths.has(word));
+  const message = named ?? [...paths].find(([, path]) => path.places.some(isThere))?.[0] ?? null;
+  return { message, isNamed: !!named, partition: paths.get(message)?.places[0]?.[0] ?? partition };
 }
 
 // Returns the lanes between which a step moves its message, and whether the message arrives.

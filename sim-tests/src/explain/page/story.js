@@ -1,8 +1,8 @@
 // The story: the selected message's steps among the faults and leader changes, one row each. A
 // message moves in microseconds and a fault lasts for seconds, so no linear axis can show both.
 const COLUMN = 58, ROW = 22;
-// A longer sequence of faults and changes is folded.
-const CONTEXT_MAX = 5;
+// This many rows stay unfolded before each step.
+const CONTEXT = 1;
 // Without a message, this many events before the violation are shown.
 const RECENT = 16;
 // In a larger cluster, only the machines that the rows mention get a column.
@@ -41,7 +41,7 @@ function contextRows() {
   // The storage world has only operations, and the gossip world only its members' verdicts.
   const others = changes.length ? [] : [...ofKind("disk"), ...ofKind("control")];
   return [
-    ...faults.map(m => row(m, faultName(m.text))),
+    ...faults.map(m => row(m, (/^[A-Z]\w+ \{/.test(m.text) ? "fault: " : "") + faultName(m.text))),
     ...[...processEvents, ...others].map(m => row(m, `${lanes[m.lane]} ${m.text}`)),
     ...changes.filter(m => state.partition === null || m.partition === state.partition).map(change),
   ];
@@ -54,10 +54,13 @@ function fold(rows) {
   const violation = rows.findIndex(row => row.event === state.violation);
   const anchor = violation < 0 ? rows.length : violation;
   const leader = rows.findLastIndex((row, at) => row.isElection && at < first);
-  const isKept = (row, at) => row.style === "violation" || (first < 0
+  const holders = new Set(rows.filter(row => row.style === "step disk").map(row => row.lane));
+  const endsHolder = row => row.style === "process" && holders.has(row.lane)
+    && row.event.text !== "starts";
+  const isKept = (row, at) => at === violation || (first < 0
     ? at < anchor && at >= anchor - RECENT
-    : at === leader || at <= last && (at > first && row.isElection
-      || rows.slice(at, at + (at < first ? 3 : CONTEXT_MAX)).some(isStep)));
+    : at === leader || at <= last && (at > first && (row.isElection || endsHolder(row))
+      || rows.slice(at, at + CONTEXT + 1).some(isStep)));
   const folded = [];
   for (const [at, row] of rows.entries()) {
     if (isKept(row, at)) folded.push(row);
@@ -84,7 +87,8 @@ function rowPicture(row, columns, leaders) {
     const line = name => picture.append(
       shape("line", { class: name, x1: cx(lane), x2: cx(lane), y1: 0, y2: ROW }));
     if (spanAt(cutSpans, row.at_us)?.lanes.includes(lane)) line("cut");
-    const status = spanAt(processSpans[lane], row.at_us)?.status ?? "down";
+    const status = spanAt(processSpans[lane], row.at_us)?.status;
+    if (!status) continue;
     line(status === "up" && spanAt(leaders, row.at_us)?.lane === lane ? "leader" : status);
   }
   const crossAt = px => mark(`M${px - 4} ${cy - 4}l8 8m0 -8l-8 8`);
@@ -104,7 +108,8 @@ function rowPicture(row, columns, leaders) {
 }
 
 function tellStory() {
-  const found = violations.map(m => ({ at_us: m.at_us, text: m.text, event: m, style: m.kind }));
+  const found = violations.filter(m => m === state.violation)
+    .map(m => ({ at_us: m.at_us, text: m.text, event: m, style: m.kind }));
   const steps = stepRows(), leaders = leaderSpans(state.partition);
   const rows = fold([...contextRows(), ...steps, ...found].sort((a, b) => a.at_us - b.at_us));
   const used = new Set(rows.flatMap(row => [row.lane, row.way?.from, row.way?.to]));
