@@ -157,17 +157,16 @@ impl Client {
 
     /// Sends a pull once, and returns its messages.
     pub(super) async fn pull(&mut self, request: Request) -> Vec<Delivered> {
-        match self.request(request).await {
-            Response::Pulled(delivered) if !delivered.is_empty() => {
-                let tokens = Vec::from_iter(delivered.iter().map(|one| one.token));
-                self.log(&format!("pulled {tokens:?}"));
-                delivered
-            }
-            other => {
-                self.wait_for("a message", &other).await;
-                Vec::new()
-            }
+        let response = self.request(request).await;
+        if let Response::Pulled(delivered) = &response
+            && !delivered.is_empty()
+        {
+            let tokens = Vec::from_iter(delivered.iter().map(|one| one.token));
+            self.log(&format!("pulled {tokens:?}"));
+            return delivered.clone();
         }
+        self.wait_for("a message", &response).await;
+        Vec::new()
     }
 
     /// Sends a settlement once. Returns whether it was accepted, if that is known.

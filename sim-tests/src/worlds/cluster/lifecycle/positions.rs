@@ -45,7 +45,13 @@ impl Client {
             match self.control(ControlRequest::Unsubscribe { id: id.clone() }).await {
                 ControlResponse::Done => return,
                 ControlResponse::Refused(Refused::NoSubscription(_)) if self.is_in_doubt => return,
-                other => self.wait_for("the deletion of the subscription", &other).await,
+                other @ (ControlResponse::Subscribed { .. }
+                | ControlResponse::Status(_)
+                | ControlResponse::Refused(_)
+                | ControlResponse::Resized(_)
+                | ControlResponse::Unknown) => {
+                    self.wait_for("the deletion of the subscription", &other).await
+                }
             }
         }
     }

@@ -88,7 +88,10 @@ impl Client {
                 }
                 // A delayed copy of the creation has followed the deletion.
                 ControlResponse::Refused(Refused::Changed(_)) if self.is_in_doubt => return,
-                other => self.wait_for("the deletion", &other).await,
+                other @ (ControlResponse::Subscribed { .. }
+                | ControlResponse::Status(_)
+                | ControlResponse::Refused(_)
+                | ControlResponse::Resized(_)) => self.wait_for("the deletion", &other).await,
             }
         }
         self.shared.count("topics deleted");

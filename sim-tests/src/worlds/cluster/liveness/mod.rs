@@ -24,7 +24,6 @@ use super::machine::{Machine, MachineState};
 use super::observer::ClusterObserver;
 use super::world::World;
 
-const INVARIANT: &str = "MajorityMakesProgress";
 /// Time limit for the cluster to become ready for the lasting faults.
 const READY_LIMIT: Duration = Duration::from_secs(60);
 /// Time limit for the first probes, which also wait for the recovery from the healed faults.
@@ -49,9 +48,10 @@ pub(super) async fn run(world: &mut World) {
     let damage = Damage::inflict(world);
     if let Err(detail) = check_progress(world, &damage.healthy).await {
         let healthy: Vec<_> = damage.healthy.iter().map(|machine| machine.number).collect();
-        world
-            .findings
-            .violated(INVARIANT, format!("with the healthy machines {healthy:?}, {detail}"));
+        world.findings.violated(
+            "MajorityMakesProgress",
+            format!("with the healthy machines {healthy:?}, {detail}"),
+        );
     }
     damage.repair(world);
 }
