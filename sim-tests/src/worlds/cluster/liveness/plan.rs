@@ -10,7 +10,7 @@ const STREAM: u64 = 19_500;
 
 /// A fault that stays after the others have healed. Each number selects among the possible targets.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub(crate) enum LastingFault {
     /// A process is killed, or with `power` its machine loses power.
     Dead { node: u64, power: bool },
