@@ -82,7 +82,7 @@ impl BugSearch<'_> {
         let kind = match self.bug.world {
             SearchWorld::Node => WorldKind::Node,
             SearchWorld::Cluster | SearchWorld::Twice => WorldKind::Cluster,
-            SearchWorld::Third => WorldKind::Third(crate::worlds::cluster::Scenario::ByZone),
+            SearchWorld::Third => WorldKind::Third(crate::worlds::cluster::Scenario::AtRandom),
             SearchWorld::Gossip
             | SearchWorld::Churn
             | SearchWorld::Storage

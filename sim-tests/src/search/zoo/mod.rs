@@ -33,7 +33,7 @@ pub(crate) enum SearchWorld {
     Node,
     /// A cluster.
     Cluster,
-    /// A cluster that loses one of its three zones.
+    /// A cluster that loses a random third of its nodes.
     Third,
     /// The gossip protocol alone.
     Gossip,
