@@ -72,6 +72,8 @@ pub(super) struct ClusterSummary {
 struct WorkloadCounts {
     /// The number of runs with the workload. The corpus has only a few.
     seeds: u64,
+    /// The number of runs that count each event. Some events belong to an optional part.
+    runs: BTreeMap<&'static str, u64>,
     totals: BTreeMap<&'static str, u64>,
 }
 
@@ -79,12 +81,15 @@ impl WorkloadCounts {
     fn add(&mut self, counts: &[(&'static str, u64)]) {
         self.seeds += u64::from(!counts.is_empty());
         counts.iter().for_each(|&(what, count)| *self.totals.entry(what).or_insert(0) += count);
+        counts.iter().for_each(|&(what, _)| *self.runs.entry(what).or_insert(0) += 1);
     }
 
-    /// Returns the events that never occurred, if enough seeds ran to expect them all.
+    /// Returns the events that never occurred, although enough seeds ran to expect them.
     fn missing(&self) -> impl Iterator<Item = &'static str> {
-        let is_idle = |count: u64| count == 0 && self.seeds >= SEEDS_FOR_WORKLOAD;
-        self.totals.iter().filter(move |(_, count)| is_idle(**count)).map(|(what, _)| *what)
+        let idle = self.totals.iter().filter(|(_, count)| **count == 0).map(|(what, _)| *what);
+        // A part that only some runs have shares their budget of work, so its events are rarer.
+        let needed = |runs: u64| SEEDS_FOR_WORKLOAD * if runs == self.seeds { 1 } else { 4 };
+        idle.filter(move |what| self.runs[what] >= needed(self.runs[what]))
     }
 }
 

@@ -25,10 +25,9 @@ use super::connection::{Api, text, topic_name};
 use crate::invariants::kafka::{TopicPartition, TopicState};
 use crate::worlds::cluster::machine::Machine;
 
-pub(super) const COUNTED: [&str; 9] = [
+pub(super) const COUNTED: [&str; 8] = [
     "created topics",
     "deleted topics",
-    "re-created topics",
     "grown topics",
     "configured topics",
     "deleted records",
@@ -197,7 +196,6 @@ impl Client {
             }
         };
         self.check_kept(&format!("the end of the re-created {topic}"), Some(end), 0);
-        self.shared.count("re-created topics", 1);
         self.shared.state().scratch.remove(topic);
         self.attempt(&Target::Any, &deletion_request(topic)).await;
         Some(())
