@@ -351,6 +351,8 @@ pub enum Bug {
     MqttTimersNotRestored,
     /// A node keeps the connection of a client that stays silent beyond its keep-alive.
     MqttKeepAliveIgnored,
+    /// The session expiry interval of a DISCONNECT is ignored.
+    MqttDisconnectExpiryIgnored,
     /// A job commits its results without the positions of the messages that caused them.
     JobPositionNotStored,
     /// A job leaves the changes of its state out of the commit.

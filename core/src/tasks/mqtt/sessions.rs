@@ -131,7 +131,9 @@ impl Sessions {
         if request.is_normal && !planted(Bug::MqttWillAfterDisconnect) {
             session.discard_will(ctx);
         }
-        if let Some(secs) = request.expiry_secs.filter(|_| session.row.expiry_secs > 0) {
+        if let Some(secs) = request.expiry_secs.filter(|_| session.row.expiry_secs > 0)
+            && !planted(Bug::MqttDisconnectExpiryIgnored)
+        {
             session.row.expiry_secs = secs;
         }
         session.detach(ctx);
