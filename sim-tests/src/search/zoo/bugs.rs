@@ -287,6 +287,7 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     cluster(MqttWillAfterDisconnect, "H7", "WillOnlyAfterFailure", &["few-nodes", "mqtt"]),
     cluster(MqttUnsubscribeIgnored, "H4", "MqttFollowsSubscriptions", &["few-nodes", "mqtt-fleet"]),
     cluster(MqttKeepAliveIgnored, "H7", "KeepAliveHolds", &["few-nodes", "mqtt-fleet"]),
+    cluster(MqttDisconnectExpiryIgnored, "H9", "SessionExpires", &["few-nodes", "mqtt-fleet"]),
     cluster(MqttTimersNotRestored, "H9", "SessionExpires", &["few-nodes", "mqtt-fleet"]),
     cluster(JobPositionNotStored, "F2", "JobResultsOnce", &["few-nodes", "streams", "task-faults"]),
     cluster(JobStateNotStored, "F2", "JobMatchesBatch", &["few-nodes", "streams", "task-faults"]),

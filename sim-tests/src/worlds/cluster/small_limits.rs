@@ -100,7 +100,7 @@ const CHOICES: &[(Limit, &[u64])] = &[
     (RetainedPage, &[1, 2]),
     (UncommittedBytes, &[1_000, 8_000]),
     (CursorCommands, &[1, 2]),
-    (FencedResponses, &[1, 2]),
+    (FencedResponses, &[8, 16]),
     (WaitingMarkers, &[1, 2]),
     (OpenTransactions, &[1, 2]),
     (ForwardedRequests, &[32, 64]),
