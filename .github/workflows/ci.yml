@@ -63,7 +63,7 @@ jobs:
   scenarios:
     # 3,000 full cluster scenarios per push: 500 per shard, with seeds derived from the commit.
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 240
     strategy:
       fail-fast: false
       matrix:

@@ -130,6 +130,11 @@ impl ClusterPlan {
     /// Shrinks a random subset of the limits.
     pub(crate) fn with_small_limits(mut self) -> Self {
         self.limits = SmallLimits::of_seed(self.seed, self.starts_ms.len() as u64);
+        if self.mqtt.as_ref().is_some_and(|mqtt| mqtt.fleet.is_some()) {
+            // The fleet times a will by its arrival. Behind a tiny window, that would measure the
+            // subscriber's backlog.
+            self.limits.0.remove(&MqttInFlight);
+        }
         self
     }
 }
