@@ -13,6 +13,7 @@ use sprawl_core::digest::Digest;
 use crate::coverage::CoverageCounts;
 use crate::plan::{NodePlan, SegmentsPlan, ShrinkableParts};
 use crate::trace::RunOptions;
+#[cfg(zoo)]
 use crate::until::StopCondition;
 use crate::worlds::cluster::mirror::{self, MirrorCounts, MirrorEvent, MirrorPlan};
 use crate::worlds::cluster::{
@@ -225,6 +226,7 @@ impl TestCase {
     }
 
     /// Whether a run violates `invariant`. The run stops at the first such violation.
+    #[cfg(zoo)]
     pub(crate) fn violates(&self, invariant: &'static str, plant: impl Fn() + Sync) -> bool {
         let until = StopCondition { time: None, violated: Some(invariant) };
         self.run(RunOptions { until, ..RunOptions::quiet() }, plant)

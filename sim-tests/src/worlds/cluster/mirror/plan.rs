@@ -118,7 +118,10 @@ impl MirrorPlan {
             shards: features.range(1, 4) as u16,
             has_segments: features.percent(50),
             compacts: features.percent(40),
-            retention_ms: features.percent(30).then(|| features.log_range(1_000, 10_000)),
+            // Longer than any outage, because a mirror stops if its source removes what it lacks.
+            retention_ms: features
+                .percent(30)
+                .then(|| CHAOS_MS + features.log_range(1_000, 10_000)),
             has_transactions: features.percent(50),
             chaos_ms: CHAOS_MS,
             // More than twice as many as a phase draws on average.
