@@ -157,7 +157,7 @@ fn panic_place(detail: &str) -> Option<&str> {
 /// An `Oracle` that runs candidate plans in parallel.
 struct ParallelOracle<P> {
     invariant: &'static str,
-    /// Where the run must panic. A reduced plan may cause an unrelated panic.
+    /// The location of the expected panic. A reduced plan may cause an unrelated panic.
     panic_place: Option<String>,
     plant: P,
     seeds: u64,

@@ -13,7 +13,7 @@ use crate::plan::SimRng;
 /// The size of a stack in machine words. Only the pages that are touched take memory.
 const STACK_WORDS: usize = 64 << 10;
 
-/// What a paused thread does next.
+/// The next action of a paused thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum StorePoint {

@@ -43,7 +43,7 @@ impl FromStr for PartitionName {
     }
 }
 
-/// What a line reports. Each kind passes the filters that would only remove its context.
+/// The kind of a line. Each kind passes the filters that would only remove its context.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LineKind {
     /// A fault or another action of the simulator. No filter removes it.

@@ -14,7 +14,7 @@ use sprawl_core::tasks::{TaskEffect, TaskInput};
 
 use super::task_calls::{decode_task_calls, shorten_bytes};
 
-/// What a request and its response are about.
+/// The subject of a request and its response.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Subject {
     pub(crate) partitions: BTreeSet<PartitionId>,

@@ -19,7 +19,7 @@ const READS_MAX: usize = 3;
 /// The longest payload that names a message without an id.
 const NAME_BYTES_MAX: usize = 40;
 
-/// What a step does to a message.
+/// The effect of a step on a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 enum StepKind {
@@ -81,7 +81,7 @@ pub(super) struct Paths {
     offsets: BTreeMap<(Option<ClusterId>, PartitionId, Offset), String>,
 }
 
-/// Where a step takes place: the lane, and the timeline's message that the step has just sent.
+/// The position of a step: the lane, and the timeline's message that the step has just sent.
 #[derive(Clone, Copy)]
 pub(super) struct Place {
     pub(super) lane: Lane,

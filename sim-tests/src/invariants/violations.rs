@@ -12,7 +12,7 @@ use crate::time::{elapsed, format_time};
 #[derive(Clone, Debug, Default)]
 pub(super) struct Violations {
     found: Arc<Mutex<BTreeMap<&'static str, String>>>,
-    /// Where a run reports its violations. A check that is only tried has none, and no time.
+    /// The sink for the violations of a run. A check that is only tried has none, and no time.
     outputs: Option<(Timeline, ViolationPrinter)>,
     /// The cluster in which the violations occur, if the run has several.
     cluster: Option<&'static str>,

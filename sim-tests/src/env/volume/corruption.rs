@@ -9,7 +9,7 @@ use sprawl_io::storage::segments::{FileId, Key, MARKER_FILE};
 
 use super::{LENGTH_BYTES, SimVolume, VolumeState};
 
-/// What becomes of a stored entry and of the length before it.
+/// The corruption of a stored entry and of its length prefix.
 #[derive(Clone, Copy)]
 pub(crate) enum EntryDamage<'a> {
     /// They read as zeros.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::invariants::Findings;
 
-/// What must become of a retained message that is written once.
+/// The expected state of a retained message that is written once.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Note {
     Kept,

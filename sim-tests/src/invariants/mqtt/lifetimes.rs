@@ -14,7 +14,7 @@ pub(crate) struct Window {
     pub(crate) latest: Duration,
 }
 
-/// What a client knows about its session after its connection has ended.
+/// The known state of a session after its connection has ended.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Absence {
     /// The time at which the session learns of the end.

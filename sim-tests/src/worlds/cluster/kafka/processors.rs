@@ -60,7 +60,7 @@ pub(super) struct ProcessorsState {
     generations: GenerationHistory,
 }
 
-/// What a process does with a page that it has fetched.
+/// The action of a process on a page that it has fetched.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Conduct {
     Commit,

@@ -14,7 +14,7 @@ const PATIENCE_US_MAX: u64 = 100_000;
 /// Longest downtime of that node. Most downtimes are long enough for a failover.
 const DOWN_MS_MAX: u64 = 4_000;
 
-/// What a client has left behind.
+/// An operation that a client has abandoned.
 #[derive(Debug)]
 pub(super) enum Abandoned {
     /// A topic whose deletion has an unknown outcome. It must be either gone or whole.

@@ -64,7 +64,7 @@ pub(crate) struct LifecyclePlan {
     pub(crate) aimed_percent: u64,
 }
 
-/// What a client does between the creation and the deletion of its topic.
+/// The activity of a client between the creation and the deletion of its topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Episode {
