@@ -58,8 +58,10 @@ impl Service {
     /// just deleted is not taken to exist. Does not wait if a node is down or slow.
     /// Returns whether the view is known to have them.
     pub async fn catch_up_view(&self) -> bool {
-        if self.view().nodes.len() <= 1 {
-            return true;
+        let (view, me) = (self.view(), self.identity());
+        if view.nodes.len() <= 1 {
+            // Until a node has registered, its view may lack the other nodes.
+            return view.has_registered(me.disk, me.boot);
         }
         let newest = timeout(VERSION_QUERY_WAIT, self.newest_view_version()).await;
         let Ok(Some(newest)) = newest else { return false };

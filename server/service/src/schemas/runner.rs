@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use sprawl_core::cluster::metadata::{CatalogChange, View};
-use sprawl_core::level::STREAMS_LEVEL;
 use sprawl_core::zoo::{Bug, planted};
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::timeout;
@@ -111,10 +110,9 @@ impl Service {
         if planted(Bug::SchemaAbsenceUnconfirmed) {
             return Ok(());
         }
-        // Until a node has joined, its view lacks the other nodes and the feature level too.
-        let has_joined = self.view().has_registered(self.identity().disk, self.identity().boot);
-        // Asking the other nodes writes nothing, but needs all of them.
-        if has_joined && (self.catch_up_view().await || self.view().level < STREAMS_LEVEL) {
+        // Asking the other nodes writes nothing, but needs all of them. A feature level without a
+        // registry proves nothing, because the cluster may have raised it since this view.
+        if self.catch_up_view().await {
             return Ok(());
         }
         let synced = timeout(SYNC_WAIT_MAX, self.sync_catalog()).await;
