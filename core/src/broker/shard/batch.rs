@@ -21,6 +21,8 @@ pub(super) type BatchItems = Vec<(u32, PublishRequest)>;
 #[derive(Debug, Default)]
 pub(super) struct Batches {
     pending: BTreeMap<RequestId, PendingBatch>,
+    /// The number of pending batches that count towards the limit.
+    admitted: usize,
 }
 
 #[derive(Debug)]
@@ -61,7 +63,7 @@ impl Shard {
             let error = Refused::Overloaded("a batch has at most 10000 messages");
             return self.reject(reply, error, ctx);
         }
-        if self.batches.is_full() {
+        if needs_admission(reply) && self.batches.is_full() {
             let error = Refused::Overloaded("4096 batches are in progress in one shard");
             return self.reject(reply, error, ctx);
         }
@@ -257,16 +259,17 @@ impl Batches {
             return None;
         }
         let PendingBatch { reply, outcomes, .. } = self.pending.remove(&id)?;
+        self.admitted -= usize::from(needs_admission(reply));
         let outcomes = outcomes.into_iter().map(|outcome| outcome.unwrap_or(Response::Unknown));
         Some((reply, Response::Batch(outcomes.collect())))
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
-        check_limit("batches", self.pending.len(), BATCHES_MAX)
+        check_limit("batches", self.admitted, BATCHES_MAX)
     }
 
     fn is_full(&self) -> bool {
-        Limit::PendingBatches.is_reached(self.pending.len(), BATCHES_MAX)
+        Limit::PendingBatches.is_reached(self.admitted, BATCHES_MAX)
     }
 
     fn insert(&mut self, id: RequestId, reply: ReplyTo, len: usize, retry: RetryState) {
@@ -279,6 +282,7 @@ impl Batches {
             in_doubt: BTreeSet::new(),
         };
         self.pending.insert(id, batch);
+        self.admitted += usize::from(needs_admission(reply));
     }
 
     fn add_sibling_part(&mut self, id: RequestId, part: RequestId, positions: Vec<u32>) {
@@ -309,6 +313,13 @@ impl BatchPart {
         self.positions.push(position);
         self.messages.push(message);
     }
+}
+
+/// Whether a batch is new to this shard. An ordered group or a local retry continues an admitted
+/// request, which would otherwise fail for lack of the slot that it holds itself. The sequencer and
+/// the forwarder bound those.
+fn needs_admission(reply: ReplyTo) -> bool {
+    !matches!(reply, ReplyTo::Group(_) | ReplyTo::Forwarded(_))
 }
 
 /// Returns the outcome of a request's message at `index`. A response other than a batch applies to

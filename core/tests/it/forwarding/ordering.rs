@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use sprawl_core::broker::log::{Body, PublishOptions, PublishRequest};
 use sprawl_core::broker::request::{FetchFrom, Request, Response, Routed};
+use sprawl_core::broker::routing::BATCHES_MAX;
 use sprawl_core::cluster::metadata::{Change, PartitionChange, REPLICATION_LEVEL};
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::error::Refused;
@@ -69,6 +70,24 @@ fn batches_and_single_publishes_keep_one_order() {
     }
     assert_stored_in_order(&mut nodes, 1, "t2", 40);
     assert_eq!(nodes.responses.len(), 20);
+}
+
+#[test]
+fn batch_that_takes_the_last_slot_is_stored() {
+    let mut nodes = three_nodes();
+    let batch = |topic, at| {
+        let items = vec![keyed(topic, "k", 2 * at), keyed(topic, "k", 2 * at + 1)];
+        Request::PublishBatch(items, Routed::default())
+    };
+    nodes.set_link(2, Link::Down);
+    for at in 1..BATCHES_MAX as u64 {
+        nodes.send(1, batch("t2", at));
+    }
+    nodes.send(1, batch("t3", 0));
+    assert_eq!(nodes.read(1, "t3").len(), 2);
+    nodes.send(1, batch("t2", 0));
+    let refused = nodes.send(1, batch("t3", 1));
+    assert!(matches!(nodes.responses[&refused], Response::Refused(Refused::Overloaded(_))));
 }
 
 #[test]
