@@ -98,7 +98,7 @@ impl<S: Socket> Connection<S> {
     }
 
     /// Ends the session's use of the connection, and closes it.
-    pub(crate) async fn close(&mut self, ending: Ending) {
+    pub(crate) async fn close(mut self: Box<Self>, ending: Ending) {
         let statistics = self.mqtt.service.mqtt_statistics();
         match ending {
             // A client that waits for the close then knows that its will is gone.
@@ -109,8 +109,14 @@ impl<S: Socket> Connection<S> {
             Ending::ByServer(reason_code) => {
                 count(&statistics.takeovers, (reason_code == Code::SessionTakenOver).into());
                 self.transport.send(Disconnect { reason_code, ..Disconnect::default() }.into());
-                let session = self.session.close(false, None);
-                futures_util::future::join(self.transport.close(), session).await;
+                // The socket is released even while the session's coordinator is slow.
+                let mut transport = self.transport;
+                let socket = async move {
+                    transport.close().await;
+                    transport.count_traffic(statistics);
+                };
+                futures_util::future::join(socket, self.session.close(false, None)).await;
+                return;
             }
             Ending::Broken => self.session.close(false, None).await,
         }

@@ -158,7 +158,7 @@ impl TaskContext<'_> {
             Err(Refused::DiskFull)
         } else if self.view.partitions.get(&self.state.partition).is_some_and(|own| own.frozen) {
             Err(Refused::Frozen)
-        } else if self.state.journal.is_backlogged() {
+        } else if !self.state.journal.has_room_for_call() {
             Err(Refused::Overloaded("too many writes of a task are waiting; retry later"))
         } else {
             Ok(())

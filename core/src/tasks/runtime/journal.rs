@@ -34,6 +34,9 @@ const BATCH_BYTES: usize = 1 << 20;
 const BATCH_ROWS: usize = 2_000;
 /// The number of waiting batches from which the task gets no timers and no input messages.
 const BACKLOG_BATCHES: usize = 8;
+/// The number of further batches that only calls may fill. A task that lags behind its input keeps
+/// its backlog full, and would otherwise refuse every call until it has caught up.
+const CALL_BATCHES: usize = 4;
 /// The writer of a task's own log. Its epoch is the leader epoch.
 const WRITER: &str = "_task";
 
@@ -189,6 +192,10 @@ impl Journal {
 
     pub(super) fn is_backlogged(&self) -> bool {
         Limit::TaskBacklog.is_reached(self.sealed.len(), BACKLOG_BATCHES)
+    }
+
+    pub(super) fn has_room_for_call(&self) -> bool {
+        self.sealed.len() < Limit::TaskBacklog.get(BACKLOG_BATCHES) + CALL_BATCHES
     }
 
     /// Whether the table is within two steps of its limit.

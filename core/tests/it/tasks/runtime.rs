@@ -152,6 +152,26 @@ fn replies_and_output_wait_for_the_commit() {
 }
 
 #[test]
+fn backlog_that_stops_the_input_leaves_room_for_some_calls() {
+    let mut cluster = start(1);
+    cluster.hold_if = is_commit;
+    for batch in 0..8 {
+        cluster.nodes.send(1, call(&format!("fill {batch}- 2000 1")));
+    }
+    cluster.nodes.publish(1, "in", "a");
+    let admitted = cluster.nodes.send(1, call("put k v"));
+    for batch in 8..12 {
+        cluster.nodes.send(1, call(&format!("fill {batch}- 2000 1")));
+    }
+    let refused = cluster.request(1, call("put k late"));
+    assert!(matches!(refused, Response::Refused(Refused::Overloaded(_))), "{refused:?}");
+    cluster.release(|_| false);
+    cluster.advance(SECOND);
+    assert_eq!(reply_of(cluster.nodes.responses[&admitted].clone()).0, "");
+    assert_eq!((output(&cluster), ask(&mut cluster, "get k")), (vec!["0:a".into()], "v".into()));
+}
+
+#[test]
 fn append_with_an_unknown_outcome_is_stored_once() {
     let mut cluster = start(3);
     cluster.faults.extend([Fault::RequestLost, Fault::ResponseLost, Fault::ResponseLost]);
