@@ -323,7 +323,10 @@ impl ForwardedRequest {
     /// Ends the request. After an attempt with an unknown outcome, a rejection becomes unknown too,
     /// except for a fetch, which has no effect.
     fn into_result(self, response: Response) -> ForwardResult {
-        let is_rejected = matches!(response, Response::Refused(_));
+        let is_ack = matches!(&*self.request, Request::Settle { verdict: Settlement::Ack, .. });
+        let is_rejected = matches!(response, Response::Refused(_))
+            || is_ack
+                && matches!(&response, Response::Settled { expired, .. } if !expired.is_empty());
         let is_read = matches!(&*self.request, Request::Fetch { .. });
         let is_in_doubt = is_rejected && self.retry.in_doubt && !is_read;
         let response = if is_in_doubt { Response::Unknown } else { response };

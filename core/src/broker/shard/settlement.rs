@@ -103,6 +103,10 @@ impl Shard {
         let mut routed = self.settle_local(reply, subscription, tokens, settlement, retry, ctx);
         self.hold_settlement(id, &routed.settled_in, ctx);
         let had_unknown_attempt = retry.is_some_and(|retry| retry.in_doubt);
+        if had_unknown_attempt && settlement == Settlement::Ack && !routed.expired.is_empty() {
+            // The tokens may have expired after that attempt acknowledged them (rule R4).
+            routed.error = Some(Refused::NotReady);
+        }
         self.settle_requests.record_routed(id, &mut routed, had_unknown_attempt);
         let request = |tokens| {
             let subscription = subscription.clone();

@@ -14,7 +14,7 @@ use sprawl_core::level::GROUPS_LEVEL;
 use sprawl_core::time::WallTime;
 
 use super::handover::move_leader;
-use super::nodes::{Nodes, message, name};
+use super::nodes::{Link, Nodes, message, name};
 use super::pulled;
 use crate::cursors::{A, B, assignment, attempts, commit, cursor_request, offsets, position_of};
 use crate::delivery::NACK;
@@ -92,6 +92,20 @@ fn member_pipelines_pulls_and_waits_through_another_node() {
     assert_eq!(settle(&mut nodes, other, &[first[0], second[0]], Settlement::Ack), 2);
     nodes.advance(MOMENT);
     assert_eq!(pulled(&mut nodes, waiting)[0].token.offset, Offset(2));
+}
+
+#[test]
+fn accepted_ack_is_not_reported_as_expired_by_its_retry() {
+    let (mut nodes, [leader, _, other]) = group("ab");
+    let tokens = pull(&mut nodes, (other, A), 1, &[]);
+    nodes.set_link(leader, Link::ResponseLost);
+    let (subscription, verdict) = (subscription().member(A), Settlement::Ack);
+    let ack = nodes.send(other, Request::Settle { subscription, tokens, verdict });
+    nodes.set_link(leader, Link::Good);
+    send(&mut nodes, leader, assignment(2, B, Handoff::Drain));
+    nodes.advance(Duration::from_secs(9));
+    assert!(matches!(nodes.responses[&ack], Response::Unknown), "{:?}", nodes.responses[&ack]);
+    assert_eq!(offsets(&pull(&mut nodes, (other, B), 9, &[])), [1]);
 }
 
 #[test]
