@@ -18,6 +18,7 @@ pub mod message;
 pub mod metadata;
 pub mod pattern;
 pub mod placement;
+pub mod readiness;
 pub mod remote;
 pub mod routes;
 pub mod subscription;

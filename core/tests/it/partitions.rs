@@ -7,6 +7,8 @@ use sprawl_core::cluster::topic::{ConfigPatch, Durability, TopicConfig};
 use sprawl_core::ids::*;
 use sprawl_core::time::WallTime;
 
+mod readiness;
+
 use crate::harness::{force_retire, registration};
 
 const REGRESSIONS: &str =

@@ -7,6 +7,7 @@
 //!
 //! This crate is internal. The stable paths are those of `sprawl-server`.
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use sprawl_core::time::WallTime;
@@ -78,6 +79,8 @@ struct Shared {
     host: Option<Arc<dyn Host>>,
     limits: Limits,
     in_memory: bool,
+    /// Whether a readiness probe has found the node's replicas complete.
+    has_caught_up: AtomicBool,
     ids: IdGenerator,
     authenticator: authentication::Authenticator,
     members: MemberSessions,
@@ -120,6 +123,7 @@ impl Service {
             host,
             limits,
             in_memory,
+            has_caught_up: AtomicBool::new(false),
             ids: IdGenerator::new(entropy),
             authenticator: authentication::Authenticator::new(&entropy),
             members: MemberSessions::default(),

@@ -37,6 +37,7 @@ fn replica_joins_the_isr_before_backfill_completes() {
     let mut nodes = Nodes::new(4);
     (0..4).for_each(|at| start(&mut nodes, at, "64KiB"));
     nodes.wait_for("a cluster", |status| all_healthy(status, 4) && has_voters(status, 3));
+    (0..4).for_each(|at| nodes.node(at).wait_until_ready());
     let created = request(&nodes.node(0).address, "PUT", "/topics/t", r#"{"replication":3}"#);
     assert_eq!(created.status, 200, "{}", created.json());
     eventually("three replicas", || {
@@ -61,6 +62,8 @@ fn replica_joins_the_isr_before_backfill_completes() {
     let is_backfilling = |nodes: &Nodes| partition(nodes, leader)["tail"] == json!([name(free)]);
     eventually("a backfilling replica", || is_backfilling(&nodes).then_some(()));
     println!("a new replica is in sync {:?} after a node was killed", began.elapsed());
+    let readiness = |nodes: &Nodes| get(&nodes.node(free).address, "/health/ready");
+    assert_eq!(readiness(&nodes).status, 200, "the death of a peer leaves a node ready");
 
     // A second node dies. Without the backfilling replica, the ISR would be too small.
     let vote_three = |status: &Value| {
@@ -74,10 +77,18 @@ fn replica_joins_the_isr_before_backfill_completes() {
     println!("the topic accepts writes {:?} after a second node was killed", began.elapsed());
     assert!(is_backfilling(&nodes), "{}", partition(&nodes, leader));
 
-    // After a restart the replica is still backfilling, now without a rate limit.
+    // After a restart the replica is still backfilling, so its node is not ready.
+    nodes.nodes[free].take().expect("the node is running").stop();
+    start(&mut nodes, free, "64KiB");
+    start(&mut nodes, rest[1], "64KiB");
+    eventually("the node reports its backfill", || {
+        let reply = readiness(&nodes);
+        assert_eq!(reply.status, 503);
+        reply.json()["detail"].as_str()?.contains("still being copied").then_some(())
+    });
     nodes.nodes[free].take().expect("the node is running").stop();
     start(&mut nodes, free, "0");
-    start(&mut nodes, rest[1], "64KiB");
+    nodes.node(free).wait_until_ready();
     eventually("three complete replicas", || {
         let status = partition(&nodes, leader);
         let is_complete = status["tail"] == json!([]) && status["in_sync"].as_array()?.len() == 3;

@@ -1,4 +1,4 @@
-//! Health checks, and the liveness and readiness probes.
+//! Health checks.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -60,46 +60,6 @@ impl Service {
         Ok(HealthReport { cluster_size: view.nodes.len(), findings: self.findings(&view).await })
     }
 
-    /// Fails if the node has stopped.
-    pub fn check_live(&self) -> Result<(), ServiceError> {
-        self.exit_reason().map_or(Ok(()), |reason| Err(ServiceError::Unavailable(reason)))
-    }
-
-    /// Fails unless the node is running, registered and not shutting down. Unlike
-    /// [`check_ready`](Self::check_ready), its cost does not grow with the number of partitions.
-    pub fn check_accepting(&self) -> Result<(), ServiceError> {
-        self.check_live()?;
-        let me = self.identity();
-        let reason = if self.0.shutdown.is_cancelled() {
-            "the node is shutting down"
-        } else if !self.view().has_registered(me.disk, me.boot) {
-            "the node is not registered with its cluster yet"
-        } else {
-            return Ok(());
-        };
-        Err(ServiceError::Unavailable(reason.to_owned()))
-    }
-
-    /// Fails unless the node is registered and serves every partition that it leads.
-    pub async fn check_ready(&self) -> Result<(), ServiceError> {
-        if self.0.shutdown.is_cancelled() {
-            return Err(ServiceError::Unavailable("the node is shutting down".to_owned()));
-        }
-        let view = self.view();
-        let shards = self.shard_statuses().await?;
-        let me = self.identity();
-        if !view.has_registered(me.disk, me.boot) {
-            let has_leader = self.raft_status().await.leader.is_some();
-            return Err(ServiceError::Unavailable(self.unregistered_reason(&view, has_leader)));
-        }
-        match self.unserved_count(&view, &shards) {
-            0 => Ok(()),
-            count => Err(ServiceError::Unavailable(format!(
-                "{count} partitions that the node leads are not served yet"
-            ))),
-        }
-    }
-
     async fn findings(&self, view: &View) -> Vec<HealthFinding> {
         if let Some(reason) = self.exit_reason() {
             return vec![critical(HealthCode::NodeStopped, "node", reason)];
@@ -136,7 +96,7 @@ impl Service {
     }
 
     /// Describes why the node has stopped, if it has.
-    fn exit_reason(&self) -> Option<String> {
+    pub(super) fn exit_reason(&self) -> Option<String> {
         Some(match self.0.node.ended().now_or_never()? {
             ExitReason::Shutdown => "the node has been shut down".to_owned(),
             ExitReason::DiskFailed(reason) => format!(
@@ -342,7 +302,7 @@ impl Service {
     }
 
     /// Explains why the node has not registered with the cluster since it started.
-    fn unregistered_reason(&self, view: &View, has_leader: bool) -> String {
+    pub(super) fn unregistered_reason(&self, view: &View, has_leader: bool) -> String {
         match self.0.node.waits() {
             Some(reason) => format!("the node belongs to no cluster yet: {reason}"),
             None if view.cluster.is_some() && !has_leader => {
@@ -354,7 +314,7 @@ impl Service {
 
     /// Counts the partitions that this node leads but does not serve yet. Corrupt ones are left
     /// out, because waiting does not fix them.
-    fn unserved_count(&self, view: &View, shards: &[ShardStatus]) -> usize {
+    pub(super) fn unserved_count(&self, view: &View, shards: &[ShardStatus]) -> usize {
         let me = self.identity().disk;
         let led = view.partitions.values().filter(|partition| partition.leader == me).count();
         let has_started = |partition: &&PartitionStatus| {

@@ -4,6 +4,7 @@ pub mod health;
 pub mod health_code;
 pub mod kafka_address;
 pub mod node;
+mod probes;
 pub mod status;
 
 use std::sync::Arc;

@@ -152,7 +152,8 @@ pub(crate) async fn live(State(service): State<Service>, _: NoQuery) -> Result<R
 
 /// Readiness probe: reports whether the node should receive client traffic.
 ///
-/// A node is ready when it is registered with the cluster and serves every partition that it leads.
+/// A node is ready when it is registered with the cluster, serves every partition that it leads,
+/// and has copied the entries that it lacked at its start.
 #[utoipa::path(
     get, path = "/health/ready", tag = "health",
     responses(

@@ -1,0 +1,68 @@
+//! The liveness and readiness probes.
+
+use std::sync::atomic::Ordering;
+
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::cluster::readiness::Readiness;
+
+use crate::{Service, ServiceError};
+
+impl Service {
+    /// Fails if the node has stopped.
+    pub fn check_live(&self) -> Result<(), ServiceError> {
+        self.exit_reason().map_or(Ok(()), |reason| Err(ServiceError::Unavailable(reason)))
+    }
+
+    /// Fails unless the node is running, registered and not shutting down. Unlike
+    /// [`check_ready`](Self::check_ready), its cost does not grow with the number of partitions.
+    pub fn check_accepting(&self) -> Result<(), ServiceError> {
+        self.check_live()?;
+        let me = self.identity();
+        let reason = if self.0.shutdown.is_cancelled() {
+            "the node is shutting down"
+        } else if !self.view().has_registered(me.disk, me.boot) {
+            "the node is not registered with its cluster yet"
+        } else {
+            return Ok(());
+        };
+        Err(ServiceError::Unavailable(reason.to_owned()))
+    }
+
+    /// Fails unless the node is registered, serves every partition that it leads, and has caught
+    /// up since its start.
+    pub async fn check_ready(&self) -> Result<(), ServiceError> {
+        if self.0.shutdown.is_cancelled() {
+            return Err(ServiceError::Unavailable("the node is shutting down".to_owned()));
+        }
+        let view = self.view();
+        let shards = self.shard_statuses().await?;
+        let me = self.identity();
+        if !view.has_registered(me.disk, me.boot) {
+            let has_leader = self.raft_status().await.leader.is_some();
+            return Err(ServiceError::Unavailable(self.unregistered_reason(&view, has_leader)));
+        }
+        match self.unserved_count(&view, &shards) {
+            0 => self.check_caught_up(&view).await,
+            count => Err(ServiceError::Unavailable(format!(
+                "{count} partitions that the node leads are not served yet"
+            ))),
+        }
+    }
+
+    /// Passes for good once the node has caught up. Otherwise the failure of a peer, whose replicas
+    /// the others then copy, would take every healthy node out of its load balancer.
+    async fn check_caught_up(&self, view: &View) -> Result<(), ServiceError> {
+        if self.0.has_caught_up.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let reason = match Readiness::of(self.identity().disk, view, &self.raft_status().await) {
+            Readiness::Copying(count) => format!("{count} partitions are still being copied"),
+            Readiness::AwaitingVoters => "the metadata group lacks a voter".to_owned(),
+            readiness => {
+                self.0.has_caught_up.fetch_or(readiness == Readiness::Complete, Ordering::Relaxed);
+                return Ok(());
+            }
+        };
+        Err(ServiceError::Unavailable(format!("{reason}; do not stop another node yet")))
+    }
+}
