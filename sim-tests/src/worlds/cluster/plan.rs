@@ -406,6 +406,7 @@ impl ClusterPlan {
             VERSION if !(1..=SHARDS_MAX).contains(&self.shards) => {
                 Err(format!("shards must be from 1 to {SHARDS_MAX}"))
             }
+            VERSION if self.zones == 0 => Err("zones must be at least 1".to_owned()),
             VERSION => Ok(()),
             other => Err(format!(
                 "the plan has version {other}, but this build supports only version {VERSION}"

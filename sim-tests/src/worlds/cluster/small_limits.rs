@@ -135,6 +135,11 @@ impl ClusterPlan {
             // subscriber's backlog.
             self.limits.0.remove(&MqttInFlight);
         }
+        if self.limits.has(PartitionChanges) || self.limits.has(IsrChanges) {
+            // A failover would take a Raft round trip for every few partitions, which no time
+            // limit of the checks allows for.
+            self.limits.0.retain(|limit, _| ![RaftAppendBytes, RaftReadBytes].contains(limit));
+        }
         self
     }
 }
@@ -164,7 +169,7 @@ impl SmallLimits {
     /// Whether a limit makes publishes take turns that production would serve together.
     pub(super) fn caps_concurrency(&self) -> bool {
         let writes = [AppendBytes, AppendsInFlight, WriteBatchBytes, UncommittedBytes, ShardInputs];
-        let requests = [ForwardedRequests, InboundRequests, SiblingRequests];
+        let requests = [ForwardedRequests, InboundRequests, SiblingRequests, PendingBatches];
         writes.into_iter().chain(requests).any(|limit| self.has(limit))
     }
 

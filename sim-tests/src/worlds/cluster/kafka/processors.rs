@@ -83,6 +83,8 @@ struct Processor {
     /// The assigned partitions with their positions, while the member takes part in a generation.
     owned: Option<BTreeMap<TopicPartition, Option<i64>>>,
     session: Option<Session>,
+    /// The partition whose backlog the process drains without pauses, after the workload stops.
+    draining: Option<TopicPartition>,
     /// Starts the slot's next process when it is dropped.
     successor: Option<oneshot::Sender<()>>,
 }
@@ -113,6 +115,7 @@ impl Client {
                 membership: Membership { instance: instance.clone(), ..Membership::default() },
                 owned: None,
                 session: None,
+                draining: None,
                 successor: Some(successor),
             };
             self.shared.count("static members", instance.is_some().into());
@@ -127,7 +130,8 @@ impl Processor {
         let work_ms = self.client.shared.plan.pause_ms.max(1);
         let pause_ms = work_ms.min(HEARTBEAT_MS_MAX);
         while self.successor.is_some() {
-            let is_active = self.client.pause(pause_ms).await;
+            let draining = self.draining.take();
+            let is_active = draining.is_none() && self.client.pause(pause_ms).await;
             if self.session.is_none() {
                 self.session = self.client.init_session(self.number).await;
             }
@@ -139,7 +143,7 @@ impl Processor {
                 return self.vanish_for_good().await;
             }
             if !is_active || self.client.rng.percent(100 * pause_ms / work_ms) {
-                self.process(is_active).await;
+                self.process(is_active, draining).await;
             }
         }
     }
@@ -209,9 +213,10 @@ impl Processor {
     }
 
     /// Copies the next page of one of the member's partitions.
-    async fn process(&mut self, is_active: bool) -> Option<()> {
+    async fn process(&mut self, is_active: bool, draining: Option<TopicPartition>) -> Option<()> {
         let owned = Vec::from_iter(self.owned.clone().filter(|owned| !owned.is_empty())?);
-        let (partition, position) = self.client.rng.pick(&owned);
+        let draining = owned.iter().copied().find(|(partition, _)| Some(*partition) == draining);
+        let (partition, position) = draining.unwrap_or_else(|| self.client.rng.pick(&owned));
         let from = match position {
             Some(position) => position,
             None => self.client.stable_offset(PROCESSORS.name, partition).await?.max(0),
@@ -233,6 +238,7 @@ impl Processor {
         let next = self.transact(&mut session, (partition, from), &page, conduct).await?;
         self.owned.as_mut()?.insert(partition, Some(next));
         self.session = (!self.client.has_unknown_attempt).then_some(session);
+        self.draining = (!is_active && next < page.end).then_some(partition);
         Some(())
     }
 

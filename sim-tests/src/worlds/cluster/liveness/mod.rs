@@ -156,6 +156,7 @@ fn workload_progress(world: &World) -> Vec<(String, u64)> {
             ("records read", true),
             ("commits", plan.transactional_ids > 0),
             ("offset commits", plan.members > 0),
+            ("processed records", plan.processors > 0),
         ];
         add("Kafka", kafka.counts(), &events);
     }
@@ -166,6 +167,12 @@ fn workload_progress(world: &World) -> Vec<(String, u64)> {
     if let Some((streams, plan)) = world.streams.as_ref().zip(world.plan.streams.as_ref()) {
         let has_watermarks = plan.jobs.iter().any(|job| job.query.uses_event_time());
         add("streams", streams.counts(), &[("events", true), ("watermarks", has_watermarks)]);
+    }
+    if let Some(schemas) = &world.schemas {
+        add("schemas", schemas.counts(), &[("registrations", true), ("reads by id", true)]);
+    }
+    for (job, rows) in world.streams.iter().flat_map(|streams| streams.rows_read()) {
+        progress.push((format!("rows read by the job {job}"), rows));
     }
     progress
 }

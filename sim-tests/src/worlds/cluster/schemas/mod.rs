@@ -95,6 +95,11 @@ impl SchemasWorkload {
     /// Kills the clients, and returns how often each event occurred.
     pub(super) fn finish(&self) -> Vec<(&'static str, u64)> {
         Handle::current().kill(self.clients.id());
+        self.counts()
+    }
+
+    /// Returns how often each event has occurred.
+    pub(super) fn counts(&self) -> Vec<(&'static str, u64)> {
         self.state().counts.clone().into_iter().collect()
     }
 }

@@ -64,6 +64,9 @@ impl Client {
             let (shared, watermark) = (&self.shared, job["watermark"].as_i64());
             shared.state().watermarks.on_report(query.name(), watermark, &shared.findings);
             shared.count("watermarks", watermark.is_some().into());
+            let mut state = shared.state();
+            let rows = state.rows_read.entry(query.name()).or_default();
+            *rows = job["rows_in"].as_u64().unwrap_or(0).max(*rows);
         }
         Some(job)
     }

@@ -77,6 +77,8 @@ struct WorkloadState {
     /// The id of the newest event.
     last_id: u64,
     watermarks: WatermarkHistory,
+    /// The highest number of input rows that each job has reported.
+    rows_read: BTreeMap<&'static str, u64>,
     /// The answers to lookups of a whole table with one task, while its input grew.
     lookups: Vec<Value>,
     counts: BTreeMap<&'static str, u64>,
@@ -131,6 +133,12 @@ impl StreamsWorkload {
     fn partitions(&self, topic: &str) -> Vec<Arc<Partition>> {
         let (view, topic) = (self.observer.newest_view(), topic_name(topic));
         (0..).map_while(|number| view.partition_number(&topic, number).cloned()).collect()
+    }
+
+    /// Returns the number of input rows that each job of the plan has reported.
+    pub(super) fn rows_read(&self) -> Vec<(&'static str, u64)> {
+        let (names, state) = (self.plan.jobs.iter().map(|job| job.query.name()), self.state());
+        names.map(|name| (name, state.rows_read.get(name).copied().unwrap_or(0))).collect()
     }
 
     /// Describes a job that does not exist yet.
