@@ -51,6 +51,8 @@ const SEEN_MIN: u64 = 50;
 /// Minimum numbers of messages stored and read for a short plan, which runs for a sixth of the
 /// time.
 const SHORT_MIN: (usize, u64) = (8, 8);
+/// Longest time for which the publishers go on after the faults, until they reach that minimum.
+const EXTENSION_MAX: Duration = Duration::from_secs(60);
 
 /// The result and statistics of a single-node run.
 #[derive(Clone, Debug, Default)]
@@ -220,6 +222,26 @@ impl World {
             self.inject(fault.what).await;
         }
         self.run_until(self.plan.chaos()).await;
+        // Publishers with long pauses may need more time to store enough for the checks.
+        let limit = self.started_at.elapsed() + EXTENSION_MAX;
+        while self.lacks_messages() && self.started_at.elapsed() < limit {
+            self.run_until(self.started_at.elapsed() + Duration::from_secs(1)).await;
+        }
+    }
+
+    /// Returns the numbers of messages that the run must store and read.
+    fn messages_min(&self) -> (usize, u64) {
+        let is_corrupt = (0..self.plan.topics).any(|topic| self.is_corrupt(topic));
+        match (is_corrupt, self.plan.is_short()) {
+            (true, _) => (0, 0),
+            (false, true) => SHORT_MIN,
+            (false, false) => (STORED_MIN, SEEN_MIN),
+        }
+    }
+
+    fn lacks_messages(&self) -> bool {
+        let (stored_min, _) = self.messages_min();
+        self.ctx.history().stored() < stored_min
     }
 
     /// Runs until `time`, restarting the process after a short delay whenever it exits.
@@ -357,11 +379,8 @@ impl World {
         self.outcome.starts = self.process.starts().load(Ordering::Relaxed);
         self.outcome.simulated = self.started_at.elapsed();
         let (stored, seen) = (self.outcome.stored, self.outcome.seen);
-        let (stored_min, seen_min) =
-            if self.plan.is_short() { SHORT_MIN } else { (STORED_MIN, SEEN_MIN) };
-        if (stored < stored_min || seen < seen_min)
-            && (0..self.plan.topics).all(|topic| !self.is_corrupt(topic))
-        {
+        let (stored_min, seen_min) = self.messages_min();
+        if stored < stored_min || seen < seen_min {
             self.outcome.vacuous = Some(format!("{stored} messages stored, {seen} seen"));
         }
         drop(history);
