@@ -9,8 +9,9 @@ BEGIN { count = split(areas, area, " ") }
 
 /^SF:/ {
   file = substr($0, 4 + length(root))
-  match(file, /^.*\/src(\/[^\/.]+)?(\/[^\/.]+)?\//)
-  module = substr(file, 1, RLENGTH - 1)
+  module = substr(file, 1, index(file, "/src/") + 3)
+  depth = split(substr(file, length(module) + 2), part, "/")
+  for (level = 1; level < depth && level <= 2; level++) module = module "/" part[level]
 }
 
 /^DA:/ {
