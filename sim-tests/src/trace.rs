@@ -230,8 +230,8 @@ impl Trace<Control> for SimTrace {
     fn input(&self, _: &Control, now: Now, input: &ControlInput) {
         let mut state = self.lock();
         state.event_log.record((now, input));
-        if state.event_log.prints_changes() {
-            state.event_log.print(LineKind::Change, "control", &format!("<- {input:?}"));
+        if state.event_log.prints_all() {
+            state.event_log.print(LineKind::Step, "control", &format!("<- {input:?}"));
         }
     }
 

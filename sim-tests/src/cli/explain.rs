@@ -34,6 +34,11 @@ impl ExplainArgs {
 
     fn try_run(&self) -> Result<u8, u8> {
         let (case, plant) = (self.which.case()?, self.which.bug.plant());
+        let file = self.html.as_ref().and_then(Option::as_ref).unwrap_or(&self.output);
+        if self.which.is_read_from(file) {
+            eprintln!("'{}' is the plan; name another file for the page", file.display());
+            return Err(exit::USAGE);
+        }
         let timeline = Timeline::enabled();
         let until = StopCondition { time: self.until, violated: None };
         let result = case
@@ -48,7 +53,6 @@ impl ExplainArgs {
             chain: format!("{chain:016x} over {events} events"),
         };
         let text = render_page(&heading, &timeline);
-        let file = self.html.as_ref().and_then(Option::as_ref).unwrap_or(&self.output);
         std::fs::write(file, &text).map_err(|error| {
             eprintln!("failed to write '{}': {error}", file.display());
             exit::USAGE

@@ -60,7 +60,13 @@ pub(super) fn save_plan(name: &str, case: &TestCase) -> std::io::Result<PathBuf>
 pub(super) fn load_plan(path: &str) -> Result<TestCase, String> {
     let text = std::fs::read(path)
         .map_err(|error| format!("'{path}' is neither a seed nor a readable file: {error}"))?;
-    serde_json::from_slice(&text).map_err(|error| format!("'{path}' is not a valid plan: {error}"))
+    parse_plan(&text).map_err(|error| format!("'{path}' is not a valid plan: {error}"))
+}
+
+fn parse_plan(bytes: &[u8]) -> Result<TestCase, Box<dyn std::error::Error>> {
+    let mut case: TestCase = serde_json::from_str(sprawl_server_formats::text::utf8(bytes)?)?;
+    case.sort_faults();
+    Ok(case)
 }
 
 /// Returns the short hash of the checked-out git commit, or `unknown`. An installed simulator
@@ -73,4 +79,30 @@ pub(super) fn git_commit() -> String {
     let found = git.ok().filter(|output| output.status.success());
     let text = found.and_then(|output| String::from_utf8(output.stdout).ok());
     text.map_or_else(|| "unknown".to_owned(), |text| text.trim().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::search::case::{SeedSpec, WorldKind};
+
+    #[test]
+    fn edited_plan_may_have_a_byte_order_mark_and_faults_in_any_order() {
+        let case = SeedSpec::new(1, WorldKind::Cluster).case();
+        let mut plan = serde_json::to_value(&case).expect("a plan serializes");
+        plan["faults"].as_array_mut().expect("a list").rotate_left(1);
+        assert_eq!(parse_plan(format!("\u{feff}{plan}").as_bytes()).ok(), Some(case));
+    }
+
+    #[test]
+    fn plan_whose_clients_use_a_missing_topic_is_invalid() {
+        for topics in [0, 1] {
+            let case = SeedSpec::new(1, WorldKind::Node).case();
+            let mut plan = serde_json::to_value(case).expect("a plan serializes");
+            plan["topics"] = topics.into();
+            plan["publishers"][0]["topic"] = 1.into();
+            let case = parse_plan(plan.to_string().as_bytes()).expect("the plan parses");
+            assert!(case.validate().is_err_and(|error| error.contains("uses topic")));
+        }
+    }
 }

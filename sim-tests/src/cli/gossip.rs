@@ -50,7 +50,7 @@ pub(super) struct GossipArgs {
     #[arg(long, default_value_t = 0)]
     pause_ms: u64,
     /// Seed [default: 0]
-    #[arg(long)]
+    #[arg(long, visible_alias = "from")]
     seed: Option<u64>,
     /// Run this many short runs instead, starting at --seed, with settings chosen by each seed
     #[arg(long, conflicts_with_all = SAMPLED_OPTIONS)]

@@ -22,7 +22,7 @@ const FAILURES_MAX: u64 = 20;
 #[derive(Args)]
 pub(super) struct MirrorArgs {
     /// First seed
-    #[arg(long, default_value_t = 0)]
+    #[arg(long, visible_alias = "from", default_value_t = 0)]
     seed: u64,
     /// Number of seeds
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]

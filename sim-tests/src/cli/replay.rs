@@ -98,6 +98,10 @@ impl ReplayArgs {
 
     fn try_run(&self) -> Result<u8, u8> {
         let (case, plant) = (self.which.case()?, self.which.bug.plant());
+        if self.until.is_some() && self.lines.since > self.until {
+            eprintln!("--since must not be later than --until");
+            return Err(exit::USAGE);
+        }
         if let Some(seed) = self.after {
             let before =
                 SeedSpec { short: self.which.is_short(), ..SeedSpec::new(seed, WorldKind::Node) };

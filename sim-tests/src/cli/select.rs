@@ -1,6 +1,7 @@
 //! Arguments that select one run: a seed with its options or a plan file, and a bug to plant.
 
 use std::fmt;
+use std::path::Path;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
@@ -67,7 +68,13 @@ impl SeedOptions {
         check_scenario(self.scenario, self.world == WorldArg::Third)?;
         let case = match source.parse() {
             Ok(seed) => self.seed_spec(seed).validated()?.case(),
-            Err(_) => super::failures::load_plan(source)?,
+            Err(_) => {
+                let is_sized = self.nodes.is_some() || self.chaos.is_some() || self.short;
+                if is_sized || self.features.0.is_some() || self.profile != Profile::Swarm {
+                    eprintln!("warning: the options of a seed do not change the plan '{source}'");
+                }
+                super::failures::load_plan(source)?
+            }
         };
         case.validate().map(|()| case)
     }
@@ -112,6 +119,12 @@ impl RunSelector {
         self.expansion.case(&self.what)
     }
 
+    /// Reports whether the plan comes from this file.
+    pub(super) fn is_read_from(&self, file: &Path) -> bool {
+        let source = Path::new(&self.what).canonicalize();
+        source.is_ok_and(|source| file.canonicalize().is_ok_and(|file| file == source))
+    }
+
     /// Reports whether seeds expand to short plans.
     pub(super) fn is_short(&self) -> bool {
         self.expansion.short
@@ -122,7 +135,7 @@ impl fmt::Display for RunSelector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.what.parse() {
             Ok(seed) => self.expansion.seed_spec(seed).fmt(f)?,
-            Err(_) => f.write_str(&self.what)?,
+            Err(_) => write!(f, "'{}'", self.what.replace('\'', r"'\''"))?,
         }
         f.write_str(&self.bug.argument())
     }

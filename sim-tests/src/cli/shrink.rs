@@ -39,7 +39,7 @@ pub(super) struct ShrinkArgs {
     /// Stop shrinking after this much real time
     #[arg(long, value_parser = parse_duration, default_value = "10m")]
     budget: Duration,
-    /// Output file for the smallest plan [default: target/sim-failures/NAME-small.json]
+    /// Output file for the smallest plan [default: NAME-small.json, beside the failed plans]
     #[arg(short, long)]
     output: Option<PathBuf>,
 }
@@ -97,7 +97,8 @@ impl ShrinkArgs {
             None => save_plan(&format!("{}-small", small.name()), &small),
         };
         let path = path.map_err(|error| {
-            eprintln!("failed to save the plan: {error}");
+            eprintln!("failed to save the plan, so it follows on standard output: {error}");
+            println!("{}", serde_json::to_string(&small).expect("a plan serializes to JSON"));
             exit::USAGE
         })?;
         let bug = &self.which.bug;
@@ -108,7 +109,9 @@ impl ShrinkArgs {
 
     /// Returns the invariant to reproduce, if the run violated it.
     fn target_invariant(&self, result: &RunResult) -> Option<&'static str> {
-        let wanted = self.invariant.as_deref().or(self.which.bug.invariant());
+        let planted =
+            self.which.bug.invariant().filter(|name| result.violations().contains_key(name));
+        let wanted = self.invariant.as_deref().or(planted);
         let violated = result.violations().keys().copied();
         match wanted {
             Some(wanted) => violated.clone().find(|&name| name == wanted),
@@ -180,6 +183,7 @@ impl<P: Fn() + Sync + Copy> ParallelOracle<P> {
     fn reseeded(&self, plan: &Value, seed: u64) -> Option<TestCase> {
         let mut case: TestCase = serde_json::from_value(plan.clone()).ok()?;
         case.prune_faults();
+        case.sort_faults();
         *case.seed_mut() = case.seed_mut().wrapping_add(seed);
         case.validate().is_ok().then_some(case)
     }

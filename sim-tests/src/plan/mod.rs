@@ -338,11 +338,22 @@ impl NodePlan {
     pub(crate) fn validate(&self) -> Result<(), String> {
         self.segments.map_or(Ok(()), SegmentsPlan::validate)?;
         match self.version {
-            VERSION => Ok(()),
+            VERSION => self.validate_topics(),
             other => Err(format!(
                 "unsupported plan version {other}; this build supports version {VERSION}"
             )),
         }
+    }
+
+    /// The checks read back only the plan's topics, and would report other messages as lost.
+    fn validate_topics(&self) -> Result<(), String> {
+        let publishers = self.publishers.iter().chain(self.greedy.iter().map(|one| &one.publisher));
+        let subscribed = self.subscribers.iter().flat_map(|one| one.topics.iter().copied());
+        let last = publishers.map(|one| one.topic).chain(subscribed).max().unwrap_or(0);
+        if last >= self.topics {
+            return Err(format!("topics is {}, but a client uses topic {last}", self.topics));
+        }
+        Ok(())
     }
 
     /// Returns the tolerance between a time that clients observed and the expected time.

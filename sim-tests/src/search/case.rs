@@ -258,6 +258,15 @@ impl TestCase {
         }
     }
 
+    /// Puts the faults of an edited plan in the order in which a run injects them.
+    pub(crate) fn sort_faults(&mut self) {
+        match self {
+            Self::Node(plan) => plan.faults.sort_by_key(|fault| fault.at_ms),
+            Self::Cluster(plan) => plan.faults.sort_by_key(|fault| fault.at_ms),
+            Self::Third(_) | Self::Mirror(_) | Self::Storage(_) | Self::Gossip(_) => {}
+        }
+    }
+
     /// Removes faults that come after the fault phase, and victims that are not in the cluster.
     pub(crate) fn prune_faults(&mut self) {
         match self {

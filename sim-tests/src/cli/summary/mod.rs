@@ -92,7 +92,10 @@ impl Summary {
             codes.push(exit::of_violations(names.iter().copied()));
         }
         match codes.is_empty() {
-            true => exit::COVERAGE,
+            true => {
+                eprintln!("no seed ran; check --seeds, --from, --with and --budget");
+                exit::COVERAGE
+            }
             // The lowest nonzero code is the most severe.
             false => codes.into_iter().filter(|code| *code != 0).min().unwrap_or(0),
         }
