@@ -64,7 +64,7 @@ pub(super) fn load_plan(path: &str) -> Result<TestCase, String> {
 }
 
 fn parse_plan(bytes: &[u8]) -> Result<TestCase, Box<dyn std::error::Error>> {
-    let mut case: TestCase = serde_json::from_str(sprawl_server_formats::text::utf8(bytes)?)?;
+    let mut case: TestCase = serde_json::from_str(sprawl_server::text::utf8(bytes)?)?;
     case.sort_faults();
     Ok(case)
 }

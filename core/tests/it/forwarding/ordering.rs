@@ -75,18 +75,19 @@ fn batches_and_single_publishes_keep_one_order() {
 #[test]
 fn batch_that_takes_the_last_slot_is_stored() {
     let mut nodes = three_nodes();
-    let batch = |topic, at| {
-        let items = vec![keyed(topic, "k", 2 * at), keyed(topic, "k", 2 * at + 1)];
+    let batch = |key, at| {
+        let items = vec![keyed("t2", key, 2 * at), keyed("t2", key, 2 * at + 1)];
         Request::PublishBatch(items, Routed::default())
     };
     nodes.set_link(2, Link::Down);
     for at in 1..BATCHES_MAX as u64 {
-        nodes.send(1, batch("t2", at));
+        nodes.send(1, batch("waiting", at));
     }
-    nodes.send(1, batch("t3", 0));
-    assert_eq!(nodes.read(1, "t3").len(), 2);
-    nodes.send(1, batch("t2", 0));
-    let refused = nodes.send(1, batch("t3", 1));
+    nodes.set_link(2, Link::Good);
+    nodes.send(1, batch("free", 0));
+    assert_eq!(nodes.read(2, "t2").len(), 2);
+    nodes.send(1, batch("waiting", 0));
+    let refused = nodes.send(1, batch("free", 1));
     assert!(matches!(nodes.responses[&refused], Response::Refused(Refused::Overloaded(_))));
 }
 
