@@ -128,7 +128,9 @@ unpack_debian() {
     -o "Dir::Cache=$folder/apt")
   mkdir -p "$folder"/{bin,apt/{lists,archives}/partial}
   "${apt[@]}" update || return
-  "${apt[@]}" install --download-only --reinstall --no-install-recommends "$1" || return
+  # While .ci/need installs a package for another suite, apt finds unmet dependencies.
+  flock "$CACHE/packages.lock" \
+    "${apt[@]}" install --download-only --reinstall --no-install-recommends "$1" || return
   for package in "$folder"/apt/archives/*.deb; do dpkg-deb -x "$package" "$folder" || return; done
   rm -rf "$folder/apt"
   libraries=$(find "$folder" -name '*.so*' -printf '%h\n' | sort -u | paste -sd :)
