@@ -5,7 +5,7 @@ import contextlib
 import pytest
 from mqtt_nodes import MqttNode
 from nodes import running_cluster, wait_for
-from wire import PUBLISH, PUBREC, TAKEN_OVER, Will, numbered
+from wire import PUBCOMP, PUBLISH, PUBREC, PUBREL, TAKEN_OVER, Will, numbered
 
 RECOVERY_SECONDS_MAX = 60
 
@@ -77,7 +77,8 @@ def test_sessions_survive_the_death_of_their_node(cluster, connect, name, victim
     publisher.publish(f"{name}/retained", b"retained", retain=True)
     for payload in numbered(10):
         publisher.publish(name, payload, 2)
-    assert subscriber.payloads(5) == numbered(5)
+    completed = [subscriber.receive() for _ in range(5)]
+    assert [message.payload for message in completed] == numbered(5)
     unacknowledged = subscriber.expect(PUBLISH)
     unreleased = publisher.send_publish(name, b"10", 2)
     publisher.expect(PUBREC)
@@ -91,8 +92,14 @@ def test_sessions_survive_the_death_of_their_node(cluster, connect, name, victim
 
         subscriber = connect(survivor, f"{name}-subscriber")
         assert subscriber.connack.session_present
-        again = subscriber.receive()
+        again = subscriber.expect(PUBLISH)
         assert (again.id, again.payload, again.duplicate) == (unacknowledged.id, b"5", True)
+        subscriber.send_ack(PUBREC, again.id)
+        # Nothing acknowledges a PUBCOMP, so the node may have died before it stored the last one.
+        while (release := subscriber.expect(PUBREL)).id != again.id:
+            assert release.id in [message.id for message in completed]
+            subscriber.send_ack(PUBCOMP, release.id)
+        subscriber.send_ack(PUBCOMP, again.id)
         assert subscriber.payloads(6) == numbered(6, first=6)
         subscriber.subscribe(f"{name}/retained")
         assert subscriber.receive().payload == b"retained"
