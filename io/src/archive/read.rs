@@ -1,6 +1,7 @@
 //! Reads of archived segments: fetches and caches their indexes and blocks.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use sprawl_core::broker::log::Record;
@@ -14,6 +15,10 @@ use super::objects::ObjectError;
 use super::segment::{FOOTER_BYTES, SegmentIndex, unpack};
 use super::{ArchiveClient, ArchiveReadError, READ_AHEAD_BYTES, SegmentLocation, TAIL_BYTES};
 
+/// The time after which a read returns the messages that it has. On a slow object store, a full
+/// page could take longer than its client waits, at every attempt.
+const READ_TIME_MAX: Duration = Duration::from_secs(1);
+
 impl ArchiveClient {
     /// Reads messages from offset `from` on. Returns at least one if there is one.
     pub(crate) async fn read_messages(
@@ -22,10 +27,13 @@ impl ArchiveClient {
         from: Offset,
         (count_max, bytes_max): (usize, usize),
     ) -> Result<Vec<Record>, String> {
-        let name = location.name();
+        let (name, started) = (location.name(), Instant::now());
         let index = self.index(&name, location).await?;
         let (mut found, mut bytes) = (Vec::new(), 0);
         for number in index.block_of(from)..index.rows.len() {
+            if !found.is_empty() && started.elapsed() >= READ_TIME_MAX {
+                break;
+            }
             let block = self.block(&name, location, (&index, number), bytes_max).await?;
             for record in block.iter().filter(|one| one.header().is_message) {
                 if record.header().offset < from {
