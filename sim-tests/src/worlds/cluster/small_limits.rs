@@ -118,8 +118,11 @@ const CHOICES: &[(Limit, &[u64])] = &[
 
 /// The tables in which every node keeps long polls, such as its watches of MQTT sessions. Their
 /// values are for three nodes, and grow with the cluster, so that other requests find room.
-const HOLD_LONG_POLLS: [Limit; 4] =
-    [ForwardedRequests, InboundRequests, SiblingRequests, TaskCalls];
+const HOLD_LONG_POLLS: [Limit; 5] =
+    [ForwardedRequests, InboundRequests, SiblingRequests, TaskCalls, PendingPulls];
+/// The latency and the loss from which a link makes few round trips per second.
+const SLOW_LINK_US: u64 = 5_000;
+const LOSSY_LINK_PERMILLE: u64 = 20;
 
 /// The value of each shrunk limit, by its name. All nodes of a run use the same values.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -135,9 +138,11 @@ impl ClusterPlan {
             // subscriber's backlog.
             self.limits.0.remove(&MqttInFlight);
         }
-        if self.limits.has(PartitionChanges) || self.limits.has(IsrChanges) {
-            // A failover would take a Raft round trip for every few partitions, which no time
-            // limit of the checks allows for.
+        let is_slow = self.link.latency_us.1 >= SLOW_LINK_US
+            || self.link.loss_permille >= LOSSY_LINK_PERMILLE;
+        if is_slow || self.limits.has(PartitionChanges) || self.limits.has(IsrChanges) {
+            // With a Raft round trip for each change, a failover or a rebalance would take longer
+            // than any time limit of the checks allows for.
             self.limits.0.retain(|limit, _| ![RaftAppendBytes, RaftReadBytes].contains(limit));
         }
         self
