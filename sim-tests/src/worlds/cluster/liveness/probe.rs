@@ -8,6 +8,7 @@ use sprawl_core::broker::log::{Body, Draft};
 use sprawl_core::broker::request::{Delivered, Request, Response, Settlement};
 use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
 use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
+use sprawl_core::error::Refused;
 use sprawl_core::ids::{Offset, SubscriptionId, TopicName};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -92,6 +93,11 @@ impl Probe {
         loop {
             self.next_attempt(|| format!("a subscribe, last answered {response:?}")).await?;
             topics.retain(|topic| self.availability.of_topic(topic));
+            // An earlier attempt with an unknown outcome may have subscribed to more topics.
+            if matches!(response, Some(ControlResponse::Refused(Refused::SubscriptionDiffers(..))))
+            {
+                self.unsubscribe(id).await?;
+            }
             if topics.is_empty() {
                 return Ok(());
             }
