@@ -9,7 +9,7 @@ use sprawl_core::small_limits::Limit;
 use tokio::time::sleep;
 
 use super::CHANGES;
-use super::client::{BACKOFF_MS, Client};
+use super::client::{BACKOFF_MS, Client, Page};
 use super::publisher::CUSTOMER_COUNT;
 use super::source::next_position;
 use crate::client::HttpResult;
@@ -18,6 +18,7 @@ use crate::invariants::streams::{
     CUSTOMERS, ERROR_REASONS, ORDERS, PAYMENTS, Query, Topics, check_error_rows, check_lookup,
     check_lookup_positions, check_results, check_source_positions, count_errors,
 };
+use crate::plan::SimRng;
 use crate::time::elapsed;
 
 /// Pause between two checks. Correct results must stay correct for this long.
@@ -37,6 +38,7 @@ impl Client {
     /// after `limit`. Then drops the jobs.
     pub(super) async fn read_back(mut self, limit: Duration) {
         let (limit, mut reading, mut passes) = (elapsed() + limit, Reading::default(), 0);
+        self.resume_jobs(limit).await;
         while passes < 2 {
             sleep(CHECK_INTERVAL).await;
             let pending = Findings::default();
@@ -59,14 +61,30 @@ impl Client {
         }
     }
 
+    /// Resumes the paused jobs. They then catch up while the first check reads the topics.
+    async fn resume_jobs(&mut self, limit: Duration) {
+        for query in self.shared.plan.jobs.clone().into_iter().map(|job| job.query) {
+            while elapsed() < limit {
+                match self.job_status(query).await {
+                    Some(job) if job["status"] != "paused" => break,
+                    Some(_) => drop(self.sql(&format!("RESUME JOB {}", query.name())).await),
+                    None => {}
+                }
+                self.pause(BACKOFF_MS).await;
+            }
+        }
+    }
+
     async fn check_all(&mut self, reading: &mut Reading, findings: &Findings) {
         let report = |result: Result<(), String>| {
             result.unwrap_or_else(|detail| findings.violated("JobsDrain", detail));
         };
-        for topic in [ORDERS, PAYMENTS, CUSTOMERS] {
-            if let Err(detail) = self.read(topic, reading).await {
-                return report(Err(detail));
-            }
+        // The outputs are read again once their job has drained.
+        let outputs = self.shared.plan.jobs.iter().map(|job| job.query.name());
+        let topics: Vec<_> =
+            [ORDERS, PAYMENTS, CUSTOMERS, CHANGES].into_iter().chain(outputs).collect();
+        if let Err(detail) = self.read(&topics, reading).await {
+            return report(Err(detail));
         }
         for job in self.shared.plan.jobs.clone() {
             report(self.check_job(job.query, reading, findings).await);
@@ -89,8 +107,7 @@ impl Client {
         if job["status"] != "running" || job["lag"] != 0 {
             return Err(format!("{name} has not read all of its input: {job}"));
         }
-        self.read(name, reading).await?;
-        self.read(&query.errors_topic(), reading).await?;
+        self.read(&[name, &query.errors_topic()], reading).await?;
         let (topics, grace_ms) = (&reading.topics, self.shared.plan.grace_ms);
         let batch = query.evaluate(topics, &check_error_rows(query, grace_ms, topics, findings));
         check_results(query, topics, &batch, findings);
@@ -133,36 +150,59 @@ impl Client {
         findings: &Findings,
     ) -> Result<(), String> {
         let state = self.read_connector().await.ok_or("the connector reports no state")?;
-        self.read(CHANGES, reading).await?;
+        self.read(&[CHANGES], reading).await?;
         check_source_positions(CHANGES, next_position(&state), &reading.topics, findings);
         Ok(())
     }
 
-    /// Reads the new messages of all partitions of a topic.
-    async fn read(&mut self, topic: &str, reading: &mut Reading) -> Result<(), String> {
-        for partition in self.shared.partitions(topic) {
-            let (number, from) = (partition.number, reading.next.entry(partition.id).or_default());
-            let mut failures = 0;
-            loop {
-                let Some(page) = self.fetch((topic, number), *from).await else {
-                    failures += 1;
-                    if failures == ATTEMPTS_MAX {
-                        return Err(format!("{topic}/{number} cannot be read at {from}"));
-                    }
-                    self.pause(BACKOFF_MS).await;
-                    continue;
-                };
-                for record in page.records {
-                    let message = record.message().ok().flatten().expect("a fetch has messages");
-                    reading.topics.insert(topic, (number, record.header().offset.0), message);
-                }
-                *from = page.next;
-                if page.next >= page.end {
-                    break;
-                }
+    /// Reads the new messages of all partitions of the topics. The partitions are read
+    /// concurrently, because each may have hundreds of small segments in a slow object store.
+    async fn read(&mut self, topics: &[&str], reading: &mut Reading) -> Result<(), String> {
+        let mut readers = Vec::new();
+        for &topic in topics {
+            for partition in self.shared.partitions(topic) {
+                let from = reading.next.get(&partition.id).copied().unwrap_or_default();
+                let rng = SimRng::new(self.rng.range(0, u32::MAX.into()), self.number);
+                let reader = Self { shared: self.shared.clone(), number: self.number, rng };
+                let pages = reader.read_partition(topic.to_owned(), partition.number, from);
+                readers.push((topic, partition, tokio::spawn(pages)));
             }
         }
-        Ok(())
+        let mut result = Ok(());
+        for (topic, partition, reader) in readers {
+            let (pages, outcome) = reader.await.expect("a reader is not cancelled");
+            for record in pages.iter().flat_map(|page| &page.records) {
+                let message = record.message().ok().flatten().expect("a fetch has messages");
+                reading.topics.insert(topic, (partition.number, record.header().offset.0), message);
+            }
+            reading.next.extend(pages.last().map(|page| (partition.id, page.next)));
+            result = result.and(outcome);
+        }
+        result
+    }
+
+    /// Returns the pages from `from` on, and whether they reach the end of the partition.
+    async fn read_partition(
+        mut self,
+        topic: String,
+        number: u32,
+        mut from: Offset,
+    ) -> (Vec<Page>, Result<(), String>) {
+        let (mut pages, mut failures) = (Vec::new(), 0);
+        while failures < ATTEMPTS_MAX {
+            let Some(page) = self.fetch((&topic, number), from).await else {
+                failures += 1;
+                self.pause(BACKOFF_MS).await;
+                continue;
+            };
+            let is_last = page.next >= page.end;
+            from = page.next;
+            pages.push(page);
+            if is_last {
+                return (pages, Ok(()));
+            }
+        }
+        (pages, Err(format!("{topic}/{number} cannot be read at {from}")))
     }
 
     fn count_messages(&self, topics: &Topics) {
