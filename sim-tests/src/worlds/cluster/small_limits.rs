@@ -133,13 +133,17 @@ impl ClusterPlan {
     /// Shrinks a random subset of the limits.
     pub(crate) fn with_small_limits(mut self) -> Self {
         self.limits = SmallLimits::of_seed(self.seed, self.starts_ms.len() as u64);
+        let is_slow = self.link.latency_us.1 >= SLOW_LINK_US
+            || self.link.loss_permille >= LOSSY_LINK_PERMILLE;
         if self.mqtt.as_ref().is_some_and(|mqtt| mqtt.fleet.is_some()) {
             // The fleet times a will by its arrival. Behind a tiny window, that would measure the
             // subscriber's backlog.
             self.limits.0.remove(&MqttInFlight);
+            if is_slow {
+                // So would a round trip for each step of a session.
+                self.limits.0.remove(&TaskBatchRows);
+            }
         }
-        let is_slow = self.link.latency_us.1 >= SLOW_LINK_US
-            || self.link.loss_permille >= LOSSY_LINK_PERMILLE;
         if is_slow || self.limits.has(PartitionChanges) || self.limits.has(IsrChanges) {
             // With a Raft round trip for each change, a failover or a rebalance would take longer
             // than any time limit of the checks allows for.
