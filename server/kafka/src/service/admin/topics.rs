@@ -1,8 +1,10 @@
 //! Creating, growing and deleting topics, and deleting their oldest messages.
 
+use std::sync::Arc;
+
 use sprawl_core::cluster::access::Action;
 use sprawl_core::cluster::event::ControlRequest;
-use sprawl_core::cluster::metadata::SettingUpdate;
+use sprawl_core::cluster::metadata::{SettingUpdate, View};
 use sprawl_core::cluster::topic::{PARTITIONS_MAX, Resize, Routing, TopicConfig};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{Offset, TopicName};
@@ -40,9 +42,9 @@ impl Kafka {
         self.service.authorize(caller, Need::Topics(Action::Manage, name.as_str()))?;
         check_not_reserved(caller.protocol, name)
             .map_err(|error| AdminError::Name(error.to_string()))?;
-        let view = self.service.view();
-        check_level(&view)?;
-        if view.topics.contains_key(name) {
+        check_level(&self.service.view())?;
+        let exists = |view: &View| view.topics.contains_key(name);
+        if exists(&*self.view_confirmed_if(exists).await?) {
             return Err(Refused::TopicExists(name.clone()).into());
         }
         let default = self.kafka_topic_defaults();
@@ -86,7 +88,10 @@ impl Kafka {
         validate_only: bool,
     ) -> Result<(), AdminError> {
         self.service.authorize(caller, Need::Topics(Action::Manage, name.as_str()))?;
-        let view = self.service.view();
+        let is_reached = |view: &View| {
+            view.topics.get(name).is_some_and(|topic| topic.partitions.len() as i64 >= count.into())
+        };
+        let view = self.view_confirmed_if(is_reached).await?;
         let current = find_topic(&view, name)?.partitions.len();
         let partitions = check_partitions(count)?;
         let added = (partitions as usize).saturating_sub(current);
@@ -136,6 +141,18 @@ impl Kafka {
         let detail = Some(format!("partition {number}, before offset {}", below.0));
         self.audit_topic_change(caller, ("DeleteRecords", topic), detail, &result);
         Ok(result?)
+    }
+
+    /// Returns the view, and first makes sure that it is current if it shows a change as done.
+    /// Clients take "already exists" for success, but a lagging node may still see a deleted topic.
+    async fn view_confirmed_if(
+        &self,
+        is_done: impl Fn(&View) -> bool,
+    ) -> Result<Arc<View>, ServiceError> {
+        if is_done(&self.service.view()) && !self.service.catch_up_view().await {
+            self.service.sync_catalog().await?;
+        }
+        Ok(self.service.view())
     }
 
     async fn commit_creation(
