@@ -278,6 +278,11 @@ impl TopicName {
     pub fn is_internal(&self) -> bool {
         self.0.starts_with("_sys.")
     }
+
+    /// Whether this topic holds the state of groups, MQTT sessions or transactions.
+    pub(crate) fn is_of_coordinator(&self) -> bool {
+        matches!(self.as_str(), "_sys.groups" | "_sys.sessions" | "_sys.transactions")
+    }
 }
 
 impl Source {

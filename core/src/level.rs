@@ -30,6 +30,10 @@ pub const MIRRORS_LEVEL: u32 = KAFKA_LEVEL;
 /// The feature level that adds the owners of long-lived objects, and token rotation.
 pub const OWNERS_LEVEL: u32 = 7;
 
+/// The feature level that adds ids and the sizes of consumers' records to checkpoints, and keeps
+/// the offsets of Kafka groups in their coordinator.
+pub const REPAIR_LEVEL: u32 = OWNERS_LEVEL;
+
 /// A value that is stored on disk or sent to another node.
 pub trait Versioned {
     /// The lowest feature level at which this value may be stored or sent.

@@ -19,6 +19,7 @@ mod compat;
 pub mod digest;
 pub mod error;
 pub mod fair_share;
+pub mod health;
 pub mod ids;
 pub mod insight;
 pub mod level;

@@ -389,6 +389,16 @@ pub enum Bug {
     JobOutlivesGrant,
     /// A dead-letter target keeps receiving messages after its owner has lost a grant.
     DeadLettersOutliveGrant,
+    /// A repair asks no replica but the leader.
+    RepairAsksOnlyTheLeader,
+    /// A repair first erases the log from the damaged entry on.
+    RepairErasesTheRest,
+    /// A replica is erased or replaced before the log that remains is verified.
+    ErasedBeforeVerified,
+    /// The coordinator keeps serving the first offset that a cursor has confirmed.
+    SettledOffsetKept,
+    /// Health ignores the partitions that the metadata shows to be unavailable.
+    OutageNotReported,
 }
 
 #[cfg(zoo)]

@@ -59,6 +59,8 @@ pub struct NodeHandle {
     pub(crate) pins: EntryPins,
     pub(crate) stats: mpsc::Sender<Call<Vec<PartitionId>, Vec<PartitionStats>>>,
     pub(crate) monitor: MonitorLink,
+    pub(crate) inspectors: Arc<crate::inspect::Inspectors>,
+    pub(crate) scrubber: Arc<crate::scrubber::Scrubber>,
     pub(crate) dead_letters: Arc<[DeadLetterLink]>,
     pub(crate) raft_status: WatchReceiver<RaftStatus>,
     pub(crate) wait_reason: WatchReceiver<Option<String>>,

@@ -25,6 +25,8 @@ pub mod encryption;
 mod entry_pins;
 pub mod halt;
 pub mod handle;
+mod inspect;
+mod integrity;
 mod join;
 mod key_compaction;
 mod keyring;
@@ -37,6 +39,7 @@ pub mod raft;
 pub mod reclaim;
 #[cfg(not(madsim))]
 pub mod reload;
+pub mod scrubber;
 pub mod seeds;
 mod spawn;
 pub mod start;

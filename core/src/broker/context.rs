@@ -25,7 +25,7 @@ use crate::cluster::metadata::View;
 use crate::error::Refused;
 use crate::ids::{
     ChangeIndex, DiskId, EntryIndex, MessageId, Offset, PartitionId, ReadId, RequestId,
-    SubscriptionId,
+    SubscriptionId, TopicName,
 };
 use crate::small_limits::Limit;
 use crate::state_machine::DiskSpace;
@@ -173,6 +173,8 @@ pub(crate) struct MemoryBudget {
 pub(crate) struct ShardResources {
     pub(crate) options: ShardOptions,
     pub(crate) disk: DiskSpace,
+    /// Whether a full disk still has room for the records of consumers (rule X2).
+    pub(crate) has_reserve: bool,
     pub(crate) budget: MemoryBudget,
     pub(crate) counters: Counters,
     /// Set once the shard is first sampled.
@@ -220,6 +222,20 @@ impl ShardResources {
             resources.transfer_slots.sources = SourcePolicy::near(lag_min);
         }
         resources
+    }
+
+    /// The state of the disk for the records of consumers.
+    pub(crate) fn space_for_records(&self) -> DiskSpace {
+        if self.has_reserve { DiskSpace::Free } else { self.disk }
+    }
+
+    /// The state of the disk for the messages of a topic. Those of the coordinators that consumers
+    /// need count as records.
+    pub(crate) fn space_for(&self, topic: &TopicName) -> DiskSpace {
+        match self.disk {
+            DiskSpace::Full if topic.is_of_coordinator() => self.space_for_records(),
+            DiskSpace::Full | DiskSpace::Free => self.disk,
+        }
     }
 
     /// Returns all counters of the adaptive behaviours.
@@ -311,6 +327,15 @@ impl Context<'_> {
     /// Whether the disk has free space for new entries.
     pub(crate) fn may_write(&self) -> bool {
         self.resources.disk == DiskSpace::Free
+    }
+
+    /// Whether the disk has room for acknowledgements and the other records of consumers.
+    pub(crate) fn may_record(&self) -> bool {
+        self.resources.space_for_records() == DiskSpace::Free
+    }
+
+    pub(crate) fn may_append_to(&self, topic: &TopicName) -> bool {
+        self.resources.space_for(topic) == DiskSpace::Free
     }
 
     /// Allocates the id of an object store operation.

@@ -185,7 +185,7 @@ pub struct LogEnds {
 /// The end of a partition's log on one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LogEnd {
-    /// The epoch of the last durable entry.
+    /// The epoch of the last durable entry, or 0 while the replica is verifying its log.
     pub epoch: Epoch,
     /// The last durable entry.
     pub last: EntryIndex,
@@ -194,6 +194,13 @@ pub struct LogEnd {
     /// Whether the log fails verification, has to be truncated below the commit index, or is still
     /// being backfilled.
     pub damaged: bool,
+}
+
+impl LogEnd {
+    /// Whether surplus replicas have to stay, because this one may need their entries (rule P8b).
+    pub(crate) fn is_unverified(&self) -> bool {
+        self.epoch == Epoch(0) && self.last > EntryIndex(0)
+    }
 }
 
 /// The result of a `Join` request.

@@ -36,6 +36,24 @@ fn config() -> Config {
 }
 
 #[test]
+fn first_leaders_of_new_partitions_are_even() {
+    let mut cluster = Cluster::formed(3, 1, 0);
+    cluster.advance(3_000);
+    // The controller does not see these topics, so nothing is moved for balance.
+    let mut view = cluster.view();
+    for number in 0..30 {
+        let name = format!("t{number}").parse().expect("valid name");
+        let config = TopicConfig { partitions: 1 + number % 4, ..TopicConfig::default() };
+        view.apply(view.version.next(), &Change::CreateTopic { name, config });
+        let led = |disk| view.partitions.values().filter(|one| one.leader == DiskId(disk)).count();
+        let mut counts = [1, 2, 3].map(led);
+        counts.sort_unstable();
+        assert!(counts[2] - counts[0] <= 1, "{counts:?} after topic {number}");
+    }
+    assert_eq!((view.partitions.len(), view.check()), (73, Ok(())));
+}
+
+#[test]
 fn voter_count_follows_cluster_size_and_spreads_over_zones() {
     let mut cluster = Cluster::formed(7, 1, 0);
     let zones: BTreeMap<NodeId, String> =

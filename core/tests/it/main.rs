@@ -19,6 +19,7 @@ mod golden;
 mod gossip;
 mod group_metadata;
 mod harness;
+mod health;
 mod kafka;
 mod leases;
 mod many_topics;

@@ -1,20 +1,24 @@
-//! Retention by size around delayed messages, and the dedup window of an idle partition.
+//! Retention by size around delayed messages and consumers' records, and the dedup window of an
+//! idle or purged partition.
 
 use std::time::Duration;
 
 use sprawl_core::broker::ShardOptions;
+use sprawl_core::broker::command::CursorAction;
 use sprawl_core::broker::event::ShardEffect;
 use sprawl_core::broker::log::{
-    CARRIED_BYTES_MAX, DUE_KEPT, Draft, PublishOptions, PublishRequest,
+    CARRIED_BYTES_MAX, CommitStamp, CommittedOffset, DUE_KEPT, Draft, PublishOptions,
+    PublishRequest,
 };
 use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::broker::status::PartitionStatus;
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::topic::ConfigPatch;
-use sprawl_core::ids::{Offset, Source};
+use sprawl_core::ids::{EntryIndex, Epoch, NUMBER_MAX, Offset, PartitionId, Source};
 use sprawl_core::level::SETTINGS_LEVEL;
 
-use crate::harness::{Disk, Node, draft, subscription, topic};
+use crate::cursors::cursor_request;
+use crate::harness::{Disk, Node, draft, published, subscription, topic};
 
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -187,4 +191,56 @@ fn large_state_is_checkpointed_less_often() {
     assert!(node.disk.checkpoints == stored);
     publish(&mut node, "b", MIB, Duration::ZERO);
     assert!(node.disk.checkpoints != stored);
+}
+
+#[test]
+fn dedup_ids_survive_a_purge_and_a_restart_without_their_payloads() {
+    let mut node = node_with_size_limit(ShardOptions::default());
+    let ids = ["a", "b", "c", "d", "kept"];
+    ids[..4].iter().for_each(|id| publish(&mut node, id, MIB, Duration::ZERO));
+    publish(&mut node, "kept", 1, Duration::ZERO);
+    purge(&mut node, 4);
+    advance(&mut node, SECOND);
+    let id = status(&node).partition;
+    assert_eq!(node.disk.messages(id, EntryIndex(NUMBER_MAX)).count(), 1);
+    assert!(node.disk.checkpoints[&id].len() < 4_096);
+    // The harness would still offer the deleted entries to the recovery.
+    let deleted = node.disk.log_starts[&id].0 as usize - 1;
+    node.disk.logs.get_mut(&id).expect("a log")[..deleted].fill(bytes::Bytes::new());
+
+    let mut node = node.crash();
+    let retry = |node: &mut Node, id| {
+        let request = node.publish(id);
+        node.sync();
+        published(node.responses.get(&request)).expect("the publish succeeds")
+    };
+    assert_eq!(ids.map(|id| retry(&mut node, id)), [0, 1, 2, 3, 4].map(|offset| (offset, true)));
+    advance(&mut node, 121 * SECOND);
+    assert_eq!(retry(&mut node, "a"), (5, false), "saved ids expire like the others");
+}
+
+#[test]
+fn records_of_consumers_do_not_count_against_the_size_limit() {
+    let options = ShardOptions { checkpoint_entries: 50, ..ShardOptions::default() };
+    let mut node = node_with_size_limit(options);
+    node.subscribe();
+    publish(&mut node, "unread", MIB / 2, Duration::ZERO);
+    let created = node.view.subscriptions[&subscription()].created;
+    for number in 1..=600 {
+        let stamp = CommitStamp { coordinator: PartitionId(9), epoch: Epoch(1), number };
+        let metadata = format!("{number:4000}");
+        let commit = CommittedOffset { offset: Offset(0), metadata, leader_epoch: None };
+        let action = CursorAction::RecordOffset(stamp, Some(commit));
+        node.request(cursor_request(topic(), created, action));
+        advance(&mut node, SECOND / 10);
+    }
+    let log = &node.disk.logs[&status(&node).partition];
+    assert!(log.iter().map(|entry| entry.len()).sum::<usize>() > 2 * MIB);
+    let mut node = node.crash();
+    publish(&mut node, "small", 1, Duration::ZERO);
+    advance(&mut node, 2 * SECOND);
+    assert_eq!(node.read_all(), ["unread", "small"]);
+    ["a", "b"].iter().for_each(|id| publish(&mut node, id, MIB, Duration::ZERO));
+    advance(&mut node, 2 * SECOND);
+    assert_eq!(node.read_all(), ["b"], "messages still count");
 }

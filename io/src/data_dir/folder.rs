@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use super::format::raise_format;
 use crate::keyring::KEYS_FILE;
-use crate::storage::rocks::{CheckedDatabase, RocksOptions, RocksStorage};
+use crate::storage::rocks::{CheckedDatabase, RocksOptions, RocksStorage, Salvage};
 use crate::storage::{Disk, Files, OpenError};
 
 /// The lock file, which one process holds at a time.
@@ -59,6 +59,22 @@ impl DataDir {
             Err(TryLockError::Error(error)) => return Err(failed(error)),
         }
         Ok(Self { files: Folder { path: path.to_owned() }, options, _lock: lock })
+    }
+
+    /// Examines the database, and returns its repair unless it opens as it is. Changes nothing. A
+    /// directory without a readable identity, or of another format, is left to the start.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the database is damaged beyond repair.
+    pub fn plan_salvage(&self) -> Result<Option<Salvage>, OpenError> {
+        let identity = fs::read(self.files.path.join(super::IDENTITY_FILE)).unwrap_or_default();
+        match super::format_of(&identity) {
+            Some(Self::FORMAT_MIN..=super::FORMAT) => {
+                Salvage::plan(&self.files.path.join(DATABASE), &self.options)
+            }
+            Some(_) | None => Ok(None),
+        }
     }
 }
 

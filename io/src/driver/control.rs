@@ -139,7 +139,10 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
                 Some((from, report)) = self.inbox.reports.recv() => {
                     Some(ControlInput::Reported { from, report })
                 }
-                space = self.writer.space.changed() => Some(ControlInput::DiskSpace(space)),
+                room = self.writer.room.changed() => {
+                    self.runner.machine.set_reserve(room.has_reserve);
+                    Some(ControlInput::DiskSpace(room.space))
+                }
                 call = self.inbox.requests.recv() => match call {
                     Some(Call { request, reply: answer }) => {
                         let id = self.responders.insert(answer);

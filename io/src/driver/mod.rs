@@ -4,7 +4,7 @@
 pub(crate) mod control;
 pub(crate) mod gossip;
 pub(crate) mod inbound;
-mod scan;
+pub(crate) mod scan;
 pub(crate) mod shard;
 mod shared_reads;
 pub(crate) mod tasks;

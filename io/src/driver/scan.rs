@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use sprawl_core::broker::log::{Record, drop_partial_batch};
+use sprawl_core::broker::replication::SINGLE_ENTRY;
 use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::{EntryIndex, PartitionId};
 use sprawl_core::small_limits::Limit;
@@ -19,7 +20,10 @@ pub(super) async fn whole_batches<S: Storage>(
     from: EntryIndex,
     bytes_max: usize,
 ) -> Result<Vec<Record>, ReadError> {
-    let mut records = read(storage, partition, from, bytes_max).await?;
+    let mut records = read(storage, partition, from, bytes_max.max(1)).await?;
+    if bytes_max == SINGLE_ENTRY {
+        return Ok(records);
+    }
     let mut failure = None;
     while let Some(last) = records.last().filter(|last| last.is_continued()) {
         let next = last.header().index.next();
@@ -28,18 +32,30 @@ pub(super) async fn whole_batches<S: Storage>(
                 let rest = more.iter().take_while(|record| record.is_continued()).count();
                 records.extend(more.into_iter().take(rest + 1));
             }
-            Ok(_) => break,
+            Ok(_) => {
+                failure = Some(missing(partition, next));
+                break;
+            }
             Err(error) => {
                 failure = Some(error);
                 break;
             }
         }
     }
+    let next = |pair: &[Record]| {
+        Some(pair[0].header().index.next()).filter(|next| *next != pair[1].header().index)
+    };
+    let failure = records.windows(2).find_map(next).map(|at| missing(partition, at)).or(failure);
     drop_partial_batch(&mut records);
     failure.filter(|_| records.is_empty()).map_or(Ok(records), Err)
 }
 
-async fn read<S: Storage>(
+fn missing(partition: PartitionId, index: EntryIndex) -> ReadError {
+    ReadFailure { partition, index, reason: "the entry is missing".to_owned() }.into()
+}
+
+/// Reads and verifies about `bytes_max` bytes of entries, regardless of their batches.
+pub(crate) async fn read<S: Storage>(
     storage: &S,
     partition: PartitionId,
     from: EntryIndex,
@@ -84,13 +100,19 @@ mod tests {
     #[tokio::test]
     async fn read_continues_to_the_end_of_a_batch_and_omits_an_incomplete_one() {
         let (storage, _folder) = sample::batches((1..=20).filter(|index| *index != 13)).await;
-        for (from, bytes_max, count) in
-            [(1, 1, 5), (1, 1 << 20, 5), (1, 3 << 19, 10), (1, usize::MAX, 10), (11, 1, 0)]
-        {
+        for (from, bytes_max, count) in [
+            (1, 1, 5),
+            (1, 1 << 20, 5),
+            (1, 3 << 19, 10),
+            (1, usize::MAX, 10),
+            (11, SINGLE_ENTRY, 1),
+        ] {
             let read =
                 whole_batches(&storage, sample::PARTITION, EntryIndex(from), bytes_max).await;
             assert_eq!(read.expect("a read").len(), count, "{bytes_max} bytes from {from}");
         }
+        let broken = whole_batches(&storage, sample::PARTITION, EntryIndex(11), 1).await;
+        assert!(matches!(broken, Err(ReadError::Unreadable(at)) if at.index == EntryIndex(13)));
     }
 
     #[test]

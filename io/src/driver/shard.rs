@@ -35,6 +35,7 @@ use super::{INPUTS_MAX, MachineRunner, Responders, scan};
 use crate::archive::{ArchiveClient, SegmentLocation};
 use crate::call::{Call, ExitReason};
 use crate::clock::Clock;
+use crate::inspect::Inspection;
 use crate::load::Gauge;
 use crate::peer::{CallError, Counters, Lane, Network, Responder};
 use crate::storage::{ReadError, ReadRange, Storage};
@@ -64,6 +65,8 @@ pub(crate) enum Completion {
     Sample(oneshot::Sender<Activity>),
     /// The service layer renews the allowances of dead letters, and asks for their usage.
     Allowances(Allowances, oneshot::Sender<UsageByTopic>),
+    /// The scrubber or the service layer has work for the shard.
+    Inspect(Inspection<Shard>),
     /// A call to a task finished.
     Task(RequestId, TaskOutcome),
 }
@@ -195,7 +198,10 @@ where
                 Some((from, message)) = self.inbox.local_messages.recv() => {
                     self.handle(ShardInput::Received { from, message });
                 }
-                space = self.writer.space.changed() => self.handle(ShardInput::DiskSpace(space)),
+                room = self.writer.room.changed() => {
+                    self.runner.machine.set_reserve(room.has_reserve);
+                    self.handle(ShardInput::DiskSpace(room.space));
+                }
                 all = self.links.latencies.changed(), if self.links.uses_latencies => {
                     self.handle(ShardInput::Latencies(all));
                 }
@@ -304,6 +310,7 @@ where
                     self.handle(ShardInput::Woke);
                 }
             }
+            Completion::Inspect(work) => work(&mut self.runner.machine, self.runner.clock.now()),
             Completion::Sample(reply) => {
                 // The monitor may have stopped waiting.
                 let _ = reply.send(self.runner.machine.take_activity());

@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 use super::{INPUTS_MAX, MachineRunner};
 use crate::call::{ExitReason, ShardSenders, enqueue};
 use crate::clock::Clock;
+use crate::inspect::{Inspection, Inspector};
 use crate::spawn::spawn;
 use crate::sync::watch::{WatchReceiver, WatchSender};
 use crate::trace::{TaskObserver, TraceRaft};
@@ -29,6 +30,7 @@ type Starter = Box<dyn FnOnce() + Send>;
 #[derive(Clone)]
 pub(crate) struct TaskLink {
     inputs: mpsc::UnboundedSender<TaskInput>,
+    inspections: mpsc::UnboundedSender<Inspection<TaskHost>>,
     /// `None` once the loop has been spawned.
     starter: Arc<Mutex<Option<Starter>>>,
 }
@@ -37,6 +39,7 @@ pub(crate) struct TaskLink {
 struct TaskLoop<C> {
     runner: MachineRunner<TaskHost, C, TaskObserver>,
     inputs: mpsc::UnboundedReceiver<TaskInput>,
+    inspections: mpsc::UnboundedReceiver<Inspection<TaskHost>>,
     /// The sender of `inputs`, cloned for each request.
     responses: mpsc::UnboundedSender<TaskInput>,
     shards: ShardSenders,
@@ -57,17 +60,40 @@ impl TaskLink {
         // Bounded by the calls and requests in flight (core's `*_MAX`), and by the rate of views.
         let (sender, inputs) = mpsc::unbounded_channel();
         let responses = sender.clone();
+        let (inspector, inspections) = mpsc::unbounded_channel();
         let starter: Starter = Box::new(move || {
             let runner = MachineRunner::new(TaskHost::new(builtin_task), clock, trace.tasks());
             let stopped = stop.subscribe();
-            let driver =
-                TaskLoop { runner, inputs, responses, shards, answers, stopped, extensions };
+            let driver = TaskLoop {
+                runner,
+                inputs,
+                inspections,
+                responses,
+                shards,
+                answers,
+                stopped,
+                extensions,
+            };
             if let Err(error) = spawn("sprawl-tasks".to_owned(), &stop, driver.run()) {
                 let why = format!("cannot start the thread for tasks: {error}");
                 stop.set_if(Option::is_none, Some(ExitReason::Halted(why)));
             }
         });
-        Self { inputs: sender, starter: Arc::new(Mutex::new(Some(starter))) }
+        Self {
+            inputs: sender,
+            inspections: inspector,
+            starter: Arc::new(Mutex::new(Some(starter))),
+        }
+    }
+
+    /// Returns a link that drops its work unless the loop runs.
+    pub(crate) fn inspector(&self) -> Inspector<TaskHost> {
+        let (sender, starter) = (self.inspections.clone(), Arc::downgrade(&self.starter));
+        Inspector(Box::new(move |work| {
+            if starter.upgrade().is_some_and(|it| it.lock().is_ok_and(|start| start.is_none())) {
+                drop(sender.send(work));
+            }
+        }))
     }
 
     /// Sends a shard's message to the loop. The first message spawns it.
@@ -90,6 +116,9 @@ impl<C: Clock> TaskLoop<C> {
             tokio::select! {
                 biased;
                 _ = self.stopped.wait_for(Option::is_some) => return,
+                Some(work) = self.inspections.recv() => {
+                    work(&mut self.runner.machine, self.runner.clock.now());
+                }
                 _ = self.inputs.recv_many(&mut inputs, INPUTS_MAX) => {}
                 () = &mut self.runner.deadline => {}
             }

@@ -69,6 +69,18 @@ impl<S: Storage> Storage for EncryptedStorage<S> {
         self.storage.stats()
     }
 
+    fn has_reserve(&self, usage: Usage) -> bool {
+        self.storage.has_reserve(usage)
+    }
+
+    async fn verify_index(&self) {
+        self.storage.verify_index().await;
+    }
+
+    async fn cut_off_entries(&self) -> Vec<(PartitionId, std::ops::Range<EntryIndex>)> {
+        self.storage.cut_off_entries().await
+    }
+
     async fn read(&self, range: ReadRange) -> Result<Vec<Record>, ReadError> {
         let Some(keyring) = &self.keyring else { return self.storage.read(range).await };
         // Encrypted entries are larger. Read enough of them to reach the limit in plain bytes.

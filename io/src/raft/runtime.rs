@@ -138,3 +138,12 @@ pub(super) async fn run_blocking<T: Send + 'static>(
     #[cfg(madsim)]
     Ok(work())
 }
+
+/// Sometimes takes as long as encoding the metadata of a large cluster, so that other tasks run
+/// meanwhile.
+#[cfg(madsim)]
+pub(super) async fn simulate_slow_work() {
+    if rand::random_ratio(1, 3) {
+        tokio::time::sleep(Duration::from_millis(rand::random_range(1..1_000))).await;
+    }
+}

@@ -99,6 +99,8 @@ impl RaftSnapshotBuilder<TypeConfig> for MetadataStateMachine {
         let AppliedState { last, members, view } = self.applied().clone();
         let meta = SnapshotMeta { last_log_id: last, last_membership: members };
         let view = Bytes::from(run_blocking(move || view.snapshot()).await?);
+        #[cfg(madsim)]
+        super::runtime::simulate_slow_work().await;
         self.store_snapshot(StoredSnapshot { meta: meta.clone(), view: view.clone() }, false)
             .await?;
         Ok(Snapshot { meta, snapshot: view })

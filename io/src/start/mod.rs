@@ -31,16 +31,19 @@ use crate::clock::Clock;
 use crate::data_dir::{Directory, Identity, IdentityError, Name};
 use crate::dead_letter_link::DeadLetterLink;
 use crate::discovery::Discovery;
+use crate::driver::control::Outputs;
 use crate::driver::inbound::{InboundLanes, ShardInbound};
 use crate::driver::tasks::{ExtensionSlot, TaskLink};
 use crate::driver::{ControlLoop, InboundLoop, ShardLoop, control, shard};
 use crate::handle::{INBOX_REQUESTS_MAX, NodeHandle};
+use crate::inspect::{Inspector, Inspectors};
 use crate::keyring::Keyring;
 use crate::load::{Gauge, Gauges};
 use crate::monitoring::{ActivitySource, MonitorLink};
 use crate::partition_stats::StatsCollector;
 use crate::peer::{Counters, Inbound, Incoming, Lane, Network, Peers, Sockets};
 use crate::raft::{BadMetadata, EventReporter, RaftHandle, RaftLanes, RaftMember, StoredState};
+use crate::scrubber::Scrubber;
 use crate::spawn::{spawn, spawn_task};
 use crate::storage::{Disk, OpenError, ReadError, Storage};
 use crate::sync::watch::{WatchReceiver, WatchSender};
@@ -316,6 +319,8 @@ struct RunningShards {
     activity: Vec<ActivitySource>,
     dead_letters: Arc<[DeadLetterLink]>,
     extensions: ExtensionSlot,
+    inspectors: Arc<Inspectors>,
+    scrubber: Arc<Scrubber>,
 }
 
 /// The node's inputs from other nodes, and its handles to Raft, gossip and discovery.
@@ -381,11 +386,11 @@ where
         let client = |archive| ArchiveClient::new(archive, self.keys.clone(), view.clone());
         let archive = options.archive.clone().map(client);
         let running = self.spawn_shards(node, &links, replicas, options, archive.as_ref());
-        let RunningShards { senders: shards, updates, inbound, reports, activity, .. } = running;
+        let RunningShards { senders, updates: shards, inbound, reports, activity, .. } = running;
         let ClusterLinks { network, peers, raft, traffic, gossip, fence, .. } = links;
         let (me, io) = ((identity.disk, view.clone()), (network.clone(), links.stats_requests));
         let (monitor, port) = MonitorLink::new(activity);
-        let stats = StatsCollector::spawn(me, io, shards.clone(), port, &self.stop);
+        let stats = StatsCollector::spawn(me, io, senders.clone(), port, &self.stop);
 
         let (control, requests) = mpsc::channel(INBOX_REQUESTS_MAX);
         let GossipHandle { membership, verdicts, latencies, retired, is_leaving, registered } =
@@ -394,15 +399,8 @@ where
         let inbox = control::Inbox { reports, requests, peers, verdicts, stopped };
         let (shared, version) = (view.clone(), WatchSender::new(seed.view.version));
         let view_version = version.subscribe();
-        let outputs = control::Outputs {
-            shards: updates,
-            view: shared,
-            version,
-            retired,
-            is_leaving,
-            registered,
-            fence,
-        };
+        let outputs =
+            Outputs { shards, view: shared, version, retired, is_leaving, registered, fence };
         let (raft_status, wait_reason) = (raft.status.clone(), raft.wait_reason.clone());
         let halts = raft.halts.clone();
         let io = (self.clock.clone(), self.trace.clone(), raft, network);
@@ -426,8 +424,10 @@ where
             view_version,
             extensions: running.extensions,
             dead_letters: running.dead_letters,
+            inspectors: running.inspectors,
+            scrubber: running.scrubber,
             control,
-            shards,
+            shards: senders,
             pins: crate::entry_pins::EntryPins::default(),
             stats,
             monitor,
@@ -476,6 +476,10 @@ where
         let tasks =
             TaskLink::new(io, senders.clone(), answers, self.stop.clone(), extensions.clone());
         let dead_letters = inboxes.iter().map(|(_, to)| dead_letter_link(to.clone())).collect();
+        let shards = inboxes.iter().map(|(_, to)| inspector(to.clone())).collect();
+        let inspectors = Arc::new(Inspectors { shards, tasks: tasks.inspector() });
+        let scrubber =
+            Scrubber::spawn(self.storage.clone(), inspectors.clone(), self.stop.subscribe());
         let mut activity: Vec<ActivitySource> = Vec::new();
         for (number, (inbox, completions)) in (0..).zip(inboxes) {
             let samples = completions.clone();
@@ -497,7 +501,17 @@ where
             spawn_task(&self.stop, driver.run());
         }
         let updates = control_updates;
-        RunningShards { senders, updates, inbound, reports, activity, dead_letters, extensions }
+        RunningShards {
+            senders,
+            updates,
+            inbound,
+            reports,
+            activity,
+            dead_letters,
+            extensions,
+            inspectors,
+            scrubber,
+        }
     }
 }
 
@@ -524,6 +538,10 @@ fn shard_budget(budget: ShardOptions, shards: u16) -> ShardOptions {
         older_rate: budget.older_rate.map(|rate| rate.div_ceil(parts)),
         ..budget
     }
+}
+
+fn inspector(completions: mpsc::UnboundedSender<shard::Completion>) -> Inspector<Shard> {
+    Inspector(Box::new(move |work| drop(completions.send(shard::Completion::Inspect(work)))))
 }
 
 fn dead_letter_link(completions: mpsc::UnboundedSender<shard::Completion>) -> DeadLetterLink {

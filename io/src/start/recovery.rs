@@ -7,6 +7,7 @@ use sprawl_core::broker::log::{Recovery, Replica};
 use sprawl_core::ids::{Epoch, PartitionId, ShardId, shard_of};
 use sprawl_core::small_limits::Limit;
 
+use crate::storage::segments::INDEX_UNREADABLE;
 use crate::storage::{ReadError, Storage};
 
 /// Approximate number of log bytes that recovery reads at a time. They stay in the processor's
@@ -58,32 +59,28 @@ async fn recover_replica<S: Storage>(
     };
     let mut recovery = Recovery::begin(partition, checkpoint.as_deref());
     unreadable.into_iter().for_each(|unreadable| recovery.damage(unreadable));
-    'log: loop {
-        let part = storage
-            .scan(partition, recovery.from(), Limit::RecoveryReadBytes.get(RECOVERY_READ_BYTES))
-            .await;
-        let part = match part {
-            Ok(part) => part,
-            Err(ReadError::Unreadable(unreadable)) => {
-                recovery.damage(unreadable);
-                break;
+    while let Some(from) = recovery.unread() {
+        match storage.scan(partition, from, Limit::RecoveryReadBytes.get(RECOVERY_READ_BYTES)).await
+        {
+            Ok(part) if part.is_empty() => break,
+            Ok(part) => {
+                for (index, bytes) in part {
+                    recovery.feed(index, bytes);
+                }
             }
+            // Without the index, the end of the log is unknown.
+            Err(ReadError::Unreadable(at)) if at.reason.starts_with(INDEX_UNREADABLE) => {
+                recovery.damage(at)
+            }
+            Err(ReadError::Unreadable(at)) => recovery.skip(at),
             Err(error) => return Err(error),
-        };
-        if part.is_empty() {
-            break;
-        }
-        for (index, bytes) in part {
-            if !recovery.feed(index, bytes) {
-                break 'log;
-            }
         }
     }
     let replica = recovery.finish();
     if let Some(unreadable) = replica.damaged() {
         tracing::error!(
             %unreadable,
-            "stored data is corrupt; the partition will not be served"
+            "stored data is corrupt; the replica waits for its repair"
         );
     }
     let accepted = storage.accepted(partition).await?.unwrap_or_default();

@@ -5,6 +5,7 @@
 
 use std::future::Future;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -232,6 +233,23 @@ pub trait Storage: Clone + Send + Sync + 'static {
         None
     }
 
+    /// Whether small writes still fit, although the disk counts as full with this usage.
+    fn has_reserve(&self, usage: Usage) -> bool {
+        usage.used < usage.capacity
+    }
+
+    /// Verifies the copy of the index, and writes it again if it is damaged.
+    fn verify_index(&self) -> impl Future<Output = ()> + Send {
+        async {}
+    }
+
+    /// Returns entries that are probably unreadable, because their file is missing or too short.
+    fn cut_off_entries(
+        &self,
+    ) -> impl Future<Output = Vec<(PartitionId, Range<EntryIndex>)>> + Send {
+        async { Vec::new() }
+    }
+
     /// Reads and verifies messages, skipping control records.
     ///
     /// The read stops before a corrupt entry, and fails if that is the first one. It never returns
@@ -386,7 +404,7 @@ pub enum OpenError {
     /// The database lacks writes that are known to have been synced.
     #[error(
         "the database is corrupt: it holds writes up to {found}, but {noted} were synced, so {} \
-         are missing; restore the data directory from a backup (nothing was changed)", noted - found
+         are missing (nothing was changed)", noted - found
     )]
     Truncated {
         /// The sequence number of the last write in the database.

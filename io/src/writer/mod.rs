@@ -38,6 +38,8 @@ pub(crate) const QUEUE_JOBS_MAX: usize = 4_096;
 const FULL_RETRY: Duration = Duration::from_millis(200);
 /// Interval between disk usage checks.
 const USAGE_INTERVAL: Duration = Duration::from_secs(1);
+/// The least bytes that are written between two early checks.
+const UNCHECKED_BYTES_MIN: u64 = 1 << 20;
 /// Publishes are rejected from `FULL_PERCENT` disk usage, until it drops below `FREE_PERCENT`.
 const FULL_PERCENT: u64 = 90;
 const FREE_PERCENT: u64 = 85;
@@ -45,13 +47,21 @@ const FREE_PERCENT: u64 = 85;
 /// covers all deleted data.
 const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
 
+/// The room on the disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Room {
+    pub(crate) space: DiskSpace,
+    /// Whether a full disk still takes small writes.
+    pub(crate) has_reserve: bool,
+}
+
 /// The loops' handle for submitting jobs and watching disk space.
 #[derive(Clone)]
 pub(crate) struct WriterHandle {
     jobs: mpsc::Sender<Job>,
     /// Notified when an awaited job is submitted.
     awaited: Arc<Notify>,
-    pub(crate) space: WatchReceiver<DiskSpace>,
+    pub(crate) room: WatchReceiver<Room>,
     pub(crate) reclaimer: Reclaimer,
 }
 
@@ -82,10 +92,14 @@ pub(crate) struct Writer<D: Disk> {
     unsynced: Arc<AtomicUsize>,
     /// Resolves when the syncer stops, with an error if a sync failed.
     synced: oneshot::Receiver<()>,
-    space: WatchSender<DiskSpace>,
+    room: WatchSender<Room>,
     stop: WatchSender<Option<ExitReason>>,
     is_full: bool,
+    /// The capacity at the last check that found the disk free, or that first found it full.
+    capacity: u64,
     next_usage_check: Instant,
+    /// The bytes after which the next check comes early, so that fast writers stop in time.
+    unchecked_bytes: u64,
     reclaimer: Reclaimer,
     /// The earliest time of the next reclaim request.
     reclaim_at: Instant,
@@ -140,8 +154,8 @@ impl<D: Disk> Writer<D> {
         let (jobs, received) = mpsc::channel(QUEUE_JOBS_MAX);
         let (written, to_sync) = mpsc::channel(UNSYNCED_BATCHES_MAX);
         let (ended, synced) = oneshot::channel();
-        let space = WatchSender::new(DiskSpace::Free);
-        let followed = space.subscribe();
+        let room = WatchSender::new(Room::default());
+        let followed = room.subscribe();
         let next_usage_check = Instant::now();
         let unsynced = Arc::new(AtomicUsize::new(0));
         let syncer = Syncer {
@@ -156,7 +170,7 @@ impl<D: Disk> Writer<D> {
         let handle = WriterHandle {
             jobs,
             awaited: awaited.clone(),
-            space: followed,
+            room: followed,
             reclaimer: reclaimer.clone(),
         };
         let writer = Self {
@@ -169,9 +183,11 @@ impl<D: Disk> Writer<D> {
             written,
             unsynced,
             synced,
-            space,
+            room,
+            unchecked_bytes: 0,
             stop: stop.clone(),
             is_full: false,
+            capacity: u64::MAX,
             next_usage_check,
             reclaimer,
             reclaim_at: next_usage_check,
@@ -234,6 +250,7 @@ impl<D: Disk> Writer<D> {
             }
             while let Some(job) = self.queue.next() {
                 self.write(job).await?;
+                self.check_disk_usage().await;
             }
         }
         Ok(())
@@ -273,7 +290,8 @@ impl<D: Disk> Writer<D> {
         }
         match self.store(&job.batch).await {
             Ok(()) => {
-                let is_freed = job.frees_space() && self.is_full;
+                let is_freed = self.is_full && job.frees_space();
+                self.unchecked_bytes = self.unchecked_bytes.saturating_sub(job.bytes as u64);
                 self.complete(job).await?;
                 if is_freed {
                     self.reclaimer.request(Reclaim::Deleted);
@@ -283,7 +301,7 @@ impl<D: Disk> Writer<D> {
             Err(CommitError::NoSpace) => {
                 self.queue.requeue(job);
                 self.retry_at.get_or_insert(Instant::now() + FULL_RETRY);
-                self.set_disk_space(DiskSpace::Full);
+                self.set_room(true, false);
                 Ok(())
             }
             Err(CommitError::Failed(reason)) => Err(reason),
@@ -320,15 +338,22 @@ impl<D: Disk> Writer<D> {
     /// `FREE_PERCENT`.
     async fn check_disk_usage(&mut self) {
         let now = Instant::now();
-        if now < self.next_usage_check {
+        if now < self.next_usage_check && (self.is_full || self.unchecked_bytes > 0) {
             return;
         }
-        self.next_usage_check = now + USAGE_INTERVAL;
+        (self.next_usage_check, self.unchecked_bytes) = (now + USAGE_INTERVAL, UNCHECKED_BYTES_MIN);
         match self.storage.usage().await {
-            Ok(Usage { used, capacity }) => {
-                let threshold = if self.is_full { FREE_PERCENT } else { FULL_PERCENT };
+            Ok(usage @ Usage { used, capacity }) => {
+                self.capacity = if self.is_full { self.capacity } else { capacity };
+                // Once a configured limit has room again, the usage may be that of a much larger
+                // file system, which was never full.
+                let was_full = self.is_full && capacity / 2 <= self.capacity;
+                let threshold = if was_full { FREE_PERCENT } else { FULL_PERCENT };
                 let is_full = used.saturating_mul(100) >= capacity.saturating_mul(threshold);
-                self.set_disk_space(if is_full { DiskSpace::Full } else { DiskSpace::Free });
+                let headroom = (capacity / 100 * FULL_PERCENT).saturating_sub(used);
+                self.unchecked_bytes = UNCHECKED_BYTES_MIN.max(headroom / 2);
+                let is_blocked = self.retry_at.is_some();
+                self.set_room(is_full, is_full && !is_blocked && self.storage.has_reserve(usage));
                 if now >= self.reclaim_at && (is_full || self.storage.holds_deleted()) {
                     self.reclaimer.request(if is_full { Reclaim::Deleted } else { Reclaim::Much });
                     self.reclaim_at = now + RECLAIM_INTERVAL;
@@ -338,9 +363,10 @@ impl<D: Disk> Writer<D> {
         }
     }
 
-    fn set_disk_space(&mut self, space: DiskSpace) {
-        self.is_full = space == DiskSpace::Full;
-        if self.space.set(space) {
+    fn set_room(&mut self, is_full: bool, has_reserve: bool) {
+        let space = if is_full { DiskSpace::Full } else { DiskSpace::Free };
+        self.room.set(Room { space, has_reserve });
+        if std::mem::replace(&mut self.is_full, is_full) != is_full {
             match space {
                 DiskSpace::Full => tracing::error!("disk is full; rejecting publishes"),
                 DiskSpace::Free => tracing::info!("disk has free space again; accepting publishes"),

@@ -39,7 +39,7 @@ enum JobKind {
 pub(crate) struct Job {
     kind: JobKind,
     pub(super) batch: Batch,
-    bytes: usize,
+    pub(super) bytes: usize,
     pub(super) done: Callbacks,
 }
 
@@ -68,6 +68,7 @@ impl Job {
     /// Whether the job frees disk space.
     pub(super) fn frees_space(&self) -> bool {
         matches!(self.kind, JobKind::Erases | JobKind::Replaces)
+            || self.batch.stores.iter().any(|store| store.cut.is_some())
     }
 
     /// Creates a job that writes to the metadata log.

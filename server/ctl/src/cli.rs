@@ -136,7 +136,7 @@ enum Command {
     Nodes,
     /// Shows which nodes hold each topic, by the hash of the topic name
     Dht,
-    /// Shows a node's storage use by tier, or compacts its disk
+    /// Shows a node's storage use by tier, or compacts, verifies or salvages its disk
     Store {
         #[command(subcommand)]
         command: Option<store::Command>,

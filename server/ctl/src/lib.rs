@@ -35,6 +35,7 @@ mod quotas;
 mod random;
 mod reader;
 mod recover;
+mod repair;
 mod restore_catalog;
 mod rows;
 mod schemas;

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::client::Client;
 use crate::output::{Format, plain};
-use crate::{output, progress};
+use crate::{output, progress, repair};
 
 /// Interval between polls of a compaction's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -20,6 +20,12 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) enum Command {
     /// Rewrites the node's files to reclaim the space of deleted data, and waits for it to finish
     Compact,
+    /// Lists the node's unreadable entries; exits with 1 if there are any
+    Damage,
+    /// Verifies all entries of the node now, and lists the damage that is left
+    Scrub,
+    /// Accepts the loss of entries without a copy, or repairs a stopped node's data directory
+    Salvage(repair::SalvageArguments),
 }
 
 /// Prints the node's storage use, after a compaction if one is requested.
@@ -31,6 +37,11 @@ pub(crate) async fn store(
     let response = match command {
         None => client.get("/store").await?,
         Some(Command::Compact) => compact(client).await?,
+        Some(Command::Damage) => return repair::damage(client, format).await,
+        Some(Command::Scrub) => return repair::scrub(client, format).await,
+        Some(Command::Salvage(arguments)) => {
+            return repair::salvage(client, arguments, format).await;
+        }
     };
     match format {
         Format::Json => output::line(&response.to_string())?,

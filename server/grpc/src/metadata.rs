@@ -57,6 +57,7 @@ pub(crate) async fn authenticate(
     connection: &ConnectionPermit,
     metadata: &HeaderMap,
 ) -> CallResult<Caller> {
+    service.check_joined()?;
     let caller = connection.caller(Protocol::Grpc);
     if !service.requires_authentication() {
         return Ok(caller);

@@ -137,7 +137,9 @@ impl Mirrors {
         // The generation fences this commit if a member has joined since the report.
         let commit =
             CursorAction::Commit { offset, generation: Some(local.generation), member: None };
-        self.on_cursor(subscription, partition, commit).await.map(drop)
+        let deadline = tokio::time::Instant::now() + COMMAND_TIMEOUT;
+        let command = self.on_cursor(subscription, partition, commit);
+        self.service.move_cursor(&subscription.id, partition, deadline, command).await.map(drop)
     }
 
     /// Whether the offsets of a local topic mean the same as those of its source.

@@ -81,6 +81,8 @@ struct Shared {
     in_memory: bool,
     /// Whether a readiness probe has found the node's replicas complete.
     has_caught_up: AtomicBool,
+    /// Whether a request has found the node registered.
+    has_joined: AtomicBool,
     ids: IdGenerator,
     authenticator: authentication::Authenticator,
     members: MemberSessions,
@@ -123,6 +125,7 @@ impl Service {
             host,
             limits,
             in_memory,
+            has_joined: AtomicBool::new(false),
             has_caught_up: AtomicBool::new(false),
             ids: IdGenerator::new(entropy),
             authenticator: authentication::Authenticator::new(&entropy),

@@ -341,6 +341,15 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         "Rate limit for backfilling new replicas, in bytes per second: at least 64KiB, or 0 for \
          no limit [default: 64MiB]",
     ),
+    option(
+        OptionId::ScrubRate,
+        "scrub-rate",
+        "SPRAWL_STORAGE_SCRUB_RATE",
+        "scrub_rate",
+        "SIZE",
+        "Rate at which stored entries are verified, in bytes per second: at least 64KiB, or 0 to \
+         verify only on request [default: 8MiB]",
+    ),
     OptionSpec {
         is_switch: true,
         ..option(

@@ -220,6 +220,25 @@ pub fn from_process() -> Result<CliAction, ConfigError> {
 ///
 /// Fails if the command line, the file or a value is invalid.
 pub fn from_process_with_protocols() -> Result<(CliAction, ProtocolConfig), ConfigError> {
+    from_process_with_extras().map(|(action, extras)| (action, extras.protocols))
+}
+
+/// The options that [`Config`] does not hold.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct ExtraConfig {
+    /// The options of the listeners besides HTTP.
+    pub protocols: ProtocolConfig,
+    /// The scrubber's rate in bytes per second; `None` if it runs only on request.
+    pub scrub_rate: Option<NonZeroU64>,
+}
+
+/// Like [`from_process`], and also returns all other options.
+///
+/// # Errors
+///
+/// Fails if the command line, the file or a value is invalid.
+pub fn from_process_with_extras() -> Result<(CliAction, ExtraConfig), ConfigError> {
     let mut arguments = Vec::new();
     for (position, argument) in std::env::args_os().enumerate().skip(1) {
         let invalid = |_| ConfigError::CommandLine(format!("argument {position} is not UTF-8"));
@@ -231,13 +250,13 @@ pub fn from_process_with_protocols() -> Result<(CliAction, ProtocolConfig), Conf
         return Err(ConfigError::Value(Source::Variable(option.variable), why));
     }
     let variable = |name: &str| std::env::var_os(name).and_then(|value| value.into_string().ok());
-    let (mut action, protocols) = read_with_protocols(arguments, &variable)?;
+    let (mut action, extras) = read_with_extras(arguments, &variable)?;
     if let CliAction::Start(config) = &mut action {
         config.warnings.extend(std::env::vars_os().filter_map(|(name, value)| {
             environment::unknown_variable(name.to_str()?, &value.to_string_lossy())
         }));
     }
-    Ok((action, protocols))
+    Ok((action, extras))
 }
 
 /// Reads a configuration from the given arguments and environment.
@@ -249,16 +268,16 @@ pub fn read(
     arguments: Vec<String>,
     variable: &dyn Fn(&str) -> Option<String>,
 ) -> Result<CliAction, ConfigError> {
-    read_with_protocols(arguments, variable).map(|(action, _)| action)
+    read_with_extras(arguments, variable).map(|(action, _)| action)
 }
 
-fn read_with_protocols(
+fn read_with_extras(
     arguments: Vec<String>,
     variable: &dyn Fn(&str) -> Option<String>,
-) -> Result<(CliAction, ProtocolConfig), ConfigError> {
+) -> Result<(CliAction, ExtraConfig), ConfigError> {
     let flags = match flags::parse(arguments)? {
         flags::Parsed::Print(text) => {
-            return Ok((CliAction::Print(text), ProtocolConfig::default()));
+            return Ok((CliAction::Print(text), ExtraConfig::default()));
         }
         flags::Parsed::Flags(flags) => flags,
     };
@@ -299,7 +318,13 @@ fn read_with_protocols(
     }
     warnings.extend(raw.padded_values());
     let protocols = raw.protocols(config.http.ip())?;
-    Ok((CliAction::Start(Box::new(Config { warnings, ..config })), protocols))
+    let rate = |text: &str| rate(text).map_err(|why| why.replace("for no limit", "to turn it off"));
+    let scrub_rate =
+        raw.parsed(OptionId::ScrubRate, rate)?.unwrap_or(Some(sprawl_io::scrubber::SCRUB_RATE));
+    Ok((
+        CliAction::Start(Box::new(Config { warnings, ..config })),
+        ExtraConfig { protocols, scrub_rate },
+    ))
 }
 
 /// Returns all options, in the order of `--help`.

@@ -49,6 +49,7 @@ pub(super) enum OptionId {
     MemoryToDiskAge,
     ArchiveRate,
     CopyRate,
+    ScrubRate,
     AdaptivePlacement,
     BodyMaxSize,
     CorsOrigins,

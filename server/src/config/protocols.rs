@@ -136,13 +136,13 @@ fn mqtt_rules(text: &str) -> Result<Vec<MqttRule>, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::read_with_protocols;
+    use super::super::read_with_extras;
     use super::*;
 
     fn protocols(flags: &[&str]) -> Result<ProtocolConfig, String> {
         let flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
-        let read = read_with_protocols(flags, &|_| None);
-        read.map(|(_, protocols)| protocols).map_err(|error| error.to_string())
+        let read = read_with_extras(flags, &|_| None);
+        read.map(|(_, extras)| extras.protocols).map_err(|error| error.to_string())
     }
 
     fn kafka(flags: &[&str]) -> Result<Option<ListenerConfig>, String> {

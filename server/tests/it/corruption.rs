@@ -1,4 +1,4 @@
-//! A node with a corrupt log file reports it. It does not start, unless only an entry is affected.
+//! A single node reports a corrupt log file. It does not start if it has lost synced writes.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -59,15 +59,16 @@ fn frame_of(log: &[u8], number: usize) -> usize {
     }
 }
 
-/// Asserts that a node on a corrupt directory exits with a one-line error.
+/// Asserts that a node on a corrupt directory exits with a one-line error, and returns that.
 #[track_caller]
-fn assert_startup_fails(data: &Path, what: &str) {
+pub(crate) fn assert_startup_fails(data: &Path, what: &str) -> String {
     let output = run(command(SPRAWL).args(["--http-port", "0", "--data-dir"]).arg(data));
     let stderr = String::from_utf8(output.stderr).expect("valid text");
     assert_eq!(output.status.code(), Some(1), "{what}: {stderr}");
     let last = stderr.trim_end().lines().last().unwrap_or_default();
     assert!(last.starts_with("sprawl: ") && last.contains("is corrupt"), "{what}: {stderr}");
     assert!(output.stdout.is_empty(), "{what}: the node must not have started serving");
+    last.to_owned()
 }
 
 #[test]
@@ -77,13 +78,27 @@ fn flipped_byte_in_a_frame_header_fails_startup() {
     let log = write_and_kill(&data);
     let intact = fs::read(&log).expect("a file");
     let mut flipped = intact.clone();
-    flipped[frame_of(&intact, MESSAGES / 2)] ^= 1;
+    flipped[frame_of(&intact, MESSAGES / 2)] ^= 0xff;
     fs::write(&log, &flipped).expect("write the file");
     assert_startup_fails(&data, "a flipped byte");
     assert_startup_fails(&data, "a flipped byte, again");
     fs::write(&log, &intact).expect("write the file");
     let node = Node::start(&data);
     assert_eq!(read_all(&node.address, "t").len(), MESSAGES, "nothing was changed");
+}
+
+#[test]
+fn single_flipped_bits_in_frame_headers_and_operations_are_corrected() {
+    let folder = tempfile::tempdir().expect("create temp dir");
+    let data = folder.path().join("data");
+    let log = write_and_kill(&data);
+    let intact = fs::read(&log).expect("a file");
+    let mut flipped = intact.clone();
+    for (number, byte) in (1..).zip([0, 8, 15, 17, 25, 30, 32, 37]) {
+        flipped[frame_of(&intact, number) + byte] ^= 1 << (byte % 7);
+    }
+    fs::write(&log, &flipped).expect("write the file");
+    assert_eq!(read_all(&Node::start(&data).address, "t").len(), MESSAGES);
 }
 
 #[test]

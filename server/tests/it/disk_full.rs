@@ -1,11 +1,13 @@
-//! On a full disk, publishes are rejected, reads continue and health is critical.
+//! On a full disk, publishes are rejected, consumers continue and health is critical.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
+use crate::forwarding::expect_ok;
+use crate::health::finding;
 use crate::http::{Connection, get, read_all, request};
 use crate::nodes::{Nodes, all_healthy, has_voters, nodes_of};
 use crate::process::{Node, eventually, run};
@@ -85,6 +87,42 @@ fn assert_topic_deletion_frees_space(address: &str) {
     });
     eventually("health", || (get(address, "/health").status == 200).then_some(()));
     println!("space was freed {:?} after the topic was deleted", began.elapsed());
+}
+
+/// Asserts that a new group works on a full disk, and that the operator can make room.
+fn assert_remedies_work(at: &str) {
+    let send = |method: &str, path: &str, body: Value| {
+        expect_ok(&request(at, method, path, &body.to_string()))
+    };
+    let join = json!({"group": "g", "topics": ["t"], "from": "earliest"});
+    let member = send("POST", "/subscribe", join);
+    let member = format!("/subscriptions/{}", member["id"].as_str().expect("a member id"));
+    let message = eventually("a message", || {
+        expect_ok(&get(at, &format!("{member}/messages?max=1&wait=1s")))["messages"].get(0).cloned()
+    });
+    assert_eq!(message["id"], "m-0");
+    let acked = send("POST", &format!("{member}/ack"), json!({"tokens": [message["ack_token"]]}));
+    assert_eq!(acked["acked"], 1);
+    send("POST", "/offsets", json!({"topic": "t", "group_id": "g", "partition": 0, "offset": 5}));
+    assert_eq!(expect_ok(&get(at, "/offsets/t/g"))["partitions"][0]["offset"], 5);
+    assert_eq!(send("PATCH", "/topics/t", json!({"retention": "1h"}))["retention"], 3_600.0);
+    let created = request(at, "PUT", "/topics/new", "{}").json();
+    assert_eq!(created["type"], "urn:sprawl:problem:disk-full", "{created}");
+
+    expect_ok(&request(at, "DELETE", "/topics/t/messages", ""));
+    eventually("free space", || finding(at, "disk_full").is_none().then_some(()));
+    let publish = |id| send("POST", "/publish", json!({"topic": "t", "id": id, "payload": ""}));
+    assert_eq!(publish("m-9")["offset"], 9, "the space is free before the ids expire");
+    publish("after");
+    assert_eq!(read_all(at, "t")[0]["id"], "after");
+}
+
+#[test]
+fn disk_limit_blocks_neither_consumers_nor_a_purge() {
+    let folder = tempfile::tempdir().expect("create temp dir");
+    let node = Node::start_with(&folder.path().join("data"), &["--disk-max-size", "64MiB"]);
+    fill(&node.address);
+    assert_remedies_work(&node.address);
 }
 
 #[test]
@@ -200,6 +238,44 @@ mod interop {
         let found = read_all(&node.address, "t");
         assert_eq!(found.last().map(|message| &message["id"]), Some(&json!("after")));
         drop(node);
+    }
+
+    #[test]
+    fn full_file_system_blocks_neither_consumers_nor_a_purge() {
+        let folder = tempfile::tempdir().expect("create temp dir");
+        let disk = Tmpfs::mount(&folder.path().join("disk"), 100);
+        let node = Node::start(&disk.0.join("data"));
+        fill(&node.address);
+        assert_remedies_work(&node.address);
+    }
+
+    #[test]
+    fn remedies_work_after_another_program_has_taken_the_reserve() {
+        let folder = tempfile::tempdir().expect("create temp dir");
+        let disk = Tmpfs::mount(&folder.path().join("disk"), 200);
+        let node = Node::start(&disk.0.join("data"));
+        fill(&node.address);
+        std::fs::write(disk.0.join("other"), vec![1; 64 << 20]).expect_err("no space is left");
+        assert_remedies_work(&node.address);
+    }
+
+    #[test]
+    fn remedies_work_through_the_one_full_node_of_three() {
+        let mut nodes = Nodes::new(3);
+        let _disk = Tmpfs::mount(&nodes.data(0), 100);
+        (0..3).for_each(|at| nodes.start_with(at, &[]));
+        nodes.wait_for("three voters", |status| all_healthy(status, 3) && has_voters(status, 3));
+        let (full, other) = (&nodes.node(0).address, &nodes.node(1).address);
+        let publish = |number: usize| {
+            let (id, payload) = (format!("m-{number}"), random_payload(number as u64));
+            let body = json!({"topic": "t", "id": id, "payload": payload}).to_string();
+            let is_accepted = || request(other, "POST", "/publish", &body).status == 200;
+            eventually("an accepted publish", || is_accepted().then_some(()));
+        };
+        // The other two nodes go on far beyond the first one's capacity.
+        (0..110).for_each(publish);
+        assert!(finding(full, "disk_full").is_some());
+        assert_remedies_work(full);
     }
 
     #[test]

@@ -186,7 +186,7 @@ impl Nodes {
 
     /// Waits until the balancer has spread the existing partitions, and returns the status.
     ///
-    /// A new partition's leader is chosen by hash, and may move soon after. A publish that meets
+    /// A new partition's leader may still move, if its replicas lead many. A publish that meets
     /// the move gets a 503, so a test that accepts none creates its topics first and waits here.
     #[track_caller]
     pub(crate) fn wait_until_balanced(&self) -> Value {

@@ -189,6 +189,21 @@ fn compacted_topic_grows_only_with_modulo_routing() {
 }
 
 #[test]
+fn compaction_after_a_split_is_refused_until_the_topic_is_purged() {
+    let (_folder, node) = start();
+    let (at, enable) = (&node.address, r#"{"compaction":true}"#);
+    send(at, "POST", "/publish", r#"{"topic":"t","key":"k","payload":"old"}"#);
+    send(at, "POST", "/topics/t/partitions/0/split", "");
+    settled(at, "the split", |topic| topic["partitions"][1]["serving"] == true);
+    for method in ["PATCH", "PUT"] {
+        assert_problem(&request(at, method, "/topics/t", enable), 409, "have moved", method);
+    }
+    assert_eq!(send(at, "PATCH", "/topics/t", r#"{"retention":"1h"}"#)["compaction"], false);
+    send(at, "DELETE", "/topics/t/messages", "");
+    assert_eq!(send(at, "PATCH", "/topics/t", enable)["compaction"], true);
+}
+
+#[test]
 fn auto_split_is_kept_by_patch_and_a_restart_and_reset_by_put() {
     let (folder, node) = start();
     let at = &node.address;

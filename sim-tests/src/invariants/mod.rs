@@ -117,6 +117,7 @@ pub(crate) fn is_liveness(name: &str) -> bool {
         "CopiesAreSpread",
         "ResumesWithin",
         "LostCoordinatorIsReported",
+        "ReplicasHeal",
         "RoomReturns",
         "RotationFinishes",
         "TransactionsEnd",

@@ -4,8 +4,8 @@
 //!
 //! The directory selects the disk. The suite is one of `batches` (the default; a number runs that
 //! batch size only), `sustained [CASE…]`, `sizes`, `latency`, `delays`, `overload`, `archive`,
-//! `cost`, `idle`, `groups`, `kafka` and `security`. `nats`, `trio` and `topics` are aliases of
-//! cases of `sustained`. `docs/reference/benchmarks.md` explains the tables.
+//! `cost`, `idle`, `groups`, `kafka`, `scrub` and `security`. `nats`, `trio` and `topics` are
+//! aliases of cases of `sustained`. `docs/reference/benchmarks.md` explains the tables.
 
 mod append;
 mod archive;
@@ -28,6 +28,7 @@ mod overload;
 mod payload;
 mod process;
 mod requests;
+mod scrub;
 mod security;
 mod sizes;
 mod streams;
@@ -77,12 +78,13 @@ fn measure(folder: &std::path::Path, suite: &str) -> anyhow::Result<()> {
         "idle" => idle::run(folder),
         "groups" => groups::run(folder),
         "kafka" => kafka::run(folder),
+        "scrub" => scrub::run(folder),
         "security" => security::run(folder),
         batch => match batch.parse() {
             Ok(batch) => batches::run(folder, Some(batch)),
             Err(_) => anyhow::bail!(
                 "unknown suite '{suite}'; expected batches, sustained, nats, topics, trio, sizes, \
-                 latency, delays, overload, archive, cost, idle, groups, kafka or security"
+                 latency, delays, overload, archive, cost, idle, groups, kafka, scrub or security"
             ),
         },
     }

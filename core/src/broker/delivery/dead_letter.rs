@@ -25,6 +25,12 @@ pub(crate) struct DeadLetter {
 }
 
 impl Deliveries {
+    /// The time since which every attempt to store a dead letter has failed, if they still do.
+    pub(crate) fn dead_letters_failing_since(&self, now: Time) -> Option<Time> {
+        let (first, last) = self.dead_letter_failures?;
+        (now.since(last) <= crate::broker::PUBLISH_ANSWER_MAX).then_some(first)
+    }
+
     pub(crate) fn next_dead_letter(&mut self) -> Option<DeadLetter> {
         while let Some((subscription, offset)) = self.dead_letters.pop_front() {
             let subscriber = self.subscribers.get(&subscription);
@@ -66,6 +72,8 @@ impl Deliveries {
         {
             return;
         }
+        let since = self.dead_letters_failing_since(now).unwrap_or(now);
+        self.dead_letter_failures = (!stored).then_some((since, now));
         if stored {
             self.acknowledge(id, *offset, now);
         } else {

@@ -85,6 +85,8 @@ pub(crate) struct Deliveries {
     dead_letters: VecDeque<(SubscriptionId, Offset)>,
     /// The retry time of each dead letter that could not be stored.
     dead_letter_retries: BTreeSet<(Time, SubscriptionId, Offset)>,
+    /// The times of the first and the last of the recent failures to store a dead letter.
+    dead_letter_failures: Option<(Time, Time)>,
     /// Subscriptions whose availability may have changed since the last `refresh`.
     touched: BTreeSet<SubscriptionId>,
     /// Subscriptions that had a deliverable message at the last `refresh`, each with the id under

@@ -64,8 +64,10 @@ impl Replica {
     pub(crate) fn from_snapshot(id: PartitionId, mut state: State, begins: EntryIndex) -> Self {
         let needs_backfill = begins <= state.applied && !planted(Bug::RetainedNotCopied);
         state.needs_backfill = needs_backfill;
-        let backfill = needs_backfill
-            .then(|| BackfillState::new(begins, None, &state, DedupWindow::default()));
+        let backfill = needs_backfill.then(|| {
+            let older = std::mem::replace(&mut state.dedup, DedupWindow::after(state.time));
+            BackfillState::new(begins, None, &state, older)
+        });
         Self::recovered(id, state, Vec::new(), None, backfill)
     }
 
@@ -78,6 +80,11 @@ impl Replica {
     #[must_use]
     pub fn lacks(&self) -> Option<EntryIndex> {
         self.backfill.as_ref().map(|backfill| backfill.durable.next())
+    }
+
+    /// The entries below the snapshot that are not durable yet, while backfilling.
+    pub(super) fn lacking(&self) -> Option<std::ops::Range<EntryIndex>> {
+        self.backfill.as_ref().map(|backfill| backfill.durable.next()..backfill.until.0.next())
     }
 
     /// Whether the replica is backfilling.

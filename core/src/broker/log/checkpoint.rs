@@ -51,6 +51,12 @@ const FORMAT_WITH_OWNERS_PARTS: u8 = 5;
 /// The lowest tag of a part of feature level 7.
 const OWNERS_PART_MIN: u32 = 24;
 
+/// The tag of the part that holds the ids of deleted entries that are still in the dedup window.
+const SAVED_IDS_PART: u32 = 26;
+
+/// The tag of the part that holds the size of the consumers' records in each block of the log.
+const CONSUMER_BYTES_PART: u32 = 27;
+
 /// The tag of the part that holds the transactions.
 const TRANSACTIONS_PART: u32 = 21;
 
@@ -225,6 +231,12 @@ impl State {
             let messages: Vec<&CarriedMessage> = self.carried.messages().collect();
             parts.insert(CARRIED_PART, wire::encode_state(&messages).into());
         }
+        if let Some(saved) = self.dedup.saved(self.applied.next()) {
+            parts.insert(SAVED_IDS_PART, wire::encode_state(&saved).into());
+        }
+        if let Some(sizes) = self.time_index.stored_exempt_bytes().filter(|_| self.has_new_parts) {
+            parts.insert(CONSUMER_BYTES_PART, wire::encode_state(&sizes).into());
+        }
         let mut bytes = encode(&stored, &parts);
         bytes.extend_from_slice(if needs_backfill {
             &MARKER_BACKFILLING
@@ -275,7 +287,7 @@ impl State {
             end: stored.end,
             chain: if planted(Bug::ChainNotRebuilt) { 0 } else { stored.chain },
             cursors: stored.cursors,
-            dedup: DedupWindow::after(stored.time),
+            dedup: DedupWindow::restore(take(&mut parts, SAVED_IDS_PART)?, stored.time),
             producers: Producers::from_stored(stored.producers),
             writers,
             ranges: take_ranges(&mut parts, stored.end)?,
@@ -286,7 +298,8 @@ impl State {
             carried,
             survivors,
             priorities: stored.ranked,
-            time_index: stored.blocks,
+            time_index: stored.blocks.with_exempt_bytes(take(&mut parts, CONSUMER_BYTES_PART)?),
+            has_new_parts: false,
             archive: if planted(Bug::ManifestNotRebuilt) {
                 RemoteLog::default()
             } else {
@@ -297,6 +310,19 @@ impl State {
         };
         Ok((state, from))
     }
+}
+
+/// Whether a stored checkpoint of a partition has the right checksum.
+#[must_use]
+pub fn is_intact_checkpoint(partition: PartitionId, bytes: &[u8]) -> bool {
+    split(bytes).is_some_and(|(sealed, _, sum)| sum == checksum(partition, sealed))
+}
+
+fn take<T: serde::de::DeserializeOwned>(
+    parts: &mut Parts,
+    tag: u32,
+) -> Result<Option<T>, BadFrame> {
+    parts.remove(&tag).map(|part| wire::decode_state(&part)).transpose()
 }
 
 fn take_carried(parts: &mut Parts, start: Offset) -> Result<Carried, BadCheckpoint> {

@@ -26,6 +26,9 @@ impl State {
             }
         }
         self.time_index.add(delta.index, delta.offset, delta.time, bytes);
+        if matches!(&delta.kind, DeltaKind::Control(record) if record.is_from_consumer()) {
+            self.time_index.exempt_last(bytes);
+        }
         self.archive.on_commit(bytes);
     }
 

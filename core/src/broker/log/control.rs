@@ -112,6 +112,20 @@ pub enum ControlRecord {
 impl ControlRecord {
     /// A control record that only advances the log and its time.
     pub(crate) const NO_OP: Self = Self::Trim { below: Offset(0) };
+
+    /// Whether the record tracks a consumer. Such records never push messages out of retention.
+    pub(super) fn is_from_consumer(&self) -> bool {
+        matches!(
+            self,
+            Self::CursorFixed { .. }
+                | Self::CursorDropped { .. }
+                | Self::CursorChanged(_)
+                | Self::Progress { .. }
+                | Self::Attempts { .. }
+                | Self::Leases { .. }
+                | Self::OffsetCommitted(_)
+        )
+    }
 }
 
 impl Versioned for ControlRecord {

@@ -2,6 +2,8 @@
 
 use std::ops::RangeInclusive;
 
+use serde::{Deserialize, Serialize};
+
 use super::control::ControlRecord;
 use super::delta::{DeltaKind, StateDelta, slot_prefix};
 use super::id_queue::IdQueue;
@@ -35,10 +37,22 @@ pub(crate) struct DedupWindow {
     /// Milliseconds during which the partition has had a leader since the window was created. A gap
     /// between entries counts only until it expires every id, so ages stay small.
     elapsed: u64,
+    /// Checkpoints hold the ids of the entries below this one, which need not stay on disk.
+    saved_below: EntryIndex,
+    /// The number and the total size of the applied entries.
+    applied: (u64, u64),
+}
+
+/// The ids that a checkpoint holds (rule D3).
+#[derive(Serialize, Deserialize)]
+pub(super) struct SavedIds {
+    /// The first entry to replay. The `elapsed` of the ids counts back from it.
+    below: EntryIndex,
+    ids: Vec<(IdHash, DedupEntry)>,
 }
 
 /// A message in the dedup window.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct DedupEntry {
     offset: Offset,
     /// The low bits of the window's `elapsed` when the message was added.
@@ -101,8 +115,11 @@ impl DedupWindow {
 
     /// Applies a committed entry: advances the time, expires old ids, and adds a message's id.
     pub(super) fn apply(&mut self, delta: &StateDelta) {
-        let starts_epoch = matches!(delta.kind, DeltaKind::Control(ControlRecord::Start { .. }));
-        if !starts_epoch || planted(Bug::IdsAgeWhileNobodyLeads) {
+        if delta.index < self.saved_below {
+            return;
+        }
+        self.applied = (self.applied.0 + 1, self.applied.1 + u64::from(delta.bytes));
+        if !delta.is_start() || planted(Bug::IdsAgeWhileNobodyLeads) {
             self.elapsed += delta.time.0.saturating_sub(self.time.0).min(WINDOW_MILLIS_MAX + 1);
         }
         self.time = delta.time;
@@ -164,9 +181,47 @@ impl DedupWindow {
         }
     }
 
-    /// The entry of the oldest id in the window. Recovery must read from here.
+    /// The entry of the oldest id that checkpoints do not hold. Recovery must read from here.
     pub(crate) fn first(&self) -> Option<EntryIndex> {
-        self.ids.front().map(|first| first.at)
+        self.first_unsaved().map(|first| first.at)
+    }
+
+    fn first_unsaved(&self) -> Option<&DedupEntry> {
+        let front = self.ids.front().filter(|first| first.at >= self.saved_below);
+        front.or_else(|| self.ids.first_after(|entry| entry.at < self.saved_below))
+    }
+
+    /// The approximate size of the entries below `index` that stay on disk for their ids.
+    pub(super) fn pinned_bytes(&self, index: EntryIndex) -> u64 {
+        let entries = self.first().map_or(0, |first| index.0.saturating_sub(first.0));
+        entries * (self.applied.1 / self.applied.0.max(1))
+    }
+
+    /// Lets checkpoints hold the ids of the entries below `index`.
+    pub(super) fn save_below(&mut self, index: EntryIndex) {
+        self.saved_below = self.saved_below.max(index);
+    }
+
+    /// The ids for a checkpoint before entry `next`, if it has to hold any.
+    pub(super) fn saved(&self, next: EntryIndex) -> Option<SavedIds> {
+        let first = self.first_unsaved();
+        let (below, now) = first.map_or((next, self.elapsed as u32), |it| (it.at, it.elapsed));
+        let saved = self.ids.iter().take_while(|(_, entry)| entry.at < below);
+        let rebase = |(id, entry): (IdHash, &DedupEntry)| {
+            (id, DedupEntry { elapsed: entry.elapsed.wrapping_sub(now), ..*entry })
+        };
+        let ids: Vec<_> = saved.map(rebase).collect();
+        (!ids.is_empty()).then_some(SavedIds { below, ids })
+    }
+
+    /// Starts the window of a checkpoint whose last entry has this time.
+    pub(super) fn restore(saved: Option<SavedIds>, time: WallTime) -> Self {
+        let mut window = Self::after(time);
+        if let Some(SavedIds { below, ids }) = saved {
+            window.saved_below = below;
+            ids.into_iter().for_each(|(id, entry)| window.insert(id, entry));
+        }
+        window
     }
 
     /// Whether the window has run long enough for all ids from before its start to have expired.

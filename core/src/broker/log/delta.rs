@@ -61,6 +61,11 @@ impl StateDelta {
         }
     }
 
+    /// Whether the entry is the first of its leader.
+    pub(crate) fn is_start(&self) -> bool {
+        matches!(self.kind, DeltaKind::Control(ControlRecord::Start { .. }))
+    }
+
     /// Whether the entry's offset continues a log that ends at `end`.
     pub(super) fn follows(&self, end: Offset) -> bool {
         self.offset == end

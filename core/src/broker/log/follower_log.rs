@@ -21,12 +21,10 @@ impl Replica {
         self.last_epoch
     }
 
-    /// Ends this replica's leadership, and marks the replica corrupt if it found corruption while
-    /// leading.
+    /// Ends this replica's leadership.
     pub(crate) fn step_down(&mut self) {
         self.role = Role::Idle;
         self.pinned_from = None;
-        self.damaged = self.damaged.take().or(self.deferred_corruption.take());
     }
 
     /// Appends the leader's next entry in memory; it is not durable here yet.
@@ -90,6 +88,7 @@ impl Replica {
             self.last_epoch = delta.epoch;
         }
         self.persisted = self.persisted.min(last);
+        self.holes.remove(last.next()..EntryIndex(u64::MAX));
         self.rebuild_uncommitted();
         self.cache.truncate_after(last)
     }

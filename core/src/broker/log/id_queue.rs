@@ -109,6 +109,12 @@ impl<T, const KEPT: usize> IdQueue<T, KEPT> {
         self.entries.front().map(|entry| &entry.value)
     }
 
+    /// The value after the prefix of values that meet a condition.
+    pub(crate) fn first_after(&self, is_before: impl Fn(&T) -> bool) -> Option<&T> {
+        let at = self.entries.partition_point(|entry| is_before(&entry.value));
+        self.entries.get(at).map(|entry| &entry.value)
+    }
+
     /// Appends an id. If it is already present, changes nothing and returns its value.
     pub(crate) fn push(&mut self, id: IdHash, value: T) -> Option<&mut T> {
         if let Some(at) = self.position(id) {

@@ -26,6 +26,8 @@ mod delta;
 mod entry;
 mod epoch_cache;
 mod follower_log;
+mod gap;
+mod holes;
 mod id_queue;
 mod leases;
 mod manifest;
@@ -52,7 +54,7 @@ use backfill::BackfillState;
 pub use bounds::{Isolation, LogBounds};
 pub(crate) use cache::{CacheRead, EntryCache, EvictOutcome};
 pub use carried::{CARRIED_BYTES_MAX, CarriedMessage};
-pub use checkpoint::Checkpoint;
+pub use checkpoint::{Checkpoint, is_intact_checkpoint};
 pub use committed_offset::{CommitStamp, CommittedOffset, OFFSET_METADATA_BYTES_MAX, OffsetRecord};
 pub use compaction::{Compaction, CompactionOptions};
 pub(crate) use compaction_round::CompactionRound;
@@ -68,6 +70,7 @@ pub use entry::{
 };
 pub use epoch_cache::EPOCHS_MAX;
 pub(crate) use epoch_cache::{Divergence, find_divergence};
+pub(crate) use gap::Gap;
 use id_queue::{IdQueue, PREFETCHED_IDS};
 pub use leases::{LeaseChange, LeaseState};
 pub use manifest::Manifest;
@@ -128,9 +131,9 @@ pub struct Replica {
     pub(crate) state: State,
     pub(crate) cache: EntryCache,
     pub(crate) damaged: Option<ReadFailure>,
-    /// Corruption found while leading. The leader continues, since there may be no successor, and
-    /// the replica is marked corrupt when it steps down.
-    deferred_corruption: Option<ReadFailure>,
+    /// The recovery that `damaged` has stopped, if the missing entries would let it go on.
+    pub(crate) suspended: Option<Box<Recovery>>,
+    pub(crate) holes: holes::Holes,
     /// The last entry that is durable on this node.
     persisted: EntryIndex,
     /// The next entry's index, offset and minimum time.
@@ -166,12 +169,17 @@ struct CheckpointTracker {
 const UNCOMMITTED_CAPACITY: usize = 2_048;
 /// Bytes of entries after which a checkpoint is due.
 const CHECKPOINT_BYTES: usize = 16 << 20;
+/// The size of trimmed entries from which their ids move into the checkpoint: in all, and per id
+/// in the dedup window. An id takes about 35 bytes there.
+const PINNED_BYTES_MIN: u64 = 1 << 20;
+const PINNED_BYTES_PER_ID: u64 = 256;
+
 /// Checkpoint size above which the next periodic checkpoint waits until about as many bytes of
 /// entries have been committed. This limits write amplification.
 const SMALL_STATE_BYTES: usize = 64 << 10;
 /// State size above which a partition rejects publishes. The headroom lets consumers acknowledge
 /// the existing backlog before the state becomes too large to store or send.
-const STATE_BYTES_FULL: usize = crate::wire::STATE_BYTES_MAX / 4;
+pub(crate) const STATE_BYTES_FULL: usize = crate::wire::STATE_BYTES_MAX / 4;
 
 impl Replica {
     /// Creates a replica with an empty log.
@@ -200,7 +208,8 @@ impl Replica {
             state,
             cache,
             damaged,
-            deferred_corruption: None,
+            suspended: None,
+            holes: holes::Holes::default(),
             persisted: last,
             next,
             last_epoch,
@@ -223,22 +232,10 @@ impl Replica {
         self.id
     }
 
-    /// The corruption in the log, if any. A corrupt replica neither leads nor serves.
+    /// The corruption that has stopped the recovery, if any. Such a replica does not lead.
     #[must_use]
     pub fn damaged(&self) -> Option<&ReadFailure> {
         self.damaged.as_ref()
-    }
-
-    /// The corruption found in the log, if any. Unlike `damaged`, includes corruption found while
-    /// this replica still leads.
-    #[must_use]
-    pub(crate) fn corruption(&self) -> Option<&ReadFailure> {
-        self.damaged.as_ref().or(self.deferred_corruption.as_ref())
-    }
-
-    /// Records corruption found while leading.
-    pub(crate) fn record_corruption(&mut self, corruption: ReadFailure) {
-        self.deferred_corruption.get_or_insert(corruption);
     }
 
     /// The last entry of the log, committed or not.
@@ -362,7 +359,7 @@ impl Replica {
         let enough = entries >= entries_max
             || Limit::CheckpointBytes.is_reached(bytes_since, CHECKPOINT_BYTES);
         let enough = enough && bytes_since + SMALL_STATE_BYTES >= state_bytes;
-        if self.is_partial() || !due && (entries == 0 || !enough) {
+        if !self.may_checkpoint() || !due && (entries == 0 || !enough) {
             return None;
         }
         let checkpoint = self.state.checkpoint(self.id);
@@ -415,6 +412,24 @@ impl Replica {
         self.state.dedup.first().is_some_and(|first| first < self.first())
     }
 
+    pub(crate) fn set_feature_level(&mut self, level: u32) {
+        self.state.has_new_parts = level >= crate::level::REPAIR_LEVEL;
+    }
+
+    /// Moves the ids of trimmed or evicted entries into the checkpoint, if that frees much more
+    /// space than it takes, or if any space is needed.
+    pub(crate) fn unpin_trimmed(&mut self, needs_space: bool) {
+        if !self.is_pinned_by_dedup() || !self.state.has_new_parts || self.is_filling() {
+            return;
+        }
+        let (first, dedup) = (self.first(), &mut self.state.dedup);
+        let worthwhile = PINNED_BYTES_MIN.max(PINNED_BYTES_PER_ID * dedup.len() as u64);
+        if needs_space || dedup.pinned_bytes(first) >= Limit::CheckpointBytes.get(worthwhile) {
+            dedup.save_below(first);
+            self.checkpointed.due = true;
+        }
+    }
+
     /// Requests a checkpoint with the next write. Returns whether one was already requested.
     pub(crate) fn request_checkpoint(&mut self) -> bool {
         std::mem::replace(&mut self.checkpointed.due, true)
@@ -422,7 +437,11 @@ impl Replica {
 
     /// Whether a checkpoint is requested and can be written.
     pub(crate) fn is_checkpoint_due(&self) -> bool {
-        self.checkpointed.due && !self.is_partial()
+        self.checkpointed.due && self.may_checkpoint()
+    }
+
+    fn may_checkpoint(&self) -> bool {
+        !self.is_partial() && self.damaged.is_none()
     }
 
     /// Returns the corruption to report for an entry that is not on disk; `None` if the entry was
@@ -442,7 +461,8 @@ impl Replica {
     }
 
     /// The first entry that is retained on disk.
-    pub(crate) fn first(&self) -> EntryIndex {
+    #[must_use]
+    pub fn first(&self) -> EntryIndex {
         self.state.first_local().unwrap_or(EntryIndex(1))
     }
 

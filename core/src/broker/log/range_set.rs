@@ -2,31 +2,32 @@
 //! contiguous.
 
 use std::collections::BTreeMap;
+use std::fmt::{Debug, Display};
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::Offset;
 
-/// Half-open ranges of offsets.
+/// Half-open ranges of offsets, or of entry indexes.
 ///
 /// Invariant, checked by [`RangeSet::check`]: no range is empty, and no two touch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct RangeSet(BTreeMap<Offset, Offset>);
+pub(crate) struct RangeSet<T: Ord = Offset>(BTreeMap<T, T>);
 
-impl RangeSet {
+impl<T: Copy + Ord + Debug + Display> RangeSet<T> {
     /// The number of ranges.
     pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
 
     /// The range that contains `offset`.
-    pub(crate) fn at(&self, offset: Offset) -> Option<(Offset, Offset)> {
+    pub(crate) fn at(&self, offset: T) -> Option<(T, T)> {
         let (&first, &end) = self.0.range(..=offset).next_back()?;
         (offset < end).then_some((first, end))
     }
 
     /// Adds `first..end`, merging it with overlapping and adjacent ranges.
-    pub(crate) fn insert(&mut self, mut first: Offset, mut end: Offset) {
+    pub(crate) fn insert(&mut self, mut first: T, mut end: T) {
         if first >= end {
             return;
         }
@@ -44,31 +45,46 @@ impl RangeSet {
     }
 
     /// Removes the lowest range if it starts at or below `offset`, and returns its end.
-    pub(crate) fn pop_first_at(&mut self, offset: Offset) -> Option<Offset> {
+    pub(crate) fn pop_first_at(&mut self, offset: T) -> Option<T> {
         let first = self.0.first_entry()?;
         (*first.key() <= offset).then(|| first.remove())
     }
 
     /// The lowest offset.
-    pub(crate) fn first(&self) -> Option<Offset> {
+    pub(crate) fn first(&self) -> Option<T> {
         self.0.keys().next().copied()
     }
 
     /// Removes the offsets below `below`.
-    pub(crate) fn remove_below(&mut self, below: Offset) {
+    pub(crate) fn remove_below(&mut self, below: T) {
         let rest = self.at(below);
         self.0 = self.0.split_off(&below);
         self.0.extend(rest.map(|(_, end)| (below, end)));
     }
 
+    /// Removes `first..end`.
+    pub(crate) fn remove(&mut self, first: T, end: T) {
+        for (range_first, range_end) in self.overlapping(first, end) {
+            self.0.remove(&range_first);
+            self.insert(range_first, first);
+            self.insert(end, range_end);
+        }
+    }
+
+    /// The lowest member at or above `from`.
+    pub(crate) fn next_from(&self, from: T) -> Option<T> {
+        let later = || self.0.range(from..).next().map(|(&first, _)| first);
+        self.at(from).map(|_| from).or_else(later)
+    }
+
     /// The ranges that overlap `first..end`, ascending.
-    pub(crate) fn overlapping(&self, first: Offset, end: Offset) -> Vec<(Offset, Offset)> {
+    pub(crate) fn overlapping(&self, first: T, end: T) -> Vec<(T, T)> {
         let from = self.at(first).map_or(first, |(range_first, _)| range_first);
         self.0.range(from..end.max(from)).map(|(&first, &end)| (first, end)).collect()
     }
 
     /// The ranges, ascending.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (Offset, Offset)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (T, T)> {
         self.0.iter().map(|(&first, &end)| (first, end))
     }
 

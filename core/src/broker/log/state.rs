@@ -78,6 +78,8 @@ pub(crate) struct State {
     pub(crate) survivors: Survivors,
     /// Whether the state came from a snapshot and the entries below it are still missing.
     pub(crate) needs_backfill: bool,
+    /// Whether the feature level lets checkpoints have the optional parts of level 7.
+    pub(crate) has_new_parts: bool,
     /// Tagged state for features above the base feature level. Empty until the cluster enables such
     /// features.
     pub(crate) parts: Parts,
@@ -361,7 +363,7 @@ impl State {
         if self.archive.compacted() == EntryIndex(0) {
             return 0;
         }
-        self.time_index.bytes().saturating_sub(self.archive.retained_bytes(self.start))
+        self.time_index.charged_bytes().saturating_sub(self.archive.retained_bytes(self.start))
     }
 
     /// The first entry that is retained on disk.

@@ -15,6 +15,9 @@ const BLOCK_BYTES: u64 = 1 << 20;
 /// Time span at which a block is closed, in milliseconds.
 const BLOCK_MILLIS: u64 = 10_000;
 
+/// The exempt bytes from which a checkpoint records them.
+const EXEMPT_BYTES_MIN: u64 = 4 << 10;
+
 /// A range of consecutive entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 struct Block {
@@ -26,6 +29,9 @@ struct Block {
     /// The time of the block's last entry.
     to: WallTime,
     bytes: u64,
+    /// The part of `bytes` that does not count towards the size limit.
+    #[serde(skip)]
+    exempt: u64,
 }
 
 /// The retained log of a partition, divided into blocks.
@@ -37,6 +43,9 @@ struct Block {
 pub(crate) struct TimeIndex {
     blocks: VecDeque<Block>,
     bytes: u64,
+    /// The sum of the blocks' exempt bytes.
+    #[serde(skip)]
+    exempt: u64,
     /// The time of the latest message, even if it was trimmed.
     newest: Option<WallTime>,
 }
@@ -65,7 +74,14 @@ impl TimeIndex {
         bytes: u64,
     ) {
         self.bytes += bytes;
-        self.blocks.push_back(Block { first: index, offset, from: time, to: time, bytes });
+        self.blocks.push_back(Block {
+            first: index,
+            offset,
+            from: time,
+            to: time,
+            bytes,
+            exempt: 0,
+        });
         if self.blocks.len() > BLOCKS_MAX {
             self.merge_blocks();
         }
@@ -86,6 +102,7 @@ impl TimeIndex {
                     {
                         last.to = block.to;
                         last.bytes += block.bytes;
+                        last.exempt += block.exempt;
                     }
                     Some(_) | None => joined.push_back(block),
                 }
@@ -102,6 +119,7 @@ impl TimeIndex {
         let before = self.blocks.partition_point(|block| block.first <= first).saturating_sub(1);
         for block in self.blocks.range_mut(..before) {
             self.bytes -= std::mem::take(&mut block.bytes);
+            self.exempt -= std::mem::take(&mut block.exempt);
         }
     }
 
@@ -112,6 +130,34 @@ impl TimeIndex {
             block.bytes += bytes;
             self.bytes += bytes;
         }
+    }
+
+    /// Exempts the entry that was just added from the size limit.
+    pub(super) fn exempt_last(&mut self, bytes: u64) {
+        if let Some(last) = self.blocks.back_mut() {
+            last.exempt += bytes;
+            self.exempt += bytes;
+        }
+    }
+
+    /// The retained bytes that count towards the size limit.
+    pub(crate) fn charged_bytes(&self) -> u64 {
+        self.bytes - self.exempt
+    }
+
+    /// The exempt bytes of each block, unless they are too few to matter.
+    pub(super) fn stored_exempt_bytes(&self) -> Option<Vec<u64>> {
+        let sizes = || self.blocks.iter().map(|block| block.exempt).collect();
+        (self.exempt >= EXEMPT_BYTES_MIN).then(sizes)
+    }
+
+    /// Adds the result of `stored_exempt_bytes` to a decoded index.
+    pub(super) fn with_exempt_bytes(mut self, sizes: Option<Vec<u64>>) -> Self {
+        for (block, size) in self.blocks.iter_mut().zip(sizes.unwrap_or_default()) {
+            block.exempt = size.min(block.bytes);
+            self.exempt += block.exempt;
+        }
+        self
     }
 
     /// The retained size in bytes.
@@ -167,7 +213,7 @@ impl TimeIndex {
         bytes_max: Option<u64>,
         end: Offset,
     ) -> Option<Offset> {
-        let mut bytes = self.bytes;
+        let mut bytes = self.charged_bytes();
         let mut removed = 0;
         for (at, block) in self.blocks.iter().enumerate() {
             let old = oldest.is_some_and(|oldest| block.to < oldest);
@@ -176,7 +222,7 @@ impl TimeIndex {
             if !old && !is_too_large {
                 break;
             }
-            bytes -= block.bytes;
+            bytes -= block.bytes - block.exempt;
             removed = at + 1;
         }
         if removed == 0 {
@@ -198,6 +244,7 @@ impl TimeIndex {
         {
             let removed = self.blocks.pop_front().expect("there are at least two blocks");
             self.bytes -= removed.bytes;
+            self.exempt -= removed.exempt;
         }
     }
 
@@ -205,6 +252,7 @@ impl TimeIndex {
     pub(crate) fn truncate_after(&mut self, last: EntryIndex, time: WallTime) {
         while let Some(removed) = self.blocks.pop_back_if(|block| block.first > last) {
             self.bytes -= removed.bytes;
+            self.exempt -= removed.exempt;
         }
         if let Some(block) = self.blocks.back_mut() {
             block.to = block.to.min(time);
@@ -216,6 +264,7 @@ impl TimeIndex {
     pub(crate) fn cut(&mut self, end: Offset, time: WallTime) {
         while let Some(removed) = self.blocks.pop_back_if(|it| it.offset > end || it.from > time) {
             self.bytes -= removed.bytes;
+            self.exempt -= removed.exempt;
         }
     }
 

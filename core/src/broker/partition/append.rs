@@ -5,12 +5,12 @@
 use bytes::Bytes;
 
 use super::Partition;
-use crate::broker::command::AppendBatch;
+use crate::broker::command::{AppendBatch, Appended, CommandResponse};
 use crate::broker::context::Context;
 use crate::broker::log::{DedupStatus, ExtendedMessage, PublishOptions, WriterBatch};
 use crate::broker::request::{ReplyTo, Response};
 use crate::error::{AppendError, Refused};
-use crate::ids::{IdHash, MessageId, Offset};
+use crate::ids::{IdHash, MessageId, Offset, Source};
 
 /// The additional rules for a Kafka producer's batch.
 #[derive(Debug, Default)]
@@ -54,6 +54,19 @@ impl Partition {
         let count = messages.len() as u32;
         let writer = writer.map(|writer| WriterBatch { writer, count });
         let ids: Vec<_> = messages.iter().map(|one| one.id.as_ref().map(MessageId::hash)).collect();
+        if source == Source::NODE
+            && let ([message], [Some(id)]) = (&messages[..], &ids[..])
+            && let Some(filter) = self.slot_filter(&ctx.resources.view)
+        {
+            // A dead letter is routed like a publish, so its retry follows a key range move.
+            let slot = message.key.as_deref().map_or(*id, IdHash::of).slot();
+            self.check_slot(&filter, slot, &ctx.resources.view)?;
+            if let Some(original) = self.replica.state.dedup.find_inherited(*id) {
+                let appended = Appended { first: original.offset, duplicate: true };
+                ctx.respond(reply, Response::Command(CommandResponse::Appended(appended).into()));
+                return Ok(());
+            }
+        }
         let original = self.find_original(writer.as_ref(), &messages, &ids);
         if let Ok(Some(last)) = original {
             self.await_duplicate(reply, last, Some(count.into()), ctx);

@@ -301,7 +301,7 @@ impl Partition {
         let until = minus(ctx.cluster_time, self.local_retention(options, ctx));
         let is_allowed = self.archiving.releases.not_before <= ctx.now.since_start;
         let (state, epoch) = (&self.replica.state, self.replica.epoch());
-        let segments = state.archive.evictable(until);
+        let segments = state.archive.evictable(until.max(self.damaged_until().unwrap_or_default()));
         let survivors = state.next_survivor_segment(epoch, options.segment_bytes);
         let survivors = survivors.filter(|_| state.archive.can_add_segment());
         (is_allowed && (survivors.is_some() || !segments.is_empty())).then_some(())?;

@@ -22,7 +22,7 @@ impl Partition {
         if latest.is_some_and(|latest| latest.stamp >= stamp) && !planted(Bug::CommitStampIgnored) {
             return Ok(false);
         }
-        if !ctx.may_write() {
+        if !ctx.may_record() {
             return Err(Refused::DiskFull);
         }
         self.write_acks(ctx);

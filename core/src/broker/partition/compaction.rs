@@ -128,7 +128,7 @@ impl Partition {
             self.compaction = LocalCompaction::default();
             return;
         }
-        if !ctx.may_write() {
+        if !ctx.may_append_to(&self.view.topic) {
             let check_at = Some(ctx.now.since_start + DELAY_MIN);
             self.compaction = LocalCompaction { check_at, ..LocalCompaction::default() };
             return;
@@ -305,7 +305,7 @@ impl Partition {
     /// During a round, sizes are too high and nothing is trimmed.
     pub(super) fn keep_survivors_from(&self, bytes_max: Option<u64>) -> Option<Offset> {
         let state = &self.replica.state;
-        let room = bytes_max?.saturating_sub(state.time_index.bytes());
+        let room = bytes_max?.saturating_sub(state.time_index.charged_bytes());
         let is_exact = matches!(self.compaction.phase, Phase::Idle | Phase::Begun(..));
         state.survivors.keep_from(room, state.end).filter(|_| is_exact)
     }

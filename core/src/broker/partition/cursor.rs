@@ -114,7 +114,7 @@ impl Partition {
     /// Ends overdue requests, completes drains, and appends the entry that responses wait for.
     pub(super) fn on_cursor_timer(&mut self, ctx: &mut Context<'_>) {
         self.cursor_requests.expire(ctx.now.since_start, ctx);
-        while ctx.may_write()
+        while ctx.may_record()
             && let Some(id) = self.deliveries.next_drained().cloned()
         {
             let current = self.assignment(&id);
@@ -214,7 +214,7 @@ impl Partition {
         let needs_fence = self.view.replicas.len() > 1 && !is_poll;
         let fence = if needs_fence { last.next() } else { last };
         let outcome = self.decide(&command, ctx);
-        if ctx.may_write() && self.deliveries.has_unwritten_acks(&command.subscription) {
+        if ctx.may_record() && self.deliveries.has_unwritten_acks(&command.subscription) {
             self.write_acks(ctx);
         }
         let (index, deadline) = (fence.max(self.replica.last()), ctx.now.since_start + CURSOR_WAIT);
@@ -377,5 +377,5 @@ impl Partition {
 }
 
 fn require_space(ctx: &Context<'_>) -> Result<(), Refused> {
-    if ctx.may_write() { Ok(()) } else { Err(Refused::DiskFull) }
+    if ctx.may_record() { Ok(()) } else { Err(Refused::DiskFull) }
 }

@@ -118,8 +118,8 @@ impl Partition {
     }
 
     /// Builds the dead letter for a message, in the message's own form. Its id is derived from its
-    /// origin, so that retries are deduplicated. For an extended message, the draft only has the id
-    /// and key that select the partition.
+    /// origin, so that retries are deduplicated. For an extended message, the draft only has the
+    /// id.
     fn dead_letter_of(
         &self,
         dead_letter: &DeadLetter,
@@ -140,9 +140,13 @@ impl Partition {
                 add_origin(&mut message.headers, origin);
                 let id = self.dead_letter_id(dead_letter, header, message.id.as_ref());
                 message.id = Some(id.clone());
-                let key = message.key.as_ref().map(|key| String::from_utf8_lossy(key).into_owned());
-                let envelope =
-                    Envelope { id, key, sequence: None, content_type: None, headers: Vec::new() };
+                let envelope = Envelope {
+                    id,
+                    key: None,
+                    sequence: None,
+                    content_type: None,
+                    headers: Vec::new(),
+                };
                 Some((Draft { envelope, payload: Bytes::new() }, Some(message)))
             }
             Body::Note(_) => None,

@@ -61,7 +61,7 @@ impl Partition {
 
     /// Writes the acknowledgements and leases that are only in memory, during a handover.
     pub(super) fn write_delivery_state(&mut self, ctx: &mut Context<'_>) {
-        if self.handover.is_none() || !ctx.may_write() {
+        if self.handover.is_none() || !ctx.may_record() {
             return;
         }
         let mut records = self.deliveries.flush_now();

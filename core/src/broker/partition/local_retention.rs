@@ -53,6 +53,7 @@ impl Partition {
         ctx: &Context<'_>,
     ) -> WallTime {
         match self.is_tiered_by_access(ctx) {
+            _ if self.damaged_until() >= Some(to) => to,
             true => self.access.eviction_time(options.keep, to),
             false => plus(to, self.local_retention(options, ctx)),
         }

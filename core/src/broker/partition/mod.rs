@@ -16,6 +16,8 @@ mod dead_letter;
 mod fencing;
 mod follower_read;
 mod handover;
+mod health;
+mod integrity;
 mod isolation;
 mod late_sequences;
 mod local_retention;
@@ -87,6 +89,7 @@ pub(crate) struct Partition {
     barriers: barrier::Barriers,
     archiving: archive::ArchiveState,
     access: access::AccessHistory,
+    waits: health::Waits,
     /// The time at which to retry a failed seek for the start of a subscription.
     seek_retry_at: Option<Time>,
     /// The time for which the shard has set this partition's timer; never later than `wakeup`.
@@ -120,6 +123,7 @@ impl Partition {
             barriers: barrier::Barriers::default(),
             archiving: archive::ArchiveState::default(),
             access: access::AccessHistory::default(),
+            waits: health::Waits::default(),
             seek_retry_at: None,
             timer: None,
         }
@@ -133,6 +137,7 @@ impl Partition {
         ctx: &mut Context<'_>,
     ) {
         self.view = view;
+        self.track_replicas(&ctx.resources.view, ctx.now.since_start);
         self.update_role(me, ctx);
         self.ensure_cursors(ctx);
     }
@@ -148,7 +153,7 @@ impl Partition {
 
     /// Creates the subscription's cursor at its start position, unless the cursor exists.
     pub(crate) fn ensure_cursor(&mut self, subscription: &Subscription, ctx: &mut Context<'_>) {
-        if !self.replica.leading() || self.has_cursor(subscription) || !ctx.may_write() {
+        if !self.replica.leading() || self.has_cursor(subscription) || !ctx.may_record() {
             return;
         }
         // A restored partition never counts as later: its messages predate subscriptions that it
@@ -192,7 +197,7 @@ impl Partition {
         subscription: &Subscription,
         ctx: &mut Context<'_>,
     ) {
-        if self.replica.serving() && !self.has_cursor(subscription) && ctx.may_write() {
+        if self.replica.serving() && !self.has_cursor(subscription) && ctx.may_record() {
             self.create_cursor(subscription, self.replica.log_end(), ctx);
         }
     }
@@ -356,7 +361,7 @@ impl Partition {
             return Err(Refused::NotReady);
         }
         if matches!(settlement, Settlement::Nack { .. } | Settlement::Extend { .. })
-            && !ctx.may_write()
+            && !ctx.may_record()
         {
             return Ok(false);
         }
@@ -407,7 +412,7 @@ impl Partition {
             self.fetch_now(fetch, ctx);
         }
         self.deliveries.release_due(ctx.input_time());
-        if ctx.may_write() {
+        if ctx.may_record() {
             let mut records = self.deliveries.expire(ctx.input_time());
             records.extend(self.deliveries.flush(now));
             self.write_control_records(records, ctx);
@@ -535,7 +540,7 @@ impl Partition {
             backlogs: self.backlogs(),
             window_ids: state.dedup.len() as u64,
             chain: state.chain,
-            damaged: self.replica.corruption().cloned(),
+            damaged: self.replica.corruption(),
             followers: self.replication.followers(),
         }
     }

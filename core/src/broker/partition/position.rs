@@ -74,7 +74,7 @@ impl Partition {
     fn position(&self, command: &CursorCommand, ctx: &Context<'_>) -> Option<CursorPosition> {
         let (state, id) = (&self.replica.state, &command.subscription);
         let committed = state.cursors.get(id).filter(|it| it.created() == command.created)?;
-        let unwritten = self.deliveries.settled_cursor(id).filter(|_| !ctx.may_write());
+        let unwritten = self.deliveries.settled_cursor(id).filter(|_| !ctx.may_record());
         let cursor = unwritten.unwrap_or(committed);
         let lag = cursor.unacked_below(state.end);
         let assignment = committed.ownership().assignment;

@@ -15,7 +15,7 @@ use crate::broker::log::{
     DELAYED_MAX, DedupStatus, Draft, Header, Original, PublishOptions, PublishRequest, Record,
 };
 use crate::broker::replication::message::EntryId;
-use crate::broker::request::{ReplyTo, Response};
+use crate::broker::request::{ReplyTo, Response, slot};
 use crate::cluster::metadata::WriteMode;
 use crate::cluster::topic::Durability;
 use crate::error::{AppendError, Refused};
@@ -127,7 +127,7 @@ impl Partition {
         self.check_leading()?;
         let PublishRequest { source, draft, terms: options, .. } = submission;
         if let Some(filter) = filter {
-            self.check_slot(filter, &draft.envelope, &ctx.resources.view)?;
+            self.check_slot(filter, slot(&draft.envelope), &ctx.resources.view)?;
             if let Some(Original { partition, offset }) = self.find_moved(id, &draft.envelope)? {
                 let (batch, deadline) = (None, Time(0));
                 let original = PendingPublish { reply, offset, batch, deadline, duplicate: true };
@@ -170,7 +170,7 @@ impl Partition {
     /// Checks that this replica may append entries.
     pub(super) fn check_leading(&self) -> Result<(), Refused> {
         match &self.replica.damaged {
-            Some(failure) => Err(Refused::Damaged(failure.clone())),
+            Some(failure) => Err(self.damage_error(failure.clone())),
             None if self.replica.leading() => Ok(()),
             None => Err(Refused::NotReady),
         }
@@ -301,7 +301,7 @@ impl Partition {
             // The entry could not commit, and the client would get an unknown outcome.
             return Err(Refused::Frozen);
         }
-        if !ctx.may_write() {
+        if !ctx.may_append_to(&self.view.topic) {
             return Err(Refused::DiskFull);
         }
         if self.is_replication_backlog_full(ctx) {

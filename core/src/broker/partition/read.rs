@@ -67,7 +67,7 @@ impl Partition {
 
     pub(super) fn not_serving(&self) -> Refused {
         match &self.replica.damaged {
-            Some(failure) => Refused::Damaged(failure.clone()),
+            Some(failure) => self.damage_error(failure.clone()),
             None => Refused::NotReady,
         }
     }

@@ -4,12 +4,11 @@
 use super::Partition;
 use crate::broker::context::Context;
 use crate::broker::event::ShardEffect;
-use crate::broker::log::{ControlRecord, DeltaKind, Record, WriteBatch};
+use crate::broker::log::{ControlRecord, Record, WriteBatch};
 use crate::broker::replication::message::ReplicaMessage;
 use crate::broker::replication::{Action, Replication, ReplicationContext};
 use crate::cluster::event::Report;
-use crate::cluster::message::{LogEnd, ReplicaReport};
-use crate::cluster::metadata::IsrMember;
+use crate::cluster::message::ReplicaReport;
 use crate::error::{ReadFailure, Refused};
 use crate::ids::{Boot, DiskId, EntryIndex};
 use crate::small_limits::Limit;
@@ -73,6 +72,9 @@ impl Partition {
 
     /// Updates the memory budget for the truncation and the new entries of a write.
     fn account(&mut self, store: &WriteBatch, ctx: &mut Context<'_>) {
+        if self.replication.is_patch(store.number) {
+            return;
+        }
         if let Some(last) = store.cut_after {
             while let Some((_, bytes)) = self.unsynced.pop_back_if(|(at, _)| *at > last) {
                 ctx.resources.budget.in_flight -= bytes;
@@ -100,6 +102,7 @@ impl Partition {
     /// Passes newly appended entries to the disk and the followers.
     pub(super) fn write(&mut self, records: Vec<Record>, ctx: &mut Context<'_>) {
         self.replicate(ctx, |replication, repl_ctx| replication.appended(records, repl_ctx));
+        self.track_commit(ctx.now.since_start);
         self.respond_before_commit(ctx);
     }
 
@@ -135,7 +138,8 @@ impl Partition {
         self.replicate(ctx, |replication, repl_ctx| replication.adopt(time, repl_ctx));
         let is_led_here = self.view.led_by() == Some(me) && self.view.replicas.len() > 1;
         let is_backfilling = self.replica.is_filling() && !planted(Bug::TailMayLead);
-        if is_led_here && (self.replica.damaged.is_some() || is_backfilling) {
+        let is_corrupt = self.replica.damaged.is_some() && !self.replica.is_suspended();
+        if is_led_here && (is_corrupt || is_backfilling) {
             let (partition, epoch) = (self.view.id, self.view.epoch);
             let report = ReplicaReport::Damaged { partition, epoch, member: me };
             ctx.effects.push(ShardEffect::Report(Report::Complaint(report)));
@@ -182,41 +186,9 @@ impl Partition {
         result: Result<Vec<Record>, ReadFailure>,
         ctx: &mut Context<'_>,
     ) {
-        ctx.counters().unreadable += u64::from(result.is_err());
+        ctx.counters().unreadable += u64::from(result.is_err() && key.0 != self.replication.me().0);
         self.replicate(ctx, |replication, repl_ctx| replication.read_done(key, result, repl_ctx));
         self.advance(ctx);
-    }
-
-    /// Handles an unreadable entry, and returns the error for the client. If another replica can
-    /// lead, this one gives up leadership and the error is retryable.
-    pub(super) fn on_read_failure(
-        &mut self,
-        failure: ReadFailure,
-        ctx: &mut Context<'_>,
-    ) -> Refused {
-        ctx.counters().unreadable += 1;
-        let (view, (me, _)) = (&ctx.resources.view, self.replication.me());
-        let may_lead = |one: &IsrMember| one.disk != me && one.is_electable() && view.is_live(one);
-        if planted(Bug::DamageKeptToItself) {
-            return Refused::Damaged(failure);
-        }
-        let is_led_elsewhere = self.view.led_by().is_some_and(|leader| leader != me);
-        if !self.replication.leads() && is_led_elsewhere {
-            return Refused::NotReady;
-        }
-        if failure.index == EntryIndex(0) {
-            // The failure names no entry, so it may be transient. But a log that corruption cut
-            // short may reference objects that have since been deleted.
-            return match self.replica.corruption() {
-                Some(own) => Refused::Damaged(own.clone()),
-                None => Refused::Unread(failure.reason),
-            };
-        }
-        if !self.replication.leads() || !self.view.in_sync.iter().any(may_lead) {
-            return Refused::Damaged(failure);
-        }
-        self.replicate(ctx, |replication, repl_ctx| replication.finds_damage(failure, repl_ctx));
-        Refused::NotReady
     }
 
     pub(super) fn on_replication_timer(&mut self, ctx: &mut Context<'_>) {
@@ -224,13 +196,11 @@ impl Partition {
         self.advance(ctx);
     }
 
-    /// The end of this replica's log.
-    pub(crate) fn log_end(&self) -> LogEnd {
-        self.replication.log_end(&self.replica)
-    }
-
     /// Applies committed entries, responds to their requests, and schedules follow-up work.
     fn advance(&mut self, ctx: &mut Context<'_>) {
+        if self.replication.take_resumed() {
+            return self.on_metadata(self.view.clone(), self.replication.me(), ctx);
+        }
         if self.replication.leads() {
             self.apply(ctx);
             self.respond_before_commit(ctx);
@@ -242,14 +212,13 @@ impl Partition {
         }
         self.reject_stale_publishes(ctx);
         self.advance_handover(ctx);
+        self.track_commit(ctx.now.since_start);
         let commit = self.replica.commit();
         while let Some((_, bytes)) = self.uncommitted.pop_front_if(|(at, _)| *at <= commit) {
             self.uncommitted_bytes -= bytes;
             ctx.resources.budget.uncommitted -= bytes;
         }
-        if self.replica.is_checkpoint_due() {
-            self.write_checkpoint(ctx);
-        }
+        self.release_space(ctx);
         self.continue_compaction(ctx);
         self.plan_retention(ctx);
         self.plan_archiving(ctx);
@@ -258,11 +227,10 @@ impl Partition {
     fn apply(&mut self, ctx: &mut Context<'_>) {
         let commit = self.replication.commit();
         while let Some(delta) = self.replica.apply_next(commit) {
-            let is_start = matches!(delta.kind, DeltaKind::Control(ControlRecord::Start { .. }));
             self.on_entry_committed(&delta, ctx);
             // Start serving before the next entry is applied, because it builds on the current
             // state.
-            if is_start && self.replica.serving() {
+            if delta.is_start() && self.replica.serving() {
                 self.begin_serving(ctx);
             }
         }

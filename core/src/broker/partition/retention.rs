@@ -66,7 +66,7 @@ impl Partition {
             let until = state.time_index.next_expiry(age.as_millis() as u64)?;
             Some(ctx.resources.clock.when(until))
         });
-        let bytes = state.time_index.bytes() + state.survivors.bytes();
+        let bytes = state.time_index.charged_bytes() + state.survivors.bytes();
         let is_over_size = has_messages && config.retention_bytes.is_some_and(|max| bytes > max);
         let by_size = is_over_size.then_some(self.retention.not_before);
         let reclaim_at = self
@@ -84,7 +84,7 @@ impl Partition {
     fn window_expiry(&self, ctx: &Context<'_>) -> Option<WallTime> {
         // A control record of a mirror does not advance the time.
         let can_expire = !self.view.frozen && self.write_mode(ctx) == WriteMode::Writable;
-        let holds_ids = self.replica.state.dedup.first().is_some() && can_expire;
+        let holds_ids = self.replica.state.dedup.len() > 0 && can_expire;
         holds_ids.then(|| WallTime(self.replica.time().0.saturating_add(WINDOW_MILLIS_MAX + 1)))
     }
 
@@ -207,9 +207,18 @@ impl Partition {
     }
 
     /// Writes a checkpoint so that trimmed entries can be deleted from the disk. Entries from which
-    /// the dedup window is rebuilt stay until the window has expired.
+    /// the dedup window is rebuilt stay until their ids expire or move into a checkpoint.
     fn reclaim_space(&mut self, ctx: &mut Context<'_>) {
         if !self.replica.is_pinned_by_dedup() && !self.replica.request_checkpoint() {
+            self.write_checkpoint(ctx);
+        }
+    }
+
+    /// Writes the checkpoint that is due, with the ids of trimmed entries if that pays off.
+    pub(crate) fn release_space(&mut self, ctx: &mut Context<'_>) {
+        self.replica.set_feature_level(ctx.resources.view.level);
+        self.replica.unpin_trimmed(!ctx.may_write());
+        if self.replica.is_checkpoint_due() {
             self.write_checkpoint(ctx);
         }
     }

@@ -18,7 +18,7 @@ use crate::broker::log::{
     Cession, ControlRecord, Envelope, INHERITANCE_IDS_MAX, INHERITANCE_PRODUCERS_MAX, Inheritance,
     MovedId, MovedSequence, Original, RangeRecord, WINDOW_IDS_MAX,
 };
-use crate::broker::request::{ReplyTo, Response, slot};
+use crate::broker::request::{ReplyTo, Response};
 use crate::cluster::event::Report;
 use crate::cluster::layout::Transfer;
 use crate::cluster::metadata::View;
@@ -79,6 +79,10 @@ pub(super) struct SlotFilter {
 }
 
 impl Transfers {
+    pub(super) fn donating_since(&self) -> Option<Time> {
+        self.donation.as_ref().map(|donation| donation.started)
+    }
+
     pub(super) fn wakeup(&self) -> Option<Time> {
         self.donation.as_ref()?.retry_at
     }
@@ -116,14 +120,13 @@ impl Partition {
     pub(super) fn check_slot(
         &self,
         filter: &SlotFilter,
-        envelope: &Envelope,
+        slot: u64,
         view: &View,
     ) -> Result<(), Refused> {
         if !self.replica.serving() {
             // The uncommitted end of the log may hold `Ceded`, or inherited ids.
             return Err(if self.view.frozen { Refused::Frozen } else { Refused::NotReady });
         }
-        let slot = slot(envelope);
         let is_routed_here = view.partition_at(&self.view.topic, || slot) == Some(self.view.id);
         let is_ceded = filter.ceded.as_ref().is_some_and(|range| range.contains(&slot));
         if is_routed_here && !is_ceded { Ok(()) } else { Err(Refused::NotReady) }

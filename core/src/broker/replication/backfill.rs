@@ -197,13 +197,16 @@ impl Replication {
         let (records, corruption) = match result {
             Ok(records) if records.first().is_some_and(is_there) => (&records[..], None),
             Ok(_) => (&[][..], ctx.replica.missing(from)),
+            // An empty response would say that this replica lacks the entry.
+            Err(transient) if transient.index == EntryIndex(0) => return true,
+            Err(corruption) if from < ctx.replica.begins() => {
+                (&[][..], ctx.replica.missing(corruption.index))
+            }
             Err(corruption) => (&[][..], Some(corruption.clone())),
         };
         self.send_backfill(to, from, records.iter().map(|one| one.bytes().clone()).collect(), ctx);
         if let Some(corruption) = corruption {
-            if corruption.index > EntryIndex(0) {
-                self.finds_damage(corruption, ctx);
-            }
+            self.finds_damage(corruption, ctx);
         } else if let ReplicationRole::Leader(leader) = &mut self.role
             && records.is_empty()
             && leader.is_backfilling_from(to, from)

@@ -124,7 +124,6 @@ impl Replication {
             return;
         }
         if self.leads() {
-            // Stepping down marks the log as corrupt if corruption was found while leading.
             self.step_down(epoch, ctx);
         }
         let partition = self.id;
@@ -303,6 +302,7 @@ impl Replication {
         let applied = state.applied;
         self.freed += ctx.replica.cache.bytes();
         *ctx.replica = Replica::from_snapshot(self.id, state, begins);
+        self.repair = super::repair::Repair::default();
         // Pending writes no longer make the replaced entries durable.
         let (last, filled) = (ctx.replica.persisted(), ctx.replica.last_backfilled());
         for pending in &mut self.pending_writes {

@@ -15,9 +15,11 @@ pub mod frame;
 mod leader;
 pub mod message;
 mod progress;
+mod repair;
 mod restore;
 mod snapshot;
 mod sources;
+mod stall_limit;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -37,6 +39,7 @@ use leader::Leader;
 pub use leader::{PROPOSE_AGAIN, SLOW_AFTER};
 use message::{MatchOutcome, ReplicaMessage};
 pub use progress::{IN_FLIGHT_BYTES_MAX, IN_FLIGHT_MAX};
+pub use repair::SINGLE_ENTRY;
 pub use restore::RestorePoint;
 pub(crate) use restore::needs_restore;
 pub use snapshot::{SNAPSHOT_BYTES_MAX, TransferSlots};
@@ -92,6 +95,7 @@ pub struct Replication {
     pub(super) fetcher: BackfillFetcher,
     /// Disk reads in progress for other replicas' backfills, one per replica.
     pub(super) backfill_reads: BTreeMap<DiskId, EntryIndex>,
+    repair: repair::Repair,
 }
 
 /// Whether the log has no entry of `epoch`. If it has one, an earlier boot of this node led in that
@@ -126,6 +130,7 @@ impl Replication {
             freed: 0,
             fetcher: BackfillFetcher::default(),
             backfill_reads: BTreeMap::new(),
+            repair: repair::Repair::new(accepted),
         }
     }
 
@@ -180,7 +185,7 @@ impl Replication {
             // The log has a gap, so its last entry would overstate what it holds.
             return LogEnd { commit, damaged: true, ..LogEnd::default() };
         }
-        LogEnd { epoch, last, commit, damaged: replica.corruption().is_some() }
+        LogEnd { epoch, last, commit, damaged: replica.damaged().is_some() }
     }
 
     /// The status of each follower; empty unless this node leads.
@@ -207,7 +212,6 @@ impl Replication {
             self.created_version.get_or_insert(partition.version);
         }
         if self.leads() && self.leader_in(epoch).is_none() {
-            // Step down first, so that corruption found in the old epoch takes effect.
             self.step_down(self.accepted, ctx);
         }
         let leads = self.may_lead(partition, view, ctx.replica);
@@ -231,6 +235,8 @@ impl Replication {
         let is_replica = |disk: &DiskId| partition.replicas.contains(disk);
         self.backfill_reads.retain(|disk, _| is_replica(disk));
         self.poll_backfill(ctx);
+        self.on_replicas(partition, view, ctx.replica);
+        self.poll_repair(ctx);
         if let Some((from, message)) = self.deferred_match.take() {
             self.received(from, message, ctx);
         }
@@ -256,7 +262,12 @@ impl Replication {
         let (leader, boot) = self.me;
         let record = ctx.replica.lead(partition, ControlRecord::Start { leader, boot }, time);
         let start = record.header().index;
-        self.write(WriteBatch { cut_after, ..WriteBatch::of(self.id) }, vec![record], ctx);
+        let accepted = Some(self.accepted);
+        self.write(
+            WriteBatch { accepted, cut_after, ..WriteBatch::of(self.id) },
+            vec![record],
+            ctx,
+        );
         let newest_first = self.thresholds.newest_first_bytes;
         let leader = Leader::begin(self.me, partition, (start, newest_first), ctx);
         self.role = ReplicationRole::Leader(leader);
@@ -322,6 +333,7 @@ impl Replication {
             ctx.replica.persist(pending.last);
             pending.backfilled.into_iter().for_each(|index| ctx.replica.on_backfill_durable(index));
         }
+        self.on_patch_stored(number, ctx);
         self.poll_backfill(ctx);
         let (partition, durable) = (self.id, ctx.replica.persisted());
         match &mut self.role {
@@ -368,7 +380,7 @@ impl Replication {
         match message {
             ReplicaMessage::Match { epoch, version, round, ref starts } => {
                 let known = ctx.view.partitions.get(&self.id).map_or(0, |one| one.version);
-                if known < version {
+                if known < version || self.defers_match(from.0, ctx.replica) {
                     self.deferred_match = Some((from, message));
                 } else if self.created_version.is_none_or(|begun| begun <= version)
                     && !self.reject_if_stale(from.0, epoch, ctx)
@@ -388,6 +400,9 @@ impl Replication {
             }
             ReplicaMessage::Lacks { from: first, bytes_max } => {
                 self.on_backfill_request(from.0, (first, bytes_max), ctx);
+            }
+            ReplicaMessage::Older { from: first, records } if self.awaits_patch(from.0, first) => {
+                self.on_patch(from.0, records, ctx);
             }
             ReplicaMessage::Older { from: first, records } if self.awaits_catch_up(first) => {
                 self.on_catch_up_response(records, ctx);
@@ -456,6 +471,9 @@ impl Replication {
         result: Result<Vec<Record>, ReadFailure>,
         ctx: &mut ReplicationContext<'_>,
     ) {
+        if read.0 == self.me.0 {
+            return self.on_own_read(read.1, result, ctx);
+        }
         if self.on_backfill_read(read, &result, ctx) {
             return;
         }
@@ -465,15 +483,15 @@ impl Replication {
         }
     }
 
-    /// Handles corruption found by a client's read: a leader asks to be replaced.
+    /// Handles a failed read of an entry, and starts its repair.
     pub fn finds_damage(&mut self, corruption: ReadFailure, ctx: &mut ReplicationContext<'_>) {
-        if let ReplicationRole::Leader(leader) = &mut self.role {
-            leader.on_corruption(corruption, ctx);
-        }
+        ctx.replica.report_hole(corruption);
+        self.poll_repair(ctx);
     }
 
     /// Handles the timer that `wakeup` requested.
     pub fn woke(&mut self, ctx: &mut ReplicationContext<'_>) {
+        self.poll_repair(ctx);
         match &mut self.role {
             ReplicationRole::Leader(leader) => leader.poll(ctx),
             ReplicationRole::None | ReplicationRole::Follower(_) => self.poll_backfill(ctx),
@@ -483,10 +501,11 @@ impl Replication {
     /// The time at which to call `woke`, unless another input arrives first.
     #[must_use]
     pub fn wakeup(&self, now: Time, replica: &Replica) -> Option<Time> {
-        match &self.role {
+        let own = match &self.role {
             ReplicationRole::Leader(leader) => leader.wakeup(now, replica.last()),
             ReplicationRole::None | ReplicationRole::Follower(_) => self.backfill_wakeup(replica),
-        }
+        };
+        own.into_iter().chain(self.repair_wakeup(now, replica)).min()
     }
 
     /// Checks the invariants.

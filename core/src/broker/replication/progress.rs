@@ -79,6 +79,8 @@ pub(super) struct Progress {
     pub(super) responded_at: Time,
     /// Whether the follower must copy the log from the start, because the snapshot is too large.
     pub(super) is_oldest_first: bool,
+    /// The verification of the leader's log that the next snapshot waits for, or 0.
+    pub(super) verification: u64,
     /// The commit index at reconciliation. The follower pins the log until it reaches this entry.
     catch_up_target: EntryIndex,
     /// The last entry that the follower reported durable in this epoch, after reconciliation.
@@ -139,6 +141,7 @@ impl Progress {
             is_outdated: false,
             responded_at: now,
             is_oldest_first: false,
+            verification: 0,
             catch_up_target: EntryIndex(0),
             durable: EntryIndex(0),
             durable_in_boot: EntryIndex(0),

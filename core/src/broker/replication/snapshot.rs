@@ -42,6 +42,8 @@ pub struct TransferSlots {
     throttled_until: Time,
     /// The choice of the replica to copy from.
     pub sources: SourcePolicy,
+    pub(crate) repairs: crate::broker::integrity::RepairCounters,
+    pub(crate) stall_limit: super::stall_limit::StallLimit,
 }
 
 /// A permit for one transfer, released on drop.

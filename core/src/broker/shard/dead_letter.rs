@@ -6,10 +6,10 @@ use crate::broker::dead_letter_gate::{Allowances, UsageByTopic};
 use crate::broker::event::ShardEffect;
 use crate::broker::log::{ExtendedMessage, PublishRequest};
 use crate::broker::partition::DEAD_LETTERS_MAX;
-use crate::broker::request::{ReplyTo, Request, Response, target_of};
+use crate::broker::request::{ReplyTo, Request, Response};
 use crate::cluster::event::Report;
 use crate::error::Refused;
-use crate::ids::RequestId;
+use crate::ids::{IdHash, RequestId};
 
 impl Shard {
     /// Replaces the numbers of dead letters that quotas allow, and returns the usage since the
@@ -46,7 +46,12 @@ impl Shard {
         message: ExtendedMessage,
         ctx: &mut InputContext<'_>,
     ) {
-        let target = target_of(&self.view, &route).and_then(|id| self.view.partitions.get(&id));
+        let key = message.key.as_deref();
+        let slot = || key.map_or_else(|| route.draft.envelope.id.hash(), IdHash::of).slot();
+        let target = self
+            .view
+            .partition_for(&route.topic, key, slot)
+            .and_then(|id| self.view.partitions.get(&id));
         let Some(partition) = target.map(|partition| partition.number) else {
             ctx.effects.push(ShardEffect::Report(Report::InternalTopicWanted(route.topic)));
             return self.reject(reply, Refused::NotReady, ctx);

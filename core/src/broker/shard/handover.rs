@@ -29,11 +29,11 @@ impl Shard {
                     partition.begin_handover(is_shutdown, ctx);
                 });
             }
-            if let Some(partition) = self.partitions.get(id)
-                && (!is_shutdown || partition.is_drained())
-            {
-                ends.push((id, partition.log_end()));
-            }
+            let end = self.with_partition(id, ctx, |partition, ctx| match is_shutdown {
+                true => partition.log_end_at_shutdown(ctx),
+                false => partition.log_end(ctx),
+            });
+            ends.extend(end.flatten().map(|end| (id, end)));
         }
         if !ends.is_empty() {
             let ends = LogEnds { number: request.number, ends };

@@ -13,6 +13,7 @@ mod eviction;
 mod follower_read;
 mod forward;
 mod handover;
+mod integrity;
 mod keepalive;
 mod local;
 mod ordering;
@@ -108,6 +109,7 @@ pub struct Shard {
     tasks: TaskLinks,
     /// Set when a disk sync fails. The shard then ignores all inputs.
     failed: bool,
+    last_input: Time,
 }
 
 /// The time of the current input, and the sink for its effects.
@@ -159,6 +161,7 @@ impl Shard {
             inbound_requests: InboundRequests::default(),
             tasks: TaskLinks::default(),
             failed: false,
+            last_input: origin.since_start,
         }
     }
 
@@ -352,6 +355,12 @@ impl Machine for Shard {
             return;
         }
         self.partitions.clear_touched();
+        let (due, at) = (self.partitions.wakeup(), now.since_start);
+        if let Some(due) = due.filter(|due| (Time(1)..at).contains(due)) {
+            let delay = at.since(due.max(self.last_input));
+            self.resources.transfer_slots.stall_limit.on_delay(delay, at);
+        }
+        self.last_input = at;
         let mut ctx = InputContext { now, effects };
         self.on_input(input, &mut ctx);
         self.finish_input(&mut ctx);

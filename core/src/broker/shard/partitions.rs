@@ -102,10 +102,20 @@ impl Partitions {
         if partition.log_version() != log_version {
             ctx.resources.read_ahead.drop_outdated(partition.log_version());
         }
-        let wakeup =
-            partition.wakeup(ctx.now.since_start, ctx.resources.disk, &ctx.resources.clock);
+        let wakeup = partition.wakeup(
+            ctx.now.since_start,
+            ctx.resources.space_for_records(),
+            &ctx.resources.clock,
+        );
         self.timers.arm(id, &mut partition.timer, wakeup);
         Some((result, partition))
+    }
+
+    /// Returns a partition for a change outside any input, and makes its timer due.
+    pub(super) fn wake(&mut self, id: PartitionId) -> Option<&mut Partition> {
+        let partition = self.open.get_mut(&id)?;
+        self.timers.arm(id, &mut partition.timer, Some(Time(0)));
+        Some(partition)
     }
 
     /// Removes a partition and cancels its timer.

@@ -10,6 +10,12 @@ use crate::ids::{Offset, ReadId, SubscriptionId};
 use crate::state_machine::DiskSpace;
 
 impl Shard {
+    /// Sets whether a full disk still has room for the records of consumers. Call this before the
+    /// input `DiskSpace`.
+    pub fn set_reserve(&mut self, has_reserve: bool) {
+        self.resources.has_reserve = has_reserve;
+    }
+
     /// Records the state of the disk, and resumes the work that was deferred while it was full.
     pub(super) fn on_disk_space(&mut self, space: DiskSpace, ctx: &mut InputContext<'_>) {
         self.resources.disk = space;
@@ -17,6 +23,7 @@ impl Shard {
         subscriptions.iter().for_each(|id| self.init_cursors(id, ctx));
         for id in self.partitions.ids() {
             self.with_partition(id, ctx, |partition, ctx| {
+                partition.release_space(ctx);
                 partition.plan_archiving(ctx);
                 partition.start_dead_letters(ctx);
             });

@@ -291,6 +291,11 @@ impl Control {
         change.map_or_else(Some, |change| self.propose_change(id, change, since, effects))
     }
 
+    /// Sets whether a full disk still has room for the changes that consumers need.
+    pub fn set_reserve(&mut self, has_reserve: bool) {
+        self.has_reserve = has_reserve;
+    }
+
     /// Proposes a change. The client gets its response when the change commits.
     fn propose_change(
         &mut self,
@@ -311,8 +316,15 @@ impl Control {
                 | Change::Decommission { .. }
                 | Change::Archive { .. }
                 | Change::Access(_)
-        ) || matches!(&change, Change::Catalog { change, .. } if change.is_empty());
-        if self.space == DiskSpace::Full && !is_urgent {
+        ) || matches!(&change, Change::Catalog { change, .. } if change.is_empty())
+            || matches!(&change,
+                Change::ConfigureTopic { name, .. } if self.view.topics.contains_key(name));
+        // The reserve takes everything else, except topics that could accept no message.
+        let adds_topic = matches!(&change,
+            Change::CreateTopic { name, .. }
+            | Change::CreateTopicWithSettings { name, .. }
+            | Change::ConfigureTopic { name, .. } if !name.is_of_coordinator());
+        if self.space == DiskSpace::Full && !is_urgent && (adds_topic || !self.has_reserve) {
             return Some(Refused::DiskFull);
         }
         if Limit::PendingChanges.is_reached(self.pending_changes.len(), CHANGES_MAX) {

@@ -87,6 +87,8 @@ pub struct Control {
     /// The last time at which a voter reported being the active controller.
     controller_seen_at: Option<Time>,
     space: DiskSpace,
+    /// Whether a full disk still has room for the changes that consumers need (rule X2).
+    has_reserve: bool,
     policy: CreationPolicy,
     failed: bool,
     /// Requests that wait for this boot's registration, in arrival order.
@@ -138,6 +140,7 @@ impl Control {
             correct_at: Time(0),
             controller_seen_at: None,
             space: DiskSpace::Free,
+            has_reserve: false,
             policy: CreationPolicy::default(),
             failed: false,
             deferred: VecDeque::new(),

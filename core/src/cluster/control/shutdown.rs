@@ -47,8 +47,10 @@ impl Control {
         let since = now.since_start;
         let (me, view) = (self.registration.disk, &self.view);
         let led = view.held_by(me).filter(|held| held.leader == me);
-        let subscribed = led.filter(|held| view.subscribers.contains_key(&held.topic));
-        let draining = Some(subscribed.map(|held| held.id).collect());
+        // A partition without another replica writes a checkpoint when it is drained.
+        let stateful = led
+            .filter(|held| held.replicas.len() == 1 || view.subscribers.contains_key(&held.topic));
+        let draining = Some(stateful.map(|held| held.id).collect());
         let (deadline, retry_at) = (since + DRAIN_TIMEOUT, since);
         let shutdown = ControlledShutdown { request: Some(id), deadline, retry_at, draining };
         // A second request replaces the first, which gets an unknown outcome.

@@ -97,7 +97,7 @@ impl Control {
             if needed > current {
                 return Some(Refused::FeatureLevel { needed, current });
             }
-            if self.space == DiskSpace::Full {
+            if self.space == DiskSpace::Full && !self.has_reserve {
                 return Some(Refused::DiskFull);
             }
             if Limit::PendingSubscribes.is_reached(self.pending_subscribes.len(), SUBSCRIBES_MAX) {
@@ -143,7 +143,7 @@ impl Control {
             // rejected.
             let found = self.view.subscriptions.get(&pending.subscription);
             let error = found.and_then(|found| pending.conflict(&self.view, found));
-            if error.is_none() && self.space == DiskSpace::Free {
+            if error.is_none() && (self.space == DiskSpace::Free || self.has_reserve) {
                 let started = found.and_then(|found| self.view.record_start(found));
                 effects.extend(started.map(ControlEffect::Propose));
             }

@@ -64,6 +64,7 @@ enum Decision {
     Retire(DiskId, Boot),
     DiskFull(DiskId, Boot, bool),
     RaiseLevel(u32),
+    ChooseLeadersByLoad,
 }
 
 /// This node's controller. It exists on every node, and tracks sessions on every voter, leader or
@@ -286,6 +287,8 @@ impl Controller {
         effects: &mut Vec<ControlEffect>,
     ) {
         let mut actions = Vec::new();
+        let others = self.sessions.iter().filter(|(disk, _)| **disk != self.me);
+        self.failover.set_applied(others.map(|(disk, session)| (*disk, session.applied)));
         self.failover.decide(view, now.since_start, time, &mut actions);
         let requester = self.me;
         effects.extend(actions.into_iter().map(|action| match action {
@@ -366,6 +369,11 @@ impl Controller {
         let level = common.min(FEATURE_LEVEL);
         if level > view.level && self.mark_pending(Decision::RaiseLevel(level), now) {
             effects.push(ControlEffect::Decide(Change::Raise { level }));
+        }
+        if let Some(change) = view.first_leader_switch()
+            && self.mark_pending(Decision::ChooseLeadersByLoad, now)
+        {
+            effects.push(ControlEffect::Decide(change));
         }
     }
 

@@ -16,13 +16,15 @@ impl View {
     pub fn check(&self) -> Result<(), String> {
         self.check_nodes()?;
         let mut held: OrdMap<DiskId, OrdSet<PartitionId>> = OrdMap::new();
+        let mut led: OrdMap<DiskId, u64> = OrdMap::new();
         for partition in self.partitions.values() {
             self.check_partition(partition)?;
+            *led.entry(partition.leader).or_default() += 1;
             for disk in &partition.replicas {
                 held.entry(*disk).or_default().insert(partition.id);
             }
         }
-        if held != self.held {
+        if held != self.held || led != self.led {
             return Err(
                 "(7) the index of replicas by node does not match the partitions".to_owned()
             );

@@ -10,6 +10,7 @@ mod change;
 mod check;
 mod expiry;
 mod fingerprint;
+mod first_leader;
 mod groups;
 mod kafka_groups;
 mod legacy_digest;
@@ -121,6 +122,8 @@ pub struct View {
     by_id: OrdMap<NodeId, DiskId>,
     /// The partitions that have a replica on each node.
     held: OrdMap<DiskId, OrdSet<PartitionId>>,
+    /// The number of partitions that name each node as their leader.
+    led: OrdMap<DiskId, u64>,
     /// The highest partition id assigned so far.
     last_partition: PartitionId,
     /// Inclusive ranges of partition ids that unsafe recoveries skipped, because the lost nodes may

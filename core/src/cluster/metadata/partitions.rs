@@ -327,7 +327,7 @@ impl View {
         let before = self.partitions.get(&id).expect("a changed partition exists").clone();
         next.version = before.version + 1;
         self.refresh_isr_status(&mut next);
-        if next.replicas != before.replicas {
+        if next.replicas != before.replicas || next.leader != before.leader {
             self.unindex_replicas(&before);
             self.index_replicas(&next);
         }

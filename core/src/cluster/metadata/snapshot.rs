@@ -366,9 +366,7 @@ impl ViewBuilder {
                     trusted: stored.trusted,
                     origin: stored.origin,
                 };
-                for &disk in &partition.replicas {
-                    self.view.held.entry(disk).or_default().insert(id);
-                }
+                self.view.index_replicas(&partition);
                 self.view.partitions.insert(id, Arc::new(partition));
             }
         }

@@ -65,7 +65,7 @@ impl View {
             replicas.extend(fallback.choose_beside(key, &replicas, missing));
         }
         let live = replicas.iter().filter(|disk| self.is_up(**disk)).count();
-        let leader = *replicas.first().expect("the cluster has at least one node");
+        let leader = self.first_leader(&replicas);
         self.last_partition = self.last_partition.next();
         let partition = Partition {
             id: self.last_partition,
@@ -158,6 +158,7 @@ impl View {
 
     /// Adds a partition to the index of replicas by node.
     pub(super) fn index_replicas(&mut self, partition: &Partition) {
+        *self.led.entry(partition.leader).or_default() += 1;
         for disk in &partition.replicas {
             self.held.entry(*disk).or_default().insert(partition.id);
         }
@@ -165,6 +166,9 @@ impl View {
 
     /// Removes a partition from the index of replicas by node.
     pub(super) fn unindex_replicas(&mut self, partition: &Partition) {
+        if let Some(count @ 2..) = self.led.remove(&partition.leader) {
+            self.led.insert(partition.leader, count - 1);
+        }
         for disk in &partition.replicas {
             if let Some(held) = self.held.get_mut(disk) {
                 held.remove(&partition.id);

@@ -54,7 +54,7 @@ impl Groups {
             GroupAction::Describe => GroupReply::Group(self.describe(id, ctx)),
             GroupAction::Marker(marker) => {
                 let group = (id.clone(), request.created);
-                let written = self.offsets.on_marker(&group, marker, ctx)?;
+                let written = self.offsets.on_marker((&group, self.vacancy(id)), marker, ctx)?;
                 self.offsets.reply((call, encode(&GroupReply::Done)), group, written, ctx);
                 return Ok(None);
             }
@@ -91,10 +91,12 @@ impl Groups {
                 let is_consumed = first.is_some_and(|it| self.is_consuming(&group.0, &it.topic));
                 if is_consumed { Err(OffsetsError::TopicConsumed) } else { Ok(()) }
             }
-            OffsetsAction::Read(_) => Ok(()),
+            OffsetsAction::Read(_) | OffsetsAction::Forget { .. } => Ok(()),
         };
         let (reply, written) = match allowed {
-            Ok(()) => self.offsets.execute(&group, request.clone(), ctx)?,
+            Ok(()) => {
+                self.offsets.execute((&group, self.vacancy(&group.0)), request.clone(), ctx)?
+            }
             Err(error) => (OffsetsReply::Rejected(error), Vec::new()),
         };
         self.offsets.reply((call, encode(&GroupReply::Offsets(reply))), group, written, ctx);

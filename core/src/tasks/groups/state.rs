@@ -7,7 +7,7 @@ use super::changes::Affected;
 use super::classic::ClassicGroups;
 use super::classic_protocol::{ClassicError, Committer};
 use super::group::{GROUP_PARTITIONS_MAX, Group, MEMBERS_MAX};
-use super::offsets::Offsets;
+use super::offsets::{Offsets, Vacancy};
 use super::sessions::Sessions;
 use super::transfers::Transfers;
 use crate::broker::command::Handoff;
@@ -57,10 +57,8 @@ impl Groups {
 
     pub(super) fn on_view(&mut self, view: &Arc<View>) {
         let old = std::mem::replace(&mut self.view, view.clone());
-        if self.by_id.is_empty() && self.classic.is_empty() {
-            return;
-        }
         let Affected { changed, mut unconfirmed } = Affected::between(&old, view);
+        self.offsets.on_groups_changed(changed.iter().filter(|id| old.is_group(id)));
         self.classic.on_view(&changed, view);
         unconfirmed.retain(|id| self.by_id.contains_key(id));
         self.outdated.extend(changed.into_iter().filter(|id| self.by_id.contains_key(id)));
@@ -97,6 +95,13 @@ impl Groups {
     /// Whether a group has members that joined through the HTTP API.
     pub(super) fn has_http_members(&self, id: &SubscriptionId) -> bool {
         self.by_id.get(id).is_some_and(|group| !group.members.is_empty())
+    }
+
+    /// The generation of a group whose cursors only the coordinator moves.
+    pub(super) fn vacancy(&self, id: &SubscriptionId) -> Vacancy {
+        let is_vacant = !self.has_http_members(id) && !self.transfers.is_rebalancing(id);
+        let generation = self.by_id.get(id).map(|group| group.generation).unwrap_or_default();
+        (is_vacant && self.view.level >= crate::level::REPAIR_LEVEL).then_some(generation)
     }
 
     /// Checks that a Kafka client may commit offsets, and renews its session (rule Q5).

@@ -12,6 +12,7 @@ use super::subscription::LogPosition;
 use super::{rows, sources};
 use crate::broker::log::Record;
 use crate::error::Refused;
+use crate::health::Occupancy;
 use crate::state_machine::InvariantViolation;
 use crate::tasks::runtime::{CallId, Task, TaskContext, TaskEvent, TopicPartition};
 use crate::time::Time;
@@ -60,6 +61,24 @@ impl Task for SessionCoordinator {
             }
             TaskEvent::Responded { .. } => {}
         }
+    }
+
+    fn occupancy(&self, ctx: &TaskContext<'_>) -> Vec<Occupancy> {
+        let bytes = ctx.table_bytes();
+        if self.holds_retained {
+            return vec![Occupancy::new(
+                "bytes of retained messages",
+                bytes,
+                super::RETAINED_BYTES_MAX,
+            )];
+        }
+        let queues = Occupancy::new("bytes of MQTT sessions", bytes, rows::OFFLINE_TABLE_BYTES_MAX);
+        vec![queues, Occupancy::new("MQTT sessions", self.sessions.count(), super::SESSIONS_MAX)]
+    }
+
+    fn dropped(&self, ctx: &TaskContext<'_>) -> u64 {
+        let all = rows::counters(ctx);
+        all.queue_dropped + all.lost + all.retained_dropped + all.abandoned
     }
 
     fn wakeup(&self) -> Option<Time> {

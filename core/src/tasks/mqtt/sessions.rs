@@ -53,6 +53,10 @@ pub(super) struct Sessions {
 }
 
 impl Sessions {
+    pub(super) fn count(&self) -> usize {
+        self.by_id.len()
+    }
+
     pub(super) fn load(&mut self, ctx: &mut TaskContext<'_>) {
         let decode = |(key, value): (&[u8], &bytes::Bytes)| {
             let client = String::from_utf8(key[rows::SESSION.len()..].to_vec()).ok()?;

@@ -124,6 +124,11 @@ impl TaskHost {
         })
     }
 
+    /// Returns the concerns of all tasks.
+    pub fn concerns(&mut self, now: Now) -> Vec<crate::health::Concern> {
+        self.runners.values_mut().flat_map(|runner| runner.concerns(now, &self.view)).collect()
+    }
+
     fn on_message(
         &mut self,
         from: ShardId,

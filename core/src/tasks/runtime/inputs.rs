@@ -203,6 +203,12 @@ impl Inputs {
         input.retry.on_success();
     }
 
+    /// An existing input whose fetches keep failing.
+    pub(super) fn stuck(&self, view: &View, now: Time) -> Option<&TopicPartition> {
+        let stuck = self.0.iter().filter(|(_, input)| input.retry.is_stuck(now));
+        stuck.map(|(name, _)| name).find(|name| view.topics.contains_key(&name.topic))
+    }
+
     /// The time of the next fetch.
     pub(super) fn wakeup(&self) -> Option<Time> {
         let idle = self.0.values().filter(|input| input.page.is_empty());

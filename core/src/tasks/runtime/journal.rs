@@ -86,7 +86,7 @@ pub(super) struct Journal {
     open: Batch,
     /// The writer's sequence number for the first sealed batch.
     sequence: u64,
-    retry: Retry,
+    pub(super) retry: Retry,
     step_rows: usize,
     step_bytes: usize,
 }

@@ -190,6 +190,11 @@ impl Outbox {
         destination.retry.on_failure(now);
     }
 
+    /// A destination whose appends keep failing.
+    pub(super) fn stuck(&self, now: Time) -> Option<&TopicPartition> {
+        self.destinations.iter().find(|(_, it)| it.retry.is_stuck(now)).map(|(to, _)| to)
+    }
+
     pub(super) fn lasting_rejection(&self, now: Time) -> Option<String> {
         self.destinations.iter().find_map(|(to, destination)| {
             let since = destination.rejected_since?;

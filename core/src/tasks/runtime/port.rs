@@ -47,6 +47,8 @@ pub(super) struct Retry {
     is_in_flight: bool,
     at: Time,
     backoff: Duration,
+    /// The time of the first failure since the last success.
+    failing_since: Option<Time>,
 }
 
 impl TopicPartition {
@@ -91,7 +93,16 @@ impl Retry {
 
     pub(super) fn on_failure(&mut self, now: Time) {
         let backoff = RETRY_BACKOFF.after(self.backoff);
-        *self = Self { is_in_flight: false, at: now + backoff, backoff };
+        *self = Self {
+            is_in_flight: false,
+            at: now + backoff,
+            backoff,
+            failing_since: self.failing_since.or(Some(now)),
+        };
+    }
+
+    pub(super) fn is_stuck(&self, now: Time) -> bool {
+        self.failing_since.is_some_and(|since| now.since(since) >= crate::health::STUCK_AFTER)
     }
 
     /// The time of the next attempt; `None` while one is in flight.

@@ -1,11 +1,12 @@
 //! Runs one task for one leader epoch.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::calls::{CallId, Calls};
 use super::context::{TaskContext, TaskRequests, TaskState};
 use super::inputs::Inputs;
-use super::journal::Journal;
+use super::journal::{FULL_TABLE_BYTES, Journal};
 use super::load::Loader;
 use super::outbox::Outbox;
 use super::port::{Outgoing, Purpose, TopicPartition};
@@ -15,6 +16,7 @@ use crate::broker::event::TaskOutcome;
 use crate::broker::request::Response;
 use crate::cluster::metadata::{Partition, View};
 use crate::error::Refused;
+use crate::health::{Concern, ConcernKind, Occupancy};
 use crate::ids::{Epoch, Offset, PartitionId};
 use crate::small_limits::Limit;
 use crate::state_machine::{DiskSpace, InvariantViolation};
@@ -23,6 +25,8 @@ use crate::time::{Now, Time};
 
 /// The maximum rounds of timer and input steps before other tasks and calls get their turn.
 const ROUNDS_MAX: usize = 256;
+/// The time for which health reports that messages were dropped.
+const DROPS_REPORTED_FOR: Duration = Duration::from_secs(300);
 
 /// A task, and the runtime's state for it.
 #[derive(Debug)]
@@ -36,6 +40,8 @@ pub(super) struct Runner {
     state: Option<TaskState>,
     /// Whether a task that reads in bulk has a response to look at.
     has_news: bool,
+    /// The task's count of dropped messages, and the time at which it was seen to have risen.
+    dropped: (u64, Option<Time>),
 }
 
 /// The time and view of the host's current input, and the sink for a runner's output.
@@ -51,7 +57,16 @@ impl Runner {
     pub(super) fn new(partition: &Partition, epoch: Epoch, task: Box<dyn Task>) -> Self {
         let log = TopicPartition { topic: partition.topic.clone(), number: partition.number };
         let loader = Loader::default();
-        Self { partition: partition.id, log, epoch, task, loader, state: None, has_news: false }
+        Self {
+            partition: partition.id,
+            log,
+            epoch,
+            task,
+            loader,
+            state: None,
+            has_news: false,
+            dropped: (0, None),
+        }
     }
 
     /// The committed table, and the offset below which it is the fold of the log.
@@ -167,6 +182,38 @@ impl Runner {
         wakeups.into_iter().flatten().min()
     }
 
+    /// Returns what is stuck, dropped or close to a limit.
+    pub(super) fn concerns(&mut self, now: Now, view: &Arc<View>) -> Vec<Concern> {
+        let (id, at) = (self.partition, now.since_start);
+        let down = |detail| Concern::new(ConcernKind::TaskDown, id, detail);
+        let Some(state) = &mut self.state else {
+            return Vec::from_iter(
+                self.loader.retry.is_stuck(at).then(|| down("cannot read its state")),
+            );
+        };
+        let mut all = Vec::from_iter(
+            state.journal.retry.is_stuck(at).then(|| down("cannot store its state")),
+        );
+        for (verb, stuck) in
+            [("read", state.inputs.stuck(view, at)), ("write to", state.outbox.stuck(at))]
+        {
+            let detail = stuck.map(|it| format!("cannot {verb} {}/{}", it.topic, it.number));
+            all.extend(detail.map(|it| Concern::new(ConcernKind::ForwardingStuck, id, it)));
+        }
+        let ctx = TaskContext { now, view, extensions: None, state };
+        let table = Occupancy::new("bytes of state", ctx.table_bytes(), FULL_TABLE_BYTES);
+        let limits = self.task.occupancy(&ctx).into_iter().chain([table]);
+        all.extend(limits.filter_map(|limit| limit.concern(id)));
+        let dropped = self.task.dropped(&ctx);
+        if dropped > self.dropped.0 {
+            self.dropped = (dropped, Some(at));
+        }
+        if self.dropped.1.is_some_and(|seen| at.since(seen) < DROPS_REPORTED_FOR) {
+            all.push(Concern::new(ConcernKind::MessagesDropped, id, format!("{dropped} in total")));
+        }
+        all
+    }
+
     pub(super) fn check(&self) -> Result<(), InvariantViolation> {
         let Some(state) = &self.state else { return Ok(()) };
         let violation = |detail| InvariantViolation { invariant: "BoundsHold", detail };
@@ -189,6 +236,9 @@ impl Runner {
             disk: DiskSpace::Free,
         });
         self.step(TaskEvent::Loaded, ctx);
+        // The drops of earlier leaders are not recent.
+        self.concerns(ctx.now, ctx.view);
+        self.dropped.1 = None;
     }
 
     /// Runs at most one step of a task that reads in bulk, because such a step is long.

@@ -8,6 +8,7 @@ use super::context::TaskContext;
 use super::port::TopicPartition;
 use crate::broker::log::Record;
 use crate::broker::request::Response;
+use crate::health::Occupancy;
 use crate::ids::RequestId;
 use crate::state_machine::InvariantViolation;
 use crate::time::Time;
@@ -43,6 +44,16 @@ pub trait Task: fmt::Debug + Send {
     /// (rule J8). With `None` it retries them forever.
     fn outbox_patience(&self) -> Option<Duration> {
         None
+    }
+
+    /// The use of the task's own limits, besides the size of its table.
+    fn occupancy(&self, _: &TaskContext<'_>) -> Vec<Occupancy> {
+        Vec::new()
+    }
+
+    /// The number of accepted messages that the task and its predecessors have dropped.
+    fn dropped(&self, _: &TaskContext<'_>) -> u64 {
+        0
     }
 
     /// Checks the task's invariants and limits.

@@ -11,6 +11,7 @@ use super::row::TransactionRow;
 use super::transaction::{TABLE_FULL, Transaction};
 use crate::error::Refused;
 use crate::fair_share::FairShare;
+use crate::health::Occupancy;
 use crate::ids::SubscriptionId;
 use crate::small_limits::Limit;
 use crate::state_machine::InvariantViolation;
@@ -55,6 +56,10 @@ impl Task for TransactionCoordinator {
             TaskEvent::Woke => self.on_timer(ctx),
         }
         self.send_markers(ctx);
+    }
+
+    fn occupancy(&self, _: &TaskContext<'_>) -> Vec<Occupancy> {
+        vec![Occupancy::new("transactional ids", self.by_id.len(), TRANSACTIONAL_IDS_MAX)]
     }
 
     fn wakeup(&self) -> Option<Time> {

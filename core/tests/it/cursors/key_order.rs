@@ -210,3 +210,24 @@ fn search_for_other_keys_is_bounded() {
     it.settle(A, &first, ACK);
     assert_eq!(offsets(&it.pull(A)), (1..=100).collect::<Vec<_>>());
 }
+
+#[test]
+fn delayed_message_nacked_just_after_a_failover_is_redelivered() {
+    let mut it = Fixture::group("-");
+    it.run(commit(1));
+    it.publish_with("a", PublishOptions { delay: 3 * SECOND, ..PublishOptions::default() });
+    it.advance(3 * SECOND);
+    let tokens = it.pull(A);
+    assert_eq!(attempts(&tokens), [(1, 1)]);
+    // The next leader's clock lags, so its scan passes the message as not due.
+    it.node.disk.wall -= 1_000;
+    it.crash();
+    assert_eq!(it.pull(A), []);
+    // The message becomes due while the nack is not committed yet.
+    let nack =
+        it.node.request(Request::Settle { subscription: consumer(A), tokens, verdict: NACK });
+    it.advance(SECOND);
+    assert!(matches!(it.node.responses[&nack], Response::Settled { count: 1, .. }));
+    it.advance(SECOND);
+    assert_eq!(attempts(&it.pull(A)), [(1, 2)]);
+}

@@ -306,3 +306,37 @@ fn replicas_on_a_full_disk_move_to_another_node() {
     harness.settle(7_300);
     assert_eq!(harness.loads(), [(15, 5); 4]);
 }
+
+#[test]
+fn only_a_lasting_imbalance_moves_a_leader() {
+    let mut harness = Harness::new(3, 6);
+    harness.set_all_log_ends();
+    harness.settle(60);
+    assert_eq!(harness.loads(), [(6, 2); 3]);
+    let elect = |harness: &mut Harness, leader| {
+        let Partition { id: partition, epoch, version, .. } = harness.partition();
+        let [filled, removed, lost, placed, dropped] = [const { Vec::new() }; 5];
+        let change = PartitionChange {
+            partition,
+            epoch,
+            version,
+            leader,
+            filled,
+            removed,
+            lost,
+            placed,
+            dropped,
+        };
+        harness.commit(&Change::Rule { rulings: vec![change] });
+    };
+    let (home, changes) = (harness.partition().leader, harness.committed.len());
+    let other = harness.isr().into_iter().find(|disk| *disk != home);
+    // Two imbalances of ten seconds each do not add up.
+    for leader in [other, Some(home), other] {
+        elect(&mut harness, leader);
+        harness.settle(20);
+        assert_eq!((harness.partition().led_by(), harness.committed.len()), (leader, changes));
+    }
+    harness.settle(20);
+    assert_eq!(harness.loads(), [(6, 2); 3]);
+}

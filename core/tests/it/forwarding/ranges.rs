@@ -1,6 +1,7 @@
 //! Key range moves across nodes: publishes, deduplication and delivery while views lag and leaders
 //! change.
 
+mod dead_letters;
 mod random;
 
 use std::time::Duration;

@@ -24,6 +24,8 @@ use super::invariants::Checker;
 use crate::harness::registration;
 
 pub(crate) const PARTITION: PartitionId = PartitionId(1);
+/// The content of an entry whose reads fail until it is written again.
+pub(crate) const ROT: &[u8] = b"rot";
 /// The checkpoint interval. It is small, so that recovery usually starts from a checkpoint.
 const CHECKPOINT_ENTRIES: u64 = 3;
 
@@ -285,9 +287,11 @@ impl Cluster {
             return;
         }
         let log = &self.nodes[node].storage.log;
-        let corrupt =
-            self.corrupt_entry.filter(|(disk, _)| *disk == owner.0).map(|(_, index)| index);
-        let intact = log.range(from.0..).take_while(|(index, _)| Some(**index) != corrupt);
+        let is_corrupt = |index: u64| {
+            self.corrupt_entry == Some((owner.0, index))
+                || log.get(&index).is_some_and(|bytes| bytes == ROT)
+        };
+        let intact = log.range(from.0..).take_while(|(index, _)| !is_corrupt(**index));
         let records = intact
             .map(|(_, bytes)| Record::open(PARTITION, bytes.clone()).expect("record verifies"));
         // Two entries, and then the rest of their batch.
@@ -304,7 +308,7 @@ impl Cluster {
                 self.failing_reads = left;
                 unreadable(EntryIndex(0), "busy")
             }
-            None if corrupt == Some(from.0) => unreadable(from, "rot"),
+            None if is_corrupt(from.0) => unreadable(from, "rot"),
             None => Ok(records.collect()),
         };
         self.act(node, |replication, ctx| replication.read_done((to, from), records, ctx));

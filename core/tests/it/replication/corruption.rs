@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use sprawl_core::broker::replication::message::ReplicaMessage;
-use sprawl_core::cluster::metadata::{Change, IsrMember, PartitionChange};
+use sprawl_core::cluster::metadata::IsrMember;
 use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::EntryIndex;
 
-use super::cluster::{Cluster, PARTITION};
+use super::cluster::{Cluster, PARTITION, ROT};
 
 #[test]
 fn transient_read_error_is_retried() {
@@ -29,30 +28,31 @@ fn transient_read_error_is_retried() {
 }
 
 #[test]
-fn corrupt_replica_is_repaired_by_the_next_leader() {
+fn corrupt_entries_are_repaired_in_place_from_their_only_copy() {
     let mut cluster = Cluster::new(3, 3);
     cluster.run_for(Duration::from_secs(1));
     let before = cluster.partition();
     let leader = cluster.position(before.leader);
     assert!((0..5).all(|_| cluster.publish(leader).is_some()));
     cluster.run_for(Duration::from_secs(1));
-    cluster.nodes[leader].storage.log.insert(3, Bytes::from_static(b"rot"));
-    let damage = ReadFailure { partition: PARTITION, index: EntryIndex(3), reason: "rot".into() };
-    cluster.act(leader, |replication, ctx| replication.finds_damage(damage, ctx));
-    assert_eq!(
-        std::mem::take(&mut cluster.corrupt),
-        [before.leader],
-        "the corrupt leader is reported"
-    );
-    assert!(cluster.publish(leader).is_some(), "it keeps leading until it is replaced");
-    let next = before.members().find(|disk| *disk != before.leader);
-    let removed = vec![before.leader];
-    let rulings = vec![PartitionChange { leader: next, removed, ..cluster.empty_change() }];
-    cluster.commit(&Change::Rule { rulings });
+    let intact = cluster.nodes[leader].storage.log.clone();
+    for (at, indexes) in [[3, 4], [4, 5], [3, 5]].into_iter().enumerate() {
+        for index in indexes.map(EntryIndex) {
+            cluster.nodes[at].storage.log.insert(index.0, ROT.into());
+            let damage = ReadFailure { partition: PARTITION, index, reason: "rot".into() };
+            cluster.act(at, |replication, ctx| replication.finds_damage(damage, ctx));
+        }
+    }
+    for _ in 0..50 {
+        cluster.flush();
+        let is_complete = |at: usize| cluster.nodes[at].storage.log.keys().eq(intact.keys());
+        assert!((0..3).all(is_complete), "a repair erases nothing");
+    }
+    cluster.nodes.iter().for_each(|node| assert_eq!(node.storage.log, intact));
+    let next = cluster.publish(leader).expect("the leader keeps its role");
     cluster.run_for(Duration::from_secs(5));
-    assert_eq!(cluster.partition().member(before.leader), Some(IsrMember::whole(before.leader)));
-    let next = cluster.position(next.expect("3 replicas"));
-    assert_eq!(cluster.nodes[leader].storage.log, cluster.nodes[next].storage.log);
+    assert_eq!((cluster.checker.committed(), cluster.corrupt.len()), (next.0, 0));
+    assert_eq!(cluster.partition().version, before.version, "the leader and the ISR stay");
 }
 
 #[test]
@@ -94,10 +94,15 @@ fn missing_entry_is_corruption_not_retention() {
     (0..3).for_each(|at| cluster.restart(at));
     let leader = cluster.partition().leader;
     let at = cluster.position(leader);
-    cluster.nodes[at].storage.log.remove(&4);
-    for _ in 0..4 {
-        (0..3).for_each(|at| cluster.update_view(at));
-        cluster.flush();
+    let missing = cluster.nodes[at].storage.log.remove(&4).expect("the leader has the entry");
+    for _ in 0..20 {
+        cluster.tick();
     }
-    assert_eq!(cluster.corrupt.first(), Some(&leader), "the corrupt leader is reported");
+    cluster.run_for(Duration::from_secs(5));
+    for node in &cluster.nodes {
+        assert_eq!(node.storage.log.get(&4), Some(&missing), "on node {}", node.disk);
+        assert_eq!(node.storage.log, cluster.nodes[at].storage.log, "on node {}", node.disk);
+        assert_eq!(cluster.partition().member(node.disk), Some(IsrMember::whole(node.disk)));
+    }
+    assert_eq!((cluster.partition().leader, cluster.corrupt.len()), (leader, 0));
 }

@@ -1,5 +1,7 @@
 //! The groups of Kafka clients: rebalances, sessions, static members and failover.
 
+mod offsets;
+
 use std::time::Duration;
 
 use bytes::Bytes;

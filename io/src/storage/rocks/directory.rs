@@ -10,6 +10,7 @@ use bytes::Bytes;
 use rustix::buffer::spare_capacity;
 use rustix::io::{pread, retry_on_intr};
 
+use super::ballast::Ballast;
 use super::space;
 use crate::storage::Usage;
 use crate::storage::segments::{File, FileSystem};
@@ -21,11 +22,12 @@ const SEGMENTS: &str = "segments";
 #[derive(Debug)]
 pub(super) struct SegmentDirectory {
     path: PathBuf,
+    pub(super) ballast: Option<Arc<Ballast>>,
 }
 
 impl SegmentDirectory {
     pub(super) fn of_database(database: &Path) -> Self {
-        Self { path: database.join(SEGMENTS) }
+        Self { path: database.join(SEGMENTS), ballast: None }
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -70,6 +72,10 @@ impl FileSystem for SegmentDirectory {
 
     fn sync_names(&self) -> io::Result<()> {
         fs::File::open(&self.path)?.sync_all()
+    }
+
+    fn borrow_reserve(&self, bytes: u64, makes_room: bool) -> bool {
+        self.ballast.as_ref().is_some_and(|ballast| ballast.lend(bytes, makes_room))
     }
 
     fn space(&self) -> io::Result<Usage> {

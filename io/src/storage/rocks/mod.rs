@@ -3,9 +3,12 @@
 //! This module adds what the store leaves to its caller: threads, timers and the rate limit of the
 //! cleaner.
 
+mod ballast;
 mod directory;
+mod index_copy;
 mod legacy;
 mod opening;
+mod salvage;
 mod space;
 mod sync_marker;
 mod table;
@@ -32,6 +35,7 @@ use super::{
 use directory::SegmentDirectory;
 pub(crate) use opening::CheckedDatabase;
 use opening::open_error;
+pub use salvage::Salvage;
 use table::RocksTable;
 use worker::Worker;
 
@@ -61,6 +65,7 @@ struct Shared {
     path: PathBuf,
     disk_max_bytes: Option<u64>,
     reserve_bytes: u64,
+    ballast: Arc<ballast::Ballast>,
     /// The open database, or `None` once closed. Every operation holds the read lock.
     open: RwLock<Option<OpenDb>>,
     /// Set when closing begins, to stop the cleaner.
@@ -89,6 +94,7 @@ impl RocksStorage {
         let (store, table) = database.open_store()?;
         let shared = Shared {
             path: database.path,
+            ballast: database.ballast,
             disk_max_bytes: database.options.disk_max_bytes,
             reserve_bytes: database.sizes.segments().reserve_bytes,
             open: RwLock::new(Some(OpenDb::start(store, table).map_err(open_error)?)),
@@ -128,15 +134,22 @@ impl Shared {
         self.if_open(work).unwrap_or_else(|| Err(CommitError::Failed(CLOSED.to_owned())))
     }
 
-    fn usage(&self) -> std::io::Result<Usage> {
+    fn disk_usage(&self) -> std::io::Result<Usage> {
         let mut disk = space::of_disk(&self.path)?;
         // The reserves are not available to messages.
         disk.capacity = disk.capacity.saturating_sub(2 * self.reserve_bytes);
+        Ok(disk)
+    }
+
+    fn usage(&self) -> std::io::Result<Usage> {
+        let disk = self.disk_usage()?;
+        self.ballast.refill(disk.capacity.saturating_sub(disk.used));
         let Some(capacity) = self.disk_max_bytes else {
             return Ok(disk);
         };
         let segments = SegmentDirectory::of_database(&self.path);
-        let used = space::of_folder(&self.path)? + space::of_folder(segments.path())?;
+        let copy = index_copy::copy_path(&self.path).metadata().map_or(0, |file| file.len());
+        let used = copy + space::of_folder(&self.path)? + space::of_folder(segments.path())?;
         Ok(space::fuller(disk, Usage { used, capacity }))
     }
 }
@@ -217,6 +230,7 @@ impl Storage for RocksStorage {
     /// Writes a batch. Blocking is acceptable here, because the writer has a dedicated thread.
     async fn write(&self, batch: &Batch) -> Result<(), CommitError> {
         self.shared.change(|open| {
+            open.table.check_intact()?;
             open.store.write(batch)?;
             if open.store.is_flush_due() {
                 open.flusher.request();
@@ -237,6 +251,25 @@ impl Storage for RocksStorage {
 
     fn stats(&self) -> Option<StorageStats> {
         self.shared.if_open(|open| open.store.stats())
+    }
+
+    /// The publishes in flight may exceed a configured limit, so only the file system's is strict.
+    fn has_reserve(&self, usage: Usage) -> bool {
+        let has_room = self.shared.disk_usage().is_ok_and(|disk| disk.used < disk.capacity);
+        (has_room || self.shared.ballast.has_room()) && usage.used / 2 < usage.capacity
+    }
+
+    async fn verify_index(&self) {
+        let verify = |open: &OpenDb| {
+            open.table.verify_copy();
+            Ok(())
+        };
+        // This fails only if the database is closed.
+        let _ = self.run_blocking(verify).await;
+    }
+
+    async fn cut_off_entries(&self) -> Vec<(PartitionId, std::ops::Range<EntryIndex>)> {
+        self.run_blocking(|open| Ok(open.store.cut_off_entries())).await.unwrap_or_default()
     }
 
     async fn reclaim(&self, scope: Reclaim, progress: Progress) {

@@ -10,6 +10,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::ballast::Ballast;
 use super::directory::SegmentDirectory;
 use super::sync_marker::SyncMarker;
 use super::table::{Database, RocksTable, one_line};
@@ -26,22 +27,32 @@ pub(crate) struct CheckedDatabase {
     pub(super) path: PathBuf,
     pub(super) options: RocksOptions,
     pub(super) sizes: Sizes,
+    pub(super) ballast: Arc<Ballast>,
+    /// The free bytes of the file system.
+    free: u64,
     /// Whether neither the database nor its sync marker exists.
     is_new: bool,
 }
 
 impl CheckedDatabase {
-    /// Checks the database in `path`. Changes nothing.
-    pub(crate) fn check(path: &Path, options: &RocksOptions) -> Result<Self, OpenError> {
+    /// Describes an existing database, for its salvage.
+    pub(super) fn unchecked(path: &Path, options: &RocksOptions) -> Result<Self, OpenError> {
         let disk = space::of_disk(path.parent().unwrap_or(path)).map_err(open_error)?;
         let capacity = options.disk_max_bytes.map_or(disk.capacity, |max| max.min(disk.capacity));
-        let sizes = Sizes::of(capacity);
+        let (sizes, free) = (Sizes::of(capacity), disk.capacity - disk.used);
+        let (ballast, options) = (Arc::new(Ballast::new(path)), options.clone());
+        Ok(Self { path: path.to_owned(), options, sizes, ballast, free, is_new: false })
+    }
+
+    /// Checks the database in `path`. Changes nothing.
+    pub(crate) fn check(path: &Path, options: &RocksOptions) -> Result<Self, OpenError> {
+        let database = Self::unchecked(path, options)?;
         let marker_path = marker_path(path);
         let marker = SyncMarker::read(&marker_path)?;
         match marker {
             // Nothing was ever committed, so a partly created database can be completed.
             Some(0) => {}
-            Some(noted) => check_content(path, sizes, noted, disk.capacity - disk.used)?,
+            Some(noted) => check_content(path, database.sizes, noted, database.free)?,
             None if is_empty_or_missing(path).map_err(open_error)? => {}
             None => {
                 let name = marker_path.display();
@@ -51,16 +62,11 @@ impl CheckedDatabase {
                 )));
             }
         }
-        Ok(Self {
-            path: path.to_owned(),
-            options: options.clone(),
-            sizes,
-            is_new: marker.is_none(),
-        })
+        Ok(Self { is_new: marker.is_none(), ..database })
     }
 
-    /// Opens or creates the database and the segment files, and migrates an earlier format.
-    pub(super) fn open_store(&self) -> Result<(SegmentStore, Arc<RocksTable>), OpenError> {
+    /// Opens or creates the table of the index.
+    pub(super) fn open_table(&self) -> Result<Arc<RocksTable>, OpenError> {
         let (path, marker_path) = (&self.path, marker_path(&self.path));
         if self.is_new {
             fs::create_dir_all(path).map_err(open_error)?;
@@ -74,17 +80,24 @@ impl CheckedDatabase {
         let db = db.map_err(|error| OpenError::Failed(one_line(error)))?;
         let marker = SyncMarker::open(&marker_path).map_err(open_error)?;
         marker.write(db.latest_sequence_number()).map_err(open_error)?;
-        let table = Arc::new(RocksTable { db, marker: Some(marker) });
-        let directory = SegmentDirectory::of_database(path);
+        Ok(Arc::new(RocksTable::writable(db, marker)))
+    }
+
+    /// Opens or creates the database and the segment files, and migrates an earlier format.
+    pub(super) fn open_store(&self) -> Result<(SegmentStore, Arc<RocksTable>), OpenError> {
+        let (path, table) = (&self.path, self.open_table()?);
+        let mut directory = SegmentDirectory::of_database(path);
+        directory.ballast = Some(self.ballast.clone());
         directory.ensure_exists().map_err(open_error)?;
         let store = SegmentStore::open(Arc::new(directory), table.clone(), self.sizes.segments())?;
         legacy::migrate(&table.db, &store)?;
+        table.start_copy(path);
         Ok((store, table))
     }
 }
 
-/// Checks that the database holds all writes up to its sync marker, and then the segment files.
-fn check_content(path: &Path, sizes: Sizes, noted: u64, free: u64) -> Result<(), OpenError> {
+/// Opens the database for reading, if it holds all writes up to its sync marker.
+pub(super) fn open_read_only(path: &Path, sizes: Sizes, noted: u64) -> Result<Database, OpenError> {
     let families = families(path)?;
     if families.is_empty() {
         return Err(OpenError::Truncated { found: 0, noted });
@@ -95,10 +108,16 @@ fn check_content(path: &Path, sizes: Sizes, noted: u64, free: u64) -> Result<(),
     if found < noted {
         return Err(OpenError::Truncated { found, noted });
     }
-    if !families.iter().any(|name| name == INDEX) {
+    Ok(db)
+}
+
+/// Checks the database, and then the segment files.
+fn check_content(path: &Path, sizes: Sizes, noted: u64, free: u64) -> Result<(), OpenError> {
+    let db = open_read_only(path, sizes, noted)?;
+    if db.cf_handle(INDEX).is_none() {
         return legacy::check_space(&db, free, sizes.segments().reserve_bytes);
     }
-    SegmentStore::check(&SegmentDirectory::of_database(path), &RocksTable { db, marker: None })
+    SegmentStore::check(&SegmentDirectory::of_database(path), &RocksTable::read_only(db))
 }
 
 /// The names of the column families, or none if the database does not exist.
@@ -110,7 +129,7 @@ fn families(path: &Path) -> Result<Vec<String>, OpenError> {
     names.map_err(|error| OpenError::Failed(one_line(error)))
 }
 
-fn marker_path(database: &Path) -> PathBuf {
+pub(super) fn marker_path(database: &Path) -> PathBuf {
     database.with_extension("synced")
 }
 

@@ -1,14 +1,20 @@
 //! The index's table in RocksDB. `docs/internals/design/formats.md` lists the keys.
 
+use std::fs::File;
 use std::ops::RangeInclusive;
-use std::sync::Arc;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Buf as _, Bytes};
 use rocksdb::{
-    BoundColumnFamily, DBWithThreadMode, ErrorKind, MultiThreaded, ReadOptions, WriteBatch,
+    BoundColumnFamily, DBWithThreadMode, ErrorKind, IteratorMode, MultiThreaded, ReadOptions,
+    WriteBatch,
 };
 use sprawl_core::ids::PartitionId;
 
+use super::index_copy::{IndexCopy, copy_path};
+use super::salvage::rebuild_path;
 use super::sync_marker::SyncMarker;
 use super::tuning::{FAMILIES, INDEX, METADATA, STATE};
 use crate::storage::segments::{Changes, Entries, FileId, Key, Table, TableError};
@@ -24,10 +30,72 @@ const CELLS: [Cell; 5] =
 pub(super) struct RocksTable {
     pub(super) db: Database,
     /// `None` if the database is read-only.
-    pub(super) marker: Option<SyncMarker>,
+    marker: Option<SyncMarker>,
+    /// Locked during a commit, so that a dump sees none half done.
+    copy: Mutex<Option<IndexCopy>>,
+    /// Whether a read has found corruption that the next start can repair.
+    needs_rebuild: AtomicBool,
 }
 
 impl RocksTable {
+    pub(super) fn read_only(db: Database) -> Self {
+        Self { db, marker: None, copy: Mutex::default(), needs_rebuild: false.into() }
+    }
+
+    pub(super) fn writable(db: Database, marker: SyncMarker) -> Self {
+        Self { marker: Some(marker), ..Self::read_only(db) }
+    }
+
+    /// Keeps a copy of the table from now on.
+    pub(super) fn start_copy(&self, database: &Path) {
+        *self.lock_copy() = Some(IndexCopy::open(database, self));
+    }
+
+    pub(super) fn verify_copy(&self) {
+        self.lock_copy().iter_mut().for_each(|copy| copy.verify(self));
+    }
+
+    fn lock_copy(&self) -> MutexGuard<'_, Option<IndexCopy>> {
+        self.copy.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn sequence(&self) -> u64 {
+        self.db.latest_sequence_number()
+    }
+
+    /// Iterates over the whole table.
+    pub(super) fn all(&self) -> impl Iterator<Item = Result<(Key, Bytes), TableError>> {
+        FAMILIES.into_iter().flat_map(move |name| {
+            let entries = self.db.iterator_cf(&self.family(name), IteratorMode::Start);
+            entries.filter_map(move |entry| match entry {
+                Ok((key, value)) => Some(Ok((decode_key(name, &key)?, value.into()))),
+                Err(error) => Some(Err(self.read_error(error))),
+            })
+        })
+    }
+
+    /// Converts the error of a read. After corruption, the next start rebuilds the table.
+    fn read_error(&self, error: rocksdb::Error) -> TableError {
+        let path = self.db.path();
+        if error.kind() == ErrorKind::Corruption
+            && self.marker.is_some()
+            && copy_path(path).exists()
+            && File::create(rebuild_path(path)).is_ok()
+        {
+            self.needs_rebuild.store(true, Ordering::Relaxed);
+        }
+        table_error(error)
+    }
+
+    /// Stops the node once it knows of corruption. Its entries only seem to be lost.
+    pub(super) fn check_intact(&self) -> Result<(), CommitError> {
+        if self.needs_rebuild.load(Ordering::Relaxed) {
+            let reason = "the index is corrupt, and will be rebuilt at the next start";
+            return Err(CommitError::Failed(reason.to_owned()));
+        }
+        Ok(())
+    }
+
     fn family(&self, name: &str) -> Arc<BoundColumnFamily<'_>> {
         self.db.cf_handle(name).expect("all column families are opened with the database")
     }
@@ -37,6 +105,7 @@ impl RocksTable {
         for name in FAMILIES {
             self.db.compact_range_cf(&self.family(name), None::<&[u8]>, None::<&[u8]>);
         }
+        self.lock_copy().iter_mut().for_each(|copy| copy.rewrite(self));
     }
 
     /// Flushes all memtables, and stops RocksDB's background work.
@@ -54,7 +123,11 @@ impl RocksTable {
 impl Table for RocksTable {
     fn get(&self, key: Key) -> Result<Option<Bytes>, TableError> {
         let (name, key) = encode_key(key);
-        Ok(self.db.get_cf(&self.family(name), key).map_err(table_error)?.map(Bytes::from))
+        Ok(self
+            .db
+            .get_cf(&self.family(name), key)
+            .map_err(|error| self.read_error(error))?
+            .map(Bytes::from))
     }
 
     fn range(&self, keys: RangeInclusive<Key>) -> Entries<'_> {
@@ -76,7 +149,7 @@ impl Table for RocksTable {
                     return Some(Ok(entry));
                 }
             }
-            iterator.take()?.status().err().map(|error| Err(table_error(error)))
+            iterator.take()?.status().err().map(|error| Err(self.read_error(error)))
         }))
     }
 
@@ -91,10 +164,14 @@ impl Table for RocksTable {
                 None => batch.delete_cf(&self.family(name), key),
             }
         }
+        // The copy goes first, so that it is never behind. Each change takes a sequence number.
+        let (mut copy, sequence) = (self.lock_copy(), self.sequence() + changes.len() as u64);
+        copy.iter_mut().for_each(|copy| copy.append(changes, sequence));
         self.db.write(batch).map_err(commit_error)?;
         // Never report a failed sync as `NoSpace`: the state on disk is unknown.
         self.db.flush_wal(true).map_err(|error| failed(one_line(error)))?;
-        let written = marker.write(self.db.latest_sequence_number());
+        let written = marker.write(self.sequence());
+        copy.iter_mut().for_each(|copy| copy.maintain(self));
         written.map_err(|error| failed(format!("failed to write the sync marker: {error}")))
     }
 }

@@ -56,6 +56,11 @@ pub trait FileSystem: Send + Sync {
     ///
     /// Any I/O error.
     fn space(&self) -> io::Result<Usage>;
+
+    /// Returns whether a write may use the reserve after all, and accounts for it if so.
+    fn borrow_reserve(&self, _bytes: u64, _makes_room: bool) -> bool {
+        false
+    }
 }
 
 /// An open file. After a power loss, any part of what was not synced may be missing.

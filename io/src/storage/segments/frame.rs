@@ -23,6 +23,8 @@ use super::table::{decode, encode};
 use crate::storage::{Batch, Cell, MetadataWrite};
 
 const HEADER_BYTES: usize = 32;
+/// The polynomial of CRC32C, with the lowest bit first.
+const CRC32C_POLYNOMIAL: u32 = 0x82f6_3b78;
 /// The bytes that are read together with a header, which usually include the operations.
 const HEAD_READ_BYTES: usize = 512;
 
@@ -131,7 +133,40 @@ impl StoredFrame {
     /// Reads the frame at `position` of a file with `length` bytes, without its entries. Returns
     /// `None` if it is incomplete or corrupt.
     pub(super) fn read(file: &dyn File, position: u64, length: u64) -> io::Result<Option<Self>> {
-        let head = file.read_at(position, HEAD_READ_BYTES)?;
+        Self::parse(|at, bytes| file.read_at(at, bytes), position, length)
+    }
+
+    /// Reads a frame whose header or operations have one flipped bit, which the checksum locates.
+    pub(super) fn read_corrected(file: &dyn File, position: u64, length: u64) -> Option<Self> {
+        let header = file.read_at(position, HEADER_BYTES).ok()?;
+        let (fields, stored) = header.split_first_chunk::<{ HEADER_BYTES - 4 }>()?;
+        let bytes = (&fields[8..]).get_u64_le().min(length) as usize;
+        let operations = file.read_at(position + HEADER_BYTES as u64, bytes).ok()?;
+        let syndrome = u32::from_le_bytes(*stored.first_chunk()?) ^ checksum(fields, &operations);
+        // The effect of each bit on the checksum, from the last one backwards.
+        let shift = |it: &u32| Some((it >> 1) ^ ((it & 1) * CRC32C_POLYNOMIAL));
+        let effects = std::iter::successors(shift(&1), shift);
+        let mut bits = (8 * HEADER_BYTES..8 * (HEADER_BYTES + operations.len())).rev().zip(effects);
+        let located = bits.find(|(_, effect)| *effect == syndrome).map(|(bit, _)| bit);
+        located.into_iter().chain(0..8 * HEADER_BYTES).find_map(|bit| {
+            let read = |at: u64, bytes| {
+                let mut content = file.read_at(at, bytes)?.to_vec();
+                let byte = (bit / 8).checked_sub((at - position) as usize);
+                if let Some(byte) = byte.and_then(|byte| content.get_mut(byte)) {
+                    *byte ^= 1 << (bit % 8);
+                }
+                Ok(Bytes::from(content))
+            };
+            Self::parse(read, position, length).ok()?
+        })
+    }
+
+    fn parse(
+        read: impl Fn(u64, usize) -> io::Result<Bytes>,
+        position: u64,
+        length: u64,
+    ) -> io::Result<Option<Self>> {
+        let head = read(position, HEAD_READ_BYTES)?;
         let Some(mut header) = head.get(..HEADER_BYTES) else { return Ok(None) };
         let (sequence, operation_bytes) = (header.get_u64_le(), header.get_u64_le());
         let (entry_bytes, digest) = (header.get_u64_le(), header.get_u32_le());
@@ -142,7 +177,7 @@ impl StoredFrame {
         }
         let operations = match HEADER_BYTES + operation_bytes as usize {
             head_bytes if head_bytes <= head.len() => head.slice(HEADER_BYTES..head_bytes),
-            _ => file.read_at(start, operation_bytes as usize)?,
+            _ => read(start, operation_bytes as usize)?,
         };
         if header.get_u32_le() != checksum(&head[..HEADER_BYTES - 4], &operations) {
             return Ok(None);

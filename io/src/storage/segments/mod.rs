@@ -8,6 +8,7 @@
 //! production, and the simulator provides faulty ones.
 
 mod cleaner;
+mod damaged_extent;
 mod files;
 mod frame;
 mod index;
@@ -20,6 +21,7 @@ mod read;
 mod reader;
 mod recovery;
 mod row;
+mod salvage;
 mod table;
 mod usage;
 
@@ -46,8 +48,12 @@ pub use log::MARKER_FILE;
 use log::{LogSyncer, LogWriter};
 pub use marker::{MARKER_BYTES, decode_marker, encode_marker};
 pub use migration::LegacyLog;
+pub(crate) use reader::INDEX_UNREADABLE;
 use recovery::Recovered;
+pub use salvage::SalvagedFiles;
 pub use table::{Changes, Entries, Key, Table, TableError};
+#[cfg(not(madsim))]
+pub(super) use table::{decode, encode};
 
 /// The most files that are kept open for reading.
 const OPEN_FILES_MAX: NonZeroUsize = NonZeroUsize::new(32).expect("the limit is not zero");
@@ -166,7 +172,8 @@ impl SegmentStore {
         let reserves = if batch.stores.iter().all(WriteBatch::makes_room) { 1 } else { 2 };
         let needed = reserves * self.options.reserve_bytes + bytes;
         let free = disk.capacity.saturating_sub(disk.used);
-        if free < needed { Err(CommitError::NoSpace) } else { Ok(()) }
+        let fits = free >= needed || self.files.borrow_reserve(bytes, reserves == 1);
+        if fits { Ok(()) } else { Err(CommitError::NoSpace) }
     }
 
     /// Makes all earlier writes durable, and records that in the sync marker.

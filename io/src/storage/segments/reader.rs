@@ -11,6 +11,7 @@ use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::{EntryIndex, PartitionId};
 
 use super::SegmentStore;
+use super::damaged_extent::{intact_entries, read_pages};
 use super::files::File;
 use super::row::{Extent, Row};
 use super::table::TableError;
@@ -25,6 +26,9 @@ const SPAN_BYTES_MAX: u64 = 1 << 20;
 /// Extents that are further apart than the system's read-ahead are prefetched.
 const READ_AHEAD_BYTES: u64 = 128 << 10;
 
+/// The start of the reason of a failure that affects an unknown number of entries.
+pub(crate) const INDEX_UNREADABLE: &str = "failed to read the index";
+const BAD_LENGTH: &str = "the entry's length is corrupt, or it is cut off";
 const MISSING: &str = "the entry is missing";
 
 /// The amount of data that the caller expects to need.
@@ -213,19 +217,29 @@ impl<'a> EntryReader<'a> {
                 // A bad sector may affect only another extent of the span.
                 Err(_) => file.read_at(extent.position, extent.bytes as usize),
             };
-            self.split(&extent, indexes, content);
+            match content {
+                Ok(content) if extent.has_valid_lengths(&content) => {
+                    let wanted = extent.split(content).filter(|(index, _)| indexes.contains(index));
+                    self.add(wanted, BAD_LENGTH);
+                }
+                Ok(content) => self.add_intact(&extent, indexes, &content, BAD_LENGTH),
+                Err(error) => {
+                    let content = read_pages(&*file, &extent);
+                    self.add_intact(&extent, indexes, &content, &error.to_string());
+                }
+            }
         }
     }
 
-    fn split(&mut self, extent: &Extent, indexes: Range<u64>, content: std::io::Result<Bytes>) {
-        let content = match content {
-            Ok(content) => content,
-            Err(error) => return self.loaded.push_back(Err(self.failure(indexes.start, error))),
-        };
-        for (index, entry) in extent.split(content).filter(|(index, _)| indexes.contains(index)) {
-            let cut_off = || self.failure(index, "the entry's length is corrupt, or it is cut off");
-            let entry = entry.map(|bytes| (EntryIndex(index), bytes)).ok_or_else(cut_off);
-            self.loaded.push_back(entry);
+    fn add_intact(&mut self, of: &Extent, indexes: Range<u64>, content: &Bytes, reason: &str) {
+        let mut intact = intact_entries(self.partition, of.first, content);
+        self.add(indexes.map(|index| (index, intact.remove(&index))), reason);
+    }
+
+    fn add(&mut self, entries: impl Iterator<Item = (u64, Option<Bytes>)>, reason: &str) {
+        for (index, entry) in entries {
+            let entry = entry.map(|bytes| (EntryIndex(index), bytes));
+            self.loaded.push_back(entry.ok_or_else(|| self.failure(index, reason)));
         }
     }
 
@@ -246,7 +260,7 @@ impl<'a> EntryReader<'a> {
 pub(super) fn index_error(partition: PartitionId, index: u64, error: TableError) -> ReadError {
     match error {
         TableError::Corrupt(reason) => {
-            let reason = format!("failed to read the index: {reason}");
+            let reason = format!("{INDEX_UNREADABLE}: {reason}");
             ReadFailure { partition, index: EntryIndex(index), reason }.into()
         }
         TableError::Failed(reason) => ReadError::Failed(reason),

@@ -73,7 +73,7 @@ fn initialize<'a>(files: &'a dyn FileSystem, table: &dyn Table) -> Result<Replay
     Ok(Replay { files, ids: BTreeSet::new(), synced: 0, position, verified_from: None })
 }
 
-fn write_marker(marker: &dyn File, sequence: u64) -> Result<(), OpenError> {
+pub(super) fn write_marker(marker: &dyn File, sequence: u64) -> Result<(), OpenError> {
     marker.write_at(0, &encode_marker(sequence)).and_then(|()| marker.sync()).map_err(open_error)
 }
 
@@ -198,15 +198,13 @@ fn missing(id: FileId) -> OpenError {
 }
 
 fn corrupt(reason: &str) -> OpenError {
-    OpenError::Failed(format!(
-        "it is corrupt: {reason}; restore the data directory from a backup (nothing was changed)"
-    ))
+    OpenError::Failed(format!("it is corrupt: {reason} (nothing was changed)"))
 }
 
-fn index_error(error: TableError) -> OpenError {
+pub(super) fn index_error(error: TableError) -> OpenError {
     OpenError::Failed(format!("cannot read the index: {error}"))
 }
 
-fn open_error(error: impl ToString) -> OpenError {
+pub(super) fn open_error(error: impl ToString) -> OpenError {
     OpenError::Failed(error.to_string())
 }

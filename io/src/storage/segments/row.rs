@@ -13,7 +13,7 @@ use super::table::{TableError, decode, encode};
 /// The size up to which entries share an extent. A read fetches whole extents.
 const EXTENT_BYTES_MAX: usize = 64 << 10;
 /// The size of the length that precedes each entry.
-const LENGTH_BYTES: usize = 4;
+pub(super) const LENGTH_BYTES: usize = 4;
 /// A row is full at this many extents, or this many bytes of entries.
 const ROW_EXTENTS_MAX: usize = 128;
 const ROW_BYTES_MAX: u64 = 4 << 20;
@@ -61,6 +61,15 @@ impl Extent {
 
     pub(super) fn end_position(&self) -> u64 {
         self.position.saturating_add(self.bytes.into())
+    }
+
+    /// Whether the lengths divide the content into exactly the extent's entries.
+    pub(super) fn has_valid_lengths(&self, content: &[u8]) -> bool {
+        let rest = (0..self.count).try_fold(content, |mut rest, _| {
+            let length = rest.try_get_u32_le().ok().filter(|length| *length > 0)?;
+            rest.get(length as usize..)
+        });
+        rest.is_some_and(<[u8]>::is_empty)
     }
 
     /// Splits the extent's content into indexes and entries. An entry is `None` if its length is

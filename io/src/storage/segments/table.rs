@@ -16,7 +16,7 @@ use crate::storage::{Cell, CommitError};
 const CHANGE_OVERHEAD_BYTES: usize = 96;
 
 /// A key of the table.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, serde::Deserialize)]
 pub enum Key {
     /// A partition's checkpoint, which is empty until the first is written.
     Checkpoint(PartitionId),
@@ -164,13 +164,13 @@ fn overlay(
 }
 
 /// Encodes a value in bincode's variable-length encoding.
-pub(super) fn encode(value: &impl Serialize) -> Bytes {
+pub(crate) fn encode(value: &impl Serialize) -> Bytes {
     let encoded = bincode::serde::encode_to_vec(value, bincode::config::standard());
     encoded.expect("stored types can be encoded").into()
 }
 
 /// Decodes a value whose checksum has been verified.
-pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, TableError> {
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, TableError> {
     match bincode::serde::decode_from_slice(bytes, bincode::config::standard()) {
         Ok((value, length)) if length == bytes.len() => Ok(value),
         Ok(_) => Err(TableError::Corrupt("a stored value has trailing bytes".to_owned())),

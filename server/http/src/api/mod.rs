@@ -168,6 +168,7 @@ pub fn router(state: ApiState, origins: AllowedOrigins) -> Router {
         .merge(connectors::routes())
         .merge(mirrors::routes())
         .merge(registry_routes())
+        .merge(store_routes())
         .route("/", get(openapi::index::index))
         .route("/console/{file}", get(console::console_file))
         .route("/publish", post(messages::publish::publish))
@@ -210,18 +211,6 @@ pub fn router(state: ApiState, origins: AllowedOrigins) -> Router {
         .route("/cluster/rebalance", post(cluster::admin::rebalance))
         .route("/audit", get(audit::search_audit))
         .route("/dht", get(cluster::dht::dht))
-        .route("/store", get(store::store))
-        .route("/store/compact", post(store::compact))
-        .route("/store/encryption", get(store::encryption::encryption_status))
-        .route("/store/encryption/rotate", post(store::encryption::rotate_encryption_keys))
-        .route("/store/tiers", get(store::tiers::tiers).post(store::tiers::pin))
-        .route("/store/archives", get(store::archives::archives))
-        .route("/store/archives/adopt", post(store::archives::adopt))
-        .route("/store/archives/restore", post(store::archives::restore))
-        .route("/store/archives/restore-access", post(store::access::restore_access))
-        .route("/store/archives/restore-catalog", post(store::catalog::restore_catalog))
-        .route("/backup", post(store::backup::back_up))
-        .route("/store/archives/check", post(store::archives::check))
         .route("/health/metrics", get(monitoring::history::cluster_metrics))
         .route("/metrics", get(monitoring::metrics::metrics))
         .route("/openapi.json", get(openapi::openapi))
@@ -233,6 +222,25 @@ pub fn router(state: ApiState, origins: AllowedOrigins) -> Router {
 /// Builds the router for the separate health port.
 pub fn health_router(state: ApiState, origins: AllowedOrigins) -> Router {
     with_middleware(health_routes().fallback(no_health_endpoint), state, origins)
+}
+
+fn store_routes() -> Router<ApiState> {
+    Router::new()
+        .route("/store", get(store::store))
+        .route("/store/compact", post(store::compact))
+        .route("/store/damage", get(store::repair::list_damage))
+        .route("/store/scrub", post(store::repair::scrub))
+        .route("/store/salvage", post(store::repair::salvage))
+        .route("/store/encryption", get(store::encryption::encryption_status))
+        .route("/store/encryption/rotate", post(store::encryption::rotate_encryption_keys))
+        .route("/store/tiers", get(store::tiers::tiers).post(store::tiers::pin))
+        .route("/store/archives", get(store::archives::archives))
+        .route("/store/archives/adopt", post(store::archives::adopt))
+        .route("/store/archives/restore", post(store::archives::restore))
+        .route("/store/archives/restore-access", post(store::access::restore_access))
+        .route("/store/archives/restore-catalog", post(store::catalog::restore_catalog))
+        .route("/backup", post(store::backup::back_up))
+        .route("/store/archives/check", post(store::archives::check))
 }
 
 fn auth_routes() -> Router<ApiState> {

@@ -5,12 +5,14 @@
 use std::sync::Arc;
 
 use axum::extract::{MatchedPath, Request, State};
+use axum::http::StatusCode;
 use axum::middleware::Next;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use sprawl_server_service::origins::AllowedOrigins;
 use tokio::time::Instant;
 
 use super::{ApiState, audit, cors, quotas, registry};
+use crate::problem::Problem;
 
 /// The state of the outer layer.
 pub(super) type OuterState = Arc<(ApiState, AllowedOrigins)>;
@@ -45,10 +47,17 @@ pub(super) async fn inner(State(state): State<ApiState>, request: Request, next:
     #[cfg(not(madsim))]
     let coding = super::compress::accepted_coding(request.headers());
     let pending = audit::record::begin(service, &request);
+    let joining = service
+        .check_joined()
+        .err()
+        .filter(|_| request.extensions().get::<MatchedPath>().is_some());
     let mut response = match quotas::limit_connections(service, &request) {
         Some(rejection) => rejection,
         None => next.run(request).await,
     };
+    if let Some(error) = joining.filter(|_| response.status() == StatusCode::NOT_FOUND) {
+        response = Problem::from(error).into_response();
+    }
     if let Some(pending) = pending {
         response = Box::pin(pending.finish(response)).await;
     }

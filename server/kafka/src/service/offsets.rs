@@ -217,7 +217,7 @@ impl Kafka {
         Ok(self.service.view())
     }
 
-    /// Asks the coordinator first, because it forgets a commit only after the cursor has it.
+    /// Asks the coordinator, and then the cursors of the offsets that it does not know.
     async fn read_kafka_offsets(
         &self,
         group: &Subscription,

@@ -151,6 +151,7 @@ impl Service {
     }
 
     /// Replaces the lost partitions of an internal topic, which is not archived, with empty ones.
+    /// Single entries of which no copy is left are given up.
     async fn replace_lost_internal(
         &self,
         name: &TopicName,
@@ -159,10 +160,13 @@ impl Service {
         let all: Vec<_> = partitions_of(&view, find_topic(&view, name)?).collect();
         let lost = all.iter().filter(|partition| view.is_lost(partition));
         let partitions: Vec<_> = lost.map(|partition| (partition.id, None)).collect();
-        if partitions.is_empty() {
+        let has_salvaged = self.salvage_topic(name).await?;
+        if !partitions.is_empty() {
+            self.change_metadata(ControlRequest::Regain { topic: name.clone(), partitions })
+                .await?;
+        } else if !has_salvaged {
             return Err(nothing_to_restore(&view, name, all));
         }
-        self.change_metadata(ControlRequest::Regain { topic: name.clone(), partitions }).await?;
         Ok(RestoreOutcome::new(&[], Vec::new()))
     }
 

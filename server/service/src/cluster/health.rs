@@ -1,16 +1,17 @@
 //! Health checks.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 
 use futures_util::FutureExt as _;
+use futures_util::future::try_join3;
 use sprawl_core::broker::status::{LoadLevel, PartitionStatus, ShardStatus};
 use sprawl_core::cluster::gossip::MemberState;
-use sprawl_core::cluster::metadata::{Partition, View};
+use sprawl_core::cluster::metadata::View;
 use sprawl_core::state_machine::DiskSpace;
 use sprawl_io::call::ExitReason;
 
 use super::node::SHARDS_WAIT_MAX;
+use super::partition_health::{check_concerns, check_damage, check_metadata};
 use crate::authorization::Need;
 use crate::cluster::health_code::HealthCode;
 use crate::{Caller, Service, ServiceError};
@@ -44,6 +45,21 @@ pub struct HealthFinding {
     pub detail: String,
 }
 
+impl HealthFinding {
+    /// Builds a warning that counts `names` and gives the first few, unless there are none.
+    pub fn listing(
+        code: HealthCode,
+        subject: &'static str,
+        (what, remedy): (&str, &str),
+        mut names: impl Iterator<Item = String>,
+    ) -> Option<Self> {
+        let named: Vec<String> = names.by_ref().take(NAMED_MAX).collect();
+        let count = named.len() + names.count();
+        let detail = format!("{count} {what}: {}; {remedy}", named.join(", "));
+        (count > 0).then(|| warning(code, subject, detail))
+    }
+}
+
 /// The result of all health checks.
 pub struct HealthReport {
     /// The number of nodes.
@@ -64,7 +80,9 @@ impl Service {
         if let Some(reason) = self.exit_reason() {
             return vec![critical(HealthCode::NodeStopped, "node", reason)];
         }
-        let Ok(shards) = self.shard_statuses().await else {
+        let concerns = super::node::query_shards(self.0.node.concerns());
+        let reports = try_join3(self.shard_statuses(), self.damage(), concerns);
+        let Ok((shards, damage, concerns)) = reports.await else {
             let detail = format!(
                 "the shards do not respond within {} s: the host is overloaded, or the disk hangs",
                 SHARDS_WAIT_MAX.as_secs()
@@ -75,7 +93,9 @@ impl Service {
         findings.extend(self.check_storage_type());
         findings.extend(self.check_disk(&shards));
         findings.extend(check_load(&shards));
-        findings.extend(self.check_corruption(view, &shards));
+        findings.extend(check_damage(view, self.identity().disk, &damage.replicas));
+        findings.extend(check_concerns(view, &concerns));
+        findings.extend(check_metadata(view, self.0.node.creation_policy()));
         findings.extend(self.check_serving(view, &shards));
         findings.extend(self.check_archiving(&shards));
         findings.extend(self.check_archive_reads());
@@ -123,45 +143,6 @@ impl Service {
         let detail =
             format!("the disk is {percent} % full; free some space before publishes are rejected");
         (fullness >= DISK_WARNING).then(|| warning(HealthCode::DiskNearlyFull, "disk", detail))
-    }
-
-    fn check_corruption(&self, view: &View, shards: &[ShardStatus]) -> Vec<HealthFinding> {
-        // A replica is repaired from its leader, if another node leads.
-        let me = self.identity().disk;
-        let is_repairable = |one: &&PartitionStatus| {
-            let elsewhere = |partition: &&Arc<Partition>| partition.led_by() != Some(me);
-            let partition = view.partitions.get(&one.partition).filter(elsewhere);
-            partition.is_some_and(|partition| !view.is_leaderless(partition))
-        };
-        let corrupt = partitions(shards).filter(|partition| partition.damaged.is_some());
-        let (repairable, stranded): (Vec<_>, Vec<_>) = corrupt.partition(is_repairable);
-        let groups = [
-            (
-                repairable,
-                HealthCode::ReplicasDamaged,
-                Severity::Warning,
-                "their leaders repair these replicas; check the disk",
-            ),
-            (
-                stranded,
-                HealthCode::PartitionsDamaged,
-                Severity::Critical,
-                "start the other replicas' nodes, or restore the data",
-            ),
-        ];
-        let mut findings = Vec::new();
-        for (group, code, severity, remedy) in
-            groups.into_iter().filter(|group| !group.0.is_empty())
-        {
-            let names = group.iter().take(NAMED_MAX).filter_map(|partition| {
-                let reason = partition.damaged.as_ref()?;
-                Some(format!("{}/{} ({reason})", partition.topic, partition.number))
-            });
-            let names = names.collect::<Vec<_>>().join(", ");
-            let detail = format!("{} damaged: {names}; {remedy}", group.len());
-            findings.push(HealthFinding { code, subject: "partitions", severity, detail });
-        }
-        findings
     }
 
     fn check_serving(&self, view: &View, shards: &[ShardStatus]) -> Option<HealthFinding> {
@@ -267,13 +248,8 @@ impl Service {
         let named = self.actors().into_iter().filter_map(|one| {
             Some(format!("{} {} ({})", one.actor.kind, one.actor.name, one.obstacle()?))
         });
-        let named: Vec<String> = named.collect();
-        let detail = format!(
-            "{} suspended: {}; `sprawlctl owners list` shows all",
-            named.len(),
-            named[..named.len().min(NAMED_MAX)].join(", ")
-        );
-        (!named.is_empty()).then(|| warning(HealthCode::ActorsSuspended, "owners", detail))
+        let text = ("suspended", "`sprawlctl owners list` shows all");
+        HealthFinding::listing(HealthCode::ActorsSuspended, "owners", text, named)
     }
 
     fn check_seeds(&self) -> Option<HealthFinding> {

@@ -16,9 +16,9 @@ pub enum HealthCode {
     DiskFull,
     /// Publishes wait for the disk.
     Overloaded,
-    /// Replicas are corrupt, and their leaders repair them.
+    /// Replicas are corrupt, and are being repaired.
     ReplicasDamaged,
-    /// Replicas are corrupt, and no other node leads their partitions.
+    /// Replicas are corrupt, and no other replica supplies the entries.
     PartitionsDamaged,
     /// The node does not serve all partitions that it leads yet.
     PartitionsNotServed,
@@ -56,6 +56,32 @@ pub enum HealthCode {
     ActorsSuspended,
     /// The node reaches some peers only through a third node.
     LinksBroken,
+    /// No replica can lead some partitions.
+    PartitionsLeaderless,
+    /// Partitions are below their minimum ISR.
+    PartitionsFrozen,
+    /// The entries of partitions that the node leads do not commit.
+    CommitsStalled,
+    /// Running replicas have not caught up for a minute.
+    ReplicasBehind,
+    /// Coordinators, jobs or connectors cannot read or store their state.
+    TasksDown,
+    /// Dead letters, job results or MQTT messages wait for another topic.
+    ForwardingStuck,
+    /// Splits or merges do not finish.
+    RangeMovesStuck,
+    /// MQTT coordinators have recently dropped messages.
+    MessagesDropped,
+    /// A table, or the number of topics or subscriptions, is close to its limit.
+    NearLimit,
+    /// SQL jobs have failed.
+    JobsFailed,
+    /// Connectors have failed, or are retrying.
+    ConnectorsFailing,
+    /// Mirrors have failed, are retrying, or leave topics out.
+    MirrorsFailing,
+    /// Transactions have held readers back for longer than any timeout.
+    TransactionsHanging,
 }
 
 impl HealthCode {
@@ -89,6 +115,19 @@ impl HealthCode {
             Self::AuditLogUnwritable => "audit_log_unwritable",
             Self::ActorsSuspended => "actors_suspended",
             Self::LinksBroken => "links_broken",
+            Self::PartitionsLeaderless => "partitions_leaderless",
+            Self::PartitionsFrozen => "partitions_frozen",
+            Self::CommitsStalled => "commits_stalled",
+            Self::ReplicasBehind => "replicas_behind",
+            Self::TasksDown => "tasks_down",
+            Self::ForwardingStuck => "forwarding_stuck",
+            Self::RangeMovesStuck => "range_moves_stuck",
+            Self::MessagesDropped => "messages_dropped",
+            Self::NearLimit => "near_limit",
+            Self::JobsFailed => "jobs_failed",
+            Self::ConnectorsFailing => "connectors_failing",
+            Self::MirrorsFailing => "mirrors_failing",
+            Self::TransactionsHanging => "transactions_hanging",
         }
     }
 }

@@ -4,7 +4,9 @@ pub mod health;
 pub mod health_code;
 pub mod kafka_address;
 pub mod node;
+mod partition_health;
 mod probes;
+pub mod repair;
 pub mod status;
 
 use std::sync::Arc;

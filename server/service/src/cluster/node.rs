@@ -113,7 +113,9 @@ impl Service {
     }
 }
 
-async fn query_shards<T>(query: impl Future<Output = Option<T>>) -> Result<T, ServiceError> {
+pub(super) async fn query_shards<T>(
+    query: impl Future<Output = Option<T>>,
+) -> Result<T, ServiceError> {
     timeout(SHARDS_WAIT_MAX, query).await.ok().flatten().ok_or_else(|| {
         let detail = "a shard does not respond: it hangs, or the node has stopped";
         ServiceError::Unavailable(detail.to_owned())

@@ -28,6 +28,20 @@ impl Service {
         Err(ServiceError::Unavailable(reason.to_owned()))
     }
 
+    /// Fails while the node joins or rejoins a cluster. It may not know yet what exists there.
+    pub fn check_joined(&self) -> Result<(), ServiceError> {
+        if self.0.has_joined.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let me = self.identity();
+        if !self.view().has_registered(me.disk, me.boot) {
+            let reason = "the node is not registered with its cluster yet".to_owned();
+            return Err(ServiceError::Unavailable(reason));
+        }
+        self.0.has_joined.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
     /// Fails unless the node is registered, serves every partition that it leads, and has caught
     /// up since its start.
     pub async fn check_ready(&self) -> Result<(), ServiceError> {
@@ -55,11 +69,18 @@ impl Service {
         if self.0.has_caught_up.load(Ordering::Relaxed) {
             return Ok(());
         }
+        let damage = self.damage().await?;
+        let is_repairing = damage.replicas.iter().any(|it| it.entries > it.unavailable);
         let reason = match Readiness::of(self.identity().disk, view, &self.raft_status().await) {
             Readiness::Copying(count) => format!("{count} partitions are still being copied"),
             Readiness::AwaitingVoters => "the metadata group lacks a voter".to_owned(),
+            _ if is_repairing || damage.scrubber.is_checking_files => {
+                "damaged entries are being repaired".to_owned()
+            }
             readiness => {
-                self.0.has_caught_up.fetch_or(readiness == Readiness::Complete, Ordering::Relaxed);
+                let awaits_copy = damage.replicas.iter().any(|it| it.lost.is_empty());
+                let is_complete = readiness == Readiness::Complete && !awaits_copy;
+                self.0.has_caught_up.fetch_or(is_complete, Ordering::Relaxed);
                 return Ok(());
             }
         };

@@ -14,8 +14,8 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::subscription::{StartFrom, Subscription};
 use sprawl_core::error::{GroupError, Refused};
 use sprawl_core::ids::{Generation, MemberId, Offset, SubscriptionId, TopicName};
-use sprawl_core::level::GROUPS_LEVEL;
-use sprawl_core::tasks::groups::GroupAction;
+use sprawl_core::level::{GROUPS_LEVEL, REPAIR_LEVEL};
+use sprawl_core::tasks::groups::{GroupAction, OffsetsAction, OffsetsRequest};
 use tokio::time::Instant;
 
 use super::commands::{CHANGE_WAIT, CONCURRENT_COMMANDS_MAX, REPORT_WAIT, bad_reply};
@@ -343,7 +343,39 @@ impl Service {
             let (topic, partition) = (key.topic.clone(), key.partition);
             Ok(Request::Command(Box::new(PartitionCommand { topic, partition, command })))
         };
-        self.run_command(deadline, &build, cursor_position).await
+        let command = self.run_command(deadline, &build, cursor_position);
+        if matches!(action, CursorAction::Reset(_) | CursorAction::Commit { member: None, .. }) {
+            return Box::pin(self.move_cursor(id, (&key.topic, key.partition), deadline, command))
+                .await;
+        }
+        command.await
+    }
+
+    /// Runs a command that moves a cursor, and makes the group's coordinator forget the offset
+    /// before and after it (rule Q8).
+    pub async fn move_cursor<T>(
+        &self,
+        id: &SubscriptionId,
+        (topic, number): (&TopicName, u32),
+        deadline: Instant,
+        command: impl Future<Output = Result<T, ServiceError>>,
+    ) -> Result<T, ServiceError> {
+        let view = self.view();
+        let is_coordinated = view.level >= REPAIR_LEVEL && view.is_group(id);
+        let Some(partition) = view.partition_number(topic, number).filter(|_| is_coordinated)
+        else {
+            return command.await;
+        };
+        let forget = |has_moved| {
+            let action = OffsetsAction::Forget { partitions: vec![partition.id], has_moved };
+            let request = OffsetsRequest { view: view.version, action };
+            self.call_group(id, GroupAction::Offsets(request), deadline)
+        };
+        forget(false).await?;
+        match (command.await, forget(true).await) {
+            (Ok(_), Err(error)) => Err(crate::topics::topic_change::incomplete(&error)),
+            (result, _) => result,
+        }
     }
 }
 

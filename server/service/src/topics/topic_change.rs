@@ -112,6 +112,9 @@ impl Service {
     pub async fn change_topic(&self, change: TopicChange) -> Result<(), ServiceError> {
         let TopicChange { name, creation, growth, patch, reset, auto_split, subject, ownership } =
             change;
+        if patch.compaction == Some(true) {
+            self.check_compactable(&name).await?;
+        }
         let mut has_begun = creation.is_some() || growth.is_some();
         if let Some((mut config, routing)) = creation {
             config.dead_letter_topic.take_if(|_| ownership.is_some());
@@ -147,6 +150,23 @@ impl Service {
         }
         self.await_moves(&name, &moves).await;
         Ok(())
+    }
+
+    /// Checks that no key can have values in two partitions, which are compacted separately.
+    async fn check_compactable(&self, name: &TopicName) -> Result<(), ServiceError> {
+        let view = self.view();
+        let topic = view.topics.get(name).filter(|topic| !topic.config.compaction);
+        let Some(topic) = topic.filter(|_| view.has_moved_ranges(name)) else { return Ok(()) };
+        let ids: Vec<_> = topic.partitions.iter().map(|range| range.partition).collect();
+        let stats = self.partition_stats(ids.clone()).await?;
+        let is_empty = |id| stats.get(id).is_some_and(|it| it.serving && it.messages == 0);
+        if view.range_moves(name).is_empty() && ids.iter().all(is_empty) {
+            return Ok(());
+        }
+        Err(ServiceError::Conflict(format!(
+            "compaction: key ranges of '{name}' have moved, so a deleted key could keep its old \
+             value in another partition; purge the topic first, or copy it to a compacted one"
+        )))
     }
 }
 

@@ -15,6 +15,8 @@ mod peer_security;
 #[cfg(not(madsim))]
 mod security;
 #[cfg(not(madsim))]
+mod self_repair;
+#[cfg(not(madsim))]
 mod signals;
 #[cfg(not(madsim))]
 mod tls;

@@ -1,7 +1,6 @@
 //! Process lifecycle of a node: binds the listeners, opens the storage, serves, and shuts down on a
 //! signal.
 
-use std::collections::BTreeSet;
 use std::io::{self, Write as _};
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -28,7 +27,7 @@ use sprawl_io::peer::{ClusterKey, Sockets as _};
 use sprawl_io::seeds::{Resolver, SeedName, SystemResolver};
 use sprawl_io::start::{Cluster, Options, start_here_with};
 use sprawl_io::storage::rocks::RocksOptions;
-use sprawl_server::config::{CliAction, Config, ObjectStoreConfig, ProtocolConfig};
+use sprawl_server::config::{CliAction, Config, ExtraConfig, ObjectStoreConfig};
 use sprawl_server::host::Machine;
 use sprawl_server::serve::{Listeners, ProtocolListeners, serve_protocols};
 use sprawl_server::settings::{Features, Limits, MonitorSettings, Settings};
@@ -54,9 +53,9 @@ const FORCED_EXIT_CODE: i32 = 130;
 
 /// Parses the command line and runs a node until it stops.
 pub(super) fn run() -> ExitCode {
-    let ended = match config::from_process_with_protocols() {
+    let ended = match config::from_process_with_extras() {
         Ok((CliAction::Print(text), _)) => print(&text),
-        Ok((CliAction::Start(config), protocols)) => start_runtime(*config, protocols),
+        Ok((CliAction::Start(config), extras)) => start_runtime(*config, extras),
         Err(error) => Err(error.into()),
     };
     match ended {
@@ -80,7 +79,7 @@ fn print_error(text: &str) {
     let _ = writeln!(io::stderr(), "sprawl: {text}");
 }
 
-fn start_runtime(config: Config, protocols: ProtocolConfig) -> anyhow::Result<()> {
+fn start_runtime(config: Config, extras: ExtraConfig) -> anyhow::Result<()> {
     crate::logging::init(&config)?;
     config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     raise_descriptor_limit();
@@ -91,7 +90,13 @@ fn start_runtime(config: Config, protocols: ProtocolConfig) -> anyhow::Result<()
         .context("cannot start the runtime")?;
     reload_on_hangup(&runtime, config.security.audit.file.clone())?;
     let telemetry = Telemetry::from_env()?;
-    let ended = runtime.block_on(run_node(config, protocols, telemetry));
+    if !config.in_memory {
+        let (data, options) =
+            (data_dir(&config), RocksOptions { disk_max_bytes: config.disk_max_bytes });
+        let prepared = runtime.block_on(crate::self_repair::prepare(&data, options));
+        prepared.with_context(|| format!("cannot start from data directory {}", data.display()))?;
+    }
+    let ended = runtime.block_on(run_node(config, extras, telemetry));
     telemetry::flush();
     runtime.shutdown_timeout(EXIT_WAIT_MAX);
     ended
@@ -99,7 +104,7 @@ fn start_runtime(config: Config, protocols: ProtocolConfig) -> anyhow::Result<()
 
 async fn run_node(
     mut config: Config,
-    protocols: ProtocolConfig,
+    ExtraConfig { protocols, scrub_rate, .. }: ExtraConfig,
     telemetry: Telemetry,
 ) -> anyhow::Result<()> {
     let mut security = crate::security::settings(&config)?;
@@ -128,6 +133,7 @@ async fn run_node(
     crate::peer_security::check_members(&node, &config, &security).await?;
     // Clients that connect in the meantime wait in the listen backlog instead of being rejected.
     node.settled(STARTUP_WAIT_MAX).await;
+    crate::self_repair::start(&node, data.clone(), scrub_rate);
     announce(&config, &node, &listeners, &protocols, &data)?;
     let settings = Settings {
         address: advertised(&config),
@@ -223,7 +229,9 @@ fn cluster_options(
     address: SocketAddr,
     http: SocketAddr,
 ) -> anyhow::Result<Cluster> {
-    let (mut seeds, mut seed_names) = (BTreeSet::new(), Vec::new());
+    let (mut seeds, mut seed_names) =
+        (crate::self_repair::former_peers(&data_dir(config)), Vec::new());
+    let founds = config.founds && seeds.is_empty();
     for (host, port) in config.seeds.iter().cloned() {
         match host.parse::<IpAddr>() {
             Ok(ip) => drop(seeds.insert(SocketAddr::new(ip, port))),
@@ -244,7 +252,7 @@ fn cluster_options(
     Ok(Cluster {
         seeds,
         seed_names,
-        founds: config.founds,
+        founds,
         zone: config.zone.clone(),
         gossips_by_zone: true,
         capacity: config.capacity,

@@ -182,7 +182,7 @@ const CONFIGURE: [(&str, u16, &str); 26] = [
 const MESSAGES: &str = "/topics/{topic}/messages";
 const PULL: &str = "/subscriptions/{id}/messages";
 
-const FIELDS: [FieldCase; 48] = [
+const FIELDS: [FieldCase; 51] = [
     ("GET", MESSAGES, "?offset=x", "", 400, "offset: 'x'"),
     (
         "GET",
@@ -234,6 +234,9 @@ const FIELDS: [FieldCase; 48] = [
         "topic 'none' does not exist",
     ),
     ("POST", "/store/tiers", "", r#"{"topic":"t","tier":"cloud"}"#, 409, "no object store"),
+    ("POST", "/store/salvage", "", r#"{"topic":"t"}"#, 400, "missing field `entries`"),
+    ("POST", "/store/salvage", "", r#"{"topic":"t","entries":"2"}"#, 409, "no damage"),
+    ("POST", "/store/salvage", "", r#"{"topic":"t","partition":1,"entries":"2"}"#, 404, "no part"),
     ("POST", "/store/archives/check", "", r#"{"topic":"t","cluster_id":"x"}"#, 422, "'x'"),
     ("POST", "/store/archives/restore", "", r#"{"topic":"t","cluster_id":"7"}"#, 409, "no object"),
     ("GET", "/metrics", "?format=xml", "", 422, "format: must be json or text, got 'xml'"),

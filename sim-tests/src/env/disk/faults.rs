@@ -80,8 +80,12 @@ impl DiskState {
             for record in &store.records {
                 let key = (store.partition, record.header().index);
                 self.durable.bad_sectors.remove(&key);
-                self.durable.log.insert(key, record.bytes().clone());
-                if !self.is_replicated {
+                let was_lost = self.durable.lost_writes.remove(&key);
+                let replaced = self.durable.log.insert(key, record.bytes().clone());
+                // `on_write` has checked that a repair stores the original entry.
+                let is_repair =
+                    (was_lost || replaced.is_some()) && self.damage_log.is_corrupt(store.partition);
+                if !self.is_replicated && !is_repair {
                     self.findings.lock().log.on_durable(store.partition, record);
                 }
             }
@@ -179,6 +183,31 @@ impl SimDisk {
         }
         state.durable.corrupt.insert(of);
         Some(of)
+    }
+
+    /// Corrupts one entry, and returns whether that was possible.
+    pub(crate) fn corrupt_at(&self, key: EntryKey, kind: Corruption, bit: u64) -> bool {
+        let mut state = self.lock();
+        // A running cleaner may have read the entry already, and would write an intact copy.
+        let cleaner = state.segments.as_ref().and_then(|it| it.cleaner.upgrade());
+        if cleaner.is_some_and(|it| it.available_permits() == 0) {
+            return false;
+        }
+        state.recovered.remove(&key.0);
+        state.durable.corrupt.insert(key.0);
+        let kind = match (kind, &state.segments) {
+            // In a file, a bad sector would take neighbouring entries with it.
+            (Corruption::Sector, Some(_)) => Corruption::Lost,
+            // The volume finds entries by content, so later damage would hit misplaced copies too.
+            (Corruption::Misdirected, Some(_)) => Corruption::Bit,
+            (_, _) => kind,
+        };
+        state.corrupt_entry(key, kind, bit).is_some()
+    }
+
+    /// Returns a synced entry, decrypted, unless its sector is unreadable.
+    pub(crate) fn readable_entry(&self, key: EntryKey) -> Option<Bytes> {
+        self.entry(key.0, key.1).filter(|_| !self.lock().durable.bad_sectors.contains(&key))
     }
 
     /// Deletes a file.

@@ -99,7 +99,8 @@ impl GroupHistory {
                 && checked(store.partition).is_some()
             {
                 self.logs.on_write(store.partition, &store.records);
-                batches::check_boundary("a disk write", store.records.last(), findings);
+                let last = store.records.last().filter(|it| !is_repair(shard, store.partition, it));
+                batches::check_boundary("a disk write", last, findings);
             }
         }
         for replica in shard.touched() {
@@ -139,4 +140,11 @@ impl GroupHistory {
             self.tasks.on_step(task, self.logs.messages(task.partition), findings);
         }
     }
+}
+
+/// Whether a written entry replaces one that the log already has, with the rest of its batch.
+fn is_repair(shard: &Shard, of: PartitionId, entry: &Record) -> bool {
+    let index = entry.header().index;
+    shard.stored_entries(of, index).is_some_and(|stored| stored.start == index)
+        || shard.touched().any(|replica| replica.id() == of && replica.damaged().is_some())
 }

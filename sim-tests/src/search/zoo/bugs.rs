@@ -324,6 +324,11 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     mirror(MirrorAcceptsPublish, "F10", "MirrorRefusesPublishes"),
     mirror(FailbackContinuesDiverged, "F16", "FailbackLosesNothing"),
     mirror(FollowerReportsItsEnd, "R10", "ReaderNeverSentBack"),
+    cluster(RepairAsksOnlyTheLeader, "P8", "ReplicasHeal", &["few-nodes", "repair"]),
+    cluster(RepairErasesTheRest, "P8", "LastCopyIsKept", &["few-nodes", "repair"]),
+    cluster(ErasedBeforeVerified, "P8b", "LastCopyIsKept", &["few-nodes", "repair"]),
+    cluster(SettledOffsetKept, "Q8", "StableOffsetIsCurrent", &["few-nodes", "kafka"]),
+    cluster(OutageNotReported, "–", "HealthReportsOutages", &["few-nodes", "liveness"]),
 ];
 
 const fn node(

@@ -91,6 +91,9 @@ pub(crate) struct ClusterPlan {
     /// Whether nodes adapt to latency and reads, and links within a zone are faster.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) adaptive: bool,
+    /// Whether all replicas are damaged near the end of the run.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) repair: bool,
     pub(crate) link: LinkPlan,
     pub(crate) disk: DiskLatency,
     /// Set if nodes run the production segment store instead of the model disk.
@@ -209,6 +212,7 @@ impl ClusterPlan {
             older_bytes: knobs.pick(&[1, 1, 1_000, BACKFILL_BYTES]) as u32,
             older_rate: knobs.pick(&[0, 0, 20_000]),
             adaptive: false,
+            repair: false,
             link: link(&mut SimRng::new(seed, RngStream::Net as u64), calm),
             disk: disk_latency(&mut SimRng::new(seed, RngStream::Disk as u64)),
             segments: None,

@@ -154,6 +154,13 @@ pub(crate) const FEATURES: &[Feature] = &[
         enable: ClusterPlan::with_lasting_faults,
         is_on: |plan| !plan.lasting.is_empty(),
     },
+    Feature {
+        name: "repair",
+        help: "Damage all replicas in different places, and crash nodes during the repair",
+        percent: 25,
+        enable: |plan| ClusterPlan { repair: true, ..plan },
+        is_on: |plan| plan.repair,
+    },
 ];
 
 /// The features that a single node has too.

@@ -107,6 +107,7 @@ const SERDE: &[(&str, Option<&str>)] = &[
     ("core/src/broker/replication/frame.rs", None),
     ("core/src/broker/replication/message.rs", None),
     ("core/src/broker/log/checkpoint.rs", None),
+    ("core/src/broker/log/dedup.rs", None),
     ("core/src/broker/log/remote.rs", None),
     ("core/src/broker/log/segment.rs", None),
     ("core/src/broker/log/survivors.rs", None),

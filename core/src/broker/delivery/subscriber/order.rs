@@ -206,6 +206,11 @@ impl Subscriber {
         priority: Priority,
         priorities: &PriorityIndex,
     ) {
+        if self.is_inherited_lease(offset) {
+            // When such a lease ends, the scan has to find the message, although it has passed it.
+            let scans = self.scans.by_priority.iter_mut().chain([&mut self.scans.unindexed]);
+            scans.for_each(|scan| *scan = offset.min(*scan));
+        }
         let scan = match offset < priorities.horizon() {
             true => self.scans.unindexed,
             false => self.scans.by_priority[usize::from(priority.number())],

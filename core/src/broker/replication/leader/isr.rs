@@ -1,25 +1,28 @@
 //! ISR changes: adds caught-up followers, and removes failed or lagging ones while the minimum ISR
 //! size holds.
 
-use super::{Leader, PROPOSALS_MAX, PROPOSE_AGAIN, SLOW_AFTER};
+use super::{Leader, PROPOSALS_MAX, PROPOSE_AGAIN};
 use crate::broker::replication::progress::{Progress, ProgressStage};
 use crate::broker::replication::{Action, ReplicationContext};
 use crate::cluster::message::ReplicaReport;
 use crate::cluster::metadata::{IsrAddition, IsrChange, IsrMember, IsrState, Partition, View};
 use crate::ids::DiskId;
 
+/// The multiple of the stall limit for which a leader keeps its role while all disks stall.
+const SHARED_STALL_FACTOR: u32 = 4;
+
 impl Leader {
-    /// Whether a follower is behind and has made no progress for `SLOW_AFTER`.
+    /// Whether a follower is behind and has made no progress for the stall limit.
     fn is_lagging(&self, disk: DiskId, ctx: &ReplicationContext<'_>) -> bool {
         let is_behind = |progress: &&Progress| progress.durable < ctx.replica.last();
         let progress = self.followers.get(&disk).filter(is_behind);
-        progress.is_some_and(|progress| ctx.now.since(progress.progressed_at) >= SLOW_AFTER)
+        progress.is_some_and(|progress| ctx.now.since(progress.progressed_at) >= self.stall_limit)
     }
 
-    /// Whether the leader's own disk is behind and has made no progress for `SLOW_AFTER`.
+    /// Whether the leader's own disk is behind and has made no progress for the stall limit.
     fn is_disk_stalled(&self, ctx: &ReplicationContext<'_>) -> bool {
         self.local_progress.0 < ctx.replica.last()
-            && ctx.now.since(self.local_progress.1) >= SLOW_AFTER
+            && ctx.now.since(self.local_progress.1) >= self.stall_limit
     }
 
     /// The followers that are eligible to join the ISR and are close to catching up, as judged by
@@ -74,6 +77,14 @@ impl Leader {
         }
         let added = self.additions(partition, ctx);
         if self.is_disk_stalled(ctx) && partition.in_sync.len() > 1 && added.is_empty() {
+            let is_ahead = |progress: &Progress| progress.durable > self.local_progress.0;
+            if !self.isr.iter().filter_map(|disk| self.followers.get(disk)).any(is_ahead)
+                && ctx.now.since(self.local_progress.1) < SHARED_STALL_FACTOR * self.stall_limit
+            {
+                // All members are stalled, so no other leader or ISR would be faster.
+                self.propose_at = ctx.now + PROPOSE_AGAIN;
+                return;
+            }
             // Nothing commits without the leader's disk, so ask for another leader.
             let (partition, epoch) = (self.id, self.epoch);
             ctx.duties.push(Action::Complain(ReplicaReport::Slow { partition, epoch }));

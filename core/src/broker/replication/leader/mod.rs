@@ -27,7 +27,7 @@ use crate::small_limits::Limit;
 use crate::time::Time;
 use crate::zoo::{Bug, Tally, jumble, planted};
 
-/// Time without progress after which a replica counts as lagging.
+/// The least time without progress after which a replica counts as lagging.
 pub const SLOW_AFTER: Duration = Duration::from_secs(1);
 /// Time after which an ISR proposal is resent if no metadata view reflects it yet.
 pub const PROPOSE_AGAIN: Duration = Duration::from_secs(1);
@@ -75,6 +75,8 @@ pub(crate) struct Leader {
     propose_at: Time,
     /// Log size above which a new replica gets a snapshot first.
     newest_first_bytes: u64,
+    /// The shard's stall limit at the last poll.
+    stall_limit: Duration,
 }
 
 impl Leader {
@@ -108,6 +110,7 @@ impl Leader {
             ahead: BTreeSet::new(),
             propose_at: ctx.now,
             newest_first_bytes,
+            stall_limit: SLOW_AFTER,
         };
         leader.on_view(partition, ctx);
         leader
@@ -182,6 +185,11 @@ impl Leader {
     /// Runs all pending work after a response, a completed write, a new view or a timer.
     pub(super) fn poll(&mut self, ctx: &mut ReplicationContext<'_>) {
         let (persisted, last) = (ctx.replica.persisted(), ctx.replica.last());
+        if persisted > self.local_progress.0 {
+            let wait = ctx.now.since(self.local_progress.1);
+            ctx.images.stall_limit.on_progress(self.me.0, wait, ctx.now);
+        }
+        self.stall_limit = ctx.images.stall_limit.at(ctx.now);
         if persisted > self.local_progress.0 || persisted == last {
             self.local_progress = (persisted, ctx.now);
         }
@@ -266,7 +274,7 @@ impl Leader {
             }
             // Never replace the log of an ISR member: it may hold the only copy of an entry.
             MatchOutcome::Forgotten if !is_relied_on => {
-                progress.reset(ProgressStage::NeedsSnapshot, now);
+                self.replace_follower_log(from, ctx);
                 false
             }
             // The follower reports this to the controller.
@@ -304,10 +312,13 @@ impl Leader {
         (commit, lacks): (EntryIndex, Option<EntryIndex>),
         ctx: &mut ReplicationContext<'_>,
     ) {
-        let (now, end) = (ctx.now, ctx.replica.last());
+        let (now, end, is_member) = (ctx.now, ctx.replica.last(), self.isr.contains(&from));
         let Some(progress) = self.responder(from, boot, round, now) else { return };
         if progress.stage != ProgressStage::Streaming || durable > last || last > end {
             return;
+        }
+        if is_member && durable > progress.durable {
+            ctx.images.stall_limit.on_progress(from, now.since(progress.progressed_at), now);
         }
         progress.on_durable(durable, now);
         progress.update_caught_up(end, now);
@@ -391,18 +402,17 @@ impl Leader {
                 }
                 self.replicate_to(to, ctx);
             }
-            Err(corruption) if corruption.index > EntryIndex(0) => {
-                // If no other replica has the entry, a replica without it is better than none. A
-                // follower outside the ISR gets a snapshot, and joins while backfilling.
-                if !self.relies_on(to)
-                    && let Some(progress) = self.followers.get_mut(&to)
-                {
-                    progress.reset(ProgressStage::NeedsSnapshot, ctx.now);
-                }
-                self.on_corruption(corruption, ctx);
-            }
             // A transient read error: the read is retried on the next input.
-            Err(_) => {}
+            Err(transient) if transient.index == EntryIndex(0) => {}
+            Err(old) if old.index < ctx.replica.begins() => self.on_entries_removed(to, ctx),
+            // If no other replica has the entry, a replica without it is better than none. A
+            // follower outside the ISR gets a snapshot, and joins while backfilling.
+            Err(lost) if ctx.replica.holes.is_unavailable(lost.index) => {
+                if !self.relies_on(to) && lost.index <= ctx.replica.commit() {
+                    self.replace_follower_log(to, ctx);
+                }
+            }
+            Err(corruption) => ctx.replica.report_hole(corruption),
         }
     }
 
@@ -423,19 +433,6 @@ impl Leader {
         self.poll(ctx);
     }
 
-    /// Handles an unreadable entry by asking the controller for another leader.
-    pub(super) fn on_corruption(
-        &mut self,
-        corruption: ReadFailure,
-        ctx: &mut ReplicationContext<'_>,
-    ) {
-        ctx.replica.record_corruption(corruption);
-        self.replicate_all(ctx);
-        let (partition, epoch, member) = (self.id, self.epoch, self.me.0);
-        let report = ReplicaReport::Damaged { partition, epoch, member };
-        ctx.duties.push(Action::Complain(report));
-    }
-
     fn replicate_all(&mut self, ctx: &mut ReplicationContext<'_>) {
         let mut followers: Vec<DiskId> = self.followers.keys().copied().collect();
         jumble(Bug::SentInHashOrder, &mut followers);
@@ -451,11 +448,7 @@ impl Leader {
         while let Some(progress) = self.followers.get_mut(&to).filter(|one| one.can_send()) {
             let next = progress.next;
             if next > ctx.replica.last() {
-                // The next leader will send this replica a snapshot, which must cover its commit
-                // index.
-                let is_damaged = ctx.replica.corruption().is_some();
-                let after = if is_damaged { Duration::ZERO } else { COMMIT_NOTIFY_DELAY };
-                if progress.poll_commit_notify(self.commit, after, ctx.now) {
+                if progress.poll_commit_notify(self.commit, COMMIT_NOTIFY_DELAY, ctx.now) {
                     self.send_append(to, Vec::new(), ctx);
                 }
                 return;
@@ -555,12 +548,12 @@ impl Leader {
     /// The time of the next timer.
     pub(super) fn wakeup(&self, now: Time, last: EntryIndex) -> Option<Time> {
         let waits_for_own = self.local_progress.0 < last && self.isr.len() > 1;
-        let stuck =
-            waits_for_own.then_some((self.local_progress.1 + SLOW_AFTER).max(self.propose_at));
+        let stuck = waits_for_own
+            .then_some((self.local_progress.1 + self.stall_limit).max(self.propose_at));
         let stuck = stuck.filter(|at| *at > now);
         let followers = self.followers.iter().flat_map(|(disk, progress)| {
             let is_behind = self.isr.contains(disk) && progress.durable < last;
-            let slow = is_behind.then_some(progress.progressed_at + SLOW_AFTER);
+            let slow = is_behind.then_some(progress.progressed_at + self.stall_limit);
             // Past deadlines were already handled; only a view or a response changes them.
             let slow = slow.map(|at| at.max(self.propose_at)).filter(|at| *at > now);
             let (retry, rejoin) = (progress.next_retry(), progress.next_rejoin(now));

@@ -10,6 +10,7 @@ use crate::broker::replication::snapshot::{BASE_SNAPSHOT_BYTES_MAX, SnapshotSend
 use crate::broker::replication::{Action, ReplicationContext};
 use crate::ids::{Boot, DiskId};
 use crate::level::SETTINGS_LEVEL;
+use crate::zoo::{Bug, planted};
 
 /// Time without progress after which a follower with a full disk counts as stuck.
 const STUCK_AFTER: Duration = Duration::from_secs(10);
@@ -45,16 +46,24 @@ impl Leader {
     }
 
     /// Schedules a new snapshot for followers outside the ISR that need one.
-    pub(super) fn schedule_snapshots(&mut self, ctx: &ReplicationContext<'_>) {
+    pub(super) fn schedule_snapshots(&mut self, ctx: &mut ReplicationContext<'_>) {
         let needs = |(disk, one): &(&DiskId, &Progress)| {
             (one.is_outdated || Self::is_stuck_on_full_disk(**disk, one, ctx))
                 && !self.relies_on(**disk)
         };
         let followers = self.followers.iter().filter(needs);
         let followers: Vec<DiskId> = followers.map(|(disk, _)| *disk).collect();
-        for disk in followers {
-            let progress = self.followers.get_mut(&disk).expect("known follower");
-            progress.reset(ProgressStage::NeedsSnapshot, ctx.now);
+        followers.into_iter().for_each(|disk| self.replace_follower_log(disk, ctx));
+    }
+
+    /// Schedules a snapshot for a follower that may hold retained entries. The snapshot erases
+    /// them, so it waits until this log is verified, and repaired if necessary (rule P8b).
+    pub(super) fn replace_follower_log(&mut self, of: DiskId, ctx: &mut ReplicationContext<'_>) {
+        let progress = self.followers.get_mut(&of).expect("known follower");
+        progress.reset(ProgressStage::NeedsSnapshot, ctx.now);
+        let holes = &mut ctx.replica.holes;
+        if progress.verification <= holes.verified && !planted(Bug::ErasedBeforeVerified) {
+            progress.verification = holes.request_verification();
         }
     }
 
@@ -87,6 +96,9 @@ impl Leader {
     pub(super) fn start_snapshot(&mut self, to: DiskId, ctx: &mut ReplicationContext<'_>) {
         let now = ctx.now;
         let progress = self.followers.get_mut(&to).expect("known follower");
+        if progress.verification > ctx.replica.holes.verified {
+            return progress.wait_for_slot(now);
+        }
         let Some(slot) = ctx.images.acquire_send() else { return progress.wait_for_slot(now) };
         let snapshot = ctx.replica.snapshot();
         if snapshot.bytes.len() > BASE_SNAPSHOT_BYTES_MAX && ctx.view.level < SETTINGS_LEVEL {

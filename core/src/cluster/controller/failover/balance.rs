@@ -24,6 +24,9 @@ use crate::time::{Time, WallTime};
 
 /// The time for which the set of nodes must be stable before rebalancing starts.
 pub const BALANCE_AFTER: Duration = Duration::from_secs(5);
+/// The time for which leaderships must stay uneven, as after the deletion of a topic, before one
+/// moves. New partitions often restore the balance, and a move can reorder a producer's retries.
+const IMBALANCE_MIN: Duration = Duration::from_secs(15);
 /// The interval between rebalancing steps.
 pub const BALANCE_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of concurrent replica moves, and of leadership transfers in one step.
@@ -43,6 +46,8 @@ const FULL_DISK_COOLDOWN: Duration = Duration::from_secs(3_600);
 pub(super) struct Balancer {
     /// The earliest time for the next move.
     not_before: Time,
+    /// The time from which uneven leaderships have lasted long enough to be moved.
+    transfers_from: Option<Time>,
     /// The time of the last step.
     last_step_at: Option<Time>,
     /// The metadata version at which there was nothing to move.
@@ -73,14 +78,14 @@ impl Balancer {
 
     /// Postpones rebalancing after the set of nodes has changed, so that failover goes first.
     pub(super) fn postpone(&mut self, now: Time) {
-        self.not_before = now + BALANCE_AFTER;
+        (self.not_before, self.transfers_from) = (now + BALANCE_AFTER, Some(now));
         self.stuck.clear();
         self.load.on_nodes_changed(now);
     }
 
     /// Lets rebalancing start immediately, skipping `BALANCE_AFTER` and the full-disk cooldowns.
     pub(super) fn expedite(&mut self) {
-        (self.not_before, self.balanced_at) = (Time(0), None);
+        (self.not_before, self.balanced_at, self.transfers_from) = (Time(0), None, Some(Time(0)));
         self.stuck.clear();
         self.full.clear();
         self.load.expedite();
@@ -145,6 +150,13 @@ impl Balancer {
         if preferences.is_empty() {
             let may_take = |disk| self.may_lead(disk, view);
             preferences = LeaderBalancer::of(elector, &candidates, &may_take).plan();
+            if preferences.is_empty() {
+                // An excluded node has waited long enough by the time that it may lead again.
+                self.transfers_from =
+                    (!view.nodes.keys().all(|disk| may_take(*disk))).then_some(now);
+            } else if now < *self.transfers_from.get_or_insert(now + IMBALANCE_MIN) {
+                return BTreeMap::new();
+            }
         }
         self.balanced_at = preferences.is_empty().then_some(view.version);
         if preferences.is_empty() { self.plan_by_load(elector, now, out) } else { preferences }

@@ -22,6 +22,8 @@ pub(super) struct Preference {
     pub(super) leader: Option<DiskId>,
     /// The node for a new replica, which will replace the one that `replicas_to_keep` omits.
     pub(super) new_replica: Option<DiskId>,
+    /// Whether a replica may have reported its log end before it knew of the surplus.
+    pub(super) keeps_surplus: bool,
 }
 
 /// Makes failover decisions from the metadata, with failed nodes marked down, and from the set of
@@ -206,7 +208,11 @@ impl Elector<'_> {
             // The leader did not respond and may be down too. A removed member could be the last
             // complete replica.
             removed.clear();
-        } else if self.suffices(partition, kept) && kept.contains(&leads) {
+        } else if self.suffices(partition, kept)
+            && kept.contains(&leads)
+            && !ends[&leads].is_unverified()
+            && !preference.keeps_surplus
+        {
             // The outgoing leader keeps its replica in this change. It responds to its in-flight
             // requests once it learns their outcome from the new leader.
             let steps_down = leader.map(|_| partition.leader).filter(|disk| self.view.is_up(*disk));

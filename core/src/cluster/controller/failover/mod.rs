@@ -10,6 +10,7 @@ mod election;
 mod leader_balance;
 mod load_balance;
 mod node_loads;
+mod surplus;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,7 +25,7 @@ use crate::cluster::metadata::{
     Change, Leaving, NODES_MAX, PARTITION_CHANGES_MAX, Partition, PartitionChange, View,
 };
 use crate::cluster::placement::Candidates;
-use crate::ids::{Boot, DiskId, EntryIndex, Epoch, PartitionId};
+use crate::ids::{Boot, ChangeIndex, DiskId, EntryIndex, Epoch, PartitionId};
 use crate::small_limits::Limit;
 use crate::time::{Time, WallTime};
 use balance::Balancer;
@@ -92,6 +93,7 @@ struct QueryRound {
     /// The highest commit index that the first round reported for each partition. A replica whose
     /// log still ends below it when queried again is corrupt. Empty in the first round.
     known_commits: BTreeMap<PartitionId, EntryIndex>,
+    uninformed: surplus::Uninformed,
 }
 
 /// A leader's report of a slow ISR member.
@@ -139,6 +141,7 @@ pub struct Failover {
     stored: CachedPins,
     /// Planned rebalancing moves that have not been turned into metadata changes yet.
     preferences: BTreeMap<PartitionId, Preference>,
+    surplus: surplus::SurplusNotice,
 }
 
 impl Failover {
@@ -152,6 +155,11 @@ impl Failover {
     /// changes.
     pub fn fail(&mut self, nodes: impl IntoIterator<Item = (DiskId, Boot)>) {
         self.failing.extend(nodes);
+    }
+
+    /// Records the metadata version that each other node has applied.
+    pub(super) fn set_applied(&mut self, nodes: impl Iterator<Item = (DiskId, ChangeIndex)>) {
+        self.surplus.applied = nodes.collect();
     }
 
     /// Requests an immediate rebalance.
@@ -275,13 +283,18 @@ impl Failover {
         let nodes: Vec<_> =
             nodes.map(|(disk, node)| (*disk, node.boot, node.down, node.leaving)).collect();
         if nodes != self.nodes || view.level != self.level {
-            (self.nodes, self.level) = (nodes, view.level);
+            (self.nodes, self.level, self.surplus.version) = (nodes, view.level, view.version);
             self.balance.postpone(now);
             self.to_check.extend(view.partitions.keys());
         } else {
             self.to_check.extend(self.seen.diff(&view.partitions).map(|change| match change {
                 DiffItem::Add(id, _) | DiffItem::Remove(id, _) => *id,
-                DiffItem::Update { new: (id, _), .. } => *id,
+                DiffItem::Update { old: (_, old), new: (id, new) } => {
+                    if new.config.replication < old.config.replication {
+                        self.surplus.version = view.version;
+                    }
+                    *id
+                }
             }));
         }
         self.seen = view.partitions.clone();
@@ -380,6 +393,7 @@ impl Failover {
             deadline,
             awaited,
             known_commits: known,
+            uninformed: self.surplus.uninformed(),
             versions,
             ..QueryRound::default()
         });
@@ -426,6 +440,7 @@ impl Failover {
         retry.electing.clone_from(&round.electing);
         retry.versions.clone_from(&round.versions);
         retry.ends.clone_from(&round.ends);
+        retry.uninformed.clone_from(&round.uninformed);
         for (disk, partition) in &retry.awaited {
             retry.ends.get_mut(partition).map(|ends| ends.remove(disk));
         }
@@ -461,7 +476,7 @@ impl Failover {
                 retry.insert(id);
                 continue;
             }
-            let (preference, elector) = (self.preference(partition), self.elector(view));
+            let (mut preference, elector) = (self.preference(partition), self.elector(view));
             let kept = elector.replicas_to_keep(partition, &candidates);
             let elects = elector.should_elect(partition, &preference, &kept);
             let is_pending = self.pending.get(&id).is_some_and(|(at, _)| *at >= partition.version);
@@ -482,6 +497,8 @@ impl Failover {
                 retry.insert(id);
                 continue;
             }
+            preference.keeps_surplus =
+                !ends.keys().all(|disk| self.surplus.had_reached(*disk, &round.uninformed));
             let counts = if elector.pins.contains(id) { &mut with_pinned } else { &mut candidates };
             let change = elector.decide(partition, &preference, &kept, ends, time, counts);
             if let Some(by) = preference.slow_reporter {

@@ -74,10 +74,6 @@ impl ClassicGroups {
         }
     }
 
-    pub(in crate::tasks::groups) fn is_empty(&self) -> bool {
-        self.by_id.is_empty()
-    }
-
     pub(in crate::tasks::groups) fn has_members(&self, id: &SubscriptionId) -> bool {
         self.by_id.get(id).is_some_and(|entry| !entry.group.row.members.is_empty())
     }

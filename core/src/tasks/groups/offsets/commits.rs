@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::rows::{self, COMMIT_PREFIX, CommitRow, GroupId};
+use super::settled::{Settled, Vacancy};
 use crate::backoff::Backoff;
 use crate::broker::command::{Command, CursorAction, CursorCommand, PartitionCommand};
 use crate::broker::log::{CommitStamp, CommittedOffset};
@@ -22,7 +23,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_
 const ATTEMPTS_MAX: usize = 512;
 
 /// A group, and one of its partitions.
-type Key = (GroupId, PartitionId);
+pub(super) type Key = (GroupId, PartitionId);
 
 /// The commits that have not reached their cursors. Each has a row, so the table bounds them.
 #[derive(Debug, Default)]
@@ -39,6 +40,8 @@ pub(super) struct Commits {
 #[derive(Debug)]
 struct Unapplied {
     row: CommitRow,
+    /// The generation in which the commit settles once the cursor has it.
+    vacancy: Vacancy,
     number: u64,
     /// The lowest number of a commit for this key that the cursor may lack.
     unconfirmed_from: u64,
@@ -53,24 +56,28 @@ impl Commits {
             if let Some((group, partition)) = rows::parse_key(COMMIT_PREFIX, key)
                 && let Ok(row) = wire::decode(value)
             {
-                commits.schedule((group, PartitionId(partition)), row);
+                commits.schedule((group, PartitionId(partition)), row, None);
             }
         }
         commits
     }
 
-    /// Writes commits of one group. The caller has checked that they fit the step and the table.
+    /// Writes a commit. The caller has checked that it fits the step and the table.
     pub(super) fn write(
         &mut self,
-        group: &GroupId,
-        commits: Vec<(PartitionId, CommitRow)>,
+        key: Key,
+        row: CommitRow,
+        vacancy: Vacancy,
         ctx: &mut TaskContext<'_>,
     ) {
-        for (partition, row) in commits {
-            let key = rows::key(COMMIT_PREFIX, group, partition.0);
-            ctx.put(&key, wire::encode(&row)).expect("the offsets fit the step and the table");
-            self.schedule((group.clone(), partition), row);
-        }
+        let name = rows::key(COMMIT_PREFIX, &key.0, key.1.0);
+        ctx.put(&name, wire::encode(&row)).expect("the offsets fit the step and the table");
+        self.schedule(key, row, vacancy);
+    }
+
+    /// Keeps a commit from settling, because something else may move its cursor after it.
+    pub(super) fn unsettle(&mut self, key: &Key) {
+        self.unapplied.get_mut(key).into_iter().for_each(|commit| commit.vacancy = None);
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -104,8 +111,9 @@ impl Commits {
                 continue;
             }
             let ((coordinator, epoch), number) = (ctx.term(), *number);
-            let request =
-                request_for(&key, row, CommitStamp { coordinator, epoch, number }, ctx.view);
+            let stamp = CommitStamp { coordinator, epoch, number };
+            let action = CursorAction::RecordOffset(stamp, row.commit.clone());
+            let request = request_for(&key, action, ctx.view);
             match request.and_then(|request| ctx.request(request)) {
                 Some(id) => drop(self.in_flight.insert(id, (key, number))),
                 None => self.back_off(key, now),
@@ -126,7 +134,8 @@ impl Commits {
             self.back_off(key, now);
             return None;
         }
-        if unapplied.number == number {
+        let vacancy = unapplied.vacancy.filter(|_| !is_obsolete(&key, &unapplied.row, ctx.view));
+        if unapplied.number == number && Settled::put(&key, &unapplied.row, vacancy, ctx) {
             self.remove(&key, ctx);
         } else {
             (unapplied.unconfirmed_from, unapplied.backoff) = (number + 1, Duration::ZERO);
@@ -150,15 +159,15 @@ impl Commits {
         Ok(())
     }
 
-    fn schedule(&mut self, key: Key, row: CommitRow) {
+    fn schedule(&mut self, key: Key, row: CommitRow, vacancy: Vacancy) {
         self.last_number += 1;
         let (number, backoff) = (self.last_number, Duration::ZERO);
         if let Some(known) = self.unapplied.get_mut(&key) {
-            (known.row, known.number) = (row, number);
+            (known.row, known.vacancy, known.number) = (row, vacancy, number);
         } else {
             self.queue.insert((Time(0), key.clone()));
             self.unapplied
-                .insert(key, Unapplied { row, number, unconfirmed_from: number, backoff });
+                .insert(key, Unapplied { row, vacancy, number, unconfirmed_from: number, backoff });
         }
     }
 
@@ -176,18 +185,21 @@ impl Commits {
 }
 
 /// Whether the group or the partition was deleted, or the group has left the topic.
-fn is_obsolete((group, partition): &Key, row: &CommitRow, view: &View) -> bool {
+pub(super) fn is_obsolete((group, partition): &Key, row: &CommitRow, view: &View) -> bool {
     let found = view.subscriptions.get(&group.0).zip(view.partitions.get(partition));
     let is_consumed = found.is_some_and(|(it, partition)| it.matched.contains(&partition.topic));
     view.version >= row.view && (rows::is_deleted(group, view) || !is_consumed)
 }
 
 /// Builds an attempt, unless the partition cannot commit and it would only occupy a slot.
-fn request_for(key: &Key, row: &CommitRow, stamp: CommitStamp, view: &View) -> Option<Request> {
-    let partition = view.partitions.get(&key.1).filter(|it| it.led_by().is_some() && !it.frozen)?;
+pub(super) fn request_for(key: &Key, action: CursorAction, view: &View) -> Option<Request> {
+    let partition = view.partitions.get(&key.1).filter(|_| can_commit(key.1, view))?;
     let (subscription, created) = key.0.clone();
-    let action = CursorAction::RecordOffset(stamp, row.commit.clone());
     let command = Command::Cursor(CursorCommand { subscription, created, action });
     let (topic, partition) = (partition.topic.clone(), partition.number);
     Some(Request::Command(Box::new(PartitionCommand { topic, partition, command })))
+}
+
+pub(super) fn can_commit(partition: PartitionId, view: &View) -> bool {
+    view.partitions.get(&partition).is_some_and(|it| it.led_by().is_some() && !it.frozen)
 }

@@ -1,11 +1,12 @@
 //! The offsets that Kafka clients commit (rules Q6, Q7 and Y7).
 //!
 //! A commit is fenced and stored in one step of the coordinator, and is then copied to the cursor
-//! in its data partition. Until the cursor confirms it, the coordinator's copy counts.
+//! in its data partition. The coordinator keeps it, and serves it without that partition.
 
 mod commits;
 mod protocol;
 mod rows;
+mod settled;
 mod transactions;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -17,6 +18,8 @@ pub use protocol::{
     PendingOffset,
 };
 use rows::{CommitRow, GroupId};
+use settled::Settled;
+pub(super) use settled::Vacancy;
 use transactions::TransactionalOffsets;
 
 use crate::broker::command::TaskReply;
@@ -34,10 +37,11 @@ use crate::zoo::{Bug, planted};
 /// The longest time that the reply to a commit waits for the cursors, so that `/offsets` shows it.
 const APPLY_WAIT: Duration = Duration::from_secs(2);
 
-/// The offsets of all groups of a coordinator that have not reached their cursors.
+/// The offsets of all groups of a coordinator.
 #[derive(Debug, Default)]
 pub(super) struct Offsets {
     commits: Commits,
+    settled: Settled,
     transactions: TransactionalOffsets,
     /// The replies that wait for cursors, by group. The shard limits the number of calls.
     held: BTreeMap<GroupId, Vec<HeldReply>>,
@@ -60,27 +64,46 @@ pub(super) type Written = Vec<PartitionId>;
 impl Offsets {
     pub(super) fn load(ctx: &TaskContext<'_>) -> Self {
         let (commits, transactions) = (Commits::load(ctx), TransactionalOffsets::load(ctx));
-        Self { commits, transactions, ..Self::default() }
+        Self { commits, transactions, settled: Settled::load(ctx), ..Self::default() }
     }
 
     /// Returns the group in a key, if its row holds offsets.
     pub(super) fn group_of(key: &[u8]) -> Option<SubscriptionId> {
-        let mut prefixes = [rows::COMMIT_PREFIX, rows::TRANSACTION_PREFIX].into_iter();
+        let mut prefixes =
+            [rows::COMMIT_PREFIX, rows::SETTLED_PREFIX, rows::TRANSACTION_PREFIX].into_iter();
         prefixes.find_map(|prefix| rows::parse_key(prefix, key)).map(|((group, _), _)| group)
     }
 
     /// Executes a request that the group's membership allows.
     pub(super) fn execute(
         &mut self,
-        group: &GroupId,
+        (group, vacancy): (&GroupId, Vacancy),
         OffsetsRequest { view, action }: OffsetsRequest,
         ctx: &mut TaskContext<'_>,
     ) -> Result<(OffsetsReply, Written), Refused> {
         let result = match action {
-            OffsetsAction::Read(partitions) => return Ok((self.read(group, &partitions), vec![])),
+            OffsetsAction::Read(partitions) => {
+                return Ok((self.read((group, vacancy), &partitions, ctx), vec![]));
+            }
+            OffsetsAction::Forget { partitions, .. }
+                if partitions.len() > OFFSETS_PER_REQUEST_MAX =>
+            {
+                Err(OffsetsError::TooLarge)
+            }
+            OffsetsAction::Forget { partitions, has_moved } => {
+                ctx.check_writable()?;
+                for key in partitions.into_iter().map(|id| (group.clone(), id)) {
+                    self.settled.forget(&key, ctx);
+                    self.commits.unsettle(&key);
+                    if has_moved && self.commits.get(&key).is_none() {
+                        self.settled.import(key, vacancy);
+                    }
+                }
+                Ok(Vec::new())
+            }
             OffsetsAction::Commit { producer, offsets, .. } => {
                 check_room(group, ctx)?;
-                self.commit((group, view), producer, offsets, ctx)
+                self.commit((group, vacancy, view), producer, offsets, ctx)
             }
             OffsetsAction::Delete(partitions) => {
                 check_room(group, ctx)?;
@@ -88,7 +111,7 @@ impl Offsets {
                     Err(OffsetsError::TooLarge)
                 } else {
                     let rows = partitions.iter().map(|id| (*id, CommitRow { view, commit: None }));
-                    Ok(self.write(group, rows.collect(), ctx))
+                    Ok(self.write((group, vacancy), rows.collect(), ctx))
                 }
             }
         };
@@ -101,7 +124,7 @@ impl Offsets {
     /// Begins or ends a transaction in a group that exists.
     pub(super) fn on_marker(
         &mut self,
-        group: &GroupId,
+        (group, vacancy): (&GroupId, Vacancy),
         marker: &TransactionMarker,
         ctx: &mut TaskContext<'_>,
     ) -> Result<Written, Refused> {
@@ -115,7 +138,7 @@ impl Offsets {
             };
         if frees_space { ctx.check_writable() } else { check_room(group, ctx) }?;
         let committed = self.transactions.on_marker(group, marker, ctx);
-        Ok(self.write(group, committed, ctx))
+        Ok(self.write((group, vacancy), committed, ctx))
     }
 
     /// Replies to a call once the cursors of `partitions` have its commits.
@@ -136,6 +159,7 @@ impl Offsets {
     }
 
     pub(super) fn on_response(&mut self, id: RequestId, of: &Response, ctx: &mut TaskContext<'_>) {
+        self.settled.on_response(id, of, ctx);
         let Some(group) = self.commits.on_response(id, of, ctx) else { return };
         let Some(held) = self.held.get_mut(&group) else { return };
         let is_applied = |one: &mut HeldReply| {
@@ -164,29 +188,48 @@ impl Offsets {
         }
         self.commits.send_due(ctx);
         self.transactions.sweep(ctx);
+        self.settled.on_timer(ctx);
+    }
+
+    /// Schedules the removal of the offsets that these groups no longer have.
+    pub(super) fn on_groups_changed<'a>(&mut self, ids: impl Iterator<Item = &'a SubscriptionId>) {
+        self.settled.on_groups_changed(ids);
     }
 
     pub(super) fn wakeup(&self) -> Option<Time> {
         let held = self.deadlines.front().map(|(at, _)| *at);
-        [held, self.commits.wakeup(), self.transactions.wakeup()].into_iter().flatten().min()
+        [held, self.commits.wakeup(), self.settled.wakeup(), self.transactions.wakeup()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
         self.commits.check()
     }
 
-    fn read(&self, group: &GroupId, partitions: &[PartitionId]) -> OffsetsReply {
+    fn read(
+        &mut self,
+        (group, vacancy): (&GroupId, Vacancy),
+        partitions: &[PartitionId],
+        ctx: &TaskContext<'_>,
+    ) -> OffsetsReply {
         let unstable = self.transactions.unstable(group);
-        let pending = partitions.iter().map(|id| PendingOffset {
-            unapplied: self.commits.get(&(group.clone(), *id)),
-            is_unstable: unstable.contains(id) && !planted(Bug::UnstableOffsetServed),
+        let pending = partitions.iter().map(|id| {
+            let key = (group.clone(), *id);
+            let known = self.commits.get(&key).or_else(|| Settled::get(&key, vacancy, ctx));
+            if known.is_none() && ctx.check_writable().is_ok() {
+                self.settled.import(key, vacancy);
+            }
+            let is_unstable = unstable.contains(id) && !planted(Bug::UnstableOffsetServed);
+            PendingOffset { unapplied: known, is_unstable }
         });
         OffsetsReply::Pending(pending.collect())
     }
 
     fn commit(
         &mut self,
-        (group, view): (&GroupId, ChangeIndex),
+        (group, vacancy, view): (&GroupId, Vacancy, ChangeIndex),
         producer: Option<KafkaProducer>,
         offsets: Vec<(PartitionId, CommittedOffset)>,
         ctx: &mut TaskContext<'_>,
@@ -198,7 +241,7 @@ impl Offsets {
         }
         let rows = offsets.into_iter().map(|(id, one)| (id, CommitRow { view, commit: Some(one) }));
         match producer {
-            None => Ok(self.write(group, rows.collect(), ctx)),
+            None => Ok(self.write((group, vacancy), rows.collect(), ctx)),
             Some(producer) => {
                 self.transactions.add((group, producer), rows.collect(), ctx).map(|()| Vec::new())
             }
@@ -207,12 +250,23 @@ impl Offsets {
 
     fn write(
         &mut self,
-        group: &GroupId,
+        (group, vacancy): (&GroupId, Vacancy),
         rows: Vec<(PartitionId, CommitRow)>,
         ctx: &mut TaskContext<'_>,
     ) -> Written {
-        let written = rows.iter().map(|(partition, _)| *partition).collect();
-        self.commits.write(group, rows, ctx);
+        let mut written = Vec::new();
+        for (partition, row) in rows {
+            let key = (group.clone(), partition);
+            let is_repeated = self.commits.get(&key).is_none()
+                && Settled::get(&key, vacancy, ctx).is_some_and(|known| known == row.commit);
+            // The commits of an idle group stay out of the data partition. Compaction bounds them.
+            if is_repeated && Settled::put(&key, &row, vacancy, ctx) {
+                continue;
+            }
+            self.settled.cancel_import(&key);
+            self.commits.write(key, row, vacancy, ctx);
+            written.extend(commits::can_commit(partition, ctx.view).then_some(partition));
+        }
         written
     }
 }

@@ -34,6 +34,14 @@ pub enum OffsetsAction {
     Delete(Vec<PartitionId>),
     /// Replies with [`OffsetsReply::Pending`] for these partitions.
     Read(Vec<PartitionId>),
+    /// Forgets offsets whose cursors are moved directly, and replies with [`OffsetsReply::Stored`].
+    /// Sent before and after the move. Needs feature level 7.
+    Forget {
+        /// The partitions.
+        partitions: Vec<PartitionId>,
+        /// Whether the cursors have moved, so that the coordinator reads them again.
+        has_moved: bool,
+    },
 }
 
 /// The reply to an [`OffsetsRequest`].
@@ -47,10 +55,10 @@ pub enum OffsetsReply {
     Rejected(OffsetsError),
 }
 
-/// The changes of an offset that have not reached its cursor.
+/// The coordinator's record of an offset.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PendingOffset {
-    /// A commit or a deletion that replaces the cursor's offset.
+    /// The offset or its absence, unless only the cursor knows it.
     pub unapplied: Option<Option<CommittedOffset>>,
     /// Whether an open transaction has an offset for the partition.
     pub is_unstable: bool,

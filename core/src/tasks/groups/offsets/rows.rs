@@ -7,8 +7,9 @@ use crate::cluster::metadata::View;
 use crate::ids::{ChangeIndex, PartitionId, SubscriptionId};
 use crate::wire;
 
-/// The starts of the keys of commits and of transactions.
+/// The starts of the keys of commits, of settled offsets and of transactions.
 pub(super) const COMMIT_PREFIX: &[u8] = b"\x02c";
+pub(super) const SETTLED_PREFIX: &[u8] = b"\x02s";
 pub(super) const TRANSACTION_PREFIX: &[u8] = b"\x02t";
 
 /// A group, and the metadata change that created it.

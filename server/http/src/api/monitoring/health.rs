@@ -11,6 +11,7 @@ use sprawl_server_service::cluster::health::{HealthFinding, Severity};
 use sprawl_server_service::{Caller, Service, VERSION};
 use utoipa::ToSchema;
 
+use crate::api::ApiState;
 use crate::api::codec::query::NoQuery;
 use crate::api::json;
 use crate::problem::{Problem, ProblemDocument};
@@ -33,8 +34,8 @@ pub(crate) struct Finding {
     /// The kind of problem, such as `disk_full`. Unlike `detail`, a code never changes; later
     /// versions may add codes.
     code: &'static str,
-    /// The affected area: `archive`, `certificates`, `cluster`, `clock`, `disk`, `ldap`, `load`,
-    /// `oidc`, `partitions`, `seeds`, `shards`, `storage` or `node`.
+    /// The affected area, such as `archive`, `cluster`, `connectors`, `disk`, `jobs`, `mirrors`,
+    /// `node` or `partitions`.
     subject: &'static str,
     /// Severity.
     status: Level,
@@ -78,11 +79,13 @@ pub(crate) struct Probe {
     )
 )]
 pub(crate) async fn health(
-    State(service): State<Service>,
+    State(state): State<ApiState>,
     caller: Caller,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    let report = service.health(&caller).await?;
+    let service = &state.service;
+    let mut report = service.health(&caller).await?;
+    report.findings.extend(super::worker_health::findings(&state, &caller).await);
     let findings: Vec<Finding> = report.findings.into_iter().map(Finding::from).collect();
     let status = findings.iter().map(|finding| finding.status).max().unwrap_or(Level::Ok);
     let health = Health {
@@ -113,7 +116,7 @@ pub(crate) async fn health(
     )
 )]
 pub(crate) async fn healthz(
-    service: State<Service>,
+    service: State<ApiState>,
     caller: Caller,
     query: NoQuery,
 ) -> Result<Response, Problem> {

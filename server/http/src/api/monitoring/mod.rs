@@ -6,3 +6,4 @@ pub(crate) mod http_metrics;
 pub(crate) mod metrics;
 #[cfg(not(madsim))]
 pub(crate) mod otlp;
+mod worker_health;

@@ -141,6 +141,9 @@ pub(super) const ROUTES: &[(&str, &str, Permission)] = &[
     // Storage
     ("GET", "/store", Monitor),
     ("POST", "/store/compact", Admin),
+    ("GET", "/store/damage", Monitor),
+    ("POST", "/store/scrub", Admin),
+    ("POST", "/store/salvage", Admin),
     ("GET", "/store/tiers", Monitor),
     ("POST", "/store/tiers", Topic(Manage)),
     ("GET", "/store/archives", Monitor),

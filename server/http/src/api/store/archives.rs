@@ -166,7 +166,7 @@ struct Next {
     from: u64,
 }
 
-fn parse_name<T: FromStr<Err: Display>>(text: String) -> Result<T, Problem> {
+pub(super) fn parse_name<T: FromStr<Err: Display>>(text: String) -> Result<T, Problem> {
     PathParam(text).parse()
 }
 

@@ -6,6 +6,7 @@ pub(crate) mod archives;
 pub(crate) mod backup;
 pub(crate) mod catalog;
 pub(crate) mod encryption;
+pub(crate) mod repair;
 pub(crate) mod tiers;
 
 use std::collections::BTreeSet;

@@ -139,6 +139,7 @@ impl Fixture {
             "/offsets" => {
                 json!({"topic": "orders", "group_id": "team", "partition": 0, "offset": 1})
             }
+            "/store/salvage" => json!({"topic": "orders", "entries": "2"}),
             "/store/tiers" => json!({"topic": "orders", "tier": "memory"}),
             "/store/archives/restore" | "/store/archives/check" => archived,
             "/store/archives/restore-access" | "/store/archives/restore-catalog" => {

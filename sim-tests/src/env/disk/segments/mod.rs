@@ -29,6 +29,8 @@ pub(super) struct SegmentDisk {
     /// The volume of the current process, or of the next one.
     pub(super) volume: SimVolume,
     trigger: Option<Trigger>,
+    /// The permit for a pass of the current process's cleaner.
+    pub(super) cleaner: std::sync::Weak<tokio::sync::Semaphore>,
 }
 
 /// Waits for a thread of the store to reach a point.
@@ -45,7 +47,8 @@ impl SimDisk {
         if let Some(plan) = plan {
             let mut state = self.lock();
             let volume = SimVolume::new(plan.sector_bytes, state.new_rng());
-            state.segments = Some(SegmentDisk { plan, volume, trigger: None });
+            state.segments =
+                Some(SegmentDisk { plan, volume, trigger: None, cleaner: std::sync::Weak::new() });
         }
         self
     }

@@ -86,6 +86,7 @@ impl OpenStore {
             is_closed: Arc::default(),
             state: Mutex::new(state),
         };
+        disk.lock().segments.iter_mut().for_each(|it| it.cleaner = Arc::downgrade(&open.cleaner));
         if is_flush_due {
             open.request_flush();
         }

@@ -17,6 +17,15 @@ use crate::worlds::cluster::world::World;
 /// Waits until CopiesAreMade and CopiesAreSpread hold. Returns whether all partitions are fully
 /// replicated.
 pub(super) async fn await_full_replication(world: &mut World) -> bool {
+    await_replicas(world, imbalance).await
+}
+
+/// Waits for CopiesAreMade alone. A disk that was full gets no new replicas for an hour.
+pub(super) async fn await_replica_counts(world: &mut World) -> bool {
+    await_replicas(world, |_| None).await
+}
+
+async fn await_replicas(world: &mut World, imbalance: fn(&World) -> Option<String>) -> bool {
     let limit = world.began.elapsed() + CONVERGE_LIMIT;
     let unsettled = |world: &World| first_under_replicated(world).or_else(|| first_moving(world));
     let ready = |world: &World| unsettled(world).is_none() && imbalance(world).is_none();

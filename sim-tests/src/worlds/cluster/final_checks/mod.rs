@@ -15,6 +15,7 @@ mod no_oscillation;
 mod operations_finish;
 mod proposals_agreed;
 mod registry_serves;
+mod replicas_heal;
 mod restore;
 mod room_returns;
 mod rotation_finishes;
@@ -70,6 +71,7 @@ pub(super) async fn run(world: &mut World) {
     serves_again_within::kill_a_third(world).await;
     room_returns::fill_a_disk(world).await;
     proposals_agreed::propose_everywhere(world).await;
+    replicas_heal::damage_all_replicas(world).await;
     world.repeat_corruptions();
     world.messages.verify_all(&running_nodes(world), &BTreeSet::new(), CONVERGE_LIMIT).await;
     if let Some(groups) = &world.groups {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use sprawl_core::broker::command::{
     Command, CommandResponse, CursorAction, CursorCommand, PartitionCommand,
 };
@@ -34,13 +35,16 @@ impl GroupWorkload {
             }
         }
         let topics = [KEYED_TOPIC, BATCH_TOPIC, TABLE_TOPIC];
-        for old in archived.partitions.values().filter(|one| topics.contains(&one.topic.as_str())) {
+        let all =
+            || archived.partitions.values().filter(|one| topics.contains(&one.topic.as_str()));
+        // Like a real client, this one reads partitions in parallel. The object store may be slow.
+        let logs = join_all(all().map(|old| read_all(node, old))).await;
+        for (old, (records, end)) in all().zip(logs) {
             let Partition { topic, number, .. } = &**old;
             let is_at_rest = archived.range_moves(topic).is_empty();
             if is_at_rest && view.key_range(topic, *number) != archived.key_range(topic, *number) {
                 return Some(format!("{topic}/{number} has another key range after the restore"));
             }
-            let (records, end) = read_all(node, old).await;
             let history = self.checks.lock();
             let log = history.logs.messages(old.id);
             let (name, page) =

@@ -4,6 +4,7 @@
 //! Clients that call a node directly avoid the lost ones, as they would behind a load balancer.
 
 mod faults;
+mod health;
 mod plan;
 mod probe;
 
@@ -73,6 +74,13 @@ fn obstacle(world: &World) -> Option<String> {
     if !removes_nodes && !staying().any(Machine::is_decommissioning) {
         return None;
     }
+    // Only a lost partition holds up a decommissioning for good.
+    let view = world.observer.newest_view();
+    if view.nodes.values().any(|node| node.leaving.is_some())
+        && !view.partitions.values().any(|partition| view.is_lost(partition))
+    {
+        return Some("a node has not finished decommissioning".to_owned());
+    }
     let stopping = staying().find(|one| one.is_stopping() && !one.is_decommissioning());
     stopping.map(|one| format!("machine {} is stopping", one.number)).or_else(|| divergence(world))
 }
@@ -83,7 +91,9 @@ async fn check_progress(world: &mut World, healthy: &[Machine]) -> Result<(), St
         Arc::new(Availability { observer: world.observer.clone(), nodes: nodes.collect() });
     probe_all(world, (healthy, &availability), "recovered", RECOVERY_LIMIT).await?;
     await_workloads(world, &availability).await?;
-    probe_all(world, (healthy, &availability), "steady", STEADY_LIMIT).await
+    probe_all(world, (healthy, &availability), "steady", STEADY_LIMIT).await?;
+    health::check(world, healthy).await;
+    Ok(())
 }
 
 /// Runs a probe through each healthy machine.

@@ -27,6 +27,8 @@ const ACK_WAIT: Duration = Duration::from_secs(2);
 /// More deliveries than fit into a probe, so that it causes no dead letters.
 const MAX_DELIVER: u32 = 100;
 const PULL_COUNT: usize = 100;
+/// The pulls after which a message is replaced, if retention may have removed it.
+const PULLS_PER_MESSAGE: u32 = 4;
 
 /// The step that a probe did not finish in time.
 type Stalled = String;
@@ -51,7 +53,7 @@ impl Probe {
         let mut topics: Vec<TopicName> = (0..TOPICS).map(topic).collect();
         self.subscribe(&id, &mut topics).await?;
         if !topics.is_empty() {
-            self.publish(&topics).await?;
+            self.publish(&topics, "").await?;
             let positions = self.consume(&id, &topics).await?;
             self.read(positions).await?;
             self.unsubscribe(&id).await?;
@@ -115,9 +117,9 @@ impl Probe {
         }
     }
 
-    async fn publish(&self, topics: &[TopicName]) -> Result<(), Stalled> {
+    async fn publish(&self, topics: &[TopicName], suffix: &str) -> Result<(), Stalled> {
         let mut pending: Vec<_> =
-            topics.iter().map(|one| (self.message_id(one), one.clone())).collect();
+            topics.iter().map(|one| (self.message_id(one) + suffix, one.clone())).collect();
         let (mut uncertain, source) = (BTreeSet::new(), FIRST_SOURCE + self.machine.number as u64);
         self.messages.begin_publish(&pending);
         let mut result = Ok(());
@@ -139,12 +141,16 @@ impl Probe {
         id: &SubscriptionId,
         topics: &[TopicName],
     ) -> Result<Positions, Stalled> {
-        let mut positions = Positions::new();
+        let (mut positions, mut pulls) = (Positions::new(), 0);
         loop {
             let is_due =
                 |one: &&TopicName| !positions.contains_key(*one) && self.availability.of_topic(one);
             let Some(due) = topics.iter().find(is_due) else { return Ok(positions) };
             self.next_attempt(|| format!("the delivery from '{due}'")).await?;
+            pulls += 1;
+            if pulls % PULLS_PER_MESSAGE == 0 && self.messages.may_remove(due) {
+                self.publish(std::slice::from_ref(due), &format!("-{pulls}")).await?;
+            }
             let pull =
                 Request::Pull { subscription: id.clone(), count_max: PULL_COUNT, wait: PULL_WAIT };
             let Some(Response::Pulled(batch)) = self.request(pull).await else { continue };
@@ -159,7 +165,7 @@ impl Probe {
         let Ok(Body::Message(Draft { envelope, .. })) = delivered.record.body() else {
             return false;
         };
-        envelope.id.as_str() == self.message_id(&delivered.topic)
+        envelope.id.as_str().starts_with(&self.message_id(&delivered.topic))
     }
 
     async fn acknowledge(

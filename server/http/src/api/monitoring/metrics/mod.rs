@@ -21,6 +21,7 @@ mod object_store;
 mod owners;
 mod peer_security;
 mod quotas;
+mod repair;
 mod requests;
 mod resize;
 mod schemas;
@@ -155,6 +156,7 @@ pub(super) async fn snapshot(
         &gather(state, stats);
     let (raft, moves) = service.raft_status_and_moves().await;
     let mirrors = state.mirrors.mirror_metrics().await;
+    let damage = service.damage_report(caller).await?;
 
     let mut out = MetricWriter::default();
     let labels = [("node_id", node_id.as_str()), ("version", VERSION), ("commit", state.commit)];
@@ -185,6 +187,7 @@ pub(super) async fn snapshot(
     out.authentication(service);
     out.identity_providers(service);
     out.insight(service);
+    out.repair(&damage);
     out.resizes(service);
     out.schemas(service);
     out.queries(&state.jobs);

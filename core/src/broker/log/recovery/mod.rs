@@ -1,5 +1,9 @@
 //! Recovers a partition from disk: loads its checkpoint, then replays the log.
 
+mod suspended;
+
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
 use super::Replica;
@@ -7,20 +11,22 @@ use super::backfill::{BackfillState, LogPosition};
 use super::checkpoint::likely_needs_backfill;
 use super::dedup::DedupWindow;
 use super::delta::{DeltaKind, StateDelta};
-use super::entry::{BadEntry, Header, Record};
+use super::entry::{BadEntry, Record};
+use super::holes::Holes;
 use super::id_queue::PREFETCHED_IDS;
 use super::producers::Producers;
+use super::range_set::RangeSet;
 use super::state::State;
 use crate::error::ReadFailure;
 use crate::ids::{EntryIndex, IdHash, PartitionId};
 use crate::zoo::{Bug, planted};
 
-/// A recovery in progress. Feed it the entries from [`Recovery::from`] on, then call `finish`.
+/// A recovery in progress. Feed it the entries from [`Recovery::unread`] on, then call `finish`.
 ///
 /// Replay starts before the checkpoint's applied index, because the dedup window is not stored but
 /// rebuilt from the log. Entries above the applied index stay uncommitted until the next leader
 /// truncates them or commits them with its `Start` entry.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Recovery {
     partition: PartitionId,
     state: State,
@@ -34,7 +40,41 @@ pub struct Recovery {
     uncommitted: Vec<StateDelta>,
     /// Entries at or below the checkpoint that are not in the dedup window yet.
     replayed: Vec<StateDelta>,
+    /// The first damage, even if the replay has since passed it.
     damaged: Option<ReadFailure>,
+    /// Whether the missing entries are all that the replay needs.
+    is_resumable: bool,
+    has_corrupt_checkpoint: bool,
+    /// The intact entries after the first missing one.
+    later: BTreeMap<EntryIndex, ReplayEntry>,
+    /// The index after the last entry on disk, intact or not.
+    end: EntryIndex,
+    /// The missing entries without which the replay has gone on.
+    passed: RangeSet<EntryIndex>,
+    /// Whether the batch of the last replayed entry continues.
+    is_in_batch: bool,
+}
+
+#[derive(Clone, Debug)]
+struct ReplayEntry {
+    delta: StateDelta,
+    is_continued: bool,
+}
+
+impl ReplayEntry {
+    fn of(record: &Record) -> Result<Self, BadEntry> {
+        let mut delta = StateDelta::read(record)?;
+        if let DeltaKind::Message(id, _, sequence) = &mut delta.kind {
+            if planted(Bug::WindowNotRebuilt) {
+                // Simulate a lost id by substituting one that no client uses.
+                *id = Some(IdHash(delta.index.0.into()));
+            }
+            if planted(Bug::ProducersNotRebuilt) {
+                *sequence = None;
+            }
+        }
+        Ok(Self { delta, is_continued: record.is_continued() })
+    }
 }
 
 impl Recovery {
@@ -54,6 +94,7 @@ impl Recovery {
                 (None, Some(ReadFailure { partition, index, reason }))
             }
         };
+        let has_corrupt_checkpoint = checkpoint.is_some() && stored.is_none();
         let (state, next) = stored.unwrap_or((State::default(), EntryIndex(1)));
         let follows = (state.epoch, state.end, state.time);
         let (backfill_position, backfill_from, uncommitted) = (None, None, Vec::new());
@@ -66,82 +107,97 @@ impl Recovery {
             backfill_from,
             uncommitted,
             replayed: Vec::new(),
+            is_resumable: damaged.is_none(),
+            has_corrupt_checkpoint,
+            later: BTreeMap::new(),
+            end: next,
+            passed: RangeSet::default(),
+            is_in_batch: false,
             damaged,
         }
     }
 
-    /// The index of the next entry to pass to [`Recovery::feed`].
+    /// The index of the next entry to replay. It stays at the first damaged one.
     #[must_use]
     pub fn from(&self) -> EntryIndex {
         self.next
     }
 
-    /// Records that the next entry cannot be read. Later entries are ignored.
-    pub fn damage(&mut self, unreadable: ReadFailure) {
-        self.damaged.get_or_insert(unreadable);
+    /// The index of the next entry to pass to [`Recovery::feed`], or `None` if no entry can help.
+    #[must_use]
+    pub fn unread(&self) -> Option<EntryIndex> {
+        self.is_resumable.then_some(self.end.max(self.next))
     }
 
-    /// Processes the next entry. Returns `false` once a corrupt entry has been found.
+    /// Records that the rest of the log cannot be read. Later entries are ignored.
+    pub fn damage(&mut self, unreadable: ReadFailure) {
+        self.damaged.get_or_insert(unreadable);
+        self.is_resumable = false;
+    }
+
+    /// Records that one entry cannot be read.
+    pub fn skip(&mut self, unreadable: ReadFailure) {
+        self.add(unreadable.index.max(self.end).max(self.next), Err(unreadable.reason));
+    }
+
+    /// Processes the next entry. Returns `false` once a corrupt entry has been found. The entries
+    /// after that one are kept until it is repaired.
     pub fn feed(&mut self, index: EntryIndex, bytes: Bytes) -> bool {
-        if self.damaged.is_some() {
-            return false;
-        }
-        let applied = self.state.applied;
-        if self.state.needs_backfill && self.next <= applied && index == applied.next() {
-            // An interrupted backfill: the log skips to the entries after the checkpoint.
-            (self.backfill_from, self.next) = (Some(self.next), index);
-        }
-        let delta = if index == self.next {
-            self.decode_entry(bytes)
-        } else {
-            Err(BadEntry::Malformed(format!("gap in the log: the next entry is {index}")))
-        };
-        match delta {
-            Ok(delta) => self.replay(delta),
-            Err(error) => {
-                assert!(!planted(Bug::DamageIsFatal), "{error}");
-                let reason = error.to_string();
-                let (partition, index) = (self.partition, self.next);
-                self.damaged = Some(ReadFailure { partition, index, reason });
-            }
-        }
+        let entry =
+            Record::open(self.partition, bytes).and_then(|record| match record.header().index {
+                found if found == index => ReplayEntry::of(&record),
+                found => Err(BadEntry::Malformed(format!("found entry {found} in its place"))),
+            });
+        self.add(index, entry.map_err(|error| error.to_string()));
         self.damaged.is_none()
     }
 
-    fn decode_entry(&self, bytes: Bytes) -> Result<StateDelta, BadEntry> {
-        let record = Record::open(self.partition, bytes)?;
-        if record.header().index != self.next {
-            let found = record.header().index;
-            return Err(BadEntry::Malformed(format!("found entry {found} in its place")));
+    fn add(&mut self, index: EntryIndex, entry: Result<ReplayEntry, String>) {
+        if !self.is_resumable {
+            return;
         }
-        let mut delta = StateDelta::read(&record)?;
-        self.check_continuity(record.header(), &delta)?;
-        if let DeltaKind::Message(id, _, sequence) = &mut delta.kind {
-            if planted(Bug::WindowNotRebuilt) {
-                // Simulate a lost id by substituting one that no client uses.
-                *id = Some(IdHash(self.next.0.into()));
-            }
-            if planted(Bug::ProducersNotRebuilt) {
-                *sequence = None;
-            }
+        self.end = self.end.max(index.next());
+        if index > self.next || entry.is_err() {
+            self.restart_backfill();
         }
-        Ok(delta)
+        match entry {
+            _ if index < self.next => {}
+            Ok(entry) if index == self.next => self.replay(entry),
+            Ok(entry) => {
+                self.stop_replay(|| format!("gap in the log: the next entry is {index}"));
+                self.later.insert(index, entry);
+            }
+            Err(reason) => self.stop_replay(|| reason),
+        }
     }
 
-    /// Checks that an entry above the checkpoint continues the log.
-    fn check_continuity(&self, header: &Header, delta: &StateDelta) -> Result<(), BadEntry> {
+    /// Leaves the rest of the entries below the checkpoint to a backfill, if one was in progress.
+    fn restart_backfill(&mut self) {
+        if self.state.needs_backfill && self.next <= self.state.applied {
+            (self.backfill_from, self.next) = (Some(self.next), self.state.applied.next());
+        }
+    }
+
+    fn stop_replay(&mut self, reason: impl FnOnce() -> String) {
+        assert!(!planted(Bug::DamageIsFatal), "entry {} is corrupt", self.next);
+        let (partition, index) = (self.partition, self.next);
+        self.damaged.get_or_insert_with(|| ReadFailure { partition, index, reason: reason() });
+        // The start of the log may have been deleted on purpose.
+        self.is_resumable &= !(self.has_corrupt_checkpoint && index == EntryIndex(1));
+    }
+
+    fn replay(&mut self, ReplayEntry { delta, is_continued }: ReplayEntry) {
         let (epoch, offset, time) = self.position;
-        let follows = header.epoch >= epoch && delta.follows(offset) && header.time >= time;
-        if follows || header.index <= self.state.applied {
-            return Ok(());
+        let follows = delta.epoch >= epoch && delta.follows(offset) && delta.time >= time;
+        if !follows && delta.index > self.state.applied {
+            let (StateDelta { epoch, offset, time, .. }, last) = (delta, self.position);
+            self.stop_replay(|| {
+                format!("epoch {epoch}, offset {offset}, time {} after {last:?}", time.0)
+            });
+            self.is_resumable = false;
+            return;
         }
-        let Header { epoch, offset, time, .. } = header;
-        let (time, last) = (time.0, self.position);
-        let found = format!("epoch {epoch}, offset {offset}, time {time} after {last:?}");
-        Err(BadEntry::Malformed(found))
-    }
-
-    fn replay(&mut self, delta: StateDelta) {
+        self.is_in_batch = is_continued;
         self.next = delta.index.next();
         if delta.index > self.state.applied {
             self.position = (delta.epoch, delta.end(), delta.time);
@@ -164,14 +220,20 @@ impl Recovery {
     #[must_use]
     pub fn finish(mut self) -> Replica {
         self.update_window();
-        let ends_before = self.next <= self.state.applied && self.damaged.is_none();
-        if ends_before && self.state.needs_backfill {
-            self.backfill_from = Some(self.next);
-        } else if ends_before {
-            // The log ends before the checkpoint.
-            let reason = format!("the log ends before entry {}", self.state.applied);
-            let (partition, index) = (self.partition, self.next);
-            self.damaged = Some(ReadFailure { partition, index, reason });
+        if self.is_resumable {
+            self.restart_backfill();
+        }
+        let applied = self.state.applied;
+        if self.is_waiting() {
+            self.stop_replay(|| format!("the log ends before entry {applied}"));
+        }
+        let suspended = self.is_waiting().then(|| Box::new(self.clone()));
+        let reason = self.damaged.as_ref().map(|it| it.reason.clone()).unwrap_or_default();
+        let mut holes = Holes::default();
+        if suspended.is_some() {
+            holes = Holes::new(self.missing(), reason);
+        } else if self.is_resumable {
+            (holes, self.damaged) = (Holes::new(self.passed, reason), None);
         }
         let backfill = self.backfill_from.map(|next| {
             let newer = DedupWindow::after(self.state.time);
@@ -183,14 +245,21 @@ impl Recovery {
         if planted(Bug::ProducersNotRebuilt) {
             self.state.producers = Producers::default();
         }
-        Replica::recovered(self.partition, self.state, self.uncommitted, self.damaged, backfill)
+        let replica = Replica::recovered(
+            self.partition,
+            self.state,
+            self.uncommitted,
+            self.damaged,
+            backfill,
+        );
+        Replica { holes, suspended, ..replica }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::broker::log::{Body, ControlRecord, Timing};
+    use crate::broker::log::{Body, ControlRecord, Header, Timing};
     use crate::ids::{Epoch, Offset};
     use crate::time::WallTime;
 

@@ -1,0 +1,132 @@
+//! Continues a recovery that has stopped at unreadable entries (rule P8a).
+
+use super::{Recovery, ReplayEntry};
+use crate::broker::log::range_set::RangeSet;
+use crate::broker::log::{ControlRecord, DeltaKind, Gap, Record, StateDelta};
+use crate::ids::{EntryIndex, Epoch, Offset};
+
+impl Recovery {
+    /// The entries that the replay waits for.
+    pub(super) fn missing(&self) -> RangeSet<EntryIndex> {
+        let (mut missing, mut from) = (RangeSet::default(), self.next);
+        for &index in self.later.keys() {
+            missing.insert(from, index);
+            from = index.next();
+        }
+        missing.insert(from, self.end.max(self.state.applied.next()));
+        missing
+    }
+
+    /// Whether the replay waits for any entry.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.is_resumable && self.next < self.end.max(self.state.applied.next())
+    }
+
+    /// Returns how many of these consecutive entries from another replica are certain to equal
+    /// those of this log, which is a prefix of the log of the leader in `accepted`.
+    ///
+    /// An entry comes with the whole log of its epoch's leader up to there (rule P2). So the
+    /// entries are right up to one whose epoch this log has at or after the gap.
+    pub(crate) fn proven(&self, records: &[Record], accepted: Epoch) -> usize {
+        let Some(first) = records.first().map(|first| first.header().index) else { return 0 };
+        let next = self.later.range(first..).next().map(|(_, entry)| &entry.delta);
+        let last = self.later.values().next_back().map_or(self.position.0, |it| it.delta.epoch);
+        let is_proof = |record: &Record| {
+            let epoch = record.header().epoch;
+            epoch == accepted.max(last) || next.is_some_and(|next| next.epoch == epoch)
+        };
+        let count = records.iter().rposition(is_proof).map_or(0, |at| at + 1);
+        count.min(next.map_or(self.end, |next| next.index).0.saturating_sub(first.0) as usize)
+    }
+
+    /// Whether an entry above the checkpoint continues its intact neighbours, and they continue it.
+    pub(crate) fn fits(&self, record: &Record) -> bool {
+        let Ok(ReplayEntry { delta, .. }) = ReplayEntry::of(record) else { return false };
+        let continues = |(index, (epoch, end, time)): (EntryIndex, _), next: &StateDelta| {
+            let is_adjacent = next.index == index;
+            next.epoch >= epoch
+                && next.time >= time
+                && next.offset >= end
+                && (!is_adjacent || next.follows(end) && next.is_start() == (next.epoch > epoch))
+        };
+        let after = |it: &StateDelta| (it.index.next(), (it.epoch, it.end(), it.time));
+        let first = self.next.max(self.state.applied.next());
+        if !(first..self.end).contains(&delta.index) {
+            return false;
+        }
+        let previous = self.later.range(first..delta.index).next_back();
+        let next = self.later.range(delta.index..).next();
+        continues(previous.map_or((first, self.position), |(_, it)| after(&it.delta)), &delta)
+            && next.is_none_or(|(_, next)| continues(after(&delta), &next.delta))
+    }
+
+    /// Adds entries that were missing, and replays as far as possible.
+    pub(crate) fn supply(&mut self, records: &[Record]) {
+        for record in records.iter().filter(|record| record.header().index >= self.next) {
+            if let Ok(entry) = ReplayEntry::of(record) {
+                self.later.insert(record.header().index, entry);
+            }
+        }
+        while self.is_resumable
+            && let Some(entry) = self.later.remove(&self.next)
+        {
+            self.replay(entry);
+        }
+    }
+
+    /// Goes on without the missing entries that the checkpoint covers. Only their ids are lost.
+    pub(crate) fn pass_applied_holes(&mut self) {
+        let end = self.state.applied.next();
+        while self.is_resumable && self.next < end {
+            let next = self.later.keys().next().map_or(end, |&index| index.min(end));
+            self.passed.insert(self.next, next);
+            self.next = next;
+            self.supply(&[]);
+        }
+    }
+
+    /// Goes on past the gaps whose entries cannot have changed the meaning of any other entry.
+    /// A control record may have, and so may the end of a transaction's batch.
+    pub(crate) fn pass_lost_messages(&mut self, accepted: Epoch) {
+        let is_marker = |delta: &StateDelta| {
+            matches!(delta.kind, DeltaKind::Control(ControlRecord::Transaction(_)))
+        };
+        for gap in self.gaps(accepted) {
+            let may_end_transactional_batch = self.is_in_batch
+                && (!self.state.transactions.is_empty() || self.uncommitted.iter().any(is_marker));
+            let is_harmless = gap.holds_only_messages()
+                && gap.indexes.end < self.end
+                && !may_end_transactional_batch;
+            if gap.indexes.start != self.next || !is_harmless {
+                return;
+            }
+            let indexes = (gap.indexes.start.0..gap.indexes.end.0).map(EntryIndex);
+            let build = |index| gap.substitute(self.partition, index, gap.epoch);
+            self.supply(&indexes.map(build).collect::<Vec<_>>());
+            self.passed.insert(gap.indexes.start, gap.indexes.end);
+        }
+    }
+
+    /// Describes the missing entries above the checkpoint. At the end of the log, all count as
+    /// messages, so that no offset is assigned twice.
+    pub(crate) fn gaps(&self, accepted: Epoch) -> Vec<Gap> {
+        let mut missing = self.missing();
+        missing.remove_below(self.state.applied.next());
+        let describe = |(first, end): (EntryIndex, EntryIndex)| {
+            let delta = |index| self.later.get(&index).map(|entry| &entry.delta);
+            let previous = delta(EntryIndex(first.0 - 1));
+            let (epoch, start, time) =
+                previous.map_or(self.position, |it| (it.epoch, it.end(), it.time));
+            let latest = Offset(start.0 + (end.0 - first.0));
+            let (epoch, next_offset) = match delta(end) {
+                Some(next) if next.is_start() => (epoch.max(Epoch(1)), next.offset),
+                Some(next) => (next.epoch, next.offset),
+                None => (epoch.max(accepted).max(Epoch(1)), latest),
+            };
+            let (indexes, offsets) = (first..end, start..next_offset.clamp(start, latest));
+            let time = delta(end).map_or(time, |next| next.time);
+            Gap { indexes, offsets, epoch, time, blocks: Vec::new() }
+        };
+        missing.iter().map(describe).collect()
+    }
+}

@@ -1,0 +1,86 @@
+//! Finds what is stuck in a partition, or close to a limit.
+
+use std::time::Duration;
+
+use super::Partition;
+use crate::broker::log::{
+    DELAYED_MAX, OPEN_TRANSACTIONS_MAX, SEGMENTS_MAX, STATE_BYTES_FULL, TRANSACTION_RANGES_MAX,
+};
+use crate::cluster::metadata::View;
+use crate::health::{Concern, ConcernKind, Occupancy, STUCK_AFTER};
+use crate::ids::{DiskId, EntryIndex, Offset};
+use crate::time::Time;
+
+/// The time after which a key range move, or a replica that catches up, is reported.
+const SLOW_WORK_AFTER: Duration = Duration::from_secs(60);
+/// A minute more than the longest timeout of a transaction.
+const HANGING_AFTER: Duration = Duration::from_secs(16 * 60);
+
+/// The start times of the conditions that matter only if they last.
+#[derive(Debug, Default)]
+pub(super) struct Waits {
+    /// The commit index at which the leader's later entries wait.
+    commit: Option<(EntryIndex, Time)>,
+    under_replicated: Option<Time>,
+    /// The offset at which an open transaction holds readers back.
+    undecided: Option<(Offset, Time)>,
+}
+
+impl Partition {
+    pub(super) fn track_commit(&mut self, now: Time) {
+        let commit = self.replica.commit();
+        let known = self.waits.commit.filter(|(at, _)| *at == commit);
+        let is_waiting = self.replica.leading() && commit < self.replica.last();
+        self.waits.commit = is_waiting.then(|| known.unwrap_or((commit, now)));
+        let first = self.replica.state.transactions.first_undecided();
+        let known = self.waits.undecided.filter(|(at, _)| Some(*at) == first);
+        self.waits.undecided = known.or(first.map(|first| (first, now)));
+    }
+
+    pub(super) fn track_replicas(&mut self, view: &View, now: Time) {
+        let since = self.waits.under_replicated.unwrap_or(now);
+        self.waits.under_replicated = view.is_under_replicated(&self.view).then_some(since);
+    }
+
+    /// Adds the concerns of a partition that this node leads.
+    pub(crate) fn add_concerns(&self, view: &View, now: Time, all: &mut Vec<Concern>) {
+        if !self.replica.leading() {
+            return;
+        }
+        let (id, state) = (self.view.id, &self.replica.state);
+        let lasts = |since: Option<Time>, limit| since.is_some_and(|it| now.since(it) >= limit);
+        if lasts(self.waits.commit.map(|(_, since)| since), STUCK_AFTER) && !self.view.frozen {
+            all.push(Concern::new(ConcernKind::CommitStalled, id, ""));
+        }
+        if lasts(self.waits.under_replicated, SLOW_WORK_AFTER) {
+            let is_behind = |disk: &&DiskId| {
+                view.is_up(**disk) && !self.view.member(**disk).is_some_and(|it| it.is_electable())
+            };
+            let node = self.view.replicas.iter().find(is_behind).and_then(|it| view.nodes.get(it));
+            all.extend(node.map(|node| Concern::new(ConcernKind::ReplicaBehind, id, &node.name)));
+        }
+        if lasts(self.deliveries.dead_letters_failing_since(now), STUCK_AFTER) {
+            let detail = "the dead-letter topic rejects its dead letters";
+            all.push(Concern::new(ConcernKind::ForwardingStuck, id, detail));
+        }
+        if lasts(self.transfers.donating_since(), SLOW_WORK_AFTER) {
+            all.push(Concern::new(ConcernKind::MoveStuck, id, ""));
+        }
+        if let Some((at, _)) = self.waits.undecided.filter(|it| lasts(Some(it.1), HANGING_AFTER)) {
+            all.push(Concern::new(
+                ConcernKind::TransactionHanging,
+                id,
+                format!("from offset {at}"),
+            ));
+        }
+        let limits = [
+            ("delayed messages", state.delayed.len(), DELAYED_MAX),
+            ("bytes of delivery state", self.replica.state_bytes(), STATE_BYTES_FULL),
+            ("open transactions", state.transactions.open(), OPEN_TRANSACTIONS_MAX),
+            ("offset ranges of transactions", state.transactions.ranges(), TRANSACTION_RANGES_MAX),
+            ("archived segments", state.archive.segments().count(), SEGMENTS_MAX),
+        ];
+        let concern = |(unit, used, limit)| Occupancy::new(unit, used, limit).concern(id);
+        all.extend(limits.into_iter().filter_map(concern));
+    }
+}

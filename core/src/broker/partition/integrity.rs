@@ -1,0 +1,109 @@
+//! The effects of damaged entries on a partition's clients, its controller and its operator.
+
+use std::ops::Range;
+
+use super::Partition;
+use crate::broker::context::Context;
+use crate::broker::integrity::{LostEntries, ReplicaDamage};
+use crate::broker::log::Gap;
+use crate::cluster::message::LogEnd;
+use crate::error::{ReadFailure, Refused};
+use crate::ids::{EntryIndex, Epoch};
+use crate::time::WallTime;
+use crate::zoo::{Bug, planted};
+
+impl Partition {
+    /// Starts the repair of an unreadable entry, and returns the error for the client.
+    pub(super) fn on_read_failure(
+        &mut self,
+        failure: ReadFailure,
+        ctx: &mut Context<'_>,
+    ) -> Refused {
+        ctx.counters().unreadable += 1;
+        if planted(Bug::DamageKeptToItself) {
+            return Refused::Damaged(failure);
+        }
+        self.replica.report_hole(failure.clone());
+        let (me, _) = self.replication.me();
+        if !self.replication.leads() && self.view.led_by().is_some_and(|leader| leader != me) {
+            return Refused::NotReady;
+        }
+        match &self.replica.damaged {
+            _ if failure.index > EntryIndex(0) => self.damage_error(failure),
+            // The failure names no entry, so it may be transient. But a log that corruption cut
+            // short may reference objects that have since been deleted.
+            Some(own) => self.damage_error(own.clone()),
+            None => Refused::Unread(failure.reason),
+        }
+    }
+
+    /// The error for a damaged entry. It is retryable while another replica may supply the entry.
+    pub(super) fn damage_error(&self, failure: ReadFailure) -> Refused {
+        let holes = &self.replica.holes;
+        let is_repairing = match self.replica.damaged {
+            Some(_) => self.replica.is_suspended() && holes.counts().1 == 0,
+            None => !holes.is_unavailable(failure.index),
+        };
+        let has_copies = self.view.replicas.len() > 1;
+        if has_copies && is_repairing { Refused::NotReady } else { Refused::Damaged(failure) }
+    }
+
+    /// The end of this replica's log as the controller should see it, if it should.
+    pub(crate) fn log_end(&mut self, ctx: &Context<'_>) -> Option<LogEnd> {
+        let view = &*ctx.resources.view;
+        if self.replication.withholds_log_end(&self.view, view, &self.replica) {
+            return None;
+        }
+        let end = self.replication.log_end(&self.replica);
+        let is_unverified = !planted(Bug::ErasedBeforeVerified)
+            && self.replication.needs_surplus(&self.view, view, &mut self.replica);
+        Some(if is_unverified { LogEnd { epoch: Epoch(0), ..end } } else { end })
+    }
+
+    /// The end of the log, once the delivery state is committed. The only replica also writes a
+    /// checkpoint, so that the next start depends on no entry of which there is no other copy.
+    pub(crate) fn log_end_at_shutdown(&mut self, ctx: &mut Context<'_>) -> Option<LogEnd> {
+        if !self.is_drained() {
+            return None;
+        }
+        if self.view.replicas.len() == 1 && ctx.may_write() {
+            self.replica.checkpoint_past(self.replica.commit());
+            if self.replica.is_checkpoint_due() {
+                self.write_checkpoint(ctx);
+            }
+        }
+        Some(self.replication.log_end(&self.replica))
+    }
+
+    /// The time up to which entries are evicted early, because only the object store has an intact
+    /// copy of one of them.
+    pub(super) fn damaged_until(&self) -> Option<WallTime> {
+        let index = self.replica.holes.last_unavailable_below(self.replica.next_archived())?;
+        let segment = self.replica.state.archive.segments().find(|it| it.last >= index)?;
+        (index >= self.replica.first()).then_some(segment.to)
+    }
+
+    pub(crate) fn damage(&self) -> Option<ReplicaDamage> {
+        let ReadFailure { index, reason, .. } = self.replica.corruption()?;
+        let (entries, unavailable) = self.replica.holes.counts();
+        let describe = |gap: &Gap| LostEntries {
+            entries: gap.indexes.clone(),
+            offsets: gap.offsets.clone(),
+            compacted: gap.blocks.iter().map(|block| u64::from(block.summary.messages)).sum(),
+        };
+        Some(ReplicaDamage {
+            partition: self.view.id,
+            topic: self.view.topic.clone(),
+            number: self.view.number,
+            reason: format!("entry {index}: {reason}"),
+            entries,
+            unavailable,
+            is_offline: self.replica.damaged.is_some(),
+            lost: self.replication.lost(&self.replica).map(describe).collect(),
+        })
+    }
+
+    pub(crate) fn accept_loss(&mut self, entries: &Range<EntryIndex>) -> bool {
+        self.replication.accept_loss(entries, &mut self.replica)
+    }
+}

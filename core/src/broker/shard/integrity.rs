@@ -1,0 +1,64 @@
+//! A shard's methods for the scrubber, health checks and salvage. Any work that they cause
+//! starts at the next `Woke`.
+
+use std::ops::Range;
+
+use super::Shard;
+use crate::broker::integrity::{RepairCounters, ReplicaDamage};
+use crate::error::ReadFailure;
+use crate::health::Concern;
+use crate::ids::{EntryIndex, PartitionId};
+use crate::time::Time;
+
+impl Shard {
+    /// Returns the next run of entries from `from` on that a replica must be able to read.
+    #[must_use]
+    pub fn stored_entries(&self, of: PartitionId, from: EntryIndex) -> Option<Range<EntryIndex>> {
+        let replica = &self.partitions.get(of)?.replica;
+        let first = replica.next_stored(from)?;
+        let lacks = replica.lacks().filter(|lacks| *lacks > first);
+        Some(first..lacks.unwrap_or(replica.persisted().next()))
+    }
+
+    /// Starts the repair of an entry, unless it turns out to be readable or is no longer needed.
+    /// Returns whether the replica had no known damage before.
+    pub fn report_damage(&mut self, failure: ReadFailure) -> bool {
+        let Some(partition) = self.partitions.wake(failure.partition) else { return false };
+        let was_intact = partition.replica.holes.is_empty();
+        partition.replica.report_hole(failure);
+        was_intact && !partition.replica.holes.is_empty()
+    }
+
+    /// Replaces the stored checkpoint of a partition by the state in memory.
+    pub fn rewrite_checkpoint(&mut self, of: PartitionId) {
+        if let Some(partition) = self.partitions.wake(of) {
+            partition.replica.request_checkpoint();
+        }
+    }
+
+    /// Replaces lost entries by substitutes, unless a copy turns up first. Returns `false` unless
+    /// [`Shard::damage`] lists exactly these entries as lost.
+    pub fn accept_loss(&mut self, of: PartitionId, entries: &Range<EntryIndex>) -> bool {
+        self.partitions.wake(of).is_some_and(|it| it.accept_loss(entries))
+    }
+
+    /// Returns the damaged replicas.
+    #[must_use]
+    pub fn damage(&self) -> Vec<ReplicaDamage> {
+        self.partitions.iter().filter_map(|(_, partition)| partition.damage()).collect()
+    }
+
+    /// Returns the totals of all repairs.
+    #[must_use]
+    pub fn repairs(&self) -> RepairCounters {
+        self.resources.transfer_slots.repairs
+    }
+
+    /// Returns the concerns of the partitions that this shard leads.
+    #[must_use]
+    pub fn concerns(&self, now: Time) -> Vec<Concern> {
+        let mut all = Vec::new();
+        self.partitions.iter().for_each(|(_, it)| it.add_concerns(&self.view, now, &mut all));
+        all
+    }
+}

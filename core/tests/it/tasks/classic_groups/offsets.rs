@@ -1,0 +1,90 @@
+//! The offsets that a coordinator serves without their data partitions (rule Q8).
+
+use sprawl_core::broker::log::CommittedOffset;
+use sprawl_core::broker::request::Request;
+use sprawl_core::ids::Offset;
+use sprawl_core::tasks::groups::{OffsetsAction, OffsetsReply, OffsetsRequest};
+
+use super::*;
+
+/// These methods concern the first partition of `t`.
+impl Fixture {
+    fn offsets(&mut self, action: OffsetsAction) -> OffsetsReply {
+        let view = self.cluster.nodes.view(1).version;
+        match self.ask(GroupAction::Offsets(OffsetsRequest { view, action })) {
+            GroupReply::Offsets(reply) => reply,
+            other => panic!("expected a reply about offsets, got {other:?}"),
+        }
+    }
+
+    fn commit_offset(&mut self, offset: u64) {
+        let (offset, metadata) = (Offset(offset), String::new());
+        let commit = CommittedOffset { offset, metadata, leader_epoch: None };
+        let offsets = vec![(self.cluster.partition("t", 0).id, commit)];
+        let action = OffsetsAction::Commit { committer: claim("", -1), producer: None, offsets };
+        assert_eq!(self.offsets(action), OffsetsReply::Stored);
+        self.cluster.advance(SECOND / 10);
+    }
+
+    /// Returns the offset, unless a client would have to ask the data partition for it.
+    fn known_offset(&mut self) -> Option<u64> {
+        let reply = self.offsets(OffsetsAction::Read(vec![self.cluster.partition("t", 0).id]));
+        let OffsetsReply::Pending(mut all) = reply else { panic!("unexpected {reply:?}") };
+        all.remove(0).unapplied.map(|commit| commit.expect("the group has committed").offset.0)
+    }
+
+    fn data_entries(&self) -> usize {
+        let partition = self.cluster.partition("t", 0);
+        self.cluster.nodes.entries(partition.leader, partition.id).count()
+    }
+}
+
+/// Returns a group that has committed the first of two messages.
+fn committed(nodes: u128) -> Fixture {
+    let mut fixture = Fixture::new(nodes);
+    let messages = vec![crate::appends::binary_message(); 2];
+    let Request::Command(mut append) = crate::appends::request(crate::appends::batch(messages))
+    else {
+        panic!("an append is a command")
+    };
+    append.topic = name("t");
+    let response = fixture.cluster.request(1, Request::Command(append));
+    assert_eq!(crate::appends::outcome_of(response), Ok((0, false)));
+    fixture.commit_offset(1);
+    fixture
+}
+
+#[test]
+fn settled_offset_is_served_without_its_data_partition() {
+    let mut fixture = committed(3);
+    fixture.cluster.hold_if =
+        |request| matches!(request, Request::Command(command) if command.topic == name("t"));
+    assert_eq!(fixture.known_offset(), Some(1));
+    fixture.cluster.fail_over(GROUPS_TOPIC, GroupRequest::partition_of(&fixture.group));
+    assert_eq!(fixture.known_offset(), Some(1));
+    fixture.commit_offset(2);
+    assert_eq!(fixture.known_offset(), Some(2));
+    fixture.cluster.release(|_| false);
+    fixture.cluster.advance(SECOND);
+    assert_eq!(fixture.known_offset(), Some(2));
+}
+
+#[test]
+fn repeated_commits_stay_out_of_the_data_partition() {
+    let mut fixture = committed(1);
+    let entries = fixture.data_entries();
+    (0..20).for_each(|_| fixture.commit_offset(1));
+    assert_eq!((fixture.data_entries(), fixture.known_offset()), (entries, Some(1)));
+    fixture.commit_offset(2);
+    assert!(fixture.data_entries() > entries, "a new offset reaches the cursor");
+}
+
+#[test]
+fn forgotten_offset_is_read_from_its_cursor_again() {
+    let mut fixture = committed(1);
+    let partitions = vec![fixture.cluster.partition("t", 0).id];
+    let forget = OffsetsAction::Forget { partitions, has_moved: false };
+    assert_eq!((fixture.offsets(forget), fixture.known_offset()), (OffsetsReply::Stored, None));
+    fixture.cluster.advance(SECOND);
+    assert_eq!(fixture.known_offset(), Some(1));
+}

@@ -1,0 +1,113 @@
+//! Repairs a database that does not open: rebuilds its index, and passes over lost files (rule X8).
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::RocksOptions;
+use super::directory::SegmentDirectory;
+use super::index_copy::CopiedIndex;
+use super::opening::{CheckedDatabase, marker_path, open_error, open_read_only};
+use super::sync_marker::SyncMarker;
+use super::table::RocksTable;
+use super::tuning::INDEX;
+use crate::storage::OpenError;
+use crate::storage::segments::{SalvagedFiles, Table};
+
+/// The planned repair of a damaged database. Nothing has been changed yet.
+pub struct Salvage {
+    /// The reason why the database does not open.
+    pub problem: String,
+    /// The segment files that are missing or too short. Their entries become unreadable.
+    pub damaged_files: Vec<String>,
+    /// The number of synced writes that are lost; `None` if the number is unknown. Such a write may
+    /// hold anything, including acknowledged messages and the node's vote.
+    pub lost_writes: Option<u64>,
+    /// The copy that replaces the index, if that is damaged.
+    copy: Option<Arc<CopiedIndex>>,
+    database: CheckedDatabase,
+}
+
+/// The file whose presence says that the index has to be rebuilt.
+pub(super) fn rebuild_path(database: &Path) -> PathBuf {
+    database.with_extension("rebuild")
+}
+
+impl Salvage {
+    /// Examines the database in `path`. Returns `None` if it opens as it is.
+    pub(crate) fn plan(path: &Path, options: &RocksOptions) -> Result<Option<Self>, OpenError> {
+        let is_flagged = rebuild_path(path).exists();
+        let problem = match CheckedDatabase::check(path, options) {
+            Err(error) => error.to_string(),
+            Ok(_) if is_flagged => "a read found the index corrupt".to_owned(),
+            Ok(_) => return Ok(None),
+        };
+        let database = CheckedDatabase::unchecked(path, options)?;
+        let noted = SyncMarker::read(&marker_path(path)).ok().flatten();
+        let own = noted.filter(|_| !is_flagged).and_then(|noted| {
+            let table = RocksTable::read_only(open_read_only(path, database.sizes, noted).ok()?);
+            let is_intact = table.db.cf_handle(INDEX).is_some() && table.all().all(|it| it.is_ok());
+            is_intact.then_some(table)
+        });
+        let (table, copy): (Arc<dyn Table>, _) = match own {
+            Some(table) => (Arc::new(table), None),
+            None => {
+                let is_current = |copy: &CopiedIndex| copy.sequence >= noted.unwrap_or(0).max(1);
+                let copy = CopiedIndex::read(path).ok().filter(is_current).map(Arc::new);
+                let lost =
+                    || OpenError::Failed(format!("the index has no intact copy, and {problem}"));
+                (copy.clone().ok_or_else(lost)?, copy)
+            }
+        };
+        let files = SalvagedFiles::survey(&SegmentDirectory::of_database(path), table)?;
+        let damaged_files = files.damaged.iter().map(ToString::to_string).collect();
+        Ok(Some(Self { problem, damaged_files, lost_writes: files.lost_writes, copy, database }))
+    }
+
+    /// Whether the index is rebuilt from its copy.
+    #[must_use]
+    pub fn rebuilds_index(&self) -> bool {
+        self.copy.is_some()
+    }
+
+    /// Carries out the repair, and accepts any loss. After a crash, plan and apply it again.
+    ///
+    /// # Errors
+    ///
+    /// Any I/O error.
+    pub fn apply(self) -> Result<(), OpenError> {
+        let path = &self.database.path;
+        let directory = SegmentDirectory::of_database(path);
+        directory.ensure_exists().map_err(open_error)?;
+        if self.copy.is_some() {
+            delete_index(path).map_err(open_error)?;
+        }
+        let table = self.database.open_table()?;
+        if let Some(copy) = &self.copy {
+            let all = copy.values.iter().map(|(key, value)| (*key, Some(value.clone())));
+            table.commit(&all.collect()).map_err(|error| OpenError::Failed(error.to_string()))?;
+        }
+        table.start_copy(path);
+        SalvagedFiles::survey(&directory, table.clone())?.apply(&directory)?;
+        table.close();
+        if self.copy.is_some() {
+            fs::remove_file(rebuild_path(path)).map_err(open_error)?;
+        }
+        Ok(())
+    }
+}
+
+/// Deletes RocksDB's files, after recording that the index is being rebuilt.
+fn delete_index(database: &Path) -> io::Result<()> {
+    fs::File::create(rebuild_path(database))?;
+    // This syncs the directory of both files.
+    SyncMarker::create(&marker_path(database))?;
+    for entry in fs::read_dir(database)? {
+        let entry = entry?;
+        if entry.file_type()?.is_file() {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,55 @@
+//! The health findings about jobs, connectors and mirrors, which the service layer does not know.
+
+use std::time::Duration;
+
+use futures_util::future::join;
+use sprawl_server_jobs::streams::JobState;
+use sprawl_server_mirrors::MirrorStatus;
+use sprawl_server_service::Caller;
+use sprawl_server_service::cluster::health::HealthFinding;
+use sprawl_server_service::cluster::health_code::HealthCode;
+use tokio::time::timeout;
+
+use crate::api::ApiState;
+
+/// The wait for their status. What delays it has a finding of its own.
+const STATUS_WAIT: Duration = Duration::from_secs(1);
+
+pub(super) async fn findings(state: &ApiState, caller: &Caller) -> Vec<HealthFinding> {
+    let jobs = timeout(STATUS_WAIT, state.jobs.led_jobs(caller));
+    let (jobs, mirrors) = join(jobs, timeout(STATUS_WAIT, state.mirrors.mirror_metrics())).await;
+    let jobs = jobs.into_iter().flatten().flatten().filter(|it| it.state == JobState::Failed);
+    let text = ("jobs have failed", "`sprawlctl jobs` shows their errors");
+    let jobs = HealthFinding::listing(
+        HealthCode::JobsFailed,
+        "jobs",
+        text,
+        jobs.map(|it| it.job.name.clone()),
+    );
+    let mirrors = mirrors.into_iter().flatten().filter_map(|mirror| {
+        let info = mirror.info?;
+        let is_failing = matches!(info.status, MirrorStatus::Retrying | MirrorStatus::Failed);
+        (is_failing || !info.conflicts.is_empty()).then_some(mirror.name)
+    });
+    let text = ("mirrors do not copy all their topics", "`sprawlctl mirror` shows why");
+    let mirrors = HealthFinding::listing(HealthCode::MirrorsFailing, "mirrors", text, mirrors);
+    let found = jobs.into_iter().chain(mirrors);
+    #[cfg(not(madsim))]
+    let found = found.chain(check_connectors(state));
+    found.collect()
+}
+
+#[cfg(not(madsim))]
+fn check_connectors(state: &ApiState) -> Option<HealthFinding> {
+    let metrics = state.connectors.connector_metrics();
+    let (failed, retrying) = (metrics.failed, metrics.retrying);
+    (failed + retrying > 0).then(|| HealthFinding {
+        code: HealthCode::ConnectorsFailing,
+        subject: "connectors",
+        severity: sprawl_server_service::cluster::health::Severity::Warning,
+        detail: format!(
+            "{failed} connectors have failed, and {retrying} are retrying; `sprawlctl connectors` \
+             shows their errors"
+        ),
+    })
+}

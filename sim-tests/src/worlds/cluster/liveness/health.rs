@@ -1,0 +1,60 @@
+//! HealthReportsOutages: a partition that serves no reader is among the concerns of a healthy node.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use sprawl_core::broker::request::{FetchFrom, Request, Response};
+use sprawl_core::health::STUCK_AFTER;
+use sprawl_core::ids::{Offset, PartitionId};
+use sprawl_io::handle::NodeHandle;
+use tokio::time::{Instant, sleep};
+
+use crate::worlds::cluster::final_checks::poll_until;
+use crate::worlds::cluster::machine::Machine;
+use crate::worlds::cluster::world::World;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Health reports most conditions only once they have lasted.
+const REPORT_LIMIT: Duration = STUCK_AFTER.saturating_mul(3);
+
+pub(super) async fn check(world: &mut World, healthy: &[Machine]) {
+    let nodes: Vec<NodeHandle> = healthy.iter().filter_map(Machine::handle).collect();
+    let all: Vec<_> = world.observer.newest_view().partitions.keys().copied().collect();
+    let task = tokio::spawn(async move {
+        let stuck = join_all(all.iter().map(|id| is_silently_stuck(&nodes, *id))).await;
+        all.into_iter().zip(stuck).find_map(|(id, is_stuck)| is_stuck.then_some(id))
+    });
+    poll_until(world, Duration::MAX, |_| task.is_finished().then_some(())).await;
+    if let Some(id) = task.await.expect("the check is not cancelled") {
+        let detail = format!("partition {id} was down for {REPORT_LIMIT:?}, and no node said so");
+        world.findings.violated("HealthReportsOutages", detail);
+    }
+}
+
+async fn is_silently_stuck(nodes: &[NodeHandle], id: PartitionId) -> bool {
+    let deadline = Instant::now() + REPORT_LIMIT;
+    for entry in nodes.iter().cycle() {
+        let Some(known) = entry.view().partitions.get(&id).cloned() else { return false };
+        // A leader answers a fetch beyond its end only after a commit (rule R9).
+        let (topic, partition) = (known.topic.clone(), known.number);
+        let (from, wait) = (FetchFrom::Offset(Offset(u32::MAX.into())), Duration::ZERO);
+        let response = entry.request(Request::Fetch { topic, partition, from, count_max: 1, wait });
+        if matches!(response.await, Response::Fetched { .. }) {
+            return false;
+        }
+        for node in nodes {
+            let (damage, _) = node.damage().await.unwrap_or_default();
+            let concerns = node.concerns().await.unwrap_or_default();
+            if concerns.iter().any(|it| it.partition == id)
+                || damage.iter().any(|it| it.partition == id)
+            {
+                return false;
+            }
+        }
+        if Instant::now() >= deadline {
+            return true;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    false
+}
