@@ -5,12 +5,17 @@ import { spawn } from "node:child_process";
 import { randomBytes } from "node:crypto";
 import { once } from "node:events";
 import {
+  closeSync,
   createWriteStream,
   existsSync,
   mkdirSync,
   mkdtempSync,
+  openSync,
+  readdirSync,
+  readFileSync,
   rmSync,
   writeFileSync,
+  writeSync,
 } from "node:fs";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
@@ -65,6 +70,25 @@ export class Cluster {
     await this.#startNode("source", "us-east-a");
   }
 
+  /** Starts one node with the default settings. @param {string} name */
+  async startAlone(name) {
+    mkdirSync(OUTPUT, { recursive: true });
+    await this.#startNode(name, "eu-west-a", { "memory-to-disk-age": "1s" });
+  }
+
+  /** Damages a stored payload in the nodes' segment files. @param {string} payload */
+  flipBit(payload) {
+    const names = readdirSync(this.#folder, { recursive: true, encoding: "utf8" });
+    let flips = 0;
+    for (const name of names.filter((one) => one.includes("/segments/"))) {
+      const file = openSync(join(this.#folder, name), "r+");
+      const at = readFileSync(file).indexOf(payload);
+      if (at >= 0) flips += writeSync(file, Buffer.of(payload.charCodeAt(0) ^ 1), 0, 1, at);
+      closeSync(file);
+    }
+    assert.ok(flips > 0, `no segment file holds ${payload}`);
+  }
+
   /** Starts three nodes or, if `isSecure`, one with authentication and encryption at rest. */
   async start(isSecure = false) {
     if (isSecure) {
@@ -87,9 +111,10 @@ export class Cluster {
     });
   }
 
-  /** @param {string} name @param {string} zone */
-  async #startNode(name, zone) {
+  /** @param {string} name @param {string} zone @param {Record<string, string>} extraFlags */
+  async #startNode(name, zone, extraFlags = {}) {
     const flags = {
+      ...extraFlags,
       "node-id": name,
       zone,
       "data-dir": join(this.#folder, name),

@@ -1,10 +1,13 @@
-import type { Cluster, ClusterNode } from "../api/broker";
+import type { Cluster, ClusterNode, Health } from "../api/broker";
 import type { Tone } from "../components/Badge";
 import type { Polled } from "./poll";
 import { Store } from "./store";
 
 /** The cluster's status. The shell polls it for all pages. */
 export const cluster = new Store<Polled<Cluster>>({});
+
+/** The health of the node that serves the page, which the shell also polls. */
+export const nodeHealth = new Store<Health | undefined>(undefined);
 
 export function isUp(node: ClusterNode): boolean {
   return node.state === "healthy" && node.down_since === null;
@@ -18,15 +21,20 @@ export function nodeState(node: ClusterNode): { label: string; tone: Tone } {
   return { label: node.state === "suspect" ? "Suspect" : "Unknown", tone: "warn" };
 }
 
-export function clusterState({ leader, nodes, partitions }: Cluster): {
+export function clusterState(
+  { leader, nodes, partitions }: Cluster,
+  health?: Health,
+): {
   label: string;
   tone: Tone;
 } {
   if (leader === null) return { label: "No controller", tone: "bad" };
   if (partitions.leaderless + partitions.lost > 0)
     return { label: "Partitions offline", tone: "bad" };
+  if (health?.status === "critical") return { label: "Critical", tone: "bad" };
   if (partitions.under_replicated > 0 || !nodes.every(isUp))
     return { label: "Degraded", tone: "warn" };
+  if (health?.status === "warning") return { label: "Warning", tone: "warn" };
   return { label: "Healthy", tone: "good" };
 }
 

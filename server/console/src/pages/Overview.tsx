@@ -1,14 +1,15 @@
-import type { Cluster, Health } from "../api/broker";
+import type { Cluster } from "../api/broker";
 import type { Recommendations, TopicMetrics } from "../api/insight";
 import { Card } from "../components/Card";
+import { Findings } from "../components/Findings";
 import { HistoryCharts } from "../components/HistoryCharts";
 import { Page } from "../components/Page";
 import { RangePicker } from "../components/RangePicker";
-import { Empty, Loaded, Notice, PartialNotice } from "../components/States";
+import { Empty, Loaded, PartialNotice } from "../components/States";
 import { Stats } from "../components/Stats";
 import { numberColumn, Table } from "../components/Table";
-import { cluster, isUp } from "../lib/cluster";
-import { byteRate, count, plural, rate, UNKNOWN, words } from "../lib/format";
+import { cluster, isUp, nodeHealth } from "../lib/cluster";
+import { byteRate, count, plural, rate, UNKNOWN } from "../lib/format";
 import { useHistory } from "../lib/metrics";
 import { usePoll } from "../lib/poll";
 import { href } from "../lib/route";
@@ -27,7 +28,7 @@ function partitionNote({ partitions }: Cluster): string {
 export function Overview() {
   const status = cluster.use().data;
   const metrics = useHistory({ limit: BUSIEST_MAX });
-  const health = usePoll<Health>("health", 5000).data;
+  const health = nodeHealth.use();
   const advice = usePoll<Recommendations>("ai/recommendations", 5000);
   const now = metrics.data?.cluster;
   return (
@@ -36,11 +37,7 @@ export function Overview() {
       about={health ? `Sprawl ${health.version}` : "Sprawl"}
       actions={<RangePicker />}
     >
-      {health?.findings.map(({ code, subject, detail }) => (
-        <Notice key={detail} tone="warn">
-          <strong>{words(subject)}:</strong> {detail} <code>{code}</code>
-        </Notice>
-      ))}
+      {health && <Findings items={health.findings} />}
       <PartialNotice of={metrics.data} />
       <Stats
         items={[

@@ -1,10 +1,10 @@
 import { useEffect, useErrorBoundary, useRef } from "preact/hooks";
-import type { Cluster } from "../api/broker";
+import type { Cluster, Health } from "../api/broker";
 import { closeDialog, DialogHost } from "../components/Dialog";
 import { Page } from "../components/Page";
 import { Empty, Notice } from "../components/States";
 import { ToastHost } from "../components/Toast";
-import { cluster } from "../lib/cluster";
+import { cluster, nodeHealth } from "../lib/cluster";
 import { usePoll } from "../lib/poll";
 import { route } from "../lib/route";
 import { hasAccess, identity } from "../lib/session";
@@ -12,10 +12,12 @@ import { SECTIONS } from "./sections";
 import { useShortcuts } from "./shortcuts";
 import { Sidebar } from "./Sidebar";
 
-/** Polls the cluster's status for all pages, and reports a lost connection. */
+/** Polls the cluster's status and the node's health for all pages, and reports a lost connection. */
 function Connection() {
   const { data, error } = usePoll<Cluster>("cluster/status", 2000);
   useEffect(() => cluster.set({ data, error }), [data, error]);
+  const health = usePoll<Health>("health", 5000).data;
+  useEffect(() => nodeHealth.set(health), [health]);
   if (error?.status !== 0) return null;
   const others = data?.nodes.filter((node) => node.node_id !== data.node_id).slice(0, 5) ?? [];
   return (

@@ -1,7 +1,7 @@
 import { Fragment } from "preact";
 import { Badge } from "../components/Badge";
 import { Icon } from "../components/Icon";
-import { cluster, clusterState } from "../lib/cluster";
+import { cluster, clusterState, nodeHealth } from "../lib/cluster";
 import { href } from "../lib/route";
 import { identity } from "../lib/session";
 import { theme, toggleTheme } from "../lib/theme";
@@ -12,12 +12,13 @@ import { openShortcuts } from "./shortcuts";
 
 export function Sidebar({ current }: { current: string }) {
   const { data, error } = cluster.use();
+  const health = nodeHealth.use();
   const who = identity.use();
   const sections = listedSections();
   const state =
     error && error.status !== 403
       ? ({ label: "Unknown", tone: "warn" } as const)
-      : data && clusterState(data);
+      : data && clusterState(data, health);
   const themeLabel = `Switch to the ${theme.use() === "dark" ? "light" : "dark"} theme`;
   return (
     <aside class="sidebar">

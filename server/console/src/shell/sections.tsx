@@ -21,7 +21,7 @@ import { Access } from "../pages/security/Access";
 import { Audit } from "../pages/security/Audit";
 import { Encryption } from "../pages/security/Encryption";
 import { Quotas } from "../pages/security/Quotas";
-import { Storage } from "../pages/Storage";
+import { Storage } from "../pages/storage/Storage";
 import { ConnectorPage } from "../pages/streams/Connector";
 import { Connectors } from "../pages/streams/Connectors";
 import { JobPage } from "../pages/streams/Job";

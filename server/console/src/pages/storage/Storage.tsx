@@ -1,11 +1,15 @@
-import type { StorageUsage } from "../api/broker";
-import { Card } from "../components/Card";
-import { Page } from "../components/Page";
-import { Empty, Loaded } from "../components/States";
-import { Stats } from "../components/Stats";
-import { numberColumn, Table } from "../components/Table";
-import { bytes, count } from "../lib/format";
-import { usePoll } from "../lib/poll";
+import type { StorageUsage } from "../../api/broker";
+import type { Damage } from "../../api/repair";
+import { Card } from "../../components/Card";
+import { Page } from "../../components/Page";
+import { Empty, Loaded } from "../../components/States";
+import { Stats } from "../../components/Stats";
+import { numberColumn, Table } from "../../components/Table";
+import { bytes, count } from "../../lib/format";
+import { usePoll } from "../../lib/poll";
+import { hasAccess } from "../../lib/session";
+import { openScrub } from "./actions";
+import { Integrity } from "./Integrity";
 
 const TIERS = { memory: "Memory", disk: "Disk", cloud: "Object store" };
 
@@ -44,10 +48,18 @@ function Usage({ usage }: { usage: StorageUsage }) {
 
 export function Storage() {
   const polled = usePoll<StorageUsage>("store", 5000);
+  const damage = usePoll<Damage>("store/damage", 5000);
   return (
-    <Page title="Storage" about="The files and tiers of the node that serves this page.">
+    <Page
+      title="Storage"
+      about="The files, tiers and damage of the node that serves this page."
+      actions={hasAccess("admin") && <button onClick={openScrub}>Scrub</button>}
+    >
       <Loaded from={polled} what="the storage usage">
         {(usage) => <Usage usage={usage} />}
+      </Loaded>
+      <Loaded from={damage} what="the damage">
+        {(report) => <Integrity damage={report} />}
       </Loaded>
     </Page>
   );
