@@ -164,6 +164,7 @@ nodeSelector: {}
 tolerations: []
 priorityClassName: ""
 
+# A pod counts as unavailable until its node has caught up and repaired its replicas.
 podDisruptionBudget:
   enabled: true
   maxUnavailable: 1
@@ -172,7 +173,7 @@ updateStrategy:
   type: RollingUpdate
 # Allow an upgrade while some pods are not ready. It can stop a second node.
 upgradeWhileUnready: false
-# Time for a restarted node to catch up before a rolling update stops the next one.
+# Extra time between a restarted node becoming ready and a rolling update stopping the next one.
 minReadySeconds: 10
 # Time for Services to drop a pod before its node stops accepting connections.
 shutdownDelaySeconds: 5

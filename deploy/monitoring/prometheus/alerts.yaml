@@ -105,6 +105,20 @@ groups:
         annotations:
           summary: "Corrupt replicas on {{ $labels.instance }}: {{ $value }}"
           runbook_url: docs/operating/runbooks.md#sprawlpartitioncorrupt
+      - alert: SprawlEntriesDamaged
+        expr: sprawl_damaged_entries - sprawl_lost_entries > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Entries that await repair on {{ $labels.instance }}: {{ $value }}"
+          runbook_url: docs/operating/runbooks.md#sprawlentriesdamaged
+      - alert: SprawlEntriesLost
+        expr: sprawl_lost_entries > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Entries on {{ $labels.instance }} without an intact copy: {{ $value }}"
+          runbook_url: docs/operating/runbooks.md#sprawlentrieslost
       - alert: SprawlCorruptReads
         expr: increase(sprawl_unreadable_total[15m]) > 0
         labels: {severity: warning}

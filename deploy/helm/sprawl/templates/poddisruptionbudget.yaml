@@ -6,6 +6,7 @@ metadata:
   namespace: {{ quote .Release.Namespace }}
   labels: {{- include "sprawl.labels" . | nindent 4 }}
 spec:
+  # Unready nodes still vote and replicate, so unhealthyPodEvictionPolicy must not be AlwaysAllow.
   maxUnavailable: {{ .Values.podDisruptionBudget.maxUnavailable }}
   selector:
     matchLabels: {{- include "sprawl.selectorLabels" . | nindent 6 }}

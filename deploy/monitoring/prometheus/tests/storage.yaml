@@ -111,6 +111,36 @@ tests:
               runbook_url: docs/operating/runbooks.md#sprawlpartitioncorrupt
       - {eval_time: 12m, alertname: SprawlPartitionCorrupt, exp_alerts: []}
 
+  - name: SprawlEntriesDamaged and SprawlEntriesLost
+    interval: 1m
+    input_series:
+      - series: sprawl_damaged_entries{job="sprawl", instance="n1"}
+        values: 5x20 2x4 0x5
+      - series: sprawl_lost_entries{job="sprawl", instance="n1"}
+        values: 2x25 0x5
+      - series: sprawl_damaged_entries{job="sprawl", instance="n2"}
+        values: 9x5 0x25
+      - series: sprawl_lost_entries{job="sprawl", instance="n2"}
+        values: 0x31
+    alert_rule_test:
+      - {eval_time: 14m, alertname: SprawlEntriesDamaged, exp_alerts: []}
+      - eval_time: 16m
+        alertname: SprawlEntriesDamaged
+        exp_alerts:
+          - exp_labels: {severity: warning, job: sprawl, instance: n1}
+            exp_annotations:
+              summary: "Entries that await repair on n1: 3"
+              runbook_url: docs/operating/runbooks.md#sprawlentriesdamaged
+      - {eval_time: 23m, alertname: SprawlEntriesDamaged, exp_alerts: []}
+      - eval_time: 2m
+        alertname: SprawlEntriesLost
+        exp_alerts:
+          - exp_labels: {severity: critical, job: sprawl, instance: n1}
+            exp_annotations:
+              summary: "Entries on n1 without an intact copy: 2"
+              runbook_url: docs/operating/runbooks.md#sprawlentrieslost
+      - {eval_time: 28m, alertname: SprawlEntriesLost, exp_alerts: []}
+
   - name: SprawlCorruptReads
     interval: 1m
     input_series:
