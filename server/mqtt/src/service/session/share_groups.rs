@@ -82,12 +82,12 @@ impl SessionContext {
         }
     }
 
-    /// Acknowledges messages in the background. After a failure they are delivered again.
+    /// Acknowledges messages in the background. If the retries fail too, they are delivered again.
     pub(super) fn acknowledge_share(&self, id: SubscriptionId, tokens: Vec<AckToken>) {
         let (mqtt, caller) = (self.mqtt.clone(), self.caller.clone());
         tokio::spawn(async move {
-            let request = SettleRequest::ack_tracked(tokens);
-            if let Err(error) = mqtt.service.settle(&caller, &id, request).await {
+            let request = || SettleRequest::ack_tracked(tokens.clone());
+            if let Err(error) = retry(|| mqtt.service.settle(&caller, &id, request())).await {
                 tracing::debug!(subscription = %id, %error, "MQTT acknowledgements failed");
             }
         });
