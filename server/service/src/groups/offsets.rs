@@ -226,7 +226,7 @@ impl Service {
                 let (topic, partition, wait) = (key.topic.clone(), key.partition, Duration::ZERO);
                 let from = FetchFrom::Time(at);
                 let request = Request::Fetch { topic, partition, from, count_max: 1, wait };
-                let page = response::fetched(self.request(request, wait).await)?;
+                let page = response::fetched(self.read_from_leader(request, wait).await)?;
                 CursorTarget::Offset(
                     page.records.first().map_or(page.next, |one| one.header().offset),
                 )

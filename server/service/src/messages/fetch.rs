@@ -19,6 +19,9 @@ use crate::{Caller, Service, ServiceError, response};
 pub const MESSAGES_MAX: usize = 1_000;
 /// The longest time that a read waits for its first message.
 pub const WAIT_MAX: Duration = Duration::from_secs(30);
+/// The time for which a read waits for a new leader to serve, and its first pause.
+const LEADER_WAIT: Duration = Duration::from_secs(2);
+const LEADER_PAUSE: Duration = Duration::from_millis(10);
 
 /// A read of one partition.
 pub struct FetchRequest {
@@ -73,7 +76,7 @@ impl Service {
         let wait = if is_stale { Duration::ZERO } else { wait };
         let read = |wait| {
             let (topic, from) = (topic.clone(), from.clone());
-            self.request(Request::Fetch { topic, partition, from, count_max, wait }, wait)
+            self.read_from_leader(Request::Fetch { topic, partition, from, count_max, wait }, wait)
         };
         let nearby = zone.filter(|_| !is_stale).and_then(|zone| {
             let (view, FetchFrom::Offset(from)) = (self.view(), from.clone()) else { return None };
@@ -109,6 +112,21 @@ impl Service {
         Ok(page)
     }
 
+    /// Sends a read. A partition serves only once its leader has committed an entry, which may be
+    /// after the creation of its topic was acknowledged.
+    pub(crate) async fn read_from_leader(&self, request: Request, wait: Duration) -> Response {
+        let (deadline, mut pause) = (Instant::now() + LEADER_WAIT, LEADER_PAUSE);
+        loop {
+            let response = self.request(request.clone(), wait).await;
+            let is_early = matches!(response, Response::Refused(Refused::NotReady));
+            if !is_early || Instant::now() + pause > deadline {
+                return response;
+            }
+            tokio::time::sleep(pause).await;
+            pause += LEADER_PAUSE;
+        }
+    }
+
     /// Looks up a message by its id, in one partition or in all of them.
     pub async fn find_message(
         &self,
@@ -124,7 +142,7 @@ impl Service {
         for partition in partition.map_or(0..count, |one| one..one.saturating_add(1)) {
             let (topic, from, wait) = (topic.clone(), FetchFrom::Id(id.clone()), Duration::ZERO);
             let request = Request::Fetch { topic, partition, from, count_max: 1, wait };
-            response = self.request(request, wait).await;
+            response = self.read_from_leader(request, wait).await;
             if !matches!(response, Response::Refused(Refused::NoMessage(_))) {
                 break;
             }

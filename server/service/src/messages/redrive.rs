@@ -102,7 +102,7 @@ impl Service {
         let request = Request::Fetch { topic: topic.clone(), partition, from, count_max, wait };
         let partition_id = || self.view().partition_number(topic, partition).map(|one| one.id);
         let read_from = partition_id();
-        let page = response::fetched(self.request(request, wait).await)?;
+        let page = response::fetched(self.read_from_leader(request, wait).await)?;
         let steps = self.plan_redrive(caller, (topic, partition), &page.records, max).await?;
         let missing: Vec<_> = steps.iter().map(|step| step.missing.clone()).collect();
         let outcome = |done: usize, remaining: u64| {
