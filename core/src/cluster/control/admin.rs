@@ -296,6 +296,16 @@ impl Control {
         self.has_reserve = has_reserve;
     }
 
+    /// Whether the records of a new consumer can be stored. Metadata bypasses the writes that wait
+    /// on a full disk, and partitions are then led by the nodes that have space.
+    pub(super) fn has_room_for_consumers(&self) -> bool {
+        let mut others =
+            self.view.nodes.iter().filter(|(disk, _)| **disk != self.registration.disk);
+        self.space == DiskSpace::Free
+            || self.has_reserve
+            || others.any(|(disk, node)| !node.is_full && self.view.is_up(*disk))
+    }
+
     /// Proposes a change. The client gets its response when the change commits.
     fn propose_change(
         &mut self,
@@ -324,7 +334,10 @@ impl Control {
             Change::CreateTopic { name, .. }
             | Change::CreateTopicWithSettings { name, .. }
             | Change::ConfigureTopic { name, .. } if !name.is_of_coordinator());
-        if self.space == DiskSpace::Full && !is_urgent && (adds_topic || !self.has_reserve) {
+        if self.space == DiskSpace::Full
+            && !is_urgent
+            && (adds_topic || !self.has_room_for_consumers())
+        {
             return Some(Refused::DiskFull);
         }
         if Limit::PendingChanges.is_reached(self.pending_changes.len(), CHANGES_MAX) {

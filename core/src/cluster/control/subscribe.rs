@@ -12,7 +12,6 @@ use crate::error::{GroupError, Refused};
 use crate::ids::{RequestId, SubscriptionId, TopicName};
 use crate::level::{GROUPS_LEVEL, KAFKA_LEVEL, Versioned as _};
 use crate::small_limits::Limit;
-use crate::state_machine::DiskSpace;
 use crate::time::{Now, Time};
 
 /// A subscribe request that waits until every partition has committed its start offset.
@@ -97,7 +96,7 @@ impl Control {
             if needed > current {
                 return Some(Refused::FeatureLevel { needed, current });
             }
-            if self.space == DiskSpace::Full && !self.has_reserve {
+            if !self.has_room_for_consumers() {
                 return Some(Refused::DiskFull);
             }
             if Limit::PendingSubscribes.is_reached(self.pending_subscribes.len(), SUBSCRIBES_MAX) {
@@ -143,7 +142,7 @@ impl Control {
             // rejected.
             let found = self.view.subscriptions.get(&pending.subscription);
             let error = found.and_then(|found| pending.conflict(&self.view, found));
-            if error.is_none() && (self.space == DiskSpace::Free || self.has_reserve) {
+            if error.is_none() && self.has_room_for_consumers() {
                 let started = found.and_then(|found| self.view.record_start(found));
                 effects.extend(started.map(ControlEffect::Propose));
             }

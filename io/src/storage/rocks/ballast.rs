@@ -50,7 +50,8 @@ impl Ballast {
         let mut state = self.lock();
         state.file.take_if(|_| free() < BALLAST_BYTES);
         let borrowed = state.borrowed + if makes_room { 0 } else { bytes };
-        let fits = borrowed <= ALLOWANCE_BYTES && free() >= INDEX_BYTES + bytes;
+        let fits =
+            bytes <= BALLAST_BYTES && borrowed <= ALLOWANCE_BYTES && free() >= INDEX_BYTES + bytes;
         if fits {
             state.borrowed = borrowed;
         }
