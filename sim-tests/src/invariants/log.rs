@@ -1,7 +1,7 @@
 //! EpochIndexNamesOneEntry, OffsetsDense, NoDuplicateId, NumberStandsOnce and AckMeansDurable,
 //! checked against the actual disk writes and never against what a node reports.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use sprawl_core::broker::log::{Body, Draft, Record};
 use sprawl_core::ids::{EntryIndex, Epoch, Offset, PartitionId};
@@ -16,6 +16,8 @@ struct DurableMessages {
     /// The offset of each producer sequence number.
     numbers: BTreeMap<ProducerSequence, Offset>,
     messages: Vec<Draft>,
+    /// The messages that a fault has destroyed, and that were not repaired.
+    destroyed: BTreeSet<Offset>,
 }
 
 /// Checks every entry that is written, and every entry that becomes durable.
@@ -23,6 +25,8 @@ struct DurableMessages {
 pub(crate) struct LogChecker {
     written: BTreeMap<(PartitionId, Epoch, EntryIndex), u32>,
     durable: BTreeMap<PartitionId, DurableMessages>,
+    /// The ids of the destroyed messages that a retry has stored again.
+    replaced: BTreeSet<String>,
     violations: Violations,
 }
 
@@ -49,6 +53,29 @@ impl LogChecker {
         }
     }
 
+    /// Records that a fault has destroyed the only copy of an entry, or that it was repaired.
+    pub(crate) fn set_destroyed(
+        &mut self,
+        partition: PartitionId,
+        record: &Record,
+        is_destroyed: bool,
+    ) {
+        let header = record.header();
+        let Some(held) = self.durable.get_mut(&partition).filter(|_| header.is_message) else {
+            return;
+        };
+        if is_destroyed {
+            held.destroyed.insert(header.offset);
+        } else {
+            held.destroyed.remove(&header.offset);
+        }
+    }
+
+    /// Whether a retry has stored a message again after a fault destroyed its only copy.
+    pub(crate) fn is_replaced(&self, id: &str) -> bool {
+        self.replaced.contains(id)
+    }
+
     /// Checks an entry that has become durable.
     pub(crate) fn on_durable(&mut self, partition: PartitionId, record: &Record) {
         let Ok(Body::Message(draft)) = record.body() else {
@@ -56,6 +83,10 @@ impl LogChecker {
         };
         let (id, offset) = (draft.envelope.id.to_string(), record.header().offset);
         let held = self.durable.entry(partition).or_default();
+        if held.ids.get(&id).is_some_and(|first| held.destroyed.contains(first)) {
+            held.ids.remove(&id);
+            self.replaced.insert(id.clone());
+        }
         let (next, before) = (held.messages.len() as u64, held.ids.get(&id).copied());
         held.ids.entry(id.clone()).or_insert(offset);
         let number = draft.envelope.sequence.as_ref().and_then(|sequence| {
@@ -143,6 +174,20 @@ mod tests {
         log.on_write(P, &record(2, 3, 2, "d"));
         log.on_acknowledged(P, Offset(1), &draft("b", None, "b"));
         assert_eq!(violations(&log), [""; 0]);
+    }
+
+    #[test]
+    fn id_may_be_stored_again_only_while_its_copy_is_destroyed() {
+        let mut log = LogChecker::default();
+        let (first, second) = (record(1, 1, 0, "a"), record(1, 2, 1, "a"));
+        log.on_durable(P, &first);
+        log.set_destroyed(P, &first, true);
+        log.on_durable(P, &second);
+        assert_eq!((violations(&log).len(), log.is_replaced("a")), (0, true));
+        log.set_destroyed(P, &second, true);
+        log.set_destroyed(P, &second, false);
+        log.on_durable(P, &record(1, 3, 2, "a"));
+        assert_eq!(violations(&log), ["NoDuplicateId"]);
     }
 
     #[test]

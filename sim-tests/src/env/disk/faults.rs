@@ -85,7 +85,9 @@ impl DiskState {
                 // `on_write` has checked that a repair stores the original entry.
                 let is_repair =
                     (was_lost || replaced.is_some()) && self.damage_log.is_corrupt(store.partition);
-                if !self.is_replicated && !is_repair {
+                if is_repair {
+                    self.findings.lock().log.set_destroyed(store.partition, record, false);
+                } else if !self.is_replicated {
                     self.findings.lock().log.on_durable(store.partition, record);
                 }
             }
@@ -270,6 +272,11 @@ impl DiskState {
         };
         self.segments.iter().for_each(|segments| segments.volume.damage_entry(&intact, damage));
         self.damage_log.mark_corrupt(key.0);
+        if let Some(record) =
+            Record::open(key.0, intact).ok().filter(|it| it.header().index == key.1)
+        {
+            self.findings.lock().log.set_destroyed(key.0, &record, true);
+        }
         Some(())
     }
 

@@ -58,7 +58,10 @@ impl World {
         }
         let history = self.ctx.history();
         for (id, message) in &history.published {
-            check_published(id, message, findings);
+            let is_replaced = findings.lock().log.is_replaced(id);
+            if !is_replaced {
+                check_published(id, message, findings);
+            }
         }
         check_messages(&history, &read_back, findings);
         check_numbers(&history, &read_back, findings);

@@ -3,9 +3,11 @@
 
 use std::time::Duration;
 
-use sprawl_core::broker::command::{Command, CursorAction, CursorCommand, PartitionCommand};
+use sprawl_core::broker::command::{
+    Command, CommandResponse, CursorAction, CursorCommand, PartitionCommand,
+};
 use sprawl_core::broker::log::{CommitStamp, CommittedOffset, MarkerKind, TransactionMarker};
-use sprawl_core::broker::request::Request;
+use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::topic::ConfigPatch;
 use sprawl_core::ids::{KafkaProducer, Offset, SubscriptionId};
@@ -60,7 +62,8 @@ impl Client {
         self.shared.count("late markers", 1);
     }
 
-    /// Sends an offset of the members' group with a stamp below those of all its commits.
+    /// Sends an offset of the members' group with a stamp below those of all its commits, and
+    /// checks the cursor, which the coordinator reads only after it has forgotten the offset.
     pub(super) async fn send_late_offset(&mut self) {
         let subscription: SubscriptionId = GROUP.parse().expect("the group name is valid");
         let view = self.shared.observer.newest_view();
@@ -69,9 +72,22 @@ impl Client {
         };
         let commit = CommittedOffset::new(Offset(0));
         let action = CursorAction::RecordOffset(CommitStamp::default(), Some(commit));
-        let command = Command::Cursor(CursorCommand { subscription, created, action });
-        self.send_command(INPUT, command).await;
+        let command = |action| {
+            Command::Cursor(CursorCommand { subscription: subscription.clone(), created, action })
+        };
+        // Only a commit that has reached the cursor can be overtaken.
+        let before = self.send_command(INPUT, command(CursorAction::ReadOffset)).await;
+        self.send_command(INPUT, command(action)).await;
         self.shared.count("late offset records", 1);
+        let after = self.send_command(INPUT, command(CursorAction::ReadOffset)).await;
+        if let Some(CommandResponse::Offset(Some(before))) = before
+            && let Some(CommandResponse::Offset(Some(after))) = after
+            && before.offset > Offset(0)
+            && after.offset == Offset(0)
+        {
+            let detail = format!("a late record replaced offset {} in the cursor", before.offset);
+            self.shared.findings.violated("FetchedOffsetIsCurrent", detail);
+        }
     }
 
     /// With the plan's probability, soon kills or pauses a broker.
@@ -92,12 +108,18 @@ impl Client {
         });
     }
 
-    async fn send_command(&mut self, to: TopicPartition, command: Command) {
-        let Some(node) = self.pick_node() else { return };
+    async fn send_command(
+        &mut self,
+        to: TopicPartition,
+        command: Command,
+    ) -> Option<CommandResponse> {
+        let node = self.pick_node()?;
         let (topic, partition) = (to.0.parse().expect("the topic name is valid"), to.1 as u32);
         let request = Request::Command(Box::new(PartitionCommand { topic, partition, command }));
         let response = timeout(RESPONSE_TIMEOUT, node.request(request)).await.ok();
         self.log(&format!("late command to {to:?}: {response:?}"));
+        let Response::Command(response) = response? else { return None };
+        Some(*response)
     }
 
     pub(super) fn pick_node(&mut self) -> Option<NodeHandle> {
