@@ -171,6 +171,10 @@ impl Damage {
     }
 
     fn break_link(&mut self, world: &World, (from, to): Link, one_way: bool) {
+        let security = world.security.as_ref();
+        if security.is_some_and(|it| it.lacks_relays(from) || it.lacks_relays(to)) {
+            return;
+        }
         let mut broken = self.broken.clone();
         broken.insert((from, to));
         broken.extend((!one_way).then_some((to, from)));

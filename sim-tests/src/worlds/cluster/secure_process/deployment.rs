@@ -137,7 +137,7 @@ impl Deployment {
         generations(self.step(Setting::ClusterKey)).into_iter().map(key).collect()
     }
 
-    pub(super) fn tls_mode(&self) -> Option<PeerTlsMode> {
+    pub(crate) fn tls_mode(&self) -> Option<PeerTlsMode> {
         let modes = [PeerTlsMode::Accept, PeerTlsMode::Prefer, PeerTlsMode::Required];
         modes.into_iter().take(self.step(Setting::Tls) as usize).next_back()
     }

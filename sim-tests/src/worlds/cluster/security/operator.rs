@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use madsim::runtime::Handle;
+use sprawl_io::peer::PeerTlsMode;
 
 use super::SecurityWorkload;
 use super::client::Client;
@@ -57,6 +58,13 @@ impl SecurityWorkload {
         self.progress().next_restart = elapsed() + RESTART_INTERVAL;
         self.deployment.count("TLS restarts");
         Some(machine)
+    }
+
+    /// Whether a machine still dials plaintext while others dial TLS. They refuse to relay for it,
+    /// because they must send no plaintext.
+    pub(crate) fn lacks_relays(&self, machine: usize) -> bool {
+        self.deployment.tls_mode() == Some(PeerTlsMode::Prefer)
+            && !self.deployment.is_applied(Setting::Tls, machine)
     }
 
     fn may_advance(&self, setting: Setting, is_active: bool) -> bool {
