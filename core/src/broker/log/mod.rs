@@ -200,7 +200,9 @@ impl Replica {
             None => ((state.applied.next(), state.end, state.time), state.epoch),
         };
         let last = EntryIndex(next.0.0 - 1);
-        let checkpointed = CheckpointTracker { at: state.applied, ..CheckpointTracker::default() };
+        let bytes_since = deltas.iter().map(|delta| delta.bytes as usize).sum();
+        let checkpointed =
+            CheckpointTracker { at: state.applied, bytes_since, ..CheckpointTracker::default() };
         let (role, cache, deltas) = (Role::Idle, EntryCache::default(), deltas.into());
         let mut replica = Self {
             id,
@@ -366,6 +368,11 @@ impl Replica {
         let (at, state_bytes) = (self.commit(), checkpoint.bytes.len());
         self.checkpointed = CheckpointTracker { at, state_bytes, ..CheckpointTracker::default() };
         Some(checkpoint)
+    }
+
+    /// The size of the entries that were appended since the last checkpoint.
+    pub(crate) fn bytes_since_checkpoint(&self) -> usize {
+        self.checkpointed.bytes_since
     }
 
     /// The size of the last checkpoint.

@@ -6,6 +6,7 @@
 
 mod auto_create;
 mod batch;
+mod checkpoints;
 mod command;
 mod dead_letter;
 mod dispatch;
@@ -305,6 +306,7 @@ impl Shard {
     /// Runs the work that an input has queued or unblocked, until none is left.
     fn finish_input(&mut self, ctx: &mut InputContext<'_>) {
         self.drain_admission(ctx);
+        self.bound_replay(ctx);
         self.publish_load_event(ctx);
         self.resume_dead_letters(ctx);
         loop {

@@ -36,6 +36,8 @@ pub(super) struct Partitions {
     timers: PartitionTimers,
     /// The partitions that the last input touched, for invariant checkers.
     touched: Vec<PartitionId>,
+    /// The approximate bytes that were appended since the last round of checkpoints.
+    pub(super) replay_bytes: usize,
 }
 
 impl Partitions {
@@ -98,7 +100,9 @@ impl Partitions {
         }
         ctx.meter(|meter| meter.on_changed(id));
         let log_version = partition.log_version();
+        let before = partition.replica.bytes_since_checkpoint();
         let result = work(partition, ctx);
+        self.replay_bytes += partition.replica.bytes_since_checkpoint().saturating_sub(before);
         if partition.log_version() != log_version {
             ctx.resources.read_ahead.drop_outdated(partition.log_version());
         }

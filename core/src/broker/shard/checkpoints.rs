@@ -1,0 +1,40 @@
+//! Bounds the log that a restart replays, however many partitions share the writes (rule P6).
+
+use super::{InputContext, Shard};
+use crate::small_limits::Limit;
+use crate::state_machine::DiskSpace;
+
+/// The bytes that a shard appends between two rounds of checkpoints.
+const ROUND_BYTES: usize = 64 << 20;
+/// A round skips a partition with less than this to replay, in bytes and in sizes of its state.
+const REPLAY_BYTES_MIN: usize = 16 << 10;
+const REPLAY_STATES_MIN: usize = 16;
+
+impl Shard {
+    /// Writes a round of checkpoints if one is due.
+    pub(super) fn bound_replay(&mut self, ctx: &mut InputContext<'_>) {
+        if Limit::CheckpointBytes.is_reached(self.partitions.replay_bytes, ROUND_BYTES) {
+            self.write_checkpoints(ctx);
+        }
+    }
+
+    /// Writes a checkpoint of each replica for which that is much cheaper than a replay.
+    fn write_checkpoints(&mut self, ctx: &mut InputContext<'_>) {
+        self.partitions.replay_bytes = 0;
+        if self.resources.disk == DiskSpace::Full {
+            return;
+        }
+        // In simulation, a round is shorter than the least replay.
+        let small = Limit::CheckpointBytes.get(ROUND_BYTES) / 4;
+        let due = self.partitions.iter().filter(|(_, partition)| {
+            let least = REPLAY_STATES_MIN * partition.replica.state_bytes();
+            partition.replica.bytes_since_checkpoint() >= least.max(REPLAY_BYTES_MIN.min(small))
+        });
+        for id in due.map(|(id, _)| id).collect::<Vec<_>>() {
+            self.with_partition(id, ctx, |partition, ctx| {
+                partition.replica.checkpoint_past(partition.replica.commit());
+                partition.release_space(ctx);
+            });
+        }
+    }
+}
