@@ -148,6 +148,25 @@ fn append_needs_feature_level_4() {
 }
 
 #[test]
+fn partitions_that_share_the_writes_get_checkpoints() {
+    let (mut node, partitions) = (Node::start(Disk::default()), 48);
+    raise(&mut node);
+    configure(&mut node, ConfigPatch { partitions: Some(partitions), ..ConfigPatch::default() });
+    let megabytes = 80 * node.shards.len() as u32;
+    assert!(megabytes / partitions < 15, "no partition is due by itself");
+    for number in 0..megabytes {
+        let (partition, command) =
+            (number % partitions, Command::Append(batch(vec![sized(1 << 20)])));
+        assert!(number > 60 || node.disk.checkpoints.is_empty());
+        node.request(Request::Command(
+            PartitionCommand { topic: topic(), partition, command }.into(),
+        ));
+        node.sync();
+    }
+    assert!(node.disk.checkpoints.len() >= partitions as usize / node.shards.len());
+}
+
+#[test]
 fn invalid_batch_stores_nothing() {
     let mut node = started();
     let (count_max, bytes_max) = (APPEND_BATCH_MESSAGES_MAX, APPEND_BATCH_BYTES_MAX);
@@ -156,11 +175,14 @@ fn invalid_batch_stores_nothing() {
     let with_header = batch(vec![ExtendedMessage { headers, ..sized(bytes_max) }]);
     assert_eq!(with_header.validate_new(), Err(AppendError::TooLarge(bytes_max as u64)));
     assert_eq!(batch(vec![sized(bytes_max)]).validate_new(), Ok(()));
+    let long_key = ExtendedMessage { key: sized(bytes_max + 4_097).payload, ..sized(0) };
+    assert_eq!(batch(vec![sized(2 * bytes_max)]).validate(), Ok(()), "a large dead letter");
     for (batch, error) in [
         (batch(Vec::new()), AppendError::Empty),
         (batch(vec![sized(0); count_max + 1]), AppendError::TooManyMessages(count_max as u64)),
         (batch(vec![sized(bytes_max), sized(1)]), AppendError::TooLarge(bytes_max as u64)),
-        (batch(vec![sized(bytes_max + 4_097)]), AppendError::TooLarge(bytes_max as u64)),
+        (batch(vec![long_key]), AppendError::TooLarge(bytes_max as u64)),
+        (batch(vec![sized((64 << 20) + 4_097)]), AppendError::TooLarge(bytes_max as u64)),
         (batch(vec![late]), AppendError::OutOfRange),
         (by("w", 0, u64::MAX, 2), AppendError::OutOfRange),
         (with_ids(&["a", "b", "a"]), AppendError::RepeatedId("a".parse().expect("valid id"))),

@@ -20,7 +20,7 @@ use crate::Kafka;
 use crate::codec::{self, CodecError, RequestHead};
 use crate::context::RequestContext;
 use crate::dispatch;
-use crate::fetch::Reader;
+use crate::fetch::{OpenSession, Reader};
 use crate::produce::{self, FailedStarts, PendingProduce};
 use crate::sasl::Session;
 
@@ -81,6 +81,7 @@ struct Requests<'a, R> {
     permit: &'a ConnectionPermit,
     session: Session,
     reader: u64,
+    fetch_session: Option<OpenSession>,
     outgoing: mpsc::Sender<Outgoing>,
 }
 
@@ -97,7 +98,15 @@ pub async fn serve_connection(
         (tokio::io::split(stream), mpsc::channel(Limit::KafkaPipeline.get(PIPELINE_MAX)));
     let (session, reader) = (Session::open(service, &permit).await, kafka.new_reader());
     let input = BufReader::new(input);
-    let requests = Requests { input, kafka: &kafka, permit: &permit, session, reader, outgoing };
+    let requests = Requests {
+        input,
+        kafka: &kafka,
+        permit: &permit,
+        session,
+        reader,
+        fetch_session: None,
+        outgoing,
+    };
     // After the last request, the responses that are still pending are written.
     let reading = async {
         log_end(service, &permit, &requests.run().await);
@@ -170,20 +179,23 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
         head: &RequestHead,
         body: Bytes,
     ) -> Result<Bytes, Closed> {
+        let mut session = self.fetch_session.take();
         let (service, ctx) = (&self.kafka.service, self.context(head)?);
-        let reader = Reader { id: self.reader, quota: &self.permit.quota };
+        let reader = Reader { id: self.reader, quota: &self.permit.quota, session: &mut session };
         // These wait for other members, up to the group's rebalance timeout.
         let is_barrier = matches!(key, ApiKey::JoinGroup | ApiKey::SyncGroup);
         let shutdown = async {
             service.shutting_down().await;
             sleep(SHUTDOWN_WAIT_MAX).await;
         };
-        tokio::select! {
+        let response = tokio::select! {
             biased;
             response = dispatch::handle(&ctx, (key, head, body), reader) => Ok(response?),
             () = sleep(REQUEST_WAIT_MAX), if !is_barrier => Err(Closed::Ended),
             () = shutdown => Err(Closed::Ended),
-        }
+        };
+        self.fetch_session = session;
+        response
     }
 
     async fn produce(&mut self, head: RequestHead, body: Bytes, at: Instant) -> Result<(), Closed> {

@@ -19,7 +19,7 @@ use sprawl_server_service::{ErrorKind, ServiceError, WAIT_MAX};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use crate::codec::{BatchError, decode_batch};
+use crate::codec::{BatchError, decode_batch_within};
 use crate::context::{RequestContext, duration, millis, parse_partition, signed, text};
 use crate::error::{self, Scope};
 use crate::service::produce::{NewRecords, ProduceTarget};
@@ -154,9 +154,10 @@ impl Submitter<'_> {
             ErrorKind::Invalid => Rejection::new(ResponseError::InvalidTopicException, &error),
             _ => error.into(),
         })?;
+        target.check_size(batch.len())?;
         self.wasted += 1;
         loop {
-            let records = self.decode(batch.clone())?;
+            let records = self.decode(batch.clone(), &target)?;
             if records.is_transactional {
                 self.authorize_transaction()?;
             }
@@ -182,8 +183,11 @@ impl Submitter<'_> {
         allowed.map_err(|error| Rejection::new(error::classify(&error, Scope::Transaction), &error))
     }
 
-    fn decode(&mut self, batch: Bytes) -> Result<NewRecords, Rejection> {
-        let decoded = decode_batch(batch).map_err(|error| {
+    fn decode(&mut self, batch: Bytes, target: &ProduceTarget) -> Result<NewRecords, Rejection> {
+        let message_bytes = target.bytes_max.unwrap_or(0) as usize;
+        // The buffers of a node are sized for its largest request.
+        let message_bytes = message_bytes.min(self.ctx.service.limits().body_bytes_max);
+        let decoded = decode_batch_within(batch, message_bytes).map_err(|error| {
             self.has_bomb |= error == BatchError::DecompressedTooLarge;
             Rejection::new(error.response_error(), &error)
         })?;

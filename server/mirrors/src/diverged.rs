@@ -90,9 +90,9 @@ impl Mirrors {
             expected_offset: None,
             leader_epoch: None,
         };
-        // Only a publish can store a message that is too large for an append.
+        // Earlier releases store a message of this size only with a publish.
         let draft = match &batch.messages[..] {
-            [message] if batch.validate().is_err() => {
+            [message] if batch.validate_new().is_err() => {
                 to_draft(message, &self.service.generate_id())
             }
             _ => None,

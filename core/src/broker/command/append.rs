@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::broker::log::{ExtendedMessage, WriterSequence};
+use crate::broker::log::{ExtendedMessage, PAYLOAD_BYTES_MAX, WriterSequence};
 use crate::error::AppendError;
 use crate::ids::{Epoch, NUMBER_MAX, Offset, Source};
 
@@ -75,7 +75,9 @@ impl AppendBatch {
         if count > APPEND_BATCH_MESSAGES_MAX {
             return Err(AppendError::TooManyMessages(APPEND_BATCH_MESSAGES_MAX as u64));
         }
-        if self.bytes() > APPEND_BATCH_BYTES_MAX + headroom {
+        // The node's own appends include the dead letters of large Kafka records.
+        let is_exempt = headroom > 0 && is_one_large_payload(&self.messages, headroom);
+        if self.bytes() > APPEND_BATCH_BYTES_MAX + headroom && !is_exempt {
             return Err(AppendError::TooLarge(APPEND_BATCH_BYTES_MAX as u64));
         }
         let times = self.messages.iter().filter_map(|message| Some(message.created?.0));
@@ -96,6 +98,13 @@ impl AppendBatch {
     pub fn is_idempotent(&self) -> bool {
         self.writer.is_some() || self.messages.iter().all(|message| message.id.is_some())
     }
+}
+
+/// Whether a batch is one message that fits an entry, and that fits a batch without its payload.
+pub(crate) fn is_one_large_payload(messages: &[ExtendedMessage], headroom: usize) -> bool {
+    let [message] = messages else { return false };
+    let (bytes, payload) = (message.bytes(), message.payload.as_ref().map_or(0, |it| it.len()));
+    bytes <= PAYLOAD_BYTES_MAX + headroom && bytes - payload <= APPEND_BATCH_BYTES_MAX + headroom
 }
 
 /// Decodes a source. It is a hash, so unlike a counter it may exceed [`NUMBER_MAX`].

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::log::{CommittedOffset, LogBounds, TransactionMarker};
 use crate::ids::TopicName;
 use crate::level::{GROUPS_LEVEL, KAFKA_LEVEL, MIRRORS_LEVEL, OWNERS_LEVEL, Versioned};
+pub(crate) use append::is_one_large_payload;
 pub use append::{APPEND_BATCH_BYTES_MAX, APPEND_BATCH_MESSAGES_MAX, AppendBatch, Appended};
 pub use backup::{BackupCommand, BackupProgress, BackupTarget};
 pub use compact::CompactCommand;

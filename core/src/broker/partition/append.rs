@@ -17,6 +17,8 @@ use crate::ids::{IdHash, MessageId, Offset, Source};
 pub(in crate::broker) struct BatchOptions {
     /// Whether the response waits for the commit, whatever the topic's durability level.
     pub(super) awaits_commit: bool,
+    /// Whether the front end has checked the batch, as it was sent, against the topic's size limit.
+    pub(super) is_size_checked: bool,
     /// The error for the batch, unless it is a duplicate.
     pub(super) rejection: Option<Refused>,
 }
@@ -43,7 +45,7 @@ impl Partition {
         &mut self,
         reply: ReplyTo,
         batch: AppendBatch,
-        BatchOptions { awaits_commit, rejection }: BatchOptions,
+        BatchOptions { awaits_commit, is_size_checked, rejection }: BatchOptions,
         ctx: &mut Context<'_>,
     ) -> Result<(), Refused> {
         self.check_leading()?;
@@ -75,7 +77,8 @@ impl Partition {
         rejection.map_or(original, Err)?;
         let sizes = messages.iter().map(|one| one.payload.as_ref().map_or(0, Bytes::len));
         let options = PublishOptions { expected: expected_offset, ..PublishOptions::default() };
-        self.validate_publish(source, sizes.clone().max().unwrap_or(0), &options, ctx)?;
+        let largest = if is_size_checked { 0 } else { sizes.clone().max().unwrap_or(0) };
+        self.validate_publish(source, largest, &options, ctx)?;
         for bytes in sizes {
             ctx.counters().published_bytes += bytes as u64;
             ctx.meter(|meter| meter.on_appended(self.view.id, bytes));

@@ -85,6 +85,7 @@ impl Partition {
         let is_leader_only = self.view.config.durability == Durability::Leader;
         let options = BatchOptions {
             awaits_commit: is_transactional || needs_replicas && is_leader_only,
+            is_size_checked: true,
             rejection: writer.as_ref().and_then(|it| self.check_transaction(it, is_transactional)),
         };
         let batch =

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::ReplicaFetch;
-use crate::broker::command::APPEND_BATCH_BYTES_MAX;
+use crate::broker::command::{APPEND_BATCH_BYTES_MAX, is_one_large_payload};
 use crate::broker::log::{ExtendedMessage, Isolation};
 use crate::error::AppendError;
 use crate::ids::{KafkaProducer, NUMBER_MAX, Offset, PartitionId, Source};
@@ -82,7 +82,8 @@ impl ProducerBatch {
             Err(AppendError::Empty)
         } else if self.messages.len() > PRODUCER_BATCH_MESSAGES_MAX {
             Err(AppendError::TooManyMessages(PRODUCER_BATCH_MESSAGES_MAX as u64))
-        } else if self.bytes() > APPEND_BATCH_BYTES_MAX {
+        } else if self.bytes() > APPEND_BATCH_BYTES_MAX && !is_one_large_payload(&self.messages, 0)
+        {
             Err(AppendError::TooLarge(APPEND_BATCH_BYTES_MAX as u64))
         } else if self.messages.iter().any(is_out_of_range) {
             Err(AppendError::OutOfRange)

@@ -7,7 +7,7 @@ use sprawl_core::checksum::crc32c;
 use sprawl_core::ids::KafkaProducer;
 use sprawl_core::time::WallTime;
 
-use super::compression::{decompress, parse_type};
+use super::compression::{DECOMPRESSED_BYTES_MAX, FRAMING_BYTES, decompress, parse_type};
 use super::error::BatchError;
 use super::reader::Reader;
 use crate::service::compression::Compression;
@@ -29,7 +29,7 @@ const RECORD_BYTES_MIN: usize = 7;
 
 const COMPRESSION_MASK: i16 = 0x07;
 const TRANSACTIONAL_FLAG: i16 = 0x10;
-const CONTROL_FLAG: i16 = 0x20;
+pub(super) const CONTROL_FLAG: i16 = 0x20;
 
 const TRUNCATED: BatchError = BatchError::Corrupt("it is truncated");
 const MALFORMED: BatchError = BatchError::Invalid("a record is malformed");
@@ -55,6 +55,15 @@ pub struct DecodedBatch {
 /// Fails if the batch is corrupt, is not one that a producer may send, or exceeds a limit on
 /// records, headers or decompressed bytes.
 pub fn decode_batch(batch: Bytes) -> Result<DecodedBatch, BatchError> {
+    decode_batch_within(batch, 0)
+}
+
+/// Like [`decode_batch`], with room to decompress a message of `message_bytes`.
+pub(crate) fn decode_batch_within(
+    batch: Bytes,
+    message_bytes: usize,
+) -> Result<DecodedBatch, BatchError> {
+    let limit = DECOMPRESSED_BYTES_MAX.max(message_bytes + FRAMING_BYTES);
     let header = BatchHeader::parse(&batch)?;
     let count = header.check(&batch)?;
     let (producer, is_transactional) =
@@ -63,7 +72,7 @@ pub fn decode_batch(batch: Bytes) -> Result<DecodedBatch, BatchError> {
         return Err(BatchError::Invalid("it is transactional, but has no producer id"));
     }
     let compression = parse_type(header.attributes & COMPRESSION_MASK)?;
-    let records = decompress(compression, batch.slice(BATCH_HEADER_BYTES..))?;
+    let records = decompress(compression, batch.slice(BATCH_HEADER_BYTES..), limit)?;
     if count > records.len() / RECORD_BYTES_MIN {
         return Err(MISCOUNTED);
     }

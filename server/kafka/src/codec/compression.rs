@@ -1,4 +1,4 @@
-//! Compresses the records of a batch, and decompresses them up to a fixed size.
+//! Compresses the records of a batch, and decompresses them up to a limit.
 
 use std::io::{Read, Write};
 
@@ -11,8 +11,10 @@ use super::error::BatchError;
 use super::reader::Reader;
 use crate::service::compression::Compression;
 
-/// The maximum size of a batch's decompressed records: a full batch, and room for their framing.
-pub(super) const DECOMPRESSED_BYTES_MAX: usize = APPEND_BATCH_BYTES_MAX + (1 << 20);
+/// The room for the framing of a batch's records.
+pub(super) const FRAMING_BYTES: usize = 1 << 20;
+/// The maximum size of a batch's decompressed records, unless its topic allows larger messages.
+pub(super) const DECOMPRESSED_BYTES_MAX: usize = APPEND_BATCH_BYTES_MAX + FRAMING_BYTES;
 /// The window of zstd's highest level. The decoder touches only as much of it as it has output.
 const ZSTD_WINDOW_LOG_MAX: u32 = 27;
 /// The smallest step by which the output grows.
@@ -58,28 +60,35 @@ pub(super) fn compress(compression: Compression, records: &[u8]) -> Option<Vec<u
     (output.len() < records.len()).then_some(output)
 }
 
-pub(super) fn decompress(compression: Compression, records: Bytes) -> Result<Bytes, BatchError> {
+pub(super) fn decompress(
+    compression: Compression,
+    records: Bytes,
+    limit: usize,
+) -> Result<Bytes, BatchError> {
     let output = match compression {
         Compression::None => return Ok(records),
-        Compression::Gzip => read_stream(flate2::bufread::MultiGzDecoder::new(&records[..])),
-        Compression::Snappy => snappy(&records),
-        Compression::Lz4 => read_stream(FrameDecoder::new(&records[..])),
-        Compression::Zstd => zstd(&records),
+        Compression::Gzip => read_stream(flate2::bufread::MultiGzDecoder::new(&records[..]), limit),
+        Compression::Snappy => snappy(&records, limit),
+        Compression::Lz4 => read_stream(FrameDecoder::new(&records[..]), limit),
+        Compression::Zstd => zstd(&records, limit),
     };
     output.map(Bytes::from)
 }
 
-fn read_stream(mut decoder: impl Read) -> Result<Vec<u8>, BatchError> {
-    collect(|space| decoder.read(space).ok())
+fn read_stream(mut decoder: impl Read, limit: usize) -> Result<Vec<u8>, BatchError> {
+    collect(limit, |space| decoder.read(space).ok())
 }
 
 /// Collects a decoder's output. `fill` returns the number of bytes that it wrote, which is zero at
 /// the end, or `None` for corrupt input.
-fn collect(mut fill: impl FnMut(&mut [u8]) -> Option<usize>) -> Result<Vec<u8>, BatchError> {
+fn collect(
+    limit: usize,
+    mut fill: impl FnMut(&mut [u8]) -> Option<usize>,
+) -> Result<Vec<u8>, BatchError> {
     let (mut output, mut length) = (Vec::<u8>::new(), 0_usize);
-    while length <= DECOMPRESSED_BYTES_MAX {
+    while length <= limit {
         if length == output.len() {
-            let size = (length * 2).clamp(GROWTH_BYTES_MIN, DECOMPRESSED_BYTES_MAX + 1);
+            let size = (length * 2).clamp(GROWTH_BYTES_MIN, limit + 1);
             output.reserve_exact(size - length);
             output.resize(size, 0);
         }
@@ -93,11 +102,11 @@ fn collect(mut fill: impl FnMut(&mut [u8]) -> Option<usize>) -> Result<Vec<u8>, 
     Err(BatchError::DecompressedTooLarge)
 }
 
-fn zstd(compressed: &[u8]) -> Result<Vec<u8>, BatchError> {
+fn zstd(compressed: &[u8], limit: usize) -> Result<Vec<u8>, BatchError> {
     let mut context = DCtx::create();
     context.set_parameter(DParameter::WindowLogMax(ZSTD_WINDOW_LOG_MAX)).map_err(|_| CORRUPT)?;
     let (mut input, mut is_frame_complete) = (InBuffer::around(compressed), false);
-    collect(|space| {
+    collect(limit, |space| {
         let mut output = OutBuffer::around(space);
         while output.pos() == 0 && !(is_frame_complete && input.pos() == compressed.len()) {
             is_frame_complete = context.decompress_stream(&mut output, &mut input).ok()? == 0;
@@ -110,10 +119,10 @@ fn zstd(compressed: &[u8]) -> Result<Vec<u8>, BatchError> {
 }
 
 /// Decompresses one raw block, as librdkafka writes it, or the framed blocks of the Java client.
-fn snappy(compressed: &[u8]) -> Result<Vec<u8>, BatchError> {
+fn snappy(compressed: &[u8], limit: usize) -> Result<Vec<u8>, BatchError> {
     let mut output = Vec::new();
     if !compressed.starts_with(XERIAL_MAGIC) {
-        append_snappy_block(compressed, &mut output)?;
+        append_snappy_block(compressed, &mut output, limit)?;
         return Ok(output);
     }
     let mut reader = Reader(compressed);
@@ -123,21 +132,21 @@ fn snappy(compressed: &[u8]) -> Result<Vec<u8>, BatchError> {
             continue;
         }
         let length = reader.array().map(u32::from_be_bytes).ok_or(CORRUPT)?;
-        append_snappy_block(reader.take(length as usize).ok_or(CORRUPT)?, &mut output)?;
+        append_snappy_block(reader.take(length as usize).ok_or(CORRUPT)?, &mut output, limit)?;
     }
     Ok(output)
 }
 
-fn append_snappy_block(block: &[u8], output: &mut Vec<u8>) -> Result<(), BatchError> {
+fn append_snappy_block(block: &[u8], output: &mut Vec<u8>, limit: usize) -> Result<(), BatchError> {
     let (start, length) = (output.len(), snap::raw::decompress_len(block).map_err(|_| CORRUPT)?);
     if length > block.len().saturating_mul(SNAPPY_RATIO_MAX) {
         return Err(CORRUPT);
     }
-    if length > DECOMPRESSED_BYTES_MAX - start {
+    if length > limit - start {
         return Err(BatchError::DecompressedTooLarge);
     }
     if start + length > output.capacity() {
-        output.reserve_exact(start.clamp(length, DECOMPRESSED_BYTES_MAX - start));
+        output.reserve_exact(start.clamp(length, limit - start));
     }
     output.resize(start + length, 0);
     let written = snap::raw::Decoder::new().decompress(block, &mut output[start..]);

@@ -17,6 +17,7 @@ mod writer;
 
 pub use crate::service::compression::Compression;
 pub use apis::Api;
+pub(crate) use batch::decode_batch_within;
 pub use batch::{DecodedBatch, decode_batch, peek_producer};
 pub use error::{BatchError, CodecError};
 pub use request::{RequestHead, decode_body, decode_head, decode_request};

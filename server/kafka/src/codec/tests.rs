@@ -385,7 +385,7 @@ fn spans(timestamps: TimestampType, input: &[(u64, u64)], next: u64) -> Vec<(u64
     }
     let mut bytes = writer.finish(Offset(next));
     let sets = RecordBatchDecoder::decode_all(&mut bytes.clone()).expect("batches");
-    let records = sets.iter().flat_map(|set| &set.records);
+    let records = sets.iter().flat_map(|set| &set.records).filter(|read| !read.control);
     let read: Vec<_> = records.map(|read| (read.offset as u64, read.timestamp as u64)).collect();
     assert_eq!(read, input);
     let mut spans = Vec::new();
@@ -399,17 +399,17 @@ fn spans(timestamps: TimestampType, input: &[(u64, u64)], next: u64) -> Vec<(u64
 }
 
 #[test]
-fn batches_cover_gaps_up_to_the_next_offset() {
+fn marker_takes_the_last_skipped_offset() {
     let (create, far) = (TimestampType::CreateTime, 1_u64 << 40);
     assert!(spans(create, &[], 10).is_empty());
-    assert_eq!(spans(create, &[], 15), [(10, 14, 0)]);
-    assert_eq!(spans(create, &[(11, 9), (14, 3)], 20), [(11, 19, 2)]);
+    assert_eq!(spans(create, &[], 15), [(14, 14, 1)]);
+    assert_eq!(spans(create, &[(11, 9), (14, 3)], 20), [(11, 14, 2), (19, 19, 1)]);
     assert_eq!(spans(create, &[(10, 1), (far, 1)], far + 1), [(10, 10, 1), (far, far, 1)]);
-    assert_eq!(spans(create, &[(10, 1)], far), [(10, 10, 1), (far - (1 << 31), far - 1, 0)]);
+    assert_eq!(spans(create, &[(10, 1)], far), [(10, 10, 1), (far - 1, far - 1, 1)]);
 }
 
 #[test]
 fn new_append_time_starts_a_batch() {
     let input = [(10, 5), (11, 5), (13, 6)];
-    assert_eq!(spans(TimestampType::LogAppendTime, &input, 15), [(10, 11, 2), (13, 14, 1)]);
+    assert_eq!(spans(TimestampType::LogAppendTime, &input, 14), [(10, 11, 2), (13, 13, 1)]);
 }

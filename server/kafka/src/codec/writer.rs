@@ -6,13 +6,17 @@ use sprawl_core::checksum::crc32c;
 use sprawl_core::ids::Offset;
 use sprawl_core::time::WallTime;
 
-use super::batch::{BATCH_HEADER_BYTES, CHECKSUM_END, LENGTH_END, MAGIC};
+use super::batch::{BATCH_HEADER_BYTES, CHECKSUM_END, CONTROL_FLAG, LENGTH_END, MAGIC};
 use super::compression::compress;
 use crate::service::compression::Compression;
 
 /// The largest distance between two offsets of one batch.
 const OFFSET_DELTA_MAX: u64 = i32::MAX as u64;
 const LOG_APPEND_TIME_FLAG: i16 = 0x08;
+/// Version 0 of a commit marker. For an abort marker, clients would look for its transaction.
+const MARKER_KEY: [u8; 4] = [0, 0, 0, 1];
+/// Version 0, and coordinator epoch 0.
+const MARKER_VALUE: [u8; 6] = [0; 6];
 
 /// The meaning of the timestamps in a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,6 +25,15 @@ pub enum TimestampType {
     CreateTime,
     /// The time at which the broker stored the batch. All its records share it.
     LogAppendTime,
+}
+
+impl TimestampType {
+    fn flag(self) -> i16 {
+        match self {
+            Self::CreateTime => 0,
+            Self::LogAppendTime => LOG_APPEND_TIME_FLAG,
+        }
+    }
 }
 
 /// Writes the messages of one partition as batches without a producer.
@@ -67,7 +80,7 @@ impl BatchWriter {
             offset.0 - batch.base_offset > OFFSET_DELTA_MAX
                 || (shares_time && timestamp != batch.base_timestamp)
         }) {
-            self.close(&full, self.next);
+            self.close(&full, self.timestamps.flag());
         }
         let buffer = &mut self.buffer;
         let batch = self.open.get_or_insert_with(|| OpenBatch::new(buffer, offset.0, timestamp));
@@ -78,31 +91,30 @@ impl BatchWriter {
         self.next = offset.0 + 1;
     }
 
-    /// Returns the batches. The last one ends just before `next`, so that the consumer continues
-    /// there; it is empty if no batch with records can reach that far.
+    /// Returns the batches. If the consumer skips the offsets before `next`, a transaction marker
+    /// takes the last of them: librdkafka advances its position only for a record, and takes an
+    /// empty batch for an error.
     #[must_use]
     pub fn finish(mut self, next: Offset) -> Bytes {
-        let end = next.0.max(self.next);
         if let Some(batch) = self.open.take() {
-            if end - 1 - batch.base_offset <= OFFSET_DELTA_MAX {
-                self.next = end;
-            }
-            self.close(&batch, self.next);
+            self.close(&batch, self.timestamps.flag());
         }
-        if self.next < end {
-            let base_offset = self.next.max((end - 1).saturating_sub(OFFSET_DELTA_MAX));
-            let empty = OpenBatch::new(&mut self.buffer, base_offset, -1);
-            self.close(&empty, end);
+        if self.next < next.0 {
+            let marker = ExtendedMessage {
+                key: Some(Bytes::from_static(&MARKER_KEY)),
+                payload: Some(Bytes::from_static(&MARKER_VALUE)),
+                ..ExtendedMessage::default()
+            };
+            let batch = OpenBatch { count: 1, ..OpenBatch::new(&mut self.buffer, next.0 - 1, -1) };
+            put_record(&mut self.buffer, 0, 0, &marker);
+            (self.next, self.compression) = (next.0, Compression::None);
+            self.close(&batch, CONTROL_FLAG);
         }
         self.buffer.into()
     }
 
-    /// Writes the header of the last batch in the buffer, which covers the offsets below `end`.
-    fn close(&mut self, batch: &OpenBatch, end: u64) {
-        let mut attributes = match self.timestamps {
-            TimestampType::CreateTime => 0,
-            TimestampType::LogAppendTime => LOG_APPEND_TIME_FLAG,
-        };
+    /// Writes the header of the last batch in the buffer.
+    fn close(&mut self, batch: &OpenBatch, mut attributes: i16) {
         let start = batch.position + BATCH_HEADER_BYTES;
         if let Some(compressed) = compress(self.compression, &self.buffer[start..]) {
             self.buffer.truncate(start);
@@ -118,7 +130,7 @@ impl BatchWriter {
         header.put_u8(MAGIC);
         header.put_u32(0); // Checksum, set below.
         header.put_i16(attributes);
-        header.put_i32((end - 1 - batch.base_offset) as i32);
+        header.put_i32((self.next - 1 - batch.base_offset) as i32);
         header.put_i64(batch.base_timestamp);
         header.put_i64(batch.max_timestamp);
         header.put_i64(-1); // Producer id.

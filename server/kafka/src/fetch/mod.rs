@@ -1,4 +1,6 @@
-//! The Fetch API. It has no sessions: every request names all of its partitions.
+//! The Fetch API.
+
+mod session;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,8 +13,9 @@ use kafka_protocol::messages::{BrokerId, FetchRequest, FetchResponse};
 use sprawl_core::broker::log::{Isolation, LogBounds};
 use sprawl_core::ids::Offset;
 use sprawl_server_service::ServiceError;
-use sprawl_server_service::access::quota::ClientQuota;
+use sprawl_server_service::access::quota::{ClientQuota, Reservation};
 
+use self::session::{FINAL_EPOCH, FetchSession, INITIAL_EPOCH};
 use crate::codec::{BatchWriter, Compression, TimestampType};
 use crate::context::{RequestContext, duration, isolation, millis, parse_partition, signed};
 use crate::error::{self, Scope};
@@ -23,12 +26,18 @@ const RESPONSE_BYTES_MIN: usize = 64 << 10;
 /// The first version of Fetch whose clients can decompress zstd.
 const ZSTD_VERSION_MIN: i16 = 10;
 
+/// The fetch session of a connection, and its share of the client's quota of buffered bytes.
+pub(crate) struct OpenSession {
+    session: FetchSession,
+    _reservation: Reservation,
+}
+
 /// The connection of a consumer.
-#[derive(Clone, Copy)]
 pub(crate) struct Reader<'a> {
     /// The value of [`FetchLimits::reader`].
     pub(crate) id: u64,
     pub(crate) quota: &'a Arc<ClientQuota>,
+    pub(crate) session: &'a mut Option<OpenSession>,
 }
 
 impl Reader<'_> {
@@ -44,13 +53,38 @@ impl Reader<'_> {
 
 pub(crate) async fn fetch(
     ctx: &RequestContext<'_>,
-    request: FetchRequest,
+    mut request: FetchRequest,
     connection: Reader<'_>,
 ) -> FetchResponse {
-    if request.session_id != 0 {
-        let error = ResponseError::FetchSessionIdNotFound;
-        return FetchResponse::default().with_error_code(error.code());
+    // After an error, the client opens a new session.
+    let known = connection.session.take().map(|open| open.session);
+    let session = match request.session_epoch {
+        FINAL_EPOCH => return fetch_all(ctx, &request, &connection).await,
+        INITIAL_EPOCH => Ok(FetchSession::new(ctx.service.random_number())),
+        _ => known.ok_or(ResponseError::FetchSessionIdNotFound),
+    };
+    let mut session = match session.and_then(|mut it| it.update(&request).map(|()| it)) {
+        Ok(session) => session,
+        Err(error) => return FetchResponse::default().with_error_code(error.code()),
+    };
+    request.topics = session.partitions();
+    let bytes = session.footprint();
+    let reserved = connection.quota.reserve(bytes).ok().filter(|_| bytes > 0);
+    let mut response = fetch_all(ctx, &request, &connection).await;
+    // A response without a session id ends the session.
+    if let Some(reservation) = reserved {
+        session.trim(&mut response);
+        *connection.session = Some(OpenSession { session, _reservation: reservation });
     }
+    response
+}
+
+/// Returns a result for every partition that the request names.
+async fn fetch_all(
+    ctx: &RequestContext<'_>,
+    request: &FetchRequest,
+    connection: &Reader<'_>,
+) -> FetchResponse {
     let (mut positions, mut errors, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
     for topic in &request.topics {
         for partition in &topic.partitions {

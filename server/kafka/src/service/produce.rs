@@ -24,11 +24,21 @@ pub(crate) struct ProduceTarget {
     topic: TopicName,
     partition: PartitionId,
     is_compacted: bool,
+    /// The topic's `max.message.bytes`.
+    pub(crate) bytes_max: Option<u32>,
     /// The time that replaces the producer's timestamps, if the topic uses append times.
     pub(crate) append_time: Option<WallTime>,
 }
 
 impl ProduceTarget {
+    /// Checks the size of a batch as it was sent, which is what Kafka limits.
+    pub(crate) fn check_size(&self, bytes: usize) -> Result<(), ServiceError> {
+        match self.bytes_max.filter(|max| bytes > *max as usize) {
+            Some(max) => Err(Refused::PayloadTooLarge(self.topic.clone(), max).into()),
+            None => Ok(()),
+        }
+    }
+
     /// Returns the positions of the messages that lack a key although the topic is compacted.
     pub(crate) fn missing_keys(&self, messages: &[ExtendedMessage]) -> impl Iterator<Item = usize> {
         let checked = if self.is_compacted { messages } else { &[] };
@@ -82,6 +92,7 @@ impl Kafka {
             topic: topic.clone(),
             partition: partition.id,
             is_compacted: partition.config.compaction,
+            bytes_max: partition.config.message_bytes_max,
             append_time: self.uses_append_time(topic).then(|| self.service.now()),
         })
     }

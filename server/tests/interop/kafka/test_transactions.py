@@ -93,3 +93,21 @@ def test_offsets_commit_and_abort_with_their_transaction(node, topic):
             assert member.committed([TopicPartition(topic, 0)], TIMEOUT)[0].offset == 1
             client.begin_transaction()
     assert node.get(f"/offsets/{topic}/{topic}")["lag"] == 2
+
+
+def test_position_passes_aborted_records_at_the_end(node, topic):
+    client, partition = begin(node, topic), TopicPartition(topic, 0, 0)
+    send(client, topic, [b"x"])
+    client.commit_transaction(TIMEOUT)
+    with consumer(node, topic, {"check.crcs": True, "fetch.wait.max.ms": 50}) as reader:
+
+        def position():
+            assert reader.poll(0.05) is None
+            return reader.position([partition])[0].offset
+
+        reader.assign([partition])
+        assert values(receive(reader, 1)) == [b"x"]
+        client.begin_transaction()
+        send(client, topic, [b"x"] * 50)
+        client.abort_transaction(TIMEOUT)
+        wait_for("the end offset", lambda: position() == 51)

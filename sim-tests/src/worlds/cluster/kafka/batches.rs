@@ -2,7 +2,7 @@
 
 use std::io::{Read, Write};
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::messages::ProduceRequest;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::records::{
@@ -26,8 +26,6 @@ pub(super) const MQTT_PREFIX: &str = "kafka/";
 pub(super) const CREATE_TIME: i64 = 1_700_000_000_000;
 /// The header that holds the id of a tombstone.
 const ID_HEADER: &str = "id";
-/// The position of the last offset delta in a record batch.
-const LAST_OFFSET_DELTA_AT: usize = 23;
 
 /// A producer id and epoch.
 #[derive(Clone, Copy, Debug)]
@@ -128,15 +126,13 @@ pub(super) fn record_id(value: &[u8]) -> u64 {
 pub(super) fn decode_batches(mut batches: Bytes, from: i64) -> (Vec<FetchedRecord>, i64) {
     let (mut records, mut next) = (Vec::new(), from);
     while !batches.is_empty() {
-        // The decoder drops the last offset of a batch, which may lie beyond its last record.
-        let first = batches.clone().get_i64();
-        let last_delta = batches.slice(LAST_OFFSET_DELTA_AT..).get_i32();
-        next = next.max(first + i64::from(last_delta) + 1);
         let decompressor = |packed: &mut Bytes, compression| Ok(decompress(packed, compression));
         let batch =
             RecordBatchDecoder::decode_with_custom_compression(&mut batches, Some(decompressor));
         let mut batch = batch.expect("the batch is valid").records;
-        batch.retain(|record| record.offset >= from);
+        // Like librdkafka, which advances only for a record.
+        next = next.max(batch.last().expect("no batch is empty").offset + 1);
+        batch.retain(|record| record.offset >= from && !record.control);
         for record in batch {
             let value = record.value.or_else(|| record.headers.get(&text(ID_HEADER))?.clone());
             let id = record_id(&value.expect("a tombstone has its id in a header"));

@@ -361,7 +361,9 @@ impl Client {
         let mut next = from;
         while !batches.is_empty() {
             let batch = RecordBatchDecoder::decode(&mut batches).expect("the batch is valid");
-            for record in batch.records.into_iter().filter(|one| one.offset as u64 >= from) {
+            for record in
+                batch.records.into_iter().filter(|one| !one.control && one.offset as u64 >= from)
+            {
                 let number = record.value.expect("every record has a value").get_u64();
                 self.probe.expect("the next record", number, next);
                 next += 1;
