@@ -28,6 +28,7 @@ pub struct ShardOptions {
     /// Maximum size of one backfill request, in bytes.
     pub older_bytes: u32,
     /// Combined backfill rate of the shard's replicas, in bytes per second; `None` for no limit.
+    /// Shards with nothing to copy leave their rate to the others.
     pub older_rate: Option<NonZeroU64>,
     /// Minimum time that a delayed message is retained after it is due, unless the topic's
     /// retention is shorter. At most [`DUE_KEPT`].

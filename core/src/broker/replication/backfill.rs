@@ -15,6 +15,7 @@ use super::snapshot::TransferSlot;
 use super::{Action, Replication, ReplicationContext, ReplicationRole};
 use crate::backoff::Backoff;
 use crate::broker::log::{Record, Replica, WriteBatch};
+use crate::cluster::metadata::IsrState;
 use crate::error::ReadFailure;
 use crate::ids::{DiskId, EntryIndex};
 use crate::time::Time;
@@ -227,6 +228,16 @@ impl Replication {
         ctx.duties.push(Action::Send { partition, to, message });
     }
 
+    fn charge_backfill(&self, bytes: usize, ctx: &mut ReplicationContext<'_>) {
+        let (Some(least), me) = (self.thresholds.older_rate, self.me.0) else { return };
+        let incomplete = ctx.view.held_by(me).filter(|partition| {
+            partition.member(me).is_none_or(|member| member.standing != IsrState::Whole)
+        });
+        let ids = incomplete.map(|partition| partition.id).chain([self.id]);
+        let rate = ctx.images.rate_share.rate(least, ids, ctx.now);
+        ctx.images.charge_backfill(bytes, Some(rate), ctx.now);
+    }
+
     /// Handles the response to this replica's backfill request.
     pub(super) fn on_backfill_response(
         &mut self,
@@ -241,7 +252,7 @@ impl Replication {
         let partition = ctx.view.partitions.get(&self.id);
         let is_leader = partition.is_some_and(|one| one.led_by() == Some(source));
         let bytes = records.iter().map(Bytes::len).sum();
-        ctx.images.charge_backfill(bytes, self.thresholds.older_rate, ctx.now);
+        self.charge_backfill(bytes, ctx);
         let fresh = self.accept_records(records, |record| {
             let is_wanted = ctx.replica.needs_entry(record.header().index);
             if is_wanted {

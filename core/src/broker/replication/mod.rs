@@ -15,6 +15,7 @@ pub mod frame;
 mod leader;
 pub mod message;
 mod progress;
+pub(crate) mod rate_share;
 mod repair;
 mod restore;
 mod snapshot;

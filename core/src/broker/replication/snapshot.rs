@@ -42,6 +42,7 @@ pub struct TransferSlots {
     throttled_until: Time,
     /// The choice of the replica to copy from.
     pub sources: SourcePolicy,
+    pub(crate) rate_share: super::rate_share::RateShare,
     pub(crate) repairs: crate::broker::integrity::RepairCounters,
     pub(crate) stall_limit: super::stall_limit::StallLimit,
 }

@@ -43,6 +43,7 @@ use super::log::Replica;
 use super::options::ShardOptions;
 use super::partition::Partition;
 use super::replication::message::ReplicaMessage;
+use super::replication::rate_share::RateShare;
 use super::request::{ReplyTo, Response};
 use super::routing::AWAITING_TOPIC_MAX;
 use super::routing::forwarder::Forwarder;
@@ -140,13 +141,15 @@ impl Shard {
     #[must_use]
     pub fn recover(init: ShardSeed) -> Self {
         let ShardSeed { me, shards, node, options, origin, replicas, seed } = init;
+        let mut resources = ShardResources::new(options, origin);
+        resources.transfer_slots.rate_share = RateShare::new(shards);
         Self {
             id: me,
             shard_count: shards,
             node,
             view: Arc::default(),
             partitions: Partitions::new(replicas),
-            resources: ShardResources::new(options, origin),
+            resources,
             admission: Admission::new(&options, format!("{}-{}-{}", node.0, node.1, me.0)),
             request_ids: RequestIds::default(),
             topic_waiters: TopicWaiters::default(),
