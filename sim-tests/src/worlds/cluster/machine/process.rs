@@ -103,8 +103,13 @@ impl Machine {
             let trace = self.observer.for_machine(self.number);
             SecureProcess::new(deployment, trace, &options, self.disk_defect())
         });
-        let sockets =
-            self.net.bind(address).expect("the previous process has released the address");
+        let mut bound = self.net.bind(address);
+        if bound.is_err() {
+            // The runtime drops a killed task only at its next turn, which may come after this one.
+            tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+            bound = self.net.bind(address);
+        }
+        let sockets = bound.expect("the previous process has released the address");
         let trace: SharedObserver = Arc::new(self.observer.for_machine(self.number));
         let started = match &secure {
             Some(secure) => secure.start(disk, clock, trace, sockets, options).await,
