@@ -157,7 +157,7 @@ impl Submitter<'_> {
         target.check_size(batch.len())?;
         self.wasted += 1;
         loop {
-            let records = self.decode(batch.clone(), &target)?;
+            let records = self.decode(batch.clone())?;
             if records.is_transactional {
                 self.authorize_transaction()?;
             }
@@ -183,11 +183,10 @@ impl Submitter<'_> {
         allowed.map_err(|error| Rejection::new(error::classify(&error, Scope::Transaction), &error))
     }
 
-    fn decode(&mut self, batch: Bytes, target: &ProduceTarget) -> Result<NewRecords, Rejection> {
-        let message_bytes = target.bytes_max.unwrap_or(0) as usize;
-        // The buffers of a node are sized for its largest request.
-        let message_bytes = message_bytes.min(self.ctx.service.limits().body_bytes_max);
-        let decoded = decode_batch_within(batch, message_bytes).map_err(|error| {
+    fn decode(&mut self, batch: Bytes) -> Result<NewRecords, Rejection> {
+        // What the node takes uncompressed, it also takes compressed.
+        let limit = self.ctx.service.limits().body_bytes_max;
+        let decoded = decode_batch_within(batch, limit).map_err(|error| {
             self.has_bomb |= error == BatchError::DecompressedTooLarge;
             Rejection::new(error.response_error(), &error)
         })?;

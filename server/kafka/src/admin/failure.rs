@@ -2,6 +2,7 @@
 
 use kafka_protocol::ResponseError;
 use kafka_protocol::protocol::StrBytes;
+use sprawl_core::error::Refused;
 use sprawl_core::ids::TopicName;
 use sprawl_server_service::ServiceError;
 
@@ -40,6 +41,11 @@ impl Failure {
             AdminError::Assignment(_) => ResponseError::InvalidReplicaAssignment,
             AdminError::Config(_) => ResponseError::InvalidConfig,
             AdminError::OffsetOutOfRange => ResponseError::OffsetOutOfRange,
+            // The error's own text advises on a restore.
+            AdminError::Service(ServiceError::Refused(Refused::TopicExists(name))) => {
+                let message = format!("topic '{name}' already exists");
+                return Self::new(ResponseError::TopicAlreadyExists, &message);
+            }
             AdminError::Service(error) => classify(error, scope),
         };
         Self::new(code, &error.to_string())

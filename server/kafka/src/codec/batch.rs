@@ -7,7 +7,7 @@ use sprawl_core::checksum::crc32c;
 use sprawl_core::ids::KafkaProducer;
 use sprawl_core::time::WallTime;
 
-use super::compression::{DECOMPRESSED_BYTES_MAX, FRAMING_BYTES, decompress, parse_type};
+use super::compression::{DECOMPRESSED_BYTES_MAX, decompress, parse_type};
 use super::error::BatchError;
 use super::reader::Reader;
 use crate::service::compression::Compression;
@@ -58,12 +58,9 @@ pub fn decode_batch(batch: Bytes) -> Result<DecodedBatch, BatchError> {
     decode_batch_within(batch, 0)
 }
 
-/// Like [`decode_batch`], with room to decompress a message of `message_bytes`.
-pub(crate) fn decode_batch_within(
-    batch: Bytes,
-    message_bytes: usize,
-) -> Result<DecodedBatch, BatchError> {
-    let limit = DECOMPRESSED_BYTES_MAX.max(message_bytes + FRAMING_BYTES);
+/// Like [`decode_batch`], but decompresses up to `limit` bytes if that is more.
+pub(crate) fn decode_batch_within(batch: Bytes, limit: usize) -> Result<DecodedBatch, BatchError> {
+    let limit = DECOMPRESSED_BYTES_MAX.max(limit);
     let header = BatchHeader::parse(&batch)?;
     let count = header.check(&batch)?;
     let (producer, is_transactional) =

@@ -11,10 +11,8 @@ use super::error::BatchError;
 use super::reader::Reader;
 use crate::service::compression::Compression;
 
-/// The room for the framing of a batch's records.
-pub(super) const FRAMING_BYTES: usize = 1 << 20;
-/// The maximum size of a batch's decompressed records, unless its topic allows larger messages.
-pub(super) const DECOMPRESSED_BYTES_MAX: usize = APPEND_BATCH_BYTES_MAX + FRAMING_BYTES;
+/// The least limit on a batch's decompressed records: a full batch, and room for their framing.
+pub(super) const DECOMPRESSED_BYTES_MAX: usize = APPEND_BATCH_BYTES_MAX + (1 << 20);
 /// The window of zstd's highest level. The decoder touches only as much of it as it has output.
 const ZSTD_WINDOW_LOG_MAX: u32 = 27;
 /// The smallest step by which the output grows.
