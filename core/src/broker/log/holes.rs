@@ -90,6 +90,14 @@ impl Replica {
         self.damaged.clone().or_else(|| self.holes.ranges.first().map(hole))
     }
 
+    /// A hole whose id the dedup window may lack, because the recovery has passed it (rule P8a).
+    pub(crate) fn hole_in_dedup_window(&self) -> Option<ReadFailure> {
+        let window = &self.state.dedup;
+        let from = if window.is_complete() { window.first()? } else { EntryIndex(0) };
+        let (index, reason) = (self.holes.next_from(from)?, self.holes.reason.clone());
+        Some(ReadFailure { partition: self.id, index, reason })
+    }
+
     /// Records a failed read, unless the replica need not hold that entry.
     pub(crate) fn report_hole(&mut self, failure: ReadFailure) {
         if self.stores(failure.index) && !self.holes.contains(failure.index) {

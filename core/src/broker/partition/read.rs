@@ -50,7 +50,11 @@ impl Partition {
                 None if !self.replica.serving() && !planted(Bug::UnservedKnowsNone) => {
                     ctx.refuse(reply, self.not_serving());
                 }
-                Some(_) | None => ctx.refuse(reply, Refused::NoMessage(id)),
+                None => match self.replica.hole_in_dedup_window() {
+                    Some(hole) => ctx.refuse(reply, self.damage_error(hole)),
+                    None => ctx.refuse(reply, Refused::NoMessage(id)),
+                },
+                Some(_) => ctx.refuse(reply, Refused::NoMessage(id)),
             },
             FetchFrom::Time(at) => {
                 if !self.replica.serving() {

@@ -142,9 +142,14 @@ impl Service {
         for partition in partition.map_or(0..count, |one| one..one.saturating_add(1)) {
             let (topic, from, wait) = (topic.clone(), FetchFrom::Id(id.clone()), Duration::ZERO);
             let request = Request::Fetch { topic, partition, from, count_max: 1, wait };
-            response = self.read_from_leader(request, wait).await;
-            if !matches!(response, Response::Refused(Refused::NoMessage(_))) {
-                break;
+            match self.read_from_leader(request, wait).await {
+                Response::Refused(Refused::NoMessage(_)) => {}
+                // Another partition may still have the message.
+                damaged @ Response::Refused(Refused::Damaged(_)) => response = damaged,
+                other => {
+                    response = other;
+                    break;
+                }
             }
         }
         let page = response::fetched(response)?;
