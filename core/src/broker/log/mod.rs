@@ -351,6 +351,10 @@ impl Replica {
             // The dedup window no longer needs the removed entries.
             self.checkpointed.due = true;
         }
+        if self.has_pending_deletion() && self.begins() > self.checkpointed.at.next() {
+            // A recovery would replay entries that are no longer verified or repaired.
+            self.checkpointed.due = true;
+        }
         Some(delta)
     }
 
