@@ -270,7 +270,9 @@ impl DiskState {
                 EntryDamage::Replaced(&log[&key])
             }
         };
-        self.segments.iter().for_each(|segments| segments.volume.damage_entry(&intact, damage));
+        let later = log.range((key.0, key.1.next())..).take_while(|(other, _)| other.0 == key.0);
+        let later: Vec<&Bytes> = later.map(|(_, entry)| entry).collect();
+        self.segments.iter().for_each(|it| it.volume.damage_entry(&intact, &later, damage));
         self.damage_log.mark_corrupt(key.0);
         if let Some(record) =
             Record::open(key.0, intact).ok().filter(|it| it.header().index == key.1)

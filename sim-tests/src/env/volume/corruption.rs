@@ -22,8 +22,9 @@ pub(crate) enum EntryDamage<'a> {
 }
 
 impl SimVolume {
-    /// Damages every copy of an entry that the sync marker covers.
-    pub(crate) fn damage_entry(&self, entry: &[u8], damage: EntryDamage<'_>) {
+    /// Damages every copy of an entry that the sync marker covers, except those inside one of the
+    /// `later` entries: a block of survivors contains whole entries.
+    pub(crate) fn damage_entry(&self, entry: &[u8], later: &[&Bytes], damage: EntryDamage<'_>) {
         let mut guard = self.lock();
         let state = &mut *guard;
         // After a power loss, rule X3 holds only up to the durable marker.
@@ -36,12 +37,14 @@ impl SimVolume {
             EntryDamage::Replaced(other) => with_length(other),
         };
         replacement.resize(stored.len(), 0);
+        let prefixes: Vec<&[u8]> =
+            later.iter().filter_map(|it| Some(&it[..positions(it, &stored).next()?])).collect();
         for (name, &inode) in &state.names {
             let is_readable = !matches!(damage, EntryDamage::Unreadable) || state.is_replayed(name);
             let inode = &mut state.inodes[inode];
-            let windows = inode.content().windows(stored.len()).enumerate();
-            let copies = windows.filter(|(_, window)| window[0] == stored[0] && *window == stored);
-            for position in copies.map(|(position, _)| position).collect::<Vec<_>>() {
+            let content = inode.content();
+            let is_own = |at: &usize| !prefixes.iter().any(|it| content[..*at].ends_with(it));
+            for position in positions(content, &stored).filter(is_own).collect::<Vec<_>>() {
                 if is_readable {
                     inode.overwrite(position, &replacement);
                 } else {
@@ -73,4 +76,9 @@ impl VolumeState {
 fn with_length(entry: &[u8]) -> Vec<u8> {
     let length: [u8; LENGTH_BYTES] = (entry.len() as u32).to_le_bytes();
     [&length[..], entry].concat()
+}
+
+fn positions<'a>(content: &'a [u8], part: &'a [u8]) -> impl Iterator<Item = usize> + 'a {
+    let windows = content.windows(part.len()).enumerate();
+    windows.filter(move |(_, window)| window[0] == part[0] && *window == part).map(|(at, _)| at)
 }

@@ -106,7 +106,7 @@ const CHOICES: &[(Limit, &[u64])] = &[
     (ForwardedRequests, &[32, 64]),
     (InboundRequests, &[32, 64]),
     (SiblingRequests, &[24, 48]),
-    (PendingPulls, &[8, 16]),
+    (PendingPulls, &[16, 24]),
     (PendingBatches, &[1, 2]),
     (PendingSettlements, &[1, 3]),
     (AwaitingTopic, &[1, 4]),

@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use super::{CONVERGE_LIMIT, DRAIN_LIMIT, poll_until};
+use super::drain::Drain;
+use super::{CONVERGE_LIMIT, poll_until};
 use crate::worlds::cluster::groups::Stage;
 use crate::worlds::cluster::world::World;
 
@@ -20,13 +21,13 @@ pub(super) async fn drain_workload(world: &mut World) {
     }
     world.run_until(world.began.elapsed() + HEALED_ACTIVITY).await;
     groups.enter(Stage::Draining);
-    let limit = world.began.elapsed() + DRAIN_LIMIT;
+    let mut drain = Drain::new(world);
     loop {
         world.run_until(world.began.elapsed() + POLL_INTERVAL).await;
-        let is_late = world.began.elapsed() >= limit;
         let unsettled = groups.unsettled_group(world.plan.seed).await;
         let (moving, stuck) = (groups.pending_move(), groups.stuck_producer());
-        let outstanding = groups.outstanding_message();
+        let (outstanding, count) = groups.outstanding_messages().unzip();
+        let is_late = drain.is_stuck(count, world);
         if is_late || [&unsettled, &moving, &stuck, &outstanding].iter().all(|one| one.is_none()) {
             unsettled.into_iter().for_each(|detail| findings.violated("GroupsSettle", detail));
             moving.into_iter().for_each(|detail| findings.violated("MovesFinish", detail));

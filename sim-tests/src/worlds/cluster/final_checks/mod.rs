@@ -6,6 +6,7 @@ mod converges;
 mod copies_are_made;
 mod copies_are_refused;
 mod direct_links_return;
+mod drain;
 mod goodput_returns;
 mod groups_settle;
 mod jobs_drain;

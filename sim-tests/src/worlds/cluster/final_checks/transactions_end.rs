@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use super::drain::Drain;
 use super::{CONVERGE_LIMIT, DRAIN_LIMIT, poll_until};
 use crate::worlds::cluster::kafka_plan::KafkaPlan;
 use crate::worlds::cluster::world::World;
@@ -28,8 +29,12 @@ pub(super) async fn stop_workload(world: &mut World) {
     if poll_until(world, limit, |_| kafka.is_idle().then_some(())).await.is_none() {
         return findings.violated("EveryRequestResolves", "a Kafka client is stuck".to_owned());
     }
-    let (reader, limit) = (kafka.read_back(), world.began.elapsed() + DRAIN_LIMIT);
-    if poll_until(world, limit, |_| reader.is_finished().then_some(())).await.is_none() {
+    let (reader, mut drain) = (kafka.read_back(), Drain::new(world));
+    poll_until(world, drain.limit(), |world| {
+        (reader.is_finished() || drain.is_stuck(kafka.awaited(), world)).then_some(())
+    })
+    .await;
+    if !reader.is_finished() {
         let (invariant, detail) = kafka.awaited();
         findings.violated(invariant, detail);
     }

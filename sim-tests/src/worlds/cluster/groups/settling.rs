@@ -37,7 +37,8 @@ impl GroupWorkload {
 
     /// Describes a committed message that a consumer has yet to acknowledge. Of the compacted
     /// topic, only the newest value of each key counts.
-    pub(crate) fn outstanding_message(&self) -> Option<String> {
+    /// Also returns how many there are.
+    pub(crate) fn outstanding_messages(&self) -> Option<(String, usize)> {
         let (keyed, table) = (self.partitions(KEYED_TOPIC), self.partitions(TABLE_TOPIC).pop()?.id);
         let history = self.checks.lock();
         let offsets = |id| (0..history.logs.end(id).0).map(move |offset| (id, Offset(offset)));
@@ -45,15 +46,17 @@ impl GroupWorkload {
         let values = newest_offsets(history.logs.messages(table)).into_values();
         let values = values.filter(|(_, deletes)| !deletes).map(|(at, _)| (TAILING, (table, at)));
         let owed = messages.flat_map(|at| [ORDERED, PLAIN, SEEKING].map(|one| (one, at)));
-        let (consumer, position) = owed.chain(values).find(|&(consumer, position)| {
+        let mut outstanding = owed.chain(values).filter(|&(consumer, position)| {
             let acked = history.consumers.get(consumer.name).and_then(|one| one.last_ack(position));
             if consumer == SEEKING {
                 !history.moves.is_done(position, acked)
             } else {
                 acked.is_none()
             }
-        })?;
-        Some(format!("{} has not acknowledged {position:?}", consumer.name))
+        });
+        let (consumer, position) = outstanding.next()?;
+        let first = format!("{} has not acknowledged {position:?}", consumer.name);
+        Some((first, 1 + outstanding.count()))
     }
 
     /// Describes how a group differs from a stable one: its members are the live clients, they have
