@@ -9,7 +9,7 @@ use futures_util::StreamExt as _;
 use openraft::errors::{ClientWriteError, Fatal};
 use sprawl_core::wire;
 use sprawl_core::zoo::{Bug, planted};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::network::{ProposalOutcome, RaftRequest, RaftResponse};
@@ -36,12 +36,14 @@ pub(super) struct Proposals {
     fresh: mpsc::Receiver<Proposal>,
     retries: mpsc::Receiver<PendingProposal>,
     retry_sender: mpsc::Sender<PendingProposal>,
+    /// Closes when Raft has received the latest local proposal.
+    latest: Option<oneshot::Receiver<()>>,
 }
 
 impl Proposals {
     pub(super) fn new(fresh: mpsc::Receiver<Proposal>) -> Self {
         let (retry_sender, retries) = mpsc::channel(PROPOSALS_MAX);
-        Self { fresh, retries, retry_sender }
+        Self { fresh, retries, retry_sender, latest: None }
     }
 
     /// Returns the next proposal, skipping expired retries.
@@ -64,7 +66,7 @@ impl Proposals {
 
     /// Submits a proposal to `leader`, or to this node if `leader` is `None`.
     pub(super) fn submit<N: Network>(
-        &self,
+        &mut self,
         pending: PendingProposal,
         leader: Option<RaftNode>,
         raft: &Raft,
@@ -73,9 +75,16 @@ impl Proposals {
         let (retry_sender, raft, network) =
             (self.retry_sender.clone(), raft.clone(), network.clone());
         let command = Command(pending.proposal.change.clone());
+        // Local proposals keep their order. If the ISR changes of a failover overtook the failure
+        // itself, leaders would add the failed node again, and wait for it.
+        let (turn, next) = oneshot::channel();
+        let previous = if leader.is_none() { self.latest.replace(next) } else { None };
         tokio::spawn(async move {
+            if let Some(previous) = previous {
+                let _closed = previous.await;
+            }
             let outcome = match leader {
-                None => propose(&raft, command).await,
+                None => propose_then(&raft, command, || drop(turn)).await,
                 // A leader-only proposal must not be forwarded.
                 Some(_) if pending.proposal.leader_only => return,
                 Some(_) if planted(Bug::ProposalNotHandedOn) => return,
@@ -94,9 +103,15 @@ impl Proposals {
 
 /// Proposes a change to the local Raft instance, and waits for the outcome.
 pub(super) async fn propose(raft: &Raft, command: Command) -> ProposalOutcome {
+    propose_then(raft, command, || {}).await
+}
+
+async fn propose_then(raft: &Raft, command: Command, on_queued: impl FnOnce()) -> ProposalOutcome {
     // Boxed: this future takes kilobytes, which thousands of waiting proposals must not all keep
     // allocated.
-    let answer = match Box::pin(raft.client_write_many([command])).await {
+    let queued = Box::pin(raft.client_write_many([command])).await;
+    on_queued();
+    let answer = match queued {
         Ok(mut answers) => answers.next().await.unwrap_or(Err(Fatal::Stopped)),
         Err(error) => Err(error),
     };
