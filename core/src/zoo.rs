@@ -399,6 +399,8 @@ pub enum Bug {
     SettledOffsetKept,
     /// Health ignores the partitions that the metadata shows to be unavailable.
     OutageNotReported,
+    /// A rolled-back directory is accepted once failed starts have raised its boot number.
+    BootHistoryIgnored,
 }
 
 #[cfg(zoo)]

@@ -13,8 +13,8 @@ use sprawl_core::level::{
 use sprawl_core::zoo::{Bug, planted};
 
 use super::{
-    FORMAT, IDENTITY_FILE, Identity, IdentityError, Name, declares_encryption, next_boot, parse,
-    render,
+    BootHistory, FORMAT, IDENTITY_FILE, Identity, IdentityError, Name, declares_encryption,
+    next_boot, parse, render,
 };
 use crate::storage::{Disk, Files};
 
@@ -55,7 +55,8 @@ pub async fn raise_format<F: Files>(files: &F, format: u32) -> Result<(), Identi
     let Some(content) = files.read(IDENTITY_FILE).await? else { return Ok(()) };
     let (identity, current) = parse(&content)?;
     if current < format {
-        let raised = render(&identity, format, identity.clean, declares_encryption(&content));
+        let (history, is_encrypted) = (BootHistory::of(&content), declares_encryption(&content));
+        let raised = render(&identity, &history, format, identity.clean, is_encrypted);
         files.replace(IDENTITY_FILE, raised.as_bytes()).await?;
     }
     Ok(())
@@ -65,15 +66,21 @@ pub async fn raise_format<F: Files>(files: &F, format: u32) -> Result<(), Identi
 pub(crate) struct Directory<D> {
     pub(crate) disk: D,
     pub(crate) identity: Identity,
+    pub(crate) history: BootHistory,
     format: AtomicU32,
 }
 
 impl<D: Disk> Directory<D> {
     /// Loads the directory's identity and increments its boot number; see [`enter`](super::enter).
-    pub(crate) async fn open(disk: D, name: &Name, fresh: u128) -> Result<Self, IdentityError> {
-        let (identity, format) =
-            next_boot(disk.files(), name, fresh, disk.keyring().is_some()).await?;
-        Ok(Self { disk, identity, format: format.max(D::FORMAT_MIN).into() })
+    pub(crate) async fn open(
+        disk: D,
+        name: &Name,
+        fresh: u128,
+        run: u64,
+    ) -> Result<Self, IdentityError> {
+        let (identity, format, history) =
+            next_boot(disk.files(), name, (fresh, run), disk.keyring().is_some()).await?;
+        Ok(Self { disk, identity, history, format: format.max(D::FORMAT_MIN).into() })
     }
 
     /// Raises the directory's format number, if necessary, before data of feature level `level` is
@@ -104,7 +111,8 @@ impl<D: Disk> Directory<D> {
     }
 
     async fn write_identity(&self, format: u32, clean: bool) -> io::Result<()> {
-        let content = render(&self.identity, format, clean, self.disk.keyring().is_some());
+        let content =
+            render(&self.identity, &self.history, format, clean, self.disk.keyring().is_some());
         self.disk.files().replace(IDENTITY_FILE, content.as_bytes()).await
     }
 }

@@ -13,11 +13,13 @@ use crate::storage::Files;
 #[cfg(not(madsim))]
 mod folder;
 mod format;
+mod history;
 
 #[cfg(not(madsim))]
 pub use folder::{DataDir, DirError};
 pub(crate) use format::Directory;
 pub use format::{format_of, format_of_level, raise_format};
+pub(crate) use history::BootHistory;
 
 /// The name of the identity file.
 pub const IDENTITY_FILE: &str = "identity";
@@ -107,7 +109,7 @@ pub async fn enter<F: Files>(
     name: &Name,
     fresh: u128,
 ) -> Result<Identity, IdentityError> {
-    Ok(next_boot(files, name, fresh, false).await?.0)
+    Ok(next_boot(files, name, (fresh, fresh as u64), false).await?.0)
 }
 
 /// Whether a node has ever started from the directory with a root key.
@@ -128,13 +130,15 @@ fn declares_encryption(content: &[u8]) -> bool {
 async fn next_boot<F: Files>(
     files: &F,
     name: &Name,
-    fresh: u128,
+    (fresh, run): (u128, u64),
     has_keys: bool,
-) -> Result<(Identity, u32), IdentityError> {
+) -> Result<(Identity, u32, BootHistory), IdentityError> {
     if let Some(why) = files.read(REFUSED_FILE).await? {
         return Err(IdentityError::Refused(String::from_utf8_lossy(&why).into_owned()));
     }
-    let (mut identity, format) = match files.read(IDENTITY_FILE).await? {
+    let content = files.read(IDENTITY_FILE).await?;
+    let mut history = content.as_deref().map(BootHistory::of).unwrap_or_default();
+    let (mut identity, format) = match content {
         Some(content) => match parse(&content)? {
             _ if !has_keys && declares_encryption(&content) => {
                 return Err(IdentityError::Refused(NO_ROOT_KEY.to_owned()));
@@ -155,8 +159,10 @@ async fn next_boot<F: Files>(
     }
     identity.boot = identity.boot.next();
     let format = if has_keys { format.max(format_of_level(SECURITY_LEVEL)) } else { format };
-    files.replace(IDENTITY_FILE, render(&identity, format, false, has_keys).as_bytes()).await?;
-    Ok((identity, format))
+    history.begin(run);
+    let content = render(&identity, &history, format, false, has_keys);
+    files.replace(IDENTITY_FILE, content.as_bytes()).await?;
+    Ok((identity, format, history))
 }
 
 /// Creates the identity of a new directory. The id is random and never derived from the name: a
@@ -177,12 +183,19 @@ pub(crate) async fn fence<F: Files>(files: &F, why: &str) {
     }
 }
 
-fn render(identity: &Identity, format: u32, ended: bool, is_encrypted: bool) -> String {
+fn render(
+    identity: &Identity,
+    history: &BootHistory,
+    format: u32,
+    ended: bool,
+    is_encrypted: bool,
+) -> String {
     let Identity { disk, boot, name, .. } = identity;
     let (name, ended) = (name.escape_default(), if ended { "in order" } else { "no" });
     let mut body = format!(
         "format = {format}\ndisk = {disk}\nboot = {boot}\nname = {name}\nended = {ended}\n"
     );
+    body += &history.line();
     if is_encrypted {
         body = format!("{body}{ENCRYPTED_LINE}\n");
     }
@@ -250,6 +263,10 @@ mod tests {
 
     fn identity(name: &str) -> Identity {
         Identity { disk: DiskId(0xabc), boot: Boot(7), name: name.to_owned(), clean: true }
+    }
+
+    fn render(identity: &Identity, format: u32, ended: bool, is_encrypted: bool) -> String {
+        super::render(identity, &BootHistory::of(b"runs = 1 2"), format, ended, is_encrypted)
     }
 
     #[test]

@@ -22,7 +22,8 @@ use super::key::{MAC_BYTES, Role};
 use super::key_ring::{Fingerprint, KeyRing};
 use super::rng::SharedRng;
 use super::security::{Channel, ChannelBinding, PeerStream};
-use super::{Class, KnownBoots, PeerIdentity, RELAY_VERSION, Refusal};
+use super::{Class, HISTORY_VERSION, KnownBoots, PeerIdentity, RELAY_VERSION, Refusal};
+use crate::data_dir::BootHistory;
 
 /// This node's parameters for a handshake.
 pub(super) struct Handshaker<'a> {
@@ -31,6 +32,7 @@ pub(super) struct Handshaker<'a> {
     pub(super) requires_tls: bool,
     pub(super) versions: (u16, u16),
     pub(super) known_boots: Arc<KnownBoots>,
+    pub(super) history: &'a BootHistory,
     pub(super) rng: &'a SharedRng,
 }
 
@@ -98,10 +100,7 @@ impl Exchange<'_> {
                 Err(HandshakeError::RefusedByPeer(refusal))
             }
             (Reply::Refused(_), _) => Err(HandshakeError::Protocol("refusal has an invalid MAC")),
-            (
-                Reply::Welcome { .. } | Reply::Proof | Reply::Accepted | Reply::Relay { .. },
-                None,
-            ) => Err(self.refuse(Refusal::WrongKey).await),
+            (_, None) => Err(self.refuse(Refusal::WrongKey).await),
             (reply, Some(key)) => {
                 self.transcript.extend(message);
                 Ok((reply, key))
@@ -137,6 +136,31 @@ impl Handshaker<'_> {
         self.known_boots.check(peer)
     }
 
+    /// Tells the peer its registered boot, and ends the handshake if this node's is not one of its
+    /// own.
+    async fn compare_boots(
+        &self,
+        exchange: &mut Exchange<'_>,
+        peer: &PeerIdentity,
+        version: u16,
+    ) -> Result<(), HandshakeError> {
+        if version < HISTORY_VERSION {
+            return Ok(());
+        }
+        let known = Reply::Registered(self.known_boots.registered.get(&peer.disk).copied());
+        let sends_first = matches!(exchange.role, Role::Acceptor);
+        if sends_first {
+            exchange.send_reply(&known).await?;
+        }
+        let (Reply::Registered(own), _) = exchange.receive_reply().await? else {
+            return Err(HandshakeError::Protocol("expected a Registered message"));
+        };
+        if own.is_some_and(|own| self.history.contradicts(self.me.boot, own)) {
+            return Err(HandshakeError::RefusedByPeer(Refusal::Twin));
+        }
+        if sends_first { Ok(()) } else { exchange.send_reply(&known).await }
+    }
+
     /// Runs the dialer's side. Returns once the peer has accepted. With `relay_to`, asks the peer
     /// to relay the connection, unless its version is too old to understand that.
     pub(super) async fn dial(
@@ -159,6 +183,7 @@ impl Handshaker<'_> {
                 "peer chose a protocol version that was not offered",
             ));
         }
+        self.compare_boots(&mut exchange, &peer, version).await?;
         if let Err(refusal) = self.check_peer(&peer) {
             return Err(exchange.refuse(refusal).await);
         }
@@ -170,9 +195,7 @@ impl Handshaker<'_> {
                 keys: ProvedKeys { own: self.keys.active(), peer: key },
                 version,
             }),
-            (Reply::Refused(_) | Reply::Welcome { .. } | Reply::Proof | Reply::Relay { .. }, _) => {
-                Err(HandshakeError::Protocol("expected an Accepted message"))
-            }
+            _ => Err(HandshakeError::Protocol("expected an Accepted message")),
         }
     }
 
@@ -201,6 +224,7 @@ impl Handshaker<'_> {
         }
         let nonce = self.rng.nonce();
         exchange.send_reply(&Reply::Welcome { me: self.me.clone(), version, nonce }).await?;
+        self.compare_boots(&mut exchange, &hello.me, version).await?;
         let (relay_to, key) = match exchange.receive_reply().await? {
             (Reply::Proof, key) => (None, key),
             (Reply::Relay { to }, key) if version >= RELAY_VERSION => (Some(to), key),

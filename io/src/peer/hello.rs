@@ -143,6 +143,9 @@ pub(super) enum Reply {
     Relay {
         to: SocketAddr,
     },
+    /// After `Welcome` and before `Proof`, from version 3: the receiver's registered boot and its
+    /// id, as far as the sender knows.
+    Registered(Option<(Boot, u64)>),
 }
 
 /// The reason why a handshake failed.

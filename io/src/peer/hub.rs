@@ -24,6 +24,7 @@ use super::{
     Class, DATAGRAM_BYTES_MAX, KnownBoots, NotDelivered, Options, Peer, PeerIdentity, PeerTlsMode,
     Refusal, SecurityPolicy, Sockets, Timeouts, lock,
 };
+use crate::data_dir::BootHistory;
 use crate::sync::watch::WatchSender;
 
 /// Maximum number of outbound connections.
@@ -66,6 +67,7 @@ pub(super) struct Hub<S> {
     cluster: Mutex<Option<ClusterId>>,
     pub(super) security: SecurityPolicy,
     versions: (u16, u16),
+    history: BootHistory,
     /// The boots that are registered in the metadata.
     known_boots: Mutex<Arc<KnownBoots>>,
     /// The new addresses of members that have moved and have not registered yet.
@@ -81,6 +83,7 @@ impl<S: Sockets> Hub<S> {
     pub(super) fn new(
         sockets: S,
         options: Options,
+        history: BootHistory,
         reports: mpsc::Sender<RouteInput>,
     ) -> (Self, Inbound, NewLinks) {
         let Options { disk, boot, run, mut name, address, cluster, .. } = options;
@@ -111,6 +114,7 @@ impl<S: Sockets> Hub<S> {
             reports,
             security,
             versions,
+            history,
             known_boots: Mutex::default(),
             relocated: Mutex::default(),
             fenced: WatchSender::new(None),
@@ -129,6 +133,7 @@ impl<S: Sockets> Hub<S> {
             requires_tls: self.security.tls_mode() == Some(PeerTlsMode::Required),
             versions: self.versions,
             known_boots: self.known_boots(),
+            history: &self.history,
             rng: &self.rng,
         }
     }

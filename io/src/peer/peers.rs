@@ -20,6 +20,7 @@ use super::{
     CallError, Counters, KnownBoots, Lane, Network, NotDelivered, Peer, PeerIdentity, Refusal,
     Relays, SecurityPolicy, Sockets, Unknown, acceptor, dialer, router,
 };
+use crate::data_dir::BootHistory;
 use crate::sync::watch::WatchReceiver;
 
 /// Maximum attempts to enqueue on a link. An idle link may close just after it is looked up.
@@ -45,13 +46,22 @@ impl<S: Sockets> Peers<S> {
     /// If `alive_every` is more than half of `silence_max`.
     #[must_use]
     pub fn start(sockets: S, options: Options) -> (Self, Inbound) {
+        Self::start_after(BootHistory::default(), sockets, options)
+    }
+
+    /// Like `start`, for a node that remembers its earlier boots.
+    pub(crate) fn start_after(
+        history: BootHistory,
+        sockets: S,
+        options: Options,
+    ) -> (Self, Inbound) {
         let pace = &options.pace;
         assert!(
             pace.alive_every * 2 <= pace.silence_max,
             "alive_every must be at most half of silence_max: {pace:?}"
         );
         let (reporter, reports) = mpsc::channel(router::REPORTS_MAX);
-        let (hub, inbound, new_links) = Hub::new(sockets, options, reporter);
+        let (hub, inbound, new_links) = Hub::new(sockets, options, history, reporter);
         let hub = Arc::new(hub);
         tokio::spawn(acceptor::accept_loop(hub.clone()));
         tokio::spawn(hub.clone().receive_datagrams());

@@ -137,7 +137,7 @@ where
     }
     let origin = clock.now();
     let (fresh, cluster) = identities(&options.entropy);
-    let directory = Arc::new(Directory::open(disk, &options.name, fresh).await?);
+    let directory = Arc::new(Directory::open(disk, &options.name, fresh, run_id(&options)).await?);
     let storage = directory.disk.open().await?;
     let stored = StoredState::load(&storage).await?;
     let applied = stored.applied()?;
@@ -154,8 +154,8 @@ where
     spawn("sprawl-syncer".to_owned(), &stop, syncer.run())?;
     spawn("sprawl-writer".to_owned(), &stop, writer.run(finished))?;
     let own_registration = registration(&directory.identity, &options);
-    let (network, mut inbound) =
-        Peers::start(sockets, peer_options(&own_registration, known, &options));
+    let peers = peer_options(&own_registration, known, &options);
+    let (network, mut inbound) = Peers::start_after(directory.history.clone(), sockets, peers);
     let search = options.cluster.bootstrap_config(&own_registration, &view, cluster);
     let raft_io = RaftLanes::new(network.clone(), &mut inbound);
     let io = (clock.clone(), to_writer.clone(), EventReporter::new(trace.raft()));
@@ -232,13 +232,18 @@ fn check_seeds(lost: &[String], cluster: Option<ClusterId>) -> Result<(), StartE
     Ok(())
 }
 
+/// The random id of this boot.
+fn run_id(options: &Options) -> u64 {
+    u64::from_be_bytes(*options.entropy.last_chunk().expect("the entropy has 32 bytes"))
+}
+
 /// Builds this boot's registration.
 fn registration(identity: &Identity, options: &Options) -> Registration {
     let Cluster { address, http, zone, capacity, level, .. } = options.cluster.clone();
     Registration {
         disk: identity.disk,
         boot: identity.boot,
-        run: u64::from_be_bytes(*options.entropy.last_chunk().expect("the entropy has 32 bytes")),
+        run: run_id(options),
         name: identity.name.clone(),
         address,
         http,

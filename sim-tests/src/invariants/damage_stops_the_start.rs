@@ -34,12 +34,15 @@ impl DiskDefect {
     /// Reports a violation if a node is running from the defective disk when it should have exited.
     pub(crate) fn check_running(self, machine: usize, findings: &Findings) {
         if !self.may_start {
-            let detail = format!(
-                "machine {machine} is running, but should have exited with '{}'",
-                self.expected_error
-            );
-            findings.violated(self.invariant, detail);
+            self.on_serving(machine, findings);
         }
+    }
+
+    /// Reports that a node serves from the defective disk.
+    pub(crate) fn on_serving(self, machine: usize, findings: &Findings) {
+        let error = self.expected_error;
+        let detail = format!("machine {machine} is running, but should have exited with '{error}'");
+        findings.violated(self.invariant, detail);
     }
 
     /// Checks that the exit reason names the disk defect. A decommissioned node may report its

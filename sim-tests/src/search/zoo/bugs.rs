@@ -328,6 +328,7 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     cluster(RepairErasesTheRest, "P8", "LastCopyIsKept", &["few-nodes", "repair"]),
     cluster(ErasedBeforeVerified, "P8b", "LastCopyIsKept", &["few-nodes", "repair"]),
     cluster(SettledOffsetKept, "Q8", "StableOffsetIsCurrent", &["few-nodes", "kafka"]),
+    cluster(BootHistoryIgnored, "C5", "CopiesAreRefused", &["few-nodes", "rolled-back"]),
     cluster(OutageNotReported, "–", "HealthReportsOutages", &["few-nodes", "liveness"]),
 ];
 

@@ -400,6 +400,10 @@ impl World {
         (others.filter(knows).count() + usize::from(own) == voters.len()).then_some(())?;
         self.destroy(machine)?;
         machine.roll_back();
+        // Earlier releases compare only boot numbers.
+        if !self.machines.iter().any(Machine::is_old) {
+            (0..down.as_millis() % 3).for_each(|_| machine.fail_a_start());
+        }
         machine.start_after(down);
         Some(())
     }

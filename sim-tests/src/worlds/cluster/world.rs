@@ -339,8 +339,11 @@ impl World {
     /// Checks that a process on a corrupt or rolled-back disk exits with the right error, then
     /// replaces the disk as that error advises.
     fn replace_disk(&self, machine: &Machine, defect: DiskDefect) {
-        if machine.handle().is_some() {
+        if let Some(node) = machine.handle() {
             defect.check_running(machine.number, &self.findings);
+            if node.view().has_registered(node.identity().disk, node.identity().boot) {
+                defect.on_serving(machine.number, &self.findings);
+            }
         }
         let Some(exit) = machine.exit() else { return };
         defect.check_exit(&exit, &self.findings);

@@ -7,10 +7,11 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use madsim::runtime::Handle;
 use sprawl_core::broker::log::Replica;
 use sprawl_core::ids::{Boot, DiskId, EntryIndex, PartitionId};
-use sprawl_io::data_dir::IDENTITY_FILE;
+use sprawl_io::data_dir::{self, IDENTITY_FILE};
 use sprawl_io::handle::NodeHandle;
 
 use super::observer::{ClusterObserver, NodeTrace};
@@ -387,6 +388,13 @@ impl Machine {
         inner.disk_defect = Some(DiskDefect::ROLLED_BACK);
         drop(inner);
         self.observer.ignore(self.number);
+    }
+
+    /// Leaves the disk as a start does that fails before it reaches a peer.
+    pub(super) fn fail_a_start(&self) {
+        let (disk, name) = (self.disk(), data_dir::Name::Default(String::new()));
+        // An encrypted directory refuses this start, and stays unchanged.
+        let _ = data_dir::enter(&disk, &name, 0).now_or_never();
     }
 
     /// Whether the disk was rolled back and the cluster has not rejected it yet.
