@@ -122,6 +122,15 @@ impl Kafka {
         drop(view);
         self.ensure_kafka_group(caller, group, &topics).await?;
         self.service.record_use(&id).await;
+        // The client may have found the real coordinator meanwhile, and joined there. A forwarded
+        // join could arrive after that one, and would fence the client for good.
+        let coordinator = self.coordinator_broker(&groups_topic(), GroupRequest::partition_of(&id));
+        if join.profile.instance.is_some()
+            && join.kind != JoinKind::Known
+            && coordinator.is_some_and(|it| it.disk != self.service.identity().disk)
+        {
+            return Err(ServiceError::from(Refused::NotReady).into());
+        }
         // The coordinator ends each rebalance within the members' timeouts.
         loop {
             let action = ClassicAction::Join(Box::new(join.clone()));
