@@ -34,6 +34,9 @@ pub const OWNERS_LEVEL: u32 = 7;
 /// the offsets of Kafka groups in their coordinator.
 pub const REPAIR_LEVEL: u32 = OWNERS_LEVEL;
 
+/// The feature level that adds packs: entries that hold a whole batch.
+pub const PACKS_LEVEL: u32 = 8;
+
 /// A value that is stored on disk or sent to another node.
 pub trait Versioned {
     /// The lowest feature level at which this value may be stored or sent.

@@ -25,6 +25,7 @@ pub mod insight;
 pub mod level;
 pub mod limits;
 pub mod mqtt_topic;
+pub mod records;
 mod rng;
 pub mod small_limits;
 pub mod state_machine;

@@ -46,6 +46,8 @@ pub enum Limit {
     UncommittedBlocks,
     /// Bytes of entries between two checkpoints of a partition.
     CheckpointBytes,
+    /// Messages from which a batch is stored as a pack.
+    PackMessages,
     /// Size of a block of the time index.
     TimeBlockBytes,
     /// Initial size of a block of the index of create times.

@@ -401,6 +401,10 @@ pub enum Bug {
     OutageNotReported,
     /// A rolled-back directory is accepted once failed starts have raised its boot number.
     BootHistoryIgnored,
+    /// A follower or a recovery learns only the first id of a pack.
+    PackedIdsForgotten,
+    /// An abort hides only the last message of a pack.
+    AbortCoversPartOfPack,
 }
 
 #[cfg(zoo)]

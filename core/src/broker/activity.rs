@@ -82,8 +82,8 @@ impl ActivityMeter {
         self.changed.insert(partition);
     }
 
-    pub(crate) fn on_appended(&mut self, partition: PartitionId, bytes: usize) {
-        let traffic = Traffic { messages: 1, bytes: bytes as u64, ..Traffic::default() };
+    pub(crate) fn on_appended(&mut self, partition: PartitionId, messages: u64, bytes: usize) {
+        let traffic = Traffic { messages, bytes: bytes as u64, ..Traffic::default() };
         *self.current.partitions.entry(partition).or_default() += traffic;
     }
 
@@ -135,7 +135,7 @@ mod tests {
         let id: SubscriptionId = "s".parse().expect("a valid name");
         let backlog = |pending| vec![Backlog { subscription: id.clone(), pending, in_flight: 0 }];
         let mut meter = ActivityMeter::default();
-        meter.on_appended(PartitionId(1), 10);
+        meter.on_appended(PartitionId(1), 1, 10);
         meter.on_changed(PartitionId(1));
         meter.on_changed(PartitionId(2));
         let first = meter.take(|partition| backlog(partition.0));

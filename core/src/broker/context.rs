@@ -13,6 +13,7 @@ use super::delivery::{
     DELIVERY_BYTES_MAX, DeadLetter, InputTime, OffsetRange, PullOrigin, Reservation,
 };
 use super::event::{RemoteRead, ShardEffect};
+use super::expansions::{Expansions, PageRequest};
 use super::log::{ExtendedMessage, Isolation, PublishRequest, Record};
 use super::options::ShardOptions;
 use super::range_calls::RangeCalls;
@@ -44,6 +45,8 @@ pub(crate) struct PendingRead {
     pub(crate) is_remote: bool,
     /// Set if the read goes to a block of survivors.
     pub(crate) block: Option<BlockRead>,
+    /// Set if the read is for messages, which are then selected from the packs that it returns.
+    pub(crate) page: Option<PageRequest>,
 }
 
 /// A read or seek in the block of survivors that this entry holds.
@@ -84,6 +87,12 @@ pub(crate) enum ReadPurpose {
         /// The first entry.
         from: EntryIndex,
     },
+}
+
+impl ReadPurpose {
+    pub(crate) fn keeps_packs(&self) -> bool {
+        matches!(self, Self::Fetch(fetch) if fetch.keeps_packs)
+    }
 }
 
 /// The partition and message that a dead letter was created from.
@@ -182,6 +191,7 @@ pub(crate) struct ShardResources {
     /// The adaptive counters, except those that `transfer_slots` keeps.
     pub(crate) adaptive_counters: AdaptiveCounters,
     pub(crate) read_ahead: ReadAhead,
+    pub(crate) expansions: Expansions,
     pub(crate) reads: BTreeMap<ReadId, PendingRead>,
     pub(crate) responses: VecDeque<(ReplyTo, Response)>,
     /// Settle requests that no longer wait for a leader handover, each with whether it succeeded
@@ -355,7 +365,7 @@ impl Context<'_> {
             return Err(purpose);
         }
         self.resources.next_read = self.resources.next_read.next();
-        let pending = PendingRead { partition, purpose, is_remote: false, block: None };
+        let pending = PendingRead { partition, purpose, is_remote: false, block: None, page: None };
         self.resources.reads.insert(self.resources.next_read, pending);
         Ok(self.resources.next_read)
     }
@@ -426,6 +436,15 @@ pub(in crate::broker) struct Fetch {
     pub(in crate::broker) until: Time,
     /// Whether an in-sync follower may serve it (rule R10).
     pub(in crate::broker) accepts_follower: bool,
+    /// Whether whole Kafka batches are returned as packs.
+    pub(in crate::broker) keeps_packs: bool,
+}
+
+impl Fetch {
+    pub(in crate::broker) fn next_page(&self) -> PageRequest {
+        let Self { from, count_max, bytes_max, keeps_packs, .. } = *self;
+        PageRequest { from, count_max, bytes_max, keeps_packs }
+    }
 }
 
 /// The response to a cursor command, in which the time of the oldest message is still an estimate.

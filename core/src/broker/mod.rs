@@ -7,6 +7,7 @@ mod context;
 pub mod dead_letter_gate;
 pub mod delivery;
 pub mod event;
+mod expansions;
 pub mod integrity;
 pub mod log;
 pub mod options;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use sprawl_core::broker::log::Record;
 use sprawl_core::broker::log::Segment;
 use sprawl_core::broker::replication::RestorePoint;
 use sprawl_core::cluster::event::ControlRequest;
@@ -253,9 +254,8 @@ impl ArchiveClient {
     ) -> Result<VerifiedSegment, ArchiveReadError> {
         let (mut reader, mut messages) = (self.reader(home, &[segment]), 0);
         while let Some(records) = reader.next().await? {
-            let headers = records.iter().map(|record| record.header());
-            messages +=
-                headers.filter(|it| it.is_message && it.offset < segment.end).count() as u64;
+            let kept = records.iter().filter(|record| record.header().offset < segment.end);
+            messages += kept.map(Record::count).sum::<u64>();
         }
         let expected = segment.messages;
         match messages == expected {

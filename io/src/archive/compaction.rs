@@ -99,7 +99,13 @@ impl ArchiveClient {
         let mut reader = self.reader(home, first_pass);
         while let Some(records) = reader.next().await? {
             for record in &records {
-                compaction.see(record).map_err(|error| error.to_string())?;
+                let messages = record.expand(home.partition).map_err(|error| error.to_string())?;
+                for message in &messages {
+                    compaction.see(message).map_err(|error| error.to_string())?;
+                }
+                if record.is_pack() {
+                    tokio::task::yield_now().await;
+                }
             }
             // Let other tasks run.
             tokio::task::yield_now().await;
@@ -111,17 +117,21 @@ impl ArchiveClient {
         let mut reader = self.reader(home, segments);
         while let Some(records) = reader.next().await? {
             for record in &records {
-                if !compaction.keeps(record).map_err(|error| error.to_string())? {
-                    continue;
-                }
-                packer.add(record);
-                // Entries after the last message stay in that message's segment.
-                if packer.log_bytes() >= bytes_max && record.header().offset.next() < terms.end {
+                let kept = compaction.survivors(home.partition, record);
+                let kept = kept.map_err(|error| error.to_string())?;
+                // A segment ends only between entries (rule A9), and only before another message.
+                let is_new_entry = packer.end.is_some_and(|end| end.entry < record.header().index);
+                if !kept.is_empty() && is_new_entry && packer.log_bytes() >= bytes_max {
                     let full = std::mem::replace(&mut packer, SegmentBuilder::new(home.partition));
                     let next =
                         |ends: SegmentBound| SegmentBound { entry: ends.entry.next(), ..ends };
                     packer.start = full.end.map(next);
                     self.upload_rewritten((home, generation), full, compacted).await?;
+                }
+                for survivor in &kept {
+                    if packer.add(survivor) {
+                        tokio::task::yield_now().await;
+                    }
                 }
             }
             tokio::task::yield_now().await;

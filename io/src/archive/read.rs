@@ -29,24 +29,22 @@ impl ArchiveClient {
     ) -> Result<Vec<Record>, String> {
         let (name, started) = (location.name(), Instant::now());
         let index = self.index(&name, location).await?;
-        let (mut found, mut bytes) = (Vec::new(), 0);
+        let (mut found, mut count, mut bytes) = (Vec::new(), 0, 0);
         for number in index.block_of(from)..index.rows.len() {
             if !found.is_empty() && started.elapsed() >= READ_TIME_MAX {
                 break;
             }
             let block = self.block(&name, location, (&index, number), bytes_max).await?;
-            for record in block.iter().filter(|one| one.header().is_message) {
-                if record.header().offset < from {
-                    continue;
-                }
+            for record in block.iter().filter(|one| one.count_from(from) > 0) {
                 // A point-in-time restore ends a segment before the end of its object.
                 if record.header().offset >= location.segment.end {
                     return Ok(found);
                 }
                 bytes += record.len();
-                if found.len() >= count_max || bytes > bytes_max && !found.is_empty() {
+                if count >= count_max || bytes > bytes_max && !found.is_empty() {
                     return Ok(found);
                 }
+                count += record.count_from(from);
                 found.push(record.clone());
             }
         }

@@ -108,9 +108,8 @@ impl SegmentBuilder {
         self.row.get_or_insert(fresh).to = to;
         let here = SegmentBound { entry: first, offset, time: to };
         self.start.get_or_insert(here);
-        let end = if header.is_message { offset.next() } else { offset };
-        self.end = Some(SegmentBound { offset: end, ..here });
-        self.messages += u64::from(header.is_message);
+        self.end = Some(SegmentBound { offset: record.end(), ..here });
+        self.messages += record.count();
         let bytes = u32::try_from(record.len()).expect("an entry is shorter than 4 GiB");
         self.block.extend_from_slice(&bytes.to_le_bytes());
         self.block.extend_from_slice(record.bytes());
@@ -262,7 +261,13 @@ pub(super) fn unpack(
         let record = Record::open(partition, raw.slice(4..4 + bytes));
         let record = record.map_err(|error| corrupt(format!("entry {next}: {error}")))?;
         let index = record.header().index;
-        if index < next || index > next && !is_compacted {
+        // The survivors of a pack share its index.
+        let is_same_pack = |last: &Record| {
+            is_compacted && last.header().index == index && last.end() <= record.header().offset
+        };
+        if index < next && !records.last().is_some_and(is_same_pack)
+            || index > next && !is_compacted
+        {
             return Err(corrupt(format!("found entry {index}, expected {next}")));
         }
         records.push(record);

@@ -130,6 +130,10 @@ pub(crate) struct Settings {
     /// Keep only the newest archived message of each key
     #[arg(long, value_name = "BOOL")]
     compaction: Option<bool>,
+    /// Compress new batches on disk: gzip, snappy, lz4, zstd or uncompressed; producer stores them
+    /// as they arrive
+    #[arg(long, value_name = "TYPE")]
+    compression: Option<String>,
     /// Pin the messages to memory, disk or cloud; none lets them move between tiers by age
     #[arg(long, value_parser = values::text_or_none)]
     tier: Option<Value>,
@@ -152,6 +156,7 @@ impl Settings {
             ("max_message_bytes", self.max_message_bytes),
             ("dead_letter_topic", self.dead_letter_topic),
             ("compaction", self.compaction.map(Value::from)),
+            ("compression", self.compression.map(Value::from)),
             ("tier", self.tier),
             ("schema", self.schema),
         ])

@@ -1,7 +1,7 @@
 //! One client connection: reads frames, runs their requests in order, and writes the responses in
 //! the same order.
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -49,8 +49,8 @@ const PIPELINE_MAX: usize = 64;
 
 /// A response, or the promise of one.
 enum Outgoing {
-    /// An encoded response, and a signal for the moment at which it has been written.
-    Ready(Bytes, oneshot::Sender<()>),
+    /// The parts of a response, and a signal for the moment at which it has been written.
+    Ready(Vec<Bytes>, oneshot::Sender<()>),
     /// A produce request, and the time of its arrival.
     Produce(RequestHead, PendingProduce, Instant),
 }
@@ -143,18 +143,21 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
         if self.session.expects_raw_token() {
             let token = self.session.on_raw_token(body).await.ok_or(Closed::Unauthenticated)?;
             let length = u32::try_from(token.len()).map_err(|_| Closed::Unauthenticated)?;
-            return self.respond([&length.to_be_bytes()[..], &token].concat().into()).await;
+            return self.respond(vec![[&length.to_be_bytes()[..], &token].concat().into()]).await;
         }
         let (head, arrived) = (codec::decode_head(&mut body)?, Instant::now());
         let Some(api) = head.supported() else {
             count(&self.kafka.service.kafka_statistics().unsupported, 1);
-            return self.respond(codec::encode_unsupported(&head, body)).await;
+            return self.respond(vec![codec::encode_unsupported(&head, body)]).await;
         };
         let response = match api.key {
-            ApiKey::ApiVersions => codec::encode_api_versions(&head)?,
+            ApiKey::ApiVersions => vec![codec::encode_api_versions(&head)?],
             ApiKey::SaslHandshake => {
                 let request = codec::decode_body(&head, body)?;
-                codec::encode_response(&head, &self.session.on_handshake(head.version, request))?
+                vec![codec::encode_response(
+                    &head,
+                    &self.session.on_handshake(head.version, request),
+                )?]
             }
             ApiKey::SaslAuthenticate => {
                 let request = codec::decode_body(&head, body)?;
@@ -162,7 +165,7 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
                 if self.session.is_interrupted() {
                     return Err(Closed::Unauthenticated);
                 }
-                codec::encode_response(&head, &response)?
+                vec![codec::encode_response(&head, &response)?]
             }
             ApiKey::Produce => return self.produce(head, body, arrived).await,
             key => self.dispatch(key, &head, body).await?,
@@ -178,7 +181,7 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
         key: ApiKey,
         head: &RequestHead,
         body: Bytes,
-    ) -> Result<Bytes, Closed> {
+    ) -> Result<Vec<Bytes>, Closed> {
         let mut session = self.fetch_session.take();
         let (service, ctx) = (&self.kafka.service, self.context(head)?);
         let reader = Reader { id: self.reader, quota: &self.permit.quota, session: &mut session };
@@ -219,9 +222,10 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
     }
 
     /// Queues a response and waits until it is written, so that a connection buffers only one.
-    async fn respond(&mut self, response: Bytes) -> Result<(), Closed> {
+    async fn respond(&mut self, response: Vec<Bytes>) -> Result<(), Closed> {
         // While the client's quota is used up, its fetches get small responses.
-        let _reservation = self.permit.quota.reserve(response.len());
+        let _reservation =
+            self.permit.quota.reserve(response.iter().map(Bytes::len).sum::<usize>());
         let (written, done) = oneshot::channel();
         self.outgoing.send(Outgoing::Ready(response, written)).await.map_err(|_| Closed::Ended)?;
         done.await.map_err(|_| Closed::Ended)
@@ -291,20 +295,35 @@ async fn write_responses(
                 let (response, has_failed) = pending.finish(&mut failed_starts).await;
                 statistics.record("Produce", arrived.elapsed());
                 match (is_unacknowledged, has_failed) {
-                    (false, _) => (codec::encode_response(&head, &response)?, None),
+                    (false, _) => (vec![codec::encode_response(&head, &response)?], None),
                     (true, false) => continue,
                     // A closed connection is the only way to make the client look for the leader.
                     (true, true) => break,
                 }
             }
         };
-        output.write_all(&response).await?;
+        write_parts(&mut output, &response).await?;
         output.flush().await?;
-        count(&statistics.sent_bytes, response.len());
+        count(&statistics.sent_bytes, response.iter().map(Bytes::len).sum::<usize>());
         if let Some(written) = written {
             // The reading half may have ended.
             let _ = written.send(());
         }
     }
     Ok(output.shutdown().await?)
+}
+
+async fn write_parts(output: &mut (impl AsyncWrite + Unpin), parts: &[Bytes]) -> io::Result<()> {
+    if let [whole] = parts {
+        return output.write_all(whole).await;
+    }
+    let mut slices: Vec<IoSlice<'_>> = parts.iter().map(|part| IoSlice::new(part)).collect();
+    let mut rest = &mut slices[..];
+    while !rest.is_empty() {
+        match output.write_vectored(rest).await? {
+            0 => return Err(io::ErrorKind::WriteZero.into()),
+            written => IoSlice::advance_slices(&mut rest, written),
+        }
+    }
+    Ok(())
 }

@@ -13,16 +13,20 @@ pub(crate) async fn handle(
     ctx: &RequestContext<'_>,
     (key, head, body): (ApiKey, &RequestHead, Bytes),
     reader: fetch::Reader<'_>,
-) -> Result<Bytes, CodecError> {
+) -> Result<Vec<Bytes>, CodecError> {
     // Each handler is boxed, so that the state of an idle connection stays small.
     macro_rules! call {
-        ($handler:path $(, $extra:expr)?) => {{
+        ($handler:path) => {{
             let request = codec::decode_body(head, body)?;
-            codec::encode_response(head, &Box::pin($handler(ctx, request $(, $extra)?)).await)
+            codec::encode_response(head, &Box::pin($handler(ctx, request)).await)
         }};
     }
-    match key {
-        ApiKey::Fetch => call!(fetch::fetch, reader),
+    let frame = match key {
+        ApiKey::Fetch => {
+            let request = codec::decode_body(head, body)?;
+            let (response, rests) = Box::pin(fetch::fetch(ctx, request, reader)).await;
+            return codec::encode_fetch(head, &response, rests);
+        }
         ApiKey::ListOffsets => call!(list_offsets::list_offsets),
         ApiKey::Metadata => call!(metadata::metadata),
         ApiKey::FindCoordinator => call!(metadata::find_coordinator),
@@ -57,5 +61,6 @@ pub(crate) async fn handle(
         ApiKey::AlterPartitionReassignments => call!(admin::alter_partition_reassignments),
         ApiKey::ListPartitionReassignments => call!(admin::list_partition_reassignments),
         _ => Ok(codec::encode_unsupported(head, body)),
-    }
+    };
+    Ok(vec![frame?])
 }

@@ -19,7 +19,7 @@ use sprawl_server_service::{ErrorKind, ServiceError, WAIT_MAX};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use crate::codec::{BatchError, decode_batch_within};
+use crate::codec::{BatchError, open_batch};
 use crate::context::{RequestContext, duration, millis, parse_partition, signed, text};
 use crate::error::{self, Scope};
 use crate::service::produce::{NewRecords, ProduceTarget};
@@ -157,7 +157,7 @@ impl Submitter<'_> {
         target.check_size(batch.len())?;
         self.wasted += 1;
         loop {
-            let records = self.decode(batch.clone())?;
+            let records = self.decode(&target, batch.clone())?;
             if records.is_transactional {
                 self.authorize_transaction()?;
             }
@@ -183,20 +183,15 @@ impl Submitter<'_> {
         allowed.map_err(|error| Rejection::new(error::classify(&error, Scope::Transaction), &error))
     }
 
-    fn decode(&mut self, batch: Bytes) -> Result<NewRecords, Rejection> {
+    fn decode(&mut self, target: &ProduceTarget, batch: Bytes) -> Result<NewRecords, Rejection> {
         // What the node takes uncompressed, it also takes compressed.
         let limit = self.ctx.service.limits().body_bytes_max;
-        let decoded = decode_batch_within(batch, limit).map_err(|error| {
+        let sent_bytes = batch.len();
+        let opened = open_batch(batch, limit).map_err(|error| {
             self.has_bomb |= error == BatchError::DecompressedTooLarge;
             Rejection::new(error.response_error(), &error)
         })?;
-        Ok(NewRecords {
-            messages: decoded.messages,
-            producer: decoded.producer,
-            is_transactional: decoded.is_transactional,
-            compression: decoded.compression,
-            needs_replicas: self.acks == -1,
-        })
+        Ok(self.ctx.kafka.new_records(target, (opened, sent_bytes), self.acks == -1))
     }
 
     /// Admits and enqueues a batch. Its own task awaits the outcome, so that a client that does not

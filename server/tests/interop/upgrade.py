@@ -18,8 +18,8 @@ from nodes import Node, reserve_port
 
 # The directory format of the current binaries, without Kafka clients.
 FORMAT = 5
-# The format after a ROTATION, which no release supports.
-NEWEST_FORMAT = 7
+# The format after a ROTATION and a pack, which no release supports.
+NEWEST_FORMAT = 8
 ROTATION = ("POST", "/auth/tokens/app/rotate", {})
 # The format of release 0f7b3ea, which lacks NEW_FEATURES. Release f0cfa51 has them, and FORMAT.
 FIRST_FORMAT = 1
@@ -127,7 +127,9 @@ def main():
         assert all(directory_format(cluster, name) == FORMAT for name in NODES)
         if old_format == FORMAT:
             wait_for("a rotation", lambda: status(cluster, NODES[0], *ROTATION) == 200)
-            assert directory_format(cluster, NODES[0]) == NEWEST_FORMAT
+            assert directory_format(cluster, NODES[0]) >= NEWEST_FORMAT - 1
+            cluster.call("POST", "/publish/batch", [{"topic": "packed", "payload": "x"}] * 100)
+            wait_for("a pack", lambda: directory_format(cluster, NODES[0]) == NEWEST_FORMAT)
         assert {message["id"] for message in cluster.pull("audit")} == set(sent)
         print(f"upgraded three nodes; all {len(sent)} messages were delivered")
 

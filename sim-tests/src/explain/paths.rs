@@ -62,7 +62,7 @@ struct Path {
 /// The messages in the log of one replica.
 #[derive(Debug, Default)]
 struct ReplicaLog {
-    entries: BTreeMap<EntryIndex, String>,
+    entries: BTreeMap<EntryIndex, BTreeSet<String>>,
     /// The entries that are not durable yet, each with the number of its write.
     unsynced: BTreeMap<EntryIndex, u64>,
     /// The entries that the replica has not reported as durable yet.
@@ -127,7 +127,7 @@ impl Paths {
             self.on_reply(at, response, subject);
         } else if let ShardEffect::Erase { partition } = effect {
             let log = self.logs.remove(&(at.lane, *partition)).unwrap_or_default();
-            for name in log.entries.values() {
+            for name in log.entries.values().flatten() {
                 self.add(name, at, StepKind::Loss, "erases its replica".to_owned());
             }
         }
@@ -147,12 +147,14 @@ impl Paths {
         let partition = batch.partition;
         if let Some(last) = batch.cut_after {
             let log = self.logs.entry((at.lane, partition)).or_default();
-            for (index, name) in log.entries.split_off(&last.next()) {
-                self.add(&name, at, StepKind::Loss, format!("truncates entry {index}"));
+            for (index, names) in log.entries.split_off(&last.next()) {
+                for name in names {
+                    self.add(&name, at, StepKind::Loss, format!("truncates entry {index}"));
+                }
             }
         }
-        for record in &batch.records {
-            let Some(name) = name_of(record) else { continue };
+        for record in batch.records.iter().flat_map(|it| it.expand(partition)).flatten() {
+            let Some(name) = name_of(&record) else { continue };
             let (index, offset) = (record.header().index, record.header().offset);
             let (epoch, place) = (record.header().epoch, (cluster, partition, offset));
             let text = format!("writes it as entry {index}, offset {offset}, in epoch {epoch}");
@@ -164,7 +166,7 @@ impl Paths {
                 self.add(&other, at, StepKind::Loss, text);
             }
             let log = self.logs.entry((at.lane, partition)).or_default();
-            log.entries.insert(index, name);
+            log.entries.entry(index).or_default().insert(name);
             log.unsynced.insert(index, batch.number);
             log.unreported.insert(index);
         }
@@ -174,8 +176,8 @@ impl Paths {
         if let ReplicaMessage::Append { records, .. } | ReplicaMessage::Older { records, .. } =
             message
         {
-            for bytes in records {
-                let Ok(record) = Record::open(partition, bytes.clone()) else { continue };
+            let entries = records.iter().flat_map(|bytes| Record::open(partition, bytes.clone()));
+            for record in entries.flat_map(|entry| entry.expand(partition)).flatten() {
                 let Some(name) = name_of(&record) else { continue };
                 let text = format!("replicates entry {}", record.header().index);
                 self.add(&name, at, StepKind::Send, text);
@@ -224,7 +226,7 @@ impl Paths {
     ) {
         for index in entries {
             let log = self.logs.get(&(at.lane, partition));
-            if let Some(name) = log.and_then(|log| log.entries.get(&index)).cloned() {
+            for name in log.and_then(|log| log.entries.get(&index)).cloned().unwrap_or_default() {
                 self.add(&name, at, kind, format!("{verb} entry {index}"));
             }
         }

@@ -17,6 +17,9 @@ fuzz_target!(|data: &[u8]| {
         return;
     }
     let Ok(record) = Record::open(PARTITION, sealed(data)) else { return };
+    if let Ok(messages) = record.expand(PARTITION) {
+        assert_eq!(messages.iter().map(Record::count).sum::<u64>(), record.count());
+    }
     let Ok(body) = record.body() else { return };
     let resealed = Record::seal(PARTITION, *record.header(), &body);
     assert_eq!(resealed.header(), record.header(), "header changed after re-encoding");

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::fair_queue::FairQueue;
 use crate::broker::command::AppendBatch;
-use crate::broker::log::{Envelope, PublishRequest};
+use crate::broker::log::{Envelope, Pack, PublishRequest};
 use crate::broker::request::{ProducerBatch, ReplyTo};
 use crate::ids::{PartitionId, Priority, Source};
 use crate::time::Time;
@@ -31,8 +31,8 @@ pub(crate) enum QueuedMessages {
     Separate(Vec<(ReplyTo, PublishRequest)>),
     /// An atomic batch.
     Atomic(ReplyTo, Box<AppendBatch>),
-    /// A Kafka producer's batch, which is atomic too.
-    Produced(ReplyTo, Box<ProducerBatch>),
+    /// A Kafka producer's batch, which is atomic too. A pack takes the place of its messages.
+    Produced(ReplyTo, Box<(ProducerBatch, Option<Pack>)>),
 }
 
 impl QueuedMessages {
@@ -43,7 +43,7 @@ impl QueuedMessages {
                 messages.first().map_or(Source::NODE, |one| one.1.source.client())
             }
             Self::Atomic(_, batch) => batch.source,
-            Self::Produced(_, batch) => batch.source,
+            Self::Produced(_, batch) => batch.0.source,
         }
     }
 
@@ -52,7 +52,10 @@ impl QueuedMessages {
         match self {
             Self::Separate(messages) => messages.len() as u64,
             Self::Atomic(_, batch) => batch.messages.len() as u64,
-            Self::Produced(_, batch) => batch.messages.len() as u64,
+            Self::Produced(_, batch) => match &**batch {
+                (_, Some(pack)) => pack.count().into(),
+                (batch, None) => batch.messages.len() as u64,
+            },
         }
     }
 
@@ -73,7 +76,10 @@ impl QueuedMessages {
         match self {
             Self::Separate(messages) => messages.iter().map(of).sum(),
             Self::Atomic(_, batch) => batch.bytes() + batch.messages.len() * OVERHEAD_BYTES,
-            Self::Produced(_, batch) => batch.bytes() + batch.messages.len() * OVERHEAD_BYTES,
+            Self::Produced(_, batch) => match &**batch {
+                (_, Some(pack)) => pack.stored_bytes() + OVERHEAD_BYTES,
+                (batch, None) => batch.bytes() + batch.messages.len() * OVERHEAD_BYTES,
+            },
         }
     }
 

@@ -8,7 +8,8 @@ use bytes::BytesMut;
 use super::compaction_round::NewBlock;
 use super::control::ControlRecord;
 use super::delta::{DeltaKind, StateDelta};
-use super::entry::{Body, Draft, Header, PublishOptions, Record, Timing};
+use super::draft::{Draft, PublishOptions};
+use super::entry::{Body, Header, Record, Timing};
 use super::message::{BatchPosition, ExtendedMessage, WriterBatch};
 use super::producers::LatestSequence;
 use super::writers::TASK_WRITERS_MAX;
@@ -136,7 +137,7 @@ impl Replica {
     pub(super) fn untrack_writer(&mut self, delta: &StateDelta) {
         if let Some(batch) = &delta.batch
             && let Some(writer) = self.uncommitted_writers.get(&batch.writer.id)
-            && writer.last() == Some(delta.offset)
+            && writer.last() == Some(delta.last())
         {
             self.uncommitted_writers.remove(&batch.writer.id);
         }
@@ -168,7 +169,6 @@ impl Replica {
             };
             let kind = DeltaKind::Message(id, timing, None);
             records.push(self.append(&Body::Extended(message, position), kind, now, &mut buffer));
-            self.next.1 = offset.next();
             if let Some(id) = id {
                 self.uncommitted_ids.push(id, offset);
             }
@@ -177,7 +177,12 @@ impl Replica {
     }
 
     /// The timing of the next message.
-    fn timing(&self, options: &PublishOptions, ttl: Option<Duration>, now: WallTime) -> Timing {
+    pub(crate) fn timing(
+        &self,
+        options: &PublishOptions,
+        ttl: Option<Duration>,
+        now: WallTime,
+    ) -> Timing {
         // Delays and TTLs do not wait for a time that a wrong clock left in the log (rule T6).
         let is_ahead = crate::cluster::time::is_far_ahead(self.next.2, now);
         Timing::of(options, ttl, if is_ahead { now } else { self.next.2.max(now) })
@@ -198,16 +203,12 @@ impl Replica {
         now: WallTime,
         buffer: &mut BytesMut,
     ) -> Record {
-        if planted(Bug::OffsetsByCommit) {
-            self.next.1 = self.state.end;
-        }
         let offset = self.log_end();
         let timing = self.timing(options, topic_ttl, now);
         let sequence = draft.envelope.sequence.clone();
         sequence.iter().for_each(|sequence| self.uncommitted_sequences.insert(sequence, offset));
         let kind = DeltaKind::Message(Some(id), timing, sequence);
         let record = self.append(&Body::Message(draft), kind, now, buffer);
-        self.next.1 = offset.next();
         self.uncommitted_ids.push(id, offset);
         record
     }
@@ -248,22 +249,28 @@ impl Replica {
         now: WallTime,
         seal: impl FnOnce(Header) -> Record,
     ) -> Record {
+        let timing = if let DeltaKind::Message(_, timing, _) = kind { Some(timing) } else { None };
+        let record = seal(self.next_header(timing, now));
+        self.push_entry(&record, StateDelta::of(&record, kind, body));
+        record
+    }
+
+    /// The header of the leader's next entry. Only messages have a timing.
+    pub(super) fn next_header(&self, timing: Option<Timing>, now: WallTime) -> Header {
         let Role::Leading { epoch, .. } = self.role else {
             panic!("only the leader may append to partition {}", self.id);
         };
-        let (index, offset, least) = self.next;
-        let time = least.max(now);
-        let (is_message, timing) = match kind {
-            DeltaKind::Message(_, timing, _) => (true, timing),
-            DeltaKind::Control(_) => (false, Timing::default()),
-        };
-        let header = Header { epoch, index, offset, time, is_message, timing };
-        let record = seal(header);
-        self.next = (index.next(), offset, time);
-        self.last_epoch = epoch;
+        let ((index, offset, least), is_message) = (self.next, timing.is_some());
+        let (time, timing) = (least.max(now), timing.unwrap_or_default());
+        Header { epoch, index, offset, time, is_message, timing }
+    }
+
+    /// Makes an entry the last of the log.
+    pub(super) fn push_entry(&mut self, record: &Record, delta: StateDelta) {
+        self.next = (delta.index.next(), delta.end(), delta.time);
+        self.last_epoch = delta.epoch;
         self.checkpointed.bytes_since += record.len();
-        self.uncommitted.push_back(StateDelta::of(&record, kind, body));
+        self.uncommitted.push_back(delta);
         self.cache.push(record.clone());
-        record
     }
 }

@@ -47,14 +47,14 @@ impl EntryCache {
                 "cached entries must be consecutive"
             );
         }
-        self.messages += u64::from(record.header().is_message);
+        self.messages += record.count();
         self.bytes += record.footprint();
         self.records.push_back(record);
     }
 
     /// Accounts for a removed entry, and returns its footprint.
     fn on_removed(&mut self, record: &Record) -> usize {
-        self.messages -= u64::from(record.header().is_message);
+        self.messages -= record.count();
         self.bytes -= record.footprint();
         record.footprint()
     }
@@ -122,11 +122,11 @@ impl EntryCache {
             Some(first) if first.header().offset <= from => {}
             Some(_) | None => return CacheRead::Miss,
         }
-        let start = self.records.partition_point(|record| record.header().offset < from);
-        let mut bytes = 0;
+        let start = self.records.partition_point(|record| record.end() <= from);
+        let (mut count, mut bytes) = (0, 0);
         let mut found = Vec::new();
         for record in self.records.range(start..) {
-            if record.header().index > commit || found.len() == count_max {
+            if record.header().index > commit || count >= count_max {
                 break;
             }
             if !record.header().is_message {
@@ -136,6 +136,7 @@ impl EntryCache {
             if bytes > bytes_max && !found.is_empty() {
                 break;
             }
+            count += record.count_from(from);
             found.push(record.clone());
         }
         CacheRead::Hit(found)

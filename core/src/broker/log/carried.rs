@@ -10,7 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::entry::{Body, Draft, Envelope, Header, Record, Timing};
+use super::draft::{Draft, Envelope};
+use super::entry::{Body, Header, Record, Timing};
 use super::range_set::RangeSet;
 use crate::ids::{EntryIndex, Epoch, Offset, PartitionId, Priority};
 use crate::time::WallTime;

@@ -300,6 +300,7 @@ impl State {
             priorities: stored.ranked,
             time_index: stored.blocks.with_exempt_bytes(take(&mut parts, CONSUMER_BYTES_PART)?),
             has_new_parts: false,
+            may_pack: false,
             archive: if planted(Bug::ManifestNotRebuilt) {
                 RemoteLog::default()
             } else {
@@ -498,6 +499,7 @@ mod tests {
                 bytes: 70,
                 kind,
                 batch: None,
+                pack: None,
                 slot_prefix: 0,
                 created: time,
             });

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::entry::{BadEntry, Record};
 use super::range_set::RangeSet;
-use crate::ids::{IdHash, Offset};
+use crate::ids::{IdHash, Offset, PartitionId};
 use crate::time::WallTime;
 use crate::zoo::{Bug, planted};
 
@@ -29,7 +29,7 @@ pub struct CompactionOptions {
 }
 
 /// Decides which messages a compaction keeps, in two passes: call [`Compaction::see`] on every
-/// entry in order, then [`Compaction::keeps`] on each.
+/// expanded entry in order, then [`Compaction::keeps`] on each.
 #[derive(Debug)]
 pub struct Compaction {
     options: CompactionOptions,
@@ -96,6 +96,20 @@ impl Compaction {
         self.keeps_with_cutoff(record, self.options.forgets)
     }
 
+    /// Returns the entry if all of its messages are kept, and otherwise the kept ones, expanded.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`BadEntry`] if the body cannot be decoded.
+    pub fn survivors(&self, of: PartitionId, entry: &Record) -> Result<Vec<Record>, BadEntry> {
+        let messages = if self.options.by_key { entry.expand(of)? } else { vec![entry.clone()] };
+        let (count, mut kept) = (messages.len(), Vec::new());
+        for message in messages {
+            kept.extend(self.keeps(&message)?.then_some(message));
+        }
+        Ok(if kept.len() == count { vec![entry.clone()] } else { kept })
+    }
+
     /// Like `keeps`, with another cutoff for tombstones and expired messages. A message whose key
     /// the first pass did not record is the newest of its key.
     pub(super) fn keeps_with_cutoff(
@@ -146,7 +160,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::broker::log::entry::{Body, Draft, Envelope, Header, Timing};
+    use crate::broker::log::{Body, Draft, Envelope, Header, Timing};
     use crate::ids::{EntryIndex, Epoch, PartitionId, Priority};
 
     fn message(offset: u64, key: &str, payload: &'static str, timing: Timing) -> Record {

@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use super::compaction::{Compaction, CompactionOptions};
 use super::entry::{BadEntry, Header, RECORD_BYTES_MAX, Record};
+use super::gap::expired;
 use super::remote::LocalLogStart;
 use super::state::State;
 use super::survivor_block::{LENGTH_BYTES, pack_survivor};
 use super::survivors::{BlockSummary, CompactionRecord, TombstoneHorizon};
-use crate::ids::Offset;
+use crate::ids::{Offset, PartitionId};
 use crate::small_limits::Limit;
 use crate::time::WallTime;
 use crate::zoo::{Bug, planted};
@@ -38,6 +39,17 @@ struct OpenBlock {
     has_delayed: bool,
     /// The position after the last message.
     end: Option<LocalLogStart>,
+    /// The last message of the same pack, if it is a later one and was removed.
+    removed_tail: Option<Header>,
+}
+
+impl OpenBlock {
+    fn push(&mut self, message: &Record, now: WallTime) {
+        pack_survivor(&mut self.payload, message);
+        self.messages += 1;
+        self.has_delayed |= message.header().timing.due > now;
+        (self.end, self.removed_tail) = (Some(after(message.header())), None);
+    }
 }
 
 /// A round in progress.
@@ -56,6 +68,8 @@ pub(crate) struct CompactionRound {
     /// The limits on the keys and bytes of the first pass, and its bytes so far.
     input_max: (usize, u64),
     input_bytes: u64,
+    /// The position after the last message of the first pass, once that has reached a limit.
+    input_end: Option<LocalLogStart>,
     open: OpenBlock,
     /// The number of messages that the round has removed.
     pub(crate) removed: u64,
@@ -95,6 +109,7 @@ impl CompactionRound {
             is_rewriting: false,
             input_max: ROUND_INPUT_MAX,
             input_bytes: 0,
+            input_end: None,
             open: OpenBlock::default(),
             removed: 0,
         }
@@ -119,6 +134,7 @@ impl CompactionRound {
     /// Returns [`BadEntry`] if a message cannot be decoded or copied. The round cannot continue.
     pub(crate) fn on_page(
         &mut self,
+        partition: PartitionId,
         page: &[Record],
         state: &State,
     ) -> Result<Vec<NewBlock>, BadEntry> {
@@ -127,7 +143,7 @@ impl CompactionRound {
         for message in page.iter().filter(|message| range.contains(&message.header().offset)) {
             self.next = message.header().offset.next();
             match old {
-                _ if self.is_rewriting => self.rewrite(message, &mut blocks)?,
+                _ if self.is_rewriting => self.rewrite(partition, message, &mut blocks)?,
                 Some(block) => self.see_survivor(message, &block)?,
                 None if self.see_new(message)? => {}
                 None => break,
@@ -148,24 +164,38 @@ impl CompactionRound {
         Ok(())
     }
 
-    /// Tracks an uncompacted message. At a limit, ends the round's range there and returns `false`.
+    /// Tracks an uncompacted message. After a limit, ends the round's range before the next entry
+    /// and returns `false`. An end inside a pack would release the rest of it.
     fn see_new(&mut self, message: &Record) -> Result<bool, BadEntry> {
+        let is_between_entries = |end: &LocalLogStart| end.first <= message.header().index;
+        if let Some(end) = self.input_end.filter(is_between_entries) {
+            self.end = end;
+            self.rules.end_at(end.offset);
+            return Ok(false);
+        }
         self.rules.see(message)?;
         self.input_bytes += message.len() as u64;
-        let has_room = self.rules.keys() < self.input_max.0 && self.input_bytes < self.input_max.1;
-        if !has_room && self.next < self.end.offset {
-            self.end = after(message.header());
-            self.rules.end_at(self.end.offset);
+        if self.rules.keys() >= self.input_max.0 || self.input_bytes >= self.input_max.1 {
+            self.input_end = Some(after(message.header()));
         }
-        Ok(has_room)
+        Ok(true)
     }
 
-    fn rewrite(&mut self, message: &Record, blocks: &mut Vec<NewBlock>) -> Result<(), BadEntry> {
+    fn rewrite(
+        &mut self,
+        partition: PartitionId,
+        message: &Record,
+        blocks: &mut Vec<NewBlock>,
+    ) -> Result<(), BadEntry> {
         let header = message.header();
         let has_passed =
             |one: &TombstoneHorizon| header.offset < one.below && header.timing.due <= one.cutoff;
         let forgets = self.horizon.filter(has_passed).map(|horizon| horizon.cutoff);
+        let is_same_entry = self.open.end.is_some_and(|end| header.index < end.first);
         if !self.rules.keeps_with_cutoff(message, forgets)? {
+            if is_same_entry {
+                self.open.removed_tail = Some(*header);
+            }
             self.removed += 1;
             return Ok(());
         }
@@ -175,13 +205,15 @@ impl CompactionRound {
         }
         let total = self.open.payload.len() + bytes;
         let is_full = total > Limit::SurvivorBlockBytes.applied_to(total, BLOCK_BYTES);
-        if let Some(end) = self.open.end.filter(|_| is_full) {
-            blocks.push(self.close_block(end));
+        if is_full && !is_same_entry {
+            // A block ends with a message, and with an entry: if the round is interrupted, the log
+            // continues from there (rule A9).
+            if let Some(tail) = self.open.removed_tail {
+                self.open.push(&expired(partition, tail), self.now);
+            }
+            blocks.extend(self.open.end.map(|end| self.close_block(end)));
         }
-        pack_survivor(&mut self.open.payload, message);
-        self.open.messages += 1;
-        self.open.has_delayed |= header.timing.due > self.now;
-        self.open.end = Some(after(header));
+        self.open.push(message, self.now);
         if self.next == self.end.offset {
             blocks.push(self.close_block(self.end));
         }
@@ -203,7 +235,10 @@ impl CompactionRound {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::broker::log::{Body, ControlRecord, Draft, Envelope, Timing, read_survivors};
+    use crate::broker::log::{
+        BatchPosition, Body, ControlRecord, Draft, Envelope, ExtendedMessage, Timing,
+        read_survivors,
+    };
     use crate::ids::{EntryIndex, Epoch, PartitionId};
 
     const PARTITION: PartitionId = PartitionId(1);
@@ -220,6 +255,37 @@ mod tests {
         Record::seal(PARTITION, header(offset, true), &body)
     }
 
+    /// Compacts packs, given as the keys of their large messages. Returns the end of each block.
+    fn block_ends(packs: &[&str], keys_max: usize) -> Vec<(u64, u64)> {
+        let keys =
+            (1..).zip(packs).flat_map(|(index, keys)| keys.bytes().map(move |it| (index, it)));
+        let seal = |(offset, (index, key))| {
+            let (key, payload) = (Some(vec![key].into()), Some(vec![0; BLOCK_BYTES].into()));
+            let message = ExtendedMessage { key, payload, ..ExtendedMessage::default() };
+            let header = Header { index: EntryIndex(index), ..header(offset, true) };
+            Record::seal(PARTITION, header, &Body::Extended(message, BatchPosition::Last(None)))
+        };
+        let log: Vec<Record> = (0..).zip(keys).map(seal).collect();
+        let (state, end) = (State::default(), after(log[log.len() - 1].header()));
+        let mut round = CompactionRound::new(&state, end, WallTime(9), Duration::ZERO);
+        round.input_max.0 = keys_max;
+        let mut ends = Vec::new();
+        while let Some((from, _)) = round.next_page(Offset(0)) {
+            let page = &log[from.0 as usize..][..1];
+            for (block, _) in round.on_page(PARTITION, page, &state).expect("valid messages") {
+                let CompactionRecord::Block { summary, .. } = block else { panic!("{block:?}") };
+                ends.push((summary.end.first.0, summary.end.offset.0));
+            }
+        }
+        ends
+    }
+
+    #[test]
+    fn blocks_and_rounds_end_only_between_packs() {
+        assert_eq!(block_ends(&["abc", "cd", "ef"], 99), [(2, 3), (3, 5), (4, 7)]);
+        assert_eq!(block_ends(&["abc", "cd", "ef"], 2), [(2, 3)]);
+    }
+
     #[test]
     fn round_ends_early_at_the_key_limit() {
         let log: Vec<Record> = (0..).zip(["a", "a", "b", "c", "a", "d"]).map(message).collect();
@@ -228,7 +294,9 @@ mod tests {
         round.input_max.0 = 3;
         let mut blocks = Vec::new();
         while let Some((from, _)) = round.next_page(Offset(0)) {
-            blocks.extend(round.on_page(&log[from.0 as usize..], &state).expect("valid messages"));
+            blocks.extend(
+                round.on_page(PARTITION, &log[from.0 as usize..], &state).expect("valid messages"),
+            );
         }
         let [(record @ CompactionRecord::Block { summary, is_last: true, .. }, payload)] =
             &blocks[..]

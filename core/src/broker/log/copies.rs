@@ -11,9 +11,6 @@ use crate::cluster::time::is_far_ahead;
 use crate::ids::{MessageId, Offset};
 use crate::time::WallTime;
 
-/// The expiry of the empty message that stands for a missing offset. No reader gets such a message.
-const ALWAYS_EXPIRED: WallTime = WallTime(1);
-
 impl Replica {
     /// Appends a source's messages, which ascend within `from..until`, with their times and
     /// delivery options. Each other offset of the range gets an expired message (rule F13).
@@ -31,7 +28,7 @@ impl Replica {
                 self.append_copy(body, timing, time, &mut buffer)
             }
             None => {
-                let timing = Timing { expires: Some(ALWAYS_EXPIRED), ..Timing::default() };
+                let timing = Timing::of_removed();
                 let body = Body::Extended(ExtendedMessage::default(), BatchPosition::Last(None));
                 self.append_copy(body, timing, WallTime(0), &mut buffer)
             }
@@ -68,8 +65,6 @@ impl Replica {
         if let Some(known) = id.and_then(|id| self.uncommitted_ids.push(id, offset)) {
             *known = offset;
         }
-        let record = self.append(&body, DeltaKind::Message(id, timing, sequence), time, buffer);
-        self.next.1 = offset.next();
-        record
+        self.append(&body, DeltaKind::Message(id, timing, sequence), time, buffer)
     }
 }

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use serde::{Deserialize, Serialize};
 
 use super::control::ControlRecord;
-use super::delta::{DeltaKind, StateDelta, slot_prefix};
+use super::delta::{DeltaKind, Identified, StateDelta, slot_prefix};
 use super::id_queue::IdQueue;
 use super::ranges::{MovedId, Original, RangeRecord};
 use crate::ids::{EntryIndex, IdHash, Offset};
@@ -125,10 +125,13 @@ impl DedupWindow {
         self.time = delta.time;
         self.expire();
         let (elapsed, at) = (self.elapsed as u32, delta.index);
-        if let DeltaKind::Message(Some(id), ..) = &delta.kind {
-            let StateDelta { offset, slot_prefix, .. } = *delta;
-            self.insert(*id, DedupEntry { offset, elapsed, slot_prefix, partition: HERE, at });
-        } else if let DeltaKind::Control(ControlRecord::Range(record)) = &delta.kind
+        if delta.pack.is_some() {
+            self.prefetch(delta.identified().map(|message| message.id));
+        }
+        for Identified { id, offset, slot_prefix, .. } in delta.identified() {
+            self.insert(id, DedupEntry { offset, elapsed, slot_prefix, partition: HERE, at });
+        }
+        if let DeltaKind::Control(ControlRecord::Range(record)) = &delta.kind
             && let RangeRecord::Inherited(inheritance) = &**record
         {
             for &MovedId { id, slot_prefix, original } in &inheritance.ids {
@@ -270,6 +273,7 @@ mod tests {
             bytes: 1,
             kind,
             batch: None,
+            pack: None,
             slot_prefix: 0,
             created: time,
         }

@@ -1,10 +1,13 @@
 //! State deltas: the effect of one committed entry on the state of its partition.
 
 use super::control::ControlRecord;
-use super::entry::{BadEntry, Body, Envelope, Record, Timing};
+use super::draft::Envelope;
+use super::entry::{BadEntry, Body, Record, Timing};
 use super::message::WriterBatch;
+use super::pack::{Member, PackFrame};
 use crate::ids::{EntryIndex, Epoch, IdHash, Offset, Sequence};
 use crate::time::WallTime;
+use crate::zoo::{Bug, planted};
 
 /// An entry's effect on the state once it is committed. It omits the payload, so that uncommitted
 /// entries use little memory.
@@ -24,6 +27,24 @@ pub(crate) struct StateDelta {
     pub(crate) slot_prefix: u16,
     /// The create time of a message that has one, and otherwise `time`.
     pub(crate) created: WallTime,
+    /// Set for a pack, whose `kind` is that of a message without an id.
+    pub(crate) pack: Option<Box<PackDelta>>,
+}
+
+/// The number of messages in a pack, and those that have an id.
+#[derive(Clone, Debug)]
+pub(crate) struct PackDelta {
+    count: u64,
+    members: Vec<Member>,
+}
+
+/// A message that has an id.
+#[derive(Clone, Copy)]
+pub(super) struct Identified<'a> {
+    pub(super) id: IdHash,
+    pub(super) offset: Offset,
+    pub(super) slot_prefix: u16,
+    pub(super) sequence: Option<&'a Sequence>,
 }
 
 /// The part of a [`StateDelta`] that differs between messages and control records.
@@ -37,6 +58,13 @@ pub(crate) enum DeltaKind {
 impl StateDelta {
     /// Decodes the delta of an entry read from disk or received from another node.
     pub(crate) fn read(record: &Record) -> Result<Self, BadEntry> {
+        if record.is_pack() {
+            let (mut frame, _) = PackFrame::open(record)?;
+            if planted(Bug::PackedIdsForgotten) {
+                frame.members.truncate(1);
+            }
+            return Ok(Self::of_pack(record, frame));
+        }
         let body = record.body()?;
         let kind = match &body {
             Body::Message(draft) => {
@@ -61,6 +89,29 @@ impl StateDelta {
         }
     }
 
+    /// The entry's messages that have an id, in order.
+    pub(super) fn identified(&self) -> impl Iterator<Item = Identified<'_>> + Clone {
+        let Self { offset, slot_prefix, .. } = *self;
+        let single = match &self.kind {
+            DeltaKind::Message(Some(id), _, sequence) => {
+                Some(Identified { id: *id, offset, slot_prefix, sequence: sequence.as_ref() })
+            }
+            DeltaKind::Message(None, ..) | DeltaKind::Control(_) => None,
+        };
+        let members = self.pack.as_ref().map_or(&[][..], |pack| &pack.members);
+        single.into_iter().chain(members.iter().map(move |member| Identified {
+            id: member.id,
+            offset: Offset(offset.0 + u64::from(member.position)),
+            slot_prefix: member.slot_prefix,
+            sequence: member.sequence.as_ref(),
+        }))
+    }
+
+    /// The offset of the last message, in an entry that has any.
+    pub(super) fn last(&self) -> Offset {
+        Offset(self.offset.0 + self.pack.as_ref().map_or(0, |pack| pack.count - 1))
+    }
+
     /// Whether the entry is the first of its leader.
     pub(crate) fn is_start(&self) -> bool {
         matches!(self.kind, DeltaKind::Control(ControlRecord::Start { .. }))
@@ -75,27 +126,31 @@ impl StateDelta {
     /// The offset of the next message after this entry.
     pub(crate) fn end(&self) -> Offset {
         match self.kind {
-            DeltaKind::Message(..) => self.offset.next(),
+            DeltaKind::Message(..) => self.last().next(),
             DeltaKind::Control(_) => self.offset,
         }
     }
 
     /// Builds the delta of an entry whose kind is already known.
     pub(crate) fn of(record: &Record, kind: DeltaKind, body: &Body) -> Self {
-        let slot = match (&kind, body) {
-            (DeltaKind::Message(Some(id), ..), Body::Message(draft)) => {
-                ordered_slot(&draft.envelope).unwrap_or(id.slot())
-            }
-            (DeltaKind::Message(Some(id), ..), Body::Extended(message, _)) => {
-                message.key.as_deref().map_or(*id, IdHash::of).slot()
-            }
-            (DeltaKind::Message(..) | DeltaKind::Control(_), _) => 0,
-        };
-        let header = record.header();
+        let plain = Self::of_header(record, kind);
         let created = match body {
-            Body::Extended(message, _) => message.created,
-            Body::Message(_) | Body::Note(_) => None,
+            Body::Extended(message, _) => message.created.unwrap_or(plain.time),
+            Body::Message(_) | Body::Note(_) => plain.time,
         };
+        let slot_prefix = body_slot_prefix(plain.id(), body);
+        Self { batch: body.writer_batch(), slot_prefix, created, ..plain }
+    }
+
+    pub(super) fn of_pack(record: &Record, frame: PackFrame) -> Self {
+        let plain = Self::of_header(record, DeltaKind::Message(None, record.header().timing, None));
+        let created = frame.created(plain.time);
+        let pack = Some(Box::new(PackDelta { count: record.count(), members: frame.members }));
+        Self { batch: frame.writer, created, pack, ..plain }
+    }
+
+    fn of_header(record: &Record, kind: DeltaKind) -> Self {
+        let header = record.header();
         Self {
             index: header.index,
             epoch: header.epoch,
@@ -104,11 +159,21 @@ impl StateDelta {
             checksum: record.checksum(),
             bytes: record.len() as u32,
             kind,
-            batch: body.writer_batch(),
-            slot_prefix: slot_prefix(slot),
-            created: created.unwrap_or(header.time),
+            batch: None,
+            slot_prefix: 0,
+            created: header.time,
+            pack: None,
         }
     }
+}
+
+/// The highest 16 bits of the slot of a message that has an id.
+pub(super) fn body_slot_prefix(id: Option<IdHash>, body: &Body) -> u16 {
+    slot_prefix(match (id, body) {
+        (Some(id), Body::Message(draft)) => ordered_slot(&draft.envelope).unwrap_or(id.slot()),
+        (Some(id), Body::Extended(one, _)) => one.key.as_deref().map_or(id, IdHash::of).slot(),
+        (None, _) | (_, Body::Note(_)) => 0,
+    })
 }
 
 /// Returns the slot of a message's key, or else of its producer; `None` if it has neither.

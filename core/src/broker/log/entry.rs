@@ -12,16 +12,14 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use serde::{Deserialize, Serialize};
 
 use super::control::ControlRecord;
+use super::draft::{Draft, PublishOptions};
 use super::message::{BatchPosition, ExtendedFrame, ExtendedMessage, MessageKey, WriterBatch};
+use super::pack::PACK_MESSAGES_MAX;
 use crate::checksum::{crc32c, crc32c_append};
-use crate::ids::{
-    BadNumber, EntryIndex, Epoch, MessageId, NUMBER_MAX, Offset, PartitionId, Priority, Sequence,
-    Source, TopicName,
-};
-use crate::level::{BASE_LEVEL, GROUPS_LEVEL, Versioned};
+use crate::ids::{BadNumber, EntryIndex, Epoch, NUMBER_MAX, Offset, PartitionId, Priority};
+use crate::level::{BASE_LEVEL, GROUPS_LEVEL, PACKS_LEVEL, Versioned};
 use crate::time::WallTime;
 use crate::wire;
 use crate::wire::BadFrame;
@@ -39,88 +37,19 @@ const FOOTPRINT_BYTES: usize = 176;
 /// Estimated size of an encoded control record.
 const CONTROL_BYTES_ESTIMATE: usize = 128;
 /// Maximum fixed overhead of an envelope's frame: version, lengths and numbers.
-const ENVELOPE_BYTES: usize = 48;
+pub(super) const ENVELOPE_BYTES: usize = 48;
 
 const FORMAT: u8 = 1;
-const KIND_MESSAGE: u8 = 1;
+pub(super) const KIND_MESSAGE: u8 = 1;
 const KIND_CONTROL: u8 = 2;
 /// An extended message that ends its batch.
-const KIND_EXTENDED: u8 = 3;
+pub(super) const KIND_EXTENDED: u8 = 3;
 /// An extended message whose batch continues with the next entry.
 const KIND_CONTINUED: u8 = 4;
-
-/// A message as published by a client, before it is appended.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Draft {
-    /// The message's id, key and other metadata.
-    pub envelope: Envelope,
-    /// The payload, which may be empty.
-    pub payload: Bytes,
-}
-
-impl Draft {
-    /// An upper estimate of the encoded entry's size.
-    pub(crate) fn estimated_size(&self) -> usize {
-        let Envelope { id, key, sequence, content_type, headers } = &self.envelope;
-        let texts = [key, content_type].into_iter().flatten().map(String::len).sum::<usize>();
-        let producer = sequence.as_ref().map_or(0, |one| one.producer.as_str().len());
-        let of = |(name, value): &(String, String)| name.len() + value.len() + 10;
-        let envelope = id.as_str().len() + texts + producer + headers.iter().map(of).sum::<usize>();
-        HEADER_BYTES + 4 + ENVELOPE_BYTES + envelope + self.payload.len()
-    }
-}
-
-impl From<Draft> for ExtendedMessage {
-    /// Converts a message without loss, except for its producer's sequence number.
-    fn from(draft: Draft) -> Self {
-        let Envelope { id, key, sequence: _, content_type, headers } = draft.envelope;
-        let headers = headers.into_iter().map(|(name, value)| (name, Some(value.into()))).collect();
-        let (key, payload) = (key.map(Bytes::from), Some(draft.payload));
-        Self { id: Some(id), key, content_type, headers, created: None, payload }
-    }
-}
-
-/// Per-message options for storage and delivery.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct PublishOptions {
-    /// Time to live; `None` uses the topic's default.
-    pub ttl: Option<Duration>,
-    /// Delay before subscriptions receive the message.
-    pub delay: Duration,
-    /// Delivery priority.
-    pub priority: Priority,
-    /// If set, the message is stored only if it would get this offset.
-    pub expected: Option<Offset>,
-}
-
-/// A request to publish one message.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct PublishRequest {
-    /// The publishing client.
-    pub source: Source,
-    /// The topic, which may be created automatically.
-    pub topic: TopicName,
-    /// The message.
-    pub draft: Draft,
-    /// The publish options.
-    pub terms: PublishOptions,
-}
-
-/// A message's metadata: everything but its payload.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Envelope {
-    /// The message id. A repeated id within the dedup window is a duplicate.
-    pub id: MessageId,
-    /// Messages with the same key stay in order. The partition is chosen by the key, else by the
-    /// producer, else by the id.
-    pub key: Option<String>,
-    /// The producer's sequence number, if any. A repeated number is a duplicate.
-    pub sequence: Option<Sequence>,
-    /// The payload's media type, if the client gave one.
-    pub content_type: Option<String>,
-    /// The headers, in their original order.
-    pub headers: Vec<(String, String)>,
-}
+/// A whole batch. It is never delayed, so the `due` field holds its number of messages, where
+/// storage can read it even if the body is encrypted.
+pub(super) const KIND_PACK: u8 = 5;
+const DUE_POSITION: usize = 38;
 
 /// The content of an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -134,6 +63,35 @@ pub enum Body {
 }
 
 impl Body {
+    /// An estimate of the encoded entry's size.
+    pub(super) fn estimated_size(&self) -> usize {
+        match self {
+            Self::Message(draft) => draft.estimated_size(),
+            Self::Note(_) => CONTROL_BYTES_ESTIMATE,
+            Self::Extended(message, _) => HEADER_BYTES + 4 + ENVELOPE_BYTES + message.bytes(),
+        }
+    }
+
+    pub(super) fn kind_and_payload(&self) -> (u8, &[u8]) {
+        let (kind, payload) = match self {
+            Self::Message(draft) => (KIND_MESSAGE, Some(&draft.payload)),
+            Self::Note(_) => (KIND_CONTROL, None),
+            Self::Extended(last, BatchPosition::Last(_)) => (KIND_EXTENDED, last.payload.as_ref()),
+            Self::Extended(one, BatchPosition::Continued) => (KIND_CONTINUED, one.payload.as_ref()),
+        };
+        (kind, payload.map_or(&[], |payload| payload))
+    }
+
+    pub(super) fn put_frame(&self, to: &mut BytesMut) {
+        match self {
+            Self::Message(draft) => wire::encode_into(&draft.envelope, to),
+            Self::Note(note) => wire::encode_into(note, to),
+            Self::Extended(message, position) => {
+                wire::encode_into(&ExtendedFrame::of(message, position), to);
+            }
+        }
+    }
+
     /// The writer's batch that this entry ends, if any.
     pub(super) fn writer_batch(&self) -> Option<Box<WriterBatch>> {
         match self {
@@ -181,6 +139,11 @@ impl Timing {
         };
         let due = if options.delay.is_zero() { WallTime(0) } else { after(options.delay) };
         Self { due, expires: options.ttl.or(topic_ttl).map(after), priority: options.priority }
+    }
+
+    /// The timing of an empty message that only takes an offset. No reader gets it.
+    pub(crate) fn of_removed() -> Self {
+        Self { expires: Some(WallTime(1)), ..Self::default() }
     }
 
     /// Whether the message has expired.
@@ -232,6 +195,9 @@ pub struct Record {
 
 impl Versioned for Record {
     fn level(&self) -> u32 {
+        if self.is_pack() {
+            return PACKS_LEVEL;
+        }
         if self.is_extended() {
             return GROUPS_LEVEL;
         }
@@ -263,50 +229,40 @@ impl Record {
         header: Header,
         body: &Body,
     ) -> Self {
-        let estimate = match body {
-            Body::Message(draft) => draft.estimated_size(),
-            Body::Note(_) => CONTROL_BYTES_ESTIMATE,
-            Body::Extended(message, _) => HEADER_BYTES + 4 + ENVELOPE_BYTES + message.bytes(),
-        };
+        let estimate = body.estimated_size();
         let shared = buffer.capacity() >= estimate;
         let mut own = if shared { BytesMut::new() } else { BytesMut::with_capacity(estimate) };
         let bytes = if shared { buffer } else { &mut own };
-        Self::write(bytes, partition, &header, body);
-        Self { header, bytes: bytes.split().freeze() }
+        let (kind, payload) = body.kind_and_payload();
+        let due = header.timing.due.0;
+        Self::write(bytes, partition, (header, kind, due), |to| body.put_frame(to), payload)
     }
 
-    /// Writes an entry into an empty buffer.
-    fn write(bytes: &mut BytesMut, partition: PartitionId, header: &Header, body: &Body) {
-        let (kind, payload) = match body {
-            Body::Message(draft) => (KIND_MESSAGE, Some(&draft.payload)),
-            Body::Note(_) => (KIND_CONTROL, None),
-            Body::Extended(last, BatchPosition::Last(_)) => (KIND_EXTENDED, last.payload.as_ref()),
-            Body::Extended(one, BatchPosition::Continued) => (KIND_CONTINUED, one.payload.as_ref()),
-        };
+    /// Writes an entry into an empty buffer, and splits it off.
+    pub(super) fn write(
+        bytes: &mut BytesMut,
+        partition: PartitionId,
+        (header, kind, due): (Header, u8, u64),
+        put_frame: impl FnOnce(&mut BytesMut),
+        payload: &[u8],
+    ) -> Self {
         assert_eq!(header.is_message, kind != KIND_CONTROL, "header and body kinds differ");
         bytes.extend_from_slice(&[FORMAT, kind, 0, 0, 0, 0]);
-        let Timing { due, expires, priority } = header.timing;
-        let expires = expires.unwrap_or_default();
-        let Header { epoch, index, offset, time, .. } = header;
-        for number in [epoch.0, index.0, offset.0, time.0, due.0, expires.0] {
+        let Header { epoch, index, offset, time, timing, .. } = header;
+        let expires = timing.expires.unwrap_or_default();
+        for number in [epoch.0, index.0, offset.0, time.0, due, expires.0] {
             bytes.extend_from_slice(&number.to_le_bytes());
         }
-        bytes.extend_from_slice(&[priority.number()]);
-        bytes.extend_from_slice(&[0; 4]);
-        match body {
-            Body::Message(draft) => wire::encode_into(&draft.envelope, bytes),
-            Body::Note(note) => wire::encode_into(note, bytes),
-            Body::Extended(message, position) => {
-                wire::encode_into(&ExtendedFrame::of(message, position), bytes)
-            }
-        }
+        bytes.extend_from_slice(&[timing.priority.number(), 0, 0, 0, 0]);
+        put_frame(bytes);
         let frame_bytes = bytes.len() - HEADER_BYTES - 4;
         let frame_bytes = u32::try_from(frame_bytes).expect("a frame is shorter than 4 GiB");
         bytes[HEADER_BYTES..HEADER_BYTES + 4].copy_from_slice(&frame_bytes.to_le_bytes());
-        bytes.extend_from_slice(payload.map_or(&[][..], |payload| &payload[..]));
+        bytes.extend_from_slice(payload);
         assert!(bytes.len() <= RECORD_BYTES_MAX, "entry of {} bytes is too large", bytes.len());
         let checksum = checksum(partition, bytes);
         bytes[2..6].copy_from_slice(&checksum.to_le_bytes());
+        Self { header, bytes: bytes.split().freeze() }
     }
 
     /// Verifies an encoded entry of `partition` and decodes its header.
@@ -329,7 +285,7 @@ impl Record {
             return Err(BadEntry::Checksum);
         }
         let is_message = match bytes[1] {
-            KIND_MESSAGE | KIND_EXTENDED | KIND_CONTINUED => true,
+            KIND_MESSAGE | KIND_EXTENDED | KIND_CONTINUED | KIND_PACK => true,
             KIND_CONTROL => false,
             other => return Err(BadEntry::Malformed(format!("unknown kind {other}"))),
         };
@@ -338,13 +294,18 @@ impl Record {
         let priority = Priority::new(bytes[54])
             .ok_or_else(|| BadEntry::Malformed(format!("invalid priority {}", bytes[54])))?;
         let expires = Some(time(46)?).filter(|at| at.0 > 0);
+        let due = match (bytes[1], number(DUE_POSITION)) {
+            (KIND_PACK, 1..=PACK_MESSAGES_MAX) => WallTime(0),
+            (KIND_PACK, count) => return Err(BadEntry::Malformed(format!("a pack of {count}"))),
+            (_, _) => time(DUE_POSITION)?,
+        };
         let header = Header {
             epoch: number(6).try_into()?,
             index: number(14).try_into()?,
             offset: number(22).try_into()?,
             time: time(30)?,
             is_message,
-            timing: Timing { due: time(38)?, expires, priority },
+            timing: Timing { due, expires, priority },
         };
         Ok(Self { header, bytes })
     }
@@ -429,17 +390,13 @@ impl Record {
     ///
     /// Returns [`BadEntry::Malformed`] if the entry was not encoded by [`Record::seal`].
     pub fn body(&self) -> Result<Body, BadEntry> {
-        let frame_bytes = u32::from_le_bytes(array(&self.bytes, HEADER_BYTES)) as usize;
-        let frame_start = HEADER_BYTES + 4;
-        let frame_end = frame_start.saturating_add(frame_bytes);
-        let frame = self
-            .bytes
-            .get(frame_start..frame_end)
-            .ok_or_else(|| BadEntry::Malformed(format!("invalid frame length {frame_bytes}")))?;
+        if self.is_pack() {
+            return Err(BadEntry::Malformed("a pack must be expanded first".to_owned()));
+        }
+        let (frame, payload) = self.frame_and_payload()?;
         if !self.header.is_message {
             return Ok(Body::Note(wire::decode(frame)?));
         }
-        let payload = self.bytes.slice(frame_end..);
         if !self.is_extended() {
             return Ok(Body::Message(Draft { envelope: wire::decode(frame)?, payload }));
         }
@@ -448,6 +405,44 @@ impl Record {
         let (message, position) =
             opened.map_err(|reason| BadEntry::Malformed(reason.to_owned()))?;
         Ok(Body::Extended(message, position))
+    }
+
+    pub(super) fn frame_and_payload(&self) -> Result<(&[u8], Bytes), BadEntry> {
+        let frame_bytes = u32::from_le_bytes(array(&self.bytes, HEADER_BYTES)) as usize;
+        let frame_start = HEADER_BYTES + 4;
+        let frame_end = frame_start.saturating_add(frame_bytes);
+        let frame = self
+            .bytes
+            .get(frame_start..frame_end)
+            .ok_or_else(|| BadEntry::Malformed(format!("invalid frame length {frame_bytes}")))?;
+        Ok((frame, self.bytes.slice(frame_end..)))
+    }
+
+    /// Whether the entry holds a whole batch, whose messages [`Record::expand`] returns.
+    #[must_use]
+    pub fn is_pack(&self) -> bool {
+        self.bytes[1] == KIND_PACK
+    }
+
+    /// The number of messages in the entry.
+    #[must_use]
+    pub fn count(&self) -> u64 {
+        match self.is_pack() {
+            true => u64::from_le_bytes(array(&self.bytes, DUE_POSITION)),
+            false => self.header.is_message.into(),
+        }
+    }
+
+    /// The offset of the next message after this entry.
+    #[must_use]
+    pub fn end(&self) -> Offset {
+        Offset(self.header.offset.0 + self.count())
+    }
+
+    /// The number of the entry's messages from offset `from` on.
+    #[must_use]
+    pub fn count_from(&self, from: Offset) -> usize {
+        self.end().0.saturating_sub(from.max(self.header.offset).0) as usize
     }
 
     /// Decodes a message of any kind. Returns `None` for a control record.

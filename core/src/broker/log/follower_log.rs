@@ -1,7 +1,7 @@
 //! Log operations of a follower: appending the leader's entries, truncating divergent ones, and
 //! applying committed ones.
 
-use super::delta::{DeltaKind, StateDelta};
+use super::delta::StateDelta;
 use super::entry::{BadEntry, Record};
 use super::id_queue::IdQueue;
 use super::producers::Producers;
@@ -47,24 +47,22 @@ impl Replica {
             return Err(BadEntry::Malformed(found));
         }
         self.track_uncommitted(&delta);
-        self.next = (index.next(), delta.end(), header.time);
-        self.last_epoch = header.epoch;
-        self.checkpointed.bytes_since += record.len();
-        self.uncommitted.push_back(delta);
-        self.cache.push(record.clone());
+        self.push_entry(record, delta);
         Ok(())
     }
 
     /// Records an uncommitted message's id, sequence number and writer for duplicate checks.
     fn track_uncommitted(&mut self, delta: &StateDelta) {
         if let Some(batch) = &delta.batch {
-            self.track_writer(batch, delta.offset);
+            self.track_writer(batch, delta.last());
         }
-        if let DeltaKind::Message(Some(id), _, sequence) = &delta.kind {
-            if let Some(known) = self.uncommitted_ids.push(*id, delta.offset) {
-                *known = delta.offset;
+        for message in delta.identified() {
+            if let Some(known) = self.uncommitted_ids.push(message.id, message.offset) {
+                *known = message.offset;
             }
-            sequence.iter().for_each(|one| self.uncommitted_sequences.insert(one, delta.offset));
+            if let Some(sequence) = message.sequence {
+                self.uncommitted_sequences.insert(sequence, message.offset);
+            }
         }
     }
 

@@ -7,7 +7,8 @@ use std::ops::Range;
 
 use super::survivor_block::pack_survivor;
 use super::{
-    BatchPosition, Body, ControlRecord, ExtendedMessage, Header, Record, SurvivorBlock, Timing,
+    BatchPosition, Body, ControlRecord, ExtendedMessage, Header, PACK_MESSAGES_MAX, Pack, Record,
+    SurvivorBlock, Timing,
 };
 use crate::ids::{EntryIndex, Epoch, Offset, PartitionId};
 use crate::time::WallTime;
@@ -26,15 +27,25 @@ pub(crate) struct Gap {
 }
 
 impl Gap {
-    pub(super) fn holds_only_messages(&self) -> bool {
-        self.offsets.end.0 - self.offsets.start.0 == self.indexes.end.0 - self.indexes.start.0
+    /// Whether no entry was a control record. A pack could make up for one in the count.
+    pub(super) fn holds_only_messages(&self, has_packs: bool) -> bool {
+        match (self.entries(), self.offsets.end.0 - self.offsets.start.0) {
+            (1, offsets) => offsets > 0,
+            (entries, offsets) => entries == offsets && !has_packs,
+        }
+    }
+
+    fn entries(&self) -> u64 {
+        self.indexes.end.0 - self.indexes.start.0
     }
 
     /// Builds the entry at `index`. The messages come first, and blocks keep their places.
     pub(super) fn substitute(&self, of: PartitionId, index: EntryIndex, epoch: Epoch) -> Record {
         let earlier_blocks = self.blocks.iter().filter(|block| block.index < index).count() as u64;
         let position = index.0 - self.indexes.start.0 - earlier_blocks;
-        let offset = Offset(self.offsets.start.0 + position).min(self.offsets.end);
+        let places = (self.entries() - self.blocks.len() as u64).max(1);
+        let each = (self.offsets.end.0 - self.offsets.start.0).div_ceil(places);
+        let offset = Offset(self.offsets.start.0 + position * each).min(self.offsets.end);
         let (time, timing) = (self.time, Timing::default());
         let header = Header { epoch, index, offset, time, is_message: false, timing };
         let control = || Record::seal(of, header, &Body::Note(ControlRecord::NO_OP));
@@ -48,14 +59,21 @@ impl Gap {
                 pack_survivor(&mut payload, &expired(of, Header { index, offset, time, ..header }));
                 control().with_payload(of, &payload)
             }
-            None if offset < self.offsets.end => expired(of, header),
-            None => control(),
+            None => match each.min(self.offsets.end.0 - offset.0).min(PACK_MESSAGES_MAX) {
+                0 => control(),
+                1 => expired(of, header),
+                count => Pack::of_lost(count as u32).seal(of, expired_header(header)),
+            },
         }
     }
 }
 
-fn expired(partition: PartitionId, header: Header) -> Record {
-    let timing = Timing { expires: Some(WallTime(1)), ..Timing::default() };
+/// An empty message that every reader skips.
+pub(super) fn expired(partition: PartitionId, header: Header) -> Record {
     let body = Body::Extended(ExtendedMessage::default(), BatchPosition::Last(None));
-    Record::seal(partition, Header { is_message: true, timing, ..header }, &body)
+    Record::seal(partition, expired_header(header), &body)
+}
+
+fn expired_header(header: Header) -> Header {
+    Header { is_message: true, timing: Timing::of_removed(), ..header }
 }

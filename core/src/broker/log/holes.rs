@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::gap::Gap;
 use super::range_set::RangeSet;
-use super::{Header, Record, Replica};
+use super::{Header, PACK_MESSAGES_MAX, Record, Replica};
 use crate::error::ReadFailure;
 use crate::ids::{EntryIndex, Offset};
 use crate::time::WallTime;
@@ -150,7 +150,9 @@ impl Replica {
             Some(next) if next.index <= state.applied => (next.epoch, next.offset, next.time),
             Some(_) | None => return None,
         };
-        let earliest = Offset(end.0.saturating_sub(indexes.end.0 - indexes.start.0));
+        // Without packs, only a lost skip of a mirror explains more offsets than entries.
+        let each = if state.may_pack { PACK_MESSAGES_MAX } else { 1 };
+        let earliest = Offset(end.0.saturating_sub((indexes.end.0 - indexes.start.0) * each));
         let retained = state.first_local_offset().max(state.survivors.end_offset());
         let start = start.unwrap_or(retained).clamp(earliest, end);
         let blocks = state.survivors.blocks().filter(|block| indexes.contains(&block.index));

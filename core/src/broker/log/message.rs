@@ -6,10 +6,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{MessageId, NUMBER_MAX, Offset, ProducerId};
+use crate::records::{HEADER_OVERHEAD_BYTES, Reader, RecordView, Records};
 use crate::time::WallTime;
-
-/// The bytes charged per header besides its name and value, so that empty headers count too.
-const HEADER_OVERHEAD_BYTES: usize = 4;
 
 /// A message in the extended form. Every message that a publish stores can be read in this form.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -138,5 +136,24 @@ impl ExtendedMessage {
         let id = self.id.as_ref().map_or(0, |id| id.as_str().len());
         let content_type = self.content_type.as_ref().map_or(0, String::len);
         id + len(&self.key) + content_type + headers + len(&self.payload)
+    }
+}
+
+impl Records {
+    /// Decodes the records. Their keys, values and header values share one buffer.
+    pub fn messages(&self) -> impl Iterator<Item = ExtendedMessage> {
+        let mut reader = Reader(&self.plain);
+        let share = |bytes: Option<&[u8]>| bytes.map(|bytes| self.plain.slice_ref(bytes));
+        (0..self.summary().count).map(move |index| {
+            let record = RecordView::read(&mut reader, self.base_timestamp, index);
+            let mut record = record.expect("the records were validated");
+            let headers = (0..record.headers).map(|_| {
+                let (name, value) = record.next_header().expect("the headers were validated");
+                (name.to_owned(), share(value))
+            });
+            let (headers, created) = (headers.collect(), record.created);
+            let (key, payload) = (share(record.key), share(record.value));
+            ExtendedMessage { id: None, key, content_type: None, headers, created, payload }
+        })
     }
 }

@@ -23,6 +23,7 @@ mod cursor;
 mod cursor_change;
 mod dedup;
 mod delta;
+mod draft;
 mod entry;
 mod epoch_cache;
 mod follower_log;
@@ -33,6 +34,7 @@ mod leases;
 mod manifest;
 mod message;
 mod ownership;
+mod pack;
 mod producers;
 mod range_set;
 mod ranges;
@@ -64,9 +66,10 @@ pub(crate) use cursor::Cursor;
 pub(crate) use dedup::DedupWindow;
 pub use dedup::{WINDOW_IDS_MAX, WINDOW_MILLIS_MAX};
 pub(crate) use delta::{DeltaKind, StateDelta, ordered_slot};
+pub use draft::{Draft, Envelope, PublishOptions, PublishRequest};
 pub use entry::{
-    BadEntry, Body, Draft, Envelope, HEADER_BYTES, Header, PAYLOAD_BYTES_MAX, PublishOptions,
-    PublishRequest, RECORD_BYTES_MAX, Record, Timing, drop_partial_batch, peek_offset,
+    BadEntry, Body, HEADER_BYTES, Header, PAYLOAD_BYTES_MAX, RECORD_BYTES_MAX, Record, Timing,
+    drop_partial_batch, peek_offset,
 };
 pub use epoch_cache::EPOCHS_MAX;
 pub(crate) use epoch_cache::{Divergence, find_divergence};
@@ -77,6 +80,8 @@ pub use manifest::Manifest;
 pub use message::{BatchPosition, ExtendedMessage, MessageKey, WriterBatch, WriterSequence};
 pub(crate) use ownership::Ownership;
 pub use ownership::{Assignment, CursorChange, CursorChangeKind};
+pub use pack::{KafkaBatch, KafkaTimes, PACK_MESSAGES_MAX, Pack};
+pub(crate) use pack::{Packing, Run};
 pub use producers::PRODUCERS_MAX;
 use producers::Producers;
 pub(crate) use range_set::RangeSet;
@@ -325,12 +330,16 @@ impl Replica {
         self.state.apply(&delta);
         self.untrack_writer(&delta);
         match &delta.kind {
-            DeltaKind::Message(id, _, sequence) => {
-                let known = id.and_then(|id| self.uncommitted_ids.pop_if(id));
-                sequence
-                    .iter()
-                    .for_each(|one| self.uncommitted_sequences.remove(one, delta.offset));
-                if known.is_some_and(|last| last != delta.offset) {
+            DeltaKind::Message(..) => {
+                let mut is_reused = false;
+                for message in delta.identified() {
+                    let known = self.uncommitted_ids.pop_if(message.id);
+                    is_reused |= known.is_some_and(|last| last != message.offset);
+                    if let Some(sequence) = message.sequence {
+                        self.uncommitted_sequences.remove(sequence, message.offset);
+                    }
+                }
+                if is_reused {
                     // The id was reused after it left the dedup window, and is still uncommitted.
                     self.rebuild_uncommitted();
                 }
@@ -425,6 +434,7 @@ impl Replica {
 
     pub(crate) fn set_feature_level(&mut self, level: u32) {
         self.state.has_new_parts = level >= crate::level::REPAIR_LEVEL;
+        self.state.may_pack = level >= crate::level::PACKS_LEVEL;
     }
 
     /// Moves the ids of trimmed or evicted entries into the checkpoint, if that frees much more
@@ -502,7 +512,7 @@ impl Replica {
         self.state.time_index.first_time().is_none_or(|begins| at <= begins)
     }
 
-    /// Reads committed messages from `from` on, if they are in memory.
+    /// Reads committed messages from `from` on, if they are in memory. Packs are returned whole.
     pub(crate) fn read(&self, from: Offset, count_max: usize, bytes_max: usize) -> CacheRead {
         if from >= self.state.end {
             return CacheRead::Hit(Vec::new());

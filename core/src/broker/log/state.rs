@@ -15,6 +15,7 @@ use super::dedup::DedupWindow;
 use super::delta::{DeltaKind, StateDelta};
 use super::entry::Timing;
 use super::epoch_cache::LeaderEpochCache;
+use super::message::WriterBatch;
 use super::ownership::{CursorChange, CursorChangeKind};
 use super::producers::Producers;
 use super::range_set::RangeSet;
@@ -80,6 +81,8 @@ pub(crate) struct State {
     pub(crate) needs_backfill: bool,
     /// Whether the feature level lets checkpoints have the optional parts of level 7.
     pub(crate) has_new_parts: bool,
+    /// Whether the feature level allows packs.
+    pub(crate) may_pack: bool,
     /// Tagged state for features above the base feature level. Empty until the cluster enables such
     /// features.
     pub(crate) parts: Parts,
@@ -109,14 +112,21 @@ impl State {
         self.account_entry(delta);
         self.dedup.apply(delta);
         match &delta.kind {
-            DeltaKind::Message(_, timing, sequence) => {
-                self.end = delta.offset.next();
+            DeltaKind::Message(_, timing, _) => {
+                self.end = delta.end();
                 self.time_index.on_message(delta.time);
-                sequence.iter().for_each(|one| self.producers.insert(one, delta.offset));
-                self.producers.evict_excess();
+                for message in delta.identified() {
+                    message
+                        .sequence
+                        .iter()
+                        .for_each(|it| self.producers.insert(it, message.offset));
+                    self.producers.evict_excess();
+                }
                 if let Some(batch) = &delta.batch {
-                    self.writers.apply(batch, delta.offset);
-                    self.transactions.on_batch(batch, delta.offset);
+                    self.writers.apply(batch, delta.last());
+                    let is_short = planted(Bug::AbortCoversPartOfPack) && delta.pack.is_some();
+                    let short = is_short.then(|| WriterBatch { count: 1, ..(**batch).clone() });
+                    self.transactions.on_batch(short.as_ref().unwrap_or(batch), delta.last());
                 }
                 if let Some(index) = &mut self.create_times {
                     index.push(delta.offset, delta.created, delta.bytes.into());

@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use super::Partition;
 use crate::broker::context::{Context, READS_MAX, ReadPurpose};
+use crate::broker::expansions::PageRequest;
 use crate::broker::log::{CacheRead, Record, Segment};
 use crate::broker::read_ahead::{LogVersion, Prefetch};
+use crate::error::ReadFailure;
 use crate::ids::Offset;
 use crate::small_limits::Limit;
 use crate::time::WallTime;
@@ -106,17 +108,47 @@ impl Partition {
         is_allowed.then(|| self.log_version())
     }
 
-    /// Reads messages from the cache or a read-ahead buffer.
-    pub(super) fn read_memory(
+    /// Selects the requested messages from stored entries, and expands packs as needed.
+    pub(in crate::broker) fn page_of(
         &self,
-        from: Offset,
-        (count_max, bytes_max): (usize, usize),
+        entries: Vec<Record>,
+        request: PageRequest,
         ctx: &mut Context<'_>,
-    ) -> CacheRead {
-        if let hit @ CacheRead::Hit(_) = self.replica.read(from, count_max, bytes_max) {
+    ) -> Result<Vec<Record>, ReadFailure> {
+        let log = (self.view.id, self.replica.epoch());
+        ctx.resources.expansions.page_of(log, entries, request, ctx.now.since_start)
+    }
+
+    /// Reads messages from the cache of entries, or from that of expanded packs.
+    pub(super) fn read_cache(&self, request: PageRequest, ctx: &mut Context<'_>) -> CacheRead {
+        let PageRequest { from, count_max, bytes_max, keeps_packs } = request;
+        let page = match self.replica.read(from, count_max, bytes_max) {
+            // For a malformed pack, the read from the disk reports the error.
+            CacheRead::Hit(entries) => self.page_of(entries, request, ctx).ok(),
+            CacheRead::Miss if keeps_packs || !self.is_dense_at(from) => None,
+            CacheRead::Miss => {
+                ctx.resources.expansions.cached_page((self.view.id, self.replica.epoch()), request)
+            }
+        };
+        page.map_or(CacheRead::Miss, CacheRead::Hit)
+    }
+
+    /// Whether an offset is retained, and compaction has removed no message around it.
+    fn is_dense_at(&self, offset: Offset) -> bool {
+        let state = &self.replica.state;
+        offset >= state.start
+            && !state.archive.evicted_segment_at(offset).is_some_and(Segment::is_sparse)
+            && state.survivor_block_at(offset).is_none()
+    }
+
+    /// Reads messages from a cache or a read-ahead buffer.
+    pub(super) fn read_memory(&self, request: PageRequest, ctx: &mut Context<'_>) -> CacheRead {
+        if let hit @ CacheRead::Hit(_) = self.read_cache(request, ctx) {
             return hit;
         }
-        let log = self.read_ahead_log(from, ctx);
+        let PageRequest { from, count_max, bytes_max, .. } = request;
+        // The buffers hold expanded messages.
+        let log = self.read_ahead_log(from, ctx).filter(|_| !request.keeps_packs);
         let page = |log| ctx.resources.read_ahead.page(log, from, (count_max, bytes_max));
         let Some(page) = log.and_then(page) else { return CacheRead::Miss };
         ctx.resources.adaptive_counters.read_ahead_hits += 1;
@@ -133,8 +165,7 @@ impl Partition {
         let Some(Prefetch { stream, from, count_max, bytes_max }) = prefetch else { return };
         // Half of the read slots stay free for reads that a client is waiting for.
         let is_useful = matches!(self.replica.read(from, 1, 0), CacheRead::Miss)
-            && !self.replica.state.archive.evicted_segment_at(from).is_some_and(Segment::is_sparse)
-            && self.replica.state.survivor_block_at(from).is_none()
+            && self.is_dense_at(from)
             && ctx.resources.reads.len() < Limit::ShardReads.get(READS_MAX) / 2;
         let purpose = ReadPurpose::Ahead(stream);
         if is_useful && self.start_read(from, (count_max, bytes_max), purpose, ctx).is_ok() {

@@ -7,7 +7,9 @@ use bytes::Bytes;
 use super::Partition;
 use crate::broker::command::{AppendBatch, Appended, CommandResponse};
 use crate::broker::context::Context;
-use crate::broker::log::{DedupStatus, ExtendedMessage, PublishOptions, WriterBatch};
+use crate::broker::log::{
+    DedupStatus, ExtendedMessage, Pack, Packing, PublishOptions, WriterBatch,
+};
 use crate::broker::request::{ReplyTo, Response};
 use crate::error::{AppendError, Refused};
 use crate::ids::{IdHash, MessageId, Offset, Source};
@@ -21,6 +23,8 @@ pub(in crate::broker) struct BatchOptions {
     pub(super) is_size_checked: bool,
     /// The error for the batch, unless it is a duplicate.
     pub(super) rejection: Option<Refused>,
+    /// The producer's records as they arrived, in place of the batch's messages.
+    pub(super) pack: Option<Pack>,
 }
 
 impl Partition {
@@ -45,7 +49,7 @@ impl Partition {
         &mut self,
         reply: ReplyTo,
         batch: AppendBatch,
-        BatchOptions { awaits_commit, is_size_checked, rejection }: BatchOptions,
+        BatchOptions { awaits_commit, is_size_checked, rejection, pack }: BatchOptions,
         ctx: &mut Context<'_>,
     ) -> Result<(), Refused> {
         self.check_leading()?;
@@ -53,7 +57,7 @@ impl Partition {
         if leader_epoch.is_some_and(|epoch| epoch != self.replica.epoch()) {
             return Err(Refused::Append(AppendError::LeaderEpochChanged));
         }
-        let count = messages.len() as u32;
+        let count = pack.as_ref().map_or(messages.len() as u32, Pack::count);
         let writer = writer.map(|writer| WriterBatch { writer, count });
         let ids: Vec<_> = messages.iter().map(|one| one.id.as_ref().map(MessageId::hash)).collect();
         if source == Source::NODE
@@ -79,12 +83,15 @@ impl Partition {
         let options = PublishOptions { expected: expected_offset, ..PublishOptions::default() };
         let largest = if is_size_checked { 0 } else { sizes.clone().max().unwrap_or(0) };
         self.validate_publish(source, largest, &options, ctx)?;
-        for bytes in sizes {
-            ctx.counters().published_bytes += bytes as u64;
-            ctx.meter(|meter| meter.on_appended(self.view.id, bytes));
-        }
-        let (messages, ttl) = (messages.into_iter().zip(ids).collect(), self.view.config.ttl);
-        let records = self.replica.append_batch(messages, writer, ttl, ctx.cluster_time);
+        let bytes = pack.as_ref().map_or_else(|| sizes.sum(), Pack::payload_bytes);
+        ctx.counters().published_bytes += bytes as u64;
+        ctx.meter(|meter| meter.on_appended(self.view.id, count.into(), bytes));
+        let (mut messages, ttl) = (messages.into_iter().zip(ids).collect(), self.view.config.ttl);
+        let packing = || Packing::of(&ctx.resources.view, &self.view);
+        let records = match pack.or_else(|| packing().take(&mut messages)) {
+            Some(pack) => vec![self.replica.append_pack(pack, writer, ttl, ctx.cluster_time)],
+            None => self.replica.append_batch(messages, writer, ttl, ctx.cluster_time),
+        };
         if awaits_commit {
             self.await_offset(reply, Offset(self.replica.log_end().0 - 1), count.into(), ctx);
         } else {

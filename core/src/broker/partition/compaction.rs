@@ -254,7 +254,7 @@ impl Partition {
         let (Phase::Running(running), true) = (&mut self.compaction.phase, is_awaited) else {
             return;
         };
-        match page.map(|page| running.round.on_page(page, &self.replica.state)) {
+        match page.map(|page| running.round.on_page(self.view.id, page, &self.replica.state)) {
             Some(Ok(blocks)) => {
                 let append = |block| self.replica.append_block(block, time);
                 let records: Vec<Record> = blocks.into_iter().map(append).collect();

@@ -6,9 +6,10 @@ use bytes::Bytes;
 use super::Partition;
 use crate::broker::context::{Context, DeadLetterMessage, DeadLetterSource, ReadPurpose};
 use crate::broker::delivery::DeadLetter;
+use crate::broker::expansions::PageRequest;
 use crate::broker::log::{
     Body, CacheRead, Draft, Envelope, ExtendedMessage, Header, PublishOptions, PublishRequest,
-    Record,
+    Record, Timing,
 };
 use crate::cluster::dead_letter_route::DeadLetterRoute;
 use crate::cluster::topic::dead_letters;
@@ -59,7 +60,7 @@ impl Partition {
             if !gate.admit((self.view.id, &self.view.topic), view, ctx.now.wall) {
                 return self.deliveries.defer_dead_letter(dead_letter);
             }
-            match self.replica.read(dead_letter.offset, 1, 0) {
+            match self.read_cache(PageRequest::new(dead_letter.offset, (1, 0)), ctx) {
                 CacheRead::Hit(records) => {
                     self.publish_dead_letter(dead_letter, records.into_iter().next(), ctx)
                 }
@@ -80,6 +81,10 @@ impl Partition {
     ) {
         let now = ctx.now.since_start;
         let original = record.filter(|record| record.header().offset == dead_letter.offset);
+        if original.as_ref().is_some_and(|one| one.header().timing == Timing::of_removed()) {
+            // Compaction or a salvage has removed the message.
+            return self.deliveries.on_dead_letter_done(&dead_letter, true, now);
+        }
         let Some(source) = original.as_ref().and_then(|one| self.confirm_route(one, ctx)) else {
             return self.deliveries.on_dead_letter_done(&dead_letter, false, now);
         };

@@ -38,6 +38,7 @@ impl Partition {
             only: None,
             until: ctx.now.since_start + wait,
             accepts_follower: true,
+            keeps_packs: false,
         };
         self.fetch_now(fetch, ctx);
     }

@@ -11,6 +11,8 @@ use crate::small_limits::Limit;
 
 /// The maximum messages that one [`LogRead`] returns.
 const READ_MESSAGES_MAX: usize = 10_000;
+/// The same for a read of whole packs, whose cost depends only on its bytes.
+const PACKED_MESSAGES_MAX: usize = 1_000_000;
 
 impl Partition {
     /// The bounds of the log, if this replica serves reads.
@@ -22,7 +24,7 @@ impl Partition {
     pub(in crate::broker) fn read_log(
         &mut self,
         reply: ReplyTo,
-        read: LogRead,
+        (read, keeps_packs): (LogRead, bool),
         accepts_follower: bool,
         ctx: &mut Context<'_>,
     ) {
@@ -31,7 +33,11 @@ impl Partition {
         }
         let LogRead { from, created_since, isolation, bytes_max } = read;
         let (count_max, bytes_max) = (
-            Limit::LogReadMessages.get(READ_MESSAGES_MAX),
+            Limit::LogReadMessages.get(if keeps_packs {
+                PACKED_MESSAGES_MAX
+            } else {
+                READ_MESSAGES_MAX
+            }),
             bytes_max.clamp(1, Limit::DeliveryBytes.get(DELIVERY_BYTES_MAX)),
         );
         let until = ctx.now.since_start;
@@ -44,6 +50,7 @@ impl Partition {
             only: None,
             until,
             accepts_follower,
+            keeps_packs,
         };
         let Some(at) = created_since else { return self.fetch_now(fetch(from), ctx) };
         let (state, index) = (&self.replica.state, self.replica.state.create_times.as_ref());

@@ -50,7 +50,7 @@ impl Partition {
         let messages = messages.map_err(|_| Refused::Append(AppendError::InvalidCopy))?;
         for entry in &copy.entries {
             ctx.counters().published_bytes += entry.len() as u64;
-            ctx.meter(|meter| meter.on_appended(self.view.id, entry.len()));
+            ctx.meter(|meter| meter.on_appended(self.view.id, 1, entry.len()));
         }
         let records =
             self.replica.append_copies(messages, (copy.from, copy.until), ctx.cluster_time);

@@ -7,8 +7,8 @@ use super::append::BatchOptions;
 use crate::broker::command::{AppendBatch, CommandResponse};
 use crate::broker::context::Context;
 use crate::broker::log::{
-    ControlRecord, LatestTransaction, MarkerKind, OPEN_TRANSACTIONS_MAX, TRANSACTION_RANGES_MAX,
-    TransactionMarker, WriterSequence,
+    ControlRecord, LatestTransaction, MarkerKind, OPEN_TRANSACTIONS_MAX, Pack,
+    TRANSACTION_RANGES_MAX, TransactionMarker, WriterSequence,
 };
 use crate::broker::request::{ProducerBatch, ReplyTo, Response};
 use crate::cluster::topic::Durability;
@@ -66,7 +66,7 @@ impl Partition {
     pub(in crate::broker) fn produce(
         &mut self,
         reply: ReplyTo,
-        batch: ProducerBatch,
+        (batch, pack): (ProducerBatch, Option<Pack>),
         ctx: &mut Context<'_>,
     ) {
         // The state lacks the markers of earlier epochs until this epoch's first entry commits.
@@ -86,6 +86,7 @@ impl Partition {
         let options = BatchOptions {
             awaits_commit: is_transactional || needs_replicas && is_leader_only,
             is_size_checked: true,
+            pack,
             rejection: writer.as_ref().and_then(|it| self.check_transaction(it, is_transactional)),
         };
         let batch =

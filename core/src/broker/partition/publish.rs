@@ -4,15 +4,14 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use bytes::BytesMut;
-
 use super::Partition;
 use super::origin_sequences::origin_of;
 use super::transfer::SlotFilter;
 use crate::broker::command::{Appended, CommandResponse};
 use crate::broker::context::Context;
 use crate::broker::log::{
-    DELAYED_MAX, DedupStatus, Draft, Header, Original, PublishOptions, PublishRequest, Record,
+    DELAYED_MAX, DedupStatus, Draft, Header, Original, Packing, PublishOptions, PublishRequest,
+    Record, Run,
 };
 use crate::broker::replication::message::EntryId;
 use crate::broker::request::{ReplyTo, Response, slot};
@@ -25,9 +24,6 @@ use crate::zoo::{Bug, planted};
 
 /// The longest wait for a commit. After it, the client is told that the outcome is unknown.
 pub(in crate::broker) const PUBLISH_WAIT: Duration = Duration::from_secs(10);
-/// The maximum size of a buffer shared by entries that are encoded together. The whole buffer stays
-/// allocated while a reader or the cache holds one of them.
-const SHARED_BUFFER_BYTES_MAX: usize = 16 << 10;
 /// The maximum duplicates per partition that wait for their original to commit.
 pub(in crate::broker) const DUPLICATES_MAX: usize = 4_096;
 
@@ -67,6 +63,16 @@ impl PendingPublish {
     }
 }
 
+/// The accepted messages of one request.
+struct Accepted {
+    packing: Packing,
+    /// The messages that have no entry yet.
+    run: Run,
+    records: Vec<Record>,
+    /// The receiver of each message's response.
+    replies: Vec<ReplyTo>,
+}
+
 /// The publishes of a partition that wait for a response.
 #[derive(Debug, Default)]
 pub(super) struct PendingPublishes {
@@ -88,42 +94,47 @@ impl Partition {
         messages: Vec<(ReplyTo, PublishRequest)>,
         ctx: &mut Context<'_>,
     ) {
-        let mut records = Vec::with_capacity(messages.len());
-        let drafts = messages.iter().map(|(_, submission)| &submission.draft);
-        let mut remaining: usize = drafts.map(Draft::estimated_size).sum();
-        let mut buffer = BytesMut::new();
+        let packing = Packing::of(&ctx.resources.view, &self.view);
+        let (run, replies) = (Run::default(), Vec::with_capacity(messages.len()));
+        let mut accepted = Accepted { packing, run, records: Vec::new(), replies };
         let filter = self.slot_filter(&ctx.resources.view);
         let ids: Vec<IdHash> =
             messages.iter().map(|(_, one)| one.draft.envelope.id.hash()).collect();
         self.replica.state.dedup.prefetch(ids.iter().copied());
         for ((reply, submission), id) in messages.into_iter().zip(ids) {
-            let bytes = submission.draft.estimated_size();
-            if buffer.capacity() < bytes {
-                buffer = BytesMut::with_capacity(remaining.min(SHARED_BUFFER_BYTES_MAX));
-            }
-            remaining -= bytes;
-            match self.accept(reply, (submission, id), filter.as_ref(), &mut buffer, ctx) {
-                Ok(record) => records.extend(record),
+            match self.accept(reply, (submission, id), filter.as_ref(), &mut accepted, ctx) {
+                Ok(()) => {}
                 Err(refused @ Refused::OffsetMoved { expected, end }) if expected > end => {
                     self.respond_fenced(reply, Response::Refused(refused), ctx);
                 }
                 Err(refused) => ctx.refuse(reply, refused),
             }
         }
-        if !records.is_empty() {
-            self.write(records, ctx);
+        let Accepted { mut run, mut records, replies, .. } = accepted;
+        self.replica.append_run(&mut run, packing, ctx.cluster_time, &mut records);
+        let Some(first) = records.first() else { return };
+        self.fail_truncated_publishes(first.header().index, ctx);
+        let places = records.iter().flat_map(|record| {
+            let Header { index, epoch, offset, .. } = *record.header();
+            (offset.0..record.end().0).map(move |at| (EntryId { epoch, index }, Offset(at)))
+        });
+        let deadline = ctx.now.since_start + PUBLISH_WAIT;
+        for ((entry, offset), reply) in places.zip(replies) {
+            let pending = PendingPublish { reply, offset, batch: None, deadline, duplicate: false };
+            self.publishes.originals.push_back((entry, pending));
         }
+        self.write(records, ctx);
     }
 
-    /// Appends one message and returns its record, or `None` if it is a duplicate.
+    /// Gives a message its offset, unless it is a duplicate.
     fn accept(
         &mut self,
         reply: ReplyTo,
         (submission, id): (PublishRequest, IdHash),
         filter: Option<&SlotFilter>,
-        buffer: &mut BytesMut,
+        accepted: &mut Accepted,
         ctx: &mut Context<'_>,
-    ) -> Result<Option<Record>, Refused> {
+    ) -> Result<(), Refused> {
         self.check_leading()?;
         let PublishRequest { source, draft, terms: options, .. } = submission;
         if let Some(filter) = filter {
@@ -132,7 +143,7 @@ impl Partition {
                 let (batch, deadline) = (None, Time(0));
                 let original = PendingPublish { reply, offset, batch, deadline, duplicate: true };
                 original.complete(partition.into(), ctx);
-                return Ok(None);
+                return Ok(());
             }
         }
         let origin =
@@ -140,29 +151,34 @@ impl Partition {
         match self.find_duplicate(id, &draft, origin)? {
             DedupStatus::Committed(_) if planted(Bug::RepeatAnsweredWithLast) => {
                 ctx.respond(reply, self.published(Offset(self.replica.state.end.0 - 1), true));
-                Ok(None)
+                Ok(())
             }
             DedupStatus::Uncommitted(offset) if planted(Bug::RepeatAnsweredEarly) => {
                 ctx.respond(reply, self.published(offset, true));
-                Ok(None)
+                Ok(())
             }
             DedupStatus::Committed(offset) | DedupStatus::Uncommitted(offset) => {
                 self.await_duplicate(reply, offset, None, ctx);
-                Ok(None)
+                Ok(())
             }
             DedupStatus::New => {
                 self.validate_publish(source, draft.payload.len(), &options, ctx)?;
                 ctx.counters().published_bytes += draft.payload.len() as u64;
-                ctx.meter(|meter| meter.on_appended(self.view.id, draft.payload.len()));
+                ctx.meter(|meter| meter.on_appended(self.view.id, 1, draft.payload.len()));
                 let (ttl, now) = (self.view.config.ttl, ctx.cluster_time);
                 self.transfers.late_sequences.record(&draft.envelope, ctx.now.since_start);
                 if let Some((sequence, origin)) = draft.envelope.sequence.as_ref().zip(origin) {
                     let latest = self.replica.latest_number(&sequence.producer);
                     self.transfers.origin_sequences.record(sequence, origin, latest);
                 }
-                let record = self.replica.append_message(draft, id, &options, ttl, now, buffer);
-                self.await_commit(reply, std::slice::from_ref(&record), ctx);
-                Ok(Some(record))
+                let Accepted { packing, run, records, replies } = accepted;
+                let timing = self.replica.timing(&options, ttl, now);
+                if run.ends_before(timing, draft.estimated_size()) {
+                    self.replica.append_run(run, *packing, now, records);
+                }
+                self.replica.stage(run, draft, id, timing);
+                replies.push(reply);
+                Ok(())
             }
         }
     }
@@ -176,7 +192,7 @@ impl Partition {
         }
     }
 
-    /// Responds to a request once `records`, which it has just appended, are stored.
+    /// Responds to an atomic batch once `records`, which it has just appended, are stored.
     pub(super) fn await_commit(
         &mut self,
         reply: ReplyTo,
@@ -185,8 +201,8 @@ impl Partition {
     ) {
         let (Some(first), Some(last)) = (records.first(), records.last()) else { return };
         self.fail_truncated_publishes(first.header().index, ctx);
-        let Header { index, epoch, offset, .. } = *last.header();
-        let batch = last.is_extended().then_some(records.len() as u64);
+        let (Header { index, epoch, .. }, end) = (*last.header(), last.end().0);
+        let (offset, batch) = (Offset(end - 1), Some(end - first.header().offset.0));
         let deadline = ctx.now.since_start + PUBLISH_WAIT;
         let pending = PendingPublish { reply, offset, batch, deadline, duplicate: false };
         self.publishes.originals.push_back((EntryId { epoch, index }, pending));

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::Partition;
 use crate::broker::context::{Context, PendingPull, PullRound, ReadPurpose};
 use crate::broker::delivery::{ConsumerId, PullOrigin};
+use crate::broker::expansions::PageRequest;
 use crate::broker::log::{CacheRead, Record};
 use crate::broker::request::{AckToken, Delivered, PrefetchOptions, ReplyTo, Response};
 use crate::ids::SubscriptionId;
@@ -86,7 +87,8 @@ impl Partition {
         while let Some(&range) = pull.ranges.get(pull.ranges_read)
             && pull.remaining_bytes() > 0
         {
-            match self.read_memory(range.from, (range.count, pull.remaining_bytes()), ctx) {
+            let page = PageRequest::new(range.from, (range.count, pull.remaining_bytes()));
+            match self.read_memory(page, ctx) {
                 CacheRead::Hit(found) => {
                     if !pull.add_range(found) {
                         break;

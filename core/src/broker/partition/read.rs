@@ -7,6 +7,7 @@ use super::Partition;
 use crate::broker::context::{Context, Fetch, ReadPurpose};
 use crate::broker::delivery::DELIVERY_BYTES_MAX;
 use crate::broker::event::{RemoteRead, ShardEffect};
+use crate::broker::expansions::PageRequest;
 use crate::broker::log::{CacheRead, Isolation, Record, Segment};
 use crate::broker::request::{FetchFrom, ReplyTo, Response};
 use crate::cluster::remote::RemotePartition;
@@ -38,7 +39,17 @@ impl Partition {
                 only.as_ref().map_or(Isolation::ReadCommitted, |_| Isolation::ReadUncommitted);
             let (bytes_max, accepts_follower) =
                 (Limit::DeliveryBytes.get(DELIVERY_BYTES_MAX), false);
-            Fetch { reply, from, count_max, bytes_max, isolation, only, until, accepts_follower }
+            Fetch {
+                reply,
+                from,
+                count_max,
+                bytes_max,
+                isolation,
+                only,
+                until,
+                accepts_follower,
+                keeps_packs: false,
+            }
         };
         match from {
             FetchFrom::Offset(from) => self.fetch_now(fetch(from, count_max, None), ctx),
@@ -83,7 +94,7 @@ impl Partition {
             if fetch.from >= self.log_bounds().readable_end(fetch.isolation) {
                 return self.fetch_at_end(fetch, ctx);
             }
-            match self.read_memory(fetch.from, (fetch.count_max, fetch.bytes_max), ctx) {
+            match self.read_memory(fetch.next_page(), ctx) {
                 CacheRead::Hit(records) => {
                     ctx.counters().cache_hits += 1;
                     if self.try_complete_fetch(&mut fetch, records, ctx) {
@@ -142,10 +153,10 @@ impl Partition {
             self.respond_to_fetch(fetch, records, ctx);
             return true;
         };
-        let (next, now) = (last.header().offset.next(), ctx.ttl_time());
-        let before = records.len();
+        let (next, now) = (last.end(), ctx.ttl_time());
+        let before = count(&records);
         records.retain(|record| !record.header().timing.is_over(now));
-        ctx.counters().expired += (before - records.len()) as u64;
+        ctx.counters().expired += before - count(&records);
         records.retain(|one| {
             self.skip_aborted(one.header().offset, fetch.isolation) == one.header().offset
         });
@@ -161,9 +172,9 @@ impl Partition {
     }
 
     fn respond_to_fetch(&self, fetch: &Fetch, records: Vec<Record>, ctx: &mut Context<'_>) {
-        ctx.counters().fetched += records.len() as u64;
+        ctx.counters().fetched += count(&records);
         if fetch.accepts_follower && !self.replication.leads() {
-            ctx.resources.adaptive_counters.follower_fetched += records.len() as u64;
+            ctx.resources.adaptive_counters.follower_fetched += count(&records);
         }
         if let Some(id) = fetch.only.as_ref().filter(|_| records.is_empty()) {
             return ctx.refuse(fetch.reply, Refused::NoMessage(id.clone()));
@@ -226,7 +237,9 @@ impl Partition {
         ctx: &mut Context<'_>,
     ) -> Result<(), ReadPurpose> {
         let (id, below) = (self.view.id, self.replica.commit().next());
+        let page = PageRequest { from, count_max, bytes_max, keeps_packs: purpose.keeps_packs() };
         let read = ctx.register_read(id, purpose)?;
+        ctx.resources.reads.entry(read).and_modify(|pending| pending.page = Some(page));
         let segment = self.replica.state.archive.evicted_segment_at(from);
         let wanted = RemoteRead::Messages { from, count_max, bytes_max };
         let remote_read = self.remote_read(read, segment, wanted, ctx);
@@ -347,7 +360,8 @@ impl Partition {
                 return self.fail_read(purpose, refused, ctx);
             }
         };
-        if matches!(purpose, ReadPurpose::Fetch(_) | ReadPurpose::Pull(_)) {
+        if matches!(purpose, ReadPurpose::Fetch(_) | ReadPurpose::Pull(_)) && !purpose.keeps_packs()
+        {
             self.read_ahead(&records, ctx);
         }
         self.use_records(purpose, records, (is_remote, is_sparse), ctx);
@@ -526,4 +540,9 @@ impl Partition {
             }
         }
     }
+}
+
+/// The number of messages in these records.
+fn count(records: &[Record]) -> u64 {
+    records.iter().map(Record::count).sum()
 }

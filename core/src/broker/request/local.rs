@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::ReplicaFetch;
 use crate::broker::command::{APPEND_BATCH_BYTES_MAX, is_one_large_payload};
-use crate::broker::log::{ExtendedMessage, Isolation};
+use crate::broker::log::{ExtendedMessage, Isolation, Pack};
 use crate::error::AppendError;
 use crate::ids::{KafkaProducer, NUMBER_MAX, Offset, PartitionId, Source};
 use crate::time::WallTime;
@@ -31,6 +31,18 @@ pub enum LocalRequest {
     ReplicaWatch(LogWatch),
     /// A fetch from the replica on this node or on another.
     ReplicaFetch(ReplicaFetch),
+    /// A [`Produce`](Self::Produce) whose messages are in a pack, and not in the batch. From
+    /// feature level 8.
+    ProducePack(PartitionId, Box<(ProducerBatch, Pack)>),
+    /// A [`Read`](Self::Read) that returns whole Kafka batches as the packs that store them.
+    ReadPacks {
+        /// The partition.
+        partition: PartitionId,
+        /// The read.
+        read: LogRead,
+        /// Whether an in-sync follower also serves it.
+        accepts_follower: bool,
+    },
 }
 
 impl LocalRequest {
@@ -39,6 +51,8 @@ impl LocalRequest {
     pub fn partition(&self) -> Option<PartitionId> {
         match self {
             Self::Produce(partition, _)
+            | Self::ProducePack(partition, _)
+            | Self::ReadPacks { partition, .. }
             | Self::Read(partition, _)
             | Self::ReplicaRead(partition, _) => Some(*partition),
             Self::ReplicaFetch(fetch) => Some(fetch.partition),

@@ -23,9 +23,10 @@ const STALE_SLACK: usize = 1_024;
 impl Partitions {
     /// Evicts entries until the cache is within its size and age limits. `queued_bytes`, the size
     /// of the admission queue, counts against the cache: queued publishes displace cached entries.
-    /// So do the read-ahead buffers.
+    /// So do the read-ahead buffers and the expanded packs.
     pub(super) fn evict(&mut self, resources: &mut ShardResources, queued_bytes: usize, now: Now) {
         resources.read_ahead.expire(now.since_start);
+        resources.expansions.evict(resources.options.cache_bytes, now.since_start);
         let budget = &mut resources.budget;
         if budget.evictions.len() > budget.evictions_max {
             self.compact_eviction_queue(budget);
@@ -33,7 +34,7 @@ impl Partitions {
         let time = resources.clock.at(now);
         let age_max = resources.options.cache_age;
         let cutoff = age_max.map(|age| time.0.saturating_sub(age.as_millis() as u64));
-        let displaced = queued_bytes + resources.read_ahead.bytes();
+        let displaced = queued_bytes + resources.read_ahead.bytes() + resources.expansions.bytes();
         let capacity = resources.options.cache_bytes.saturating_sub(displaced);
         let by_access = resources.options.adaptive.caches_by_access && age_max.is_none();
         let mut may_spare = if by_access { SPARED_MAX } else { 0 };

@@ -10,7 +10,7 @@ use crate::broker::partition::Partition;
 use crate::broker::request::{LocalRequest, LogRead, LogWatch, ReplyTo, Response};
 use crate::error::Refused;
 use crate::ids::{Offset, PartitionId};
-use crate::level::KAFKA_LEVEL;
+use crate::level::{KAFKA_LEVEL, PACKS_LEVEL};
 use crate::time::Time;
 
 /// The maximum positions, summed over all watches of a shard, that wait for messages.
@@ -104,12 +104,34 @@ impl Shard {
         match request {
             LocalRequest::Produce(id, batch) => match batch.validate() {
                 Ok(()) => {
-                    self.admit_messages(id, QueuedMessages::Produced(reply, batch.into()), ctx);
+                    self.admit_messages(
+                        id,
+                        QueuedMessages::Produced(reply, Box::new((batch, None))),
+                        ctx,
+                    );
                 }
                 Err(error) => self.reject(reply, Refused::Append(error), ctx),
             },
-            LocalRequest::Read(id, read) => self.read_log(reply, (id, read), false, ctx),
-            LocalRequest::ReplicaRead(id, read) => self.read_log(reply, (id, read), true, ctx),
+            LocalRequest::Read(id, read) => self.read_log(reply, (id, read, false), false, ctx),
+            LocalRequest::ReplicaRead(id, read) => {
+                self.read_log(reply, (id, read, false), true, ctx)
+            }
+            // The front end may see a new level a moment before the shard does.
+            LocalRequest::ProducePack(..) if self.view.level < PACKS_LEVEL => {
+                self.reject(reply, Refused::NotReady, ctx);
+            }
+            LocalRequest::ProducePack(id, packed) => {
+                let (batch, pack) = *packed;
+                assert!(
+                    batch.messages.is_empty(),
+                    "the messages of a packed batch are in its pack"
+                );
+                let queued = QueuedMessages::Produced(reply, Box::new((batch, Some(pack))));
+                self.admit_messages(id, queued, ctx);
+            }
+            LocalRequest::ReadPacks { partition, read, accepts_follower } => {
+                self.read_log(reply, (partition, read, true), accepts_follower, ctx);
+            }
             LocalRequest::Watch(watch) => self.start_watch(reply, watch, false, ctx),
             LocalRequest::ReplicaWatch(watch) => self.start_watch(reply, watch, true, ctx),
             LocalRequest::ReplicaFetch(fetch) => self.fetch_from_replica(reply, fetch, ctx),
@@ -126,12 +148,13 @@ impl Shard {
     fn read_log(
         &mut self,
         reply: ReplyTo,
-        (id, read): (PartitionId, LogRead),
+        (id, read, keeps_packs): (PartitionId, LogRead, bool),
         accepts_follower: bool,
         ctx: &mut InputContext<'_>,
     ) {
-        let served =
-            self.with_partition(id, ctx, |it, ctx| it.read_log(reply, read, accepts_follower, ctx));
+        let served = self.with_partition(id, ctx, |it, ctx| {
+            it.read_log(reply, (read, keeps_packs), accepts_follower, ctx)
+        });
         if served.is_none() {
             self.reject(reply, Refused::NotReady, ctx);
         }

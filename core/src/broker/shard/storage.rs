@@ -36,10 +36,17 @@ impl Shard {
         result: Result<Vec<Record>, ReadFailure>,
         ctx: &mut InputContext<'_>,
     ) {
-        let block = self.resources.reads.get(&read).and_then(|pending| pending.block);
+        let pending = self.resources.reads.get(&read);
+        let (block, page) = pending.map_or((None, None), |pending| (pending.block, pending.page));
         self.finish_read(read, ctx, |partition, purpose, is_remote, ctx| match block {
             Some(block) => partition.on_block_read(block, purpose, result, ctx),
-            None => partition.on_read_done(purpose, is_remote, result, ctx),
+            None => {
+                let result = match page {
+                    Some(page) => result.and_then(|entries| partition.page_of(entries, page, ctx)),
+                    None => result,
+                };
+                partition.on_read_done(purpose, is_remote, result, ctx);
+            }
         });
     }
 

@@ -8,6 +8,7 @@ mod candidates;
 mod catalog;
 mod change;
 mod check;
+mod compression;
 mod expiry;
 mod fingerprint;
 mod first_leader;
@@ -39,6 +40,7 @@ pub use change::{
     PARTITION_CHANGES_MAX, PartitionChange, Registration, Requester, RestoredSubscription,
     RestoredTopic,
 };
+pub use compression::compression_update;
 pub use fingerprint::Fingerprint;
 pub use pins::{PINS_MAX, Pins};
 pub use restore_cut::RestoreCut;

@@ -353,7 +353,7 @@ impl Nodes {
             ShardEffect::Read { read, partition, from, below, count_max, .. } => {
                 let wanted = |record: &Record| {
                     let header = record.header();
-                    header.is_message && header.offset >= from && header.index < below
+                    record.count_from(from) > 0 && header.index < below
                 };
                 let result =
                     Ok(self.entries(disk, partition).filter(wanted).take(count_max).collect());

@@ -138,6 +138,7 @@ impl Cluster {
     /// Returns the messages in the log of a partition's leader.
     pub(super) fn messages(&self, partition: &Partition) -> Vec<(Header, ExtendedMessage)> {
         let entries = self.nodes.entries(partition.leader, partition.id);
+        let entries = entries.flat_map(|one| one.expand(partition.id).expect("expands"));
         entries.filter_map(|one| Some((*one.header(), one.message().expect("decodes")?))).collect()
     }
 

@@ -24,9 +24,9 @@ impl SegmentStore {
     /// Reads and verifies messages, skipping control records.
     pub fn read(&self, range: ReadRange) -> Result<Vec<Record>, ReadError> {
         let ReadRange { partition, from, first, below, .. } = range;
-        // Within an extent, the offset grows by at most one per entry.
-        let earliest = |extent: &Extent| {
-            from.0.checked_sub(extent.offset).map(|skipped| extent.first.saturating_add(skipped))
+        // Within an extent, the offset grows by at most one per entry. The last may be a pack.
+        let earliest = |extent: &Extent, last: u64| {
+            Some(extent.first.saturating_add(from.0.checked_sub(extent.offset)?).min(last))
         };
         let read = |start| self.read_from(start, range);
         Ok(self.search(partition, first.0..below.0, earliest, read)?.unwrap_or_default())
@@ -37,7 +37,8 @@ impl SegmentStore {
         let demand = Demand { entries: count_max, bytes: bytes_max };
         let mut reader = EntryReader::new(self, partition, start..below.0, demand).prefetch()?;
         let (mut found, mut bytes, mut skipped) = (Vec::new(), 0, Skipped::default());
-        while found.len() < count_max {
+        let mut count = 0;
+        while count < count_max {
             let entry = match reader.next_record() {
                 Ok(Some(entry)) => entry,
                 Ok(None) => break,
@@ -54,7 +55,8 @@ impl SegmentStore {
             };
             let header = record.header();
             skipped.resolve(header.offset <= from)?;
-            if header.is_message && header.offset >= from {
+            if record.count_from(from) > 0 {
+                count += record.count_from(from);
                 bytes += record.len();
                 if bytes > bytes_max && !found.is_empty() {
                     break;
@@ -74,7 +76,7 @@ impl SegmentStore {
         first: EntryIndex,
         below: EntryIndex,
     ) -> Result<Option<Offset>, ReadError> {
-        let earliest = |extent: &Extent| (extent.time < at.0).then(|| extent.first + 1);
+        let earliest = |extent: &Extent, _| (extent.time < at.0).then(|| extent.first + 1);
         let seek = |start| self.seek_in(partition, at, start..below.0);
         Ok(self.search(partition, first.0..below.0, earliest, seek)?.flatten())
     }
@@ -180,7 +182,7 @@ impl SegmentStore {
         &self,
         partition: PartitionId,
         bounds: Range<u64>,
-        earliest: impl Fn(&Extent) -> Option<u64>,
+        earliest: impl Fn(&Extent, u64) -> Option<u64>,
         read: impl Fn(u64) -> Result<R, ReadError>,
     ) -> Result<Option<R>, ReadError> {
         let mut failed: Option<(u64, ReadFailure)> = None;
@@ -203,16 +205,17 @@ impl SegmentStore {
 /// within `bounds`.
 ///
 /// `earliest` returns the lowest index that the wanted entry can have, judging by the first entry
-/// of an extent, or `None` if it may precede that entry.
+/// of an extent and the index of its last, or `None` if it may precede the extent.
 fn find_start(
     index: &Index,
     partition: PartitionId,
     bounds: Range<u64>,
-    earliest: impl Fn(&Extent) -> Option<u64>,
+    earliest: impl Fn(&Extent, u64) -> Option<u64>,
 ) -> Result<Option<u64>, TableError> {
     let first = index.rows(partition, bounds.start).next().transpose()?;
     let Some(first) = first.and_then(|row| row.slice(bounds.clone())) else { return Ok(None) };
     let (mut start, mut low, mut high) = (first.indexes.start, first.indexes.start, bounds.end);
+    let mut row_end = None;
     while low < high {
         let middle = low + (high - low) / 2;
         let is_stored = |row: &Result<Row, TableError>| !row.as_ref().is_ok_and(Row::is_lost);
@@ -221,13 +224,21 @@ fn find_start(
             high = middle;
             continue;
         };
-        let preceding = row.extents.partition_point(|extent| earliest(extent).is_some());
-        let Some(lowest) = row.extents[..preceding].last().and_then(&earliest) else {
+        let preceding = row.extents.partition_point(|extent| earliest(extent, 0).is_some());
+        let Some(extent) = row.extents[..preceding].last() else {
             high = middle.min(row.indexes.start);
             continue;
         };
-        start = start.max(lowest);
+        let last = extent.end().min(row.indexes.end).saturating_sub(1);
+        start = earliest(extent, last).map_or(start, |lowest| lowest.max(start));
+        row_end = (last + 1 == row.indexes.end && start == last).then_some((*extent, last));
         low = if preceding == row.extents.len() { row.indexes.end } else { high };
+    }
+    // The entries that a migration has lost are older than packs, so they continue the extent.
+    if let Some((extent, last)) = row_end {
+        let lost = index.rows(partition, last + 1).map_while(|row| row.ok().filter(Row::is_lost));
+        let lowest = lost.last().and_then(|row| earliest(&extent, row.indexes.end - 1));
+        start = lowest.map_or(start, |lowest| lowest.max(start));
     }
     Ok(Some(start))
 }

@@ -81,6 +81,7 @@ export interface TopicConfig {
   max_message_bytes: number | null;
   dead_letter_topic: string | null;
   compaction: boolean;
+  compression?: string;
   tier: string | null;
   routing: "range" | "modulo";
   auto_split: AutoSplit | false;

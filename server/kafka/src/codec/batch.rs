@@ -1,19 +1,17 @@
 //! Decodes the record batches (magic 2) of Produce requests.
 
 use bytes::Bytes;
+use sprawl_core::broker::command::APPEND_BATCH_BYTES_MAX;
 use sprawl_core::broker::log::ExtendedMessage;
 use sprawl_core::broker::request::PRODUCER_BATCH_MESSAGES_MAX;
 use sprawl_core::checksum::crc32c;
 use sprawl_core::ids::KafkaProducer;
-use sprawl_core::time::WallTime;
+use sprawl_core::records::{Compression, Reader, Records};
 
-use super::compression::{DECOMPRESSED_BYTES_MAX, decompress, parse_type};
 use super::error::BatchError;
-use super::reader::Reader;
-use crate::service::compression::Compression;
 
-/// The maximum number of headers in all records of a batch.
-pub(super) const BATCH_HEADERS_MAX: usize = 200_000;
+/// The least limit on a batch's decompressed records: a full batch, and room for their framing.
+pub(super) const DECOMPRESSED_BYTES_MAX: usize = APPEND_BATCH_BYTES_MAX + (1 << 20);
 /// The size of a batch without records.
 pub(super) const BATCH_HEADER_BYTES: usize = 61;
 /// The position of the first byte that a batch's length counts.
@@ -24,15 +22,12 @@ pub(super) const CHECKSUM_END: usize = 21;
 pub(super) const MAGIC: u8 = 2;
 /// The position of the version, which is the same in every format.
 const MAGIC_POSITION: usize = 16;
-/// The size of a record without a key, a value or headers.
-const RECORD_BYTES_MIN: usize = 7;
 
 const COMPRESSION_MASK: i16 = 0x07;
 const TRANSACTIONAL_FLAG: i16 = 0x10;
 pub(super) const CONTROL_FLAG: i16 = 0x20;
 
 const TRUNCATED: BatchError = BatchError::Corrupt("it is truncated");
-const MALFORMED: BatchError = BatchError::Invalid("a record is malformed");
 const MISCOUNTED: BatchError = BatchError::Invalid("its record count is wrong");
 
 /// The contents of a producer's batch.
@@ -48,6 +43,13 @@ pub struct DecodedBatch {
     pub compression: Compression,
 }
 
+/// A producer's batch whose records are validated, but not decoded.
+pub(crate) struct OpenedBatch {
+    pub(crate) records: Records,
+    pub(crate) producer: Option<(KafkaProducer, u32)>,
+    pub(crate) is_transactional: bool,
+}
+
 /// Decodes the records of one partition in a Produce request, which must be exactly one batch.
 ///
 /// # Errors
@@ -55,11 +57,13 @@ pub struct DecodedBatch {
 /// Fails if the batch is corrupt, is not one that a producer may send, or exceeds a limit on
 /// records, headers or decompressed bytes.
 pub fn decode_batch(batch: Bytes) -> Result<DecodedBatch, BatchError> {
-    decode_batch_within(batch, 0)
+    let OpenedBatch { records, producer, is_transactional } = open_batch(batch, 0)?;
+    let (messages, compression) = (records.messages().collect(), records.compression());
+    Ok(DecodedBatch { messages, producer, is_transactional, compression })
 }
 
-/// Like [`decode_batch`], but decompresses up to `limit` bytes if that is more.
-pub(crate) fn decode_batch_within(batch: Bytes, limit: usize) -> Result<DecodedBatch, BatchError> {
+/// Makes the checks of [`decode_batch`], but decompresses up to `limit` bytes if that is more.
+pub(crate) fn open_batch(batch: Bytes, limit: usize) -> Result<OpenedBatch, BatchError> {
     let limit = DECOMPRESSED_BYTES_MAX.max(limit);
     let header = BatchHeader::parse(&batch)?;
     let count = header.check(&batch)?;
@@ -68,25 +72,12 @@ pub(crate) fn decode_batch_within(batch: Bytes, limit: usize) -> Result<DecodedB
     if is_transactional && producer.is_none() {
         return Err(BatchError::Invalid("it is transactional, but has no producer id"));
     }
-    let compression = parse_type(header.attributes & COMPRESSION_MASK)?;
-    let records = decompress(compression, batch.slice(BATCH_HEADER_BYTES..), limit)?;
-    if count > records.len() / RECORD_BYTES_MIN {
-        return Err(MISCOUNTED);
-    }
-    let mut decoder = RecordDecoder {
-        records: &records,
-        base_timestamp: header.base_timestamp,
-        headers_left: BATCH_HEADERS_MAX,
-    };
-    let (mut reader, mut messages) = (Reader(&records[..]), Vec::new());
-    while messages.len() < count && !reader.0.is_empty() {
-        let record = read_sized(&mut reader)?.ok_or(MALFORMED)?;
-        messages.push(decoder.decode(Reader(record), messages.len())?);
-    }
-    if messages.len() < count || !reader.0.is_empty() {
-        return Err(MISCOUNTED);
-    }
-    Ok(DecodedBatch { messages, producer, is_transactional, compression })
+    let number = header.attributes & COMPRESSION_MASK;
+    let compression = Compression::ALL.get(number as usize);
+    let compression = *compression.ok_or(BatchError::UnsupportedCompression(number))?;
+    let sent = (compression, batch.slice(BATCH_HEADER_BYTES..));
+    let records = Records::open(sent, count, header.base_timestamp, limit)?;
+    Ok(OpenedBatch { records, producer, is_transactional })
 }
 
 /// Returns a batch's producer and first sequence number, without validating the batch.
@@ -169,64 +160,5 @@ impl BatchHeader {
             (Ok(epoch), Ok(sequence)) => Ok(Some((KafkaProducer { id, epoch }, sequence))),
             _ => Err(BatchError::Invalid("its producer epoch or sequence number is negative")),
         }
-    }
-}
-
-/// Decodes the records of one batch. Every reader that it is given must point into `records`.
-struct RecordDecoder<'a> {
-    records: &'a Bytes,
-    base_timestamp: i64,
-    headers_left: usize,
-}
-
-impl RecordDecoder<'_> {
-    fn decode(
-        &mut self,
-        mut record: Reader<'_>,
-        index: usize,
-    ) -> Result<ExtendedMessage, BatchError> {
-        let _attributes = record.take(1).ok_or(MALFORMED)?;
-        let timestamp = self.base_timestamp.wrapping_add(record.varlong().ok_or(MALFORMED)?);
-        if timestamp < -1 {
-            return Err(BatchError::NegativeTimestamp);
-        }
-        if usize::try_from(record.varint().ok_or(MALFORMED)?) != Ok(index) {
-            return Err(BatchError::Invalid("its offsets are not consecutive"));
-        }
-        let (key, payload) = (self.read_bytes(&mut record)?, self.read_bytes(&mut record)?);
-        let headers = self.read_headers(&mut record)?;
-        if !record.0.is_empty() {
-            return Err(MALFORMED);
-        }
-        let created = u64::try_from(timestamp).ok().map(WallTime);
-        Ok(ExtendedMessage { id: None, key, content_type: None, headers, created, payload })
-    }
-
-    fn read_headers(
-        &mut self,
-        record: &mut Reader<'_>,
-    ) -> Result<Vec<(String, Option<Bytes>)>, BatchError> {
-        let count = usize::try_from(record.varint().ok_or(MALFORMED)?).map_err(|_| MALFORMED)?;
-        let left = self.headers_left.checked_sub(count);
-        self.headers_left = left.ok_or(BatchError::TooManyHeaders(BATCH_HEADERS_MAX))?;
-        let mut headers = Vec::new();
-        for _ in 0..count {
-            let name = std::str::from_utf8(read_sized(record)?.ok_or(MALFORMED)?)
-                .map_err(|_| BatchError::Invalid("a header name is not UTF-8"))?;
-            headers.push((name.to_owned(), self.read_bytes(record)?));
-        }
-        Ok(headers)
-    }
-
-    fn read_bytes(&self, record: &mut Reader<'_>) -> Result<Option<Bytes>, BatchError> {
-        Ok(read_sized(record)?.map(|bytes| self.records.slice_ref(bytes)))
-    }
-}
-
-/// Reads bytes with a varint length. As in Kafka, every negative length means null.
-fn read_sized<'a>(reader: &mut Reader<'a>) -> Result<Option<&'a [u8]>, BatchError> {
-    match usize::try_from(reader.varint().ok_or(MALFORMED)?) {
-        Ok(length) => reader.take(length).map(Some).ok_or(MALFORMED),
-        Err(_) => Ok(None),
     }
 }

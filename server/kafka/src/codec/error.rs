@@ -1,6 +1,7 @@
 //! The errors of frames and of record batches.
 
 use kafka_protocol::ResponseError;
+use sprawl_core::records::{BATCH_HEADERS_MAX, RecordsError};
 
 /// A request that cannot be decoded, or a response that cannot be encoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -60,6 +61,18 @@ impl BatchError {
             Self::TooManyRecords(_) | Self::TooManyHeaders(_) | Self::DecompressedTooLarge => {
                 ResponseError::MessageTooLarge
             }
+        }
+    }
+}
+
+impl From<RecordsError> for BatchError {
+    fn from(error: RecordsError) -> Self {
+        match error {
+            RecordsError::Invalid(reason) => Self::Invalid(reason),
+            RecordsError::NegativeTimestamp => Self::NegativeTimestamp,
+            RecordsError::TooManyHeaders => Self::TooManyHeaders(BATCH_HEADERS_MAX),
+            RecordsError::TooLarge => Self::DecompressedTooLarge,
+            _ => Self::Corrupt("its records do not decompress"),
         }
     }
 }

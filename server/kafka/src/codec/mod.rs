@@ -5,9 +5,7 @@
 
 mod apis;
 mod batch;
-mod compression;
 mod error;
-mod reader;
 mod request;
 mod response;
 mod schema;
@@ -15,11 +13,12 @@ mod schema;
 mod tests;
 mod writer;
 
-pub use crate::service::compression::Compression;
 pub use apis::Api;
-pub(crate) use batch::decode_batch_within;
 pub use batch::{DecodedBatch, decode_batch, peek_producer};
+pub(crate) use batch::{OpenedBatch, open_batch};
 pub use error::{BatchError, CodecError};
 pub use request::{RequestHead, decode_body, decode_head, decode_request};
+pub(crate) use response::encode_fetch;
 pub use response::{encode_api_versions, encode_response, encode_unsupported};
+pub use sprawl_core::records::Compression;
 pub use writer::{BatchWriter, TimestampType};

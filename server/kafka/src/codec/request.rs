@@ -7,8 +7,8 @@ use kafka_protocol::protocol::Request;
 use super::apis::{APIS, Api, decode_checked};
 use super::batch::{DecodedBatch, decode_batch};
 use super::error::{BatchError, CodecError};
-use super::reader::Reader;
 use super::schema::Walker;
+use sprawl_core::records::Reader;
 
 /// The header of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::api_versions_response::ApiVersion;
-use kafka_protocol::messages::{ApiKey, ApiVersionsResponse};
+use kafka_protocol::messages::{ApiKey, ApiVersionsResponse, FetchResponse};
 use kafka_protocol::protocol::{Encodable, HeaderVersion};
 
 use super::apis::APIS;
@@ -34,6 +34,49 @@ pub fn encode_response<R: Encodable + HeaderVersion>(
     let length = i32::try_from(frame.len() - 4).map_err(encode_error)?;
     frame[..4].copy_from_slice(&length.to_be_bytes());
     Ok(frame.freeze())
+}
+
+/// Encodes a Fetch response in parts, without copying its records. Each partition that has records
+/// holds only their first part; `rests` has the other parts of those partitions, in order.
+pub(crate) fn encode_fetch(
+    head: &RequestHead,
+    response: &FetchResponse,
+    mut rests: Vec<Vec<Bytes>>,
+) -> Result<Vec<Bytes>, CodecError> {
+    assert_eq!(FetchResponse::header_version(head.version), 0, "lengths have a fixed size");
+    let mut frame = BytesMut::from(encode_response(head, response)?);
+    let (mut topic_end, mut shared, mut length) = (frame.len(), Vec::new(), frame.len() - 4);
+    // Topics end the response, partitions end a topic, and records end a partition.
+    for topic in response.responses.iter().rev() {
+        let mut end = topic_end;
+        for partition in topic.partitions.iter().rev() {
+            if let Some(first) = partition.records.as_ref().filter(|first| !first.is_empty()) {
+                let rest = rests.pop().expect("each partition with records has its parts");
+                let added: usize = rest.iter().map(Bytes::len).sum();
+                let size = i32::try_from(first.len() + added).map_err(encode_error)?;
+                (&mut frame[end - first.len() - 4..]).put_i32(size);
+                shared.extend(rest.into_iter().rev().map(|part| (end, part)));
+                length += added;
+            }
+            end -= partition.compute_size(head.version).map_err(encode_error)?;
+        }
+        topic_end -= topic.compute_size(head.version).map_err(encode_error)?;
+    }
+    (&mut frame[..]).put_i32(i32::try_from(length).map_err(encode_error)?);
+    shared.reverse();
+    Ok(splice(frame.freeze(), shared))
+}
+
+/// Splits bytes into parts, with other parts inserted at ascending positions.
+pub(super) fn splice(bytes: Bytes, inserted: Vec<(usize, Bytes)>) -> Vec<Bytes> {
+    let (mut parts, mut from) = (Vec::with_capacity(2 * inserted.len() + 1), 0);
+    for (position, part) in inserted {
+        parts.extend([bytes.slice(from..position), part]);
+        from = position;
+    }
+    parts.push(bytes.slice(from..));
+    parts.retain(|part| !part.is_empty());
+    parts
 }
 
 /// Encodes the response to an ApiVersions request.

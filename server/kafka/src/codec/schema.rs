@@ -1,7 +1,7 @@
 //! The bounds check of a request: a walk over its layout that allocates nothing.
 
 use super::error::CodecError;
-use super::reader::{Reader, nullable_length};
+use sprawl_core::records::{Reader, nullable_length};
 
 /// The maximum number of array elements and tagged fields in one request. A decoded element can be
 /// many times larger than its encoding.

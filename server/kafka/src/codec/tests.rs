@@ -17,17 +17,19 @@ use sprawl_core::broker::log::ExtendedMessage;
 use sprawl_core::broker::request::PRODUCER_BATCH_MESSAGES_MAX;
 use sprawl_core::checksum::crc32c;
 use sprawl_core::ids::{KafkaProducer, Offset};
+use sprawl_core::records::BATCH_HEADERS_MAX;
 use sprawl_core::time::WallTime;
 
 use super::apis::APIS;
-use super::batch::{BATCH_HEADER_BYTES, BATCH_HEADERS_MAX, CHECKSUM_END, LENGTH_END};
-use super::compression::{DECOMPRESSED_BYTES_MAX, XERIAL_MAGIC};
+use super::batch::{BATCH_HEADER_BYTES, CHECKSUM_END, DECOMPRESSED_BYTES_MAX, LENGTH_END};
 use super::schema::{Field, REQUEST_ELEMENTS_MAX, Walker};
 use super::{
     BatchError, BatchWriter, CodecError, RequestHead, TimestampType, decode_batch, decode_body,
     decode_head, decode_request, encode_api_versions, encode_response, encode_unsupported,
     peek_producer,
 };
+
+const XERIAL_MAGIC: &[u8] = b"\x82SNAPPY\0";
 
 fn head(key: ApiKey, version: i16) -> RequestHead {
     RequestHead { key: key as i16, version, correlation_id: 7, client_id: "app".to_owned() }

@@ -1,17 +1,21 @@
 //! Encodes the record batches of Fetch responses.
 
+use std::ops::Range;
+
 use bytes::{BufMut, Bytes};
-use sprawl_core::broker::log::ExtendedMessage;
-use sprawl_core::checksum::crc32c;
+use sprawl_core::broker::log::{ExtendedMessage, KafkaBatch};
+use sprawl_core::checksum::{crc32c, crc32c_append};
 use sprawl_core::ids::Offset;
+use sprawl_core::records::{Compression, compress, put_unsigned_varint};
 use sprawl_core::time::WallTime;
 
 use super::batch::{BATCH_HEADER_BYTES, CHECKSUM_END, CONTROL_FLAG, LENGTH_END, MAGIC};
-use super::compression::compress;
-use crate::service::compression::Compression;
+use super::response::splice;
 
 /// The largest distance between two offsets of one batch.
 const OFFSET_DELTA_MAX: u64 = i32::MAX as u64;
+/// The size from which stored records are sent from where they are, and not copied.
+const SHARED_BYTES_MIN: usize = 2 << 10;
 const LOG_APPEND_TIME_FLAG: i16 = 0x08;
 /// Version 0 of a commit marker. For an abort marker, clients would look for its transaction.
 const MARKER_KEY: [u8; 4] = [0, 0, 0, 1];
@@ -40,6 +44,8 @@ impl TimestampType {
 #[derive(Debug)]
 pub struct BatchWriter {
     buffer: Vec<u8>,
+    /// Stored records, each with the position in `buffer` at which they belong.
+    shared: Vec<(usize, Bytes)>,
     timestamps: TimestampType,
     compression: Compression,
     /// The offset after the last record, or the start of the read before the first record.
@@ -62,7 +68,14 @@ impl BatchWriter {
     #[must_use]
     pub fn new(from: Offset, timestamps: TimestampType, capacity: usize) -> Self {
         let buffer = Vec::with_capacity(BATCH_HEADER_BYTES + capacity);
-        Self { buffer, timestamps, compression: Compression::None, next: from.0, open: None }
+        Self {
+            buffer,
+            shared: Vec::new(),
+            timestamps,
+            compression: Compression::None,
+            next: from.0,
+            open: None,
+        }
     }
 
     /// Compresses each batch that becomes smaller that way.
@@ -91,11 +104,38 @@ impl BatchWriter {
         self.next = offset.0 + 1;
     }
 
+    /// Appends a producer's records as they are stored, under a new header.
+    pub(crate) fn push_stored(&mut self, offsets: Range<Offset>, stored: KafkaBatch) {
+        assert!(offsets.start.0 >= self.next, "the offsets of a read must increase");
+        if let Some(batch) = self.open.take() {
+            self.close(&batch, self.timestamps.flag());
+        }
+        let KafkaBatch { records, compression, times, .. } = stored;
+        let batch = OpenBatch {
+            max_timestamp: times.max.0 as i64,
+            count: (offsets.end.0 - offsets.start.0) as i32,
+            ..OpenBatch::new(&mut self.buffer, offsets.start.0, times.base)
+        };
+        let flag = if times.is_append_time { LOG_APPEND_TIME_FLAG } else { 0 };
+        self.next = offsets.end.0;
+        self.write_header(&batch, flag | compression as i16, &records);
+        if records.len() < SHARED_BYTES_MIN {
+            self.buffer.extend_from_slice(&records);
+        } else {
+            self.shared.push((self.buffer.len(), records));
+        }
+    }
+
     /// Returns the batches. If the consumer skips the offsets before `next`, a transaction marker
     /// takes the last of them: librdkafka advances its position only for a record, and takes an
     /// empty batch for an error.
     #[must_use]
-    pub fn finish(mut self, next: Offset) -> Bytes {
+    pub fn finish(self, next: Offset) -> Bytes {
+        self.finish_parts(next).concat().into()
+    }
+
+    /// Like `finish`, but returns the bytes in parts, none of which is empty.
+    pub(crate) fn finish_parts(mut self, next: Offset) -> Vec<Bytes> {
         if let Some(batch) = self.open.take() {
             self.close(&batch, self.timestamps.flag());
         }
@@ -110,10 +150,10 @@ impl BatchWriter {
             (self.next, self.compression) = (next.0, Compression::None);
             self.close(&batch, CONTROL_FLAG);
         }
-        self.buffer.into()
+        splice(self.buffer.into(), self.shared)
     }
 
-    /// Writes the header of the last batch in the buffer.
+    /// Compresses the last batch in the buffer, and writes its header.
     fn close(&mut self, batch: &OpenBatch, mut attributes: i16) {
         let start = batch.position + BATCH_HEADER_BYTES;
         if let Some(compressed) = compress(self.compression, &self.buffer[start..]) {
@@ -121,8 +161,13 @@ impl BatchWriter {
             self.buffer.extend(compressed);
             attributes |= self.compression as i16;
         }
+        self.write_header(batch, attributes, &[]);
+    }
+
+    /// Writes the header of the last batch in the buffer, which `rest` continues.
+    fn write_header(&mut self, batch: &OpenBatch, attributes: i16, rest: &[u8]) {
         let bytes = &mut self.buffer[batch.position..];
-        let length = (bytes.len() - LENGTH_END) as i32;
+        let length = (bytes.len() + rest.len() - LENGTH_END) as i32;
         let mut header = &mut bytes[..BATCH_HEADER_BYTES];
         header.put_u64(batch.base_offset);
         header.put_i32(length);
@@ -137,7 +182,7 @@ impl BatchWriter {
         header.put_i16(-1); // Producer epoch.
         header.put_i32(-1); // Base sequence.
         header.put_i32(batch.count);
-        let checksum = crc32c(&bytes[CHECKSUM_END..]);
+        let checksum = crc32c_append(crc32c(&bytes[CHECKSUM_END..]), rest);
         bytes[CHECKSUM_END - 4..CHECKSUM_END].copy_from_slice(&checksum.to_be_bytes());
     }
 }
@@ -187,12 +232,7 @@ fn bytes_size(bytes: Option<&[u8]>) -> usize {
 }
 
 fn put_varint(buffer: &mut Vec<u8>, value: i64) {
-    let mut rest = zigzag(value);
-    while rest >= 0x80 {
-        buffer.push(rest as u8 | 0x80);
-        rest >>= 7;
-    }
-    buffer.push(rest as u8);
+    put_unsigned_varint(buffer, zigzag(value));
 }
 
 fn varint_size(value: i64) -> usize {

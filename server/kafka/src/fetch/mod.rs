@@ -26,6 +26,9 @@ const RESPONSE_BYTES_MIN: usize = 64 << 10;
 /// The first version of Fetch whose clients can decompress zstd.
 const ZSTD_VERSION_MIN: i16 = 10;
 
+/// A response, and the further parts of its records; see `codec::encode_fetch`.
+type Fetched = (FetchResponse, Vec<Vec<Bytes>>);
+
 /// The fetch session of a connection, and its share of the client's quota of buffered bytes.
 pub(crate) struct OpenSession {
     session: FetchSession,
@@ -55,7 +58,7 @@ pub(crate) async fn fetch(
     ctx: &RequestContext<'_>,
     mut request: FetchRequest,
     connection: Reader<'_>,
-) -> FetchResponse {
+) -> Fetched {
     // After an error, the client opens a new session.
     let known = connection.session.take().map(|open| open.session);
     let session = match request.session_epoch {
@@ -65,18 +68,18 @@ pub(crate) async fn fetch(
     };
     let mut session = match session.and_then(|mut it| it.update(&request).map(|()| it)) {
         Ok(session) => session,
-        Err(error) => return FetchResponse::default().with_error_code(error.code()),
+        Err(error) => return (FetchResponse::default().with_error_code(error.code()), Vec::new()),
     };
     request.topics = session.partitions();
     let bytes = session.footprint();
     let reserved = connection.quota.reserve(bytes).ok().filter(|_| bytes > 0);
-    let mut response = fetch_all(ctx, &request, &connection).await;
+    let (mut response, rests) = fetch_all(ctx, &request, &connection).await;
     // A response without a session id ends the session.
     if let Some(reservation) = reserved {
         session.trim(&mut response);
         *connection.session = Some(OpenSession { session, _reservation: reservation });
     }
-    response
+    (response, rests)
 }
 
 /// Returns a result for every partition that the request names.
@@ -84,7 +87,7 @@ async fn fetch_all(
     ctx: &RequestContext<'_>,
     request: &FetchRequest,
     connection: &Reader<'_>,
-) -> FetchResponse {
+) -> Fetched {
     let (mut positions, mut errors, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
     for topic in &request.topics {
         for partition in &topic.partitions {
@@ -101,6 +104,7 @@ async fn fetch_all(
         reader: connection.id,
         isolation: isolation(request.isolation_level),
         accepts_follower: ctx.kafka.is_own_rack(&request.rack_id),
+        keeps_packs: ctx.version >= ZSTD_VERSION_MIN,
         bytes_min: if has_errors { 0 } else { size(request.min_bytes) },
         bytes_max: connection.room(size(request.max_bytes)),
         wait: duration(request.max_wait_ms),
@@ -108,9 +112,12 @@ async fn fetch_all(
     let outcome =
         ctx.kafka.fetch_partitions(ctx.caller, &positions, limits, &request.rack_id).await;
     let (mut errors, mut reads) = (errors.into_iter(), positions.iter().zip(outcome.partitions));
+    let mut rests = Vec::new();
     let mut next = |partition: &FetchPartition| {
         let data = match errors.next().flatten().map_or_else(|| Ok(reads.next()), Err) {
-            Ok(Some((position, read))) => describe(ctx, position, read, limits.isolation),
+            Ok(Some((position, read))) => {
+                describe(ctx, position, read, limits.isolation, &mut rests)
+            }
             Ok(None) => failed(ResponseError::UnknownServerError),
             Err(error) => failed(error),
         };
@@ -121,9 +128,8 @@ async fn fetch_all(
             .with_topic(topic.topic.clone())
             .with_partitions(topic.partitions.iter().map(&mut next).collect())
     });
-    FetchResponse::default()
-        .with_responses(topics.collect())
-        .with_throttle_time_ms(millis(outcome.throttle))
+    let response = FetchResponse::default().with_responses(topics.collect());
+    (response.with_throttle_time_ms(millis(outcome.throttle)), rests)
 }
 
 fn parse_position(topic: &str, request: &FetchPartition) -> Result<LogPosition, ResponseError> {
@@ -139,15 +145,18 @@ fn describe(
     position: &LogPosition,
     read: Result<PartitionRead, ReadError>,
     isolation: Isolation,
+    rests: &mut Vec<Vec<Bytes>>,
 ) -> PartitionData {
     let encoded = read.and_then(|read| Ok((encode(ctx, position, &read)?, read)));
     match encoded {
-        Ok((records, PartitionRead { mut bounds, next, .. })) => {
+        Ok((parts, PartitionRead { mut bounds, next, .. })) => {
             // The bounds may be older than the records, which a committed reader must not discard.
             if isolation == Isolation::ReadCommitted && next > position.offset {
                 bounds.stable = bounds.stable.max(next);
             }
-            with_bounds(PartitionData::default(), bounds).with_records(Some(records))
+            let mut parts = parts.into_iter();
+            let first = parts.next().inspect(|_| rests.push(parts.collect())).unwrap_or_default();
+            with_bounds(PartitionData::default(), bounds).with_records(Some(first))
         }
         Err(ReadError::OutOfRange(bounds)) => {
             with_bounds(failed(ResponseError::OffsetOutOfRange), bounds)
@@ -164,15 +173,15 @@ fn encode(
     ctx: &RequestContext<'_>,
     position: &LogPosition,
     read: &PartitionRead,
-) -> Result<Bytes, ServiceError> {
+) -> Result<Vec<Bytes>, ServiceError> {
     if read.next == position.offset {
-        return Ok(Bytes::new());
+        return Ok(Vec::new());
     }
     let timestamps = match ctx.kafka.uses_append_time(&position.topic) {
         true => TimestampType::LogAppendTime,
         false => TimestampType::CreateTime,
     };
-    let capacity = read.records.iter().map(|record| record.len()).sum();
+    let capacity = read.records.iter().filter(|it| !it.is_pack()).map(|it| it.len()).sum();
     let compression = match ctx.kafka.fetch_compression(&position.topic) {
         Compression::Zstd if ctx.version < ZSTD_VERSION_MIN => Compression::None,
         compression => compression,
@@ -180,12 +189,14 @@ fn encode(
     let mut writer =
         BatchWriter::new(position.offset, timestamps, capacity).with_compression(compression);
     for record in &read.records {
-        if let Some(message) = record.message()? {
+        if let Some(stored) = record.kafka_batch() {
+            writer.push_stored(record.header().offset..record.end(), stored);
+        } else if let Some(message) = record.message()? {
             let header = record.header();
             writer.push(header.offset, message.created.unwrap_or(header.time), &message);
         }
     }
-    Ok(writer.finish(read.next))
+    Ok(writer.finish_parts(read.next))
 }
 
 fn with_bounds(data: PartitionData, bounds: LogBounds) -> PartitionData {

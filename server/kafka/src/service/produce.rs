@@ -3,21 +3,23 @@
 use std::time::Duration;
 
 use sprawl_core::broker::command::Appended;
-use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::log::{ExtendedMessage, Pack};
 use sprawl_core::broker::request::{LocalRequest, ProducerBatch};
 use sprawl_core::cluster::access::Action;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{KafkaProducer, NUMBER_MAX, PartitionId, TopicName};
+use sprawl_core::level::PACKS_LEVEL;
+use sprawl_core::records::{Compression, RecordsSummary};
 use sprawl_core::time::WallTime;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::messages::admission::Permit;
 use sprawl_server_service::quotas::Write;
-use sprawl_server_service::schemas::Incoming;
+use sprawl_server_service::schemas::{Incoming, required_subject};
 use sprawl_server_service::topics::check_not_reserved;
 use sprawl_server_service::{Caller, ServiceError, response};
 
-use super::compression::Compression;
 use crate::Kafka;
+use crate::codec::OpenedBatch;
 
 /// A partition to which the caller may produce.
 pub(crate) struct ProduceTarget {
@@ -48,7 +50,12 @@ impl ProduceTarget {
 
 /// A record batch as a producer sent it.
 pub(crate) struct NewRecords {
+    /// The decoded records. Empty if they are packed, and no check needs them.
     pub(crate) messages: Vec<ExtendedMessage>,
+    pack: Option<Pack>,
+    summary: RecordsSummary,
+    /// The size of the batch as it was sent. The buffer stays allocated until the append.
+    sent_bytes: usize,
     /// An idempotent producer, and the sequence number of the first message.
     pub(crate) producer: Option<(KafkaProducer, u32)>,
     pub(crate) is_transactional: bool,
@@ -64,7 +71,8 @@ impl NewRecords {
         let of = |one: &ExtendedMessage| {
             size_of::<ExtendedMessage>() + one.headers.len() * header_bytes + one.bytes()
         };
-        self.messages.iter().map(of).sum()
+        let packed = self.pack.as_ref().map_or(0, |it| it.stored_bytes().max(self.sent_bytes));
+        packed.max(self.messages.iter().map(of).sum())
     }
 }
 
@@ -95,6 +103,36 @@ impl Kafka {
             bytes_max: partition.config.message_bytes_max,
             append_time: self.uses_append_time(topic).then(|| self.service.now()),
         })
+    }
+
+    /// Packs a batch if it can be stored as it is, and decodes its records if anything needs them.
+    pub(crate) fn new_records(
+        &self,
+        target: &ProduceTarget,
+        (batch, sent_bytes): (OpenedBatch, usize),
+        needs_replicas: bool,
+    ) -> NewRecords {
+        let (OpenedBatch { records, producer, is_transactional }, view) =
+            (batch, self.service.view());
+        let (summary, compression) = (*records.summary(), records.compression());
+        let pack =
+            || Pack::of_records(&records, view.compression(&target.topic), target.append_time);
+        let pack = (view.level >= PACKS_LEVEL).then(pack).flatten();
+        let needs_messages = pack.is_none()
+            || target.is_compacted && summary.lacks_key
+            || summary.headers > 0 && self.service.has_traces()
+            || required_subject(&view, &target.topic).is_some();
+        let messages = if needs_messages { records.messages().collect() } else { Vec::new() };
+        NewRecords {
+            messages,
+            pack,
+            summary,
+            sent_bytes,
+            producer,
+            is_transactional,
+            compression,
+            needs_replicas,
+        }
     }
 
     /// Checks a batch against its topic's schema, which must precede
@@ -133,11 +171,20 @@ impl Kafka {
         }
         let source = caller.share_key();
         let batch = ProducerBatch { source, messages, producer, is_transactional, needs_replicas };
-        batch.validate().map_err(Refused::Append)?;
-        let write = || Write::atomic(&target.topic, &batch.messages);
+        if records.pack.is_none() {
+            batch.validate().map_err(Refused::Append)?;
+        }
+        let RecordsSummary { count, message_bytes, .. } = records.summary;
+        let write = || Write::sized(&target.topic, count, message_bytes);
         let charge = self.service.charge_writes(caller, std::iter::once_with(write))?;
         let spans = self.service.trace_produce(caller, target.partition, &batch.messages);
-        let request = LocalRequest::Produce(target.partition, batch);
+        let request = match records.pack {
+            Some(pack) => {
+                let batch = ProducerBatch { messages: Vec::new(), ..batch };
+                LocalRequest::ProducePack(target.partition, Box::new((batch, pack)))
+            }
+            None => LocalRequest::Produce(target.partition, batch),
+        };
         let (pending, kafka) = (self.service.submit_local(request, Duration::ZERO), self.clone());
         Ok(async move {
             let result = response::appended(pending.await);

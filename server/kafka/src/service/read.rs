@@ -47,6 +47,8 @@ pub(crate) struct FetchLimits {
     pub(crate) isolation: Isolation,
     /// Whether this node's in-sync followers serve the consumer, because it is in their zone.
     pub(crate) accepts_follower: bool,
+    /// Whether the consumer can decompress every batch that a producer may have sent.
+    pub(crate) keeps_packs: bool,
     /// The bytes at which the wait ends.
     pub(crate) bytes_min: usize,
     pub(crate) bytes_max: usize,
@@ -302,7 +304,11 @@ impl Kafka {
             {
                 let (from, bytes_max) = (read.next, room.0.min(total_max));
                 let read = LogRead { from, created_since: None, isolation, bytes_max };
-                reads.push(match limits.accepts_follower {
+                let (partition, accepts_follower) = (*id, limits.accepts_follower);
+                reads.push(match accepts_follower {
+                    _ if limits.keeps_packs => {
+                        (at, LocalRequest::ReadPacks { partition, read, accepts_follower })
+                    }
                     true => (at, LocalRequest::ReplicaRead(*id, read)),
                     false => (at, LocalRequest::Read(*id, read)),
                 });
@@ -363,8 +369,9 @@ impl Progress {
                 return Ok(false);
             }
             *total += record.len();
-            self.room = (self.room.0.saturating_sub(record.len()), self.room.1 - 1);
-            read.next = record.header().offset.next();
+            self.room.0 = self.room.0.saturating_sub(record.len());
+            self.room.1 = self.room.1.saturating_sub(record.count() as usize);
+            read.next = record.end();
             read.records.push(record);
         }
         read.next = next;

@@ -38,10 +38,15 @@ pub fn name_entries(entries: &Range<EntryIndex>) -> String {
 #[must_use]
 pub fn describe_loss(lost: &LostEntries) -> String {
     let offsets = lost.offsets.start.0..lost.offsets.end.0;
-    let records = lost.entries.end.0 - lost.entries.start.0 - (offsets.end - offsets.start);
+    let (entries, messages) =
+        (lost.entries.end.0 - lost.entries.start.0, offsets.end - offsets.start);
+    // One pack may hold all the messages.
+    let (records, may_hide_records) =
+        (entries.saturating_sub(messages), (2..messages).contains(&entries));
     let parts = [
         (!offsets.is_empty()).then(|| format!("offsets {}", name_range(offsets))),
         (records > 0).then(|| format!("{records} control records")),
+        may_hide_records.then(|| "possibly control records".to_owned()),
         (lost.compacted > 0).then(|| format!("{} compacted messages", lost.compacted)),
     ];
     parts.into_iter().flatten().collect::<Vec<_>>().join(", ")

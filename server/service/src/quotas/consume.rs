@@ -53,7 +53,10 @@ impl Service {
         }
         let mut costs: BTreeMap<&TopicName, Cost> = BTreeMap::new();
         for (topic, record) in messages {
-            costs.entry(topic).or_default().add(Cost { messages: 1, bytes: record.len() as u64 });
+            costs
+                .entry(topic)
+                .or_default()
+                .add(Cost { messages: record.count(), bytes: record.len() as u64 });
         }
         let (mut usage, _, now) = self.lock_usage();
         for (topic, cost) in costs {

@@ -39,8 +39,12 @@ impl Write {
 
     /// Describes an atomic batch.
     pub fn atomic(topic: &TopicName, messages: &[ExtendedMessage]) -> Self {
-        let bytes: usize = messages.iter().map(ExtendedMessage::bytes).sum();
-        let cost = Cost { messages: messages.len() as u64, bytes: bytes as u64 };
+        Self::sized(topic, messages.len(), messages.iter().map(ExtendedMessage::bytes).sum())
+    }
+
+    /// Describes an atomic batch by its number of messages and their size.
+    pub fn sized(topic: &TopicName, messages: usize, bytes: usize) -> Self {
+        let cost = Cost { messages: messages as u64, bytes: bytes as u64 };
         Self { topic: topic.clone(), cost, may_create: false }
     }
 }

@@ -4,7 +4,7 @@ use opentelemetry::KeyValue;
 use opentelemetry::trace::{SpanKind, TraceContextExt as _};
 use sprawl_core::broker::log::Record;
 use sprawl_core::broker::request::Delivered;
-use sprawl_core::ids::{SubscriptionId, TopicName};
+use sprawl_core::ids::{PartitionId, SubscriptionId, TopicName};
 
 use super::{BatchSpans, MessageSpan, header_pairs, own_context};
 use crate::Service;
@@ -12,6 +12,9 @@ use crate::telemetry::context::TraceHeaders;
 use crate::telemetry::tracer;
 
 const DELIVER: (&str, &str) = ("deliver", "receive");
+
+/// The bytes of one page in which trace contexts are looked for.
+const TRACED_BYTES_MAX: usize = 16 << 20;
 
 impl Service {
     /// Continues the traces of the messages that a subscription delivers through `api`.
@@ -46,8 +49,16 @@ impl Service {
     ) {
         let Some(tracer) = tracer() else { return };
         let mut batch = BatchSpans::new(tracer, DELIVER);
-        for record in records {
-            add_record(&mut batch, topic, partition, record);
+        // Only the start of a page is traced: its packs may expand a thousandfold. No checksum is
+        // needed, so any partition id does.
+        let messages = records.iter().flat_map(|it| it.expand(PartitionId(0)).unwrap_or_default());
+        let mut bytes = 0;
+        for record in messages {
+            add_record(&mut batch, topic, partition, &record);
+            bytes += record.len();
+            if bytes > TRACED_BYTES_MAX {
+                break;
+            }
         }
         batch.spans.into_iter().for_each(|span| span.end(api));
     }

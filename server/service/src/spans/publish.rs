@@ -112,6 +112,11 @@ impl Service {
     }
 
     #[inline]
+    /// Whether traces are on.
+    pub fn has_traces(&self) -> bool {
+        tracer().is_some()
+    }
+
     fn begin_write(&self, caller: &Caller) -> Option<Box<TracedWrite>> {
         let batch = BatchSpans::new(tracer()?, ("publish", "send"));
         let api = caller.protocol.name();

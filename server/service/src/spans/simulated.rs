@@ -32,6 +32,11 @@ impl Service {
         PublishSpans
     }
 
+    /// Always false.
+    pub fn has_traces(&self) -> bool {
+        false
+    }
+
     /// Starts no span.
     pub fn trace_produce(&self, _: &Caller, _: PartitionId, _: &[ExtendedMessage]) -> PublishSpans {
         PublishSpans

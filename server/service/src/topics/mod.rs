@@ -65,6 +65,8 @@ pub enum ConfigureMode {
 
 /// A topic that the caller may configure.
 pub struct ConfigureTarget {
+    /// The name of the compression to set, if any.
+    pub compression: Option<String>,
     name: TopicName,
     mode: ConfigureMode,
 }
@@ -134,7 +136,7 @@ impl Service {
         } else if is_reserved(&view, &name) {
             return Err(ServiceError::invalid("topic", RESERVED_NAME));
         }
-        Ok(ConfigureTarget { name, mode })
+        Ok(ConfigureTarget { name, mode, compression: None })
     }
 
     /// Creates a topic, or changes its settings and grows it. A rejected request changes nothing.
@@ -148,13 +150,14 @@ impl Service {
         subject: Option<Option<String>>,
     ) -> Result<ConfigureOutcome, ServiceError> {
         self.authorize(caller, Need::Topics(Action::Manage, target.name.as_str()))?;
-        let ConfigureTarget { name, mode } = target;
+        let ConfigureTarget { name, mode, compression } = target;
         let patch = settings.validate()?;
         if patch.pinned == Some(Some(Tier::Cloud)) {
             self.archive()?;
         }
         if partitioning.routing.is_some()
             || partitioning.auto_split.is_some()
+            || compression.is_some()
             || matches!(subject, Some(Some(_)))
             || patch.compaction == Some(true) && self.check_compaction().is_err()
         {
@@ -172,6 +175,7 @@ impl Service {
         let view = self.view();
         let mut change = TopicChange::plan(&view, name.clone(), (patch, partitioning), reset)?;
         change.ownership = ownership;
+        compression.iter().try_for_each(|name| change.compress(&view, name))?;
         if let Some(subject) = subject {
             self.authorize_requirement(caller, subject.as_deref())?;
             change.require_subject(&view, subject)?;

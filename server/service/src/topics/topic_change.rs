@@ -1,15 +1,16 @@
-//! A change of a topic's settings that may also create it, grow it, or change `auto_split` or
-//! `schema`.
+//! A change of a topic's settings that may also create it, grow it, or change `auto_split`,
+//! `compression` or `schema`.
 //!
 //! These are separate metadata changes. All are validated against one view before the first starts.
 
 use sprawl_core::cluster::event::ControlRequest;
-use sprawl_core::cluster::metadata::{SettingUpdate, View};
+use sprawl_core::cluster::metadata::{SettingUpdate, View, compression_update};
 use sprawl_core::cluster::topic::{ConfigPatch, Resize, Routing, TopicConfig};
 use sprawl_core::error::{Refused, ResizeError};
 use sprawl_core::ids::TopicName;
 use sprawl_core::insight::partitions::AutoSplit;
-use sprawl_core::level::GROUPS_LEVEL;
+use sprawl_core::level::{GROUPS_LEVEL, PACKS_LEVEL};
+use sprawl_core::records::Compression;
 
 use super::topic_settings::{PartitioningSettings, parse_routing};
 use crate::schemas::{check_requirement, requirement_update};
@@ -26,6 +27,7 @@ pub struct TopicChange {
     auto_split: Vec<SettingUpdate>,
     /// The subject that the topic is to require. `None` keeps the current one.
     subject: Option<Option<String>>,
+    compression: Option<SettingUpdate>,
     /// The write that records the owner of the dead-letter target in `patch`.
     pub(super) ownership: Option<SettingUpdate>,
 }
@@ -91,8 +93,24 @@ impl TopicChange {
             reset,
             auto_split,
             subject: None,
+            compression: None,
             ownership: None,
         })
+    }
+
+    /// Adds a change of the compression. `producer` stores batches as they arrive.
+    pub(crate) fn compress(&mut self, view: &View, name: &str) -> Result<(), ServiceError> {
+        let compression = Compression::named(name);
+        if compression.is_none() && name != "producer" {
+            let known = "must be producer, uncompressed, gzip, snappy, lz4 or zstd";
+            return Err(ServiceError::invalid("compression", known));
+        }
+        if view.level >= PACKS_LEVEL {
+            self.compression = Some(compression_update(&self.name, compression));
+        } else if compression != view.compression(&self.name) {
+            return Err(Refused::FeatureLevel { needed: PACKS_LEVEL, current: view.level }.into());
+        }
+        Ok(())
     }
 
     /// Adds a change of the subject that the topic requires.
@@ -110,8 +128,17 @@ impl TopicChange {
 impl Service {
     /// Commits the steps of a change, and waits a few seconds for the key ranges that it moves.
     pub async fn change_topic(&self, change: TopicChange) -> Result<(), ServiceError> {
-        let TopicChange { name, creation, growth, patch, reset, auto_split, subject, ownership } =
-            change;
+        let TopicChange {
+            name,
+            creation,
+            growth,
+            patch,
+            reset,
+            auto_split,
+            subject,
+            ownership,
+            ..
+        } = change;
         if patch.compaction == Some(true) {
             self.check_compactable(&name).await?;
         }
@@ -143,7 +170,8 @@ impl Service {
         configured.map_err(|error| if has_begun { incomplete(&error) } else { error })?;
         // The view has the change above, and so every earlier change of the subject.
         let required = subject.and_then(|new| requirement_update(&self.view(), &name, new));
-        let updates: Vec<_> = auto_split.into_iter().chain(required).collect();
+        let updates: Vec<_> =
+            auto_split.into_iter().chain(required).chain(change.compression).collect();
         if !updates.is_empty() {
             let stored = self.change_metadata(ControlRequest::Set(updates)).await;
             stored.map_err(|error| incomplete(&error))?;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use sprawl_core::broker::log::{Header, Record};
+use sprawl_core::broker::log::Record;
 use sprawl_core::ids::{EntryIndex, PartitionId};
 use sprawl_io::storage::segments::Key;
 use sprawl_io::storage::{Batch, Cell, MetadataWrite};
@@ -51,12 +51,9 @@ impl DiskState {
         let removed: Vec<_> = self.durable.log.extract_if(removed, |_, _| true).collect();
         self.durable.trimmed.insert(partition);
         let intact = |((_, index), bytes)| {
-            let header = *Record::open(partition, bytes).ok()?.header();
-            (header.index == index).then_some(header)
+            Record::open(partition, bytes).ok().filter(|record| record.header().index == index)
         };
-        if let Some(Header { offset, is_message, .. }) = removed.into_iter().rev().find_map(intact)
-        {
-            let end = if is_message { offset.next() } else { offset };
+        if let Some(end) = removed.into_iter().rev().find_map(intact).map(|record| record.end()) {
             self.findings.tiers(|tiers| tiers.on_evict(partition, end));
         }
     }

@@ -329,16 +329,19 @@ impl DurableState {
         if first.0 != partition {
             return Ok(found);
         }
-        // An entry's index is greater than its offset, so index `from` + 1 is not past the first
-        // requested message, unless a mirror has skipped offsets.
-        let mut index = first.1.max(EntryIndex(from.0.saturating_add(1)).min(below));
-        let is_requested = |record: Record| record.header().offset >= from;
-        while index > first.1
-            && self.entry(partition, EntryIndex(index.0 - 1)).is_ok_and(is_requested)
-        {
-            index.0 -= 1;
+        // Searches for the last intact entry that starts at or before the requested message.
+        let (mut index, mut high, mut count) = (first.1, below.0, 0);
+        while index.0 + 1 < high {
+            let middle = index.0.midpoint(high);
+            let intact = (middle..high).find_map(|at| self.entry(partition, EntryIndex(at)).ok());
+            match intact.map(|record| *record.header()).filter(|header| header.offset <= from) {
+                Some(header) => {
+                    index = header.index.clamp(EntryIndex(middle), EntryIndex(high - 1))
+                }
+                None => high = middle,
+            }
         }
-        while index < below && found.len() < count_max {
+        while index < below && count < count_max {
             match self.entry(partition, index) {
                 Ok(record) => {
                     let header = *record.header();
@@ -348,7 +351,8 @@ impl DurableState {
                     if corruption.is_some() {
                         break;
                     }
-                    if header.is_message && header.offset >= from {
+                    if record.count_from(from) > 0 {
+                        count += record.count_from(from);
                         bytes += record.len();
                         if bytes > bytes_max && !found.is_empty() {
                             break;

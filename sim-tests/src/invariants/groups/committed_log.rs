@@ -28,7 +28,7 @@ impl CommittedLogs {
         }
     }
 
-    /// Advances to a replica's commit index, and returns the newly committed entries.
+    /// Advances to a replica's commit index, and returns the newly committed entries, expanded.
     pub(super) fn advance(
         &mut self,
         partition: PartitionId,
@@ -48,15 +48,16 @@ impl CommittedLogs {
                 continue;
             };
             let (offset, expected) = (record.header().offset, log.messages.len() as u64);
+            let messages = record.expand(partition).expect("a replica writes only valid packs");
             if record.header().is_message {
                 if offset.0 != expected {
                     let detail =
                         format!("partition {partition}: offset {offset} after {expected} messages");
                     findings.violated("OffsetsDense", detail);
                 }
-                log.messages.push(record.clone());
+                log.messages.extend_from_slice(&messages);
             }
-            committed.push(record);
+            committed.extend(messages);
         }
         committed
     }

@@ -99,6 +99,7 @@ const CHOICES: &[(Limit, &[u64])] = &[
     (MqttInFlight, &[2, 4]),
     (RetainedPage, &[1, 2]),
     (UncommittedBytes, &[1_000, 8_000]),
+    (PackMessages, &[1, 2]),
     (CursorCommands, &[1, 2]),
     (FencedResponses, &[8, 16]),
     (WaitingMarkers, &[1, 2]),
@@ -123,6 +124,8 @@ const HOLD_LONG_POLLS: [Limit; 5] =
 /// The latency and the loss from which a link makes few round trips per second.
 const SLOW_LINK_US: u64 = 5_000;
 const LOSSY_LINK_PERMILLE: u64 = 20;
+/// The same latency for an object store.
+const SLOW_STORE_US: u64 = 100_000;
 
 /// The value of each shrunk limit, by its name. All nodes of a run use the same values.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -143,6 +146,10 @@ impl ClusterPlan {
                 // So would a round trip for each step of a session.
                 self.limits.0.remove(&TaskBatchRows);
             }
+        }
+        if self.bucket.as_ref().is_some_and(|bucket| bucket.answer_us_max >= SLOW_STORE_US) {
+            // With several requests for each message, readers would be slower than producers.
+            self.limits.0.remove(&ArchiveCacheBytes);
         }
         if is_slow || self.limits.has(PartitionChanges) || self.limits.has(IsrChanges) {
             // With a Raft round trip for each change, a failover or a rebalance would take longer

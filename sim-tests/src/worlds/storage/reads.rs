@@ -293,7 +293,8 @@ fn read_each(
     for (start, end) in log.ranges() {
         let entries = log.entries.range(start..end);
         for (&index, record) in entries.filter(|(_, record)| record.header().is_message) {
-            let (first, below, from) = (EntryIndex(start), EntryIndex(end), record.header().offset);
+            let (first, below) = (EntryIndex(start), EntryIndex(end));
+            let from = Offset(record.header().offset.0 + index % record.count());
             let range =
                 ReadRange { partition, from, first, below, count_max: 3, bytes_max: usize::MAX };
             let found = store.read(range);
@@ -313,8 +314,13 @@ fn read_each(
 
 fn expected_read(log: &PartitionModel, range: ReadRange) -> Vec<Record> {
     let records = log.entries.range(range.first.0..range.below.0).map(|(_, record)| record);
-    let wanted = records.filter(|one| one.header().is_message && one.header().offset >= range.from);
-    within(wanted.take(range.count_max).cloned(), range.bytes_max, Record::len)
+    let mut count = 0;
+    let wanted = records.filter(|one| one.count_from(range.from) > 0).take_while(|one| {
+        let before = count;
+        count += one.count_from(range.from);
+        before < range.count_max
+    });
+    within(wanted.cloned(), range.bytes_max, Record::len)
 }
 
 /// Takes the items that fit in `bytes_max`, but at least one.

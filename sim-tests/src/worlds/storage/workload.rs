@@ -6,9 +6,10 @@ use std::ops::Range;
 
 use bytes::{Buf as _, Bytes};
 use sprawl_core::broker::log::{
-    Body, Checkpoint, ControlRecord, Draft, Envelope, Header, Record, Timing, WriteBatch,
+    Body, Checkpoint, ControlRecord, Draft, Envelope, Header, Pack, Record, Timing, WriteBatch,
 };
 use sprawl_core::ids::{Boot, ChangeIndex, DiskId, EntryIndex, Epoch, Offset, PartitionId};
+use sprawl_core::records::{Compression, Records};
 use sprawl_core::time::WallTime;
 use sprawl_io::storage::{Batch, MetadataWrite};
 
@@ -152,18 +153,31 @@ impl Workload {
         indexes: Range<u64>,
         previous: Option<&Record>,
     ) -> Vec<Record> {
-        let (mut previous, mut records) = (previous.map(|record| *record.header()), Vec::new());
+        let (mut previous, mut records) = (previous.cloned(), Vec::new());
         for index in indexes {
             let mut header = fixed_header(epoch, index);
-            if let Some(previous) = previous {
-                header.offset = Offset(previous.offset.0 + u64::from(previous.is_message));
-                header.time = WallTime(previous.time.0 + self.rng.range(0, 2));
+            if let Some(previous) = &previous {
+                header.offset = previous.end();
+                header.time = WallTime(previous.header().time.0 + self.rng.range(0, 2));
                 header.is_message = self.rng.percent(80);
             }
-            previous = Some(header);
-            records.push(self.record(partition, header));
+            let is_pack = header.is_message && previous.is_some() && self.serial.is_multiple_of(7);
+            let build = if is_pack { Self::pack } else { Self::record };
+            records.push(build(self, partition, header));
+            previous = records.last().cloned();
         }
         records
+    }
+
+    /// A Kafka batch of a few records without keys or values.
+    fn pack(&mut self, partition: PartitionId, header: Header) -> Record {
+        self.serial += 1;
+        let count = self.rng.range(2, 6) as u8;
+        let bytes = (0..count).flat_map(|position| [12, 0, 0, 2 * position, 1, 1, 0]).collect();
+        let records =
+            Records::open((Compression::None, bytes), count.into(), self.serial as i64, 0);
+        let pack = Pack::of_records(&records.expect("the records are valid"), None, None);
+        pack.expect("the batch is small").seal(partition, header)
     }
 
     fn record(&mut self, partition: PartitionId, header: Header) -> Record {

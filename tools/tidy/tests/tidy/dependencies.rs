@@ -68,25 +68,29 @@ pub(super) const MEMBERS: [(&str, &[&str]); 21] = [
 /// The members that no simulation links.
 pub(super) const UNSIMULATED_MEMBERS: [&str; 5] =
     [SDK, "server/connectors", "server/ctl", "server/grpc", "tools/launcher"];
-/// The crates that core may use: encoding, hashing, cryptography, dates, seeded randomness and
-/// persistent collections. None of them does I/O.
-const CORE_ALLOWED: [&str; 16] = [
+/// The crates that core may use: encoding, compression, hashing, cryptography, dates, seeded
+/// randomness and persistent collections. None of them does I/O.
+const CORE_ALLOWED: [&str; 20] = [
     "bincode",
     "bytes",
     "chacha20poly1305",
     "crc-fast",
+    "flate2",
     "hkdf",
     "hmac",
     "imbl",
+    "lz4_flex",
     "rand_chacha",
     "serde",
     "serde_json",
     "sha2",
+    "snap",
     "subtle",
     "thiserror",
     "time",
     "tracing",
     "zeroize",
+    "zstd-safe",
 ];
 /// Additional crates that core's tests may use.
 const CORE_TESTS_ALLOWED: [&str; 3] = ["crc32c", "insta", "proptest"];

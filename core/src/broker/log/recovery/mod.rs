@@ -11,6 +11,7 @@ use super::backfill::{BackfillState, LogPosition};
 use super::checkpoint::likely_needs_backfill;
 use super::dedup::DedupWindow;
 use super::delta::{DeltaKind, StateDelta};
+use super::entry::KIND_PACK;
 use super::entry::{BadEntry, Record};
 use super::holes::Holes;
 use super::id_queue::PREFETCHED_IDS;
@@ -53,6 +54,8 @@ pub struct Recovery {
     passed: RangeSet<EntryIndex>,
     /// Whether the batch of the last replayed entry continues.
     is_in_batch: bool,
+    /// Whether there is any sign of packs, so that a missing entry may hold many messages.
+    has_packs: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -100,6 +103,7 @@ impl Recovery {
         let (backfill_position, backfill_from, uncommitted) = (None, None, Vec::new());
         Self {
             partition,
+            has_packs: state.create_times.is_some(),
             state,
             next,
             position: follows,
@@ -143,6 +147,8 @@ impl Recovery {
     /// Processes the next entry. Returns `false` once a corrupt entry has been found. The entries
     /// after that one are kept until it is repaired.
     pub fn feed(&mut self, index: EntryIndex, bytes: Bytes) -> bool {
+        // The kind of a damaged entry counts too: it may be the only pack.
+        self.has_packs |= bytes.get(1) == Some(&KIND_PACK);
         let entry =
             Record::open(self.partition, bytes).and_then(|record| match record.header().index {
                 found if found == index => ReplayEntry::of(&record),

@@ -2,7 +2,7 @@
 
 use super::{Recovery, ReplayEntry};
 use crate::broker::log::range_set::RangeSet;
-use crate::broker::log::{ControlRecord, DeltaKind, Gap, Record, StateDelta};
+use crate::broker::log::{ControlRecord, DeltaKind, Gap, PACK_MESSAGES_MAX, Record, StateDelta};
 use crate::ids::{EntryIndex, Epoch, Offset};
 
 impl Recovery {
@@ -94,7 +94,7 @@ impl Recovery {
         for gap in self.gaps(accepted) {
             let may_end_transactional_batch = self.is_in_batch
                 && (!self.state.transactions.is_empty() || self.uncommitted.iter().any(is_marker));
-            let is_harmless = gap.holds_only_messages()
+            let is_harmless = gap.holds_only_messages(self.has_packs)
                 && gap.indexes.end < self.end
                 && !may_end_transactional_batch;
             if gap.indexes.start != self.next || !is_harmless {
@@ -108,7 +108,7 @@ impl Recovery {
     }
 
     /// Describes the missing entries above the checkpoint. At the end of the log, all count as
-    /// messages, so that no offset is assigned twice.
+    /// messages or full packs, so that no offset is assigned twice.
     pub(crate) fn gaps(&self, accepted: Epoch) -> Vec<Gap> {
         let mut missing = self.missing();
         missing.remove_below(self.state.applied.next());
@@ -117,7 +117,8 @@ impl Recovery {
             let previous = delta(EntryIndex(first.0 - 1));
             let (epoch, start, time) =
                 previous.map_or(self.position, |it| (it.epoch, it.end(), it.time));
-            let latest = Offset(start.0 + (end.0 - first.0));
+            let each = if self.has_packs || delta(end).is_some() { PACK_MESSAGES_MAX } else { 1 };
+            let latest = Offset(start.0 + (end.0 - first.0) * each);
             let (epoch, next_offset) = match delta(end) {
                 Some(next) if next.is_start() => (epoch.max(Epoch(1)), next.offset),
                 Some(next) => (next.epoch, next.offset),

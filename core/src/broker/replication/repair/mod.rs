@@ -204,7 +204,7 @@ impl Replication {
     ) {
         let first = records[0].header();
         if matches!(pass.step, Step::ReadingPrevious) {
-            let start = if first.is_message { first.offset.next() } else { first.offset };
+            let start = records[0].end();
             (pass.run, pass.index) = (Some((pass.index, Some(start))), pass.index.next());
         } else {
             pass.close_run(Some(first), ctx.replica);

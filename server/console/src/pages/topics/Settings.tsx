@@ -12,6 +12,7 @@ function describe(limits: AutoSplit): string {
 
 export function Settings({ topic }: { topic: Topic }) {
   const { name, config } = topic;
+  const compression = config.compression ?? "producer";
   return (
     <div class="grid">
       <Card title="Settings">
@@ -40,6 +41,7 @@ export function Settings({ topic }: { topic: Topic }) {
               config.schema ? <Links section="schemas" names={[config.schema.subject]} /> : "None",
             ],
             ["Compaction", config.compaction ? "On" : "Off"],
+            ["Compression", compression === "producer" ? "As sent" : compression],
             ["Storage tier", config.tier ?? "Automatic"],
           ]}
         />

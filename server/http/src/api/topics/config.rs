@@ -74,6 +74,11 @@ pub(crate) struct Wishes {
     /// is removed if its newest message is a tombstone.
     #[serde(default)]
     compaction: Option<bool>,
+    /// The compression of new batches on disk. `producer` stores them as they arrive. An existing
+    /// topic keeps its value if this is omitted.
+    #[serde(default)]
+    #[schema(pattern = "^(producer|uncompressed|gzip|snappy|lz4|zstd)$")]
+    compression: Option<String>,
     /// Pins messages to a storage tier regardless of age: `memory` (while there is space), `disk`,
     /// or `cloud` (object store only). `null` moves messages between tiers by age.
     #[serde(default, deserialize_with = "given")]
@@ -127,6 +132,8 @@ pub(crate) struct Config {
     dead_letter_topic: Option<String>,
     /// Whether the topic is compacted to the newest message of each key.
     compaction: bool,
+    /// The compression of new batches on disk. `producer` stores them as they arrive.
+    compression: &'static str,
     /// Storage tier to which messages are pinned. `null` moves messages between tiers by age.
     tier: Option<&'static str>,
     /// The mapping of keys to partitions: `range` or `modulo`.
@@ -155,6 +162,7 @@ impl Config {
             max_message_bytes: config.message_bytes_max,
             dead_letter_topic: config.dead_letter_topic.as_ref().map(ToString::to_string),
             compaction: config.compaction,
+            compression: view.compression(&topic.name).map_or("producer", |it| it.name()),
             tier: config.pinned.map(Tier::name),
             routing: view.routing(&topic.name).name(),
             auto_split: AutoSplitState::of(AutoSplit::of(view, &topic.name)),
@@ -184,7 +192,7 @@ impl From<Wishes> for TopicSettings {
 
 /// Creates a topic or replaces its settings.
 ///
-/// Omitted settings take their defaults, except for `partitions` and `routing`.
+/// Omitted settings take their defaults, except for `partitions`, `routing` and `compression`.
 #[utoipa::path(
     put, path = "/topics/{topic}", tag = "topics",
     params(
@@ -246,7 +254,7 @@ async fn configure(
     request: HttpRequest,
     mode: ConfigureMode,
 ) -> Result<Response, Problem> {
-    let target = service.prepare_configure(caller, topic.clone(), mode)?;
+    let mut target = service.prepare_configure(caller, topic.clone(), mode)?;
     let buffered = body::read(service, request).await?;
     if mode == ConfigureMode::Create {
         service.catch_up_view().await;
@@ -255,6 +263,7 @@ async fn configure(
         }
     }
     let mut body = decode::parse::<Wishes>(&buffered.bytes)?;
+    target.compression = body.compression.take();
     let partitioning = PartitioningSettings {
         routing: body.routing.take(),
         auto_split: body.auto_split.take().map(|field| field?.0),

@@ -4,15 +4,11 @@ use std::io::{Read, Write};
 
 use bytes::Bytes;
 use lz4_flex::frame::{BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
-use sprawl_core::broker::command::APPEND_BATCH_BYTES_MAX;
+use serde::{Deserialize, Serialize};
 use zstd_safe::{DCtx, DParameter, InBuffer, OutBuffer};
 
-use super::error::BatchError;
-use super::reader::Reader;
-use crate::service::compression::Compression;
+use super::{Reader, RecordsError};
 
-/// The least limit on a batch's decompressed records: a full batch, and room for their framing.
-pub(super) const DECOMPRESSED_BYTES_MAX: usize = APPEND_BATCH_BYTES_MAX + (1 << 20);
 /// The window of zstd's highest level. The decoder touches only as much of it as it has output.
 const ZSTD_WINDOW_LOG_MAX: u32 = 27;
 /// The smallest step by which the output grows.
@@ -20,20 +16,46 @@ const GROWTH_BYTES_MIN: usize = 4 << 10;
 /// A bound on snappy's ratio: its densest element yields 64 bytes from 3.
 const SNAPPY_RATIO_MAX: usize = 22;
 /// The start of snappy-java's framing. Two 32-bit version numbers follow.
-pub(super) const XERIAL_MAGIC: &[u8] = b"\x82SNAPPY\0";
+const XERIAL_MAGIC: &[u8] = b"\x82SNAPPY\0";
 
-const CORRUPT: BatchError = BatchError::Corrupt("its records do not decompress");
+const CORRUPT: RecordsError = RecordsError::Corrupt;
 
-/// Parses the compression type from a batch's attributes.
-pub(super) fn parse_type(number: i16) -> Result<Compression, BatchError> {
-    use Compression::{Gzip, Lz4, Snappy, Zstd};
-    let known = [Compression::None, Gzip, Snappy, Lz4, Zstd];
-    let found = known.into_iter().find(|compression| *compression as i16 == number);
-    found.ok_or(BatchError::UnsupportedCompression(number))
+/// A compression type. Its value is the one in the attributes of a record batch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Compression {
+    /// No compression.
+    #[default]
+    None = 0,
+    /// gzip.
+    Gzip = 1,
+    /// Snappy.
+    Snappy = 2,
+    /// LZ4 frames.
+    Lz4 = 3,
+    /// Zstandard.
+    Zstd = 4,
+}
+
+impl Compression {
+    /// All types, in the order of their values.
+    pub const ALL: [Self; 5] = [Self::None, Self::Gzip, Self::Snappy, Self::Lz4, Self::Zstd];
+
+    /// The name in a topic's settings.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        ["uncompressed", "gzip", "snappy", "lz4", "zstd"][self as usize]
+    }
+
+    /// The type with this name.
+    #[must_use]
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|it| it.name() == name)
+    }
 }
 
 /// Compresses records at the fastest level. Returns `None` unless that makes them smaller.
-pub(super) fn compress(compression: Compression, records: &[u8]) -> Option<Vec<u8>> {
+#[must_use]
+pub fn compress(compression: Compression, records: &[u8]) -> Option<Vec<u8>> {
     let output = match compression {
         Compression::None => return None,
         Compression::Gzip => {
@@ -58,11 +80,11 @@ pub(super) fn compress(compression: Compression, records: &[u8]) -> Option<Vec<u
     (output.len() < records.len()).then_some(output)
 }
 
-pub(super) fn decompress(
+pub(crate) fn decompress(
     compression: Compression,
     records: Bytes,
     limit: usize,
-) -> Result<Bytes, BatchError> {
+) -> Result<Bytes, RecordsError> {
     let output = match compression {
         Compression::None => return Ok(records),
         Compression::Gzip => read_stream(flate2::bufread::MultiGzDecoder::new(&records[..]), limit),
@@ -73,7 +95,7 @@ pub(super) fn decompress(
     output.map(Bytes::from)
 }
 
-fn read_stream(mut decoder: impl Read, limit: usize) -> Result<Vec<u8>, BatchError> {
+fn read_stream(mut decoder: impl Read, limit: usize) -> Result<Vec<u8>, RecordsError> {
     collect(limit, |space| decoder.read(space).ok())
 }
 
@@ -82,11 +104,11 @@ fn read_stream(mut decoder: impl Read, limit: usize) -> Result<Vec<u8>, BatchErr
 fn collect(
     limit: usize,
     mut fill: impl FnMut(&mut [u8]) -> Option<usize>,
-) -> Result<Vec<u8>, BatchError> {
+) -> Result<Vec<u8>, RecordsError> {
     let (mut output, mut length) = (Vec::<u8>::new(), 0_usize);
     while length <= limit {
         if length == output.len() {
-            let size = (length * 2).clamp(GROWTH_BYTES_MIN, limit + 1);
+            let size = (length * 2).max(GROWTH_BYTES_MIN).min(limit + 1);
             output.reserve_exact(size - length);
             output.resize(size, 0);
         }
@@ -97,10 +119,10 @@ fn collect(
         }
         length += written;
     }
-    Err(BatchError::DecompressedTooLarge)
+    Err(RecordsError::TooLarge)
 }
 
-fn zstd(compressed: &[u8], limit: usize) -> Result<Vec<u8>, BatchError> {
+fn zstd(compressed: &[u8], limit: usize) -> Result<Vec<u8>, RecordsError> {
     let mut context = DCtx::create();
     context.set_parameter(DParameter::WindowLogMax(ZSTD_WINDOW_LOG_MAX)).map_err(|_| CORRUPT)?;
     let (mut input, mut is_frame_complete) = (InBuffer::around(compressed), false);
@@ -117,7 +139,7 @@ fn zstd(compressed: &[u8], limit: usize) -> Result<Vec<u8>, BatchError> {
 }
 
 /// Decompresses one raw block, as librdkafka writes it, or the framed blocks of the Java client.
-fn snappy(compressed: &[u8], limit: usize) -> Result<Vec<u8>, BatchError> {
+fn snappy(compressed: &[u8], limit: usize) -> Result<Vec<u8>, RecordsError> {
     let mut output = Vec::new();
     if !compressed.starts_with(XERIAL_MAGIC) {
         append_snappy_block(compressed, &mut output, limit)?;
@@ -135,13 +157,17 @@ fn snappy(compressed: &[u8], limit: usize) -> Result<Vec<u8>, BatchError> {
     Ok(output)
 }
 
-fn append_snappy_block(block: &[u8], output: &mut Vec<u8>, limit: usize) -> Result<(), BatchError> {
+fn append_snappy_block(
+    block: &[u8],
+    output: &mut Vec<u8>,
+    limit: usize,
+) -> Result<(), RecordsError> {
     let (start, length) = (output.len(), snap::raw::decompress_len(block).map_err(|_| CORRUPT)?);
     if length > block.len().saturating_mul(SNAPPY_RATIO_MAX) {
         return Err(CORRUPT);
     }
     if length > limit - start {
-        return Err(BatchError::DecompressedTooLarge);
+        return Err(RecordsError::TooLarge);
     }
     if start + length > output.capacity() {
         output.reserve_exact(start.clamp(length, limit - start));

@@ -1,0 +1,83 @@
+//! A message as a client publishes it, with its options.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::entry::{ENVELOPE_BYTES, HEADER_BYTES};
+use super::message::ExtendedMessage;
+use crate::ids::{MessageId, Offset, Priority, Sequence, Source, TopicName};
+
+/// A message as published by a client, before it is appended.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Draft {
+    /// The message's id, key and other metadata.
+    pub envelope: Envelope,
+    /// The payload, which may be empty.
+    pub payload: Bytes,
+}
+
+impl Draft {
+    /// An upper estimate of the encoded entry's size.
+    pub(crate) fn estimated_size(&self) -> usize {
+        let Envelope { id, key, sequence, content_type, headers } = &self.envelope;
+        let texts = [key, content_type].into_iter().flatten().map(String::len).sum::<usize>();
+        let producer = sequence.as_ref().map_or(0, |one| one.producer.as_str().len());
+        let of = |(name, value): &(String, String)| name.len() + value.len() + 10;
+        let envelope = id.as_str().len() + texts + producer + headers.iter().map(of).sum::<usize>();
+        HEADER_BYTES + 4 + ENVELOPE_BYTES + envelope + self.payload.len()
+    }
+}
+
+impl From<Draft> for ExtendedMessage {
+    /// Converts a message without loss, except for its producer's sequence number.
+    fn from(draft: Draft) -> Self {
+        let Envelope { id, key, sequence: _, content_type, headers } = draft.envelope;
+        let headers = headers.into_iter().map(|(name, value)| (name, Some(value.into()))).collect();
+        let (key, payload) = (key.map(Bytes::from), Some(draft.payload));
+        Self { id: Some(id), key, content_type, headers, created: None, payload }
+    }
+}
+
+/// Per-message options for storage and delivery.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct PublishOptions {
+    /// Time to live; `None` uses the topic's default.
+    pub ttl: Option<Duration>,
+    /// Delay before subscriptions receive the message.
+    pub delay: Duration,
+    /// Delivery priority.
+    pub priority: Priority,
+    /// If set, the message is stored only if it would get this offset.
+    pub expected: Option<Offset>,
+}
+
+/// A request to publish one message.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct PublishRequest {
+    /// The publishing client.
+    pub source: Source,
+    /// The topic, which may be created automatically.
+    pub topic: TopicName,
+    /// The message.
+    pub draft: Draft,
+    /// The publish options.
+    pub terms: PublishOptions,
+}
+
+/// A message's metadata: everything but its payload.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Envelope {
+    /// The message id. A repeated id within the dedup window is a duplicate.
+    pub id: MessageId,
+    /// Messages with the same key stay in order. The partition is chosen by the key, else by the
+    /// producer, else by the id.
+    pub key: Option<String>,
+    /// The producer's sequence number, if any. A repeated number is a duplicate.
+    pub sequence: Option<Sequence>,
+    /// The payload's media type, if the client gave one.
+    pub content_type: Option<String>,
+    /// The headers, in their original order.
+    pub headers: Vec<(String, String)>,
+}

@@ -1,0 +1,152 @@
+//! Decides which messages of a leader become a pack, and appends them.
+
+use std::time::Duration;
+
+use bytes::BytesMut;
+
+use super::{PACK_BYTES_MAX, Pack};
+use crate::broker::log::{
+    BatchPosition, Body, DeltaKind, Draft, ExtendedMessage, PublishOptions, Record, Replica,
+    StateDelta, Timing, WriterBatch,
+};
+use crate::cluster::metadata::{Partition, View};
+use crate::ids::{IdHash, Offset, Priority};
+use crate::level::PACKS_LEVEL;
+use crate::records::Compression;
+use crate::small_limits::Limit;
+use crate::time::WallTime;
+use crate::zoo::{Bug, planted};
+
+/// The number of messages from which an uncompressed pack saves more than its expansion costs.
+const MESSAGES_MIN: usize = 8;
+/// The size from which fewer messages are packed, to compress them.
+const COMPRESSED_BYTES_MIN: usize = 512;
+/// The size at which a run ends. A reader of one message reads its whole pack.
+const RUN_BYTES_MAX: usize = 64 << 10;
+/// The maximum size of a buffer shared by entries that are encoded together. The whole buffer stays
+/// allocated while a reader or the cache holds one of them.
+const SHARED_BUFFER_BYTES_MAX: usize = 16 << 10;
+
+/// The compression of a topic's packs; `None` if its messages are not packed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Packing(Option<Compression>);
+
+/// Adjacent published messages with equal timing, which have their offsets but no entry yet.
+/// Nothing else may be appended before them.
+#[derive(Debug, Default)]
+pub(crate) struct Run {
+    messages: Vec<(Body, Option<IdHash>)>,
+    timing: Timing,
+    bytes: usize,
+}
+
+impl Packing {
+    pub(crate) fn of(view: &View, partition: &Partition) -> Self {
+        // Compaction soon expands the rows of internal topics again.
+        if view.level < PACKS_LEVEL || partition.topic.is_internal() {
+            return Self(None);
+        }
+        // Without a copy to repair it from, one bad bit costs the whole pack.
+        let by_default = (partition.replicas.len() > 1).then_some(Compression::None);
+        Self(view.compression(&partition.topic).or(by_default))
+    }
+
+    /// The compression of a pack of these messages, if they are worth one.
+    fn choose(self, count: usize, bytes: usize) -> Option<Compression> {
+        self.0.filter(|compression| {
+            let shrinks = *compression != Compression::None && bytes >= COMPRESSED_BYTES_MIN;
+            (shrinks || Limit::PackMessages.is_reached(count, MESSAGES_MIN))
+                && bytes <= PACK_BYTES_MAX * 3 / 4
+        })
+    }
+
+    /// Moves the messages of an atomic batch into a pack, if they are worth one.
+    pub(crate) fn take(
+        self,
+        messages: &mut Vec<(ExtendedMessage, Option<IdHash>)>,
+    ) -> Option<Pack> {
+        let bytes = messages.iter().map(|(message, _)| message.bytes()).sum();
+        let compression = self.choose(messages.len(), bytes)?;
+        let body = |(message, id)| (Body::Extended(message, BatchPosition::Last(None)), id);
+        Some(Pack::of_messages(&messages.drain(..).map(body).collect::<Vec<_>>(), compression))
+    }
+}
+
+impl Run {
+    /// Whether the run must be appended before a message of this timing and size is staged.
+    pub(crate) fn ends_before(&self, timing: Timing, bytes: usize) -> bool {
+        self.timing != timing || self.bytes + bytes > RUN_BYTES_MAX
+    }
+}
+
+impl Replica {
+    /// Gives a message the next offset, so that duplicate checks find it, and adds it to a run.
+    pub(crate) fn stage(&mut self, run: &mut Run, draft: Draft, id: IdHash, timing: Timing) {
+        if planted(Bug::OffsetsByCommit) && run.messages.is_empty() {
+            self.next.1 = self.state.end;
+        }
+        let offset = self.log_end();
+        if let Some(sequence) = &draft.envelope.sequence {
+            self.uncommitted_sequences.insert(sequence, offset);
+        }
+        self.uncommitted_ids.push(id, offset);
+        self.next.1 = offset.next();
+        (run.timing, run.bytes) = (timing, run.bytes + draft.estimated_size());
+        run.messages.push((Body::Message(draft), Some(id)));
+    }
+
+    /// Appends a run in memory, as a pack or as an entry per message, and empties it.
+    pub(crate) fn append_run(
+        &mut self,
+        run: &mut Run,
+        packing: Packing,
+        now: WallTime,
+        records: &mut Vec<Record>,
+    ) {
+        let (timing, count) = (run.timing, run.messages.len());
+        let (mut bytes, mut buffer) = (std::mem::take(&mut run.bytes), BytesMut::new());
+        self.next.1 = Offset(self.next.1.0 - count as u64);
+        // The state tracks delays and priorities by entry.
+        let is_plain = timing.due == WallTime(0) && timing.priority == Priority::NORMAL;
+        if let Some(compression) = packing.choose(count, bytes).filter(|_| is_plain) {
+            let pack = Pack::of_messages(&run.messages, compression);
+            run.messages.clear();
+            return records.push(self.push_pack(pack, timing, now));
+        }
+        for (body, id) in run.messages.drain(..) {
+            let size = body.estimated_size();
+            if buffer.capacity() < size {
+                buffer = BytesMut::with_capacity(bytes.min(SHARED_BUFFER_BYTES_MAX));
+            }
+            bytes -= size;
+            let Body::Message(draft) = &body else { unreachable!("only drafts are staged") };
+            let kind = DeltaKind::Message(id, timing, draft.envelope.sequence.clone());
+            records.push(self.append(&body, kind, now, &mut buffer));
+        }
+    }
+
+    /// Appends an atomic batch in memory, as one entry.
+    pub(crate) fn append_pack(
+        &mut self,
+        mut pack: Pack,
+        writer: Option<WriterBatch>,
+        topic_ttl: Option<Duration>,
+        now: WallTime,
+    ) -> Record {
+        let offset = |first: Offset, position: u32| Offset(first.0 + u64::from(position));
+        for member in &pack.frame.members {
+            self.uncommitted_ids.push(member.id, offset(self.log_end(), member.position));
+        }
+        if let Some(batch) = &writer {
+            self.track_writer(batch, offset(self.log_end(), pack.count - 1));
+        }
+        pack.frame.writer = writer.map(Box::new);
+        self.push_pack(pack, self.timing(&PublishOptions::default(), topic_ttl, now), now)
+    }
+
+    fn push_pack(&mut self, pack: Pack, timing: Timing, now: WallTime) -> Record {
+        let record = pack.seal(self.id, self.next_header(Some(timing), now));
+        self.push_entry(&record, StateDelta::of_pack(&record, pack.frame));
+        record
+    }
+}
