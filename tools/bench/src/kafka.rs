@@ -119,13 +119,7 @@ async fn fetch(address: &str, duration: Duration) -> anyhow::Result<f64> {
     for _ in 0..READ_CONNECTIONS {
         let (mut connection, topic) = (KafkaConnection::open(address).await?, kafka_topic(0));
         readers.push(tokio::spawn(async move {
-            let (mut offset, mut count) = (0_i64, 0_i64);
-            while started.elapsed() < duration {
-                let (next, end) = connection.fetch(&topic, offset).await?;
-                count += next - offset;
-                offset = if next == end { 0 } else { next };
-            }
-            anyhow::Ok(count)
+            connection.read_in_a_loop(&topic, started + duration).await
         }));
     }
     let mut count = 0;

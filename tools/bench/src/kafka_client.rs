@@ -1,5 +1,5 @@
-//! A minimal Kafka client for partition 0 of a topic. Like the HTTP client, it sends one request at
-//! a time, builds its batches in advance, and does not decode the messages that it reads.
+//! A minimal Kafka client for partition 0 of a topic. Like the HTTP client, it builds its batches
+//! in advance, and does not decode the messages that it reads.
 
 use std::time::{Instant, SystemTime};
 
@@ -13,10 +13,10 @@ use kafka_protocol::messages::{
     TopicName,
 };
 use kafka_protocol::protocol::{Decodable, Encodable as _, HeaderVersion, Request, StrBytes};
-use kafka_protocol::records::{
-    Compression, NO_PARTITION_LEADER_EPOCH, NO_PRODUCER_EPOCH, NO_PRODUCER_ID, NO_SEQUENCE, Record,
-    RecordBatchEncoder, RecordEncodeOptions, TimestampType,
-};
+use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::ids::Offset;
+use sprawl_core::time::WallTime;
+use sprawl_server::kafka::codec::{BatchWriter, Compression, TimestampType};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -40,7 +40,7 @@ const BATCH_HEADER_BYTES: usize = 61;
 /// The position of the last offset delta in a record batch.
 const LAST_OFFSET_DELTA_AT: usize = 23;
 
-/// A connection with one request at a time.
+/// A connection to one broker.
 pub(crate) struct KafkaConnection {
     stream: TcpStream,
     response: BytesMut,
@@ -80,12 +80,52 @@ impl KafkaConnection {
         }
     }
 
+    /// Reads a topic from its start, again and again. Returns the number of records.
+    pub(crate) async fn read_in_a_loop(
+        &mut self,
+        topic: &str,
+        until: Instant,
+    ) -> anyhow::Result<i64> {
+        let (mut offset, mut count) = (0, 0);
+        while Instant::now() < until {
+            let (next, end) = self.fetch(topic, offset).await?;
+            count += next - offset;
+            offset = if next == end { 0 } else { next };
+        }
+        Ok(count)
+    }
+
     async fn send<R: Decodable + HeaderVersion>(
         &mut self,
         request: &[u8],
         version: i16,
     ) -> anyhow::Result<R> {
-        self.stream.write_all(request).await?;
+        self.write(request).await?;
+        self.receive(version).await
+    }
+
+    /// Sends a request, and returns its response.
+    pub(crate) async fn call<R: Request>(
+        &mut self,
+        request: &R,
+        version: i16,
+    ) -> anyhow::Result<R::Response> {
+        self.send(&encode(request, version)?, version).await
+    }
+
+    /// Sends an encoded request without waiting for the response.
+    pub(crate) async fn write(&mut self, request: &[u8]) -> anyhow::Result<()> {
+        Ok(self.stream.write_all(request).await?)
+    }
+
+    /// Waits for the response to the oldest Produce request, and returns its error code.
+    pub(crate) async fn produced(&mut self) -> anyhow::Result<i16> {
+        let response: ProduceResponse = self.receive(PRODUCE_VERSION).await?;
+        let found = response.responses.first().and_then(|topic| topic.partition_responses.first());
+        Ok(found.context("the Produce response has no partition")?.error_code)
+    }
+
+    async fn receive<R: Decodable + HeaderVersion>(&mut self, version: i16) -> anyhow::Result<R> {
         self.fill(LENGTH_BYTES).await?;
         let length = self.response.get_u32() as usize;
         self.fill(length).await?;
@@ -117,7 +157,7 @@ impl KafkaWriter {
         let mut requests = Vec::new();
         for request in 0..count {
             let payloads = (0..load.batch).map(|at| pool.get(request * load.batch + at));
-            requests.push(produce_request(topic, payloads)?);
+            requests.push(produce_request(topic, payloads, Compression::None)?);
         }
         Ok(Self { connection: KafkaConnection::open(address).await?, requests, current: 0 })
     }
@@ -131,11 +171,8 @@ impl Writer for KafkaWriter {
     async fn exchange(&mut self) -> anyhow::Result<()> {
         let (request, started) = (&self.requests[self.current], Instant::now());
         loop {
-            let response: ProduceResponse = self.connection.send(request, PRODUCE_VERSION).await?;
-            let topic = response.responses.first();
-            let found = topic.and_then(|topic| topic.partition_responses.first());
-            let code = found.context("the Produce response has no partition")?.error_code;
-            if succeeded(code, started).await? {
+            self.connection.write(request).await?;
+            if succeeded(self.connection.produced().await?, started).await? {
                 return Ok(());
             }
         }
@@ -143,7 +180,7 @@ impl Writer for KafkaWriter {
 }
 
 /// Returns `false`, after a backoff, if the request must be retried.
-async fn succeeded(code: i16, started: Instant) -> anyhow::Result<bool> {
+pub(crate) async fn succeeded(code: i16, started: Instant) -> anyhow::Result<bool> {
     let Some(error) = ResponseError::try_from_code(code) else { return Ok(true) };
     if !error.is_retriable() || started.elapsed() >= RETRY_MAX {
         bail!("a Kafka request failed with {error:?}");
@@ -152,11 +189,14 @@ async fn succeeded(code: i16, started: Instant) -> anyhow::Result<bool> {
     Ok(false)
 }
 
-fn produce_request<'a>(
+/// Encodes a request with one batch.
+pub(crate) fn produce_request<'a>(
     topic: &str,
     payloads: impl Iterator<Item = &'a str>,
+    compression: Compression,
 ) -> anyhow::Result<Vec<u8>> {
-    let batch = PartitionProduceData::default().with_records(Some(record_batch(payloads)?));
+    let records = record_batch(payloads, compression)?;
+    let batch = PartitionProduceData::default().with_records(Some(records));
     let topic = TopicProduceData::default().with_name(name(topic)).with_partition_data(vec![batch]);
     let request = ProduceRequest::default()
         .with_acks(ACKS_ALL)
@@ -165,28 +205,18 @@ fn produce_request<'a>(
     encode(&request, PRODUCE_VERSION)
 }
 
-fn record_batch<'a>(payloads: impl Iterator<Item = &'a str>) -> anyhow::Result<Bytes> {
-    let timestamp = i64::try_from(SystemTime::UNIX_EPOCH.elapsed()?.as_millis())?;
-    let records = (0_i32..).zip(payloads).map(|(position, payload)| Record {
-        transactional: false,
-        control: false,
-        delete_horizon: false,
-        partition_leader_epoch: NO_PARTITION_LEADER_EPOCH,
-        producer_id: NO_PRODUCER_ID,
-        producer_epoch: NO_PRODUCER_EPOCH,
-        timestamp_type: TimestampType::Creation,
-        offset: position.into(),
-        // The encoder starts a new batch unless the sequence rises with the offset.
-        sequence: NO_SEQUENCE + position,
-        timestamp,
-        key: None,
-        value: Some(Bytes::copy_from_slice(payload.as_bytes())),
-        headers: Default::default(),
-    });
-    let (records, mut batch) = (records.collect::<Vec<_>>(), BytesMut::new());
-    let options = RecordEncodeOptions { version: 2, compression: Compression::None };
-    RecordBatchEncoder::encode(&mut batch, &records, &options)?;
-    Ok(batch.freeze())
+fn record_batch<'a>(
+    payloads: impl Iterator<Item = &'a str>,
+    compression: Compression,
+) -> anyhow::Result<Bytes> {
+    let time = WallTime(u64::try_from(SystemTime::UNIX_EPOCH.elapsed()?.as_millis())?);
+    let writer = BatchWriter::new(Offset(0), TimestampType::CreateTime, 0);
+    let mut writer = writer.with_compression(compression);
+    for (offset, payload) in (0..).map(Offset).zip(payloads) {
+        let payload = Some(Bytes::copy_from_slice(payload.as_bytes()));
+        writer.push(offset, time, &ExtendedMessage { payload, ..ExtendedMessage::default() });
+    }
+    Ok(writer.finish(Offset(0)))
 }
 
 /// Encodes a request with its length and header.
@@ -212,7 +242,7 @@ fn next_offset(mut batches: &[u8]) -> Option<i64> {
     next
 }
 
-fn name(topic: &str) -> TopicName {
+pub(crate) fn name(topic: &str) -> TopicName {
     TopicName(StrBytes::from_string(topic.to_owned()))
 }
 
@@ -222,8 +252,8 @@ mod tests {
 
     #[test]
     fn next_offset_follows_the_last_complete_batch() {
-        let three = record_batch(["a", "b", "c"].into_iter()).expect("a batch");
-        let five = record_batch(["d"; 5].into_iter()).expect("a batch");
+        let three = record_batch(["a", "b", "c"].into_iter(), Compression::None).expect("a batch");
+        let five = record_batch(["d"; 5].into_iter(), Compression::None).expect("a batch");
         let both = [&three[..], &five[..]].concat();
         assert_eq!(next_offset(&both), Some(5));
         assert_eq!(next_offset(&both[..both.len() - 1]), Some(3));

@@ -4,9 +4,11 @@
 //!
 //! The directory selects the disk. The suite is one of `batches` (the default; a number runs that
 //! batch size only), `sustained [CASE…]`, `sizes`, `latency`, `delays`, `overload`, `archive`,
-//! `cost`, `idle`, `groups`, `kafka`, `scrub` and `security`. `nats`, `trio` and `topics` are
-//! aliases of cases of `sustained`. `docs/reference/benchmarks.md` explains the tables.
+//! `cost`, `idle`, `groups`, `kafka`, `apache [NODES…]`, `scrub` and `security`. `nats`, `trio`
+//! and `topics` are aliases of cases of `sustained`. `docs/reference/benchmarks.md` explains the
+//! tables.
 
+mod apache;
 mod append;
 mod archive;
 mod batches;
@@ -78,13 +80,15 @@ fn measure(folder: &std::path::Path, suite: &str) -> anyhow::Result<()> {
         "idle" => idle::run(folder),
         "groups" => groups::run(folder),
         "kafka" => kafka::run(folder),
+        "apache" => apache::run(folder, &arguments),
         "scrub" => scrub::run(folder),
         "security" => security::run(folder),
         batch => match batch.parse() {
             Ok(batch) => batches::run(folder, Some(batch)),
             Err(_) => anyhow::bail!(
                 "unknown suite '{suite}'; expected batches, sustained, nats, topics, trio, sizes, \
-                 latency, delays, overload, archive, cost, idle, groups, kafka, scrub or security"
+                 latency, delays, overload, archive, cost, idle, groups, kafka, apache, scrub or \
+                 security"
             ),
         },
     }

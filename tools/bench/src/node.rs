@@ -50,6 +50,15 @@ impl Node {
 
     /// Starts `count` nodes and waits until they form a cluster.
     pub(crate) async fn cluster(folder: &Path, count: usize) -> anyhow::Result<Vec<Self>> {
+        Self::cluster_with(folder, count, &[]).await
+    }
+
+    /// Like `cluster`, with more flags for each node.
+    pub(crate) async fn cluster_with(
+        folder: &Path,
+        count: usize,
+        flags: &[&str],
+    ) -> anyhow::Result<Vec<Self>> {
         let ports = (0..count).map(|_| reserve_port()).collect::<Result<Vec<u16>, _>>()?;
         let seeds: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         let seeds = seeds.join(",");
@@ -59,6 +68,7 @@ impl Node {
             let data = folder.join(&port);
             std::fs::create_dir_all(&data)?;
             let single = ["--bind-port", &port, "--http-port", "0", "--log-level", "error"];
+            let single = [&single[..], flags].concat();
             let clustered = [&single[..], &["--seeds", &seeds]].concat();
             nodes.push(Self::start_with(&data, if count == 1 { &single } else { &clustered })?);
         }

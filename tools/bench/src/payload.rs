@@ -113,3 +113,20 @@ fn pick(rng: &mut ChaCha8Rng, choices: &[&'static str]) -> &'static str {
 fn below(rng: &mut ChaCha8Rng, limit: usize) -> usize {
     rng.next_u32() as usize % limit
 }
+
+/// Generates JSON events of about 250 bytes, which compress well.
+pub(crate) fn page_views(seed: u64, count: usize) -> Vec<String> {
+    let rng = &mut ChaCha8Rng::seed_from_u64(seed);
+    let event = |_| {
+        json!({
+            "type": "page_view",
+            "user": below(rng, 1_000_000),
+            "session": format!("{:016x}", rng.next_u64()),
+            "url": format!("https://shop.example.com/{}/{}", word(rng), word(rng)),
+            "agent": "Mozilla/5.0 (X11; Linux x86_64) AppleWebKit/537.36 (KHTML, like Gecko)",
+            "duration_ms": below(rng, 60_000),
+            "returning": below(rng, 3) > 0,
+        })
+    };
+    (0..count).map(event).map(|event| event.to_string()).collect()
+}

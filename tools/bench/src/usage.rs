@@ -20,6 +20,11 @@ pub(crate) fn written_bytes(pid: u32) -> anyhow::Result<f64> {
         - field(pid, "io", "cancelled_write_bytes:")? as f64)
 }
 
+/// Bytes written to storage so far, or waiting for that in the page cache.
+pub(crate) fn dirtied_bytes(pid: u32) -> anyhow::Result<u64> {
+    field(pid, "io", "write_bytes:")
+}
+
 /// Resident memory in bytes.
 pub(crate) fn resident(pid: u32) -> anyhow::Result<u64> {
     Ok(field(pid, "status", "VmRSS:")? * 1024)
@@ -36,4 +41,14 @@ fn field(pid: u32, file: &str, name: &str) -> anyhow::Result<u64> {
     let text = std::fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
     let value = text.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next());
     Ok(value.with_context(|| format!("{name} not found in {path}"))?.parse()?)
+}
+
+/// The bytes that all processes have sent over the loopback interface so far.
+pub(crate) fn loopback_bytes() -> anyhow::Result<u64> {
+    let text = std::fs::read_to_string("/proc/net/dev")?;
+    let line = text.lines().find_map(|line| line.trim_start().strip_prefix("lo:"));
+    Ok(line
+        .and_then(|it| it.split_whitespace().next())
+        .context("no loopback interface")?
+        .parse()?)
 }
