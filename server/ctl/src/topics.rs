@@ -127,7 +127,7 @@ pub(crate) struct Settings {
     /// The topic for undeliverable messages; none means _dead.TOPIC
     #[arg(long, value_name = "TOPIC", value_parser = values::text_or_none)]
     dead_letter_topic: Option<Value>,
-    /// Keep only the newest archived message of each key
+    /// Keep only the newest message of each key
     #[arg(long, value_name = "BOOL")]
     compaction: Option<bool>,
     /// Compress new batches on disk: gzip, snappy, lz4, zstd or uncompressed; producer stores them

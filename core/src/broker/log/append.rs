@@ -12,6 +12,8 @@ use super::draft::{Draft, PublishOptions};
 use super::entry::{Body, Header, Record, Timing};
 use super::message::{BatchPosition, ExtendedMessage, WriterBatch};
 use super::producers::LatestSequence;
+use super::survivor_block::compress_block;
+use super::survivors::CompactionRecord;
 use super::writers::TASK_WRITERS_MAX;
 use super::{Replica, Role};
 use crate::error::AppendError;
@@ -224,7 +226,16 @@ impl Replica {
     }
 
     /// Appends a block of survivors in memory, with its payload; it is not durable yet.
-    pub(crate) fn append_block(&mut self, (block, payload): NewBlock, now: WallTime) -> Record {
+    pub(crate) fn append_block(
+        &mut self,
+        (mut block, mut payload): NewBlock,
+        compresses: bool,
+        now: WallTime,
+    ) -> Record {
+        if compresses && let CompactionRecord::Block { summary, .. } = &mut block {
+            payload = compress_block(payload);
+            summary.bytes = payload.len() as u32;
+        }
         let (id, note) = (self.id, ControlRecord::Compaction(Box::new(block)));
         let (kind, body) = (DeltaKind::Control(note.clone()), Body::Note(note));
         let seal = |header| Record::seal(id, header, &body).with_payload(id, &payload);

@@ -2,13 +2,13 @@
 
 use bytes::BytesMut;
 
-use super::Replica;
 use super::control::ControlRecord;
 use super::delta::DeltaKind;
 use super::entry::{Body, Header, Record, Timing};
 use super::message::{BatchPosition, ExtendedMessage};
+use super::{Packing, Replica};
 use crate::cluster::time::is_far_ahead;
-use crate::ids::{MessageId, Offset};
+use crate::ids::{IdHash, MessageId, Offset};
 use crate::time::WallTime;
 
 impl Replica {
@@ -18,22 +18,39 @@ impl Replica {
         &mut self,
         messages: Vec<(Header, Body)>,
         (from, until): (Offset, Offset),
+        packing: Packing,
         now: WallTime,
     ) -> Vec<Record> {
         let (mut messages, mut buffer) = (messages.into_iter().peekable(), BytesMut::new());
-        let append = |offset| match messages.next_if(|(header, _)| header.offset.0 == offset) {
-            Some((Header { time, timing, .. }, body)) => {
-                // A wrong clock at the source must not hold back this log's time (rule T6).
-                let time = if is_far_ahead(time, now) { now } else { time };
-                self.append_copy(body, timing, time, &mut buffer)
-            }
-            None => {
-                let timing = Timing::of_removed();
+        let (mut records, mut next) = (Vec::new(), from);
+        while next < until {
+            let Some((first, body)) = messages.next_if(|(header, _)| header.offset == next) else {
                 let body = Body::Extended(ExtendedMessage::default(), BatchPosition::Last(None));
-                self.append_copy(body, timing, WallTime(0), &mut buffer)
+                let timing = Timing::of_removed();
+                records.push(self.append_copy((body, None), timing, WallTime(0), &mut buffer));
+                next = next.next();
+                continue;
+            };
+            // The messages of a pack stay together, so that the same size limit holds as many.
+            let mut run = vec![detached(body)];
+            next = next.next();
+            while let Some((_, body)) =
+                messages.next_if(|it| it.0 == Header { offset: next, ..first })
+            {
+                run.push(detached(body));
+                next = next.next();
             }
-        };
-        (from.0..until.0).map(append).collect()
+            // A wrong clock at the source must not hold back this log's time (rule T6).
+            let time = if is_far_ahead(first.time, now) { now } else { first.time };
+            match self.append_packed_copies(&run, packing, (first.timing, time)) {
+                Some(pack) => records.push(pack),
+                None => records.extend(
+                    run.into_iter()
+                        .map(|one| self.append_copy(one, first.timing, time, &mut buffer)),
+                ),
+            }
+        }
+        records
     }
 
     /// Appends the record that removes all messages and moves the end of the log to `to`.
@@ -44,22 +61,13 @@ impl Replica {
 
     fn append_copy(
         &mut self,
-        mut body: Body,
+        (body, id): (Body, Option<IdHash>),
         timing: Timing,
         time: WallTime,
         buffer: &mut BytesMut,
     ) -> Record {
-        let (id, sequence) = match &mut body {
-            Body::Message(draft) => {
-                (Some(draft.envelope.id.hash()), draft.envelope.sequence.clone())
-            }
-            Body::Extended(message, position) => {
-                // A page may end within a batch, and writer ids belong to the source's cluster.
-                *position = BatchPosition::Last(None);
-                (message.id.as_ref().map(MessageId::hash), None)
-            }
-            Body::Note(_) => unreachable!("only messages are copied"),
-        };
+        let sequence =
+            if let Body::Message(it) = &body { it.envelope.sequence.clone() } else { None };
         let offset = self.log_end();
         sequence.iter().for_each(|one| self.uncommitted_sequences.insert(one, offset));
         if let Some(known) = id.and_then(|id| self.uncommitted_ids.push(id, offset)) {
@@ -67,4 +75,18 @@ impl Replica {
         }
         self.append(&body, DeltaKind::Message(id, timing, sequence), time, buffer)
     }
+}
+
+/// Separates a message from its batch at the source, and returns it with the hash of its id.
+fn detached(mut body: Body) -> (Body, Option<IdHash>) {
+    let id = match &mut body {
+        Body::Message(draft) => Some(draft.envelope.id.hash()),
+        Body::Extended(message, position) => {
+            // A page may end within a batch, and writer ids belong to the source's cluster.
+            *position = BatchPosition::Last(None);
+            message.id.as_ref().map(MessageId::hash)
+        }
+        Body::Note(_) => unreachable!("only messages are copied"),
+    };
+    (body, id)
 }

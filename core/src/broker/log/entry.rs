@@ -195,7 +195,7 @@ pub struct Record {
 
 impl Versioned for Record {
     fn level(&self) -> u32 {
-        if self.is_pack() {
+        if self.is_pack() || super::survivor_block::is_compressed_block(self) {
             return PACKS_LEVEL;
         }
         if self.is_extended() {

@@ -52,7 +52,7 @@ impl Replica {
     }
 
     /// Records an uncommitted message's id, sequence number and writer for duplicate checks.
-    fn track_uncommitted(&mut self, delta: &StateDelta) {
+    pub(super) fn track_uncommitted(&mut self, delta: &StateDelta) {
         if let Some(batch) = &delta.batch {
             self.track_writer(batch, delta.last());
         }

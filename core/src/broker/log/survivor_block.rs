@@ -1,10 +1,24 @@
-//! The payload of a block of survivors: original entries, each preceded by its length.
+//! The payload of a block of survivors: original entries, each preceded by its length, and
+//! possibly compressed together.
 
-use super::entry::{BadEntry, HEADER_BYTES, Record, peek_offset};
+use super::entry::{BadEntry, HEADER_BYTES, RECORD_BYTES_MAX, Record, peek_offset};
 use crate::ids::{Offset, PartitionId};
+use crate::records::{Compression, compress, decompress};
 
 /// The bytes that precede each message in a block's payload.
 pub(super) const LENGTH_BYTES: usize = 4;
+
+/// The start of a compressed payload. No entry has this length.
+const COMPRESSED: [u8; LENGTH_BYTES] = [0xff; LENGTH_BYTES];
+
+/// Compresses a block's payload, if that makes it smaller.
+pub(super) fn compress_block(payload: Vec<u8>) -> Vec<u8> {
+    compress(Compression::Zstd, &payload).map_or(payload, |it| [&COMPRESSED[..], &it].concat())
+}
+
+pub(super) fn is_compressed_block(record: &Record) -> bool {
+    control_payload(record).is_some_and(|payload| payload.starts_with(&COMPRESSED))
+}
 
 /// Adds a message to a block's payload.
 pub(super) fn pack_survivor(payload: &mut Vec<u8>, message: &Record) {
@@ -26,7 +40,13 @@ pub fn read_survivors(
     (count_max, bytes_max): (usize, usize),
 ) -> Result<Vec<Record>, BadEntry> {
     let malformed = |reason: &str| BadEntry::Malformed(format!("survivor block: {reason}"));
-    let mut rest = control_payload(block).ok_or_else(|| malformed("no payload"))?;
+    let stored = control_payload(block).ok_or_else(|| malformed("no payload"))?;
+    let mut payload = block.bytes().slice_ref(stored);
+    if is_compressed_block(block) {
+        let plain = decompress(Compression::Zstd, payload.slice(LENGTH_BYTES..), RECORD_BYTES_MAX);
+        payload = plain.map_err(|error| malformed(&error.to_string()))?;
+    }
+    let mut rest = &payload[..];
     let (mut messages, mut bytes) = (Vec::new(), 0);
     while let Some((length, entries)) = rest.split_first_chunk::<LENGTH_BYTES>() {
         let length = u32::from_le_bytes(*length) as usize;
@@ -39,7 +59,7 @@ pub fn read_survivors(
         if !messages.is_empty() && (messages.len() >= count_max || bytes > bytes_max) {
             break;
         }
-        let message = Record::open(partition, block.bytes().slice_ref(entry))?;
+        let message = Record::open(partition, payload.slice_ref(entry))?;
         if !message.header().is_message {
             return Err(malformed("holds a control record"));
         }

@@ -12,10 +12,11 @@ use super::Partition;
 use crate::broker::command::{CommandResponse, CompactCommand};
 use crate::broker::context::{Context, ReadPurpose};
 use crate::broker::log::{
-    CompactionRecord, CompactionRound, ControlRecord, EvictOutcome, LocalLogStart, Record,
+    CompactionRecord, CompactionRound, ControlRecord, EvictOutcome, LocalLogStart, Packing, Record,
 };
 use crate::broker::request::{ReplyTo, Response};
 use crate::ids::{EntryIndex, Offset};
+use crate::level::PACKS_LEVEL;
 use crate::small_limits::Limit;
 use crate::time::Time;
 use crate::zoo::{Bug, planted};
@@ -256,7 +257,11 @@ impl Partition {
         };
         match page.map(|page| running.round.on_page(self.view.id, page, &self.replica.state)) {
             Some(Ok(blocks)) => {
-                let append = |block| self.replica.append_block(block, time);
+                // Survivors of packs would otherwise grow past the topic's size limit (rule A9).
+                let view = &ctx.resources.view;
+                let compresses = Packing::of(view, &self.view).is_on()
+                    || view.level >= PACKS_LEVEL && self.replica.state.create_times.is_some();
+                let append = |block| self.replica.append_block(block, compresses, time);
                 let records: Vec<Record> = blocks.into_iter().map(append).collect();
                 running.uncommitted.extend(records.iter().map(|record| record.header().index));
                 if !records.is_empty() {

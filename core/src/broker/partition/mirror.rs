@@ -3,7 +3,7 @@
 use super::Partition;
 use crate::broker::command::{CommandResponse, MirrorCommand, MirrorCopy, MirrorEnd};
 use crate::broker::context::Context;
-use crate::broker::log::{PublishOptions, Record};
+use crate::broker::log::{Packing, PublishOptions, Record};
 use crate::broker::request::{ReplyTo, Response};
 use crate::cluster::metadata::WriteMode;
 use crate::error::{AppendError, Refused};
@@ -52,9 +52,15 @@ impl Partition {
             ctx.counters().published_bytes += entry.len() as u64;
             ctx.meter(|meter| meter.on_appended(self.view.id, 1, entry.len()));
         }
-        let records =
-            self.replica.append_copies(messages, (copy.from, copy.until), ctx.cluster_time);
-        self.await_offset(reply, Offset(self.replica.log_end().0 - 1), records.len() as u64, ctx);
+        let packing = Packing::of_copies(&ctx.resources.view, &self.view);
+        let count = copy.until.0 - copy.from.0;
+        let records = self.replica.append_copies(
+            messages,
+            (copy.from, copy.until),
+            packing,
+            ctx.cluster_time,
+        );
+        self.await_offset(reply, Offset(self.replica.log_end().0 - 1), count, ctx);
         self.write(records, ctx);
         Ok(())
     }

@@ -30,7 +30,11 @@ impl UsageMap {
         let mut files = BTreeMap::new();
         for entry in table.range(Key::File(FileId(0))..=Key::File(FileId(u64::MAX))) {
             if let (Key::File(id), value) = entry? {
-                files.insert(id, decode(&value)?);
+                let mut usage: FileUsage = decode(&value)?;
+                // A crash during an install leaves copies that no row names, so no deletion
+                // would ever mark the file.
+                usage.has_deleted |= id.is_packed() && usage.live_bytes < usage.bytes;
+                files.insert(id, usage);
             }
         }
         Ok(Self { files, changed: BTreeSet::new() })

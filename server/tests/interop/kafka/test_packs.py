@@ -84,3 +84,12 @@ def test_salvage_gives_up_one_batch_and_keeps_all_offsets(tmp_path):
         wait_for("the salvage", lambda: not lost())
         assert send_batch(node, "t", [b"next"]) == [300]
         assert values(read_all(node, "t")) == [*sent[:100], *sent[200:], b"next"]
+
+
+def test_compaction_keeps_a_compressed_topic_within_its_size_limit(node, topic):
+    node.call("PATCH", f"/topics/{topic}", {"compaction": True, "retention_bytes": 1 << 20})
+    keys = [b"%d" % (number % 3000) for number in range(3500)]
+    send_batch(node, topic, [{"key": key, "value": b"x" * 1000} for key in keys])
+    wait_for("a compaction", lambda: node.partitions(topic)[0]["message_count"] < 3500, 60)
+    assert [message.key() for message in read_all(node, topic)] == keys[500:]
+    assert node.partitions(topic)[0]["bytes"] < 1 << 19

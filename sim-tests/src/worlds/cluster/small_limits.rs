@@ -107,7 +107,7 @@ const CHOICES: &[(Limit, &[u64])] = &[
     (ForwardedRequests, &[32, 64]),
     (InboundRequests, &[32, 64]),
     (SiblingRequests, &[24, 48]),
-    (PendingPulls, &[16, 24]),
+    (PendingPulls, &[8, 16]),
     (PendingBatches, &[1, 2]),
     (PendingSettlements, &[1, 3]),
     (AwaitingTopic, &[1, 4]),
@@ -121,6 +121,8 @@ const CHOICES: &[(Limit, &[u64])] = &[
 /// values are for three nodes, and grow with the cluster, so that other requests find room.
 const HOLD_LONG_POLLS: [Limit; 5] =
     [ForwardedRequests, InboundRequests, SiblingRequests, TaskCalls, PendingPulls];
+/// Room for the long polls of idle consumers, which could otherwise keep a busy one out for good.
+const IDLE_PULLS: u64 = 8;
 /// The latency and the loss from which a link makes few round trips per second.
 const SLOW_LINK_US: u64 = 5_000;
 const LOSSY_LINK_PERMILLE: u64 = 20;
@@ -169,7 +171,8 @@ impl SmallLimits {
             let stream = IdHash::of(name_of(limit).as_bytes()).slot();
             let mut rng = SimRng::new(seed, stream);
             let scale = if HOLD_LONG_POLLS.contains(&limit) { nodes.div_ceil(3) } else { 1 };
-            rng.percent(percent).then(|| (limit, rng.pick(values) * scale))
+            let idle = if limit == PendingPulls { IDLE_PULLS } else { 0 };
+            rng.percent(percent).then(|| (limit, (rng.pick(values) + idle) * scale))
         };
         Self(CHOICES.iter().filter_map(choose).collect())
     }

@@ -23,6 +23,8 @@ pub(super) struct Workload {
     rng: SimRng,
     /// Whether some entries exceed an extent, or even the store's write buffer.
     has_large_entries: bool,
+    /// Whether the entries are for a format that has no packs.
+    is_legacy: bool,
     /// The number of entries so far. It makes each entry unique.
     serial: u64,
 }
@@ -52,7 +54,7 @@ impl LogBounds {
 
 impl Workload {
     pub(super) fn new(rng: SimRng, has_large_entries: bool) -> Self {
-        Self { rng, has_large_entries, serial: 0 }
+        Self { rng, has_large_entries, is_legacy: false, serial: 0 }
     }
 
     /// Returns a batch that is not empty. With `deletes`, it mostly removes or replaces entries.
@@ -81,6 +83,7 @@ impl Workload {
 
     /// Returns the content of a directory in an earlier format. Its logs have no gaps.
     pub(super) fn legacy_model(&mut self) -> Model {
+        self.is_legacy = true;
         let mut batch = Batch { metadata: self.metadata(&Model::default()), ..Batch::default() };
         for partition in PARTITIONS {
             if self.rng.percent(80) {
@@ -91,6 +94,7 @@ impl Workload {
                 batch.stores.push(WriteBatch { accepted: Some(Epoch(1)), records, ..bounds });
             }
         }
+        self.is_legacy = false;
         let mut model = Model::default();
         model.apply(&batch);
         model
@@ -162,7 +166,7 @@ impl Workload {
                 header.is_message = self.rng.percent(80);
             }
             let is_pack = header.is_message && previous.is_some() && self.serial.is_multiple_of(7);
-            let build = if is_pack { Self::pack } else { Self::record };
+            let build = if is_pack && !self.is_legacy { Self::pack } else { Self::record };
             records.push(build(self, partition, header));
             previous = records.last().cloned();
         }

@@ -51,6 +51,16 @@ impl Packing {
         Self(view.compression(&partition.topic).or(by_default))
     }
 
+    /// The packing of a mirror's copies. Their source may have been compressed by its producer.
+    pub(crate) fn of_copies(view: &View, partition: &Partition) -> Self {
+        let compression = || view.compression(&partition.topic).unwrap_or(Compression::Zstd);
+        Self((view.level >= PACKS_LEVEL).then(compression))
+    }
+
+    pub(crate) fn is_on(self) -> bool {
+        self.0.is_some()
+    }
+
     /// The compression of a pack of these messages, if they are worth one.
     fn choose(self, count: usize, bytes: usize) -> Option<Compression> {
         self.0.filter(|compression| {
@@ -106,9 +116,7 @@ impl Replica {
         let (timing, count) = (run.timing, run.messages.len());
         let (mut bytes, mut buffer) = (std::mem::take(&mut run.bytes), BytesMut::new());
         self.next.1 = Offset(self.next.1.0 - count as u64);
-        // The state tracks delays and priorities by entry.
-        let is_plain = timing.due == WallTime(0) && timing.priority == Priority::NORMAL;
-        if let Some(compression) = packing.choose(count, bytes).filter(|_| is_plain) {
+        if let Some(compression) = packing.choose(count, bytes).filter(|_| is_plain(timing)) {
             let pack = Pack::of_messages(&run.messages, compression);
             run.messages.clear();
             return records.push(self.push_pack(pack, timing, now));
@@ -144,9 +152,31 @@ impl Replica {
         self.push_pack(pack, self.timing(&PublishOptions::default(), topic_ttl, now), now)
     }
 
+    /// Appends a mirror's copies of the messages of one entry as a pack, if they are worth one.
+    pub(in crate::broker::log) fn append_packed_copies(
+        &mut self,
+        messages: &[(Body, Option<IdHash>)],
+        packing: Packing,
+        (timing, time): (Timing, WallTime),
+    ) -> Option<Record> {
+        let bytes = messages.iter().map(|(body, _)| body.estimated_size()).sum();
+        let compression = packing.choose(messages.len(), bytes).filter(|_| is_plain(timing))?;
+        let pack = Pack::of_messages(messages, compression);
+        let record = pack.seal(self.id, self.next_header(Some(timing), time));
+        let delta = StateDelta::of_pack(&record, pack.frame);
+        self.track_uncommitted(&delta);
+        self.push_entry(&record, delta);
+        Some(record)
+    }
+
     fn push_pack(&mut self, pack: Pack, timing: Timing, now: WallTime) -> Record {
         let record = pack.seal(self.id, self.next_header(Some(timing), now));
         self.push_entry(&record, StateDelta::of_pack(&record, pack.frame));
         record
     }
+}
+
+/// Whether messages can share an entry: the state tracks delays and priorities by entry.
+fn is_plain(timing: Timing) -> bool {
+    timing.due == WallTime(0) && timing.priority == Priority::NORMAL
 }
