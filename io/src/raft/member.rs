@@ -239,6 +239,7 @@ impl<N: Network, C: Clock> RaftMember<N, C> {
             }
         }
         raft.shutdown().await.map_err(lifecycle_error)?;
+        self.metadata.close();
         outcome
     }
 

@@ -19,6 +19,7 @@ use super::runtime::run_blocking;
 use super::stored;
 use super::stored::{AppliedState, StoredSnapshot};
 use super::type_config::{LogId, Members, Snapshot, SnapshotMeta, TypeConfig};
+use crate::sync::watch::WatchSender;
 
 /// A committed update of the metadata, passed to the control loop.
 #[derive(Debug)]
@@ -42,6 +43,8 @@ pub(super) struct MetadataStateMachine {
     decisions: mpsc::UnboundedSender<Decision>,
     writer: MetadataWriter,
     events: EventReporter,
+    /// Whether Raft has shut down.
+    is_closed: WatchSender<bool>,
 }
 
 impl MetadataStateMachine {
@@ -52,7 +55,14 @@ impl MetadataStateMachine {
         (writer, events): (MetadataWriter, EventReporter),
     ) -> Self {
         let (applied, snapshot) = (Arc::new(Mutex::new(applied)), Arc::new(Mutex::new(snapshot)));
-        Self { applied, snapshot, snapshot_lock: Arc::default(), decisions, writer, events }
+        let (snapshot_lock, is_closed) = (Arc::default(), WatchSender::new(false));
+        Self { applied, snapshot, snapshot_lock, decisions, writer, events, is_closed }
+    }
+
+    /// Abandons a snapshot that is being built. Its task holds the disk writer open, and would
+    /// delay the node's exit.
+    pub(super) fn close(&self) {
+        self.is_closed.set(true);
     }
 
     fn applied(&self) -> MutexGuard<'_, AppliedState> {
@@ -98,9 +108,20 @@ impl RaftSnapshotBuilder<TypeConfig> for MetadataStateMachine {
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let AppliedState { last, members, view } = self.applied().clone();
         let meta = SnapshotMeta { last_log_id: last, last_membership: members };
-        let view = Bytes::from(run_blocking(move || view.snapshot()).await?);
-        #[cfg(madsim)]
-        super::runtime::simulate_slow_work().await;
+        let encode = async {
+            let encoded = run_blocking(move || view.snapshot()).await?;
+            #[cfg(madsim)]
+            super::runtime::simulate_slow_work().await;
+            io::Result::Ok(Bytes::from(encoded))
+        };
+        let mut is_closed = self.is_closed.subscribe();
+        let view = tokio::select! {
+            biased;
+            view = encode => view?,
+            _ = is_closed.wait_for(|is_closed| *is_closed) => {
+                return Err(io::Error::other("the node is stopping"));
+            }
+        };
         self.store_snapshot(StoredSnapshot { meta: meta.clone(), view: view.clone() }, false)
             .await?;
         Ok(Snapshot { meta, snapshot: view })
