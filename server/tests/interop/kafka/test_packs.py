@@ -4,7 +4,16 @@ import pytest
 from confluent_kafka import TopicPartition
 from nodes import Node, wait_for
 
-from clients import CODECS, consumer, numbered, producer, read_all, receive, send, values
+from clients import (
+    CODECS,
+    consumer,
+    numbered,
+    producer,
+    read_all,
+    receive,
+    send,
+    values,
+)
 
 ONE_BATCH = {"linger.ms": 5_000}
 
