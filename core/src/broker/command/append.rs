@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::broker::log::{ExtendedMessage, PAYLOAD_BYTES_MAX, WriterSequence};
+use crate::broker::log::{
+    ExtendedMessage, PACK_MESSAGE_BYTES_MAX, PAYLOAD_BYTES_MAX, WriterSequence,
+};
 use crate::error::AppendError;
 use crate::ids::{Epoch, NUMBER_MAX, Offset, Source};
 
 /// The maximum size of an atomic batch in bytes, with payloads, keys and headers.
-pub const APPEND_BATCH_BYTES_MAX: usize = 8 << 20;
+pub const APPEND_BATCH_BYTES_MAX: usize = PACK_MESSAGE_BYTES_MAX;
 /// The maximum number of messages in an atomic batch.
 pub const APPEND_BATCH_MESSAGES_MAX: usize = 10_000;
 /// The extra bytes that a partition accepts in a batch of one message. Dead-lettering and redrive

@@ -81,7 +81,7 @@ pub use message::{BatchPosition, ExtendedMessage, MessageKey, WriterBatch, Write
 pub(crate) use ownership::Ownership;
 pub use ownership::{Assignment, CursorChange, CursorChangeKind};
 pub use pack::{KafkaBatch, KafkaTimes, PACK_MESSAGES_MAX, Pack};
-pub(crate) use pack::{Packing, Run};
+pub(crate) use pack::{PACK_MESSAGE_BYTES_MAX, Packing, Run};
 pub use producers::PRODUCERS_MAX;
 use producers::Producers;
 pub(crate) use range_set::RangeSet;

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use super::ReplicaFetch;
 use crate::broker::command::{APPEND_BATCH_BYTES_MAX, is_one_large_payload};
-use crate::broker::log::{ExtendedMessage, Isolation, Pack};
+use crate::broker::log::{ExtendedMessage, Isolation, PACK_MESSAGES_MAX, Pack};
 use crate::error::AppendError;
 use crate::ids::{KafkaProducer, NUMBER_MAX, Offset, PartitionId, Source};
 use crate::time::WallTime;
 
 /// The maximum number of messages in a [`ProducerBatch`].
-pub const PRODUCER_BATCH_MESSAGES_MAX: usize = 100_000;
+pub const PRODUCER_BATCH_MESSAGES_MAX: usize = PACK_MESSAGES_MAX as usize;
 
 /// A request to partitions that this node leads, or to their in-sync followers.
 #[derive(Clone, Debug, Hash)]

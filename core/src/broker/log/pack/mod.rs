@@ -13,17 +13,17 @@ use serde::{Deserialize, Serialize};
 use super::delta::body_slot_prefix;
 use super::entry::{BadEntry, Body, HEADER_BYTES, Header, KIND_PACK, Record};
 use super::message::WriterBatch;
-use crate::broker::command::APPEND_BATCH_BYTES_MAX;
-use crate::broker::request::PRODUCER_BATCH_MESSAGES_MAX;
 use crate::ids::{IdHash, NUMBER_MAX, PartitionId, Sequence};
 use crate::records::{Compression, Records, compress, put_unsigned_varint};
 use crate::time::WallTime;
 use crate::wire;
 
 /// The maximum number of messages in a pack.
-pub const PACK_MESSAGES_MAX: u64 = PRODUCER_BATCH_MESSAGES_MAX as u64;
+pub const PACK_MESSAGES_MAX: u64 = 100_000;
+/// The maximum size of the messages of a pack, with payloads, keys and headers.
+pub(crate) const PACK_MESSAGE_BYTES_MAX: usize = 8 << 20;
 /// The maximum size of a pack's payload, compressed or not: a full batch, and its framing.
-const PACK_BYTES_MAX: usize = 2 * APPEND_BATCH_BYTES_MAX;
+const PACK_BYTES_MAX: usize = 2 * PACK_MESSAGE_BYTES_MAX;
 
 /// A batch that is ready to be stored as one entry.
 #[derive(Clone, Debug, Hash)]
@@ -105,7 +105,7 @@ impl Pack {
         let summary = records.summary();
         let created_max = append_time.unwrap_or(summary.created_max);
         let fits = (1..=PACK_MESSAGES_MAX).contains(&(summary.count as u64))
-            && summary.message_bytes <= APPEND_BATCH_BYTES_MAX
+            && summary.message_bytes <= PACK_MESSAGE_BYTES_MAX
             && records.plain.len().max(records.sent.1.len()) <= PACK_BYTES_MAX
             && created_max.0 <= NUMBER_MAX;
         // Consumers see the append time of a record without a timestamp, which needs recoding.
