@@ -329,7 +329,12 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     cluster(ErasedBeforeVerified, "P8b", "LastCopyIsKept", &["few-nodes", "repair"]),
     cluster(SettledOffsetKept, "Q8", "StableOffsetIsCurrent", &["few-nodes", "kafka"]),
     cluster(BootHistoryIgnored, "C5", "CopiesAreRefused", &["few-nodes", "rolled-back"]),
-    cluster(PackedIdsForgotten, "A8", "NoDuplicateId", &["few-nodes", "small-packs"]),
+    cluster(
+        PackedIdsForgotten,
+        "A8",
+        "NoDuplicateId",
+        &["few-nodes", "small-limits", "small-packs"],
+    ),
     cluster(AbortCoversPartOfPack, "A8", "ReadsOnlyCommitted", &["few-nodes", "kafka"]),
     cluster(OutageNotReported, "–", "HealthReportsOutages", &["few-nodes", "liveness"]),
 ];
