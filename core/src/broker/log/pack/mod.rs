@@ -60,7 +60,7 @@ enum Encoding {
     Lost,
 }
 
-/// What deduplication needs to know of a message in a pack.
+/// The deduplication fields of a message in a pack.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
 pub(crate) struct Member {
     pub(super) position: u32,
