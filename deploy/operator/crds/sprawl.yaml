@@ -641,6 +641,17 @@ spec:
                 description: Keep only the newest message of each key.
                 nullable: true
                 type: boolean
+              compression:
+                description: Compression of new batches on disk; `producer` stores them as they arrive.
+                enum:
+                - producer
+                - uncompressed
+                - gzip
+                - snappy
+                - lz4
+                - zstd
+                nullable: true
+                type: string
               deadLetterTopic:
                 description: Topic that receives undeliverable messages.
                 maxLength: 249

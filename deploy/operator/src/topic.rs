@@ -120,6 +120,7 @@ fn settings(spec: &SprawlTopicSpec, partitions: Option<u64>) -> Value {
         "durability": spec.durability,
         "dead_letter_topic": spec.dead_letter_topic,
         "compaction": spec.compaction,
+        "compression": spec.compression,
         "auto_split": spec.auto_split,
         "routing": spec.routing,
     }));
@@ -150,9 +151,10 @@ mod tests {
 
     #[test]
     fn only_named_settings_are_sent() {
-        let spec = json!({"cluster": "demo", "retention": "forever", "ttl": "1h"});
+        let spec =
+            json!({"cluster": "demo", "retention": "forever", "ttl": "1h", "compression": "lz4"});
         let sent = settings(&topic("a", 0, spec).spec, None);
-        assert_eq!(sent, json!({"retention": null, "ttl": "1h"}));
+        assert_eq!(sent, json!({"retention": null, "ttl": "1h", "compression": "lz4"}));
     }
 
     #[test]

@@ -66,6 +66,9 @@ pub struct SprawlTopicSpec {
     pub dead_letter_topic: Option<String>,
     /// Keep only the newest message of each key.
     pub compaction: Option<bool>,
+    /// Compression of new batches on disk; `producer` stores them as they arrive.
+    #[schemars(extend("enum" = ["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"]))]
+    pub compression: Option<String>,
     /// Split hot partitions and merge cold ones.
     pub auto_split: Option<bool>,
     /// Storage tier to which messages are pinned; `auto` moves them by age.

@@ -128,17 +128,7 @@ impl TopicChange {
 impl Service {
     /// Commits the steps of a change, and waits a few seconds for the key ranges that it moves.
     pub async fn change_topic(&self, change: TopicChange) -> Result<(), ServiceError> {
-        let TopicChange {
-            name,
-            creation,
-            growth,
-            patch,
-            reset,
-            auto_split,
-            subject,
-            ownership,
-            ..
-        } = change;
+        let TopicChange { name, creation, growth, patch, reset, ownership, .. } = change;
         if patch.compaction == Some(true) {
             self.check_compactable(&name).await?;
         }
@@ -169,9 +159,9 @@ impl Service {
         let configured = self.change_metadata(request).await;
         configured.map_err(|error| if has_begun { incomplete(&error) } else { error })?;
         // The view has the change above, and so every earlier change of the subject.
-        let required = subject.and_then(|new| requirement_update(&self.view(), &name, new));
+        let required = change.subject.and_then(|new| requirement_update(&self.view(), &name, new));
         let updates: Vec<_> =
-            auto_split.into_iter().chain(required).chain(change.compression).collect();
+            change.auto_split.into_iter().chain(required).chain(change.compression).collect();
         if !updates.is_empty() {
             let stored = self.change_metadata(ControlRequest::Set(updates)).await;
             stored.map_err(|error| incomplete(&error))?;
