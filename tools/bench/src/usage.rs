@@ -7,7 +7,18 @@ const TICKS_PER_SECOND: f64 = 100.0;
 
 /// CPU time used so far, in seconds. Less sensitive to other processes than a rate.
 pub(crate) fn cpu_seconds(pid: u32) -> anyhow::Result<f64> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
+    seconds_in(&std::fs::read_to_string(format!("/proc/{pid}/stat"))?)
+}
+
+/// The CPU time of the threads whose names contain `name`, in seconds.
+pub(crate) fn thread_seconds(pid: u32, name: &str) -> anyhow::Result<f64> {
+    // A thread may end after it was listed.
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task"))?.flatten();
+    let stats = threads.flat_map(|thread| std::fs::read_to_string(thread.path().join("stat")));
+    stats.filter(|stat| stat.contains(name)).map(|stat| seconds_in(&stat)).sum()
+}
+
+fn seconds_in(stat: &str) -> anyhow::Result<f64> {
     let (_, after_name) = stat.rsplit_once(')').context("malformed stat file in /proc")?;
     let ticks: Result<Vec<f64>, _> =
         after_name.split_whitespace().skip(11).take(2).map(str::parse).collect();

@@ -112,6 +112,12 @@ impl Cluster {
         self.pids().map(usage::peak_resident).sum()
     }
 
+    /// The CPU time that the JIT compilers of a node have taken so far, on average.
+    pub(super) fn compiler_seconds(&self) -> anyhow::Result<f64> {
+        let each = self.brokers.iter().map(|it| usage::thread_seconds(it.id(), " CompilerThre"));
+        Ok(each.sum::<anyhow::Result<f64>>()? / self.pids().count() as f64)
+    }
+
     fn pids(&self) -> impl Iterator<Item = u32> {
         self.nodes.iter().map(|node| node.pid()).chain(self.brokers.iter().map(|it| it.id()))
     }

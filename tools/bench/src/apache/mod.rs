@@ -5,19 +5,22 @@ mod java;
 mod workload;
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cluster::{Broker, Cluster};
 use workload::{CASES, Case, Workload};
 
-use super::sustained::positive_number;
+use super::sustained::{positive_number, variable};
 use super::{append, runtime, usage};
 
 /// The default of `BENCH_SECONDS`: the time of one round.
 const ROUND_SECONDS: f64 = 3.0;
-/// The warm-up ends with a round that is less than this factor faster than all before it.
+const BROKERS: &str = "kafka,syncing-kafka,sprawl";
+/// A JVM is warm after a round that is less than this factor faster than all before it, and in
+/// which its compilers took less than this share of one core.
 const STEADY_GAIN: f64 = 1.05;
-const WARM_UP_ROUNDS_MAX: usize = 12;
+const COMPILING_SHARE_MAX: f64 = 0.1;
+const WARM_UP_ROUNDS_MAX: usize = 20;
 /// The rounds after the warm-up, whose median counts.
 const ROUNDS: usize = 3;
 
@@ -43,11 +46,11 @@ pub(crate) fn run(folder: &Path, sizes: &[&str]) -> anyhow::Result<()> {
 }
 
 async fn compare(folder: &Path, nodes: usize, time: Duration) -> anyhow::Result<()> {
-    println!("\nNodes: {nodes}. Ratios to Kafka are in brackets.\n");
+    println!("\nNodes: {nodes}. Ratios to the first broker are in brackets.\n");
     println!("| Broker | Records | Produce/s | Of append | Fetch/s | Disk, B | Replication, B |");
     println!("|---|---|---|---|---|---|---|");
     let (mut references, mut totals) = (Vec::new(), Vec::new());
-    for broker in [Broker::Kafka, Broker::SyncingKafka, Broker::Sprawl] {
+    for broker in brokers()? {
         let (mut cluster, name) = (Cluster::start(folder, broker, nodes).await?, broker.name());
         for (number, case) in CASES.iter().enumerate() {
             let own = measure(&mut cluster, case, time).await?;
@@ -77,6 +80,18 @@ async fn compare(folder: &Path, nodes: usize, time: Duration) -> anyhow::Result<
     Ok(())
 }
 
+/// The brokers that `BENCH_BROKERS` names, or all of them.
+fn brokers() -> anyhow::Result<Vec<Broker>> {
+    let names = variable("BENCH_BROKERS").unwrap_or_else(|| BROKERS.to_owned());
+    let parse = |name| match name {
+        "kafka" => Ok(Broker::Kafka),
+        "syncing-kafka" => Ok(Broker::SyncingKafka),
+        "sprawl" => Ok(Broker::Sprawl),
+        _ => anyhow::bail!("BENCH_BROKERS must be a subset of {BROKERS}"),
+    };
+    names.split(',').map(parse).collect()
+}
+
 fn cell(own: f64, reference: f64) -> String {
     format!("{own:.0} ({:.2})", own / reference)
 }
@@ -84,11 +99,13 @@ fn cell(own: f64, reference: f64) -> String {
 async fn measure(cluster: &mut Cluster, case: &Case, time: Duration) -> anyhow::Result<Round> {
     let mut best = 0.0;
     for _ in 0..WARM_UP_ROUNDS_MAX {
+        let (started, compiled) = (Instant::now(), cluster.compiler_seconds()?);
         let rate = round(cluster, case, time).await?.produce;
-        if rate < best * STEADY_GAIN {
+        let compiling = (cluster.compiler_seconds()? - compiled) / started.elapsed().as_secs_f64();
+        if compiled == 0.0 || rate < best * STEADY_GAIN && compiling < COMPILING_SHARE_MAX {
             break;
         }
-        best = rate;
+        best = rate.max(best);
     }
     let mut rounds = Vec::new();
     for _ in 0..ROUNDS {

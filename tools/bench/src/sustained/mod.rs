@@ -23,7 +23,7 @@ use anyhow::Context as _;
 
 use self::compare::Comparison;
 use self::settings::Settings;
-pub(crate) use self::settings::positive_number;
+pub(crate) use self::settings::{positive_number, variable};
 use self::workload::Workload;
 use super::batches::BATCH_CONNECTIONS;
 use super::latency::CONNECTIONS;
