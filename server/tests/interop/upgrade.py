@@ -4,11 +4,13 @@
 Usage: upgrade.py RELEASED_BINARIES CURRENT_BINARIES
 """
 
+import contextlib
 import http.client
 import itertools
 import json
 import re
 import sys
+import threading
 from pathlib import Path
 
 sys.dont_write_bytecode = True
@@ -84,6 +86,35 @@ def exchange_messages(cluster, numbers):
     return sent
 
 
+class Load:
+    """Publishes without a pause, and repeats each batch until a node has acknowledged it."""
+
+    def __init__(self, cluster):
+        self.cluster, self.acknowledged, self.is_running = cluster, [], True
+        cluster.create_topic("load", {"partitions": 4})
+        self.thread = threading.Thread(target=self.publish, daemon=True)
+        self.thread.start()
+
+    def publish(self):
+        for node in itertools.cycle(NODES):
+            # Larger batches would be packed, which raises the directory format.
+            ids = [str(len(self.acknowledged) + number) for number in range(7)]
+            batch = [{"topic": "load", "id": one, "payload": one} for one in ids]
+            with contextlib.suppress(OSError, http.client.HTTPException):
+                if status(self.cluster, node, "POST", "/publish/batch", batch) == 200:
+                    self.acknowledged += ids
+                    if not self.is_running:
+                        return
+
+    def verify(self):
+        self.is_running = False
+        self.thread.join(60)
+        partitions = self.cluster.get("/topics/load")["partitions"]
+        stored = [one["id"] for part in partitions for one in self.cluster.read("load", part)]
+        assert stored and sorted(stored, key=int) == self.acknowledged
+        print(f"all {len(stored)} messages of the load were stored once")
+
+
 def main():
     released, current = (Path(argument).resolve() for argument in sys.argv[1:])
     numbers, sent = itertools.count(), []
@@ -104,6 +135,7 @@ def main():
         cluster.create_topic("orders", {"partitions": 4})
         cluster.create_topic("prices", {})
         cluster.subscribe("audit", {"topics": ["orders"], "ack_wait": "5s"})
+        load = Load(cluster)
         cluster.settle()
 
         old_format = directory_format(cluster, NODES[0])
@@ -121,6 +153,7 @@ def main():
             restart(NODES[0], released)
         restart(NODES[0])
         restart(NODES[2])
+        load.verify()
 
         for request in NEW_FEATURES:
             wait_for(str(request), lambda r=request: status(cluster, NODES[0], *r) == 200)
