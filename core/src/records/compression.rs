@@ -11,6 +11,9 @@ use super::{Reader, RecordsError};
 
 /// The window of zstd's highest level. The decoder touches only as much of it as it has output.
 const ZSTD_WINDOW_LOG_MAX: u32 = 27;
+/// The ratio that is tried for a frame that does not declare its size, and the largest such try.
+const ZSTD_RATIO_GUESS: u64 = 12;
+const ZSTD_SINGLE_PASS_BYTES_MAX: u64 = 1 << 20;
 /// The smallest step by which the output grows.
 const GROWTH_BYTES_MIN: usize = 4 << 10;
 /// A bound on snappy's ratio: its densest element yields 64 bytes from 3.
@@ -124,6 +127,18 @@ fn collect(
 
 fn zstd(compressed: &[u8], limit: usize) -> Result<Vec<u8>, RecordsError> {
     let mut context = DCtx::create();
+    // A single pass needs no window, and copies nothing. It fails if the output does not fit.
+    let declared = zstd_safe::get_frame_content_size(compressed).ok().flatten();
+    let likely = declared.unwrap_or(ZSTD_RATIO_GUESS * compressed.len() as u64);
+    if likely <= ZSTD_SINGLE_PASS_BYTES_MAX {
+        let mut output = vec![0_u8; limit.min(likely as usize)];
+        if let Ok(size @ 1..) = context.decompress(&mut output[..], compressed) {
+            output.truncate(size);
+            output.shrink_to_fit();
+            return Ok(output);
+        }
+        context = DCtx::create();
+    }
     context.set_parameter(DParameter::WindowLogMax(ZSTD_WINDOW_LOG_MAX)).map_err(|_| CORRUPT)?;
     let (mut input, mut is_frame_complete) = (InBuffer::around(compressed), false);
     collect(limit, |space| {

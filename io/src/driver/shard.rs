@@ -177,10 +177,10 @@ where
 
     /// Runs until the node stops.
     pub(crate) async fn run(mut self) {
+        let (mut completions, mut requests) = (Vec::new(), Vec::new());
         loop {
             self.runner.update_deadline();
-            let mut completions = Vec::new();
-            let (mut requests, mut peers) = (Vec::new(), Vec::new());
+            let mut peers = Vec::new();
             let inputs_max = Limit::ShardInputs.get(INPUTS_MAX);
             tokio::select! {
                 biased;
@@ -214,8 +214,13 @@ where
                 Some(pending) = self.inbox.peers.recv() => peers.push(pending),
                 () = &mut self.runner.deadline => {}
             }
+            // A woken task runs next, so each publish would otherwise get its own write.
+            let is_publish = matches!(requests[..], [Call { request: Request::Publish(_), .. }]);
+            if is_publish && self.storage.is_blocking() {
+                tokio::task::yield_now().await;
+            }
             let started_at = self.runner.clock.now().since_start;
-            self.handle_inputs(completions, requests, peers);
+            self.handle_inputs(&mut completions, &mut requests, peers);
             self.runner.wake_if_due(ShardInput::Woke);
             self.perform_effects().await;
             let worked = self.runner.clock.now().since_start.since(started_at);
@@ -226,8 +231,8 @@ where
     /// Handles the received inputs, and also the queued ones, so that their effects share a batch.
     fn handle_inputs(
         &mut self,
-        completions: Vec<Completion>,
-        mut requests: Vec<Call<Request, Response>>,
+        completions: &mut Vec<Completion>,
+        requests: &mut Vec<Call<Request, Response>>,
         mut peers: Vec<PeerCall>,
     ) {
         while !Limit::ShardInputs.is_reached(requests.len(), INPUTS_MAX)
@@ -235,7 +240,7 @@ where
         {
             requests.push(pending);
         }
-        completions.into_iter().for_each(|completion| self.on_completion(completion));
+        completions.drain(..).for_each(|completion| self.on_completion(completion));
         while let Ok((from, message)) = self.inbox.local_messages.try_recv() {
             self.handle(ShardInput::Received { from, message });
         }
@@ -243,7 +248,7 @@ where
             let Ok(batch) = self.inbox.replicas.try_recv() else { break };
             self.on_replica_batch(batch);
         }
-        for Call { request, reply } in requests {
+        for Call { request, reply } in requests.drain(..) {
             self.on_request(request, reply);
         }
         while !Limit::ShardInputs.is_reached(peers.len(), INPUTS_MAX)

@@ -2,10 +2,12 @@
 //! the same order.
 
 use std::io::{self, IoSlice};
+use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
+use futures_util::FutureExt as _;
 use kafka_protocol::messages::ApiKey;
 use sprawl_server_service::access::quota::{ConnectionPermit, Reservation};
 use sprawl_server_service::statistics::count;
@@ -282,17 +284,23 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
 }
 
 async fn write_responses(
-    mut output: impl AsyncWrite + Unpin,
+    output: impl AsyncWrite + Unpin,
     mut queued: mpsc::Receiver<Outgoing>,
     service: &Service,
 ) -> Result<(), Closed> {
     let (statistics, mut failed_starts) = (service.kafka_statistics(), FailedStarts::default());
-    while let Some(outgoing) = queued.recv().await {
+    let mut output = Responses { output, unsent: Vec::new() };
+    while let Some(outgoing) = output.send_unless_ready(queued.recv()).await? {
         let (response, written) = match outgoing {
             Outgoing::Ready(response, written) => (response, Some(written)),
             Outgoing::Produce(head, pending, arrived) => {
                 let is_unacknowledged = pending.is_unacknowledged;
-                let (response, has_failed) = pending.finish(&mut failed_starts).await;
+                if output.unsent.len() == 1 && !is_unacknowledged {
+                    // The other batches of the same sync complete meanwhile.
+                    tokio::task::yield_now().await;
+                }
+                let (response, has_failed) =
+                    output.send_unless_ready(pending.finish(&mut failed_starts)).await?;
                 statistics.record("Produce", arrived.elapsed());
                 match (is_unacknowledged, has_failed) {
                     (false, _) => (vec![codec::encode_response(&head, &response)?], None),
@@ -302,15 +310,41 @@ async fn write_responses(
                 }
             }
         };
-        write_parts(&mut output, &response).await?;
-        output.flush().await?;
         count(&statistics.sent_bytes, response.iter().map(Bytes::len).sum::<usize>());
+        output.unsent.extend(response);
         if let Some(written) = written {
+            output.send().await?;
             // The reading half may have ended.
             let _ = written.send(());
         }
     }
-    Ok(output.shutdown().await?)
+    output.send().await?;
+    Ok(output.output.shutdown().await?)
+}
+
+/// The half of a connection that writes. Responses that are ready together share a system call.
+struct Responses<W> {
+    output: W,
+    unsent: Vec<Bytes>,
+}
+
+impl<W: AsyncWrite + Unpin> Responses<W> {
+    /// Awaits a future. If that has to wait, first sends the unsent responses.
+    async fn send_unless_ready<T>(&mut self, future: impl Future<Output = T>) -> io::Result<T> {
+        let mut future = pin!(future);
+        if !self.unsent.is_empty() {
+            if let Some(value) = future.as_mut().now_or_never() {
+                return Ok(value);
+            }
+            self.send().await?;
+        }
+        Ok(future.await)
+    }
+
+    async fn send(&mut self) -> io::Result<()> {
+        write_parts(&mut self.output, &std::mem::take(&mut self.unsent)).await?;
+        self.output.flush().await
+    }
 }
 
 async fn write_parts(output: &mut (impl AsyncWrite + Unpin), parts: &[Bytes]) -> io::Result<()> {

@@ -8,7 +8,6 @@ use axum::http::header::{
     ACCESS_CONTROL_REQUEST_HEADERS, ACCESS_CONTROL_REQUEST_METHOD, ORIGIN, VARY,
 };
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
-use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use sprawl_server_service::origins::AllowedOrigins;
 
@@ -22,7 +21,11 @@ const EXPOSED_HEADERS: &str = "retry-after, allow, accept-encoding, *";
 const PREFLIGHT_MAX_AGE: &str = "600";
 
 /// Adds CORS headers for allowed origins, and rejects cross-origin requests from all others.
-pub(super) async fn apply(origins: &AllowedOrigins, request: Request, next: Next) -> Response {
+pub(super) async fn apply<F: Future<Output = Response>>(
+    origins: &AllowedOrigins,
+    request: Request,
+    next: impl FnOnce(Request) -> F,
+) -> Response {
     let is_allowed = |origin: &&HeaderValue| origin.to_str().is_ok_and(|one| origins.allows(one));
     let allowed = request.headers().get(ORIGIN).filter(is_allowed).cloned();
     let is_preflight = request.method() == Method::OPTIONS
@@ -30,7 +33,7 @@ pub(super) async fn apply(origins: &AllowedOrigins, request: Request, next: Next
     let mut response = match same_origin::check(&request, origins) {
         Err(problem) => problem.into_response(),
         Ok(()) if is_preflight && allowed.is_some() => preflight(request.headers()),
-        Ok(()) => next.run(request).await,
+        Ok(()) => next(request).await,
     };
     let headers = response.headers_mut();
     if !origins.is_empty() {

@@ -215,13 +215,16 @@ pub fn router(state: ApiState, origins: AllowedOrigins) -> Router {
         .route("/metrics", get(monitoring::metrics::metrics))
         .route("/openapi.json", get(openapi::openapi))
         .fallback(no_endpoint);
-    let router = router.layer(middleware::from_fn_with_state(state.clone(), pipeline::inner));
-    with_middleware(router, state, origins)
+    let is_open = !state.service.requires_authentication() && !state.service.checks_permissions();
+    let inner = middleware::from_fn_with_state(state.clone(), pipeline::inner);
+    let router = if is_open { router } else { router.layer(inner) };
+    with_middleware(router, pipeline::Outer { state, origins, includes_inner: is_open })
 }
 
 /// Builds the router for the separate health port.
 pub fn health_router(state: ApiState, origins: AllowedOrigins) -> Router {
-    with_middleware(health_routes().fallback(no_health_endpoint), state, origins)
+    let outer = pipeline::Outer { state, origins, includes_inner: false };
+    with_middleware(health_routes().fallback(no_health_endpoint), outer)
 }
 
 fn store_routes() -> Router<ApiState> {
@@ -387,7 +390,8 @@ fn health_routes() -> Router<ApiState> {
         .route("/health/membership", get(cluster::membership::membership))
 }
 
-fn with_middleware(router: Router<ApiState>, state: ApiState, origins: AllowedOrigins) -> Router {
+fn with_middleware(router: Router<ApiState>, outer: pipeline::Outer) -> Router {
+    let state = outer.state.clone();
     let router = permissions::enforce(router, &state);
     let router = router.method_not_allowed_fallback(no_method);
     // Inside CORS, so that preflights need no credentials and a page can read a 401.
@@ -395,8 +399,7 @@ fn with_middleware(router: Router<ApiState>, state: ApiState, origins: AllowedOr
         middleware::from_fn_with_state(state.clone(), auth::middleware::authenticate);
     let router =
         if state.service.requires_authentication() { router.layer(authenticate) } else { router };
-    let outer = Arc::new((state.clone(), origins));
-    let router = router.layer(middleware::from_fn_with_state(outer, pipeline::outer));
+    let router = router.layer(middleware::from_fn_with_state(Arc::new(outer), pipeline::outer));
     #[cfg(not(madsim))]
     let router = request_spans::apply(router);
     router.with_state(state)
@@ -432,11 +435,15 @@ async fn reject_head(request: HttpRequest) -> Response {
     response
 }
 
+/// The initial size of a JSON response, which fits the result of a publish.
+const JSON_CAPACITY: usize = 256;
+
 /// Builds a JSON response.
 fn json<T: Serialize>(status: StatusCode, value: &T) -> Response {
-    match serde_json::to_vec(value) {
-        Ok(body) => {
-            let mut response = (status, body).into_response();
+    let mut body = Vec::with_capacity(JSON_CAPACITY);
+    match serde_json::to_writer(&mut body, value) {
+        Ok(()) => {
+            let mut response = (status, axum::body::Body::from(body)).into_response();
             let json = HeaderValue::from_static("application/json");
             response.headers_mut().insert(CONTENT_TYPE, json);
             response

@@ -1,6 +1,7 @@
 //! The steps that every request passes through, before and after authentication.
 //!
-//! Each axum layer costs several allocations per request, so the steps share two layers.
+//! Each axum layer costs several allocations per request, so the steps share two layers, or one if
+//! no access check lies between them.
 
 use std::sync::Arc;
 
@@ -15,18 +16,29 @@ use super::{ApiState, audit, cors, quotas, registry};
 use crate::problem::Problem;
 
 /// The state of the outer layer.
-pub(super) type OuterState = Arc<(ApiState, AllowedOrigins)>;
+pub(super) struct Outer {
+    pub(super) state: ApiState,
+    pub(super) origins: AllowedOrigins,
+    /// Whether it also runs the steps of the inner layer.
+    pub(super) includes_inner: bool,
+}
 
 /// The outer layer: applies CORS, and counts, times and logs each response. Never logs a body.
 pub(super) async fn outer(
-    State(state): State<OuterState>,
+    State(state): State<Arc<Outer>>,
     request: Request,
     next: Next,
 ) -> Response {
-    let (began, (state, origins)) = (Instant::now(), &*state);
+    let (began, Outer { state, origins, includes_inner }) = (Instant::now(), &*state);
     let method = request.method().clone();
     let route = request.extensions().get::<MatchedPath>().cloned();
     let is_registry = request.uri().path().starts_with(registry::PREFIX);
+    let next = |request| async {
+        match includes_inner {
+            true => inner(State(state.clone()), request, next).await,
+            false => next.run(request).await,
+        }
+    };
     let mut response = cors::apply(origins, request, next).await;
     if is_registry {
         response = Box::pin(registry::add_error_fields(response)).await;
@@ -58,7 +70,7 @@ pub(super) async fn inner(State(state): State<ApiState>, request: Request, next:
     if let Some(error) = joining.filter(|_| response.status() == StatusCode::NOT_FOUND) {
         response = Problem::from(error).into_response();
     }
-    if let Some(pending) = pending {
+    if let Some(pending) = pending.filter(|_| response.status() != StatusCode::METHOD_NOT_ALLOWED) {
         response = Box::pin(pending.finish(response)).await;
     }
     // Simulated clients never request compression.

@@ -132,7 +132,8 @@ impl Analysis {
         let anomalies = self.detectors.observe(&sample, &topics, view);
         let messages = thresholds.get(Threshold::RateUp);
         let limit = PublishRate { messages, bytes: BYTE_RATE_DEFAULT as f64 };
-        let plan = self.scaler.observe(sample.time, &traffic::topic_traffic(&sample, view), limit);
+        let plan =
+            self.scaler.observe(sample.time, &traffic::topic_traffic(&sample, view, limit), limit);
         let mut seen = self.observation(&sample, topics, view, settings.node_price);
         seen.hot_partitions = plan.hot;
         let advice = self.advisor.observe(&seen, thresholds);

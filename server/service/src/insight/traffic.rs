@@ -11,13 +11,24 @@ use sprawl_core::insight::partitions::{
 
 use crate::monitor::ClusterSample;
 
-/// Returns the traffic of the topics that are active or have `auto_split`.
-pub(super) fn topic_traffic(sample: &ClusterSample, view: &View) -> Vec<TopicTraffic> {
+/// The share of the limit below which a partition counts as idle, unless its topic has
+/// `auto_split`. The scaler takes kilobytes for each topic that it follows.
+const LOAD_MIN: f64 = 0.05;
+
+/// Returns the traffic of the topics that may become hot or have `auto_split`.
+pub(super) fn topic_traffic(
+    sample: &ClusterSample,
+    view: &View,
+    limit: PublishRate,
+) -> Vec<TopicTraffic> {
     let mut topics: BTreeMap<&TopicName, TopicTraffic> =
         AutoSplit::topics(view).map(|name| (name, idle_topic(name, sample, view))).collect();
     for one in sample.nodes.values().flat_map(|node| &node.partitions) {
         let Some(partition) = view.partitions.get(&one.partition) else { continue };
-        if partition.topic.is_internal() || one.message_rate <= 0.0 {
+        let is_idle = one.message_rate < LOAD_MIN * limit.messages
+            && one.byte_rate < LOAD_MIN * limit.bytes
+            && !topics.contains_key(&partition.topic);
+        if partition.topic.is_internal() || one.message_rate <= 0.0 || is_idle {
             continue;
         }
         let topic = topics.entry(&partition.topic).or_insert_with(|| TopicTraffic {

@@ -17,6 +17,10 @@ use crate::problem::{Kind, Problem};
 /// writing can receive the error response.
 const DISCARDED_BYTES_MAX: usize = 64 << 20;
 
+/// The size up to which a body is copied. That frees the connection's much larger read buffer for
+/// the next request, while it is still in the processor's cache.
+const COPIED_BYTES_MAX: usize = 2 << 10;
+
 /// A request body, charged to its client's quota until it is dropped.
 pub(crate) struct BufferedBody {
     pub(crate) bytes: Bytes,
@@ -80,9 +84,9 @@ async fn buffer_body(service: &Service, request: Request) -> Result<BufferedBody
             discard(&mut body).await;
             return Err(ServiceError::OverQuota.into());
         }
-        // Small bodies arrive in one frame, and are not copied.
         if first.is_empty() && all.is_empty() {
-            first = part;
+            let is_small = part.len() <= COPIED_BYTES_MAX;
+            first = if is_small { Bytes::copy_from_slice(&part) } else { part };
             continue;
         }
         if all.is_empty() {
