@@ -47,6 +47,8 @@ pub enum ConcernKind {
     NearLimit,
     /// A transaction has held readers back for longer than any timeout.
     TransactionHanging,
+    /// The memory budget has cut a dedup window to a fraction of its normal length.
+    DedupWindowShort,
 }
 
 /// The use of a limited resource.

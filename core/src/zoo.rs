@@ -405,6 +405,8 @@ pub enum Bug {
     PackedIdsForgotten,
     /// An abort hides only the last message of a pack.
     AbortCoversPartOfPack,
+    /// A recovery skips the entries that an id list covers, but loads only its last id.
+    ListedIdsSkipped,
 }
 
 #[cfg(zoo)]

@@ -17,6 +17,7 @@ mod compat;
 pub mod contacts;
 pub mod data_dir;
 pub mod dead_letter_link;
+mod dedup_budget;
 #[cfg(not(madsim))]
 pub mod directory;
 mod discovery;

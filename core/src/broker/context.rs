@@ -13,7 +13,7 @@ use super::delivery::{
     DELIVERY_BYTES_MAX, DeadLetter, InputTime, OffsetRange, PullOrigin, Reservation,
 };
 use super::event::{RemoteRead, ShardEffect};
-use super::expansions::{Expansions, PageRequest};
+use super::expansions::{Expansions, KeptPacks, PageRequest};
 use super::log::{ExtendedMessage, Isolation, PublishRequest, Record};
 use super::options::ShardOptions;
 use super::range_calls::RangeCalls;
@@ -90,8 +90,8 @@ pub(crate) enum ReadPurpose {
 }
 
 impl ReadPurpose {
-    pub(crate) fn keeps_packs(&self) -> bool {
-        matches!(self, Self::Fetch(fetch) if fetch.keeps_packs)
+    pub(crate) fn kept_packs(&self) -> KeptPacks {
+        if let Self::Fetch(fetch) = self { fetch.packs } else { KeptPacks::None }
     }
 }
 
@@ -436,14 +436,13 @@ pub(in crate::broker) struct Fetch {
     pub(in crate::broker) until: Time,
     /// Whether an in-sync follower may serve it (rule R10).
     pub(in crate::broker) accepts_follower: bool,
-    /// Whether whole Kafka batches are returned as packs.
-    pub(in crate::broker) keeps_packs: bool,
+    pub(in crate::broker) packs: KeptPacks,
 }
 
 impl Fetch {
     pub(in crate::broker) fn next_page(&self) -> PageRequest {
-        let Self { from, count_max, bytes_max, keeps_packs, .. } = *self;
-        PageRequest { from, count_max, bytes_max, keeps_packs }
+        let Self { from, count_max, bytes_max, packs, .. } = *self;
+        PageRequest { from, count_max, bytes_max, packs }
     }
 }
 

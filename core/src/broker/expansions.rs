@@ -25,8 +25,15 @@ pub(crate) struct PageRequest {
     pub(crate) from: Offset,
     pub(crate) count_max: usize,
     pub(crate) bytes_max: usize,
-    /// Whether whole Kafka batches are returned as packs.
-    pub(crate) keeps_packs: bool,
+    pub(crate) packs: KeptPacks,
+}
+
+/// The packs that a reader takes as they are stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum KeptPacks {
+    None,
+    Kafka,
+    All,
 }
 
 /// A page that is being filled.
@@ -48,7 +55,7 @@ pub(crate) struct Expansions {
 
 impl PageRequest {
     pub(crate) fn new(from: Offset, (count_max, bytes_max): (usize, usize)) -> Self {
-        Self { from, count_max, bytes_max, keeps_packs: false }
+        Self { from, count_max, bytes_max, packs: KeptPacks::None }
     }
 }
 
@@ -92,7 +99,12 @@ impl Expansions {
         for entry in &entries {
             // The messages before `from` may have been purged, and must not leave the node.
             let is_whole = entry.header().offset >= request.from;
-            let is_kept = request.keeps_packs && is_whole && entry.kafka_batch().is_some();
+            let is_kept = is_whole
+                && match request.packs {
+                    KeptPacks::None => false,
+                    KeptPacks::Kafka => entry.kafka_batch().is_some(),
+                    KeptPacks::All => true,
+                };
             let messages = match entry.is_pack() && !is_kept {
                 true => self.expand(log, entry, now),
                 false => Ok(std::slice::from_ref(entry)),

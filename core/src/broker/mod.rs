@@ -25,7 +25,7 @@ pub mod status;
 #[doc(hidden)]
 pub use crate::compat::broker::*;
 pub use options::{AdaptiveOptions, ArchiveOptions, ShardOptions};
-pub use shard::{Shard, ShardSeed};
+pub use shard::{DedupUsage, Shard, ShardSeed};
 
 /// The longest time that the data plane takes to respond to a publish. It is the sum of the waits
 /// for topic creation, forwarding to the leader, admission and the commit.

@@ -12,6 +12,7 @@ mod creation_limits;
 mod cursors;
 mod dead_letter_routes;
 mod dead_letters;
+mod dedup;
 mod delivery;
 mod failover;
 mod forwarding;

@@ -60,6 +60,12 @@ async fn recover_replica<S: Storage>(
     let mut recovery = Recovery::begin(partition, checkpoint.as_deref());
     unreadable.into_iter().for_each(|unreadable| recovery.damage(unreadable));
     while let Some(from) = recovery.unread() {
+        if let Some(list) = recovery.wanted_list() {
+            // After an error, the replay reads the same entry, and handles it.
+            let found = storage.scan(partition, list, 1).await.unwrap_or_default();
+            recovery.feed_list(found.into_iter().next().map(|(_, bytes)| bytes));
+            continue;
+        }
         match storage.scan(partition, from, Limit::RecoveryReadBytes.get(RECOVERY_READ_BYTES)).await
         {
             Ok(part) if part.is_empty() => break,

@@ -14,6 +14,7 @@ use sprawl_core::broker::request::Request;
 use sprawl_core::cluster::access::{Action, Traffic};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{Offset, PartitionId, TopicName};
+use sprawl_core::level::PACKS_LEVEL;
 use sprawl_server_service::owners::RECHECK_INTERVAL;
 use sprawl_server_service::{ServiceError, response};
 use tokio::time::sleep;
@@ -100,8 +101,12 @@ async fn fetch(
         let Followed { topic, number, .. } = &partitions[index];
         Position { topic: topic.to_string(), partition: *number, offset: from.0 }
     };
-    let request =
-        SourceRequest { positions: asked.iter().map(position).collect(), ..Default::default() };
+    let packs = worker.mirrors.service.view().level >= PACKS_LEVEL;
+    let request = SourceRequest {
+        positions: asked.iter().map(position).collect(),
+        packs,
+        ..Default::default()
+    };
     let reply = worker.link.fetch(request, bytes_max).await;
     worker.note_copy_error(reply.as_ref().err().map(ToString::to_string));
     let (ReplyBody::Pages(pages), bytes) = reply? else { return Err(LinkError::malformed()) };
@@ -133,7 +138,9 @@ async fn store(
     if mirrors.service.actor_status(actor.clone(), false).suspension.is_some() {
         return Some((index, Some(from)));
     }
-    let commands = match plan(worker, partition, from, &page) {
+    let records = page.entries.iter().map(|entry| Record::open(page.partition, entry.clone()));
+    let Ok(records) = records.collect::<Result<Vec<_>, _>>() else { return Some((index, None)) };
+    let commands = match plan(worker, partition, from, (&page, &records)) {
         Ok(commands) => commands,
         Err(failure) => {
             if let Some(reason) = failure {
@@ -142,12 +149,13 @@ async fn store(
             return Some((index, None));
         }
     };
-    let mut end = from;
+    let (mut end, mut counts) = (from, records.iter().map(Record::count));
     for command in commands {
-        let count = if let MirrorCommand::Copy(copy) = &command { copy.entries.len() } else { 0 };
+        let entries = if let MirrorCommand::Copy(copy) = &command { copy.entries.len() } else { 0 };
+        let count = counts.by_ref().take(entries).sum();
         end = command.end().unwrap_or(end);
         match mirrors.mirror_command(&partition.topic, partition.number, command).await {
-            Ok(_) => worker.counters.copied_messages.fetch_add(count as u64, Ordering::Relaxed),
+            Ok(_) => worker.counters.copied_messages.fetch_add(count, Ordering::Relaxed),
             Err(ServiceError::Refused(Refused::OffsetMoved { end, .. })) => {
                 return Some((index, Some(end)));
             }
@@ -158,7 +166,8 @@ async fn store(
             }
         };
     }
-    let used = Traffic::of(page.entries.iter().map(|entry| entry.len()));
+    let mut used = Traffic::of(records.iter().map(Record::len));
+    used.messages = records.iter().map(Record::count).sum();
     mirrors.service.charge_actor(&actor, Action::Publish, &partition.topic, used);
     (end != page.next).then_some((index, Some(end)))
 }
@@ -169,7 +178,7 @@ fn plan(
     worker: &Worker,
     partition: &Followed,
     from: Offset,
-    page: &SourcePage,
+    (page, records): (&SourcePage, &[Record]),
 ) -> Result<Vec<MirrorCommand>, Option<String>> {
     let number = partition.number;
     if page.partition != partition.source {
@@ -195,12 +204,10 @@ fn plan(
         }
     }
     let start = if from == Offset(0) || gap > FILLED_GAP_MAX { page.start } else { from };
-    let records = page.entries.iter().map(|entry| Record::open(page.partition, entry.clone()));
-    let records: Vec<Record> = records.collect::<Result<_, _>>().map_err(|_| None)?;
     Ok(MirrorCommand::for_page(
         (worker.mirror.token, page.partition),
         (from, start, page.next),
-        &records,
+        records,
     ))
 }
 

@@ -37,6 +37,9 @@ pub struct SourceRequest {
     #[serde(default, deserialize_with = "whole")]
     #[schema(format = Int64, maximum = 4_294_967_295_u32)]
     pub(crate) number: u32,
+    /// Whether the mirror takes batches as they are stored, for `fetch`.
+    #[serde(default)]
+    pub(crate) packs: bool,
 }
 
 /// The information that a mirror asks for.

@@ -13,6 +13,7 @@ use sprawl_core::cluster::metadata::{
 use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::cluster::topic::Topic;
 use sprawl_core::ids::{NUMBER_MAX, Offset, TopicName};
+use sprawl_core::level::PACKS_LEVEL;
 use sprawl_core::wire;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::{Caller, Page, ServiceError, response};
@@ -42,6 +43,8 @@ pub(crate) const SEALED_BY: &str = "mirror.sealed_by";
 
 /// A position that the caller may read.
 type Readable = (TopicName, u32, Offset);
+/// The kind of fetch: of single messages, or of packs.
+type Form = fn(Offset) -> FetchFrom;
 
 impl Mirrors {
     /// Answers a request of a mirror with an encoded reply.
@@ -214,7 +217,9 @@ impl Mirrors {
             self.service.fetch_allowance(caller, topic, 1)?;
         }
         let bytes_max = u64::from(request.number).clamp(1, FETCH_BYTES_MAX) as usize;
-        let pages = self.read_mirror_pages(caller, &positions, bytes_max).await;
+        let keeps_packs = request.packs && self.service.view().level >= PACKS_LEVEL;
+        let form: Form = if keeps_packs { FetchFrom::Packs } else { FetchFrom::Offset };
+        let pages = self.read_mirror_pages(caller, &positions, form, bytes_max).await;
         let is_news = |(page, (.., from)): (&Option<SourcePage>, &Readable)| {
             page.as_ref().is_some_and(|page| page.next != *from)
         };
@@ -222,14 +227,14 @@ impl Mirrors {
             return Ok(pages);
         }
         let wait = async |position| {
-            if self.read_at(position, 1, FETCH_WAIT).await.is_none() {
+            if self.read_at(position, form, 1, FETCH_WAIT).await.is_none() {
                 tokio::time::sleep(FETCH_WAIT).await;
             }
         };
         drop(
             timeout(FETCH_WAIT, select_all(positions.iter().map(|one| Box::pin(wait(one))))).await,
         );
-        let pages = self.read_mirror_pages(caller, &positions, bytes_max).await;
+        let pages = self.read_mirror_pages(caller, &positions, form, bytes_max).await;
         // The grant may have been revoked during the wait (rule Z3).
         self.readable(caller, &request.positions, FETCH_PARTITIONS_MAX)?;
         Ok(pages)
@@ -239,6 +244,7 @@ impl Mirrors {
         &self,
         caller: &Caller,
         positions: &[Readable],
+        form: Form,
         mut room: usize,
     ) -> Vec<Option<SourcePage>> {
         let mut pages = Vec::new();
@@ -247,7 +253,8 @@ impl Mirrors {
                 break;
             }
             let share = room.div_ceil(group.len());
-            let read = join_all(group.iter().map(|one| self.read_share(caller, one, share))).await;
+            let read =
+                join_all(group.iter().map(|one| self.read_share(caller, one, form, share))).await;
             let entries = read.iter().flatten().flat_map(|page| &page.entries);
             room = room.saturating_sub(entries.map(|entry| entry.len()).sum());
             pages.extend(read);
@@ -261,9 +268,10 @@ impl Mirrors {
         &self,
         caller: &Caller,
         position: &Readable,
+        form: Form,
         bytes_max: usize,
     ) -> Option<SourcePage> {
-        let mut page = self.read_at(position, PAGE_MESSAGES_MAX, Duration::ZERO).await?;
+        let mut page = self.read_at(position, form, PAGE_MESSAGES_MAX, Duration::ZERO).await?;
         let (partition, start) = (page.partition_id, page.start);
         let (mut entries, mut bytes) = (Vec::new(), 0);
         loop {
@@ -282,7 +290,7 @@ impl Mirrors {
             let following = if is_done {
                 None
             } else {
-                self.read_at(&more, PAGE_MESSAGES_MAX, Duration::ZERO).await
+                self.read_at(&more, form, PAGE_MESSAGES_MAX, Duration::ZERO).await
             };
             // A page that starts later would hide from the mirror that messages were removed.
             match following.filter(|one| one.partition_id == partition && one.start <= next) {
@@ -295,17 +303,18 @@ impl Mirrors {
     async fn read_at(
         &self,
         (topic, partition, from): &Readable,
+        form: Form,
         count_max: usize,
         wait: Duration,
     ) -> Option<Page> {
-        let (topic, partition, from) = (topic.clone(), *partition, FetchFrom::Offset(*from));
+        let (topic, partition, from) = (topic.clone(), *partition, form(*from));
         let request =
             self.service.request(Request::Fetch { topic, partition, from, count_max, wait }, wait);
         response::fetched(timeout(READ_TIMEOUT, request).await.ok()?).ok()
     }
 
     async fn lag_at(&self, position: Readable) -> Option<SourceLag> {
-        let page = self.read_at(&position, 1, Duration::ZERO).await?;
+        let page = self.read_at(&position, FetchFrom::Offset, 1, Duration::ZERO).await?;
         let stored = page.records.first().map(|record| record.header().time);
         let age = stored.map_or(0, |stored| self.service.now().0.saturating_sub(stored.0));
         let mut lag =

@@ -350,6 +350,14 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         "Rate at which stored entries are verified, in bytes per second: at least 64KiB, or 0 to \
          verify only on request [default: 8MiB]",
     ),
+    option(
+        OptionId::DedupMaxSize,
+        "dedup-max-size",
+        "SPRAWL_STORAGE_DEDUP_MAX_SIZE",
+        "dedup_max_size",
+        "SIZE",
+        "Memory for the message ids that detect duplicates [default: 64MiB per shard]",
+    ),
     OptionSpec {
         is_switch: true,
         ..option(

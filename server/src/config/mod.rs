@@ -231,6 +231,8 @@ pub struct ExtraConfig {
     pub protocols: ProtocolConfig,
     /// The scrubber's rate in bytes per second; `None` if it runs only on request.
     pub scrub_rate: Option<NonZeroU64>,
+    /// The memory budget of the dedup windows in bytes; `None` for the default.
+    pub dedup_max_bytes: Option<u64>,
 }
 
 /// Like [`from_process`], and also returns all other options.
@@ -319,11 +321,12 @@ fn read_with_extras(
     warnings.extend(raw.padded_values());
     let protocols = raw.protocols(config.http.ip())?;
     let rate = |text: &str| rate(text).map_err(|why| why.replace("for no limit", "to turn it off"));
+    let dedup_max_bytes = raw.size(OptionId::DedupMaxSize, MEMORY_BYTES_MIN, MEMORY_BYTES_MAX)?;
     let scrub_rate =
         raw.parsed(OptionId::ScrubRate, rate)?.unwrap_or(Some(sprawl_io::scrubber::SCRUB_RATE));
     Ok((
         CliAction::Start(Box::new(Config { warnings, ..config })),
-        ExtraConfig { protocols, scrub_rate },
+        ExtraConfig { protocols, scrub_rate, dedup_max_bytes },
     ))
 }
 

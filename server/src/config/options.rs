@@ -50,6 +50,7 @@ pub(super) enum OptionId {
     ArchiveRate,
     CopyRate,
     ScrubRate,
+    DedupMaxSize,
     AdaptivePlacement,
     BodyMaxSize,
     CorsOrigins,

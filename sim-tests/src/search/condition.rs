@@ -64,6 +64,7 @@ const CLUSTER_CONDITIONS: Conditions<ClusterPlan> = &[
     ("session-faults", |plan| plan.mqtt.as_ref().is_some_and(|one| one.aimed_percent > 0)),
     ("task-faults", |plan| plan.streams.as_ref().is_some_and(|one| one.aimed_percent > 0)),
     ("small-table-pages", |plan| plan.limits.has(sprawl_core::small_limits::Limit::TaskLoadPage)),
+    ("id-lists", |plan| plan.limits.has(sprawl_core::small_limits::Limit::CheckpointBytes)),
     ("small-packs", |plan| plan.limits.has(sprawl_core::small_limits::Limit::PackMessages)),
     ("frequent-checkpoints", |plan| plan.checkpoint_entries <= 10),
     ("no-object-store", |plan| plan.bucket.is_none()),

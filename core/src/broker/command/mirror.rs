@@ -5,7 +5,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::append::{APPEND_BATCH_BYTES_MAX, APPEND_BATCH_MESSAGES_MAX};
-use crate::broker::log::{BadEntry, Record};
+use crate::broker::log::{BadEntry, PACK_MESSAGES_MAX, Record};
 use crate::ids::{Offset, PartitionId};
 
 /// A command to a partition of a mirrored or read-only topic.
@@ -74,13 +74,14 @@ impl MirrorCommand {
         }
         let mut records = records.iter().peekable();
         while from < next && commands.len() < COMMANDS_MAX {
-            let limit = next.min(Offset(from.0 + APPEND_BATCH_MESSAGES_MAX as u64));
+            let mut limit = next.min(Offset(from.0 + APPEND_BATCH_MESSAGES_MAX as u64));
             let (mut entries, mut bytes) = (Vec::new(), 0);
             while let Some(record) = records.next_if(|one| {
                 one.header().offset < limit
                     && (bytes == 0 || bytes + one.len() <= APPEND_BATCH_BYTES_MAX)
             }) {
-                bytes += record.len();
+                // A pack is never divided.
+                (bytes, limit) = (bytes + record.len(), limit.max(record.end()));
                 entries.push(record.bytes().clone());
             }
             let until = records.peek().map_or(limit, |unsent| limit.min(unsent.header().offset));
@@ -115,20 +116,20 @@ impl MirrorCopy {
     /// Verifies the entries, and that they are messages in ascending order within the range.
     pub(in crate::broker) fn open(&self) -> Result<Vec<Record>, BadEntry> {
         let count = self.until.0.saturating_sub(self.from.0);
-        if !(1..=APPEND_BATCH_MESSAGES_MAX as u64).contains(&count) {
+        if !(1..=APPEND_BATCH_MESSAGES_MAX as u64 + PACK_MESSAGES_MAX).contains(&count) {
             return Err(BadEntry::Malformed(format!("a copy of {count} offsets")));
         }
         let mut next = self.from;
         let open = |bytes: &Bytes| {
             let record = Record::open(self.source, bytes.clone())?;
             let header = record.header();
-            if !header.is_message || !(next..self.until).contains(&header.offset) {
+            if !header.is_message || header.offset < next || record.end() > self.until {
                 return Err(BadEntry::Malformed(format!(
                     "offset {} is out of place",
                     header.offset
                 )));
             }
-            next = header.offset.next();
+            next = record.end();
             Ok(record)
         };
         self.entries.iter().map(open).collect()

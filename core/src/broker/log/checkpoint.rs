@@ -57,6 +57,9 @@ const SAVED_IDS_PART: u32 = 26;
 /// The tag of the part that holds the size of the consumers' records in each block of the log.
 const CONSUMER_BYTES_PART: u32 = 27;
 
+/// The tag of the part that locates the id lists of the dedup window.
+const ID_LISTS_PART: u32 = 28;
+
 /// The tag of the part that holds the transactions.
 const TRANSACTIONS_PART: u32 = 21;
 
@@ -234,6 +237,9 @@ impl State {
         if let Some(saved) = self.dedup.saved(self.applied.next()) {
             parts.insert(SAVED_IDS_PART, wire::encode_state(&saved).into());
         }
+        if let Some(lists) = self.dedup.stored_lists() {
+            parts.insert(ID_LISTS_PART, wire::encode_state(&lists).into());
+        }
         if let Some(sizes) = self.time_index.stored_exempt_bytes().filter(|_| self.has_new_parts) {
             parts.insert(CONSUMER_BYTES_PART, wire::encode_state(&sizes).into());
         }
@@ -287,7 +293,8 @@ impl State {
             end: stored.end,
             chain: if planted(Bug::ChainNotRebuilt) { 0 } else { stored.chain },
             cursors: stored.cursors,
-            dedup: DedupWindow::restore(take(&mut parts, SAVED_IDS_PART)?, stored.time),
+            dedup: DedupWindow::restore(take(&mut parts, SAVED_IDS_PART)?, stored.time)
+                .with_lists(take(&mut parts, ID_LISTS_PART)?),
             producers: Producers::from_stored(stored.producers),
             writers,
             ranges: take_ranges(&mut parts, stored.end)?,

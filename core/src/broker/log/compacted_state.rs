@@ -26,7 +26,7 @@ impl State {
             }
         }
         self.time_index.add(delta.index, delta.offset, delta.time, bytes);
-        if matches!(&delta.kind, DeltaKind::Control(record) if record.is_from_consumer()) {
+        if matches!(&delta.kind, DeltaKind::Control(record) if record.is_exempt_from_retention()) {
             self.time_index.exempt_last(bytes);
         }
         self.archive.on_commit(bytes);

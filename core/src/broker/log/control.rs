@@ -3,13 +3,14 @@
 use serde::{Deserialize, Serialize};
 
 use super::committed_offset::OffsetRecord;
+use super::id_list::DedupRecord;
 use super::ranges::RangeRecord;
 use super::survivors::CompactionRecord;
 use super::transactions::TransactionMarker;
 use super::{CarriedMessage, CursorChange, LeaseChange, Segment};
 use crate::ids::{Boot, ChangeIndex, DiskId, EntryIndex, Offset, SubscriptionId};
 use crate::level::{
-    BASE_LEVEL, GROUPS_LEVEL, KAFKA_LEVEL, MIRRORS_LEVEL, SETTINGS_LEVEL, Versioned,
+    BASE_LEVEL, GROUPS_LEVEL, KAFKA_LEVEL, MIRRORS_LEVEL, PACKS_LEVEL, SETTINGS_LEVEL, Versioned,
 };
 use crate::time::WallTime;
 
@@ -107,14 +108,16 @@ pub enum ControlRecord {
     /// Removes all messages, and moves the end of the log to the offset in this record's header. It
     /// is the only entry whose offset may be above the end of its predecessor (rule F13).
     Skip,
+    /// Lists or evicts ids of the dedup window.
+    Dedup(Box<DedupRecord>),
 }
 
 impl ControlRecord {
     /// A control record that only advances the log and its time.
     pub(crate) const NO_OP: Self = Self::Trim { below: Offset(0) };
 
-    /// Whether the record tracks a consumer. Such records never push messages out of retention.
-    pub(super) fn is_from_consumer(&self) -> bool {
+    /// Whether the record tracks consumers or ids, and so must not push messages out of retention.
+    pub(super) fn is_exempt_from_retention(&self) -> bool {
         matches!(
             self,
             Self::CursorFixed { .. }
@@ -124,6 +127,7 @@ impl ControlRecord {
                 | Self::Attempts { .. }
                 | Self::Leases { .. }
                 | Self::OffsetCommitted(_)
+                | Self::Dedup(_)
         )
     }
 }
@@ -146,6 +150,7 @@ impl Versioned for ControlRecord {
             Self::CursorChanged(_) | Self::Range(_) | Self::Compaction(_) => GROUPS_LEVEL,
             Self::Transaction(_) | Self::OffsetCommitted(_) | Self::IndexCreateTimes => KAFKA_LEVEL,
             Self::Skip => MIRRORS_LEVEL,
+            Self::Dedup(_) => PACKS_LEVEL,
         }
     }
 }

@@ -4,19 +4,47 @@ use bytes::BytesMut;
 
 use super::control::ControlRecord;
 use super::delta::DeltaKind;
-use super::entry::{Body, Header, Record, Timing};
+use super::entry::{BadEntry, Body, Header, Record, Timing};
 use super::message::{BatchPosition, ExtendedMessage};
-use super::{Packing, Replica};
+use super::{Pack, Packing, Replica};
 use crate::cluster::time::is_far_ahead;
-use crate::ids::{IdHash, MessageId, Offset};
+use crate::ids::{IdHash, MessageId, Offset, PartitionId};
 use crate::time::WallTime;
+
+/// The content of a source's entry.
+pub(crate) enum Copied {
+    Message(Body),
+    Pack(Pack),
+}
+
+impl Copied {
+    /// Checks every message of these entries. Packs stay whole if this log may hold any.
+    pub(crate) fn decode(
+        source: PartitionId,
+        entries: &[Record],
+        packing: Packing,
+    ) -> Result<Vec<(Header, Self)>, BadEntry> {
+        let mut all = Vec::with_capacity(entries.len());
+        for entry in entries {
+            let start = all.len();
+            for message in entry.expand(source)? {
+                all.push((*message.header(), Self::Message(message.body()?)));
+            }
+            if entry.is_pack() && packing.is_on() {
+                all.truncate(start);
+                all.push((*entry.header(), Self::Pack(Pack::detach(entry)?)));
+            }
+        }
+        Ok(all)
+    }
+}
 
 impl Replica {
     /// Appends a source's messages, which ascend within `from..until`, with their times and
     /// delivery options. Each other offset of the range gets an expired message (rule F13).
     pub(crate) fn append_copies(
         &mut self,
-        messages: Vec<(Header, Body)>,
+        messages: Vec<(Header, Copied)>,
         (from, until): (Offset, Offset),
         packing: Packing,
         now: WallTime,
@@ -31,17 +59,25 @@ impl Replica {
                 next = next.next();
                 continue;
             };
-            // The messages of a pack stay together, so that the same size limit holds as many.
+            // A wrong clock at the source must not hold back this log's time (rule T6).
+            let time = if is_far_ahead(first.time, now) { now } else { first.time };
+            let body = match body {
+                Copied::Message(body) => body,
+                Copied::Pack(pack) => {
+                    next = Offset(next.0 + u64::from(pack.count()));
+                    records.push(self.append_copied_pack(pack, (first.timing, time)));
+                    continue;
+                }
+            };
+            // The rest of a trimmed pack stays together, so that the same size limit holds as many.
             let mut run = vec![detached(body)];
             next = next.next();
-            while let Some((_, body)) =
-                messages.next_if(|it| it.0 == Header { offset: next, ..first })
-            {
+            while let Some((_, Copied::Message(body))) = messages.next_if(|(header, it)| {
+                *header == Header { offset: next, ..first } && matches!(it, Copied::Message(_))
+            }) {
                 run.push(detached(body));
                 next = next.next();
             }
-            // A wrong clock at the source must not hold back this log's time (rule T6).
-            let time = if is_far_ahead(first.time, now) { now } else { first.time };
             match self.append_packed_copies(&run, packing, (first.timing, time)) {
                 Some(pack) => records.push(pack),
                 None => records.extend(

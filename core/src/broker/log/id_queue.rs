@@ -28,6 +28,8 @@ const NUMBER_BITS: u32 = 22;
 const NUMBER_MASK: u32 = (1 << NUMBER_BITS) - 1;
 /// Number of entries that `NUMBER_BITS` can distinguish. Further entries spill into the tree.
 const NUMBERED_MAX: usize = 1 << NUMBER_BITS;
+/// A full queue grows by its length divided by this.
+const GROWTH_DIVISOR: usize = 3;
 /// The queue shrinks when its capacity exceeds its length by this factor.
 const SHRINK_FACTOR: usize = 8;
 
@@ -109,16 +111,29 @@ impl<T, const KEPT: usize> IdQueue<T, KEPT> {
         self.entries.front().map(|entry| &entry.value)
     }
 
-    /// The value after the prefix of values that meet a condition.
-    pub(crate) fn first_after(&self, is_before: impl Fn(&T) -> bool) -> Option<&T> {
-        let at = self.entries.partition_point(|entry| is_before(&entry.value));
+    /// The length of the prefix of values that meet a condition.
+    pub(crate) fn count_before(&self, is_before: impl Fn(&T) -> bool) -> usize {
+        self.entries.partition_point(|entry| is_before(&entry.value))
+    }
+
+    /// The value at a position.
+    pub(crate) fn get(&self, at: usize) -> Option<&T> {
         self.entries.get(at).map(|entry| &entry.value)
+    }
+
+    /// The ids from a position on, with their values.
+    pub(crate) fn iter_from(&self, at: usize) -> impl DoubleEndedIterator<Item = (IdHash, &T)> {
+        self.entries.range(at..).map(|entry| (id_of(entry.id), &entry.value))
     }
 
     /// Appends an id. If it is already present, changes nothing and returns its value.
     pub(crate) fn push(&mut self, id: IdHash, value: T) -> Option<&mut T> {
         if let Some(at) = self.position(id) {
             return Some(&mut self.entries[at].value);
+        }
+        if self.entries.len() == self.entries.capacity() {
+            // A ring touches all of its capacity, so doubling would waste up to half of the memory.
+            self.entries.reserve_exact(1 + self.entries.len() / GROWTH_DIVISOR);
         }
         self.entries.push_back(Entry { id: words(id), value });
         if self.entries.len() > self.table.ids_max() {
@@ -131,7 +146,7 @@ impl<T, const KEPT: usize> IdQueue<T, KEPT> {
 
     /// All ids with their values, in insertion order.
     pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = (IdHash, &T)> {
-        self.entries.iter().map(|entry| (id_of(entry.id), &entry.value))
+        self.iter_from(0)
     }
 
     /// Gives an entry another id, which must be absent. The entry keeps its position.
@@ -156,6 +171,14 @@ impl<T, const KEPT: usize> IdQueue<T, KEPT> {
             self.shrink();
         }
         Some(entry.value)
+    }
+
+    /// Releases the spare capacity, if that is most of it.
+    pub(crate) fn release_spare(&mut self) {
+        if self.entries.capacity() > 2 * self.entries.len() {
+            self.shrink();
+            self.entries.shrink_to_fit();
+        }
     }
 
     /// Removes the first id if it equals `id`.

@@ -29,6 +29,7 @@ mod epoch_cache;
 mod follower_log;
 mod gap;
 mod holes;
+mod id_list;
 mod id_queue;
 mod leases;
 mod manifest;
@@ -61,9 +62,10 @@ pub use committed_offset::{CommitStamp, CommittedOffset, OFFSET_METADATA_BYTES_M
 pub use compaction::{Compaction, CompactionOptions};
 pub(crate) use compaction_round::CompactionRound;
 pub use control::{Attempt, ControlRecord};
+pub(crate) use copies::Copied;
 pub use cursor::CURSOR_RUNS_MAX;
 pub(crate) use cursor::Cursor;
-pub(crate) use dedup::DedupWindow;
+pub(crate) use dedup::{DedupWindow, Eviction};
 pub use dedup::{WINDOW_IDS_MAX, WINDOW_MILLIS_MAX};
 pub(crate) use delta::{DeltaKind, StateDelta, ordered_slot};
 pub use draft::{Draft, Envelope, PublishOptions, PublishRequest};
@@ -74,6 +76,7 @@ pub use entry::{
 pub use epoch_cache::EPOCHS_MAX;
 pub(crate) use epoch_cache::{Divergence, find_divergence};
 pub(crate) use gap::Gap;
+pub use id_list::{DedupRecord, IdList};
 use id_queue::{IdQueue, PREFETCHED_IDS};
 pub use leases::{LeaseChange, LeaseState};
 pub use manifest::Manifest;

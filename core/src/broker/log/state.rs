@@ -196,7 +196,7 @@ impl State {
 
     fn apply_control(&mut self, note: &ControlRecord) {
         match note {
-            ControlRecord::Start { .. } => {}
+            ControlRecord::Start { .. } | ControlRecord::Dedup(_) => {}
             ControlRecord::Range(record) => self.ranges.apply(record, self.end),
             ControlRecord::CursorFixed { subscription, created, at } => {
                 self.fix_cursor(subscription, *created, *at);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::Partition;
 use crate::broker::context::{Context, READS_MAX, ReadPurpose};
-use crate::broker::expansions::PageRequest;
+use crate::broker::expansions::{KeptPacks, PageRequest};
 use crate::broker::log::{CacheRead, Record, Segment};
 use crate::broker::read_ahead::{LogVersion, Prefetch};
 use crate::error::ReadFailure;
@@ -121,11 +121,11 @@ impl Partition {
 
     /// Reads messages from the cache of entries, or from that of expanded packs.
     pub(super) fn read_cache(&self, request: PageRequest, ctx: &mut Context<'_>) -> CacheRead {
-        let PageRequest { from, count_max, bytes_max, keeps_packs } = request;
+        let PageRequest { from, count_max, bytes_max, packs } = request;
         let page = match self.replica.read(from, count_max, bytes_max) {
             // For a malformed pack, the read from the disk reports the error.
             CacheRead::Hit(entries) => self.page_of(entries, request, ctx).ok(),
-            CacheRead::Miss if keeps_packs || !self.is_dense_at(from) => None,
+            CacheRead::Miss if packs != KeptPacks::None || !self.is_dense_at(from) => None,
             CacheRead::Miss => {
                 ctx.resources.expansions.cached_page((self.view.id, self.replica.epoch()), request)
             }
@@ -148,7 +148,7 @@ impl Partition {
         }
         let PageRequest { from, count_max, bytes_max, .. } = request;
         // The buffers hold expanded messages.
-        let log = self.read_ahead_log(from, ctx).filter(|_| !request.keeps_packs);
+        let log = self.read_ahead_log(from, ctx).filter(|_| request.packs == KeptPacks::None);
         let page = |log| ctx.resources.read_ahead.page(log, from, (count_max, bytes_max));
         let Some(page) = log.and_then(page) else { return CacheRead::Miss };
         ctx.resources.adaptive_counters.read_ahead_hits += 1;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::Partition;
 use crate::broker::context::{Context, Fetch};
 use crate::broker::delivery::DELIVERY_BYTES_MAX;
+use crate::broker::expansions::KeptPacks;
 use crate::broker::log::Isolation;
 use crate::broker::request::ReplyTo;
 use crate::cluster::metadata::IsrState;
@@ -38,7 +39,7 @@ impl Partition {
             only: None,
             until: ctx.now.since_start + wait,
             accepts_follower: true,
-            keeps_packs: false,
+            packs: KeptPacks::None,
         };
         self.fetch_now(fetch, ctx);
     }

@@ -4,6 +4,7 @@ use super::Partition;
 use crate::broker::context::{Context, Fetch, ReadPurpose};
 use crate::broker::delivery::DELIVERY_BYTES_MAX;
 use crate::broker::event::ArchiveWork;
+use crate::broker::expansions::KeptPacks;
 use crate::broker::log::{CompactionOptions, Isolation, LogBounds, Record, Segment};
 use crate::broker::request::{LogRead, ReplyTo};
 use crate::ids::Offset;
@@ -50,7 +51,7 @@ impl Partition {
             only: None,
             until,
             accepts_follower,
-            keeps_packs,
+            packs: if keeps_packs { KeptPacks::Kafka } else { KeptPacks::None },
         };
         let Some(at) = created_since else { return self.fetch_now(fetch(from), ctx) };
         let (state, index) = (&self.replica.state, self.replica.state.create_times.as_ref());

@@ -3,7 +3,7 @@
 use super::Partition;
 use crate::broker::command::{CommandResponse, MirrorCommand, MirrorCopy, MirrorEnd};
 use crate::broker::context::Context;
-use crate::broker::log::{Packing, PublishOptions, Record};
+use crate::broker::log::{Copied, Packing, PublishOptions};
 use crate::broker::request::{ReplyTo, Response};
 use crate::cluster::metadata::WriteMode;
 use crate::error::{AppendError, Refused};
@@ -45,14 +45,14 @@ impl Partition {
         ctx: &mut Context<'_>,
     ) -> Result<(), Refused> {
         self.check_mirror(copy.token, copy.from, ctx)?;
-        let open = |record: Record| record.body().map(|body| (*record.header(), body));
-        let messages = copy.open().and_then(|records| records.into_iter().map(open).collect());
-        let messages = messages.map_err(|_| Refused::Append(AppendError::InvalidCopy))?;
-        for entry in &copy.entries {
-            ctx.counters().published_bytes += entry.len() as u64;
-            ctx.meter(|meter| meter.on_appended(self.view.id, 1, entry.len()));
-        }
         let packing = Packing::of_copies(&ctx.resources.view, &self.view);
+        let invalid = |_| Refused::Append(AppendError::InvalidCopy);
+        let entries = copy.open().map_err(invalid)?;
+        let messages = Copied::decode(copy.source, &entries, packing).map_err(invalid)?;
+        for entry in &entries {
+            ctx.counters().published_bytes += entry.len() as u64;
+            ctx.meter(|meter| meter.on_appended(self.view.id, entry.count(), entry.len()));
+        }
         let count = copy.until.0 - copy.from.0;
         let records = self.replica.append_copies(
             messages,

@@ -13,6 +13,7 @@ mod committed_offset;
 mod compaction;
 mod cursor;
 mod dead_letter;
+mod dedup;
 mod fencing;
 mod follower_read;
 mod handover;
@@ -90,6 +91,8 @@ pub(crate) struct Partition {
     archiving: archive::ArchiveState,
     access: access::AccessHistory,
     waits: health::Waits,
+    /// The entry of this leader's last record about the dedup window.
+    dedup_record: EntryIndex,
     /// The time at which to retry a failed seek for the start of a subscription.
     seek_retry_at: Option<Time>,
     /// The time for which the shard has set this partition's timer; never later than `wakeup`.
@@ -115,6 +118,7 @@ impl Partition {
             unsynced: VecDeque::new(),
             uncommitted: VecDeque::new(),
             uncommitted_bytes: 0,
+            dedup_record: EntryIndex(0),
             retention: retention::Retention::default(),
             carrying: carry::CarryState::default(),
             compaction: compaction::LocalCompaction::default(),
@@ -283,6 +287,7 @@ impl Partition {
                 | ControlRecord::Leases { .. }
                 | ControlRecord::Released { .. }
                 | ControlRecord::IndexCreateTimes
+                | ControlRecord::Dedup(_)
                 | ControlRecord::Forgotten { .. },
             ) => {}
         }

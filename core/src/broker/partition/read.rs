@@ -7,7 +7,7 @@ use super::Partition;
 use crate::broker::context::{Context, Fetch, ReadPurpose};
 use crate::broker::delivery::DELIVERY_BYTES_MAX;
 use crate::broker::event::{RemoteRead, ShardEffect};
-use crate::broker::expansions::PageRequest;
+use crate::broker::expansions::{KeptPacks, PageRequest};
 use crate::broker::log::{CacheRead, Isolation, Record, Segment};
 use crate::broker::request::{FetchFrom, ReplyTo, Response};
 use crate::cluster::remote::RemotePartition;
@@ -48,11 +48,17 @@ impl Partition {
                 only,
                 until,
                 accepts_follower,
-                keeps_packs: false,
+                packs: KeptPacks::None,
             }
         };
         match from {
             FetchFrom::Offset(from) => self.fetch_now(fetch(from, count_max, None), ctx),
+            FetchFrom::Packs(from) => {
+                self.fetch_now(
+                    Fetch { packs: KeptPacks::All, ..fetch(from, count_max, None) },
+                    ctx,
+                );
+            }
             FetchFrom::Id(id) => match self.replica.state.dedup.find(id.hash()) {
                 Some(at) if at >= self.replica.state.start => {
                     self.fetch_now(fetch(at, 1, Some(id)), ctx);
@@ -237,7 +243,7 @@ impl Partition {
         ctx: &mut Context<'_>,
     ) -> Result<(), ReadPurpose> {
         let (id, below) = (self.view.id, self.replica.commit().next());
-        let page = PageRequest { from, count_max, bytes_max, keeps_packs: purpose.keeps_packs() };
+        let page = PageRequest { from, count_max, bytes_max, packs: purpose.kept_packs() };
         let read = ctx.register_read(id, purpose)?;
         ctx.resources.reads.entry(read).and_modify(|pending| pending.page = Some(page));
         let segment = self.replica.state.archive.evicted_segment_at(from);
@@ -360,7 +366,8 @@ impl Partition {
                 return self.fail_read(purpose, refused, ctx);
             }
         };
-        if matches!(purpose, ReadPurpose::Fetch(_) | ReadPurpose::Pull(_)) && !purpose.keeps_packs()
+        if matches!(purpose, ReadPurpose::Fetch(_) | ReadPurpose::Pull(_))
+            && purpose.kept_packs() == KeptPacks::None
         {
             self.read_ahead(&records, ctx);
         }

@@ -218,6 +218,7 @@ impl Partition {
             self.uncommitted_bytes -= bytes;
             ctx.resources.budget.uncommitted -= bytes;
         }
+        self.list_ids(false, ctx);
         self.release_space(ctx);
         self.continue_compaction(ctx);
         self.plan_retention(ctx);
@@ -263,6 +264,7 @@ impl Partition {
         self.fenced.abandon(ctx);
         self.transfers.abandon(ctx);
         self.barriers = super::barrier::Barriers::default();
+        self.dedup_record = EntryIndex(0);
         self.stop_archiving();
         self.compaction = super::compaction::LocalCompaction::default();
     }

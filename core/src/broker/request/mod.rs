@@ -165,6 +165,8 @@ pub enum FetchFrom {
     Time(WallTime),
     /// The message with this id, which must be in the dedup window.
     Id(MessageId),
+    /// Like `Offset`, but whole packs are returned as they are stored. Needs feature level 8.
+    Packs(Offset),
 }
 
 /// A consumer's decision about a delivered message.

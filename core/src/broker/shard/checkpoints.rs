@@ -33,6 +33,7 @@ impl Shard {
         for id in due.map(|(id, _)| id).collect::<Vec<_>>() {
             self.with_partition(id, ctx, |partition, ctx| {
                 partition.replica.checkpoint_past(partition.replica.commit());
+                partition.list_ids(true, ctx);
                 partition.release_space(ctx);
             });
         }

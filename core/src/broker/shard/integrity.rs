@@ -57,7 +57,7 @@ impl Shard {
     /// Returns the concerns of the partitions that this shard leads.
     #[must_use]
     pub fn concerns(&self, now: Time) -> Vec<Concern> {
-        let mut all = Vec::new();
+        let mut all = Vec::from_iter(self.dedup_budget.concern(now));
         self.partitions.iter().for_each(|(_, it)| it.add_concerns(&self.view, now, &mut all));
         all
     }

@@ -9,6 +9,7 @@ mod batch;
 mod checkpoints;
 mod command;
 mod dead_letter;
+mod dedup_budget;
 mod dispatch;
 mod eviction;
 mod follower_read;
@@ -57,6 +58,8 @@ use crate::state_machine::{InvariantViolation, Machine};
 use crate::time::{Now, Time, WallTime};
 use crate::zoo::{Bug, planted};
 use batch::Batches;
+use dedup_budget::DedupBudget;
+pub use dedup_budget::DedupUsage;
 use keepalive::Keepalive;
 use local::LogWatches;
 use partitions::Partitions;
@@ -109,6 +112,7 @@ pub struct Shard {
     forwarder: Forwarder,
     inbound_requests: InboundRequests,
     tasks: TaskLinks,
+    dedup_budget: DedupBudget,
     /// Set when a disk sync fails. The shard then ignores all inputs.
     failed: bool,
     last_input: Time,
@@ -164,6 +168,7 @@ impl Shard {
             forwarder: Forwarder::new(seed),
             inbound_requests: InboundRequests::default(),
             tasks: TaskLinks::default(),
+            dedup_budget: DedupBudget::new(),
             failed: false,
             last_input: origin.since_start,
         }
@@ -310,6 +315,7 @@ impl Shard {
     fn finish_input(&mut self, ctx: &mut InputContext<'_>) {
         self.drain_admission(ctx);
         self.bound_replay(ctx);
+        self.bound_dedup_windows(ctx);
         self.publish_load_event(ctx);
         self.resume_dead_letters(ctx);
         loop {

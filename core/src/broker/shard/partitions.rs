@@ -38,6 +38,8 @@ pub(super) struct Partitions {
     touched: Vec<PartitionId>,
     /// The approximate bytes that were appended since the last round of checkpoints.
     pub(super) replay_bytes: usize,
+    /// An upper bound on the ids in all dedup windows. Only an exact count lowers it.
+    pub(super) window_ids: usize,
 }
 
 impl Partitions {
@@ -80,6 +82,7 @@ impl Partitions {
             let empty = || (Replica::empty(id), Epoch(0));
             let (replica, accepted) = self.recovered.remove(&id).unwrap_or_else(empty);
             self.opened_count += 1;
+            self.window_ids += replica.state.dedup.len();
             let first_write = self.opened_count.wrapping_mul(WRITES_PER_PARTITION);
             let replication = Replication::new(node, &replica, accepted, thresholds, first_write);
             Box::new(Partition::new(metadata.clone(), replica, replication))
@@ -101,7 +104,9 @@ impl Partitions {
         ctx.meter(|meter| meter.on_changed(id));
         let log_version = partition.log_version();
         let before = partition.replica.bytes_since_checkpoint();
+        let ids = partition.replica.state.dedup.len();
         let result = work(partition, ctx);
+        self.window_ids += partition.replica.state.dedup.len().saturating_sub(ids);
         self.replay_bytes += partition.replica.bytes_since_checkpoint().saturating_sub(before);
         if partition.log_version() != log_version {
             ctx.resources.read_ahead.drop_outdated(partition.log_version());

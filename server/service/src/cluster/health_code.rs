@@ -82,6 +82,8 @@ pub enum HealthCode {
     MirrorsFailing,
     /// Transactions have held readers back for longer than any timeout.
     TransactionsHanging,
+    /// The memory budget has made dedup windows much shorter than normal.
+    DedupWindowsShort,
 }
 
 impl HealthCode {
@@ -128,6 +130,7 @@ impl HealthCode {
             Self::ConnectorsFailing => "connectors_failing",
             Self::MirrorsFailing => "mirrors_failing",
             Self::TransactionsHanging => "transactions_hanging",
+            Self::DedupWindowsShort => "dedup_windows_short",
         }
     }
 }

@@ -11,7 +11,7 @@ use super::health_code::HealthCode;
 use super::repair::{describe_loss, name_entries};
 
 /// Each kind of concern, with its code, its severity, what it means and what to do.
-const CONCERNS: [(ConcernKind, HealthCode, Severity, &str, &str); 10] = [
+const CONCERNS: [(ConcernKind, HealthCode, Severity, &str, &str); 11] = [
     (
         ConcernKind::TransactionHanging,
         HealthCode::TransactionsHanging,
@@ -81,6 +81,13 @@ const CONCERNS: [(ConcernKind, HealthCode, Severity, &str, &str); 10] = [
         Severity::Warning,
         "tables are close to their limits",
         "delete what is no longer used",
+    ),
+    (
+        ConcernKind::DedupWindowShort,
+        HealthCode::DedupWindowsShort,
+        Severity::Warning,
+        "partitions forget message ids early, so a late retry is stored twice",
+        "raise --dedup-max-size",
     ),
 ];
 

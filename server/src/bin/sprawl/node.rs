@@ -104,7 +104,7 @@ fn start_runtime(config: Config, extras: ExtraConfig) -> anyhow::Result<()> {
 
 async fn run_node(
     mut config: Config,
-    ExtraConfig { protocols, scrub_rate, .. }: ExtraConfig,
+    ExtraConfig { protocols, scrub_rate, dedup_max_bytes, .. }: ExtraConfig,
     telemetry: Telemetry,
 ) -> anyhow::Result<()> {
     let mut security = crate::security::settings(&config)?;
@@ -129,6 +129,9 @@ async fn run_node(
     let cluster = cluster_options(&config, address, http)?;
     let protocols = protocols.into_listeners(cluster.http.ip(), connections)?;
     let node = start_node(&config, &data, sockets, cluster).await?;
+    if let Some(bytes) = dedup_max_bytes {
+        node.set_dedup_budget(bytes as usize).await;
+    }
     telemetry.start(&node.identity().name)?;
     crate::peer_security::check_members(&node, &config, &security).await?;
     // Clients that connect in the meantime wait in the listen backlog instead of being rejected.

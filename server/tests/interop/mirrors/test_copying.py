@@ -154,3 +154,19 @@ def test_messages_removed_before_the_copy_stop_it_until_a_resume(pair):
     west.call("POST", "/mirrors/dr/resume")
     expected = [*range(10), *range(25, 30)]
     wait_for("the rest", lambda: [one["offset"] for one in messages(west, "orders")] == expected)
+
+
+def test_compressed_batches_cross_the_link_as_they_are_stored(pair):
+    east, west = pair
+    east.call("PUT", "/topics/events", {"partitions": 1, "compression": "gzip"})
+    publish(east, "events", range(900), payload="the same words " * 60)
+    east.call("DELETE", "/topics/events/messages?partition=0&before=30")
+    create(west, [url(east)], "events", compression="none")
+    wait_until_equal(east, west, "events")
+
+    def total(name):
+        series = f'sprawl_mirror_{name}_total{{mirror="dr"}} '
+        return int(west.request("GET", "/metrics")[1].split(series)[1].split()[0])
+
+    wait_for("the count of messages", lambda: total("copied_messages") == 870)
+    assert total("received_bytes") < 200_000

@@ -12,6 +12,7 @@ mod contract;
 mod damage;
 mod encryption;
 mod faults;
+mod recovery;
 mod segments;
 mod storage;
 
@@ -21,12 +22,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use sprawl_core::broker::log::{Record, Recovery, Replica, WriteBatch};
+use sprawl_core::broker::log::{Record, Replica, WriteBatch};
 use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::{ChangeIndex, EntryIndex, Epoch, PartitionId};
 use sprawl_core::level::{BASE_LEVEL, Versioned as _};
 use sprawl_io::data_dir::IDENTITY_FILE;
-use sprawl_io::encryption::{KEYS_FILE, ValueKey};
+use sprawl_io::encryption::KEYS_FILE;
 use sprawl_io::storage::{Batch, Cell, Files, MetadataWrite, ReadRange};
 
 pub(crate) use damage::DamageLog;
@@ -194,16 +195,7 @@ impl SimDisk {
         if let Some(found) = state.recovered.get(&partition) {
             return Some(found.clone());
         }
-        let stored = state.durable.checkpoints.get(&partition);
-        let plain = stored.map(|stored| state.plain_value(ValueKey::Checkpoint(partition), stored));
-        let mut recovery = Recovery::begin(partition, plain.as_deref());
-        let all = (partition, recovery.from())..=(partition, EntryIndex(u64::MAX));
-        for (&(_, at), stored) in state.durable.log.range(all) {
-            if !recovery.feed(at, state.plain_entry(partition, stored)) {
-                break;
-            }
-        }
-        let found = Arc::new(recovery.finish());
+        let found = Arc::new(state.replay(partition, state.begin_recovery(partition), false));
         if !found.is_filling() && found.damaged().is_none() {
             state.recovered.insert(partition, found.clone());
         }

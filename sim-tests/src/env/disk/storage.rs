@@ -33,6 +33,7 @@ impl Disk for SimDisk {
     async fn open(&self) -> Result<SimStorage, OpenError> {
         let generation = {
             let mut state = self.lock();
+            state.durable.checkpoints.keys().for_each(|id| state.check_id_lists(*id));
             state.generation += 1;
             state.generation
         };

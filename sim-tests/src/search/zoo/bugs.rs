@@ -336,6 +336,12 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         &["few-nodes", "small-limits", "small-packs"],
     ),
     cluster(AbortCoversPartOfPack, "A8", "ReadsOnlyCommitted", &["few-nodes", "kafka"]),
+    cluster(
+        ListedIdsSkipped,
+        "D7",
+        "IdListsAreComplete",
+        &["few-nodes", "small-limits", "id-lists"],
+    ),
     cluster(OutageNotReported, "–", "HealthReportsOutages", &["few-nodes", "liveness"]),
 ];
 

@@ -158,6 +158,13 @@ impl Pack {
         Self { frame, payload, count, payload_bytes }
     }
 
+    /// The pack of another cluster's entry, without its writer, whose id has no meaning here.
+    pub(super) fn detach(entry: &Record) -> Result<Self, BadEntry> {
+        let ((frame, payload), count) = (PackFrame::open(entry)?, entry.count() as u32);
+        let payload_bytes = frame.plain_bytes as usize;
+        Ok(Self { frame: PackFrame { writer: None, ..frame }, payload, count, payload_bytes })
+    }
+
     /// A pack of empty messages, which stand in for lost ones.
     pub(super) fn of_lost(count: u32) -> Self {
         let frame = PackFrame::new(Encoding::Lost);

@@ -1,5 +1,6 @@
 //! Recovers a partition from disk: loads its checkpoint, then replays the log.
 
+mod id_lists;
 mod suspended;
 
 use std::collections::BTreeMap;
@@ -56,6 +57,8 @@ pub struct Recovery {
     is_in_batch: bool,
     /// Whether there is any sign of packs, so that a missing entry may hold many messages.
     has_packs: bool,
+    /// The entry of the last id list that was read.
+    last_list: EntryIndex,
 }
 
 #[derive(Clone, Debug)]
@@ -117,6 +120,7 @@ impl Recovery {
             end: next,
             passed: RangeSet::default(),
             is_in_batch: false,
+            last_list: EntryIndex(0),
             damaged,
         }
     }

@@ -1,10 +1,10 @@
 //! The feature level that each request and response between nodes requires, based on its wire form.
 
 use super::{
-    PeerRequest, PeerResponse, RequestHead, ResponseHead, WireError, WireOutcome, WireSettlement,
-    split_request, split_response,
+    PeerRequest, PeerResponse, RequestHead, ResponseHead, WireError, WireFetchFrom, WireOutcome,
+    WireSettlement, split_request, split_response,
 };
-use crate::level::{BASE_LEVEL, GROUPS_LEVEL, OWNERS_LEVEL, Versioned};
+use crate::level::{BASE_LEVEL, GROUPS_LEVEL, OWNERS_LEVEL, PACKS_LEVEL, Versioned};
 
 impl Versioned for PeerRequest {
     fn level(&self) -> u32 {
@@ -14,6 +14,7 @@ impl Versioned for PeerRequest {
                 verdict: WireSettlement::Probe(_) | WireSettlement::Disconnect(_),
                 ..
             } => OWNERS_LEVEL,
+            RequestHead::Fetch { from: WireFetchFrom::Packs(_), .. } => PACKS_LEVEL,
             // Below this level, a member's id does not decode.
             RequestHead::Pull { subscription, .. }
             | RequestHead::Settle { subscription, .. }

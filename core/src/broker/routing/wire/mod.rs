@@ -98,6 +98,7 @@ enum WireFetchFrom {
     Offset(Offset),
     Time(WallTime),
     Id(MessageId),
+    Packs(Offset),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -214,6 +215,7 @@ fn split_request(peer_request: &PeerRequest) -> (RequestFrame, Vec<&Bytes>) {
         Request::Fetch { topic, partition, from, count_max, wait } => {
             let from = match from {
                 FetchFrom::Offset(offset) => WireFetchFrom::Offset(*offset),
+                FetchFrom::Packs(offset) => WireFetchFrom::Packs(*offset),
                 FetchFrom::Time(at) => WireFetchFrom::Time(*at),
                 FetchFrom::Id(id) => WireFetchFrom::Id(id.clone()),
             };
@@ -286,6 +288,7 @@ pub fn decode_request(bytes: Bytes) -> Result<PeerRequest, BadFrame> {
         RequestHead::Fetch { topic, partition, from, count_max, wait } => {
             let from = match from {
                 WireFetchFrom::Offset(offset) => FetchFrom::Offset(offset),
+                WireFetchFrom::Packs(offset) => FetchFrom::Packs(offset),
                 WireFetchFrom::Time(at) => FetchFrom::Time(at),
                 WireFetchFrom::Id(id) => FetchFrom::Id(id),
             };

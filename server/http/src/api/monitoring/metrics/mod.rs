@@ -8,6 +8,7 @@ mod authorization;
 mod cluster;
 #[cfg(not(madsim))]
 mod connectors;
+mod dedup;
 mod encryption;
 mod groups;
 #[cfg(not(madsim))]
@@ -156,7 +157,6 @@ pub(super) async fn snapshot(
         &gather(state, stats);
     let (raft, moves) = service.raft_status_and_moves().await;
     let mirrors = state.mirrors.mirror_metrics().await;
-    let damage = service.damage_report(caller).await?;
 
     let mut out = MetricWriter::default();
     let labels = [("node_id", node_id.as_str()), ("version", VERSION), ("commit", state.commit)];
@@ -187,7 +187,8 @@ pub(super) async fn snapshot(
     out.authentication(service);
     out.identity_providers(service);
     out.insight(service);
-    out.repair(&damage);
+    out.repair(&service.damage_report(caller).await?);
+    out.dedup(service.node().dedup_usage().await.unwrap_or_default());
     out.resizes(service);
     out.schemas(service);
     out.queries(&state.jobs);

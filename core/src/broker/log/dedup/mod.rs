@@ -1,11 +1,15 @@
 //! The dedup window: the message ids that a partition remembers, derived from its entries alone.
 
+mod lists;
+
 use std::ops::RangeInclusive;
 
+use lists::Lists;
 use serde::{Deserialize, Serialize};
 
 use super::control::ControlRecord;
 use super::delta::{DeltaKind, Identified, StateDelta, slot_prefix};
+use super::id_list::DedupRecord;
 use super::id_queue::IdQueue;
 use super::ranges::{MovedId, Original, RangeRecord};
 use crate::ids::{EntryIndex, IdHash, Offset};
@@ -41,6 +45,18 @@ pub(crate) struct DedupWindow {
     saved_below: EntryIndex,
     /// The number and the total size of the applied entries.
     applied: (u64, u64),
+    /// The ids of the entries below this one were evicted to save memory (rule D8).
+    evicted_below: EntryIndex,
+    lists: Lists,
+}
+
+/// The oldest ids of a window.
+pub(crate) struct Eviction {
+    /// The entry after the last of them.
+    pub(crate) below: EntryIndex,
+    pub(crate) ids: usize,
+    /// The age of the newest of them, in milliseconds.
+    pub(crate) age: u64,
 }
 
 /// The ids that a checkpoint holds (rule D3).
@@ -123,6 +139,16 @@ impl DedupWindow {
             self.elapsed += delta.time.0.saturating_sub(self.time.0).min(WINDOW_MILLIS_MAX + 1);
         }
         self.time = delta.time;
+        if let DeltaKind::Control(ControlRecord::Dedup(record)) = &delta.kind {
+            match &**record {
+                DedupRecord::Listed(list) => self.on_list(delta.index, list),
+                DedupRecord::Evicted { below } => {
+                    self.evicted_below = self.evicted_below.max(*below);
+                    self.expire();
+                    self.ids.release_spare();
+                }
+            }
+        }
         self.expire();
         let (elapsed, at) = (self.elapsed as u32, delta.index);
         if delta.pack.is_some() {
@@ -139,11 +165,14 @@ impl DedupWindow {
                 self.insert(id, DedupEntry { offset, elapsed, slot_prefix, partition, at });
             }
         }
+        self.count_unlisted(delta);
     }
 
     /// Appends a window that starts where this one ends.
     pub(super) fn extend(&mut self, newer: Self) {
         let before = self.elapsed;
+        self.evicted_below = self.evicted_below.max(newer.evicted_below);
+        self.lists.extend(newer.lists);
         if newer.elapsed > 2 * WINDOW_MILLIS_MAX {
             // Every older id expired before the first of the newer ones, and its age may not fit.
             self.ids = IdQueue::default();
@@ -177,11 +206,22 @@ impl DedupWindow {
     }
 
     fn expire(&mut self) {
-        let elapsed = self.elapsed;
-        let is_old = |first: &DedupEntry| first.age(elapsed) > WINDOW_MILLIS_MAX;
+        let Self { elapsed, evicted_below, .. } = *self;
+        let is_old =
+            |first: &DedupEntry| first.age(elapsed) > WINDOW_MILLIS_MAX || first.at < evicted_below;
         while self.ids.front().is_some_and(is_old) {
             self.ids.pop();
         }
+    }
+
+    /// Plans to shorten the window to about `kept` ids, but spares those younger than `age_min`.
+    /// `idle` is the time since the newest entry; both are in milliseconds.
+    pub(crate) fn eviction(&self, kept: usize, age_min: u64, idle: u64) -> Option<Eviction> {
+        let now = self.elapsed + idle.min(WINDOW_MILLIS_MAX);
+        let old = self.ids.count_before(|entry| entry.age(now) >= age_min);
+        let last = self.ids.get(old.min(self.ids.len().saturating_sub(kept)).checked_sub(1)?)?;
+        let ids = self.ids.count_before(|entry| entry.at <= last.at);
+        Some(Eviction { below: last.at.next(), ids, age: last.age(now) })
     }
 
     /// The entry of the oldest id that checkpoints do not hold. Recovery must read from here.
@@ -191,7 +231,7 @@ impl DedupWindow {
 
     fn first_unsaved(&self) -> Option<&DedupEntry> {
         let front = self.ids.front().filter(|first| first.at >= self.saved_below);
-        front.or_else(|| self.ids.first_after(|entry| entry.at < self.saved_below))
+        front.or_else(|| self.ids.get(self.ids.count_before(|entry| entry.at < self.saved_below)))
     }
 
     /// The approximate size of the entries below `index` that stay on disk for their ids.
@@ -253,12 +293,12 @@ mod tests {
     use crate::broker::log::ranges::Inheritance;
     use crate::ids::{Boot, DiskId, Epoch};
 
-    fn id(number: u64) -> IdHash {
+    pub(super) fn id(number: u64) -> IdHash {
         IdHash::of(&number.to_le_bytes())
     }
 
     /// The delta of a message with this id, or of a `Start` entry for `None`.
-    fn entry_delta(index: u64, time: u64, message: Option<u64>) -> StateDelta {
+    pub(super) fn entry_delta(index: u64, time: u64, message: Option<u64>) -> StateDelta {
         let kind = match message {
             Some(number) => DeltaKind::Message(Some(id(number)), Timing::default(), None),
             None => DeltaKind::Control(ControlRecord::Start { leader: DiskId(1), boot: Boot(1) }),
@@ -279,7 +319,7 @@ mod tests {
         }
     }
 
-    fn window_of(deltas: &[StateDelta], after: u64) -> DedupWindow {
+    pub(super) fn window_of(deltas: &[StateDelta], after: u64) -> DedupWindow {
         let mut window = DedupWindow::after(WallTime(after));
         deltas.iter().for_each(|delta| window.apply(delta));
         window
@@ -347,6 +387,15 @@ mod tests {
             assert_eq!((window.find(id(2)), window.find_inherited(id(2))), (Some(Offset(3)), None));
         }
         assert_eq!(size_of::<DedupEntry>(), 24, "inherited ids cost no extra memory");
+    }
+
+    #[test]
+    fn eviction_during_a_backfill_applies_to_the_older_ids() {
+        let mut older = window_of(&[1, 2, 3].map(|at| entry_delta(at, 0, Some(at))), 0);
+        let record = DedupRecord::Evicted { below: EntryIndex(3) };
+        let kind = DeltaKind::Control(ControlRecord::Dedup(record.into()));
+        older.extend(window_of(&[StateDelta { kind, ..entry_delta(4, 0, None) }], 0));
+        assert_eq!((older.len(), older.first()), (1, Some(EntryIndex(3))));
     }
 
     #[test]

@@ -1,0 +1,51 @@
+//! The leader's records about the dedup window: id lists (rule D7) and evictions (rule D8).
+
+use super::Partition;
+use crate::broker::context::Context;
+use crate::broker::log::{ControlRecord, DedupRecord, Eviction};
+use crate::level::PACKS_LEVEL;
+
+/// The age in milliseconds below which no id is evicted. A node retries a forwarded publish for
+/// 10 s, and the last attempt may take 5 s to arrive.
+const EVICTED_AGE_MIN: u64 = 15_000;
+
+impl Partition {
+    /// Appends an id list if one is due. `is_round` lowers the threshold.
+    pub(in crate::broker) fn list_ids(&mut self, is_round: bool, ctx: &mut Context<'_>) {
+        let dedup = &self.replica.state.dedup;
+        if dedup.is_list_due(is_round)
+            && self.may_write_dedup_record(ctx)
+            && ctx.may_write()
+            && let Some(list) = dedup.list(self.replica.commit())
+        {
+            self.write_dedup_record(DedupRecord::Listed(list), ctx);
+        }
+    }
+
+    /// Shortens the window to about `kept` ids, on all replicas.
+    pub(in crate::broker) fn evict_ids(
+        &mut self,
+        kept: usize,
+        ctx: &mut Context<'_>,
+    ) -> Option<Eviction> {
+        let state = &self.replica.state;
+        let idle = ctx.cluster_time.0.saturating_sub(state.time.0);
+        let eviction = state.dedup.eviction(kept, EVICTED_AGE_MIN, idle);
+        let eviction = eviction.filter(|_| self.may_write_dedup_record(ctx))?;
+        self.write_dedup_record(DedupRecord::Evicted { below: eviction.below }, ctx);
+        Some(eviction)
+    }
+
+    fn may_write_dedup_record(&self, ctx: &Context<'_>) -> bool {
+        self.replica.serving()
+            && self.dedup_record <= self.replica.commit()
+            && ctx.resources.view.level >= PACKS_LEVEL
+            && ctx.may_record()
+            && !self.view.frozen
+    }
+
+    fn write_dedup_record(&mut self, record: DedupRecord, ctx: &mut Context<'_>) {
+        self.dedup_record = self.replica.last().next();
+        self.write_control_records(vec![ControlRecord::Dedup(record.into())], ctx);
+    }
+}

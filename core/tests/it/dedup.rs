@@ -1,0 +1,77 @@
+//! Id lists, and the memory budget of the dedup windows.
+
+use std::time::Duration;
+
+use sprawl_core::broker::log::{Draft, PublishOptions, PublishRequest, Recovery, Replica};
+use sprawl_core::broker::request::Request;
+use sprawl_core::health::ConcernKind;
+use sprawl_core::ids::Source;
+
+use crate::harness::{Disk, Node, draft, published};
+
+/// Publishes a message, and returns whether it was a duplicate.
+fn publish(node: &mut Node, topic: &str, id: usize, bytes: usize) -> bool {
+    let draft = Draft { payload: vec![7; bytes].into(), ..draft(&id.to_string()) };
+    let (topic, terms) = (topic.parse().expect("a topic"), PublishOptions::default());
+    let request = PublishRequest { source: Source(1), topic, draft, terms };
+    let request = node.request(Request::Publish(request));
+    node.sync();
+    published(node.responses.get(&request)).expect("the message is stored").1
+}
+
+/// Recovers the longest log, and also returns the bytes that this has read.
+fn recover(disk: &Disk, damages_lists: bool) -> (Replica, usize) {
+    let (id, log) = disk.logs.iter().max_by_key(|(_, log)| log.len()).expect("a partition");
+    let (mut recovery, mut bytes) = (Recovery::begin(*id, Some(&disk.checkpoints[id])), 0);
+    while let Some(index) = recovery.wanted_list().or(recovery.unread())
+        && let Some(entry) = log.get(index.0 as usize - 1)
+    {
+        bytes += entry.len();
+        match recovery.wanted_list() {
+            Some(_) => recovery.feed_list(Some(entry.slice(usize::from(damages_lists)..))),
+            None => assert!(recovery.feed(index, entry.clone())),
+        }
+    }
+    (recovery.finish(), bytes)
+}
+
+#[test]
+fn recovery_reads_id_lists_instead_of_messages_unless_they_are_damaged() {
+    let mut node = Node::start(Disk::default());
+    for id in 0..400 {
+        publish(&mut node, "large", id, 256 << 10);
+        node.advance(Duration::from_millis(400));
+    }
+    let ((listed, few), (replayed, many)) = (recover(&node.disk, false), recover(&node.disk, true));
+    assert!(few < 20 << 20 && many > 70 << 20, "{few} and {many} bytes");
+    assert_eq!(listed.state_digest(), replayed.state_digest());
+    for id in 0..400 {
+        let hash = draft(&id.to_string()).envelope.id.hash();
+        assert_eq!(listed.remembers(hash), replayed.remembers(hash), "{id}");
+        assert!(listed.remembers(hash) || id < 100, "{id}");
+    }
+}
+
+#[test]
+fn budget_evicts_only_old_ids_of_the_largest_window() {
+    let mut node = Node::start(Disk::default());
+    node.shards.iter_mut().for_each(|shard| shard.set_dedup_budget(100 * 64));
+    let evicted =
+        |node: &Node| node.shards.iter().map(|it| it.dedup_usage().evicted_ids).sum::<u64>();
+    let quiet = ["a", "b", "c", "d"];
+    assert!(quiet.iter().all(|topic| !publish(&mut node, topic, 0, 1)));
+    for id in 0..140 {
+        publish(&mut node, "busy", id, 1);
+        node.advance(Duration::from_millis(100));
+    }
+    assert_eq!(evicted(&node), 0, "a forwarded publish may still be retried");
+    node.advance(Duration::from_secs(15));
+    publish(&mut node, "busy", 140, 1);
+    assert!((60..80).contains(&evicted(&node)));
+    let concerns = node.shards.iter().flat_map(|it| it.concerns(node.now.since_start));
+    assert_eq!(concerns.map(|it| it.kind).collect::<Vec<_>>(), [ConcernKind::DedupWindowShort]);
+
+    let mut node = node.crash();
+    assert!(quiet.iter().all(|topic| publish(&mut node, topic, 0, 1)));
+    assert!(publish(&mut node, "busy", 90, 1) && !publish(&mut node, "busy", 10, 1));
+}
