@@ -511,7 +511,7 @@ fn array<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     bytes[at..at + N].try_into().expect("the length was checked")
 }
 
-fn checksum(partition: PartitionId, bytes: &[u8]) -> u32 {
+pub(super) fn checksum(partition: PartitionId, bytes: &[u8]) -> u32 {
     if crate::zoo::planted(crate::zoo::Bug::PlaceNotSealed) {
         // Omit the partition id, and the index at byte 14.
         let head = crc32c_append(crc32c(&bytes[..2]), &bytes[6..14]);

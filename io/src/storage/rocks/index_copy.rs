@@ -118,8 +118,8 @@ impl IndexCopy {
 fn write_record(file: &mut File, changes: &Changes, sequence: u64) -> io::Result<usize> {
     let body = encode(changes);
     let (length, checksum) = ((body.len() as u64).to_le_bytes(), crc32c(&body).to_le_bytes());
-    let record = [&length[..], &checksum, &body, &encode_marker(sequence)].concat();
-    file.write_all(&record).map(|()| record.len())
+    let parts = [&length[..], &checksum, &body, &encode_marker(sequence)];
+    parts.iter().map(|part| file.write_all(part).map(|()| part.len())).sum()
 }
 
 /// The content of a copy, as a read-only table.

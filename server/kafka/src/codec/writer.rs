@@ -1,11 +1,9 @@
 //! Encodes the record batches of Fetch responses.
 
-use std::ops::Range;
-
 use bytes::{BufMut, Bytes};
-use sprawl_core::broker::log::{ExtendedMessage, KafkaBatch};
-use sprawl_core::checksum::{crc32c, crc32c_append};
-use sprawl_core::ids::Offset;
+use sprawl_core::broker::log::{ExtendedMessage, KafkaBatch, Record};
+use sprawl_core::checksum::crc32c;
+use sprawl_core::ids::{Offset, PartitionId};
 use sprawl_core::records::{Compression, compress, put_unsigned_varint};
 use sprawl_core::time::WallTime;
 
@@ -105,12 +103,13 @@ impl BatchWriter {
     }
 
     /// Appends a producer's records as they are stored, under a new header.
-    pub(crate) fn push_stored(&mut self, offsets: Range<Offset>, stored: KafkaBatch) {
+    pub(crate) fn push_stored(&mut self, of: PartitionId, entry: &Record, stored: KafkaBatch) {
+        let offsets = entry.header().offset..entry.end();
         assert!(offsets.start.0 >= self.next, "the offsets of a read must increase");
         if let Some(batch) = self.open.take() {
             self.close(&batch, self.timestamps.flag());
         }
-        let KafkaBatch { records, compression, times, .. } = stored;
+        let KafkaBatch { compression, times, .. } = stored;
         let batch = OpenBatch {
             max_timestamp: times.max.0 as i64,
             count: (offsets.end.0 - offsets.start.0) as i32,
@@ -118,7 +117,9 @@ impl BatchWriter {
         };
         let flag = if times.is_append_time { LOG_APPEND_TIME_FLAG } else { 0 };
         self.next = offsets.end.0;
-        self.write_header(&batch, flag | compression as i16, &records);
+        let checksum = |head: &[u8]| entry.batch_checksum(of, head, &stored);
+        self.write_header(&batch, flag | compression as i16, stored.records.len(), checksum);
+        let records = stored.records;
         if records.len() < SHARED_BYTES_MIN {
             self.buffer.extend_from_slice(&records);
         } else {
@@ -161,13 +162,19 @@ impl BatchWriter {
             self.buffer.extend(compressed);
             attributes |= self.compression as i16;
         }
-        self.write_header(batch, attributes, &[]);
+        self.write_header(batch, attributes, 0, crc32c);
     }
 
-    /// Writes the header of the last batch in the buffer, which `rest` continues.
-    fn write_header(&mut self, batch: &OpenBatch, attributes: i16, rest: &[u8]) {
+    /// Writes the header of the last batch in the buffer, which `rest` more bytes continue.
+    fn write_header(
+        &mut self,
+        batch: &OpenBatch,
+        attributes: i16,
+        rest: usize,
+        checksum: impl FnOnce(&[u8]) -> u32,
+    ) {
         let bytes = &mut self.buffer[batch.position..];
-        let length = (bytes.len() + rest.len() - LENGTH_END) as i32;
+        let length = (bytes.len() + rest - LENGTH_END) as i32;
         let mut header = &mut bytes[..BATCH_HEADER_BYTES];
         header.put_u64(batch.base_offset);
         header.put_i32(length);
@@ -182,7 +189,7 @@ impl BatchWriter {
         header.put_i16(-1); // Producer epoch.
         header.put_i32(-1); // Base sequence.
         header.put_i32(batch.count);
-        let checksum = crc32c_append(crc32c(&bytes[CHECKSUM_END..]), rest);
+        let checksum = checksum(&bytes[CHECKSUM_END..]);
         bytes[CHECKSUM_END - 4..CHECKSUM_END].copy_from_slice(&checksum.to_be_bytes());
     }
 }

@@ -190,7 +190,7 @@ fn encode(
         BatchWriter::new(position.offset, timestamps, capacity).with_compression(compression);
     for record in &read.records {
         if let Some(stored) = record.kafka_batch() {
-            writer.push_stored(record.header().offset..record.end(), stored);
+            writer.push_stored(read.id, record, stored);
         } else if let Some(message) = record.message()? {
             let header = record.header();
             writer.push(header.offset, message.created.unwrap_or(header.time), &message);

@@ -57,6 +57,7 @@ pub(crate) struct FetchLimits {
 
 /// The messages that a fetch has read from one partition.
 pub(crate) struct PartitionRead {
+    pub(crate) id: PartitionId,
     pub(crate) bounds: LogBounds,
     pub(crate) records: Vec<Record>,
     /// The offset at which to continue. The consumer sees no other message below it.
@@ -81,7 +82,6 @@ pub(crate) struct FetchOutcome {
 
 /// The progress of a fetch in one partition.
 struct Progress {
-    id: PartitionId,
     read: PartitionRead,
     /// The bytes and messages that the partition may still add.
     room: (usize, usize),
@@ -210,8 +210,8 @@ impl Kafka {
                 0
             });
         let bounds = LogBounds { start: *offset, stable: *offset, end: *offset };
-        let read = PartitionRead { bounds, records: Vec::new(), next: *offset };
-        Ok(Progress { id: found.id, read, room: ((*bytes_max).max(1), count_max) })
+        let read = PartitionRead { id: found.id, bounds, records: Vec::new(), next: *offset };
+        Ok(Progress { read, room: ((*bytes_max).max(1), count_max) })
     }
 
     /// Turns the refusal of a follower into a redirect to the leader. Clients stay with a follower
@@ -244,8 +244,9 @@ impl Kafka {
         let mut by_shard: BTreeMap<ShardId, Vec<_>> = BTreeMap::new();
         for (at, slot) in slots.iter().enumerate() {
             if let Some(one) = slot.as_ref().ok().filter(|one| wait.is_zero() || one.has_room()) {
-                let watched = by_shard.entry(self.service.node().shard_of(one.id)).or_default();
-                watched.push((at, (one.id, one.read.next)));
+                let watched =
+                    by_shard.entry(self.service.node().shard_of(one.read.id)).or_default();
+                watched.push((at, (one.read.id, one.read.next)));
             }
         }
         let reader = (limits.reader, limits.isolation, limits.accepts_follower);
@@ -298,7 +299,7 @@ impl Kafka {
             (limits.isolation, limits.bytes_max.min(Limit::KafkaFetchBytes.get(FETCH_BYTES_MAX)));
         let mut reads = Vec::new();
         for (at, slot) in slots.iter().enumerate() {
-            if let Ok(one @ Progress { id, read, room }) = slot
+            if let Ok(one @ Progress { read: read @ PartitionRead { id, .. }, room }) = slot
                 && one.has_room()
                 && !read.bounds.is_caught_up(read.next, isolation)
             {

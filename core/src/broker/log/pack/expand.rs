@@ -3,10 +3,11 @@
 use bytes::BytesMut;
 
 use super::{Encoding, KafkaBatch, KafkaTimes, PackFrame};
-use crate::broker::log::entry::{KIND_EXTENDED, KIND_MESSAGE};
+use crate::broker::log::entry::{KIND_EXTENDED, KIND_MESSAGE, checksum};
 use crate::broker::log::{
     BadEntry, BatchPosition, Body, ExtendedMessage, HEADER_BYTES, Header, Record,
 };
+use crate::checksum::{crc32c, crc32c_with_prefix};
 use crate::ids::{Offset, PartitionId};
 use crate::records::{Reader, Records, RecordsError, decompress};
 
@@ -32,6 +33,15 @@ impl Record {
         };
         let times = KafkaTimes { base, max: frame.created_max, is_append_time };
         Some(KafkaBatch { records, compression: frame.compression, times })
+    }
+
+    /// The CRC32C of `head` followed by the records of this entry's [`Record::kafka_batch`]. It is
+    /// derived from the entry's checksum, so a consumer also detects damage in this node's memory.
+    #[must_use]
+    pub fn batch_checksum(&self, partition: PartitionId, head: &[u8], batch: &KafkaBatch) -> u32 {
+        let rest = batch.records.len();
+        let own = checksum(partition, &self.bytes()[..self.len() - rest]);
+        crc32c_with_prefix(self.checksum(), (own, crc32c(head)), rest as u32)
     }
 
     /// Returns a record for each message of a pack, all with the pack's index. Any other entry is
