@@ -130,7 +130,7 @@ fn zstd(compressed: &[u8], limit: usize) -> Result<Vec<u8>, RecordsError> {
     // A single pass needs no window, and copies nothing. It fails if the output does not fit.
     let declared = zstd_safe::get_frame_content_size(compressed).ok().flatten();
     let likely = declared.unwrap_or(ZSTD_RATIO_GUESS * compressed.len() as u64);
-    if likely <= ZSTD_SINGLE_PASS_BYTES_MAX {
+    if likely <= ZSTD_SINGLE_PASS_BYTES_MAX && is_one_frame_with_small_window(compressed) {
         let mut output = vec![0_u8; limit.min(likely as usize)];
         if let Ok(size @ 1..) = context.decompress(&mut output[..], compressed) {
             output.truncate(size);
@@ -151,6 +151,15 @@ fn zstd(compressed: &[u8], limit: usize) -> Result<Vec<u8>, RecordsError> {
         }
         Some(output.pos())
     })
+}
+
+/// A single pass does not check the size of the window, which consumers must be able to allocate.
+fn is_one_frame_with_small_window(compressed: &[u8]) -> bool {
+    // The magic number, the frame header descriptor and the window descriptor (RFC 8878).
+    let [_, _, _, _, flags, window, ..] = compressed else { return false };
+    let (is_single_segment, window_log) = (flags & 0x20 != 0, 10 + u32::from(window >> 3));
+    (is_single_segment || window_log < ZSTD_WINDOW_LOG_MAX)
+        && zstd_safe::find_frame_compressed_size(compressed) == Ok(compressed.len())
 }
 
 /// Decompresses one raw block, as librdkafka writes it, or the framed blocks of the Java client.
@@ -190,4 +199,19 @@ fn append_snappy_block(
     output.resize(start + length, 0);
     let written = snap::raw::Decoder::new().decompress(block, &mut output[start..]);
     written.map(|_| ()).map_err(|_| CORRUPT)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_frame_with_a_large_window_is_corrupt() {
+        let frame = |log: u8| vec![0x28, 0xb5, 0x2f, 0xfd, 0, (log - 10) << 3, 9, 0, 0, b'a'];
+        for log in [20, 27] {
+            assert_eq!(zstd(&frame(log), 100), Ok(vec![b'a']));
+        }
+        assert_eq!(zstd(&frame(28), 100), Err(CORRUPT));
+        assert_eq!(zstd(&[frame(20), frame(28)].concat(), 100), Err(CORRUPT));
+    }
 }
