@@ -153,9 +153,17 @@ impl Worker {
         latest.link_error = reply.as_ref().err().map(ToString::to_string);
         let ReplyBody::Lags(lags) = reply?.body else { return Err(LinkError::malformed()) };
         latest.contact = Some(now);
+        let held = std::mem::take(&mut latest.held);
         for ((topic, number, local, source), lag) in partitions.into_iter().zip(lags) {
-            let lag = lag.filter(|lag| lag.partition == source && ends.contains_key(&local));
-            latest.lags.extend(lag.map(|lag| ((topic, number), (lag, now))));
+            let lag = lag.filter(|lag| lag.partition == source);
+            let Some((mut lag, &end)) = lag.zip(ends.get(&local)) else { continue };
+            // Behind an open transaction, the source cannot read a message to tell its age.
+            if lag.age == 0 && lag.end > end {
+                let since = held.get(&(local, end)).copied().unwrap_or(now);
+                latest.held.insert((local, end), since);
+                lag.age = now.0.saturating_sub(since.0);
+            }
+            latest.lags.insert((topic, number), (lag, now));
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use sprawl_core::cluster::metadata::View;
-use sprawl_core::ids::TopicName;
+use sprawl_core::ids::{Offset, PartitionId, TopicName};
 use sprawl_core::time::WallTime;
 use sprawl_server_service::Service;
 use sprawl_server_service::owners::ActorStatus;
@@ -40,6 +40,8 @@ pub(crate) struct Latest {
     pub(crate) contact: Option<WallTime>,
     /// Each partition's lag, with the time of its report.
     pub(crate) lags: BTreeMap<(TopicName, u32), (SourceLag, WallTime)>,
+    /// The ends of the copies that wait for an open transaction, with the start of each wait.
+    pub(crate) held: BTreeMap<(PartitionId, Offset), WallTime>,
     pub(crate) conflicts: Vec<TopicName>,
     /// The source's topics that did not exist here when it last listed them.
     pub(crate) missing: Vec<TopicName>,

@@ -6,7 +6,7 @@ use super::control::ControlRecord;
 use super::delta::DeltaKind;
 use super::entry::{BadEntry, Body, Header, Record, Timing};
 use super::message::{BatchPosition, ExtendedMessage};
-use super::{Pack, Packing, Replica};
+use super::{PACK_MESSAGES_MAX, Pack, Packing, Replica};
 use crate::cluster::time::is_far_ahead;
 use crate::ids::{IdHash, MessageId, Offset, PartitionId};
 use crate::time::WallTime;
@@ -53,10 +53,10 @@ impl Replica {
         let (mut records, mut next) = (Vec::new(), from);
         while next < until {
             let Some((first, body)) = messages.next_if(|(header, _)| header.offset == next) else {
-                let body = Body::Extended(ExtendedMessage::default(), BatchPosition::Last(None));
-                let timing = Timing::of_removed();
-                records.push(self.append_copy((body, None), timing, WallTime(0), &mut buffer));
-                next = next.next();
+                let end = messages.peek().map_or(until, |(header, _)| header.offset);
+                let filler = self.append_filler(end.0 - next.0, packing, &mut buffer);
+                next = Offset(next.0 + filler.count());
+                records.push(filler);
                 continue;
             };
             // A wrong clock at the source must not hold back this log's time (rule T6).
@@ -93,6 +93,18 @@ impl Replica {
     pub(crate) fn append_skip(&mut self, to: Offset) -> Record {
         self.next.1 = to;
         self.append_note(ControlRecord::Skip, WallTime(0))
+    }
+
+    /// Appends one entry with up to `gap` expired messages. With an entry each, an aborted pack
+    /// would take far more of the topic's size limit than it does at the source.
+    fn append_filler(&mut self, gap: u64, packing: Packing, buffer: &mut BytesMut) -> Record {
+        let (timing, time) = (Timing::of_removed(), WallTime(0));
+        if gap > 1 && packing.is_on() {
+            let pack = Pack::of_lost(gap.min(PACK_MESSAGES_MAX) as u32);
+            return self.append_copied_pack(pack, (timing, time));
+        }
+        let body = Body::Extended(ExtendedMessage::default(), BatchPosition::Last(None));
+        self.append_copy((body, None), timing, time, buffer)
     }
 
     fn append_copy(

@@ -6,6 +6,7 @@ import subprocess
 import time
 from pathlib import Path
 
+from confluent_kafka import Producer
 from mirroring import create, messages, publish, url, wait_for_status, wait_until_equal
 from nodes import AUTHENTICATION, Node, wait_for
 
@@ -170,3 +171,21 @@ def test_compressed_batches_cross_the_link_as_they_are_stored(pair):
 
     wait_for("the count of messages", lambda: total("copied_messages") == 870)
     assert total("received_bytes") < 200_000
+
+
+def test_open_transaction_counts_as_lag_and_its_abort_takes_little_space(pair):
+    east, west = pair
+    east.call("PUT", "/topics/events", {"partitions": 1})
+    producer = Producer({"bootstrap.servers": east.address, "transactional.id": "open"})
+    producer.init_transactions(60)
+    producer.begin_transaction()
+    for _ in range(25_000):
+        producer.produce("events", b"aborted")
+    assert producer.flush(60) == 0
+    publish(east, "events", range(3))
+    create(west, [url(east)], "events")
+    wait_for("a lag", lambda: (west.get("/mirrors/dr")["lag_seconds"] or 0) > 3)
+    producer.abort_transaction(60)
+    wait_for("the later messages", lambda: len(messages(west, "events")) == 3)
+    wait_until_equal(east, west, "events")
+    assert west.partitions("events")[0]["bytes"] < 10_000
