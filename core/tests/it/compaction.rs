@@ -13,7 +13,7 @@ use sprawl_core::broker::event::{ShardEffect, ShardInput};
 use sprawl_core::broker::log::{ExtendedMessage, PublishOptions, PublishRequest, Record};
 use sprawl_core::broker::request::{FetchFrom, Request, Response, Settlement};
 use sprawl_core::cluster::event::ControlRequest;
-use sprawl_core::cluster::metadata::Change;
+use sprawl_core::cluster::metadata::{Change, SettingKey, SettingScope, SettingValue};
 use sprawl_core::cluster::topic::{ConfigPatch, TopicConfig};
 use sprawl_core::ids::*;
 use sprawl_core::level::GROUPS_LEVEL;
@@ -407,4 +407,44 @@ fn topic_with_an_object_store_is_compacted_only_once_it_is_archived() {
     node.disk.store_is_down = false;
     advance(&mut node, 400);
     assert_eq!((offsets(&mut node), rounds(&node)), (vec![1, 2], 0));
+}
+
+/// Sets a Kafka config of the topic to a time.
+fn set_config(node: &mut Node, config: &str, time: Duration) {
+    let name = format!("kafka.{config}").parse().expect("a name");
+    let key = SettingKey { scope: SettingScope::Topic(topic()), name };
+    let value = SettingValue::Text(time.as_millis().to_string());
+    node.request_control(ControlRequest::Set(vec![(key, Some(value))]));
+    node.sync();
+}
+
+#[test]
+fn messages_within_the_lag_are_kept_with_and_without_an_object_store() {
+    for options in [ShardOptions::default(), tiering::options()] {
+        let mut node = start().crash_with(options);
+        set_config(&mut node, "min.compaction.lag.ms", Duration::from_secs(1_000));
+        put_all(&mut node, "aaab", 1);
+        advance(&mut node, 700);
+        put_all(&mut node, "aabb", 1);
+        compact(&mut node);
+        assert_eq!(offsets(&mut node), [0, 1, 2, 3, 4, 5, 6, 7]);
+        let mut node = node.crash_with(options);
+        advance(&mut node, 700);
+        assert_eq!(offsets(&mut node), [2, 3, 4, 5, 6, 7]);
+        advance(&mut node, 700);
+        assert_eq!(offsets(&mut node), [5, 7]);
+    }
+}
+
+#[test]
+fn topic_keeps_tombstones_for_as_long_as_it_asks() {
+    let mut node = start();
+    set_config(&mut node, "delete.retention.ms", 3 * DAY);
+    put(&mut node, "gone", None);
+    for first in [0, 0, 3] {
+        put_all(&mut node, "a", 1);
+        compact(&mut node);
+        assert_eq!(offsets(&mut node)[0], first);
+        node.advance(2 * DAY);
+    }
 }

@@ -2,6 +2,7 @@
 
 use super::control::ControlRecord;
 use super::delta::{DeltaKind, StateDelta};
+use super::remote::LocalLogStart;
 use super::segment::Segment;
 use super::state::State;
 use super::survivors::{CompactionRecord, SurvivorBlock, TombstoneHorizon};
@@ -30,6 +31,16 @@ impl State {
             self.time_index.exempt_last(bytes);
         }
         self.archive.on_commit(bytes);
+    }
+
+    /// The end and the size of the uncompacted entries that are no newer than `until`; `None` if
+    /// they hold no message.
+    pub(crate) fn uncompacted_until(&self, until: WallTime) -> Option<(LocalLogStart, u64)> {
+        let newer = self.time_index.first_after(until);
+        let newer_bytes = newer.map_or(0, |(first, ..)| self.time_index.bytes_from(first));
+        let (first, offset, time) = newer.unwrap_or((self.applied.next(), self.end, self.time));
+        let found = (LocalLogStart { first, offset, time }, self.time_index.bytes() - newer_bytes);
+        (offset > self.start.max(self.survivors.end_offset())).then_some(found)
     }
 
     pub(super) fn apply_compaction(&mut self, record: &CompactionRecord) {

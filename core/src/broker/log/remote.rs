@@ -129,18 +129,23 @@ impl RemoteLog {
         self.version += 1;
     }
 
-    /// Selects the segments to compact next, among those evicted from disk.
+    /// Selects the segments to compact next, among the evicted ones below entry `below`.
     ///
     /// Takes the newest ones, up to the input limit, if at least half of their bytes or
     /// `UNCOMPACTED_MAX` of them are uncompacted. This bounds how often data is rewritten. Without
     /// `by_key`, selects many small segments to merge into one.
-    pub(crate) fn compactable(&self, by_key: bool, segment_bytes: u64) -> Vec<Segment> {
+    pub(crate) fn compactable(
+        &self,
+        below: EntryIndex,
+        by_key: bool,
+        segment_bytes: u64,
+    ) -> Vec<Segment> {
         let (bytes_max, least) = if by_key {
             (COMPACTION_INPUT_MAX.1, 1)
         } else {
             (segment_bytes, Limit::MergedSegments.get(MERGE_SEGMENTS_MIN))
         };
-        let below = self.local_start.map_or(EntryIndex(0), |local_start| local_start.first);
+        let below = self.local_start.map_or(EntryIndex(0), |start| start.first.min(below));
         let released = self.segments.partition_point(|segment| segment.last < below);
         let (mut selected, mut messages, mut bytes) = (Vec::new(), 0, 0);
         for segment in self.segments.range(..released).rev() {
@@ -168,6 +173,11 @@ impl RemoteLog {
         } else {
             self.smallest_pair(released, segment_bytes)
         }
+    }
+
+    /// The first segment with an entry that is newer than `at`.
+    pub(crate) fn first_after(&self, at: WallTime) -> Option<&Segment> {
+        self.segments.get(self.segments.partition_point(|segment| segment.to <= at))
     }
 
     /// The smallest adjacent pair among the first `among` segments, if it fits into one object.
@@ -385,6 +395,8 @@ impl RemoteLog {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const ALL: EntryIndex = EntryIndex(u64::MAX);
     use crate::ids::{ClusterId, PartitionId};
 
     /// Three segments of ten messages each.
@@ -416,9 +428,9 @@ mod tests {
     #[test]
     fn compacted_segment_replaces_its_inputs() {
         let mut archive = archive();
-        assert_eq!(archive.compactable(true, 0), [], "the segments are still on disk");
+        assert_eq!(archive.compactable(ALL, true, 0), [], "the segments are still on disk");
         archive.evict_below(EntryIndex(21));
-        let selected = archive.compactable(true, 0);
+        let selected = archive.compactable(ALL, true, 0);
         assert_eq!(selected, [segment(1, 0), segment(1, 1)]);
         assert!(archive.begins_with(&selected[0]));
         let Segment { last, end, to, .. } = selected[1];
@@ -439,7 +451,7 @@ mod tests {
             selected[0].name(ClusterId(1), PartitionId(2))
         );
         archive.evict_below(EntryIndex(31));
-        assert_eq!(archive.compactable(true, 0).len(), 2, "half of the bytes are uncompacted");
+        assert_eq!(archive.compactable(ALL, true, 0).len(), 2, "half of the bytes are uncompacted");
     }
 
     #[test]
@@ -451,10 +463,10 @@ mod tests {
             archive.add(&segment(1, number), Epoch(1), EntryIndex(1));
         }
         archive.evict_below(EntryIndex(u64::MAX >> 1));
-        assert_eq!(archive.compactable(true, 0), [], "most bytes are already compacted");
+        assert_eq!(archive.compactable(ALL, true, 0), [], "most bytes are already compacted");
         archive.add(&segment(1, UNCOMPACTED_MAX as u64), Epoch(1), EntryIndex(1));
         archive.evict_below(EntryIndex(u64::MAX >> 1));
-        assert_eq!(archive.compactable(true, 0).len(), UNCOMPACTED_MAX + 1);
+        assert_eq!(archive.compactable(ALL, true, 0).len(), UNCOMPACTED_MAX + 1);
     }
 
     #[test]
@@ -466,7 +478,7 @@ mod tests {
                 archive.add(&Segment { log_bytes, ..segment(1, number) }, Epoch(1), EntryIndex(1));
             }
             archive.evict_below(EntryIndex(u64::MAX >> 1));
-            (archive.compactable(false, 1_999), archive.compactable(false, 1_700))
+            (archive.compactable(ALL, false, 1_999), archive.compactable(ALL, false, 1_700))
         };
         assert_eq!(fill(0..PAIR_MERGE_THRESHOLD as u64 - 1), (vec![], vec![]));
         let (selected, none) = fill(PAIR_MERGE_THRESHOLD as u64 - 1..PAIR_MERGE_THRESHOLD as u64);

@@ -184,6 +184,14 @@ impl TimeIndex {
         self.blocks.get(behind.saturating_sub(1)).map(|block| block.from)
     }
 
+    /// The first entry and offset of the first block that ends after `at`, with the time of the
+    /// entry before it.
+    pub(super) fn first_after(&self, at: WallTime) -> Option<(EntryIndex, Offset, WallTime)> {
+        let older = self.blocks.partition_point(|block| block.to <= at);
+        let block = self.blocks.get(older)?;
+        Some((block.first, block.offset, self.blocks[older.saturating_sub(1)].to.min(block.from)))
+    }
+
     /// The first retained entry, if any.
     pub(crate) fn first(&self) -> Option<EntryIndex> {
         self.blocks.front().map(|block| block.first)

@@ -20,9 +20,7 @@ use crate::backoff::Backoff;
 use crate::broker::command::BackupTarget;
 use crate::broker::context::Context;
 use crate::broker::event::{ArchiveDone, ArchiveWork, ShardEffect};
-use crate::broker::log::{
-    CompactionOptions, CompactionRecord, ControlRecord, DeltaKind, Segment, StateDelta,
-};
+use crate::broker::log::{CompactionRecord, ControlRecord, DeltaKind, Segment, StateDelta};
 use crate::broker::options::ArchiveOptions;
 use crate::broker::replication::needs_restore;
 use crate::broker::status::{ArchiveStatus, TierUsage};
@@ -80,8 +78,8 @@ pub(super) struct UploadedState {
     pub(super) end: Offset,
 }
 
-/// The archive's version, the local log start, and whether compaction by key is enabled.
-type CompactionInputs = (u64, EntryIndex, bool);
+/// The archive's version, the end of the segments that may be compacted, and whether by key.
+pub(super) type CompactionInputs = (u64, EntryIndex, bool);
 
 /// Exponential backoff for a failed operation, starting at `POLL_INTERVAL`.
 #[derive(Debug, Default)]
@@ -112,7 +110,7 @@ pub(super) struct ArchiveState {
     /// Whether the unreferenced objects of earlier leader epochs have been deleted.
     is_swept: bool,
     /// The inputs for which the last check found nothing to compact.
-    compacted: Option<CompactionInputs>,
+    pub(super) compacted: Option<CompactionInputs>,
     /// The state last uploaded in this leader epoch.
     pub(super) uploaded_state: Option<UploadedState>,
     /// The furthest target of a backup in this leader epoch.
@@ -151,7 +149,7 @@ fn unmarked(disk: DiskId, ctx: &Context<'_>) -> String {
     )
 }
 
-fn minus(time: WallTime, duration: Duration) -> WallTime {
+pub(super) fn minus(time: WallTime, duration: Duration) -> WallTime {
     WallTime(time.0.saturating_sub(duration.as_millis() as u64))
 }
 
@@ -227,11 +225,11 @@ impl Partition {
         let by_time = by_time.into_iter().flatten().min();
         let is_due = self.fills_a_segment(&options) || self.needs_state_upload(ctx);
         let compacts_at =
-            self.changed_compaction_inputs().map(|_| self.archiving.compactions.not_before);
+            self.changed_compaction_inputs(ctx).map(|_| self.archiving.compactions.not_before);
         if compacts_at.is_none() {
             self.archiving.compactions.problem = None;
         }
-        let by_time = by_time.into_iter().chain(compacts_at).min();
+        let by_time = by_time.into_iter().chain(compacts_at).chain(self.lag_end(ctx)).min();
         let check_at = if is_due { Some(not_before) } else { by_time };
         self.archiving.check_at = check_at.map(|at| at.max(not_before));
     }
@@ -284,7 +282,7 @@ impl Partition {
         } else {
             if self.archiving.compactions.not_before <= now {
                 self.archiving.compacted =
-                    self.changed_compaction_inputs().or(self.archiving.compacted);
+                    self.changed_compaction_inputs(ctx).or(self.archiving.compacted);
             }
             self.archiving.others.not_before = now + POLL_INTERVAL;
         }
@@ -315,37 +313,6 @@ impl Partition {
             None => ArchiveWork::Confirm { epoch, begins: self.replica.begins(), segments, runs },
         };
         Some((Operation::Verify(ctx.resources.view.store), work))
-    }
-
-    /// The compaction inputs, if they changed since the last check that found nothing to compact.
-    fn changed_compaction_inputs(&self) -> Option<CompactionInputs> {
-        let (archive, by_key) = (&self.replica.state.archive, self.view.config.compaction);
-        // Compaction waits for the transactions in the evicted segments (rule Y6).
-        let seam = archive.local_start().filter(|it| it.offset <= self.replica.state.stable_end());
-        let inputs = seam.map(|seam| (archive.version(), seam.first, by_key));
-        inputs.filter(|_| inputs != self.archiving.compacted)
-    }
-
-    /// The next compaction, if any. Tombstones are kept for `options.keep`, so that readers that
-    /// are behind still see them.
-    fn compaction(
-        &self,
-        options: &ArchiveOptions,
-        now: WallTime,
-    ) -> Option<(Operation, ArchiveWork)> {
-        self.changed_compaction_inputs()?;
-        let archive = &self.replica.state.archive;
-        let by_key = self.view.config.compaction;
-        let segments = archive.compactable(by_key, options.segment_bytes);
-        let is_oldest = archive.begins_with(segments.first()?);
-        let forgets = is_oldest.then(|| minus(now, options.keep));
-        let terms = CompactionOptions { by_key, end: segments.last()?.end, now, forgets };
-        // Do not produce more segments than the input has, even if they were written with a larger
-        // segment size.
-        let bytes: u64 = segments.iter().map(|one| one.log_bytes).sum();
-        let bytes_max = options.segment_bytes.max(bytes / segments.len() as u64);
-        let work = self.archive_compaction(segments, terms, bytes_max);
-        Some((Operation::Compact { by_key }, work))
     }
 
     fn start_operation(
@@ -408,7 +375,8 @@ impl Partition {
             return Some((Operation::Remove(until), ArchiveWork::Remove { segments }));
         }
         let is_allowed = self.archiving.compactions.not_before <= ctx.now.since_start;
-        is_allowed.then(|| self.compaction(options, ctx.cluster_time)).flatten()
+        let work = is_allowed.then(|| self.next_compaction(options, ctx))??;
+        Some((Operation::Compact { by_key: self.view.config.compaction }, work))
     }
 
     /// Handles the result of an object store operation. A failed one is retried after a backoff.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Partition;
+use super::archive::minus;
 use crate::broker::command::{CommandResponse, CompactCommand};
 use crate::broker::context::{Context, ReadPurpose};
 use crate::broker::log::{
@@ -69,7 +70,7 @@ pub(super) struct LocalCompaction {
 enum Phase {
     #[default]
     Idle,
-    /// `Begin` was appended at this position. The round may start at this time.
+    /// `Begin` was appended at or after this position. The round may start at this time.
     Begun(LocalLogStart, Time),
     Running(Box<RunningRound>),
     /// The round's last block was appended at or before this entry.
@@ -144,11 +145,11 @@ impl Partition {
         }
     }
 
-    /// The time at which the next round is due. The wait grows with the ratio of survivors to new
-    /// entries, which limits how often a large table is rewritten (rule K5).
-    fn round_due_at(&mut self, now: Time) -> Option<Time> {
+    /// The time at which the next round is due. The wait grows with the ratio of survivors to `new`
+    /// bytes, which limits how often a large table is rewritten (rule K5).
+    fn round_due_at(&mut self, new: u64, now: Time) -> Option<Time> {
         let (state, compaction) = (&self.replica.state, &mut self.compaction);
-        let (old, new) = (state.survivors.bytes(), state.time_index.bytes());
+        let old = state.survivors.bytes();
         if state.start == state.end || old >= SURVIVOR_BYTES_MAX {
             (compaction.requested, compaction.waiting_since) = (None, None);
             return None;
@@ -170,8 +171,18 @@ impl Partition {
     }
 
     fn begin_round_if_due(&mut self, ctx: &mut Context<'_>) {
-        let now = ctx.now.since_start;
-        self.compaction.check_at = self.round_due_at(now);
+        let (state, now) = (&self.replica.state, ctx.now.since_start);
+        let lag = ctx.resources.view.compaction_lag(&self.view.topic);
+        let aged = lag.map(|lag| state.uncompacted_until(minus(ctx.cluster_time, lag)));
+        if aged == Some(None) {
+            let has_newer = state.start.max(state.survivors.end_offset()) < state.end;
+            self.compaction.check_at = has_newer.then(|| now + DELAY_MIN);
+            self.compaction.requested = None;
+            return;
+        }
+        let (aged_end, aged_bytes) = aged.flatten().unzip();
+        let new = aged_bytes.unwrap_or(state.time_index.bytes());
+        self.compaction.check_at = self.round_due_at(new, now);
         if self.compaction.check_at.take_if(|at| *at <= now).is_none() {
             return;
         }
@@ -179,7 +190,7 @@ impl Partition {
         self.write_control_records(vec![begin], ctx);
         let replica = &self.replica;
         let (first, offset, time) = (replica.last(), replica.log_end(), replica.time());
-        let end = LocalLogStart { first, offset, time };
+        let end = aged_end.unwrap_or(LocalLogStart { first, offset, time });
         self.compaction.phase = Phase::Begun(end, now + READER_GRACE);
         self.compaction.waiting_since = None;
     }
@@ -204,7 +215,7 @@ impl Partition {
         }
         let retention = match self.view.topic.is_internal() {
             true => INTERNAL_TOMBSTONE_RETENTION,
-            false => TOMBSTONE_RETENTION,
+            false => ctx.resources.view.tombstone_retention(&self.view.topic, TOMBSTONE_RETENTION),
         };
         // A wrong clock may have left a later time in the log (rule T6).
         let round = CompactionRound::new(state, end, end.time.min(ctx.cluster_time), retention);

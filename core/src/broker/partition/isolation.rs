@@ -3,9 +3,8 @@
 use super::Partition;
 use crate::broker::context::{Context, Fetch, ReadPurpose};
 use crate::broker::delivery::DELIVERY_BYTES_MAX;
-use crate::broker::event::ArchiveWork;
 use crate::broker::expansions::KeptPacks;
-use crate::broker::log::{CompactionOptions, Isolation, LogBounds, Record, Segment};
+use crate::broker::log::{Isolation, LogBounds, Record};
 use crate::broker::request::{LogRead, ReplyTo};
 use crate::ids::Offset;
 use crate::small_limits::Limit;
@@ -65,23 +64,6 @@ impl Partition {
                 self.restart_seek(at, ReadPurpose::FetchSeek(fetch(state.end), at), ctx);
             }
             None => self.fetch_now(fetch(from), ctx),
-        }
-    }
-
-    /// Builds the compaction of archived segments, which must know their aborted messages.
-    pub(super) fn archive_compaction(
-        &self,
-        segments: Vec<Segment>,
-        terms: CompactionOptions,
-        bytes_max: u64,
-    ) -> ArchiveWork {
-        let (epoch, first) = (self.replica.epoch(), segments.first().map(|first| first.start));
-        let aborted = self.replica.state.transactions.aborted();
-        let aborted = aborted.overlapping(first.unwrap_or_default(), terms.end);
-        if aborted.is_empty() {
-            ArchiveWork::Compact { epoch, segments, terms, bytes_max }
-        } else {
-            ArchiveWork::CompactWithout { epoch, segments, terms, bytes_max, aborted }
         }
     }
 

@@ -6,6 +6,7 @@
 mod access;
 mod append;
 mod archive;
+mod archive_compaction;
 mod backup;
 mod barrier;
 mod carry;

@@ -8,7 +8,6 @@ mod candidates;
 mod catalog;
 mod change;
 mod check;
-mod compression;
 mod expiry;
 mod fingerprint;
 mod first_leader;
@@ -24,6 +23,7 @@ mod restore_cut;
 mod settings;
 mod snapshot;
 mod subscriptions;
+mod topic_configs;
 mod topics;
 mod unsafe_recovery;
 mod write_mode;
@@ -40,12 +40,12 @@ pub use change::{
     PARTITION_CHANGES_MAX, PartitionChange, Registration, Requester, RestoredSubscription,
     RestoredTopic,
 };
-pub use compression::compression_update;
 pub use fingerprint::Fingerprint;
 pub use pins::{PINS_MAX, Pins};
 pub use restore_cut::RestoreCut;
 pub use settings::{SettingKey, SettingScope, SettingUpdate, SettingValue};
 pub use snapshot::{BadSnapshot, snapshot_level};
+pub use topic_configs::compression_update;
 pub use write_mode::WriteMode;
 
 pub use nodes::{CAPACITY_MAX, NODES_MAX, Node, RETIRED_MAX, RegistrationError, Retired};

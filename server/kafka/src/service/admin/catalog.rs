@@ -80,6 +80,8 @@ pub(super) static DEFINITIONS: &[Definition] = &[
     define("min.compaction.lag.ms", long_from(0), "0"),
     define(MIN_IN_SYNC, ValueType::Integer(1, INT_MAX), "1"),
     define("preallocate", ValueType::Boolean, "false"),
+    define("remote.log.copy.disable", ValueType::Boolean, "false"),
+    define("remote.log.delete.on.disable", ValueType::Boolean, "false"),
     define("remote.storage.enable", ValueType::Boolean, "false"),
     define(RETENTION_BYTES, long_from(i64::MIN), "-1"),
     define(RETENTION_MS, long_from(-1), WEEK_MS),

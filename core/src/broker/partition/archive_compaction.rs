@@ -1,0 +1,74 @@
+//! Selects the archived segments that the leader compacts next (rules O7 and K7).
+
+use super::Partition;
+use super::archive::{CompactionInputs, minus};
+use crate::broker::context::Context;
+use crate::broker::event::ArchiveWork;
+use crate::broker::log::{CompactionOptions, Segment};
+use crate::broker::options::ArchiveOptions;
+use crate::ids::EntryIndex;
+use crate::time::{Time, WallTime};
+
+impl Partition {
+    /// The compaction inputs, if they changed since the last check that found nothing to compact.
+    pub(super) fn changed_compaction_inputs(&self, ctx: &Context<'_>) -> Option<CompactionInputs> {
+        let (state, by_key) = (&self.replica.state, self.view.config.compaction);
+        // Compaction waits for the transactions in the evicted segments (rule Y6).
+        let seam = state.archive.local_start().filter(|it| it.offset <= state.stable_end())?;
+        let below = self.first_in_lag(ctx).map_or(seam.first, |(first, _)| first.min(seam.first));
+        let inputs = Some((state.archive.version(), below, by_key));
+        inputs.filter(|_| inputs != self.archiving.compacted)
+    }
+
+    /// The time at which another segment becomes old enough for compaction.
+    pub(super) fn lag_end(&self, ctx: &Context<'_>) -> Option<Time> {
+        self.first_in_lag(ctx).map(|(_, until)| ctx.resources.clock.when(until))
+    }
+
+    /// The next compaction, if any. Tombstones are kept for at least `options.keep`, so that
+    /// readers that are behind still see them.
+    pub(super) fn next_compaction(
+        &self,
+        options: &ArchiveOptions,
+        ctx: &Context<'_>,
+    ) -> Option<ArchiveWork> {
+        let (_, below, by_key) = self.changed_compaction_inputs(ctx)?;
+        let (archive, now) = (&self.replica.state.archive, ctx.cluster_time);
+        let segments = archive.compactable(below, by_key, options.segment_bytes);
+        let (view, topic) = (&ctx.resources.view, &self.view.topic);
+        let kept = view.tombstone_retention(topic, options.keep)
+            + view.compaction_lag(topic).unwrap_or_default();
+        let forgets = archive.begins_with(segments.first()?).then(|| minus(now, kept));
+        let terms = CompactionOptions { by_key, end: segments.last()?.end, now, forgets };
+        // Do not produce more segments than the input has, even if they were written with a larger
+        // segment size.
+        let bytes: u64 = segments.iter().map(|one| one.log_bytes).sum();
+        let bytes_max = options.segment_bytes.max(bytes / segments.len() as u64);
+        Some(self.archive_compaction(segments, terms, bytes_max))
+    }
+
+    /// The first entry of the first segment that the topic's lag protects, and until when.
+    fn first_in_lag(&self, ctx: &Context<'_>) -> Option<(EntryIndex, WallTime)> {
+        let lag = || ctx.resources.view.compaction_lag(&self.view.topic);
+        let lag = self.view.config.compaction.then(lag)??;
+        let segment = self.replica.state.archive.first_after(minus(ctx.cluster_time, lag))?;
+        Some((segment.first, WallTime(segment.to.0 + lag.as_millis() as u64)))
+    }
+
+    /// Builds the compaction of archived segments, which must know their aborted messages.
+    fn archive_compaction(
+        &self,
+        segments: Vec<Segment>,
+        terms: CompactionOptions,
+        bytes_max: u64,
+    ) -> ArchiveWork {
+        let (epoch, first) = (self.replica.epoch(), segments.first().map(|first| first.start));
+        let aborted = self.replica.state.transactions.aborted();
+        let aborted = aborted.overlapping(first.unwrap_or_default(), terms.end);
+        if aborted.is_empty() {
+            ArchiveWork::Compact { epoch, segments, terms, bytes_max }
+        } else {
+            ArchiveWork::CompactWithout { epoch, segments, terms, bytes_max, aborted }
+        }
+    }
+}
