@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
-use sprawl_core::broker::log::{Draft, PublishOptions, PublishRequest, Recovery, Replica};
+use sprawl_core::broker::log::{
+    ControlRecord, Draft, PublishOptions, PublishRequest, Recovery, Replica,
+};
 use sprawl_core::broker::request::Request;
 use sprawl_core::health::ConcernKind;
 use sprawl_core::ids::Source;
+use sprawl_core::wire;
 
 use crate::harness::{Disk, Node, draft, published};
 
@@ -74,4 +77,21 @@ fn budget_evicts_only_old_ids_of_the_largest_window() {
     let mut node = node.crash();
     assert!(quiet.iter().all(|topic| publish(&mut node, topic, 0, 1)));
     assert!(publish(&mut node, "busy", 90, 1) && !publish(&mut node, "busy", 10, 1));
+}
+
+#[test]
+fn stored_records_keep_their_meaning() {
+    let decode = |bytes: &[u8]| {
+        let record: ControlRecord = wire::decode(bytes).expect("a valid record");
+        format!("{record:?}")
+    };
+    assert_eq!(decode(&[1, 19, 1, 7]), "Dedup(Evicted { below: EntryIndex(7) })");
+    let list = [&[1, 19, 0, 2, 3, 4, 5, 1][..], &[7; 16], &[8, 9, 1, 10, 11, 24, 13]].concat();
+    let expected = format!(
+        "Dedup(Listed(IdList {{ first: EntryIndex(2), last: EntryIndex(3), time: WallTime(4), \
+         idle: 5, ids: [ListedId {{ id: {:?}, slot_prefix: [8, 9], partition: Some(10), \
+         entries: 11, offsets: 12, millis: 13 }}] }}))",
+        [7; 16]
+    );
+    assert_eq!(decode(&list), expected);
 }
