@@ -465,7 +465,7 @@ pub fn decode_response(bytes: Bytes) -> Result<PeerResponse, BadFrame> {
             Response::Batch(outcomes.into_iter().map(WireOutcome::decode).collect())
         }
         ResponseHead::Fetched { of, number, records, place: (next, start, end) } => {
-            let records = records.into_iter().map(|bytes| decode_record(of, rest.take(bytes)?));
+            let records = records.into_iter().map(|bytes| decode_entry(of, rest.take(bytes)?));
             let records = records.collect::<Result<_, _>>()?;
             Response::Fetched { of, partition: number, records, next, start, end }
         }
@@ -492,8 +492,17 @@ pub fn decode_response(bytes: Bytes) -> Result<PeerResponse, BadFrame> {
 }
 
 fn decode_record(partition: PartitionId, bytes: Bytes) -> Result<Record, BadFrame> {
+    let record = decode_entry(partition, bytes)?;
+    if record.is_pack() { Err(malformed("expected a message, found a pack")) } else { Ok(record) }
+}
+
+/// Also accepts a pack, whose messages the mirror that asked for it checks.
+fn decode_entry(partition: PartitionId, bytes: Bytes) -> Result<Record, BadFrame> {
     let record = Record::open(partition, bytes);
     let record = record.map_err(|error| BadFrame::Malformed(error.to_string()))?;
+    if record.is_pack() {
+        return Ok(record);
+    }
     match record.body() {
         Ok(_) if record.header().is_message => Ok(record),
         Ok(_) => Err(malformed("expected a message, found a control record")),
