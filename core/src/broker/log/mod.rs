@@ -523,6 +523,10 @@ impl Replica {
         if self.state.carried.contains(from) {
             return CacheRead::Hit(self.state.carried.read(self.id, from, count_max, bytes_max));
         }
+        // A follower still caches compacted entries, but no longer knows which were aborted.
+        if (self.state.start..self.state.survivors.end_offset()).contains(&from) {
+            return CacheRead::Miss;
+        }
         self.cache.read(from, self.commit(), count_max, bytes_max)
     }
 
