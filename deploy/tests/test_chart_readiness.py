@@ -8,6 +8,7 @@ import time
 from pathlib import Path
 
 import pytest
+from kube.api import ApiError
 from nodes import wait_for
 
 CHART = Path(__file__).parents[1] / "helm/sprawl"
@@ -35,8 +36,18 @@ class Release:
         return pod and pod["metadata"]["uid"]
 
     def report(self, ordinal, is_ready):
+        """Returns whether the pod exists.
+
+        The controller deletes pods by name, so a stale cache makes it delete a replacement too.
+        """
         status = {"phase": "Running", "conditions": [{"type": "Ready", "status": str(is_ready)}]}
-        self.api.patch(f"{self.path(ordinal)}/status", {"status": status})
+        try:
+            self.api.patch(f"{self.path(ordinal)}/status", {"status": status})
+        except ApiError as error:
+            if error.status != 404:
+                raise
+            return False
+        return True
 
     def wait_until_ready(self, count):
         """Waits until the StatefulSet and the budget both count this many ready pods."""
@@ -51,8 +62,8 @@ class Release:
 
         wait_for(f"{count} ready pods", is_counted)
 
-    def wait_for_replacement(self, ordinal):
-        wait_for("a new pod", lambda: self.uid(ordinal) not in (None, self.first_uids[ordinal]))
+    def is_replaced(self, ordinal):
+        return self.uid(ordinal) not in (None, self.first_uids[ordinal])
 
     def may_evict(self, ordinal):
         metadata = {"name": f"sprawl-{ordinal}"}
@@ -67,30 +78,28 @@ class Release:
 def release(kubernetes):
     installed = Release(kubernetes)
     for ordinal in range(3):
-        installed.report(ordinal, is_ready=True)
+        assert installed.report(ordinal, is_ready=True)
     installed.wait_until_ready(3)
     return installed
 
 
 def test_rolling_update_waits_until_the_restarted_pod_is_ready(release):
     release.helm("upgrade", "--set=image.tag=next")
-    release.wait_for_replacement(2)
-    release.report(2, is_ready=False)
+    wait_for("a new pod 2", lambda: release.is_replaced(2) and release.report(2, is_ready=False))
     release.wait_until_ready(2)
     time.sleep(2)
     assert [release.uid(0), release.uid(1)] == release.first_uids[:2]
-    release.report(2, is_ready=True)
-    release.wait_for_replacement(1)
+    wait_for("a new pod 1", lambda: release.report(2, is_ready=True) and release.is_replaced(1))
 
 
 def test_drain_stops_no_second_node_while_one_catches_up(release):
     assert release.may_evict(0)
-    release.report(2, is_ready=False)
+    assert release.report(2, is_ready=False)
     release.wait_until_ready(2)
     assert not release.may_evict(0)
     assert release.may_evict(2)
 
     # Nodes that are not ready still vote and replicate.
-    release.report(1, is_ready=False)
+    assert release.report(1, is_ready=False)
     release.wait_until_ready(1)
     assert not any(release.may_evict(ordinal) for ordinal in range(3))
