@@ -125,8 +125,18 @@ async fn measure(cluster: &mut Cluster, case: &Case, time: Duration) -> anyhow::
     })
 }
 
-/// Fills new topics, reads them, and deletes them.
+/// Runs a round, and repeats it once after a failure: the clients do not follow a leader that moves.
 async fn round(cluster: &mut Cluster, case: &Case, time: Duration) -> anyhow::Result<Round> {
+    match attempt(cluster, case, time).await {
+        Ok(round) => return Ok(round),
+        Err(error) => eprintln!("repeating a round: {error}"),
+    }
+    cluster.delete_topics().await?;
+    attempt(cluster, case, time).await
+}
+
+/// Fills new topics, reads them, and deletes them.
+async fn attempt(cluster: &mut Cluster, case: &Case, time: Duration) -> anyhow::Result<Round> {
     let workload = Workload::prepare(cluster, case).await?;
     let (written, network) = (cluster.written_bytes()?, usage::loopback_bytes()?);
     let produced = workload.produce(time).await?;
