@@ -37,6 +37,10 @@ pub const REPAIR_LEVEL: u32 = OWNERS_LEVEL;
 /// The feature level that adds packs: entries that hold a whole batch.
 pub const PACKS_LEVEL: u32 = 8;
 
+/// The feature level that adds ACLs, the consumer protocol of KIP-848, the transactions of KIP-890,
+/// share groups, and users with one SCRAM mechanism.
+pub const KAFKA_4_LEVEL: u32 = 9;
+
 /// A value that is stored on disk or sent to another node.
 pub trait Versioned {
     /// The lowest feature level at which this value may be stored or sent.

@@ -407,6 +407,20 @@ pub enum Bug {
     AbortCoversPartOfPack,
     /// A recovery skips the entries that an id list covers, but loads only its last id.
     ListedIdsSkipped,
+    /// The end of an earlier epoch's transaction ends the open one.
+    LateEndApplied,
+    /// A transaction's offset replaces one that was committed after it.
+    TransactionRewindsCommit,
+    /// A partition passes to its next member before the previous one has given it up.
+    RevocationNotAwaited,
+    /// A member commits offsets with an epoch from before it lost partitions.
+    StaleEpochCommits,
+    /// The coordinator tells a member of new partitions without storing them.
+    AssignmentNotStored,
+    /// A record that a share consumer releases is acknowledged.
+    ShareReleaseAcknowledges,
+    /// The end of a share session acknowledges the records that it holds.
+    ShareSessionEndAcknowledges,
 }
 
 #[cfg(zoo)]

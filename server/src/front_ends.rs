@@ -1,11 +1,11 @@
 //! Opens an accepted connection, with TLS if it is configured, and hands it to the front end of a
 //! protocol that is not based on HTTP.
 
+use sprawl_server_http::net::write_timeout::WriteTimeout;
 use sprawl_server_kafka::Kafka;
 use sprawl_server_mqtt::Mqtt;
 use sprawl_server_service::Service;
 use sprawl_server_service::access::quota::ConnectionPermit;
-use sprawl_server_service::net::write_timeout::WriteTimeout;
 use sprawl_server_service::origins::AllowedOrigins;
 use sprawl_server_service::settings::SecuritySettings;
 use tokio::io::{AsyncRead, AsyncWrite};

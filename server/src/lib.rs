@@ -11,6 +11,7 @@ mod compat;
 #[cfg(not(madsim))]
 pub mod config;
 mod front_ends;
+mod kafka_listeners;
 #[cfg(not(madsim))]
 pub mod providers;
 pub mod serve;
@@ -40,9 +41,11 @@ pub mod duration {
     pub use crate::compat::duration::*;
 }
 
-/// The Kafka wire protocol.
+/// The Kafka wire protocol, and the settings of its listeners.
 pub mod kafka {
-    pub use sprawl_server_kafka::codec;
+    pub use sprawl_server_kafka::{Authentication, UnknownMethod, codec};
+
+    pub use crate::kafka_listeners::{KafkaListener, KafkaOptions};
 }
 
 /// The MQTT wire protocol, and the settings of its listener.

@@ -16,6 +16,7 @@ use sprawl_server_mirrors::Mirrors;
 use sprawl_server_mqtt::{Mqtt, MqttSettings};
 use sprawl_server_service::Service;
 use sprawl_server_service::access::quota::ConnectionPermit;
+use sprawl_server_service::cluster::kafka_address::DEFAULT_LISTENER;
 use sprawl_server_service::origins::AllowedOrigins;
 pub use sprawl_server_service::settings::Settings;
 use sprawl_server_service::settings::{
@@ -29,6 +30,7 @@ use tokio_util::sync::CancellationToken;
 #[doc(hidden)]
 pub use crate::compat::serve::*;
 use crate::front_ends::{self, MqttFrontEnd};
+use crate::kafka_listeners::{KafkaListener, KafkaOptions};
 
 /// Maximum number of concurrent connections on the health port.
 const HEALTH_CONNECTIONS_MAX: usize = 64;
@@ -126,20 +128,25 @@ pub async fn serve_protocols(
     features: Features,
     stop: impl Future<Output = ()>,
 ) {
+    let kafka = KafkaOptions::default();
+    serve_with_kafka(listeners, protocols, kafka, node, settings, features, stop).await;
+}
+
+/// Like [`serve_protocols`], with further Kafka listeners and settings.
+pub async fn serve_with_kafka(
+    listeners: Listeners,
+    protocols: ProtocolListeners,
+    kafka: KafkaOptions,
+    node: NodeHandle,
+    settings: Settings,
+    features: Features,
+    stop: impl Future<Output = ()>,
+) {
     let security = features.security.clone();
     let (limits, origins) = (settings.limits, features.origins.clone());
     let shutdown = CancellationToken::new();
     let service = Service::new(node, settings, features, shutdown.clone());
-    let jobs = Jobs::start(service.clone());
-    service.register_actors(Arc::new(Service::dead_letter_actors));
-    service.start_monitor();
-    service.start_audit();
-    service.start_insight();
-    let connectors = Connectors::start(service.clone());
-    let mirrors = Mirrors::start(service.clone());
-    let ports = describe(&listeners.api, &protocols, &security);
-    let state = ApiState::new(service.clone(), jobs, connectors, mirrors, ports, crate::COMMIT);
-    service.log_credentials();
+    let state = start_features(&service, describe(&listeners.api, &protocols, &kafka, &security));
     #[cfg(not(madsim))]
     let metric_export = api::start_metric_export(&state);
     if let Some(listener) = listeners.health {
@@ -156,11 +163,7 @@ pub async fn serve_protocols(
     let acceptor = Acceptor { service: &service, security: &security, shutdown: &shutdown };
     let accepting =
         acceptor.http(listeners.api, &slots, api::router(state, origins.clone()), PING_INTERVAL);
-    service.advertise_kafka(protocols.kafka.as_ref().map(|(_, address)| address.clone()));
-    let kafka = protocols.kafka.map(|(listener, _)| {
-        let kafka = Kafka::new(service.clone(), protocols.kafka_default_partitions);
-        acceptor.stream(listener, &slots, kafka)
-    });
+    let kafka = acceptor.kafka(protocols.kafka, protocols.kafka_default_partitions, kafka, &slots);
     let mqtt = protocols.mqtt.map(|(listener, settings)| {
         let mqtt = Mqtt::new(service.clone(), settings);
         acceptor.stream(listener, &mqtt_slots, MqttFrontEnd { mqtt, origins })
@@ -182,16 +185,35 @@ pub async fn serve_protocols(
         never = service.meter_dead_letters() => match never {},
     }
     shutdown.cancel();
+    drain(&service, &slots, &mqtt_slots).await;
+    #[cfg(not(madsim))]
+    futures_util::future::OptionFuture::from(metric_export).await;
+}
+
+/// Starts the background work of a node, and returns the state of its HTTP API.
+fn start_features(service: &Service, ports: Vec<ClientListener>) -> ApiState {
+    let jobs = Jobs::start(service.clone());
+    service.register_actors(Arc::new(Service::dead_letter_actors));
+    service.start_monitor();
+    service.start_audit();
+    service.start_insight();
+    let connectors = Connectors::start(service.clone());
+    let mirrors = Mirrors::start(service.clone());
+    let state = ApiState::new(service.clone(), jobs, connectors, mirrors, ports, crate::COMMIT);
+    service.log_credentials();
+    state
+}
+
+/// Waits for the connections to close, and saves the metrics history and the audit log.
+async fn drain(service: &Service, slots: &ConnectionSlots, mqtt_slots: &ConnectionSlots) {
     let closed = futures_util::future::join(slots.drained(), mqtt_slots.drained());
-    let drain = tokio::time::timeout(limits.drain_wait_max, closed);
+    let closed = tokio::time::timeout(service.limits().drain_wait_max, closed);
     // The handover of leadership waits for both, so they overlap.
-    let (drained, ()) = futures_util::future::join(drain, service.save_history()).await;
+    let (drained, ()) = futures_util::future::join(closed, service.save_history()).await;
     if drained.is_err() {
         tracing::warn!("timed out draining connections; closing the remaining ones");
     }
     service.flush_audit().await;
-    #[cfg(not(madsim))]
-    futures_util::future::OptionFuture::from(metric_export).await;
 }
 
 /// Lists the ports for clients.
@@ -199,6 +221,7 @@ pub async fn serve_protocols(
 fn describe(
     api: &TcpListener,
     protocols: &ProtocolListeners,
+    kafka: &KafkaOptions,
     security: &SecuritySettings,
 ) -> Vec<ClientListener> {
     #[cfg(not(madsim))]
@@ -214,7 +237,12 @@ fn describe(
     let bound = all.into_iter().filter_map(|(protocol, listener)| {
         Some(ClientListener::new(protocol, listener?.local_addr().ok()?, tls))
     });
-    bound.collect()
+    let named = kafka.listeners.iter().filter_map(|listener| {
+        #[cfg(not(madsim))]
+        let tls = listener.tls.is_some();
+        Some(ClientListener::new(ListenerProtocol::Kafka, listener.socket.local_addr().ok()?, tls))
+    });
+    bound.chain(named).collect()
 }
 
 /// The state that the accept loops of all ports for clients share.
@@ -226,6 +254,48 @@ struct Acceptor<'a> {
 }
 
 impl Acceptor<'_> {
+    /// Advertises the Kafka listeners at once, and returns their accept loops if there are any.
+    fn kafka(
+        self,
+        default: Option<(TcpListener, AdvertisedAddress)>,
+        partitions: Option<u32>,
+        options: KafkaOptions,
+        slots: &ConnectionSlots,
+    ) -> Option<impl Future<Output = Infallible>> {
+        let default = default.map(|(socket, address)| KafkaListener {
+            #[cfg(not(madsim))]
+            tls: self.security.tls.clone(),
+            ..KafkaListener::new(DEFAULT_LISTENER.to_owned(), socket, address)
+        });
+        let all: Vec<_> = default.into_iter().chain(options.listeners).collect();
+        self.service.advertise_kafka(
+            all.iter().map(|one| (one.name.clone(), one.advertised.clone())).collect(),
+        );
+        if all.is_empty() {
+            return None;
+        }
+        let kafka = Kafka::new(self.service.clone(), partitions, options.transaction_timeout_max);
+        let mut loops = Vec::new();
+        for listener in all {
+            let kafka = kafka.on_listener(&listener.name, listener.authentication);
+            let security = SecuritySettings {
+                #[cfg(not(madsim))]
+                tls: listener.tls,
+                ..self.security.clone()
+            };
+            let socket = listener.socket;
+            loops.push(Box::pin(async move {
+                let acceptor = Acceptor {
+                    security: &security,
+                    service: self.service,
+                    shutdown: self.shutdown,
+                };
+                acceptor.stream(socket, slots, kafka).await
+            }));
+        }
+        Some(async move { futures_util::future::select_all(loops).await.0 })
+    }
+
     /// Serves `router` over HTTP, with TLS if it is configured.
     async fn http(
         self,

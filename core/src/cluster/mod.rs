@@ -11,6 +11,7 @@ pub mod dht;
 pub mod event;
 pub mod gossip;
 pub mod group;
+pub(crate) mod group_names;
 pub mod layout;
 pub mod liveness;
 pub mod load;

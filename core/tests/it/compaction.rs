@@ -448,3 +448,32 @@ fn topic_keeps_tombstones_for_as_long_as_it_asks() {
         node.advance(2 * DAY);
     }
 }
+
+#[test]
+fn short_tombstone_retention_of_an_earlier_release_deletes_nothing() {
+    for is_on in [false, true] {
+        let mut node = start();
+        set_config(&mut node, "delete.retention.ms", Duration::from_secs(1));
+        if is_on {
+            let rule = sprawl_core::cluster::metadata::DeletionRule::ShortTombstones;
+            node.request_control(ControlRequest::Set(vec![rule.turn_on(&topic())]));
+        }
+        put(&mut node, "gone", None);
+        for _ in 0..3 {
+            put_all(&mut node, "a", 1);
+            advance(&mut node, 30);
+        }
+        assert_eq!(offsets(&mut node).contains(&0), !is_on);
+    }
+}
+
+#[test]
+fn maximum_lag_brings_compaction_forward_with_and_without_an_object_store() {
+    for options in [ShardOptions::default(), tiering::options()] {
+        let mut node = start().crash_with(options);
+        set_config(&mut node, "max.compaction.lag.ms", Duration::from_secs(4));
+        put_all(&mut node, "aaab", 1);
+        advance(&mut node, 9);
+        assert_eq!(offsets(&mut node), [2, 3]);
+    }
+}

@@ -14,7 +14,7 @@ use sprawl_core::broker::request::{
     LocalRequest, LogRead, LogWatch, ProducerBatch, Request, Response,
 };
 use sprawl_core::cluster::event::ControlRequest;
-use sprawl_core::cluster::metadata::Change;
+use sprawl_core::cluster::metadata::{Change, DeletionRule};
 use sprawl_core::cluster::topic::ConfigPatch;
 use sprawl_core::error::{AppendError, Refused};
 use sprawl_core::ids::*;
@@ -211,4 +211,29 @@ fn a_committed_offset_survives_trims_and_ignores_older_stamps() {
     let mut node = node.crash();
     node.sync();
     assert_eq!(run(&mut node, CursorAction::ReadOffset), CommandResponse::Offset(at(1)));
+}
+
+#[test]
+fn old_timestamps_expire_only_in_a_topic_that_asks_for_it() {
+    for (is_on, kept) in [(false, vec![0, 1, 2, 3]), (true, vec![2, 3])] {
+        let retention = Some(Some(Duration::from_secs(86_400)));
+        let mut node = start(ConfigPatch { retention, ..ConfigPatch::default() });
+        if is_on {
+            node.request_control(ControlRequest::Set(vec![
+                DeletionRule::CreateTime.turn_on(&topic()),
+            ]));
+        }
+        node.advance(Duration::from_secs(2 * 86_400));
+        node.sync();
+        for created in [1, 2, NUMBER_MAX, 3] {
+            produce(&mut node, None, created).expect("stored");
+        }
+        for expected in [vec![0, 1, 2, 3], kept] {
+            for _ in 0..25 {
+                node.advance(Duration::from_secs(10));
+                node.sync();
+            }
+            assert_eq!(read(&mut node, Isolation::ReadCommitted), expected);
+        }
+    }
 }

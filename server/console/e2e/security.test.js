@@ -58,6 +58,22 @@ scenario("a role and a user are created, and their text stays text", async () =>
   await row(/ann.*reader/).waitFor();
 });
 
+scenario("ACLs are listed, and their text stays text", async () => {
+  await ui.visit("access?tab=acls");
+  await ui.see("No ACLs yet");
+  assert.equal(await ui.page.getByRole("button", { name: /^Create/ }).count(), 0);
+  // Only a Kafka client can create an ACL; test_acl_listing.py checks the node's response.
+  const resource = { resource_type: "Group", pattern_type: "Literal", name: HTML };
+  const acl = { principal: `cert:${HTML}`, permission: "Deny", operation: "Read", host: "*" };
+  const json = { count: 1, acls: [{ ...acl, ...resource }] };
+  await ui.page.route("**/auth/acls", (route) => route.fulfill({ json }));
+  await ui.page.reload();
+  await row(/cert:<img.*Deny.*Read.*Group.*Literal.*<img/).waitFor();
+  assert.equal(await ui.page.locator("main :is(img, script, b)").count(), 0);
+  await ui.inspect("acls");
+  await ui.page.unroute("**/auth/acls");
+});
+
 scenario("a quota is created and edited, and the data key is rotated", async () => {
   await ui.visit("quotas");
   await ui.click("Create quota");

@@ -46,7 +46,7 @@ pub(crate) struct Arguments {
     /// Restore this cluster's lost partitions, which no disk holds any more
     #[arg(long, conflicts_with_all = ["check", "from", "retention"])]
     lost: bool,
-    /// Restore the roles, users, API tokens and quotas, instead of topics
+    /// Restore the ACLs, roles, users, API tokens and quotas, instead of topics
     #[arg(long, conflicts_with_all = ["check", "lost", "retention", "topics"])]
     access: bool,
     /// Restore only the schemas, functions, jobs and connectors
@@ -195,8 +195,11 @@ async fn restore_access(
     let (path, body) =
         ("/store/archives/restore-access", json!({"cluster_id": archive["cluster_id"]}));
     let response = client.request(Method::POST, path, Some(&body), SCAN_TIMEOUT).await?;
-    let counts =
-        ["roles", "users", "tokens", "quotas"].map(|kind| format!("{kind}: {}", response[kind]));
+    // An older node reports no ACLs.
+    let counts: Vec<_> = ["roles", "users", "tokens", "quotas", "acls"]
+        .into_iter()
+        .filter_map(|kind| response.get(kind).map(|count| format!("{kind}: {count}")))
+        .collect();
     output::result(&response, &format!("restored {}", counts.join(", ")), format)?;
     Ok(true)
 }

@@ -9,7 +9,7 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use clap_complete::Shell;
 
-use crate::auth::{self, roles, tokens, users};
+use crate::auth::{self, acls, roles, tokens, users};
 use crate::client::Client;
 use crate::credentials::{self, Credentials};
 use crate::output::Format;
@@ -129,6 +129,12 @@ enum Command {
     Roles {
         #[command(subcommand)]
         command: Option<roles::Command>,
+    },
+    /// Lists the Kafka ACLs
+    #[command(alias = "acl")]
+    Acls {
+        #[command(subcommand)]
+        command: Option<acls::Command>,
     },
     /// Shows the status of a node and its cluster
     Status,
@@ -315,6 +321,7 @@ async fn dispatch(client: Client, command: Command, format: Format) -> anyhow::R
         Command::Tokens { command } => tokens::tokens(&client, command, format).await,
         Command::Users { command } => users::users(&client, command, format).await,
         Command::Roles { command } => roles::roles(&client, command, format).await,
+        Command::Acls { command } => acls::acls(&client, command, format).await,
         Command::Status => show::status(&client, format).await,
         Command::Nodes => show::nodes(&client, format).await,
         Command::Dht => show::dht(&client, format).await,

@@ -21,10 +21,12 @@ use sprawl_core::small_limits::Limit;
 use crate::Kafka;
 use crate::codec::{self, CodecError, RequestHead};
 use crate::context::RequestContext;
-use crate::dispatch;
 use crate::fetch::{OpenSession, Reader};
-use crate::produce::{self, FailedStarts, PendingProduce};
+use crate::produce::{self, PendingProduce};
+use crate::producers::Producers;
 use crate::sasl::Session;
+use crate::share::ShareSession;
+use crate::{cluster, dispatch};
 
 /// The time without a request after which a connection is closed. It is Kafka's default.
 const IDLE_WAIT_MAX: Duration = Duration::from_secs(600);
@@ -84,6 +86,8 @@ struct Requests<'a, R> {
     session: Session,
     reader: u64,
     fetch_session: Option<OpenSession>,
+    share_session: Option<ShareSession>,
+    producers: &'a Producers,
     outgoing: mpsc::Sender<Outgoing>,
 }
 
@@ -98,8 +102,8 @@ pub async fn serve_connection(
     count(&statistics.connections, 1);
     let ((input, output), (outgoing, queued)) =
         (tokio::io::split(stream), mpsc::channel(Limit::KafkaPipeline.get(PIPELINE_MAX)));
-    let (session, reader) = (Session::open(service, &permit).await, kafka.new_reader());
-    let input = BufReader::new(input);
+    let (session, reader) = (Session::open(&kafka, &permit).await, kafka.new_reader());
+    let (input, producers) = (BufReader::new(input), Producers::default());
     let requests = Requests {
         input,
         kafka: &kafka,
@@ -107,6 +111,8 @@ pub async fn serve_connection(
         session,
         reader,
         fetch_session: None,
+        share_session: None,
+        producers: &producers,
         outgoing,
     };
     // After the last request, the responses that are still pending are written.
@@ -117,7 +123,7 @@ pub async fn serve_connection(
     tokio::select! {
         biased;
         () = reading => {}
-        written = write_responses(output, queued, service) => {
+        written = write_responses(output, queued, service, &producers) => {
             written.err().iter().for_each(|reason| log_end(service, &permit, reason));
         }
     }
@@ -135,6 +141,9 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
     async fn run(mut self) -> Closed {
         loop {
             if let Err(reason) = self.serve_next().await {
+                if let Some(session) = self.share_session.take() {
+                    tokio::spawn(session.close(self.kafka.clone()));
+                }
                 return reason;
             }
         }
@@ -153,7 +162,10 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
             return self.respond(vec![codec::encode_unsupported(&head, body)]).await;
         };
         let response = match api.key {
-            ApiKey::ApiVersions => vec![codec::encode_api_versions(&head)?],
+            ApiKey::ApiVersions => {
+                let versions = cluster::api_versions(self.kafka.service.view().level);
+                vec![codec::encode_response(&head, &versions)?]
+            }
             ApiKey::SaslHandshake => {
                 let request = codec::decode_body(&head, body)?;
                 vec![codec::encode_response(
@@ -184,7 +196,7 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
         head: &RequestHead,
         body: Bytes,
     ) -> Result<Vec<Bytes>, Closed> {
-        let mut session = self.fetch_session.take();
+        let (mut session, mut share) = (self.fetch_session.take(), self.share_session.take());
         let (service, ctx) = (&self.kafka.service, self.context(head)?);
         let reader = Reader { id: self.reader, quota: &self.permit.quota, session: &mut session };
         // These wait for other members, up to the group's rebalance timeout.
@@ -195,18 +207,18 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
         };
         let response = tokio::select! {
             biased;
-            response = dispatch::handle(&ctx, (key, head, body), reader) => Ok(response?),
+            response = dispatch::handle(&ctx, (key, head, body), reader, &mut share) => Ok(response?),
             () = sleep(REQUEST_WAIT_MAX), if !is_barrier => Err(Closed::Ended),
             () = shutdown => Err(Closed::Ended),
         };
-        self.fetch_session = session;
+        (self.fetch_session, self.share_session) = (session, share);
         response
     }
 
     async fn produce(&mut self, head: RequestHead, body: Bytes, at: Instant) -> Result<(), Closed> {
         let ctx = self.context(&head)?;
         let request = codec::decode_body(&head, body)?;
-        let pending = produce::submit(&ctx, request, &self.permit.quota).await;
+        let pending = produce::submit(&ctx, request, &self.permit.quota, self.producers).await;
         let has_bomb = pending.has_bomb;
         let sent = self.outgoing.send(Outgoing::Produce(head, pending, at)).await;
         sent.map_err(|_| Closed::Ended)?;
@@ -287,8 +299,9 @@ async fn write_responses(
     output: impl AsyncWrite + Unpin,
     mut queued: mpsc::Receiver<Outgoing>,
     service: &Service,
+    producers: &Producers,
 ) -> Result<(), Closed> {
-    let (statistics, mut failed_starts) = (service.kafka_statistics(), FailedStarts::default());
+    let statistics = service.kafka_statistics();
     let mut output = Responses { output, unsent: Vec::new() };
     while let Some(outgoing) = output.send_unless_ready(queued.recv()).await? {
         let (response, written) = match outgoing {
@@ -300,7 +313,7 @@ async fn write_responses(
                     tokio::task::yield_now().await;
                 }
                 let (response, has_failed) =
-                    output.send_unless_ready(pending.finish(&mut failed_starts)).await?;
+                    output.send_unless_ready(pending.finish(producers)).await?;
                 statistics.record("Produce", arrived.elapsed());
                 match (is_unacknowledged, has_failed) {
                     (false, _) => (vec![codec::encode_response(&head, &response)?], None),

@@ -1,14 +1,18 @@
 //! The context of a request, and conversions that all handlers need.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kafka_protocol::protocol::StrBytes;
 use kafka_protocol::{ResponseError, messages};
 use sprawl_core::broker::log::Isolation;
+use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{NUMBER_MAX, TopicName};
+use sprawl_server_service::authorization::Need;
 use sprawl_server_service::{Caller, Service};
 
 use crate::Kafka;
+use crate::topic_ids::check_epoch;
 
 /// The inputs of a handler besides the request's body.
 pub(crate) struct RequestContext<'a> {
@@ -20,6 +24,30 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) version: i16,
     /// The name that the client gives itself; empty if it gives none.
     pub(crate) client_id: &'a str,
+}
+
+impl RequestContext<'_> {
+    /// Returns the client's id and host, as descriptions of groups show them.
+    pub(crate) fn client(&self) -> (String, String) {
+        (self.client_id.to_owned(), format!("/{}", self.caller.address.to_canonical()))
+    }
+
+    /// Parses a partition, and checks the leader epoch that the client has for it. A client that
+    /// may not see the topic learns nothing here, and is denied later.
+    pub(crate) fn current_partition(
+        &self,
+        view: &View,
+        (topic, index): (&str, i32),
+        epoch: i32,
+    ) -> Result<(TopicName, u32), ResponseError> {
+        let (name, number) = parse_partition(topic, index)?;
+        match check_epoch(view, &name, number, epoch) {
+            Err(error) if self.service.permits(self.caller, Need::DescribeTopic(topic)) => {
+                Err(error)
+            }
+            Ok(()) | Err(_) => Ok((name, number)),
+        }
+    }
 }
 
 /// Converts text to a protocol string.
@@ -56,4 +84,13 @@ pub(crate) fn millis(duration: Duration) -> i32 {
 /// Converts an isolation level.
 pub(crate) fn isolation(level: i8) -> Isolation {
     if level == 0 { Isolation::ReadUncommitted } else { Isolation::ReadCommitted }
+}
+
+/// Lists each partition once, because the response can be far larger than the request.
+pub(crate) fn without_repeats(
+    named: impl Iterator<Item = (messages::TopicName, Vec<i32>)>,
+) -> Vec<(messages::TopicName, Vec<i32>)> {
+    let mut by_topic: BTreeMap<_, BTreeSet<i32>> = BTreeMap::new();
+    named.for_each(|(name, indexes)| by_topic.entry(name).or_default().extend(indexes));
+    by_topic.into_iter().map(|(name, indexes)| (name, indexes.into_iter().collect())).collect()
 }

@@ -113,10 +113,13 @@ fn classify_append(error: &AppendError) -> ResponseError {
             ResponseError::MessageTooLarge
         }
         AppendError::OutOfRange => ResponseError::InvalidTimestamp,
-        AppendError::UnknownWriter => ResponseError::UnknownProducerId,
+        // An earlier batch was unsettled. The retry may resume the sequence (rule Q9).
+        AppendError::UnknownWriter => ResponseError::NotEnoughReplicas,
         AppendError::WriterFenced { .. } => ResponseError::InvalidProducerEpoch,
-        AppendError::OutOfSequence { .. } => ResponseError::OutOfOrderSequenceNumber,
-        AppendError::SequencePassed { .. } => ResponseError::DuplicateSequenceNumber,
+        // A sequence may have resumed above the batch, so a passed number is no proof of a copy.
+        AppendError::OutOfSequence { .. } | AppendError::SequencePassed { .. } => {
+            ResponseError::OutOfOrderSequenceNumber
+        }
         AppendError::TransactionState => ResponseError::InvalidTxnState,
         AppendError::TooManyWriters(_)
         | AppendError::TooManyAborted(_)

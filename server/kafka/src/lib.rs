@@ -2,6 +2,7 @@
 //! (`docs/guide/kafka.md`).
 
 mod admin;
+mod cluster;
 pub mod codec;
 mod connection;
 mod context;
@@ -12,10 +13,15 @@ mod groups;
 mod list_offsets;
 mod metadata;
 mod offsets;
+mod operations;
 mod produce;
+mod producers;
 mod sasl;
 mod service;
+mod share;
+mod topic_ids;
 mod transactions;
 
 pub use connection::serve_connection;
+pub use sasl::{Authentication, UnknownMethod};
 pub use service::Kafka;

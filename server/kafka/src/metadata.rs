@@ -1,4 +1,4 @@
-//! Discovery: the Metadata and FindCoordinator APIs.
+//! The Metadata API.
 
 use std::collections::BTreeSet;
 
@@ -7,24 +7,27 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::metadata_response::{
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
-use kafka_protocol::messages::{
-    self, BrokerId, FindCoordinatorRequest, FindCoordinatorResponse, MetadataRequest,
-    MetadataResponse,
-};
+use kafka_protocol::messages::{self, BrokerId, MetadataRequest, MetadataResponse};
+use sprawl_core::cluster::access::ResourceType;
 use sprawl_core::cluster::metadata::{Partition, View};
 use sprawl_core::ids::TopicName;
 use sprawl_server_service::topics::is_reserved_for_kafka;
 use sprawl_server_service::{ErrorKind, ServiceError};
+use uuid::Uuid;
 
+use crate::cluster::{NO_BROKER, cluster_operations, controller};
 use crate::context::{RequestContext, text, topic_name};
 use crate::error::{self, Scope};
+use crate::operations::authorized;
 use crate::service::brokers::{Broker, broker_id_of};
+use crate::topic_ids::{leader_epoch, name_of, topic_id};
 
 /// The maximum number of topics that one request creates at once.
 const CONCURRENT_CREATIONS_MAX: usize = 16;
 
-/// The broker id that stands for none.
-const NO_BROKER: BrokerId = BrokerId(-1);
+/// The first version with topic ids. Without one, a client would take the leader epochs of a
+/// re-created topic for old ones, and ignore its metadata.
+pub(crate) const TOPIC_IDS_VERSION: i16 = 10;
 
 pub(crate) async fn metadata(
     ctx: &RequestContext<'_>,
@@ -32,8 +35,11 @@ pub(crate) async fn metadata(
 ) -> MetadataResponse {
     // In version 0, an empty list asks for all topics.
     let named = request.topics.filter(|topics| ctx.version > 0 || !topics.is_empty());
-    let named: Option<BTreeSet<messages::TopicName>> =
-        named.map(|topics| topics.into_iter().filter_map(|topic| topic.name).collect());
+    let ids = named.iter().flatten().map(|topic| topic.topic_id).filter(|id| !id.is_nil());
+    let ids: BTreeSet<Uuid> = ids.collect();
+    let named: Option<BTreeSet<messages::TopicName>> = named.map(|topics| {
+        topics.into_iter().filter(|it| it.topic_id.is_nil()).filter_map(|it| it.name).collect()
+    });
     let valid = named.iter().flatten().filter_map(|name| name.parse().ok());
     let valid: Vec<TopicName> = valid.collect();
     ctx.kafka.view_with(&valid.iter().collect::<Vec<_>>()).await;
@@ -48,41 +54,47 @@ pub(crate) async fn metadata(
             names.into_iter().map(|name| (topic_name(&name), Ok(name))).collect()
         }
     };
+    let by_id = look_up_ids(ctx, ids).await;
     let view = ctx.kafka.view_with(&[]).await;
     let brokers = ctx.kafka.brokers(&view);
-    let topics = found.into_iter().map(|(name, found)| {
-        let described = found.and_then(|topic| describe_topic(&view, &brokers, &topic));
-        let failed =
-            |error: ResponseError| MetadataResponseTopic::default().with_error_code(error.code());
-        described.unwrap_or_else(failed).with_name(Some(name))
-    });
+    let with_operations = request.include_topic_authorized_operations;
+    let describe = |found: Result<TopicName, ResponseError>| {
+        let described = found.and_then(|topic| {
+            let operations = authorized(ctx, with_operations, ResourceType::Topic, topic.as_str());
+            let described = describe_topic(&view, &brokers, &topic, ctx.version)?;
+            Ok(described.with_topic_authorized_operations(operations))
+        });
+        described
+            .unwrap_or_else(|error| MetadataResponseTopic::default().with_error_code(error.code()))
+    };
+    let topics = found.into_iter().map(|(name, found)| describe(found).with_name(Some(name)));
+    let by_id = by_id.into_iter().map(|(id, found)| describe(found).with_topic_id(id));
     MetadataResponse::default()
-        .with_topics(topics.collect())
+        .with_topics(topics.chain(by_id).collect())
+        .with_cluster_authorized_operations(cluster_operations(
+            ctx,
+            request.include_cluster_authorized_operations,
+        ))
         .with_cluster_id(view.cluster.map(|cluster| text(cluster.to_string())))
-        // Any node serves the requests that clients send to the controller.
-        .with_controller_id(brokers.first().map_or(NO_BROKER, |first| BrokerId(first.id)))
+        .with_controller_id(controller(&brokers))
         .with_brokers(brokers.into_iter().map(describe_broker).collect())
 }
 
-pub(crate) async fn find_coordinator(
+async fn look_up_ids(
     ctx: &RequestContext<'_>,
-    request: FindCoordinatorRequest,
-) -> FindCoordinatorResponse {
-    let (kafka, caller, key) = (ctx.kafka, ctx.caller, request.key.as_str());
-    let found = match request.key_type {
-        0 => kafka.group_coordinator(caller, key).map_err(|it| error::classify(&it, Scope::Group)),
-        1 => (kafka.transaction_coordinator(caller, key))
-            .map_err(|error| error::classify(&error, Scope::Transaction)),
-        _ => Err(ResponseError::InvalidRequest),
-    };
-    let response = FindCoordinatorResponse::default().with_error_message(None);
-    match found.and_then(|broker| broker.ok_or(ResponseError::CoordinatorNotAvailable)) {
-        Ok(Broker { id, address, .. }) => response
-            .with_node_id(BrokerId(id))
-            .with_host(text(address.host))
-            .with_port(address.port.into()),
-        Err(error) => response.with_error_code(error.code()).with_node_id(NO_BROKER).with_port(-1),
+    ids: BTreeSet<Uuid>,
+) -> Vec<(Uuid, Result<TopicName, ResponseError>)> {
+    if ids.iter().any(|id| name_of(&ctx.service.view(), *id).is_err()) {
+        ctx.service.catch_up_view().await;
     }
+    let (view, mut found) = (ctx.service.view(), Vec::new());
+    for id in ids {
+        found.push(match name_of(&view, id) {
+            Ok(name) => (id, look_up(ctx, topic_name(name), false).await.1),
+            Err(error) => (id, Err(error)),
+        });
+    }
+    found
 }
 
 async fn look_up(
@@ -114,16 +126,21 @@ fn describe_topic(
     view: &View,
     brokers: &[Broker],
     name: &TopicName,
+    version: i16,
 ) -> Result<MetadataResponseTopic, ResponseError> {
     let topic = view.topics.get(name).ok_or(ResponseError::UnknownTopicOrPartition)?;
     let partitions = topic.partitions.iter().filter_map(|one| view.partitions.get(&one.partition));
-    let partitions = partitions.map(|partition| describe_partition(view, brokers, partition));
+    let partitions = partitions.map(|partition| {
+        let epoch = if version >= TOPIC_IDS_VERSION { leader_epoch(partition) } else { -1 };
+        describe_partition(view, brokers, partition).with_leader_epoch(epoch)
+    });
     Ok(MetadataResponseTopic::default()
+        .with_name(Some(topic_name(name)))
+        .with_topic_id(topic_id(view, name))
         .with_is_internal(is_reserved_for_kafka(name))
         .with_partitions(partitions.collect()))
 }
 
-/// Describes a partition. It has no leader epoch, because consumers see no truncation.
 fn describe_partition(
     view: &View,
     brokers: &[Broker],

@@ -10,7 +10,8 @@ use kafka_protocol::messages::offset_delete_response::{
     OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
 };
 use kafka_protocol::messages::offset_fetch_response::{
-    OffsetFetchResponsePartition, OffsetFetchResponseTopic,
+    OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions,
+    OffsetFetchResponseTopic, OffsetFetchResponseTopics,
 };
 use kafka_protocol::messages::txn_offset_commit_response::{
     TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
@@ -25,10 +26,16 @@ use sprawl_core::ids::{KafkaProducer, Offset};
 use sprawl_core::tasks::groups::{Committer, OffsetsError};
 use sprawl_server_service::{ErrorKind, ServiceError};
 
-use crate::context::{RequestContext, parse_partition, signed, text, topic_name};
+use crate::context::{RequestContext, parse_partition, signed, text, topic_name, without_repeats};
 use crate::error::{self, Scope};
 use crate::groups::classic_error;
 use crate::service::offsets::{ByPartition, NewOffsets, OffsetFailure, TopicPartition};
+use crate::transactions::add_implicitly;
+
+/// The first version of OffsetFetch that has a list of groups.
+const GROUP_BATCH_VERSION: i16 = 8;
+/// The first version of TxnOffsetCommit that adds the group to the transaction.
+const IMPLICIT_ADD_VERSION: i16 = 5;
 
 /// The outcome of a request: an error for all partitions, or a result for each.
 struct Outcome<T>(Result<ByPartition<T>, ResponseError>);
@@ -67,7 +74,11 @@ pub(crate) async fn offset_commit(
         }));
     }
     let member = (&request.member_id, &request.group_instance_id);
-    let committer = committer(request.generation_id_or_member_epoch, member);
+    let mut committer = committer(request.generation_id_or_member_epoch, member);
+    if committer.generation < 0 {
+        // With the consumer protocol, a client has an id although it never joins.
+        committer.member.clear();
+    }
     let commit = NewOffsets { committer, producer: None, offsets };
     let outcome =
         Outcome::new(ctx.kafka.commit_kafka_offsets(ctx.caller, &request.group_id, commit).await);
@@ -91,9 +102,14 @@ pub(crate) async fn txn_offset_commit(
     let outcome = outcome.unwrap_or_else(|error| Outcome(Err(error)));
     let topics = request.topics.into_iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|one| {
+            let code = match outcome.get(&topic.name, one.partition_index) {
+                // Producers know only the classic protocol's error.
+                Err(ResponseError::StaleMemberEpoch) => ResponseError::IllegalGeneration.code(),
+                result => result.err().map_or(0, |error| error.code()),
+            };
             TxnOffsetCommitResponsePartition::default()
                 .with_partition_index(one.partition_index)
-                .with_error_code(outcome.code(&topic.name, one.partition_index))
+                .with_error_code(code)
         });
         let response =
             TxnOffsetCommitResponseTopic::default().with_partitions(partitions.collect());
@@ -106,10 +122,53 @@ pub(crate) async fn offset_fetch(
     ctx: &RequestContext<'_>,
     request: OffsetFetchRequest,
 ) -> OffsetFetchResponse {
-    let named = request.topics.map(|all| all.into_iter().map(|it| (it.name, it.partition_indexes)));
-    let named: Option<Vec<_>> = named.map(without_repeats);
-    let (wanted, is_stable) = (named.as_deref().map(parse_partitions), request.require_stable);
-    let fetched = ctx.kafka.fetch_kafka_offsets(ctx.caller, &request.group_id, wanted, is_stable);
+    if ctx.version < GROUP_BATCH_VERSION {
+        let named = request
+            .topics
+            .map(|all| without_repeats(all.into_iter().map(|it| (it.name, it.partition_indexes))));
+        return fetch_group(ctx, &request.group_id, named, request.require_stable).await;
+    }
+    let (mut groups, mut seen) = (Vec::new(), BTreeSet::new());
+    for group in request.groups {
+        if !seen.insert(group.group_id.clone()) {
+            continue;
+        }
+        let named = group
+            .topics
+            .map(|all| without_repeats(all.into_iter().map(|it| (it.name, it.partition_indexes))));
+        let fetched = fetch_group(ctx, &group.group_id, named, request.require_stable).await;
+        groups.push(in_batch_form(fetched).with_group_id(group.group_id));
+    }
+    OffsetFetchResponse::default().with_groups(groups)
+}
+
+fn in_batch_form(single: OffsetFetchResponse) -> OffsetFetchResponseGroup {
+    let topics = single.topics.into_iter().filter(|_| single.error_code == 0).map(|topic| {
+        let partitions = topic.partitions.into_iter().map(|one| {
+            OffsetFetchResponsePartitions::default()
+                .with_partition_index(one.partition_index)
+                .with_committed_offset(one.committed_offset)
+                .with_committed_leader_epoch(one.committed_leader_epoch)
+                .with_metadata(one.metadata)
+                .with_error_code(one.error_code)
+        });
+        OffsetFetchResponseTopics::default()
+            .with_name(topic.name)
+            .with_partitions(partitions.collect())
+    });
+    OffsetFetchResponseGroup::default()
+        .with_topics(topics.collect())
+        .with_error_code(single.error_code)
+}
+
+async fn fetch_group(
+    ctx: &RequestContext<'_>,
+    group: &str,
+    named: Option<Vec<(messages::TopicName, Vec<i32>)>>,
+    is_stable: bool,
+) -> OffsetFetchResponse {
+    let wanted = named.as_deref().map(parse_partitions);
+    let fetched = ctx.kafka.fetch_kafka_offsets(ctx.caller, group, wanted, is_stable);
     let outcome = Outcome::new(fetched.await);
     let listed = || {
         let keys: Vec<&TopicPartition> = outcome.0.iter().flat_map(ByPartition::keys).collect();
@@ -169,12 +228,18 @@ async fn commit_in_transaction(
     ctx: &RequestContext<'_>,
     request: &TxnOffsetCommitRequest,
 ) -> Result<Outcome<()>, ResponseError> {
-    let allowed = ctx.kafka.authorize_transaction(ctx.caller, &request.transactional_id);
+    let allowed = ctx.kafka.authorize_transactional_id(ctx.caller, &request.transactional_id);
     allowed.map_err(|error| error::classify(&error, Scope::Transaction))?;
     let id =
         request.producer_id.0.try_into().map_err(|_| ResponseError::InvalidProducerIdMapping)?;
     let epoch =
         request.producer_epoch.try_into().map_err(|_| ResponseError::InvalidProducerEpoch)?;
+    let producer = KafkaProducer { id, epoch };
+    if ctx.version >= IMPLICIT_ADD_VERSION {
+        let group = ctx.kafka.group_participant(ctx.caller, &request.group_id).await;
+        let group = BTreeSet::from([group.map_err(|error| group_error(&error))?]);
+        add_implicitly(ctx, (&request.transactional_id, producer), group).await?;
+    }
     let mut offsets = BTreeMap::new();
     for topic in &request.topics {
         offsets.extend(topic.partitions.iter().filter_map(|one| {
@@ -185,7 +250,7 @@ async fn commit_in_transaction(
     }
     let member = (&request.member_id, &request.group_instance_id);
     let committer = committer(request.generation_id, member);
-    let commit = NewOffsets { committer, producer: Some(KafkaProducer { id, epoch }), offsets };
+    let commit = NewOffsets { committer, producer: Some(producer), offsets };
     Ok(Outcome::new(ctx.kafka.commit_kafka_offsets(ctx.caller, &request.group_id, commit).await))
 }
 
@@ -203,15 +268,6 @@ fn parse_commit(
     let metadata = metadata.as_deref().unwrap_or_default().to_owned();
     let commit = CommittedOffset { offset, metadata, leader_epoch: leader_epoch.try_into().ok() };
     Some((parse_partition(topic, index).ok()?, commit))
-}
-
-/// Lists each partition once, because its metadata makes the response far larger than the request.
-fn without_repeats(
-    named: impl Iterator<Item = (messages::TopicName, Vec<i32>)>,
-) -> Vec<(messages::TopicName, Vec<i32>)> {
-    let mut by_topic: BTreeMap<_, BTreeSet<i32>> = BTreeMap::new();
-    named.for_each(|(name, indexes)| by_topic.entry(name).or_default().extend(indexes));
-    by_topic.into_iter().map(|(name, indexes)| (name, indexes.into_iter().collect())).collect()
 }
 
 fn parse_partitions(named: &[(messages::TopicName, Vec<i32>)]) -> BTreeSet<TopicPartition> {

@@ -1,7 +1,7 @@
 //! The Produce API. Batches are submitted in the order of a connection's requests, without waiting
 //! for the responses to earlier ones.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,20 +12,23 @@ use kafka_protocol::messages::produce_response::{
 };
 use kafka_protocol::messages::{self, ProduceRequest, ProduceResponse};
 use sprawl_core::broker::command::Appended;
-use sprawl_core::ids::{KafkaProducer, TopicName};
+use sprawl_core::cluster::metadata::View;
 use sprawl_core::time::WallTime;
 use sprawl_server_service::access::quota::ClientQuota;
 use sprawl_server_service::{ErrorKind, ServiceError, WAIT_MAX};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use crate::codec::{BatchError, open_batch};
+use crate::codec::{BatchError, open_batch, peek_producer};
 use crate::context::{RequestContext, duration, millis, parse_partition, signed, text};
 use crate::error::{self, Scope};
+use crate::producers::{Producers, SequenceKey};
 use crate::service::produce::{NewRecords, ProduceTarget};
+use crate::topic_ids::resolve;
+use crate::transactions::add_implicitly;
 
-/// The maximum number of partitions for which a connection remembers a failed first batch.
-const FAILED_STARTS_MAX: usize = 4_096;
+/// The first version in which a transactional batch adds its partition to the transaction.
+const IMPLICIT_ADD_VERSION: i16 = 12;
 
 /// The number of rejected batches after which a request's other batches are not decompressed.
 /// Clients retry those.
@@ -39,7 +42,7 @@ const BUFFER_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A request whose batches are submitted or rejected.
 pub(crate) struct PendingProduce {
-    topics: Vec<(messages::TopicName, Vec<PendingBatch>)>,
+    topics: Vec<(TopicProduceResponse, Vec<PendingBatch>)>,
     throttle: Duration,
     /// Whether the request is one that a client sends without expecting a response.
     pub(crate) is_unacknowledged: bool,
@@ -50,7 +53,7 @@ pub(crate) struct PendingProduce {
 struct PendingBatch {
     partition: i32,
     submitted: Result<SubmittedBatch, Rejection>,
-    producer: Option<(KafkaProducer, u32)>,
+    sequence: Option<(SequenceKey, u32)>,
 }
 
 struct SubmittedBatch {
@@ -104,7 +107,10 @@ pub(crate) async fn submit(
     ctx: &RequestContext<'_>,
     request: ProduceRequest,
     quota: &Arc<ClientQuota>,
+    producers: &Producers,
 ) -> PendingProduce {
+    let view = ctx.service.view();
+    let added = add_to_transaction(ctx, (&request, &view), producers).await;
     let deadline = Instant::now() + duration(request.timeout_ms).min(WAIT_MAX);
     let (acks, throttle) = (request.acks, Duration::ZERO);
     let transactional_id = request.transactional_id.as_ref().map(|id| id.as_str());
@@ -121,27 +127,72 @@ pub(crate) async fn submit(
     let mut topics = Vec::with_capacity(request.topic_data.len());
     for topic in request.topic_data {
         let mut batches = Vec::with_capacity(topic.partition_data.len());
+        let name = resolve(&view, &topic.name, topic.topic_id);
         for data in topic.partition_data {
-            let (records, mut producer) = (data.records.unwrap_or_default(), None);
-            let submitted = submitter.submit(&topic.name, data.index, records, &mut producer).await;
-            batches.push(PendingBatch { partition: data.index, submitted, producer });
+            let records = data.records.unwrap_or_default();
+            let sequence = peek_producer(&records).map(|(producer, sequence)| {
+                ((producer, (topic.name.to_string(), topic.topic_id), data.index), sequence)
+            });
+            let resumes =
+                sequence.as_ref().is_some_and(|(key, at)| producers.begin(key, *at) && *at > 0);
+            let submitted = match name.and_then(|name| added.map(|()| name)) {
+                Ok(name) => submitter.submit((&view, name), data.index, records, resumes).await,
+                Err(error) => Err(error.into()),
+            };
+            batches.push(PendingBatch { partition: data.index, submitted, sequence });
         }
         // A copy, because the decoded name would keep the whole frame in memory.
-        topics.push((messages::TopicName(text(topic.name.as_str())), batches));
+        let name = messages::TopicName(text(topic.name.as_str()));
+        topics.push((
+            TopicProduceResponse::default().with_name(name).with_topic_id(topic.topic_id),
+            batches,
+        ));
     }
     let Submitter { throttle, has_bomb, .. } = submitter;
     PendingProduce { topics, throttle, is_unacknowledged: acks == 0, has_bomb }
 }
 
+/// Adds the partitions of a request to its transaction, with one call to the coordinator. Leaves
+/// out those whose batches will be rejected.
+async fn add_to_transaction(
+    ctx: &RequestContext<'_>,
+    (request, view): (&ProduceRequest, &View),
+    producers: &Producers,
+) -> Result<(), ResponseError> {
+    let id = request.transactional_id.as_ref().filter(|_| ctx.version >= IMPLICIT_ADD_VERSION);
+    let Some(id) = id else { return Ok(()) };
+    let mut batches = request.topic_data.iter().flat_map(|topic| &topic.partition_data);
+    let first = batches.find_map(|data| peek_producer(data.records.as_ref()?));
+    let Some((producer, _)) = first else { return Ok(()) };
+    let mut missing = BTreeSet::new();
+    for topic in &request.topic_data {
+        let Ok(name) = resolve(view, &topic.name, topic.topic_id) else { continue };
+        for data in &topic.partition_data {
+            let Ok((name, number)) = parse_partition(name, data.index) else { continue };
+            let found = ctx.kafka.partition_participant(ctx.caller, view, name, number).ok();
+            missing.extend(found.filter(|partition| !producers.has_added(producer, partition)));
+        }
+    }
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let added = Box::pin(add_implicitly(ctx, (id, producer), missing.clone())).await;
+    // Producers do not expect the errors of a coordinator here.
+    added.map_err(
+        |error| if error.is_retriable() { ResponseError::NotEnoughReplicas } else { error },
+    )?;
+    producers.on_added(producer, missing);
+    Ok(())
+}
+
 impl Submitter<'_> {
     async fn submit(
         &mut self,
-        topic: &str,
+        (view, topic): (&View, &str),
         index: i32,
         batch: Bytes,
-        producer: &mut Option<(KafkaProducer, u32)>,
+        resumes: bool,
     ) -> Result<SubmittedBatch, Rejection> {
-        *producer = crate::codec::peek_producer(&batch);
         if !(-1..=1).contains(&self.acks) {
             return Err(ResponseError::InvalidRequiredAcks.into());
         }
@@ -149,7 +200,7 @@ impl Submitter<'_> {
             return Err(ResponseError::RequestTimedOut.into());
         }
         let (topic, number) = parse_partition(topic, index)?;
-        let target = self.ctx.kafka.prepare_produce(self.ctx.caller, &topic, number);
+        let target = self.ctx.kafka.prepare_produce(self.ctx.caller, view, &topic, number);
         let target = target.map_err(|error| match error.kind() {
             ErrorKind::Invalid => Rejection::new(ResponseError::InvalidTopicException, &error),
             _ => error.into(),
@@ -157,7 +208,9 @@ impl Submitter<'_> {
         target.check_size(batch.len())?;
         self.wasted += 1;
         loop {
-            let records = self.decode(&target, batch.clone())?;
+            let mut records = self.decode(&target, batch.clone())?;
+            records.resumes = resumes;
+            check_timestamps(&target, &records)?;
             if records.is_transactional {
                 self.authorize_transaction()?;
             }
@@ -228,60 +281,37 @@ impl Submitter<'_> {
     }
 }
 
-/// The partitions in which the first batch of a connection's producer has failed.
-///
-/// The batches behind it then find that the partition does not know their producer. Clients take
-/// that for a loss of data, but they retry after a sequence error.
-#[derive(Default)]
-pub(crate) struct FailedStarts(BTreeMap<(TopicName, u32), KafkaProducer>);
-
-impl FailedStarts {
-    fn adjust(
-        &mut self,
-        partition: (TopicName, u32),
-        (producer, sequence): (KafkaProducer, u32),
-        error: Option<&mut ResponseError>,
-    ) {
-        match error {
-            None => drop(self.0.remove(&partition)),
-            Some(_) if sequence == 0 => {
-                if self.0.len() >= FAILED_STARTS_MAX {
-                    self.0.pop_first();
-                }
-                self.0.insert(partition, producer);
-            }
-            Some(error @ ResponseError::UnknownProducerId)
-                if self.0.get(&partition) == Some(&producer) =>
-            {
-                *error = ResponseError::OutOfOrderSequenceNumber;
-            }
-            Some(_) => {}
-        }
-    }
-}
-
 impl PendingProduce {
     /// Waits for the outcomes. Returns the response, and whether any batch has failed.
-    pub(crate) async fn finish(self, failed_starts: &mut FailedStarts) -> (ProduceResponse, bool) {
+    pub(crate) async fn finish(self, producers: &Producers) -> (ProduceResponse, bool) {
         let (mut topics, mut has_failed) = (Vec::with_capacity(self.topics.len()), false);
-        for (name, batches) in self.topics {
+        for (topic, batches) in self.topics {
             let mut partitions = Vec::with_capacity(batches.len());
-            for PendingBatch { partition, submitted, producer } in batches {
-                let mut result = await_outcome(submitted).await;
-                if let Some((producer, key)) = producer.zip(parse_partition(&name, partition).ok())
-                {
-                    let error = result.as_mut().err().map(|rejection| &mut rejection.error);
-                    failed_starts.adjust(key, producer, error);
+            for PendingBatch { partition, submitted, sequence } in batches {
+                let result = await_outcome(submitted).await;
+                if let Some((key, sequence)) = sequence {
+                    let is_retried = result.as_ref().is_err_and(|it| it.error.is_retriable());
+                    producers.end(&key, sequence, is_retried);
                 }
                 has_failed |= result.is_err();
                 partitions.push(result.unwrap_or_else(failed).with_index(partition));
             }
-            let topic = TopicProduceResponse::default().with_name(name);
             topics.push(topic.with_partition_responses(partitions));
         }
         let response = ProduceResponse::default().with_responses(topics);
         (response.with_throttle_time_ms(millis(self.throttle)), has_failed)
     }
+}
+
+fn check_timestamps(target: &ProduceTarget, records: &NewRecords) -> Result<(), Rejection> {
+    let outside = target.untimely(&records.messages).take(RECORD_ERRORS_MAX);
+    let records: Vec<i32> = outside.map(|index| index as i32).collect();
+    if records.is_empty() {
+        return Ok(());
+    }
+    let (first, last) = (target.timestamps.start().0, target.timestamps.end().0);
+    let reason = format!("the topic accepts timestamps from {first} to {last}");
+    Err(Rejection { records, ..Rejection::new(ResponseError::InvalidTimestamp, &reason) })
 }
 
 async fn await_outcome(
@@ -294,7 +324,6 @@ async fn await_outcome(
         .with_log_append_time_ms(append_time.map_or(-1, |time| signed(time.0))))
 }
 
-/// With an unknown log start offset, the Java client would retry `UNKNOWN_PRODUCER_ID` forever.
 fn failed(Rejection { error, message, records }: Rejection) -> PartitionProduceResponse {
     let describe = |index| BatchIndexAndErrorMessage::default().with_batch_index(index);
     PartitionProduceResponse::default()

@@ -24,6 +24,8 @@ use crate::service::transactions::AuthorizedId;
 const INIT_FENCED_VERSION: i16 = 4;
 /// The first version of the other requests whose clients know `PRODUCER_FENCED`.
 const FENCED_VERSION: i16 = 2;
+/// The first version of EndTxn that also ends the epoch (KIP-890).
+const END_EPOCH_VERSION: i16 = 5;
 
 pub(crate) async fn init_producer_id(
     ctx: &RequestContext<'_>,
@@ -68,8 +70,28 @@ pub(crate) async fn add_offsets_to_txn(
 }
 
 pub(crate) async fn end_txn(ctx: &RequestContext<'_>, request: EndTxnRequest) -> EndTxnResponse {
-    let error = end_transaction(ctx, &request).await.err();
-    EndTxnResponse::default().with_error_code(error_code(error))
+    let response = EndTxnResponse::default();
+    match end_transaction(ctx, &request).await {
+        Ok(None) => response,
+        Ok(Some(KafkaProducer { id, epoch })) => response
+            .with_producer_id(ProducerId(signed(id)))
+            .with_producer_epoch(epoch.cast_signed()),
+        Err(error) => response.with_error_code(error.code()),
+    }
+}
+
+/// Adds participants for a producer that writes to them without doing so itself (KIP-890).
+pub(crate) async fn add_implicitly(
+    ctx: &RequestContext<'_>,
+    (id, producer): (&str, KafkaProducer),
+    participants: BTreeSet<Participant>,
+) -> Result<(), ResponseError> {
+    let reply = ctx.kafka.add_to_transaction(authorize(ctx, id)?, producer, participants).await;
+    match completion(ctx, reply) {
+        Err(ResponseError::ProducerFenced) => Err(ResponseError::InvalidProducerEpoch),
+        Err(ResponseError::ConcurrentTransactions) => Err(ResponseError::CoordinatorLoadInProgress),
+        result => result,
+    }
 }
 
 async fn init_producer(
@@ -86,6 +108,9 @@ async fn init_producer(
         return Err(ResponseError::InvalidRequest);
     }
     let timeout = duration(request.transaction_timeout_ms);
+    if timeout > ctx.kafka.transaction_timeout_max() {
+        return Err(ResponseError::InvalidTransactionTimeout);
+    }
     let reply = ctx.kafka.init_transactions(id, timeout, current).await;
     match reply.map_err(|error| classify(&error, Scope::Transaction))? {
         TransactionReply::Producer(producer) => Ok(producer),
@@ -144,14 +169,19 @@ async fn add_group(
     completion(ctx, ctx.kafka.add_to_transaction(id, producer, BTreeSet::from([group])).await)
 }
 
+/// Returns the next epoch, if the request ends one.
 async fn end_transaction(
     ctx: &RequestContext<'_>,
     request: &EndTxnRequest,
-) -> Result<(), ResponseError> {
+) -> Result<Option<KafkaProducer>, ResponseError> {
     let id = authorize(ctx, request.transactional_id.as_str())?;
     let producer = parse_producer(request.producer_id, request.producer_epoch)?;
     let outcome = if request.committed { Outcome::Commit } else { Outcome::Abort };
-    completion(ctx, ctx.kafka.end_transaction(id, producer, outcome).await)
+    match ctx.kafka.end_transaction(id, (producer, outcome), ctx.version >= END_EPOCH_VERSION).await
+    {
+        Ok(TransactionReply::Producer(next)) => Ok(Some(next)),
+        reply => completion(ctx, reply).map(|()| None),
+    }
 }
 
 fn authorize(ctx: &RequestContext<'_>, id: &str) -> Result<AuthorizedId, ResponseError> {
@@ -159,7 +189,7 @@ fn authorize(ctx: &RequestContext<'_>, id: &str) -> Result<AuthorizedId, Respons
     authorized.map_err(|error| classify(&error, Scope::Transaction))
 }
 
-fn parse_producer(id: ProducerId, epoch: i16) -> Result<KafkaProducer, ResponseError> {
+pub(crate) fn parse_producer(id: ProducerId, epoch: i16) -> Result<KafkaProducer, ResponseError> {
     let parsed = u64::try_from(id.0).ok().zip(u16::try_from(epoch).ok());
     let (id, epoch) = parsed.ok_or(ResponseError::InvalidProducerIdMapping)?;
     Ok(KafkaProducer { id, epoch })

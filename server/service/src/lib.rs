@@ -101,7 +101,7 @@ struct Shared {
     audit: audit::AuditLog,
     kafka: statistics::kafka::KafkaStatistics,
     /// The address at which clients reach the Kafka listener; unset if it is off.
-    kafka_address: OnceLock<AdvertisedAddress>,
+    kafka_listeners: OnceLock<Vec<(String, AdvertisedAddress)>>,
     mqtt: statistics::mqtt::MqttStatistics,
     schemas: schemas::SchemaState,
     #[cfg(not(madsim))]
@@ -144,7 +144,7 @@ impl Service {
             access_edits: tokio::sync::Mutex::new(()),
             audit: audit::AuditLog::default(),
             kafka: statistics::kafka::KafkaStatistics::default(),
-            kafka_address: OnceLock::new(),
+            kafka_listeners: OnceLock::new(),
             mqtt: statistics::mqtt::MqttStatistics::default(),
             schemas: schemas::SchemaState::default(),
             #[cfg(not(madsim))]

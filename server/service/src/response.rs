@@ -66,7 +66,8 @@ pub(crate) fn trimmed(response: Response) -> Result<Offset, ServiceError> {
     if let Response::Trimmed { start } = response { Ok(start) } else { Err(into_error(response)) }
 }
 
-pub(crate) fn pulled(response: Response) -> Result<Vec<Delivered>, ServiceError> {
+/// Returns the messages that a pull has leased.
+pub fn pulled(response: Response) -> Result<Vec<Delivered>, ServiceError> {
     if let Response::Pulled(delivered) = response {
         Ok(delivered)
     } else {
@@ -76,7 +77,7 @@ pub(crate) fn pulled(response: Response) -> Result<Vec<Delivered>, ServiceError>
 
 /// Extracts the number of accepted tokens, and the expired tokens, from the response to a settle
 /// request.
-pub(crate) fn settled(response: Response) -> Result<(u32, Vec<AckToken>), ServiceError> {
+pub fn settled(response: Response) -> Result<(u32, Vec<AckToken>), ServiceError> {
     if let Response::Settled { count, expired } = response {
         Ok((count, expired))
     } else {

@@ -57,8 +57,20 @@ impl ClientTls {
     ///
     /// Fails if a file is unusable.
     pub fn start(options: &ClientTlsOptions) -> Result<Arc<Self>, TlsError> {
+        Self::start_named("client", options)
+    }
+
+    /// Like [`Self::start`]. Metrics and health checks report the certificate as `listener`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a file is unusable.
+    pub fn start_named(
+        listener: &'static str,
+        options: &ClientTlsOptions,
+    ) -> Result<Arc<Self>, TlsError> {
         let requires_certificate = options.requires_certificate;
-        let config = Reloadable::open("client", options.files.clone(), move |material| {
+        let config = Reloadable::open(listener, options.files.clone(), move |material| {
             server_config(material, requires_certificate)
         })?;
         config.watch();

@@ -102,6 +102,22 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         "Partitions of a topic that a Kafka client creates without giving a number [default: 1]",
     ),
     option(
+        OptionId::KafkaListeners,
+        "kafka-listeners",
+        "SPRAWL_KAFKA_LISTENERS",
+        "kafka_listeners",
+        "LIST",
+        "Further Kafka listeners, such as OUTSIDE://:9094?advertise=HOST [default: none]",
+    ),
+    option(
+        OptionId::KafkaMaxTransactionTimeout,
+        "kafka-max-transaction-timeout",
+        "SPRAWL_KAFKA_MAX_TRANSACTION_TIMEOUT",
+        "kafka_max_transaction_timeout",
+        "DURATION",
+        "Longest transaction timeout that a Kafka producer may request [default: 15m]",
+    ),
+    option(
         OptionId::MqttPort,
         "mqtt-port",
         "SPRAWL_MQTT_PORT",

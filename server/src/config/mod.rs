@@ -29,6 +29,7 @@ mod file;
 mod flags;
 mod general_options;
 mod insight;
+mod kafka;
 mod options;
 mod protocols;
 mod s3;
@@ -44,6 +45,7 @@ pub use crate::compat::config::*;
 use addresses::{host, seeds};
 pub use archive::{Archive, ObjectStoreConfig};
 pub use insight::InsightConfig;
+pub use kafka::KafkaListenerConfig;
 use options::{OptionId, OptionSpec, ValueKind};
 pub use protocols::{ListenerConfig, MqttConfig, ProtocolConfig};
 use security::SecurityConfig;
@@ -233,6 +235,10 @@ pub struct ExtraConfig {
     pub scrub_rate: Option<NonZeroU64>,
     /// The memory budget of the dedup windows in bytes; `None` for the default.
     pub dedup_max_bytes: Option<u64>,
+    /// The named Kafka listeners.
+    pub kafka_listeners: Vec<KafkaListenerConfig>,
+    /// The longest timeout of a Kafka transaction; `None` for the default.
+    pub kafka_transaction_timeout_max: Option<Duration>,
 }
 
 /// Like [`from_process`], and also returns all other options.
@@ -320,13 +326,21 @@ fn read_with_extras(
     }
     warnings.extend(raw.padded_values());
     let protocols = raw.protocols(config.http.ip())?;
+    let listeners = raw.parsed(OptionId::KafkaListeners, |text| kafka::listeners(text, &config))?;
+    let timeout = raw.parsed(OptionId::KafkaMaxTransactionTimeout, kafka::transaction_timeout)?;
     let rate = |text: &str| rate(text).map_err(|why| why.replace("for no limit", "to turn it off"));
     let dedup_max_bytes = raw.size(OptionId::DedupMaxSize, MEMORY_BYTES_MIN, MEMORY_BYTES_MAX)?;
     let scrub_rate =
         raw.parsed(OptionId::ScrubRate, rate)?.unwrap_or(Some(sprawl_io::scrubber::SCRUB_RATE));
     Ok((
         CliAction::Start(Box::new(Config { warnings, ..config })),
-        ExtraConfig { protocols, scrub_rate, dedup_max_bytes },
+        ExtraConfig {
+            protocols,
+            scrub_rate,
+            dedup_max_bytes,
+            kafka_listeners: listeners.unwrap_or_default(),
+            kafka_transaction_timeout_max: timeout,
+        },
     ))
 }
 

@@ -15,6 +15,8 @@ pub(super) enum OptionId {
     KafkaPort,
     KafkaAdvertiseAddr,
     KafkaDefaultPartitions,
+    KafkaListeners,
+    KafkaMaxTransactionTimeout,
     MqttPort,
     MqttMaxConnections,
     MqttTopic,

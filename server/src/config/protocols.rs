@@ -43,16 +43,22 @@ pub struct MqttConfig {
 pub struct ListenerConfig {
     /// The listen address. Port 0 picks a free port.
     pub bind: SocketAddr,
-    advertised_host: Option<String>,
-    advertised_port: Option<u16>,
+    pub(super) advertised_host: Option<String>,
+    pub(super) advertised_port: Option<u16>,
 }
 
 impl ListenerConfig {
     /// Returns the address for clients, using the defaults for the parts that are not configured.
     #[must_use]
     pub fn advertised(&self, default_host: IpAddr, bound_port: u16) -> AdvertisedAddress {
+        self.advertised_as(&default_host.to_string(), bound_port)
+    }
+
+    /// Like [`Self::advertised`], with a default host that may be a name.
+    #[must_use]
+    pub fn advertised_as(&self, default_host: &str, bound_port: u16) -> AdvertisedAddress {
         AdvertisedAddress {
-            host: self.advertised_host.clone().unwrap_or_else(|| default_host.to_string()),
+            host: self.advertised_host.clone().unwrap_or_else(|| default_host.to_owned()),
             port: self.advertised_port.unwrap_or(bound_port),
         }
     }

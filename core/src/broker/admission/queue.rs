@@ -32,7 +32,8 @@ pub(crate) enum QueuedMessages {
     /// An atomic batch.
     Atomic(ReplyTo, Box<AppendBatch>),
     /// A Kafka producer's batch, which is atomic too. A pack takes the place of its messages.
-    Produced(ReplyTo, Box<(ProducerBatch, Option<Pack>)>),
+    /// With the flag, an unknown producer may resume.
+    Produced(ReplyTo, Box<(ProducerBatch, Option<Pack>)>, bool),
 }
 
 impl QueuedMessages {
@@ -43,7 +44,7 @@ impl QueuedMessages {
                 messages.first().map_or(Source::NODE, |one| one.1.source.client())
             }
             Self::Atomic(_, batch) => batch.source,
-            Self::Produced(_, batch) => batch.0.source,
+            Self::Produced(_, batch, _) => batch.0.source,
         }
     }
 
@@ -52,7 +53,7 @@ impl QueuedMessages {
         match self {
             Self::Separate(messages) => messages.len() as u64,
             Self::Atomic(_, batch) => batch.messages.len() as u64,
-            Self::Produced(_, batch) => match &**batch {
+            Self::Produced(_, batch, _) => match &**batch {
                 (_, Some(pack)) => pack.count().into(),
                 (batch, None) => batch.messages.len() as u64,
             },
@@ -63,7 +64,7 @@ impl QueuedMessages {
     pub(crate) fn replies(&self) -> Vec<ReplyTo> {
         match self {
             Self::Separate(messages) => messages.iter().map(|(reply, _)| *reply).collect(),
-            Self::Atomic(reply, _) | Self::Produced(reply, _) => vec![*reply],
+            Self::Atomic(reply, _) | Self::Produced(reply, ..) => vec![*reply],
         }
     }
 
@@ -76,7 +77,7 @@ impl QueuedMessages {
         match self {
             Self::Separate(messages) => messages.iter().map(of).sum(),
             Self::Atomic(_, batch) => batch.bytes() + batch.messages.len() * OVERHEAD_BYTES,
-            Self::Produced(_, batch) => match &**batch {
+            Self::Produced(_, batch, _) => match &**batch {
                 (_, Some(pack)) => pack.stored_bytes() + OVERHEAD_BYTES,
                 (batch, None) => batch.bytes() + batch.messages.len() * OVERHEAD_BYTES,
             },

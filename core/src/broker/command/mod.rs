@@ -14,9 +14,11 @@ mod task;
 
 use serde::{Deserialize, Serialize};
 
-use super::log::{CommittedOffset, LogBounds, TransactionMarker};
+use super::log::{ActiveProducer, CommittedOffset, LogBounds, TransactionMarker};
 use crate::ids::TopicName;
-use crate::level::{GROUPS_LEVEL, KAFKA_LEVEL, MIRRORS_LEVEL, OWNERS_LEVEL, Versioned};
+use crate::level::{
+    GROUPS_LEVEL, KAFKA_4_LEVEL, KAFKA_LEVEL, MIRRORS_LEVEL, OWNERS_LEVEL, Versioned,
+};
 pub(crate) use append::is_one_large_payload;
 pub use append::{APPEND_BATCH_BYTES_MAX, APPEND_BATCH_MESSAGES_MAX, AppendBatch, Appended};
 pub use backup::{BackupCommand, BackupProgress, BackupTarget};
@@ -81,6 +83,8 @@ pub enum CommandResponse {
     MirrorEnd(MirrorEnd),
     /// The progress of a backup.
     Backup(BackupProgress),
+    /// The Kafka producers of a partition. Only a local request gets this.
+    Producers(Vec<ActiveProducer>),
 }
 
 impl Command {
@@ -123,7 +127,7 @@ impl Command {
             CommandResponse::Marked => matches!(self, Self::Marker(_)),
             CommandResponse::Offset(_) => matches!(self, Self::Cursor(_)),
             CommandResponse::Backup(_) => matches!(self, Self::Backup(_)),
-            CommandResponse::Bounds(_) => false,
+            CommandResponse::Bounds(_) | CommandResponse::Producers(_) => false,
         }
     }
 }
@@ -160,6 +164,7 @@ impl Versioned for CommandResponse {
             | Self::Task(_)
             | Self::Compacting(_) => GROUPS_LEVEL,
             Self::Marked | Self::Offset(_) | Self::Bounds(_) => KAFKA_LEVEL,
+            Self::Producers(_) => KAFKA_4_LEVEL,
             Self::MirrorEnd(_) | Self::Backup(_) => MIRRORS_LEVEL,
         }
     }

@@ -84,6 +84,11 @@ impl CreateTimes {
         found.map(|(first, _)| from.max(*first))
     }
 
+    /// The highest create time in the oldest block, unless the log has messages before the index.
+    pub(crate) fn oldest_block(&self, start: Offset) -> Option<WallTime> {
+        self.blocks.front().filter(|_| self.origin.0 <= start).map(|(_, highest)| *highest)
+    }
+
     pub(super) fn check(&self, end: Offset) -> Result<(), String> {
         let firsts = self.blocks.iter().map(|(first, _)| *first);
         if self.blocks.len() > BLOCKS_MAX || !firsts.chain([end]).is_sorted_by(|a, b| a < b) {

@@ -5,6 +5,7 @@
 //! change the state. The ids and offsets of uncommitted entries are tracked separately, and rebuilt
 //! from the log. The `replication` module decides what is committed.
 
+mod active_producers;
 mod append;
 mod backfill;
 mod bounds;
@@ -52,6 +53,7 @@ mod writers;
 
 use std::collections::{BTreeMap, VecDeque};
 
+pub use active_producers::ActiveProducer;
 pub(crate) use append::DedupStatus;
 use backfill::BackfillState;
 pub use bounds::{Isolation, LogBounds};

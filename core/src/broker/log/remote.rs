@@ -133,11 +133,11 @@ impl RemoteLog {
     ///
     /// Takes the newest ones, up to the input limit, if at least half of their bytes or
     /// `UNCOMPACTED_MAX` of them are uncompacted. This bounds how often data is rewritten. Without
-    /// `by_key`, selects many small segments to merge into one.
+    /// `by_key`, selects many small segments to merge into one. With `is_eager`, one is enough.
     pub(crate) fn compactable(
         &self,
         below: EntryIndex,
-        by_key: bool,
+        (by_key, is_eager): (bool, bool),
         segment_bytes: u64,
     ) -> Vec<Segment> {
         let (bytes_max, least) = if by_key {
@@ -163,7 +163,8 @@ impl RemoteLog {
             |selected: &[&Segment]| selected.iter().map(|segment| segment.log_bytes).sum::<u64>();
         let (new, old): (Vec<&Segment>, Vec<_>) =
             selected.iter().partition(|segment| segment.compaction == 0);
-        let is_new = !new.is_empty() && bytes(&new) >= bytes(&old) || new.len() >= UNCOMPACTED_MAX;
+        let is_new = !new.is_empty() && (is_eager || bytes(&new) >= bytes(&old))
+            || new.len() >= UNCOMPACTED_MAX;
         let has_messages = selected.iter().any(|segment| segment.messages > 0);
         let is_due = has_messages && selected.len() >= least && is_new;
         if is_due && self.has_room_for(selected.len() + 1) {
@@ -397,6 +398,8 @@ mod tests {
     use super::*;
 
     const ALL: EntryIndex = EntryIndex(u64::MAX);
+    const BY_KEY: (bool, bool) = (true, false);
+    const MERGE: (bool, bool) = (false, false);
     use crate::ids::{ClusterId, PartitionId};
 
     /// Three segments of ten messages each.
@@ -428,9 +431,9 @@ mod tests {
     #[test]
     fn compacted_segment_replaces_its_inputs() {
         let mut archive = archive();
-        assert_eq!(archive.compactable(ALL, true, 0), [], "the segments are still on disk");
+        assert_eq!(archive.compactable(ALL, BY_KEY, 0), [], "the segments are still on disk");
         archive.evict_below(EntryIndex(21));
-        let selected = archive.compactable(ALL, true, 0);
+        let selected = archive.compactable(ALL, BY_KEY, 0);
         assert_eq!(selected, [segment(1, 0), segment(1, 1)]);
         assert!(archive.begins_with(&selected[0]));
         let Segment { last, end, to, .. } = selected[1];
@@ -451,7 +454,11 @@ mod tests {
             selected[0].name(ClusterId(1), PartitionId(2))
         );
         archive.evict_below(EntryIndex(31));
-        assert_eq!(archive.compactable(ALL, true, 0).len(), 2, "half of the bytes are uncompacted");
+        assert_eq!(
+            archive.compactable(ALL, BY_KEY, 0).len(),
+            2,
+            "half of the bytes are uncompacted"
+        );
     }
 
     #[test]
@@ -463,10 +470,10 @@ mod tests {
             archive.add(&segment(1, number), Epoch(1), EntryIndex(1));
         }
         archive.evict_below(EntryIndex(u64::MAX >> 1));
-        assert_eq!(archive.compactable(ALL, true, 0), [], "most bytes are already compacted");
+        assert_eq!(archive.compactable(ALL, BY_KEY, 0), [], "most bytes are already compacted");
         archive.add(&segment(1, UNCOMPACTED_MAX as u64), Epoch(1), EntryIndex(1));
         archive.evict_below(EntryIndex(u64::MAX >> 1));
-        assert_eq!(archive.compactable(ALL, true, 0).len(), UNCOMPACTED_MAX + 1);
+        assert_eq!(archive.compactable(ALL, BY_KEY, 0).len(), UNCOMPACTED_MAX + 1);
     }
 
     #[test]
@@ -478,7 +485,7 @@ mod tests {
                 archive.add(&Segment { log_bytes, ..segment(1, number) }, Epoch(1), EntryIndex(1));
             }
             archive.evict_below(EntryIndex(u64::MAX >> 1));
-            (archive.compactable(ALL, false, 1_999), archive.compactable(ALL, false, 1_700))
+            (archive.compactable(ALL, MERGE, 1_999), archive.compactable(ALL, MERGE, 1_700))
         };
         assert_eq!(fill(0..PAIR_MERGE_THRESHOLD as u64 - 1), (vec![], vec![]));
         let (selected, none) = fill(PAIR_MERGE_THRESHOLD as u64 - 1..PAIR_MERGE_THRESHOLD as u64);

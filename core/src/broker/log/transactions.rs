@@ -142,6 +142,11 @@ impl Transactions {
         self.stored.producers.get(writer).map(|one| one.latest).unwrap_or_default()
     }
 
+    /// The first offset of a writer's open transaction.
+    pub(super) fn start_of(&self, writer: &ProducerId) -> Option<Offset> {
+        self.stored.producers.get(writer)?.written.first()
+    }
+
     /// The number of open transactions.
     pub(crate) fn open(&self) -> usize {
         self.stored.producers.len() - self.ended.len()

@@ -33,7 +33,7 @@ struct RecentBatch {
 /// The state of one writer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct WriterState {
-    epoch: u64,
+    pub(super) epoch: u64,
     /// The newest batches of `epoch`, oldest first. It is not empty while the state is in a table.
     batches: VecDeque<RecentBatch>,
 }

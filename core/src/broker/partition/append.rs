@@ -21,6 +21,8 @@ pub(in crate::broker) struct BatchOptions {
     pub(super) awaits_commit: bool,
     /// Whether the front end has checked the batch, as it was sent, against the topic's size limit.
     pub(super) is_size_checked: bool,
+    /// Whether an unknown writer may start at any sequence number (rule Q9).
+    pub(super) resumes: bool,
     /// The error for the batch, unless it is a duplicate.
     pub(super) rejection: Option<Refused>,
     /// The producer's records as they arrived, in place of the batch's messages.
@@ -49,7 +51,7 @@ impl Partition {
         &mut self,
         reply: ReplyTo,
         batch: AppendBatch,
-        BatchOptions { awaits_commit, is_size_checked, rejection, pack }: BatchOptions,
+        BatchOptions { awaits_commit, is_size_checked, resumes, rejection, pack }: BatchOptions,
         ctx: &mut Context<'_>,
     ) -> Result<(), Refused> {
         self.check_leading()?;
@@ -73,7 +75,10 @@ impl Partition {
                 return Ok(());
             }
         }
-        let original = self.find_original(writer.as_ref(), &messages, &ids);
+        let original = match self.find_original(writer.as_ref(), &messages, &ids) {
+            Err(Refused::Append(AppendError::UnknownWriter)) if resumes => Ok(None),
+            found => found,
+        };
         if let Ok(Some(last)) = original {
             self.await_duplicate(reply, last, Some(count.into()), ctx);
             return Ok(());

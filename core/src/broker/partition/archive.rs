@@ -167,7 +167,9 @@ impl Partition {
     fn upload_age(&self, options: &ArchiveOptions, ctx: &Context<'_>) -> (Duration, bool) {
         match self.needs_space(ctx) {
             true => (options.segment_age / PARTIAL_UPLOADS_MAX, true),
-            false => (options.segment_age, false),
+            false => {
+                (self.archive_age_max(ctx).unwrap_or(Duration::MAX).min(options.segment_age), false)
+            }
         }
     }
 

@@ -1,5 +1,7 @@
 //! Selects the archived segments that the leader compacts next (rules O7 and K7).
 
+use std::time::Duration;
+
 use super::Partition;
 use super::archive::{CompactionInputs, minus};
 use crate::broker::context::Context;
@@ -25,7 +27,7 @@ impl Partition {
         self.first_in_lag(ctx).map(|(_, until)| ctx.resources.clock.when(until))
     }
 
-    /// The next compaction, if any. Tombstones are kept for at least `options.keep`, so that
+    /// The next compaction, if any. By default, tombstones are kept for `options.keep`, so that
     /// readers that are behind still see them.
     pub(super) fn next_compaction(
         &self,
@@ -34,7 +36,8 @@ impl Partition {
     ) -> Option<ArchiveWork> {
         let (_, below, by_key) = self.changed_compaction_inputs(ctx)?;
         let (archive, now) = (&self.replica.state.archive, ctx.cluster_time);
-        let segments = archive.compactable(below, by_key, options.segment_bytes);
+        let is_eager = self.archive_age_max(ctx).is_some();
+        let segments = archive.compactable(below, (by_key, is_eager), options.segment_bytes);
         let (view, topic) = (&ctx.resources.view, &self.view.topic);
         let kept = view.tombstone_retention(topic, options.keep)
             + view.compaction_lag(topic).unwrap_or_default();
@@ -45,6 +48,13 @@ impl Partition {
         let bytes: u64 = segments.iter().map(|one| one.log_bytes).sum();
         let bytes_max = options.segment_bytes.max(bytes / segments.len() as u64);
         Some(self.archive_compaction(segments, terms, bytes_max))
+    }
+
+    /// The longest wait for an upload, and for the eviction after it, under the topic's maximum
+    /// compaction lag. Only evicted segments are compacted.
+    pub(super) fn archive_age_max(&self, ctx: &Context<'_>) -> Option<Duration> {
+        let lag = || ctx.resources.view.compaction_lag_max(&self.view.topic);
+        Some(self.view.config.compaction.then(lag)?? / 2)
     }
 
     /// The first entry of the first segment that the topic's lag protects, and until when.

@@ -147,7 +147,7 @@ impl Partition {
 
     /// The time at which the next round is due. The wait grows with the ratio of survivors to `new`
     /// bytes, which limits how often a large table is rewritten (rule K5).
-    fn round_due_at(&mut self, new: u64, now: Time) -> Option<Time> {
+    fn round_due_at(&mut self, new: u64, delay_max: Duration, now: Time) -> Option<Time> {
         let (state, compaction) = (&self.replica.state, &mut self.compaction);
         let old = state.survivors.bytes();
         if state.start == state.end || old >= SURVIVOR_BYTES_MAX {
@@ -166,7 +166,8 @@ impl Partition {
         let millis = old.saturating_sub(SMALL_TABLE_BYTES) * DELAY_MILLIS_PER_RATIO / new.max(1);
         let delay = Duration::from_millis(millis)
             .clamp(Limit::CompactionDelayMs.interval(DELAY_MIN), DELAY_MAX);
-        let delay = if planted(Bug::SmallTableWaitsLong) { DELAY_MAX } else { delay };
+        let delay =
+            if planted(Bug::SmallTableWaitsLong) { DELAY_MAX } else { delay.min(delay_max) };
         Some((*compaction.waiting_since.get_or_insert(now) + delay).max(compaction.not_before))
     }
 
@@ -182,7 +183,10 @@ impl Partition {
         }
         let (aged_end, aged_bytes) = aged.flatten().unzip();
         let new = aged_bytes.unwrap_or(state.time_index.bytes());
-        self.compaction.check_at = self.round_due_at(new, now);
+        let lag_max = ctx.resources.view.compaction_lag_max(&self.view.topic);
+        let delay_max =
+            lag_max.map_or(DELAY_MAX, |max| max.saturating_sub(lag.unwrap_or_default()));
+        self.compaction.check_at = self.round_due_at(new, delay_max, now);
         if self.compaction.check_at.take_if(|at| *at <= now).is_none() {
             return;
         }

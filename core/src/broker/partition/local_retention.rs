@@ -30,6 +30,7 @@ impl Partition {
         ctx.resources.options.adaptive.tiers_by_access
             && self.view.config.pinned.is_none()
             && !self.needs_space(ctx)
+            && self.archive_age_max(ctx).is_none()
     }
 
     /// The current local retention.
@@ -37,12 +38,13 @@ impl Partition {
         if self.is_tiered_by_access(ctx) {
             return self.access.retention(options.keep, ctx.cluster_time);
         }
-        match self.view.config.pinned {
+        let kept = match self.view.config.pinned {
             _ if self.needs_space(ctx) => Duration::ZERO,
             Some(Tier::Cloud) => Duration::ZERO,
             Some(Tier::Memory | Tier::Disk) => FOREVER,
             None => options.keep,
-        }
+        };
+        self.archive_age_max(ctx).map_or(kept, |max| max.min(kept))
     }
 
     /// The time at which a segment that ends at `to` is due for eviction.

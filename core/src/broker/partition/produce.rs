@@ -7,7 +7,7 @@ use super::append::BatchOptions;
 use crate::broker::command::{AppendBatch, CommandResponse};
 use crate::broker::context::Context;
 use crate::broker::log::{
-    ControlRecord, LatestTransaction, MarkerKind, OPEN_TRANSACTIONS_MAX, Pack,
+    ActiveProducer, ControlRecord, LatestTransaction, MarkerKind, OPEN_TRANSACTIONS_MAX, Pack,
     TRANSACTION_RANGES_MAX, TransactionMarker, WriterSequence,
 };
 use crate::broker::request::{ProducerBatch, ReplyTo, Response};
@@ -67,6 +67,7 @@ impl Partition {
         &mut self,
         reply: ReplyTo,
         (batch, pack): (ProducerBatch, Option<Pack>),
+        resumes: bool,
         ctx: &mut Context<'_>,
     ) {
         // The state lacks the markers of earlier epochs until this epoch's first entry commits.
@@ -86,12 +87,18 @@ impl Partition {
         let options = BatchOptions {
             awaits_commit: is_transactional || needs_replicas && is_leader_only,
             is_size_checked: true,
+            resumes,
             pack,
             rejection: writer.as_ref().and_then(|it| self.check_transaction(it, is_transactional)),
         };
         let batch =
             AppendBatch { source, messages, writer, expected_offset: None, leader_epoch: None };
         self.append_batch(reply, batch, options, ctx);
+    }
+
+    /// Describes the Kafka producers, if this replica serves the partition.
+    pub(in crate::broker) fn producers(&self) -> Option<Vec<ActiveProducer>> {
+        self.replica.serving().then(|| self.replica.state.active_producers())
     }
 
     /// Appends a marker unless it is late or a repeat, and responds once the log is committed.

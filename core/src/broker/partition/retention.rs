@@ -10,7 +10,7 @@ use super::{PUBLISH_WAIT, Partition};
 use crate::broker::context::Context;
 use crate::broker::log::{CarriedMessage, ControlRecord, State, WINDOW_MILLIS_MAX};
 use crate::broker::request::{ReplyTo, Response};
-use crate::cluster::metadata::WriteMode;
+use crate::cluster::metadata::{DeletionRule, WriteMode};
 use crate::error::Refused;
 use crate::ids::{EntryIndex, Offset};
 use crate::level::SETTINGS_LEVEL;
@@ -21,6 +21,8 @@ use crate::zoo::{Bug, planted};
 const TRIMS_MAX: usize = 1_024;
 /// The minimum interval between retention checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The time for which a message stays, however old its create time. Kafka checks this often.
+const CREATE_TIME_GRACE_MILLIS: u64 = 300_000;
 /// The delay before another attempt to reclaim the disk space of trimmed entries.
 const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
 /// The excess over `retention_bytes` that is tolerated before delayed messages are carried.
@@ -64,7 +66,8 @@ impl Partition {
         let has_messages = state.start.max(self.retention.trimming) < state.end;
         let by_age = config.retention.filter(|_| has_messages).and_then(|age| {
             let until = state.time_index.next_expiry(age.as_millis() as u64)?;
-            Some(ctx.resources.clock.when(until))
+            let by_creation = self.create_time_expiry(age, until, ctx);
+            Some(ctx.resources.clock.when(by_creation.unwrap_or(until)))
         });
         let bytes = state.time_index.charged_bytes() + state.survivors.bytes();
         let is_over_size = has_messages && config.retention_bytes.is_some_and(|max| bytes > max);
@@ -78,6 +81,32 @@ impl Partition {
         let expiry = expiries.into_iter().flatten().min().map(|at| ctx.resources.clock.when(at));
         let check_at = [by_age, by_size, reclaim_at, expiry].into_iter().flatten().min();
         self.retention.check_at = check_at.map(|at| at.max(self.retention.not_before));
+    }
+
+    /// The time before `latest` at which the oldest messages expire by their create times.
+    fn create_time_expiry(
+        &self,
+        age: Duration,
+        latest: WallTime,
+        ctx: &Context<'_>,
+    ) -> Option<WallTime> {
+        let state = &self.replica.state;
+        let created = state.create_times.as_ref()?.oldest_block(state.start)?;
+        let expiry = WallTime(created.0.saturating_add(age.as_millis() as u64 + 1));
+        let expiry = expiry.max(state.time_index.next_expiry(CREATE_TIME_GRACE_MILLIS)?);
+        (expiry < latest && DeletionRule::CreateTime.is_on(&ctx.resources.view, &self.view.topic))
+            .then_some(expiry)
+    }
+
+    /// The offset below which every message was created before `oldest`, if that counts.
+    fn expired_by_creation(&self, oldest: WallTime, ctx: &Context<'_>) -> Option<Offset> {
+        let state = &self.replica.state;
+        let index = state.create_times.as_ref()?;
+        let is_on = DeletionRule::CreateTime.is_on(&ctx.resources.view, &self.view.topic);
+        index.oldest_block(state.start).filter(|_| is_on)?;
+        let appended = WallTime(ctx.cluster_time.0.checked_sub(CREATE_TIME_GRACE_MILLIS)?);
+        let settled = state.time_index.keep_from(Some(appended), None, state.end)?;
+        Some(index.first_candidate(state.start, oldest).unwrap_or(state.end).min(settled))
     }
 
     /// The time from which the dedup window of an idle partition holds only expired ids.
@@ -137,7 +166,8 @@ impl Partition {
             let keep = state.time_index.keep_from(oldest, bytes_max, state.end);
             keep.max(self.keep_survivors_from(bytes_max)).unwrap_or(start)
         };
-        let keep = keep_from(oldest, bytes_max);
+        let by_creation = oldest.and_then(|oldest| self.expired_by_creation(oldest, ctx));
+        let keep = keep_from(oldest, bytes_max).max(by_creation.unwrap_or_default());
         let carry_above = bytes_max.map(|max| max.saturating_add(CARRY_SLACK_BYTES));
         let by_size = keep_from(None, carry_above);
         let mut delayed = self.protected(start..keep, time, ctx);

@@ -10,7 +10,7 @@ use super::ReplicaFetch;
 use crate::broker::command::{APPEND_BATCH_BYTES_MAX, is_one_large_payload};
 use crate::broker::log::{ExtendedMessage, Isolation, PACK_MESSAGES_MAX, Pack};
 use crate::error::AppendError;
-use crate::ids::{KafkaProducer, NUMBER_MAX, Offset, PartitionId, Source};
+use crate::ids::{KafkaProducer, NUMBER_MAX, Offset, PartitionId, Source, SubscriptionId};
 use crate::time::WallTime;
 
 /// The maximum number of messages in a [`ProducerBatch`].
@@ -43,6 +43,14 @@ pub enum LocalRequest {
         /// Whether an in-sync follower also serves it.
         accepts_follower: bool,
     },
+    /// A [`Produce`](Self::Produce) or [`ProducePack`](Self::ProducePack) that may have any
+    /// sequence number if the partition does not know its producer (rule Q9).
+    Resume(PartitionId, Box<(ProducerBatch, Option<Pack>)>),
+    /// Describe the Kafka producers that a partition knows.
+    Producers(PartitionId),
+    /// Lease up to this many messages of a subscription from one partition, without waiting. The
+    /// response is that of a pull.
+    Acquire(PartitionId, SubscriptionId, usize),
 }
 
 impl LocalRequest {
@@ -52,6 +60,9 @@ impl LocalRequest {
         match self {
             Self::Produce(partition, _)
             | Self::ProducePack(partition, _)
+            | Self::Resume(partition, _)
+            | Self::Acquire(partition, ..)
+            | Self::Producers(partition)
             | Self::ReadPacks { partition, .. }
             | Self::Read(partition, _)
             | Self::ReplicaRead(partition, _) => Some(*partition),

@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{InputContext, Shard, check_limit};
 use crate::broker::admission::QueuedMessages;
 use crate::broker::command::CommandResponse;
-use crate::broker::log::{Isolation, LogBounds};
+use crate::broker::delivery::ConsumerId;
+use crate::broker::log::{Isolation, LogBounds, Pack};
 use crate::broker::partition::Partition;
-use crate::broker::request::{LocalRequest, LogRead, LogWatch, ReplyTo, Response};
+use crate::broker::request::{LocalRequest, LogRead, LogWatch, ProducerBatch, ReplyTo, Response};
 use crate::error::Refused;
 use crate::ids::{Offset, PartitionId};
 use crate::level::{KAFKA_LEVEL, PACKS_LEVEL};
@@ -102,33 +103,33 @@ impl Shard {
             return self.reject(reply, error, ctx);
         }
         match request {
-            LocalRequest::Produce(id, batch) => match batch.validate() {
-                Ok(()) => {
-                    self.admit_messages(
-                        id,
-                        QueuedMessages::Produced(reply, Box::new((batch, None))),
-                        ctx,
-                    );
+            LocalRequest::Produce(id, batch) => {
+                self.admit_produced(reply, (id, Box::new((batch, None))), false, ctx);
+            }
+            LocalRequest::ProducePack(id, packed) => {
+                self.admit_produced(reply, (id, Box::new((packed.0, Some(packed.1)))), false, ctx);
+            }
+            LocalRequest::Resume(id, batch) => self.admit_produced(reply, (id, batch), true, ctx),
+            LocalRequest::Producers(id) => {
+                match self.partitions.get(id).and_then(|it| it.producers()) {
+                    Some(all) => {
+                        self.respond(
+                            reply,
+                            Response::Command(CommandResponse::Producers(all).into()),
+                            ctx,
+                        );
+                    }
+                    None => self.reject(reply, Refused::NotReady, ctx),
                 }
-                Err(error) => self.reject(reply, Refused::Append(error), ctx),
-            },
+            }
+            LocalRequest::Acquire(id, subscription, count_max) => {
+                self.acquire(reply, (id, ConsumerId::of(&subscription)), count_max, ctx);
+            }
             LocalRequest::Read(id, read) => self.read_log(reply, (id, read, false), false, ctx),
             LocalRequest::ReplicaRead(id, read) => {
                 self.read_log(reply, (id, read, false), true, ctx)
             }
             // The front end may see a new level a moment before the shard does.
-            LocalRequest::ProducePack(..) if self.view.level < PACKS_LEVEL => {
-                self.reject(reply, Refused::NotReady, ctx);
-            }
-            LocalRequest::ProducePack(id, packed) => {
-                let (batch, pack) = *packed;
-                assert!(
-                    batch.messages.is_empty(),
-                    "the messages of a packed batch are in its pack"
-                );
-                let queued = QueuedMessages::Produced(reply, Box::new((batch, Some(pack))));
-                self.admit_messages(id, queued, ctx);
-            }
             LocalRequest::ReadPacks { partition, read, accepts_follower } => {
                 self.read_log(reply, (partition, read, true), accepts_follower, ctx);
             }
@@ -142,6 +143,46 @@ impl Shard {
     pub(super) fn complete_watches(&mut self, ctx: &mut InputContext<'_>) {
         while let Some(reader) = self.log_watches.next_due(ctx.now.since_start) {
             self.end_watch(reader, ctx);
+        }
+    }
+
+    fn acquire(
+        &mut self,
+        reply: ReplyTo,
+        (id, consumer): (PartitionId, ConsumerId),
+        count_max: usize,
+        ctx: &mut InputContext<'_>,
+    ) {
+        let served = self.bounds_of(id, false).ok_or(Refused::NotReady);
+        if let Err(refused) = self.check_consumer(&consumer).and(served) {
+            return self.reject(reply, refused, ctx);
+        }
+        let has_responded = self.with_partition(id, ctx, |it, ctx| {
+            it.pull(reply, &consumer, count_max, &[], None, ctx)
+        });
+        if has_responded != Some(true) {
+            self.respond(reply, Response::Pulled(Vec::new()), ctx);
+        }
+    }
+
+    fn admit_produced(
+        &mut self,
+        reply: ReplyTo,
+        (id, batch): (PartitionId, Box<(ProducerBatch, Option<Pack>)>),
+        resumes: bool,
+        ctx: &mut InputContext<'_>,
+    ) {
+        let checked = match &*batch {
+            (batch, None) => batch.validate().map_err(Refused::Append),
+            (_, Some(_)) if self.view.level < PACKS_LEVEL => Err(Refused::NotReady),
+            (batch, Some(_)) => {
+                assert!(batch.messages.is_empty(), "a packed batch has its messages in the pack");
+                Ok(())
+            }
+        };
+        match checked {
+            Ok(()) => self.admit_messages(id, QueuedMessages::Produced(reply, batch, resumes), ctx),
+            Err(refused) => self.reject(reply, refused, ctx),
         }
     }
 

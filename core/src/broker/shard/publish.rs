@@ -132,7 +132,9 @@ impl Shard {
                 QueuedMessages::Atomic(reply, batch) => {
                     partition.append_batch(reply, *batch, BatchOptions::default(), ctx)
                 }
-                QueuedMessages::Produced(reply, batch) => partition.produce(reply, *batch, ctx),
+                QueuedMessages::Produced(reply, batch, resumes) => {
+                    partition.produce(reply, *batch, resumes, ctx);
+                }
             });
         } else {
             for reply in messages.replies() {

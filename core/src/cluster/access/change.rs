@@ -2,13 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::acl::AclSet;
 use super::credential::{Token, TokenId, User};
-use super::name::AccessName;
+use super::name::{AccessName, Selector};
 use super::quota::Quota;
 use super::role::Role;
 use super::rotation::Rotations;
 use crate::ids::ChangeIndex;
-use crate::level::{OWNERS_LEVEL, SECURITY_LEVEL, Versioned};
+use crate::level::{KAFKA_4_LEVEL, OWNERS_LEVEL, SECURITY_LEVEL, Versioned};
 
 /// The maximum number of roles.
 pub const ROLES_MAX: usize = 1_000;
@@ -36,6 +37,8 @@ pub enum AccessRecord {
     Quota(Quota),
     /// An API token that has been rotated.
     RotatedToken(Token, Rotations),
+    /// The ACLs of a principal.
+    Acls(AclSet),
 }
 
 impl Versioned for AccessRecord {
@@ -43,6 +46,7 @@ impl Versioned for AccessRecord {
         match self {
             Self::Role(_) | Self::User(_) | Self::Token(_) | Self::Quota(_) => SECURITY_LEVEL,
             Self::RotatedToken(..) => OWNERS_LEVEL,
+            Self::Acls(_) => KAFKA_4_LEVEL,
         }
     }
 }
@@ -58,6 +62,8 @@ pub enum AccessKey {
     Token(TokenId),
     /// A quota.
     Quota(AccessName),
+    /// The ACLs of a principal.
+    Acls(Selector),
 }
 
 impl AccessRecord {
@@ -69,6 +75,7 @@ impl AccessRecord {
             Self::User(user) => AccessKey::User(user.name.clone()),
             Self::Token(token) | Self::RotatedToken(token, _) => AccessKey::Token(token.id),
             Self::Quota(quota) => AccessKey::Quota(quota.name.clone()),
+            Self::Acls(set) => AccessKey::Acls(set.member.clone()),
         }
     }
 }
@@ -88,6 +95,7 @@ impl Versioned for AccessEdit {
     fn level(&self) -> u32 {
         match self {
             Self::Put(record) => record.level(),
+            Self::Remove(AccessKey::Acls(_)) => KAFKA_4_LEVEL,
             Self::Remove(_) => SECURITY_LEVEL,
         }
     }

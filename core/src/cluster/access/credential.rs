@@ -116,6 +116,12 @@ pub struct ScramVerifier {
     pub server_key: Vec<u8>,
 }
 
+impl ScramVerifier {
+    /// The verifier of a mechanism for which a user has no credential. No password matches it.
+    pub const ABSENT: Self =
+        Self { salt: Vec::new(), iterations: 0, stored_key: Vec::new(), server_key: Vec::new() };
+}
+
 impl fmt::Debug for ScramVerifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("ScramVerifier")
@@ -135,7 +141,9 @@ impl PasswordVerifiers {
     /// Returns a value that changes whenever the password is set.
     #[must_use]
     pub fn version(&self) -> SecretHash {
-        SecretHash::of(&self.sha256.salt)
+        // A Kafka client chooses the salt, and sets each mechanism on its own.
+        let parts = [&self.sha256.salt, &self.sha256.stored_key, &self.sha512.stored_key];
+        SecretHash::of(&parts.map(Vec::as_slice).concat())
     }
 }
 

@@ -3,6 +3,7 @@
 //! The metadata holds only hashes and verifiers of secrets. Each node authenticates and authorizes
 //! against its own view, through [`AccessPolicy`].
 
+mod acl;
 mod actor;
 mod change;
 mod credential;
@@ -15,6 +16,7 @@ mod quota;
 mod role;
 mod rotation;
 
+pub use acl::{Acl, AclSet, Operation, PatternType, ResourceType};
 pub use actor::{Actor, Allowance, Traffic};
 pub use change::{
     AccessChange, AccessEdit, AccessKey, AccessRecord, PRINCIPAL_SESSIONS_MAX, QUOTAS_MAX,

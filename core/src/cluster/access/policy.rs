@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
+use super::acl::AclSet;
 use super::change::{
     AccessEdit, AccessKey, AccessRecord, PRINCIPAL_SESSIONS_MAX, QUOTAS_MAX, ROLES_MAX,
     SESSIONS_MAX, TOKENS_MAX, USERS_MAX,
@@ -32,6 +33,8 @@ pub struct AccessPolicy {
     pub tokens: OrdMap<TokenId, Arc<Token>>,
     /// The quotas.
     pub quotas: OrdMap<AccessName, Arc<Quota>>,
+    /// The ACLs, by the clients to which they apply.
+    pub acls: OrdMap<Selector, Arc<AclSet>>,
     /// The id of each API token, by its principal.
     api_tokens: OrdMap<Principal, TokenId>,
     /// The rotations of each token that has had any.
@@ -93,7 +96,8 @@ impl AccessPolicy {
         let prefixed = self.prefix_members.iter().filter(|(by, _)| identity.is_selected_by(by));
         names.extend(prefixed.map(|(_, role)| role.as_str()));
         let roles = names.into_iter().filter_map(|name| self.role(name)).cloned().collect();
-        Some(Permissions::new(principal.clone(), roles, expires))
+        let acls = identity.memberships().chain(["*"]).filter_map(|member| self.acls.get(member));
+        Some(Permissions::new(principal.clone(), (roles, acls.cloned().collect()), expires))
     }
 
     /// Returns all writes that an edit causes. `None` removes the key.
@@ -116,7 +120,7 @@ impl AccessPolicy {
                 let others = match key {
                     AccessKey::Role(name) => self.without_role(name)?,
                     AccessKey::User(name) => self.sessions_of_user(name).map(removal).collect(),
-                    AccessKey::Token(_) | AccessKey::Quota(_) => Vec::new(),
+                    AccessKey::Token(_) | AccessKey::Quota(_) | AccessKey::Acls(_) => Vec::new(),
                 };
                 (others, (key.clone(), None))
             }
@@ -152,6 +156,7 @@ impl AccessPolicy {
             AccessRecord::Quota(quota) => {
                 self.quotas.insert(quota.name.clone(), Arc::new(quota));
             }
+            AccessRecord::Acls(set) => drop(self.acls.insert(set.member.clone(), Arc::new(set))),
         }
     }
 
@@ -177,6 +182,7 @@ impl AccessPolicy {
                 self.tokens.remove(&token.id);
             }
             AccessRecord::Quota(quota) => drop(self.quotas.remove(&quota.name)),
+            AccessRecord::Acls(set) => drop(self.acls.remove(&set.member)),
         }
     }
 
@@ -213,6 +219,10 @@ impl AccessPolicy {
             AccessRecord::Quota(Quota { name, .. }) => {
                 check_count("quotas", self.quotas.contains_key(name), self.quotas.len(), QUOTAS_MAX)
             }
+            AccessRecord::Acls(AclSet { member, .. }) => {
+                let exists = self.acls.contains_key(member);
+                check_count("principals with ACLs", exists, self.acls.len(), USERS_MAX)
+            }
         }
     }
 
@@ -246,9 +256,10 @@ impl AccessPolicy {
                     false => Vec::new(),
                 }
             }
-            AccessRecord::Role(_) | AccessRecord::Quota(_) | AccessRecord::RotatedToken(..) => {
-                Vec::new()
-            }
+            AccessRecord::Role(_)
+            | AccessRecord::Quota(_)
+            | AccessRecord::RotatedToken(..)
+            | AccessRecord::Acls(_) => Vec::new(),
         }
     }
 

@@ -71,6 +71,7 @@ fn setting_key(key: &AccessKey) -> SettingKey {
         AccessKey::User(name) => ("user", name.to_string()),
         AccessKey::Token(id) => ("token", id.to_string()),
         AccessKey::Quota(name) => ("quota", name.to_string()),
+        AccessKey::Acls(member) => ("acls", member.to_string()),
     };
     // A name may hold characters that a setting's name may not.
     let digest = <sha2::Sha256 as sha2::Digest>::digest(name);

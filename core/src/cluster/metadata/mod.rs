@@ -45,7 +45,7 @@ pub use pins::{PINS_MAX, Pins};
 pub use restore_cut::RestoreCut;
 pub use settings::{SettingKey, SettingScope, SettingUpdate, SettingValue};
 pub use snapshot::{BadSnapshot, snapshot_level};
-pub use topic_configs::compression_update;
+pub use topic_configs::{DeletionRule, compression_update};
 pub use write_mode::WriteMode;
 
 pub use nodes::{CAPACITY_MAX, NODES_MAX, Node, RETIRED_MAX, RegistrationError, Retired};

@@ -10,7 +10,41 @@ use crate::records::Compression;
 static COMPRESSION: LazyLock<SettingName> = LazyLock::new(|| name("compression.type"));
 static COMPACTION_LAG: LazyLock<SettingName> = LazyLock::new(|| name("min.compaction.lag.ms"));
 static TOMBSTONE_RETENTION: LazyLock<SettingName> = LazyLock::new(|| name("delete.retention.ms"));
+static COMPACTION_LAG_MAX: LazyLock<SettingName> = LazyLock::new(|| name("max.compaction.lag.ms"));
+static SHORT_TOMBSTONES: LazyLock<SettingName> = LazyLock::new(|| name("short-tombstones"));
+static CREATE_TIME: LazyLock<SettingName> = LazyLock::new(|| name("create-time-retention"));
 
+/// A rule of Kafka that deletes data which earlier releases kept. It applies only to the topics
+/// that have it turned on, so that an upgrade deletes nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum DeletionRule {
+    /// `delete.retention.ms` may be below the default.
+    ShortTombstones,
+    /// Retention also goes by the timestamps of producers.
+    CreateTime,
+}
+
+impl DeletionRule {
+    /// Returns whether the rule is on for a topic.
+    #[must_use]
+    pub fn is_on(self, view: &View, topic: &TopicName) -> bool {
+        view.settings.contains_key(&self.turn_on(topic).0)
+    }
+
+    /// Returns the update that turns the rule on for a topic.
+    #[must_use]
+    pub fn turn_on(self, topic: &TopicName) -> SettingUpdate {
+        let name = match self {
+            Self::ShortTombstones => &SHORT_TOMBSTONES,
+            Self::CreateTime => &CREATE_TIME,
+        };
+        (key(topic, name), Some(SettingValue::Flag(true)))
+    }
+}
+
+/// The least `max.compaction.lag.ms` in effect, which limits how often a table is rewritten.
+const COMPACTION_LAG_MAX_MIN: Duration = Duration::from_secs(4);
 /// Longer times are cut to a century, so that deadlines do not overflow.
 const DURATION_MAX: Duration = Duration::from_secs(36_500 * 86_400);
 
@@ -26,9 +60,17 @@ impl View {
         self.config_duration(topic, &COMPACTION_LAG).filter(|lag| !lag.is_zero())
     }
 
-    /// The time for which a topic keeps tombstones: `least`, unless it asks for more.
-    pub(crate) fn tombstone_retention(&self, topic: &TopicName, least: Duration) -> Duration {
-        self.config_duration(topic, &TOMBSTONE_RETENTION).unwrap_or_default().max(least)
+    /// The age by which a topic's messages are due for compaction, whatever that costs (rule K7).
+    pub(crate) fn compaction_lag_max(&self, topic: &TopicName) -> Option<Duration> {
+        let lag = self.config_duration(topic, &COMPACTION_LAG_MAX)?;
+        (lag < DURATION_MAX).then(|| lag.max(COMPACTION_LAG_MAX_MIN))
+    }
+
+    /// The time for which a topic keeps tombstones.
+    pub(crate) fn tombstone_retention(&self, topic: &TopicName, default: Duration) -> Duration {
+        let is_in_effect =
+            |time: &Duration| *time > default || DeletionRule::ShortTombstones.is_on(self, topic);
+        self.config_duration(topic, &TOMBSTONE_RETENTION).filter(is_in_effect).unwrap_or(default)
     }
 
     fn config_duration(&self, topic: &TopicName, name: &SettingName) -> Option<Duration> {

@@ -199,6 +199,8 @@ pub enum ClassicError {
     GroupFull,
     /// The assignments exceed [`ASSIGNMENTS_BYTES_MAX`].
     AssignmentsTooLarge,
+    /// A member that uses the consumer protocol has lost partitions since the epoch of its commit.
+    StaleEpoch,
 }
 
 impl MemberProfile {

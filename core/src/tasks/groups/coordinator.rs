@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::classic::ClassicGroups;
+use super::consumer::ConsumerGroups;
 use super::group::Group;
 use super::offsets::Offsets;
 use super::protocol::{GroupAction, GroupReply, GroupRequest};
@@ -36,6 +37,7 @@ pub struct Coordinator {
 struct LoadedGroups {
     by_id: BTreeMap<SubscriptionId, Group>,
     classic: ClassicGroups,
+    consumer: ConsumerGroups,
     view: ChangeIndex,
     deadline: Time,
 }
@@ -50,7 +52,7 @@ impl Task for Coordinator {
             loaded.view <= ctx.view.version || loaded.deadline <= ctx.now.since_start
         };
         if let Some(loaded) = self.loaded.take_if(is_ready) {
-            self.serving = Some(Groups::start(loaded.by_id, loaded.classic, ctx));
+            self.serving = Some(Groups::start(loaded.by_id, loaded.classic, loaded.consumer, ctx));
         }
         let Some(groups) = &mut self.serving else {
             if let TaskEvent::Called { call, .. } = event {
@@ -82,8 +84,9 @@ impl Task for Coordinator {
 
 impl LoadedGroups {
     fn read(ctx: &TaskContext<'_>) -> Self {
-        let classic = ClassicGroups::load(ctx);
-        let (mut by_id, mut view) = (BTreeMap::new(), classic.view_needed());
+        let (classic, consumer) = (ClassicGroups::load(ctx), ConsumerGroups::load(ctx));
+        let (mut by_id, mut view) =
+            (BTreeMap::new(), classic.view_needed().max(consumer.view_needed()));
         for row in ctx.scan(&[]).filter_map(|(key, value)| Row::decode(key, value)) {
             match row {
                 Row::Group(id, row) => {
@@ -97,7 +100,7 @@ impl LoadedGroups {
                 }
             }
         }
-        Self { by_id, classic, view, deadline: ctx.now.since_start + VIEW_WAIT }
+        Self { by_id, classic, consumer, view, deadline: ctx.now.since_start + VIEW_WAIT }
     }
 }
 
@@ -106,7 +109,8 @@ fn holder_of(key: &[u8]) -> Option<Holder> {
     if let Some(group) = Offsets::group_of(key) {
         return Some(Holder::namespace(group.as_str().as_bytes()));
     }
-    ClassicGroups::group_of(key).or_else(|| Row::group_of(key)).map(Holder::namespace)
+    let of_kafka = ClassicGroups::group_of(key).or_else(|| ConsumerGroups::group_of(key));
+    of_kafka.or_else(|| Row::group_of(key)).map(Holder::namespace)
 }
 
 fn on_call(groups: &mut Groups, call: CallId, request: &[u8], ctx: &mut TaskContext<'_>) {

@@ -4,9 +4,10 @@ mod assignor;
 mod changes;
 mod classic;
 mod classic_protocol;
+mod consumer;
+mod consumer_protocol;
 mod coordinator;
 mod group;
-mod names;
 mod offsets;
 mod protocol;
 mod requests;
@@ -15,15 +16,19 @@ mod sessions;
 mod state;
 mod transfers;
 
+pub use crate::cluster::group_names::{escape_name, unescape_name};
 pub use assignor::assign;
 pub use classic_protocol::{
     ASSIGNMENTS_BYTES_MAX, ClassicAction, ClassicDescription, ClassicError, ClassicJoin,
     ClassicMember, ClassicReply, ClassicState, Committer, JoinKind, JoinedGeneration,
     MemberAssignment, MemberProfile, PROFILES_BYTES_MAX, PROTOCOLS_MAX,
 };
+pub use consumer_protocol::{
+    Assignor, ConsumerAction, ConsumerDescription, ConsumerError, ConsumerHeartbeat,
+    ConsumerMember, ConsumerReply, PartitionSet, TopicRegex,
+};
 pub use coordinator::Coordinator;
 pub use group::{GROUP_PARTITIONS_MAX, MEMBERS_MAX};
-pub use names::{escape_name, unescape_name};
 pub use offsets::{
     OFFSETS_PER_REQUEST_MAX, OffsetsAction, OffsetsError, OffsetsReply, OffsetsRequest,
     PendingOffset,

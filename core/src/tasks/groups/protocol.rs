@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::classic_protocol::{ClassicAction, ClassicReply};
+use super::consumer_protocol::{ConsumerAction, ConsumerReply};
 use super::offsets::{OffsetsReply, OffsetsRequest};
 use crate::broker::command::{Command, PartitionCommand, TaskCall, TaskReply};
 use crate::broker::log::TransactionMarker;
@@ -58,6 +59,9 @@ pub enum GroupAction {
     Classic(ClassicAction),
     /// Changes or reads a Kafka client's offsets, and replies with [`GroupReply::Offsets`].
     Offsets(OffsetsRequest),
+    /// Executes a request of the consumer protocol, and replies with [`GroupReply::Consumer`].
+    /// Needs feature level 9.
+    Consumer(ConsumerAction),
 }
 
 /// The coordinator's reply. It reports only committed generations.
@@ -75,6 +79,8 @@ pub enum GroupReply {
     Classic(ClassicReply),
     /// The reply to [`GroupAction::Offsets`].
     Offsets(OffsetsReply),
+    /// The reply to [`GroupAction::Consumer`].
+    Consumer(ConsumerReply),
 }
 
 /// The membership of a group.

@@ -62,8 +62,19 @@ impl Groups {
                 return self.on_offsets(call, (id.clone(), request.created), offsets, ctx);
             }
             GroupAction::Classic(action) => {
-                let (group, has_http_members) = ((id, request.created), self.has_http_members(id));
-                self.classic.on_call(group, (call, action.clone()), has_http_members, ctx);
+                let has_others = self.has_http_members(id) || self.consumer.has_members(id);
+                self.classic.on_call(
+                    (id, request.created),
+                    (call, action.clone()),
+                    has_others,
+                    ctx,
+                );
+                return Ok(None);
+            }
+            GroupAction::Consumer(action) => {
+                let (group, has_others) =
+                    ((id, request.created), self.has_classic_or_http_members(id));
+                self.consumer.on_call(group, (call, action.clone()), has_others, ctx)?;
                 return Ok(None);
             }
         };
@@ -124,7 +135,7 @@ impl Groups {
         if self.sessions.ended(&(id.clone(), member)).is_some() {
             return Ok(Some(GroupError::NoMember(id.member(member))));
         }
-        if self.classic.has_members(id) {
+        if self.classic.has_members(id) || self.consumer.has_members(id) {
             return Ok(Some(GroupError::HasKafkaMembers(id.clone())));
         }
         let group = self.by_id.get(id);
@@ -208,6 +219,9 @@ impl Groups {
     }
 
     fn describe(&self, id: &SubscriptionId, ctx: &TaskContext<'_>) -> GroupDescription {
+        if let Some(described) = self.consumer.membership(id, ctx.view, ctx.now.since_start) {
+            return described;
+        }
         let group = self.by_id.get(id).filter(|_| !self.is_classic(id));
         let Some(group) = group else {
             return self.classic.membership(id, ctx.now.since_start).unwrap_or_default();
@@ -239,6 +253,7 @@ fn check_group(request: &GroupRequest, view: &View) -> Result<(), GroupError> {
         | GroupAction::Describe
         | GroupAction::Marker(_)
         | GroupAction::Offsets(_)
+        | GroupAction::Consumer(_)
         | GroupAction::Classic(_) => GroupError::NoGroup(id.clone()),
     })
 }

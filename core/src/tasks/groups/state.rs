@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::changes::Affected;
 use super::classic::ClassicGroups;
 use super::classic_protocol::{ClassicError, Committer};
+use super::consumer::ConsumerGroups;
 use super::group::{GROUP_PARTITIONS_MAX, Group, MEMBERS_MAX};
 use super::offsets::{Offsets, Vacancy};
 use super::sessions::Sessions;
@@ -24,6 +25,7 @@ pub(super) struct Groups {
     pub(super) sessions: Sessions,
     pub(super) transfers: Transfers,
     pub(super) classic: ClassicGroups,
+    pub(super) consumer: ConsumerGroups,
     pub(super) offsets: Offsets,
     /// The view that `outdated` is based on.
     view: Arc<View>,
@@ -40,9 +42,11 @@ impl Groups {
     pub(super) fn start(
         by_id: BTreeMap<SubscriptionId, Group>,
         mut classic: ClassicGroups,
+        mut consumer: ConsumerGroups,
         ctx: &TaskContext<'_>,
     ) -> Self {
         classic.start(ctx.now.since_start);
+        consumer.start(ctx.now.since_start);
         let mut sessions = Sessions::default();
         for (id, group) in &by_id {
             for (&member, row) in &group.members {
@@ -52,7 +56,17 @@ impl Groups {
         let outdated: BTreeSet<SubscriptionId> = by_id.keys().cloned().collect();
         let (view, unconfirmed) = (ctx.view.clone(), outdated.clone());
         let offsets = Offsets::load(ctx);
-        Self { by_id, sessions, classic, offsets, view, outdated, unconfirmed, ..Self::default() }
+        Self {
+            by_id,
+            sessions,
+            classic,
+            consumer,
+            offsets,
+            view,
+            outdated,
+            unconfirmed,
+            ..Self::default()
+        }
     }
 
     pub(super) fn on_view(&mut self, view: &Arc<View>) {
@@ -60,6 +74,7 @@ impl Groups {
         let Affected { changed, mut unconfirmed } = Affected::between(&old, view);
         self.offsets.on_groups_changed(changed.iter().filter(|id| old.is_group(id)));
         self.classic.on_view(&changed, view);
+        self.consumer.on_view(&changed);
         unconfirmed.retain(|id| self.by_id.contains_key(id));
         self.outdated.extend(changed.into_iter().filter(|id| self.by_id.contains_key(id)));
         self.outdated.extend(unconfirmed.iter().cloned());
@@ -68,7 +83,7 @@ impl Groups {
 
     /// Rebalances at most one group, so that the step stays within its limits.
     pub(super) fn on_timer(&mut self, ctx: &mut TaskContext<'_>) {
-        if self.classic.on_timer(ctx) {
+        if self.classic.on_timer(ctx) || self.consumer.on_timer(ctx) {
             return;
         }
         if let Some((id, members)) = self.sessions.expire_group(ctx.now.since_start) {
@@ -90,6 +105,11 @@ impl Groups {
             self.rebalance(id, ctx);
         }
         self.classic.refresh(id, ctx);
+        self.consumer.refresh(id, self.has_classic_or_http_members(id), ctx);
+    }
+
+    pub(super) fn has_classic_or_http_members(&self, id: &SubscriptionId) -> bool {
+        self.classic.has_members(id) || self.has_http_members(id)
     }
 
     /// Whether a group has members that joined through the HTTP API.
@@ -113,6 +133,9 @@ impl Groups {
         now: Time,
     ) -> Result<(), ClassicError> {
         if committer.generation >= 0 || !committer.member.is_empty() {
+            if let Some(checked) = self.consumer.check_commit(group, committer) {
+                return checked;
+            }
             return self.classic.check_commit(
                 (group, &*self.view),
                 committer,
@@ -120,7 +143,8 @@ impl Groups {
                 now,
             );
         }
-        let has_members = self.classic.has_members(group) || self.has_http_members(group);
+        let has_members =
+            self.has_classic_or_http_members(group) || self.consumer.has_members(group);
         if has_members && !is_transactional { Err(ClassicError::UnknownMember) } else { Ok(()) }
     }
 
@@ -128,7 +152,9 @@ impl Groups {
     pub(super) fn is_consuming(&self, group: &SubscriptionId, topic: &TopicName) -> bool {
         let subscription = self.view.subscriptions.get(group);
         let is_matched = subscription.is_some_and(|found| found.matched.contains(topic));
-        self.classic.is_consuming(group, topic) || is_matched && self.has_http_members(group)
+        self.classic.is_consuming(group, topic)
+            || self.consumer.is_consuming(group, topic)
+            || is_matched && self.has_http_members(group)
     }
 
     /// Stores the changes of a group's members and partitions as a new generation, and schedules
@@ -166,12 +192,17 @@ impl Groups {
     pub(super) fn wakeup(&self) -> Option<Time> {
         let outdated = self.outdated.first().map(|_| Time(0));
         let timers = [self.sessions.wakeup(), self.transfers.wakeup(), self.classic.wakeup()];
-        timers.into_iter().chain([outdated, self.offsets.wakeup()]).flatten().min()
+        timers
+            .into_iter()
+            .chain([outdated, self.offsets.wakeup(), self.consumer.wakeup()])
+            .flatten()
+            .min()
     }
 
     pub(super) fn check(&self) -> Result<(), InvariantViolation> {
         let shared = |detail| InvariantViolation { invariant: "OneAssigneePerPartition", detail };
         self.by_id.values().try_for_each(Group::check_assignment).map_err(shared)?;
+        self.consumer.check().map_err(shared)?;
         let unbounded = |detail| InvariantViolation { invariant: "BoundsHold", detail };
         self.classic.check().and_then(|()| self.offsets.check()).map_err(unbounded)?;
         let sizes = || self.by_id.values().map(|group| group.members.len());

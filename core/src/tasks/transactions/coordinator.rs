@@ -1,14 +1,18 @@
 //! The transaction coordinator as a task: its start, and the dispatch of its events.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::time::Duration;
 
 use super::markers::{Markers, PendingMarker};
 use super::protocol::{
-    InitProducer, TRANSACTION_TIMEOUT_MAX, TransactionAction, TransactionError, TransactionReply,
-    TransactionRequest,
+    InitProducer, TransactionAction, TransactionError, TransactionReply, TransactionRequest,
+    TransactionSummary,
 };
 use super::row::TransactionRow;
 use super::transaction::{TABLE_FULL, Transaction};
+use crate::broker::command::TaskReply;
 use crate::error::Refused;
 use crate::fair_share::FairShare;
 use crate::health::Occupancy;
@@ -24,6 +28,13 @@ use crate::wire;
 pub const TRANSACTIONAL_IDS_MAX: usize = 100_000;
 const IDS: FairShare = FairShare::above(TRANSACTIONAL_IDS_MAX);
 
+/// The longest timeout that Kafka's protocol can express.
+const TIMEOUT_MAX: Duration = Duration::from_millis(i32::MAX as u64);
+/// The maximum number of ids in one page of a listing.
+const PAGE_IDS_MAX: usize = 2_000;
+/// The maximum number of idle ids that are evicted for one request.
+const EVICTIONS_MAX: usize = 64;
+
 /// The maximum number of timers that one step handles.
 const STEP_TIMERS_MAX: usize = 256;
 /// The maximum number of markers that one step sends or postpones.
@@ -35,7 +46,16 @@ pub struct TransactionCoordinator {
     by_id: BTreeMap<SubscriptionId, Transaction>,
     /// The wakeup of each entry of `by_id`.
     timers: BTreeSet<(Time, SubscriptionId)>,
+    namespaces: BTreeMap<String, Namespace>,
     markers: Markers,
+}
+
+/// The ids with one first level.
+#[derive(Debug, Default)]
+struct Namespace {
+    count: usize,
+    /// The idle ids, by their expiry.
+    idle: BTreeSet<(Time, SubscriptionId)>,
 }
 
 impl Task for TransactionCoordinator {
@@ -59,7 +79,8 @@ impl Task for TransactionCoordinator {
     }
 
     fn occupancy(&self, _: &TaskContext<'_>) -> Vec<Occupancy> {
-        vec![Occupancy::new("transactional ids", self.by_id.len(), TRANSACTIONAL_IDS_MAX)]
+        let in_use = self.namespaces.values().map(|one| one.count - one.idle.len()).sum::<usize>();
+        vec![Occupancy::new("transactional ids", in_use, TRANSACTIONAL_IDS_MAX)]
     }
 
     fn wakeup(&self) -> Option<Time> {
@@ -89,8 +110,14 @@ impl TransactionCoordinator {
 
     fn on_call(&mut self, call: CallId, request: TransactionRequest, ctx: &mut TaskContext<'_>) {
         let TransactionRequest { id, action } = request;
+        if let Some(summaries) = self.query(&id, &action) {
+            return ctx.reply(call, TaskReply(wire::encode(&summaries).into()));
+        }
+        if matches!(action, TransactionAction::Add(..)) && self.by_id.contains_key(&id) {
+            self.make_room(&id, 0, ctx);
+        }
         let result = if let TransactionAction::Init(init) = &action
-            && (init.timeout.is_zero() || init.timeout > TRANSACTION_TIMEOUT_MAX)
+            && (init.timeout.is_zero() || init.timeout > TIMEOUT_MAX)
         {
             Ok(TransactionReply::Refused(TransactionError::InvalidTimeout))
         } else if let Some(mut transaction) = self.take(&id) {
@@ -115,8 +142,7 @@ impl TransactionCoordinator {
         ctx: &mut TaskContext<'_>,
     ) -> Result<TransactionReply, Refused> {
         ctx.check_writable()?;
-        let held = || self.by_id.keys().filter(|one| namespace(one) == namespace(&id)).count();
-        if !ctx.has_room_for(id.as_str(), 1) || !IDS.admits(self.by_id.len(), 1, held) {
+        if !self.make_room(&id, 1, ctx) {
             return Err(TABLE_FULL);
         }
         let row = TransactionRow::new(init, ctx.now.wall);
@@ -124,6 +150,45 @@ impl TransactionCoordinator {
         let reply = TransactionReply::Producer(row.producer);
         self.resume(id, row, ctx);
         Ok(reply)
+    }
+
+    fn query(
+        &self,
+        id: &SubscriptionId,
+        action: &TransactionAction,
+    ) -> Option<Vec<TransactionSummary>> {
+        if let TransactionAction::List(after) = action {
+            let start = after.clone().map_or(Bound::Unbounded, Bound::Excluded);
+            let page = self.by_id.range((start, Bound::Unbounded)).take(PAGE_IDS_MAX);
+            return Some(page.map(|(_, one)| one.summary(false)).collect());
+        }
+        let found = || Vec::from_iter(self.by_id.get(id).map(|one| one.summary(true)));
+        (*action == TransactionAction::Describe).then(found)
+    }
+
+    /// Evicts idle ids until the namespace of `id` may write, and add `new` ids. Returns whether it
+    /// may (rule Y9).
+    fn make_room(&mut self, id: &SubscriptionId, new: usize, ctx: &mut TaskContext<'_>) -> bool {
+        for _ in 0..EVICTIONS_MAX {
+            let held = || self.namespaces.get(namespace(id)).map_or(0, |own| own.count);
+            if ctx.has_room_for(id.as_str(), 1)
+                && (new == 0 || IDS.admits(self.by_id.len(), new, held))
+            {
+                return true;
+            }
+            // The largest namespace pays, so that one team's churn spares the ids of the others.
+            let candidates = self.namespaces.values().filter(|one| one.count >= held());
+            let oldest = candidates.filter_map(|one| {
+                let (expiry, idle) = one.idle.iter().find(|(_, idle)| idle != id)?;
+                Some((Reverse(one.count), expiry, idle))
+            });
+            let Some(evicted) = oldest.min().map(|(.., id)| id.clone()) else { break };
+            if ctx.check_writable().is_err() || ctx.delete(evicted.as_str().as_bytes()).is_err() {
+                break;
+            }
+            self.take(&evicted);
+        }
+        false
     }
 
     fn on_confirmed(&mut self, pending: &PendingMarker, ctx: &mut TaskContext<'_>) {
@@ -170,18 +235,29 @@ impl TransactionCoordinator {
     /// Removes an entry with its timer, for a change that may move the timer.
     fn take(&mut self, id: &SubscriptionId) -> Option<Transaction> {
         let (id, transaction) = self.by_id.remove_entry(id)?;
-        self.timers.remove(&(transaction.wakeup(), id));
+        let timer = (transaction.wakeup(), id);
+        self.timers.remove(&timer);
+        let own = self.namespaces.get_mut(namespace(&timer.1)).expect("every id is counted");
+        own.idle.remove(&timer);
+        own.count -= 1;
+        if own.count == 0 {
+            self.namespaces.remove(namespace(&timer.1));
+        }
         Some(transaction)
     }
 
     fn insert(&mut self, transaction: Transaction) {
-        self.timers.insert((transaction.wakeup(), transaction.id.clone()));
+        let timer = (transaction.wakeup(), transaction.id.clone());
+        let own = self.namespaces.entry(namespace(&transaction.id).to_owned()).or_default();
+        own.count += 1;
+        own.idle.extend(transaction.is_idle().then(|| timer.clone()));
+        self.timers.insert(timer);
         self.by_id.insert(transaction.id.clone(), transaction);
     }
 }
 
 /// Returns the first of an id's levels, if it has several. The coordinator knows no principals, but
 /// grants separate teams by that level.
-fn namespace(id: &SubscriptionId) -> Option<&str> {
-    id.as_str().split_once('.').map(|(first, _)| first)
+fn namespace(id: &SubscriptionId) -> &str {
+    id.as_str().split_once('.').map_or("", |(first, _)| first)
 }

@@ -11,6 +11,7 @@ pub use coordinator::{TRANSACTIONAL_IDS_MAX, TransactionCoordinator};
 pub use protocol::{
     InitProducer, Outcome, PARTICIPANTS_MAX, Participant, TRANSACTION_TIMEOUT_MAX,
     TRANSACTIONS_PARTITIONS, TRANSACTIONS_TOPIC, TransactionAction, TransactionError,
-    TransactionReply, TransactionRequest, transactions_topic, transactions_topic_config,
+    TransactionReply, TransactionRequest, TransactionSummary, transactions_topic,
+    transactions_topic_config,
 };
 pub use row::ID_EXPIRY;

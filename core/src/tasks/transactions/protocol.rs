@@ -10,13 +10,14 @@ use crate::broker::request::Request;
 use crate::cluster::metadata::View;
 use crate::cluster::topic::TopicConfig;
 use crate::ids::{ChangeIndex, IdHash, KafkaProducer, PartitionId, SubscriptionId, TopicName};
+use crate::time::WallTime;
 use crate::wire::{self, BadFrame};
 
 /// The topic whose partitions hold the state of the transaction coordinators.
 pub const TRANSACTIONS_TOPIC: &str = "_sys.transactions";
 /// The number of partitions of [`TRANSACTIONS_TOPIC`]. It never changes.
 pub const TRANSACTIONS_PARTITIONS: u32 = 4;
-/// The longest transaction timeout.
+/// The default of the longest transaction timeout, which the front end checks.
 pub const TRANSACTION_TIMEOUT_MAX: Duration = Duration::from_secs(15 * 60);
 /// The maximum number of partitions and groups in one transaction. Their names fit in one row.
 pub const PARTICIPANTS_MAX: usize = 4_096;
@@ -41,6 +42,16 @@ pub enum TransactionAction {
     Add(KafkaProducer, BTreeSet<Participant>),
     /// Ends the open transaction. [`TransactionReply::Done`] means that the outcome is final.
     End(KafkaProducer, Outcome),
+    /// Ends the transaction together with its epoch (rule Y8), and replies with
+    /// [`TransactionReply::Producer`]. The number is a random producer id, used if the epochs are
+    /// exhausted. Needs feature level 9.
+    EndEpoch(KafkaProducer, Outcome, u64),
+    /// Replies with a list that has the id's [`TransactionSummary`], if there is one. Needs feature
+    /// level 9.
+    Describe,
+    /// Replies with a page of the summaries after an id, without participants. Needs feature
+    /// level 9.
+    List(Option<SubscriptionId>),
 }
 
 /// The arguments of [`TransactionAction::Init`].
@@ -108,10 +119,30 @@ pub enum TransactionError {
     Fenced,
     /// No transaction is open, and the latest one did not have the requested outcome.
     InvalidState,
-    /// The timeout is zero, or above [`TRANSACTION_TIMEOUT_MAX`].
+    /// The timeout is zero, or above the maximum.
     InvalidTimeout,
     /// The transaction would have more than [`PARTICIPANTS_MAX`] participants.
     TooManyParticipants,
+}
+
+/// A transactional id and its latest transaction.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct TransactionSummary {
+    /// The transactional id, escaped.
+    pub id: SubscriptionId,
+    /// The current producer.
+    pub producer: KafkaProducer,
+    /// The timeout.
+    pub timeout: Duration,
+    /// The outcome, once it is decided.
+    pub outcome: Option<Outcome>,
+    /// Whether the transaction is open, or some participant may not know its outcome.
+    pub is_active: bool,
+    /// The start of an open transaction; otherwise the time of the last change.
+    pub since: WallTime,
+    /// The participants of an active transaction.
+    pub participants: BTreeSet<Participant>,
 }
 
 /// Returns [`TRANSACTIONS_TOPIC`] as a name.
@@ -137,10 +168,21 @@ impl TransactionRequest {
     /// Builds the shard request that reaches the coordinator from any node.
     #[must_use]
     pub fn to_request(&self) -> Request {
+        self.to_coordinator(Self::partition_of(&self.id))
+    }
+
+    /// Builds the shard request for [`TransactionAction::List`] at one coordinator.
+    #[must_use]
+    pub fn listing(partition: u32, after: Option<SubscriptionId>) -> Request {
+        let id = "-".parse().expect("a valid name");
+        Self { id, action: TransactionAction::List(after) }.to_coordinator(partition)
+    }
+
+    fn to_coordinator(&self, partition: u32) -> Request {
         let call = TaskCall { request: wire::encode(self).into(), is_idempotent: true };
         Request::Command(Box::new(PartitionCommand {
             topic: transactions_topic(),
-            partition: Self::partition_of(&self.id),
+            partition,
             command: Command::Task(call),
         }))
     }

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::protocol::{InitProducer, Outcome, Participant, TransactionError};
+use super::protocol::{InitProducer, Outcome, Participant, TransactionError, TransactionSummary};
 use crate::broker::log::{MarkerKind, TransactionMarker};
-use crate::ids::KafkaProducer;
+use crate::ids::{KafkaProducer, SubscriptionId};
 use crate::time::WallTime;
 use crate::wire;
 use crate::zoo::{Bug, planted};
@@ -130,8 +130,7 @@ impl TransactionRow {
     /// Returns the row that aborts the open transaction with the next epoch. No other producer has
     /// taken over, so the fenced one may ask for that epoch.
     pub(super) fn fenced(&self, now: WallTime) -> Self {
-        let (producer, previous) = (self.next_epoch(), Some(self.producer));
-        Self { producer, previous, nonce: None, ..self.decided(Outcome::Abort, now) }
+        self.decided_with_epoch(Outcome::Abort, now)
     }
 
     /// Returns the row with more participants. It begins a transaction unless one is open.
@@ -153,6 +152,41 @@ impl TransactionRow {
     pub(super) fn ended(&self, outcome: Outcome, now: WallTime) -> Self {
         let (state, participants) = (TransactionState::Ended(outcome), BTreeSet::new());
         Self { state, since: now, participants, ..*self }
+    }
+
+    /// Whether the end of a transaction, by request or by timeout, has replaced this epoch.
+    pub(super) fn has_ended_epoch(&self, producer: KafkaProducer) -> bool {
+        self.previous == Some(producer) && self.nonce.is_none() && self.outcome().is_some()
+    }
+
+    /// Returns the row that decides the transaction, which may be empty, with the next epoch.
+    pub(super) fn decided_with_epoch(&self, outcome: Outcome, now: WallTime) -> Self {
+        let (producer, previous) = (self.next_epoch(), Some(self.producer));
+        Self { producer, previous, nonce: None, ..self.decided(outcome, now) }
+    }
+
+    /// Returns the row of an ended transaction with a new producer id.
+    pub(super) fn renewed(&self, id: u64) -> Self {
+        Self { producer: KafkaProducer { id, epoch: 0 }, number: 0, ..self.clone() }
+    }
+
+    pub(super) fn outcome(&self) -> Option<Outcome> {
+        match self.state {
+            TransactionState::Empty | TransactionState::Open => None,
+            TransactionState::Ending(outcome) | TransactionState::Ended(outcome) => Some(outcome),
+        }
+    }
+
+    pub(super) fn summary(&self, id: &SubscriptionId, is_full: bool) -> TransactionSummary {
+        TransactionSummary {
+            id: id.clone(),
+            producer: self.producer,
+            timeout: self.timeout,
+            outcome: self.outcome(),
+            is_active: self.marker().is_some(),
+            since: self.since,
+            participants: if is_full { self.participants.clone() } else { BTreeSet::new() },
+        }
     }
 
     fn next_epoch(&self) -> KafkaProducer {

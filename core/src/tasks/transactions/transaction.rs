@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::markers::{Markers, PendingMarker};
 use super::protocol::{
     InitProducer, Outcome, PARTICIPANTS_MAX, Participant, TransactionAction, TransactionError,
-    TransactionReply,
+    TransactionReply, TransactionSummary,
 };
 use super::row::{TransactionRow, TransactionState};
 use crate::error::Refused;
@@ -57,8 +57,8 @@ enum Wait {
     Predecessor(TransactionAction),
     /// The start of the transaction with this number in these participants.
     Begin(u64, BTreeSet<Participant>),
-    /// The delivery of the outcome that the call asked for.
-    End,
+    /// The delivery of the outcome that the call asked for, after which it gets this reply.
+    End(TransactionReply),
 }
 
 /// The result of executing an action.
@@ -93,6 +93,15 @@ impl Transaction {
 
     pub(super) fn wakeup(&self) -> Time {
         self.held.iter().map(|held| held.deadline).fold(self.deadline, Time::min)
+    }
+
+    /// Whether the id has no transaction in progress, and no waiting call.
+    pub(super) fn is_idle(&self) -> bool {
+        self.row.marker().is_none() && self.held.is_empty()
+    }
+
+    pub(super) fn summary(&self, has_participants: bool) -> TransactionSummary {
+        self.row.summary(&self.id, has_participants)
     }
 
     /// Executes the action of a call, and answers or holds the call.
@@ -172,6 +181,12 @@ impl Transaction {
             TransactionAction::Init(init) => self.init(init, markers, ctx),
             TransactionAction::Add(producer, added) => self.add(producer, added, markers, ctx),
             TransactionAction::End(producer, outcome) => self.end(producer, outcome, markers, ctx),
+            TransactionAction::EndEpoch(producer, outcome, fresh_id) => {
+                self.end_epoch((producer, outcome, fresh_id), markers, ctx)
+            }
+            TransactionAction::Describe | TransactionAction::List(_) => {
+                unreachable!("the coordinator answers queries")
+            }
         }
     }
 
@@ -240,11 +255,52 @@ impl Transaction {
             self.store_for_call(self.row.decided(outcome, ctx.now.wall), markers, ctx)?;
         }
         Ok(if self.row.state == TransactionState::Ending(outcome) {
-            Progress::Waiting(Wait::End)
+            Progress::Waiting(Wait::End(TransactionReply::Done))
         } else if self.row.state == TransactionState::Ended(outcome) {
             Progress::Replied(TransactionReply::Done)
         } else {
             TransactionError::InvalidState.into()
+        })
+    }
+
+    fn end_epoch(
+        &mut self,
+        (mut producer, outcome, fresh_id): (KafkaProducer, Outcome, u64),
+        markers: &mut Markers,
+        ctx: &mut TaskContext<'_>,
+    ) -> Result<Progress, Refused> {
+        let again = Wait::Predecessor(TransactionAction::EndEpoch(producer, outcome, fresh_id));
+        if !self.row.has_ended_epoch(producer) {
+            if self.row.state == TransactionState::Open && planted(Bug::LateEndApplied) {
+                producer = self.row.producer;
+            }
+            if let Err(error) = self.row.check_producer(producer) {
+                return Ok(error.into());
+            }
+            if self.is_ending() {
+                return Ok(Progress::Waiting(again));
+            }
+            // A producer cannot know whether its failed writes began a transaction, so it may abort.
+            if self.row.state != TransactionState::Open && outcome == Outcome::Commit {
+                return Ok(TransactionError::InvalidState.into());
+            }
+            self.store_for_call(self.row.decided_with_epoch(outcome, ctx.now.wall), markers, ctx)?;
+        }
+        if self.row.outcome() != Some(outcome) {
+            return Ok(TransactionError::InvalidState.into());
+        }
+        if self.row.is_exhausted() {
+            // The markers name the old producer id.
+            if self.is_ending() {
+                return Ok(Progress::Waiting(again));
+            }
+            self.store_for_call(self.row.renewed(fresh_id), markers, ctx)?;
+        }
+        let reply = TransactionReply::Producer(self.row.producer);
+        Ok(if self.is_ending() {
+            Progress::Waiting(Wait::End(reply))
+        } else {
+            Progress::Replied(reply)
         })
     }
 
@@ -275,7 +331,7 @@ impl Transaction {
                     && added.is_disjoint(&self.unconfirmed)
                     && !added.iter().any(|participant| participant.is_deleted(ctx.view))
             }
-            Wait::End => true,
+            Wait::End(reply) => return *reply,
         };
         if is_done { TransactionReply::Done } else { BUSY }
     }
@@ -297,7 +353,7 @@ impl Transaction {
                     self.execute(action, markers, ctx).unwrap_or(Progress::Replied(BUSY))
                 }
                 // Executed again, these calls could act on the next transaction.
-                Wait::Begin(..) | Wait::End => Progress::Replied(self.final_reply(&wait, ctx)),
+                Wait::Begin(..) | Wait::End(_) => Progress::Replied(self.final_reply(&wait, ctx)),
             };
             self.proceed(call, deadline, progress, ctx);
         }

@@ -1,5 +1,6 @@
 //! The groups of Kafka clients: rebalances, sessions, static members and failover.
 
+mod consumers;
 mod offsets;
 
 use std::time::Duration;

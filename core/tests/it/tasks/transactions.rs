@@ -11,7 +11,7 @@ use sprawl_core::ids::{KafkaProducer, SubscriptionId};
 use sprawl_core::tasks::builtin_task;
 use sprawl_core::tasks::transactions::TransactionReply::{Done, Producer, Refused};
 use sprawl_core::tasks::transactions::{
-    InitProducer, Outcome, Participant, TRANSACTION_TIMEOUT_MAX, TRANSACTIONS_TOPIC,
+    InitProducer, Outcome, Participant, TRANSACTIONAL_IDS_MAX, TRANSACTIONS_TOPIC,
     TransactionAction, TransactionError, TransactionReply, TransactionRequest, transactions_topic,
     transactions_topic_config,
 };
@@ -183,10 +183,64 @@ fn deleted_topic_does_not_block_the_outcome() {
 #[test]
 fn timeout_out_of_range_is_rejected() {
     let mut fixture = Fixture::new();
-    for timeout in [Duration::ZERO, TRANSACTION_TIMEOUT_MAX + Duration::from_millis(1)] {
+    for timeout in [Duration::ZERO, Duration::from_millis(1 << 31)] {
         let init = InitProducer { timeout, current: None, fresh_id: 2, nonce: 2 };
         let reply = fixture.ask(TransactionAction::Init(init));
         assert_eq!(reply, Refused(TransactionError::InvalidTimeout));
     }
     assert_eq!(fixture.add(0, 0), Done);
+}
+
+fn end_epoch(epoch: u16, outcome: Outcome) -> TransactionAction {
+    TransactionAction::EndEpoch(producer(epoch), outcome, 99)
+}
+
+#[test]
+fn end_of_an_epoch_can_be_repeated_but_does_not_reach_the_next_transaction() {
+    let (mut fixture, invalid) = (Fixture::new(), Refused(TransactionError::InvalidState));
+    assert_eq!(fixture.ask(end_epoch(0, Outcome::Commit)), invalid);
+    assert_eq!(fixture.add(0, 0), Done);
+    assert_eq!(fixture.ask(end_epoch(0, Outcome::Commit)), Producer(producer(1)));
+    assert_eq!(fixture.take_markers(), [(0, Begin, 0, 1), (0, Commit, 1, 1)]);
+    fixture.fail_over();
+    assert_eq!(fixture.ask(end_epoch(0, Outcome::Commit)), Producer(producer(1)));
+    assert_eq!(fixture.ask(end_epoch(0, Outcome::Abort)), invalid);
+    assert_eq!([fixture.add(0, 0), fixture.add(1, 0)], [Refused(TransactionError::Fenced), Done]);
+    assert_eq!(fixture.ask(end_epoch(0, Outcome::Commit)), Refused(TransactionError::Fenced));
+    assert_eq!(fixture.ask(end_epoch(1, Outcome::Abort)), Producer(producer(2)));
+    assert_eq!(fixture.ask(end_epoch(2, Outcome::Abort)), Producer(producer(3)), "an empty one");
+}
+
+#[test]
+fn last_epoch_commits_under_its_own_id_and_then_gets_a_new_one() {
+    let (mut fixture, last) = (Fixture::new(), i16::MAX as u16 - 1);
+    for epoch in 1..=last {
+        assert_eq!(fixture.init(u64::from(epoch) + 1, None), Producer(producer(epoch)));
+    }
+    assert_eq!(fixture.add(last, 0), Done);
+    for _ in 0..2 {
+        let renewed = Producer(KafkaProducer { id: 99, epoch: 0 });
+        assert_eq!(fixture.ask(end_epoch(last, Outcome::Commit)), renewed);
+    }
+    assert_eq!(fixture.take_markers(), [(0, Begin, last, 1), (0, Commit, last + 1, 1)]);
+}
+
+#[test]
+fn oldest_idle_id_makes_room_and_an_open_transaction_stays() {
+    let mut fixture = Fixture::new();
+    assert_eq!(fixture.add(0, 0), Done);
+    let open = fixture.id.clone();
+    let ids = (0..).map(|number| format!("sink-{number:07}").parse().expect("a name"));
+    let ids = ids.filter(|id| {
+        TransactionRequest::partition_of(id) == TransactionRequest::partition_of(&open)
+    });
+    let ids: Vec<SubscriptionId> = ids.take(TRANSACTIONAL_IDS_MAX).collect();
+    for id in &ids {
+        fixture.id = id.clone();
+        assert_eq!(fixture.init(1, None), Producer(producer(0)));
+    }
+    fixture.id = ids[0].clone();
+    assert_eq!(fixture.add(0, 1), Refused(TransactionError::UnknownProducer));
+    fixture.id = open;
+    assert_eq!(fixture.end(0, Outcome::Commit), Done);
 }

@@ -49,6 +49,16 @@ export interface Role {
   built_in: boolean;
 }
 
+export interface Acl {
+  principal: string;
+  permission: "Allow" | "Deny";
+  operation: string;
+  resource_type: string;
+  pattern_type: string;
+  name: string;
+  host: string;
+}
+
 export type QuotaLimit =
   | "publish_messages_per_second"
   | "publish_bytes_per_second"

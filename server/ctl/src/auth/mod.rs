@@ -1,6 +1,7 @@
 //! `sprawlctl auth`: shows the caller's identity, logs in and out, and changes a password. The
-//! submodules manage tokens, users and roles.
+//! submodules manage tokens, users and roles, and list ACLs.
 
+pub(crate) mod acls;
 mod password;
 pub(crate) mod roles;
 pub(crate) mod tokens;

@@ -262,6 +262,7 @@ fn auth_routes() -> Router<ApiState> {
         .route("/auth/users/{name}", get(get_user).patch(update_user).delete(delete_user))
         .route("/auth/roles", get(list_roles).post(create_role))
         .route("/auth/roles/{name}", get(get_role).put(put_role).delete(delete_role))
+        .route("/auth/acls", get(auth::acls::list_acls))
 }
 
 fn group_routes() -> Router<ApiState> {

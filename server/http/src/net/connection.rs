@@ -13,12 +13,13 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use sprawl_server_service::net::lazy_flush::LazyFlush;
-use sprawl_server_service::net::write_timeout::WriteTimeout;
 use sprawl_server_service::settings::{HEAD_BYTES_MAX, HEADERS_MAX, Limits};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt as _;
+
+use super::write_timeout::WriteTimeout;
 
 /// Maximum number of concurrent requests on one HTTP/2 connection.
 #[cfg(not(madsim))]

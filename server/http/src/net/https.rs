@@ -6,11 +6,11 @@ use axum::Router;
 use axum::http::header::CONNECTION;
 use sprawl_io::tls::CertificateInfo;
 use sprawl_server_service::net::lazy_flush::LazyFlush;
-use sprawl_server_service::net::write_timeout::WriteTimeout;
 use sprawl_server_service::tls::{Accepted, ClientTls};
 use tokio::net::TcpStream;
 
 use super::connection::{ConnectionContext, Extension, serve_stream};
+use super::write_timeout::WriteTimeout;
 use crate::problem::{Kind, Problem};
 
 /// The protocols that ALPN offers, the preferred first.

@@ -7,3 +7,4 @@ pub(crate) mod h2;
 pub mod https;
 #[cfg(not(madsim))]
 pub(crate) mod preface;
+pub mod write_timeout;

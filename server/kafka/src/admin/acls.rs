@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use kafka_protocol::ResponseError;
 use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::create_acls_response::AclCreationResult;
 use kafka_protocol::messages::delete_acls_request::DeleteAclsFilter;
@@ -14,13 +15,13 @@ use kafka_protocol::messages::{
     DescribeAclsRequest, DescribeAclsResponse,
 };
 use kafka_protocol::protocol::StrBytes;
+use sprawl_core::cluster::access::{Acl, Operation, PatternType, ResourceType};
 use sprawl_server_service::ServiceError;
+use sprawl_server_service::authorization::address_bits;
 
 use crate::context::{RequestContext, text};
 use crate::error::{Scope, code};
-use crate::service::acl_binding::{
-    AclBinding, AclRule, Operation, PatternType, ResourceType, WILDCARD,
-};
+use crate::operations::OPERATIONS;
 
 /// The maximum number of bindings or filters in a request. Each may be a change of the metadata.
 const REQUEST_ITEMS_MAX: usize = 1_000;
@@ -29,8 +30,8 @@ const REQUEST_ITEMS_MAX: usize = 1_000;
 const ANY: i8 = 1;
 /// The pattern type with which a filter selects the bindings that apply to a name.
 const MATCH: i8 = 2;
-/// The permission type of every binding.
-const ALLOW: i8 = 3;
+/// The permission types, each with whether it denies.
+const PERMISSIONS: [(i8, bool); 2] = [(2, true), (3, false)];
 
 const RESOURCE_TYPES: [(i8, ResourceType); 4] = [
     (2, ResourceType::Topic),
@@ -41,20 +42,6 @@ const RESOURCE_TYPES: [(i8, ResourceType); 4] = [
 
 const PATTERN_TYPES: [(i8, PatternType); 2] =
     [(3, PatternType::Literal), (4, PatternType::Prefixed)];
-
-const OPERATIONS: [(i8, Operation); 11] = [
-    (2, Operation::All),
-    (3, Operation::Read),
-    (4, Operation::Write),
-    (5, Operation::Create),
-    (6, Operation::Delete),
-    (7, Operation::Alter),
-    (8, Operation::Describe),
-    (9, Operation::ClusterAction),
-    (10, Operation::DescribeConfigs),
-    (11, Operation::AlterConfigs),
-    (12, Operation::IdempotentWrite),
-];
 
 /// Lists the bindings that a filter selects, by resource.
 pub(crate) async fn describe_acls(
@@ -69,16 +56,15 @@ pub(crate) async fn describe_acls(
         .with_host_filter(request.host_filter)
         .with_operation(request.operation)
         .with_permission_type(request.permission_type);
-    let listed = ctx.kafka.list_acls(ctx.caller).await;
+    let listed = ctx.kafka.list_acls(ctx.caller, Operation::Describe).await;
     let (error_code, message) = status(listed.as_ref().err());
     let mut resources: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for binding in listed.into_iter().flatten().filter(|binding| selects(&filter, binding)) {
-        let AclBinding { principal, rule } = binding;
+    for rule in listed.into_iter().flatten().filter(|binding| selects(&filter, binding)) {
         let description = AclDescription::default()
-            .with_principal(text(principal))
-            .with_host(text(WILDCARD))
+            .with_principal(text(rule.principal))
+            .with_host(text(rule.host))
             .with_operation(encode(&OPERATIONS, rule.operation))
-            .with_permission_type(ALLOW);
+            .with_permission_type(encode(&PERMISSIONS, rule.is_denial));
         let types = (encode(&RESOURCE_TYPES, rule.resource), encode(&PATTERN_TYPES, rule.pattern));
         resources.entry((types, rule.name)).or_default().push(description);
     }
@@ -103,6 +89,13 @@ pub(crate) async fn create_acls(
     let (size, mut results) = (check_size(request.creations.len()), Vec::new());
     for creation in request.creations {
         let result = match size.clone().and_then(|()| parse_binding(&creation)) {
+            // Permissions may be prepared in advance, but a denial would be taken to protect data.
+            Ok(binding) if binding.is_denial && !ctx.service.checks_permissions() => {
+                let result = AclCreationResult::default()
+                    .with_error_code(ResponseError::SecurityDisabled.code());
+                results.push(result.with_error_message(Some(text("DENY needs authentication"))));
+                continue;
+            }
             Ok(binding) => ctx.kafka.create_acl(ctx.caller, &binding).await,
             Err(error) => Err(error),
         };
@@ -118,68 +111,69 @@ pub(crate) async fn delete_acls(
     ctx: &RequestContext<'_>,
     request: DeleteAclsRequest,
 ) -> DeleteAclsResponse {
-    let (size, mut results) = (check_size(request.filters.len()), Vec::new());
+    let listed = ctx.kafka.list_acls(ctx.caller, Operation::Alter).await;
+    let (listed, mut results) = (check_size(request.filters.len()).and(listed), Vec::new());
+    let mut deleted = BTreeMap::new();
     for filter in request.filters {
-        let predicate = |binding: &AclBinding| selects(&filter, binding);
-        let deleted = match size.clone() {
-            Ok(()) => ctx.kafka.delete_acls(ctx.caller, &predicate).await,
-            Err(error) => Err(error),
-        };
-        let (error_code, message) = status(deleted.as_ref().err());
+        let mut matching = Vec::new();
+        for acl in listed.as_deref().unwrap_or_default() {
+            if !selects(&filter, acl) {
+                continue;
+            }
+            if !deleted.contains_key(acl) {
+                deleted.insert(acl.clone(), ctx.kafka.delete_acl(ctx.caller, acl).await.err());
+            }
+            matching.push(matching_acl(acl.clone(), deleted[acl].as_ref()));
+        }
+        let (error_code, message) = status(listed.as_ref().err());
         let result = DeleteAclsFilterResult::default()
             .with_error_code(error_code)
             .with_error_message(message)
-            .with_matching_acls(deleted.into_iter().flatten().map(matching_acl).collect());
+            .with_matching_acls(matching);
         results.push(result);
     }
     DeleteAclsResponse::default().with_filter_results(results)
 }
 
-fn matching_acl((binding, error): (AclBinding, Option<ServiceError>)) -> DeleteAclsMatchingAcl {
-    let (AclBinding { principal, rule }, (error_code, message)) = (binding, status(error.as_ref()));
+fn matching_acl(rule: Acl, error: Option<&ServiceError>) -> DeleteAclsMatchingAcl {
+    let (error_code, message) = status(error);
     DeleteAclsMatchingAcl::default()
         .with_error_code(error_code)
         .with_error_message(message)
         .with_resource_type(encode(&RESOURCE_TYPES, rule.resource))
         .with_resource_name(text(rule.name))
         .with_pattern_type(encode(&PATTERN_TYPES, rule.pattern))
-        .with_principal(text(principal))
-        .with_host(text(WILDCARD))
+        .with_principal(text(rule.principal))
+        .with_host(text(rule.host))
         .with_operation(encode(&OPERATIONS, rule.operation))
-        .with_permission_type(ALLOW)
+        .with_permission_type(encode(&PERMISSIONS, rule.is_denial))
 }
 
-fn parse_binding(creation: &AclCreation) -> Result<AclBinding, ServiceError> {
+fn parse_binding(creation: &AclCreation) -> Result<Acl, ServiceError> {
     let invalid = |reason: &str| ServiceError::Invalid(reason.to_owned());
-    if creation.permission_type != ALLOW {
-        return Err(invalid("only ALLOW is supported; anything that no ACL allows is denied"));
-    }
-    if creation.host.as_str() != WILDCARD {
-        return Err(invalid("the host must be '*', because permissions apply to every address"));
-    }
-    let rule = AclRule {
-        operation: decode(&OPERATIONS, creation.operation)
-            .ok_or_else(|| invalid("the operation is not supported"))?,
-        resource: decode(&RESOURCE_TYPES, creation.resource_type)
-            .ok_or_else(|| invalid("the resource type is not supported"))?,
-        pattern: decode(&PATTERN_TYPES, creation.resource_pattern_type)
-            .ok_or_else(|| invalid("the pattern type must be LITERAL or PREFIXED"))?,
-        name: creation.resource_name.as_str().to_owned(),
-    };
-    Ok(AclBinding { principal: creation.principal.as_str().to_owned(), rule })
+    let operation = decode(&OPERATIONS, creation.operation)
+        .ok_or_else(|| invalid("the operation is not supported"))?;
+    let resource = decode(&RESOURCE_TYPES, creation.resource_type)
+        .ok_or_else(|| invalid("the resource type is not supported"))?;
+    let pattern = decode(&PATTERN_TYPES, creation.resource_pattern_type)
+        .ok_or_else(|| invalid("the pattern type must be LITERAL or PREFIXED"))?;
+    let mut acl =
+        Acl::allow(&creation.principal, operation, (resource, pattern, &creation.resource_name));
+    acl.host = creation.host.to_string();
+    acl.address = acl.host.parse().ok().map(address_bits);
+    acl.is_denial = decode(&PERMISSIONS, creation.permission_type)
+        .ok_or_else(|| invalid("the permission type must be ALLOW or DENY"))?;
+    Ok(acl)
 }
 
 /// Returns whether a filter selects a binding. An unknown code selects nothing.
-fn selects(filter: &DeleteAclsFilter, AclBinding { principal, rule }: &AclBinding) -> bool {
+fn selects(filter: &DeleteAclsFilter, rule: &Acl) -> bool {
     let has_code = |wanted: i8, own: i8| wanted == ANY || wanted == own;
     let has_text = |wanted: &Option<StrBytes>, own: &str| {
         wanted.as_ref().is_none_or(|wanted| wanted.as_str() == own)
     };
     let has_resource = if filter.pattern_type_filter == MATCH {
-        filter.resource_name_filter.as_ref().is_none_or(|name| match rule.pattern {
-            PatternType::Literal => rule.name == WILDCARD || rule.name == name.as_str(),
-            PatternType::Prefixed => name.as_str().starts_with(&rule.name),
-        })
+        filter.resource_name_filter.as_ref().is_none_or(|name| rule.selects(name))
     } else {
         has_code(filter.pattern_type_filter, encode(&PATTERN_TYPES, rule.pattern))
             && has_text(&filter.resource_name_filter, &rule.name)
@@ -187,9 +181,9 @@ fn selects(filter: &DeleteAclsFilter, AclBinding { principal, rule }: &AclBindin
     has_resource
         && has_code(filter.resource_type_filter, encode(&RESOURCE_TYPES, rule.resource))
         && has_code(filter.operation, encode(&OPERATIONS, rule.operation))
-        && has_code(filter.permission_type, ALLOW)
-        && has_text(&filter.principal_filter, principal)
-        && has_text(&filter.host_filter, WILDCARD)
+        && has_code(filter.permission_type, encode(&PERMISSIONS, rule.is_denial))
+        && has_text(&filter.principal_filter, &rule.principal)
+        && has_text(&filter.host_filter, &rule.host)
 }
 
 fn check_size(items: usize) -> Result<(), ServiceError> {
@@ -223,7 +217,7 @@ mod tests {
             .with_principal(text("User:ann"))
             .with_host(text("*"))
             .with_operation(3)
-            .with_permission_type(ALLOW)
+            .with_permission_type(3)
     }
 
     #[test]
@@ -240,7 +234,7 @@ mod tests {
                 .with_operation(ANY)
                 .with_permission_type(ANY);
             let found = bindings.iter().filter(|binding| selects(&filter, binding));
-            found.map(|binding| binding.rule.name.as_str()).collect::<Vec<_>>().join(" ")
+            found.map(|binding| binding.name.as_str()).collect::<Vec<_>>().join(" ")
         };
         assert_eq!(selected(ANY, None), "a.b * a. c");
         assert_eq!(selected(ANY, Some("a.b")), "a.b");
@@ -251,9 +245,8 @@ mod tests {
     }
 
     #[test]
-    fn denials_and_specific_hosts_are_rejected() {
-        assert!(parse_binding(&creation(3, "a").with_permission_type(2)).is_err());
-        assert!(parse_binding(&creation(3, "a").with_host(text("192.0.2.1"))).is_err());
+    fn codes_of_filters_are_rejected_in_a_binding() {
+        assert!(parse_binding(&creation(3, "a").with_permission_type(ANY)).is_err());
         assert!(parse_binding(&creation(MATCH, "a")).is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! The DescribeConfigs, AlterConfigs and IncrementalAlterConfigs APIs.
+//! The ListConfigResources, DescribeConfigs, AlterConfigs and IncrementalAlterConfigs APIs.
 
 use std::collections::BTreeMap;
 
@@ -7,30 +7,61 @@ use kafka_protocol::messages::describe_configs_response::{
     DescribeConfigsResourceResult, DescribeConfigsResult, DescribeConfigsSynonym,
 };
 use kafka_protocol::messages::incremental_alter_configs_request::AlterableConfig;
+use kafka_protocol::messages::list_config_resources_response::ConfigResource;
 use kafka_protocol::messages::{
     AlterConfigsRequest, AlterConfigsResponse, DescribeConfigsRequest, DescribeConfigsResponse,
-    IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse, alter_configs_response,
-    incremental_alter_configs_response,
+    IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse, ListConfigResourcesRequest,
+    ListConfigResourcesResponse, alter_configs_response, incremental_alter_configs_response,
 };
 use kafka_protocol::protocol::StrBytes;
+use sprawl_core::cluster::access::Operation;
 use sprawl_core::ids::TopicName;
+use sprawl_core::tasks::groups::unescape_name;
+use sprawl_server_service::authorization::Need;
 
 use super::batch::{distinct, run_each};
 use super::failure::{Failure, check_single, existing_topic, status};
 use crate::context::{RequestContext, text};
-use crate::error::Scope;
-use crate::service::admin::{AlterMode, ConfigChange, ConfigEdit, ConfigEntry, ConfigSource};
+use crate::error::{Scope, code};
+use crate::service::admin::{AlterMode, ConfigChange, ConfigEdit, ConfigEntry};
 
 /// The resource type of a topic.
 const TOPIC: i8 = 2;
 /// The resource type of a broker.
 const BROKER: i8 = 4;
+/// The resource type of a group.
+const GROUP: i8 = 32;
 
 /// The type and name of a resource.
 type Resource = (i8, StrBytes);
 
 /// The changes that a request makes to one resource, or the reason why they are malformed.
 type Alteration = (Resource, Result<Vec<ConfigChange>, Failure>);
+
+pub(crate) async fn list_config_resources(
+    ctx: &RequestContext<'_>,
+    request: ListConfigResourcesRequest,
+) -> ListConfigResourcesResponse {
+    let response = ListConfigResourcesResponse::default();
+    if let Err(error) =
+        ctx.service.authorize(ctx.caller, Need::on_cluster(Operation::DescribeConfigs))
+    {
+        return response.with_error_code(code(&error, Scope::Cluster));
+    }
+    ctx.kafka.refresh_view(Vec::new()).await;
+    let (view, wanted) = (ctx.service.view(), request.resource_types);
+    let topics =
+        view.topics.keys().filter(|it| !it.is_internal()).map(|it| (TOPIC, it.to_string()));
+    let brokers = ctx.kafka.brokers(&view).into_iter().map(|it| (BROKER, it.id.to_string()));
+    let all = topics.chain(brokers).chain(view.groups().map(|id| (GROUP, unescape_name(id))));
+    // Version 0 lists only subscriptions to client metrics.
+    let all =
+        all.filter(|(kind, _)| ctx.version > 0 && (wanted.is_empty() || wanted.contains(kind)));
+    let all = all.map(|(kind, name)| {
+        ConfigResource::default().with_resource_type(kind).with_resource_name(text(name))
+    });
+    response.with_config_resources(all.collect())
+}
 
 pub(crate) async fn describe_configs(
     ctx: &RequestContext<'_>,
@@ -117,7 +148,9 @@ fn topics_among<'a>(resources: impl Iterator<Item = (i8, &'a StrBytes)>) -> Vec<
 }
 
 fn unsupported_type(kind: i8) -> Failure {
-    Failure::invalid(&format!("resource type {kind} has no configs; only topics and brokers do"))
+    Failure::invalid(&format!(
+        "resource type {kind} has no configs; only topics, groups and brokers do"
+    ))
 }
 
 fn describe(
@@ -132,6 +165,9 @@ fn describe(
             entries.map_err(|error| Failure::of(error, Scope::Topic))
         }),
         BROKER => ctx.kafka.broker_configs(ctx.caller, name).map_err(Failure::of_cluster),
+        GROUP => {
+            ctx.kafka.group_configs(ctx.caller, name).map_err(|it| Failure::of(it, Scope::Group))
+        }
         other => Err(unsupported_type(other)),
     };
     let (code, message) = status(&entries);
@@ -149,11 +185,7 @@ fn describe(
 
 fn describe_entry(entry: ConfigEntry, with_synonyms: bool) -> DescribeConfigsResourceResult {
     let (name, value) = (StrBytes::from_static_str(entry.name), Some(text(entry.value)));
-    let source = match entry.source {
-        ConfigSource::Topic => 1,
-        ConfigSource::Node => 4,
-        ConfigSource::Default => 5,
-    };
+    let source = entry.source as i8;
     // Topics inherit nothing from brokers, so a config is its own only synonym.
     let synonym = with_synonyms.then(|| {
         let synonym = DescribeConfigsSynonym::default().with_name(name.clone());
@@ -164,6 +196,8 @@ fn describe_entry(entry: ConfigEntry, with_synonyms: bool) -> DescribeConfigsRes
         .with_value(value)
         .with_read_only(entry.is_read_only)
         .with_config_source(source)
+        .with_config_type(entry.type_code)
+        .with_documentation(None)
         .with_synonyms(synonym.into_iter().collect())
 }
 
@@ -189,6 +223,15 @@ async fn alter(
         (_, Err(failure)) => Err(failure),
         (TOPIC, Ok(changes)) => {
             alter_topic(ctx, resource.1.as_str(), (mode, changes), validate_only).await
+        }
+        (GROUP, Ok(changes)) => {
+            let altered = ctx.kafka.alter_group_configs(
+                ctx.caller,
+                &resource.1,
+                (mode, changes),
+                validate_only,
+            );
+            altered.await.map_err(|error| Failure::of(error, Scope::Group))
         }
         (BROKER, Ok(_)) => {
             let reason = "broker configs cannot be changed at run time; use the node's options";

@@ -29,8 +29,10 @@ pub(crate) async fn describe_log_dirs(
     let directory = DescribeLogDirsResult::default().with_log_dir(text(LOG_DIR));
     let sizes = match ctx.kafka.replica_sizes(ctx.caller).await {
         Ok(sizes) => sizes,
-        // Clients take a response without directories as a denial.
-        Err(error) if error.is_access_error() => return response,
+        // Older clients take a response without directories as a denial.
+        Err(error) if error.is_access_error() => {
+            return response.with_error_code(ResponseError::ClusterAuthorizationFailed.code());
+        }
         Err(_) => {
             let code = ResponseError::KafkaStorageError.code();
             return response.with_results(vec![directory.with_error_code(code)]);

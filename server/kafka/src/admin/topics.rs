@@ -4,7 +4,9 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
 use kafka_protocol::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
-use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
+use kafka_protocol::messages::create_topics_response::{
+    CreatableTopicConfigs, CreatableTopicResult,
+};
 use kafka_protocol::messages::delete_records_request::DeleteRecordsPartition;
 use kafka_protocol::messages::delete_records_response::{
     DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
@@ -16,13 +18,15 @@ use kafka_protocol::messages::{
     DeleteTopicsResponse,
 };
 use sprawl_core::ids::TopicName;
+use uuid::Uuid;
 
 use super::batch::{distinct, run_each};
 use super::configs::replacement;
 use super::failure::{Failure, check_single, existing_topic, status};
-use crate::context::{RequestContext, parse_partition, signed};
+use crate::context::{RequestContext, parse_partition, signed, text, topic_name};
 use crate::error::Scope;
-use crate::service::admin::NewTopic;
+use crate::service::admin::{CreatedTopic, NewTopic};
+use crate::topic_ids::{name_of, topic_id};
 
 /// The number of partitions or replicas that selects the default.
 const DEFAULT_COUNT: i32 = -1;
@@ -42,10 +46,12 @@ pub(crate) async fn delete_topics(
     ctx: &RequestContext<'_>,
     request: DeleteTopicsRequest,
 ) -> DeleteTopicsResponse {
-    let names = valid_names(request.topic_names.iter());
+    let mut topics = Vec::from_iter(request.topics.into_iter().map(|it| (it.name, it.topic_id)));
+    topics.extend(request.topic_names.into_iter().map(|name| (Some(name), Uuid::nil())));
+    let names = valid_names(topics.iter().flat_map(|(name, _)| name));
     ctx.kafka.refresh_view(names).await;
-    let names = distinct(request.topic_names, |name| name.clone());
-    let results = run_each(names, |(name, _)| delete_topic(ctx, name)).await;
+    let results =
+        run_each(distinct(topics, Clone::clone), |(topic, _)| delete_topic(ctx, topic)).await;
     DeleteTopicsResponse::default().with_responses(results)
 }
 
@@ -95,15 +101,35 @@ async fn create_topic(
     let result = match check_single(is_repeated).and_then(|()| parse_new_topic(&topic)) {
         Ok((name, new)) => {
             let created = ctx.kafka.create_kafka_topic(ctx.caller, &name, new, validate_only);
-            created.await.map_err(|error| Failure::of(error, Scope::Topic))
+            let created = created.await.map_err(|error| Failure::of(error, Scope::Topic));
+            created
+                .map(|it| describe_created(it).with_topic_id(topic_id(&ctx.service.view(), &name)))
         }
         Err(failure) => Err(failure),
     };
     let (code, message) = status(&result);
-    CreatableTopicResult::default()
+    result
+        .unwrap_or_default()
         .with_name(topic.name)
         .with_error_code(code)
         .with_error_message(message)
+}
+
+fn describe_created(CreatedTopic { config, configs }: CreatedTopic) -> CreatableTopicResult {
+    let result = CreatableTopicResult::default();
+    let Some(configs) = configs else {
+        return result.with_topic_config_error_code(ResponseError::TopicAuthorizationFailed.code());
+    };
+    let configs = configs.into_iter().map(|entry| {
+        CreatableTopicConfigs::default()
+            .with_name(text(entry.name))
+            .with_value(Some(text(entry.value)))
+            .with_config_source(entry.source as i8)
+    });
+    result
+        .with_num_partitions(config.partitions.cast_signed())
+        .with_replication_factor(config.replication as i16)
+        .with_configs(Some(configs.collect()))
 }
 
 fn parse_new_topic(topic: &CreatableTopic) -> Result<(TopicName, NewTopic), Failure> {
@@ -144,17 +170,32 @@ fn assigned_counts(assignments: &[CreatableReplicaAssignment]) -> Result<(i32, i
     Ok((count, i32::try_from(factor).unwrap_or(i32::MAX)))
 }
 
-async fn delete_topic(ctx: &RequestContext<'_>, name: messages::TopicName) -> DeletableTopicResult {
-    let result = match existing_topic(name.0.as_str()) {
+async fn delete_topic(
+    ctx: &RequestContext<'_>,
+    (mut name, mut id): (Option<messages::TopicName>, Uuid),
+) -> DeletableTopicResult {
+    let view = ctx.service.view();
+    let found = match (&name, id.is_nil()) {
+        (Some(name), true) => existing_topic(name),
+        (None, false) => {
+            name_of(&view, id).cloned().map_err(|it| Failure::new(it, "no topic has this id"))
+        }
+        _ => Err(Failure::invalid("give either the name or the id of a topic")),
+    };
+    let result = match found {
         Ok(topic) => {
             let deleted = ctx.kafka.delete_kafka_topic(ctx.caller, &topic).await;
+            if deleted.is_ok() {
+                (name, id) = (Some(topic_name(&topic)), topic_id(&view, &topic));
+            }
             deleted.map_err(|error| Failure::of(error, Scope::Topic))
         }
         Err(failure) => Err(failure),
     };
     let (code, message) = status(&result);
     DeletableTopicResult::default()
-        .with_name(Some(name))
+        .with_name(name)
+        .with_topic_id(id)
         .with_error_code(code)
         .with_error_message(message)
 }

@@ -9,6 +9,7 @@ mod error;
 mod request;
 mod response;
 mod schema;
+mod share;
 #[cfg(all(test, not(madsim)))]
 mod tests;
 mod writer;
@@ -18,7 +19,8 @@ pub use batch::{DecodedBatch, decode_batch, peek_producer};
 pub(crate) use batch::{OpenedBatch, open_batch};
 pub use error::{BatchError, CodecError};
 pub use request::{RequestHead, decode_body, decode_head, decode_request};
-pub(crate) use response::encode_fetch;
+pub(crate) use response::{api_versions, encode_fetch};
 pub use response::{encode_api_versions, encode_response, encode_unsupported};
+pub(crate) use share::add_lock_timeout;
 pub use sprawl_core::records::Compression;
 pub use writer::{BatchWriter, TimestampType};

@@ -43,28 +43,49 @@ pub(crate) fn encode_fetch(
     response: &FetchResponse,
     mut rests: Vec<Vec<Bytes>>,
 ) -> Result<Vec<Bytes>, CodecError> {
-    assert_eq!(FetchResponse::header_version(head.version), 0, "lengths have a fixed size");
-    let mut frame = BytesMut::from(encode_response(head, response)?);
-    let (mut topic_end, mut shared, mut length) = (frame.len(), Vec::new(), frame.len() - 4);
+    let is_flexible = FetchResponse::header_version(head.version) > 0;
+    // In a flexible version, each structure ends with a byte for its absent tagged fields.
+    let tags = usize::from(is_flexible);
+    let mut frame = encode_response(head, response)?;
+    let (mut topic_end, mut reversed) = (frame.len() - tags, Vec::new());
     // Topics end the response, partitions end a topic, and records end a partition.
     for topic in response.responses.iter().rev() {
-        let mut end = topic_end;
+        let mut end = topic_end - tags;
         for partition in topic.partitions.iter().rev() {
             if let Some(first) = partition.records.as_ref().filter(|first| !first.is_empty()) {
                 let rest = rests.pop().expect("each partition with records has its parts");
-                let added: usize = rest.iter().map(Bytes::len).sum();
-                let size = i32::try_from(first.len() + added).map_err(encode_error)?;
-                (&mut frame[end - first.len() - 4..]).put_i32(size);
-                shared.extend(rest.into_iter().rev().map(|part| (end, part)));
-                length += added;
+                let size = first.len() + rest.iter().map(Bytes::len).sum::<usize>();
+                reversed.push(frame.split_off(end - tags));
+                reversed.extend(rest.into_iter().rev());
+                reversed.extend([first.clone(), encode_length(size, is_flexible)?]);
+                frame.truncate(
+                    frame.len() - first.len() - encode_length(first.len(), is_flexible)?.len(),
+                );
             }
             end -= partition.compute_size(head.version).map_err(encode_error)?;
         }
         topic_end -= topic.compute_size(head.version).map_err(encode_error)?;
     }
-    (&mut frame[..]).put_i32(i32::try_from(length).map_err(encode_error)?);
-    shared.reverse();
-    Ok(splice(frame.freeze(), shared))
+    if reversed.is_empty() {
+        return Ok(vec![frame]);
+    }
+    reversed.push(frame.slice(4..));
+    reversed.push(encode_length(reversed.iter().map(Bytes::len).sum(), false)?);
+    Ok(reversed.into_iter().rev().filter(|part| !part.is_empty()).collect())
+}
+
+fn encode_length(length: usize, is_compact: bool) -> Result<Bytes, CodecError> {
+    let fixed = i32::try_from(length).map_err(encode_error)?;
+    if !is_compact {
+        return Ok(Bytes::copy_from_slice(&fixed.to_be_bytes()));
+    }
+    let (mut rest, mut bytes) = (length + 1, Vec::new());
+    while rest >= 0x80 {
+        bytes.push(rest as u8 | 0x80);
+        rest >>= 7;
+    }
+    bytes.push(rest as u8);
+    Ok(bytes.into())
 }
 
 /// Splits bytes into parts, with other parts inserted at ascending positions.
@@ -85,13 +106,18 @@ pub(super) fn splice(bytes: Bytes, inserted: Vec<(usize, Bytes)>) -> Vec<Bytes> 
 ///
 /// Fails if ApiVersions does not have the request's version.
 pub fn encode_api_versions(head: &RequestHead) -> Result<Bytes, CodecError> {
+    encode_response(head, &api_versions())
+}
+
+/// Returns the supported APIs, without features.
+pub(crate) fn api_versions() -> ApiVersionsResponse {
     let versions = APIS.iter().map(|api| {
         ApiVersion::default()
             .with_api_key(api.key as i16)
             .with_min_version(api.first_advertised())
             .with_max_version(*api.versions.end())
     });
-    encode_response(head, &ApiVersionsResponse::default().with_api_keys(versions.collect()))
+    ApiVersionsResponse::default().with_api_keys(versions.collect())
 }
 
 /// Encodes `UNSUPPORTED_VERSION` for a request whose API or version is not supported.

@@ -21,6 +21,12 @@ pub(super) enum Field {
     Array(&'static Field),
     /// An array of structures. In flexible versions, each one ends with tagged fields.
     Structs(&'static [Field]),
+    /// One structure.
+    Struct(&'static [Field]),
+    /// A byte that is 1 if the field follows.
+    Optional(&'static Field),
+    /// A tagged field that the decoder knows.
+    Tagged(usize, &'static Field),
     /// A field that exists in this version and later ones.
     Since(i16, &'static Field),
     /// A field that exists in this version and earlier ones.
@@ -43,8 +49,7 @@ impl<'a> Walker<'a> {
 
     /// Skips a structure, including its tagged fields.
     ///
-    /// No supported version defines a tagged field. The decoder ignores the declared size of the
-    /// tags that it knows, so a version that defines one needs its layout here.
+    /// The decoder ignores the declared size of the tags that it knows, so the walk does too.
     pub(super) fn skip_struct(&mut self, fields: &[Field]) -> Result<(), CodecError> {
         for field in fields {
             self.skip_field(*field)?;
@@ -52,8 +57,11 @@ impl<'a> Walker<'a> {
         if self.is_flexible {
             let count = self.unsigned_varint()?;
             for _ in 0..self.charge(count)? {
-                let (_tag, size) = (self.unsigned_varint()?, self.unsigned_varint()?);
-                self.skip(size)?;
+                let (tag, size) = (self.unsigned_varint()?, self.unsigned_varint()?);
+                match fields.iter().find(|it| matches!(it, Field::Tagged(own, _) if *own == tag)) {
+                    Some(Field::Tagged(_, known)) => self.skip_field(**known)?,
+                    _ => self.skip(size)?,
+                }
             }
         }
         Ok(())
@@ -71,9 +79,14 @@ impl<'a> Walker<'a> {
             }
             Field::Array(element) => (0..self.count()?).try_for_each(|_| self.skip_field(*element)),
             Field::Structs(fields) => (0..self.count()?).try_for_each(|_| self.skip_struct(fields)),
+            Field::Struct(fields) => self.skip_struct(fields),
+            Field::Optional(inner) => match self.reader.take(1).ok_or(CodecError::Length)? {
+                [1] => self.skip_field(*inner),
+                _ => Ok(()),
+            },
             Field::Since(first, inner) if self.version >= first => self.skip_field(*inner),
             Field::Until(last, inner) if self.version <= last => self.skip_field(*inner),
-            Field::Since(..) | Field::Until(..) => Ok(()),
+            Field::Since(..) | Field::Until(..) | Field::Tagged(..) => Ok(()),
         }
     }
 

@@ -46,7 +46,19 @@ impl SampleRequest {
     fn put_struct(&mut self, fields: &[Field]) {
         fields.iter().for_each(|field| self.put_field(*field));
         if self.is_flexible {
-            self.bytes.extend([1, 99, 2, 0xff, 0xff]);
+            let count_at = self.bytes.len();
+            self.bytes.push(1);
+            for field in fields {
+                if let Field::Tagged(tag, Field::Since(first, inner)) = field
+                    && self.version >= *first
+                {
+                    self.bytes[count_at] += 1;
+                    // The size is wrong, which the decoder does not notice.
+                    self.bytes.extend([*tag as u8, 0]);
+                    self.put_field(**inner);
+                }
+            }
+            self.bytes.extend([99, 2, 0xff, 0xff]);
         }
     }
 
@@ -65,9 +77,14 @@ impl SampleRequest {
                 self.put_length(2, 4);
                 (0..2).for_each(|_| self.put_struct(fields));
             }
+            Field::Optional(inner) => {
+                self.bytes.push(1);
+                self.put_field(*inner);
+            }
+            Field::Struct(fields) => self.put_struct(fields),
             Field::Since(first, inner) if self.version >= first => self.put_field(*inner),
             Field::Until(last, inner) if self.version <= last => self.put_field(*inner),
-            Field::Since(..) | Field::Until(..) => {}
+            Field::Since(..) | Field::Until(..) | Field::Tagged(..) => {}
         }
     }
 
@@ -96,6 +113,28 @@ fn every_layout_matches_the_crates_decoder() {
             let mut body = Bytes::from(sample.bytes);
             assert_eq!((api.validate)(&mut body, version), Ok(()), "{name} {version}");
             assert!(body.is_empty(), "{name} {version}");
+        }
+    }
+}
+
+#[test]
+fn decoder_reads_what_was_checked_whichever_byte_is_changed() {
+    for (api, version) in APIS.iter().flat_map(|api| api.versions.clone().map(move |it| (api, it)))
+    {
+        let is_flexible = api.is_flexible(version);
+        let mut sample = SampleRequest { bytes: Vec::new(), version, is_flexible };
+        sample.put_struct(api.request);
+        for (at, byte) in
+            (0..sample.bytes.len()).flat_map(|at| [0, 1, 2, 0x80, 0xff].map(|it| (at, it)))
+        {
+            let mut bytes = sample.bytes.clone();
+            bytes[at] = byte;
+            let (mut walker, mut body) =
+                (Walker::new(&bytes, version, is_flexible), bytes.clone().into());
+            if walker.skip_struct(api.request).is_ok() && (api.validate)(&mut body, version).is_ok()
+            {
+                assert_eq!(body.len(), walker.reader.0.len(), "{} {version} at {at}", api.name);
+            }
         }
     }
 }

@@ -11,15 +11,16 @@ use kafka_protocol::messages::fetch_request::FetchPartition;
 use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
 use kafka_protocol::messages::{BrokerId, FetchRequest, FetchResponse};
 use sprawl_core::broker::log::{Isolation, LogBounds};
-use sprawl_core::ids::Offset;
+use sprawl_core::ids::{Offset, TopicName};
 use sprawl_server_service::ServiceError;
 use sprawl_server_service::access::quota::{ClientQuota, Reservation};
 
 use self::session::{FINAL_EPOCH, FetchSession, INITIAL_EPOCH};
 use crate::codec::{BatchWriter, Compression, TimestampType};
-use crate::context::{RequestContext, duration, isolation, millis, parse_partition, signed};
+use crate::context::{RequestContext, duration, isolation, millis, signed};
 use crate::error::{self, Scope};
 use crate::service::read::{FETCH_BYTES_MAX, FetchLimits, LogPosition, PartitionRead, ReadError};
+use crate::topic_ids::resolve;
 
 /// The size of a response that is allowed however many bytes its client has buffered.
 const RESPONSE_BYTES_MIN: usize = 64 << 10;
@@ -45,7 +46,7 @@ pub(crate) struct Reader<'a> {
 
 impl Reader<'_> {
     /// Lowers a response size until it fits the client's quota of buffered bytes.
-    fn room(&self, wanted: usize) -> usize {
+    pub(crate) fn room(&self, wanted: usize) -> usize {
         let mut bytes = wanted.min(FETCH_BYTES_MAX);
         while bytes > RESPONSE_BYTES_MIN && self.quota.reserve(bytes).is_err() {
             bytes /= 2;
@@ -90,11 +91,16 @@ async fn fetch_all(
 ) -> Fetched {
     let (mut positions, mut errors, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
     for topic in &request.topics {
+        let view = ctx.service.view();
+        let name = resolve(&view, &topic.topic, topic.topic_id);
         for partition in &topic.partitions {
-            let position = parse_position(&topic.topic, partition).and_then(|position| {
-                let is_new = seen.insert((position.topic.clone(), position.partition));
-                is_new.then_some(position).ok_or(ResponseError::InvalidRequest)
-            });
+            let (index, epoch) = (partition.partition, partition.current_leader_epoch);
+            let found = name.and_then(|name| ctx.current_partition(&view, (name, index), epoch));
+            let position =
+                found.and_then(|found| parse_position(found, partition)).and_then(|position| {
+                    let is_new = seen.insert((position.topic.clone(), position.partition));
+                    is_new.then_some(position).ok_or(ResponseError::InvalidRequest)
+                });
             errors.push(position.map(|position| positions.push(position)).err());
         }
     }
@@ -126,14 +132,17 @@ async fn fetch_all(
     let topics = request.topics.iter().map(|topic| {
         FetchableTopicResponse::default()
             .with_topic(topic.topic.clone())
+            .with_topic_id(topic.topic_id)
             .with_partitions(topic.partitions.iter().map(&mut next).collect())
     });
     let response = FetchResponse::default().with_responses(topics.collect());
     (response.with_throttle_time_ms(millis(outcome.throttle)), rests)
 }
 
-fn parse_position(topic: &str, request: &FetchPartition) -> Result<LogPosition, ResponseError> {
-    let (topic, partition) = parse_partition(topic, request.partition)?;
+fn parse_position(
+    (topic, partition): (TopicName, u32),
+    request: &FetchPartition,
+) -> Result<LogPosition, ResponseError> {
     let offset =
         u64::try_from(request.fetch_offset).map_err(|_| ResponseError::OffsetOutOfRange)?;
     let bytes_max = usize::try_from(request.partition_max_bytes).unwrap_or(0);
@@ -177,10 +186,7 @@ fn encode(
     if read.next == position.offset {
         return Ok(Vec::new());
     }
-    let timestamps = match ctx.kafka.uses_append_time(&position.topic) {
-        true => TimestampType::LogAppendTime,
-        false => TimestampType::CreateTime,
-    };
+    let timestamps = timestamp_type(ctx, &position.topic);
     let capacity = read.records.iter().filter(|it| !it.is_pack()).map(|it| it.len()).sum();
     let compression = match ctx.kafka.fetch_compression(&position.topic) {
         Compression::Zstd if ctx.version < ZSTD_VERSION_MIN => Compression::None,
@@ -197,6 +203,13 @@ fn encode(
         }
     }
     Ok(writer.finish_parts(read.next))
+}
+
+pub(crate) fn timestamp_type(ctx: &RequestContext<'_>, topic: &TopicName) -> TimestampType {
+    match ctx.kafka.uses_append_time(topic) {
+        true => TimestampType::LogAppendTime,
+        false => TimestampType::CreateTime,
+    }
 }
 
 fn with_bounds(data: PartitionData, bounds: LogBounds) -> PartitionData {

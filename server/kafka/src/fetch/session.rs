@@ -6,6 +6,7 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::{FetchRequest, FetchResponse, TopicName};
+use uuid::Uuid;
 
 use crate::context::text;
 
@@ -25,7 +26,8 @@ pub(super) struct FetchSession {
     id: i32,
     /// The epoch of the next request.
     epoch: i32,
-    topics: BTreeMap<TopicName, BTreeMap<i32, Member>>,
+    /// The topics by name or, in later versions, by id.
+    topics: BTreeMap<(TopicName, Uuid), BTreeMap<i32, Member>>,
     last_turn: u64,
 }
 
@@ -33,6 +35,7 @@ pub(super) struct FetchSession {
 struct Member {
     offset: i64,
     bytes_max: i32,
+    leader_epoch: i32,
     /// The place in the order of reads.
     turn: u64,
     /// The start, stable and end offsets in the last response, unless that was an error.
@@ -57,16 +60,20 @@ impl FetchSession {
         self.epoch = self.epoch.checked_add(1).unwrap_or(1);
         for topic in &request.topics {
             // A copy, because the decoded name would keep the whole frame in memory.
-            let members = self.topics.entry(TopicName(text(topic.topic.as_str()))).or_default();
+            let name = TopicName(text(topic.topic.as_str()));
+            let members = self.topics.entry((name, topic.topic_id)).or_default();
             for one in &topic.partitions {
                 self.last_turn += 1;
                 let new = Member { turn: self.last_turn, ..Member::default() };
                 let member = members.entry(one.partition).or_insert(new);
                 (member.offset, member.bytes_max) = (one.fetch_offset, one.partition_max_bytes);
+                member.leader_epoch = one.current_leader_epoch;
             }
         }
         for topic in &request.forgotten_topics_data {
-            let Some(members) = self.topics.get_mut(&topic.topic) else { continue };
+            let Some(members) = self.topics.get_mut(&(topic.topic.clone(), topic.topic_id)) else {
+                continue;
+            };
             for index in &topic.partitions {
                 members.remove(index);
             }
@@ -87,10 +94,15 @@ impl FetchSession {
             let partitions = run.iter().map(|(_, index, member)| {
                 FetchPartition::default()
                     .with_partition(*index)
+                    .with_current_leader_epoch(member.leader_epoch)
                     .with_fetch_offset(member.offset)
                     .with_partition_max_bytes(member.bytes_max)
             });
-            FetchTopic::default().with_topic(run[0].0.clone()).with_partitions(partitions.collect())
+            let (name, id) = run[0].0.clone();
+            FetchTopic::default()
+                .with_topic(name)
+                .with_topic_id(id)
+                .with_partitions(partitions.collect())
         });
         runs.collect()
     }
@@ -99,7 +111,9 @@ impl FetchSession {
     pub(super) fn trim(&mut self, response: &mut FetchResponse) {
         response.session_id = self.id;
         for topic in &mut response.responses {
-            let Some(members) = self.topics.get_mut(&topic.topic) else { continue };
+            let Some(members) = self.topics.get_mut(&(topic.topic.clone(), topic.topic_id)) else {
+                continue;
+            };
             topic.partitions.retain(|data| {
                 let member = members.get_mut(&data.partition_index);
                 member.is_none_or(|member| member.report(data, &mut self.last_turn))
@@ -111,7 +125,7 @@ impl FetchSession {
     /// Returns the approximate memory that the session takes; zero if it has no partition.
     pub(super) fn footprint(&self) -> usize {
         let topics = self.topics.iter();
-        topics.map(|(name, all)| TOPIC_BYTES + name.len() + all.len() * PARTITION_BYTES).sum()
+        topics.map(|((name, _), all)| TOPIC_BYTES + name.len() + all.len() * PARTITION_BYTES).sum()
     }
 }
 

@@ -10,14 +10,20 @@ use kafka_protocol::messages::{
     DeleteGroupsRequest, DeleteGroupsResponse, DescribeGroupsRequest, DescribeGroupsResponse,
     GroupId, ListGroupsRequest, ListGroupsResponse,
 };
+use kafka_protocol::protocol::StrBytes;
 use sprawl_core::tasks::groups::{ClassicMember, ClassicState, MemberAssignment};
 
 use super::consumer_protocol::encode_assignment;
+use super::consumers::consumer_state;
 use super::error::group_error;
 use crate::context::{RequestContext, text};
-use crate::error::{Scope, code};
+use crate::operations::authorized_on_group;
+use crate::service::groups::{AnyGroup, CONSUMER_PROTOCOL};
 
-/// Describes groups, each once. A missing one has the state `Dead`.
+/// The first version of DescribeGroups in which a missing group is an error.
+const NOT_FOUND_VERSION: i16 = 6;
+
+/// Describes classic groups, each once. Any other has the state `Dead`.
 pub(crate) async fn describe_groups(
     ctx: &RequestContext<'_>,
     request: DescribeGroupsRequest,
@@ -28,14 +34,23 @@ pub(crate) async fn describe_groups(
             continue;
         }
         let found = ctx.kafka.describe_kafka_group(ctx.caller, id.as_str()).await;
-        let group = DescribedGroup::default().with_group_id(id);
+        let operations = authorized_on_group(ctx, request.include_authorized_operations, &id);
+        let group =
+            DescribedGroup::default().with_group_id(id).with_authorized_operations(operations);
         groups.push(match found.map_err(|error| group_error(&error)) {
-            Ok(found) => group
+            Ok(AnyGroup::Classic(found)) => group
                 .with_group_state(text(state_name(found.state)))
                 .with_protocol_type(text(found.protocol_type))
                 .with_protocol_data(text(found.protocol))
                 .with_members(found.members.into_iter().map(described_member).collect()),
-            Err(ResponseError::GroupIdNotFound) => group.with_group_state(text("Dead")),
+            Ok(AnyGroup::Consumer(_)) | Err(ResponseError::GroupIdNotFound) => {
+                let code = if ctx.version < NOT_FOUND_VERSION {
+                    0
+                } else {
+                    ResponseError::GroupIdNotFound.code()
+                };
+                group.with_group_state(text("Dead")).with_error_code(code)
+            }
             Err(error) => group.with_error_code(error.code()),
         });
     }
@@ -45,16 +60,29 @@ pub(crate) async fn describe_groups(
 /// Lists the groups that this broker coordinates. Clients ask every broker.
 pub(crate) async fn list_groups(
     ctx: &RequestContext<'_>,
-    _: ListGroupsRequest,
+    request: ListGroupsRequest,
 ) -> ListGroupsResponse {
     let response = ListGroupsResponse::default();
     let groups = match ctx.kafka.list_kafka_groups(ctx.caller).await {
         Ok(groups) => groups,
-        Err(error) => return response.with_error_code(code(&error, Scope::Group)),
+        Err(error) => return response.with_error_code(group_error(&error).code()),
     };
-    let groups = groups.into_iter().map(|(id, protocol_type)| {
-        let group = ListedGroup::default().with_group_id(GroupId(text(id)));
-        group.with_protocol_type(text(protocol_type))
+    let passes = |filter: &[StrBytes], own: &str| {
+        filter.is_empty() || filter.iter().any(|one| one.trim().eq_ignore_ascii_case(own))
+    };
+    let groups = groups.into_iter().filter_map(|(id, group)| {
+        let (kind, state, protocol_type) = match &group {
+            AnyGroup::Classic(it) => ("classic", state_name(it.state), it.protocol_type.as_str()),
+            AnyGroup::Consumer(it) if it.is_shared => ("share", consumer_state(it), "share"),
+            AnyGroup::Consumer(it) => ("consumer", consumer_state(it), CONSUMER_PROTOCOL),
+        };
+        let listed = ListedGroup::default()
+            .with_group_id(GroupId(text(id)))
+            .with_protocol_type(text(protocol_type))
+            .with_group_state(text(state))
+            .with_group_type(text(kind));
+        (passes(&request.states_filter, state) && passes(&request.types_filter, kind))
+            .then_some(listed)
     });
     response.with_groups(groups.collect())
 }

@@ -1,7 +1,7 @@
 //! Maps the failures of group requests to Kafka's error codes.
 
 use kafka_protocol::ResponseError;
-use sprawl_core::tasks::groups::ClassicError;
+use sprawl_core::tasks::groups::{ClassicError, ConsumerError};
 
 use crate::error::{Scope, classify};
 use crate::service::groups::MembershipError;
@@ -18,13 +18,26 @@ pub(crate) fn classic_error(error: ClassicError) -> ResponseError {
         ClassicError::InvalidSessionTimeout => ResponseError::InvalidSessionTimeout,
         ClassicError::GroupFull => ResponseError::GroupMaxSizeReached,
         ClassicError::AssignmentsTooLarge => ResponseError::MessageTooLarge,
+        ClassicError::StaleEpoch => ResponseError::StaleMemberEpoch,
     }
 }
 
 /// Returns the protocol's error for a failed request about a group.
-pub(super) fn group_error(error: &MembershipError) -> ResponseError {
+pub(crate) fn group_error(error: &MembershipError) -> ResponseError {
     match error {
         MembershipError::Rejected(error) => classic_error(*error),
+        MembershipError::Consumer(ConsumerError::FencedEpoch) => ResponseError::FencedMemberEpoch,
+        MembershipError::Consumer(ConsumerError::FencedInstance) => ResponseError::FencedInstanceId,
+        MembershipError::Consumer(ConsumerError::UnreleasedInstance) => {
+            ResponseError::UnreleasedInstanceId
+        }
+        MembershipError::Consumer(ConsumerError::OtherProtocol) => {
+            ResponseError::InconsistentGroupProtocol
+        }
+        MembershipError::Consumer(ConsumerError::GroupFull) => ResponseError::GroupMaxSizeReached,
+        MembershipError::Consumer(_) => ResponseError::UnknownMemberId,
+        MembershipError::InvalidRegex => ResponseError::InvalidRegularExpression,
+        MembershipError::HiddenTopic => ResponseError::TopicAuthorizationFailed,
         MembershipError::InvalidGroupId => ResponseError::InvalidGroupId,
         MembershipError::NotEmpty => ResponseError::NonEmptyGroup,
         MembershipError::Service(error) => classify(error, Scope::Group),
@@ -32,7 +45,7 @@ pub(super) fn group_error(error: &MembershipError) -> ResponseError {
 }
 
 /// Returns the protocol's error for a member's failed request.
-pub(super) fn member_error(error: &MembershipError) -> ResponseError {
+pub(crate) fn member_error(error: &MembershipError) -> ResponseError {
     match group_error(error) {
         // The group was deleted. A new join creates it again.
         ResponseError::GroupIdNotFound => ResponseError::UnknownMemberId,

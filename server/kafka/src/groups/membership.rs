@@ -56,6 +56,7 @@ pub(crate) async fn join_group(
     });
     response
         .with_generation_id(joined.generation)
+        .with_protocol_type(Some(request.protocol_type))
         .with_protocol_name(Some(text(joined.protocol)))
         .with_leader(text(joined.leader))
         .with_members(members.collect())
@@ -76,7 +77,10 @@ pub(crate) async fn sync_group(
     }
     let group = request.group_id.as_str();
     match ctx.kafka.sync_kafka_group(ctx.caller, group, from, assignments).await {
-        Ok(assignment) => SyncGroupResponse::default().with_assignment(assignment),
+        Ok(assignment) => SyncGroupResponse::default()
+            .with_assignment(assignment)
+            .with_protocol_type(request.protocol_type)
+            .with_protocol_name(request.protocol_name),
         Err(error) => SyncGroupResponse::default().with_error_code(member_error(&error).code()),
     }
 }

@@ -1,13 +1,14 @@
 //! The state machine of a connection's SASL exchanges.
 
 use std::mem;
+use std::sync::{Arc, Once};
 
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{
     SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
 };
-use sprawl_core::cluster::access::Principal;
+use sprawl_core::cluster::access::{ClientIdentity, Credential, Principal, PrincipalKind};
 use sprawl_server_service::access::quota::ConnectionPermit;
 use sprawl_server_service::auth::password::Password;
 use sprawl_server_service::auth::scram;
@@ -17,9 +18,10 @@ use sprawl_server_service::{Caller, ErrorKind, Protocol, Service, ServiceError};
 
 use super::messages::{self, ClientFirst, ScramExchange};
 use crate::context::{millis, text};
+use crate::{Authentication, Kafka};
 
 /// The supported mechanisms, by name.
-const MECHANISMS: [(&str, Mechanism); 4] = [
+pub(super) const MECHANISMS: [(&str, Mechanism); 4] = [
     ("PLAIN", Mechanism::Plain),
     ("SCRAM-SHA-256", Mechanism::Scram(scram::Mechanism::Sha256)),
     ("SCRAM-SHA-512", Mechanism::Scram(scram::Mechanism::Sha512)),
@@ -30,7 +32,7 @@ const MECHANISMS: [(&str, Mechanism); 4] = [
 const BEARER_ERROR: &str = r#"{"status":"invalid_token"}"#;
 
 #[derive(Clone, Copy)]
-enum Mechanism {
+pub(super) enum Mechanism {
     Plain,
     Scram(scram::Mechanism),
     Bearer,
@@ -54,6 +56,7 @@ enum State {
 /// The authentication state of one connection.
 pub(crate) struct Session {
     service: Service,
+    accepted: Arc<Authentication>,
     /// The client without an identity.
     anonymous: Caller,
     state: State,
@@ -70,19 +73,21 @@ fn is_temporary(error: &ServiceError) -> bool {
 
 impl Session {
     /// Creates the session of a new connection. It is authenticated at once if authentication is
-    /// off, or by a client certificate.
-    pub(crate) async fn open(service: &Service, permit: &ConnectionPermit) -> Self {
+    /// off, on an anonymous listener, or by a client certificate.
+    pub(crate) async fn open(kafka: &Kafka, permit: &ConnectionPermit) -> Self {
+        let (service, accepted) = (&kafka.service, kafka.authentication.clone());
         let anonymous = permit.caller(Protocol::Kafka);
         let caller = match (service.requires_authentication(), permit.certificate.as_deref()) {
             (false, _) => Some(anonymous.clone()),
-            (true, Some(certificate)) => {
+            (true, _) if accepted.is_anonymous() => anonymous_user(service, &anonymous),
+            (true, Some(certificate)) if accepted.accepts_certificate() => {
                 let presented = Presented::Certificate(certificate);
                 Box::pin(service.authenticate(anonymous.clone(), presented)).await.ok()
             }
-            (true, None) => None,
+            (true, _) => None,
         };
         let (service, state) = (service.clone(), State::Idle(caller));
-        Self { service, anonymous, state, principal: None, is_raw: false }
+        Self { service, accepted, anonymous, state, principal: None, is_raw: false }
     }
 
     /// Returns the authenticated client. There is none during an exchange, so a certificate cannot
@@ -116,12 +121,14 @@ impl Session {
         let was_idle = matches!(mem::replace(&mut self.state, State::Failed), State::Idle(_));
         let response = SaslHandshakeResponse::default();
         // Kafka gives this answer on a listener without SASL.
-        if !self.service.requires_authentication() {
+        if !self.service.requires_authentication() || self.accepted.is_anonymous() {
             return response.with_error_code(ResponseError::IllegalSaslState.code());
         }
-        let names = MECHANISMS.iter().map(|(name, _)| text(*name));
+        let offered: Vec<_> =
+            MECHANISMS.into_iter().filter(|one| self.accepted.accepts(one.0)).collect();
+        let names = offered.iter().map(|(name, _)| text(*name));
         let response = response.with_mechanisms(names.collect());
-        match MECHANISMS.into_iter().find(|(name, _)| *name == request.mechanism.as_str()) {
+        match offered.into_iter().find(|(name, _)| *name == request.mechanism.as_str()) {
             Some((_, mechanism)) if was_idle => {
                 (self.state, self.is_raw) = (State::AwaitingFirst(mechanism), version == 0);
                 response
@@ -270,4 +277,19 @@ impl Session {
 
 fn rejected(reason: &str) -> ServiceError {
     ServiceError::Unauthenticated(reason.to_owned())
+}
+
+/// Returns a client as the local user `ANONYMOUS`, if that exists.
+fn anonymous_user(service: &Service, client: &Caller) -> Option<Caller> {
+    static WARNING: Once = Once::new();
+    let principal = Principal::new(PrincipalKind::User, "ANONYMOUS").ok()?;
+    let identity = Some(Arc::new(ClientIdentity::new(principal, Credential::External)));
+    let caller = Caller { identity, ..client.clone() };
+    if service.permissions(&caller).is_ok() {
+        return Some(caller);
+    }
+    WARNING.call_once(|| {
+        tracing::warn!("Kafka listeners with auth=none refuse clients; create the user ANONYMOUS");
+    });
+    None
 }

@@ -3,7 +3,7 @@
 use sprawl_core::cluster::metadata::{Node, View};
 use sprawl_core::ids::{DiskId, TopicName};
 use sprawl_core::zoo::{Bug, planted};
-use sprawl_server_service::cluster::kafka_address::stored_address;
+use sprawl_server_service::cluster::kafka_address::listener_address;
 use sprawl_server_service::settings::AdvertisedAddress;
 
 use crate::Kafka;
@@ -52,8 +52,12 @@ impl Kafka {
     fn broker(&self, view: &View, disk: DiskId) -> Option<Broker> {
         let node = view.nodes.get(&disk)?;
         let address = match disk == self.service.identity().disk {
-            true => self.service.kafka_address()?.clone(),
-            false => stored_address(view, disk).filter(|_| node.down.is_none())?,
+            true => {
+                self.service.kafka_listeners().iter().find(|own| own.0 == *self.listener)?.1.clone()
+            }
+            false => {
+                listener_address(view, disk, &self.listener).filter(|_| node.down.is_none())?
+            }
         };
         let rack = Some(node.zone.clone()).filter(|zone| !zone.is_empty());
         Some(Broker { id: broker_id(node), disk, address, rack })

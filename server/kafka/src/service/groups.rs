@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, stream};
-use sprawl_core::cluster::access::Action;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use sprawl_core::cluster::access::{Action, Operation};
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::group::{GROUP_TOPICS_MAX, groups_topic};
 use sprawl_core::cluster::metadata::View;
@@ -14,11 +14,11 @@ use sprawl_core::ids::{NAME_BYTES_MAX, SubscriptionId, TopicName};
 use sprawl_core::level::KAFKA_LEVEL;
 use sprawl_core::tasks::groups::{
     ASSIGNMENTS_BYTES_MAX, ClassicAction, ClassicDescription, ClassicError, ClassicJoin,
-    ClassicMember, ClassicReply, ClassicState, Committer, GroupAction, GroupReply, GroupRequest,
-    JoinKind, JoinedGeneration, MEMBERS_MAX, MemberAssignment, MemberDescription, MemberProfile,
-    PROFILES_BYTES_MAX, escape_name, unescape_name,
+    ClassicMember, ClassicReply, ClassicState, Committer, ConsumerDescription, ConsumerError,
+    GroupAction, GroupReply, GroupRequest, JoinKind, JoinedGeneration, MEMBERS_MAX,
+    MemberAssignment, MemberDescription, MemberProfile, PROFILES_BYTES_MAX, escape_name,
+    unescape_name,
 };
-use sprawl_server_service::audit::{AuditEvent, AuditOutcome};
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::groups::commands::{
     CHANGE_WAIT, CONCURRENT_COMMANDS_MAX, REPORT_WAIT, bad_reply,
@@ -40,11 +40,23 @@ const MEMBER_ID_BYTES_MAX: usize = 512;
 pub(crate) enum MembershipError {
     /// The coordinator rejected the request.
     Rejected(ClassicError),
+    /// The coordinator rejected a request of the consumer protocol.
+    Consumer(ConsumerError),
+    /// A regular expression is invalid or too large.
+    InvalidRegex,
+    /// The caller may not see a topic of the subscription.
+    HiddenTopic,
     /// The group id is empty or too long.
     InvalidGroupId,
     /// The group cannot be deleted, because it has members.
     NotEmpty,
     Service(ServiceError),
+}
+
+/// A group in the terms of its members' protocol.
+pub(crate) enum AnyGroup {
+    Classic(ClassicDescription),
+    Consumer(ConsumerDescription),
 }
 
 impl From<ServiceError> for MembershipError {
@@ -75,22 +87,41 @@ impl Kafka {
     ) -> Result<Arc<Subscription>, ServiceError> {
         let id = parse_group(group)?;
         self.service.authorize(caller, Need::Group(Action::Consume, id.as_str()))?;
-        let current = self.service.await_view(|view| view.level >= KAFKA_LEVEL).await.level;
-        if current < KAFKA_LEVEL {
-            return Err(Refused::FeatureLevel { needed: KAFKA_LEVEL, current }.into());
-        }
-        if let Ok(found) = find_with_topics(&self.service.view(), &id, topics) {
+        self.extend_group(caller, &id, topics).await
+    }
+
+    /// Returns those of the topics that exist, and that the caller may consume.
+    pub(super) fn consumable<'a>(
+        &self,
+        caller: &Caller,
+        topics: impl Iterator<Item = &'a TopicName>,
+    ) -> Vec<TopicName> {
+        let view = self.service.view();
+        let existing =
+            topics.filter(|topic| view.topics.contains_key(*topic) && !topic.is_internal());
+        let allowed = existing
+            .filter(|it| self.service.permits(caller, Need::Topics(Action::Consume, it.as_str())));
+        allowed.cloned().collect()
+    }
+
+    pub(super) async fn extend_group(
+        &self,
+        caller: &Caller,
+        id: &SubscriptionId,
+        topics: &[TopicName],
+    ) -> Result<Arc<Subscription>, ServiceError> {
+        self.view_at_level(KAFKA_LEVEL).await?;
+        if let Ok(found) = find_with_topics(&self.service.view(), id, topics) {
             return Ok(found);
         }
         if topics.len() > GROUP_TOPICS_MAX {
             return Err(too_many_topics());
         }
-        self.service.check_subscription_share(caller, &id).await?;
+        self.service.check_subscription_share(caller, id).await?;
         let request = ControlRequest::ExtendGroup { id: id.clone(), topics: topics.to_vec() };
         self.service.change_metadata(request).await?;
-        let view =
-            self.service.await_view(|view| find_with_topics(view, &id, topics).is_ok()).await;
-        find_with_topics(&view, &id, topics)
+        let view = self.service.await_view(|view| find_with_topics(view, id, topics).is_ok()).await;
+        find_with_topics(&view, id, topics)
     }
 
     /// Chooses the id of a new member. As in Kafka, it starts with the instance id or client id.
@@ -113,13 +144,7 @@ impl Kafka {
         if join.profile.bytes(&join.member) > PROFILES_BYTES_MAX {
             return Err(MembershipError::Rejected(ClassicError::GroupFull));
         }
-        let (view, mut topics) = (self.service.view(), join.profile.topics.clone());
-        topics.retain(|topic| {
-            self.service.authorize(caller, Need::Topics(Action::Consume, topic.as_str())).is_ok()
-                && view.topics.contains_key(topic)
-                && !topic.is_internal()
-        });
-        drop(view);
+        let topics = self.consumable(caller, join.profile.topics.iter());
         self.ensure_kafka_group(caller, group, &topics).await?;
         self.service.record_use(&id).await;
         // The client may have found the real coordinator meanwhile, and joined there. A forwarded
@@ -203,8 +228,13 @@ impl Kafka {
         }
         self.service.find_group(&id).await?;
         let deadline = Instant::now() + CHANGE_WAIT;
-        let reply = self.call_classic(&id, ClassicAction::Leave(members), deadline).await?;
+        let reply = self.call_classic(&id, ClassicAction::Leave(members.clone()), deadline).await?;
         let ClassicReply::Left(errors) = reply else { return Err(bad_reply().into()) };
+        if !errors.contains(&None)
+            && let Some(found) = self.consumer_description(&id, true, deadline).await?
+        {
+            return self.remove_consumers(&id, &found, members).await;
+        }
         Ok(errors)
     }
 
@@ -213,45 +243,64 @@ impl Kafka {
         &self,
         caller: &Caller,
         group: &str,
-    ) -> Result<ClassicDescription, MembershipError> {
+    ) -> Result<AnyGroup, MembershipError> {
         let id = escape_name(group).ok_or(MembershipError::InvalidGroupId)?;
         self.service.authorize(caller, Need::DescribeGroup(id.as_str()))?;
         self.service.find_group(&id).await?;
-        let deadline = Instant::now() + CHANGE_WAIT;
-        let mut description = self.classic_description(&id, true, deadline).await?;
-        if !description.members.is_empty() {
-            return Ok(description);
+        self.any_description(caller, &id, true).await
+    }
+
+    async fn any_description(
+        &self,
+        caller: &Caller,
+        id: &SubscriptionId,
+        with_members: bool,
+    ) -> Result<AnyGroup, MembershipError> {
+        let deadline = Instant::now() + if with_members { CHANGE_WAIT } else { REPORT_WAIT };
+        let mut description = self.classic_description(id, with_members, deadline).await?;
+        if description.state != ClassicState::Empty {
+            return Ok(AnyGroup::Classic(description));
         }
-        let membership = self.service.group_membership(&id, deadline).await?;
+        if let Some(found) = self.consumer_description(id, with_members, deadline).await? {
+            return Ok(AnyGroup::Consumer(found));
+        }
+        if !self.service.view().is_kafka_group(id) && !with_members {
+            CONSUMER_PROTOCOL.clone_into(&mut description.protocol_type);
+        }
+        let membership = self.service.group_membership(id, deadline).await?;
         let visible = self.service.visibility(caller)?;
         for mut member in membership.members {
             visible.filter_member(&mut member);
-            description.members.push(http_member(&id, member));
+            description.members.push(http_member(id, member));
         }
         if !description.members.is_empty() {
             description.state = ClassicState::Stable;
             (description.protocol_type, description.protocol) =
                 (CONSUMER_PROTOCOL.to_owned(), "sticky".to_owned());
         }
-        Ok(description)
+        Ok(AnyGroup::Classic(description))
     }
 
-    /// Returns the id and protocol type of the visible groups that this broker coordinates.
+    /// Describes the visible groups that this broker coordinates.
     pub(crate) async fn list_kafka_groups(
         &self,
         caller: &Caller,
-    ) -> Result<Vec<(String, String)>, ServiceError> {
+    ) -> Result<Vec<(String, AnyGroup)>, MembershipError> {
         let visible = self.service.visibility(caller)?;
+        let sees_all = self.service.permits(caller, Need::on_cluster(Operation::Describe));
         let (view, topic) = (self.service.view(), groups_topic());
         let is_own = |id: &SubscriptionId| {
             let broker = self.coordinator_broker(&topic, GroupRequest::partition_of(id));
             broker.is_some_and(|broker| broker.disk == self.service.identity().disk)
         };
-        let groups: Vec<SubscriptionId> =
-            view.groups().filter(|id| visible.has_group(id) && is_own(id)).cloned().collect();
-        let deadline = Instant::now() + REPORT_WAIT;
-        let listed = stream::iter(groups).map(|id| self.listed_group(id, deadline));
-        Ok(listed.buffered(CONCURRENT_COMMANDS_MAX).collect().await)
+        let groups: Vec<SubscriptionId> = view
+            .groups()
+            .filter(|id| (sees_all || visible.has_group(id)) && is_own(id))
+            .cloned()
+            .collect();
+        let listed = stream::iter(groups).map(|id| self.listed_group(caller, id));
+        let listed: Vec<_> = listed.buffered(CONCURRENT_COMMANDS_MAX).try_collect().await?;
+        Ok(listed.into_iter().flatten().collect())
     }
 
     /// Deletes a group that has no members, with its offsets.
@@ -261,29 +310,21 @@ impl Kafka {
         group: &str,
     ) -> Result<(), MembershipError> {
         let id = escape_name(group).ok_or(MembershipError::InvalidGroupId)?;
-        self.service.authorize(caller, Need::Group(Action::Manage, id.as_str()))?;
-        self.service.find_group(&id).await?;
-        if !self
-            .service
-            .group_membership(&id, Instant::now() + CHANGE_WAIT)
-            .await?
-            .members
-            .is_empty()
-        {
-            return Err(MembershipError::NotEmpty);
-        }
+        self.service.authorize(caller, Need::on_group(Operation::Delete, &id))?;
+        self.check_empty(&id).await?;
         let result = self.service.delete_group(caller, &id).await;
-        let mut event =
-            AuditEvent::new("DeleteGroups", format!("group {id}"), AuditOutcome::Success);
-        if let Err(error) = &result {
-            (event.outcome, event.detail) = (AuditOutcome::Failure, Some(error.to_string()));
-            event.may_have_effect = error.may_be_stored();
-        }
-        self.service.audit(caller, event);
+        self.audit_change(caller, ("DeleteGroups", format!("group {id}")), None, &result);
         Ok(result?)
     }
 
-    fn authorize_member(
+    /// Checks that a group exists, and has no members.
+    pub(super) async fn check_empty(&self, id: &SubscriptionId) -> Result<(), MembershipError> {
+        self.service.find_group(id).await?;
+        let found = self.service.group_membership(id, Instant::now() + CHANGE_WAIT).await?;
+        if found.members.is_empty() { Ok(()) } else { Err(MembershipError::NotEmpty) }
+    }
+
+    pub(crate) fn authorize_member(
         &self,
         caller: &Caller,
         group: &str,
@@ -293,13 +334,16 @@ impl Kafka {
         Ok(id)
     }
 
-    async fn listed_group(&self, id: SubscriptionId, deadline: Instant) -> (String, String) {
-        let mut protocol_type = CONSUMER_PROTOCOL.to_owned();
-        let is_kafka = self.service.view().is_kafka_group(&id);
-        if is_kafka && let Ok(found) = self.classic_description(&id, false, deadline).await {
-            protocol_type = found.protocol_type;
+    /// Returns `None` for a group that was deleted meanwhile.
+    async fn listed_group(
+        &self,
+        caller: &Caller,
+        id: SubscriptionId,
+    ) -> Result<Option<(String, AnyGroup)>, MembershipError> {
+        match self.any_description(caller, &id, false).await {
+            Err(_) if !self.service.view().is_group(&id) => Ok(None),
+            found => Ok(Some((unescape_name(&id), found?))),
         }
-        (unescape_name(&id), protocol_type)
     }
 
     async fn classic_description(
@@ -349,11 +393,11 @@ impl Kafka {
     }
 }
 
-fn parse_group(group: &str) -> Result<SubscriptionId, ServiceError> {
+pub(super) fn parse_group(group: &str) -> Result<SubscriptionId, ServiceError> {
     escape_name(group).ok_or_else(|| ServiceError::invalid("group", "the id is empty or too long"))
 }
 
-fn check_identity(member: &str, instance: Option<&str>) -> Result<(), ServiceError> {
+pub(super) fn check_identity(member: &str, instance: Option<&str>) -> Result<(), ServiceError> {
     if member.len().max(instance.map_or(0, str::len)) > MEMBER_ID_BYTES_MAX {
         let reason = format!("an id is longer than {MEMBER_ID_BYTES_MAX} bytes");
         return Err(ServiceError::invalid("member", reason));

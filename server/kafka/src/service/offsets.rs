@@ -9,7 +9,7 @@ use sprawl_core::broker::command::{
 };
 use sprawl_core::broker::log::{CommittedOffset, OFFSET_METADATA_BYTES_MAX};
 use sprawl_core::broker::request::Request;
-use sprawl_core::cluster::access::Action;
+use sprawl_core::cluster::access::{Action, Operation};
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{SettingKey, SettingScope, View};
 use sprawl_core::cluster::subscription::Subscription;
@@ -58,15 +58,6 @@ pub(crate) struct NewOffsets {
 }
 
 impl Kafka {
-    /// Checks that the caller may commit offsets in the transactions of this id.
-    pub(crate) fn authorize_transaction(
-        &self,
-        caller: &Caller,
-        id: &str,
-    ) -> Result<(), ServiceError> {
-        self.service.authorize(caller, Need::Group(Action::Publish, parse_name(id)?.as_str()))
-    }
-
     /// Commits offsets. The group is created if it does not exist.
     pub(crate) async fn commit_kafka_offsets(
         &self,
@@ -86,6 +77,24 @@ impl Kafka {
                 }
                 Ok(id) => accepted.push((key, (id, offset))),
                 Err(failure) => drop(results.insert(key, Err(failure))),
+            }
+        }
+        let is_long =
+            |result: &Result<(), _>| matches!(result, Err(OffsetFailure::MetadataTooLarge));
+        if results.values().any(is_long) {
+            // As in Kafka, an error of the membership comes first.
+            let check = OffsetsAction::Commit {
+                committer: committer.clone(),
+                producer,
+                offsets: Vec::new(),
+            };
+            if let Err(failure @ OffsetFailure::Rejected(_)) =
+                self.call_offsets(&parse_name(group)?, check).await
+            {
+                results
+                    .values_mut()
+                    .filter(|it| is_long(it))
+                    .for_each(|it| *it = Err(failure.clone()));
             }
         }
         if accepted.is_empty() {
@@ -150,7 +159,7 @@ impl Kafka {
         partitions: BTreeSet<TopicPartition>,
     ) -> Result<ByPartition<()>, ServiceError> {
         let id = parse_name(group)?;
-        self.service.authorize(caller, Need::Group(Action::Manage, id.as_str()))?;
+        self.service.authorize(caller, Need::on_group(Operation::Delete, &id))?;
         let view = self.view_of_group(&id, Some(&partitions)).await?;
         let group = view.subscriptions.get(&id).filter(|_| view.is_group(&id));
         let group = group.ok_or_else(|| GroupError::NoGroup(id.clone()))?;

@@ -1,11 +1,13 @@
 //! Appends of Kafka producers. Only the partition's leader takes them, in the order of the calls.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use sprawl_core::broker::command::Appended;
 use sprawl_core::broker::log::{ExtendedMessage, Pack};
 use sprawl_core::broker::request::{LocalRequest, ProducerBatch};
-use sprawl_core::cluster::access::Action;
+use sprawl_core::cluster::access::{Action, Operation};
+use sprawl_core::cluster::metadata::View;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{KafkaProducer, NUMBER_MAX, PartitionId, TopicName};
 use sprawl_core::level::PACKS_LEVEL;
@@ -30,6 +32,8 @@ pub(crate) struct ProduceTarget {
     bytes_max: Option<u32>,
     /// The time that replaces the producer's timestamps, if the topic uses append times.
     pub(crate) append_time: Option<WallTime>,
+    /// The timestamps that records may have.
+    pub(crate) timestamps: RangeInclusive<WallTime>,
 }
 
 impl ProduceTarget {
@@ -39,6 +43,12 @@ impl ProduceTarget {
             Some(max) => Err(Refused::PayloadTooLarge(self.topic.clone(), max).into()),
             None => Ok(()),
         }
+    }
+
+    /// Returns the positions of the messages whose timestamps the topic does not accept.
+    pub(crate) fn untimely(&self, messages: &[ExtendedMessage]) -> impl Iterator<Item = usize> {
+        let times = messages.iter().enumerate().filter_map(|(at, one)| Some((at, one.created?)));
+        times.filter(|(_, time)| !self.timestamps.contains(time)).map(|(at, _)| at)
     }
 
     /// Returns the positions of the messages that lack a key although the topic is compacted.
@@ -62,6 +72,8 @@ pub(crate) struct NewRecords {
     pub(crate) compression: Compression,
     /// Whether the producer asks for an acknowledgement by all in-sync replicas.
     pub(crate) needs_replicas: bool,
+    /// Whether a partition that does not know the producer may start with this batch.
+    pub(crate) resumes: bool,
 }
 
 impl NewRecords {
@@ -80,7 +92,9 @@ impl Kafka {
     /// Returns the identity of a new idempotent producer. Ids are random, so that they need no
     /// coordination and stay unique after a restore into another cluster.
     pub(crate) fn new_producer(&self, caller: &Caller) -> Result<KafkaProducer, ServiceError> {
-        self.service.authorize(caller, Need::AnyGrant(Action::Publish))?;
+        if !self.service.permissions(caller)?.is_some_and(|granted| granted.has_writable_topic()) {
+            self.service.authorize(caller, Need::on_cluster(Operation::IdempotentWrite))?;
+        }
         Ok(KafkaProducer { id: self.service.random_number() & NUMBER_MAX, epoch: 0 })
     }
 
@@ -89,19 +103,26 @@ impl Kafka {
     pub(crate) fn prepare_produce(
         &self,
         caller: &Caller,
+        view: &View,
         topic: &TopicName,
         number: u32,
     ) -> Result<ProduceTarget, ServiceError> {
         self.service.authorize(caller, Need::Topics(Action::Publish, topic.as_str()))?;
         check_not_reserved(caller.protocol, topic)?;
-        let view = self.service.view();
-        let partition = self.led_partition(&view, topic, number)?;
+        let partition = self.led_partition(view, topic, number)?;
+        let (now, uses_append_time) = (self.service.now(), self.uses_append_time(topic));
+        let bound = |name| self.stored_config(topic, name)?.parse::<u64>().ok();
+        let both = bound("message.timestamp.difference.max.ms");
+        let [before, after] = ["message.timestamp.before.max.ms", "message.timestamp.after.max.ms"]
+            .map(|name| bound(name).or(both).filter(|_| !uses_append_time).unwrap_or(u64::MAX));
         Ok(ProduceTarget {
             topic: topic.clone(),
             partition: partition.id,
             is_compacted: partition.config.compaction,
             bytes_max: partition.config.message_bytes_max,
-            append_time: self.uses_append_time(topic).then(|| self.service.now()),
+            append_time: uses_append_time.then_some(now),
+            timestamps: WallTime(now.0.saturating_sub(before))
+                ..=WallTime(now.0.saturating_add(after)),
         })
     }
 
@@ -120,6 +141,8 @@ impl Kafka {
         let pack = (view.level >= PACKS_LEVEL).then(pack).flatten();
         let needs_messages = pack.is_none()
             || target.is_compacted && summary.lacks_key
+            || target.timestamps.start().0 > 0
+            || summary.created_max > *target.timestamps.end()
             || summary.headers > 0 && self.service.has_traces()
             || required_subject(&view, &target.topic).is_some();
         let messages = if needs_messages { records.messages().collect() } else { Vec::new() };
@@ -132,6 +155,7 @@ impl Kafka {
             is_transactional,
             compression,
             needs_replicas,
+            resumes: false,
         }
     }
 
@@ -170,7 +194,8 @@ impl Kafka {
             messages.iter_mut().for_each(|message| message.created = target.append_time);
         }
         let source = caller.share_key();
-        let batch = ProducerBatch { source, messages, producer, is_transactional, needs_replicas };
+        let mut batch =
+            ProducerBatch { source, messages, producer, is_transactional, needs_replicas };
         if records.pack.is_none() {
             batch.validate().map_err(Refused::Append)?;
         }
@@ -178,11 +203,14 @@ impl Kafka {
         let write = || Write::sized(&target.topic, count, message_bytes);
         let charge = self.service.charge_writes(caller, std::iter::once_with(write))?;
         let spans = self.service.trace_produce(caller, target.partition, &batch.messages);
+        if records.pack.is_some() {
+            batch.messages = Vec::new();
+        }
         let request = match records.pack {
-            Some(pack) => {
-                let batch = ProducerBatch { messages: Vec::new(), ..batch };
-                LocalRequest::ProducePack(target.partition, Box::new((batch, pack)))
+            pack if records.resumes => {
+                LocalRequest::Resume(target.partition, Box::new((batch, pack)))
             }
+            Some(pack) => LocalRequest::ProducePack(target.partition, Box::new((batch, pack))),
             None => LocalRequest::Produce(target.partition, batch),
         };
         let (pending, kafka) = (self.service.submit_local(request, Duration::ZERO), self.clone());

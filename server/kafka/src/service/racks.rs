@@ -7,7 +7,7 @@ use std::time::Duration;
 use sprawl_core::broker::request::follower_in_zone;
 use sprawl_core::cluster::metadata::{Partition, View};
 use sprawl_core::ids::{DiskId, PartitionId};
-use sprawl_server_service::cluster::kafka_address::stored_address;
+use sprawl_server_service::cluster::kafka_address::listener_address;
 use tokio::time::Instant;
 
 use super::brokers::broker_id_of;
@@ -63,20 +63,21 @@ impl Kafka {
         (reader, rack): (u64, &str),
     ) -> Option<i32> {
         let follower = follower_in_zone(view, partition, rack, self.service.identity().disk)?;
-        listening_broker(view, follower)
+        listening_broker(&self.listener, view, follower)
             .filter(|_| self.state.redirects.admit((reader, partition.id)))
     }
 
     /// Returns the broker id of a partition's leader, if that is another node.
     pub(super) fn remote_leader(&self, view: &View, partition: &Partition) -> Option<i32> {
         listening_broker(
+            &self.listener,
             view,
             partition.led_by().filter(|disk| *disk != self.service.identity().disk)?,
         )
     }
 }
 
-fn listening_broker(view: &View, disk: DiskId) -> Option<i32> {
-    stored_address(view, disk).filter(|_| view.is_up(disk))?;
+fn listening_broker(listener: &str, view: &View, disk: DiskId) -> Option<i32> {
+    listener_address(view, disk, listener).filter(|_| view.is_up(disk))?;
     broker_id_of(view, disk)
 }

@@ -9,7 +9,7 @@ use sprawl_core::broker::log::{Isolation, LogBounds, Record};
 use sprawl_core::broker::request::{LocalRequest, LogRead, LogWatch};
 use sprawl_core::cluster::access::Action;
 use sprawl_core::error::Refused;
-use sprawl_core::ids::{Offset, PartitionId, ShardId, TopicName};
+use sprawl_core::ids::{NUMBER_MAX, Offset, PartitionId, ShardId, TopicName};
 use sprawl_core::small_limits::Limit;
 use sprawl_core::time::WallTime;
 use sprawl_server_service::authorization::Need;
@@ -110,9 +110,10 @@ impl Kafka {
         let (deadline, mut throttle) = (Instant::now() + limits.wait.min(WAIT_MAX), Duration::ZERO);
         let start = |position| self.start_read(caller, position, (limits, rack), &mut throttle);
         let mut slots: Vec<Slot> = positions.iter().map(start).collect();
+        let reader = (limits.reader, limits.isolation, limits.accepts_follower);
         let (mut bytes, mut wait) = (0, Duration::ZERO);
         loop {
-            self.update_bounds(&mut slots, limits, wait, deadline).await;
+            self.update_bounds(&mut slots, reader, wait, deadline).await;
             let is_full = self.fill_slots(&mut slots, limits, &mut bytes).await;
             wait = deadline.saturating_duration_since(Instant::now());
             let is_enough = is_full || bytes >= limits.bytes_min || slots.iter().any(Slot::is_err);
@@ -139,6 +140,38 @@ impl Kafka {
         }
     }
 
+    /// Waits until one of the partitions has messages beyond its offset, and then moves the
+    /// offsets to the ends that are known.
+    pub(super) async fn await_appends(
+        &self,
+        reader: u64,
+        ends: &mut BTreeMap<PartitionId, Offset>,
+        wait: Duration,
+    ) {
+        let slots = ends.iter().map(|(&id, &next)| {
+            let bounds = LogBounds { start: next, stable: next, end: next };
+            Ok(Progress {
+                read: PartitionRead { id, bounds, records: Vec::new(), next },
+                room: (1, 1),
+            })
+        });
+        let mut slots: Vec<Slot> = slots.collect();
+        self.update_bounds(
+            &mut slots,
+            (reader, Isolation::ReadCommitted, false),
+            wait,
+            Instant::now() + wait,
+        )
+        .await;
+        for (end, slot) in ends.values_mut().zip(slots) {
+            if let Ok(Progress { read: PartitionRead { bounds, .. }, .. })
+            | Err(ReadError::OutOfRange(bounds)) = slot
+            {
+                *end = bounds.stable.max(bounds.start);
+            }
+        }
+    }
+
     /// Returns the bounds of a partition that this node leads.
     pub(crate) async fn log_bounds(
         &self,
@@ -147,6 +180,14 @@ impl Kafka {
         number: u32,
     ) -> Result<LogBounds, ServiceError> {
         self.service.authorize(caller, Need::DescribeTopic(topic.as_str()))?;
+        self.bounds_of(topic, number).await
+    }
+
+    pub(super) async fn bounds_of(
+        &self,
+        topic: &TopicName,
+        number: u32,
+    ) -> Result<LogBounds, ServiceError> {
         let id = self.led_partition(&self.service.view(), topic, number)?.id;
         let reader = (self.new_reader(), Isolation::ReadUncommitted, false);
         let found = self.watch(vec![(0, (id, Offset(0)))], reader, Duration::ZERO);
@@ -182,6 +223,24 @@ impl Kafka {
             from = page.next;
         }
         Err(ServiceError::timed_out())
+    }
+
+    /// Finds the first message with the highest timestamp, by bisection over the index of times.
+    pub(crate) async fn find_max_timestamp(
+        &self,
+        caller: &Caller,
+        partition: (&TopicName, u32),
+        isolation: Isolation,
+    ) -> Result<Option<(Offset, WallTime)>, ServiceError> {
+        let (mut highest, mut times) = (None, 0..NUMBER_MAX + 1);
+        while !times.is_empty() {
+            let at = WallTime(times.start.midpoint(times.end));
+            match self.find_by_timestamp(caller, partition, at, isolation).await? {
+                Some(found) => (highest, times.start) = (Some(found), found.1.0 + 1),
+                None => times.end = at.0,
+            }
+        }
+        Ok(highest)
     }
 
     fn start_read(
@@ -237,7 +296,7 @@ impl Kafka {
     async fn update_bounds(
         &self,
         slots: &mut [Slot],
-        limits: FetchLimits,
+        reader: (u64, Isolation, bool),
         wait: Duration,
         deadline: Instant,
     ) {
@@ -249,7 +308,6 @@ impl Kafka {
                 watched.push((at, (one.read.id, one.read.next)));
             }
         }
-        let reader = (limits.reader, limits.isolation, limits.accepts_follower);
         let watches = by_shard.into_values().map(|all| Box::pin(self.watch(all, reader, wait)));
         let watches: Vec<_> = watches.collect();
         let found: WatchedBounds = if wait.is_zero() {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use sprawl_core::cluster::access::Action;
+use sprawl_core::cluster::access::Operation;
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{Partition, SettingKey, SettingScope, SettingValue, View};
 use sprawl_core::cluster::topic::{Routing, TopicConfig};
@@ -25,6 +25,27 @@ impl Kafka {
     pub(crate) async fn view_with(&self, topics: &[&TopicName]) -> Arc<View> {
         let has_topics = |view: &View| topics.iter().all(|name| view.topics.contains_key(*name));
         self.service.await_view(|view| view.level >= KAFKA_LEVEL && has_topics(view)).await
+    }
+
+    /// Returns a view once every node supports a feature level.
+    pub(super) async fn view_at_level(&self, needed: u32) -> Result<Arc<View>, ServiceError> {
+        let view = self.service.await_view(|view| view.level >= needed).await;
+        if view.level < needed {
+            return Err(Refused::FeatureLevel { needed, current: view.level }.into());
+        }
+        Ok(view)
+    }
+
+    /// Checks that the caller may create a topic, or any topic.
+    pub(super) fn authorize_creation(
+        &self,
+        caller: &Caller,
+        name: &TopicName,
+    ) -> Result<(), ServiceError> {
+        if self.service.permits(caller, Need::on_cluster(Operation::Create)) {
+            return Ok(());
+        }
+        self.service.authorize(caller, Need::on_topic(Operation::Create, name))
     }
 
     /// Returns the names of the topics that the caller may see, without the internal ones. If all
@@ -54,7 +75,7 @@ impl Kafka {
             Err(_) if is_created => {}
             found => return found.map(drop),
         }
-        self.service.authorize(caller, Need::Topics(Action::Manage, name.as_str()))?;
+        self.authorize_creation(caller, name)?;
         check_not_reserved(caller.protocol, name)?;
         let (config, routing) = (self.kafka_topic_defaults(), Routing::Modulo);
         let request = ControlRequest::CreateTopic { name: name.clone(), config, routing };

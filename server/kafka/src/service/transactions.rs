@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use sprawl_core::broker::command::CommandResponse;
-use sprawl_core::cluster::access::Action;
+use sprawl_core::cluster::access::{Action, Operation, ResourceType};
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::topic::Routing;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{KafkaProducer, NUMBER_MAX, SubscriptionId, TopicName};
-use sprawl_core::level::KAFKA_LEVEL;
+use sprawl_core::level::{KAFKA_4_LEVEL, KAFKA_LEVEL};
 use sprawl_core::tasks::groups::escape_name;
 use sprawl_core::tasks::transactions::{
     InitProducer, Outcome, Participant, TransactionAction, TransactionReply, TransactionRequest,
@@ -36,10 +36,21 @@ impl Kafka {
         caller: &Caller,
         id: &str,
     ) -> Result<AuthorizedId, ServiceError> {
+        self.transactional_id(caller, id, Operation::Write).map(AuthorizedId)
+    }
+
+    /// Escapes a transactional id on which the caller may perform an operation.
+    pub(super) fn transactional_id(
+        &self,
+        caller: &Caller,
+        id: &str,
+        operation: Operation,
+    ) -> Result<SubscriptionId, ServiceError> {
         let invalid = || ServiceError::invalid("transactional id", "is empty or too long");
         let id = escape_name(id).ok_or_else(invalid)?;
-        self.service.authorize(caller, Need::Group(Action::Publish, id.as_str()))?;
-        Ok(AuthorizedId(id))
+        let need = Need::Operation(operation, ResourceType::TransactionalId, id.as_str());
+        self.service.authorize(caller, need)?;
+        Ok(id)
     }
 
     /// Returns the broker to which a producer sends the requests for a transactional id.
@@ -48,7 +59,7 @@ impl Kafka {
         caller: &Caller,
         id: &str,
     ) -> Result<Option<Broker>, ServiceError> {
-        let AuthorizedId(id) = self.authorize_transactional_id(caller, id)?;
+        let id = self.transactional_id(caller, id, Operation::Describe)?;
         Ok(self.coordinator_broker(&transactions_topic(), TransactionRequest::partition_of(&id)))
     }
 
@@ -105,10 +116,20 @@ impl Kafka {
     pub(crate) async fn end_transaction(
         &self,
         id: AuthorizedId,
-        producer: KafkaProducer,
-        outcome: Outcome,
+        (producer, outcome): (KafkaProducer, Outcome),
+        ends_epoch: bool,
     ) -> Result<TransactionReply, ServiceError> {
-        self.call_transaction_coordinator(id, TransactionAction::End(producer, outcome)).await
+        let action = if ends_epoch {
+            self.view_at_level(KAFKA_4_LEVEL).await?;
+            TransactionAction::EndEpoch(
+                producer,
+                outcome,
+                self.service.random_number() & NUMBER_MAX,
+            )
+        } else {
+            TransactionAction::End(producer, outcome)
+        };
+        self.call_transaction_coordinator(id, action).await
     }
 
     async fn call_transaction_coordinator(
@@ -124,10 +145,7 @@ impl Kafka {
 
     /// Creates the coordinators' topic on first use, so that other clusters do not pay for it.
     async fn ensure_transactions_topic(&self) -> Result<(), ServiceError> {
-        let view = self.service.await_view(|view| view.level >= KAFKA_LEVEL).await;
-        if view.level < KAFKA_LEVEL {
-            return Err(Refused::FeatureLevel { needed: KAFKA_LEVEL, current: view.level }.into());
-        }
+        let view = self.view_at_level(KAFKA_LEVEL).await?;
         let name = transactions_topic();
         if view.topics.contains_key(&name) {
             return Ok(());

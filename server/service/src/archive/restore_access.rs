@@ -1,4 +1,4 @@
-//! Restoring the roles, users, API tokens and quotas of a lost cluster from its metadata backup.
+//! Restoring the ACLs, roles, credentials and quotas of a lost cluster from its metadata backup.
 
 use sprawl_core::cluster::access::{AccessPolicy, AccessRecord, TokenKind};
 use sprawl_core::ids::ClusterId;
@@ -41,15 +41,20 @@ impl Service {
     }
 }
 
-/// Returns the records to restore. Roles come first, because users and tokens refer to them.
+/// Returns the records to restore. ACLs come first, so that no role or credential works without the
+/// denials that limit it. Roles follow, because users and tokens refer to them.
 fn restorable(policy: &AccessPolicy, now: WallTime) -> Vec<AccessRecord> {
+    let mut sets: Vec<_> = policy.acls.values().collect();
+    // One set can deny what another allows, also to clients that need no restored credential.
+    sets.sort_by_key(|set| !set.acls.iter().any(|acl| acl.is_denial));
+    let acls = sets.into_iter().map(|set| AccessRecord::Acls((**set).clone()));
     let roles = policy.roles.values().map(|role| AccessRecord::Role((**role).clone()));
     let users = policy.users.values().map(|user| AccessRecord::User((**user).clone()));
     let tokens = (policy.tokens.values())
         .filter(|token| token.kind == TokenKind::Api && !token.is_expired(now))
         .map(|token| policy.token_record((**token).clone()));
     let quotas = policy.quotas.values().map(|quota| AccessRecord::Quota((**quota).clone()));
-    roles.chain(users).chain(tokens).chain(quotas).collect()
+    acls.chain(roles).chain(users).chain(tokens).chain(quotas).collect()
 }
 
 /// Returns whether the policy has the record. Fails if it has a different one of that name.
@@ -69,10 +74,46 @@ fn is_present(policy: &AccessPolicy, record: &AccessRecord) -> Result<bool, Serv
             let is_equal = policy.quotas.get(&quota.name).map(|own| **own == *quota);
             ("quota", quota.name.as_str(), is_equal)
         }
+        AccessRecord::Acls(set) => {
+            let is_equal = policy.acls.get(&set.member).map(|own| **own == *set);
+            ("set of ACLs for", set.member.as_str(), is_equal)
+        }
     };
     if is_equal == Some(false) {
         let detail = format!("this cluster has a different {kind} '{name}'; delete it first");
         return Err(ServiceError::Conflict(detail));
     }
     Ok(is_equal.is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use sprawl_core::cluster::access::{Acl, AclSet, Operation, PatternType, ResourceType, Role};
+
+    use super::*;
+
+    fn acls_of(member: &str, is_denial: bool) -> AclSet {
+        let orders = (ResourceType::Topic, PatternType::Literal, "orders");
+        let mut acl = Acl::allow(member, Operation::Read, orders);
+        acl.is_denial = is_denial;
+        let mut set = AclSet::new(member.parse().expect("a selector"));
+        set.acls.insert(acl);
+        set
+    }
+
+    #[test]
+    fn denials_are_restored_before_permissions() {
+        let mut policy = AccessPolicy::default();
+        for role in Role::built_in() {
+            policy.roles.insert(role.name.clone(), Arc::clone(role));
+        }
+        let sets = [acls_of("user:ann", true), acls_of("*", false)];
+        for set in &sets {
+            policy.acls.insert(set.member.clone(), Arc::new(set.clone()));
+        }
+        let records = restorable(&policy, WallTime(0));
+        assert_eq!(records[..2], sets.map(AccessRecord::Acls));
+    }
 }

@@ -86,14 +86,11 @@ impl PasswordHasher {
         stored: Option<&PasswordVerifiers>,
         Password(password): Password,
     ) -> Result<bool, HasherBusy> {
-        let unmatchable = || ScramVerifier {
-            salt: Vec::new(),
-            iterations: ITERATIONS,
-            stored_key: Vec::new(),
-            server_key: Vec::new(),
-        };
-        let verifier = stored.map_or_else(unmatchable, |stored| stored.sha256.clone());
-        self.run(move || scram::verify(Mechanism::Sha256, &verifier, &password)).await
+        let unmatchable = ScramVerifier { iterations: ITERATIONS, ..ScramVerifier::ABSENT };
+        let mut mechanisms = [Mechanism::Sha256, Mechanism::Sha512].into_iter();
+        let found = mechanisms.find_map(|one| Some((one, one.verifier_in(stored?)?.clone())));
+        let (mechanism, verifier) = found.unwrap_or((Mechanism::Sha256, unmatchable));
+        self.run(move || scram::verify(mechanism, &verifier, &password)).await
     }
 
     async fn run<T: Send + 'static>(

@@ -5,10 +5,10 @@
 
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::{Digest as _, Sha256, Sha512};
-use sprawl_core::cluster::access::{ScramVerifier, SecretHash};
+use sprawl_core::cluster::access::{PasswordVerifiers, ScramVerifier, SecretHash};
 
 /// The hash function of a SCRAM mechanism.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mechanism {
     /// SCRAM-SHA-256.
     Sha256,
@@ -17,6 +17,27 @@ pub enum Mechanism {
 }
 
 impl Mechanism {
+    /// Returns a user's verifier for this mechanism, if the user has one.
+    #[must_use]
+    pub fn verifier_in(self, password: &PasswordVerifiers) -> Option<&ScramVerifier> {
+        let verifier = if self == Self::Sha256 { &password.sha256 } else { &password.sha512 };
+        (*verifier != ScramVerifier::ABSENT).then_some(verifier)
+    }
+
+    /// Derives the verifier from a password that is already salted and stretched. Returns `None` if
+    /// that has the wrong length.
+    #[must_use]
+    pub fn verifier_of(self, salted: &[u8], salt: &[u8], iterations: u32) -> Option<ScramVerifier> {
+        let stored_key = self.hash(&self.sign(salted, b"Client Key"));
+        let (salt, server_key) = (salt.to_vec(), self.sign(salted, b"Server Key"));
+        (salted.len() == server_key.len()).then_some(ScramVerifier {
+            salt,
+            iterations,
+            stored_key,
+            server_key,
+        })
+    }
+
     /// Returns the HMAC of a message.
     pub(crate) fn sign(self, key: &[u8], message: &[u8]) -> Vec<u8> {
         let signature = match self {
@@ -60,22 +81,14 @@ pub(super) fn derive(
     salt: &[u8],
     iterations: u32,
 ) -> Option<ScramVerifier> {
-    use ring::{digest, hmac, pbkdf2};
-    let (stretch, mac) = match mechanism {
-        Mechanism::Sha256 => (pbkdf2::PBKDF2_HMAC_SHA256, hmac::HMAC_SHA256),
-        Mechanism::Sha512 => (pbkdf2::PBKDF2_HMAC_SHA512, hmac::HMAC_SHA512),
+    use ring::{digest, pbkdf2};
+    let (stretch, length) = match mechanism {
+        Mechanism::Sha256 => (pbkdf2::PBKDF2_HMAC_SHA256, digest::SHA256_OUTPUT_LEN),
+        Mechanism::Sha512 => (pbkdf2::PBKDF2_HMAC_SHA512, digest::SHA512_OUTPUT_LEN),
     };
-    let hash = mac.digest_algorithm();
-    let mut salted = vec![0; hash.output_len()];
+    let mut salted = vec![0; length];
     pbkdf2::derive(stretch, iterations.try_into().ok()?, salt, password.as_bytes(), &mut salted);
-    let key = hmac::Key::new(mac, &salted);
-    let client_key = hmac::sign(&key, b"Client Key");
-    Some(ScramVerifier {
-        salt: salt.to_vec(),
-        iterations,
-        stored_key: digest::digest(hash, client_key.as_ref()).as_ref().to_vec(),
-        server_key: hmac::sign(&key, b"Server Key").as_ref().to_vec(),
-    })
+    mechanism.verifier_of(&salted, salt, iterations)
 }
 
 #[cfg(madsim)]

@@ -201,10 +201,20 @@ impl Service {
     pub async fn edit_as_admin<T>(
         &self,
         caller: &Caller,
+        decide: impl FnMut(&AccessPolicy) -> Result<(AccessEdit, T), ServiceError>,
+    ) -> Result<T, ServiceError> {
+        self.edit_if_allowed(caller, Need::ADMIN, decide).await
+    }
+
+    /// Like [`Self::edit_as_admin`], with another permission.
+    pub async fn edit_if_allowed<T>(
+        &self,
+        caller: &Caller,
+        need: Need<'_>,
         mut decide: impl FnMut(&AccessPolicy) -> Result<(AccessEdit, T), ServiceError>,
     ) -> Result<T, ServiceError> {
-        self.authorize_admin(caller)?;
-        self.edit_access(|policy| self.authorize_admin(caller).and_then(|()| decide(policy))).await
+        self.authorize(caller, need)?;
+        self.edit_access(|policy| self.authorize(caller, need).and_then(|()| decide(policy))).await
     }
 }
 

@@ -1,9 +1,9 @@
-//! Creates, lists, replaces and deletes roles.
+//! Creates, lists, replaces and deletes roles, and lists the ACLs that apply besides them.
 
 use std::sync::Arc;
 
 use sprawl_core::cluster::access::{
-    AccessEdit, AccessKey, AccessName, AccessPolicy, AccessRecord, Grant, Role,
+    AccessEdit, AccessKey, AccessName, AccessPolicy, AccessRecord, AclSet, Grant, Role,
 };
 
 use super::{check_description, not_found};
@@ -17,6 +17,13 @@ impl Service {
         roles.extend(Role::built_in().cloned());
         roles.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(roles)
+    }
+
+    /// Returns the ACLs, sorted by the clients to which they apply. Those that earlier releases
+    /// stored are roles.
+    pub async fn list_acls(&self, caller: &Caller) -> Result<Vec<Arc<AclSet>>, ServiceError> {
+        let view = self.view_as_admin(caller).await?;
+        Ok(view.access().acls.values().cloned().collect())
     }
 
     /// Returns a role.

@@ -76,10 +76,8 @@ impl Service {
         let key = self.0.security.admin_token.unwrap_or(authenticator.scram.decoy_key);
         let decoy = decoy(key, mechanism, &user);
         let stored = self.view().access().users.get(user.as_str()).cloned();
-        let verifier = stored.as_ref().map_or(decoy, |stored| match mechanism {
-            Mechanism::Sha256 => stored.password.sha256.clone(),
-            Mechanism::Sha512 => stored.password.sha512.clone(),
-        });
+        let verifier = stored.as_ref().and_then(|stored| mechanism.verifier_in(&stored.password));
+        let verifier = verifier.cloned().unwrap_or(decoy);
         let version = stored.map(|stored| stored.password.version());
         let nonce = authenticator.secrets.generate();
         Ok(ScramChallenge { mechanism, user, verifier, version, nonce })

@@ -9,9 +9,12 @@ mod revocation;
 mod rules;
 mod visibility;
 
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use sprawl_core::cluster::access::{Action, ClusterAccess, Permissions};
+use sprawl_core::cluster::access::{
+    Acl, Action, ClusterAccess, Operation, Permissions, ResourceType,
+};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{SubscriptionId, TopicName};
 
@@ -48,13 +51,35 @@ pub enum Need<'a> {
     SubscribedTopics(Action, &'a str),
     /// The deletion of a subscription or group, or the removal of a member.
     Unsubscribe(&'a SubscriptionId),
+    /// One of Kafka's operations, which an ACL can allow without the rest of its action.
+    Operation(Operation, ResourceType, &'a str),
+    /// Full access to the cluster, or an ACL for this operation on it.
+    Policy(Operation),
 }
 
-impl Need<'_> {
+impl<'a> Need<'a> {
     /// Read access to the status, metrics and settings of the cluster.
     pub const MONITOR: Self = Self::Cluster(ClusterAccess::Monitor);
     /// Full access to the cluster.
     pub const ADMIN: Self = Self::Cluster(ClusterAccess::Admin);
+
+    /// An operation on a topic.
+    #[must_use]
+    pub fn on_topic(operation: Operation, topic: &'a TopicName) -> Self {
+        Self::Operation(operation, ResourceType::Topic, topic.as_str())
+    }
+
+    /// An operation on a subscription or consumer group.
+    #[must_use]
+    pub fn on_group(operation: Operation, id: &'a SubscriptionId) -> Self {
+        Self::Operation(operation, ResourceType::Group, id.as_str())
+    }
+
+    /// An operation on the cluster.
+    #[must_use]
+    pub fn on_cluster(operation: Operation) -> Self {
+        Self::Operation(operation, ResourceType::Cluster, Acl::CLUSTER_NAME)
+    }
 }
 
 /// The counts of this node's authorization decisions since its start.
@@ -83,6 +108,16 @@ impl Service {
     /// Checks a permission against this node's view. A denial is counted and audited.
     pub fn authorize(&self, caller: &Caller, need: Need<'_>) -> Result<(), ServiceError> {
         self.enforce(caller, |rules| rules.check(need))
+    }
+
+    /// Like [`Self::authorize`], but a denial is neither counted nor audited.
+    pub fn permits(&self, caller: &Caller, need: Need<'_>) -> bool {
+        let mut is_allowed = true;
+        let checked = self.enforce(caller, |rules| {
+            is_allowed = rules.check(need).is_ok();
+            Ok(())
+        });
+        checked.is_ok() && is_allowed
     }
 
     /// Like [`Self::authorize`], for a rule of the schema registry. `remedy` ends the denial.
@@ -134,6 +169,16 @@ impl Service {
         let identity =
             caller.identity.as_ref().ok_or_else(|| rejected("credentials are needed"))?;
         let permissions = view.access().permissions(identity, self.now());
+        let permissions = permissions.map(|granted| granted.at(address_bits(caller.address)));
         permissions.ok_or_else(|| rejected("the credential has expired or was revoked"))
+    }
+}
+
+/// Returns an address in the form that ACLs compare.
+#[must_use]
+pub fn address_bits(address: IpAddr) -> u128 {
+    match address {
+        IpAddr::V4(address) => address.to_ipv6_mapped().to_bits(),
+        IpAddr::V6(address) => address.to_bits(),
     }
 }

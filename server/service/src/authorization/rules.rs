@@ -1,6 +1,6 @@
 //! The rules that decide each [`Need`], as a function of a client's permissions and the metadata.
 
-use sprawl_core::cluster::access::{Action, ClusterAccess, Permissions};
+use sprawl_core::cluster::access::{Action, ClusterAccess, Operation, Permissions, ResourceType};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::cluster::topic::DEAD_LETTERS;
@@ -9,6 +9,7 @@ use sprawl_core::zoo::{Bug, planted};
 
 use super::{Need, private_id};
 use crate::audit::AUDIT_TOPIC;
+use crate::groups::shares::share_of;
 
 /// The dead letters of subscriptions to the audit log, which are copies of its events.
 const AUDIT_DEAD_LETTERS: &str = "_dead._audit";
@@ -54,11 +55,9 @@ impl Rules<'_> {
             Need::DescribeGroup(id) => {
                 require(sees_group(granted, id), DESCRIBE, || format!("group {id}"))
             }
-            Need::AnyGrant(action) => {
-                let is_allowed =
-                    self.is_admin() || granted.grants().any(|grant| grant.includes(action));
-                require(is_allowed, action.name(), || "any topic or group".to_owned())
-            }
+            Need::AnyGrant(action) => require(granted.allows_any(action), action.name(), || {
+                "any topic or group".to_owned()
+            }),
             Need::Publish(topic) => {
                 self.check_topics(Action::Publish, topic.as_str())?;
                 self.check_auto_create(topic)
@@ -74,6 +73,40 @@ impl Rules<'_> {
                 let action = if is_member { Action::Consume } else { Action::Manage };
                 self.check_group(action, id.as_str())
             }
+            Need::Operation(operation, resource, name) => {
+                self.check_operation(operation, resource, name)
+            }
+            Need::Policy(operation) => {
+                require(granted.allows_policy(operation), ClusterAccess::Admin.name(), || {
+                    "cluster".to_owned()
+                })
+            }
+        }
+    }
+
+    /// A denial names the permission that a role would need.
+    fn check_operation(
+        &self,
+        operation: Operation,
+        resource: ResourceType,
+        name: &str,
+    ) -> Result<(), Denial> {
+        let (granted, action) = (self.permissions, operation.action());
+        let (is_allowed, needed) =
+            (granted.allows(operation, resource, name), action.map_or(DESCRIBE, Action::name));
+        if resource == ResourceType::Cluster {
+            let access = action.map_or(ClusterAccess::Monitor, |_| ClusterAccess::Admin);
+            require(is_allowed, access.name(), || "cluster".to_owned())
+        } else if resource == ResourceType::Topic {
+            let is_protected = name == AUDIT_TOPIC && action == Some(Action::Manage);
+            require(is_allowed && (!is_protected || self.is_admin()), needed, || {
+                format!("topic {name}")
+            })
+        } else {
+            let is_reached = granted.cluster() >= ClusterAccess::Monitor && action.is_none()
+                || reaches(granted, name);
+            let is_own = private_id::is_owned_by(name, granted.principal());
+            require(is_own || is_allowed && is_reached, needed, || format!("group {name}"))
         }
     }
 
@@ -82,7 +115,7 @@ impl Rules<'_> {
         if self.view.topics.contains_key(topic) {
             return Ok(());
         }
-        let created = self.check_topics(Action::Manage, topic.as_str());
+        let created = self.check(Need::on_topic(Operation::Create, topic));
         created.map_err(|denial| denial.because("the topic does not exist, and would be created"))
     }
 
@@ -114,6 +147,7 @@ impl Rules<'_> {
     }
 
     fn check_group(&self, action: Action, id: &str) -> Result<(), Denial> {
+        let id = share_of(self.view, id).map_or(id, |(group, _)| group);
         let is_allowed = private_id::is_owned_by(id, self.permissions.principal())
             || self.permissions.allows_group(action, id) && reaches(self.permissions, id);
         require(is_allowed, action.name(), || format!("group {id}"))

@@ -14,6 +14,12 @@ use crate::settings::AdvertisedAddress;
 /// The start of the name of the setting that holds a node's address. Its disk id follows.
 const LISTENER_SETTING: &str = "kafka.listener.";
 
+/// The same for its other listeners, as `NAME://HOST:PORT,...`. Older nodes ignore it.
+const NAMED_SETTING: &str = "kafka.listeners.";
+
+/// The name of the listener of `--kafka-port`.
+pub const DEFAULT_LISTENER: &str = "KAFKA";
+
 /// The interval at which a starting node checks whether it can store its address.
 const REGISTRATION_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -22,21 +28,39 @@ const REGISTRATION_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Returns the address that a node has stored for its Kafka listener.
 pub fn stored_address(view: &View, disk: DiskId) -> Option<AdvertisedAddress> {
-    let SettingValue::Text(text) = &**view.settings.get(&listener_key(disk))? else { return None };
-    text.parse().ok()
+    stored_text(view, LISTENER_SETTING, disk)?.parse().ok()
+}
+
+/// Returns the address that a node has stored for the listener with this name.
+pub fn listener_address(view: &View, disk: DiskId, name: &str) -> Option<AdvertisedAddress> {
+    if name == DEFAULT_LISTENER {
+        return stored_address(view, disk);
+    }
+    let mut entries = stored_text(view, NAMED_SETTING, disk)?.split(',');
+    entries.find_map(|entry| entry.strip_prefix(name)?.strip_prefix("://")?.parse().ok())
 }
 
 impl Service {
-    /// Returns the address of this node's Kafka listener, if it is on.
+    /// Returns the address of this node's first Kafka listener, if it has any.
     pub fn kafka_address(&self) -> Option<&AdvertisedAddress> {
-        self.0.kafka_address.get()
+        self.kafka_listeners().first().map(|(_, address)| address)
     }
 
-    /// Tells the other nodes the address of this node's listener, or that it no longer has one.
-    pub fn advertise_kafka(&self, address: Option<AdvertisedAddress>) {
-        if let Some(address) = address {
-            self.0.kafka_address.get_or_init(|| address);
-        } else if stored_address(&self.view(), self.identity().disk).is_none() {
+    /// Returns the name and address of each Kafka listener of this node.
+    pub fn kafka_listeners(&self) -> &[(String, AdvertisedAddress)] {
+        self.0.kafka_listeners.get().map(Vec::as_slice).unwrap_or_default()
+    }
+
+    pub(super) fn own_kafka(&self) -> Option<(DiskId, String)> {
+        let (_, address) = self.kafka_listeners().iter().find(|it| it.0 == DEFAULT_LISTENER)?;
+        Some((self.identity().disk, address.to_string()))
+    }
+
+    /// Tells the other nodes the addresses of this node's listeners, and removes former ones.
+    pub fn advertise_kafka(&self, listeners: Vec<(String, AdvertisedAddress)>) {
+        if self.0.kafka_listeners.get_or_init(|| listeners).is_empty()
+            && self.kafka_updates(&self.view()).is_empty()
+        {
             return;
         }
         let service = self.clone();
@@ -49,6 +73,24 @@ impl Service {
         });
     }
 
+    /// Returns the settings of this node that differ from its listeners.
+    fn kafka_updates(&self, view: &View) -> Vec<(SettingKey, Option<SettingValue>)> {
+        let (disk, mut default, mut named) = (self.identity().disk, None, Vec::new());
+        for (name, address) in self.kafka_listeners() {
+            if name == DEFAULT_LISTENER {
+                default = Some(address.to_string());
+            } else {
+                named.push(format!("{name}://{address}"));
+            }
+        }
+        let named = (!named.is_empty()).then(|| named.join(","));
+        [(LISTENER_SETTING, default), (NAMED_SETTING, named)]
+            .into_iter()
+            .filter(|(prefix, text)| stored_text(view, prefix, disk) != text.as_deref())
+            .map(|(prefix, text)| (listener_key(prefix, disk), text.map(SettingValue::Text)))
+            .collect()
+    }
+
     async fn store_kafka_address(&self) {
         let disk = self.identity().disk;
         loop {
@@ -57,13 +99,15 @@ impl Service {
                 sleep(REGISTRATION_INTERVAL).await;
                 continue;
             }
-            if stored_address(&view, disk).as_ref() == self.kafka_address() {
+            let own = self.kafka_updates(&view);
+            if own.is_empty() {
                 return;
             }
-            let own = self.kafka_address().map(|address| SettingValue::Text(address.to_string()));
-            let retired = view.retired.keys().map(|disk| listener_key(*disk));
+            let retired = view.retired.keys().flat_map(|disk| {
+                [LISTENER_SETTING, NAMED_SETTING].map(|prefix| listener_key(prefix, *disk))
+            });
             let stale = retired.filter(|key| view.settings.contains_key(key));
-            let updates = stale.map(|key| (key, None)).chain([(listener_key(disk), own)]).collect();
+            let updates = stale.map(|key| (key, None)).chain(own).collect();
             match self.change_metadata(ControlRequest::Set(updates)).await {
                 Ok(()) => sleep(REGISTRATION_INTERVAL).await,
                 Err(error) => {
@@ -75,7 +119,14 @@ impl Service {
     }
 }
 
-fn listener_key(disk: DiskId) -> SettingKey {
-    let name = format!("{LISTENER_SETTING}{disk}").parse().expect("a valid name");
+fn stored_text<'a>(view: &'a View, prefix: &str, disk: DiskId) -> Option<&'a str> {
+    let SettingValue::Text(text) = &**view.settings.get(&listener_key(prefix, disk))? else {
+        return None;
+    };
+    Some(text.as_str())
+}
+
+fn listener_key(prefix: &str, disk: DiskId) -> SettingKey {
+    let name = format!("{prefix}{disk}").parse().expect("a valid name");
     SettingKey { scope: SettingScope::Cluster, name }
 }

@@ -29,6 +29,8 @@ pub struct ClusterSnapshot {
     pub raft: RaftStatus,
     /// The members that gossip knows.
     pub membership: Arc<Membership>,
+    /// This node and its Kafka address, which the view lacks just after a start.
+    pub own_kafka: Option<(DiskId, String)>,
 }
 
 /// The cluster and the state of this node's control plane.
@@ -95,7 +97,10 @@ impl Service {
         let control = self.control_status().await?;
         let (view, raft, membership) =
             (self.view(), control.raft.clone(), self.0.node.membership());
-        Ok(ClusterStatus { cluster: ClusterSnapshot { view, raft, membership }, control })
+        Ok(ClusterStatus {
+            cluster: ClusterSnapshot { view, raft, membership, own_kafka: self.own_kafka() },
+            control,
+        })
     }
 
     /// Removes this node from the cluster once it is drained or, with `at_once`, as soon as other
@@ -137,7 +142,12 @@ impl Service {
 
     pub(crate) async fn snapshot_with(&self, view: Arc<View>) -> ClusterSnapshot {
         let raft = self.raft_status().await;
-        ClusterSnapshot { view, raft, membership: self.0.node.membership() }
+        ClusterSnapshot {
+            view,
+            raft,
+            membership: self.0.node.membership(),
+            own_kafka: self.own_kafka(),
+        }
     }
 
     async fn remove_node(

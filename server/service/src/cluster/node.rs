@@ -81,7 +81,7 @@ impl Service {
     }
 
     /// Returns the status of the control plane.
-    pub(crate) async fn control_status(&self) -> Result<ControlStatus, ServiceError> {
+    pub async fn control_status(&self) -> Result<ControlStatus, ServiceError> {
         match self.control(ControlRequest::Status).await {
             ControlResponse::Status(status) => Ok(status),
             ControlResponse::Refused(refused) => Err(refused.into()),

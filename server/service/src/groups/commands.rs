@@ -97,6 +97,7 @@ impl Service {
             | GroupReply::Done
             | GroupReply::Refused(_)
             | GroupReply::Offsets(_)
+            | GroupReply::Consumer(_)
             | GroupReply::Classic(_) => Err(bad_reply()),
         }
     }
@@ -174,6 +175,7 @@ fn coordinator_reply(response: CommandResponse) -> Result<GroupReply, ServiceErr
         | GroupReply::Done
         | GroupReply::Group(_)
         | GroupReply::Offsets(_)
+        | GroupReply::Consumer(_)
         | GroupReply::Classic(_)) => Ok(reply),
     }
 }

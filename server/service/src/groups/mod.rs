@@ -6,12 +6,13 @@ pub mod members;
 pub mod metrics;
 pub mod offsets;
 pub mod sessions;
+pub mod shares;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use sprawl_core::cluster::access::Action;
+use sprawl_core::cluster::access::{Action, Operation};
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::group::{
     GROUP_METADATA_BYTES_MAX, GroupConfig, SESSION_TIMEOUT_DEFAULT, SESSION_TIMEOUT_MAX,
@@ -184,8 +185,11 @@ impl Service {
         caller: &Caller,
         id: &SubscriptionId,
     ) -> Result<(), ServiceError> {
-        self.authorize(caller, Need::Group(Action::Manage, id.as_str()))?;
+        self.authorize(caller, Need::on_group(Operation::Delete, id))?;
         self.find_group(id).await?;
+        for (_, share) in shares::shares_of(&self.view(), id) {
+            self.change_metadata(ControlRequest::Unsubscribe { id: share }).await?;
+        }
         self.change_metadata(ControlRequest::Unsubscribe { id: id.clone() }).await
     }
 

@@ -8,9 +8,11 @@ use sprawl_core::cluster::access::Action;
 use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
 use sprawl_core::cluster::metadata::{Partition, View};
 use sprawl_core::cluster::pattern::TopicPattern;
-use sprawl_core::cluster::subscription::{SUBSCRIPTION_TOPICS_MAX, StartFrom, Subscription};
+use sprawl_core::cluster::subscription::{
+    DeliveryPatch, SUBSCRIPTION_TOPICS_MAX, StartFrom, Subscription,
+};
 use sprawl_core::error::Refused;
-use sprawl_core::ids::{PartitionId, SubscriptionId};
+use sprawl_core::ids::{PartitionId, SubscriptionId, TopicName};
 
 use super::delivery_settings::DeliverySettings;
 use crate::authorization::Need;
@@ -80,6 +82,20 @@ impl Service {
         let subscribed = self.await_subscribed(&id, self.creating_only(authorized, request));
         let topics = self.within_topic_quota(caller, created, subscribed).await?;
         Ok(SubscribeOutcome { id, topics })
+    }
+
+    /// Creates a subscription to one existing topic, for a front end that has checked permissions.
+    pub async fn subscribe_authorized(
+        &self,
+        caller: &Caller,
+        (id, topic): (&SubscriptionId, &TopicName),
+        from: StartFrom,
+        delivery: DeliveryPatch,
+    ) -> Result<(), ServiceError> {
+        self.check_subscription_share(caller, id).await?;
+        let topics = vec![topic.clone().into()];
+        let request = ControlRequest::Subscribe { id: id.clone(), topics, from, delivery };
+        self.await_subscribed(id, self.creating_only(Vec::new(), request)).await.map(drop)
     }
 
     /// Sends a request that creates a subscription or group, and returns its topic patterns.

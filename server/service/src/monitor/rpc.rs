@@ -77,6 +77,11 @@ impl Service {
         versions.into_values().max().filter(|_| missing.is_empty())
     }
 
+    /// Returns the version of the view of each node that responds.
+    pub async fn view_versions(&self) -> BTreeMap<DiskId, ChangeIndex> {
+        self.ask_nodes(None, |disk| self.view_version_of(disk)).await.0
+    }
+
     /// Runs `on_insight_call` on a node. Returns `None` if it gives no response in time.
     pub(crate) async fn call_insight(&self, to: DiskId, request: Bytes) -> Option<Bytes> {
         let request = wire::encode(&PeerQuery::Insight(request.into()));

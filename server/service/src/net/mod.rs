@@ -3,4 +3,3 @@
 pub mod lazy_flush;
 pub mod liveness;
 pub mod metered;
-pub mod write_timeout;

@@ -3,12 +3,15 @@
 use std::sync::Arc;
 
 use sprawl_core::cluster::access::{
-    AccessName, ClientIdentity, GrantPattern, Principal, Quota, QuotaLimits,
+    AccessName, ClientIdentity, GrantPattern, Principal, PrincipalKind, Quota, QuotaLimits,
 };
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::cluster::topic::DEAD_LETTERS;
 use sprawl_core::ids::TopicName;
+
+/// The names of Kafka's default quotas. For one user, a quota whose name adds `.USER` replaces them.
+pub const KAFKA_QUOTAS: [&str; 2] = ["kafka.producer_byte_rate", "kafka.consumer_byte_rate"];
 
 /// The principal's name while authentication is off.
 const ANONYMOUS: &str = "anonymous";
@@ -107,7 +110,14 @@ impl Budget {
                 }
         };
         let principal = identity.map(|identity| &identity.principal);
-        let selected = quotas.values().filter(applies);
+        let user = principal.filter(|it| it.kind() == PrincipalKind::User).map(Principal::name);
+        let is_replaced = |quota: &Quota| {
+            KAFKA_QUOTAS.contains(&quota.name.as_str())
+                && user.is_some_and(|user| {
+                    quotas.contains_key(format!("{}.{user}", quota.name).as_str())
+                })
+        };
+        let selected = quotas.values().filter(applies).filter(|quota| !is_replaced(quota));
         selected.map(|quota| Self::new(quota.clone(), principal.cloned())).collect()
     }
 

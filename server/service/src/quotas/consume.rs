@@ -25,7 +25,7 @@ impl Service {
 
     /// Returns the number of messages, from 1 to `count_max`, that the caller may pull. A pull may
     /// return messages of any topic of its subscription, so the quotas of all of them apply.
-    pub(crate) fn pull_allowance(
+    pub fn pull_allowance(
         &self,
         caller: &Caller,
         id: &SubscriptionId,

@@ -22,6 +22,7 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::time::Time;
 
 use crate::{Caller, Service};
+pub use budget::KAFKA_QUOTAS;
 pub(crate) use budget::TopicScope;
 use budget::{Budget, Limit};
 pub(crate) use connections::ConnectionClaims;

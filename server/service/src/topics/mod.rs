@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sprawl_core::broker::request::Request;
-use sprawl_core::cluster::access::Action;
+use sprawl_core::cluster::access::{Action, Operation};
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{Partition, View};
 use sprawl_core::cluster::topic::{ConfigPatch, Tier, Topic};
@@ -211,7 +211,7 @@ impl Service {
         caller: &Caller,
         name: &TopicName,
     ) -> Result<(), ServiceError> {
-        self.authorize(caller, Need::Topics(Action::Manage, name.as_str()))?;
+        self.authorize(caller, Need::on_topic(Operation::Delete, name))?;
         check_not_internal(name)?;
         self.change_metadata(ControlRequest::DeleteTopic { name: name.clone() }).await
     }

@@ -4,7 +4,8 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context as _, anyhow};
-use sprawl_server::config::{ListenerConfig, ProtocolConfig};
+use sprawl_server::config::{Config, ListenerConfig, ProtocolConfig};
+use sprawl_server::kafka::KafkaOptions;
 use sprawl_server::serve::ProtocolListeners;
 use sprawl_server::settings::{AdvertisedAddress, Limits};
 use tokio::net::{TcpListener, TcpSocket};
@@ -41,14 +42,15 @@ impl BoundProtocols {
         })
     }
 
-    /// Returns the listeners for the server. Clients reach the HTTP API at `http_host`.
+    /// Returns the listeners for the server. `resolved` is the IP address of `--advertise-addr`.
     pub(super) fn into_listeners(
         self,
-        http_host: IpAddr,
+        node: &Config,
+        resolved: IpAddr,
         limits: ConnectionLimits,
     ) -> anyhow::Result<ProtocolListeners> {
         let Self { kafka, mqtt, grpc, config } = self;
-        let kafka = kafka.zip(config.kafka).map(|kafka| advertise_kafka(kafka, http_host));
+        let kafka = kafka.zip(config.kafka).map(|kafka| advertise_kafka(kafka, node, resolved));
         Ok(ProtocolListeners {
             kafka: kafka.transpose()?,
             kafka_default_partitions: config.kafka_default_partitions,
@@ -89,14 +91,16 @@ impl ConnectionLimits {
 
 /// Binds a listener with `SO_REUSEADDR`, so that lingering connections of a previous process do not
 /// block the port.
+pub(super) fn bind_socket(at: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if at.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    socket.set_reuseaddr(true)?;
+    socket.bind(at)?;
+    socket.listen(ACCEPT_QUEUE_MAX)
+}
+
+/// Like [`bind_socket`], with advice in the error.
 pub(super) fn listen(what: &str, at: SocketAddr) -> anyhow::Result<TcpListener> {
-    let listen = || {
-        let socket = if at.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-        socket.set_reuseaddr(true)?;
-        socket.bind(at)?;
-        socket.listen(ACCEPT_QUEUE_MAX)
-    };
-    listen().map_err(|error| {
+    bind_socket(at).map_err(|error| {
         let hint = bind_hint(what, at.port(), &error);
         anyhow!("cannot listen on {at}: {error}; {hint}")
     })
@@ -115,12 +119,13 @@ pub(super) fn bind_hint(what: &str, port: u16, error: &io::Error) -> String {
 }
 
 /// Returns the part of the startup line that names the listeners, such as `MQTT on ADDRESS, `.
-pub(super) fn describe(protocols: &ProtocolListeners) -> io::Result<String> {
+pub(super) fn describe(protocols: &ProtocolListeners, named: &KafkaOptions) -> io::Result<String> {
     let kafka = protocols.kafka.as_ref().map(|(listener, _)| listener);
     let mqtt = protocols.mqtt.as_ref().map(|(listener, _)| listener);
     [("Kafka", kafka), ("MQTT", mqtt), ("gRPC", protocols.grpc.as_ref())]
         .into_iter()
-        .filter_map(|(name, listener)| Some((name, listener?)))
+        .filter_map(|(name, listener)| Some((name.to_owned(), listener?)))
+        .chain(named.listeners.iter().map(|one| (format!("Kafka {}", one.name), &one.socket)))
         .map(|(name, listener)| Ok(format!("{name} on {}, ", listener.local_addr()?)))
         .collect()
 }
@@ -128,10 +133,11 @@ pub(super) fn describe(protocols: &ProtocolListeners) -> io::Result<String> {
 /// Pairs the Kafka listener with the address that clients get in metadata responses.
 fn advertise_kafka(
     (listener, config): (TcpListener, ListenerConfig),
-    http_host: IpAddr,
+    node: &Config,
+    resolved: IpAddr,
 ) -> anyhow::Result<(TcpListener, AdvertisedAddress)> {
     let bound = listener.local_addr().context("cannot get the address of the Kafka listener")?;
-    let address = config.advertised(http_host, bound.port());
+    let address = crate::kafka::advertised(&config, bound, node, resolved);
     if address.host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()) {
         tracing::warn!(
             %address,

@@ -5,6 +5,8 @@ mod audit;
 #[cfg(not(madsim))]
 mod identity_providers;
 #[cfg(not(madsim))]
+mod kafka;
+#[cfg(not(madsim))]
 mod listeners;
 #[cfg(not(madsim))]
 mod logging;

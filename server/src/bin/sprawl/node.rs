@@ -29,7 +29,8 @@ use sprawl_io::start::{Cluster, Options, start_here_with};
 use sprawl_io::storage::rocks::RocksOptions;
 use sprawl_server::config::{CliAction, Config, ExtraConfig, ObjectStoreConfig};
 use sprawl_server::host::Machine;
-use sprawl_server::serve::{Listeners, ProtocolListeners, serve_protocols};
+use sprawl_server::kafka::KafkaOptions;
+use sprawl_server::serve::{Listeners, ProtocolListeners, serve_with_kafka};
 use sprawl_server::settings::{Features, Limits, MonitorSettings, Settings};
 use sprawl_server::telemetry::{self, Telemetry};
 use sprawl_server::{VERSION, config};
@@ -104,7 +105,7 @@ fn start_runtime(config: Config, extras: ExtraConfig) -> anyhow::Result<()> {
 
 async fn run_node(
     mut config: Config,
-    ExtraConfig { protocols, scrub_rate, dedup_max_bytes, .. }: ExtraConfig,
+    extras: ExtraConfig,
     telemetry: Telemetry,
 ) -> anyhow::Result<()> {
     let mut security = crate::security::settings(&config)?;
@@ -113,8 +114,8 @@ async fn run_node(
     let api = listen("http", config.http)?;
     let health = config.health.map(|at| listen("health", at)).transpose()?;
     let listeners = Listeners { api, health };
-    let connections = ConnectionLimits::of_process(&protocols);
-    let protocols = BoundProtocols::bind(protocols)?;
+    let connections = ConnectionLimits::of_process(&extras.protocols);
+    let protocols = BoundProtocols::bind(extras.protocols.clone())?;
     let sockets = crate::peer_security::secure(bind(&mut config).await?, &config, &mut security)?;
     crate::tls::warn_about_exposure(&config, &security);
     let mut signals = StopSignals::listen()?;
@@ -127,17 +128,18 @@ async fn run_node(
         () = signals.recv() => return Ok(()),
     };
     let cluster = cluster_options(&config, address, http)?;
-    let protocols = protocols.into_listeners(cluster.http.ip(), connections)?;
+    let protocols = protocols.into_listeners(&config, address.ip(), connections)?;
+    let kafka = crate::kafka::bind(&extras, &config, address.ip(), &mut security)?;
     let node = start_node(&config, &data, sockets, cluster).await?;
-    if let Some(bytes) = dedup_max_bytes {
+    if let Some(bytes) = extras.dedup_max_bytes {
         node.set_dedup_budget(bytes as usize).await;
     }
     telemetry.start(&node.identity().name)?;
     crate::peer_security::check_members(&node, &config, &security).await?;
     // Clients that connect in the meantime wait in the listen backlog instead of being rejected.
     node.settled(STARTUP_WAIT_MAX).await;
-    crate::self_repair::start(&node, data.clone(), scrub_rate);
-    announce(&config, &node, &listeners, &protocols, &data)?;
+    crate::self_repair::start(&node, data.clone(), extras.scrub_rate);
+    announce(&config, &node, &listeners, &protocols, &kafka, &data)?;
     let settings = Settings {
         address: advertised(&config),
         entropy: entropy()?,
@@ -154,26 +156,27 @@ async fn run_node(
         }),
         security,
     };
-    let ended = node.clone();
-    let in_memory = memory.as_ref().map(|memory| memory.0.clone());
-    serve_protocols(listeners, protocols, node.clone(), settings, features, async move {
-        tokio::select! {
-            biased;
-            () = signals.recv() => tracing::info!("received a stop signal; finishing in-flight \
-                 requests"),
-            _ = ended.ended() => {}
-        }
-        tokio::spawn(async move {
-            signals.recv().await;
-            print_error("received a second stop signal; exiting immediately");
-            in_memory.as_deref().into_iter().for_each(remove_tmpfs_dir);
-            std::process::exit(FORCED_EXIT_CODE);
-        });
-    })
-    .await;
+    let stop = wait_for_stop(signals, node.clone(), memory.as_ref().map(|memory| memory.0.clone()));
+    serve_with_kafka(listeners, protocols, kafka, node.clone(), settings, features, stop).await;
     let ended = node.shutdown().await;
     drop(memory);
     exit_result(ended)
+}
+
+/// Completes at a stop signal, or when the node ends. The next signal then ends the process.
+async fn wait_for_stop(mut signals: StopSignals, node: NodeHandle, tmpfs_dir: Option<PathBuf>) {
+    tokio::select! {
+        biased;
+        () = signals.recv() => tracing::info!("received a stop signal; finishing in-flight \
+             requests"),
+        _ = node.ended() => {}
+    }
+    tokio::spawn(async move {
+        signals.recv().await;
+        print_error("received a second stop signal; exiting immediately");
+        tmpfs_dir.as_deref().into_iter().for_each(remove_tmpfs_dir);
+        std::process::exit(FORCED_EXIT_CODE);
+    });
 }
 
 fn exit_result(reason: ExitReason) -> anyhow::Result<()> {
@@ -420,6 +423,7 @@ fn announce(
     node: &NodeHandle,
     listeners: &Listeners,
     protocols: &ProtocolListeners,
+    kafka: &KafkaOptions,
     data: &Path,
 ) -> anyhow::Result<()> {
     let (name, at) = (&node.identity().name, advertised(config));
@@ -428,7 +432,7 @@ fn announce(
         Some(listener) => format!("health on http://{}, ", listener.local_addr()?),
         None => String::new(),
     };
-    let others = listeners::describe(protocols)?;
+    let others = listeners::describe(protocols, kafka)?;
     let url = format!("{}://{http}", crate::tls::scheme(config));
     let printed = print(&format!(
         "sprawl {VERSION}: node {name} at {at}, HTTP on {url}, {health}{others}data in {data}\n"

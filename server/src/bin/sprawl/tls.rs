@@ -5,6 +5,7 @@ use sprawl_io::tls::read_certificates;
 use sprawl_server::config::Config;
 use sprawl_server::settings::SecuritySettings;
 use sprawl_server::tls::ClientTls;
+use sprawl_server::tls_options::ClientTlsOptions;
 
 /// Loads the certificate for clients, if one is configured.
 pub(super) fn start(config: &Config, settings: &mut SecuritySettings) -> anyhow::Result<()> {
@@ -20,7 +21,7 @@ pub(super) fn start(config: &Config, settings: &mut SecuritySettings) -> anyhow:
 pub(super) fn warn_about_exposure(config: &Config, settings: &SecuritySettings) {
     warn_if_exposed(config, settings.requires_authentication());
     warn_if_peer_port_exposed(config, settings.requires_authentication());
-    if shares_ca_with_peers(config) {
+    if config.security.tls.options.as_ref().is_some_and(|tls| shares_ca_with_peers(tls, config)) {
         tracing::warn!(
             "--tls-client-ca and --peer-tls-ca share a CA, so only the cluster key keeps a client \
              from joining as a node; use separate CAs"
@@ -76,8 +77,8 @@ fn warn_if_peer_port_exposed(config: &Config, authenticates: bool) {
 
 /// Returns whether a CA signs the certificates of both clients and nodes. An unusable file is
 /// reported where it is loaded.
-fn shares_ca_with_peers(config: &Config) -> bool {
-    let client_ca = config.security.tls.options.as_ref().and_then(|tls| tls.files.ca.as_ref());
+pub(super) fn shares_ca_with_peers(tls: &ClientTlsOptions, config: &Config) -> bool {
+    let client_ca = tls.files.ca.as_ref();
     let Some((client_ca, peer)) = client_ca.zip(config.security.peer.tls.as_ref()) else {
         return false;
     };

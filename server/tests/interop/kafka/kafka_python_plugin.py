@@ -17,7 +17,7 @@ from kafka.cluster import ClusterMetadata
 from nodes import AUTHENTICATION, Node
 
 # The release that kafka-python infers from the advertised API versions.
-KAFKA_VERSION = "2.5"
+KAFKA_VERSION = "4.1"
 
 running = contextlib.ExitStack()
 nodes = {}

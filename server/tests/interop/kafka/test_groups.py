@@ -2,9 +2,20 @@
 
 import pytest
 from confluent_kafka import KafkaError, TopicPartition
+from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource
 from nodes import wait_for
 
-from clients import TIMEOUT, consumer, numbered, producer, receive, send, values
+from clients import (
+    TIMEOUT,
+    admin,
+    consumer,
+    numbered,
+    producer,
+    receive,
+    result,
+    send,
+    values,
+)
 
 PARTITIONS = 4
 FAST_HEARTBEATS = {"heartbeat.interval.ms": 200}
@@ -122,3 +133,30 @@ def test_http_shows_the_lag_of_a_group_and_resets_its_offsets(node, name):
     with consumer(node, name) as client:
         client.subscribe([topic])
         assert values(receive(client, 8)) == numbered(8, first=2)
+
+
+def test_consumer_protocol_moves_only_the_partitions_of_the_new_member(node, topic):
+    interval = ConfigEntry(
+        "consumer.heartbeat.interval.ms", "200", incremental_operation=AlterConfigOpType.SET
+    )
+    client, settings = admin(node), {"group.protocol": "consumer"}
+    group = ConfigResource("group", topic, incremental_configs=[interval])
+    result(client.incremental_alter_configs([group]))
+    with consumer(node, topic, settings) as first:
+        revoked = subscribe(first, topic)
+        settle(first)
+        with consumer(node, topic, settings) as second:
+            second.subscribe([f"^{topic}$"])
+            settle(first, second)
+            assert set(revoked) == owned(second)
+            assert len(node.get(f"/consumer-groups/{topic}")["members"]) == 2
+        settle(first)
+        send(producer(node), topic, spread(numbered(8)))
+        assert sorted(values(receive(first, 8))) == numbered(8)
+        assert [one.offset for one in first.commit(asynchronous=False)] == [2] * PARTITIONS
+
+
+def test_consumer_that_never_joins_commits_with_the_consumer_protocol(node, topic):
+    with consumer(node, topic, {"group.protocol": "consumer"}) as client:
+        client.commit(offsets=[TopicPartition(topic, 0, 3)], asynchronous=False)
+        assert client.committed([TopicPartition(topic, 0)], TIMEOUT)[0].offset == 3

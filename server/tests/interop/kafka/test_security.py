@@ -1,6 +1,9 @@
 """TLS, SASL, permissions and quotas, with the principals of the HTTP API."""
 
+import http.client
+import ssl
 import time
+from contextlib import closing
 
 import pytest
 from confluent_kafka import KafkaError, KafkaException, TopicPartition
@@ -176,6 +179,29 @@ def test_acl_takes_effect_until_it_is_deleted(node, topic):
     assert result(client.delete_acls([AclBindingFilter(*rule)])) == [AclBinding(*rule)]
     assert produce_error(node, topic, bob) == KafkaError.TOPIC_AUTHORIZATION_FAILED
     assert node.payloads(topic) == ["value"]
+
+
+def test_denial_overrides_a_role_over_http_too(node, topic):
+    token = node.call("POST", "/auth/tokens", {"name": "denied", "roles": ["shop"]})["token"]
+    trust, client = (
+        ssl.create_default_context(cafile=node.certificate),
+        admin(node, login(node, "root")),
+    )
+
+    def status(method, path, body=None):
+        with closing(
+            http.client.HTTPSConnection("127.0.0.1", node.http_port, context=trust)
+        ) as api:
+            api.request(method, path, body, {"Authorization": f"Bearer {token}"})
+            return api.getresponse().status
+
+    for host, expected in [("192.0.2.1", 200), ("127.0.0.1", 403)]:
+        denial = AclBinding("topic", topic, "literal", "token:denied", host, "read", "deny")
+        result(client.create_acls([denial]))
+        assert status("GET", f"/topics/{topic}/messages") == expected
+        assert status("POST", "/subscribe", '{"id": "shop.all", "topics": ["shop.>"]}') == expected
+    assert status("GET", "/subscriptions/shop.all/messages") == 403
+    assert status("GET", f"/topics/{topic}") == 200
 
 
 def test_publish_quota_slows_a_producer_without_losing_records(node, topic):

@@ -111,3 +111,15 @@ def test_position_passes_aborted_records_at_the_end(node, topic):
         send(client, topic, [b"x"] * 50)
         client.abort_transaction(TIMEOUT)
         wait_for("the end offset", lambda: position() == 51)
+
+
+@pytest.mark.parametrize("order", [(0, 1), (1, 0)])
+def test_offset_that_was_sent_last_stays_whichever_transaction_commits_last(node, topic, order):
+    clients = [begin(node, f"{topic}-{number}") for number in range(2)]
+    with consumer(node, topic) as reader:
+        for client, offset in zip(clients, [5, 9], strict=True):
+            offsets = [TopicPartition(topic, 0, offset)]
+            client.send_offsets_to_transaction(offsets, reader.consumer_group_metadata(), TIMEOUT)
+        for number in order:
+            clients[number].commit_transaction(TIMEOUT)
+        assert reader.committed([TopicPartition(topic, 0)], TIMEOUT)[0].offset == 9

@@ -39,7 +39,7 @@ fn credentials_of_a_lost_cluster_work_after_a_restore() {
     assert_eq!(node.admin("GET", "/auth/roles/former", "").status, 404);
     node.admin("DELETE", "/auth/roles/shop", "");
     for _ in 0..2 {
-        let expected = ["restored roles: 2, users: 1, tokens: 1, quotas: 1"];
+        let expected = ["restored roles: 2, users: 1, tokens: 1, quotas: 1, acls: 0"];
         assert_eq!(lines(&restore(&["--access"])), expected);
     }
     assert_eq!(node.request(&token, "POST", "/topics/orders/messages", "hello").status, 200);

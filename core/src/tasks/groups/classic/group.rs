@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::rows::{ClassicRow, StoredMember};
 use crate::cluster::group::{SESSION_TIMEOUT_MAX, SESSION_TIMEOUT_MIN};
+use crate::cluster::group_names::escape_name;
 use crate::ids::{Generation, IdHash, MemberId, NUMBER_MAX, TopicName};
 use crate::tasks::groups::classic_protocol::{
     ASSIGNMENTS_BYTES_MAX, ClassicDescription, ClassicError, ClassicJoin, ClassicMember,
@@ -14,7 +15,6 @@ use crate::tasks::groups::classic_protocol::{
     MemberProfile, PROFILES_BYTES_MAX, PROTOCOLS_MAX,
 };
 use crate::tasks::groups::group::MEMBERS_MAX;
-use crate::tasks::groups::names::escape_name;
 use crate::tasks::groups::protocol::{GroupDescription, MemberDescription};
 use crate::time::Time;
 use crate::zoo::{Bug, planted};

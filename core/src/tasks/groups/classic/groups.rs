@@ -114,7 +114,7 @@ impl ClassicGroups {
         &mut self,
         (id, created): (&SubscriptionId, ChangeIndex),
         (call, action): (CallId, ClassicAction),
-        has_http_members: bool,
+        has_others: bool,
         ctx: &mut TaskContext<'_>,
     ) {
         if let Err(error) = self.check_capacity(id, &action, ctx) {
@@ -126,7 +126,7 @@ impl ClassicGroups {
         let mut absent = Entry::default();
         let entry = self.by_id.get_mut(id).unwrap_or(&mut absent);
         let result = match action {
-            ClassicAction::Join(_) if has_http_members => Err(ClassicError::InconsistentProtocol),
+            ClassicAction::Join(_) if has_others => Err(ClassicError::InconsistentProtocol),
             ClassicAction::Join(join) => self.join((id, created), call, *join, now).map(|()| None),
             ClassicAction::Sync(from, assignments) => {
                 let result = entry.group.sync(&from, assignments, now);

@@ -111,7 +111,7 @@ impl Offsets {
                     Err(OffsetsError::TooLarge)
                 } else {
                     let rows = partitions.iter().map(|id| (*id, CommitRow { view, commit: None }));
-                    Ok(self.write((group, vacancy), rows.collect(), ctx))
+                    Ok(self.write_directly((group, vacancy), rows.collect(), ctx))
                 }
             }
         };
@@ -241,11 +241,25 @@ impl Offsets {
         }
         let rows = offsets.into_iter().map(|(id, one)| (id, CommitRow { view, commit: Some(one) }));
         match producer {
-            None => Ok(self.write((group, vacancy), rows.collect(), ctx)),
+            None => Ok(self.write_directly((group, vacancy), rows.collect(), ctx)),
             Some(producer) => {
                 self.transactions.add((group, producer), rows.collect(), ctx).map(|()| Vec::new())
             }
         }
+    }
+
+    /// Writes offsets outside a transaction. They supersede those that are pending.
+    fn write_directly(
+        &mut self,
+        group: (&GroupId, Vacancy),
+        rows: Vec<(PartitionId, CommitRow)>,
+        ctx: &mut TaskContext<'_>,
+    ) -> Written {
+        if !planted(Bug::TransactionRewindsCommit) {
+            let rank = |partition| rows.iter().any(|(id, _)| *id == partition).then_some(u64::MAX);
+            self.transactions.supersede(group.0, rank, ctx);
+        }
+        self.write(group, rows, ctx)
     }
 
     fn write(

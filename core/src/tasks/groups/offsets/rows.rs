@@ -1,10 +1,13 @@
 //! The rows of the coordinator's table that hold offsets. These are stored forms.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::broker::log::{CommittedOffset, LatestTransaction};
 use crate::cluster::metadata::View;
 use crate::ids::{ChangeIndex, PartitionId, SubscriptionId};
+use crate::level::KAFKA_4_LEVEL;
 use crate::wire;
 
 /// The starts of the keys of commits, of settled offsets and of transactions.
@@ -29,6 +32,30 @@ pub(super) struct TransactionRow {
     pub(super) latest: LatestTransaction,
     /// The offsets of the open transaction, sorted by partition.
     pub(super) offsets: Vec<(PartitionId, CommitRow)>,
+    /// The order among open transactions with an offset for the same partition; 0 if absent.
+    #[serde(skip)]
+    pub(super) ranks: BTreeMap<PartitionId, u64>,
+}
+
+impl TransactionRow {
+    pub(super) fn decode(value: &[u8]) -> Option<Self> {
+        let ranked = || wire::decode(value).ok().map(|(row, ranks)| Self { ranks, ..row });
+        wire::decode(value).ok().or_else(ranked)
+    }
+
+    /// From feature level 9, the ranks follow the row if there are any.
+    pub(super) fn encode(&self, view: &View) -> Vec<u8> {
+        match self.ranks.is_empty() || view.level < KAFKA_4_LEVEL {
+            true => wire::encode(self),
+            false => wire::encode(&(self, &self.ranks)),
+        }
+    }
+
+    /// Returns the rank of a partition's offset, if the transaction has one.
+    pub(super) fn rank(&self, partition: PartitionId) -> Option<u64> {
+        self.offsets.binary_search_by_key(&partition, |(id, _)| *id).ok()?;
+        Some(self.ranks.get(&partition).copied().unwrap_or(0))
+    }
 }
 
 /// Builds the key of a group's row for a partition id or a producer id.

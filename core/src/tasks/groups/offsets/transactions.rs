@@ -1,6 +1,7 @@
 //! The offsets that producers commit in transactions (rule Y7).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::protocol::OffsetsError;
@@ -15,6 +16,9 @@ use crate::wire;
 /// The maximum number of offsets of one transaction in one group, and their encoded size in bytes.
 /// A step can turn them into commits.
 const TRANSACTION_OFFSETS_MAX: (usize, usize) = (2_048, 1 << 20);
+
+/// The least bytes that a rewritten row counts as, which limits their number in a step.
+const ROW_COST_MIN: usize = 2 << 10;
 
 /// The interval at which a row is checked, and deleted if its transaction has ended.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3_600);
@@ -35,7 +39,7 @@ impl TransactionalOffsets {
         let mut loaded = Self::default();
         for (key, value) in ctx.scan(TRANSACTION_PREFIX) {
             if let Some(key) = rows::parse_key(TRANSACTION_PREFIX, key)
-                && let Ok(row) = wire::decode(value)
+                && let Some(row) = TransactionRow::decode(value)
             {
                 loaded.remember(key, row, ctx.now.since_start);
             }
@@ -49,7 +53,7 @@ impl TransactionalOffsets {
 
     /// The partitions for which open transactions have offsets.
     pub(super) fn unstable(&self, group: &GroupId) -> BTreeSet<PartitionId> {
-        let of_group = self.rows.range((group.clone(), 0)..=(group.clone(), u64::MAX));
+        let of_group = self.rows.range(keys_of(group));
         of_group.flat_map(|(_, (row, _))| &row.offsets).map(|(partition, _)| *partition).collect()
     }
 
@@ -63,8 +67,37 @@ impl TransactionalOffsets {
         let key = (group.clone(), marker.producer.id);
         let old = self.rows.get(&key).map(|(row, _)| row.clone()).unwrap_or_default();
         let Some(latest) = old.latest.after(marker) else { return Vec::new() };
-        self.write(key, TransactionRow { latest, offsets: Vec::new() }, ctx);
-        if old.latest.is_committed_by(marker) { old.offsets } else { Vec::new() }
+        self.write(key, TransactionRow { latest, ..TransactionRow::default() }, ctx);
+        if !old.latest.is_committed_by(marker) {
+            return Vec::new();
+        }
+        self.supersede(group, |partition| old.rank(partition), ctx);
+        old.offsets
+    }
+
+    /// Drops the pending offsets that rank below a commit, which they would otherwise rewind.
+    pub(super) fn supersede(
+        &mut self,
+        group: &GroupId,
+        committed: impl Fn(PartitionId) -> Option<u64>,
+        ctx: &mut TaskContext<'_>,
+    ) {
+        let mut budget = TRANSACTION_OFFSETS_MAX.1;
+        for (key, (row, _)) in self.rows.range_mut(keys_of(group)) {
+            let count = row.offsets.len();
+            row.offsets
+                .retain(|(id, _)| committed(*id) <= Some(row.ranks.get(id).copied().unwrap_or(0)));
+            if row.offsets.len() == count {
+                continue;
+            }
+            // The commit itself must fit the step. A row beyond the budget changes only in memory.
+            let (name, value) =
+                (rows::key(TRANSACTION_PREFIX, &key.0, key.1), row.encode(ctx.view));
+            if let Some(left) = budget.checked_sub(value.len().max(ROW_COST_MIN)) {
+                budget = left;
+                ctx.put(&name, value).expect("a smaller row fits the step and the table");
+            }
+        }
     }
 
     /// Adds offsets to a producer's open transaction.
@@ -82,8 +115,17 @@ impl TransactionalOffsets {
         if producer.epoch > row.latest.epoch || !row.latest.is_open {
             return Err(OffsetsError::NoTransaction);
         }
+        let others = self.rows.range(keys_of(group)).filter(|(other, _)| other.1 != producer.id);
+        let mut ranks = row.ranks.clone();
+        for (_, (other, _)) in others.filter(|(_, (other, _))| !other.offsets.is_empty()) {
+            for (id, rank) in added.iter().filter_map(|(id, _)| Some((*id, other.rank(*id)?))) {
+                let own = ranks.entry(id).or_default();
+                *own = (rank + 1).max(*own);
+            }
+        }
         let merged: BTreeMap<_, _> = row.offsets.iter().cloned().chain(added).collect();
-        let row = TransactionRow { latest: row.latest, offsets: merged.into_iter().collect() };
+        let row =
+            TransactionRow { latest: row.latest, offsets: merged.into_iter().collect(), ranks };
         let (count_max, bytes_max) = TRANSACTION_OFFSETS_MAX;
         if row.offsets.len() > count_max || wire::length(&row) > bytes_max {
             return Err(OffsetsError::TooLarge);
@@ -110,7 +152,7 @@ impl TransactionalOffsets {
     }
 
     fn write(&mut self, key: Key, row: TransactionRow, ctx: &mut TaskContext<'_>) {
-        let stored = ctx.put(&rows::key(TRANSACTION_PREFIX, &key.0, key.1), wire::encode(&row));
+        let stored = ctx.put(&rows::key(TRANSACTION_PREFIX, &key.0, key.1), row.encode(ctx.view));
         stored.expect("a transaction's row fits the step and the table");
         self.remember(key, row, ctx.now.since_start);
     }
@@ -122,4 +164,8 @@ impl TransactionalOffsets {
         }
         self.sweeps.insert((at, key));
     }
+}
+
+fn keys_of(group: &GroupId) -> RangeInclusive<Key> {
+    (group.clone(), 0)..=(group.clone(), u64::MAX)
 }

@@ -3,6 +3,7 @@ import { Segments } from "../../components/Segments";
 import { Notice } from "../../components/States";
 import { route, setParams } from "../../lib/route";
 import { identity } from "../../lib/session";
+import { Acls } from "./Acls";
 import { openRole, Roles } from "./Roles";
 import { openCreateToken, Tokens } from "./Tokens";
 import { openUser, Users } from "./Users";
@@ -11,6 +12,7 @@ const TABS = [
   { id: "tokens", label: "Tokens", noun: "token", create: openCreateToken, List: Tokens },
   { id: "users", label: "Users", noun: "user", create: () => openUser(), List: Users },
   { id: "roles", label: "Roles", noun: "role", create: () => openRole(), List: Roles },
+  { id: "acls", label: "Kafka ACLs", noun: "ACL", create: undefined, List: Acls },
 ] as const;
 
 export function Access() {
@@ -19,11 +21,13 @@ export function Access() {
   return (
     <Page
       title="Access"
-      about="Tokens and users have roles. Whatever no role grants is denied."
+      about="Tokens and users have roles. Whatever no role or ACL allows is denied."
       actions={
-        <button class="primary" onClick={create}>
-          Create {noun}
-        </button>
+        create && (
+          <button class="primary" onClick={create}>
+            Create {noun}
+          </button>
+        )
       }
     >
       {!identity.use()?.authentication && (

@@ -14,7 +14,7 @@ export function Listeners() {
       <Table<Listener>
         label="listeners"
         rows={status.listeners}
-        id={({ protocol }) => protocol}
+        id={({ address }) => address}
         empty={null}
         columns={[
           { title: "Protocol", cell: ({ protocol }) => LABELS[protocol] ?? protocol },

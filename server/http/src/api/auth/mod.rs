@@ -1,5 +1,6 @@
-//! /auth: the caller's identity, logins, tokens, users and roles.
+//! /auth: the caller's identity, logins, tokens, users, roles and ACLs.
 
+pub(super) mod acls;
 mod fields;
 pub(super) mod middleware;
 pub(super) mod roles;

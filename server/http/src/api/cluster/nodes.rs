@@ -97,14 +97,16 @@ fn leaving(how: Leaving) -> &'static str {
 
 /// Describes all nodes, sorted by disk id.
 pub(crate) fn describe_all(cluster: &ClusterSnapshot) -> Vec<NodeShown> {
-    let ClusterSnapshot { view, raft, membership } = cluster;
+    let ClusterSnapshot { view, raft, membership, own_kafka } = cluster;
     let mut led: BTreeMap<DiskId, usize> = BTreeMap::new();
     for partition in view.partitions.values() {
         *led.entry(partition.leader).or_default() += 1;
     }
     let shown = |(disk, node): (&DiskId, &std::sync::Arc<Node>)| {
         let leads = led.get(disk).copied().unwrap_or_default();
-        describe(view, raft, &membership.members, (*disk, node), leads)
+        let shown = describe(view, raft, &membership.members, (*disk, node), leads);
+        let own = own_kafka.clone().filter(|(own, _)| own == disk).map(|(_, address)| address);
+        NodeShown { kafka_address: own.or(shown.kafka_address), ..shown }
     };
     view.nodes.iter().map(shown).collect()
 }

@@ -13,7 +13,7 @@ use utoipa::openapi::schema::{Schema, SchemaType, Type};
 use utoipa::openapi::{self, Content, ContentBuilder, Ref, RefOr, Required, ResponseBuilder};
 use utoipa::{Modify, OpenApi};
 
-use super::auth::{SecuritySchemes, roles, session, tokens, users};
+use super::auth::{SecuritySchemes, acls, roles, session, tokens, users};
 use super::cluster::{admin, dht, membership, status};
 use super::codec::query::NoQuery;
 use super::connectors::ConnectorOperations;
@@ -126,6 +126,7 @@ const OPTIONAL_BODIES: [&str; 4] = ["TokenRotation", "Redrive", "MergeOptions", 
         roles::get_role,
         roles::put_role,
         roles::delete_role,
+        acls::list_acls,
         health::health,
         health::healthz,
         health::load_balancer_check,

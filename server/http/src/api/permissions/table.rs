@@ -186,6 +186,7 @@ pub(super) const ROUTES: &[(&str, &str, Permission)] = &[
     ("GET", "/auth/roles/{name}", Admin),
     ("PUT", "/auth/roles/{name}", Admin),
     ("DELETE", "/auth/roles/{name}", Admin),
+    ("GET", "/auth/acls", Admin),
     // Quotas and the audit log
     ("GET", "/quotas", Monitor),
     ("POST", "/quotas", Admin),

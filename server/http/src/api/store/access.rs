@@ -1,4 +1,4 @@
-//! POST /store/archives/restore-access: restores a lost cluster's roles, credentials and quotas.
+//! POST /store/archives/restore-access: restores a lost cluster's access policy.
 
 use axum::extract::{Request as HttpRequest, State};
 use axum::http::StatusCode;
@@ -33,9 +33,11 @@ pub(crate) struct RestoredAccess {
     tokens: usize,
     /// Number of quotas.
     quotas: usize,
+    /// Number of Kafka ACLs.
+    acls: usize,
 }
 
-/// Restores the roles, users, API tokens and quotas from another cluster's archive.
+/// Restores the ACLs, roles, users, API tokens and quotas from another cluster's archive.
 ///
 /// Passwords and tokens work as before. Sessions and expired tokens are left out. Repeating the
 /// request completes an interrupted one.
@@ -62,12 +64,13 @@ pub(crate) async fn restore_access(
     let RestoreAccess { cluster_id } = decode::parse(&buffered.bytes)?;
     let mut restored = RestoredAccess::default();
     for record in service.restore_access(&caller, PathParam(cluster_id).parse()?).await? {
-        *match record {
-            AccessRecord::Role(_) => &mut restored.roles,
-            AccessRecord::User(_) => &mut restored.users,
-            AccessRecord::Token(_) | AccessRecord::RotatedToken(..) => &mut restored.tokens,
-            AccessRecord::Quota(_) => &mut restored.quotas,
-        } += 1;
+        match record {
+            AccessRecord::Role(_) => restored.roles += 1,
+            AccessRecord::User(_) => restored.users += 1,
+            AccessRecord::Token(_) | AccessRecord::RotatedToken(..) => restored.tokens += 1,
+            AccessRecord::Quota(_) => restored.quotas += 1,
+            AccessRecord::Acls(set) => restored.acls += set.acls.len(),
+        }
     }
     Ok(json(StatusCode::OK, &restored))
 }

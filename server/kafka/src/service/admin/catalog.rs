@@ -1,5 +1,7 @@
 //! Kafka's topic configs: their names, types and defaults.
 
+use std::collections::BTreeSet;
+
 use super::error::AdminError;
 
 pub(super) const CLEANUP_POLICY: &str = "cleanup.policy";
@@ -7,6 +9,8 @@ pub(super) const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 pub(super) const MIN_IN_SYNC: &str = "min.insync.replicas";
 pub(super) const RETENTION_BYTES: &str = "retention.bytes";
 pub(super) const RETENTION_MS: &str = "retention.ms";
+pub(super) const TOMBSTONE_RETENTION: &str = "delete.retention.ms";
+pub(super) const TOMBSTONE_RETENTION_DEFAULT: &str = "86400000";
 
 /// The maximum length of a value in bytes.
 const VALUE_BYTES_MAX: usize = 4_096;
@@ -28,7 +32,7 @@ pub(super) enum ValueType {
     Text,
     /// Items separated by commas.
     List,
-    /// A list of `compact` and `delete`, with at least one of them.
+    /// A list of `compact` and `delete`. An empty one keeps everything.
     Policies,
 }
 
@@ -40,7 +44,11 @@ pub(super) struct Definition {
     pub(super) default: &'static str,
 }
 
-const fn define(name: &'static str, value_type: ValueType, default: &'static str) -> Definition {
+pub(super) const fn define(
+    name: &'static str,
+    value_type: ValueType,
+    default: &'static str,
+) -> Definition {
     Definition { name, value_type, default }
 }
 
@@ -55,7 +63,7 @@ pub(super) static DEFINITIONS: &[Definition] = &[
     define("compression.lz4.level", ValueType::Integer(1, 17), "9"),
     define("compression.type", ValueType::OneOf(CODECS), "producer"),
     define("compression.zstd.level", ValueType::Integer(-131_072, 22), "3"),
-    define("delete.retention.ms", long_from(0), "86400000"),
+    define(TOMBSTONE_RETENTION, long_from(0), TOMBSTONE_RETENTION_DEFAULT),
     define("file.delete.delay.ms", long_from(0), "60000"),
     define("flush.messages", long_from(0), LONG_MAX),
     define("flush.ms", long_from(0), LONG_MAX),
@@ -103,6 +111,29 @@ pub(super) fn items(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|item| !item.is_empty())
 }
 
+impl ValueType {
+    /// Returns the type that a value without a definition has.
+    pub(super) fn of(value: &str) -> Self {
+        match (value.parse::<bool>(), value.parse::<i64>()) {
+            (Ok(_), _) => Self::Boolean,
+            (_, Ok(_)) => long_from(i64::MIN),
+            _ => Self::Text,
+        }
+    }
+
+    /// Returns the code of the type in the protocol.
+    pub(super) fn code(self) -> i8 {
+        match self {
+            Self::Boolean => 1,
+            Self::OneOf(_) | Self::Text => 2,
+            Self::Integer(_, ..=INT_MAX) => 3,
+            Self::Integer(..) => 5,
+            Self::Ratio => 6,
+            Self::List | Self::Policies => 7,
+        }
+    }
+}
+
 impl Definition {
     /// Checks a value against the config's type, and returns its canonical form.
     pub(super) fn parse(&self, value: &str) -> Result<String, AdminError> {
@@ -125,10 +156,14 @@ impl Definition {
             ValueType::List => Ok(items(value).collect::<Vec<_>>().join(",")),
             ValueType::Policies => {
                 let mut policies: Vec<&str> = items(value).collect();
-                policies.sort_unstable();
-                policies.dedup();
+                let mut seen = BTreeSet::new();
+                policies.retain(|policy| seen.insert(*policy));
                 match policies.as_slice() {
-                    ["compact"] | ["delete"] | ["compact", "delete"] => Ok(policies.join(",")),
+                    []
+                    | ["compact"]
+                    | ["delete"]
+                    | ["compact", "delete"]
+                    | ["delete", "compact"] => Ok(policies.join(",")),
                     _ => Err("compact, delete, or both".to_owned()),
                 }
             }
@@ -186,7 +221,7 @@ mod tests {
 
     #[test]
     fn values_are_checked_by_type() {
-        assert_eq!(parse(CLEANUP_POLICY, "delete, compact").as_deref(), Some("compact,delete"));
+        assert_eq!(parse(CLEANUP_POLICY, "delete, compact").as_deref(), Some("delete,compact"));
         assert_eq!(parse("preallocate", " TRUE ").as_deref(), Some("true"));
         for (name, value) in [
             ("segment.mss", "1"),
@@ -194,7 +229,7 @@ mod tests {
             ("segment.bytes", "2147483648"),
             ("min.cleanable.dirty.ratio", "NaN"),
             ("compression.type", "brotli"),
-            (CLEANUP_POLICY, ""),
+            (CLEANUP_POLICY, "keep"),
             (RETENTION_MS, "-2"),
         ] {
             assert_eq!(parse(name, value), None, "{name}={value}");

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use sprawl_core::cluster::access::Operation;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::TopicName;
 use sprawl_server_service::authorization::Need;
@@ -19,7 +20,7 @@ impl Kafka {
         &self,
         caller: &Caller,
     ) -> Result<ReplicaSizes, ServiceError> {
-        self.service.authorize(caller, Need::MONITOR)?;
+        self.service.authorize(caller, Need::on_cluster(Operation::Describe))?;
         let (shards, mut sizes) = (self.service.shard_statuses().await?, ReplicaSizes::new());
         for replica in shards.iter().flat_map(|shard| &shard.partitions) {
             if !replica.topic.is_internal() {
@@ -32,19 +33,19 @@ impl Kafka {
 
     /// Checks that the caller may see the placement of replicas.
     pub(crate) fn authorize_placement_read(&self, caller: &Caller) -> Result<(), ServiceError> {
-        self.service.authorize(caller, Need::MONITOR)
+        self.service.authorize(caller, Need::on_cluster(Operation::Describe))
     }
 
     /// Returns the metadata against which to answer a request to move replicas or leaders. Only
     /// the controller moves them.
     pub(crate) async fn placement_view(&self, caller: &Caller) -> Result<Arc<View>, ServiceError> {
-        self.service.authorize(caller, Need::ADMIN)?;
+        self.service.authorize(caller, Need::on_cluster(Operation::Alter))?;
         self.service.catch_up_view().await;
         Ok(self.service.view())
     }
 
     /// Checks that the caller may administer brokers.
     pub(crate) fn authorize_broker_change(&self, caller: &Caller) -> Result<(), ServiceError> {
-        self.service.authorize(caller, Need::ADMIN)
+        self.service.authorize(caller, Need::on_cluster(Operation::AlterConfigs))
     }
 }

@@ -1,10 +1,10 @@
 //! Describing the configs of topics and of this broker, and changing those of topics.
 
 use sprawl_core::broker::log::PAYLOAD_BYTES_MAX;
-use sprawl_core::cluster::access::Action;
+use sprawl_core::cluster::access::Operation;
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{SettingUpdate, View};
-use sprawl_core::cluster::topic::{ConfigPatch, RETENTION_DEFAULT};
+use sprawl_core::cluster::topic::{ConfigPatch, RETENTION_DEFAULT, TopicConfig};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::TopicName;
 use sprawl_core::level::KAFKA_LEVEL;
@@ -14,7 +14,7 @@ use sprawl_server_service::topics::topic_settings::PartitioningSettings;
 use sprawl_server_service::topics::{check_not_internal, find_topic};
 use sprawl_server_service::{Caller, ServiceError};
 
-use super::catalog::{DEFINITIONS, Definition, MAX_MESSAGE_BYTES, MIN_IN_SYNC};
+use super::catalog::{DEFINITIONS, Definition, MAX_MESSAGE_BYTES, MIN_IN_SYNC, ValueType};
 use super::error::AdminError;
 use super::overrides::{AlterMode, ConfigChange, Overrides};
 use crate::Kafka;
@@ -26,16 +26,20 @@ pub(crate) struct ConfigEntry {
     pub(crate) value: String,
     pub(crate) source: ConfigSource,
     pub(crate) is_read_only: bool,
+    /// The protocol's code for the type of the value.
+    pub(crate) type_code: i8,
 }
 
-/// The origin of a config's value.
+/// The origin of a config's value, with the protocol's codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ConfigSource {
     /// The value is set on the topic.
-    Topic,
+    Topic = 1,
     /// The value follows from the node's options or identity.
-    Node,
-    Default,
+    Node = 4,
+    Default = 5,
+    /// The value is set on the group.
+    Group = 8,
 }
 
 impl Kafka {
@@ -45,11 +49,19 @@ impl Kafka {
         caller: &Caller,
         name: &TopicName,
     ) -> Result<Vec<ConfigEntry>, ServiceError> {
-        self.service.authorize(caller, Need::DescribeTopic(name.as_str()))?;
+        self.service.authorize(caller, Need::on_topic(Operation::DescribeConfigs, name))?;
         let view = self.service.view();
         let topic = view.topics.get(name).filter(|_| !name.is_internal());
         let config = &topic.ok_or_else(|| Refused::NoTopic(name.clone()))?.config;
-        let overrides = Overrides::stored(&view, name).reconcile(config);
+        Ok(self.config_entries(Overrides::stored(&view, name), config))
+    }
+
+    pub(super) fn config_entries(
+        &self,
+        stored: Overrides,
+        config: &TopicConfig,
+    ) -> Vec<ConfigEntry> {
+        let (view, overrides) = (self.service.view(), stored.reconcile(config));
         let describe = |definition: &Definition| {
             let (value, source) = match (overrides.get(definition.name), definition.name) {
                 (Some(value), _) => (value.to_owned(), ConfigSource::Topic),
@@ -61,9 +73,15 @@ impl Kafka {
                 }
                 (None, _) => (definition.default.to_owned(), ConfigSource::Default),
             };
-            ConfigEntry { name: definition.name, value, source, is_read_only: false }
+            ConfigEntry {
+                name: definition.name,
+                value,
+                source,
+                is_read_only: false,
+                type_code: definition.value_type.code(),
+            }
         };
-        Ok(DEFINITIONS.iter().map(describe).collect())
+        DEFINITIONS.iter().map(describe).collect()
     }
 
     /// Describes the configs of a broker, which must be this node. An empty id selects the dynamic
@@ -75,7 +93,7 @@ impl Kafka {
     ) -> Result<Vec<ConfigEntry>, ServiceError> {
         use ConfigSource::{Default, Node};
 
-        self.service.authorize(caller, Need::MONITOR)?;
+        self.service.authorize(caller, Need::on_cluster(Operation::DescribeConfigs))?;
         if id.is_empty() {
             return Ok(Vec::new());
         }
@@ -87,17 +105,15 @@ impl Kafka {
         }
         let entry = |name: &'static str, value: String, source: ConfigSource| ConfigEntry {
             name,
+            type_code: ValueType::of(&value).code(),
             value,
             source,
             is_read_only: true,
         };
-        let listener = self.service.kafka_address().map(|address| format!("KAFKA://{address}"));
-        let listener = entry("advertised.listeners", listener.unwrap_or_default(), Default);
         let rack = view.nodes.get(&disk).map(|node| node.zone.clone()).unwrap_or_default();
         let auto_create = self.service.creation_policy().auto_create_topics;
         Ok(vec![
-            // This config has the flags that Kafka 2.5 gives it, although changes are rejected.
-            ConfigEntry { is_read_only: false, ..listener },
+            entry("advertised.listeners", self.advertised_listeners(), Node),
             entry("auto.create.topics.enable", auto_create.to_string(), Node),
             entry("auto.leader.rebalance.enable", true.to_string(), Default),
             entry("broker.id", own.to_string(), Node),
@@ -117,6 +133,11 @@ impl Kafka {
                 self.service.limits().body_bytes_max.to_string(),
                 Node,
             ),
+            entry(
+                "transaction.max.timeout.ms",
+                self.transaction_timeout_max().as_millis().to_string(),
+                Node,
+            ),
         ])
     }
 
@@ -128,7 +149,7 @@ impl Kafka {
         (mode, changes): (AlterMode, Vec<ConfigChange>),
         validate_only: bool,
     ) -> Result<(), AdminError> {
-        self.service.authorize(caller, Need::Topics(Action::Manage, name.as_str()))?;
+        self.service.authorize(caller, Need::on_topic(Operation::AlterConfigs, name))?;
         check_not_internal(name)?;
         let view = self.service.view();
         check_level(&view)?;

@@ -4,18 +4,22 @@ mod catalog;
 mod cluster;
 mod configs;
 mod error;
+mod group_configs;
 mod overrides;
+pub(crate) mod quotas;
 mod topics;
+mod transactions;
+pub(crate) mod users;
 
 use sprawl_core::ids::TopicName;
 use sprawl_server_service::audit::{AuditEvent, AuditOutcome};
 use sprawl_server_service::{Caller, ServiceError};
 
 use crate::Kafka;
-pub(crate) use configs::{ConfigEntry, ConfigSource};
+pub(crate) use configs::ConfigEntry;
 pub(crate) use error::AdminError;
 pub(crate) use overrides::{AlterMode, ConfigChange, ConfigEdit};
-pub(crate) use topics::NewTopic;
+pub(crate) use topics::{CreatedTopic, NewTopic};
 
 impl Kafka {
     /// Waits briefly for the changes that other nodes have confirmed, including the creation of
@@ -34,12 +38,24 @@ impl Kafka {
         detail: Option<String>,
         result: &Result<T, ServiceError>,
     ) {
-        let mut event = AuditEvent::new(api, format!("topic {topic}"), AuditOutcome::Success);
+        self.audit_change(caller, (api, format!("topic {topic}")), detail, result);
+    }
+
+    /// Records an attempt to change a resource.
+    pub(super) fn audit_change<T>(
+        &self,
+        caller: &Caller,
+        (api, resource): (&str, String),
+        detail: Option<String>,
+        result: &Result<T, ServiceError>,
+    ) {
+        let mut event = AuditEvent::new(api, resource, AuditOutcome::Success);
         event.detail = detail;
         if let Err(error) = result {
             event.outcome = AuditOutcome::Failure;
             event.may_have_effect = error.may_be_stored();
-            event.detail = Some(error.to_string());
+            event.detail =
+                Some(event.detail.map_or_else(|| error.to_string(), |it| format!("{it}: {error}")));
         }
         self.service.audit(caller, event);
     }

@@ -8,14 +8,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use sprawl_core::broker::log::PAYLOAD_BYTES_MAX;
-use sprawl_core::cluster::metadata::{SettingKey, SettingScope, SettingUpdate, SettingValue, View};
+use sprawl_core::cluster::metadata::{
+    DeletionRule, SettingKey, SettingScope, SettingUpdate, SettingValue, View,
+};
 use sprawl_core::cluster::topic::{ConfigPatch, RETENTION_DEFAULT, TopicConfig};
 use sprawl_core::ids::TopicName;
 use sprawl_server_service::topics::topic_settings::{self, LIFETIME};
 
 use super::catalog::{
     self, CLEANUP_POLICY, DEFINITIONS, MAX_MESSAGE_BYTES, MIN_IN_SYNC, RETENTION_BYTES,
-    RETENTION_MS,
+    RETENTION_MS, TOMBSTONE_RETENTION, TOMBSTONE_RETENTION_DEFAULT,
 };
 use super::error::AdminError;
 use crate::service::topics::CONFIG_SETTING;
@@ -69,22 +71,32 @@ impl Overrides {
                 stored.insert(definition.name, text.clone());
             }
         }
+        // Earlier releases stored a short time without applying it.
+        let millis = |text: &str| text.parse::<u64>().ok();
+        if !DeletionRule::ShortTombstones.is_on(view, topic) {
+            stored.retain(|name, text| {
+                *name != TOMBSTONE_RETENTION || millis(text) >= millis(TOMBSTONE_RETENTION_DEFAULT)
+            });
+        }
         Self(stored)
     }
 
     /// Replaces the stored text with the values of its counterparts.
     pub(super) fn reconcile(mut self, config: &TopicConfig) -> Self {
-        let deletes = config.retention.is_some()
-            || config.retention_bytes.is_some()
-            || self.get(CLEANUP_POLICY) == Some(COMPACT_AND_DELETE);
+        let both = [COMPACT_AND_DELETE, "delete,compact"]
+            .into_iter()
+            .find(|it| self.get(CLEANUP_POLICY) == Some(it));
+        let deletes =
+            config.retention.is_some() || config.retention_bytes.is_some() || both.is_some();
         let policy = match (config.compaction, deletes) {
-            (true, true) => COMPACT_AND_DELETE,
+            (true, true) => both.unwrap_or(COMPACT_AND_DELETE),
             (true, false) => COMPACT,
+            (false, false) if self.get(CLEANUP_POLICY) == Some("") => "",
             (false, _) => DELETE,
         };
         self.correct(CLEANUP_POLICY, policy.to_owned());
-        // Under `compact`, the stored limits are kept for a later change of the policy.
-        if policy != COMPACT {
+        // Without `delete`, the stored limits are kept for a later change of the policy.
+        if policy.contains(DELETE) {
             let millis = config.retention.map(|retention| retention.as_millis().to_string());
             let bytes = config.retention_bytes.map(|bytes| bytes.to_string());
             self.correct(RETENTION_MS, millis.unwrap_or_else(|| UNLIMITED.to_owned()));
@@ -118,6 +130,14 @@ impl Overrides {
             };
             self.put(definition.name, value.map(|value| definition.parse(&value)).transpose()?);
         }
+        let lag = |name| self.get(name).and_then(|text| text.parse::<u64>().ok());
+        if let Some((min, max)) = lag("min.compaction.lag.ms").zip(lag("max.compaction.lag.ms"))
+            && min > max
+        {
+            return Err(AdminError::Config(format!(
+                "min.compaction.lag.ms is {min}, above max.compaction.lag.ms of {max}"
+            )));
+        }
         Ok(self)
     }
 
@@ -131,10 +151,10 @@ impl Overrides {
             Some(_) => number(RETENTION_MS).map(Duration::from_millis),
             None => Some(RETENTION_DEFAULT),
         };
-        let retention = retention.filter(|time| policy != COMPACT && time <= LIFETIME.end());
+        let retention = retention.filter(|time| policy.contains(DELETE) && time <= LIFETIME.end());
         let retention = retention.map(|time| time.max(*LIFETIME.start()));
         let (least, most) = topic_settings::RETENTION_BYTES.into_inner();
-        let bytes = number(RETENTION_BYTES).filter(|_| policy != COMPACT);
+        let bytes = number(RETENTION_BYTES).filter(|_| policy.contains(DELETE));
         let bytes = bytes.map(|bytes| bytes.clamp(least, most));
         let message_bytes_max =
             number(MAX_MESSAGE_BYTES).map(|bytes| bytes.min(PAYLOAD_BYTES_MAX as u64) as u32);
@@ -151,7 +171,7 @@ impl Overrides {
             retention: changed(config.retention, retention),
             retention_bytes: changed(config.retention_bytes, bytes),
             message_bytes_max: changed(config.message_bytes_max, message_bytes_max),
-            compaction: changed(config.compaction, policy != DELETE),
+            compaction: changed(config.compaction, policy.contains(COMPACT)),
             ..ConfigPatch::default()
         })
     }
@@ -161,7 +181,9 @@ impl Overrides {
         let names = DEFINITIONS.iter().map(|definition| definition.name);
         let differing = names.filter(|name| self.get(name) != stored.get(name));
         let value = |name: &str| self.get(name).map(|text| SettingValue::Text(text.to_owned()));
-        differing.map(|name| (setting_key(topic, name), value(name))).collect()
+        let rule = differing.clone().any(|name| name == TOMBSTONE_RETENTION);
+        let rule = rule.then(|| DeletionRule::ShortTombstones.turn_on(topic));
+        differing.map(|name| (setting_key(topic, name), value(name))).chain(rule).collect()
     }
 
     /// Sets a config to the value in effect. The default counts as set only if it was stored.

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use sprawl_core::cluster::access::Action;
+use sprawl_core::cluster::access::Operation;
 use sprawl_core::cluster::event::ControlRequest;
-use sprawl_core::cluster::metadata::{SettingUpdate, View};
+use sprawl_core::cluster::metadata::{DeletionRule, SettingUpdate, View};
 use sprawl_core::cluster::topic::{PARTITIONS_MAX, Resize, Routing, TopicConfig};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{Offset, TopicName};
@@ -12,10 +12,13 @@ use sprawl_server_service::audit::check_resizable;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::topics::topic_change::incomplete;
 use sprawl_server_service::topics::topic_settings::REPLICATION;
-use sprawl_server_service::topics::{check_not_reserved, find_topic};
+use sprawl_server_service::topics::{
+    check_not_internal, check_not_reserved, find_topic, is_reserved_for_kafka,
+};
 use sprawl_server_service::{Caller, ServiceError};
 
-use super::configs::check_level;
+use super::catalog::RETENTION_MS;
+use super::configs::{ConfigEntry, check_level};
 use super::error::AdminError;
 use super::overrides::{ConfigChange, Overrides};
 use crate::Kafka;
@@ -30,6 +33,13 @@ pub(crate) struct NewTopic {
     pub(crate) configs: Vec<ConfigChange>,
 }
 
+/// The settings of a new topic.
+pub(crate) struct CreatedTopic {
+    pub(crate) config: TopicConfig,
+    /// `None` if the caller may not read them.
+    pub(crate) configs: Option<Vec<ConfigEntry>>,
+}
+
 impl Kafka {
     /// Creates a topic that routes keys as Kafka's clients do.
     pub(crate) async fn create_kafka_topic(
@@ -38,8 +48,8 @@ impl Kafka {
         name: &TopicName,
         topic: NewTopic,
         validate_only: bool,
-    ) -> Result<(), AdminError> {
-        self.service.authorize(caller, Need::Topics(Action::Manage, name.as_str()))?;
+    ) -> Result<CreatedTopic, AdminError> {
+        self.authorize_creation(caller, name)?;
         check_not_reserved(caller.protocol, name)
             .map_err(|error| AdminError::Name(error.to_string()))?;
         check_level(&self.service.view())?;
@@ -56,14 +66,25 @@ impl Kafka {
         if config.compaction {
             self.service.check_compaction()?;
         }
-        if validate_only {
-            return Ok(());
+        let nodes = self.service.view().nodes.len();
+        if let Some(count) = config.min_in_sync.filter(|count| *count as usize > nodes) {
+            return Err(AdminError::Replication(format!(
+                "min.insync.replicas is {count}, but the number of nodes is {nodes}"
+            )));
         }
-        let updates = overrides.updates(&Overrides::default(), name);
+        let may_describe =
+            self.service.permits(caller, Need::on_topic(Operation::DescribeConfigs, name));
+        let configs = may_describe.then(|| self.config_entries(overrides.clone(), &config));
+        let created = CreatedTopic { config: config.clone(), configs };
+        if validate_only {
+            return Ok(created);
+        }
+        let mut updates = overrides.updates(&Overrides::default(), name);
+        updates.extend(overrides.get(RETENTION_MS).map(|_| DeletionRule::CreateTime.turn_on(name)));
         let creation = self.commit_creation(name, config, updates);
         let result = self.service.within_topic_quota(caller, vec![name.clone()], creation).await;
         self.audit_topic_change(caller, ("CreateTopics", name), None, &result);
-        Ok(result?)
+        Ok(result.map(|()| created)?)
     }
 
     /// Deletes a topic and its messages.
@@ -72,8 +93,20 @@ impl Kafka {
         caller: &Caller,
         name: &TopicName,
     ) -> Result<(), ServiceError> {
-        self.service.authorize(caller, Need::Topics(Action::Manage, name.as_str()))?;
-        let result = self.service.delete_topic(caller, name).await;
+        // As in Kafka, the permission on the cluster covers every topic.
+        if is_reserved_for_kafka(name)
+            || !self.service.permits(caller, Need::on_cluster(Operation::Delete))
+        {
+            self.service.authorize(caller, Need::DescribeTopic(name.as_str()))?;
+            let need = Need::on_topic(Operation::Delete, name);
+            if !self.service.permits(caller, need) {
+                find_topic(&self.service.view(), name)?;
+            }
+            self.service.authorize(caller, need)?;
+        }
+        check_not_internal(name)?;
+        let result =
+            self.service.change_metadata(ControlRequest::DeleteTopic { name: name.clone() }).await;
         self.audit_topic_change(caller, ("DeleteTopics", name), None, &result);
         result
     }
@@ -87,7 +120,7 @@ impl Kafka {
         (count, assigned): (i32, Option<usize>),
         validate_only: bool,
     ) -> Result<(), AdminError> {
-        self.service.authorize(caller, Need::Topics(Action::Manage, name.as_str()))?;
+        self.service.authorize(caller, Need::on_topic(Operation::Alter, name))?;
         let is_reached = |view: &View| {
             view.topics.get(name).is_some_and(|topic| topic.partitions.len() as i64 >= count.into())
         };
@@ -127,8 +160,8 @@ impl Kafka {
         (topic, number): (&TopicName, u32),
         offset: i64,
     ) -> Result<Offset, AdminError> {
-        self.service.authorize(caller, Need::Topics(Action::Manage, topic.as_str()))?;
-        let bounds = self.log_bounds(caller, topic, number).await?;
+        self.service.authorize(caller, Need::on_topic(Operation::Delete, topic))?;
+        let bounds = self.bounds_of(topic, number).await?;
         let below = match u64::try_from(offset) {
             Ok(offset) if offset <= bounds.end.0 => Offset(offset),
             Err(_) if offset == HIGH_WATERMARK => bounds.end,

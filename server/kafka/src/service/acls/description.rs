@@ -4,7 +4,7 @@
 use serde::Deserialize;
 use serde::de::value::{Error, StrDeserializer};
 
-use super::acl_binding::AclRule;
+use super::grants::AclRule;
 
 const SEPARATOR: &str = "; ";
 
@@ -61,8 +61,8 @@ fn unescape(text: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::acl_binding::{Operation, PatternType, ResourceType};
     use super::*;
+    use sprawl_core::cluster::access::{Operation, PatternType, ResourceType};
 
     #[test]
     fn any_name_round_trips_in_the_stored_form() {

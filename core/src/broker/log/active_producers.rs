@@ -1,0 +1,38 @@
+//! Describes the Kafka producers of a partition.
+
+use serde::{Deserialize, Serialize};
+
+use super::state::State;
+use super::transactions::LatestTransaction;
+use crate::ids::{KafkaProducer, Offset};
+
+/// A Kafka producer that has written to a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ActiveProducer {
+    /// The id, and the epoch of the latest batch or marker.
+    pub producer: KafkaProducer,
+    /// The sequence number of the last message in that epoch.
+    pub last_sequence: Option<u64>,
+    /// The latest transaction.
+    pub transaction: LatestTransaction,
+    /// The first offset of the open transaction.
+    pub transaction_start: Option<Offset>,
+}
+
+impl State {
+    pub(crate) fn active_producers(&self) -> Vec<ActiveProducer> {
+        let described = self.writers.stored().iter().filter_map(|(writer, state)| {
+            let id = writer.as_str().strip_prefix(KafkaProducer::WRITER_PREFIX)?.parse().ok()?;
+            let transaction = self.transactions.latest(writer);
+            let epoch = transaction.epoch.max(state.epoch.try_into().ok()?);
+            Some(ActiveProducer {
+                producer: KafkaProducer { id, epoch },
+                last_sequence: state.next_sequence(epoch.into()).checked_sub(1),
+                transaction,
+                transaction_start: self.transactions.start_of(writer),
+            })
+        });
+        described.collect()
+    }
+}

@@ -1,0 +1,327 @@
+//! The state machine of one group: it moves each member towards its target (rules Q10, Q11).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::rows::TargetRow;
+use super::targets;
+use crate::cluster::group_names::escape_name;
+use crate::cluster::metadata::View;
+use crate::ids::{Generation, IdHash, MemberId, NUMBER_MAX};
+use crate::tasks::groups::classic_protocol::{ClassicError, Committer, PROFILES_BYTES_MAX};
+use crate::tasks::groups::consumer_protocol::{
+    ConsumerDescription, ConsumerError, ConsumerHeartbeat, ConsumerMember, ConsumerReply,
+    PartitionSet, TopicRegex,
+};
+use crate::tasks::groups::group::MEMBERS_MAX;
+use crate::tasks::groups::protocol::{GroupDescription, MemberDescription};
+use crate::time::Time;
+use crate::wire;
+use crate::zoo::{Bug, planted};
+
+/// A group whose latest members used the consumer protocol.
+#[derive(Debug, Default)]
+pub(super) struct ConsumerGroup {
+    pub(super) row: TargetRow,
+    pub(super) members: BTreeMap<String, ConsumerMember>,
+    /// The members whose rows must be written before the next reply. The empty id, which sorts
+    /// first, stands for the group's row.
+    pub(super) dirty: BTreeSet<String>,
+    sessions: BTreeMap<String, Session>,
+    /// Whether the members or their subscriptions have changed since the targets were computed.
+    is_outdated: bool,
+}
+
+#[derive(Debug)]
+struct Session {
+    heartbeat: Time,
+    /// The time at which the member was told to give up partitions.
+    revoked: Time,
+}
+
+impl ConsumerGroup {
+    pub(super) fn new(row: TargetRow) -> Self {
+        Self { row, ..Self::default() }
+    }
+
+    /// Gives every member of a loaded group a fresh session.
+    pub(super) fn start(&mut self, now: Time) {
+        // The deletion of these rows did not fit the step that removed their members.
+        let removed = self.members.extract_if(.., |id, _| !self.row.targets.contains_key(id));
+        self.dirty.extend(removed.map(|(id, _)| id));
+        self.is_outdated = self.members.len() < self.row.targets.len();
+        let session = |id: &String| (id.clone(), Session { heartbeat: now, revoked: now });
+        self.sessions = self.members.keys().map(session).collect();
+    }
+
+    pub(super) fn heartbeat(
+        &mut self,
+        mut beat: ConsumerHeartbeat,
+        view: &View,
+        now: Time,
+    ) -> Result<ConsumerReply, ConsumerError> {
+        let (id, epoch) = (beat.member.clone(), beat.epoch);
+        let predecessor = self.check_identity(&beat)?;
+        if beat.is_shared != self.row.is_shared && !self.members.is_empty() {
+            return Err(ConsumerError::OtherProtocol);
+        }
+        self.row.is_shared = beat.is_shared;
+        let known = self.members.get(predecessor.as_ref().unwrap_or(&id));
+        let mut member = known.cloned().unwrap_or_default();
+        if epoch < ConsumerHeartbeat::JOIN {
+            (member.epoch, member.revoking) = (epoch, PartitionSet::new());
+            match member.instance.is_some() && epoch == ConsumerHeartbeat::AWAY {
+                true => self.put(&id, member.clone()),
+                false => self.remove(&id),
+            }
+            self.update_targets(view);
+            return Ok(ConsumerReply::Member(Box::new(member), true));
+        }
+        // A delayed copy of a join says nothing about the partitions that the member has by now.
+        let owned =
+            beat.owned.take().filter(|_| epoch > ConsumerHeartbeat::JOIN || member.epoch <= 0);
+        let is_changed = update_profile(&mut member, beat) || known.is_none();
+        if is_changed {
+            check_size(&member)?;
+        }
+        if let Some(old) = predecessor {
+            let target = self.row.targets.remove(&old).unwrap_or_default();
+            self.row.targets.insert(id.clone(), target);
+            self.members.remove(&old);
+            self.sessions.remove(&old);
+            self.dirty.extend([String::new(), old]);
+        }
+        let session = Session { heartbeat: now, revoked: now };
+        self.sessions.entry(id.clone()).or_insert(session).heartbeat = now;
+        self.is_outdated |= is_changed;
+        self.put(&id, member.clone());
+        self.update_targets(view);
+        self.reconcile((&id, &mut member), owned.as_ref(), now);
+        self.put(&id, member);
+        self.report(&id)
+    }
+
+    /// Replaces the topics that a member's regular expression matches.
+    pub(super) fn set_matches(
+        &mut self,
+        id: &str,
+        regex: TopicRegex,
+        view: &View,
+    ) -> Result<ConsumerReply, ConsumerError> {
+        let member = self.members.get(id).ok_or(ConsumerError::UnknownMember)?;
+        if member.regex.0 == regex.0 {
+            let member = ConsumerMember { regex, ..member.clone() };
+            check_size(&member)?;
+            self.put(id, member);
+            self.is_outdated = true;
+            self.update_targets(view);
+        }
+        self.report(id)
+    }
+
+    /// Checks that a member has lost no partition since the epoch of its commit (rule Q11).
+    pub(super) fn check_commit(&self, from: &Committer) -> Result<(), ClassicError> {
+        let member = self.members.get(&from.member).ok_or(ClassicError::UnknownMember)?;
+        let is_current = (member.commit_epoch..=member.epoch).contains(&from.generation)
+            || planted(Bug::StaleEpochCommits);
+        if is_current { Ok(()) } else { Err(ClassicError::StaleEpoch) }
+    }
+
+    /// Removes the members that are silent, or have not given up partitions in time.
+    pub(super) fn on_timer(&mut self, view: &View, now: Time) {
+        let expired = self.deadlines().filter(|(_, at)| *at <= now).map(|(id, _)| id.clone());
+        for id in expired.collect::<Vec<_>>() {
+            self.remove(&id);
+        }
+        self.update_targets(view);
+    }
+
+    pub(super) fn wakeup(&self) -> Option<Time> {
+        self.deadlines().map(|(_, at)| at).min()
+    }
+
+    pub(super) fn describe(&self, with_members: bool) -> ConsumerDescription {
+        let members = self.members.iter().filter(|_| with_members).map(|(id, member)| {
+            (id.clone(), member.clone(), self.row.targets.get(id).cloned().unwrap_or_default())
+        });
+        ConsumerDescription {
+            epoch: self.row.epoch,
+            assignor: targets::choose_assignor(&self.members),
+            is_shared: self.row.is_shared,
+            is_empty: self.members.is_empty(),
+            is_stable: self.is_stable(),
+            members: members.collect(),
+        }
+    }
+
+    /// Describes the group in the form of the HTTP API. A member's number is a hash of its id.
+    pub(super) fn membership(&self, view: &View, now: Time) -> GroupDescription {
+        let members = self.members.iter().zip(self.sessions.values());
+        let members = members.map(|((id, member), session)| {
+            let named = member.assigned.iter().filter_map(|(first, number)| {
+                Some((view.partitions.get(first)?.topic.clone(), *number))
+            });
+            MemberDescription {
+                id: MemberId(IdHash::of(id.as_bytes()).slot() & NUMBER_MAX),
+                instance: member.instance.as_deref().and_then(escape_name),
+                session_timeout: member.session_timeout,
+                idle: now.since(session.heartbeat),
+                partitions: Vec::from_iter(named.collect::<BTreeSet<_>>()),
+            }
+        });
+        GroupDescription {
+            generation: Generation(self.row.epoch.unsigned_abs().into()),
+            members: members.collect(),
+            is_rebalancing: !self.is_stable(),
+        }
+    }
+
+    pub(super) fn check(&self) -> Result<(), String> {
+        let mut held = PartitionSet::new();
+        let mut all = self.members.values().flat_map(|one| one.assigned.union(&one.revoking));
+        match all.find(|partition| !held.insert(**partition)) {
+            Some(shared) => Err(format!("two members hold the partition {shared:?}")),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks a heartbeat's ids and epoch. Returns the static member that a join replaces.
+    fn check_identity(&self, beat: &ConsumerHeartbeat) -> Result<Option<String>, ConsumerError> {
+        let own = self.members.get(&beat.member);
+        let is_namesake = |(id, other): &(&String, &ConsumerMember)| {
+            **id != beat.member && other.instance == beat.instance
+        };
+        let namesake = beat.instance.as_ref().and_then(|_| self.members.iter().find(is_namesake));
+        if beat.epoch == ConsumerHeartbeat::JOIN {
+            return match (own, namesake) {
+                (None, Some((id, old))) if old.epoch == ConsumerHeartbeat::AWAY => {
+                    Ok(Some(id.clone()))
+                }
+                (_, Some(_)) => Err(ConsumerError::UnreleasedInstance),
+                (None, None) if self.members.len() >= MEMBERS_MAX as usize => {
+                    Err(ConsumerError::GroupFull)
+                }
+                (_, None) => Ok(None),
+            };
+        }
+        if namesake.is_some() {
+            return Err(ConsumerError::FencedInstance);
+        }
+        let own = own.ok_or(ConsumerError::UnknownMember)?;
+        let has_missed_response = beat.epoch == own.previous_epoch
+            && own.epoch > 0
+            && beat.owned.as_ref().is_some_and(|owned| owned.is_subset(&own.assigned));
+        let is_current = beat.epoch < 0 || beat.epoch == own.epoch || has_missed_response;
+        if is_current { Ok(None) } else { Err(ConsumerError::FencedEpoch) }
+    }
+
+    /// Takes a member's next step: it first gives up partitions, and then gets the group's epoch
+    /// and those of its target that no other member holds.
+    fn reconcile(
+        &mut self,
+        (id, member): (&str, &mut ConsumerMember),
+        owned: Option<&PartitionSet>,
+        now: Time,
+    ) {
+        let is_released = |partitions: &PartitionSet| {
+            partitions.is_empty()
+                || owned.is_some_and(|owned| owned.is_disjoint(partitions))
+                || planted(Bug::RevocationNotAwaited)
+        };
+        if self.is_reconciled(id, member) || !is_released(&member.revoking) {
+            return;
+        }
+        let (target, had_revoked) = (&self.row.targets[id], !member.revoking.is_empty());
+        member.revoking = member.assigned.extract_if(.., |one| !target.contains(one)).collect();
+        if !is_released(&member.revoking) {
+            self.sessions.get_mut(id).expect("every member has a session").revoked = now;
+            return;
+        }
+        if had_revoked || !member.revoking.is_empty() || member.epoch <= 0 {
+            member.commit_epoch = self.row.epoch;
+        }
+        member.revoking.clear();
+        if member.epoch != self.row.epoch {
+            member.previous_epoch = std::mem::replace(&mut member.epoch, self.row.epoch);
+        }
+        let mut free = target.clone();
+        for (_, other) in self.members.iter().filter(|(other, _)| *other != id) {
+            for partition in other.assigned.iter().chain(&other.revoking) {
+                free.remove(partition);
+            }
+        }
+        member.assigned = free;
+    }
+
+    /// Starts a new epoch if the members, their subscriptions or their topics have changed.
+    fn update_targets(&mut self, view: &View) {
+        if !self.is_outdated && self.row.view == view.version {
+            return;
+        }
+        let targets = match self.row.is_shared {
+            true => self.members.keys().map(|id| (id.clone(), PartitionSet::new())).collect(),
+            false => targets::compute(&self.members, &self.row.targets, view),
+        };
+        self.row.view = view.version;
+        if std::mem::take(&mut self.is_outdated) || targets != self.row.targets {
+            (self.row.epoch, self.row.targets) = (self.row.epoch.saturating_add(1), targets);
+            self.dirty.insert(String::new());
+        }
+    }
+
+    fn report(&self, id: &str) -> Result<ConsumerReply, ConsumerError> {
+        let member = self.members.get(id).ok_or(ConsumerError::UnknownMember)?;
+        Ok(ConsumerReply::Member(Box::new(member.clone()), self.is_reconciled(id, member)))
+    }
+
+    fn is_reconciled(&self, id: &str, member: &ConsumerMember) -> bool {
+        member.epoch == self.row.epoch && self.row.targets.get(id) == Some(&member.assigned)
+    }
+
+    fn is_stable(&self) -> bool {
+        self.row.is_shared || self.members.iter().all(|(id, member)| self.is_reconciled(id, member))
+    }
+
+    fn deadlines(&self) -> impl Iterator<Item = (&String, Time)> {
+        self.members.iter().zip(self.sessions.values()).map(|((id, member), session)| {
+            let expiry = session.heartbeat + member.session_timeout;
+            match member.revoking.is_empty() {
+                true => (id, expiry),
+                false => (id, expiry.min(session.revoked + member.rebalance_timeout)),
+            }
+        })
+    }
+
+    fn put(&mut self, id: &str, member: ConsumerMember) {
+        if self.members.get(id) != Some(&member) {
+            self.members.insert(id.to_owned(), member);
+            self.dirty.insert(id.to_owned());
+        }
+    }
+
+    fn remove(&mut self, id: &str) {
+        self.members.remove(id);
+        self.sessions.remove(id);
+        self.dirty.insert(id.to_owned());
+        self.is_outdated = true;
+    }
+}
+
+/// Copies the fields that a heartbeat has. Returns whether that affects the targets.
+fn update_profile(member: &mut ConsumerMember, beat: ConsumerHeartbeat) -> bool {
+    fn update<T: PartialEq>(field: &mut T, new: Option<T>) -> bool {
+        new.filter(|new| new != field).map(|new| *field = new).is_some()
+    }
+    let is_join = beat.epoch == ConsumerHeartbeat::JOIN;
+    (member.client, member.session_timeout) = (beat.client, beat.session_timeout);
+    update(&mut member.rebalance_timeout, beat.rebalance_timeout);
+    update(&mut member.rack, beat.rack.map(Some));
+    update(&mut member.instance, is_join.then_some(beat.instance));
+    // A join states the whole subscription.
+    update(&mut member.topics, beat.topics.or_else(|| is_join.then(Default::default)))
+        | update(&mut member.regex, beat.regex.or_else(|| is_join.then(Default::default)))
+        | update(&mut member.assignor, beat.assignor.map(Some))
+}
+
+fn check_size(member: &ConsumerMember) -> Result<(), ConsumerError> {
+    if wire::length(member) > PROFILES_BYTES_MAX { Err(ConsumerError::GroupFull) } else { Ok(()) }
+}

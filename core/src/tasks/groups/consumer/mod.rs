@@ -1,0 +1,8 @@
+//! The groups of Kafka clients whose partitions the coordinator assigns (rules Q10 to Q12).
+
+mod group;
+mod groups;
+mod rows;
+mod targets;
+
+pub(super) use groups::ConsumerGroups;

@@ -1,0 +1,106 @@
+//! The state that a connection keeps about its idempotent producers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use sprawl_core::ids::KafkaProducer;
+use sprawl_core::tasks::transactions::Participant;
+use tokio::time::Instant;
+use uuid::Uuid;
+
+/// The number of partitions from which a connection drops what it no longer needs about them.
+const SEQUENCES_MAX: usize = 4_096;
+/// The time after which a failed batch that was not sent again counts as abandoned.
+const RETRY_WAIT: Duration = Duration::from_secs(30);
+
+/// A producer, the name or id of a topic, and a partition.
+pub(crate) type SequenceKey = (KafkaProducer, (String, Uuid), i32);
+
+/// The state that both halves of a connection share.
+#[derive(Default)]
+pub(crate) struct Producers(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    sequences: BTreeMap<SequenceKey, Unsettled>,
+    /// The latest transactional epoch, and the partitions that are in its transaction.
+    added: Option<(KafkaProducer, BTreeSet<Participant>)>,
+}
+
+/// The batches of a sequence that may yet be stored.
+#[derive(Default)]
+struct Unsettled {
+    in_flight: usize,
+    /// The lowest sequence number that the client will retry, and the time of its failure.
+    failed: Option<(u32, Instant)>,
+}
+
+impl Producers {
+    /// Registers a batch. Returns whether no earlier one is unsettled, so that a partition which
+    /// does not know the producer may start with this one (rule Q9).
+    pub(crate) fn begin(&self, key: &SequenceKey, sequence: u32) -> bool {
+        let sequences = &mut self.lock().sequences;
+        if sequences.len() >= SEQUENCES_MAX && !sequences.contains_key(key) {
+            let mut idle = sequences.extract_if(.., |_, one| one.in_flight == 0);
+            idle.next();
+        }
+        let own = sequences.entry(key.clone()).or_default();
+        own.failed.take_if(|(first, at)| sequence <= *first || at.elapsed() >= RETRY_WAIT);
+        own.in_flight += 1;
+        own.in_flight == 1 && own.failed.is_none()
+    }
+
+    /// Records the outcome of a batch. Outcomes arrive in the order of [`Self::begin`].
+    pub(crate) fn end(&self, key: &SequenceKey, sequence: u32, is_retried: bool) {
+        let sequences = &mut self.lock().sequences;
+        let Some(own) = sequences.get_mut(key) else { return };
+        own.in_flight -= 1;
+        if own.failed.is_none_or(|(first, _)| sequence <= first) {
+            own.failed = is_retried.then(|| (sequence, Instant::now()));
+        }
+        if own.in_flight == 0 && own.failed.is_none() {
+            sequences.remove(key);
+        }
+    }
+
+    /// Returns whether a partition is known to be in the transaction of this epoch.
+    pub(crate) fn has_added(&self, producer: KafkaProducer, partition: &Participant) -> bool {
+        self.lock()
+            .added
+            .as_ref()
+            .is_some_and(|(own, all)| *own == producer && all.contains(partition))
+    }
+
+    /// Records partitions that the coordinator has added. It limits their number.
+    pub(crate) fn on_added(&self, producer: KafkaProducer, partitions: BTreeSet<Participant>) {
+        match &mut self.lock().added {
+            Some((own, all)) if *own == producer => all.extend(partitions),
+            added => *added = Some((producer, partitions)),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(all(test, not(madsim)))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn batch_does_not_resume_ahead_of_one_that_is_retried() {
+        let producers = Producers::default();
+        let key = &(KafkaProducer { id: 1, epoch: 0 }, Default::default(), 0);
+        assert!(producers.begin(key, 10));
+        assert!(!producers.begin(key, 11), "10 is in flight");
+        producers.end(key, 10, true);
+        producers.end(key, 11, true);
+        assert!(!producers.begin(key, 12), "10 will be retried");
+        producers.end(key, 12, true);
+        assert!(producers.begin(key, 10));
+        producers.end(key, 10, false);
+        assert!(producers.begin(key, 11));
+    }
+}

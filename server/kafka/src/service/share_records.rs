@@ -1,0 +1,126 @@
+//! Acquiring and acknowledging the records of share groups, which are leased messages.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use sprawl_core::broker::request::{AckToken, Delivered, LocalRequest, Request, Settlement};
+use sprawl_core::cluster::access::Action;
+use sprawl_core::ids::{Offset, PartitionId, SubscriptionId, TopicName};
+use sprawl_server_service::authorization::Need;
+use sprawl_server_service::{Caller, ServiceError, WAIT_MAX, response};
+use tokio::time::Instant;
+
+use super::share::find_share;
+use crate::Kafka;
+
+/// The interval at which a waiting fetch looks for records that were released or have timed out.
+const REDELIVERY_POLL: Duration = Duration::from_millis(250);
+
+/// A partition that this node leads, and that the caller may consume in a share group.
+#[derive(Clone)]
+pub(crate) struct SharePartition {
+    pub(crate) topic: TopicName,
+    id: PartitionId,
+    pub(crate) subscription: SubscriptionId,
+    pub(crate) lock_duration: Duration,
+}
+
+/// The limits of one fetch.
+pub(crate) struct ShareLimits {
+    /// A number that identifies the consumer's connection on this node.
+    pub(crate) reader: u64,
+    pub(crate) count_max: usize,
+    pub(crate) bytes_max: usize,
+    pub(crate) wait: Duration,
+}
+
+impl Kafka {
+    pub(crate) fn share_partition(
+        &self,
+        caller: &Caller,
+        group: &SubscriptionId,
+        (topic, number): (&TopicName, u32),
+    ) -> Result<SharePartition, ServiceError> {
+        self.service.authorize(caller, Need::Topics(Action::Consume, topic.as_str()))?;
+        let view = self.service.view();
+        let (id, share) =
+            (self.led_partition(&view, topic, number)?.id, find_share(&view, group, topic)?);
+        let (subscription, lock_duration) = (share.id.clone(), share.delivery.ack_wait);
+        Ok(SharePartition { topic: topic.clone(), id, subscription, lock_duration })
+    }
+
+    /// Leases records until a limit is reached, and waits if there are none. Returns a result for
+    /// each partition that was tried, in order.
+    pub(crate) async fn acquire(
+        &self,
+        caller: &Caller,
+        partitions: &[SharePartition],
+        mut limits: ShareLimits,
+    ) -> Vec<Result<Vec<Delivered>, ServiceError>> {
+        let deadline = Instant::now() + limits.wait.min(WAIT_MAX);
+        let count_max = limits.count_max;
+        let mut ends: BTreeMap<_, _> = partitions.iter().map(|one| (one.id, Offset(0))).collect();
+        loop {
+            let mut results = Vec::new();
+            for partition in partitions {
+                let is_first = limits.count_max == count_max;
+                results.push(self.acquire_from(caller, partition, &mut limits, is_first).await);
+                if limits.count_max == 0 || limits.bytes_max == 0 {
+                    return results;
+                }
+            }
+            let wait = deadline.saturating_duration_since(Instant::now());
+            let is_empty = results.iter().all(|result| result.as_ref().is_ok_and(Vec::is_empty));
+            if !is_empty || wait.is_zero() || self.service.shutdown_token().is_cancelled() {
+                return results;
+            }
+            self.await_appends(limits.reader, &mut ends, wait.min(REDELIVERY_POLL)).await;
+        }
+    }
+
+    /// Settles leases, and returns whether all of them were current.
+    pub(crate) async fn settle_shared(
+        &self,
+        subscription: SubscriptionId,
+        tokens: Vec<AckToken>,
+        verdict: Settlement,
+    ) -> Result<bool, ServiceError> {
+        let request = Request::Settle { subscription, tokens, verdict };
+        let (_, expired) = response::settled(self.service.request(request, Duration::ZERO).await)?;
+        Ok(expired.is_empty())
+    }
+
+    /// Lowers the limits by what it returns. The first record of a fetch may exceed them.
+    async fn acquire_from(
+        &self,
+        caller: &Caller,
+        partition: &SharePartition,
+        limits: &mut ShareLimits,
+        is_first: bool,
+    ) -> Result<Vec<Delivered>, ServiceError> {
+        let SharePartition { topic, id, subscription, .. } = partition;
+        // The permission may have been revoked during the wait.
+        self.service.authorize(caller, Need::Topics(Action::Consume, topic.as_str()))?;
+        let Ok(count_max) = self.service.pull_allowance(caller, subscription, limits.count_max)
+        else {
+            return Ok(Vec::new());
+        };
+        let request = LocalRequest::Acquire(*id, subscription.clone(), count_max);
+        let mut messages =
+            response::pulled(self.service.submit_local(request, Duration::ZERO).await)?;
+        messages.sort_by_key(|one| one.token.offset);
+        let fitting = messages.iter().take_while(|one| {
+            let left = limits.bytes_max.checked_sub(one.record.len());
+            limits.bytes_max = left.unwrap_or(0);
+            left.is_some()
+        });
+        let count = fitting.count().max(is_first.into());
+        if count < messages.len() {
+            let surplus = messages.drain(count..).map(|one| one.token).collect();
+            self.service.release(subscription, surplus).await;
+        }
+        limits.count_max = limits.count_max.saturating_sub(messages.len());
+        self.service.charge_consumed(caller, messages.iter().map(|one| (topic, &one.record)));
+        Ok(messages)
+    }
+}

@@ -1,0 +1,155 @@
+//! The share session of a connection: its partitions, and the leases of its records (rule Q13).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use kafka_protocol::ResponseError;
+use sprawl_core::broker::request::{AckToken, Delivered, Settlement};
+use sprawl_core::ids::{Offset, SubscriptionId};
+use sprawl_core::zoo::{Bug, planted};
+use tokio::time::Instant;
+use uuid::Uuid;
+
+use crate::Kafka;
+use crate::service::share_records::SharePartition;
+
+/// The epochs of the requests that open and close a session.
+pub(super) const INITIAL_EPOCH: i32 = 0;
+pub(super) const FINAL_EPOCH: i32 = -1;
+/// The maximum number of records that a session holds. It then acquires no more.
+const HELD_MAX: usize = 10_000;
+
+/// A release counts as an attempt, and a rejected record becomes a dead letter.
+const RELEASE: Settlement = Settlement::Nack { delay: None, dead_letter: false };
+const REJECT: Settlement = Settlement::Nack { delay: None, dead_letter: true };
+const RENEW: Settlement = Settlement::Extend { by: None };
+
+/// A topic id and a partition number.
+pub(super) type PartitionKey = (Uuid, i32);
+/// A first and a last offset, and one type for all of them or one for each.
+pub(super) type Acknowledgement = (i64, i64, Vec<i8>);
+
+/// The session of one member at one broker.
+pub(crate) struct ShareSession {
+    pub(super) group: SubscriptionId,
+    member: String,
+    /// The epoch of the latest request.
+    pub(super) epoch: i32,
+    pub(super) partitions: BTreeSet<PartitionKey>,
+    /// The shortest lock duration in the latest fetch.
+    pub(crate) lock_duration: Duration,
+    held: BTreeMap<(PartitionKey, Offset), Lease>,
+}
+
+struct Lease {
+    subscription: SubscriptionId,
+    token: AckToken,
+    expires: Instant,
+}
+
+impl ShareSession {
+    pub(super) fn new(group: SubscriptionId, member: &str) -> Self {
+        let (partitions, lock_duration, held) = Default::default();
+        Self {
+            group,
+            member: member.to_owned(),
+            epoch: INITIAL_EPOCH,
+            partitions,
+            lock_duration,
+            held,
+        }
+    }
+
+    /// Checks that a request is the session's next one.
+    pub(super) fn advance(
+        &mut self,
+        (group, member): (&SubscriptionId, &str),
+        epoch: i32,
+    ) -> Result<(), ResponseError> {
+        if self.group != *group || self.member != member {
+            return Err(ResponseError::ShareSessionNotFound);
+        }
+        if epoch != FINAL_EPOCH && epoch != self.epoch.checked_add(1).unwrap_or(1) {
+            return Err(ResponseError::InvalidShareSessionEpoch);
+        }
+        let now = Instant::now();
+        self.held.retain(|_, lease| now < lease.expires);
+        self.epoch = epoch;
+        Ok(())
+    }
+
+    /// Returns the number of further records that the session may hold.
+    pub(super) fn room(&self) -> usize {
+        HELD_MAX.saturating_sub(self.held.len())
+    }
+
+    pub(super) fn hold(
+        &mut self,
+        key: PartitionKey,
+        partition: &SharePartition,
+        messages: &[Delivered],
+    ) {
+        let expires = Instant::now() + partition.lock_duration;
+        for &Delivered { token, .. } in messages {
+            let subscription = partition.subscription.clone();
+            self.held.insert((key, token.offset), Lease { subscription, token, expires });
+        }
+    }
+
+    /// Takes the leases of acknowledged offsets, by verdict. Renewed ones stay. Takes none if one
+    /// is not held.
+    pub(super) fn take(
+        &mut self,
+        key: PartitionKey,
+        batches: &[Acknowledgement],
+    ) -> Result<[(Settlement, Vec<AckToken>); 4], ResponseError> {
+        let release =
+            if planted(Bug::ShareReleaseAcknowledges) { Settlement::Ack } else { RELEASE };
+        let (mut verdicts, mut before) =
+            ([Settlement::Ack, release, REJECT, RENEW].map(|it| (it, Vec::new())), -1);
+        for (first, last, types) in batches {
+            let is_valid = before < *first
+                && first <= last
+                && (types.len() == 1 || types.len() as i64 - 1 == last - first)
+                && types.iter().all(|kind| (0..=4).contains(kind));
+            if !is_valid {
+                return Err(ResponseError::InvalidRequest);
+            }
+            before = *last;
+            // Type 0 marks a gap, and no gap is ever acquired.
+            let offsets = (*first..=*last).zip(types.iter().cycle()).take(if types[..] == [0] {
+                0
+            } else {
+                usize::MAX
+            });
+            for (offset, kind) in offsets.filter(|(_, kind)| **kind > 0) {
+                let lease = self.held.get(&(key, Offset(offset.cast_unsigned())));
+                verdicts[*kind as usize - 1]
+                    .1
+                    .push(lease.ok_or(ResponseError::InvalidRecordState)?.token);
+            }
+        }
+        let [ended @ .., (_, renewed)] = &verdicts;
+        for token in renewed {
+            let expires = Instant::now() + self.lock_duration;
+            self.held.entry((key, token.offset)).and_modify(|lease| lease.expires = expires);
+        }
+        for token in ended.iter().flat_map(|(_, tokens)| tokens) {
+            self.held.remove(&(key, token.offset));
+        }
+        Ok(verdicts)
+    }
+
+    /// Releases the records that the session holds. If that fails, their leases expire.
+    pub(crate) async fn close(self, kafka: Kafka) {
+        let verdict =
+            if planted(Bug::ShareSessionEndAcknowledges) { Settlement::Ack } else { RELEASE };
+        let mut by_subscription: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for lease in self.held.into_values() {
+            by_subscription.entry(lease.subscription).or_default().push(lease.token);
+        }
+        for (subscription, tokens) in by_subscription {
+            kafka.settle_shared(subscription, tokens, verdict).await.ok();
+        }
+    }
+}

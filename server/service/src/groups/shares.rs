@@ -1,0 +1,33 @@
+//! The subscriptions in which a share group keeps its positions.
+
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::ids::{IdHash, SubscriptionId, TopicName};
+
+const INFIX: &str = ".share.";
+
+/// Returns the id of a share group's subscription to a topic, unless the group's id is too long.
+/// This is a stored form.
+#[must_use]
+pub fn share_id(group: &str, topic: &TopicName) -> Option<SubscriptionId> {
+    let hashed = || format!("{group}{INFIX}{:016x}", IdHash::of(topic.as_str().as_bytes()).slot());
+    format!("{group}{INFIX}{topic}").parse().or_else(|_| hashed().parse()).ok()
+}
+
+/// Returns the share group and the topic of a subscription, if it belongs to one.
+#[must_use]
+pub fn share_of<'a>(view: &View, id: &'a str) -> Option<(&'a str, TopicName)> {
+    let own: SubscriptionId = id.contains(INFIX).then(|| id.parse().ok())??;
+    let found = view.subscriptions.get(&own).filter(|_| !view.is_group(&own))?;
+    let topic = found.topics.first().filter(|_| found.topics.len() == 1)?.plain()?;
+    let mut groups = id.match_indices('.').filter_map(|(at, _)| id.get(..at));
+    let group = groups.find(|group| share_id(group, &topic).as_ref() == Some(&own))?;
+    view.is_kafka_group(&group.parse().ok()?).then_some((group, topic))
+}
+
+/// Returns the topics of a share group, each with its subscription.
+#[must_use]
+pub fn shares_of(view: &View, group: &SubscriptionId) -> Vec<(TopicName, SubscriptionId)> {
+    let all = view.subscriptions.keys().filter_map(|id| Some((share_of(view, id.as_str())?, id)));
+    let own = all.filter(|((own, _), _)| *own == group.as_str());
+    own.map(|((_, topic), id)| (topic, id.clone())).collect()
+}

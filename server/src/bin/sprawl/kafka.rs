@@ -1,0 +1,88 @@
+//! Binds the named Kafka listeners, and chooses the addresses that Kafka clients get.
+
+use std::net::{IpAddr, SocketAddr};
+
+use anyhow::{Context as _, ensure};
+use sprawl_server::config::{Config, ExtraConfig, KafkaListenerConfig, ListenerConfig};
+use sprawl_server::kafka::{KafkaListener, KafkaOptions};
+use sprawl_server::settings::{AdvertisedAddress, SecuritySettings};
+use sprawl_server::tls::ClientTls;
+
+/// Binds the named listeners. `resolved` is the IP address of `--advertise-addr`.
+pub(super) fn bind(
+    extras: &ExtraConfig,
+    config: &Config,
+    resolved: IpAddr,
+    security: &mut SecuritySettings,
+) -> anyhow::Result<KafkaOptions> {
+    let mut options = KafkaOptions::default();
+    for own in &extras.kafka_listeners {
+        let context = || format!("listener {} of --kafka-listeners", own.name);
+        options.listeners.push(open(own, config, resolved, security).with_context(context)?);
+    }
+    options.transaction_timeout_max = extras.kafka_transaction_timeout_max;
+    Ok(options)
+}
+
+/// Returns the address for clients. It keeps the name in `--advertise-addr`, which a certificate
+/// may hold, unless the listener is bound to another address.
+pub(super) fn advertised(
+    listener: &ListenerConfig,
+    bound: SocketAddr,
+    config: &Config,
+    resolved: IpAddr,
+) -> AdvertisedAddress {
+    if bound.ip().is_unspecified() || bound.ip() == resolved {
+        return listener.advertised_as(&config.advertise.0, bound.port());
+    }
+    listener.advertised(bound.ip(), bound.port())
+}
+
+fn open(
+    own: &KafkaListenerConfig,
+    config: &Config,
+    resolved: IpAddr,
+    security: &mut SecuritySettings,
+) -> anyhow::Result<KafkaListener> {
+    let (name, at) = (own.name.as_str(), own.address.bind);
+    let authentication = own.authentication.clone().unwrap_or_default();
+    let (is_on, is_anonymous) = (security.requires_authentication(), authentication.is_anonymous());
+    ensure!(
+        is_on || is_anonymous || own.authentication.is_none(),
+        "auth requires authentication on the node; set --admin-token, or auth=none"
+    );
+    let socket =
+        crate::listeners::bind_socket(at).with_context(|| format!("cannot listen on {at}"))?;
+    let address = advertised(&own.address, socket.local_addr()?, config, resolved);
+    ensure!(
+        !address.host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()),
+        "clients cannot reach {address}; add advertise=HOST"
+    );
+    let (tls, authenticates) = (own.tls.is_some(), is_on && !is_anonymous);
+    if !(at.ip().to_canonical().is_loopback() || (tls && authenticates)) {
+        tracing::warn!(
+            listener = name,
+            tls,
+            authenticates,
+            "a Kafka listener beyond loopback lacks TLS or authentication"
+        );
+    }
+    let mut listener = KafkaListener::new(name.to_owned(), socket, address);
+    listener.authentication = authentication;
+    if own.tls == config.security.tls.options {
+        listener.tls.clone_from(&security.tls);
+    } else if let Some(options) = &own.tls {
+        if crate::tls::shares_ca_with_peers(options, config) {
+            tracing::warn!(
+                listener = name,
+                "client-ca and --peer-tls-ca share a CA, so only the cluster key keeps a client \
+                 from joining as a node; use separate CAs"
+            );
+        }
+        // The label lasts as long as the process.
+        let tls = ClientTls::start_named(format!("kafka:{name}").leak(), options)?;
+        security.certificates.push(tls.certificate());
+        listener.tls = Some(tls);
+    }
+    Ok(listener)
+}

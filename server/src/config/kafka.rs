@@ -1,0 +1,217 @@
+//! The options of named Kafka listeners (`docs/operating/kafka-listeners.md`).
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use sprawl_io::certificates::TlsFiles;
+use sprawl_server_kafka::Authentication;
+use sprawl_server_service::cluster::kafka_address::DEFAULT_LISTENER;
+
+use super::{Config, ListenerConfig, addresses};
+use crate::tls_options::ClientTlsOptions;
+
+const LISTENERS_MAX: usize = 16;
+const NAME_BYTES_MAX: usize = 32;
+const KEYS: [&str; 7] = ["advertise", "auth", "tls", "cert", "key", "client-ca", "client-auth"];
+
+/// A validated entry of `--kafka-listeners`.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct KafkaListenerConfig {
+    /// The name, in upper case.
+    pub name: String,
+    /// The bound and the advertised address.
+    pub address: ListenerConfig,
+    /// The TLS settings, which may be the node's; `None` if TLS is off.
+    pub tls: Option<ClientTlsOptions>,
+    /// The accepted credentials; `None` for those of the default listener.
+    pub authentication: Option<Authentication>,
+}
+
+pub(super) fn transaction_timeout(text: &str) -> Result<Duration, String> {
+    let span = crate::duration::parse(text).map_err(|error| error.to_string())?;
+    let fits = i32::try_from(span.as_millis()).is_ok_and(|millis| millis > 0);
+    fits.then_some(span).ok_or_else(|| format!("must be between 1ms and {}ms", i32::MAX))
+}
+
+pub(super) fn listeners(text: &str, config: &Config) -> Result<Vec<KafkaListenerConfig>, String> {
+    let mut all: Vec<KafkaListenerConfig> = Vec::new();
+    for entry in text.split(',').map(str::trim).filter(|entry| !entry.is_empty()) {
+        let (name, rest) = entry.split_once("://").ok_or("write NAME://[IP]:PORT?KEY=VALUE&...")?;
+        let name = name.to_ascii_uppercase();
+        let is_word = name.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
+        if !is_word || !(1..=NAME_BYTES_MAX).contains(&name.len()) {
+            return Err(format!("a name has 1 to {NAME_BYTES_MAX} letters, digits, _ or -"));
+        }
+        if name == DEFAULT_LISTENER {
+            return Err(format!("{name} is the name of the listener of --kafka-port"));
+        }
+        if all.iter().any(|other| other.name == name) {
+            return Err(format!("listener {name} is given twice"));
+        }
+        if all.len() == LISTENERS_MAX {
+            return Err(format!("at most {LISTENERS_MAX} listeners are allowed"));
+        }
+        all.push(listener(&name, rest, config).map_err(|why| format!("listener {name}: {why}"))?);
+    }
+    Ok(all)
+}
+
+fn listener(name: &str, text: &str, config: &Config) -> Result<KafkaListenerConfig, String> {
+    let (bind, query) = text.split_once('?').unwrap_or((text, ""));
+    let bind = match bind.strip_prefix(':') {
+        Some(port) => port.parse().ok().map(|port| SocketAddr::new(config.http.ip(), port)),
+        None => bind.parse().ok(),
+    };
+    let bind = bind.ok_or("the bind address must be :PORT, IPv4:PORT or [IPv6]:PORT")?;
+    let mut keys = BTreeMap::new();
+    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+        let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
+        if !KEYS.contains(&key) {
+            return Err(format!("unknown key {key:?}; valid keys: {}", KEYS.join(", ")));
+        }
+        if value.is_empty() || keys.insert(key, value).is_some() {
+            return Err(format!("{key} needs exactly one value"));
+        }
+    }
+    let advertised = keys.get("advertise").copied().map(addresses::reachable).transpose();
+    let (advertised_host, port) = advertised.map_err(|why| format!("advertise {why}"))?.unzip();
+    let address = ListenerConfig { bind, advertised_host, advertised_port: port.flatten() };
+    let tls = tls(&keys, config.security.tls.options.as_ref())?;
+    let authentication = keys.get("auth").copied().map(str::parse::<Authentication>).transpose();
+    let authentication = authentication.map_err(|error| error.to_string())?;
+    let has_ca = tls.as_ref().is_some_and(|tls| tls.files.ca.is_some());
+    if !has_ca && authentication.as_ref().is_some_and(Authentication::accepts_certificate) {
+        return Err("auth=certificate requires TLS with a client CA".to_owned());
+    }
+    Ok(KafkaListenerConfig { name: name.to_owned(), address, tls, authentication })
+}
+
+fn tls(
+    keys: &BTreeMap<&str, &str>,
+    node: Option<&ClientTlsOptions>,
+) -> Result<Option<ClientTlsOptions>, &'static str> {
+    let [mode, cert, key, ca, client_auth] =
+        ["tls", "cert", "key", "client-ca", "client-auth"].map(|key| keys.get(key).copied());
+    let requires_certificate = match client_auth {
+        None => ca.is_some(),
+        Some(_) if ca.is_none() => return Err("client-auth requires client-ca"),
+        Some("required") => true,
+        Some("optional") => false,
+        Some(_) => return Err("client-auth must be required or optional"),
+    };
+    match (mode, cert, key) {
+        (None, Some(cert), Some(key)) => {
+            let files = TlsFiles { cert: cert.into(), key: key.into(), ca: ca.map(Into::into) };
+            Ok(Some(ClientTlsOptions { files, requires_certificate, allows_plain: false }))
+        }
+        (_, None, None) if ca.is_some() => Err("client-ca requires cert and key"),
+        (Some("off"), None, None) => Ok(None),
+        (Some("node"), None, None) if node.is_none() => Err("tls=node requires --tls-cert"),
+        (None | Some("node"), None, None) => Ok(node.cloned()),
+        (Some(_), ..) => Err("tls must be node or off, and excludes cert and key"),
+        (None, ..) => Err("cert and key require each other"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::read_with_extras;
+    use super::*;
+
+    fn parse(list: &str, others: &[&str]) -> Result<Vec<KafkaListenerConfig>, String> {
+        let mut flags = vec![format!("--kafka-listeners={list}")];
+        flags.extend(others.iter().map(|flag| (*flag).to_owned()));
+        let read = read_with_extras(flags, &|_| None);
+        read.map(|(_, extras)| extras.kafka_listeners).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn each_listener_has_its_own_addresses() {
+        let list = "a://:1, B://[::1]:2?advertise=b.example,";
+        let more = "--kafka-listeners=c-3://0.0.0.0:3?advertise=[fd00::1]:30";
+        let describe = |one: &KafkaListenerConfig| {
+            format!("{} {} {}", one.name, one.address.bind, one.address.advertised_as("node", 9))
+        };
+        let all = parse(list, &[more, "--http-addr=::"]).expect("valid options");
+        assert_eq!(
+            all.iter().map(describe).collect::<Vec<_>>(),
+            ["A [::]:1 node:9", "B [::1]:2 b.example:9", "C-3 0.0.0.0:3 [fd00::1]:30"]
+        );
+    }
+
+    #[test]
+    fn tls_is_that_of_the_node_unless_it_is_off_or_has_own_files() {
+        let options = |query: &str| {
+            let node = ["--tls-cert=node", "--tls-key=k", "--tls-mode=optional"];
+            parse(&format!("A://:1?{query}"), &node).expect(query).remove(0).tls
+        };
+        assert_eq!(options("tls=off"), None);
+        for (query, cert, requires_certificate) in [
+            ("", "node", false),
+            ("tls=node", "node", false),
+            ("cert=own&key=k", "own", false),
+            ("cert=own&key=k&client-ca=ca", "own", true),
+            ("cert=own&key=k&client-ca=ca&client-auth=optional", "own", false),
+        ] {
+            let found = options(query).expect(query);
+            assert!(found.files.cert.ends_with(cert), "{query}");
+            assert_eq!(found.requires_certificate, requires_certificate, "{query}");
+            assert_eq!(found.allows_plain, cert == "node", "{query}");
+        }
+    }
+
+    #[test]
+    fn only_auth_none_is_anonymous() {
+        let all = parse("A://:1,B://:2?auth=none,C://:3?auth=plain+SCRAM-SHA-512", &[]);
+        let all = all.expect("valid options").into_iter();
+        let found = all.map(|one| one.authentication.as_ref().map(Authentication::is_anonymous));
+        assert_eq!(found.collect::<Vec<_>>(), [None, Some(true), Some(false)]);
+    }
+
+    #[test]
+    fn invalid_listeners_are_rejected() {
+        for (list, reason) in [
+            ("9094", "write NAME://"),
+            ("://:1", "a name has 1 to 32"),
+            ("a.b://:1", "a name has 1 to 32"),
+            ("kafka://:1", "the listener of --kafka-port"),
+            ("a://:1,A://:2", "listener A is given twice"),
+            ("A://host:1", "the bind address must be"),
+            ("A://:65536", "the bind address must be"),
+            ("A://:1?ssl=off", "unknown key"),
+            ("A://:1?auth=", "auth needs exactly one value"),
+            ("A://:1?auth=plain&auth=none", "auth needs exactly one value"),
+            ("A://:1?auth=none+plain", "auth must be none, or"),
+            ("A://:1?auth=certificate", "requires TLS with a client CA"),
+            ("A://:1?advertise=0.0.0.0", "an address that clients can reach"),
+            ("A://:1?tls=node", "requires --tls-cert"),
+            ("A://:1?tls=on", "tls must be node or off"),
+            ("A://:1?tls=off&cert=c&key=k", "excludes cert and key"),
+            ("A://:1?cert=c", "cert and key require each other"),
+            ("A://:1?client-ca=ca", "client-ca requires cert and key"),
+            ("A://:1?client-auth=optional", "client-auth requires client-ca"),
+            ("A://:1?cert=c&key=k&client-ca=ca&client-auth=no", "must be required or optional"),
+        ] {
+            let error = parse(list, &[]).expect_err(list);
+            assert!(error.starts_with("flag --kafka-listeners: "), "{error}");
+            assert!(error.contains(reason), "{error}");
+        }
+    }
+
+    #[test]
+    fn number_of_listeners_is_limited() {
+        let entries: Vec<_> = (0..=LISTENERS_MAX).map(|at| format!("L{at}://:0")).collect();
+        assert!(parse(&entries[1..].join(","), &[]).is_ok());
+        assert!(parse(&entries.join(","), &[]).expect_err("too many").contains("at most 16"));
+    }
+
+    #[test]
+    fn transaction_timeout_fits_the_protocol() {
+        assert_eq!(transaction_timeout("1h"), Ok(Duration::from_secs(3_600)));
+        for invalid in ["0s", "2147483648ms", "long"] {
+            assert!(transaction_timeout(invalid).is_err(), "{invalid}");
+        }
+    }
+}

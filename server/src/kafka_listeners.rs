@@ -1,0 +1,47 @@
+//! The Kafka listeners besides the default one.
+
+use sprawl_server_kafka::Authentication;
+use sprawl_server_service::settings::AdvertisedAddress;
+use tokio::net::TcpListener;
+
+/// The Kafka settings that [`ProtocolListeners`](crate::serve::ProtocolListeners) does not hold.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct KafkaOptions {
+    /// The named listeners.
+    pub listeners: Vec<KafkaListener>,
+    /// The longest transaction timeout that a producer may request; `None` means 15 minutes.
+    pub transaction_timeout_max: Option<std::time::Duration>,
+}
+
+/// A bound, named listener.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct KafkaListener {
+    /// The name: letters, digits, `_` and `-`. It must be unique on its node.
+    pub name: String,
+    /// The socket.
+    pub socket: TcpListener,
+    /// The address at which clients reach it.
+    pub advertised: AdvertisedAddress,
+    /// The accepted credentials, if authentication is on.
+    pub authentication: Authentication,
+    /// Its TLS; `None` for plain connections.
+    #[cfg(not(madsim))]
+    pub tls: Option<std::sync::Arc<crate::tls::ClientTls>>,
+}
+
+impl KafkaListener {
+    /// Creates a listener without TLS that accepts every kind of credential.
+    #[must_use]
+    pub fn new(name: String, socket: TcpListener, advertised: AdvertisedAddress) -> Self {
+        Self {
+            name,
+            socket,
+            advertised,
+            authentication: Authentication::default(),
+            #[cfg(not(madsim))]
+            tls: None,
+        }
+    }
+}
