@@ -1,4 +1,4 @@
-//! Opens and restores the transactions and the Kafka group in the fixture of format 6.
+//! Opens and restores the Kafka state in the fixtures of formats 6 and 9.
 
 use serde_json::{Value, json};
 
@@ -54,4 +54,17 @@ fn restored_log_has_only_committed_messages() {
     let node = fixture.restore_on_empty_node();
     let committed = json!([[0, "old first"], [1, "old second"], [4, "old last"]]);
     assert_eq!(visible_messages(&node.address), committed);
+}
+
+#[test]
+fn acl_and_member_of_the_consumer_protocol_are_reopened() {
+    let _ports = lock_fixture_ports();
+    let fixture = Fixture::unpack(fixtures("format-9").first().expect("a fixture"));
+    let nodes = fixture.start_cluster();
+    let at = &nodes[0].address;
+    let acl = json!({"principal": "User:eve", "host": "192.0.2.1"});
+    assert_fields("the ACL", &acl, &get(at, "/auth/acls")["acls"][0]);
+    let member =
+        eventually("the member", || get(at, "/consumer-groups/tills")["members"].get(0).cloned());
+    assert_eq!(member["instance_id"], "till");
 }
