@@ -335,6 +335,13 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         "NoDuplicateId",
         &["few-nodes", "small-limits", "small-packs"],
     ),
+    cluster(LateEndApplied, "Y8", "FencedProducerIsRefused", &["few-nodes", "kafka-4"]),
+    cluster(TransactionRewindsCommit, "Y7", "LaterOffsetStays", &["few-nodes", "kafka-4"]),
+    cluster(RevocationNotAwaited, "Q10", "OneConsumerPerPartition", &["few-nodes", "kafka-4"]),
+    cluster(StaleEpochCommits, "Q11", "StaleEpochIsRefused", &["few-nodes", "kafka-4"]),
+    cluster(AssignmentNotStored, "Q12", "LiveMemberIsKept", &["few-nodes", "kafka-4"]),
+    cluster(ShareReleaseAcknowledges, "Q13", "UnacceptedRecordStays", &["few-nodes", "kafka-4"]),
+    cluster(ShareSessionEndAcknowledges, "Q13", "UnacceptedRecordStays", &["few-nodes", "kafka-4"]),
     cluster(AbortCoversPartOfPack, "A8", "ReadsOnlyCommitted", &["few-nodes", "kafka"]),
     cluster(
         ListedIdsSkipped,

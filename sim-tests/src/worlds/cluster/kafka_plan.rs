@@ -1,5 +1,5 @@
 //! The part of a plan that `--kafka` adds: producers, readers and group members. `--kafka-groups`,
-//! `--kafka-admin` and `--shared-topics` extend it.
+//! `--kafka-admin`, `--kafka-4` and `--shared-topics` extend it.
 
 use serde::{Deserialize, Serialize};
 
@@ -40,6 +40,9 @@ pub(crate) struct KafkaPlan {
     /// read.
     #[serde(default)]
     pub(crate) shares_topics: bool,
+    /// Whether transactions follow KIP-890, and another group uses the protocol of KIP-848.
+    #[serde(default)]
+    pub(crate) is_kafka_4: bool,
 }
 
 impl KafkaPlan {
@@ -57,6 +60,7 @@ impl KafkaPlan {
             processors: 0,
             has_administrator: false,
             shares_topics: false,
+            is_kafka_4: false,
         }
     }
 
@@ -76,6 +80,11 @@ impl ClusterPlan {
     /// Adds a client of Kafka's admin APIs.
     pub(crate) fn with_kafka_admin(self) -> Self {
         self.extend_kafka(|kafka| kafka.has_administrator = true)
+    }
+
+    /// Adds the group and transaction protocols of Kafka 4.
+    pub(crate) fn with_kafka_4(self) -> Self {
+        self.extend_kafka(|kafka| kafka.is_kafka_4 = true)
     }
 
     /// Makes other features use the topics of Kafka transactions.

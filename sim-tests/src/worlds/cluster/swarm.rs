@@ -61,6 +61,13 @@ pub(crate) const FEATURES: &[Feature] = &[
         is_on: |plan| plan.kafka.as_ref().is_some_and(|one| one.has_administrator),
     },
     Feature {
+        name: "kafka-4",
+        help: "Add Kafka clients with the group and transaction protocols of Kafka 4",
+        percent: 12,
+        enable: ClusterPlan::with_kafka_4,
+        is_on: |plan| plan.kafka.as_ref().is_some_and(|one| one.is_kafka_4),
+    },
+    Feature {
         name: "shared-topics",
         help: "Add Kafka clients, and let other features use the topics of their transactions",
         percent: 12,

@@ -54,6 +54,8 @@ pub(super) struct Client {
     pub(super) rng: SimRng,
     /// Set by `retry` after an attempt that may still take effect.
     pub(super) has_unknown_attempt: bool,
+    /// Whether new connections use the versions of Kafka 4.
+    pub(super) is_kafka_4: bool,
     addresses: BTreeMap<Target, SocketAddr>,
     connections: BTreeMap<SocketAddr, Connection>,
 }
@@ -65,6 +67,7 @@ impl Client {
             number,
             rng: SimRng::new(shared.seed, number),
             has_unknown_attempt: false,
+            is_kafka_4: false,
             addresses: BTreeMap::new(),
             connections: BTreeMap::new(),
         }
@@ -179,6 +182,7 @@ impl Client {
     /// Opens a connection, and authenticates it if the nodes require that.
     pub(super) async fn connect(&mut self, address: SocketAddr) -> Option<Connection> {
         let mut connection = Connection::open(address).await?;
+        connection.is_kafka_4 = self.is_kafka_4;
         let Some(token) = self.shared.token else { return Some(connection) };
         let (mechanism, message) = match self.rng.percent(50) {
             true => ("PLAIN", format!("\0token\0{token}")),

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use kafka_protocol::messages::{self, RequestHeader, ResponseHeader, TopicName};
+use kafka_protocol::messages::{self, ApiKey, RequestHeader, ResponseHeader, TopicName};
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request, StrBytes};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -13,6 +13,14 @@ use tokio::time::timeout;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time after which a client gives up on a response. Longer than a rebalance.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// The versions with which a client of Kafka 4 behaves differently.
+const KAFKA_4_VERSIONS: [(ApiKey, i16); 4] = [
+    (ApiKey::Produce, 12),
+    (ApiKey::EndTxn, 5),
+    (ApiKey::TxnOffsetCommit, 5),
+    (ApiKey::OffsetCommit, 9),
+];
 
 /// A request that clients send.
 pub(super) trait Api: Request<Response: Send> + Sync + 'static {
@@ -44,6 +52,14 @@ api!(EndTxnRequest, 2, it => it.error_code);
 api!(JoinGroupRequest, 5, it => it.error_code);
 api!(SyncGroupRequest, 3, it => it.error_code);
 api!(HeartbeatRequest, 3, it => it.error_code);
+api!(ConsumerGroupHeartbeatRequest, 1, it => it.error_code);
+api!(ShareGroupHeartbeatRequest, 1, it => it.error_code);
+api!(ShareFetchRequest, 1, it => match it.error_code {
+    0 => first_error(it.responses.iter().map(|topic| topic.partitions[0].error_code)),
+    code => code,
+});
+api!(ShareAcknowledgeRequest, 1, it => it.error_code);
+api!(DescribeShareGroupOffsetsRequest, 0, it => it.groups[0].error_code);
 api!(ProduceRequest, 8, it => it.responses[0].partition_responses[0].error_code);
 api!(OffsetCommitRequest, 7, it => it.topics[0].partitions[0].error_code);
 api!(TxnOffsetCommitRequest, 3, it => it.topics[0].partitions[0].error_code);
@@ -103,24 +119,25 @@ pub(super) struct Connection {
     /// The numbers of requests and of responses so far, which serve as correlation ids.
     sent: i32,
     received: i32,
+    pub(super) is_kafka_4: bool,
 }
 
 impl Connection {
     pub(super) async fn open(address: SocketAddr) -> Option<Self> {
         let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await.ok()?.ok()?;
-        Some(Self { stream, sent: 0, received: 0 })
+        Some(Self { stream, sent: 0, received: 0, is_kafka_4: false })
     }
 
     /// Sends a request without waiting for its response.
     pub(super) async fn send<R: Api>(&mut self, request: &R) -> Option<()> {
-        let frame = encode(request, self.sent);
+        let frame = encode(request, self.version::<R>(), self.sent);
         self.sent += 1;
         self.write(&frame).await
     }
 
     /// Sends `percent` percent of a request, and returns the rest.
     pub(super) async fn send_part<R: Api>(&mut self, request: &R, percent: u64) -> Option<Bytes> {
-        let mut frame = encode(request, self.sent);
+        let mut frame = encode(request, self.version::<R>(), self.sent);
         self.sent += 1;
         let rest = frame.split_off(frame.len() * percent as usize / 100);
         self.write(&frame).await.map(|()| rest.freeze())
@@ -139,12 +156,18 @@ impl Connection {
     /// Like `receive`, with another timeout.
     pub(super) async fn receive_within<R: Api>(&mut self, limit: Duration) -> Option<R::Response> {
         let mut frame = timeout(limit, self.read_frame()).await.ok()??;
-        let version = <R::Response as HeaderVersion>::header_version(R::VERSION);
+        let version = <R::Response as HeaderVersion>::header_version(self.version::<R>());
         let header = ResponseHeader::decode(&mut frame, version).expect("the header is valid");
         assert_eq!(header.correlation_id, self.received, "responses are in request order");
         self.received += 1;
-        let response = <R::Response as Decodable>::decode(&mut frame, R::VERSION);
+        let response = <R::Response as Decodable>::decode(&mut frame, self.version::<R>());
         Some(response.expect("the response is valid"))
+    }
+
+    fn version<R: Api>(&self) -> i16 {
+        let newer =
+            KAFKA_4_VERSIONS.iter().find(|(key, _)| self.is_kafka_4 && *key as i16 == R::KEY);
+        newer.map_or(R::VERSION, |(_, version)| *version)
     }
 
     async fn read_frame(&mut self) -> Option<Bytes> {
@@ -155,16 +178,16 @@ impl Connection {
     }
 }
 
-fn encode<R: Api>(request: &R, correlation_id: i32) -> BytesMut {
+fn encode<R: Api>(request: &R, version: i16, correlation_id: i32) -> BytesMut {
     let header = RequestHeader::default()
         .with_request_api_key(R::KEY)
-        .with_request_api_version(R::VERSION)
+        .with_request_api_version(version)
         .with_correlation_id(correlation_id)
         .with_client_id(Some(text("simulator")));
     let mut frame = BytesMut::new();
     frame.put_u32(0);
-    header.encode(&mut frame, R::header_version(R::VERSION)).expect("the header is valid");
-    request.encode(&mut frame, R::VERSION).expect("the request fits its version");
+    header.encode(&mut frame, R::header_version(version)).expect("the header is valid");
+    request.encode(&mut frame, version).expect("the request fits its version");
     let length = frame.len() as u32 - 4;
     frame[..4].copy_from_slice(&length.to_be_bytes());
     frame

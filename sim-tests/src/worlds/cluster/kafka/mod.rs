@@ -9,6 +9,7 @@ mod batches;
 mod client;
 mod cluster_access;
 mod connection;
+mod consumers;
 mod group_admin;
 mod members;
 mod mqtt_subscriber;
@@ -17,6 +18,7 @@ mod processors;
 mod producer;
 mod read_back;
 mod reading;
+mod share;
 mod shared_topics;
 mod transactions;
 
@@ -98,6 +100,7 @@ struct WorkloadState {
     records: RecordHistory,
     generations: GenerationHistory,
     processors: ProcessorsState,
+    claims: consumers::Claims,
     /// The acknowledged changes of the administrator's topics.
     scratch: BTreeMap<&'static str, TopicState>,
     /// The ids of the records that readers of other protocols have received.
@@ -114,11 +117,15 @@ impl KafkaWorkload {
         findings: Findings,
         observer: ClusterObserver,
     ) -> Self {
-        let events: [(bool, &[&str]); 5] = [
+        let events: [(bool, &[&str]); 6] = [
             (true, &COUNTED),
             (plan.broken_percent > 0, &["broken requests"]),
             (plan.processors > 0, &processors::COUNTED),
             (plan.has_administrator, &administrator::COUNTED),
+            (
+                plan.is_kafka_4,
+                &["late ends", "overtaken offsets", "revocations", "share redeliveries"],
+            ),
             (plan.shares_topics, &shared_topics::COUNTED),
         ];
         let events = events.into_iter().filter(|(is_on, _)| *is_on).flat_map(|(_, events)| events);
@@ -165,6 +172,13 @@ impl KafkaWorkload {
             self.spawn(client().create_job());
             self.spawn_until_read_back(client().subscribe());
             self.spawn_until_read_back(client().subscribe_over_mqtt());
+        }
+        if self.plan.is_kafka_4 {
+            self.spawn(client().overtake_transactions());
+            self.spawn(client().run_share_consumer());
+            for slot in 0..self.plan.members {
+                self.spawn(client().run_consumer(slot));
+            }
         }
     }
 

@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 
-use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{InitProducerIdRequest, ProduceRequest, ProduceResponse};
 use kafka_protocol::records::Compression;
 
@@ -88,11 +87,10 @@ impl Client {
             let code = ProduceRequest::error_code(&response);
             let ids = Vec::from_iter(batch.records.iter().map(|record| record.id));
             self.log(&format!("records {ids:?}: error {code}"));
-            if code == 0 {
-                self.on_acknowledged(batch, &response);
-            } else if code != ResponseError::DuplicateSequenceNumber.code() {
+            if code != 0 {
                 return None;
             }
+            self.on_acknowledged(batch, &response);
             self.shared.count("idempotent batches", 1);
             window.pop_front();
         }

@@ -1,7 +1,8 @@
 //! Transactional producers, which commit, abort, stall beyond their timeout, and get fenced.
 //!
 //! As in Kafka, a delayed request can affect the next transaction of the same epoch. A producer
-//! therefore takes a new epoch after any attempt with an unknown outcome.
+//! therefore takes a new epoch after any attempt with an unknown outcome, unless it follows
+//! KIP-890.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,6 +21,7 @@ use super::assignments::Membership;
 use super::batches::{BatchHeader, NewRecord, ProducerEpoch};
 use super::client::{Client, Target};
 use super::connection::{Api, text, topic_name};
+use super::members::commit_request;
 use super::producer::Batch;
 use super::{INPUT, TRANSACTIONAL, transactional_id};
 use crate::invariants::kafka::{OUTPUTS, RECENT, SPLIT, TopicPartition, TransactionIndex};
@@ -28,14 +30,19 @@ use crate::time::elapsed;
 /// Percentage of transactions with an offset, and of those that get a late marker.
 const OFFSET_PERCENT: u64 = 60;
 const LATE_MARKER_PERCENT: u64 = 30;
+/// The number of the transactional id whose offsets are overtaken, and its mean pause.
+const OVERTAKER: u64 = 900;
+const OVERTAKER_PAUSE_MS: u64 = 1_500;
 
-/// A producer within one epoch.
+/// A producer between two calls of InitProducerId.
 pub(super) struct Session {
     /// The number of the transactional id.
     number: u64,
     producer: ProducerEpoch,
     sequences: BTreeMap<TopicPartition, i32>,
     has_ended_transaction: bool,
+    /// The request that ended the previous epoch.
+    last_end: Option<EndTxnRequest>,
 }
 
 impl Session {
@@ -59,6 +66,7 @@ impl Session {
 impl Client {
     /// Runs the transactions of one transactional id, and abandons the last one.
     pub(super) async fn run_transactions(mut self, number: u64) {
+        self.is_kafka_4 = self.shared.plan.is_kafka_4;
         let mut session = None;
         while self.next_round().await {
             if session.is_none() && self.shared.has_topics() {
@@ -66,7 +74,9 @@ impl Client {
             }
             let Some(current) = &mut session else { continue };
             self.has_unknown_attempt = false;
-            if self.run_transaction(current).await.is_none() || self.has_unknown_attempt {
+            if self.run_transaction(current).await.is_none()
+                || self.has_unknown_attempt && !self.is_kafka_4
+            {
                 session = None;
             }
         }
@@ -84,7 +94,13 @@ impl Client {
             .with_transaction_timeout_ms(self.shared.plan.transaction_timeout_ms as i32);
         let response = self.retry(&Target::TransactionCoordinator(id), &request).await?;
         let producer = ProducerEpoch { id: response.producer_id.0, epoch: response.producer_epoch };
-        Some(Session { number, producer, sequences: BTreeMap::new(), has_ended_transaction: false })
+        Some(Session {
+            number,
+            producer,
+            sequences: BTreeMap::new(),
+            has_ended_transaction: false,
+            last_end: None,
+        })
     }
 
     /// Runs one transaction. Returns `None` if the session cannot go on.
@@ -94,6 +110,7 @@ impl Client {
             let ProducerEpoch { id, epoch } = session.producer;
             let producer = KafkaProducer { id: id as u64, epoch: epoch as u16 };
             self.send_late_marker((OUTPUTS, 0), producer).await;
+            self.repeat_last_end(session).await;
         }
         match self.rng.range(0, 19) {
             0..=1 => {
@@ -125,7 +142,9 @@ impl Client {
             let last = self.shared.partition_count(SPLIT).checked_sub(1)?;
             partitions.extend([(RECENT, 0), (SPLIT, self.rng.range(0, last.into()) as i32)]);
         }
-        self.add_partitions(session, &partitions).await?;
+        if !self.is_kafka_4 {
+            self.add_partitions(session, &partitions).await?;
+        }
         for partition in partitions {
             let batch = self.transactional_batch(session, transaction, partition);
             let response = self.retry(&Target::Leader(partition), &batch.request).await?;
@@ -201,7 +220,9 @@ impl Client {
             .with_producer_id(ProducerId(session.producer.id))
             .with_producer_epoch(session.producer.epoch)
             .with_group_id(GroupId(text(group)));
-        self.retry(&session.coordinator(), &request).await?;
+        if !self.is_kafka_4 {
+            self.retry(&session.coordinator(), &request).await?;
+        }
         let partition = TxnOffsetCommitRequestPartition::default()
             .with_partition_index(index)
             .with_committed_offset(offset);
@@ -221,11 +242,62 @@ impl Client {
         Some(TxnOffsetCommitRequest::error_code(&response))
     }
 
-    pub(super) async fn end_transaction(&mut self, session: &Session, commits: bool) -> Option<()> {
-        self.retry(&session.coordinator(), &session.end_request(commits)).await.map(drop)
+    pub(super) async fn end_transaction(
+        &mut self,
+        session: &mut Session,
+        commits: bool,
+    ) -> Option<()> {
+        let request = session.end_request(commits);
+        let response = self.retry(&session.coordinator(), &request).await?;
+        if self.is_kafka_4 {
+            session.producer =
+                ProducerEpoch { id: response.producer_id.0, epoch: response.producer_epoch };
+            (session.sequences, session.last_end) = (BTreeMap::new(), Some(request));
+        }
+        Some(())
     }
 
-    async fn commit(&mut self, session: &Session, transaction: TransactionIndex) -> Option<()> {
+    /// Acts as a network that delivers the end of the previous transaction during this one.
+    async fn repeat_last_end(&mut self, session: &Session) {
+        let Some(request) = &session.last_end else { return };
+        self.shared.count("late ends", 1);
+        if self.attempt(&session.coordinator(), request).await.is_some() {
+            let detail =
+                format!("an earlier epoch ended the transaction of {:?}", session.producer);
+            self.shared.findings.violated("FencedProducerIsRefused", detail);
+        }
+    }
+
+    /// Commits offsets directly while a transaction has an earlier one.
+    pub(super) async fn overtake_transactions(mut self) {
+        self.is_kafka_4 = true;
+        let mut pending = 0;
+        while self.pause(OVERTAKER_PAUSE_MS).await {
+            pending += 2;
+            self.has_unknown_attempt = false;
+            let found = self.overtake(pending).await.filter(|_| !self.has_unknown_attempt);
+            self.shared.count("overtaken offsets", found.iter().len());
+            if found == Some(pending) {
+                let detail = format!("a transaction moved the offset {} back", pending + 1);
+                self.shared.findings.violated("LaterOffsetStays", detail);
+            }
+        }
+    }
+
+    /// Returns the group's offset after the transaction.
+    async fn overtake(&mut self, pending: i64) -> Option<i64> {
+        let (group, outsider) = (transactional_id(OVERTAKER), Membership::default());
+        let mut session = self.init_session(OVERTAKER).await?;
+        self.send_offset(&session, (&group, &outsider), (INPUT, pending))
+            .await
+            .filter(|code| *code == 0)?;
+        let direct = commit_request((&group, &outsider), (INPUT, pending + 1));
+        self.retry(&Target::GroupCoordinator(group.clone()), &direct).await?;
+        self.end_transaction(&mut session, true).await?;
+        self.stable_offset(&group, INPUT).await
+    }
+
+    async fn commit(&mut self, session: &mut Session, transaction: TransactionIndex) -> Option<()> {
         self.aim_fault(&session.coordinator()).await;
         self.shared.state().records.on_commit_sent(transaction);
         self.end_transaction(session, true).await?;
