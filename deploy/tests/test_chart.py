@@ -34,6 +34,12 @@ EVERYTHING = PRODUCTION | {
         "enabled": True,
         "advertisedAddress": "$(POD_NAME).kafka.example:9092",
         "podServices": {"enabled": True, "annotations": {"hostname": "$(POD_NAME).kafka.example"}},
+        "listeners": [
+            {"name": "inside", "port": 9093, "auth": ["certificate"]},
+            {"name": "outside", "port": 9094, "auth": ["plain", "certificate"]}
+            | {"tlsSecretName": "sprawl-tls", "clientCaSecretName": "sprawl-tls"}
+            | {"advertisedAddress": "k$(POD_INDEX).example", "podServices": {"type": "NodePort"}},
+        ],
     },
     "connectors": {"allow": ["db.example:5432", "[fd00::1]:443"]},
     "mqtt": {"enabled": True},
@@ -269,6 +275,7 @@ def test_config_file_keeps_types():
         ("kafka.enabled=true,kafka.advertisedAddress=kafka.example", "must differ between pods"),
         ("mqtt.port=1", "'port' not allowed"),
         ("config.grpc_port=1", "config.grpc_port is managed by the chart"),
+        ("config.kafka_listeners=a", "config.kafka_listeners is managed by the chart"),
         ("config.admin_token=a", "config.admin_token is a secret"),
         ("config.found=true", "config.found is managed by the chart"),
         ("decommissioned={sprawl-2}", "replicaCount includes sprawl-2"),
@@ -448,6 +455,7 @@ def local_command(pod, objects, secrets, root):
             (folder / "lost+found").mkdir()
     fields = {"metadata.name": "sprawl-0", "metadata.namespace": "brokers"}
     fields |= {"status.podIP": "127.0.0.1", "metadata.labels['topology.kubernetes.io/zone']": "z1"}
+    fields["metadata.labels['apps.kubernetes.io/pod-index']"] = "0"
     variables = {}
 
     def expand(text):

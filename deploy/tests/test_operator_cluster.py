@@ -117,6 +117,20 @@ def test_bad_image_stops_at_the_first_node_until_it_is_corrected(cluster):
     assert disruptions.outages == [{broken}]
 
 
+def test_services_of_a_kafka_listener_follow_the_pods_and_the_spec(cluster):
+    def wait_for_services(count):
+        names = {"demo", "demo-headless", *(f"{pod}-out" for pod in cluster.pod_names(count))}
+        eventually(f"services of {count} pods", lambda: set(cluster.list("services")) == names)
+
+    listener = {"name": "out", "port": 9094, "advertisedAddress": "example:3100$(POD_INDEX)"}
+    exposed = listener | {"podServices": {"type": "NodePort", "firstNodePort": 31000}}
+    for count in (3, 4, 3):
+        cluster.resize(count, kafka={"listeners": [exposed]})
+        wait_for_services(count)
+    cluster.resize(3, kafka={"listeners": [listener]})
+    wait_for_services(0)
+
+
 def test_volumes_grow_without_a_restart(cluster):
     pods = cluster.pod_uids()
     assert cluster.disk_gibibytes() == [10] * 3

@@ -110,6 +110,8 @@ kafka:
   # HOST or HOST:PORT at which clients reach one node, such as $(POD_NAME).kafka.example.com.
   # Default: the pod's name in the headless Service, which resolves only inside Kubernetes.
   advertisedAddress: ""
+  # Further listeners; see docs/operating/kafka-listeners.md.
+  listeners: []
   # One Service per pod, named like the pod, for clients outside Kubernetes.
   podServices:
     enabled: false

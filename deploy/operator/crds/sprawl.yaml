@@ -125,10 +125,10 @@ spec:
                 - message: maxMonthlyCost must cover minReplicas nodes at nodeMonthlyCost
                   rule: "!has(self.maxMonthlyCost) || !has(self.nodeMonthlyCost) || double(self.minReplicas) * double(self.nodeMonthlyCost) <= double(self.maxMonthlyCost) + 1e-9"
               bindAddress:
-                default: 0.0.0.0
+                default: "0.0.0.0"
                 description: Address on which the nodes listen. IPv6 pods need `::`.
                 enum:
-                - 0.0.0.0
+                - "0.0.0.0"
                 - "::"
                 type: string
               clusterKeySecretRef:
@@ -245,6 +245,132 @@ spec:
                     default: false
                     description: Listen on port 9092.
                     type: boolean
+                  listeners:
+                    description: Further listeners.
+                    items:
+                      description: A named listener for Kafka clients.
+                      properties:
+                        advertisedAddress:
+                          description: >-
+                            HOST or HOST:PORT, with `$(POD_NAME)` or `$(POD_INDEX)`. Defaults to the pod's
+                            DNS name.
+                          maxLength: 260
+                          nullable: true
+                          pattern: ^[^\s/,&]+$
+                          type: string
+                        auth:
+                          description: The accepted authentication methods. Defaults to all.
+                          items:
+                            maxLength: 13
+                            pattern: ^(none|plain|scram-sha-256|scram-sha-512|oauthbearer|certificate)$
+                            type: string
+                          maxItems: 5
+                          minItems: 1
+                          nullable: true
+                          type: array
+                        clientCaSecretName:
+                          description: Secret with the ca.crt of client certificates.
+                          maxLength: 253
+                          nullable: true
+                          pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                          type: string
+                        name:
+                          description: >-
+                            Name of the listener. It is short, because the name of a port has at most 15
+                            characters.
+                          maxLength: 9
+                          pattern: ^[a-z0-9]+$
+                          type: string
+                        podServices:
+                          description: One service for each pod, for clients outside Kubernetes.
+                          nullable: true
+                          properties:
+                            annotations:
+                              additionalProperties:
+                                type: string
+                              description: >-
+                                Annotations of the services. `$(POD_NAME)` and `$(POD_INDEX)` are replaced in
+                                the values.
+                              nullable: true
+                              type: object
+                            firstNodePort:
+                              description: Node port of the first pod. Each further pod has the next one.
+                              format: uint16
+                              maximum: 65535.0
+                              minimum: 1.0
+                              nullable: true
+                              type: integer
+                            loadBalancerSourceRanges:
+                              description: As in a service.
+                              items:
+                                type: string
+                              nullable: true
+                              type: array
+                            type:
+                              description: Type of the services.
+                              enum:
+                              - ClusterIP
+                              - NodePort
+                              - LoadBalancer
+                              type: string
+                          required:
+                          - type
+                          type: object
+                          x-kubernetes-validations:
+                          - message: firstNodePort needs the type NodePort or LoadBalancer
+                            rule: "!has(self.firstNodePort) || self.type != 'ClusterIP'"
+                          - message: loadBalancerSourceRanges needs the type LoadBalancer
+                            rule: "!has(self.loadBalancerSourceRanges) || size(self.loadBalancerSourceRanges) == 0 || self.type == 'LoadBalancer'"
+                        port:
+                          description: Port of the pods, and of their services.
+                          format: uint16
+                          maximum: 65535.0
+                          minimum: 1.0
+                          type: integer
+                        tls:
+                          description: Whether to use the node's TLS.
+                          maxLength: 4
+                          nullable: true
+                          pattern: ^(node|off)$
+                          type: string
+                        tlsSecretName:
+                          description: Secret with the listener's own tls.crt and tls.key.
+                          maxLength: 253
+                          nullable: true
+                          pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                          type: string
+                      required:
+                      - name
+                      - port
+                      type: object
+                      x-kubernetes-validations:
+                      - message: the name kafka is taken by the default listener
+                        rule: self.name != 'kafka'
+                      - message: the ports [1883, 7946, 9070, 9071, 9090, 9092] are taken
+                        rule: "!(self.port in [1883, 7946, 9070, 9071, 9090, 9092])"
+                      - message: >-
+                          advertisedAddress must differ between pods; use $(POD_NAME) or $(POD_INDEX) in
+                          it
+                        rule: "!has(self.advertisedAddress) || self.advertisedAddress.contains('$(')"
+                      - message: tls excludes tlsSecretName
+                        rule: "!has(self.tls) || !has(self.tlsSecretName)"
+                      - message: clientCaSecretName needs tlsSecretName
+                        rule: "!has(self.clientCaSecretName) || has(self.tlsSecretName)"
+                      - message: auth none excludes other methods
+                        rule: "!has(self.auth) || !('none' in self.auth) || size(self.auth) == 1"
+                      - message: auth certificate needs clientCaSecretName
+                        rule: "!has(self.auth) || !('certificate' in self.auth) || has(self.clientCaSecretName)"
+                      - message: podServices needs advertisedAddress, which leads clients to the services
+                        rule: "!has(self.podServices) || has(self.advertisedAddress)"
+                    maxItems: 16
+                    nullable: true
+                    type: array
+                    x-kubernetes-list-map-keys:
+                    - name
+                    x-kubernetes-list-type: map
+                    x-kubernetes-validations:
+                    - message: each listener needs its own port
+                      rule: self.all(a, self.exists_one(b, a.port == b.port))
                 type: object
               mirrorSecretName:
                 description: Secret whose keys are the tokens that mirrors may name.
@@ -486,6 +612,10 @@ spec:
               rule: >-
                 has(self.clusterKeySecretRef) == has(oldSelf.clusterKeySecretRef) &&
                 (!has(self.clusterKeySecretRef) || self.clusterKeySecretRef == oldSelf.clusterKeySecretRef)
+            - message: a Kafka listener with the node's TLS needs spec.tls
+              rule: "!has(self.kafka) || !has(self.kafka.listeners) || self.kafka.listeners.all(one, has(self.tls) || !has(one.tls) || one.tls != 'node')"
+            - message: the auth of a Kafka listener needs adminTokenSecretRef
+              rule: "!has(self.kafka) || !has(self.kafka.listeners) || self.kafka.listeners.all(one, has(self.adminTokenSecretRef) || !has(one.auth) || 'none' in one.auth)"
           status:
             description: The observed state of a cluster.
             nullable: true

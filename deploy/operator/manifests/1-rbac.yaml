@@ -27,8 +27,12 @@ rules:
     resources: [poddisruptionbudgets]
     verbs: [get, create, patch]
   - apiGroups: [""]
-    resources: [configmaps, secrets, services]
+    resources: [configmaps, secrets]
     verbs: [get, create, patch]
+  # The operator deletes only its own services of former pods and Kafka listeners.
+  - apiGroups: [""]
+    resources: [services]
+    verbs: [get, list, create, patch, delete]
   - apiGroups: [""]
     resources: [pods]
     verbs: [list, watch, delete]

@@ -33,6 +33,20 @@ seeds: {{ include "sprawl.seeds" . | quote }}
 kafka-port: "9092"
 kafka-advertise-addr: {{ .Values.kafka.advertisedAddress | default $podHost | quote }}
 {{- end }}
+{{- $listeners := list }}
+{{- range .Values.kafka.listeners }}
+{{- $host := .advertisedAddress | default (print "$(POD_NAME)." (include "sprawl.headlessHost" $)) }}
+{{- $url := printf "%s://:%d?advertise=%s" .name (int .port) $host }}
+{{- $dir := print "/etc/sprawl/kafka-" .name }}
+{{- with .tls }}{{ $url = print $url "&tls=" . }}{{ end }}
+{{- with .auth }}{{ $url = print $url "&auth=" (join "+" .) }}{{ end }}
+{{- if .tlsSecretName }}{{ $url = print $url "&cert=" $dir "/tls.crt&key=" $dir "/tls.key" }}{{ end }}
+{{- if .clientCaSecretName }}{{ $url = print $url "&client-ca=" $dir "-ca/ca.crt" }}{{ end }}
+{{- $listeners = append $listeners $url }}
+{{- end }}
+{{- with $listeners }}
+kafka-listeners: {{ join "," . | quote }}
+{{- end }}
 {{- if .Values.mqtt.enabled }}
 mqtt-port: "1883"
 {{- end }}
@@ -86,6 +100,10 @@ s3-{{ $field }}: {{ quote . }}
   valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
 - name: POD_IP
   valueFrom: {fieldRef: {fieldPath: status.podIP}}
+{{- if .Values.kafka.listeners }}
+- name: POD_INDEX
+  valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}
+{{- end }}
 {{- with .Values.zone.fieldPath }}
 # The node ignores an empty variable, but would reject an empty flag.
 - name: SPRAWL_ZONE
@@ -116,6 +134,14 @@ directory, /etc/sprawl/NAME, because a subPath mount would not receive renewed f
 {{- end }}
 {{- with .Values.peerTls.secretName }}
 - {name: peer-tls, secret: {{ quote . }}, keys: [tls.crt, tls.key, ca.crt]}
+{{- end }}
+{{- range .Values.kafka.listeners }}
+{{- if .tlsSecretName }}
+- {name: kafka-{{ .name }}, secret: {{ quote .tlsSecretName }}, keys: [tls.crt, tls.key]}
+{{- end }}
+{{- if .clientCaSecretName }}
+- {name: kafka-{{ .name }}-ca, secret: {{ quote .clientCaSecretName }}, keys: [ca.crt]}
+{{- end }}
 {{- end }}
 {{- with .Values.connectors.secretName }}
 - {name: connectors, secret: {{ quote . }}, keys: []}

@@ -13,6 +13,7 @@
 {{- end }}
 {{- include "sprawl.validateSecurity" . }}
 {{- include "sprawl.validateKafka" .Values.kafka }}
+{{- include "sprawl.validateKafkaListeners" . }}
 {{- include "sprawl.validateConfig" . }}
 {{- include "sprawl.validateScaling" . }}
 {{- include "sprawl.validateReadiness" . }}
@@ -59,11 +60,59 @@
 {{- end }}
 {{- end }}
 
+{{- define "sprawl.validateKafkaListeners" -}}
+{{- $taken := list "kafka" 1883 7946 9070 9071 9090 9092 }}
+{{- $lastPod := printf "%s-%d" (include "sprawl.name" .) (sub (int .Values.replicaCount) 1) }}
+{{- range .Values.kafka.listeners }}
+  {{- $prefix := printf "Kafka listener %s: " .name }}
+  {{- $tls := .tls | default "" }}
+  {{- $auth := .auth | default (list) }}
+  {{- if or (has .name $taken) (has (int .port) $taken) }}
+    {{- fail (print $prefix "its name or port is taken") }}
+  {{- end }}
+  {{- $taken = concat $taken (list .name (int .port)) }}
+  {{- if and $tls .tlsSecretName }}
+    {{- fail (print $prefix "tls excludes tlsSecretName") }}
+  {{- end }}
+  {{- if and (eq $tls "node") (not $.Values.tls.secretName) }}
+    {{- fail (print $prefix "the node's TLS needs tls.secretName") }}
+  {{- end }}
+  {{- if and .clientCaSecretName (not .tlsSecretName) }}
+    {{- fail (print $prefix "clientCaSecretName needs tlsSecretName") }}
+  {{- end }}
+  {{- if and (has "none" $auth) (gt (len $auth) 1) }}
+    {{- fail (print $prefix "auth none excludes other methods") }}
+  {{- end }}
+  {{- $inheritsCa := and $.Values.tls.clientCaSecretName (ne $tls "off") (not .tlsSecretName) }}
+  {{- if and (has "certificate" $auth) (not .clientCaSecretName) (not $inheritsCa) }}
+    {{- fail (print $prefix "auth certificate needs clientCaSecretName") }}
+  {{- end }}
+  {{- if and $auth (not (has "none" $auth)) (not $.Values.auth.secretName) }}
+    {{- fail (print $prefix "auth needs auth.secretName") }}
+  {{- end }}
+  {{- if and .podServices (not .advertisedAddress) }}
+    {{- fail (print $prefix "podServices needs advertisedAddress") }}
+  {{- end }}
+  {{- if and .podServices (gt (len (print $lastPod "-" .name)) 63) }}
+    {{- fail (print $prefix "the names of its Services exceed 63 characters; shorten its name") }}
+  {{- end }}
+  {{- with .podServices }}
+    {{- if and .firstNodePort (eq .type "ClusterIP") }}
+      {{- fail (print $prefix "firstNodePort needs the type NodePort or LoadBalancer") }}
+    {{- end }}
+    {{- if and .loadBalancerSourceRanges (ne .type "LoadBalancer") }}
+      {{- fail (print $prefix "loadBalancerSourceRanges needs the type LoadBalancer") }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
 {{- define "sprawl.validateConfig" -}}
 {{- $secret := "^(admin_token|cluster_key|s3_(access|secret)_key|ldap_bind_password)$" }}
 {{- $fixed := "config|data_dir|node_id|seeds|found|zone|(bind|advertise|http|health)_(addr|port)" }}
 {{- $files := "(peer_)?tls_.*|(cluster_key|admin_token|encryption_key)_file|connector_.*" }}
-{{- $managed := printf "^(%s|%s|s3_.*|(kafka|mqtt|grpc)_port|kafka_advertise_addr)$" $fixed $files }}
+{{- $listeners := "(kafka|mqtt|grpc)_port|kafka_(advertise_addr|listeners)" }}
+{{- $managed := printf "^(%s|%s|%s|s3_.*)$" $fixed $files $listeners }}
 {{- range $key, $_ := .Values.config }}
   {{- if or (regexMatch $secret $key) (eq $key "advice_webhook") }}
     {{- fail (printf "config.%s is a secret; pass it in a Secret, not in the ConfigMap" $key) }}

@@ -18,6 +18,9 @@ spec:
         {{- if .Values.kafka.enabled }}
         - {port: 9092, protocol: TCP}
         {{- end }}
+        {{- range .Values.kafka.listeners }}
+        - {port: {{ .port }}, protocol: TCP}
+        {{- end }}
         {{- if .Values.mqtt.enabled }}
         - {port: 1883, protocol: TCP}
         {{- end }}

@@ -73,6 +73,9 @@ spec:
             {{- if .Values.kafka.enabled }}
             - {name: kafka, containerPort: 9092, protocol: TCP}
             {{- end }}
+            {{- range .Values.kafka.listeners }}
+            - {name: kafka-{{ .name }}, containerPort: {{ .port }}, protocol: TCP}
+            {{- end }}
             {{- if .Values.mqtt.enabled }}
             - {name: mqtt, containerPort: 1883, protocol: TCP}
             {{- end }}

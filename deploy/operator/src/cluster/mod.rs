@@ -7,6 +7,7 @@ mod objects;
 mod peer_tls;
 mod planner;
 mod pod;
+mod pod_services;
 mod volumes;
 mod workload;
 

@@ -59,6 +59,11 @@ pub fn headless_service(cluster: &str) -> String {
     format!("{cluster}-headless")
 }
 
+/// Returns the name of the container port of a named Kafka listener.
+pub fn listener_port(listener: &str) -> String {
+    format!("kafka-{listener}")
+}
+
 pub fn config_map(cluster: &str) -> String {
     format!("{cluster}-nodes")
 }

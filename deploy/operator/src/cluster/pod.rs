@@ -87,6 +87,12 @@ pub fn required_secrets(cluster: &SprawlCluster) -> Vec<(&str, &str)> {
     if let Some(name) = spec.s3.as_ref().and_then(|s3| s3.credentials_secret_name.as_deref()) {
         required.extend([(name, "accessKey"), (name, "secretKey")]);
     }
+    for listener in cluster.spec.kafka.listeners.iter().flatten() {
+        if let Some(name) = listener.tls_secret_name.as_deref() {
+            required.extend([(name, "tls.crt"), (name, "tls.key")]);
+        }
+        required.extend(listener.client_ca_secret_name.as_deref().map(|name| (name, "ca.crt")));
+    }
     required
 }
 
@@ -115,6 +121,9 @@ fn container(cluster: &SprawlCluster, settings: &Settings) -> Value {
     ports.extend(spec.kafka.enabled.then(|| port("kafka", KAFKA_PORT, "TCP")));
     ports.extend(spec.mqtt.enabled.then(|| port("mqtt", MQTT_PORT, "TCP")));
     ports.extend(spec.grpc.enabled.then(|| port("grpc", GRPC_PORT, "TCP")));
+    for listener in cluster.spec.kafka.listeners.iter().flatten() {
+        ports.push(port(&names::listener_port(&listener.name), listener.port, "TCP"));
+    }
     let mut mounts = vec![json!({"name": DATA_VOLUME, "mountPath": DATA_PATH})];
     for name in settings.volumes.iter().filter_map(|volume| volume["name"].as_str()) {
         let path = format!("{CONFIG_PATH}/{name}");
@@ -187,6 +196,7 @@ impl Settings {
             settings.arg("kafka-port", KAFKA_PORT);
             settings.arg("kafka-advertise-addr", address);
         }
+        settings.add_kafka_listeners(cluster);
         if spec.mqtt.enabled {
             settings.arg("mqtt-port", MQTT_PORT);
         }
@@ -246,6 +256,32 @@ impl Settings {
             self.arg("peer-tls-key", format!("{folder}/tls.key"));
             self.arg("peer-tls-ca", format!("{folder}/ca.crt"));
             self.arg("peer-tls-mode", &tls.mode);
+        }
+    }
+
+    fn add_kafka_listeners(&mut self, cluster: &SprawlCluster) {
+        let listeners = cluster.spec.kafka.listeners.as_deref().unwrap_or_default();
+        let has_index = cluster.spec.env.iter().flatten().any(|one| one.name == "POD_INDEX");
+        if !listeners.is_empty() && !has_index {
+            let field = json!({"fieldPath": "metadata.labels['apps.kubernetes.io/pod-index']"});
+            self.env.push(json!({"name": "POD_INDEX", "valueFrom": {"fieldRef": field}}));
+        }
+        let pod_host = format!("$(POD_NAME).{}", headless_host(cluster));
+        for listener in listeners {
+            let (name, address) =
+                (&listener.name, listener.advertised_address.as_ref().unwrap_or(&pod_host));
+            let mut parts = vec![format!("{name}://:{}?advertise={address}", listener.port)];
+            parts.extend(listener.tls.iter().map(|tls| format!("tls={tls}")));
+            parts.extend(listener.auth.iter().map(|auth| format!("auth={}", auth.join("+"))));
+            if let Some(secret) = &listener.tls_secret_name {
+                let folder = self.mount(&format!("kafka-{name}"), secret, &["tls.crt", "tls.key"]);
+                parts.push(format!("cert={folder}/tls.crt&key={folder}/tls.key"));
+            }
+            if let Some(secret) = &listener.client_ca_secret_name {
+                let folder = self.mount(&format!("kafka-{name}-ca"), secret, &["ca.crt"]);
+                parts.push(format!("client-ca={folder}/ca.crt"));
+            }
+            self.arg("kafka-listeners", parts.join("&"));
         }
     }
 
@@ -313,6 +349,38 @@ mod tests {
                 assert!(required_secrets(&cluster).contains(&(secret, file)));
             }
         }
+    }
+
+    #[test]
+    fn kafka_listeners_become_options_and_need_their_secrets() {
+        let outside = json!({
+            "name": "b",
+            "port": 9094,
+            "advertisedAddress": "example:3100$(POD_INDEX)",
+            "tlsSecretName": "own",
+            "clientCaSecretName": "clients",
+            "auth": ["plain", "certificate"],
+        });
+        let listeners = json!([{"name": "a", "port": 9093, "tls": "off"}, outside]);
+        let cluster = cluster(json!({"kafka": {"listeners": listeners}}));
+        let Settings { args, env, .. } = Settings::of(&cluster);
+        let entries = args.iter().filter_map(|arg| arg.strip_prefix("--kafka-listeners="));
+        let expected = [
+            "a://:9093?advertise=$(POD_NAME).demo-headless.shop.svc&tls=off",
+            "b://:9094?advertise=example:3100$(POD_INDEX)&auth=plain+certificate\
+             &cert=/etc/sprawl/kafka-b/tls.crt&key=/etc/sprawl/kafka-b/tls.key\
+             &client-ca=/etc/sprawl/kafka-b-ca/ca.crt",
+        ];
+        assert_eq!(entries.collect::<Vec<_>>(), expected);
+        assert!(env.iter().any(|variable| variable["name"] == "POD_INDEX"));
+        let secrets = [("own", "tls.crt"), ("own", "tls.key"), ("clients", "ca.crt")];
+        assert_eq!(required_secrets(&cluster), secrets);
+    }
+
+    #[test]
+    fn empty_list_of_kafka_listeners_restarts_no_node() {
+        let empty = cluster(json!({"kafka": {"listeners": []}}));
+        assert_eq!(template(&empty), template(&cluster(json!({}))));
     }
 
     #[test]

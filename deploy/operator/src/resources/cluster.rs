@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::kafka_listener::{self, KafkaListener};
 use super::pod::{PodField, PullPolicy, Resources, SecretRef, Variable};
 use super::{Conditions, DeletionPolicy, OBJECT_NAME, SecretKeyRef, immutable, rule};
 
@@ -200,6 +201,14 @@ pub struct Kafka {
         "advertisedAddress must contain $(POD_NAME), because each node needs its own address",
     )]))]
     pub advertised_address: Option<String>,
+    /// Further listeners.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 16), extend("x-kubernetes-validations" = [rule(
+        "self.all(a, self.exists_one(b, a.port == b.port))",
+        "each listener needs its own port",
+    )]))]
+    #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"]))]
+    pub listeners: Option<Vec<KafkaListener>>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
@@ -307,6 +316,14 @@ fn spec_rules() -> Vec<Value> {
             "peerTls changes one step at a time: none, mode accept, mode prefer, mode required",
         ),
         immutable("clusterKeySecretRef"),
+        kafka_listener::spec_rule(
+            "has(self.tls) || !has(one.tls) || one.tls != 'node'",
+            "a Kafka listener with the node's TLS needs spec.tls",
+        ),
+        kafka_listener::spec_rule(
+            "has(self.adminTokenSecretRef) || !has(one.auth) || 'none' in one.auth",
+            "the auth of a Kafka listener needs adminTokenSecretRef",
+        ),
     ]
 }
 

@@ -4,6 +4,7 @@
 
 mod cluster;
 mod conditions;
+mod kafka_listener;
 mod mirror;
 mod pod;
 mod quantity;
@@ -17,6 +18,7 @@ use serde_json::{Value, json};
 
 pub use self::cluster::{Autoscaling, PeerTls, REPLICAS_MAX, SprawlCluster, SprawlClusterStatus};
 pub use self::conditions::{Conditions, now, parse_time, rfc3339};
+pub use self::kafka_listener::KafkaListener;
 pub use self::mirror::{SprawlMirror, SprawlMirrorSpec, SprawlMirrorStatus};
 pub use self::quantity::parse_bytes;
 pub use self::topic::{SprawlTopic, SprawlTopicSpec, SprawlTopicStatus};
