@@ -42,6 +42,7 @@ def consume_with_java(address, count):
     return run_java(tool, *options, "--from-beginning").splitlines()
 
 
+@pytest.mark.long
 def test_command_runs_a_configured_broker_until_it_is_stopped(tmp_path):
     folder = tmp_path / "new folder"
     command = [*LAUNCHER, "run", "--config", "num.partitions=4", "--folder", folder]
