@@ -2,7 +2,7 @@
 
 FAILURES = [
     # There is no topic __consumer_offsets.
-    r"kgo\.(TestConsumeRegex|Test848RegexBrokerResolves)$",
+    r"kgo\.(TestConsumeRegex(ShareSkipsInternal)?|Test848RegexBrokerResolves)$",
     # Broker configs are read-only.
     r"0081\.do_test_(Incremental)?AlterConfigs$",
     # A marker takes no offset.
