@@ -207,7 +207,7 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
         };
         let response = tokio::select! {
             biased;
-            response = dispatch::handle(&ctx, (key, head, body), reader, &mut share) => Ok(response?),
+            parts = dispatch::handle(&ctx, (key, head, body), reader, &mut share) => Ok(parts?),
             () = sleep(REQUEST_WAIT_MAX), if !is_barrier => Err(Closed::Ended),
             () = shutdown => Err(Closed::Ended),
         };

@@ -91,7 +91,11 @@ fn health_port_responds_during_shutdown() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start_with(&folder.path().join("data"), &["--health-port", "0"]);
     let health = node.listener("health").expect("a health port").to_owned();
-    assert_eq!(get(&health, "/health").json()["status"], "ok");
+    let report = get(&health, "/health").json();
+    // The node rightly warns if the machine's own disk is nearly full.
+    let findings = &report["findings"];
+    let is_host = findings[0]["code"] == "disk_nearly_full" && findings[1].is_null();
+    assert_eq!(report["status"], if is_host { "warning" } else { "ok" }, "{report}");
     assert_eq!(get(&health, "/health/ready").status, 200);
     let detail = |reply: &Reply| reply.json()["detail"].to_string();
     let other = get(&health, "/topics");

@@ -280,7 +280,7 @@ impl Transaction {
             if self.is_ending() {
                 return Ok(Progress::Waiting(again));
             }
-            // A producer cannot know whether its failed writes began a transaction, so it may abort.
+            // A producer cannot know if its failed writes began a transaction, so it may abort.
             if self.row.state != TransactionState::Open && outcome == Outcome::Commit {
                 return Ok(TransactionError::InvalidState.into());
             }

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::alter_user_scram_credentials_request::ScramCredentialUpsertion;
-use kafka_protocol::messages::alter_user_scram_credentials_response::AlterUserScramCredentialsResult;
+use kafka_protocol::messages::alter_user_scram_credentials_response as altered;
 use kafka_protocol::messages::describe_user_scram_credentials_response::{
     CredentialInfo, DescribeUserScramCredentialsResult,
 };
@@ -77,7 +77,7 @@ pub(crate) async fn alter_user_scram_credentials(
     let mut results = Vec::new();
     for (name, changes) in by_user {
         let (code, message) = status(&alter(ctx, &name, changes).await);
-        let result = AlterUserScramCredentialsResult::default().with_user(name);
+        let result = altered::AlterUserScramCredentialsResult::default().with_user(name);
         results.push(result.with_error_code(code).with_error_message(message));
     }
     AlterUserScramCredentialsResponse::default().with_results(results)

@@ -5,8 +5,8 @@ use kafka_protocol::messages::alter_share_group_offsets_response::{
     AlterShareGroupOffsetsResponsePartition as AlteredPartition,
     AlterShareGroupOffsetsResponseTopic as AlteredTopic,
 };
-use kafka_protocol::messages::delete_share_group_offsets_response::DeleteShareGroupOffsetsResponseTopic as DeletedTopic;
-use kafka_protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;
+use kafka_protocol::messages::delete_share_group_offsets_response as deletion;
+use kafka_protocol::messages::describe_share_group_offsets_request as query;
 use kafka_protocol::messages::describe_share_group_offsets_response::{
     DescribeShareGroupOffsetsResponseGroup as DescribedGroup,
     DescribeShareGroupOffsetsResponsePartition as DescribedPartition,
@@ -90,7 +90,8 @@ pub(crate) async fn delete_share_group_offsets(
                 .map_err(|it| classify(&it, Scope::Topic))
         };
         let code = deleted.await.err().map_or(0, |error| error.code());
-        let own = DeletedTopic::default().with_topic_id(visible_id(ctx, &topic.topic_name));
+        let own = deletion::DeleteShareGroupOffsetsResponseTopic::default()
+            .with_topic_id(visible_id(ctx, &topic.topic_name));
         response.responses.push(own.with_topic_name(topic.topic_name).with_error_code(code));
     }
     response
@@ -98,7 +99,7 @@ pub(crate) async fn delete_share_group_offsets(
 
 async fn describe_group(
     ctx: &RequestContext<'_>,
-    request: DescribeShareGroupOffsetsRequestGroup,
+    request: query::DescribeShareGroupOffsetsRequestGroup,
 ) -> DescribedGroup {
     let found = ctx.kafka.share_group(ctx.caller, &request.group_id, Operation::Describe).await;
     let mut response = DescribedGroup::default().with_group_id(request.group_id);

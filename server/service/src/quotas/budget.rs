@@ -10,7 +10,7 @@ use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::cluster::topic::DEAD_LETTERS;
 use sprawl_core::ids::TopicName;
 
-/// The names of Kafka's default quotas. For one user, a quota whose name adds `.USER` replaces them.
+/// The names of Kafka's default quotas. A quota whose name adds `.USER` replaces one for a user.
 pub const KAFKA_QUOTAS: [&str; 2] = ["kafka.producer_byte_rate", "kafka.consumer_byte_rate"];
 
 /// The principal's name while authentication is off.

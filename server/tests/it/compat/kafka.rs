@@ -64,7 +64,8 @@ fn acl_and_member_of_the_consumer_protocol_are_reopened() {
     let at = &nodes[0].address;
     let acl = json!({"principal": "User:eve", "host": "192.0.2.1"});
     assert_fields("the ACL", &acl, &get(at, "/auth/acls")["acls"][0]);
-    let member =
-        eventually("the member", || get(at, "/consumer-groups/tills")["members"].get(0).cloned());
+    let member = eventually("the member", || {
+        get(at, "/consumer-groups/tills")["assignments"].get(0).cloned()
+    });
     assert_eq!(member["instance_id"], "till");
 }

@@ -125,7 +125,7 @@ async fn measure(cluster: &mut Cluster, case: &Case, time: Duration) -> anyhow::
     })
 }
 
-/// Runs a round, and repeats it once after a failure: the clients do not follow a leader that moves.
+/// Runs a round, and repeats it once after a failure: the clients do not follow a moved leader.
 async fn round(cluster: &mut Cluster, case: &Case, time: Duration) -> anyhow::Result<Round> {
     match attempt(cluster, case, time).await {
         Ok(round) => return Ok(round),

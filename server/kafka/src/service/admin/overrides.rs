@@ -270,7 +270,18 @@ mod tests {
     fn invalid_changes_are_rejected() {
         assert!(alter(Stored::default(), MIN_IN_SYNC, set("4")).is_err());
         assert!(alter(Stored::default(), RETENTION_MS, ConfigEdit::Append("1".into())).is_err());
-        let last = ConfigEdit::Subtract(DELETE.to_owned());
-        assert!(alter(Stored::default(), CLEANUP_POLICY, last).is_err());
+    }
+
+    #[test]
+    fn empty_policy_keeps_everything() {
+        let change = ConfigChange {
+            name: CLEANUP_POLICY.to_owned(),
+            edit: ConfigEdit::Subtract(DELETE.to_owned()),
+        };
+        let (overrides, before) =
+            (Overrides::default().edit(&[change]).expect("valid"), TopicConfig::default());
+        let config = overrides.patch(&before).expect("valid").apply(&before);
+        assert_eq!((config.retention, config.compaction), (None, false));
+        assert_eq!(overrides.reconcile(&config).get(CLEANUP_POLICY), Some(""));
     }
 }

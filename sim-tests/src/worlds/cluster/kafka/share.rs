@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use kafka_protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;
+use kafka_protocol::messages::describe_share_group_offsets_request as query;
 use kafka_protocol::messages::share_acknowledge_request::{
     AcknowledgePartition, AcknowledgeTopic, AcknowledgementBatch,
 };
@@ -99,8 +99,8 @@ impl Client {
     }
 
     async fn share_start(&mut self) -> Option<i64> {
-        let group =
-            DescribeShareGroupOffsetsRequestGroup::default().with_group_id(GroupId(text(GROUP)));
+        let group = query::DescribeShareGroupOffsetsRequestGroup::default()
+            .with_group_id(GroupId(text(GROUP)));
         let request =
             DescribeShareGroupOffsetsRequest::default().with_groups(vec![group.with_topics(None)]);
         let response = self.attempt(&Target::Any, &request).await?;
