@@ -149,6 +149,12 @@ impl ClusterPlan {
                 self.limits.0.remove(&TaskBatchRows);
             }
         }
+        let is_queued = self.limits.has(OpenTransactions);
+        if let Some(kafka) = self.kafka.as_mut().filter(|kafka| kafka.is_kafka_4 && is_queued) {
+            // With KIP-890, each partition takes a round trip to the coordinator. The timeout must
+            // cover those of the transactions that are ahead in the queue too.
+            kafka.transaction_timeout_ms *= kafka.transactional_ids;
+        }
         if self.bucket.as_ref().is_some_and(|bucket| bucket.answer_us_max >= SLOW_STORE_US) {
             // With several requests for each message, readers would be slower than producers.
             self.limits.0.remove(&ArchiveCacheBytes);
