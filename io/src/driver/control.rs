@@ -195,10 +195,9 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
                     self.raft.halts.halt(&self.stop, HaltCause::Rejected(why));
                 }
                 ControlEffect::Show(view) => {
-                    self.broadcast_to_shards(&ControlUpdate::View(view.clone()));
-                    self.publish_view(view);
+                    self.publish_view(view.clone(), Some(&ControlUpdate::View(view)));
                 }
-                ControlEffect::Meet(view) => self.publish_view(view),
+                ControlEffect::Meet(view) => self.publish_view(view, None),
                 ControlEffect::Reply { id, response } => self.responders.respond(id, response),
             }
         }
@@ -279,7 +278,8 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
         }
     }
 
-    fn publish_view(&mut self, view: Arc<View>) {
+    /// Publishes a view to the front ends, and sends `for_shards` in the same step.
+    fn publish_view(&mut self, view: Arc<View>, for_shards: Option<&ControlUpdate>) {
         // The set only grows, so comparing lengths is enough.
         if view.retired.len() != self.outputs.retired.subscribe().get().len() {
             self.outputs.retired.set(Arc::new(view.retired.keys().copied().collect()));
@@ -287,6 +287,9 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
         let mut shared_view = self.outputs.view.write().unwrap_or_else(PoisonError::into_inner);
         let version = view.version;
         *shared_view = view;
+        // Under the lock, so that a client cannot get a shard's response from this view, such as
+        // the acknowledgement that created a topic, and then read an older view.
+        for_shards.into_iter().for_each(|update| self.broadcast_to_shards(update));
         drop(shared_view);
         self.outputs.version.set(version);
         self.update_known_boots();
