@@ -55,7 +55,11 @@ pub(crate) async fn handle(
         ApiKey::EndTxn => call!(input, transactions::end_txn),
         ApiKey::ShareGroupHeartbeat => call!(input, share::share_group_heartbeat),
         ApiKey::ShareGroupDescribe => call!(input, share::share_group_describe),
-        ApiKey::DescribeShareGroupOffsets => call!(input, share::describe_share_group_offsets),
+        ApiKey::DescribeShareGroupOffsets => {
+            let request = codec::decode_body(head, input.2)?;
+            let described = Box::pin(share::describe_share_group_offsets(ctx, request)).await;
+            codec::encode_share_offsets(head, &described.0, &described.1)
+        }
         ApiKey::AlterShareGroupOffsets => call!(input, share::alter_share_group_offsets),
         ApiKey::DeleteShareGroupOffsets => call!(input, share::delete_share_group_offsets),
         ApiKey::ShareFetch => {

@@ -199,7 +199,7 @@ pub(super) static APIS: &[Api] = apis! {
     ];
     ShareAcknowledge, ShareAcknowledgeRequest, 1..=2,
         &[Text, Text, INT32, Since(2, &BOOL), ACKNOWLEDGEMENTS];
-    DescribeShareGroupOffsets, DescribeShareGroupOffsetsRequest, 0..=0,
+    DescribeShareGroupOffsets, DescribeShareGroupOffsetsRequest, 0..=1,
         &[Structs(&[Text, TOPIC_PARTITIONS])];
     AlterShareGroupOffsets, AlterShareGroupOffsetsRequest, 0..=0,
         &[Text, Structs(&[Text, Structs(&[INT32, INT64])])];

@@ -8,6 +8,7 @@ mod batch;
 mod error;
 mod request;
 mod response;
+mod sample;
 mod schema;
 mod share;
 #[cfg(all(test, not(madsim)))]
@@ -21,6 +22,7 @@ pub use error::{BatchError, CodecError};
 pub use request::{RequestHead, decode_body, decode_head, decode_request};
 pub(crate) use response::{api_versions, encode_fetch};
 pub use response::{encode_api_versions, encode_response, encode_unsupported};
-pub(crate) use share::add_lock_timeout;
+pub use sample::sample_requests;
+pub(crate) use share::{add_lock_timeout, encode_share_offsets};
 pub use sprawl_core::records::Compression;
 pub use writer::{BatchWriter, TimestampType};

@@ -22,7 +22,8 @@ use sprawl_core::time::WallTime;
 
 use super::apis::APIS;
 use super::batch::{BATCH_HEADER_BYTES, CHECKSUM_END, DECOMPRESSED_BYTES_MAX, LENGTH_END};
-use super::schema::{Field, REQUEST_ELEMENTS_MAX, Walker};
+use super::sample::{sample_body, sample_requests};
+use super::schema::{REQUEST_ELEMENTS_MAX, Walker};
 use super::{
     BatchError, BatchWriter, CodecError, RequestHead, TimestampType, decode_batch, decode_body,
     decode_head, decode_request, encode_api_versions, encode_response, encode_unsupported,
@@ -35,85 +36,32 @@ fn head(key: ApiKey, version: i16) -> RequestHead {
     RequestHead { key: key as i16, version, correlation_id: 7, client_id: "app".to_owned() }
 }
 
-/// Builds a request from a layout. No string, array or set of tagged fields in it is empty.
-struct SampleRequest {
-    bytes: Vec<u8>,
-    version: i16,
-    is_flexible: bool,
-}
-
-impl SampleRequest {
-    fn put_struct(&mut self, fields: &[Field]) {
-        fields.iter().for_each(|field| self.put_field(*field));
-        if self.is_flexible {
-            let count_at = self.bytes.len();
-            self.bytes.push(1);
-            for field in fields {
-                if let Field::Tagged(tag, Field::Since(first, inner)) = field
-                    && self.version >= *first
-                {
-                    self.bytes[count_at] += 1;
-                    // The size is wrong, which the decoder does not notice.
-                    self.bytes.extend([*tag as u8, 0]);
-                    self.put_field(**inner);
-                }
-            }
-            self.bytes.extend([99, 2, 0xff, 0xff]);
-        }
-    }
-
-    fn put_field(&mut self, field: Field) {
-        match field {
-            Field::Fixed(size) => self.bytes.put_bytes(0x7f, size),
-            Field::Text | Field::Blob => {
-                self.put_length(3, if matches!(field, Field::Text) { 2 } else { 4 });
-                self.bytes.extend(b"abc");
-            }
-            Field::Array(element) => {
-                self.put_length(2, 4);
-                (0..2).for_each(|_| self.put_field(*element));
-            }
-            Field::Structs(fields) => {
-                self.put_length(2, 4);
-                (0..2).for_each(|_| self.put_struct(fields));
-            }
-            Field::Optional(inner) => {
-                self.bytes.push(1);
-                self.put_field(*inner);
-            }
-            Field::Struct(fields) => self.put_struct(fields),
-            Field::Since(first, inner) if self.version >= first => self.put_field(*inner),
-            Field::Until(last, inner) if self.version <= last => self.put_field(*inner),
-            Field::Since(..) | Field::Until(..) | Field::Tagged(..) => {}
-        }
-    }
-
-    fn put_length(&mut self, length: u8, width: usize) {
-        match self.is_flexible {
-            true => self.bytes.push(length + 1),
-            false => self.bytes.put_uint(length.into(), width),
-        }
-    }
-}
-
 #[test]
 fn every_layout_matches_the_crates_decoder() {
     for api in APIS {
         for version in api.versions.clone() {
             let (name, is_flexible) = (api.name, api.is_flexible(version));
-            let mut sample = SampleRequest { bytes: Vec::new(), version, is_flexible };
-            sample.put_struct(api.request);
+            let sample = sample_body(api, version);
             let walk = |end: usize| {
-                Walker::new(&sample.bytes[..end], version, is_flexible).skip_struct(api.request)
+                Walker::new(&sample[..end], version, is_flexible).skip_struct(api.request)
             };
-            assert_eq!(walk(sample.bytes.len()), Ok(()), "{name} {version}");
-            for end in 0..sample.bytes.len() {
+            assert_eq!(walk(sample.len()), Ok(()), "{name} {version}");
+            for end in 0..sample.len() {
                 assert_eq!(walk(end), Err(CodecError::Length), "{name} {version} cut at {end}");
             }
-            let mut body = Bytes::from(sample.bytes);
+            let mut body = Bytes::from(sample);
             assert_eq!((api.validate)(&mut body, version), Ok(()), "{name} {version}");
             assert!(body.is_empty(), "{name} {version}");
         }
+    }
+}
+
+#[test]
+fn every_sample_request_decodes() {
+    let samples = sample_requests();
+    assert_eq!(samples.len(), APIS.iter().map(|api| api.versions.len()).sum::<usize>());
+    for frame in samples {
+        assert!(decode_request(frame.clone().into()).is_ok(), "{:?}", &frame[..4]);
     }
 }
 
@@ -122,12 +70,10 @@ fn decoder_reads_what_was_checked_whichever_byte_is_changed() {
     for (api, version) in APIS.iter().flat_map(|api| api.versions.clone().map(move |it| (api, it)))
     {
         let is_flexible = api.is_flexible(version);
-        let mut sample = SampleRequest { bytes: Vec::new(), version, is_flexible };
-        sample.put_struct(api.request);
-        for (at, byte) in
-            (0..sample.bytes.len()).flat_map(|at| [0, 1, 2, 0x80, 0xff].map(|it| (at, it)))
+        let sample = sample_body(api, version);
+        for (at, byte) in (0..sample.len()).flat_map(|at| [0, 1, 2, 0x80, 0xff].map(|it| (at, it)))
         {
-            let mut bytes = sample.bytes.clone();
+            let mut bytes = sample.clone();
             bytes[at] = byte;
             let (mut walker, mut body) =
                 (Walker::new(&bytes, version, is_flexible), bytes.clone().into());

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sprawl_core::broker::command::{
-    Command, CommandResponse, CursorAction, CursorCommand, CursorTarget, PartitionCommand,
+    Command, CommandResponse, CursorAction, CursorCommand, CursorPosition, CursorTarget,
+    PartitionCommand,
 };
 use sprawl_core::broker::request::Request;
 use sprawl_core::cluster::access::{Action, Operation};
@@ -59,13 +60,13 @@ impl Kafka {
         Ok(id)
     }
 
-    /// Returns the first unacknowledged offset of a share group in a partition, if it has one.
+    /// Returns the position of a share group in a partition, if it has one.
     pub(crate) async fn share_offset(
         &self,
         caller: &Caller,
         group: &SubscriptionId,
         (topic, number): (&TopicName, u32),
-    ) -> Result<Option<Offset>, ServiceError> {
+    ) -> Result<Option<CursorPosition>, ServiceError> {
         self.service.authorize(caller, Need::DescribeTopic(topic.as_str()))?;
         let view = self.service.view();
         if view.partition_number(topic, number).is_none()
@@ -171,7 +172,7 @@ impl Kafka {
         group: &SubscriptionId,
         (topic, partition): (&TopicName, u32),
         action: CursorAction,
-    ) -> Result<Offset, ServiceError> {
+    ) -> Result<CursorPosition, ServiceError> {
         let build = |view: &View| {
             let found = find_share(view, group, topic)?;
             let (subscription, created, action) = (found.id.clone(), found.created, action.clone());
@@ -183,11 +184,7 @@ impl Kafka {
             })))
         };
         let decode = |response| {
-            if let CommandResponse::Cursor(found) = response {
-                Ok(found.committed)
-            } else {
-                Err(bad_reply())
-            }
+            if let CommandResponse::Cursor(found) = response { Ok(found) } else { Err(bad_reply()) }
         };
         self.service.run_command(Instant::now() + CHANGE_WAIT, &build, decode).await
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::error::AdminError;
+use super::offset_reset::OffsetReset;
 
 pub(super) const CLEANUP_POLICY: &str = "cleanup.policy";
 pub(super) const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
@@ -11,6 +12,7 @@ pub(super) const RETENTION_BYTES: &str = "retention.bytes";
 pub(super) const RETENTION_MS: &str = "retention.ms";
 pub(super) const TOMBSTONE_RETENTION: &str = "delete.retention.ms";
 pub(super) const TOMBSTONE_RETENTION_DEFAULT: &str = "86400000";
+pub(super) const UNCLEAN_ELECTION: &str = "unclean.leader.election.enable";
 
 /// The maximum length of a value in bytes.
 const VALUE_BYTES_MAX: usize = 4_096;
@@ -28,6 +30,8 @@ pub(super) enum ValueType {
     Integer(i64, i64),
     /// A number from 0 to 1.
     Ratio,
+    /// `latest`, `earliest`, or `by_duration:` and an ISO 8601 duration.
+    OffsetReset,
     OneOf(&'static [&'static str]),
     Text,
     /// Items separated by commas.
@@ -97,7 +101,7 @@ pub(super) static DEFINITIONS: &[Definition] = &[
     define("segment.index.bytes", ValueType::Integer(0, INT_MAX), "10485760"),
     define("segment.jitter.ms", long_from(0), "0"),
     define("segment.ms", long_from(1), WEEK_MS),
-    define("unclean.leader.election.enable", ValueType::Boolean, "false"),
+    define(UNCLEAN_ELECTION, ValueType::Boolean, "false"),
 ];
 
 /// Finds a topic config by its name.
@@ -125,7 +129,7 @@ impl ValueType {
     pub(super) fn code(self) -> i8 {
         match self {
             Self::Boolean => 1,
-            Self::OneOf(_) | Self::Text => 2,
+            Self::OffsetReset | Self::OneOf(_) | Self::Text => 2,
             Self::Integer(_, ..=INT_MAX) => 3,
             Self::Integer(..) => 5,
             Self::Ratio => 6,
@@ -149,6 +153,10 @@ impl Definition {
             ValueType::Ratio => match value.parse::<f64>() {
                 Ok(ratio) if (0.0..=1.0).contains(&ratio) => Ok(value.to_owned()),
                 _ => Err("a number from 0 to 1".to_owned()),
+            },
+            ValueType::OffsetReset => match OffsetReset::parse(value) {
+                Some(_) => Ok(value.to_owned()),
+                None => Err("latest, earliest, or an age such as by_duration:P1DT2H".to_owned()),
             },
             ValueType::OneOf(choices) if choices.contains(&value) => Ok(value.to_owned()),
             ValueType::OneOf(choices) => Err(format!("one of {}", choices.join(", "))),

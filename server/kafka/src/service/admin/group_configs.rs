@@ -13,6 +13,7 @@ use sprawl_server_service::{Caller, ServiceError};
 use super::catalog::{Definition, ValueType, define};
 use super::configs::{ConfigEntry, ConfigSource};
 use super::error::AdminError;
+use super::offset_reset::OffsetReset;
 use super::overrides::{AlterMode, ConfigChange, ConfigEdit};
 use crate::Kafka;
 use crate::service::groups::parse_group;
@@ -23,7 +24,7 @@ static DEFINITIONS: [Definition; 7] = [
     define("consumer.session.timeout.ms", ValueType::Integer(1_000, 3_600_000), "45000"),
     define("share.heartbeat.interval.ms", ValueType::Integer(100, 3_600_000), "5000"),
     define("share.session.timeout.ms", ValueType::Integer(1_000, 3_600_000), "45000"),
-    define("share.auto.offset.reset", ValueType::OneOf(&["latest", "earliest"]), "latest"),
+    define("share.auto.offset.reset", ValueType::OffsetReset, "latest"),
     define("share.record.lock.duration.ms", ValueType::Integer(1_000, 3_600_000), "30000"),
     define("share.isolation.level", ValueType::OneOf(&["read_committed"]), "read_committed"),
 ];
@@ -40,11 +41,8 @@ impl Kafka {
     /// Returns the start of a share group in a new topic, and its lock duration if that is set.
     pub(crate) fn share_settings(&self, group: &SubscriptionId) -> (StartFrom, Option<Duration>) {
         let [.., reset, lock, _] = stored(&self.service.view(), group);
-        let from = if reset.as_deref() == Some("earliest") {
-            StartFrom::Earliest
-        } else {
-            StartFrom::Latest
-        };
+        let reset = reset.as_deref().and_then(OffsetReset::parse).unwrap_or_default();
+        let from = reset.start(self.service.now());
         (from, lock.and_then(|text| text.parse().ok()).map(Duration::from_millis))
     }
 

@@ -5,6 +5,7 @@ mod cluster;
 mod configs;
 mod error;
 mod group_configs;
+mod offset_reset;
 mod overrides;
 pub(crate) mod quotas;
 mod topics;

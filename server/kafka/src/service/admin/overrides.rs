@@ -17,7 +17,7 @@ use sprawl_server_service::topics::topic_settings::{self, LIFETIME};
 
 use super::catalog::{
     self, CLEANUP_POLICY, DEFINITIONS, MAX_MESSAGE_BYTES, MIN_IN_SYNC, RETENTION_BYTES,
-    RETENTION_MS, TOMBSTONE_RETENTION, TOMBSTONE_RETENTION_DEFAULT,
+    RETENTION_MS, TOMBSTONE_RETENTION, TOMBSTONE_RETENTION_DEFAULT, UNCLEAN_ELECTION,
 };
 use super::error::AdminError;
 use crate::service::topics::CONFIG_SETTING;
@@ -102,6 +102,8 @@ impl Overrides {
             self.correct(RETENTION_MS, millis.unwrap_or_else(|| UNLIMITED.to_owned()));
             self.correct(RETENTION_BYTES, bytes.unwrap_or_else(|| UNLIMITED.to_owned()));
         }
+        // Earlier releases stored `true` without applying it.
+        self.correct(UNCLEAN_ELECTION, false.to_string());
         self.put(MIN_IN_SYNC, config.min_in_sync.map(|count| count.to_string()));
         self.put(MAX_MESSAGE_BYTES, config.message_bytes_max.map(|bytes| bytes.to_string()));
         self
@@ -129,6 +131,12 @@ impl Overrides {
                 ConfigEdit::Subtract(items) => Some(definition.edit_list(current, items, false)?),
             };
             self.put(definition.name, value.map(|value| definition.parse(&value)).transpose()?);
+        }
+        if edited.contains(&UNCLEAN_ELECTION) && self.get(UNCLEAN_ELECTION) == Some("true") {
+            return Err(AdminError::Config(format!(
+                "{UNCLEAN_ELECTION} must be false: only in-sync replicas lead, because another \
+                 would lose acknowledged records; for more availability, add replicas"
+            )));
         }
         let lag = |name| self.get(name).and_then(|text| text.parse::<u64>().ok());
         if let Some((min, max)) = lag("min.compaction.lag.ms").zip(lag("max.compaction.lag.ms"))
@@ -270,6 +278,17 @@ mod tests {
     fn invalid_changes_are_rejected() {
         assert!(alter(Stored::default(), MIN_IN_SYNC, set("4")).is_err());
         assert!(alter(Stored::default(), RETENTION_MS, ConfigEdit::Append("1".into())).is_err());
+    }
+
+    #[test]
+    fn unclean_election_is_refused_and_never_reported() -> Result<(), AdminError> {
+        assert!(alter(Stored::default(), UNCLEAN_ELECTION, set("TRUE")).is_err());
+        let (text, config) = alter(Stored::default(), UNCLEAN_ELECTION, set("false"))?;
+        assert_eq!(text.reconcile(&config).get(UNCLEAN_ELECTION), Some("false"));
+        let earlier = Overrides([(UNCLEAN_ELECTION, "true".to_owned())].into());
+        let (text, _) = alter((earlier, config), "segment.ms", set("5"))?;
+        assert_eq!(text.get(UNCLEAN_ELECTION), None);
+        Ok(())
     }
 
     #[test]

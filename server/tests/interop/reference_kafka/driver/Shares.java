@@ -33,6 +33,7 @@ final class Shares extends Scenario {
     producer = producer("root");
     step("describe unknown", () -> group().groupState());
     step("invalid reset", () -> configure("share.auto.offset.reset", "sometime"));
+    step("invalid age", () -> configure("share.auto.offset.reset", "by_duration:1h"));
     step("reset to earliest", () -> configure("share.auto.offset.reset", "earliest"));
     step("lock duration", () -> configure("share.record.lock.duration.ms", "60000"));
     settle();
@@ -55,11 +56,18 @@ final class Shares extends Scenario {
     int replayed = 1 + random.nextInt(3);
     administer("empty", end - replayed);
     step("altered offsets", this::offsets);
+    step("lag", () -> admin.listShareGroupOffsets(Map.of(name, new ListShareGroupOffsetsSpec()))
+        .all().get().get(name).get(first).lag());
     var late = member("implicit");
     receive("replay", late, replayed, null);
     leave(late);
     step("delete offsets", this::deleteOffsets);
     step("deleted offsets", this::offsets);
+    step("reset by age", () -> configure("share.auto.offset.reset", "by_duration:PT1H"));
+    settle();
+    var recent = member("implicit");
+    receive("by age", recent, (int) end, null);
+    leave(recent);
     step("delete", this::delete);
     step("delete again", this::delete);
     step("describe deleted", () -> group().groupState());
