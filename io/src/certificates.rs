@@ -53,4 +53,9 @@ pub struct CertificateStatus {
 pub trait CertificateSource: std::fmt::Debug + Send + Sync {
     /// Returns the current state, without blocking.
     fn status(&self) -> CertificateStatus;
+
+    /// Returns the number of client connections so far by outcome, if clients use the certificate.
+    fn connection_counts(&self) -> Vec<(&'static str, u64)> {
+        Vec::new()
+    }
 }

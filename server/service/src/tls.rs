@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rustls::ServerConfig;
 use rustls::server::WebPkiClientVerifier;
-use sprawl_io::certificates::CertificateSource;
+use sprawl_io::certificates::{CertificateSource, CertificateStatus};
 use sprawl_io::tls::{self, CertificateInfo, Reloadable, TlsError, TlsMaterial};
 use sprawl_server_formats::duration::wall_now;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -89,13 +89,6 @@ impl ClientTls {
         self.config.clone()
     }
 
-    /// Returns the number of connections so far, by outcome.
-    pub(crate) fn connection_counts(&self) -> [(&'static str, u64); 3] {
-        let plain = if self.allows_plain { "plain" } else { "plain_rejected" };
-        [("established", &self.established), ("failed", &self.failed), (plain, &self.plain)]
-            .map(|(outcome, count)| (outcome, count.load(Ordering::Relaxed)))
-    }
-
     /// Waits up to `idle_max` for the first byte, and runs the handshake if that starts one. Call
     /// it in the connection's own task, so that a slow client delays no other.
     ///
@@ -167,6 +160,19 @@ impl ClientTls {
 
 /// Builds a configuration with a session cache of its own, so that no session from before a reload
 /// resumes under a CA that was removed.
+impl CertificateSource for ClientTls {
+    fn status(&self) -> CertificateStatus {
+        self.config.status()
+    }
+
+    fn connection_counts(&self) -> Vec<(&'static str, u64)> {
+        let plain = if self.allows_plain { "plain" } else { "plain_rejected" };
+        let counts =
+            [("established", &self.established), ("failed", &self.failed), (plain, &self.plain)];
+        counts.map(|(outcome, count)| (outcome, count.load(Ordering::Relaxed))).to_vec()
+    }
+}
+
 fn server_config(material: &TlsMaterial, is_required: bool) -> Result<ServerConfig, TlsError> {
     let verifier = match material.roots.clone() {
         Some(roots) => tls::client_verifier(roots, is_required)?,

@@ -28,7 +28,14 @@ impl Service {
     /// Returns the number of client connections so far by outcome, if the node has TLS.
     #[cfg(not(madsim))]
     pub fn tls_connection_counts(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        self.0.security.tls.iter().flat_map(|tls| tls.connection_counts())
+        use sprawl_io::certificates::CertificateSource as _;
+
+        let security = &self.0.security;
+        let main = security.tls.iter().flat_map(|tls| tls.connection_counts());
+        let named = security.certificates.iter().flat_map(|source| source.connection_counts());
+        let mut totals = std::collections::BTreeMap::new();
+        main.chain(named).for_each(|(outcome, count)| *totals.entry(outcome).or_default() += count);
+        totals.into_iter()
     }
 
     /// Returns the keys and TLS between nodes, if the node has a cluster key.

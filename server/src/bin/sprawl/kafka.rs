@@ -81,7 +81,7 @@ fn open(
         }
         // The label lasts as long as the process.
         let tls = ClientTls::start_named(format!("kafka:{name}").leak(), options)?;
-        security.certificates.push(tls.certificate());
+        security.certificates.push(tls.clone());
         listener.tls = Some(tls);
     }
     Ok(listener)

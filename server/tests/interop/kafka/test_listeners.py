@@ -1,5 +1,6 @@
 """Named Kafka listeners, each with its own address, TLS and authentication."""
 
+import re
 import subprocess
 
 import pytest
@@ -123,6 +124,17 @@ def test_listener_has_its_own_certificate_and_client_ca(node, ports, pki):
     assert_served(ports["mutual"], certified(pki))
     assert_refused(ports["mutual"], certified(pki) | trusting(node.certificate))
     assert_refused(ports["mutual"], certified(pki) | login("SASL_SSL"))
+
+
+def test_connections_of_a_listener_with_its_own_certificate_are_counted(node, ports, pki):
+    def established():
+        metric = r'sprawl_tls_client_connections_total{outcome="established"} (\d+)'
+        return int(re.search(metric, node.request("GET", "/metrics")[1])[1])
+
+    first, second = established(), established()
+    assert_served(ports["mutual"], certified(pki))
+    # Each scrape adds its own connection.
+    assert established() - second > second - first
 
 
 def test_listener_can_require_a_certificate_and_a_password(node, ports, pki):

@@ -4,6 +4,7 @@ import http.client
 import ssl
 import time
 from contextlib import closing
+from functools import partial
 
 import pytest
 from confluent_kafka import KafkaError, KafkaException, TopicPartition
@@ -12,6 +13,9 @@ from confluent_kafka.admin import (
     AclBindingFilter,
     AclOperation,
     AclPermissionType,
+    AlterConfigOpType,
+    ConfigEntry,
+    ConfigResource,
     ResourcePatternType,
     ResourceType,
 )
@@ -181,20 +185,37 @@ def test_acl_takes_effect_until_it_is_deleted(node, topic):
     assert node.payloads(topic) == ["value"]
 
 
+def https_status(node, token, method, path, body=None):
+    trust = ssl.create_default_context(cafile=node.certificate)
+    with closing(http.client.HTTPSConnection("127.0.0.1", node.http_port, context=trust)) as api:
+        api.request(method, path, body, {"Authorization": f"Bearer {token}"})
+        return api.getresponse().status
+
+
+def test_share_subscription_follows_the_denials_and_the_deletion_of_its_group(node, topic):
+    token = node.call("POST", "/auth/tokens", {"name": "sharer", "roles": ["shop"]})["token"]
+    client, group = admin(node, login(node, "root")), "shop.workers"
+    setting = ConfigEntry(
+        "share.auto.offset.reset", "earliest", incremental_operation=AlterConfigOpType.SET
+    )
+    resource = ConfigResource(ResourceType.GROUP, group, incremental_configs=[setting])
+    result(client.incremental_alter_configs([resource]))
+    share = f"{group}.share.{topic}"
+    node.call("POST", "/subscribe", {"id": share, "topics": [topic]})
+    status = partial(https_status, node, token, "GET", f"/subscriptions/{share}/messages")
+    assert status() == 200
+
+    denial = AclBinding("group", group, "literal", "token:sharer", "*", "read", "deny")
+    result(client.create_acls([denial]))
+    assert status() == 403
+
+    result(client.delete_consumer_groups([group]))
+    assert share not in str(node.get("/subscriptions"))
+
+
 def test_denial_overrides_a_role_over_http_too(node, topic):
     token = node.call("POST", "/auth/tokens", {"name": "denied", "roles": ["shop"]})["token"]
-    trust, client = (
-        ssl.create_default_context(cafile=node.certificate),
-        admin(node, login(node, "root")),
-    )
-
-    def status(method, path, body=None):
-        with closing(
-            http.client.HTTPSConnection("127.0.0.1", node.http_port, context=trust)
-        ) as api:
-            api.request(method, path, body, {"Authorization": f"Bearer {token}"})
-            return api.getresponse().status
-
+    client, status = admin(node, login(node, "root")), partial(https_status, node, token)
     for host, expected in [("192.0.2.1", 200), ("127.0.0.1", 403)]:
         denial = AclBinding("topic", topic, "literal", "token:denied", host, "read", "deny")
         result(client.create_acls([denial]))
