@@ -208,6 +208,8 @@ pub enum Limit {
     PendingSubscribes,
     /// Requests that wait for the registration of a node.
     DeferredRequests,
+    /// Transactional ids of one namespace per coordinator.
+    TransactionalIds,
 }
 
 impl Limit {

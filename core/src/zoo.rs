@@ -421,6 +421,10 @@ pub enum Bug {
     ShareReleaseAcknowledges,
     /// The end of a share session acknowledges the records that it holds.
     ShareSessionEndAcknowledges,
+    /// A partition starts an unknown producer with a batch that has overtaken a refused one.
+    LaterBatchResumes,
+    /// A full transaction coordinator evicts an id whose transaction is open.
+    BusyIdEvicted,
 }
 
 #[cfg(zoo)]

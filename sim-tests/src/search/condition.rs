@@ -66,6 +66,9 @@ const CLUSTER_CONDITIONS: Conditions<ClusterPlan> = &[
     ("small-table-pages", |plan| plan.limits.has(sprawl_core::small_limits::Limit::TaskLoadPage)),
     ("id-lists", |plan| plan.limits.has(sprawl_core::small_limits::Limit::CheckpointBytes)),
     ("small-packs", |plan| plan.limits.has(sprawl_core::small_limits::Limit::PackMessages)),
+    ("few-transactional-ids", |plan| {
+        plan.limits.has(sprawl_core::small_limits::Limit::TransactionalIds)
+    }),
     ("frequent-checkpoints", |plan| plan.checkpoint_entries <= 10),
     ("no-object-store", |plan| plan.bucket.is_none()),
 ];

@@ -22,11 +22,11 @@ use crate::state_machine::InvariantViolation;
 use crate::tasks::runtime::{CallId, Holder, Task, TaskContext, TaskEvent};
 use crate::time::Time;
 use crate::wire;
+use crate::zoo::{Bug, planted};
 
 /// The maximum number of transactional ids with one first level, per coordinator. Their rows leave
 /// space in the table for a reserve of other ids, and for the participants of open transactions.
 pub const TRANSACTIONAL_IDS_MAX: usize = 100_000;
-const IDS: FairShare = FairShare::above(TRANSACTIONAL_IDS_MAX);
 
 /// The longest timeout that Kafka's protocol can express.
 const TIMEOUT_MAX: Duration = Duration::from_millis(i32::MAX as u64);
@@ -89,7 +89,7 @@ impl Task for TransactionCoordinator {
 
     fn check(&self) -> Result<(), InvariantViolation> {
         let (ids, timers) = (self.by_id.len(), self.timers.len());
-        if ids != timers || ids > IDS.capacity() {
+        if ids != timers || ids > id_pool().capacity() {
             let detail = format!("{ids} transactional ids have {timers} timers");
             return Err(InvariantViolation { invariant: "BoundsHold", detail });
         }
@@ -172,7 +172,7 @@ impl TransactionCoordinator {
         for _ in 0..EVICTIONS_MAX {
             let held = || self.namespaces.get(namespace(id)).map_or(0, |own| own.count);
             if ctx.has_room_for(id.as_str(), 1)
-                && (new == 0 || IDS.admits(self.by_id.len(), new, held))
+                && (new == 0 || id_pool().admits(self.by_id.len(), new, held))
             {
                 return true;
             }
@@ -250,10 +250,15 @@ impl TransactionCoordinator {
         let timer = (transaction.wakeup(), transaction.id.clone());
         let own = self.namespaces.entry(namespace(&transaction.id).to_owned()).or_default();
         own.count += 1;
-        own.idle.extend(transaction.is_idle().then(|| timer.clone()));
+        let is_idle = transaction.is_idle() || planted(Bug::BusyIdEvicted);
+        own.idle.extend(is_idle.then(|| timer.clone()));
         self.timers.insert(timer);
         self.by_id.insert(transaction.id.clone(), transaction);
     }
+}
+
+fn id_pool() -> FairShare {
+    FairShare::above(Limit::TransactionalIds.get(TRANSACTIONAL_IDS_MAX))
 }
 
 /// Returns the first of an id's levels, if it has several. The coordinator knows no principals, but

@@ -342,6 +342,13 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     cluster(AssignmentNotStored, "Q12", "LiveMemberIsKept", &["few-nodes", "kafka-4"]),
     cluster(ShareReleaseAcknowledges, "Q13", "UnacceptedRecordStays", &["few-nodes", "kafka-4"]),
     cluster(ShareSessionEndAcknowledges, "Q13", "UnacceptedRecordStays", &["few-nodes", "kafka-4"]),
+    cluster(LaterBatchResumes, "Q9", "ProducedOnceInOrder", &["few-nodes", "kafka-4"]),
+    cluster(
+        BusyIdEvicted,
+        "Y9",
+        "TransactionsEnd",
+        &["few-nodes", "kafka-4", "small-limits", "few-transactional-ids"],
+    ),
     cluster(AbortCoversPartOfPack, "A8", "ReadsOnlyCommitted", &["few-nodes", "kafka"]),
     cluster(
         ListedIdsSkipped,

@@ -104,6 +104,7 @@ const CHOICES: &[(Limit, &[u64])] = &[
     (FencedResponses, &[8, 16]),
     (WaitingMarkers, &[1, 2]),
     (OpenTransactions, &[1, 2]),
+    (TransactionalIds, &[8]),
     (ForwardedRequests, &[32, 64]),
     (InboundRequests, &[32, 64]),
     (SiblingRequests, &[24, 48]),

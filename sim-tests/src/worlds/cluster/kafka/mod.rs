@@ -13,6 +13,7 @@ mod consumers;
 mod group_admin;
 mod members;
 mod mqtt_subscriber;
+mod newcomers;
 pub(super) mod probes;
 mod processors;
 mod producer;
@@ -26,6 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use madsim::runtime::{Handle, NodeHandle};
+use sprawl_core::small_limits::Limit;
 
 use client::Client;
 pub(super) use mqtt_subscriber::mqtt_rule;
@@ -82,6 +84,8 @@ pub(super) struct KafkaWorkload {
     /// The token with which connections authenticate, if the nodes require one.
     token: Option<&'static str>,
     has_object_store: bool,
+    /// Whether the coordinators keep so few transactional ids that a client can fill them.
+    has_few_ids: bool,
     endpoints: Endpoints,
     findings: Findings,
     observer: ClusterObserver,
@@ -124,7 +128,13 @@ impl KafkaWorkload {
             (plan.has_administrator, &administrator::COUNTED),
             (
                 plan.is_kafka_4,
-                &["late ends", "overtaken offsets", "revocations", "share redeliveries"],
+                &[
+                    "late ends",
+                    "overtaken offsets",
+                    "revocations",
+                    "share redeliveries",
+                    "overtaking batches",
+                ],
             ),
             (plan.shares_topics, &shared_topics::COUNTED),
         ];
@@ -138,6 +148,7 @@ impl KafkaWorkload {
             seed: cluster.seed,
             token: cluster.security.is_some().then_some(ADMIN_TOKEN),
             has_object_store: cluster.bucket.is_some(),
+            has_few_ids: cluster.limits.has(Limit::TransactionalIds),
             endpoints,
             findings,
             observer,
@@ -178,6 +189,10 @@ impl KafkaWorkload {
             self.spawn(client().run_share_consumer());
             for slot in 0..self.plan.members {
                 self.spawn(client().run_consumer(slot));
+            }
+            self.spawn(client().overtake_first_batches());
+            if self.has_few_ids {
+                self.spawn(client().use_up_ids());
             }
         }
     }
