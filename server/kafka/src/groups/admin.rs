@@ -43,7 +43,8 @@ pub(crate) async fn describe_groups(
                 .with_protocol_type(text(found.protocol_type))
                 .with_protocol_data(text(found.protocol))
                 .with_members(found.members.into_iter().map(described_member).collect()),
-            Ok(AnyGroup::Consumer(_)) | Err(ResponseError::GroupIdNotFound) => {
+            Ok(AnyGroup::Consumer(_) | AnyGroup::UnjoinedShare)
+            | Err(ResponseError::GroupIdNotFound) => {
                 let code = if ctx.version < NOT_FOUND_VERSION {
                     0
                 } else {
@@ -73,6 +74,7 @@ pub(crate) async fn list_groups(
     let groups = groups.into_iter().filter_map(|(id, group)| {
         let (kind, state, protocol_type) = match &group {
             AnyGroup::Classic(it) => ("classic", state_name(it.state), it.protocol_type.as_str()),
+            AnyGroup::UnjoinedShare => ("share", "Empty", "share"),
             AnyGroup::Consumer(it) if it.is_shared => ("share", consumer_state(it), "share"),
             AnyGroup::Consumer(it) => ("consumer", consumer_state(it), CONSUMER_PROTOCOL),
         };

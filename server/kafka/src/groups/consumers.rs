@@ -68,7 +68,8 @@ pub(crate) async fn consumer_group_describe(
 ) -> ConsumerGroupDescribeResponse {
     let mut groups = Vec::new();
     for id in BTreeSet::from_iter(request.group_ids) {
-        let found = describe_if(ctx, &id, false).await.map(|found| describe_group(ctx, found));
+        let found = describe_if(ctx, ctx.kafka.describe_kafka_group(ctx.caller, &id).await, false)
+            .map(|found| describe_group(ctx, found));
         let group =
             found.unwrap_or_else(|error| DescribedGroup::default().with_error_code(error.code()));
         let operations = authorized_on_group(ctx, request.include_authorized_operations, &id);
@@ -138,12 +139,12 @@ fn parse_heartbeat(
 }
 
 /// Describes a group if it is of the wanted kind, and the caller may see all of its topics.
-pub(crate) async fn describe_if(
+pub(crate) fn describe_if(
     ctx: &RequestContext<'_>,
-    id: &str,
+    found: Result<AnyGroup, MembershipError>,
     is_shared: bool,
 ) -> Result<ConsumerDescription, ResponseError> {
-    let group = match ctx.kafka.describe_kafka_group(ctx.caller, id).await {
+    let group = match found {
         Ok(AnyGroup::Consumer(found)) if found.is_shared == is_shared => found,
         Ok(_) => return Err(ResponseError::GroupIdNotFound),
         Err(error) => return Err(group_error(&error)),

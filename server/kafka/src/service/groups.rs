@@ -27,6 +27,7 @@ use sprawl_server_service::{Caller, ServiceError};
 use tokio::time::Instant;
 
 use super::brokers::Broker;
+use super::share::has_shares;
 use crate::Kafka;
 
 /// The protocol type of Kafka's consumers. Groups of HTTP clients are reported with it too.
@@ -57,6 +58,8 @@ pub(crate) enum MembershipError {
 pub(crate) enum AnyGroup {
     Classic(ClassicDescription),
     Consumer(ConsumerDescription),
+    /// A share group that has positions, but has never had a member.
+    UnjoinedShare,
 }
 
 impl From<ServiceError> for MembershipError {
@@ -263,6 +266,9 @@ impl Kafka {
         }
         if let Some(found) = self.consumer_description(id, with_members, deadline).await? {
             return Ok(AnyGroup::Consumer(found));
+        }
+        if has_shares(&self.service.view(), id) {
+            return Ok(AnyGroup::UnjoinedShare);
         }
         if !self.service.view().is_kafka_group(id) && !with_members {
             CONSUMER_PROTOCOL.clone_into(&mut description.protocol_type);

@@ -39,6 +39,14 @@ pub(super) fn find_share(
     Ok(found.clone())
 }
 
+/// Returns whether a group has the position of a share group in any topic.
+pub(super) fn has_shares(view: &View, group: &SubscriptionId) -> bool {
+    let Ok(first) = format!("{group}.share").parse::<SubscriptionId>() else { return false };
+    let ids = view.subscriptions.range(first.clone()..).map(|(id, _)| id.as_str());
+    ids.take_while(|id| id.starts_with(first.as_str()))
+        .any(|id| shares::share_of(view, id).is_some_and(|(own, _)| own == group.as_str()))
+}
+
 impl Kafka {
     /// Returns a group on which the caller may perform an operation. For a change of its
     /// positions, it must be empty.

@@ -17,6 +17,7 @@ use sprawl_core::tasks::groups::{ConsumerHeartbeat, ConsumerMember, PartitionSet
 use crate::context::{RequestContext, millis, text, topic_name};
 use crate::groups::{consumer_state, describe_if, member_error};
 use crate::operations::authorized_on_group;
+use crate::service::groups::AnyGroup;
 use crate::topic_ids::topic_id;
 
 pub(crate) async fn share_group_heartbeat(
@@ -59,11 +60,16 @@ pub(crate) async fn share_group_describe(
 ) -> ShareGroupDescribeResponse {
     let mut groups = Vec::new();
     for id in BTreeSet::from_iter(request.group_ids) {
-        let (found, view) = (describe_if(ctx, &id, true).await, ctx.service.view());
+        let found = ctx.kafka.describe_kafka_group(ctx.caller, &id).await;
+        let view = ctx.service.view();
         let operations = authorized_on_group(ctx, request.include_authorized_operations, &id);
         let group =
             DescribedGroup::default().with_group_id(id).with_authorized_operations(operations);
-        groups.push(match found {
+        if matches!(found, Ok(AnyGroup::UnjoinedShare)) {
+            groups.push(group.with_group_state(text("Empty")).with_assignor_name(text("simple")));
+            continue;
+        }
+        groups.push(match describe_if(ctx, found, true) {
             Ok(found) => group
                 .with_group_state(text(consumer_state(&found)))
                 .with_group_epoch(found.epoch)

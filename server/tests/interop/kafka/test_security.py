@@ -204,6 +204,8 @@ def test_share_subscription_follows_the_denials_and_the_deletion_of_its_group(no
     node.call("POST", "/subscribe", {"id": share, "topics": [topic]})
     status = partial(https_status, node, token, "GET", f"/subscriptions/{share}/messages")
     assert status() == 200
+    # No member has joined yet, and it is a share group already.
+    assert group not in [one.group_id for one in client.list_consumer_groups().result().valid]
 
     denial = AclBinding("group", group, "literal", "token:sharer", "*", "read", "deny")
     result(client.create_acls([denial]))

@@ -36,7 +36,7 @@ impl OffsetReset {
     }
 }
 
-/// Parses `PnDTnHnMn.nS`, the part of ISO 8601 that Java's `Duration` accepts.
+/// Parses an ISO 8601 duration of the form `PnDTnHnMn.nS`, without signs.
 fn parse_duration(text: &str) -> Option<Duration> {
     let text = text.to_ascii_uppercase();
     let text = text.strip_prefix('P').filter(|rest| !rest.is_empty() && !rest.ends_with('T'))?;
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_follow_java() {
+    fn durations_have_days_to_seconds_in_order() {
         let start = |text| Some(OffsetReset::parse(text)?.start(WallTime(100_000_000)));
         assert_eq!(start("by_duration:PT1.5S"), Some(StartFrom::Time(WallTime(99_998_500))));
         assert_eq!(start("by_duration:p1dt2h3m"), Some(StartFrom::Time(WallTime(6_220_000))));
