@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, ensure};
 use rustix::process::{Resource, Rlimit};
 use sprawl_core::broker::ShardOptions;
+use sprawl_core::level::BASE_LEVEL;
 use sprawl_io::archive::Archive;
 use sprawl_io::archive::folder::Folder;
 use sprawl_io::archive::objects::ObjectStore;
@@ -137,7 +138,7 @@ async fn run_node(
     telemetry.start(&node.identity().name)?;
     crate::peer_security::check_members(&node, &config, &security).await?;
     // Clients that connect in the meantime wait in the listen backlog instead of being rejected.
-    node.settled(STARTUP_WAIT_MAX).await;
+    await_startup(&node).await;
     crate::self_repair::start(&node, data.clone(), extras.scrub_rate);
     announce(&config, &node, &listeners, &protocols, &kafka, &data)?;
     let settings = Settings {
@@ -415,6 +416,19 @@ fn entropy() -> anyhow::Result<[u8; 32]> {
     getrandom::fill(&mut bytes)
         .map_err(|error| anyhow!("cannot get random bytes from the operating system: {error}"))?;
     Ok(bytes)
+}
+
+/// Waits until the node serves its partitions, and its cluster has a feature level. A new cluster
+/// sets that just after it starts, and refuses most features until then.
+async fn await_startup(node: &NodeHandle) {
+    let ready = async {
+        node.settled(STARTUP_WAIT_MAX).await;
+        let mut view = node.view();
+        while view.level == BASE_LEVEL && view.cluster.is_some() {
+            view = node.view_after(view.version).await;
+        }
+    };
+    tokio::time::timeout(STARTUP_WAIT_MAX, ready).await.unwrap_or_default();
 }
 
 /// Prints the startup line, which lists every address of the node.
