@@ -425,6 +425,8 @@ pub enum Bug {
     LaterBatchResumes,
     /// A full transaction coordinator evicts an id whose transaction is open.
     BusyIdEvicted,
+    /// The leader after an unclean election continues at the end of its own log.
+    UncleanLeaderReusesOffsets,
 }
 
 #[cfg(zoo)]

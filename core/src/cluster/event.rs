@@ -24,7 +24,8 @@ use crate::cluster::subscription::{DeliveryPatch, StartFrom};
 use crate::cluster::topic::{ConfigPatch, RangeMove, Resize, Routing, TopicConfig};
 use crate::error::Refused;
 use crate::ids::{
-    Boot, ChangeIndex, DiskId, PartitionId, RequestId, ShardId, SubscriptionId, TopicName,
+    Boot, ChangeIndex, DiskId, Epoch, Offset, PartitionId, RequestId, ShardId, SubscriptionId,
+    TopicName,
 };
 use crate::state_machine::DiskSpace;
 use crate::time::{Time, WallTime};
@@ -359,6 +360,15 @@ pub enum Report {
     },
     /// The receiver of a key range has committed `Acquired`, so the route can switch.
     RangeAcquired(Transfer),
+    /// A partition's leader wants to reserve more offsets. It repeats this until the view has them.
+    OffsetsWanted {
+        /// The partition.
+        partition: PartitionId,
+        /// The leader epoch.
+        epoch: Epoch,
+        /// The first offset that is not needed yet.
+        until: Offset,
+    },
 }
 
 /// The status of the control plane, as one node sees it.

@@ -280,6 +280,14 @@ fn segment() -> Segment {
 }
 
 #[test]
+fn offset_reservation_has_its_bytes() {
+    let (mut forms, partition) = (Encodings::default(), PartitionId(1));
+    forms
+        .change("reserve", Change::ReserveOffsets { partition, epoch: Epoch(2), until: Offset(3) });
+    insta::assert_snapshot!(forms.0);
+}
+
+#[test]
 fn each_entry_has_its_bytes() {
     let mut forms = Encodings::default();
     forms.entry("message", Body::Message(draft(b"payload")));

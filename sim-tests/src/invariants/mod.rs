@@ -118,6 +118,7 @@ pub(crate) fn is_liveness(name: &str) -> bool {
         "ResumesWithin",
         "LostCoordinatorIsReported",
         "ReplicasHeal",
+        "UncleanElectionResumes",
         "RoomReturns",
         "RotationFinishes",
         "TransactionsEnd",

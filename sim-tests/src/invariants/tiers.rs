@@ -71,10 +71,10 @@ impl TierChecker {
         });
     }
 
-    /// Updates the metadata view, and forgets the manifests of deleted topics.
+    /// Updates the metadata view, and forgets the manifests that no longer bind.
     pub(crate) fn on_view(&mut self, view: &Arc<View>) {
         if view.version >= self.view.version {
-            self.newest.retain(|id, _| !view.has_deleted(*id));
+            self.newest.retain(|id, _| !is_exempt(view, *id));
             self.view = view.clone();
         }
     }
@@ -121,11 +121,7 @@ impl TierChecker {
         segments: impl Iterator<Item = (Segment, Option<RemotePartition>)> + Clone,
     ) {
         let Manifest { partition, applied, version, .. } = manifest;
-        // Internal topics are compacted in their own logs, and never archived.
-        let known = self.view.partitions.get(&partition);
-        let is_exempt =
-            self.view.has_deleted(partition) || known.is_some_and(|one| one.topic.is_internal());
-        let cluster = self.view.cluster.filter(|_| !is_exempt);
+        let cluster = self.view.cluster.filter(|_| !is_exempt(&self.view, partition));
         let Some(cluster) = cluster else { return };
         let named = |(segment, home): (Segment, Option<RemotePartition>)| {
             let home = home.unwrap_or(RemotePartition { cluster, partition });
@@ -200,6 +196,14 @@ impl TierChecker {
         }
         self.on_evict(partition, seam.offset);
     }
+}
+
+/// Whether a partition's manifests are not checked. Internal topics are compacted in their own logs
+/// and never archived, and an unclean election returns to an earlier manifest.
+fn is_exempt(view: &View, id: PartitionId) -> bool {
+    let known = view.partitions.get(&id);
+    view.has_deleted(id)
+        || known.is_some_and(|it| it.topic.is_internal() || view.unclean_epoch(it).is_some())
 }
 
 #[cfg(test)]

@@ -31,6 +31,7 @@ mod publish;
 mod pull;
 mod read;
 mod replicate;
+mod reservation;
 mod retention;
 mod survivor_read;
 mod transfer;
@@ -96,6 +97,8 @@ pub(crate) struct Partition {
     dedup_record: EntryIndex,
     /// The time at which to retry a failed seek for the start of a subscription.
     seek_retry_at: Option<Time>,
+    /// The time at which to repeat a request for offsets.
+    reserve_again_at: Option<Time>,
     /// The time for which the shard has set this partition's timer; never later than `wakeup`.
     pub(super) timer: Option<Time>,
 }
@@ -130,6 +133,7 @@ impl Partition {
             access: access::AccessHistory::default(),
             waits: health::Waits::default(),
             seek_retry_at: None,
+            reserve_again_at: None,
             timer: None,
         }
     }
@@ -453,6 +457,7 @@ impl Partition {
         [fetch, fenced, cursors, delivery, due, handover, markers, self.seek_retry_at]
             .into_iter()
             .chain(others)
+            .chain([self.reserve_again_at])
             .chain([self.transfers.wakeup(), self.barriers.wakeup(), self.compaction.wakeup()])
             .flatten()
             .min()

@@ -317,6 +317,7 @@ impl Partition {
             // The entry could not commit, and the client would get an unknown outcome.
             return Err(Refused::Frozen);
         }
+        self.check_reservation(ctx)?;
         if !ctx.may_append_to(&self.view.topic) {
             return Err(Refused::DiskFull);
         }

@@ -223,6 +223,7 @@ impl Partition {
         self.continue_compaction(ctx);
         self.plan_retention(ctx);
         self.plan_archiving(ctx);
+        self.renew_reservation(ctx);
     }
 
     fn apply(&mut self, ctx: &mut Context<'_>) {

@@ -126,7 +126,7 @@ impl Replication {
         if self.leads() {
             self.step_down(epoch, ctx);
         }
-        let partition = self.id;
+        let (partition, is_overruled) = (self.id, self.is_overruled(ctx));
         let mut send = |matched| {
             let message = match_response((epoch, round), matched, ctx.replica);
             ctx.duties.push(Action::Send { partition, to: leader, message });
@@ -155,7 +155,11 @@ impl Replication {
         let divergence = match replica.damaged() {
             Some(_) => Divergence::Unknown,
             None if planted(Bug::EarlierReignCounts) => Divergence::After(replica.last()),
-            None => find_divergence(&replica.epochs(), replica.last(), starts),
+            None => match find_divergence(&replica.epochs(), replica.last(), starts) {
+                // Committed entries cannot be truncated, so a snapshot replaces the log.
+                Divergence::After(at) if at < commit && is_overruled => Divergence::Unknown,
+                found => found,
+            },
         };
         match divergence {
             Divergence::Unknown => {
@@ -201,6 +205,12 @@ impl Replication {
         member.is_some_and(|member| member.standing != IsrState::Lost)
     }
 
+    /// Whether an unclean election has given up entries that this log may have (rule P4h).
+    fn is_overruled(&self, ctx: &ReplicationContext<'_>) -> bool {
+        let epoch = ctx.view.partitions.get(&self.id).and_then(|it| ctx.view.unclean_epoch(it));
+        epoch.is_some_and(|epoch| ctx.replica.last_epoch() < epoch) && !self.is_in_isr(ctx)
+    }
+
     fn follow(
         &mut self,
         leader: DiskId,
@@ -209,8 +219,10 @@ impl Replication {
         ctx: &mut ReplicationContext<'_>,
     ) {
         self.step_down(epoch, ctx);
-        let (commit, catch_up) = (ctx.replica.commit(), CatchUp::default());
-        let follower = Follower { epoch, leader, round, stage, commit, catch_up };
+        // The commit index of an overruled log says nothing about the leader's entries.
+        let commit = if self.is_overruled(ctx) { EntryIndex(0) } else { ctx.replica.commit() };
+        let follower =
+            Follower { epoch, leader, round, stage, commit, catch_up: CatchUp::default() };
         self.role = ReplicationRole::Follower(follower);
     }
 
@@ -231,7 +243,7 @@ impl Replication {
     ) {
         let partition = self.id;
         let commit = ctx.replica.commit();
-        let is_in_isr = self.is_in_isr(ctx);
+        let (is_in_isr, is_overruled) = (self.is_in_isr(ctx), self.is_overruled(ctx));
         let mut send = |message| ctx.duties.push(Action::Send { partition, to: from, message });
         let follower = match self.follower_in(from, (epoch, round)) {
             Some(Some(follower)) => follower,
@@ -241,7 +253,7 @@ impl Replication {
         if round > follower.round {
             // A snapshot below the commit index of an intact log would undo committed entries.
             let is_intact = ctx.replica.damaged().is_none();
-            let would_undo = meta.applied < commit && is_intact;
+            let would_undo = meta.applied < commit && is_intact && !is_overruled;
             let is_rejected = would_undo
                 || is_intact && is_in_isr
                 || matches!(follower.stage, FollowerStage::Ahead);

@@ -24,7 +24,7 @@ mod stall_limit;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::log::{ControlRecord, Record, Replica, WriteBatch};
+use super::log::{ControlRecord, Packing, Record, Replica, WriteBatch};
 use super::status::FollowerStatus;
 use crate::cluster::message::LogEnd;
 use crate::cluster::metadata::{Partition, View};
@@ -263,12 +263,17 @@ impl Replication {
         let (leader, boot) = self.me;
         let record = ctx.replica.lead(partition, ControlRecord::Start { leader, boot }, time);
         let start = record.header().index;
+        let mut records = vec![record];
+        // Lost messages may have had these offsets, and their readers would skip new ones (P4h).
+        if let Some(floor) = ctx.view.offset_floor(partition)
+            && !planted(Bug::UncleanLeaderReusesOffsets)
+        {
+            let (lost, packing) =
+                ((ctx.replica.log_end(), floor), Packing::of_copies(ctx.view, partition));
+            records.extend(ctx.replica.append_copies(Vec::new(), lost, packing, time));
+        }
         let accepted = Some(self.accepted);
-        self.write(
-            WriteBatch { accepted, cut_after, ..WriteBatch::of(self.id) },
-            vec![record],
-            ctx,
-        );
+        self.write(WriteBatch { accepted, cut_after, ..WriteBatch::of(self.id) }, records, ctx);
         let newest_first = self.thresholds.newest_first_bytes;
         let leader = Leader::begin(self.me, partition, (start, newest_first), ctx);
         self.role = ReplicationRole::Leader(leader);

@@ -8,7 +8,7 @@ use imbl::ordmap::DiffItem;
 use super::{InputContext, Shard};
 use crate::broker::event::ShardEffect;
 use crate::cluster::metadata;
-use crate::cluster::metadata::View;
+use crate::cluster::metadata::{SettingScope, View};
 use crate::cluster::subscription::Subscription;
 use crate::ids::{PartitionId, SubscriptionId, TopicName, shard_of};
 
@@ -47,6 +47,7 @@ impl Shard {
         self.partitions.prune_early_messages(&view);
         self.apply_subscription_changes(&old, &view, ctx);
         self.apply_range_changes(&old, ctx);
+        self.reserve_first_offsets(&old, ctx);
         self.forwarder.reset_breakers(&old, &view);
         self.retry_stranded(&changes.new_epochs, ctx);
         self.abandon_stranded_polls(ctx);
@@ -111,6 +112,31 @@ impl Shard {
             self.apply_partition(metadata, ctx);
         }
         changes
+    }
+
+    /// Has the leaders reserve offsets in the topics that have begun to allow unclean elections.
+    fn reserve_first_offsets(&mut self, old: &View, ctx: &mut InputContext<'_>) {
+        let view = self.view.clone();
+        let mut topics: BTreeSet<&TopicName> = BTreeSet::new();
+        if old.level == view.level {
+            for item in old.settings.diff(&view.settings) {
+                if let DiffItem::Add(key, _) | DiffItem::Remove(key, _) = item
+                    && let SettingScope::Topic(topic) = &key.scope
+                {
+                    topics.insert(topic);
+                }
+            }
+        } else {
+            topics.extend(view.topics.keys());
+        }
+        topics.retain(|it| view.allows_unclean_election(it) && !old.allows_unclean_election(it));
+        for range in
+            topics.iter().filter_map(|it| view.topics.get(*it)).flat_map(|it| &it.partitions)
+        {
+            self.with_partition(range.partition, ctx, |partition, ctx| {
+                partition.renew_reservation(ctx)
+            });
+        }
     }
 
     /// Opens, updates or removes the local replica of a partition to match its metadata.

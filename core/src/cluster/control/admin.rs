@@ -452,6 +452,10 @@ impl Control {
                 self.complete_subscribes(effects);
             }
             Report::RangeAcquired(transfer) => self.on_range_acquired(transfer, effects),
+            Report::OffsetsWanted { partition, epoch, until } => {
+                let change = Change::ReserveOffsets { partition, epoch, until };
+                effects.push(ControlEffect::Propose(change));
+            }
             Report::Used(subscription) => self.record_use(subscription, now),
             Report::Adjust(isr_change) => self.queue_isr_change(isr_change),
             Report::Complaint(complaint) => self.forward_report(complaint, effects),

@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use super::catalog::CatalogChange;
 use super::partitions::IsrState;
-use super::settings;
 use super::settings::{SettingKey, SettingUpdate, SettingValue};
 use crate::cluster::access::AccessChange;
 use crate::cluster::group::GroupConfig;
@@ -16,11 +15,8 @@ use crate::cluster::remote::{Origin, StoreMark};
 use crate::cluster::subscription::{Delivery, DeliveryPatch, StartFrom};
 use crate::cluster::topic::{ConfigPatch, Resize, TopicConfig};
 use crate::ids::{
-    Boot, ChangeIndex, ClusterId, DiskId, Epoch, PartitionId, RequestId, SettingName,
+    Boot, ChangeIndex, ClusterId, DiskId, Epoch, Offset, PartitionId, RequestId, SettingName,
     SubscriptionId, TopicName,
-};
-use crate::level::{
-    BASE_LEVEL, GROUPS_LEVEL, KAFKA_LEVEL, OWNERS_LEVEL, SETTINGS_LEVEL, STREAMS_LEVEL, Versioned,
 };
 use crate::time::WallTime;
 
@@ -466,6 +462,15 @@ pub enum Change {
         /// The named topics that may be created.
         creatable: Vec<TopicName>,
     },
+    /// Lets a partition's leader assign more offsets, if its topic allows unclean elections.
+    ReserveOffsets {
+        /// The partition.
+        partition: PartitionId,
+        /// The leader epoch. The change does nothing in another one.
+        epoch: Epoch,
+        /// The first offset that is not reserved.
+        until: Offset,
+    },
 }
 
 impl Change {
@@ -505,58 +510,5 @@ impl Change {
             return None;
         };
         Some(topic)
-    }
-}
-
-impl Versioned for RestoredSubscription {
-    fn level(&self) -> u32 {
-        self.delivery.filter.level()
-    }
-}
-
-impl Versioned for Change {
-    fn level(&self) -> u32 {
-        match self {
-            Self::Found { .. }
-            | Self::Register(..)
-            | Self::Replace { .. }
-            | Self::Retire { .. }
-            | Self::Decommission { .. }
-            | Self::Fail { .. }
-            | Self::Revive { .. }
-            | Self::Raise { .. }
-            | Self::CreateTopic { .. }
-            | Self::ConfigureTopic { .. }
-            | Self::DeleteTopic { .. }
-            | Self::Unsubscribe { .. }
-            | Self::Used { .. }
-            | Self::Rule { .. }
-            | Self::Adjust { .. }
-            | Self::Fill { .. }
-            | Self::Succeed { .. }
-            | Self::Regain { .. }
-            | Self::Archive { .. } => BASE_LEVEL,
-            Self::Resize { .. } | Self::SwitchRange(_) => GROUPS_LEVEL,
-            Self::Subscribe { delivery, .. } => delivery.filter.level(),
-            Self::RestoreTopic { topic, .. } => topic.subscribers.level(),
-            Self::RestoreTopicWithSettings { topic, settings, .. } => GROUPS_LEVEL
-                .max(topic.subscribers.level())
-                .max(settings::level_of([].iter(), settings.iter().map(|(_, value)| value))),
-            Self::Set { updates } => settings::level_of(
-                updates.iter().map(|(key, _)| &key.scope),
-                updates.iter().filter_map(|(_, value)| value.as_ref()),
-            ),
-            Self::CreateTopicWithSettings { settings, .. } => {
-                settings::level_of([].iter(), settings.iter().map(|(_, value)| value))
-            }
-            Self::UpdateSubscription { patch, .. } => SETTINGS_LEVEL.max(patch.level()),
-            Self::CreateGroup { delivery, .. } => GROUPS_LEVEL.max(delivery.filter.level()),
-            Self::ConfigureGroup { delivery, .. } => GROUPS_LEVEL.max(delivery.level()),
-            Self::Access(change) => change.edit.level(),
-            Self::ExtendGroup { .. } => KAFKA_LEVEL,
-            Self::Catalog { .. } => STREAMS_LEVEL,
-            Self::SubscribeCreating { delivery, .. } => OWNERS_LEVEL.max(delivery.filter.level()),
-            Self::ConfigureGroupCreating { delivery, .. } => OWNERS_LEVEL.max(delivery.level()),
-        }
     }
 }

@@ -7,6 +7,7 @@ mod access;
 mod candidates;
 mod catalog;
 mod change;
+mod change_level;
 mod check;
 mod expiry;
 mod fingerprint;
@@ -25,6 +26,7 @@ mod snapshot;
 mod subscriptions;
 mod topic_configs;
 mod topics;
+mod unclean;
 mod unsafe_recovery;
 mod write_mode;
 
@@ -198,6 +200,9 @@ impl View {
                 self.restore_topic_with_settings(topic, settings, *at);
             }
             Change::Set { updates } => self.apply_settings(updates),
+            Change::ReserveOffsets { partition, epoch, until } => {
+                self.reserve_offsets(*partition, *epoch, *until);
+            }
             Change::Access(change) => self.change_access(change),
             Change::Catalog { basis, change, .. } => self.change_catalog(*basis, change),
             Change::ExtendGroup { id, topics, at } => self.extend_group(id, topics, *at),

@@ -39,7 +39,7 @@ pub enum IsrState {
     Lost,
     /// The node shut down uncleanly. The replica has all synced entries, and so all committed ones,
     /// but may lack entries that were acknowledged before the sync. It counts as unresponsive, and
-    /// leads only after an unclean election, when no member is complete.
+    /// leads only after an election on trust, when no member is complete.
     Unsure,
 }
 
@@ -110,8 +110,8 @@ pub struct Partition {
     pub frozen: bool,
     /// Whether the partition has ever acknowledged messages before all ISR members synced them.
     pub early: bool,
-    /// The number of unclean elections. They follow an unclean shutdown of all ISR members, and the
-    /// new leader may lack messages that were acknowledged before they were synced.
+    /// The number of elections of a replica that may lack acknowledged messages: on trust, after an
+    /// unclean shutdown of all ISR members, or because the topic allows unclean elections.
     pub trusted: u64,
     /// The checkpoint that the partition was restored from, if any.
     pub origin: Option<Origin>,
@@ -175,7 +175,7 @@ impl View {
         is_large && live().any(IsrMember::is_electable)
     }
 
-    /// Returns whether a partition needs an unclean election: no member is certain to have all
+    /// Returns whether a partition needs an election on trust: no member is certain to have all
     /// acknowledged entries, but one has all committed entries.
     #[must_use]
     pub fn is_forsaken(&self, partition: &Partition) -> bool {
@@ -215,13 +215,22 @@ impl View {
     /// Applies the controller's partition changes.
     pub(super) fn apply_partition_changes(&mut self, changes: &[PartitionChange]) {
         for change in changes.iter().take(PARTITION_CHANGES_MAX) {
-            if let Some(next) = self.with_partition_change(change) {
+            let choice = self.partitions.get(&change.partition).zip(change.leader);
+            let is_unclean = choice.is_some_and(|(it, leader)| self.is_unclean_choice(it, leader));
+            if let Some(next) = self.with_partition_change(change, is_unclean) {
+                if is_unclean {
+                    self.record_unclean_election(&next);
+                }
                 self.store_partition(next);
             }
         }
     }
 
-    fn with_partition_change(&self, change: &PartitionChange) -> Option<Partition> {
+    fn with_partition_change(
+        &self,
+        change: &PartitionChange,
+        is_unclean: bool,
+    ) -> Option<Partition> {
         let PartitionChange { partition, epoch, version, leader, filled, removed, .. } = change;
         let PartitionChange { lost, placed, dropped, .. } = change;
         let before = self.partitions.get(partition)?;
@@ -253,7 +262,10 @@ impl View {
             }
         }
         if let Some(leader) = leader {
-            if self.is_forsaken(before) && self.is_up(*leader) {
+            if is_unclean {
+                next.in_sync.iter_mut().for_each(|member| member.standing = IsrState::Lost);
+            }
+            if is_unclean || self.is_forsaken(before) && self.is_up(*leader) {
                 // The new leader may have been removed from the ISR while other members were
                 // believed to be live.
                 next.in_sync.retain(|member| member.disk != *leader);

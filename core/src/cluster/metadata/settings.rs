@@ -8,7 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::View;
+use super::write_mode::WRITE_MODE;
+use super::{DeletionRule, View};
 use crate::cluster::access::AccessRecord;
 use crate::cluster::layout::Layout;
 use crate::cluster::topic::TopicConfig;
@@ -131,7 +132,8 @@ impl View {
 
     /// Writes or removes one setting, without validation.
     pub(super) fn put_setting(&mut self, key: SettingKey, value: Option<SettingValue>) {
-        self.index_group(&key, value.is_some());
+        let is_removal = value.is_none();
+        self.index_group(&key, !is_removal);
         self.index_access(&key, value.as_ref());
         if let Some(old) = self.settings.remove(&key) {
             self.settings_bytes -= size(&key, &old);
@@ -142,6 +144,13 @@ impl View {
         }
         self.index_layout(&key);
         self.index_write_mode(&key);
+        if let SettingScope::Topic(topic) = &key.scope
+            && is_removal
+            && (key.name == *DeletionRule::UncleanElection.name()
+                || key.name.as_str() == WRITE_MODE)
+        {
+            self.drop_reservations(topic);
+        }
     }
 
     /// Creates a topic together with its settings. Does nothing if the topic exists or the settings

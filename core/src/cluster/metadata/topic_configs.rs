@@ -13,6 +13,7 @@ static TOMBSTONE_RETENTION: LazyLock<SettingName> = LazyLock::new(|| name("delet
 static COMPACTION_LAG_MAX: LazyLock<SettingName> = LazyLock::new(|| name("max.compaction.lag.ms"));
 static SHORT_TOMBSTONES: LazyLock<SettingName> = LazyLock::new(|| name("short-tombstones"));
 static CREATE_TIME: LazyLock<SettingName> = LazyLock::new(|| name("create-time-retention"));
+static UNCLEAN_ELECTION: LazyLock<SettingName> = LazyLock::new(|| name("unclean-election"));
 
 /// A rule of Kafka that deletes data which earlier releases kept. It applies only to the topics
 /// that have it turned on, so that an upgrade deletes nothing.
@@ -23,6 +24,8 @@ pub enum DeletionRule {
     ShortTombstones,
     /// Retention also goes by the timestamps of producers.
     CreateTime,
+    /// A replica outside the ISR may lead, which loses the messages that it lacks.
+    UncleanElection,
 }
 
 impl DeletionRule {
@@ -35,11 +38,16 @@ impl DeletionRule {
     /// Returns the update that turns the rule on for a topic.
     #[must_use]
     pub fn turn_on(self, topic: &TopicName) -> SettingUpdate {
-        let name = match self {
+        (key(topic, self.name()), Some(SettingValue::Flag(true)))
+    }
+
+    /// Returns the name of the setting that turns the rule on.
+    pub(crate) fn name(self) -> &'static SettingName {
+        match self {
             Self::ShortTombstones => &SHORT_TOMBSTONES,
             Self::CreateTime => &CREATE_TIME,
-        };
-        (key(topic, name), Some(SettingValue::Flag(true)))
+            Self::UncleanElection => &UNCLEAN_ELECTION,
+        }
     }
 }
 

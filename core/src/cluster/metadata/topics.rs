@@ -131,7 +131,9 @@ impl View {
             let started = started_key(id);
             self.settings_of(started.scope.clone()).filter(move |(key, _)| **key != started)
         });
-        let all = self.settings_of(SettingScope::Topic(name.clone())).chain(of_subscriptions);
+        let own = self.settings_of(SettingScope::Topic(name.clone()));
+        let all =
+            own.filter(|(key, _)| !super::unclean::is_of_partition(key)).chain(of_subscriptions);
         all.map(|(key, value)| (key.clone(), SettingValue::clone(value))).collect()
     }
 

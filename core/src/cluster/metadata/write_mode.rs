@@ -1,12 +1,13 @@
 //! The write mode of a topic: whether clients, a mirror or no one may add messages to it.
 
+use super::unclean::is_of_partition;
 use super::{SettingKey, SettingScope, SettingUpdate, SettingValue, View};
 use crate::cluster::layout::Layout;
 use crate::cluster::topic::{ConfigPatch, PARTITIONS_MAX, TopicConfig};
 use crate::ids::{SettingName, TopicName};
 
 /// The topic setting that holds any mode other than [`WriteMode::Writable`].
-const WRITE_MODE: &str = "write_mode";
+pub(super) const WRITE_MODE: &str = "write_mode";
 
 /// The writer that a topic's partitions accept (rule F10).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -53,7 +54,8 @@ impl View {
             }
             (key.name.clone(), value)
         };
-        all.filter(|(key, _)| key.name.as_str() != WRITE_MODE).map(copy).collect()
+        let is_copied = |key: &SettingKey| key.name.as_str() != WRITE_MODE && !is_of_partition(key);
+        all.filter(|(key, _)| is_copied(key)).map(copy).collect()
     }
 
     /// Gives a mirrored topic the configuration and the partitions of its source. No keys move

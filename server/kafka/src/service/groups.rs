@@ -23,11 +23,11 @@ use sprawl_server_service::authorization::Need;
 use sprawl_server_service::groups::commands::{
     CHANGE_WAIT, CONCURRENT_COMMANDS_MAX, REPORT_WAIT, bad_reply,
 };
+use sprawl_server_service::groups::shares::shares_of;
 use sprawl_server_service::{Caller, ServiceError};
 use tokio::time::Instant;
 
 use super::brokers::Broker;
-use super::share::has_shares;
 use crate::Kafka;
 
 /// The protocol type of Kafka's consumers. Groups of HTTP clients are reported with it too.
@@ -140,29 +140,43 @@ impl Kafka {
         &self,
         caller: &Caller,
         group: &str,
-        mut join: ClassicJoin,
+        join: ClassicJoin,
     ) -> Result<JoinedGeneration, MembershipError> {
         let id = self.authorize_member(caller, group)?;
         check_identity(&join.member, join.profile.instance.as_deref())?;
         if join.profile.bytes(&join.member) > PROFILES_BYTES_MAX {
             return Err(MembershipError::Rejected(ClassicError::GroupFull));
         }
+        let new_instance = join.profile.instance.clone().filter(|_| join.kind != JoinKind::Known);
+        let Some(instance) = new_instance else { return self.join(caller, &id, join).await };
+        let joining = self.join(caller, &id, join);
+        let joined = self.state.static_joins.run((id.clone(), instance), joining).await;
+        joined.unwrap_or(Err(MembershipError::Rejected(ClassicError::FencedInstance)))
+    }
+
+    async fn join(
+        &self,
+        caller: &Caller,
+        id: &SubscriptionId,
+        mut join: ClassicJoin,
+    ) -> Result<JoinedGeneration, MembershipError> {
         let topics = self.consumable(caller, join.profile.topics.iter());
-        self.ensure_kafka_group(caller, group, &topics).await?;
-        self.service.record_use(&id).await;
+        self.ensure_kafka_group(caller, id.as_str(), &topics).await?;
+        self.service.record_use(id).await;
         // The client may have found the real coordinator meanwhile, and joined there. A forwarded
         // join could arrive after that one, and would fence the client for good.
-        let coordinator = self.coordinator_broker(&groups_topic(), GroupRequest::partition_of(&id));
+        let view = self.service.view();
+        let coordinator = view.partition_number(&groups_topic(), GroupRequest::partition_of(id));
         if join.profile.instance.is_some()
             && join.kind != JoinKind::Known
-            && coordinator.is_some_and(|it| it.disk != self.service.identity().disk)
+            && coordinator.and_then(|it| it.led_by()) != Some(self.service.identity().disk)
         {
             return Err(ServiceError::from(Refused::NotReady).into());
         }
         // The coordinator ends each rebalance within the members' timeouts.
         loop {
             let action = ClassicAction::Join(Box::new(join.clone()));
-            match self.poll_classic(&id, action).await? {
+            match self.poll_classic(id, action).await? {
                 ClassicReply::Joined(joined) => return Ok(joined),
                 // A member that is replaced while it waits must not join as a new one.
                 ClassicReply::Waiting => join.kind = JoinKind::Known,
@@ -267,7 +281,7 @@ impl Kafka {
         if let Some(found) = self.consumer_description(id, with_members, deadline).await? {
             return Ok(AnyGroup::Consumer(found));
         }
-        if has_shares(&self.service.view(), id) {
+        if !shares_of(&self.service.view(), id).is_empty() {
             return Ok(AnyGroup::UnjoinedShare);
         }
         if !self.service.view().is_kafka_group(id) && !with_members {

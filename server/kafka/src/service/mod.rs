@@ -13,6 +13,7 @@ pub(crate) mod read;
 pub(crate) mod regex;
 pub(crate) mod share;
 pub(crate) mod share_records;
+mod static_joins;
 pub(crate) mod topics;
 pub(crate) mod transactions;
 
@@ -41,6 +42,7 @@ struct KafkaState {
     transaction_timeout_max: Option<Duration>,
     compression: compression::ProducedCompression,
     redirects: racks::Redirects,
+    static_joins: static_joins::StaticJoins,
 }
 
 impl Kafka {

@@ -7,11 +7,14 @@ use sprawl_core::broker::command::{
     Command, CommandResponse, CursorAction, CursorCommand, CursorPosition, CursorTarget,
     PartitionCommand,
 };
+use sprawl_core::broker::log::Isolation;
 use sprawl_core::broker::request::Request;
 use sprawl_core::cluster::access::{Action, Operation};
 use sprawl_core::cluster::event::ControlRequest;
-use sprawl_core::cluster::metadata::View;
-use sprawl_core::cluster::subscription::{Delivery, DeliveryPatch, EXPIRES_NEVER, Subscription};
+use sprawl_core::cluster::metadata::{SettingKey, SettingScope, SettingValue, View};
+use sprawl_core::cluster::subscription::{
+    Delivery, DeliveryPatch, EXPIRES_NEVER, StartFrom, Subscription,
+};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{Offset, SubscriptionId, TopicName};
 use sprawl_server_service::authorization::Need;
@@ -21,6 +24,7 @@ use sprawl_server_service::{Caller, ServiceError};
 use tokio::time::Instant;
 
 use super::groups::{MembershipError, parse_group};
+use super::share_records::SharePartition;
 use crate::Kafka;
 
 /// Returns the subscription of a share group to a topic.
@@ -39,12 +43,11 @@ pub(super) fn find_share(
     Ok(found.clone())
 }
 
-/// Returns whether a group has the position of a share group in any topic.
-pub(super) fn has_shares(view: &View, group: &SubscriptionId) -> bool {
-    let Ok(first) = format!("{group}.share").parse::<SubscriptionId>() else { return false };
-    let ids = view.subscriptions.range(first.clone()..).map(|(id, _)| id.as_str());
-    ids.take_while(|id| id.starts_with(first.as_str()))
-        .any(|id| shares::share_of(view, id).is_some_and(|(own, _)| own == group.as_str()))
+/// Returns the setting that marks a partition in which a share group has no position yet, although
+/// it has one in another partition of the topic.
+fn unstarted_key(subscription: &SubscriptionId, number: u32) -> SettingKey {
+    let name = format!("kafka.unstarted.{number}").parse().expect("a valid name");
+    SettingKey { scope: SettingScope::Subscription(subscription.clone()), name }
 }
 
 impl Kafka {
@@ -77,9 +80,9 @@ impl Kafka {
     ) -> Result<Option<CursorPosition>, ServiceError> {
         self.service.authorize(caller, Need::DescribeTopic(topic.as_str()))?;
         let view = self.service.view();
-        if view.partition_number(topic, number).is_none()
-            || find_share(&view, group, topic).is_err()
-        {
+        let has_position = find_share(&view, group, topic)
+            .is_ok_and(|share| !view.settings.contains_key(&unstarted_key(&share.id, number)));
+        if view.partition_number(topic, number).is_none() || !has_position {
             return Ok(None);
         }
         self.share_cursor(group, (topic, number), CursorAction::Report).await.map(Some)
@@ -97,10 +100,17 @@ impl Kafka {
         if self.service.view().partition_number(topic, number).is_none() || topic.is_internal() {
             return Err(Refused::NoPartition(topic.clone(), number).into());
         }
+        let is_new = find_share(&self.service.view(), group, topic).is_err();
         self.ensure_share(caller, group, topic).await?;
-        let result = self
-            .share_cursor(group, (topic, number), CursorAction::Reset(CursorTarget::Offset(offset)))
-            .await;
+        if is_new {
+            // As in Kafka, the other partitions get their positions at their first fetch.
+            let (view, id) = (self.service.view(), share_id(group, topic)?);
+            let count = view.topics.get(topic).map_or(0, |it| it.partitions.len() as u32);
+            let marks =
+                (0..count).map(|it| (unstarted_key(&id, it), Some(SettingValue::Flag(true))));
+            self.service.change_metadata(ControlRequest::Set(marks.collect())).await?;
+        }
+        let result = self.set_share_position(group, (topic, number), offset).await;
         let detail = Some(format!("topic {topic}, partition {number}, offset {offset}"));
         self.audit_change(
             caller,
@@ -108,7 +118,53 @@ impl Kafka {
             detail,
             &result,
         );
-        result.map(drop)
+        result
+    }
+
+    /// Gives a share group its first position in a partition that this node leads, if it has none.
+    pub(super) async fn start_share(
+        &self,
+        caller: &Caller,
+        SharePartition { group, topic, number, subscription, .. }: &SharePartition,
+    ) -> Result<(), ServiceError> {
+        let is_unstarted =
+            || self.service.view().settings.contains_key(&unstarted_key(subscription, *number));
+        if !is_unstarted() {
+            return Ok(());
+        }
+        self.service.sync_catalog().await?;
+        let (bounds, isolation) =
+            (self.bounds_of(topic, *number).await?, Isolation::ReadUncommitted);
+        let offset = match self.share_settings(group).0 {
+            StartFrom::Earliest => bounds.start,
+            StartFrom::Latest => bounds.readable_end(isolation),
+            StartFrom::Offset(offset) => offset,
+            StartFrom::Time(at) => {
+                let found = self.find_by_timestamp(caller, (topic, *number), at, isolation).await?;
+                found.map_or(bounds.readable_end(isolation), |(offset, _)| offset)
+            }
+        };
+        // An offset that was found after another fetch had started the partition would skip records.
+        self.service.sync_catalog().await?;
+        if is_unstarted() {
+            self.set_share_position(group, (topic, *number), offset).await?;
+        }
+        Ok(())
+    }
+
+    async fn set_share_position(
+        &self,
+        group: &SubscriptionId,
+        (topic, number): (&TopicName, u32),
+        offset: Offset,
+    ) -> Result<(), ServiceError> {
+        let reset = CursorAction::Reset(CursorTarget::Offset(offset));
+        self.share_cursor(group, (topic, number), reset).await?;
+        let mark = unstarted_key(&share_id(group, topic)?, number);
+        if self.service.view().settings.contains_key(&mark) {
+            self.service.change_metadata(ControlRequest::Set(vec![(mark, None)])).await?;
+        }
+        Ok(())
     }
 
     /// Forgets the position of a share group in a topic.

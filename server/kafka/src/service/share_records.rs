@@ -19,7 +19,9 @@ const REDELIVERY_POLL: Duration = Duration::from_millis(250);
 /// A partition that this node leads, and that the caller may consume in a share group.
 #[derive(Clone)]
 pub(crate) struct SharePartition {
+    pub(super) group: SubscriptionId,
     pub(crate) topic: TopicName,
+    pub(super) number: u32,
     id: PartitionId,
     pub(crate) subscription: SubscriptionId,
     pub(crate) lock_duration: Duration,
@@ -46,7 +48,8 @@ impl Kafka {
         let (id, share) =
             (self.led_partition(&view, topic, number)?.id, find_share(&view, group, topic)?);
         let (subscription, lock_duration) = (share.id.clone(), share.delivery.ack_wait);
-        Ok(SharePartition { topic: topic.clone(), id, subscription, lock_duration })
+        let (group, topic) = (group.clone(), topic.clone());
+        Ok(SharePartition { group, topic, number, id, subscription, lock_duration })
     }
 
     /// Leases records until a limit is reached, and waits if there are none. Returns a result for
@@ -101,6 +104,7 @@ impl Kafka {
         let SharePartition { topic, id, subscription, .. } = partition;
         // The permission may have been revoked during the wait.
         self.service.authorize(caller, Need::Topics(Action::Consume, topic.as_str()))?;
+        self.start_share(caller, partition).await?;
         let Ok(count_max) = self.service.pull_allowance(caller, subscription, limits.count_max)
         else {
             return Ok(Vec::new());

@@ -27,7 +27,11 @@ pub fn share_of<'a>(view: &View, id: &'a str) -> Option<(&'a str, TopicName)> {
 /// Returns the topics of a share group, each with its subscription.
 #[must_use]
 pub fn shares_of(view: &View, group: &SubscriptionId) -> Vec<(TopicName, SubscriptionId)> {
-    let all = view.subscriptions.keys().filter_map(|id| Some((share_of(view, id.as_str())?, id)));
+    let prefix = format!("{group}{}", INFIX.trim_end_matches('.'));
+    let Ok(first) = prefix.parse::<SubscriptionId>() else { return Vec::new() };
+    let ids = view.subscriptions.range(first..).map(|(id, _)| id);
+    let ids = ids.take_while(|id| id.as_str().starts_with(&prefix));
+    let all = ids.filter_map(|id| Some((share_of(view, id.as_str())?, id)));
     let own = all.filter(|((own, _), _)| *own == group.as_str());
     own.map(|((_, topic), id)| (topic, id.clone())).collect()
 }

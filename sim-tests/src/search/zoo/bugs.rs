@@ -349,6 +349,7 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         "TransactionsEnd",
         &["few-nodes", "kafka-4", "small-limits", "few-transactional-ids"],
     ),
+    cluster(UncleanLeaderReusesOffsets, "P4h", "OffsetsNeverReused", &["few-nodes", "kafka-4"]),
     cluster(AbortCoversPartOfPack, "A8", "ReadsOnlyCommitted", &["few-nodes", "kafka"]),
     cluster(
         ListedIdsSkipped,

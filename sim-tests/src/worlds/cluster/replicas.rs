@@ -72,10 +72,14 @@ impl ReplicaChecker {
         let Ok(Some(shards)) = tokio::time::timeout(POLL_TIMEOUT, node.describe()).await else {
             return;
         };
-        let mut applied = self.lock();
+        let (view, mut applied) = (self.observer.newest_view(), self.lock());
         let AppliedState { chains, committed, .. } = &mut *applied;
         for held in shards.iter().flat_map(|shard| &shard.partitions) {
             let PartitionStatus { partition, commit, chain, .. } = held;
+            // An unclean election gives up committed entries.
+            if view.partitions.get(partition).is_some_and(|it| view.unclean_epoch(it).is_some()) {
+                continue;
+            }
             let known = committed.entry(*partition).or_default();
             *known = (*known).max(*commit);
             chains.on_applied(machine, (*partition, *commit), *chain, &self.findings);
@@ -110,8 +114,9 @@ impl ReplicaChecker {
         let Some(disk) = member.and_then(|member| view.disk_of(member)) else { return };
         let applied = self.lock();
         for (&partition, &committed) in &applied.committed {
-            let member = view.partitions.get(&partition).and_then(|known| known.member(disk));
-            let Some(member) = member else { continue };
+            let known =
+                view.partitions.get(&partition).filter(|it| view.unclean_epoch(it).is_none());
+            let Some(member) = known.and_then(|known| known.member(disk)) else { continue };
             let trimmed = machine.trimmed_replica(partition);
             // A backfilling replica holds everything that its snapshot covers, and the entries
             // after it.

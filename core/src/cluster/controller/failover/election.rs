@@ -64,12 +64,13 @@ impl Elector<'_> {
     }
 
     /// Returns the candidates for leadership, whose log ends are requested. Normally these are the
-    /// live, complete ISR members. In an unclean election they are all live replicas. If no
-    /// complete member is live, they are the backfilling members, which may have finished by now.
+    /// live, complete ISR members. In an election on trust, or an unclean one, they are all live
+    /// replicas. If no complete member is live, they are the backfilling members, which may have
+    /// finished by now.
     pub(super) fn candidates(&self, partition: &Partition) -> impl Iterator<Item = DiskId> {
-        let is_unclean = self.view.is_forsaken(partition);
+        let is_open = self.view.is_forsaken(partition) || self.view.may_elect_uncleanly(partition);
         let has_complete = self.has_complete_replica(partition);
-        partition.replicas.iter().copied().filter(move |disk| match (is_unclean, has_complete) {
+        partition.replicas.iter().copied().filter(move |disk| match (is_open, has_complete) {
             (true, _) => self.view.is_up(*disk),
             (false, true) => self.is_in_sync(partition, *disk),
             (false, false) => self.is_backfilling(partition, *disk),
@@ -81,19 +82,31 @@ impl Elector<'_> {
         partition.members().any(|disk| self.is_in_sync(partition, disk))
     }
 
-    /// Chooses the leader in an unclean election: the replica with the most up-to-date intact log,
+    /// Chooses the leader in an election on trust: the replica with the most up-to-date intact log,
     /// if its node is up.
     ///
     /// Every ISR member that is not retired must have responded. At least one member that has
     /// synced all committed entries must have an intact log, so that any more up-to-date log has
     /// those entries too.
-    fn unclean_leader(&self, partition: &Partition, ends: &ReplicaEnds) -> Option<DiskId> {
+    fn trusted_leader(&self, partition: &Partition, ends: &ReplicaEnds) -> Option<DiskId> {
         let mut registered = partition.members().filter(|disk| self.view.nodes.contains_key(disk));
         let is_intact = |one: &IsrMember| ends.get(&one.disk).is_some_and(|end| !end.damaged);
         let mut holders = partition.in_sync.iter().filter(|one| one.holds_committed());
         if !registered.all(|disk| ends.contains_key(&disk)) || !holders.any(is_intact) {
             return None;
         }
+        self.greatest_intact(partition, ends)
+    }
+
+    /// Chooses the leader in an unclean election, once all live replicas have responded. An empty
+    /// replica never leads, because that would lose the whole log (rule P4h).
+    fn unclean_leader(&self, partition: &Partition, ends: &ReplicaEnds) -> Option<DiskId> {
+        let has_all = self.candidates(partition).all(|disk| ends.contains_key(&disk));
+        self.greatest_intact(partition, ends).filter(|disk| has_all && ends[disk].last.0 > 0)
+    }
+
+    /// Returns the replica with the most up-to-date intact log, if its node is up.
+    fn greatest_intact(&self, partition: &Partition, ends: &ReplicaEnds) -> Option<DiskId> {
         let intact = ends.iter().filter(|(_, end)| !end.damaged);
         let greatest = intact
             .max_by_key(|(disk, end)| (end.epoch, end.last, std::cmp::Reverse(**disk)))
@@ -275,8 +288,11 @@ impl Elector<'_> {
         slow_reporter: Option<DiskId>,
         ends: &ReplicaEnds,
     ) -> Option<DiskId> {
-        if self.view.is_forsaken(partition) {
+        if self.view.may_elect_uncleanly(partition) {
             return self.unclean_leader(partition, ends);
+        }
+        if self.view.is_forsaken(partition) {
+            return self.trusted_leader(partition, ends);
         }
         // A backfilling replica may lead once it reports that it is complete.
         let is_intact = |disk: &DiskId| ends.get(disk).is_some_and(|end| !end.damaged);

@@ -113,9 +113,9 @@ struct Partition {
     /// Whether commits are blocked, because an ISR member is unresponsive and removing it would go
     /// below `min_in_sync`.
     frozen: bool,
-    /// Number of times that every ISR member had crashed, so that a possibly incomplete replica had
-    /// to be treated as complete. Messages that were acknowledged before they were synced to disk
-    /// may have been lost.
+    /// Number of times that a possibly incomplete replica was elected, so that acknowledged
+    /// messages may have been lost: after every ISR member had crashed before a sync, or in an
+    /// unclean election.
     trusted: u64,
     /// Whether the leader is serving. The statistics of the partition come from the leader; if it
     /// is unavailable, they come from the responding node's replica, or are `null`.

@@ -25,6 +25,7 @@ use crate::service::topics::CONFIG_SETTING;
 const COMPACT: &str = "compact";
 const COMPACT_AND_DELETE: &str = "compact,delete";
 const DELETE: &str = "delete";
+const TRUE: &str = "true";
 
 /// The value of a retention limit that is off.
 const UNLIMITED: &str = "-1";
@@ -78,6 +79,10 @@ impl Overrides {
                 *name != TOMBSTONE_RETENTION || millis(text) >= millis(TOMBSTONE_RETENTION_DEFAULT)
             });
         }
+        // They also stored `true` for unclean elections without applying it.
+        if !DeletionRule::UncleanElection.is_on(view, topic) {
+            stored.retain(|name, text| *name != UNCLEAN_ELECTION || text != TRUE);
+        }
         Self(stored)
     }
 
@@ -102,8 +107,6 @@ impl Overrides {
             self.correct(RETENTION_MS, millis.unwrap_or_else(|| UNLIMITED.to_owned()));
             self.correct(RETENTION_BYTES, bytes.unwrap_or_else(|| UNLIMITED.to_owned()));
         }
-        // Earlier releases stored `true` without applying it.
-        self.correct(UNCLEAN_ELECTION, false.to_string());
         self.put(MIN_IN_SYNC, config.min_in_sync.map(|count| count.to_string()));
         self.put(MAX_MESSAGE_BYTES, config.message_bytes_max.map(|bytes| bytes.to_string()));
         self
@@ -131,12 +134,6 @@ impl Overrides {
                 ConfigEdit::Subtract(items) => Some(definition.edit_list(current, items, false)?),
             };
             self.put(definition.name, value.map(|value| definition.parse(&value)).transpose()?);
-        }
-        if edited.contains(&UNCLEAN_ELECTION) && self.get(UNCLEAN_ELECTION) == Some("true") {
-            return Err(AdminError::Config(format!(
-                "{UNCLEAN_ELECTION} must be false: only in-sync replicas lead, because another \
-                 would lose acknowledged records; for more availability, add replicas"
-            )));
         }
         let lag = |name| self.get(name).and_then(|text| text.parse::<u64>().ok());
         if let Some((min, max)) = lag("min.compaction.lag.ms").zip(lag("max.compaction.lag.ms"))
@@ -191,7 +188,12 @@ impl Overrides {
         let value = |name: &str| self.get(name).map(|text| SettingValue::Text(text.to_owned()));
         let rule = differing.clone().any(|name| name == TOMBSTONE_RETENTION);
         let rule = rule.then(|| DeletionRule::ShortTombstones.turn_on(topic));
-        differing.map(|name| (setting_key(topic, name), value(name))).chain(rule).collect()
+        let (key, on) = DeletionRule::UncleanElection.turn_on(topic);
+        let [is_unclean, was_unclean] =
+            [self, stored].map(|it| it.get(UNCLEAN_ELECTION) == Some(TRUE));
+        let election = (is_unclean != was_unclean).then(|| (key, on.filter(|_| is_unclean)));
+        let texts = differing.map(|name| (setting_key(topic, name), value(name)));
+        texts.chain(rule).chain(election).collect()
     }
 
     /// Sets a config to the value in effect. The default counts as set only if it was stored.
@@ -281,13 +283,14 @@ mod tests {
     }
 
     #[test]
-    fn unclean_election_is_refused_and_never_reported() -> Result<(), AdminError> {
-        assert!(alter(Stored::default(), UNCLEAN_ELECTION, set("TRUE")).is_err());
-        let (text, config) = alter(Stored::default(), UNCLEAN_ELECTION, set("false"))?;
-        assert_eq!(text.reconcile(&config).get(UNCLEAN_ELECTION), Some("false"));
-        let earlier = Overrides([(UNCLEAN_ELECTION, "true".to_owned())].into());
-        let (text, _) = alter((earlier, config), "segment.ms", set("5"))?;
-        assert_eq!(text.get(UNCLEAN_ELECTION), None);
+    fn unclean_election_follows_its_config() -> Result<(), AdminError> {
+        let (topic, unset) = ("t".parse().expect("a valid name"), Overrides::default());
+        let (on, _) = alter(Stored::default(), UNCLEAN_ELECTION, set("TRUE"))?;
+        let (off, _) = alter(Stored::default(), UNCLEAN_ELECTION, set("false"))?;
+        let (key, flag) = DeletionRule::UncleanElection.turn_on(&topic);
+        assert!(on.updates(&unset, &topic).contains(&(key.clone(), flag)));
+        assert!(off.updates(&on, &topic).contains(&(key.clone(), None)));
+        assert!(unset.updates(&on, &topic).contains(&(key, None)));
         Ok(())
     }
 

@@ -13,7 +13,9 @@ import org.apache.kafka.clients.consumer.AcknowledgeType;
 import org.apache.kafka.clients.consumer.KafkaShareConsumer;
 import org.apache.kafka.clients.consumer.ShareConsumer;
 import org.apache.kafka.clients.producer.Producer;
+import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.GroupState;
+import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.config.ConfigResource;
 import org.apache.kafka.common.serialization.StringDeserializer;
 
@@ -71,6 +73,25 @@ final class Shares extends Scenario {
     step("delete", this::delete);
     step("delete again", this::delete);
     step("describe deleted", () -> group().groupState());
+    startOnePartition();
+  }
+
+  /** The other partition starts by the reset policy at its first fetch. */
+  private void startOnePartition() throws Exception {
+    var pair = name + "-pair";
+    create(pair, 2, Map.of());
+    for (int i = 0; i < 4; i++) {
+      producer.send(new ProducerRecord<>(pair, i % 2, null, "p" + i)).get();
+    }
+    var start = Map.of(new TopicPartition(pair, 0), 1L);
+    step("reset to latest", () -> configure("share.auto.offset.reset", "latest"));
+    step("alter one partition", () -> admin.alterShareGroupOffsets(name, start).all());
+    step("reset after alter", () -> configure("share.auto.offset.reset", "earliest"));
+    settle();
+    var member = member("implicit");
+    member.subscribe(List.of(pair));
+    receive("both partitions", member, 3, null);
+    leave(member);
   }
 
   private void acknowledgeExplicitly(ShareConsumer<String, String> member) throws Exception {

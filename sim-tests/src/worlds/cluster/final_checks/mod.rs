@@ -24,6 +24,7 @@ mod serves_again_within;
 mod serves_on_within;
 mod sessions_drain;
 mod transactions_end;
+mod unclean_election;
 mod writable_within;
 
 use std::collections::BTreeSet;
@@ -83,6 +84,7 @@ pub(super) async fn run(world: &mut World) {
         world.replicas.poll_node(machine.number, &node).await;
         world.metadata.check(machine.number, &node);
     }
+    unclean_election::lose_the_isr(world).await;
     restore::destroy_and_restore(world).await;
 }
 

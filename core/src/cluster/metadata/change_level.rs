@@ -1,0 +1,61 @@
+//! The feature level that each metadata change needs.
+
+use super::{Change, RestoredSubscription, settings};
+use crate::level::{
+    BASE_LEVEL, GROUPS_LEVEL, KAFKA_4_LEVEL, KAFKA_LEVEL, OWNERS_LEVEL, SETTINGS_LEVEL,
+    STREAMS_LEVEL, Versioned,
+};
+
+impl Versioned for RestoredSubscription {
+    fn level(&self) -> u32 {
+        self.delivery.filter.level()
+    }
+}
+
+impl Versioned for Change {
+    fn level(&self) -> u32 {
+        match self {
+            Self::Found { .. }
+            | Self::Register(..)
+            | Self::Replace { .. }
+            | Self::Retire { .. }
+            | Self::Decommission { .. }
+            | Self::Fail { .. }
+            | Self::Revive { .. }
+            | Self::Raise { .. }
+            | Self::CreateTopic { .. }
+            | Self::ConfigureTopic { .. }
+            | Self::DeleteTopic { .. }
+            | Self::Unsubscribe { .. }
+            | Self::Used { .. }
+            | Self::Rule { .. }
+            | Self::Adjust { .. }
+            | Self::Fill { .. }
+            | Self::Succeed { .. }
+            | Self::Regain { .. }
+            | Self::Archive { .. } => BASE_LEVEL,
+            Self::Resize { .. } | Self::SwitchRange(_) => GROUPS_LEVEL,
+            Self::Subscribe { delivery, .. } => delivery.filter.level(),
+            Self::RestoreTopic { topic, .. } => topic.subscribers.level(),
+            Self::RestoreTopicWithSettings { topic, settings, .. } => GROUPS_LEVEL
+                .max(topic.subscribers.level())
+                .max(settings::level_of([].iter(), settings.iter().map(|(_, value)| value))),
+            Self::Set { updates } => settings::level_of(
+                updates.iter().map(|(key, _)| &key.scope),
+                updates.iter().filter_map(|(_, value)| value.as_ref()),
+            ),
+            Self::CreateTopicWithSettings { settings, .. } => {
+                settings::level_of([].iter(), settings.iter().map(|(_, value)| value))
+            }
+            Self::UpdateSubscription { patch, .. } => SETTINGS_LEVEL.max(patch.level()),
+            Self::CreateGroup { delivery, .. } => GROUPS_LEVEL.max(delivery.filter.level()),
+            Self::ConfigureGroup { delivery, .. } => GROUPS_LEVEL.max(delivery.level()),
+            Self::Access(change) => change.edit.level(),
+            Self::ExtendGroup { .. } => KAFKA_LEVEL,
+            Self::Catalog { .. } => STREAMS_LEVEL,
+            Self::ReserveOffsets { .. } => KAFKA_4_LEVEL,
+            Self::SubscribeCreating { delivery, .. } => OWNERS_LEVEL.max(delivery.filter.level()),
+            Self::ConfigureGroupCreating { delivery, .. } => OWNERS_LEVEL.max(delivery.level()),
+        }
+    }
+}

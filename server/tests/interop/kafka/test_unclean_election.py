@@ -1,0 +1,45 @@
+"""`unclean.leader.election.enable`, with a partition whose only in-sync replica is killed."""
+
+import pytest
+from confluent_kafka import OFFSET_BEGINNING, TopicPartition
+from confluent_kafka.admin import NewTopic
+from nodes import Node, running_cluster, wait_for
+
+from clients import admin, consumer, producer, read_all, receive, result, send, values
+
+TOPIC = "orders"
+
+
+@pytest.mark.timeout(180)
+def test_replica_outside_the_isr_takes_over_without_reusing_offsets(tmp_path):
+    nodes = {name: Node(tmp_path, name=name) for name in ("node-1", "node-2", "node-3")}
+    with running_cluster(list(nodes.values())):
+        client, config = admin(nodes["node-1"]), {"unclean.leader.election.enable": "true"}
+        result(client.create_topics([NewTopic(TOPIC, 1, 2, config=config)]))
+        assert send(producer(nodes["node-1"]), TOPIC, [b"kept"]) == [0]
+        (before,) = nodes["node-1"].partitions(TOPIC)
+        leader = nodes[before["leader"]]
+        (follower,) = (nodes[name] for name in before["in_sync"] if name != leader.name)
+        (witness,) = (node for node in nodes.values() if node not in (leader, follower))
+
+        def state():
+            return witness.partitions(TOPIC)[0]
+
+        with consumer(witness, "readers", {"enable.auto.commit": False}) as reader:
+            reader.assign([TopicPartition(TOPIC, 0, OFFSET_BEGINNING)])
+            follower.kill()
+            wait_for("an ISR of one", lambda: state()["in_sync"] == [leader.name])
+            assert send(producer(witness), TOPIC, [b"lost"] * 3) == [1, 2, 3]
+            assert values(receive(reader, 4)) == [b"kept", b"lost", b"lost", b"lost"]
+
+            leader.kill()
+            follower.start()
+            wait_for("a new leader", lambda: state()["serving"] and state()["trusted"] == 1, 60)
+            assert min(send(producer(witness), TOPIC, [b"new"] * 5)) > 3
+            assert values(receive(reader, 5)) == [b"new"] * 5
+
+        leader.start()
+        wait_for("a full ISR", lambda: len(state()["in_sync"]) == 2 and not state()["tail"], 90)
+        follower.kill()
+        wait_for("another leader", lambda: state()["leader"] != follower.name and state()["serving"])
+        assert values(read_all(witness, TOPIC)) == [b"kept"] + [b"new"] * 5
