@@ -28,7 +28,6 @@ pub mod catalog;
 pub mod cluster;
 pub(crate) mod error;
 pub mod groups;
-pub mod host;
 pub(crate) mod id_generator;
 pub mod insight;
 pub mod messages;
@@ -57,6 +56,7 @@ pub use cluster::node::SHARDS_WAIT_MAX;
 pub use error::{ErrorKind, ServiceError};
 pub use messages::fetch::{MESSAGES_MAX, WAIT_MAX};
 pub use response::Page;
+pub use sprawl_server_host as host;
 
 use access::quota::ClientQuotas;
 use groups::sessions::MemberSessions;

@@ -144,7 +144,7 @@ impl Kafka {
                 found.map_or(bounds.readable_end(isolation), |(offset, _)| offset)
             }
         };
-        // An offset that was found after another fetch had started the partition would skip records.
+        // An offset found after another fetch had started the partition would skip records.
         self.service.sync_catalog().await?;
         if is_unstarted() {
             self.set_share_position(group, (topic, *number), offset).await?;

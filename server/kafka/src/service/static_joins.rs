@@ -1,6 +1,6 @@
 //! The order of the joins with which a static member starts.
 //!
-//! A client abandons its join when it loses the connection, and joins again. If the first join still
+//! A client abandons its join when it loses the connection, and joins again. If the first one still
 //! waited on this node, it could reach the coordinator last, and would fence the client for good.
 
 use std::collections::BTreeMap;

@@ -12,7 +12,7 @@ use tracing_subscriber::EnvFilter;
 const MOVED_TARGETS: &[(&str, &str)] = &[
     ("api", "http::api"),
     ("grpc", "grpc"),
-    ("host", "service::host"),
+    ("host", "host"),
     ("kafka", "kafka"),
     ("mqtt", "mqtt"),
     ("net", "http::net"),

@@ -9,7 +9,7 @@ use super::source::read;
 const SDK: &str = "clients/rust";
 /// The workspace members, each with the others that it may depend on, without their `sprawl-`. No
 /// front end depends on another.
-pub(super) const MEMBERS: [(&str, &[&str]); 21] = [
+pub(super) const MEMBERS: [(&str, &[&str]); 22] = [
     ("clients/proto", &[]),
     ("clients/rust", &["launcher"]),
     ("core", &[]),
@@ -40,6 +40,7 @@ pub(super) const MEMBERS: [(&str, &[&str]); 21] = [
     ("server/ctl", &["client", "core", "io", "server-formats"]),
     ("server/formats", &["core"]),
     ("server/grpc", &["core", "io", "proto", "server-formats", "server-service"]),
+    ("server/host", &["core", "io"]),
     (
         "server/http",
         &[
@@ -58,7 +59,7 @@ pub(super) const MEMBERS: [(&str, &[&str]); 21] = [
     ("server/mirrors", &["connectors", "core", "io", "server-formats", "server-service"]),
     ("server/mqtt", &["core", "io", "server-formats", "server-service"]),
     ("server/schemas", &[]),
-    ("server/service", &["connectors", "core", "io", "schemas", "server-formats"]),
+    ("server/service", &["connectors", "core", "io", "schemas", "server-formats", "server-host"]),
     ("server/sql", &["core", "server-formats"]),
     ("sim-tests", &["core", "io", "server"]),
     ("tools/bench", &["core", "io", "launcher", "server"]),

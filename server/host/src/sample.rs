@@ -69,6 +69,7 @@ pub struct InterfaceSample {
 }
 
 /// Returns `used` as a percentage of `total`, or zero if there is no total.
-pub(crate) fn percent(used: u64, total: u64) -> f64 {
+#[must_use]
+pub fn percent(used: u64, total: u64) -> f64 {
     if total == 0 { 0.0 } else { (100.0 * used as f64 / total as f64).min(100.0) }
 }

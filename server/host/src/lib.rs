@@ -1,4 +1,6 @@
 //! Host statistics (CPU, memory, disk, network). Read through sysinfo; absent in simulation.
+//!
+//! This crate is internal. The stable paths are those of `sprawl-server`.
 
 use std::fmt;
 
@@ -12,7 +14,8 @@ mod sample;
 mod sampler;
 #[cfg(not(madsim))]
 pub use machine::{Machine, default_cache_bytes};
-pub(crate) use sample::percent;
+#[doc(hidden)]
+pub use sample::percent;
 pub use sample::{DiskSample, HostSample, HostSampler, InterfaceSample};
 
 /// A source of host statistics.
