@@ -40,6 +40,11 @@ pub const PACKS_LEVEL: u32 = 8;
 /// The feature level that adds ACLs, the consumer protocol of KIP-848, the transactions of KIP-890,
 /// share groups, and users with one SCRAM mechanism.
 pub const KAFKA_4_LEVEL: u32 = 9;
+/// The feature level that adds named backups, and their restore.
+pub const BACKUPS_LEVEL: u32 = KAFKA_4_LEVEL;
+/// The feature level that adds the stored stages of promotions and failbacks, and the copying of
+/// dead letters, acknowledgements and barriers between clusters.
+pub const SWITCHOVER_LEVEL: u32 = KAFKA_4_LEVEL;
 
 /// A value that is stored on disk or sent to another node.
 pub trait Versioned {

@@ -24,6 +24,7 @@ pub mod ids;
 pub mod insight;
 pub mod level;
 pub mod limits;
+pub mod mirror;
 pub mod mqtt_topic;
 pub mod records;
 mod rng;

@@ -427,6 +427,14 @@ pub enum Bug {
     BusyIdEvicted,
     /// The leader after an unclean election continues at the end of its own log.
     UncleanLeaderReusesOffsets,
+    /// A leader goes on committing while a backup holds its partition.
+    HoldCommitsOn,
+    /// A backup takes the partition's state when it reads it, instead of at its cut.
+    StateTakenLate,
+    /// No node continues a promotion or a failback whose node has died.
+    SwitchoverNotResumed,
+    /// The rollback of a switchover ends without making the source writable.
+    RollbackLeavesSourceSealed,
 }
 
 #[cfg(zoo)]

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sprawl_io::handle::NodeHandle;
+use sprawl_server_backups::Backups;
 use sprawl_server_http::api;
 use sprawl_server_http::api::{ApiState, ClientListener, ListenerProtocol};
 use sprawl_server_http::net::connection::{ConnectionContext, PING_INTERVAL, serve_connection};
@@ -199,7 +200,8 @@ fn start_features(service: &Service, ports: Vec<ClientListener>) -> ApiState {
     service.start_insight();
     let connectors = Connectors::start(service.clone());
     let mirrors = Mirrors::start(service.clone());
-    let state = ApiState::new(service.clone(), jobs, connectors, mirrors, ports, crate::COMMIT);
+    let features = (jobs, connectors, mirrors, Backups::start(service.clone()));
+    let state = ApiState::new(service.clone(), features, ports, crate::COMMIT);
     service.log_credentials();
     state
 }

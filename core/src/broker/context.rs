@@ -80,6 +80,8 @@ pub(crate) enum ReadPurpose {
     Ahead(u64),
     /// The oldest unacknowledged message of a cursor, for its time.
     Position(Box<PendingPosition>),
+    /// Entries for a backup.
+    Backup(ReplyTo, std::ops::RangeInclusive<EntryIndex>),
     /// Entries for a follower.
     Entries {
         /// The follower.

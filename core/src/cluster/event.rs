@@ -16,7 +16,7 @@ use crate::cluster::message::{
     ControlMessage, JoinError, Joined, LogEnds, LogEndsQuery, ReplicaReport,
 };
 use crate::cluster::metadata::{
-    CatalogChange, Change, IsrChange, Leaving, RestoredTopic, SettingKey, SettingUpdate,
+ ClusterRestore,    CatalogChange, Change, IsrChange, Leaving, RestoredTopic, SettingKey, SettingUpdate,
     SettingValue, View,
 };
 use crate::cluster::pattern::TopicPattern;
@@ -305,6 +305,8 @@ pub enum ControlRequest {
     /// Run a `Subscribe`, `CreateGroup` or `ConfigureGroup` that may create only these topics (rule
     /// Z12). The list has no effect below feature level 7.
     CreatingOnly(Vec<TopicName>, Box<ControlRequest>),
+    /// Replace the metadata of an empty cluster with that of a backup.
+    RestoreCluster(Box<ClusterRestore>),
 }
 
 /// The response to a [`ControlRequest`].

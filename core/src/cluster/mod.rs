@@ -1,6 +1,7 @@
 //! The control plane: membership, replicated metadata, the controller and partition placement.
 
 pub mod access;
+pub mod backups;
 pub mod bootstrap;
 pub mod consensus;
 pub mod control;

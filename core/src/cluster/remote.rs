@@ -28,7 +28,24 @@ pub struct Origin {
     pub index: EntryIndex,
 }
 
+/// The cluster id in the origin of a partition that is loaded from a backup. No cluster has it.
+const FROM_BACKUP: ClusterId = ClusterId(0);
+
 impl Origin {
+    /// Returns the origin of a partition that a restore loads from a backup, and that is therefore
+    /// in no archive. `version` is that of the backup's metadata.
+    #[must_use]
+    pub fn in_backup(partition: PartitionId, epoch: Epoch, version: ChangeIndex) -> Self {
+        let home = RemotePartition { cluster: FROM_BACKUP, partition };
+        Self { home, epoch, index: EntryIndex(version.0) }
+    }
+
+    /// Returns whether this origin is in a backup.
+    #[must_use]
+    pub fn is_in_backup(&self) -> bool {
+        self.home.cluster == FROM_BACKUP
+    }
+
     /// Returns the name prefix of all checkpoints of a cluster. The partition id follows it.
     #[must_use]
     pub fn folder(cluster: ClusterId) -> String {

@@ -9,7 +9,7 @@ use sprawl_core::broker::log::Segment;
 use sprawl_core::broker::replication::RestorePoint;
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{
-    RestoreCut, RestoredSubscription, RestoredTopic, SettingKey, SettingValue, View, WriteMode,
+    RestoreCut, RestoredSubscription, RestoredTopic, SettingKey, SettingScope, SettingValue, View, WriteMode,
 };
 use sprawl_core::cluster::remote::{Origin, RemotePartition};
 use sprawl_core::cluster::topic::{Topic, TopicConfig};
@@ -43,6 +43,37 @@ pub struct ArchivedTopic {
 }
 
 impl ArchivedTopic {
+    /// Describes a topic of the cluster whose metadata is `view`.
+    #[must_use]
+    pub fn of(view: &View, topic: &Topic, left: Vec<Option<RestorePoint>>) -> Self {
+        let ids = view.subscribers.get(&topic.name).map_or_else(Vec::new, |ids| ids.to_vec());
+        let entry = ids.iter().filter_map(|id| view.subscriptions.get(id));
+        let subscribers = entry.map(|entry| {
+            let (id, topics) = (entry.id.clone(), entry.topics.clone());
+            RestoredSubscription { id, topics, from: entry.from, delivery: entry.delivery.clone() }
+        });
+        let (name, config, last_partition) =
+            (topic.name.clone(), topic.config.clone(), view.last_partition());
+        let (mut settings, subscribers) = (view.settings_to_restore(&name), subscribers.collect());
+        // Mirrors are not restored, so every topic comes back writable.
+        let (write_mode, _) = WriteMode::Writable.to_update(&name);
+        settings.retain(|(key, _)| {
+            *key != write_mode && !key.name.as_str().starts_with(MIRROR_SETTINGS)
+        });
+        Self { name, config, last_partition, settings, subscribers, left }
+    }
+
+    /// Gives the topic another name. Its subscriptions name the old one, and are left out.
+    pub fn rename(&mut self, name: TopicName) {
+        if name != self.name {
+            self.settings.retain(|(key, _)| matches!(key.scope, SettingScope::Topic(_)));
+            for (key, _) in &mut self.settings {
+                key.scope = SettingScope::Topic(name.clone());
+            }
+            (self.name, self.subscribers) = (name, Vec::new());
+        }
+    }
+
     /// Returns the encoded size of the subscriptions and settings that a restore carries.
     #[must_use]
     pub fn subscribers_bytes(&self) -> usize {
@@ -64,10 +95,16 @@ impl ArchivedTopic {
     /// Builds the request that restores this topic.
     #[must_use]
     pub fn request(&self) -> ControlRequest {
+        self.request_from(self.left.iter().map(|left| Some(left.as_ref()?.origin)).collect())
+    }
+
+    /// Builds the request that restores this topic, with the origin of each partition.
+    #[must_use]
+    pub fn request_from(&self, origins: Vec<Option<Origin>>) -> ControlRequest {
         let topic = RestoredTopic {
             name: self.name.clone(),
             config: self.config.clone(),
-            origins: self.left.iter().map(|left| Some(left.as_ref()?.origin)).collect(),
+            origins,
             beyond: self.last_partition,
             subscribers: self.subscribers.clone(),
         };
@@ -126,21 +163,7 @@ impl ArchiveClient {
         let found = stream::iter(all.collect::<Vec<_>>());
         let found = found.map(|partition| self.restore_point(view, partition));
         let left = found.buffered(LOOKUP_CONCURRENCY).try_collect().await?;
-        let ids = view.subscribers.get(&topic.name).map_or_else(Vec::new, |ids| ids.to_vec());
-        let entry = ids.iter().filter_map(|id| view.subscriptions.get(id));
-        let subscribers = entry.map(|entry| {
-            let (id, topics) = (entry.id.clone(), entry.topics.clone());
-            RestoredSubscription { id, topics, from: entry.from, delivery: entry.delivery.clone() }
-        });
-        let (name, config, last_partition) =
-            (topic.name.clone(), topic.config.clone(), view.last_partition());
-        let (mut settings, subscribers) = (view.settings_to_restore(&name), subscribers.collect());
-        // Mirrors are not restored, so every topic comes back writable.
-        let (write_mode, _) = WriteMode::Writable.to_update(&name);
-        settings.retain(|(key, _)| {
-            *key != write_mode && !key.name.as_str().starts_with(MIRROR_SETTINGS)
-        });
-        let mut found = ArchivedTopic { name, config, last_partition, settings, subscribers, left };
+        let mut found = ArchivedTopic::of(view, topic, left);
         // A partition that has not archived since its own restore still starts from that cut.
         view.restore_cut(&topic.name).iter().for_each(|cut| found.cut(cut));
         Ok(found)
@@ -175,6 +198,7 @@ impl ArchiveClient {
         home: RemotePartition,
         origin: Option<Origin>,
     ) -> Result<Option<RestorePoint>, ArchiveReadError> {
+        let origin = origin.filter(|origin| !origin.is_in_backup());
         for home in [Some(home), origin.map(|origin| origin.home)].into_iter().flatten() {
             let mut names = self.list_names(&Origin::prefix(home)).await?;
             if planted(Bug::OldestStateRestored) {

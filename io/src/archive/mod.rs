@@ -3,6 +3,7 @@
 //! The core decides what to archive and when. `ArchiveClient` does the work against an
 //! `ObjectStore`.
 
+pub mod backups;
 mod browse;
 mod cache;
 mod compaction;
@@ -126,6 +127,8 @@ pub struct ArchiveClient {
     objects: Arc<dyn ObjectStore>,
     encrypted: Option<Arc<EncryptedStore>>,
     metered: Arc<MeteredStore>,
+    /// The store as it was configured.
+    configured: Arc<dyn ObjectStore>,
     options: ArchiveOptions,
     workers: Arc<Semaphore>,
     /// Separate permits for restores, so that an unavailable partition never waits behind uploads.
@@ -205,7 +208,7 @@ impl ArchiveClient {
         keyring: Option<Keyring>,
         view: Arc<RwLock<Arc<View>>>,
     ) -> Self {
-        let metered = Arc::new(MeteredStore::new(objects));
+        let (configured, metered) = (objects.clone(), Arc::new(MeteredStore::new(objects)));
         let encrypted =
             keyring.map(|keys| Arc::new(EncryptedStore::new(metered.clone(), keys, view.clone())));
         let objects: Arc<dyn ObjectStore> = match &encrypted {
@@ -223,6 +226,7 @@ impl ArchiveClient {
             objects,
             encrypted,
             metered,
+            configured,
             options,
             workers,
             restorers,

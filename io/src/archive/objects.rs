@@ -3,6 +3,7 @@
 use std::fmt::{self, Debug};
 use std::ops::Range;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -59,6 +60,11 @@ pub trait ObjectStore: Debug + Send + Sync + 'static {
 
     /// Deletes an object. Succeeds if it does not exist.
     fn remove<'a>(&'a self, name: &'a str) -> ObjectFuture<'a, ()>;
+
+    /// Returns another bucket of the same service, with the same credentials, if this is one.
+    fn other_bucket(&self, _name: &str) -> Option<Arc<dyn ObjectStore>> {
+        None
+    }
 }
 
 /// The location and credentials of an S3 bucket.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use aws_credential_types::provider::ProvideCredentials as _;
@@ -162,6 +163,11 @@ async fn content_md5(content: Bytes) -> Result<String, ObjectError> {
 }
 
 impl ObjectStore for S3 {
+    fn other_bucket(&self, name: &str) -> Option<Arc<dyn ObjectStore>> {
+        let (client, bucket) = (self.client.clone(), name.to_owned());
+        Some(Arc::new(Self { client, bucket, prefix: KeyPrefix::default() }))
+    }
+
     fn kind(&self) -> &'static str {
         "s3"
     }

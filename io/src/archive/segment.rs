@@ -87,6 +87,14 @@ pub(super) struct IndexRow {
     pub(super) to: WallTime,
 }
 
+impl IndexRow {
+    /// Whether this row's block in `object` has its checksum.
+    pub(super) fn is_intact_in(&self, object: &[u8]) -> bool {
+        let block = object.get(self.at as usize..).and_then(|rest| rest.get(..self.bytes as usize));
+        block.is_some_and(|block| crc32c(block) == self.checksum)
+    }
+}
+
 impl SegmentBuilder {
     pub(super) fn new(partition: PartitionId) -> Self {
         let mut object = MAGIC.to_vec();

@@ -142,6 +142,7 @@ pub fn pending(step: &MetadataWrite) -> Option<(raft_model::LogId, PendingEffect
         Change::CreateTopic { .. }
             | Change::Catalog { .. }
             | Change::CreateTopicWithSettings { .. }
+            | Change::RestoreCluster(_)
             | Change::RestoreTopic { .. }
             | Change::RestoreTopicWithSettings { .. }
             | Change::Resize { .. }

@@ -126,7 +126,7 @@ impl<N: Network, C: Clock> RaftMember<N, C> {
         let recovered = events.recovered(&stored);
         let snapshot = stored.snapshot.take();
         let log = LogStore::new(&mut stored, disk.clone(), events.clone());
-        let version = applied.view.version;
+        let version = ChangeIndex(applied.view.log_index());
         let metadata =
             MetadataStateMachine::new(applied, snapshot, decide, (disk.clone(), events.clone()));
         let status = WatchSender::new(RaftStatus { applied: version, ..RaftStatus::default() });

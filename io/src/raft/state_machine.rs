@@ -147,7 +147,7 @@ impl RaftStateMachine<TypeConfig> for MetadataStateMachine {
                 let command = applied.apply(&entry);
                 self.events.on_applied(entry.log_id, &applied.view);
                 command.map(|command| Decision::Change {
-                    index: ChangeIndex(entry.log_id.index),
+                    index: applied.view.version,
                     change: Box::new(command.0.clone()),
                     view: Arc::new(applied.view.clone()),
                 })

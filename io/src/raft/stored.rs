@@ -191,7 +191,7 @@ impl AppliedState {
         match &entry.payload {
             EntryPayload::Blank => None,
             EntryPayload::Normal(command) => {
-                self.view.apply(ChangeIndex(entry.log_id.index), &command.0);
+                self.view.apply(self.view.change_index(entry.log_id.index), &command.0);
                 Some(command)
             }
             EntryPayload::Membership(members) => {

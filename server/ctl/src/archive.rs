@@ -3,13 +3,15 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use clap::Subcommand;
 use indicatif::ProgressBar;
 use reqwest::Method;
 use serde_json::{Value, json};
 use sprawl_server_formats::duration;
 
+use crate::backup::restore::Options;
+use crate::backup::{self, Address};
 use crate::client::{Client, RetryingClient};
 use crate::output;
 use crate::output::{Format, plain};
@@ -40,6 +42,19 @@ pub(crate) enum Command {
 /// The arguments of `restore`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
+    /// Restore this backup: the whole cluster with its users, or only the named topics
+    #[arg(long, value_name = "NAME", value_parser = crate::url_path::segment)]
+    #[arg(conflicts_with_all = ["lost", "access", "catalog", "until", "archive"])]
+    backup: Option<String>,
+    /// Where the backup is: s3://BUCKET/PREFIX, or a folder on the node; defaults to the object store
+    #[arg(long, value_name = "LOCATION", requires = "backup")]
+    location: Option<String>,
+    /// Give the one restored topic this name
+    #[arg(long = "as", value_name = "TOPIC", requires_all = ["backup", "topics"])]
+    rename: Option<String>,
+    /// Use only the archive, even if a backup is as new
+    #[arg(long)]
+    archive: bool,
     /// Verify the data that would be restored, without changing anything
     #[arg(long)]
     check: bool,
@@ -102,32 +117,73 @@ pub(crate) async fn archive(
     }
 }
 
-/// Restores topics from an archive. Returns whether everything was restored.
+/// Restores from backups and from an archive. Returns whether everything was restored.
 pub(crate) async fn restore(
     client: &Client,
     arguments: Arguments,
     format: Format,
 ) -> anyhow::Result<bool> {
-    let Arguments { check, lost, access, catalog, ref from, ref until, ref topics, .. } = arguments;
+    let Arguments { check, lost, access, catalog, archive, ref from, ref topics, .. } = arguments;
     let client = client.with_retries(RETRY_TIMEOUT);
-    let archives = list_archives(&client).await?;
+    let mut options = Options { retention: arguments.retention.as_deref(), has_access: true, format };
+    if let Some(name) = arguments.backup.clone() {
+        let address = Address { name, location: arguments.location.clone(), cluster: from.clone() };
+        if check {
+            return backup::verify(&client, &address, format).await;
+        }
+        ensure!(arguments.rename.is_none() || topics.len() == 1, "--as needs exactly one topic");
+        let renamed = |topic: &String| (topic.clone(), arguments.rename.as_ref().unwrap_or(topic).clone());
+        let topics: Vec<_> = topics.iter().map(renamed).collect();
+        return backup::restore::restore(&client, &address, &topics, options).await;
+    }
+    if check || lost || access || catalog || archive {
+        return restore_archive(&client, &arguments, &Value::Null, format).await;
+    }
+    let question = json!({"cluster_id": from, "topics": topics, "until": arguments.until});
+    let plan = backup::restore::plan(&client, &question).await?;
+    // The archive knows of later revocations, so `--access` is the safer source.
+    options.has_access = plan["has_archive"] == false;
+    let is_complete = backup::restore::follow_plan(&client, &plan, options).await?;
+    let left: Vec<_> = topics.iter().filter(|topic| plan["topics"].get(topic).is_none()).collect();
+    if plan["backup"].is_string() || !topics.is_empty() && left.is_empty() {
+        return Ok(is_complete);
+    }
+    if plan["has_archive"] == true {
+        return Ok(restore_archive(&client, &arguments, &plan["topics"], format).await? && is_complete);
+    }
+    left.iter().for_each(|topic| output::warn(&format!("no archive or backup has topic '{topic}'")));
+    if topics.is_empty() {
+        output::warn("no archive is left; schemas, jobs and users need a backup and an empty cluster");
+    }
+    Ok(false)
+}
+
+/// Restores from an archive, except for the topics that are keys of `restored`.
+async fn restore_archive(
+    client: &RetryingClient,
+    arguments: &Arguments,
+    restored: &Value,
+    format: Format,
+) -> anyhow::Result<bool> {
+    let Arguments { check, lost, access, catalog, ref from, ref until, ref topics, .. } = *arguments;
+    let archives = list_archives(client).await?;
     let archive = select_archive(&archives, from.as_deref(), lost)?;
     if check {
-        return verify(&client, archive, topics, format).await;
+        return verify(client, archive, topics, format).await;
     }
     if access {
-        return restore_access(&client, archive, format).await;
+        return restore_access(client, archive, format).await;
     }
-    let mut is_complete = catalog || restore_topics(&client, archive, &arguments, format).await?;
+    let mut is_complete = catalog || restore_topics(client, (archive, restored), arguments, format).await?;
     if catalog || !lost && topics.is_empty() && archive["has_catalog"] == true {
-        is_complete &= restore_catalog(&client, archive, until.as_deref(), format).await?;
+        is_complete &= restore_catalog(client, archive, until.as_deref(), format).await?;
     }
     Ok(is_complete)
 }
 
 async fn restore_topics(
     client: &RetryingClient,
-    archive: &Value,
+    (archive, restored): (&Value, &Value),
     arguments: &Arguments,
     format: Format,
 ) -> anyhow::Result<bool> {
@@ -137,6 +193,9 @@ async fn restore_topics(
     let mut rows = vec![titles.map(str::to_owned).to_vec()];
     let (mut failures, mut notes) = (Vec::new(), Vec::new());
     for topic in select_topics(archive, if lost { "lost" } else { "topics" }, topics) {
+        if restored.get(&topic).is_some() {
+            continue;
+        }
         if !lost && topics.is_empty() && is_audit_conflict(client, &topic).await? {
             output::warn("_audit was not restored, because this cluster has its own audit log");
             continue;
@@ -146,8 +205,13 @@ async fn restore_topics(
             value.iter().for_each(|value| body[field] = json!(value));
         }
         match client.request(Method::POST, path, Some(&body), SCAN_TIMEOUT).await {
-            Ok(response) if format == Format::Json => output::line(&response.to_string())?,
             Ok(response) => {
+                if format == Format::Json {
+                    output::line(&response.to_string())?;
+                }
+                if let Some(count @ 1..) = response["lost"].as_u64().filter(|_| !lost) {
+                    failures.push(format!("{topic}: at least {count} messages had not been archived"));
+                }
                 let fields = ["topic", "message_count", "lost", "newest_message", "subscriptions"];
                 rows.push(fields.map(|field| plain(&response[field])).to_vec());
                 notes.extend(until.as_ref().and_then(|_| describe_cut(&response)));
@@ -169,7 +233,7 @@ async fn restore_topics(
             None => "messages stored after NEWEST had not been archived and were not restored",
             Some(_) => "messages stored after NEWEST were not restored",
         })?;
-    } else if format == Format::Text && failures.is_empty() {
+    } else if format == Format::Text && failures.is_empty() && restored.as_object().is_none_or(|it| it.is_empty()) {
         output::line(if lost { "no partitions are lost" } else { "there is nothing to restore" })?;
     }
     failures.iter().for_each(|failure| output::warn(&failure.to_string()));

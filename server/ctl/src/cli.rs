@@ -162,9 +162,9 @@ enum Command {
         #[command(subcommand)]
         command: Option<crate::mirror::Command>,
     },
-    /// Archives all messages, consumer positions and metadata up to now
-    Backup,
-    /// Restores topics, schemas, jobs and connectors from an archive in the object store
+    /// Makes a backup of the whole cluster, or manages backups and their schedules
+    Backup(crate::backup::Arguments),
+    /// Restores a cluster or some topics from a backup, or from an archive in the object store
     Restore(archive::Arguments),
     /// Removes nodes, rebalances partitions, or recovers from the loss of a quorum
     #[command(subcommand)]
@@ -329,7 +329,7 @@ async fn dispatch(client: Client, command: Command, format: Format) -> anyhow::R
         Command::Encryption { command } => crate::encryption::run(&client, command, format).await,
         Command::Archive { command } => archive::archive(&client, command, format).await,
         Command::Mirror { command } => crate::mirror::mirror(&client, command, format).await,
-        Command::Backup => crate::backup::backup(&client, format).await,
+        Command::Backup(arguments) => crate::backup::run(&client, arguments, format).await,
         Command::Restore(arguments) => archive::restore(&client, arguments, format).await,
         Command::Cluster(command) => cluster_admin::run(&client, command, format).await,
         Command::Ai { command } => ai::ai(&client, command, format).await,

@@ -116,6 +116,12 @@ pub(crate) struct Promotion {
     /// Give up a planned switchover after this long, at most 1h
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration::parse)]
     timeout: Duration,
+    /// Only compare both clusters, and fail if a switchover would leave something behind
+    #[arg(long, conflicts_with = "force")]
+    dry_run: bool,
+    /// Switch over without the things that cannot be carried over
+    #[arg(long, conflicts_with = "force")]
+    allow_differences: bool,
 }
 
 /// The arguments of `mirror failback`.
@@ -205,10 +211,20 @@ impl LinkOptions {
 
 /// Promotes a mirror, without retries: each attempt makes the source read-only for a while.
 async fn promote(client: &Client, promotion: Promotion, format: Format) -> anyhow::Result<bool> {
-    let Promotion { name, force, timeout } = promotion;
-    let body = json!({ "force": force, "timeout": timeout.as_secs_f64() });
+    let Promotion { name, force, timeout, dry_run, allow_differences } = promotion;
+    let mut body = json!({ "force": force, "timeout": timeout.as_secs_f64() });
+    // Earlier releases reject these fields.
+    for (field, is_set) in [("dry_run", dry_run), ("allow_differences", allow_differences)] {
+        if is_set {
+            body[field] = true.into();
+        }
+    }
     let (node, path) = (client.with_retries(Duration::ZERO), format!("/mirrors/{name}/promote"));
     let report = node.request(Method::POST, &path, Some(&body), timeout + PROMOTION_WAIT).await?;
+    if dry_run {
+        output::result(&report, &format!("mirror {name} can switch over"), format)?;
+        return Ok(true);
+    }
     output::result(&report, &format!("promoted mirror {name}; its topics are writable"), format)?;
     if items(&report["topics"]).is_empty() {
         output::warn(&format!("mirror {name} had copied no topic"));
@@ -283,8 +299,9 @@ fn list(response: &Value) -> anyhow::Result<()> {
 }
 
 fn describe(mirror: &Value) -> anyhow::Result<()> {
-    let names = "name status error source source_cluster topics token_secret rate_limit \
-                 compression lag_messages lag_seconds last_contact created_at owner rate_quotas";
+    let names = "name status error stage switchover_error source source_cluster topics \
+                 token_secret rate_limit compression lag_messages lag_seconds last_contact \
+                 created_at owner rate_quotas";
     show::fields(names.split(' ').map(|name| (name, &mirror[name])))?;
     output::line("")?;
     let mut rows = vec![cells(["TOPIC", "STATUS", "LAG", "LAG TIME", "ERROR"])];

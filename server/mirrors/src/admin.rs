@@ -10,7 +10,7 @@ use sprawl_server_service::authorization::Need;
 use sprawl_server_service::{Caller, ServiceError};
 
 use crate::Mirrors;
-use crate::definition::{Connection, Mirror, Phase, TopicLink};
+use crate::definition::{Connection, FailbackRecord, Mirror, Phase, TopicLink};
 use crate::status::MirrorInfo;
 use crate::topics::{CHANGE_TOPICS_MAX, has_lost_messages};
 use crate::transport::{check_ca, check_url};
@@ -102,11 +102,21 @@ impl Mirrors {
                 rate_limit: patch.rate_limit.unwrap_or(rate_limit),
                 compresses: patch.compresses.unwrap_or(compresses),
             };
+            if patterns.is_some() && mirror.stage(&self.service.view()).is_some() {
+                let detail = "the topics cannot change during a switchover; retry later";
+                return Err(ServiceError::Conflict(detail.to_owned()));
+            }
             patterns.iter().for_each(|patterns| mirror.patterns.clone_from(patterns));
             mirror.failure = None;
             check_connection(&mirror.connection)
         });
         Ok(self.mirror_info(edited.await?).await)
+    }
+
+    /// Returns the writes that pause all mirrors of a backup, whose sources have moved on.
+    pub fn pause_all(backup: &sprawl_core::cluster::metadata::View) -> Vec<sprawl_core::cluster::metadata::SettingUpdate> {
+        let following = Mirror::all(backup).into_iter().filter(Mirror::follows);
+        following.map(|old| Mirror { is_paused: true, ..old }.store()).collect()
     }
 
     /// Pauses a mirror, or resumes it and its failed topics.
@@ -161,14 +171,17 @@ impl Mirrors {
         self.service.authorize(caller, Need::ADMIN)?;
         self.service.sync_catalog().await?;
         let view = self.service.view();
+        if let Some(record) = FailbackRecord::find(&view, name) {
+            return self.abandon_failback(&record).await;
+        }
         let mirror = Mirror::find(&view, name)?;
         let has_copies = mirror.links(&view).iter().any(|link| mirror.owns(&view, &link.topic));
-        if has_copies && !is_forced {
+        if (has_copies || mirror.stage(&view).is_some()) && !is_forced {
             let detail =
                 format!("mirror '{name}' has read-only topics; promote it first, or use force");
             return Err(ServiceError::Conflict(detail));
         }
-        self.finish_promotion(&mirror).await?;
+        self.force_promotion(&mirror).await?;
         self.remove_links(&mirror).await?;
         self.service
             .edit_catalog(|view| {

@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use sprawl_core::broker::command::{
-    Command, CommandResponse, CursorAction, CursorCommand, CursorPosition,
+    Acknowledgements, Command, CommandResponse, CursorAction, CursorCommand, CursorPosition,
+    CursorTarget,
 };
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::pattern::TopicPattern;
-use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom, Subscription};
+use sprawl_core::cluster::subscription::{Delivery, DeliveryPatch, StartFrom, Subscription};
 use sprawl_core::cluster::topic::Topic;
 use sprawl_core::ids::{Offset, SubscriptionId, TopicName};
 use sprawl_server_service::{Caller, ServiceError};
@@ -105,6 +106,12 @@ impl Mirrors {
         mirror: &Mirror,
         source: &SourceConsumer,
     ) -> Result<(), ServiceError> {
+        if !self.is_in_phase(mirror) {
+            return Ok(());
+        }
+        if let Some(request) = update(mirror, &self.service.view(), source) {
+            self.service.change_metadata(request).await?;
+        }
         if let Some(request) = creation(mirror, &self.service.view(), source) {
             self.service.change_metadata(request).await?;
         }
@@ -114,11 +121,46 @@ impl Mirrors {
         let mut result = Ok(());
         for (topic, number, offset) in &source.offsets {
             if local.matched.contains(topic) && self.is_copying(mirror, topic) {
-                result =
-                    result.and(self.move_cursor(mirror, &local, (topic, *number), *offset).await);
+                let moved = self.move_cursor(mirror, &local, (topic, *number), *offset).await;
+                result = result.and(moved.map(drop));
             }
         }
         result
+    }
+
+    /// Gives a cursor the acknowledgements that it has at the source (rule F19).
+    pub(crate) async fn import_acks(
+        &self,
+        mirror: &Mirror,
+        (id, topic, number, acks): &(SubscriptionId, TopicName, u32, Acknowledgements),
+    ) -> Result<(), ServiceError> {
+        let local = self.service.view().subscriptions.get(id).cloned();
+        let missing = || ServiceError::Unavailable(format!("consumer '{id}' is not copied yet"));
+        let (local, partition) = (local.ok_or_else(missing)?, (topic, *number));
+        if !local.matched.contains(topic) || !self.is_copying(mirror, topic) {
+            // The comparison has named it.
+            return Ok(());
+        }
+        let mut position = self.move_cursor(mirror, &local, partition, acks.floor).await?;
+        let ranges = [(Offset(0), acks.floor)].into_iter().chain(acks.ranges.iter().copied());
+        let acknowledge = CursorAction::Acknowledge(ranges.collect());
+        if position.committed < acks.floor || !acks.ranges.is_empty() {
+            position = self.change_cursor(&local, partition, acknowledge.clone()).await?;
+        }
+        // An earlier attempt or an earlier filter has acknowledged more than the source has.
+        let has_more = position.lag < acks.lag && position.start <= acks.floor;
+        if has_more && !is_in_use(&position) && self.is_in_phase(mirror) {
+            let reset = CursorAction::Reset(CursorTarget::Offset(acks.floor));
+            self.change_cursor(&local, partition, reset).await?;
+            self.change_cursor(&local, partition, acknowledge).await?;
+        }
+        Ok(())
+    }
+
+    /// Whether the stored mirror is in the phase that its worker knows. A monitor's older offsets
+    /// must not replace those that a switchover has copied.
+    pub(crate) fn is_in_phase(&self, mirror: &Mirror) -> bool {
+        mirror.reread(&self.service.view()).is_ok_and(|stored| stored.phase == mirror.phase)
     }
 
     async fn move_cursor(
@@ -127,19 +169,28 @@ impl Mirrors {
         subscription: &Subscription,
         partition: (&TopicName, u32),
         offset: Offset,
-    ) -> Result<(), ServiceError> {
+    ) -> Result<CursorPosition, ServiceError> {
         let local = self.on_cursor(subscription, partition, CursorAction::Report).await?;
         let offset = offset.min(local.end).max(local.start);
-        let is_in_use = local.owner.is_some() || local.in_flight > 0;
-        if offset == local.committed || is_in_use || !self.is_copying(mirror, partition.0) {
-            return Ok(());
+        let may_move = || self.is_copying(mirror, partition.0) && self.is_in_phase(mirror);
+        if offset == local.committed || is_in_use(&local) || !may_move() {
+            return Ok(local);
         }
         // The generation fences this commit if a member has joined since the report.
         let commit =
             CursorAction::Commit { offset, generation: Some(local.generation), member: None };
+        self.change_cursor(subscription, partition, commit).await
+    }
+
+    async fn change_cursor(
+        &self,
+        subscription: &Subscription,
+        partition: (&TopicName, u32),
+        action: CursorAction,
+    ) -> Result<CursorPosition, ServiceError> {
         let deadline = tokio::time::Instant::now() + COMMAND_TIMEOUT;
-        let command = self.on_cursor(subscription, partition, commit);
-        self.service.move_cursor(&subscription.id, partition, deadline, command).await.map(drop)
+        let command = self.on_cursor(subscription, partition, action);
+        self.service.move_cursor(&subscription.id, partition, deadline, command).await
     }
 
     /// Whether the offsets of a local topic mean the same as those of its source.
@@ -168,6 +219,47 @@ impl Mirrors {
     }
 }
 
+fn is_in_use(position: &CursorPosition) -> bool {
+    position.owner.is_some() || position.in_flight > 0
+}
+
+/// Returns the request that gives a local consumer the settings of the source's. A consumer that
+/// also reads this cluster's own topics keeps its settings.
+fn update(mirror: &Mirror, view: &View, source: &SourceConsumer) -> Option<ControlRequest> {
+    let local =
+        view.subscriptions.get(&source.id).filter(|it| reads_only_copies(mirror, view, it))?;
+    let (id, delivery) = (source.id.clone(), patch_of(&source.delivery));
+    if let ConsumerKind::Group(config) = &source.kind
+        && view.is_group(&id)
+    {
+        let exists =
+            |one: &&TopicPattern| one.plain().is_none_or(|it| view.topics.contains_key(&it));
+        let topics: Vec<TopicPattern> = source.patterns.iter().filter(exists).cloned().collect();
+        if !topics.is_empty()
+            && (topics != local.topics || view.group(&id).as_ref() != Some(config))
+        {
+            let config = config.clone();
+            return Some(ControlRequest::ConfigureGroup { id, topics, delivery, config });
+        }
+    }
+    let request = ControlRequest::UpdateSubscription { id, patch: delivery };
+    (local.delivery != source.delivery).then_some(request)
+}
+
+pub(crate) fn reads_only_copies(mirror: &Mirror, view: &View, local: &Subscription) -> bool {
+    local.matched.iter().all(|topic| mirror.owns(view, topic))
+}
+
+fn patch_of(settings: &Delivery) -> DeliveryPatch {
+    DeliveryPatch {
+        ack_wait: Some(settings.ack_wait),
+        max_deliver: Some(settings.max_deliver),
+        backoff: Some(settings.backoff.clone()),
+        filter: Some(settings.filter.clone()),
+        expires: Some(settings.expires),
+    }
+}
+
 /// Returns the request that creates a consumer here, or adds topics to its group.
 fn creation(mirror: &Mirror, view: &View, source: &SourceConsumer) -> Option<ControlRequest> {
     let id = source.id.clone();
@@ -188,21 +280,17 @@ fn creation(mirror: &Mirror, view: &View, source: &SourceConsumer) -> Option<Con
     // Naming a missing topic would create it, and so take the name from the mirror.
     let missing =
         |pattern: &TopicPattern| pattern.plain().filter(|name| !view.topics.contains_key(name));
-    let is_awaited = |name: TopicName| mirror.patterns.iter().any(|pattern| pattern.matches(&name));
+    let is_awaited = |name: TopicName| {
+        mirror.patterns.iter().any(|pattern| pattern.matches(&name))
+            || source.offsets.iter().any(|(topic, ..)| *topic == name)
+    };
     let is_plain = matches!(source.kind, ConsumerKind::Subscription);
     if is_plain && source.patterns.iter().filter_map(missing).any(is_awaited) {
         return None;
     }
     let topics =
         source.patterns.iter().filter(|pattern| missing(pattern).is_none()).cloned().collect();
-    let (from, settings) = (StartFrom::Earliest, source.delivery.clone());
-    let delivery = DeliveryPatch {
-        ack_wait: Some(settings.ack_wait),
-        max_deliver: Some(settings.max_deliver),
-        backoff: Some(settings.backoff),
-        filter: Some(settings.filter),
-        expires: Some(settings.expires),
-    };
+    let (from, delivery) = (StartFrom::Earliest, patch_of(&source.delivery));
     Some(match &source.kind {
         ConsumerKind::Group(config) => {
             ControlRequest::CreateGroup { id, topics, from, delivery, config: config.clone() }

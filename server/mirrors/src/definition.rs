@@ -5,6 +5,8 @@
 //! | `mirrors.definition.NAME` | [`Mirror`] |
 //! | `mirrors.owner.TOKEN` | [`Owner`] |
 //! | `mirrors.topic.TOKEN.HASH` | [`TopicLink`] |
+//! | `mirrors.promotion.TOKEN` | [`Attempt`] |
+//! | `mirrors.failback.NAME` | [`FailbackRecord`] |
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -13,12 +15,18 @@ use sprawl_core::cluster::metadata::{
     SettingKey, SettingScope, SettingUpdate, SettingValue, View, WriteMode,
 };
 use sprawl_core::cluster::pattern::TopicPattern;
-use sprawl_core::ids::{ChangeIndex, ClusterId, IdHash, Offset, PartitionId, TopicName};
+use sprawl_core::ids::{
+    Boot, ChangeIndex, ClusterId, DiskId, IdHash, Offset, PartitionId, TopicName,
+};
+use sprawl_core::mirror::PromotionStage;
 use sprawl_core::time::WallTime;
 use sprawl_core::wire;
 use sprawl_server_service::ServiceError;
 
+use crate::failback::DivergedPolicy;
+
 const DEFINITION_PREFIX: &str = "mirrors.definition.";
+const FAILBACK_PREFIX: &str = "mirrors.failback.";
 
 /// The way to reach a source cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,6 +79,66 @@ pub(crate) enum Phase {
         is_forced: bool,
         at: WallTime,
     },
+}
+
+/// A mirror's latest promotion, until it has succeeded. Needs feature level 9.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Attempt {
+    pub(crate) id: u64,
+    /// The process that took the request.
+    pub(crate) driver: (DiskId, Boot),
+    /// The end of a switchover's timeout. In later stages, the start of the stage.
+    pub(crate) due: WallTime,
+    pub(crate) allows_differences: bool,
+    pub(crate) rollback: Option<Rollback>,
+}
+
+/// The reason why a switchover was given up.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Rollback {
+    pub(crate) reason: String,
+    pub(crate) is_refusal: bool,
+    /// Whether the source is writable again.
+    pub(crate) is_done: bool,
+}
+
+/// An unfinished failback. Needs feature level 9.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FailbackRecord {
+    pub(crate) id: u64,
+    /// The process that took the request.
+    pub(crate) driver: (DiskId, Boot),
+    pub(crate) started: WallTime,
+    /// The mirror that it creates, and its owner.
+    pub(crate) mirror: Mirror,
+    pub(crate) owner: Option<Owner>,
+    pub(crate) policy: DivergedPolicy,
+    /// The reason why it has stopped until it is repeated.
+    pub(crate) failure: Option<String>,
+}
+
+impl FailbackRecord {
+    pub(crate) fn all(view: &View) -> impl Iterator<Item = Self> {
+        let stored = view.settings_with_prefix(&SettingScope::Cluster, FAILBACK_PREFIX);
+        stored.filter_map(|(_, value)| decode(value))
+    }
+
+    pub(crate) fn find(view: &View, name: &str) -> Option<Self> {
+        Self::all(view).find(|record| record.mirror.name == name)
+    }
+
+    /// Whether it has neither ended nor been replaced by a later request.
+    pub(crate) fn is_current(&self, view: &View) -> bool {
+        Self::find(view, &self.mirror.name).is_some_and(|stored| stored.id == self.id)
+    }
+
+    pub(crate) fn key(&self) -> SettingKey {
+        key(&format!("{FAILBACK_PREFIX}{}", self.mirror.name)).expect("the name was checked")
+    }
+
+    pub(crate) fn store(&self) -> SettingUpdate {
+        (self.key(), Some(encode(self)))
+    }
 }
 
 /// The relation of a local topic to its source.
@@ -132,6 +200,44 @@ impl Mirror {
     /// Whether the promotion has not passed the point from which it cannot be undone.
     pub(crate) fn follows(&self) -> bool {
         matches!(self.phase, Phase::Following | Phase::SwitchingOver(_))
+    }
+
+    pub(crate) fn attempt(&self, view: &View) -> Option<Attempt> {
+        decode(view.settings.get(&self.store_attempt(None).0)?)
+    }
+
+    pub(crate) fn store_attempt(&self, attempt: Option<&Attempt>) -> SettingUpdate {
+        let key = key(&format!("mirrors.promotion.{:x}", self.token));
+        (key.expect("a valid setting name"), attempt.map(encode))
+    }
+
+    /// Returns the stage of an unfinished promotion.
+    pub(crate) fn stage(&self, view: &View) -> Option<PromotionStage> {
+        let attempt = self.attempt(view);
+        match self.phase {
+            Phase::Following => {
+                (!attempt?.rollback?.is_done).then_some(PromotionStage::RollingBack)
+            }
+            // An earlier release stored no deadline, so its switchover is given up at once.
+            Phase::SwitchingOver(id) => {
+                let own = attempt.filter(|attempt| attempt.id == id);
+                let (deadline, allows_differences) =
+                    own.map(|own| (own.due, own.allows_differences)).unwrap_or_default();
+                Some(PromotionStage::SwitchingOver { deadline, allows_differences })
+            }
+            Phase::Promoting { .. } => Some(PromotionStage::Promoting),
+            Phase::Promoted { .. } => None,
+        }
+    }
+
+    /// Whether a topic matches the patterns, or holds the dead letters of one that does.
+    pub(crate) fn wants(&self, topic: &TopicName) -> bool {
+        origin_of(topic).is_some_and(|name| self.patterns.iter().any(|one| one.matches(&name)))
+    }
+
+    /// Returns the links of the topics that accept this mirror's copies.
+    pub(crate) fn owned_links(&self, view: &View) -> Vec<TopicLink> {
+        self.links(view).into_iter().filter(|link| self.owns(view, &link.topic)).collect()
     }
 
     /// Whether the mirror copies now.
@@ -201,6 +307,13 @@ impl TopicLink {
         let (failure, skips_until, promoted, promoted_partitions) = Default::default();
         Self { topic, source_partitions, seen, failure, skips_until, promoted, promoted_partitions }
     }
+}
+
+/// Returns the topic itself, or the one whose dead letters it holds; `None` for other system
+/// topics, which are never mirrored.
+pub(crate) fn origin_of(topic: &TopicName) -> Option<TopicName> {
+    let origin = topic.as_str().strip_prefix("_dead.").unwrap_or(topic.as_str());
+    origin.parse().ok().filter(|origin: &TopicName| !origin.is_system())
 }
 
 fn key(name: &str) -> Option<SettingKey> {

@@ -1,24 +1,34 @@
 //! Turns a former primary into a mirror of the cluster that replaced it (rule F16).
 
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
 use sprawl_core::broker::command::MirrorEnd;
 use sprawl_core::cluster::event::ControlRequest;
-use sprawl_core::cluster::metadata::{CatalogChange, WriteMode};
+use sprawl_core::cluster::metadata::{CatalogChange, View, WriteMode};
 use sprawl_core::ids::{Offset, TopicName};
+use sprawl_core::mirror::{FailbackMachine, FailbackStep, OnDivergence, StepOutcome};
 use sprawl_core::zoo::{Bug, planted};
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::{Caller, ServiceError};
 
 use crate::Mirrors;
 use crate::admin::{check_room, storing};
-use crate::definition::{Connection, Mirror, TopicLink};
+use crate::definition::{Connection, FailbackRecord, Mirror, TopicLink, origin_of};
 use crate::link::{Link, LinkError};
 use crate::protocol::{Listing, PromotionRecord, ReplyBody, SourceAction, SourceRequest};
 use crate::source::sealed_by_key;
 use crate::status::MirrorInfo;
 use crate::topics::{CHANGE_TOPICS_MAX, has_lost_messages};
+use crate::workflow::{StepRunner, require_level};
+
+/// The time for which a request waits for a step that keeps failing.
+const OBSTACLE_WAIT: Duration = Duration::from_secs(30);
 
 /// The treatment of messages that the former primary has, and the promoted cluster lacks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+///
+/// This is a stored form: append new variants at the end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DivergedPolicy {
     /// Fails the failback.
     Refuse,
@@ -29,7 +39,7 @@ pub enum DivergedPolicy {
 }
 
 /// A range of such messages.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Diverged {
     /// The name of the topic.
     pub topic: TopicName,
@@ -52,6 +62,16 @@ pub struct Failback {
     pub diverged: Vec<Diverged>,
 }
 
+/// The executor of a failback's steps, with the result of its comparison.
+struct FailbackRun {
+    mirrors: Mirrors,
+    record: FailbackRecord,
+    listing: Option<Listing>,
+    continued: Vec<TopicLink>,
+    replaced: Vec<TopicName>,
+    diverged: Vec<Diverged>,
+}
+
 impl Mirrors {
     /// Makes this cluster follow the one in which the mirror `name` was promoted.
     pub async fn fail_back(
@@ -62,8 +82,9 @@ impl Mirrors {
     ) -> Result<Failback, ServiceError> {
         self.service.authorize(caller, Need::ADMIN)?;
         let mut mirror = self.new_mirror(caller, name, Vec::new(), connection)?;
-        let (record, listing) = self.read_promotion(&mut mirror).await?;
+        let (record, _) = self.read_promotion(&mut mirror).await?;
         self.service.sync_catalog().await?;
+        require_level(&self.service.view(), "a failback")?;
         let old = Mirror::find(&self.service.view(), &mirror.name).ok();
         match &old {
             Some(old) if old.follows() && old.source_cluster == mirror.source_cluster => {
@@ -83,38 +104,96 @@ impl Mirrors {
             Some(_) => {}
             None => check_room(&self.service.view())?,
         }
-        let links = self.seal_former_sources(&record).await?;
-        let (mut diverged, mut continued, mut replaced) = (Vec::new(), Vec::new(), Vec::new());
-        for link in links {
-            let ends = self.sealed_ends(&link.topic).await?;
-            let source = listing.topics.iter().find(|source| source.name == link.topic);
-            // A topic that the promoted cluster has deleted stays here, read-only.
-            let Some(source) = source else { continue };
-            let is_same = source.partitions.starts_with(&link.promoted_partitions)
-                && !has_lost_messages(&link);
-            let continues = is_prefix(&link, &ends) || planted(Bug::FailbackContinuesDiverged);
-            if is_same && continues && ends.len() <= source.partitions.len() {
-                let partitions = source.partitions[..ends.len()].to_vec();
-                continued.push(TopicLink::new(link.topic, partitions, listing.version));
-            } else {
-                diverged.extend(divergence(&link, &ends, is_same));
-                replaced.push(link.topic);
+        let (id, driver, started) = (self.random_token(), self.process(), self.service.now());
+        let owner = mirror.owner.clone();
+        let own = FailbackRecord { id, driver, started, mirror, owner, policy, failure: None };
+        // One change does both, so no topic is read-only without a record that says why.
+        let begun = self.service.edit_catalog(|view| {
+            let mut updates = vec![own.store()];
+            for TopicLink { topic, .. } in former_sources(view, &record) {
+                updates
+                    .extend([WriteMode::ReadOnly.to_update(&topic), (sealed_by_key(&topic), None)]);
             }
+            Ok::<_, ServiceError>((CatalogChange { updates, topics: Vec::new() }, ()))
+        });
+        begun.await?;
+        self.await_failback(&own).await
+    }
+
+    pub(crate) async fn run_failback(&self, record: FailbackRecord) {
+        let machine = FailbackMachine::resume(match record.policy {
+            DivergedPolicy::Refuse => OnDivergence::Refuse,
+            DivergedPolicy::Keep => OnDivergence::Keep,
+            DivergedPolicy::Discard => OnDivergence::Discard,
+        });
+        let (name, mirrors) = (record.mirror.name.clone(), self.clone());
+        let (listing, continued, replaced, diverged) = Default::default();
+        let run = FailbackRun { mirrors, record, listing, continued, replaced, diverged };
+        self.drive(&name, machine, run).await;
+    }
+
+    /// Forgets a failback that has stopped. Its topics stay read-only.
+    pub(crate) async fn abandon_failback(
+        &self,
+        record: &FailbackRecord,
+    ) -> Result<(), ServiceError> {
+        if record.failure.is_none() {
+            let detail = format!("the failback of '{}' is in progress", record.mirror.name);
+            return Err(ServiceError::Conflict(detail));
         }
-        if !diverged.is_empty() && policy == DivergedPolicy::Refuse {
-            return Ok(Failback { mirror: None, diverged });
+        self.end_failback(record, None).await
+    }
+
+    /// Removes the record of a failback, or stores its failure.
+    async fn end_failback(
+        &self,
+        record: &FailbackRecord,
+        failure: Option<String>,
+    ) -> Result<(), ServiceError> {
+        let update = match failure {
+            Some(_) => FailbackRecord { failure, ..record.clone() }.store(),
+            None => (record.key(), None),
+        };
+        self.service
+            .edit_catalog(|view| {
+                let updates = Vec::from_iter(record.is_current(view).then(|| update.clone()));
+                Ok((CatalogChange { updates, topics: Vec::new() }, ()))
+            })
+            .await
+    }
+
+    async fn await_failback(&self, own: &FailbackRecord) -> Result<Failback, ServiceError> {
+        let name = &own.mirror.name;
+        let ended = self.await_view(|view| {
+            let Some(stored) = FailbackRecord::find(view, name) else { return Ok(Some(None)) };
+            if stored.id != own.id {
+                return Err(superseded());
+            }
+            match self.notes.with(name, |note| note.obstacle.clone()) {
+                Some((reason, since)) if since.elapsed() >= OBSTACLE_WAIT => {
+                    Err(ServiceError::Unavailable(format!(
+                        "the failback continues by itself: {reason}"
+                    )))
+                }
+                Some(_) | None => Ok(stored.failure.map(Some)),
+            }
+        });
+        let failure: Option<String> = ended.await?;
+        let found = self.notes.with(name, |note| note.diverged.take_if(|(id, _)| *id == own.id));
+        match (failure, found) {
+            (None, Some((_, diverged))) => {
+                let mirror = Mirror::find(&self.service.view(), name)?;
+                Ok(Failback { mirror: Some(self.mirror_info(mirror).await), diverged })
+            }
+            // Another node has finished it, and only that one knows the diverged ranges.
+            (None, None) => Err(ServiceError::timed_out()),
+            (Some(_), Some((_, diverged)))
+                if own.policy == DivergedPolicy::Refuse && !diverged.is_empty() =>
+            {
+                Ok(Failback { mirror: None, diverged })
+            }
+            (Some(failure), _) => Err(ServiceError::Conflict(failure)),
         }
-        for range in diverged.iter_mut().filter(|_| policy == DivergedPolicy::Keep) {
-            range.kept_in = Some(self.keep_diverged(range).await?);
-        }
-        self.start_following(&mirror, old, &continued).await?;
-        for name in replaced {
-            tracing::warn!(topic = %name, ?policy, "replacing a diverged topic");
-            self.service.change_metadata(ControlRequest::DeleteTopic { name }).await?;
-        }
-        // Creating the topics at once leaves a publish little time to take their names.
-        self.sync_topics(&mirror, &listing).await?;
-        Ok(Failback { mirror: Some(self.mirror_info(mirror).await), diverged })
     }
 
     /// Reads the promotion and the topics of the other cluster, and completes `mirror` from them.
@@ -135,79 +214,152 @@ impl Mirrors {
         (mirror.source_cluster, mirror.patterns) = (Some(reply.cluster), record.patterns.clone());
         mirror.reverses = Some(record.token);
         let names = record.patterns.iter().map(|pattern| pattern.as_str().to_owned()).collect();
-        let listed = link.ask(&SourceRequest { names, ..Default::default() }).await?;
+        let request = SourceRequest { names, dead_letters: true, ..Default::default() };
+        let listed = link.ask(&request).await?;
         match listed.body {
             ReplyBody::Listing(listing) if listed.cluster == reply.cluster => Ok((record, listing)),
             _ => Err(LinkError::malformed().into()),
         }
     }
+}
 
-    /// Makes the local topics that were promoted elsewhere read-only, and returns their links.
-    /// Those that already follow a mirror are left out.
-    async fn seal_former_sources(
-        &self,
-        record: &PromotionRecord,
-    ) -> Result<Vec<TopicLink>, ServiceError> {
-        self.service
-            .edit_catalog(|view| {
-                let is_former = |link: &&TopicLink| {
-                    !link.promoted.is_empty()
-                        && !link.topic.is_system()
-                        && view.topics.contains_key(&link.topic)
-                        && !matches!(view.write_mode(&link.topic), WriteMode::Mirror(_))
-                };
-                let links: Vec<TopicLink> =
-                    record.links.iter().filter(is_former).cloned().collect();
-                let seal = |link: &TopicLink| {
-                    [WriteMode::ReadOnly.to_update(&link.topic), (sealed_by_key(&link.topic), None)]
-                };
-                Ok((
-                    CatalogChange {
-                        updates: links.iter().flat_map(seal).collect(),
-                        topics: Vec::new(),
-                    },
-                    links,
-                ))
-            })
-            .await
+impl StepRunner<FailbackStep> for FailbackRun {
+    async fn run(&mut self, step: FailbackStep) -> Result<StepOutcome, ServiceError> {
+        match step {
+            FailbackStep::Compare => return self.compare().await,
+            FailbackStep::KeepDiverged => {
+                for range in &mut self.diverged {
+                    if range.kept_in.is_none() {
+                        range.kept_in = Some(self.mirrors.keep_diverged(range).await?);
+                    }
+                }
+            }
+            FailbackStep::Follow => self.follow().await?,
+            FailbackStep::Replace => self.replace().await?,
+            FailbackStep::Finish => self.end(None).await?,
+            FailbackStep::Stop(reason) => self.end(Some(reason)).await?,
+            unknown => return Err(ServiceError::Conflict(format!("cannot run {unknown:?}"))),
+        }
+        Ok(StepOutcome::Done)
+    }
+}
+
+impl FailbackRun {
+    async fn compare(&mut self) -> Result<StepOutcome, ServiceError> {
+        let mut mirror = self.record.mirror.clone();
+        let (promotion, listing) = self.mirrors.read_promotion(&mut mirror).await?;
+        let view = self.mirrors.service.view();
+        let mut links = former_sources(&view, &promotion);
+        // A writable one was created after an interrupted run had deleted the former source.
+        links.retain(|link| view.write_mode(&link.topic) == WriteMode::ReadOnly);
+        (self.continued, self.replaced, self.diverged) = Default::default();
+        for link in links {
+            let ends = self.mirrors.sealed_ends(&link.topic).await?;
+            let source = listing.topics.iter().find(|source| source.name == link.topic);
+            // A topic that the promoted cluster has deleted stays here, read-only.
+            let Some(source) = source else { continue };
+            let is_same = source.partitions.starts_with(&link.promoted_partitions)
+                && !has_lost_messages(&link);
+            let continues = is_prefix(&link, &ends) || planted(Bug::FailbackContinuesDiverged);
+            if is_same && continues && ends.len() <= source.partitions.len() {
+                let partitions = source.partitions[..ends.len()].to_vec();
+                self.continued.push(TopicLink::new(link.topic, partitions, listing.version));
+            } else {
+                self.diverged.extend(divergence(&link, &ends, is_same));
+                self.replaced.push(link.topic);
+            }
+        }
+        self.listing = Some(listing);
+        Ok(self.diverged.first().map_or(StepOutcome::Done, |range| {
+            StepOutcome::Differs(format!(
+                "'{}' has messages that the promoted cluster lacks",
+                range.topic
+            ))
+        }))
     }
 
-    /// Stores the mirror in place of `old`, and hands it the topics that it continues.
-    async fn start_following(
-        &self,
-        mirror: &Mirror,
-        old: Option<Mirror>,
-        links: &[TopicLink],
-    ) -> Result<(), ServiceError> {
-        let old_token = old.as_ref().map(|old| old.token);
-        self.service
-            .edit_catalog(|view| match Mirror::find(view, &mirror.name).ok().map(|it| it.token) {
-                token if token == Some(mirror.token) => Ok((CatalogChange::default(), ())),
-                token if token == old_token => Ok((storing(mirror), ())),
-                _ => Err(ServiceError::Conflict(format!(
-                    "mirror '{}' has changed meanwhile",
-                    mirror.name
-                ))),
-            })
-            .await?;
-        if let Some(old) = old.filter(|old| old.token != mirror.token) {
-            self.remove_links(&old).await?;
-        }
-        for links in links.chunks(CHANGE_TOPICS_MAX) {
-            self.edit_following(mirror, |view, change| {
-                for link in
-                    links.iter().filter(|link| view.write_mode(&link.topic) == WriteMode::ReadOnly)
-                {
-                    change.updates.extend([
-                        mirror.store_link(link),
-                        WriteMode::Mirror(mirror.token).to_update(&link.topic),
-                    ]);
+    /// Stores the mirror in place of a promoted one, and hands it the topics that it continues.
+    async fn follow(&self) -> Result<(), ServiceError> {
+        let mirror = Mirror { owner: self.record.owner.clone(), ..self.record.mirror.clone() };
+        let stored = self.mirrors.service.edit_catalog(|view| {
+            let old = Mirror::find(view, &mirror.name).ok();
+            if !self.record.is_current(view) {
+                return Err(superseded());
+            }
+            let mut change = storing(&mirror);
+            match old {
+                Some(old) if old.token == mirror.token => change = CatalogChange::default(),
+                Some(old) if old.follows() => {
+                    let detail = format!("mirror '{}' has changed meanwhile", mirror.name);
+                    return Err(ServiceError::Conflict(detail));
                 }
-            })
-            .await?;
+                Some(old) => {
+                    let keys = old.links(view).into_iter().map(|link| old.link_key(&link.topic));
+                    change.updates.extend(keys.chain([old.owner_key()]).map(|key| (key, None)));
+                }
+                None => {}
+            }
+            Ok((change, ()))
+        });
+        stored.await?;
+        for links in self.continued.chunks(CHANGE_TOPICS_MAX) {
+            let handed = self.mirrors.edit_following(&mirror, |view, change| {
+                for link in links {
+                    if view.write_mode(&link.topic) == WriteMode::ReadOnly {
+                        let mode = WriteMode::Mirror(mirror.token).to_update(&link.topic);
+                        change.updates.extend([mirror.store_link(link), mode]);
+                    }
+                }
+            });
+            handed.await?;
         }
         Ok(())
     }
+
+    async fn replace(&self) -> Result<(), ServiceError> {
+        let service = &self.mirrors.service;
+        for name in &self.replaced {
+            service.sync_catalog().await?;
+            let view = service.view();
+            if !self.record.is_current(&view) {
+                return Err(superseded());
+            }
+            if view.write_mode(name) == WriteMode::ReadOnly {
+                tracing::warn!(topic = %name, policy = ?self.record.policy, "replacing a topic");
+                service.change_metadata(ControlRequest::DeleteTopic { name: name.clone() }).await?;
+            }
+        }
+        // Creating the topics at once leaves a publish little time to take their names.
+        let mirror = self.record.mirror.reread(&service.view())?;
+        if let Some(listing) = &self.listing {
+            self.mirrors.sync_topics(&mirror, listing).await?;
+        }
+        Ok(())
+    }
+
+    async fn end(&self, failure: Option<String>) -> Result<(), ServiceError> {
+        let Self { mirrors, record, diverged, .. } = self;
+        if record.driver == mirrors.process() {
+            let report = Some((record.id, diverged.clone()));
+            mirrors.notes.with(&record.mirror.name, |note| note.diverged = report);
+        }
+        mirrors.end_failback(record, failure).await
+    }
+}
+
+/// Returns the links of the local topics that were promoted elsewhere, and follow no mirror yet.
+fn former_sources(view: &View, record: &PromotionRecord) -> Vec<TopicLink> {
+    let is_former = |link: &&TopicLink| {
+        !link.promoted.is_empty()
+            && origin_of(&link.topic).is_some()
+            && view.topics.contains_key(&link.topic)
+            && !matches!(view.write_mode(&link.topic), WriteMode::Mirror(_))
+    };
+    record.links.iter().filter(is_former).cloned().collect()
+}
+
+fn superseded() -> ServiceError {
+    ServiceError::Conflict("another failback of the mirror has begun".to_owned())
 }
 
 /// The offset below which the promoted copy has the messages of a local partition.

@@ -9,6 +9,7 @@ mod admin;
 mod consumers;
 mod copier;
 mod definition;
+mod differences;
 mod diverged;
 mod failback;
 mod link;
@@ -18,9 +19,12 @@ mod protocol;
 mod source;
 mod status;
 mod supervisor;
+mod survey;
+mod switchover;
 mod topics;
 #[cfg_attr(madsim, path = "transport/simulated.rs")]
 mod transport;
+mod workflow;
 
 use std::sync::Arc;
 
@@ -28,15 +32,18 @@ use sprawl_server_service::Service;
 
 pub use admin::{MirrorPatch, NewMirror};
 pub use definition::{Connection, PartitionReport};
+pub use differences::{Comparison, Difference};
 pub use failback::{Diverged, DivergedPolicy, Failback};
-pub use promotion::Promotion;
+pub use promotion::{Promotion, PromotionOptions};
 pub use protocol::{SealRequest, SourceRequest};
 pub use status::{MirrorInfo, MirrorMetrics, MirrorStatus, TopicInfo};
 use supervisor::MirrorWorkers;
+use workflow::Notes;
 
 /// The mirror operations and workers of one node. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct Mirrors {
     service: Service,
     state: Arc<MirrorWorkers>,
+    notes: Arc<Notes>,
 }

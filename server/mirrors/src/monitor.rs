@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use sprawl_core::cluster::metadata::CatalogChange;
 use sprawl_core::ids::ChangeIndex;
+use sprawl_core::level::SWITCHOVER_LEVEL;
 use sprawl_server_service::ServiceError;
 use tokio::time::{Instant, sleep};
 
@@ -25,7 +26,7 @@ const FIRST_CONTACT_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(crate) struct Synced {
     version: ChangeIndex,
-    schema_revision: u64,
+    pub(crate) schema_revision: u64,
 }
 
 /// Runs until it is dropped. A paused mirror still measures its lag.
@@ -36,7 +37,7 @@ pub(crate) async fn run(worker: Arc<Worker>) {
             && worker.mirrors.service.check_actor_grants(&worker.mirror.actor(Vec::new())).is_ok()
             && worker.mirrors.coordinates_mirrors(&worker.mirrors.service.view());
         match worker.list().await {
-            Ok(listing) if syncs => {
+            Ok(listing) if syncs && worker.mirrors.is_in_phase(&worker.mirror) => {
                 let error = worker.sync(&listing, &mut synced).await.err();
                 worker.counters.latest().sync_error = error.map(|error| error.to_string());
             }
@@ -72,11 +73,16 @@ impl Worker {
             .await;
             return Err(LinkError::Unreachable("the mirror is starting".to_owned()));
         }
+        self.note_listing(&listing);
+        Ok(listing)
+    }
+
+    /// Records the listed topics whose names are taken or missing here.
+    pub(crate) fn note_listing(&self, listing: &Listing) {
         let (view, mut latest) = (self.mirrors.service.view(), self.counters.latest());
-        latest.conflicts = conflicts(&view, &listing);
+        latest.conflicts = conflicts(&view, listing);
         let names = listing.topics.iter().map(|topic| &topic.name);
         latest.missing = names.filter(|name| !view.topics.contains_key(*name)).cloned().collect();
-        Ok(listing)
     }
 
     /// Copies the schemas, topics and consumers. Each part is tried even if another one fails.
@@ -189,9 +195,10 @@ impl Worker {
         }
     }
 
-    fn request(&self, action: SourceAction) -> SourceRequest {
+    pub(crate) fn request(&self, action: SourceAction) -> SourceRequest {
         let names =
             self.mirror.patterns.iter().map(|pattern| pattern.as_str().to_owned()).collect();
-        SourceRequest { action, names, ..Default::default() }
+        let dead_letters = self.mirrors.service.view().level >= SWITCHOVER_LEVEL;
+        SourceRequest { action, names, dead_letters, ..Default::default() }
     }
 }

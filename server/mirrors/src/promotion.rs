@@ -1,30 +1,43 @@
 //! Makes a mirror's topics writable: after a planned switchover, or by force (rule F15).
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use sprawl_core::broker::command::MirrorEnd;
 use sprawl_core::cluster::metadata::{CatalogChange, View, WriteMode};
 use sprawl_core::ids::TopicName;
+use sprawl_core::level::SWITCHOVER_LEVEL;
+use sprawl_core::mirror::PromotionStage;
 use sprawl_core::time::WallTime;
 use sprawl_server_service::authorization::Need;
-use sprawl_server_service::{Caller, ErrorKind, ServiceError};
+use sprawl_server_service::{Caller, ServiceError};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::Mirrors;
 use crate::admin::storing;
-use crate::definition::{Mirror, PartitionReport, Phase, TopicLink};
-use crate::monitor::Synced;
-use crate::protocol::SealRequest;
+use crate::definition::{Attempt, Mirror, PartitionReport, Phase, TopicLink};
+use crate::differences::Comparison;
 use crate::supervisor::Worker;
 use crate::topics::CHANGE_TOPICS_MAX;
+use crate::workflow::require_level;
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
 const TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
 /// The time for which a partition's leader may take to confirm that it is read-only.
 const SEAL_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The options of a promotion.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct PromotionOptions {
+    /// Whether it goes ahead without the source.
+    pub is_forced: bool,
+    /// The time after which a switchover is given up.
+    pub timeout: Option<Duration>,
+    /// Whether a switchover continues without what it cannot carry over.
+    pub allows_differences: bool,
+}
 
 /// The outcome of a promotion.
 #[derive(Debug)]
@@ -47,126 +60,145 @@ impl Promotion {
 }
 
 impl Mirrors {
-    /// Promotes a mirror, or completes or reports an earlier promotion.
+    /// Promotes a mirror, or waits for or reports an earlier promotion. Once it has begun, it
+    /// finishes or rolls back without the caller.
     pub async fn promote_mirror(
         &self,
         caller: &Caller,
         name: &str,
-        (is_forced, limit): (bool, Option<Duration>),
+        options: PromotionOptions,
     ) -> Result<Promotion, ServiceError> {
         self.service.authorize(caller, Need::ADMIN)?;
-        let limit = limit.unwrap_or(TIMEOUT_DEFAULT);
+        let limit = options.timeout.unwrap_or(TIMEOUT_DEFAULT);
         if limit.is_zero() || limit > TIMEOUT_MAX {
             return Err(ServiceError::invalid("timeout", "must be positive, and at most 1h"));
         }
         self.service.sync_catalog().await?;
-        let (mirrors, mirror) = (self.clone(), Mirror::find(&self.service.view(), name)?);
-        // A client that disconnects must not leave the source read-only.
-        let promotion = tokio::spawn(async move {
-            if mirror.follows() && !is_forced {
-                return mirrors.switch_over(&mirror, limit).await;
-            }
-            mirrors.refresh_lag(&mirror).await;
-            mirrors.finish_promotion(&mirror).await
-        });
-        promotion.await.map_err(|_| ServiceError::timed_out())?
+        let mirror = Mirror::find(&self.service.view(), name)?;
+        if options.is_forced || !mirror.follows() {
+            self.refresh_lag(&mirror).await;
+            return self.force_promotion(&mirror).await;
+        }
+        self.begin_switchover(&mirror, limit, options.allows_differences).await?;
+        self.await_promotion(&mirror, limit + SEAL_TIMEOUT).await
     }
 
-    /// Makes the source read-only, copies the rest, and promotes. If that fails, makes the source
-    /// writable again.
-    async fn switch_over(
+    /// Returns what a planned switchover would leave behind. This changes nothing.
+    pub async fn compare_mirror(
+        &self,
+        caller: &Caller,
+        name: &str,
+    ) -> Result<Comparison, ServiceError> {
+        self.service.authorize(caller, Need::ADMIN)?;
+        self.service.sync_catalog().await?;
+        let worker = Worker::new(self, Mirror::find(&self.service.view(), name)?);
+        if !worker.mirror.follows() {
+            return Err(ServiceError::Conflict(format!("mirror '{name}' has been promoted")));
+        }
+        require_level(&self.service.view(), "a planned switchover")?;
+        let (listing, survey) = worker.survey(true).await?;
+        Ok(worker.compare(&listing, survey.as_ref()))
+    }
+
+    /// Ends the copying, unless a switchover has, and waits until the topics are writable.
+    pub(crate) async fn force_promotion(&self, mirror: &Mirror) -> Result<Promotion, ServiceError> {
+        self.service
+            .edit_catalog(|view| {
+                let mirror = mirror.reread(view)?;
+                let change = match mirror.follows() {
+                    true => end_copying(view, mirror, true, &self.new_attempt(view)),
+                    false => CatalogChange::default(),
+                };
+                Ok::<_, ServiceError>((change, ()))
+            })
+            .await?;
+        if self.service.view().level < SWITCHOVER_LEVEL {
+            // No node runs stored stages yet.
+            self.release(mirror).await?;
+        }
+        self.await_promotion(mirror, SEAL_TIMEOUT).await
+    }
+
+    pub(crate) fn new_attempt(&self, view: &View) -> Attempt {
+        // Ids rise, so that the source can refuse a delayed request of an earlier attempt.
+        let id = (view.version.0 << 16) + self.random_token() % (1 << 16);
+        let (driver, due) = (self.process(), self.service.now());
+        Attempt { id, driver, due, allows_differences: false, rollback: None }
+    }
+
+    /// Compares both clusters and stores a switchover, unless one is in progress.
+    async fn begin_switchover(
         &self,
         mirror: &Mirror,
         limit: Duration,
-    ) -> Result<Promotion, ServiceError> {
-        // Ids rise, so that the source can refuse a delayed request of an earlier attempt.
-        let id = (self.service.view().version.0 << 16) + self.random_token() % (1 << 16);
-        let started = self.edit_mirror(&mirror.name, |current| {
-            if !current.is_active() || current.source_cluster.is_none() {
-                let detail =
-                    "only a running mirror can switch over; resume it, or promote it by force";
-                return Err(ServiceError::Conflict(detail.to_owned()));
-            }
-            current.phase = Phase::SwitchingOver(id);
-            Ok(())
-        });
-        let worker = Worker::new(self, started.await?);
-        let mut seal = SealRequest {
-            topics: Vec::new(),
-            read_only: true,
-            promotion: Some(format!("{:x}.{id:016x}", mirror.token)),
-        };
-        let mut obstacle = ServiceError::Unavailable("the source does not answer".to_owned());
-        let caught_up = timeout(limit, worker.catch_up(id, &mut seal, &mut obstacle)).await;
-        let Err(error) = caught_up.unwrap_or(Err(obstacle)) else {
-            return self.finish_promotion(mirror).await;
-        };
-        // If another promotion has taken over, the source must stay read-only.
-        let undone = self.edit_mirror(&mirror.name, |current| {
-            if current.phase != Phase::SwitchingOver(id) {
-                return Err(superseded());
-            }
-            current.phase = Phase::Following;
-            Ok(())
-        });
-        undone.await?;
-        seal.read_only = false;
-        let source = match seal.topics.is_empty() || worker.link.seal(&seal).await.is_ok() {
-            true => "the source is writable",
-            false => {
-                "the source may still be read-only: promote again, or see POST /mirror-source/seal"
-            }
-        };
-        let detail = format!("nothing was promoted, and {source}. {error}");
-        Err(if error.kind() == ErrorKind::Conflict {
-            ServiceError::Conflict(detail)
-        } else {
-            ServiceError::Unavailable(detail)
-        })
-    }
-
-    /// Ends the copying for good, and makes the topics read-only. A planned promotion names its id,
-    /// and the topics that have caught up.
-    async fn end_copying(
-        &self,
-        mirror: &Mirror,
-        switchover: Option<(u64, &[String])>,
+        allows_differences: bool,
     ) -> Result<(), ServiceError> {
+        require_level(&self.service.view(), "a planned switchover")?;
+        let due = WallTime(self.service.now().0 + limit.as_millis() as u64);
+        if mirror.phase == Phase::Following {
+            // A refusal at this point needs no rollback.
+            let worker = Worker::new(self, mirror.clone());
+            let silent = "nothing was changed: the source does not answer";
+            let surveyed = timeout(limit, worker.survey(false)).await;
+            let (listing, survey) =
+                surveyed.map_err(|_| ServiceError::Unavailable(silent.into()))??;
+            let differences = worker.compare(&listing, survey.as_ref()).summary();
+            if let Some(reason) = differences.filter(|_| !allows_differences) {
+                return Err(ServiceError::Conflict(format!("nothing was changed: {reason}")));
+            }
+        }
         self.service
             .edit_catalog(|view| {
-                let mut mirror = mirror.reread(view)?;
-                if !mirror.follows() {
-                    return Ok((CatalogChange::default(), ()));
+                let (mut mirror, mut change) = (mirror.reread(view)?, CatalogChange::default());
+                if mirror.stage(view) == Some(PromotionStage::RollingBack) {
+                    let detail = "an earlier switchover is still rolling back; retry later";
+                    return Err(ServiceError::Unavailable(detail.to_owned()));
                 }
-                let mut owned = mirror.links(view);
-                owned.retain(|link| mirror.owns(view, &link.topic));
-                if let Some((id, caught_up)) = switchover {
-                    if mirror.phase != Phase::SwitchingOver(id) {
-                        return Err(superseded());
-                    }
-                    if !owned.iter().map(|link| link.topic.as_str()).eq(caught_up) {
-                        return Err(ServiceError::Unavailable(
-                            "the source has a new topic".to_owned(),
-                        ));
-                    }
+                if mirror.phase == Phase::Following {
+                    let attempt = Attempt { due, allows_differences, ..self.new_attempt(view) };
+                    mirror.phase = Phase::SwitchingOver(attempt.id);
+                    change.updates = vec![mirror.store(), mirror.store_attempt(Some(&attempt))];
                 }
-                mirror.phase = Phase::Promoting { is_forced: switchover.is_none() };
-                let mut change = storing(&mirror);
-                change
-                    .updates
-                    .extend(owned.iter().map(|link| WriteMode::ReadOnly.to_update(&link.topic)));
                 Ok((change, ()))
             })
             .await
     }
 
-    /// Records where the copying ended, and makes the topics writable. Unless a switchover has
-    /// ended the copying, this is a forced promotion.
-    pub(crate) async fn finish_promotion(
+    /// Waits until a promotion has finished or has been rolled back.
+    async fn await_promotion(
         &self,
         mirror: &Mirror,
+        limit: Duration,
     ) -> Result<Promotion, ServiceError> {
-        self.end_copying(mirror, None).await?;
+        let deadline = Instant::now() + limit;
+        self.await_view(|view| {
+            let mirror = mirror.reread(view)?;
+            let rollback = mirror.attempt(view).and_then(|attempt| attempt.rollback);
+            if let Some(rollback) =
+                rollback.filter(|it| it.is_done && mirror.phase == Phase::Following)
+            {
+                let detail = format!(
+                    "nothing was promoted, and the source is writable. {}",
+                    rollback.reason
+                );
+                return Err(match rollback.is_refusal {
+                    true => ServiceError::Conflict(detail),
+                    false => ServiceError::Unavailable(detail),
+                });
+            }
+            let promotion = Promotion::of(&mirror, &mirror.links(view));
+            if promotion.is_none() && Instant::now() >= deadline {
+                let detail = "the promotion has not ended yet, and finishes or rolls back by \
+                              itself; see the mirror's status";
+                return Err(ServiceError::Unavailable(detail.to_owned()));
+            }
+            Ok(promotion)
+        })
+        .await
+    }
+
+    /// Records where the copying ended, makes the topics writable, and ends the promotion.
+    pub(crate) async fn release(&self, mirror: &Mirror) -> Result<(), ServiceError> {
         let view = self.service.view();
         let mut links = mirror.links(&view);
         links.retain(|link| is_unreleased(&view, link));
@@ -175,13 +207,12 @@ impl Mirrors {
         }
         self.service
             .edit_catalog(|view| {
-                let mut mirror = mirror.reread(view)?;
+                let (mut mirror, mut change) = (mirror.reread(view)?, CatalogChange::default());
                 if let Phase::Promoting { is_forced } = mirror.phase {
                     mirror.phase = Phase::Promoted { is_forced, at: self.service.now() };
+                    change.updates = vec![mirror.store(), mirror.store_attempt(None)];
                 }
-                let promotion =
-                    Promotion::of(&mirror, &mirror.links(view)).ok_or_else(superseded)?;
-                Ok((storing(&mirror), promotion))
+                Ok((change, ()))
             })
             .await
     }
@@ -239,8 +270,7 @@ impl Mirrors {
                 _ if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
                 _ => {
                     return Err(ServiceError::Unavailable(format!(
-                        "partition {number} of '{topic}' has no leader, or an open transaction; \
-                         the topic stays read-only until the request is repeated"
+                        "partition {number} of '{topic}' has no leader, or an open transaction"
                     )));
                 }
             }
@@ -249,88 +279,23 @@ impl Mirrors {
     }
 }
 
-impl Worker {
-    /// Seals the source's topics, and ends the copying once they are here with their consumers.
-    /// `seal` then holds the topics, and `obstacle` the reason for the latest wait.
-    async fn catch_up(
-        &self,
-        id: u64,
-        seal: &mut SealRequest,
-        obstacle: &mut ServiceError,
-    ) -> Result<(), ServiceError> {
-        let mut is_sealed = false;
-        loop {
-            let mut outcome = self.try_catch_up(seal, &mut is_sealed).await;
-            if outcome.is_ok() {
-                outcome = self.mirrors.end_copying(&self.mirror, Some((id, &seal.topics))).await;
-            }
-            match outcome {
-                Err(error) if error.kind() != ErrorKind::Conflict => *obstacle = error,
-                outcome => return outcome,
-            }
-            sleep(POLL_INTERVAL).await;
-        }
+/// Returns the change that ends the copying for good, and makes the topics read-only.
+pub(crate) fn end_copying(
+    view: &View,
+    mut mirror: Mirror,
+    is_forced: bool,
+    attempt: &Attempt,
+) -> CatalogChange {
+    mirror.phase = Phase::Promoting { is_forced };
+    let (mut change, owned) = (storing(&mirror), mirror.owned_links(view));
+    change.updates.extend(owned.iter().map(|link| WriteMode::ReadOnly.to_update(&link.topic)));
+    if view.level >= SWITCHOVER_LEVEL {
+        change.updates.push(mirror.store_attempt(Some(attempt)));
     }
-
-    async fn try_catch_up(
-        &self,
-        seal: &mut SealRequest,
-        is_sealed: &mut bool,
-    ) -> Result<(), ServiceError> {
-        let wait = |reason: String| Err(ServiceError::Unavailable(reason));
-        let (listing, service) = (self.list().await?, &self.mirrors.service);
-        // A topic that waits for a quota would be left behind.
-        if let Some(cause) =
-            self.mirrors.state.ownership(service, &service.view(), &self.mirror).suspension
-        {
-            return Err(ServiceError::Conflict(format!("the mirror is suspended: {cause}")));
-        }
-        self.sync(&listing, &mut Synced::default()).await?;
-        let view = self.mirrors.service.view();
-        let mut links = self.mirror.links(&view);
-        links.retain(|link| self.mirror.owns(&view, &link.topic));
-        if let Some((topic, failure)) =
-            links.iter().find_map(|it| Some((&it.topic, it.failure.as_ref()?)))
-        {
-            return Err(ServiceError::Conflict(format!("{topic}: {failure}")));
-        }
-        let topics: Vec<String> = links.iter().map(|link| link.topic.to_string()).collect();
-        if seal.topics != topics || !*is_sealed {
-            (seal.topics, *is_sealed) = (topics, false);
-            self.link.seal(seal).await?;
-            *is_sealed = true;
-            // A topic may have grown until now, so list them again.
-            return wait("the source has just become read-only".to_owned());
-        }
-        self.counters.latest().lags = BTreeMap::new();
-        self.measure_lag().await?;
-        let lags = self.counters.latest().lags.clone();
-        for link in &links {
-            for number in 0..link.source_partitions.len() as u32 {
-                let source =
-                    lags.get(&(link.topic.clone(), number)).filter(|(lag, _)| lag.is_sealed);
-                let own = self.mirrors.mirror_end(&link.topic, number).await?.end;
-                if source.is_none_or(|(source, _)| source.end != own) {
-                    return wait(format!(
-                        "partition {number} of '{}' has not caught up",
-                        link.topic
-                    ));
-                }
-            }
-        }
-        if self.sync_consumers().await? {
-            Ok(())
-        } else {
-            wait("consumer offsets are missing".to_owned())
-        }
-    }
+    change
 }
 
 /// Whether a topic still waits to become writable.
 fn is_unreleased(view: &View, link: &TopicLink) -> bool {
     link.promoted.is_empty() && view.write_mode(&link.topic) == WriteMode::ReadOnly
-}
-
-fn superseded() -> ServiceError {
-    ServiceError::Conflict("another promotion of the mirror has begun".to_owned())
 }

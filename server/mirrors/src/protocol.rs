@@ -3,6 +3,8 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize};
+use sprawl_core::broker::command::Acknowledgements;
+use sprawl_core::broker::log::BarrierList;
 use sprawl_core::cluster::group::GroupConfig;
 use sprawl_core::cluster::metadata::SettingValue;
 use sprawl_core::cluster::pattern::TopicPattern;
@@ -40,6 +42,15 @@ pub struct SourceRequest {
     /// Whether the mirror takes batches as they are stored, for `fetch`.
     #[serde(default)]
     pub(crate) packs: bool,
+    /// Whether the mirror takes dead-letter topics, for `list` and `consumers`.
+    #[serde(default)]
+    pub(crate) dead_letters: bool,
+    /// Whether a switchover asks, for `list`. Below feature level 9, the source only lists.
+    #[serde(default)]
+    pub(crate) survey: bool,
+    /// Whether the survey includes acknowledgements and barriers.
+    #[serde(default)]
+    pub(crate) state: bool,
 }
 
 /// The information that a mirror asks for.
@@ -100,6 +111,21 @@ pub(crate) enum ReplyBody {
     Subjects(ExportedSubjects),
     Schema(ExportedSchema),
     Promotion(PromotionRecord),
+    Survey(Listing, Survey),
+}
+
+/// All that a switchover must carry over, apart from the topics and their messages.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Survey {
+    pub(crate) consumers: Vec<SourceConsumer>,
+    /// The topics that have consumers which the caller may not see.
+    pub(crate) with_hidden_consumers: Vec<TopicName>,
+    /// The topics that the caller may not make read-only.
+    pub(crate) unmanaged: Vec<TopicName>,
+    /// The dead-letter topics that exist, but are not offered.
+    pub(crate) unlisted_dead_letters: Vec<TopicName>,
+    pub(crate) acks: Vec<(SubscriptionId, TopicName, u32, Acknowledgements)>,
+    pub(crate) barriers: Vec<(TopicName, u32, BarrierList)>,
 }
 
 /// The topics that match a mirror's patterns.

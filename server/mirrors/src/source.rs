@@ -8,12 +8,12 @@ use futures_util::{StreamExt as _, stream};
 use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::cluster::access::Action;
 use sprawl_core::cluster::metadata::{
-    CatalogChange, SettingKey, SettingScope, SettingValue, View, WriteMode,
+    CatalogChange, SettingKey, SettingScope, SettingUpdate, SettingValue, View, WriteMode,
 };
 use sprawl_core::cluster::pattern::TopicPattern;
-use sprawl_core::cluster::topic::Topic;
+use sprawl_core::cluster::topic::{Topic, dead_letters};
 use sprawl_core::ids::{NUMBER_MAX, Offset, TopicName};
-use sprawl_core::level::PACKS_LEVEL;
+use sprawl_core::level::{PACKS_LEVEL, SWITCHOVER_LEVEL};
 use sprawl_core::wire;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::{Caller, Page, ServiceError, response};
@@ -21,7 +21,7 @@ use tokio::time::timeout;
 
 use crate::Mirrors;
 use crate::admin::parse_patterns;
-use crate::definition::{Mirror, Phase};
+use crate::definition::{Mirror, Phase, origin_of};
 use crate::protocol::{
     FETCH_BYTES_MAX, Listing, PARTITIONS_MAX, Position, PromotionRecord, Reply, ReplyBody,
     SealRequest, SourceAction, SourceLag, SourcePage, SourceRequest, SourceTopic, TOPICS_MAX,
@@ -59,6 +59,9 @@ impl Mirrors {
             || ServiceError::Unavailable("the node has not joined a cluster".to_owned());
         let cluster = view.cluster.ok_or_else(not_ready)?;
         let body = match request.action {
+            SourceAction::List if request.survey && view.level >= SWITCHOVER_LEVEL => {
+                self.survey(caller, request).await?
+            }
             SourceAction::List => ReplyBody::Listing(self.list_for_mirror(caller, &view, request)?),
             SourceAction::Fetch => ReplyBody::Pages(self.fetch_for_mirror(caller, request).await?),
             SourceAction::Lag => {
@@ -67,7 +70,7 @@ impl Mirrors {
                 ReplyBody::Lags(lags.buffered(CONCURRENT_REQUESTS).collect().await)
             }
             SourceAction::Consumers => {
-                let topics = self.offered_topics(caller, &view, &request.names)?;
+                let topics = self.offered_topics(caller, &view, request)?;
                 ReplyBody::Consumers(self.export_consumers(caller, &view, &topics).await?)
             }
             SourceAction::Subjects => ReplyBody::Subjects(self.service.export_subjects(caller)?),
@@ -104,27 +107,13 @@ impl Mirrors {
         let mut topics = Vec::new();
         for name in &request.topics {
             self.service.authorize(caller, Need::Topics(Action::Manage, name))?;
-            topics.push(sprawl_server_service::messages::publish::parse_topic(name)?);
+            topics.push(parse_mirrored(name)?);
         }
-        let id = request.promotion.clone().map(SettingValue::Text);
         self.service
             .edit_catalog(|view| {
                 let mut updates = Vec::new();
                 for topic in &topics {
-                    sprawl_server_service::topics::find_topic(view, topic)?;
-                    if matches!(view.write_mode(topic), WriteMode::Mirror(_)) {
-                        return Err(ServiceError::Conflict(format!(
-                            "topic '{topic}' is a mirror; promote it"
-                        )));
-                    }
-                    let key = sealed_by_key(topic);
-                    if request.read_only {
-                        check_not_sealed_by_other(view, topic, request.promotion.as_deref())?;
-                        updates.extend([WriteMode::ReadOnly.to_update(topic), (key, id.clone())]);
-                    } else if id.is_none() || view.settings.get(&key).map(|by| &**by) == id.as_ref()
-                    {
-                        updates.extend([WriteMode::Writable.to_update(topic), (key, None)]);
-                    }
+                    updates.extend(plan_seal(view, topic, request)?);
                 }
                 Ok((CatalogChange { updates, topics: Vec::new() }, ()))
             })
@@ -133,21 +122,33 @@ impl Mirrors {
 
     /// The topics that match the patterns. A topic that is itself a mirror is never offered, so
     /// that mirrors form no loop. The caller must be allowed to read all that the patterns match.
-    fn offered_topics(
+    pub(crate) fn offered_topics(
         &self,
         caller: &Caller,
         view: &View,
-        patterns: &[String],
+        request: &SourceRequest,
     ) -> Result<Vec<Arc<Topic>>, ServiceError> {
-        let patterns = parse_patterns(patterns)?;
+        let patterns = parse_patterns(&request.names)?;
         self.authorize_patterns(caller, &patterns)?;
         let is_offered = |topic: &&Arc<Topic>| {
             !topic.name.is_system()
                 && patterns.iter().any(|pattern| pattern.matches(&topic.name))
                 && !matches!(view.write_mode(&topic.name), WriteMode::Mirror(_))
         };
-        let topics: Vec<_> =
+        let mut topics: Vec<_> =
             view.topics.values().filter(is_offered).take(TOPICS_MAX + 1).cloned().collect();
+        if request.dead_letters && view.level >= SWITCHOVER_LEVEL {
+            let letters_of = |topic: &Arc<Topic>| {
+                let name = dead_letters(&topic.name)?;
+                let letters = view.topics.get(&name)?;
+                let is_offered = origin_of(&name).as_ref() == Some(&topic.name)
+                    && !matches!(view.write_mode(&name), WriteMode::Mirror(_))
+                    && self.service.permits(caller, Need::Topics(Action::Consume, name.as_str()));
+                is_offered.then(|| letters.clone())
+            };
+            let letters: Vec<_> = topics.iter().filter_map(letters_of).collect();
+            topics.extend(letters);
+        }
         let partitions: usize = topics.iter().map(|topic| topic.partitions.len()).sum();
         if topics.len() > TOPICS_MAX || partitions > PARTITIONS_MAX {
             let reason = format!(
@@ -168,7 +169,7 @@ impl Mirrors {
         })
     }
 
-    fn list_for_mirror(
+    pub(crate) fn list_for_mirror(
         &self,
         caller: &Caller,
         view: &View,
@@ -181,7 +182,7 @@ impl Mirrors {
             partitions: topic.partitions.iter().map(|range| range.partition).collect(),
         };
         let topics =
-            self.offered_topics(caller, view, &request.names)?.into_iter().map(describe).collect();
+            self.offered_topics(caller, view, request)?.into_iter().map(describe).collect();
         Ok(Listing {
             version: view.version,
             topics,
@@ -200,7 +201,7 @@ impl Mirrors {
         }
         let check = |position: &Position| {
             self.service.authorize(caller, Need::Topics(Action::Consume, &position.topic))?;
-            let topic = sprawl_server_service::messages::publish::parse_topic(&position.topic)?;
+            let topic = parse_mirrored(&position.topic)?;
             Ok((topic, position.partition, Offset(position.offset.min(NUMBER_MAX))))
         };
         positions.iter().map(check).collect()
@@ -354,25 +355,54 @@ impl Mirrors {
     }
 }
 
-/// Refuses a promotion's seal if the topic is read-only for another mirror, whose cluster may have
-/// taken over. The id of a promotion starts with its mirror's token and a dot.
-fn check_not_sealed_by_other(
+/// Parses the name of a topic that can be mirrored.
+fn parse_mirrored(name: &str) -> Result<TopicName, ServiceError> {
+    match name.parse() {
+        Ok(topic) if origin_of(&topic).is_some() => Ok(topic),
+        Ok(_) | Err(_) => sprawl_server_service::messages::publish::parse_topic(name),
+    }
+}
+
+/// Returns the writes that seal or unseal a topic (rule F18). The id of a promotion starts with its
+/// mirror's token and a dot. A writable topic keeps the id of the promotion that was rolled back.
+fn plan_seal(
     view: &View,
     topic: &TopicName,
-    promotion: Option<&str>,
-) -> Result<(), ServiceError> {
-    let Some(promotion) = promotion.filter(|_| view.write_mode(topic) == WriteMode::ReadOnly)
-    else {
-        return Ok(());
+    request: &SealRequest,
+) -> Result<Vec<SettingUpdate>, ServiceError> {
+    let (key, mode) = (sealed_by_key(topic), view.write_mode(topic));
+    // The order of the recorded promotion and this one, if both are of one mirror.
+    let order = match (view.settings.get(&key).map(|by| &**by), &request.promotion) {
+        (Some(SettingValue::Text(by)), Some(id))
+            if by.split('.').next() == id.split('.').next() =>
+        {
+            Some(by.cmp(id))
+        }
+        _ => None,
     };
-    if let Some(SettingValue::Text(earlier)) =
-        view.settings.get(&sealed_by_key(topic)).map(|by| &**by)
-        && earlier.split('.').next() == promotion.split('.').next()
-        && earlier.as_str() <= promotion
-    {
-        return Ok(());
+    let is_own = mode == WriteMode::ReadOnly && order.is_some_and(|order| order.is_le());
+    let is_new = mode == WriteMode::Writable && order.is_none_or(|order| order.is_lt());
+    let set = |mode: WriteMode| {
+        vec![
+            mode.to_update(topic),
+            (key.clone(), request.promotion.clone().map(SettingValue::Text)),
+        ]
+    };
+    if request.promotion.is_some() && !request.read_only {
+        let applies = (is_own || is_new) && view.topics.contains_key(topic);
+        return Ok(if applies { set(WriteMode::Writable) } else { Vec::new() });
     }
-    Err(ServiceError::Conflict(format!("topic '{topic}' is read-only for another promotion")))
+    sprawl_server_service::topics::find_topic(view, topic)?;
+    if matches!(mode, WriteMode::Mirror(_)) {
+        return Err(ServiceError::Conflict(format!("topic '{topic}' is a mirror; promote it")));
+    }
+    if request.promotion.is_some() && !is_own && !is_new {
+        return Err(ServiceError::Conflict(match mode {
+            WriteMode::Writable => format!("the switchover of topic '{topic}' was rolled back"),
+            _ => format!("topic '{topic}' is read-only for another promotion"),
+        }));
+    }
+    Ok(set(if request.read_only { WriteMode::ReadOnly } else { WriteMode::Writable }))
 }
 
 pub(crate) fn sealed_by_key(topic: &TopicName) -> SettingKey {

@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use sprawl_core::cluster::access::ClusterAccess;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{Offset, TopicName};
+use sprawl_core::mirror::PromotionStage;
 use sprawl_core::time::WallTime;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::owners::ActorStatus;
@@ -14,7 +15,7 @@ use sprawl_server_service::{Caller, ServiceError};
 use tokio::time::timeout;
 
 use crate::Mirrors;
-use crate::definition::{Mirror, TopicLink};
+use crate::definition::{FailbackRecord, Mirror, TopicLink};
 use crate::promotion::Promotion;
 use crate::supervisor::{Latest, Worker};
 
@@ -61,6 +62,10 @@ pub struct MirrorInfo {
     pub promotion: Option<Promotion>,
     /// The owner, and the result of its check.
     pub ownership: ActorStatus,
+    /// The stage of an unfinished promotion or failback.
+    pub stage: Option<&'static str>,
+    /// The reason why the latest switchover was given up, or the failback has stopped.
+    pub switchover_error: Option<String>,
 }
 
 /// The progress of one mirrored topic.
@@ -160,18 +165,22 @@ impl Mirrors {
         let transient = latest.link_error.or(latest.copy_error);
         let ownership = self.state.ownership(&self.service, &view, &mirror);
         let suspension = ownership.obstacle().map(ToString::to_string);
+        let (stage, switchover_error) = progress(&view, &mirror);
+        let obstacle = self.notes.with(&mirror.name, |note| note.obstacle.clone());
+        let obstacle = obstacle.filter(|_| stage.is_some()).map(|(reason, _)| reason);
+        let conflict = latest.conflicts.first().map(|topic| {
+            format!("topic '{topic}' is not copied, because this cluster has its own")
+        });
         let (status, error) = match (mirror.failure.clone().or(failed), transient) {
             _ if promotion.is_some() => (MirrorStatus::Promoted, None),
-            _ if !mirror.follows() => (
-                MirrorStatus::Failed,
-                Some("the promotion has not finished; promote again".to_owned()),
-            ),
+            _ if obstacle.is_some() => (MirrorStatus::Retrying, obstacle),
+            _ if !mirror.follows() => (MirrorStatus::Running, None),
             (Some(failure), _) => (MirrorStatus::Failed, Some(failure)),
             (None, error) if mirror.is_paused => (MirrorStatus::Paused, error),
             (None, _) if suspension.is_some() => (MirrorStatus::Suspended, suspension),
             (None, error) if mirror.source_cluster.is_none() => (MirrorStatus::Starting, error),
             (None, Some(error)) => (MirrorStatus::Retrying, Some(error)),
-            (None, None) => (MirrorStatus::Running, latest.sync_error),
+            (None, None) => (MirrorStatus::Running, latest.sync_error.or(conflict)),
         };
         let conflicts = if mirror.follows() { latest.conflicts } else { Vec::new() };
         MirrorInfo {
@@ -183,6 +192,8 @@ impl Mirrors {
             conflicts,
             promotion,
             ownership,
+            stage,
+            switchover_error,
         }
     }
 
@@ -216,4 +227,17 @@ impl Mirrors {
         }
         TopicInfo { topic, failure, ends, lag }
     }
+}
+
+/// Returns the stage of a mirror's promotion or failback, and the reason for its failure.
+fn progress(view: &View, mirror: &Mirror) -> (Option<&'static str>, Option<String>) {
+    if let Some(record) = FailbackRecord::find(view, &mirror.name) {
+        return (Some("failing_back"), record.failure);
+    }
+    let stage = mirror.stage(view).map(|stage| match stage {
+        PromotionStage::RollingBack => "rolling_back",
+        PromotionStage::Promoting => "promoting",
+        _ => "switching_over",
+    });
+    (stage, mirror.attempt(view).and_then(|attempt| Some(attempt.rollback?.reason)))
 }

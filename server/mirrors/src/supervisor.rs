@@ -18,6 +18,7 @@ use crate::definition::{Mirror, Phase};
 use crate::link::Link;
 use crate::protocol::SourceLag;
 use crate::source::FETCH_PARTITIONS_MAX;
+use crate::workflow::Workflow;
 use crate::{Mirrors, monitor};
 
 /// The shortest time between two looks at the view, so that a burst of changes costs little.
@@ -109,7 +110,7 @@ impl Worker {
 impl Mirrors {
     /// Starts the supervisor, which wakes only when the view changes, and ends at shutdown.
     pub fn start(service: Service) -> Self {
-        let started = Self { service, state: Arc::default() };
+        let started = Self { service, state: Arc::default(), notes: Arc::default() };
         let workers = started.state.clone();
         started.service.register_actors(Arc::new(move |service, view| {
             let following = Mirror::all(view).filter(Mirror::follows);
@@ -135,8 +136,16 @@ impl Mirrors {
 
     async fn supervise_mirrors(&self) {
         let mut running: BTreeMap<u64, Running> = BTreeMap::new();
+        let mut workflows: Vec<(Workflow, DropGuard)> = Vec::new();
         loop {
             let view = self.service.view();
+            let own = self.own_workflows(&view);
+            workflows.retain(|(workflow, _)| own.contains(workflow));
+            for workflow in own {
+                if workflows.iter().all(|(other, _)| *other != workflow) {
+                    workflows.push((workflow.clone(), spawn(self.clone().run_workflow(workflow))));
+                }
+            }
             let all: Vec<Mirror> = Mirror::all(&view).collect();
             self.state.lock().retain(|token, _| all.iter().any(|one| one.token == *token));
             let me = self.service.node().identity();

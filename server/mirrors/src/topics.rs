@@ -104,7 +104,7 @@ pub(crate) fn conflicts(view: &View, listing: &Listing) -> Vec<TopicName> {
 
 /// Returns the change that makes the local topic follow `source`; an empty one if there is nothing
 /// to do.
-fn plan_topic(
+pub(crate) fn plan_topic(
     mirror: &Mirror,
     view: &View,
     source: &SourceTopic,
@@ -112,8 +112,7 @@ fn plan_topic(
 ) -> CatalogChange {
     let (name, mut change) = (&source.name, CatalogChange::default());
     let count = source.partitions.len() as u32;
-    let is_wanted =
-        mirror.patterns.iter().any(|pattern| pattern.matches(name)) && !name.is_system();
+    let is_wanted = mirror.wants(name);
     let local = view.topics.get(name);
     let is_foreign = local.is_some() && !mirror.owns(view, name);
     if !is_wanted

@@ -52,6 +52,27 @@ pub enum CursorAction {
     RecordOffset(CommitStamp, Option<CommittedOffset>),
     /// Reads the offset that a Kafka client sees. The leader confirms that it still leads.
     ReadOffset,
+    /// Reads the acknowledged offsets. The leader confirms that it still leads.
+    ReadAcks,
+    /// Acknowledges these half-open ranges, whether or not they were delivered.
+    Acknowledge(Vec<(Offset, Offset)>),
+}
+
+/// The maximum number of ranges in [`Acknowledgements`].
+pub const ACK_RANGES_MAX: usize = 100_000;
+
+/// The acknowledged offsets of a cursor.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Acknowledgements {
+    /// The first unacknowledged offset.
+    pub floor: Offset,
+    /// The lowest acknowledged ranges above it, at most [`ACK_RANGES_MAX`].
+    pub ranges: Vec<(Offset, Offset)>,
+    /// Whether those are all of them.
+    pub is_complete: bool,
+    /// The number of unacknowledged messages.
+    pub lag: u64,
 }
 
 impl CursorAction {
@@ -111,12 +132,19 @@ pub struct CursorPosition {
 }
 
 impl CursorCommand {
+    pub(super) fn bytes(&self) -> usize {
+        let CursorAction::Acknowledge(ranges) = &self.action else { return 0 };
+        size_of_val(ranges.as_slice())
+    }
+
     pub(super) fn is_idempotent(&self) -> bool {
         match self.action {
             CursorAction::Read
             | CursorAction::Report
             | CursorAction::RecordOffset(..)
             | CursorAction::ReadOffset
+            | CursorAction::ReadAcks
+            | CursorAction::Acknowledge(_)
             | CursorAction::Commit { .. }
             | CursorAction::Assign { .. } => true,
             // A second reset to the end would also skip the messages published since the first.

@@ -8,6 +8,8 @@ mod append;
 mod backup;
 mod compact;
 mod cursor;
+mod cut;
+mod load;
 mod mirror;
 mod range;
 mod task;
@@ -15,15 +17,22 @@ mod task;
 use serde::{Deserialize, Serialize};
 
 use super::log::{ActiveProducer, CommittedOffset, LogBounds, TransactionMarker};
+use crate::cluster::remote::Origin;
 use crate::ids::TopicName;
 use crate::level::{
-    GROUPS_LEVEL, KAFKA_4_LEVEL, KAFKA_LEVEL, MIRRORS_LEVEL, OWNERS_LEVEL, Versioned,
+    BACKUPS_LEVEL, GROUPS_LEVEL, KAFKA_4_LEVEL, KAFKA_LEVEL, MIRRORS_LEVEL, OWNERS_LEVEL, SWITCHOVER_LEVEL,
+    Versioned,
 };
 pub(crate) use append::is_one_large_payload;
 pub use append::{APPEND_BATCH_BYTES_MAX, APPEND_BATCH_MESSAGES_MAX, AppendBatch, Appended};
 pub use backup::{BackupCommand, BackupProgress, BackupTarget};
 pub use compact::CompactCommand;
-pub use cursor::{CursorAction, CursorCommand, CursorPosition, CursorTarget, Handoff};
+pub use cut::{CutCommand, CutResponse};
+pub use load::{LoadProgress, LoadStep};
+pub use cursor::{
+    ACK_RANGES_MAX, Acknowledgements, CursorAction, CursorCommand, CursorPosition, CursorTarget,
+    Handoff,
+};
 pub use mirror::{MirrorCommand, MirrorCopy, MirrorEnd};
 pub use range::{RangeCommand, RangeResponse};
 pub use task::{TaskCall, TaskReply};
@@ -58,6 +67,10 @@ pub enum Command {
     Mirror(MirrorCommand),
     /// Archive the partition up to now.
     Backup(BackupCommand),
+    /// Cut or read the log for a backup.
+    Cut(CutCommand),
+    /// Load the partition, which has this origin, from a backup.
+    Load(Origin, LoadStep),
 }
 
 /// The result of a successful [`Command`].
@@ -85,6 +98,12 @@ pub enum CommandResponse {
     Backup(BackupProgress),
     /// The Kafka producers of a partition. Only a local request gets this.
     Producers(Vec<ActiveProducer>),
+    /// The result of a step of a backup.
+    Cut(CutResponse),
+    /// The progress of a restore from a backup.
+    Load(LoadProgress),
+    /// The acknowledged offsets of a cursor.
+    Acks(Acknowledgements),
 }
 
 impl Command {
@@ -92,10 +111,13 @@ impl Command {
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Append(batch) => batch.bytes(),
-            Self::Cursor(_) | Self::Compact(_) | Self::Marker(_) | Self::Backup(_) => 0,
+            Self::Compact(_) | Self::Marker(_) | Self::Backup(_) => 0,
+            Self::Cursor(command) => command.bytes(),
             Self::Range(command) => command.bytes(),
             Self::Mirror(command) => command.bytes(),
             Self::Task(call) => call.request.len(),
+            Self::Cut(_) => 0,
+            Self::Load(_, step) => step.bytes(),
         }
     }
 
@@ -109,6 +131,7 @@ impl Command {
             | Self::Marker(_)
             | Self::Mirror(_)
             | Self::Backup(_) => true,
+            Self::Cut(_) | Self::Load(..) => true,
             Self::Task(call) => call.is_idempotent,
         }
     }
@@ -125,8 +148,12 @@ impl Command {
             CommandResponse::Task(_) => matches!(self, Self::Task(_)),
             CommandResponse::Compacting(_) => matches!(self, Self::Compact(_)),
             CommandResponse::Marked => matches!(self, Self::Marker(_)),
-            CommandResponse::Offset(_) => matches!(self, Self::Cursor(_)),
+            CommandResponse::Offset(_) | CommandResponse::Acks(_) => {
+                matches!(self, Self::Cursor(_))
+            }
             CommandResponse::Backup(_) => matches!(self, Self::Backup(_)),
+            CommandResponse::Cut(_) => matches!(self, Self::Cut(_)),
+            CommandResponse::Load(_) => matches!(self, Self::Load(..)),
             CommandResponse::Bounds(_) | CommandResponse::Producers(_) => false,
         }
     }
@@ -144,7 +171,15 @@ impl Versioned for Command {
             {
                 OWNERS_LEVEL
             }
+            Self::Cursor(CursorCommand {
+                action: CursorAction::ReadAcks | CursorAction::Acknowledge(_),
+                ..
+            })
+            | Self::Range(RangeCommand::ReadBarriers | RangeCommand::CopyBarriers(..)) => {
+                SWITCHOVER_LEVEL
+            }
             Self::Marker(_) => KAFKA_LEVEL,
+            Self::Cut(_) | Self::Load(..) => BACKUPS_LEVEL,
             Self::Mirror(_) | Self::Backup(_) => MIRRORS_LEVEL,
             Self::Append(_)
             | Self::Cursor(_)
@@ -158,6 +193,7 @@ impl Versioned for Command {
 impl Versioned for CommandResponse {
     fn level(&self) -> u32 {
         match self {
+            Self::Acks(_) | Self::Range(RangeResponse::Barriers(_)) => SWITCHOVER_LEVEL,
             Self::Appended(_)
             | Self::Cursor(_)
             | Self::Range(_)
@@ -165,6 +201,7 @@ impl Versioned for CommandResponse {
             | Self::Compacting(_) => GROUPS_LEVEL,
             Self::Marked | Self::Offset(_) | Self::Bounds(_) => KAFKA_LEVEL,
             Self::Producers(_) => KAFKA_4_LEVEL,
+            Self::Cut(_) | Self::Load(_) => BACKUPS_LEVEL,
             Self::MirrorEnd(_) | Self::Backup(_) => MIRRORS_LEVEL,
         }
     }

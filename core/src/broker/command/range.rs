@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::broker::log::{Cession, Inheritance};
+use crate::broker::log::{BarrierList, Cession, Inheritance};
 use crate::cluster::layout::Transfer;
 use crate::ids::{ChangeIndex, NAME_BYTES_MAX, SubscriptionId};
 
@@ -18,6 +18,10 @@ pub enum RangeCommand {
     /// The receiver asks which of these subscriptions have consumed the donor's messages up to a
     /// cession. Each is named with the metadata change that created it.
     Passed(Cession, Vec<(SubscriptionId, ChangeIndex)>),
+    /// A switchover reads the barriers of its source. The leader confirms that it still leads.
+    ReadBarriers,
+    /// The mirror with this token gives its copy the barriers of the source.
+    CopyBarriers(u64, BarrierList),
 }
 
 /// The result of a [`RangeCommand`].
@@ -27,12 +31,15 @@ pub enum RangeResponse {
     Done,
     /// The subscriptions that have passed the cession.
     Passed(Vec<SubscriptionId>),
+    /// The committed barriers.
+    Barriers(BarrierList),
 }
 
 impl RangeCommand {
     pub(super) fn bytes(&self) -> usize {
         match self {
-            Self::Prepare(_) | Self::Acquire(..) => 0,
+            Self::Prepare(_) | Self::Acquire(..) | Self::ReadBarriers => 0,
+            Self::CopyBarriers(_, list) => list.bytes(),
             Self::Inherit(_, inheritance) => inheritance.bytes(),
             Self::Passed(_, subscriptions) => subscriptions.len() * NAME_BYTES_MAX,
         }

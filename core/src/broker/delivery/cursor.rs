@@ -5,7 +5,7 @@
 
 use super::{Deliveries, InputTime, Lapse, PROGRESS_DELAY, Subscriber, attempt_records};
 use crate::broker::command::Handoff;
-use crate::broker::log::{Assignment, Attempt, ControlRecord, Cursor};
+use crate::broker::log::{Assignment, Attempt, ControlRecord, Cursor, RangeSet};
 use crate::ids::{Offset, SubscriptionId};
 use crate::time::Time;
 
@@ -32,6 +32,18 @@ impl Deliveries {
         self.dirty.entry(id.clone()).or_default().insert(subscriber.cursor().floor(), below);
         self.flush_at.get_or_insert(now + PROGRESS_DELAY);
         for (deadline, offset) in subscriber.trim(below) {
+            self.deadlines.remove(&(deadline, id.clone(), offset));
+        }
+        self.touched.insert(id.clone());
+    }
+
+    /// Acknowledges ranges of messages, whether or not they were delivered.
+    pub(crate) fn acknowledge_ranges(&mut self, id: &SubscriptionId, ranges: &RangeSet, now: Time) {
+        let Some(subscriber) = self.subscribers.get_mut(id) else { return };
+        let dirty = self.dirty.entry(id.clone()).or_default();
+        ranges.iter().for_each(|(first, end)| dirty.insert(first, end));
+        self.flush_at.get_or_insert(now + PROGRESS_DELAY);
+        for (deadline, offset) in subscriber.discard(ranges) {
             self.deadlines.remove(&(deadline, id.clone(), offset));
         }
         self.touched.insert(id.clone());

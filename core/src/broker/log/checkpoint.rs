@@ -185,15 +185,35 @@ impl StoredState {
 impl State {
     /// Encodes the state as a checkpoint whose checksum is bound to the partition.
     pub(crate) fn checkpoint(&self, partition: PartitionId) -> Checkpoint {
-        self.encode_checkpoint(partition, self.needs_backfill)
+        self.encode_checkpoint(partition, self.needs_backfill, self.dedup.first())
     }
 
     /// Encodes the state as a snapshot for a replica that has yet to backfill the log.
     pub(crate) fn snapshot(&self, partition: PartitionId) -> Checkpoint {
-        self.encode_checkpoint(partition, true)
+        self.encode_checkpoint(partition, true, self.dedup.first())
     }
 
-    fn encode_checkpoint(&self, partition: PartitionId, needs_backfill: bool) -> Checkpoint {
+    /// Like [`Self::open`], but leaves the dedup window in its stored form, which only the log could
+    /// complete. Returns the window's first entry, with which the state is encoded again.
+    pub(super) fn open_without_log(
+        partition: PartitionId,
+        bytes: &[u8],
+    ) -> Result<(Self, Option<EntryIndex>), BadCheckpoint> {
+        let (mut state, _) = Self::open(partition, bytes)?;
+        let (sealed, marker, _) = split(bytes).ok_or(BadCheckpoint::Checksum)?;
+        let (stored, parts) = decode(&sealed[..sealed.len() - marker.len()])?;
+        let window = parts.into_iter().filter(|(id, _)| [SAVED_IDS_PART, ID_LISTS_PART].contains(id));
+        state.parts.extend(window);
+        (state.dedup, state.has_new_parts) = (DedupWindow::after(state.time), true);
+        Ok((state, stored.window_first))
+    }
+
+    pub(super) fn encode_checkpoint(
+        &self,
+        partition: PartitionId,
+        needs_backfill: bool,
+        window_first: Option<EntryIndex>,
+    ) -> Checkpoint {
         let stored = StoredState {
             applied: self.applied,
             epoch: self.epoch,
@@ -203,7 +223,7 @@ impl State {
             end: self.end,
             chain: self.chain,
             cursors: self.cursors.clone(),
-            window_first: self.dedup.first(),
+            window_first,
             producers: self.producers.to_stored(),
             delayed: self.delayed.clone(),
             lately: self.recently_due.clone(),

@@ -10,7 +10,8 @@ use super::transactions::TransactionMarker;
 use super::{CarriedMessage, CursorChange, LeaseChange, Segment};
 use crate::ids::{Boot, ChangeIndex, DiskId, EntryIndex, Offset, SubscriptionId};
 use crate::level::{
-    BASE_LEVEL, GROUPS_LEVEL, KAFKA_LEVEL, MIRRORS_LEVEL, PACKS_LEVEL, SETTINGS_LEVEL, Versioned,
+    BASE_LEVEL, GROUPS_LEVEL, KAFKA_LEVEL, MIRRORS_LEVEL, PACKS_LEVEL, SETTINGS_LEVEL,
+    SWITCHOVER_LEVEL, Versioned,
 };
 use crate::time::WallTime;
 
@@ -147,6 +148,7 @@ impl Versioned for ControlRecord {
             | Self::Forgotten { .. } => BASE_LEVEL,
             Self::TrimCarrying { .. } => SETTINGS_LEVEL,
             Self::Leases { changes, .. } => changes.level().max(SETTINGS_LEVEL),
+            Self::Range(record) if matches!(**record, RangeRecord::Copied(_)) => SWITCHOVER_LEVEL,
             Self::CursorChanged(_) | Self::Range(_) | Self::Compaction(_) => GROUPS_LEVEL,
             Self::Transaction(_) | Self::OffsetCommitted(_) | Self::IndexCreateTimes => KAFKA_LEVEL,
             Self::Skip => MIRRORS_LEVEL,

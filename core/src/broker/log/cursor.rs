@@ -83,6 +83,11 @@ impl Cursor {
         end.0.saturating_sub(self.floor.0 + done)
     }
 
+    /// The acknowledged ranges above the floor, ascending.
+    pub(crate) fn ranges(&self) -> impl Iterator<Item = (Offset, Offset)> {
+        self.above.iter()
+    }
+
     /// The number of acknowledged ranges above the floor.
     pub(crate) fn range_count(&self) -> usize {
         self.above.len()

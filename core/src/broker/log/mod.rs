@@ -32,6 +32,7 @@ mod gap;
 mod holes;
 mod id_list;
 mod id_queue;
+mod image;
 mod leases;
 mod manifest;
 mod message;
@@ -80,6 +81,7 @@ pub(crate) use epoch_cache::{Divergence, find_divergence};
 pub(crate) use gap::Gap;
 pub use id_list::{DedupRecord, IdList};
 use id_queue::{IdQueue, PREFETCHED_IDS};
+pub use image::{BadImage, PartitionImage, TransactionId};
 pub use leases::{LeaseChange, LeaseState};
 pub use manifest::Manifest;
 pub use message::{BatchPosition, ExtendedMessage, MessageKey, WriterBatch, WriterSequence};
@@ -92,14 +94,15 @@ use producers::Producers;
 pub(crate) use range_set::RangeSet;
 pub(crate) use ranges::{Barrier, INHERITANCE_IDS_MAX, INHERITANCE_PRODUCERS_MAX};
 pub use ranges::{
-    Cession, Inheritance, MovedId, MovedSequence, Original, RangeRecord, UNPASSED_BARRIERS_MAX,
+    BarrierList, Cession, Inheritance, MovedId, MovedSequence, Original, RangeRecord,
+    UNPASSED_BARRIERS_MAX,
 };
 pub use recovery::Recovery;
 pub use remote::{LocalLogStart, SEGMENTS_MAX};
 pub use segment::Segment;
 pub(crate) use state::State;
 pub use state::{DELAYED_MAX, DUE_KEPT, RANKED_MAX};
-pub use survivor_block::read_survivors;
+pub use survivor_block::{move_entry, read_survivors};
 pub use survivors::{BlockSummary, CompactionRecord};
 pub(crate) use survivors::{SurvivorBlock, Survivors};
 pub use time_index::BLOCKS_MAX;
@@ -160,6 +163,10 @@ pub struct Replica {
     pub(crate) deleted_below: EntryIndex,
     /// The first entry that a catching-up follower needs. The log is kept from here on.
     pinned_from: Option<EntryIndex>,
+    /// The first entry that a backup needs.
+    backup_pin: Option<EntryIndex>,
+    /// The last entry that may be committed or acknowledged, while a backup holds the partition.
+    pub(crate) commit_limit: Option<EntryIndex>,
     /// Set while the entries below an installed snapshot are being backfilled.
     backfill: Option<BackfillState>,
 }
@@ -232,6 +239,8 @@ impl Replica {
             checkpointed,
             deleted_below: EntryIndex(0),
             pinned_from: None,
+            backup_pin: None,
+            commit_limit: None,
             backfill,
         };
         replica.rebuild_uncommitted();
@@ -361,7 +370,7 @@ impl Replica {
             DeltaKind::Control(_) => {}
         }
         self.end_obsolete_backfill();
-        if self.has_pending_deletion() && !self.is_pinned_by_dedup() && self.pinned_from.is_none() {
+        if self.has_pending_deletion() && !self.is_pinned_by_dedup() && self.pinned().is_none() {
             // The dedup window no longer needs the removed entries.
             self.checkpointed.due = true;
         }
@@ -414,7 +423,7 @@ impl Replica {
     /// `checkpoint` and catching-up followers need. Returns `None` if the index is unchanged.
     fn advance_deletion(&mut self, checkpoint: &Checkpoint) -> Option<EntryIndex> {
         let cut = self.first().min(checkpoint.from);
-        let cut = self.pinned_from.map_or(cut, |pinned| cut.min(pinned));
+        let cut = self.pinned().map_or(cut, |pinned| cut.min(pinned));
         if cut <= self.deleted_below.max(EntryIndex(1)) {
             return None;
         }
@@ -425,6 +434,22 @@ impl Replica {
     /// Keeps the log from this entry on for a catching-up follower; `None` releases it.
     pub(crate) fn pin_from(&mut self, pinned: Option<EntryIndex>) {
         self.pinned_from = pinned;
+    }
+
+    /// Keeps the log from this entry on for a backup; `None` releases it.
+    pub(crate) fn pin_for_backup(&mut self, pinned: Option<EntryIndex>) {
+        let was_pinned = std::mem::replace(&mut self.backup_pin, pinned).is_some();
+        // Entries are deleted only with a checkpoint.
+        self.checkpointed.due |= was_pinned && self.has_pending_deletion();
+    }
+
+    fn pinned(&self) -> Option<EntryIndex> {
+        self.pinned_from.into_iter().chain(self.backup_pin).min()
+    }
+
+    /// Lowers an index to the last entry that a backup lets the leader commit (rule BK1).
+    pub(crate) fn within_commit_limit(&self, index: EntryIndex) -> EntryIndex {
+        self.commit_limit.map_or(index, |limit| index.min(limit))
     }
 
     /// Whether trimmed or evicted entries still take up disk space.

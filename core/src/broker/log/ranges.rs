@@ -30,6 +30,30 @@ pub enum RangeRecord {
     Inherited(Inheritance),
     /// The receiver's later messages follow the donor's messages up to this cession.
     Acquired(Cession),
+    /// A mirrored partition takes the barriers of its source in place of its own (rule F19).
+    Copied(BarrierList),
+}
+
+/// The barriers of a partition, as another cluster copies them.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct BarrierList {
+    /// The highest stamp that the partition has issued or acquired.
+    clock: u64,
+    /// The first withheld offset of each barrier, in log order.
+    barriers: Vec<(Offset, Cession)>,
+}
+
+impl BarrierList {
+    pub(crate) fn bytes(&self) -> usize {
+        size_of_val(self.barriers.as_slice())
+    }
+
+    /// Whether a log that ends at `end` can have these barriers.
+    pub(crate) fn fits(&self, end: Offset) -> bool {
+        self.barriers.len() <= BARRIERS_MAX
+            && self.barriers.iter().map(|(offset, _)| *offset).chain([end]).is_sorted()
+    }
 }
 
 /// The position of a `Ceded` record.
@@ -134,6 +158,15 @@ impl RangeState {
                 self.ceded = Some((transfer.clone(), Cession { donor, offset: end, stamp }));
             }
             RangeRecord::Inherited(inheritance) => self.inherit_producers(&inheritance.producers),
+            RangeRecord::Copied(list) if !list.fits(end) => {}
+            RangeRecord::Copied(list) => {
+                self.clock = self.clock.max(list.clock);
+                self.barriers.clear();
+                for &(offset, cession) in &list.barriers {
+                    self.applied = self.applied.saturating_add(1);
+                    self.barriers.push_back(Barrier { number: self.applied, offset, cession });
+                }
+            }
             RangeRecord::Acquired(cession) if self.has_acquired(cession) => {}
             RangeRecord::Acquired(cession) => {
                 self.clock = self.clock.max(cession.stamp);
@@ -144,6 +177,11 @@ impl RangeState {
                 }
             }
         }
+    }
+
+    pub(crate) fn barrier_list(&self) -> BarrierList {
+        let barriers = self.barriers.iter().map(|one| (one.offset, one.cession)).collect();
+        BarrierList { clock: self.clock, barriers }
     }
 
     /// Drops the barriers below the first retained offset.

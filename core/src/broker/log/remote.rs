@@ -346,6 +346,16 @@ impl RemoteLog {
         self.version += 1;
     }
 
+    /// Makes copies of the retained segments, with these sizes, the partition's own.
+    pub(crate) fn adopt_copies(&mut self, object_bytes: &[u64]) {
+        for (segment, bytes) in self.segments.iter_mut().zip(object_bytes) {
+            segment.object_bytes = *bytes;
+        }
+        self.retired.clear();
+        self.inherited.clear();
+        self.version += 1;
+    }
+
     /// Drops the archived messages from offset `end` on, which are newer than `until`. `start` is
     /// the first retained offset.
     pub(crate) fn cut(&mut self, (start, end): (Offset, Offset), until: WallTime) {

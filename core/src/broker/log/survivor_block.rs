@@ -68,6 +68,24 @@ pub fn read_survivors(
     if messages.is_empty() { Err(malformed("the last message is missing")) } else { Ok(messages) }
 }
 
+/// Copies an entry of partition `from` for partition `to`, with any survivors in it.
+///
+/// # Errors
+///
+/// Returns [`BadEntry`] if the entry is a block of survivors that is not valid.
+pub fn move_entry(record: &Record, from: PartitionId, to: PartitionId) -> Result<Record, BadEntry> {
+    let Some(stored) = control_payload(record).filter(|payload| !payload.is_empty()) else {
+        return Ok(record.moved_to(to));
+    };
+    let mut payload = Vec::new();
+    for message in read_survivors(from, record, Offset(0), (usize::MAX, usize::MAX))? {
+        pack_survivor(&mut payload, &message.moved_to(to));
+    }
+    let payload = if is_compressed_block(record) { compress_block(payload) } else { payload };
+    let frame = &record.bytes()[HEADER_BYTES..record.len() - stored.len()];
+    Ok(record.with_encoded_body(to, &[frame, &payload]))
+}
+
 /// The bytes that follow the frame of a control record.
 fn control_payload(record: &Record) -> Option<&[u8]> {
     let body = record.bytes().get(HEADER_BYTES..).filter(|_| !record.header().is_message)?;

@@ -225,6 +225,17 @@ impl Transactions {
         }
     }
 
+    /// Each producer's latest transaction, and the entry of its latest marker.
+    pub(super) fn all(&self) -> impl Iterator<Item = (&ProducerId, LatestTransaction, EntryIndex)> {
+        self.stored.producers.iter().map(|(id, one)| (id, one.latest, one.marked))
+    }
+
+    /// Like [`Self::restore`], but commits the open transactions that `is_committed` selects.
+    pub(super) fn settle(&mut self, end: Offset, is_committed: impl Fn(&ProducerId, u64) -> bool) {
+        self.stored.producers.retain(|id, one| !is_committed(id, one.latest.number));
+        self.restore(end);
+    }
+
     /// Aborts the open transactions, and drops the offsets from `end` on. A restored partition has
     /// no coordinator that would end them.
     pub(crate) fn restore(&mut self, end: Offset) {

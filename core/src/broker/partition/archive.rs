@@ -176,7 +176,8 @@ impl Partition {
     /// The archived state to restore the partition from, if this node leads and has yet to load it.
     fn pending_restore(&self) -> Option<Origin> {
         let leads = self.view.led_by() == Some(self.replication.me().0);
-        self.view.origin.filter(|_| leads && needs_restore(&self.view, &self.replica))
+        let archived = self.view.origin.filter(|origin| !origin.is_in_backup());
+        archived.filter(|_| leads && needs_restore(&self.view, &self.replica))
     }
 
     /// Whether the uploaded state is missing or lists other segments than the current ones.

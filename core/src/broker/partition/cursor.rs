@@ -11,7 +11,7 @@ use super::Partition;
 use super::position::OldestTimes;
 use crate::broker::command::{CursorAction, CursorCommand, CursorTarget, Handoff};
 use crate::broker::context::Context;
-use crate::broker::log::{Assignment, ControlRecord, CursorChange, CursorChangeKind};
+use crate::broker::log::{Assignment, ControlRecord, CursorChange, CursorChangeKind, RangeSet};
 use crate::broker::request::{ReplyTo, Response};
 use crate::error::{GroupError, Refused};
 use crate::ids::{EntryIndex, Generation, MemberId, Offset, RequestId, SubscriptionId};
@@ -184,6 +184,9 @@ impl Partition {
                 Ok(_) if done.command.action.is_of_kafka() => {
                     self.respond_with_offset(done.reply, &done.command, ctx);
                 }
+                Ok(_) if done.command.action == CursorAction::ReadAcks => {
+                    self.respond_with_acks(done.reply, &done.command, ctx);
+                }
                 Ok(_) => self.respond_with_position(done.reply, &done.command, ctx),
                 Err(refused) => ctx.refuse(done.reply, refused),
             }
@@ -250,7 +253,11 @@ impl Partition {
     fn decide(&mut self, command: &CursorCommand, ctx: &mut Context<'_>) -> Result<bool, Refused> {
         let id = &command.subscription;
         match command.action {
-            CursorAction::Read | CursorAction::Report | CursorAction::ReadOffset => Ok(false),
+            CursorAction::Read
+            | CursorAction::Report
+            | CursorAction::ReadOffset
+            | CursorAction::ReadAcks => Ok(false),
+            CursorAction::Acknowledge(ref ranges) => self.acknowledge_ranges(id, ranges, ctx),
             CursorAction::RecordOffset(stamp, ref commit) => {
                 self.record_offset(command, (stamp, commit.clone()), ctx)
             }
@@ -321,6 +328,25 @@ impl Partition {
             self.start_epoch(id, CursorChangeKind::Restart(offset), ctx);
         }
         Ok(offset != floor || restarts)
+    }
+
+    fn acknowledge_ranges(
+        &mut self,
+        id: &SubscriptionId,
+        ranges: &[(Offset, Offset)],
+        ctx: &mut Context<'_>,
+    ) -> Result<bool, Refused> {
+        let Some(cursor) = self.deliveries.settled_cursor(id) else { return Ok(false) };
+        let mut new: RangeSet = RangeSet::default();
+        for &(first, end) in ranges {
+            new.insert(cursor.first_unacked(first), end.min(self.replica.state.end));
+        }
+        if new.first().is_none() {
+            return Ok(false);
+        }
+        require_space(ctx)?;
+        self.deliveries.acknowledge_ranges(id, &new, ctx.now.since_start);
+        Ok(true)
     }
 
     fn assign(

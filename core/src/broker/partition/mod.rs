@@ -13,6 +13,7 @@ mod carry;
 mod committed_offset;
 mod compaction;
 mod cursor;
+mod cut;
 mod dead_letter;
 mod dedup;
 mod fencing;
@@ -22,6 +23,7 @@ mod health;
 mod integrity;
 mod isolation;
 mod late_sequences;
+mod load;
 mod local_retention;
 mod mirror;
 mod origin_sequences;
@@ -91,6 +93,9 @@ pub(crate) struct Partition {
     transfers: transfer::Transfers,
     barriers: barrier::Barriers,
     archiving: archive::ArchiveState,
+    cut: Option<Box<cut::HeldCut>>,
+    /// The pieces so far of the checkpoint that a restore is loading.
+    loaded_state: Vec<u8>,
     access: access::AccessHistory,
     waits: health::Waits,
     /// The entry of this leader's last record about the dedup window.
@@ -130,6 +135,8 @@ impl Partition {
             transfers: transfer::Transfers::default(),
             barriers: barrier::Barriers::default(),
             archiving: archive::ArchiveState::default(),
+            cut: None,
+            loaded_state: Vec::new(),
             access: access::AccessHistory::default(),
             waits: health::Waits::default(),
             seek_retry_at: None,
@@ -430,6 +437,7 @@ impl Partition {
         }
         self.enforce_retention(ctx);
         self.on_cursor_timer(ctx);
+        self.on_cut_timer(ctx);
         self.on_fence_timer(ctx);
         self.on_transfer_timer(ctx);
         self.poll_donors(ctx);
@@ -457,7 +465,7 @@ impl Partition {
         [fetch, fenced, cursors, delivery, due, handover, markers, self.seek_retry_at]
             .into_iter()
             .chain(others)
-            .chain([self.reserve_again_at])
+            .chain([self.reserve_again_at, self.cut.as_ref().map(|held| held.wakeup)])
             .chain([self.transfers.wakeup(), self.barriers.wakeup(), self.compaction.wakeup()])
             .flatten()
             .min()

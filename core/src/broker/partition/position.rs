@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::Partition;
-use crate::broker::command::{CursorAction, CursorCommand, CursorPosition};
+use crate::broker::command::{
+    ACK_RANGES_MAX, Acknowledgements, CommandResponse, CursorAction, CursorCommand, CursorPosition,
+};
 use crate::broker::context::{Context, PendingPosition, ReadPurpose};
 use crate::broker::log::{CacheRead, Record};
 use crate::broker::request::{ReplyTo, Response};
@@ -49,6 +51,29 @@ impl Partition {
             }
         }
         ctx.respond(reply, pending.response());
+    }
+
+    /// Responds with the acknowledged offsets, including those that a full disk cannot store.
+    pub(super) fn respond_with_acks(
+        &self,
+        reply: ReplyTo,
+        command: &CursorCommand,
+        ctx: &mut Context<'_>,
+    ) {
+        let (state, id) = (&self.replica.state, &command.subscription);
+        let Some(committed) = state.cursors.get(id).filter(|it| it.created() == command.created)
+        else {
+            return ctx.respond(reply, Response::Unknown);
+        };
+        let unwritten = self.deliveries.settled_cursor(id).filter(|_| !ctx.may_record());
+        let cursor = unwritten.unwrap_or(committed);
+        let acks = Acknowledgements {
+            floor: cursor.floor(),
+            ranges: cursor.ranges().take(ACK_RANGES_MAX).collect(),
+            is_complete: cursor.range_count() <= ACK_RANGES_MAX,
+            lag: cursor.unacked_below(state.end),
+        };
+        ctx.respond(reply, Response::Command(Box::new(CommandResponse::Acks(acks))));
     }
 
     /// Responds with the time of the message that was read. If there is none, the estimate stands.

@@ -348,13 +348,12 @@ impl Partition {
         if self.publishes.originals.is_empty() || !self.replica.serving() {
             return;
         }
-        match self.view.config.durability {
-            Durability::Fsync => {}
-            Durability::Replicated => {
-                self.complete_publishes(self.replication.received_by_all(), ctx)
-            }
-            Durability::Leader => self.complete_publishes(self.replica.last(), ctx),
-        }
+        let last = match self.view.config.durability {
+            Durability::Fsync => return,
+            Durability::Replicated => self.replication.received_by_all(),
+            Durability::Leader => self.replica.last(),
+        };
+        self.complete_publishes(self.replica.within_commit_limit(last), ctx);
     }
 
     /// Responds to the publishes whose entries are at or below `to`. A publish whose entry was

@@ -227,6 +227,7 @@ impl Partition {
             | ReadPurpose::Compaction(_)
             | ReadPurpose::Ahead(_)
             | ReadPurpose::Position(_)
+            | ReadPurpose::Backup(..)
             | ReadPurpose::Entries { .. } => Limit::DeliveryBytes.get(DELIVERY_BYTES_MAX),
         };
         if let Err(purpose) = self.start_read(from, (count_max, bytes_max), purpose, ctx) {
@@ -324,6 +325,7 @@ impl Partition {
             ReadPurpose::Position(pending) => self.on_position_read(*pending, &[], ctx),
             // The reader's own read reports the failure.
             ReadPurpose::Ahead(stream) => ctx.resources.read_ahead.on_read_done(stream, Vec::new()),
+            ReadPurpose::Backup(reply, _) => ctx.refuse(reply, Refused::NotReady),
             ReadPurpose::Entries { .. } => {
                 panic!("reads for followers are deferred, never rejected")
             }
@@ -341,6 +343,9 @@ impl Partition {
     ) {
         if let ReadPurpose::Entries { to, from } = purpose {
             return self.on_entries_read((to, from), result, ctx);
+        }
+        if let ReadPurpose::Backup(reply, wanted) = purpose {
+            return self.on_cut_entries_read((reply, wanted), result, ctx);
         }
         if let ReadPurpose::Ahead(stream) = purpose {
             return ctx.resources.read_ahead.on_read_done(stream, result.unwrap_or_default());
@@ -424,6 +429,7 @@ impl Partition {
             | ReadPurpose::CursorSeek(..)
             | ReadPurpose::Ahead(_)
             | ReadPurpose::Position(_)
+            | ReadPurpose::Backup(..)
             | ReadPurpose::Entries { .. } => {
                 panic!("a seek or a background read reached the handler for message reads")
             }
@@ -451,6 +457,7 @@ impl Partition {
             }
             ReadPurpose::FetchSeek(..)
             | ReadPurpose::CursorSeek(..)
+            | ReadPurpose::Backup(..)
             | ReadPurpose::Entries { .. } => {
                 panic!(
                     "tried to restart a seek or a read for a follower; only message reads can be \
@@ -471,6 +478,7 @@ impl Partition {
             | ReadPurpose::CursorSeek(..)
             | ReadPurpose::Ahead(_)
             | ReadPurpose::Position(_)
+            | ReadPurpose::Backup(..)
             | ReadPurpose::Entries { .. } => None,
         };
         // Earlier messages may have been trimmed during the read.

@@ -137,7 +137,8 @@ impl Partition {
         let time = self.control_time(ctx);
         self.replicate(ctx, |replication, repl_ctx| replication.adopt(time, repl_ctx));
         let is_led_here = self.view.led_by() == Some(me) && self.view.replicas.len() > 1;
-        let is_backfilling = self.replica.is_filling() && !planted(Bug::TailMayLead);
+        let is_backfilling =
+            self.replica.is_filling() && !self.is_loading() && !planted(Bug::TailMayLead);
         let is_corrupt = self.replica.damaged.is_some() && !self.replica.is_suspended();
         if is_led_here && (is_corrupt || is_backfilling) {
             let (partition, epoch) = (self.view.id, self.view.epoch);
@@ -156,6 +157,10 @@ impl Partition {
         let persisted = self.replica.persisted();
         while let Some((_, bytes)) = self.unsynced.pop_front_if(|(at, _)| *at <= persisted) {
             ctx.resources.budget.in_flight -= bytes;
+        }
+        if self.is_loading() {
+            // The write may have completed the log.
+            return self.on_metadata(self.view.clone(), self.replication.me(), ctx);
         }
         self.advance(ctx);
     }
@@ -228,7 +233,9 @@ impl Partition {
 
     fn apply(&mut self, ctx: &mut Context<'_>) {
         let commit = self.replication.commit();
-        while let Some(delta) = self.replica.apply_next(commit) {
+        while self.replica.commit() < commit {
+            self.keep_state_at_cut();
+            let Some(delta) = self.replica.apply_next(commit) else { break };
             self.on_entry_committed(&delta, ctx);
             // Start serving before the next entry is applied, because it builds on the current
             // state.
@@ -266,6 +273,7 @@ impl Partition {
         self.transfers.abandon(ctx);
         self.barriers = super::barrier::Barriers::default();
         self.dedup_record = EntryIndex(0);
+        self.drop_cut();
         self.stop_archiving();
         self.compaction = super::compaction::LocalCompaction::default();
     }

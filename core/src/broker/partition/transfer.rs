@@ -15,14 +15,14 @@ use crate::broker::command::{CommandResponse, RangeCommand, RangeResponse};
 use crate::broker::context::Context;
 use crate::broker::event::ShardEffect;
 use crate::broker::log::{
-    Cession, ControlRecord, Envelope, INHERITANCE_IDS_MAX, INHERITANCE_PRODUCERS_MAX, Inheritance,
-    MovedId, MovedSequence, Original, RangeRecord, WINDOW_IDS_MAX,
+    BarrierList, Cession, ControlRecord, Envelope, INHERITANCE_IDS_MAX, INHERITANCE_PRODUCERS_MAX,
+    Inheritance, MovedId, MovedSequence, Original, RangeRecord, WINDOW_IDS_MAX,
 };
 use crate::broker::request::{ReplyTo, Response};
 use crate::cluster::event::Report;
 use crate::cluster::layout::Transfer;
-use crate::cluster::metadata::View;
-use crate::error::Refused;
+use crate::cluster::metadata::{View, WriteMode};
+use crate::error::{AppendError, Refused};
 use crate::ids::{EntryIndex, IdHash, RequestId};
 use crate::small_limits::Limit;
 use crate::time::Time;
@@ -257,6 +257,11 @@ impl Partition {
                 let passed = self.subscriptions_past(cession, subscriptions);
                 return ctx.respond(reply, range_response(RangeResponse::Passed(passed)));
             }
+            RangeCommand::ReadBarriers => {
+                let list = RangeResponse::Barriers(self.replica.state.ranges.barrier_list());
+                return self.respond_fenced(reply, range_response(list), ctx);
+            }
+            RangeCommand::CopyBarriers(token, list) => self.copied_barriers(token, list, ctx),
             RangeCommand::Prepare(transfer) => {
                 let is_ready = !self.view.frozen && ctx.may_write() && self.has_room_for_barrier();
                 let ready = is_ready.then_some(None).ok_or(Refused::NotReady);
@@ -296,6 +301,11 @@ impl Partition {
             _ if !self.replica.serving() => {}
             RangeRecord::Ceded(_) => self.advance_transfer(ctx),
             RangeRecord::Inherited(_) => {}
+            RangeRecord::Copied(_) => {
+                for id in self.replica.state.cursors.keys().cloned().collect::<Vec<_>>() {
+                    self.reset_barriers(&id, ctx);
+                }
+            }
             RangeRecord::Acquired(cession) => self.on_barrier_committed(cession, ctx),
         }
         while let Some((_, reply)) = self.transfers.committing.pop_front_if(|one| one.0 <= index) {
@@ -310,6 +320,26 @@ impl Partition {
         let has_room =
             self.transfers.committing.len() < COMMITTING_MAX && !ctx.is_write_backlog_full();
         if is_current && has_room { Ok(()) } else { Err(Refused::NotReady) }
+    }
+
+    /// Returns the record that gives a mirrored partition its source's barriers, if they are new.
+    fn copied_barriers(
+        &self,
+        token: u64,
+        list: BarrierList,
+        ctx: &Context<'_>,
+    ) -> Result<Option<RangeRecord>, Refused> {
+        let state = &self.replica.state;
+        if self.write_mode(ctx) != WriteMode::Mirror(token) {
+            return Err(Refused::Append(AppendError::NotMirrored));
+        }
+        if !list.fits(state.end) {
+            return Err(Refused::Append(AppendError::InvalidCopy));
+        }
+        if self.transfers.committing.len() >= COMMITTING_MAX || !ctx.may_write() {
+            return Err(Refused::NotReady);
+        }
+        Ok((list != state.ranges.barrier_list()).then_some(RangeRecord::Copied(list)))
     }
 
     /// Returns the record for the part of an inheritance that is new here, if any.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::{Replication, ReplicationContext};
 use crate::broker::log::{
-    DedupWindow, LocalLogStart, Replica, Segment, State, Survivors, TimeIndex,
+    DedupWindow, LocalLogStart, Record, Replica, Segment, State, Survivors, TimeIndex, WriteBatch,
 };
 use crate::cluster::metadata::{Partition, View};
 use crate::cluster::remote::{Origin, RemotePartition};
@@ -202,6 +202,37 @@ impl Replication {
         let (begins, stored) = (state.first_required(), state.checkpoint(self.id));
         self.replace_log(state, begins, stored.bytes, ctx);
         Ok(())
+    }
+
+    /// Installs the checkpoint of a backup, which leaves the replica backfilling.
+    pub(crate) fn load_state(
+        &mut self,
+        bytes: Bytes,
+        ctx: &mut ReplicationContext<'_>,
+    ) -> Result<(), String> {
+        let (state, begins) = State::open(self.id, &bytes).map_err(|error| error.to_string())?;
+        self.replace_log(state, begins, bytes, ctx);
+        Ok(())
+    }
+
+    /// Backfills entries of a backup, up to the first one that does not match the checkpoint.
+    pub(crate) fn load_entries(
+        &mut self,
+        entries: Vec<Bytes>,
+        ctx: &mut ReplicationContext<'_>,
+    ) -> Result<(), String> {
+        let mut fresh = Vec::new();
+        let result = entries.into_iter().try_for_each(|bytes| {
+            let record = Record::open(self.id, bytes)?;
+            if !ctx.replica.needs_entry(record.header().index) {
+                return Ok(());
+            }
+            ctx.replica.append_backfilled(&record, true).map(|()| fresh.push(record))
+        });
+        if !fresh.is_empty() {
+            self.write(WriteBatch::of(self.id), fresh, ctx);
+        }
+        result.map_err(|error| error.to_string())
     }
 }
 

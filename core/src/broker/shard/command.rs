@@ -44,6 +44,12 @@ impl Shard {
             Command::Backup(command) => {
                 self.with_partition(id, ctx, |it, ctx| it.on_backup_command(reply, command, ctx));
             }
+            Command::Cut(command) => {
+                self.with_partition(id, ctx, |it, ctx| it.on_cut_command(reply, command, ctx));
+            }
+            Command::Load(origin, step) => {
+                self.with_partition(id, ctx, |it, ctx| it.on_load(reply, origin, step, ctx));
+            }
             Command::Task(call) => self.call_task(id, reply, call, ctx),
         }
     }

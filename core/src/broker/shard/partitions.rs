@@ -89,6 +89,18 @@ impl Partitions {
         });
     }
 
+    /// Drops a recovered replica that belongs to the partition which a restore has replaced with
+    /// this one, and returns whether there was one (rule BK5).
+    pub(super) fn discard_replaced(&mut self, metadata: &metadata::Partition) -> bool {
+        let origin = metadata.origin.filter(|origin| origin.is_in_backup());
+        let is_replaced = origin.zip(self.recovered.get(&metadata.id)).is_some_and(
+            |(origin, (replica, accepted))| {
+                replica.damaged().is_none() && replica.last_epoch().max(*accepted) <= origin.epoch
+            },
+        );
+        is_replaced && self.recovered.remove(&metadata.id).is_some()
+    }
+
     /// Runs `work` on a partition, marks it as touched and arms its timer. Returns the result and
     /// the partition, or `None` if it is not open.
     pub(super) fn update<R>(

@@ -87,6 +87,7 @@ impl Shard {
             ReadPurpose::Fetch(fetch) | ReadPurpose::FetchSeek(fetch, _) => {
                 self.reject(fetch.reply, Refused::NotReady, ctx);
             }
+            ReadPurpose::Backup(reply, _) => self.reject(*reply, Refused::NotReady, ctx),
             ReadPurpose::Pull(pull) => self.respond(pull.reply, Response::Pulled(Vec::new()), ctx),
             ReadPurpose::Position(pending) => self.respond(pending.reply, pending.response(), ctx),
             ReadPurpose::CursorSeek(..)

@@ -148,6 +148,13 @@ impl Shard {
         if !metadata.replicas.contains(&node.0) {
             return self.remove_partition(id, ctx);
         }
+        // The restore of a whole cluster takes over the ids of the partitions that it replaces.
+        if self.partitions.get(id).is_some_and(|open| open.origin() != metadata.origin) {
+            self.remove_partition(id, ctx);
+        }
+        if self.partitions.discard_replaced(metadata) {
+            ctx.effects.push(ShardEffect::Erase { partition: id });
+        }
         self.partitions.open(metadata, node, self.resources.options.thresholds());
         let early_message = self.partitions.take_early_message(id);
         self.with_partition(id, ctx, |partition, ctx| {

@@ -129,6 +129,9 @@ impl Control {
                 let change = self.view.update_of(&name, patch, self.clock.at(now));
                 self.propose_valid(id, change.ok_or(Refused::NoSubscription(name)), since, effects)
             }
+            ControlRequest::RestoreCluster(restore) => {
+                self.propose_change(id, Change::RestoreCluster(restore), since, effects)
+            }
             ControlRequest::Regain { topic, partitions } => {
                 self.propose_change(id, Change::Regain { topic, partitions }, since, effects)
             }
@@ -433,6 +436,9 @@ impl Control {
             && let Err(refused) = self.view.with_catalog_change(*basis, change)
         {
             return ControlResponse::Refused(refused);
+        }
+        if matches!(change, Change::RestoreCluster(it) if !it.is_applied_in(&self.view)) {
+            return ControlResponse::Refused(Refused::Changed("the cluster".to_owned()));
         }
         self.routing_outcome(change).unwrap_or(ControlResponse::Done)
     }

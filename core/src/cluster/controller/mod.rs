@@ -467,7 +467,7 @@ impl Controller {
                 disk: *disk,
                 boot: session.boot,
                 silent: age.unwrap_or_default(),
-                applied: if is_me { self.status.applied } else { session.applied },
+                applied: if is_me { view.change_index(self.status.applied.0) } else { session.applied },
                 wall: session.wall,
             }
         });

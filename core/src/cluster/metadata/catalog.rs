@@ -116,7 +116,7 @@ impl View {
     }
 }
 
-fn revision_key() -> SettingKey {
+pub(super) fn revision_key() -> SettingKey {
     SettingKey { scope: SettingScope::Cluster, name: REVISION.parse().expect("a valid name") }
 }
 

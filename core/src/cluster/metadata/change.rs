@@ -5,6 +5,7 @@ use core::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use super::catalog::CatalogChange;
+use super::cluster_restore::ClusterRestore;
 use super::partitions::IsrState;
 use super::settings::{SettingKey, SettingUpdate, SettingValue};
 use crate::cluster::access::AccessChange;
@@ -471,6 +472,9 @@ pub enum Change {
         /// The first offset that is not reserved.
         until: Offset,
     },
+    /// Replaces the topics, subscriptions and catalog with those of a backup. Does nothing if
+    /// [`View::restore_obstacle`](super::View::restore_obstacle) finds one.
+    RestoreCluster(Box<ClusterRestore>),
 }
 
 impl Change {

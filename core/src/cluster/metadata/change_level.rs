@@ -1,7 +1,7 @@
 //! The feature level that each metadata change needs.
 
 use super::{Change, RestoredSubscription, settings};
-use crate::level::{
+use crate::level::{BACKUPS_LEVEL, 
     BASE_LEVEL, GROUPS_LEVEL, KAFKA_4_LEVEL, KAFKA_LEVEL, OWNERS_LEVEL, SETTINGS_LEVEL,
     STREAMS_LEVEL, Versioned,
 };
@@ -53,6 +53,7 @@ impl Versioned for Change {
             Self::Access(change) => change.edit.level(),
             Self::ExtendGroup { .. } => KAFKA_LEVEL,
             Self::Catalog { .. } => STREAMS_LEVEL,
+            Self::RestoreCluster(_) => BACKUPS_LEVEL,
             Self::ReserveOffsets { .. } => KAFKA_4_LEVEL,
             Self::SubscribeCreating { delivery, .. } => OWNERS_LEVEL.max(delivery.filter.level()),
             Self::ConfigureGroupCreating { delivery, .. } => OWNERS_LEVEL.max(delivery.level()),

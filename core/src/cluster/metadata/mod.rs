@@ -9,6 +9,7 @@ mod catalog;
 mod change;
 mod change_level;
 mod check;
+mod cluster_restore;
 mod expiry;
 mod fingerprint;
 mod first_leader;
@@ -37,6 +38,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 
 pub use catalog::CatalogChange;
+pub use cluster_restore::{ClusterRestore, is_own_topic};
 pub use change::{
     CAPACITY_NORMAL, Change, FEATURE_LEVEL, ISR_CHANGES_MAX, IsrAddition, IsrChange, Leaving,
     PARTITION_CHANGES_MAX, PartitionChange, Registration, Requester, RestoredSubscription,
@@ -199,6 +201,7 @@ impl View {
             Change::RestoreTopicWithSettings { topic, settings, at } => {
                 self.restore_topic_with_settings(topic, settings, *at);
             }
+            Change::RestoreCluster(restore) => self.restore_cluster(restore),
             Change::Set { updates } => self.apply_settings(updates),
             Change::ReserveOffsets { partition, epoch, until } => {
                 self.reserve_offsets(*partition, *epoch, *until);

@@ -99,7 +99,8 @@ impl EncryptedStore {
 
     fn restore_sources(&self) -> BTreeSet<ClusterId> {
         let view = self.view();
-        view.partitions.values().filter_map(|one| Some(one.origin?.home.cluster)).collect()
+        let origins = view.partitions.values().filter_map(|one| one.origin);
+        origins.filter(|origin| !origin.is_in_backup()).map(|origin| origin.home.cluster).collect()
     }
 
     async fn upload(&self, name: &str, content: Bytes) -> Result<(), ObjectError> {

@@ -38,6 +38,8 @@ export interface Mirror extends Progress, Owned {
   source_cluster: string | null;
   last_contact: string | null;
   created_at: string;
+  stage: string | null;
+  switchover_error: string | null;
   promotion: Promotion | null;
   mirrored: MirroredTopic[];
 }

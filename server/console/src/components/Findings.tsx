@@ -16,6 +16,7 @@ const PAGES: Record<string, [section: string, label: string]> = {
   jobs_failed: ["jobs", "Show the jobs"],
   connectors_failing: ["connectors", "Show the connectors"],
   mirrors_failing: ["mirrors", "Show the mirrors"],
+  switchovers_stuck: ["mirrors", "Show the mirrors"],
 };
 
 const isCritical = ({ status }: Finding) => status === "critical";

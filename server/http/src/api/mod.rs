@@ -13,6 +13,7 @@ use axum::routing::{delete, get, post};
 use axum::{Router, middleware};
 use serde::Serialize;
 use sprawl_server_jobs::{Connectors, Jobs};
+use sprawl_server_backups::Backups;
 use sprawl_server_mirrors::Mirrors;
 use sprawl_server_service::access::quota::ConnectionPermit;
 use sprawl_server_service::origins::AllowedOrigins;
@@ -27,6 +28,7 @@ use topics::resize;
 
 mod audit;
 mod auth;
+mod backups;
 mod cluster;
 pub mod codec;
 #[cfg(not(madsim))]
@@ -69,6 +71,7 @@ pub struct ApiParts {
     jobs: Jobs,
     connectors: Connectors,
     mirrors: Mirrors,
+    backups: Backups,
     listeners: Vec<ClientListener>,
     commit: &'static str,
     sessions: sse::session::Sessions,
@@ -79,9 +82,7 @@ impl ApiState {
     /// Creates the state of a node that was built from `commit` and serves clients on `listeners`.
     pub fn new(
         service: Service,
-        jobs: Jobs,
-        connectors: Connectors,
-        mirrors: Mirrors,
+        (jobs, connectors, mirrors, backups): (Jobs, Connectors, Mirrors, Backups),
         listeners: Vec<ClientListener>,
         commit: &'static str,
     ) -> Self {
@@ -91,6 +92,7 @@ impl ApiState {
             jobs,
             connectors,
             mirrors,
+            backups,
             listeners,
             commit,
             sessions,
@@ -131,6 +133,12 @@ impl FromRef<ApiState> for Connectors {
     }
 }
 
+impl FromRef<ApiState> for Backups {
+    fn from_ref(state: &ApiState) -> Self {
+        state.backups.clone()
+    }
+}
+
 impl FromRef<ApiState> for Mirrors {
     fn from_ref(state: &ApiState) -> Self {
         state.mirrors.clone()
@@ -167,6 +175,7 @@ pub fn router(state: ApiState, origins: AllowedOrigins) -> Router {
         .merge(stream_routes())
         .merge(connectors::routes())
         .merge(mirrors::routes())
+        .merge(backups::routes())
         .merge(registry_routes())
         .merge(store_routes())
         .route("/", get(openapi::index::index))
@@ -242,7 +251,6 @@ fn store_routes() -> Router<ApiState> {
         .route("/store/archives/restore", post(store::archives::restore))
         .route("/store/archives/restore-access", post(store::access::restore_access))
         .route("/store/archives/restore-catalog", post(store::catalog::restore_catalog))
-        .route("/backup", post(store::backup::back_up))
         .route("/store/archives/check", post(store::archives::check))
 }
 
@@ -461,6 +469,7 @@ mod tests {
     fn routed() -> Vec<&'static str> {
         let text = concat!(
             include_str!("mod.rs"),
+            include_str!("backups/mod.rs"),
             include_str!("connectors/mod.rs"),
             include_str!("mirrors/mod.rs")
         );

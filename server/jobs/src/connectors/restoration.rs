@@ -1,7 +1,7 @@
 //! Restoring connectors from another cluster's metadata. Their checkpoints are not archived, so a
 //! connector comes back paused, and starts as it did when it was created.
 
-use sprawl_core::cluster::metadata::View;
+use sprawl_core::cluster::metadata::{SettingUpdate, View};
 use sprawl_core::time::WallTime;
 use sprawl_server_service::ServiceError;
 use sprawl_server_service::topics::find_topic;
@@ -18,6 +18,12 @@ const SOURCE_NOTE: &str = "when resumed, it creates a new replication slot; it r
      snapshot, or without one misses the changes since the backup; drop the old slot yourself";
 
 impl Connectors {
+    /// Returns the writes that pause all connectors of a backup, whose peers have moved on.
+    pub fn pause_all(backup: &View) -> Vec<SettingUpdate> {
+        let paused = Definition::all(backup).map(|old| Definition { is_paused: true, ..old });
+        paused.flat_map(|one| one.to_updates()).collect()
+    }
+
     pub(crate) async fn restore_connectors(
         &self,
         backup: &View,

@@ -1,9 +1,9 @@
-//! A backup: archives every partition up to now, and then the metadata (rule O12).
+//! The first step of a backup: archives every partition up to now, and then the metadata (rule O12).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use sprawl_core::broker::command::{
     BackupCommand, BackupProgress, Command, CommandResponse, PartitionCommand,
 };
@@ -11,16 +11,12 @@ use sprawl_core::broker::request::Request;
 use sprawl_core::cluster::metadata::{CatalogChange, SettingKey, SettingScope, SettingValue, View};
 use sprawl_core::ids::{ClusterId, TopicName};
 use sprawl_core::time::WallTime;
-use sprawl_io::archive::ArchiveClient;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
-use crate::authorization::Need;
 use crate::catalog::catalog_counts::CatalogCounts;
 use crate::groups::commands::{CONCURRENT_COMMANDS_MAX, bad_reply};
-use crate::{Caller, Service, ServiceError, response};
+use crate::{Service, ServiceError, response};
 
-/// The longest time that one request waits for the uploads.
-const BACKUP_WAIT_MAX: Duration = Duration::from_secs(600);
 /// The longest time for which a step may keep failing, as during a change of leader.
 const FAILURE_WAIT_MAX: Duration = Duration::from_secs(15);
 /// The interval at which a partition's leader is asked whether it is done.
@@ -58,24 +54,16 @@ pub struct TopicBackup {
 }
 
 impl Service {
-    /// Archives all messages, consumer positions and metadata, and returns once the object store
-    /// has them.
-    pub async fn back_up(&self, caller: &Caller) -> Result<BackupReport, ServiceError> {
-        self.authorize(caller, Need::ADMIN)?;
-        let archive = self.archive()?;
-        self.await_first_level().await;
-        let report = timeout(BACKUP_WAIT_MAX, self.archive_everything(archive).boxed()).await;
-        let report = report.map_err(|_| incomplete("the uploads are still running"))??;
+    /// Records the time of a complete backup.
+    pub async fn record_backup(&self, time: WallTime) {
         let record = |view: &View| {
-            let time =
-                SettingValue::Number(last_backup(view).max(Some(report.time.0)).unwrap_or(0));
+            let time = SettingValue::Number(last_backup(view).unwrap_or(0).max(time.0));
             let updates = vec![(last_backup_key(), Some(time))];
             Ok::<_, ServiceError>((CatalogChange { updates, topics: Vec::new() }, ()))
         };
         if let Err(error) = self.edit_catalog(record).await {
             tracing::warn!(%error, "failed to record the time of a complete backup");
         }
-        Ok(report)
     }
 
     /// Returns the time of the cluster's last complete backup.
@@ -83,10 +71,10 @@ impl Service {
         last_backup(&self.view()).map(WallTime)
     }
 
-    async fn archive_everything(
-        &self,
-        archive: &ArchiveClient,
-    ) -> Result<BackupReport, ServiceError> {
+    /// Archives all messages, consumer positions and metadata, and returns once the object store
+    /// has them. The caller must be authorized.
+    pub async fn archive_everything(&self) -> Result<BackupReport, ServiceError> {
+        let archive = self.archive()?;
         let time = self.control_status().await?.time;
         self.sync_catalog().await?;
         let view = self.view();
@@ -108,7 +96,7 @@ impl Service {
         let started = Instant::now();
         while let Err(error) = archive.upload_metadata(cluster, &view).await {
             if started.elapsed() >= FAILURE_WAIT_MAX {
-                return Err(incomplete(&error));
+                return Err(ServiceError::Unavailable(error));
             }
             sleep(RETRY_INTERVAL).await;
         }
@@ -140,7 +128,8 @@ impl Service {
                 }
                 Some(_) if last_success.elapsed() < FAILURE_WAIT_MAX => sleep(RETRY_INTERVAL).await,
                 Some(problem) => {
-                    return Err(incomplete(&format!("partition {topic}/{partition}: {problem}")));
+                    let detail = format!("partition {topic}/{partition}: {problem}");
+                    return Err(ServiceError::Unavailable(detail));
                 }
             }
         }
@@ -159,10 +148,6 @@ impl Service {
         let CommandResponse::Backup(progress) = response else { return Err(bad_reply()) };
         Ok(progress)
     }
-}
-
-fn incomplete(reason: &str) -> ServiceError {
-    ServiceError::Unavailable(format!("the backup is incomplete; run it again: {reason}"))
 }
 
 fn last_backup(view: &View) -> Option<u64> {

@@ -26,7 +26,7 @@ use crate::{Caller, Service, ServiceError};
 /// The number of objects that are looked up concurrently.
 const CONCURRENT_LOOKUPS: usize = 8;
 /// The maximum encoded size of a restored topic's subscriptions, which commit in one Raft entry.
-const SUBSCRIBERS_BYTES_MAX: usize = 4 << 20;
+pub const SUBSCRIBERS_BYTES_MAX: usize = 4 << 20;
 
 /// The result of a restore.
 pub struct RestoreOutcome {

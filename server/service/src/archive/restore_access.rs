@@ -23,16 +23,29 @@ impl Service {
                  revoked credentials";
             return Err(ServiceError::Conflict(detail.to_owned()));
         }
-        let records = restorable(read_backup(self.archive()?, cluster).await?.access(), self.now());
+        let backup = read_backup(self.archive()?, cluster).await?;
+        self.add_access(Some(caller), backup.access()).await
+    }
+
+    /// Adds the records of another cluster's policy. Without a caller, it continues a restore that
+    /// was authorized when it began.
+    pub async fn add_access(
+        &self,
+        caller: Option<&Caller>,
+        policy: &AccessPolicy,
+    ) -> Result<Vec<AccessRecord>, ServiceError> {
+        let records = restorable(policy, self.now());
         self.catch_up_view().await;
         // An admin that was revoked during the read must not bring credentials back.
-        self.authorize(caller, Need::ADMIN)?;
+        let authorize = || caller.map_or(Ok(()), |caller| self.authorize(caller, Need::ADMIN));
+        authorize()?;
         let (view, mut missing) = (self.view(), Vec::new());
         for record in &records {
             missing.extend((!is_present(view.access(), record)?).then_some(record));
         }
         for record in missing {
-            self.edit_as_admin(caller, |policy| {
+            self.edit_access(|policy| {
+                authorize()?;
                 is_present(policy, record).map(|_| (record.clone().into(), ()))
             })
             .await?;

@@ -20,7 +20,8 @@ pub struct CatalogCounts {
 }
 
 impl CatalogCounts {
-    pub(crate) fn of(view: &View) -> Self {
+    /// Counts the entries of a cluster.
+    pub fn of(view: &View) -> Self {
         Self {
             schemas: count_schemas(view),
             functions: FunctionDefinition::all(view).count(),

@@ -80,6 +80,10 @@ pub enum HealthCode {
     ConnectorsFailing,
     /// Mirrors have failed, are retrying, or leave topics out.
     MirrorsFailing,
+    /// Promotions or failbacks of mirrors are overdue, or have stopped.
+    SwitchoversStuck,
+    /// The latest backups of schedules have failed, or are overdue.
+    BackupsFailing,
     /// Transactions have held readers back for longer than any timeout.
     TransactionsHanging,
     /// The memory budget has made dedup windows much shorter than normal.
@@ -129,6 +133,8 @@ impl HealthCode {
             Self::JobsFailed => "jobs_failed",
             Self::ConnectorsFailing => "connectors_failing",
             Self::MirrorsFailing => "mirrors_failing",
+            Self::SwitchoversStuck => "switchovers_stuck",
+            Self::BackupsFailing => "backups_failing",
             Self::TransactionsHanging => "transactions_hanging",
             Self::DedupWindowsShort => "dedup_windows_short",
         }

@@ -14,6 +14,8 @@ from nodes import Node
 LAST = "^/(quotas|mirror-source/seal)"
 # These make the node contact the addresses in their bodies. Without them, no mirror exists.
 EXCLUDED = ["--exclude-name", "POST /mirrors", "--exclude-name", "POST /mirrors/{name}/failback"]
+# These make it write to any folder that their bodies name.
+EXCLUDED += ["--exclude-name", "POST /backups", "--exclude-name", "PUT /backup-schedules/{name}"]
 
 with tempfile.TemporaryDirectory() as folder, Node(folder, kafka=False) as node:
     shutil.copy(Path(__file__).with_name("schemathesis.toml"), folder)

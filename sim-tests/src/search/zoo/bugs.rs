@@ -323,6 +323,8 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     mirror(PromotedTopicCopies, "F10", "PromotedTakesNoCopies"),
     mirror(MirrorAcceptsPublish, "F10", "MirrorRefusesPublishes"),
     mirror(FailbackContinuesDiverged, "F16", "FailbackLosesNothing"),
+    mirror(SwitchoverNotResumed, "F17", "OneSideWritable"),
+    mirror(RollbackLeavesSourceSealed, "F17", "OneSideWritable"),
     mirror(FollowerReportsItsEnd, "R10", "ReaderNeverSentBack"),
     cluster(RepairAsksOnlyTheLeader, "P8", "ReplicasHeal", &["few-nodes", "repair"]),
     cluster(RepairErasesTheRest, "P8", "LastCopyIsKept", &["few-nodes", "repair"]),

@@ -221,6 +221,7 @@ impl Leader {
         let least = counted.map(durable).min().unwrap_or_default();
         let answered = self.tally.reached(self.isr.len().saturating_sub(1));
         let least = least.max(answered.min(ctx.replica.persisted()));
+        let least = ctx.replica.within_commit_limit(least);
         if least >= self.start {
             self.commit = self.commit.max(least);
             self.tally.forget(self.commit);

@@ -6,10 +6,10 @@ import { Facts } from "../../components/Facts";
 import { Form, type Read } from "../../components/Form";
 import { Links } from "../../components/Links";
 import { Page } from "../../components/Page";
-import { Empty, Loaded } from "../../components/States";
+import { Empty, Loaded, Notice } from "../../components/States";
 import { Stats } from "../../components/Stats";
 import { type Column, numberColumn, Table } from "../../components/Table";
-import { age, byteRate, count, dateTime } from "../../lib/format";
+import { age, byteRate, count, dateTime, words } from "../../lib/format";
 import { usePoll } from "../../lib/poll";
 import { href } from "../../lib/route";
 import { hasAccess } from "../../lib/session";
@@ -23,8 +23,9 @@ const PROMOTION_TIMEOUT_MS = 300_000;
 function openPromote(name: string): void {
   const action = async (read: Read) => {
     const [url, force] = [path`mirrors/${name}/promote`, read("force") === "true"];
-    await open("POST", url, { force }, AbortSignal.timeout(PROMOTION_TIMEOUT_MS));
-    return `Promoted ${name}.`;
+    const dry_run = read("dry_run") === "true";
+    await open("POST", url, { force, dry_run }, AbortSignal.timeout(PROMOTION_TIMEOUT_MS));
+    return dry_run ? `${name} can switch over.` : `Promoted ${name}.`;
   };
   openDialog(
     `Promote ${name}`,
@@ -36,6 +37,10 @@ function openPromote(name: string): void {
       <label class="check">
         <input type="checkbox" name="force" value="true" />
         Force: leave the source as it is, and go without the messages not copied yet
+      </label>
+      <label class="check">
+        <input type="checkbox" name="dry_run" value="true" />
+        Dry run: only compare both clusters
       </label>
     </Form>,
   );
@@ -88,6 +93,10 @@ function Details({ mirror }: { mirror: Mirror }) {
   return (
     <>
       <LastError of={mirror} />
+      {mirror.stage && <Notice tone="warn">{words(mirror.stage)}</Notice>}
+      {mirror.switchover_error && (
+        <Notice tone="warn">The latest attempt stopped: {mirror.switchover_error}</Notice>
+      )}
       <Stats
         items={[
           ["Status", <Status of={mirror} />],

@@ -21,7 +21,7 @@ const RESPONSE_BYTES_MAX: usize = 256 << 10;
 
 /// The `POST` routes that carry message traffic or only read; the login, which the service records;
 /// and SQL, whose handler records the statements that change a job.
-const UNRECORDED: [&str; 16] = [
+const UNRECORDED: [&str; 17] = [
     "/publish",
     "/publish/batch",
     "/topics/{topic}/messages",
@@ -35,13 +35,14 @@ const UNRECORDED: [&str; 16] = [
     "/auth/login",
     "/sql",
     "/mirror-source",
+    "/store/archives/plan-restore",
     "/registry/subjects/{subject}",
     "/registry/compatibility/subjects/{subject}/versions",
     "/registry/compatibility/subjects/{subject}/versions/{version}",
 ];
 
 /// The kind of object of each route that creates, updates or deletes one.
-const OBJECTS: [(&str, &str); 29] = [
+const OBJECTS: [(&str, &str); 32] = [
     ("/topics/{topic}", "topic"),
     ("/subscribe", "subscription"),
     ("/subscriptions/{id}", "subscription"),
@@ -62,6 +63,9 @@ const OBJECTS: [(&str, &str); 29] = [
     ("/functions/{name}", "function"),
     ("/connectors", "connector"),
     ("/connectors/{name}", "connector"),
+    ("/backups", "backup"),
+    ("/backups/{name}", "backup"),
+    ("/backup-schedules/{name}", "backup.schedule"),
     ("/mirrors", "mirror"),
     ("/mirrors/{name}", "mirror"),
     ("/registry/subjects/{subject}", "subject"),
@@ -74,7 +78,7 @@ const OBJECTS: [(&str, &str); 29] = [
 ];
 
 /// The actions whose name does not follow from their route.
-const SPECIAL_ACTIONS: [(&str, &str); 17] = [
+const SPECIAL_ACTIONS: [(&str, &str); 19] = [
     ("/topics/{topic}/messages", "topic.purge"),
     ("/offsets/{topic}/{group}", "offsets.reset"),
     ("/auth/logout", "logout"),
@@ -92,13 +96,15 @@ const SPECIAL_ACTIONS: [(&str, &str); 17] = [
     ("/mirrors/{name}/promote", "mirror.promote"),
     ("/mirrors/{name}/failback", "mirror.failback"),
     ("/mirror-source/seal", "topic.seal"),
+    ("/backups/{name}/verify", "backup.verify"),
+    ("/backups/{name}/restore", "backup.restore"),
 ];
 
 /// The actions whose query string, once the handler has accepted it, only selects what is deleted.
 const SELECTED_BY_QUERY: [&str; 2] = ["topic.purge", "mqtt.retained.delete"];
 
 /// The fields of a response that are recorded. None of them ever holds a secret or a payload.
-const RECORDED_FIELDS: [&str; 27] = [
+const RECORDED_FIELDS: [&str; 29] = [
     "id",
     "name",
     "principal",
@@ -126,6 +132,8 @@ const RECORDED_FIELDS: [&str; 27] = [
     "node_id",
     "compatibility",
     "mode",
+    "backup",
+    "location",
 ];
 
 /// The top-level fields of a response.

@@ -129,6 +129,7 @@ impl_schema!(
         .minimum(Some(*RETENTION_BYTES.start()))
         .maximum(Some(*RETENTION_BYTES.end()))
 );
+impl_schema!(BackupName, text("^[a-z0-9][a-z0-9-]{0,63}$"));
 impl_schema!(Hexadecimal, text("^[0-9a-f]{32}$"));
 impl_schema!(Token, text("^[0-9a-f]{1,16}-[0-9a-f]{1,16}-[0-9a-f]{1,8}(-[0-9a-f]{8})?$"));
 impl_schema!(

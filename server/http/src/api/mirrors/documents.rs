@@ -77,6 +77,12 @@ pub(super) struct PromoteOptions {
     #[serde(default)]
     #[schema(value_type = Option<schema::Span>, inline)]
     pub(super) timeout: Option<Span>,
+    /// Switch over without the things that cannot be carried over, instead of refusing.
+    #[serde(default)]
+    pub(super) allow_differences: bool,
+    /// Only compare both clusters. The answer is 204, or 409 with the differences.
+    #[serde(default)]
+    pub(super) dry_run: bool,
 }
 
 /// The treatment of messages that the promoted cluster lacks.
@@ -145,6 +151,10 @@ pub(super) struct Mirror {
     suspension: Option<Suspension>,
     /// The owner's quotas that limit its rate.
     rate_quotas: Vec<String>,
+    /// `switching_over`, `rolling_back`, `promoting` or `failing_back`, until that has ended.
+    stage: Option<&'static str>,
+    /// The reason why the latest switchover was given up, or the failback has stopped.
+    switchover_error: Option<String>,
     promotion: Option<PromotionReport>,
     /// The topics.
     mirrored: Vec<MirroredTopic>,
@@ -297,7 +307,16 @@ impl From<MirrorInfo> for Mirror {
     fn from(info: MirrorInfo) -> Self {
         let (owner, suspension, rate_quotas) = owner_fields(&info.ownership);
         let MirrorInfo {
-            mirror, status, error, last_contact, topics, conflicts, promotion, ..
+            mirror,
+            status,
+            error,
+            last_contact,
+            topics,
+            conflicts,
+            promotion,
+            stage,
+            switchover_error,
+            ..
         } = info;
         let is_promoted = status == MirrorStatus::Promoted;
         let copied = topics.into_iter().map(|topic| MirroredTopic::new(topic, is_promoted));
@@ -330,6 +349,8 @@ impl From<MirrorInfo> for Mirror {
             lag_seconds: mirrored.iter().map(|topic| topic.lag_seconds).fold(0.0, f64::max),
             last_contact: last_contact.map(rfc3339),
             created_at: rfc3339(mirror.created),
+            stage,
+            switchover_error,
             promotion: promotion.map(Into::into),
             mirrored,
         }

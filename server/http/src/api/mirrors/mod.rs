@@ -9,7 +9,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
 use serde::Serialize;
-use sprawl_server_mirrors::{Failback, Mirrors, SealRequest, SourceRequest};
+use sprawl_server_mirrors::{Failback, Mirrors, PromotionOptions, SealRequest, SourceRequest};
 use sprawl_server_service::{Caller, Service, ServiceError};
 use utoipa::{Modify, OpenApi, openapi};
 
@@ -246,6 +246,7 @@ async fn resume_mirror(
     request_body = PromoteOptions,
     responses(
         (status = 200, description = "The offsets at the promotion", body = PromotionReport),
+        (status = 204, description = "A dry run found nothing that stops a switchover"),
         (status = 404, description = "The mirror does not exist", body = ProblemDocument),
         (status = 409, description = "The mirror cannot switch over",
             body = ProblemDocument),
@@ -261,11 +262,25 @@ async fn promote_mirror(
     request: Request,
 ) -> Result<Response, Problem> {
     let buffered = body::read(&service, request).await?;
-    let PromoteOptions { force, timeout } = match buffered.bytes.trim_ascii().is_empty() {
-        true => PromoteOptions::default(),
-        false => decode::parse(&buffered.bytes)?,
-    };
-    let promotion = mirrors.promote_mirror(&caller, &name, (force, timeout.map(|span| span.0)));
+    let PromoteOptions { force, timeout, allow_differences, dry_run } =
+        match buffered.bytes.trim_ascii().is_empty() {
+            true => PromoteOptions::default(),
+            false => decode::parse(&buffered.bytes)?,
+        };
+    if dry_run && force {
+        return Err(ServiceError::invalid("dry_run", "applies only to a planned switchover").into());
+    }
+    if dry_run {
+        let differences = mirrors.compare_mirror(&caller, &name).await?.summary();
+        return match differences.filter(|_| !allow_differences) {
+            Some(differences) => Err(ServiceError::Conflict(differences).into()),
+            None => Ok(StatusCode::NO_CONTENT.into_response()),
+        };
+    }
+    let mut options = PromotionOptions::default();
+    (options.is_forced, options.allows_differences) = (force, allow_differences);
+    options.timeout = timeout.map(|span| span.0);
+    let promotion = mirrors.promote_mirror(&caller, &name, options);
     Ok(json(StatusCode::OK, &PromotionReport::from(promotion.await?)))
 }
 

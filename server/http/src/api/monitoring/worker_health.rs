@@ -1,4 +1,5 @@
-//! The health findings about jobs, connectors and mirrors, which the service layer does not know.
+//! The health findings about jobs, connectors, mirrors and backups, which the service layer does
+//! not know.
 
 use std::time::Duration;
 
@@ -33,7 +34,16 @@ pub(super) async fn findings(state: &ApiState, caller: &Caller) -> Vec<HealthFin
     });
     let text = ("mirrors do not copy all their topics", "`sprawlctl mirror` shows why");
     let mirrors = HealthFinding::listing(HealthCode::MirrorsFailing, "mirrors", text, mirrors);
-    let found = jobs.into_iter().chain(mirrors);
+    let text = (
+        "mirrors have an unfinished promotion or failback",
+        "topics may be read-only; `sprawlctl mirror status` shows why, or repeat the failback",
+    );
+    let stuck = state.mirrors.stuck_switchovers().into_iter();
+    let stuck = HealthFinding::listing(HealthCode::SwitchoversStuck, "mirrors", text, stuck);
+    let text = ("backup schedules fail or are overdue", "`sprawlctl backup operations` shows why");
+    let failing = state.backups.failing_schedules().into_iter().map(|name| name.to_string());
+    let backups = HealthFinding::listing(HealthCode::BackupsFailing, "backups", text, failing);
+    let found = jobs.into_iter().chain(mirrors).chain(stuck).chain(backups);
     #[cfg(not(madsim))]
     let found = found.chain(check_connectors(state));
     found.collect()

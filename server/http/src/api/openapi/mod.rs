@@ -14,6 +14,7 @@ use utoipa::openapi::{self, Content, ContentBuilder, Ref, RefOr, Required, Respo
 use utoipa::{Modify, OpenApi};
 
 use super::auth::{SecuritySchemes, acls, roles, session, tokens, users};
+use super::backups::BackupOperations;
 use super::cluster::{admin, dht, membership, status};
 use super::codec::query::NoQuery;
 use super::connectors::ConnectorOperations;
@@ -37,7 +38,7 @@ use binary::BinaryBatches;
 /// The schema name of a problem document.
 const PROBLEM: &str = "ProblemDocument";
 /// The schema names of the request bodies that may be omitted.
-const OPTIONAL_BODIES: [&str; 4] = ["TokenRotation", "Redrive", "MergeOptions", "ResumeOptions"];
+const OPTIONAL_BODIES: [&str; 7] = ["TokenRotation", "Redrive", "MergeOptions", "ResumeOptions", "BackupRequest", "RestoreRequest", "RestoreQuestion"];
 
 /// The OpenAPI definition. It must list the same endpoints as the router.
 #[derive(OpenApi)]
@@ -155,7 +156,6 @@ const OPTIONAL_BODIES: [&str; 4] = ["TokenRotation", "Redrive", "MergeOptions", 
         archives::restore,
         store::access::restore_access,
         store::catalog::restore_catalog,
-        store::backup::back_up,
         archives::check,
         super::quotas::list_quotas,
         super::quotas::create_quota,
@@ -178,6 +178,7 @@ const OPTIONAL_BODIES: [&str; 4] = ["TokenRotation", "Redrive", "MergeOptions", 
         &RegistryOperations,
         &ConnectorOperations,
         &MirrorOperations,
+        &BackupOperations,
         &DeclaredPermissions, &CommonRules, &RequireTopicsOrGroup, &SecuritySchemes, &BinaryBatches
     )
 )]

@@ -3,7 +3,6 @@
 
 pub(crate) mod access;
 pub(crate) mod archives;
-pub(crate) mod backup;
 pub(crate) mod catalog;
 pub(crate) mod encryption;
 pub(crate) mod repair;

@@ -54,8 +54,14 @@ impl Client {
     }
 
     /// Repeats the request until it succeeds. It agrees to keep messages only after a refusal.
+    /// An interrupted request is not repeated once it has been accepted.
     async fn fail_back(&mut self) {
         let source = link::start(&self.world.net, self.world.plan.link, NODES..2 * NODES);
+        if let Some(plan) = self.world.plan.interruption
+            && self.interrupt_failback(&source, plan).await
+        {
+            return;
+        }
         let mut diverged = "refuse";
         loop {
             let body = json!({"source": source, "diverged": diverged});

@@ -9,6 +9,7 @@ mod events;
 mod failback;
 mod faults;
 mod features;
+mod interruption;
 mod link;
 mod plan;
 mod workload;
@@ -157,11 +158,15 @@ impl MirrorWorld {
             let detail = "the topics or the mirror could not be created".to_owned();
             return self.findings.violated("EveryRequestResolves", detail);
         }
-        let promotion = self.plan.promotion_ms.map(Duration::from_millis).map(|after| {
+        let interruption = self.plan.interruption;
+        let mut promotion = self.plan.promotion_ms.map(Duration::from_millis).map(|after| {
             let mut admin = self.client();
             tokio::spawn(async move {
                 sleep(after).await;
-                admin.promote().await;
+                match interruption {
+                    Some(plan) => admin.interrupt_switchover(plan).await,
+                    None => admin.promote().await,
+                }
             })
         });
         self.client().inject_faults().await;
@@ -172,6 +177,13 @@ impl MirrorWorld {
             }
             self.state().is_publishing_paused = false;
             sleep(PROMOTED_TIME).await;
+        }
+        if let Some(plan) = interruption {
+            match promotion.take() {
+                Some(task) => task.await.expect("the switchover is not cancelled"),
+                None => admin.interrupt_switchover(plan).await,
+            }
+            admin.check_one_side_writable().await;
         }
         let promoted = async {
             match promotion {

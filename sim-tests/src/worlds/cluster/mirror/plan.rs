@@ -11,6 +11,8 @@ const VERSION: u32 = 1;
 const STREAM: u64 = 40_000;
 /// RNG stream of the features that the mirror meets.
 const FEATURES_STREAM: u64 = 40_002;
+/// RNG stream of the interruption.
+const INTERRUPTION_STREAM: u64 = 40_003;
 /// Duration of the fault phase, which begins when the mirror is created.
 const CHAOS_MS: u64 = 14_000;
 /// The earliest time of a promotion within the fault phase.
@@ -24,6 +26,32 @@ pub(super) enum PromotionKind {
     Forced,
     /// By force, if one planned attempt fails.
     PlannedThenForced,
+}
+
+/// The death of a node during a first switchover, and during the failback.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Interruption {
+    /// The number of changes of both catalogs that precede it, and the time after the last one.
+    pub(super) changes: u64,
+    pub(super) delay_ms: u64,
+    /// Whether it is the node that took the request, instead of any node of both clusters.
+    pub(super) kills_asked: bool,
+    pub(super) down_ms: u64,
+    /// The timeout of the switchover.
+    pub(super) timeout_s: u64,
+}
+
+impl Interruption {
+    fn of_seed(seed: u64) -> Option<Self> {
+        let rng = &mut SimRng::new(seed, INTERRUPTION_STREAM);
+        rng.percent(75).then(|| Self {
+            changes: rng.range(1, 4),
+            delay_ms: rng.log_range(1, 1_000) - 1,
+            kills_asked: rng.percent(60),
+            down_ms: rng.log_range(200, 15_000),
+            timeout_s: rng.pick(&[2, 5, 30]),
+        })
+    }
 }
 
 /// The plan of a mirror run.
@@ -48,6 +76,7 @@ pub(crate) struct MirrorPlan {
     /// mirror has caught up after healing.
     pub(super) promotion_ms: Option<u64>,
     pub(super) promotion_kind: PromotionKind,
+    pub(super) interruption: Option<Interruption>,
     /// Whether a second fault phase begins with the failback.
     #[serde(default)]
     pub(super) has_failback_faults: bool,
@@ -104,7 +133,7 @@ impl MirrorPlan {
         let (growth_ms, promotion_ms) = (time(50, 0), time(60, PROMOTION_MS_MIN));
         let features = &mut SimRng::new(seed, FEATURES_STREAM);
         let fault_pause_ms = rng.log_range(600, 3_000);
-        Self {
+        let plan = Self {
             version: VERSION,
             seed,
             link,
@@ -114,6 +143,7 @@ impl MirrorPlan {
             growth_ms,
             promotion_ms,
             promotion_kind: rng.pick(&[Planned, Planned, Forced, Forced, PlannedThenForced]),
+            interruption: None,
             has_failback_faults: rng.percent(50),
             shards: features.range(1, 4) as u16,
             has_segments: features.percent(50),
@@ -126,7 +156,9 @@ impl MirrorPlan {
             chaos_ms: CHAOS_MS,
             // More than twice as many as a phase draws on average.
             faults: (0..2 * CHAOS_MS / fault_pause_ms + 10).collect(),
-        }
+        };
+        let interruption = Interruption::of_seed(seed).filter(|_| plan.promotion_kind != Forced);
+        Self { interruption, ..plan }
     }
 
     /// Checks that this build can run the plan.

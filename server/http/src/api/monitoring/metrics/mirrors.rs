@@ -5,7 +5,9 @@ use sprawl_server_mirrors::{MirrorMetrics, MirrorStatus, TopicInfo};
 use super::writer::{Counter, Gauge, MetricWriter};
 
 impl MetricWriter {
-    pub(super) fn mirrors(&mut self, mirrors: &[MirrorMetrics]) {
+    pub(super) fn mirrors(&mut self, mirrors: &[MirrorMetrics], stuck: usize) {
+        let help = "Promotions and failbacks that are overdue or have stopped";
+        self.gauge("sprawl_mirror_switchovers_stuck", help, stuck as u64);
         self.gauge("sprawl_mirrors", "Mirrors that have not been promoted", mirrors.len() as u64);
         let each = |figure: fn(&MirrorMetrics) -> u64| {
             mirrors.iter().map(move |one| ([("mirror", &*one.name)], Counter(figure(one))))
@@ -22,6 +24,9 @@ impl MetricWriter {
             ("sprawl_mirror_failed", "1 if the mirror or one of its topics has failed"),
             failed,
         );
+        let conflicts =
+            infos().map(|(name, info)| ([("mirror", name)], Gauge(info.conflicts.len() as u64)));
+        self.labelled(("sprawl_mirror_conflicts", "Topics whose names are taken here"), conflicts);
         let by_topic = |figure: fn(&TopicInfo) -> f64| {
             let topics =
                 infos().flat_map(|(name, info)| info.topics.iter().map(move |one| (name, one)));

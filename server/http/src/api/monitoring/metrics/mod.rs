@@ -193,7 +193,7 @@ pub(super) async fn snapshot(
     out.schemas(service);
     out.queries(&state.jobs);
     out.jobs(&jobs);
-    out.mirrors(&mirrors);
+    out.mirrors(&mirrors, state.mirrors.stuck_switchovers().len());
     #[cfg(not(madsim))]
     out.telemetry();
     out.tls(service);
@@ -202,7 +202,7 @@ pub(super) async fn snapshot(
     out.router(router);
     out.topics(&service.topic_totals());
     out.audit(service);
-    out.last_backup(service.last_backup());
+    out.backups(service.last_backup(), state.backups.failing_schedules().len());
     out.groups(&groups);
     out.owners(service);
     out.quotas(&service.quota_metrics());

@@ -30,7 +30,9 @@ impl From<RequestCounts> for ObjectStore {
 }
 
 impl MetricWriter {
-    pub(super) fn last_backup(&mut self, time: Option<WallTime>) {
+    pub(super) fn backups(&mut self, time: Option<WallTime>, failing: usize) {
+        let help = "Backup schedules whose latest backup has failed or is overdue";
+        self.gauge("sprawl_backup_schedules_failing", help, failing as u64);
         let help = "Unix time of the cluster's last complete backup; 0 if it has had none";
         self.gauge("sprawl_backup_timestamp_seconds", help, time.map_or(0, |time| time.0 / 1_000));
     }

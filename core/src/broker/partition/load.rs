@@ -1,0 +1,87 @@
+//! Loads a partition from a backup. Its designated leader installs the checkpoint as a snapshot,
+//! backfills the entries from the restore instead of a peer, and then leads (rule BK6).
+
+use bytes::Bytes;
+
+use super::Partition;
+use crate::broker::command::{CommandResponse, LoadProgress, LoadStep};
+use crate::broker::context::Context;
+use crate::broker::request::{ReplyTo, Response};
+use crate::cluster::remote::Origin;
+use crate::error::{ReadFailure, Refused};
+use crate::ids::EntryIndex;
+use crate::wire::STATE_BYTES_MAX;
+
+impl Partition {
+    pub(in crate::broker) fn on_load(
+        &mut self,
+        reply: ReplyTo,
+        origin: Origin,
+        step: LoadStep,
+        ctx: &mut Context<'_>,
+    ) {
+        if self.view.origin != Some(origin) || self.view.led_by() != Some(self.replication.me().0) {
+            return ctx.refuse(reply, Refused::NotReady);
+        }
+        match self.load(step, ctx) {
+            Ok(()) => {
+                let progress = CommandResponse::Load(self.load_progress());
+                ctx.respond(reply, Response::Command(Box::new(progress)));
+            }
+            Err(refused) => ctx.refuse(reply, refused),
+        }
+    }
+
+    /// The origin in the metadata that this replica was opened with.
+    pub(in crate::broker) fn origin(&self) -> Option<Origin> {
+        self.view.origin
+    }
+
+    /// Whether this is the leader of a partition that a restore has yet to fill.
+    pub(super) fn is_loading(&self) -> bool {
+        let origin = self.view.origin.filter(Origin::is_in_backup);
+        origin.is_some_and(|origin| self.replica.last_epoch() <= origin.epoch)
+            && self.view.led_by() == Some(self.replication.me().0)
+    }
+
+    fn load_progress(&self) -> LoadProgress {
+        let next = self.replica.last_backfilled().map(EntryIndex::next);
+        match self.replica.lacks() {
+            _ if self.replica.serving() => LoadProgress::Done,
+            _ if !self.is_loading() => LoadProgress::Writing,
+            _ if self.replica.last() == EntryIndex(0) => {
+                LoadProgress::NeedsState(self.loaded_state.len() as u64)
+            }
+            Some(first) if next == Some(first) => LoadProgress::NeedsEntries(first),
+            Some(_) | None => LoadProgress::Writing,
+        }
+    }
+
+    fn load(&mut self, step: LoadStep, ctx: &mut Context<'_>) -> Result<(), Refused> {
+        if let Some(failure) = self.replica.damaged() {
+            return Err(Refused::Damaged(failure.clone()));
+        }
+        if step != LoadStep::Status && !ctx.may_write() {
+            return Err(Refused::DiskFull);
+        }
+        let mut result = Ok(());
+        match (step, self.load_progress()) {
+            (LoadStep::State { size, at, piece }, LoadProgress::NeedsState(have))
+                if at == have && size <= STATE_BYTES_MAX as u64 =>
+            {
+                self.loaded_state.extend_from_slice(&piece);
+                if self.loaded_state.len() as u64 >= size {
+                    let bytes = Bytes::from(std::mem::take(&mut self.loaded_state));
+                    self.replicate(ctx, |it, ctx| result = it.load_state(bytes, ctx));
+                    self.on_metadata(self.view.clone(), self.replication.me(), ctx);
+                }
+            }
+            (LoadStep::Entries(entries), LoadProgress::NeedsEntries(_)) => {
+                self.replicate(ctx, |it, ctx| result = it.load_entries(entries, ctx));
+            }
+            (LoadStep::Status | LoadStep::State { .. } | LoadStep::Entries(_), _) => {}
+        }
+        let (partition, index) = (self.view.id, self.replica.lacks().unwrap_or_default());
+        result.map_err(|reason| Refused::Damaged(ReadFailure { partition, index, reason }))
+    }
+}

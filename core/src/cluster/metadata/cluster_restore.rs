@@ -1,0 +1,246 @@
+//! Replaces the metadata of an empty cluster with that of a backup (rule BK5).
+//!
+//! The rows of tasks hold partition ids and change indexes. The restored cluster therefore keeps
+//! those, and numbers its further changes above the backup's.
+
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::catalog::revision_key;
+use super::{SettingKey, SettingScope, SettingUpdate, SettingValue, Topic, View};
+use crate::cluster::remote::Origin;
+use crate::cluster::subscription::Subscription;
+use crate::ids::{ChangeIndex, PartitionId, TopicName};
+use crate::time::WallTime;
+
+/// The amount by which change indexes exceed those of the Raft log.
+static INDEX_BASE: LazyLock<SettingKey> = LazyLock::new(|| key("metadata.index-base"));
+/// The cluster and the metadata version of the backup that was restored.
+static RESTORED: LazyLock<SettingKey> = LazyLock::new(|| key("metadata.restored"));
+
+/// The prefixes of the cluster settings that describe this cluster's nodes and history, or its
+/// access policy, which is restored record by record.
+const OWN_SETTINGS: [&str; 6] =
+    ["access.", "backup.", "balance.", "catalog.", "kafka.listener", "metadata."];
+const SCHEDULES: &str = "backup.schedule.";
+/// The topics that a cluster creates by itself, besides the internal ones.
+const OWN_TOPICS: [&str; 2] = ["_audit", "_events"];
+
+/// The restore of a whole cluster. This is a stored form: add no fields.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ClusterRestore {
+    /// The snapshot of the backup's metadata.
+    snapshot: Bytes,
+    /// The value of [`RESTORED`] afterwards.
+    mark: String,
+    /// Overrides the retention of the topics of clients; `Some(None)` is forever.
+    retention: Option<Option<Duration>>,
+    /// Writes that follow the restore, in the same change.
+    updates: Vec<SettingUpdate>,
+    at: WallTime,
+}
+
+impl ClusterRestore {
+    /// Plans the restore of a backup's metadata at the cluster time `at`.
+    #[must_use]
+    pub fn new(
+        source: &View,
+        retention: Option<Option<Duration>>,
+        updates: Vec<SettingUpdate>,
+        at: WallTime,
+    ) -> Self {
+        Self { snapshot: source.snapshot().into(), mark: mark_of(source), retention, updates, at }
+    }
+
+    pub(in crate::cluster) fn is_applied_in(&self, view: &View) -> bool {
+        view.restored_mark() == Some(self.mark.as_str())
+    }
+}
+
+impl View {
+    /// Returns the index of the change in an entry of the Raft log.
+    #[must_use]
+    pub fn change_index(&self, log_index: u64) -> ChangeIndex {
+        ChangeIndex(log_index + self.index_base())
+    }
+
+    /// Returns the index in the Raft log of the last applied change.
+    #[must_use]
+    pub fn log_index(&self) -> u64 {
+        self.version.0 - self.index_base()
+    }
+
+    /// Returns whether this cluster was restored from the backup with the metadata `source`.
+    #[must_use]
+    pub fn is_restored_from(&self, source: &Self) -> bool {
+        self.restored_mark() == Some(mark_of(source).as_str())
+    }
+
+    /// Describes something of a client that the restore of a whole cluster would destroy.
+    #[must_use]
+    pub fn restore_obstacle(&self) -> Option<String> {
+        let topic = self.topics.keys().find(|name| !is_own_topic(name));
+        let setting = self.settings.keys().find(|key| is_of_clients(key));
+        (topic.map(|name| format!("the topic '{name}'")))
+            .or(self.subscriptions.keys().next().map(|id| format!("the subscription '{id}'")))
+            .or(setting.map(|key| format!("the setting '{}'", key.name)))
+    }
+
+    /// Returns whether clients have created or changed anything since the view `earlier`.
+    /// Deletions do not count.
+    #[must_use]
+    pub fn has_additions_since(&self, earlier: &Self) -> bool {
+        let is_new_topic = |one: &Arc<Topic>| {
+            let old = earlier.topics.get(&one.name);
+            old.is_none_or(|old| (&old.config, &old.partitions) != (&one.config, &one.partitions))
+        };
+        let is_new_subscription = |one: &Arc<Subscription>| {
+            let old = earlier.subscriptions.get(&one.id);
+            old.is_none_or(|old| (&old.topics, &old.delivery) != (&one.topics, &one.delivery))
+        };
+        let mut settings = self.settings.iter().filter(|(key, _)| is_of_clients(key));
+        self.topics.values().filter(|one| !is_own_topic(&one.name)).any(is_new_topic)
+            || self.subscriptions.values().any(is_new_subscription)
+            || settings.any(|(key, value)| earlier.settings.get(key) != Some(value))
+    }
+
+    pub(super) fn restore_cluster(&mut self, restore: &ClusterRestore) {
+        let is_possible = self.restore_obstacle().is_none() && !self.nodes.is_empty();
+        let source = Self::restore(&restore.snapshot).ok();
+        let Some(source) = source.filter(|it| is_possible && it.level <= self.level) else {
+            return;
+        };
+        let skipped = source.version.next().0.saturating_sub(self.version.0);
+        let base = SettingValue::Number(self.index_base() + skipped);
+        self.version = ChangeIndex(self.version.0 + skipped);
+        self.put_setting(INDEX_BASE.clone(), Some(base));
+        self.put_setting(RESTORED.clone(), Some(SettingValue::Text(restore.mark.clone())));
+        self.put_setting(revision_key(), Some(SettingValue::Number(self.version.0)));
+        self.replace_all_topics(&source, restore.retention);
+        for subscription in source.subscriptions.values() {
+            // The time without a cluster must not expire it.
+            let used = restore.at;
+            self.insert_subscription(Subscription { used, ..Subscription::clone(subscription) });
+        }
+        for (key, value) in &source.settings {
+            let is_schedule = key.name.as_str().starts_with(SCHEDULES);
+            if !is_own_setting(key) || is_schedule && !self.settings.contains_key(key) {
+                self.put_setting(key.clone(), Some(SettingValue::clone(value)));
+            }
+        }
+        for (key, value) in &restore.updates {
+            if self.has_scope(&key.scope) {
+                self.put_setting(key.clone(), value.clone());
+            }
+        }
+    }
+
+    /// Replaces this cluster's own topics with those of `source`, whose partitions await their data.
+    fn replace_all_topics(&mut self, source: &Self, retention: Option<Option<Duration>>) {
+        let replaced = self.partitions.clone();
+        replaced.values().for_each(|one| self.delete_topic(&one.topic, one.id));
+        let last_partition = self.last_partition.max(source.last_partition);
+        for topic in source.topics.values() {
+            let mut topic = Topic::clone(topic);
+            let retention = retention.filter(|_| !topic.name.is_internal());
+            topic.config.retention = retention.unwrap_or(topic.config.retention);
+            let config = Arc::new(topic.config.clone());
+            for old in topic.partitions.iter().map(|range| &source.partitions[&range.partition]) {
+                self.last_partition = PartitionId(old.id.0 - 1);
+                let id = self.create_partition(&topic.name, old.number, &config);
+                // The epoch tells a replica of a replaced partition from one of this one.
+                let epoch = replaced.get(&id).map_or(old.epoch, |it| it.epoch.max(old.epoch));
+                self.set_origin(id, Origin::in_backup(id, epoch, source.version));
+                let new = self.partitions.get_mut(&id).expect("the partition was just created");
+                Arc::make_mut(new).created = old.created;
+            }
+            self.topics.insert(topic.name.clone(), Arc::new(topic));
+        }
+        self.last_partition = last_partition;
+    }
+
+    fn index_base(&self) -> u64 {
+        let value = self.settings.get(&*INDEX_BASE).map(|value| &**value);
+        if let Some(SettingValue::Number(base)) = value { *base } else { 0 }
+    }
+
+    fn restored_mark(&self) -> Option<&str> {
+        let value = &**self.settings.get(&*RESTORED)?;
+        if let SettingValue::Text(mark) = value { Some(mark) } else { None }
+    }
+}
+
+fn mark_of(source: &View) -> String {
+    let cluster = source.cluster.map(|id| id.to_string()).unwrap_or_default();
+    format!("{cluster}/{}", source.version)
+}
+
+/// Returns whether every cluster writes a topic of this name by itself.
+#[must_use]
+pub fn is_own_topic(name: &TopicName) -> bool {
+    name.is_of_coordinator() || OWN_TOPICS.contains(&name.as_str())
+}
+
+fn is_own_setting(key: &SettingKey) -> bool {
+    key.scope == SettingScope::Cluster
+        && OWN_SETTINGS.iter().any(|prefix| key.name.as_str().starts_with(prefix))
+}
+
+fn is_of_clients(key: &SettingKey) -> bool {
+    !is_own_setting(key) && !matches!(&key.scope, SettingScope::Topic(name) if is_own_topic(name))
+}
+
+fn key(name: &str) -> SettingKey {
+    SettingKey { scope: SettingScope::Cluster, name: name.parse().expect("a valid setting name") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::metadata::{Change, FEATURE_LEVEL, single_node_view};
+    use crate::cluster::topic::TopicConfig;
+
+    /// Returns a cluster whose topics are created from the entry `first` of its log on.
+    fn cluster(first: u64, topics: &[&str]) -> View {
+        let mut view = single_node_view();
+        view.apply(view.version.next(), &Change::Raise { level: FEATURE_LEVEL });
+        for (index, name) in (first..).zip(topics) {
+            let (name, config) = (name.parse().expect("a name"), TopicConfig::default());
+            view.apply(ChangeIndex(index), &Change::CreateTopic { name, config });
+        }
+        view
+    }
+
+    fn restore(view: &mut View, source: &View) {
+        let restore = ClusterRestore::new(source, Some(None), Vec::new(), WallTime(9));
+        view.apply(view.change_index(20), &Change::RestoreCluster(Box::new(restore)));
+    }
+
+    #[test]
+    fn restored_cluster_keeps_ids_and_continues_above_the_backup() {
+        let (source, mut view) = (cluster(500, &["orders", "payments"]), cluster(10, &["_audit"]));
+        restore(&mut view, &source);
+        assert!(view.is_restored_from(&source));
+        let identity = |it: &View| {
+            Vec::from_iter(it.partitions.values().map(|p| (p.id, p.topic.clone(), p.created)))
+        };
+        assert_eq!(identity(&view), identity(&source));
+        assert!(view.partitions.values().all(|one| one.origin.is_some_and(|it| it.is_in_backup())));
+        assert!(view.topics.values().all(|topic| topic.config.retention.is_none()));
+        let view = View::restore(&view.snapshot()).expect("the view is consistent");
+        assert_eq!((view.log_index(), view.change_index(21)), (20, ChangeIndex(503)));
+    }
+
+    #[test]
+    fn cluster_with_a_topic_of_a_client_is_left_alone() {
+        let (source, mut view) = (cluster(500, &["orders"]), cluster(10, &["mine"]));
+        restore(&mut view, &source);
+        assert!(!view.is_restored_from(&source));
+        assert_eq!(view.restore_obstacle().as_deref(), Some("the topic 'mine'"));
+        assert_eq!(view.version, ChangeIndex(20));
+    }
+}

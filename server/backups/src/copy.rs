@@ -1,0 +1,232 @@
+//! Copies the partitions of a cut into the repository, and reuses what earlier backups hold
+//! (rule BK3).
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use sprawl_core::broker::command::{Command, CommandResponse, CutCommand, CutResponse};
+use sprawl_core::broker::log::{PartitionImage, Record, Segment};
+use sprawl_core::cluster::metadata::Partition;
+use sprawl_core::cluster::remote::RemotePartition;
+use sprawl_core::ids::{EntryIndex, PartitionId};
+use sprawl_io::archive::ArchiveReadError;
+use sprawl_io::archive::backups::pack_entries;
+use sprawl_server_service::ServiceError;
+use sprawl_server_service::groups::commands::bad_reply;
+
+use crate::commands::{failure, send};
+use crate::manifest::{Chunk, Manifest, ObjectRef, PartitionCopy, SegmentCopy, StateCopy};
+use crate::runner::Work;
+
+/// The size of the entries at which a chunk ends.
+const CHUNK_BYTES: usize = 8 << 20;
+/// The size below which the last chunk is written again with the entries after it.
+const SMALL_CHUNK_BYTES: u64 = 256 << 10;
+/// The largest state that is kept in the manifest.
+const INLINE_STATE_BYTES_MAX: usize = 16 << 10;
+
+/// The end of an attempt at a backup.
+pub(crate) enum Setback {
+    /// The cluster has changed, or is changing. A new cut may succeed.
+    Retry(String),
+    Fatal(ServiceError),
+}
+
+/// Writes the objects of one backup.
+pub(crate) struct Copier<'a> {
+    work: &'a Work,
+    /// The id of the next object.
+    next: AtomicU64,
+    uploaded: AtomicU64,
+    known: Mutex<Known>,
+}
+
+/// The objects of the previous backup, and of this one's earlier attempts.
+#[derive(Default)]
+struct Known {
+    /// By the name in the archive, which no other content ever has.
+    segments: BTreeMap<String, ObjectRef>,
+    /// By partition and first entry.
+    chunks: BTreeMap<(PartitionId, EntryIndex), Chunk>,
+}
+
+impl From<ArchiveReadError> for Setback {
+    fn from(error: ArchiveReadError) -> Self {
+        Self::Fatal(error.into())
+    }
+}
+
+impl<'a> Copier<'a> {
+    pub(crate) fn new(work: &'a Work, previous: Option<Manifest>) -> Self {
+        let mut known = Known::default();
+        for PartitionCopy { id, segments, chunks, .. } in previous.into_iter().flat_map(|it| it.partitions) {
+            let named = |one: SegmentCopy| (name_of(one.home, &one.segment), one.object);
+            known.segments.extend(segments.into_iter().map(named));
+            known.chunks.extend(chunks.into_iter().map(|one| ((id, one.segment.first), one)));
+        }
+        // An unsafe recovery can repeat the number of an operation.
+        let next = AtomicU64::new(work.service.random_number());
+        Self { work, next, uploaded: AtomicU64::new(0), known: Mutex::new(known) }
+    }
+
+    pub(crate) fn uploaded(&self) -> u64 {
+        self.uploaded.load(Ordering::Relaxed)
+    }
+
+    /// Stops reusing an object.
+    pub(crate) fn forget(&self, lost: &ObjectRef) {
+        let mut known = self.known();
+        known.segments.retain(|_, object| object != lost);
+        known.chunks.retain(|_, chunk| chunk.object != *lost);
+    }
+
+    pub(crate) async fn write(&self, content: Bytes) -> Result<ObjectRef, ArchiveReadError> {
+        let (operation, id) = (&self.work.operation, self.next.fetch_add(1, Ordering::Relaxed));
+        let place = (operation.backup.cluster, operation.number, id);
+        let object = self.work.repository.write(place, content).await?;
+        self.uploaded.fetch_add(object.bytes, Ordering::Relaxed);
+        Ok(object)
+    }
+
+    pub(crate) async fn copy(
+        &self,
+        partition: &Partition,
+        image: &PartitionImage,
+    ) -> Result<PartitionCopy, Setback> {
+        let state = match image.encode() {
+            state if state.len() <= INLINE_STATE_BYTES_MAX => StateCopy::Inline(state),
+            state => StateCopy::Object(self.write(state).await?),
+        };
+        let mut copy =
+            PartitionCopy { id: partition.id, state, segments: Vec::new(), chunks: Vec::new() };
+        for (home, segment) in image.segments(self.work.operation.backup.cluster) {
+            let object = self.copy_segment(home, &segment).await?;
+            self.work.advance(segment.object_bytes);
+            copy.segments.push(SegmentCopy { home, segment, object });
+        }
+        let (mut next, last) = image.local_entries().into_inner();
+        while let Some((segment, _)) = copy.holder_of(next) {
+            next = segment.last.next();
+        }
+        copy.chunks = self.reusable_chunks(partition, (next, last)).await?;
+        copy.chunks.iter().for_each(|chunk| self.work.advance(chunk.segment.log_bytes));
+        next = copy.chunks.last().map_or(next, |chunk| chunk.segment.last.next());
+        while next <= last {
+            let chunk = self.copy_chunk(partition, (next, last)).await?;
+            self.work.advance(chunk.segment.log_bytes);
+            next = chunk.segment.last.next();
+            self.known().chunks.insert((partition.id, chunk.segment.first), chunk.clone());
+            copy.chunks.push(chunk);
+        }
+        Ok(copy)
+    }
+
+    async fn copy_segment(
+        &self,
+        home: RemotePartition,
+        segment: &Segment,
+    ) -> Result<ObjectRef, Setback> {
+        let name = name_of(home, segment);
+        if let Some(object) = self.known().segments.get(&name) {
+            return Ok(object.clone());
+        }
+        let archive = self.work.service.archive().map_err(Setback::Fatal)?;
+        let content = match archive.download_segment(home, segment).await {
+            // Retention or compaction may have deleted it since the cut.
+            Err(ArchiveReadError::Damaged(reason)) => return Err(Setback::Retry(reason)),
+            other => other?,
+        };
+        let object = self.write(content).await?;
+        self.known().segments.insert(name, object.clone());
+        Ok(object)
+    }
+
+    /// Returns the known chunks that hold the entries from `first` on.
+    async fn reusable_chunks(
+        &self,
+        partition: &Partition,
+        (first, last): (EntryIndex, EntryIndex),
+    ) -> Result<Vec<Chunk>, Setback> {
+        let mut chunks = self.known().run(partition.id, (first, last));
+        chunks.pop_if(|it| it.segment.log_bytes < SMALL_CHUNK_BYTES && it.segment.last < last);
+        let Some(newest) = chunks.last() else { return Ok(chunks) };
+        // An unclean election or an unsafe recovery may have replaced the entries. If the last one
+        // is the same, so are all before it (rule P2).
+        let entry = self.read(partition, (newest.segment.last, newest.segment.last)).await?;
+        if entry[0].checksum() != newest.last_checksum {
+            self.known().chunks.retain(|(id, _), _| *id != partition.id);
+            chunks.clear();
+        }
+        Ok(chunks)
+    }
+
+    async fn copy_chunk(
+        &self,
+        partition: &Partition,
+        (mut next, last): (EntryIndex, EntryIndex),
+    ) -> Result<Chunk, Setback> {
+        let (mut entries, mut bytes) = (Vec::<Record>::new(), 0);
+        // A chunk never ends inside an atomic batch (rule A1).
+        while next <= last && (bytes < CHUNK_BYTES || entries.last().is_some_and(Record::is_continued)) {
+            for entry in self.read(partition, (next, last)).await? {
+                (next, bytes) = (entry.header().index.next(), bytes + entry.len());
+                let is_end = bytes >= CHUNK_BYTES && !entry.is_continued();
+                entries.push(entry);
+                if is_end {
+                    break;
+                }
+            }
+        }
+        let last_checksum = entries.last().map_or(0, Record::checksum);
+        let packed = pack_entries(partition.id, &entries).await;
+        let (segment, content) = packed.ok_or_else(|| Setback::Fatal(bad_reply()))?;
+        Ok(Chunk { segment, last_checksum, object: self.write(content).await? })
+    }
+
+    /// Reads and verifies at least one entry, from `from` on.
+    async fn read(
+        &self,
+        partition: &Partition,
+        (from, until): (EntryIndex, EntryIndex),
+    ) -> Result<Vec<Record>, Setback> {
+        let retry = |reason: &dyn std::fmt::Display| Setback::Retry(failure(partition, reason));
+        let read = Command::Cut(CutCommand::ReadEntries { partition: partition.id, from, until });
+        let response = send(&self.work.service, partition, read).await.map_err(|it| retry(&it))?;
+        let CommandResponse::Cut(CutResponse::Entries(entries)) = response else {
+            return Err(Setback::Fatal(bad_reply()));
+        };
+        let records = entries.into_iter().map(|bytes| Record::open(partition.id, bytes));
+        let records: Vec<Record> = records.collect::<Result<_, _>>().map_err(|it| retry(&it))?;
+        let consecutive = records.into_iter().zip(from.0..);
+        let consecutive = consecutive.take_while(|(record, index)| record.header().index.0 == *index);
+        let records: Vec<Record> = consecutive.map(|(record, _)| record).collect();
+        if records.is_empty() {
+            return Err(retry(&format_args!("entry {from} was removed during the backup")));
+        }
+        Ok(records)
+    }
+
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Known {
+    /// Returns the consecutive chunks from the one that has `first`, as far as they end by `last`.
+    fn run(&self, id: PartitionId, (first, last): (EntryIndex, EntryIndex)) -> Vec<Chunk> {
+        let (mut run, mut next) = (Vec::new(), first);
+        while let Some((_, chunk)) = self.chunks.range((id, EntryIndex(0))..=(id, next)).next_back()
+            && (next..=last).contains(&chunk.segment.last)
+        {
+            next = chunk.segment.last.next();
+            run.push(chunk.clone());
+        }
+        run
+    }
+}
+
+fn name_of(home: RemotePartition, segment: &Segment) -> String {
+    segment.name(home.cluster, home.partition)
+}

@@ -1,0 +1,127 @@
+//! Schedules: their settings, their backups, and the retention of those.
+
+use std::time::Duration;
+
+use sprawl_core::cluster::backups::{
+    BackupName, BackupRef, Operation, OperationKind, SCHEDULES_MAX, Schedule,
+};
+use sprawl_core::cluster::metadata::View;
+use sprawl_server_service::authorization::Need;
+use sprawl_server_service::{Caller, ServiceError};
+
+use crate::Backups;
+use crate::repository::Repository;
+use crate::runner::{Work, change};
+
+/// The longest name of a schedule, which leaves room for the time in those of its backups.
+const NAME_BYTES_MAX: usize = 40;
+const EVERY: std::ops::RangeInclusive<Duration> =
+    Duration::from_secs(1)..=Duration::from_secs(366 * 86_400);
+const KEEP_MAX: u32 = 1_000;
+/// The time by which a backup may be late, besides one interval.
+const LATENESS_MAX: Duration = Duration::from_secs(600);
+
+/// The settings of a schedule.
+pub struct NewSchedule {
+    pub every: Duration,
+    pub keep: u32,
+    pub location: Option<String>,
+}
+
+impl Backups {
+    pub async fn list_schedules(&self, caller: &Caller) -> Result<Vec<Schedule>, ServiceError> {
+        self.service.authorize(caller, Need::MONITOR)?;
+        self.service.catch_up_view().await;
+        Ok(Schedule::all(&self.service.view()).collect())
+    }
+
+    /// Creates a schedule, whose first backup is due at once, or changes one.
+    pub async fn put_schedule(
+        &self,
+        caller: &Caller,
+        name: BackupName,
+        NewSchedule { every, keep, location }: NewSchedule,
+    ) -> Result<Schedule, ServiceError> {
+        self.service.authorize(caller, Need::ADMIN)?;
+        if name.as_str().len() > NAME_BYTES_MAX {
+            return Err(ServiceError::invalid("name", format!("exceeds {NAME_BYTES_MAX} bytes")));
+        }
+        if !EVERY.contains(&every) {
+            return Err(ServiceError::invalid("every", "must be between 1 s and 366 days"));
+        }
+        if !(1..=KEEP_MAX).contains(&keep) {
+            return Err(ServiceError::invalid("keep", format!("must be between 1 and {KEEP_MAX}")));
+        }
+        Repository::open(&self.service, location.as_deref())?.names().await?;
+        self.check_level().await?;
+        let plan = |view: &View| {
+            let mut schedule = Schedule::new(name.clone(), every, keep, location.clone());
+            match Schedule::find(view, &name) {
+                Some(old) if old.location == location => {
+                    (schedule.tried, schedule.completed) = (old.tried, old.completed);
+                }
+                None if Schedule::all(view).count() >= SCHEDULES_MAX => {
+                    let detail = format!("the cluster has the maximum of {SCHEDULES_MAX} schedules");
+                    return Err(ServiceError::Conflict(detail));
+                }
+                Some(_) | None => {}
+            }
+            Ok((change(vec![schedule.to_update()]), schedule))
+        };
+        self.service.edit_catalog(plan).await
+    }
+
+    /// Deletes a schedule. Its backups stay.
+    pub async fn delete_schedule(&self, caller: &Caller, name: &BackupName) -> Result<(), ServiceError> {
+        self.service.authorize(caller, Need::ADMIN)?;
+        let plan = |view: &View| {
+            let missing = || ServiceError::NotFound(format!("there is no schedule '{name}'"));
+            let (key, _) = Schedule::find(view, name).ok_or_else(missing)?.to_update();
+            Ok((change(vec![(key, None)]), ()))
+        };
+        self.service.edit_catalog(plan).await
+    }
+
+    /// Returns the schedules whose latest backup has failed, or is overdue.
+    pub fn failing_schedules(&self) -> Vec<BackupName> {
+        let (view, now) = (self.service.view(), self.service.now());
+        let operations: Vec<Operation> = Operation::all(&view).collect();
+        let is_failing = |schedule: &Schedule| {
+            let mut own = operations.iter().rev().filter(|it| {
+                matches!(&it.kind, OperationKind::Backup { schedule: Some(name), .. } if *name == schedule.name)
+            });
+            let has_failed = own.find_map(|it| it.outcome.as_ref()).is_some_and(|it| !it.is_success());
+            let allowed = (2 * schedule.every + LATENESS_MAX).as_millis() as u64;
+            let since = schedule.completed.or(schedule.tried);
+            schedule.tried.is_some() && has_failed || since.is_some_and(|at| now.0 > at.0 + allowed)
+        };
+        Schedule::all(&view).filter(is_failing).map(|schedule| schedule.name).collect()
+    }
+
+    pub(crate) async fn begin_scheduled(&self, schedule: &Schedule) -> Result<(), ServiceError> {
+        let name = self.default_name(Some(&schedule.name));
+        let backup = BackupRef::new(schedule.location.clone(), self.own_cluster()?, name);
+        let kind = OperationKind::Backup { is_full: false, schedule: Some(schedule.name.clone()) };
+        let record_attempt = |view: &View| {
+            let Some(mut current) = Schedule::find(view, &schedule.name) else { return Vec::new() };
+            current.tried = Some(self.service.now());
+            vec![current.to_update()]
+        };
+        self.begin((kind, backup), None, record_attempt).await.map(drop)
+    }
+}
+
+impl Work {
+    /// Deletes the backups of a schedule beyond the number that it keeps.
+    pub(crate) async fn expire_backups(&self, name: &BackupName) -> Result<(), ServiceError> {
+        let Some(schedule) = Schedule::find(&self.service.view(), name) else { return Ok(()) };
+        let cluster = self.operation.backup.cluster;
+        let all = self.repository.summaries(cluster).await?.into_iter();
+        let own = all.filter(|summary| summary.schedule.as_ref() == Some(name));
+        let expired = schedule.expired(own.map(|summary| (summary.time, summary.name)).collect());
+        if !expired.is_empty() {
+            self.repository.delete(cluster, &expired, self.operation.number).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,109 @@
+//! The part of `sprawlctl restore` that uses backups.
+
+use std::collections::BTreeMap;
+
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use super::{Address, REQUEST_TIMEOUT, get, operation, print_list};
+use crate::client::{RequestError, RetryingClient};
+use crate::output::{self, Format, plain};
+
+/// The most topics in one request, whose names must fit into the record of its operation.
+const TOPICS_MAX: usize = 60;
+
+/// The choices of a restore from a backup.
+#[derive(Clone, Copy)]
+pub(crate) struct Options<'a> {
+    pub(crate) retention: Option<&'a str>,
+    /// Whether a whole cluster gets its access policy.
+    pub(crate) has_access: bool,
+    pub(crate) format: Format,
+}
+
+/// Asks which backups a restore should use. An older node knows none.
+pub(crate) async fn plan(client: &RetryingClient, question: &Value) -> anyhow::Result<Value> {
+    let path = "/store/archives/plan-restore";
+    match client.request(Method::POST, path, Some(question), REQUEST_TIMEOUT).await {
+        Err(RequestError::NotFound(_)) => Ok(json!({"has_archive": true})),
+        other => Ok(other?),
+    }
+}
+
+/// Restores what a plan takes from backups. Returns whether nothing is missing.
+pub(crate) async fn follow_plan(
+    client: &RetryingClient,
+    plan: &Value,
+    options: Options<'_>,
+) -> anyhow::Result<bool> {
+    let mut by_backup: BTreeMap<String, Vec<(String, String)>> = BTreeMap::new();
+    by_backup.extend(plan["backup"].as_str().map(|name| (name.to_owned(), Vec::new())));
+    for (topic, backup) in plan["topics"].as_object().into_iter().flatten() {
+        by_backup.entry(plain(backup)).or_default().push((topic.clone(), topic.clone()));
+    }
+    let mut is_complete = true;
+    for (name, topics) in by_backup {
+        let cluster = plan["cluster_id"].as_str().map(str::to_owned);
+        is_complete &= restore(client, &Address { name, location: None, cluster }, &topics, options).await?;
+    }
+    for problem in plan["problems"].as_array().into_iter().flatten() {
+        output::warn(&plain(problem));
+        is_complete = false;
+    }
+    Ok(is_complete)
+}
+
+/// Restores topics, each with its new name, or else the whole cluster. Returns whether nothing is
+/// missing.
+pub(crate) async fn restore(
+    client: &RetryingClient,
+    from: &Address,
+    topics: &[(String, String)],
+    options: Options<'_>,
+) -> anyhow::Result<bool> {
+    let (path, mut is_complete) = (from.path(Some("restore")), true);
+    let parts = if topics.is_empty() { vec![topics] } else { topics.chunks(TOPICS_MAX).collect() };
+    for part in parts {
+        let names: Vec<_> = part.iter().map(|(topic, new)| json!({"topic": topic, "as": new})).collect();
+        let mut body = json!({"topics": names, "access": options.has_access});
+        options.retention.iter().for_each(|retention| body["retention"] = json!(retention));
+        let ended = operation::perform(client, Method::POST, &path, Some(&body)).await?;
+        if operation::warn_of_failures(&ended) {
+            let backup = get(client, &Address::of_operation(&ended).path(None)).await?;
+            print_restored(&backup, part, options)?;
+        } else if ended["error"].is_null() {
+            output::warn(&format!("all else was restored from backup {}", from.name));
+        }
+        is_complete &= ended["status"] == "complete";
+    }
+    Ok(is_complete)
+}
+
+fn print_restored(backup: &Value, topics: &[(String, String)], options: Options<'_>) -> anyhow::Result<()> {
+    let mut rows = Vec::new();
+    for old in backup["archived"].as_array().into_iter().flatten() {
+        let own = plain(&old["topic"]);
+        let named = topics.iter().filter(|(topic, _)| *topic == own).map(|(_, new)| new);
+        for name in named.chain(topics.is_empty().then_some(&own)) {
+            let subscriptions = if *name == own { old["subscriptions"].clone() } else { json!([]) };
+            rows.push(json!({
+                "status": "restored", "topic": name, "message_count": old["messages"], "lost": 0,
+                "newest_message": old["newest_message"], "subscriptions": subscriptions,
+                "names_taken": [], "left_out": 0, "expired": 0, "backup": backup["name"],
+            }));
+        }
+    }
+    let fields = ["topic", "message_count", "newest_message", "subscriptions"];
+    print_list(&json!(rows), &fields, options.format)?;
+    if options.format == Format::Json {
+        return Ok(());
+    }
+    output::line(&format!("restored backup {} of {}", plain(&backup["name"]), plain(&backup["time"])))?;
+    if topics.is_empty() {
+        output::line("jobs continue from their state; connectors and mirrors are paused")?;
+    }
+    if topics.is_empty() && !options.has_access {
+        output::line("`sprawlctl restore --access` adds the users, roles, API tokens and ACLs")?;
+    }
+    Ok(())
+}

@@ -1,0 +1,371 @@
+//! /backups, /backup-operations and /backup-schedules.
+
+mod documents;
+
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::{get, post, put};
+use serde::de::DeserializeOwned;
+use sprawl_core::cluster::backups::{Operation, RestorePlan};
+use sprawl_server_backups::{BackupAddress, Backups, NewBackup, NewSchedule};
+use sprawl_server_service::archive::restore::parse_until;
+use sprawl_server_service::{Caller, Service};
+use utoipa::{IntoParams, Modify, OpenApi, openapi};
+
+use crate::api::codec::query::{NoQuery, PathParam, Query};
+use crate::api::codec::schema::nullable_duration;
+use crate::api::codec::{body, decode, schema};
+use crate::api::{ApiState, json};
+use crate::problem::{Problem, ProblemDocument};
+use documents::{
+    Backup, BackupEntry, BackupList, BackupOperation, BackupOperationList, BackupRequest,
+    BackupSchedule, BackupScheduleList, BackupScheduleSettings, RestoreAdvice, RestoreQuestion,
+    RestoreRequest, RestoredName,
+};
+
+/// The number of its backups that a schedule keeps by default.
+const KEEP_DEFAULT: u32 = 7;
+
+pub(super) fn routes() -> Router<ApiState> {
+    Router::new()
+        .route("/backup", post(back_up))
+        .route("/backups", get(list_backups).post(start_backup))
+        .route("/backups/{name}", get(get_backup).delete(delete_backup))
+        .route("/backups/{name}/verify", post(verify_backup))
+        .route("/backups/{name}/restore", post(restore_backup))
+        .route("/backup-operations", get(list_backup_operations))
+        .route("/backup-schedules", get(list_backup_schedules))
+        .route("/backup-schedules/{name}", put(put_backup_schedule).delete(delete_backup_schedule))
+        .route("/store/archives/plan-restore", post(plan_restore))
+}
+
+/// Adds the endpoints to the OpenAPI document.
+#[derive(OpenApi)]
+#[openapi(paths(
+    back_up,
+    list_backups,
+    start_backup,
+    get_backup,
+    delete_backup,
+    verify_backup,
+    restore_backup,
+    list_backup_operations,
+    list_backup_schedules,
+    put_backup_schedule,
+    delete_backup_schedule,
+    plan_restore
+))]
+pub(super) struct BackupOperations;
+
+impl Modify for BackupOperations {
+    fn modify(&self, document: &mut openapi::OpenApi) {
+        document.merge(Self::openapi());
+    }
+}
+
+/// The query parameters that say where a backup is.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Place {
+    /// `s3://BUCKET/PREFIX`, or the absolute path of a folder. Defaults to the object store. Needs
+    /// a cluster administrator.
+    location: Option<String>,
+    /// Id of the cluster that was backed up. Needed only if several others have this name.
+    #[param(value_type = Option<schema::Hexadecimal>, inline)]
+    cluster_id: Option<String>,
+}
+
+fn address(name: PathParam, mut query: Query) -> Result<BackupAddress, Problem> {
+    let place = Place { location: query.take("location"), cluster_id: query.take("cluster_id") };
+    query.finish("location, cluster_id")?;
+    let cluster = place.cluster_id.map(|id| PathParam(id).parse()).transpose()?;
+    Ok(BackupAddress { name: name.parse()?, location: place.location, cluster })
+}
+
+/// Reads a body that may be empty.
+async fn options<T: Default + DeserializeOwned>(
+    service: &Service,
+    request: Request,
+) -> Result<T, Problem> {
+    let buffered = body::read(service, request).await?;
+    if buffered.bytes.trim_ascii().is_empty() { Ok(T::default()) } else { decode::parse(&buffered.bytes) }
+}
+
+fn started(operation: Operation) -> Response {
+    json(StatusCode::ACCEPTED, &BackupOperation::from(operation))
+}
+
+/// Makes a backup in the object store, and waits for it.
+///
+/// Responds once the backup is complete, or fails after ten minutes. `POST /backups` has options,
+/// and does not wait.
+#[utoipa::path(
+    post, path = "/backup", tag = "store",
+    responses(
+        (status = 200, description = "The backup is complete", body = Backup),
+        (status = 409, description = "The node has no object store", body = ProblemDocument),
+        (status = 503, description = "The backup is incomplete; retry", body = ProblemDocument),
+        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+    )
+)]
+async fn back_up(State(backups): State<Backups>, caller: Caller, _: NoQuery) -> Result<Response, Problem> {
+    let backup = backups.back_up(&caller).await?.map_or_else(Backup::from, Backup::from);
+    Ok(json(StatusCode::OK, &backup))
+}
+
+/// Lists the backups of all clusters in one location.
+#[utoipa::path(
+    get, path = "/backups", tag = "store",
+    params(("location" = Option<String>, Query,
+        description = "A bucket or folder instead of the object store. Needs an administrator")),
+    responses(
+        (status = 200, description = "The backups", body = BackupList),
+        (status = 409, description = "The location cannot be used", body = ProblemDocument),
+        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+    )
+)]
+async fn list_backups(
+    State(service): State<Service>,
+    State(backups): State<Backups>,
+    caller: Caller,
+    mut query: Query,
+) -> Result<Response, Problem> {
+    let location = query.take("location");
+    query.finish("location")?;
+    let (all, own) = (backups.list_backups(&caller, location.as_deref()).await?, service.view().cluster);
+    let entries = all.into_iter().map(|listed| {
+        let is_own = own == Some(listed.cluster);
+        BackupEntry::new(listed, is_own)
+    });
+    Ok(json(StatusCode::OK, &BackupList { backups: entries.collect() }))
+}
+
+/// Starts a backup.
+///
+/// It is a consistent cut of the whole cluster, and never changes. `GET /backup-operations` shows
+/// the progress.
+#[utoipa::path(
+    post, path = "/backups", tag = "store",
+    request_body = BackupRequest,
+    responses(
+        (status = 202, description = "The operation has started", body = BackupOperation),
+        (status = 409, description = "The location cannot be used, or another operation is running",
+            body = ProblemDocument),
+        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+    )
+)]
+async fn start_backup(
+    State(service): State<Service>,
+    State(backups): State<Backups>,
+    caller: Caller,
+    _: NoQuery,
+    request: Request,
+) -> Result<Response, Problem> {
+    let BackupRequest { name, location, full } = options(&service, request).await?;
+    let name = name.map(|name| PathParam(name).parse()).transpose()?;
+    Ok(started(backups.start_backup(&caller, NewBackup { name, location, is_full: full }).await?))
+}
+
+/// Returns the contents of a backup.
+#[utoipa::path(
+    get, path = "/backups/{name}", tag = "store",
+    params(("name" = inline(schema::BackupName), Path, description = "Backup name"), Place),
+    responses(
+        (status = 200, description = "The backup", body = Backup),
+        (status = 404, description = "The backup does not exist",
+            body = ProblemDocument),
+        (status = 409, description = "The location cannot be used", body = ProblemDocument),
+        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+    )
+)]
+async fn get_backup(
+    State(backups): State<Backups>,
+    caller: Caller,
+    name: PathParam,
+    query: Query,
+) -> Result<Response, Problem> {
+    let summary = backups.describe_backup(&caller, address(name, query)?).await?;
+    Ok(json(StatusCode::OK, &Backup::from(summary)))
+}
+
+/// Starts to delete a backup, and the objects that no other one uses.
+#[utoipa::path(
+    delete, path = "/backups/{name}", tag = "store",
+    params(("name" = inline(schema::BackupName), Path, description = "Backup name"), Place),
+    responses(
+        (status = 202, description = "The operation has started", body = BackupOperation),
+        (status = 404, description = "The backup does not exist",
+            body = ProblemDocument),
+        (status = 409, description = "The location cannot be used, or another operation is running",
+            body = ProblemDocument),
+        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+    )
+)]
+async fn delete_backup(
+    State(backups): State<Backups>,
+    caller: Caller,
+    name: PathParam,
+    query: Query,
+) -> Result<Response, Problem> {
+    Ok(started(backups.start_deletion(&caller, address(name, query)?).await?))
+}
+
+/// Starts to read and check every object of a backup.
+#[utoipa::path(
+    post, path = "/backups/{name}/verify", tag = "store",
+    params(("name" = inline(schema::BackupName), Path, description = "Backup name"), Place),
+    responses(
+        (status = 202, description = "The operation has started", body = BackupOperation),
+        (status = 404, description = "The backup does not exist",
+            body = ProblemDocument),
+        (status = 409, description = "The location cannot be used, or another operation is running",
+            body = ProblemDocument),
+        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+    )
+)]
+async fn verify_backup(
+    State(backups): State<Backups>,
+    caller: Caller,
+    name: PathParam,
+    query: Query,
+) -> Result<Response, Problem> {
+    Ok(started(backups.start_verification(&caller, address(name, query)?).await?))
+}
+
+/// Starts to restore the whole cluster, or some topics, from a backup.
+///
+/// It checks all objects first, and overwrites nothing. If its node stops, another one continues.
+/// Repeating the request completes a restore that has failed.
+#[utoipa::path(
+    post, path = "/backups/{name}/restore", tag = "store",
+    params(("name" = inline(schema::BackupName), Path, description = "Backup name"), Place),
+    request_body = RestoreRequest,
+    responses(
+        (status = 202, description = "The operation has started", body = BackupOperation),
+        (status = 404, description = "The backup does not exist",
+            body = ProblemDocument),
+        (status = 409, description = "The location cannot be used, or another operation is running",
+            body = ProblemDocument),
+        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+    )
+)]
+async fn restore_backup(
+    State(service): State<Service>,
+    State(backups): State<Backups>,
+    caller: Caller,
+    name: PathParam,
+    query: Query,
+    request: Request,
+) -> Result<Response, Problem> {
+    let from = address(name, query)?;
+    let RestoreRequest { topics, retention, access } = options(&service, request).await?;
+    let mut plan = RestorePlan::default();
+    (plan.retention, plan.has_access) = (nullable_duration(retention), access.unwrap_or(true));
+    for RestoredName { topic, target } in topics {
+        let target = PathParam(target.unwrap_or_else(|| topic.clone())).parse()?;
+        plan.topics.push((PathParam(topic).parse()?, target));
+    }
+    Ok(started(backups.start_restore(&caller, from, plan).await?))
+}
+
+/// Says which backups a restore should use instead of the archive. It changes nothing.
+#[utoipa::path(
+    post, path = "/store/archives/plan-restore", tag = "store",
+    request_body = RestoreQuestion,
+    responses(
+        (status = 200, description = "The sources", body = RestoreAdvice),
+        (status = 409, description = "The node has no object store", body = ProblemDocument),
+        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+    )
+)]
+async fn plan_restore(
+    State(service): State<Service>,
+    State(backups): State<Backups>,
+    caller: Caller,
+    _: NoQuery,
+    request: Request,
+) -> Result<Response, Problem> {
+    let RestoreQuestion { cluster_id, topics, until } = options(&service, request).await?;
+    let from = cluster_id.map(|id| PathParam(id).parse()).transpose()?;
+    let topics: Result<Vec<_>, _> = topics.into_iter().map(|it| PathParam(it).parse()).collect();
+    let sources = backups.plan_restore(&caller, from, &topics?, parse_until(until.as_deref())?).await?;
+    Ok(json(StatusCode::OK, &RestoreAdvice::from(sources)))
+}
+
+/// Lists the recent backups, verifications, deletions and restores, with their progress.
+#[utoipa::path(
+    get, path = "/backup-operations", tag = "store",
+    responses((status = 200, description = "The operations", body = BackupOperationList))
+)]
+async fn list_backup_operations(
+    State(backups): State<Backups>,
+    caller: Caller,
+    _: NoQuery,
+) -> Result<Response, Problem> {
+    let (all, supported) = backups.list_operations(&caller).await?;
+    let operations = all.into_iter().map(Into::into).collect();
+    Ok(json(StatusCode::OK, &BackupOperationList { supported, operations }))
+}
+
+/// Lists the backup schedules.
+#[utoipa::path(
+    get, path = "/backup-schedules", tag = "store",
+    responses((status = 200, description = "The schedules", body = BackupScheduleList))
+)]
+async fn list_backup_schedules(
+    State(backups): State<Backups>,
+    caller: Caller,
+    _: NoQuery,
+) -> Result<Response, Problem> {
+    let (all, failing) = (backups.list_schedules(&caller).await?, backups.failing_schedules());
+    let schedules = all.into_iter().map(|one| BackupSchedule::new(one, &failing)).collect();
+    Ok(json(StatusCode::OK, &BackupScheduleList { schedules }))
+}
+
+/// Creates a backup schedule, whose first backup starts at once, or changes one.
+#[utoipa::path(
+    put, path = "/backup-schedules/{name}", tag = "store",
+    params(("name" = inline(schema::BackupName), Path, description = "Schedule name")),
+    request_body = BackupScheduleSettings,
+    responses(
+        (status = 200, description = "The schedule", body = BackupSchedule),
+        (status = 409, description = "The location cannot be used", body = ProblemDocument),
+        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+    )
+)]
+async fn put_backup_schedule(
+    State(service): State<Service>,
+    State(backups): State<Backups>,
+    caller: Caller,
+    name: PathParam,
+    _: NoQuery,
+    request: Request,
+) -> Result<Response, Problem> {
+    let BackupScheduleSettings { every, keep, location } =
+        decode::parse(&body::read(&service, request).await?.bytes)?;
+    let new = NewSchedule { every: every.0, keep: keep.unwrap_or(KEEP_DEFAULT), location };
+    let schedule = backups.put_schedule(&caller, name.parse()?, new).await?;
+    Ok(json(StatusCode::OK, &BackupSchedule::new(schedule, &backups.failing_schedules())))
+}
+
+/// Deletes a backup schedule. Its backups stay.
+#[utoipa::path(
+    delete, path = "/backup-schedules/{name}", tag = "store",
+    params(("name" = inline(schema::BackupName), Path, description = "Schedule name")),
+    responses(
+        (status = 204, description = "The schedule is deleted"),
+        (status = 404, description = "The schedule does not exist", body = ProblemDocument),
+        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+    )
+)]
+async fn delete_backup_schedule(
+    State(backups): State<Backups>,
+    caller: Caller,
+    name: PathParam,
+    _: NoQuery,
+) -> Result<Response, Problem> {
+    backups.delete_schedule(&caller, &name.parse()?).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}

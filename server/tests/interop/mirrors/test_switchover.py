@@ -1,0 +1,106 @@
+"""What a planned switchover carries over or refuses, and its recovery."""
+
+import threading
+from contextlib import suppress
+
+from mirroring import create, messages, publish, url, wait_until_equal
+from nodes import wait_for
+
+
+def drain(node, name):
+    """Acknowledges and returns all that a subscription delivers."""
+    seen = []
+    while pulled := node.get(f"/subscriptions/{name}/messages?max=100&wait=1s")["messages"]:
+        node.call("POST", f"/subscriptions/{name}/ack", {"tokens": tokens(pulled)})
+        seen += pulled
+    return seen
+
+
+def tokens(pulled):
+    return [one["ack_token"] for one in pulled]
+
+
+def is_writable(node):
+    return node.request("POST", "/publish", {"topic": "orders", "payload": "x"})[0] == 200
+
+
+def test_conflict_is_reported_and_refuses_the_switchover(pair):
+    east, west = pair
+    west.call("POST", "/subscribe", {"id": "billing", "topics": ["paid"]})
+    for topic in ("paid", "orders"):
+        publish(east, topic, range(10))
+    create(west, [url(east)])
+    wait_until_equal(east, west, "orders")
+    assert "'paid'" in west.get("/mirrors/dr")["error"]
+    assert 'sprawl_mirror_conflicts{mirror="dr"} 1' in west.request("GET", "/metrics")[1]
+    for options in ({"dry_run": True}, {}):
+        status, text = west.request("POST", "/mirrors/dr/promote", options)
+        assert (status, "topic 'paid'" in text) == (409, True), text
+    assert west.request("DELETE", "/topics/paid")[0] in (200, 204)
+    assert west.request("POST", "/mirrors/dr/promote", {"dry_run": True})[0] == 204
+    assert is_writable(east)
+    west.call("POST", "/mirrors/dr/promote")
+    assert len(messages(west, "paid")) == 10
+
+
+def test_settings_acknowledgements_and_dead_letters_are_carried_over(pair):
+    east, west = pair
+    only_eu = {"headers": {"region": "eu"}}
+    east.call("POST", "/subscribe", {"id": "s", "topics": ["orders"], "filter": only_eu})
+    create(west, [url(east)])
+    wait_for("the subscription", lambda: west.request("GET", "/subscriptions/s")[0] == 200)
+    east.call("PATCH", "/subscriptions/s", {"filter": None})
+    publish(east, "orders", [0], delay="1d")
+    publish(east, "orders", [1])
+    failed = tokens(east.get("/subscriptions/s/messages?wait=9s")["messages"])
+    east.call("POST", "/subscriptions/s/nack", {"tokens": failed, "dead_letter": True})
+    publish(east, "orders", range(2, 50))
+    assert len(drain(east, "s")) == 48
+    west.call("POST", "/mirrors/dr/promote")
+    publish(west, "orders", [50])
+    assert [one["payload"] for one in drain(west, "s")] == ["50"]
+    assert [one["payload"] for one in messages(west, "_dead.orders")] == ["1"]
+
+
+def test_keys_stay_in_order_across_a_split(pair):
+    east, west = pair
+    east.create_topic("orders", 1)
+    east.call("POST", "/subscribe", {"id": "s", "topics": ["orders"]})
+    publish(east, "orders", range(700))
+    east.call("PATCH", "/topics/orders", {"partitions": 2})
+    later = iter(range(700, 10**6, 7))
+
+    def has_moved():
+        first = next(later)
+        publish(east, "orders", range(first, first + 7))
+        return any(one["partition"] == 1 for one in messages(east, "orders"))
+
+    wait_for("a moved key", has_moved)
+    create(west, [url(east)])
+    wait_until_equal(east, west, "orders")
+    west.call("POST", "/mirrors/dr/promote")
+    seen = [int(one["payload"]) for one in drain(west, "s")]
+    assert len(seen) == len(messages(east, "orders"))
+    assert sorted(seen, key=lambda n: n % 7) == sorted(seen, key=lambda n: (n % 7, n))
+
+
+def test_interrupted_switchover_rolls_back_by_itself(pair):
+    east, west = pair
+    east.call("POST", "/publish/batch", [{"topic": "orders", "payload": "x" * 100_000}] * 20)
+    create(west, [url(east)], rate_limit="10KiB", compression="none")
+    wait_for("the topic", lambda: "orders" in west.topics())
+
+    def promote():
+        with suppress(OSError):
+            west.request("POST", "/mirrors/dr/promote", {"timeout": "5s"})
+
+    request = threading.Thread(target=promote)
+    request.start()
+    wait_for("a read-only source", lambda: not is_writable(east))
+    west.kill()
+    request.join()
+    west.start()
+    west.wait_until_ready()
+    wait_for("a writable source", lambda: is_writable(east), 60)
+    assert not is_writable(west)
+    assert west.get("/mirrors/dr")["switchover_error"]
