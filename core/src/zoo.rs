@@ -431,6 +431,10 @@ pub enum Bug {
     HoldCommitsOn,
     /// A backup takes the partition's state when it reads it, instead of at its cut.
     StateTakenLate,
+    /// The deletion of a backup also removes the objects that it shares with others.
+    SharedObjectsDeleted,
+    /// No node continues a restore whose node has died.
+    RestoreNotResumed,
     /// No node continues a promotion or a failback whose node has died.
     SwitchoverNotResumed,
     /// The rollback of a switchover ends without making the source writable.

@@ -188,6 +188,7 @@ impl NodeHandle {
         // The archive comes first, so that retries during its outage do not use up data keys.
         if let Some(archive) = &self.archive {
             archive.rotate_key().await.map_err(EncryptionError::Archive)?;
+            self.rotate_backup_keys().await.map_err(EncryptionError::Archive)?;
         }
         keyring.rotate_data_key().await
     }

@@ -16,8 +16,8 @@ use crate::cluster::message::{
     ControlMessage, JoinError, Joined, LogEnds, LogEndsQuery, ReplicaReport,
 };
 use crate::cluster::metadata::{
- ClusterRestore,    CatalogChange, Change, IsrChange, Leaving, RestoredTopic, SettingKey, SettingUpdate,
-    SettingValue, View,
+    CatalogChange, Change, ClusterRestore, IsrChange, Leaving, RestoredTopic, SettingKey,
+    SettingUpdate, SettingValue, View,
 };
 use crate::cluster::pattern::TopicPattern;
 use crate::cluster::subscription::{DeliveryPatch, StartFrom};

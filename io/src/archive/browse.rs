@@ -9,7 +9,8 @@ use sprawl_core::broker::log::Segment;
 use sprawl_core::broker::replication::RestorePoint;
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{
-    RestoreCut, RestoredSubscription, RestoredTopic, SettingKey, SettingScope, SettingValue, View, WriteMode,
+    RestoreCut, RestoredSubscription, RestoredTopic, SettingKey, SettingScope, SettingValue, View,
+    WriteMode,
 };
 use sprawl_core::cluster::remote::{Origin, RemotePartition};
 use sprawl_core::cluster::topic::{Topic, TopicConfig};

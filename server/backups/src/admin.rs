@@ -76,30 +76,44 @@ impl Backups {
     }
 
     /// Returns the recorded operations, oldest first, and whether the cluster can run any.
-    pub async fn list_operations(&self, caller: &Caller) -> Result<(Vec<Operation>, bool), ServiceError> {
+    pub async fn list_operations(
+        &self,
+        caller: &Caller,
+    ) -> Result<(Vec<Operation>, bool), ServiceError> {
         self.service.authorize(caller, Need::MONITOR)?;
         let is_supported = self.check_level().await.is_ok();
         self.service.catch_up_view().await;
         Ok((Operation::all(&self.service.view()).collect(), is_supported))
     }
 
-    pub async fn start_backup(&self, caller: &Caller, new: NewBackup) -> Result<Operation, ServiceError> {
+    pub async fn start_backup(
+        &self,
+        caller: &Caller,
+        new: NewBackup,
+    ) -> Result<Operation, ServiceError> {
         self.service.authorize(caller, Need::ADMIN)?;
         let NewBackup { name, location, is_full } = new;
-        let (repository, cluster) = (Repository::open(&self.service, location.as_deref())?, self.own_cluster()?);
+        let (repository, cluster) =
+            (Repository::open(&self.service, location.as_deref())?, self.own_cluster()?);
         if let Some(name) = &name
             && repository.has(cluster, name).await?
         {
-            return Err(ServiceError::Conflict(format!("backup '{name}' exists, and never changes")));
+            return Err(ServiceError::Conflict(format!(
+                "backup '{name}' exists, and never changes"
+            )));
         }
-        let backup = BackupRef::new(location, cluster, name.unwrap_or_else(|| self.default_name(None)));
+        let backup =
+            BackupRef::new(location, cluster, name.unwrap_or_else(|| self.default_name(None)));
         let kind = OperationKind::Backup { is_full, schedule: None };
         self.begin((kind, backup), Some(caller), |_| Vec::new()).await
     }
 
     /// Makes a backup in the cluster's object store once no other operation runs, and waits for it.
     /// Until all nodes support named backups, only archives everything, and returns that report.
-    pub async fn back_up(&self, caller: &Caller) -> Result<Result<Summary, BackupReport>, ServiceError> {
+    pub async fn back_up(
+        &self,
+        caller: &Caller,
+    ) -> Result<Result<Summary, BackupReport>, ServiceError> {
         self.service.authorize(caller, Need::ADMIN)?;
         self.service.archive()?;
         let backup = async {
@@ -122,11 +136,19 @@ impl Backups {
         })
     }
 
-    pub async fn start_verification(&self, caller: &Caller, of: BackupAddress) -> Result<Operation, ServiceError> {
+    pub async fn start_verification(
+        &self,
+        caller: &Caller,
+        of: BackupAddress,
+    ) -> Result<Operation, ServiceError> {
         self.start_on(caller, of, OperationKind::Verify).await
     }
 
-    pub async fn start_deletion(&self, caller: &Caller, of: BackupAddress) -> Result<Operation, ServiceError> {
+    pub async fn start_deletion(
+        &self,
+        caller: &Caller,
+        of: BackupAddress,
+    ) -> Result<Operation, ServiceError> {
         self.start_on(caller, of, OperationKind::Delete).await
     }
 
@@ -139,13 +161,19 @@ impl Backups {
         self.service.authorize(caller, Need::ADMIN)?;
         check_lifetime("retention", plan.retention)?;
         if sprawl_core::wire::length(&plan.topics) > RESTORED_TOPICS_BYTES_MAX {
-            return Err(ServiceError::invalid("topics", "the names exceed 32 KiB; restore fewer at once"));
+            return Err(ServiceError::invalid(
+                "topics",
+                "the names exceed 32 KiB; restore fewer at once",
+            ));
         }
         let mut targets = BTreeSet::new();
         for (source, target) in &plan.topics {
             let is_reserved = target.as_str().starts_with('_') && source != target;
             if source.is_internal() || is_reserved {
-                return Err(ServiceError::invalid("topics", format!("the name '{target}' is reserved")));
+                return Err(ServiceError::invalid(
+                    "topics",
+                    format!("the name '{target}' is reserved"),
+                ));
             }
             if !targets.insert(target) {
                 return Err(ServiceError::invalid("topics", format!("'{target}' is given twice")));
@@ -160,8 +188,10 @@ impl Backups {
 
     /// Returns a name such as `daily-20260301-093000-7f3a`.
     pub(crate) fn default_name(&self, schedule: Option<&BackupName>) -> BackupName {
-        let digits: String = duration::rfc3339(self.service.now()).matches(char::is_numeric).collect();
-        let (date, time, random) = (&digits[..8], &digits[8..14], self.service.random_number() as u16);
+        let digits: String =
+            duration::rfc3339(self.service.now()).matches(char::is_numeric).collect();
+        let (date, time, random) =
+            (&digits[..8], &digits[8..14], self.service.random_number() as u16);
         let prefix = schedule.map(|name| format!("{name}-")).unwrap_or_default();
         format!("{prefix}{date}-{time}-{random:04x}").parse().expect("a valid name")
     }
@@ -203,12 +233,21 @@ impl Backups {
     }
 
     /// Opens a location. Any but the default makes the node use its credentials or its disks.
-    fn open_to_read(&self, caller: &Caller, location: Option<&str>) -> Result<Repository, ServiceError> {
-        self.service.authorize(caller, if location.is_some() { Need::ADMIN } else { Need::MONITOR })?;
+    fn open_to_read(
+        &self,
+        caller: &Caller,
+        location: Option<&str>,
+    ) -> Result<Repository, ServiceError> {
+        self.service
+            .authorize(caller, if location.is_some() { Need::ADMIN } else { Need::MONITOR })?;
         Repository::open(&self.service, location)
     }
 
-    async fn find(&self, repository: &Repository, address: BackupAddress) -> Result<BackupRef, ServiceError> {
+    async fn find(
+        &self,
+        repository: &Repository,
+        address: BackupAddress,
+    ) -> Result<BackupRef, ServiceError> {
         let BackupAddress { name, location, cluster } = address;
         let all = repository.names().await?.into_iter();
         let matching = all.filter(|(id, it)| *it == name && cluster.is_none_or(|own| own == *id));

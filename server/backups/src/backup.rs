@@ -93,7 +93,12 @@ impl Work {
     }
 
     /// Checks that the store has all objects, including those of earlier backups.
-    async fn check_presence(&self, copier: &Copier<'_>, all: Vec<ObjectRef>) -> Result<(), Setback> {
+    async fn check_presence(
+        &self,
+        copier: &Copier<'_>,
+        all: Vec<ObjectRef>,
+    ) -> Result<(), Setback> {
+        self.repository.store.check_place(self.operation.backup.cluster).await?;
         let checks = stream::iter(all).map(|object| async move {
             let size = self.repository.store.size(&object.name).await?;
             Ok::<_, Setback>((size != Some(object.bytes)).then_some(object))

@@ -61,7 +61,9 @@ impl From<ArchiveReadError> for Setback {
 impl<'a> Copier<'a> {
     pub(crate) fn new(work: &'a Work, previous: Option<Manifest>) -> Self {
         let mut known = Known::default();
-        for PartitionCopy { id, segments, chunks, .. } in previous.into_iter().flat_map(|it| it.partitions) {
+        for PartitionCopy { id, segments, chunks, .. } in
+            previous.into_iter().flat_map(|it| it.partitions)
+        {
             let named = |one: SegmentCopy| (name_of(one.home, &one.segment), one.object);
             known.segments.extend(segments.into_iter().map(named));
             known.chunks.extend(chunks.into_iter().map(|one| ((id, one.segment.first), one)));
@@ -169,7 +171,9 @@ impl<'a> Copier<'a> {
     ) -> Result<Chunk, Setback> {
         let (mut entries, mut bytes) = (Vec::<Record>::new(), 0);
         // A chunk never ends inside an atomic batch (rule A1).
-        while next <= last && (bytes < CHUNK_BYTES || entries.last().is_some_and(Record::is_continued)) {
+        while next <= last
+            && (bytes < CHUNK_BYTES || entries.last().is_some_and(Record::is_continued))
+        {
             for entry in self.read(partition, (next, last)).await? {
                 (next, bytes) = (entry.header().index.next(), bytes + entry.len());
                 let is_end = bytes >= CHUNK_BYTES && !entry.is_continued();
@@ -200,7 +204,8 @@ impl<'a> Copier<'a> {
         let records = entries.into_iter().map(|bytes| Record::open(partition.id, bytes));
         let records: Vec<Record> = records.collect::<Result<_, _>>().map_err(|it| retry(&it))?;
         let consecutive = records.into_iter().zip(from.0..);
-        let consecutive = consecutive.take_while(|(record, index)| record.header().index.0 == *index);
+        let consecutive =
+            consecutive.take_while(|(record, index)| record.header().index.0 == *index);
         let records: Vec<Record> = consecutive.map(|(record, _)| record).collect();
         if records.is_empty() {
             return Err(retry(&format_args!("entry {from} was removed during the backup")));

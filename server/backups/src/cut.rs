@@ -61,9 +61,8 @@ pub(crate) async fn take(service: &Service, id: CutId) -> Result<Snapshot, Strin
 /// Has all leaders drop the cuts before `id`. Fails if one does not answer.
 pub(crate) async fn clear(service: &Service, id: CutId) -> Result<(), String> {
     let all: Vec<_> = service.view().partitions.values().cloned().collect();
-    let cleared = stream::iter(all).map(|partition| async move {
-        command(service, &partition, CutCommand::Clear(id)).await
-    });
+    let cleared = stream::iter(all)
+        .map(|partition| async move { command(service, &partition, CutCommand::Clear(id)).await });
     let cleared = cleared.buffer_unordered(CONCURRENT_HOLDS_MAX).collect::<Vec<_>>();
     let results = timeout(CLEAR_WAIT, cleared).await.map_err(|_| "a leader does not answer")?;
     results.into_iter().try_for_each(|result| result.map(drop))

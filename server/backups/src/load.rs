@@ -54,7 +54,9 @@ impl Work {
                     }
                     state_step(state.clone().unwrap_or_default(), at)
                 }
-                LoadProgress::NeedsEntries(first) => self.entries_step(load, first, &mut entries).await?,
+                LoadProgress::NeedsEntries(first) => {
+                    self.entries_step(load, first, &mut entries).await?
+                }
                 _ => {
                     sleep(POLL_INTERVAL).await;
                     LoadStep::Status
@@ -66,7 +68,10 @@ impl Work {
         }
     }
 
-    pub(crate) async fn read_image(&self, copy: &PartitionCopy) -> Result<PartitionImage, ServiceError> {
+    pub(crate) async fn read_image(
+        &self,
+        copy: &PartitionCopy,
+    ) -> Result<PartitionImage, ServiceError> {
         let state = match &copy.state {
             StateCopy::Inline(state) => state.clone(),
             StateCopy::Object(object) => self.repository.read(object).await?,
@@ -81,7 +86,8 @@ impl Work {
         first: EntryIndex,
     ) -> Result<Option<Vec<Record>>, ServiceError> {
         let Some((segment, object)) = copy.holder_of(first) else { return Ok(None) };
-        let mut entries = unpack_entries(copy.id, segment, &self.repository.read(object).await?).await?;
+        let mut entries =
+            unpack_entries(copy.id, segment, &self.repository.read(object).await?).await?;
         entries.retain(|entry| entry.header().index >= first);
         Ok(Some(entries).filter(|entries| !entries.is_empty()))
     }
@@ -92,8 +98,11 @@ impl Work {
         let cluster = self.service.view().cluster.ok_or_else(ServiceError::timed_out)?;
         let home = RemotePartition { cluster, partition: load.target.id };
         for copy in &load.copy.segments {
-            let (archive, content) = (self.service.archive()?, self.repository.read(&copy.object).await?);
-            sizes.push(archive.adopt_segment((copy.home.partition, home), &copy.segment, content).await?);
+            let (archive, content) =
+                (self.service.archive()?, self.repository.read(&copy.object).await?);
+            sizes.push(
+                archive.adopt_segment((copy.home.partition, home), &copy.segment, content).await?,
+            );
             self.advance(copy.object.bytes);
         }
         if let Some(committed) = load.committed {
@@ -115,12 +124,17 @@ impl Work {
         if read.first().is_none_or(|entry| entry.header().index != first) {
             let missing = || ServiceError::Corrupt(format!("the backup lacks entry {first}"));
             *read = self.read_entries(copy, first).await?.ok_or_else(missing)?;
-            let chunk = copy.chunks.iter().find(|it| (it.segment.first..=it.segment.last).contains(&first));
+            let chunk =
+                copy.chunks.iter().find(|it| (it.segment.first..=it.segment.last).contains(&first));
             self.advance(chunk.map_or(0, |chunk| chunk.object.bytes));
         }
         let (mut entries, mut bytes) = (Vec::new(), 0);
         for entry in read.iter() {
-            let moved = if copy.id == target.id { entry.clone() } else { move_entry(entry, copy.id, target.id)? };
+            let moved = if copy.id == target.id {
+                entry.clone()
+            } else {
+                move_entry(entry, copy.id, target.id)?
+            };
             bytes += moved.len();
             entries.push(moved.bytes().clone());
             // A write never ends inside an atomic batch (rule A1).

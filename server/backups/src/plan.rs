@@ -8,6 +8,7 @@ use sprawl_core::ids::{ClusterId, TopicName};
 use sprawl_core::time::WallTime;
 use sprawl_io::archive::ArchiveClient;
 use sprawl_server_formats::duration::rfc3339;
+use sprawl_server_mirrors::Mirrors;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::{Caller, ServiceError};
 
@@ -54,7 +55,8 @@ impl Backups {
         until: Option<WallTime>,
     ) -> Result<RestoreSources, ServiceError> {
         self.service.authorize(caller, Need::ADMIN)?;
-        let (client, repository) = (self.service.archive()?, Repository::open(&self.service, None)?);
+        let (client, repository) =
+            (self.service.archive()?, Repository::open(&self.service, None)?);
         let Some(cluster) = self.choose_cluster(&repository, from, topics).await? else {
             return Ok(RestoreSources { has_archive: true, ..RestoreSources::default() });
         };
@@ -65,14 +67,17 @@ impl Backups {
         };
         let archive = view.map(|view| Archive { client, view });
         let has_archive = archive.is_some();
-        let mut sources = RestoreSources { cluster: Some(cluster), has_archive, ..Default::default() };
+        let mut sources =
+            RestoreSources { cluster: Some(cluster), has_archive, ..Default::default() };
         let all = repository.summaries(cluster).await?;
-        let (earlier, later) = all.split_at(all.partition_point(|it| until.is_none_or(|at| it.time <= at)));
+        let (earlier, later) =
+            all.split_at(all.partition_point(|it| until.is_none_or(|at| it.time <= at)));
         if let Some(newest) = earlier.last() {
             let backup = (newest, repository.contents(newest).await?.1);
             self.choose_sources(&mut sources, (&backup, archive.as_ref()), topics, until).await?;
         }
-        let is_archived = |name: &TopicName| archive.as_ref().is_some_and(|it| it.view.topics.contains_key(name));
+        let is_archived =
+            |name: &TopicName| archive.as_ref().is_some_and(|it| it.view.topics.contains_key(name));
         // A topic that the operator names may have been deleted before the newest backup.
         for name in topics.iter().filter(|name| !is_archived(name)) {
             if let Some(holder) = earlier.iter().rfind(|it| it.topic(name).is_some()) {
@@ -80,9 +85,16 @@ impl Backups {
             }
         }
         if let Some(next) = later.first().filter(|_| sources.whole.is_none()) {
-            let wanted = next.topics.iter().map(|it| &it.name).filter(|it| topics.is_empty() || topics.contains(it));
-            let gone = wanted.filter(|name| !is_archived(name) && !sources.topics.contains_key(*name));
-            let gone: Vec<_> = gone.map(|name| format!("topic '{name}' is only in the later backup '{}'", next.name)).collect();
+            let wanted = next
+                .topics
+                .iter()
+                .map(|it| &it.name)
+                .filter(|it| topics.is_empty() || topics.contains(it));
+            let gone =
+                wanted.filter(|name| !is_archived(name) && !sources.topics.contains_key(*name));
+            let gone: Vec<_> = gone
+                .map(|name| format!("topic '{name}' is only in the later backup '{}'", next.name))
+                .collect();
             sources.problems.extend(gone);
         }
         Ok(sources)
@@ -97,8 +109,10 @@ impl Backups {
     ) -> Result<Option<ClusterId>, ServiceError> {
         let (own, names) = (self.own_cluster()?, repository.names().await?);
         let with_backups: BTreeSet<ClusterId> = names.into_iter().map(|(id, _)| id).collect();
-        let archived = self.service.archive()?.clusters().await.map_err(ServiceError::Unavailable)?;
-        let others: Vec<_> = with_backups.union(&archived).copied().filter(|id| *id != own).collect();
+        let archived =
+            self.service.archive()?.clusters().await.map_err(ServiceError::Unavailable)?;
+        let others: Vec<_> =
+            with_backups.union(&archived).copied().filter(|id| *id != own).collect();
         let chosen = match others[..] {
             [] => (!topics.is_empty()).then_some(own),
             [only] => Some(only),
@@ -115,7 +129,8 @@ impl Backups {
         until: Option<WallTime>,
     ) -> Result<(), ServiceError> {
         let mut wanted = Vec::new();
-        for topic in backup.topics.iter().filter(|it| named.is_empty() || named.contains(&it.name)) {
+        for topic in backup.topics.iter().filter(|it| named.is_empty() || named.contains(&it.name))
+        {
             let difference = match archive {
                 Some(archive) => archive.compare(topic, metadata).await?,
                 None => None,
@@ -123,24 +138,31 @@ impl Backups {
             wanted.push((&topic.name, difference));
         }
         let is_newer = archive.is_some_and(|it| it.view.has_additions_since(metadata))
-            || wanted.iter().any(|(name, it)| !is_own_topic(name) && it.as_ref().is_some_and(|it| it.is_newer));
+            || wanted
+                .iter()
+                .any(|(name, it)| !is_own_topic(name) && it.as_ref().is_some_and(|it| it.is_newer));
         let is_current = until.map_or(!is_newer, |until| until <= backup.cut_time);
         let (name, time, view) = (&backup.name, rfc3339(backup.time), self.service.view());
         let is_free = view.restore_obstacle().is_none() || view.is_restored_from(metadata);
-        if named.is_empty() && is_free && (is_current || archive.is_none()) {
+        // Unless the operator names a backup, mirrored topics come back writable.
+        let is_preferred = is_current && Mirrors::pause_all(metadata).is_empty();
+        if named.is_empty() && is_free && (is_preferred || archive.is_none()) {
             sources.whole = Some(name.clone());
             sources.problems.extend((!is_current).then(|| format!("nothing after {time} is left")));
             return Ok(());
         }
         for (topic, difference) in wanted {
             match difference {
-                _ if named.is_empty() && is_own_topic(topic) && view.topics.contains_key(topic) => {}
+                _ if named.is_empty() && is_own_topic(topic) && view.topics.contains_key(topic) => {
+                }
                 _ if is_current => drop(sources.topics.insert(topic.clone(), name.clone())),
                 // Without a time, the latest state is wanted, and the topic was deleted in it.
                 _ if until.is_none() => {}
                 None => {
                     sources.topics.insert(topic.clone(), name.clone());
-                    sources.problems.push(format!("topic '{topic}' lacks its messages after {time}"));
+                    sources
+                        .problems
+                        .push(format!("topic '{topic}' lacks its messages after {time}"));
                 }
                 Some(Difference { is_diminished: true, .. }) => sources.problems.push(format!(
                     "the archive has lost messages of topic '{topic}' that backup '{name}' has"
@@ -170,8 +192,10 @@ impl Archive<'_> {
         };
         let mut difference = Difference::default();
         for (point, (start, end)) in points.iter().zip(&backup.offsets) {
-            difference.is_newer |= point.as_ref().is_some_and(|it| it.messages > 0 && it.end > *end);
-            difference.is_diminished |= start < end && point.as_ref().is_none_or(|it| it.start > *start);
+            difference.is_newer |=
+                point.as_ref().is_some_and(|it| it.messages > 0 && it.end > *end);
+            difference.is_diminished |=
+                start < end && point.as_ref().is_none_or(|it| it.start > *start);
         }
         Ok(Some(difference))
     }

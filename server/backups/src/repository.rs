@@ -7,6 +7,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use sprawl_core::cluster::backups::BackupName;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::ClusterId;
+use sprawl_core::zoo::{Bug, planted};
 use sprawl_io::archive::ArchiveReadError;
 use sprawl_io::archive::backups::{BackupStore, LocationError};
 use sprawl_server_service::{Service, ServiceError};
@@ -67,7 +68,9 @@ impl Repository {
     ) -> Result<Summary, ArchiveReadError> {
         let object = summary_name(cluster, name);
         let summary = manifest::unseal::<Summary>(&self.store.get(&object, 0).await?).await;
-        summary.filter(|it| (it.cluster, &it.name) == (cluster, name)).ok_or_else(|| corrupt(&object))
+        summary
+            .filter(|it| (it.cluster, &it.name) == (cluster, name))
+            .ok_or_else(|| corrupt(&object))
     }
 
     pub(crate) async fn manifest(&self, summary: &Summary) -> Result<Manifest, ArchiveReadError> {
@@ -81,7 +84,8 @@ impl Repository {
         summary: &Summary,
     ) -> Result<(Manifest, View), ArchiveReadError> {
         let manifest = self.manifest(summary).await?;
-        let view = View::restore(&manifest.metadata).map_err(|_| corrupt(&summary.manifest.name))?;
+        let view =
+            View::restore(&manifest.metadata).map_err(|_| corrupt(&summary.manifest.name))?;
         Ok((manifest, view))
     }
 
@@ -128,13 +132,15 @@ impl Repository {
         let first_kept = format!("{folder}{running:016x}");
         unused.retain(|name| *name < first_kept);
         // A backup that cannot be read may use any object, so its error ends the deletion.
-        for (_, name) in self.names().await?.into_iter().filter(|(id, _)| *id == cluster) {
+        let others = self.names().await?.into_iter().filter(|(id, _)| *id == cluster);
+        for (_, name) in others.filter(|_| !planted(Bug::SharedObjectsDeleted)) {
             let summary = self.summary(cluster, &name).await?;
             for object in self.manifest(&summary).await?.objects().chain([&summary.manifest]) {
                 unused.remove(&object.name);
             }
         }
-        let removals = stream::iter(unused).map(|name| async move { self.store.remove(&name).await });
+        let removals =
+            stream::iter(unused).map(|name| async move { self.store.remove(&name).await });
         removals.buffer_unordered(REQUESTS_MAX).try_collect().await
     }
 }

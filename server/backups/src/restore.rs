@@ -67,7 +67,9 @@ impl Work {
         // The denials of ACLs must be there before the data that they protect.
         if plan.has_access {
             match self.service.add_access(self.caller.as_ref(), source.view.access()).await {
-                Err(ServiceError::Conflict(reason)) if self.service.view().is_restored_from(&source.view) => {
+                Err(ServiceError::Conflict(reason))
+                    if self.service.view().is_restored_from(&source.view) =>
+                {
                     problems.push(format!("the access policy was not restored: {reason}"));
                 }
                 other => drop(other?),
@@ -85,7 +87,10 @@ impl Work {
         });
         // Coordinators and jobs act as soon as they are loaded, so they come last.
         let (tasks, topics) = all.partition(|load| load.target.topic.is_internal());
-        self.enter(Phase::Loading, source.manifest.partitions.iter().map(PartitionCopy::bytes).sum());
+        self.enter(
+            Phase::Loading,
+            source.manifest.partitions.iter().map(PartitionCopy::bytes).sum(),
+        );
         problems.extend(self.load_all(topics).await);
         problems.extend(self.load_all(tasks).await);
         Ok(problems)
@@ -96,8 +101,10 @@ impl Work {
         for (name, target) in &plan.topics {
             if !source.view.topics.contains_key(name) {
                 problems.push(format!("the backup has no topic '{name}'"));
-            } else if view.topics.contains_key(target) && !source.is_restored(name, (&view, target)) {
-                problems.push(format!("topic '{target}' exists; delete it, or choose another name"));
+            } else if view.topics.contains_key(target) && !source.is_restored(name, (&view, target))
+            {
+                problems
+                    .push(format!("topic '{target}' exists; delete it, or choose another name"));
             } else {
                 wanted.push((name, target));
             }
@@ -119,8 +126,15 @@ impl Work {
                 format!("{target}: subscription {id} was not restored because its name is in use")
             }));
             for (old, copy) in source.partitions(name) {
-                let Some(target) = view.partition_number(target, old.number).cloned() else { continue };
-                loads.push(Load { copy, target, committed: Some(&committed), resumed: resumed.clone() });
+                let Some(target) = view.partition_number(target, old.number).cloned() else {
+                    continue;
+                };
+                loads.push(Load {
+                    copy,
+                    target,
+                    committed: Some(&committed),
+                    resumed: resumed.clone(),
+                });
             }
         }
         self.enter(Phase::Loading, loads.iter().map(|load| load.copy.bytes()).sum());
@@ -139,12 +153,15 @@ impl Work {
     /// Checks that partitions can be loaded, before anything changes.
     async fn check_data(&self, copies: Vec<&PartitionCopy>) -> Result<(), ServiceError> {
         if copies.iter().any(|copy| !copy.segments.is_empty()) && self.service.archive().is_err() {
-            return Err(conflict("the backup has archived segments, so the cluster needs an object store"));
+            return Err(conflict(
+                "the backup has archived segments, so the cluster needs an object store",
+            ));
         }
         let objects = copies.iter().flat_map(|copy| copy.objects()).cloned().collect();
         let damage = self.verify(objects).await?;
         if let Some(first) = damage.first() {
-            let detail = format!("nothing was restored: {first}; damaged objects: {}", damage.len());
+            let detail =
+                format!("nothing was restored: {first}; damaged objects: {}", damage.len());
             return Err(ServiceError::Corrupt(detail));
         }
         // Reading a large backup takes long enough for a revocation.
@@ -167,7 +184,9 @@ impl Work {
         let request = topic.request_from(origins.collect());
         let commit = self.commit(request, |view| source.is_restored(name, (view, target)));
         match &self.caller {
-            Some(caller) => self.service.within_topic_quota(caller, vec![target.clone()], commit).await,
+            Some(caller) => {
+                self.service.within_topic_quota(caller, vec![target.clone()], commit).await
+            }
             None => commit.await,
         }
     }
@@ -213,7 +232,8 @@ impl Work {
             for (transaction, marker) in self.read_image(copy).await?.ended_among(&open) {
                 let Some(entries) = self.read_entries(copy, marker).await? else { continue };
                 open.remove(&transaction);
-                committed.extend(PartitionImage::is_commit_marker(&entries[0]).then_some(transaction));
+                committed
+                    .extend(PartitionImage::is_commit_marker(&entries[0]).then_some(transaction));
             }
         }
         Ok(committed)
@@ -231,7 +251,8 @@ impl Work {
 
 impl Source {
     fn partitions(&self, topic: &TopicName) -> Vec<(Arc<Partition>, &PartitionCopy)> {
-        let all = self.view.topics.get(topic).into_iter().flat_map(|it| partitions_of(&self.view, it));
+        let all =
+            self.view.topics.get(topic).into_iter().flat_map(|it| partitions_of(&self.view, it));
         all.filter_map(|one| Some((one.clone(), self.manifest.partition(one.id)?))).collect()
     }
 

@@ -52,7 +52,8 @@ impl Backups {
         let turn = turn.map_err(|_| busy(Operation::running(&self.service.view()).as_ref()))?;
         let me = (self.service.identity().disk, self.service.identity().boot);
         let plan = |view: &View| {
-            let begun = Operation::begin(view, (kind.clone(), backup.clone()), me, self.service.now());
+            let begun =
+                Operation::begin(view, (kind.clone(), backup.clone()), me, self.service.now());
             let (operation, own) = begun.map_err(|running| busy(Some(&running)))?;
             Ok::<_, ServiceError>((change([own, updates(view)].concat()), operation))
         };
@@ -69,22 +70,34 @@ impl Backups {
         }
     }
 
-    pub(crate) async fn run(self, operation: Operation, caller: Option<Caller>, _: OwnedMutexGuard<()>) {
+    pub(crate) async fn run(
+        self,
+        operation: Operation,
+        caller: Option<Caller>,
+        _: OwnedMutexGuard<()>,
+    ) {
         let service = self.service.clone();
         let run = async {
-            let (outcome, progress) = match Repository::open(&service, operation.backup.location.as_deref()) {
-                Ok(repository) => {
-                    let (service, operation) = (service.clone(), operation.clone());
-                    let work = Work { service, operation, repository, caller, progress: Mutex::default() };
-                    let outcome = tokio::select! {
-                        biased;
-                        outcome = work.perform().boxed() => outcome,
-                        () = work.report_progress() => return,
-                    };
-                    (outcome, *work.progress())
-                }
-                Err(error) => (Err(error), operation.progress),
-            };
+            let (outcome, progress) =
+                match Repository::open(&service, operation.backup.location.as_deref()) {
+                    Ok(repository) => {
+                        let (service, operation) = (service.clone(), operation.clone());
+                        let work = Work {
+                            service,
+                            operation,
+                            repository,
+                            caller,
+                            progress: Mutex::default(),
+                        };
+                        let outcome = tokio::select! {
+                            biased;
+                            outcome = work.perform().boxed() => outcome,
+                            () = work.report_progress() => return,
+                        };
+                        (outcome, *work.progress())
+                    }
+                    Err(error) => (Err(error), operation.progress),
+                };
             let mut operation = operation.clone();
             operation.progress = progress;
             self.end(&operation, outcome).await;
@@ -159,7 +172,8 @@ impl Work {
                 other => other.map(|_| None),
             }
         });
-        let found: Result<Vec<_>, ArchiveReadError> = reads.buffered(TRANSFERS_MAX).try_collect().await;
+        let found: Result<Vec<_>, ArchiveReadError> =
+            reads.buffered(TRANSFERS_MAX).try_collect().await;
         Ok(found?.into_iter().flatten().collect())
     }
 
@@ -170,7 +184,10 @@ impl Work {
                 self.back_up(*is_full, schedule.as_ref()).boxed().await?;
                 let Some(schedule) = schedule else { return Ok(Vec::new()) };
                 let failure = self.expire_backups(schedule).await.err();
-                Ok(failure.map(|it| format!("older backups were not deleted: {it}")).into_iter().collect())
+                Ok(failure
+                    .map(|it| format!("older backups were not deleted: {it}"))
+                    .into_iter()
+                    .collect())
             }
             OperationKind::Verify => {
                 let summary = self.repository.summary(*cluster, name).await?;

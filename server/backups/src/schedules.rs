@@ -61,7 +61,8 @@ impl Backups {
                     (schedule.tried, schedule.completed) = (old.tried, old.completed);
                 }
                 None if Schedule::all(view).count() >= SCHEDULES_MAX => {
-                    let detail = format!("the cluster has the maximum of {SCHEDULES_MAX} schedules");
+                    let detail =
+                        format!("the cluster has the maximum of {SCHEDULES_MAX} schedules");
                     return Err(ServiceError::Conflict(detail));
                 }
                 Some(_) | None => {}
@@ -72,7 +73,11 @@ impl Backups {
     }
 
     /// Deletes a schedule. Its backups stay.
-    pub async fn delete_schedule(&self, caller: &Caller, name: &BackupName) -> Result<(), ServiceError> {
+    pub async fn delete_schedule(
+        &self,
+        caller: &Caller,
+        name: &BackupName,
+    ) -> Result<(), ServiceError> {
         self.service.authorize(caller, Need::ADMIN)?;
         let plan = |view: &View| {
             let missing = || ServiceError::NotFound(format!("there is no schedule '{name}'"));
@@ -90,7 +95,8 @@ impl Backups {
             let mut own = operations.iter().rev().filter(|it| {
                 matches!(&it.kind, OperationKind::Backup { schedule: Some(name), .. } if *name == schedule.name)
             });
-            let has_failed = own.find_map(|it| it.outcome.as_ref()).is_some_and(|it| !it.is_success());
+            let has_failed =
+                own.find_map(|it| it.outcome.as_ref()).is_some_and(|it| !it.is_success());
             let allowed = (2 * schedule.every + LATENESS_MAX).as_millis() as u64;
             let since = schedule.completed.or(schedule.tried);
             schedule.tried.is_some() && has_failed || since.is_some_and(|at| now.0 > at.0 + allowed)

@@ -62,7 +62,8 @@ impl Backups {
                 }
             }
             Some(Duty::Abandon(operation)) => {
-                let stopped = ServiceError::Unavailable("the node that ran it has stopped".to_owned());
+                let stopped =
+                    ServiceError::Unavailable("the node that ran it has stopped".to_owned());
                 self.end(&operation, Err(stopped)).await;
             }
             Some(Duty::BackUp(schedule)) => {

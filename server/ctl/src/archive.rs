@@ -125,14 +125,16 @@ pub(crate) async fn restore(
 ) -> anyhow::Result<bool> {
     let Arguments { check, lost, access, catalog, archive, ref from, ref topics, .. } = arguments;
     let client = client.with_retries(RETRY_TIMEOUT);
-    let mut options = Options { retention: arguments.retention.as_deref(), has_access: true, format };
+    let mut options =
+        Options { retention: arguments.retention.as_deref(), has_access: true, format };
     if let Some(name) = arguments.backup.clone() {
         let address = Address { name, location: arguments.location.clone(), cluster: from.clone() };
         if check {
             return backup::verify(&client, &address, format).await;
         }
         ensure!(arguments.rename.is_none() || topics.len() == 1, "--as needs exactly one topic");
-        let renamed = |topic: &String| (topic.clone(), arguments.rename.as_ref().unwrap_or(topic).clone());
+        let renamed =
+            |topic: &String| (topic.clone(), arguments.rename.as_ref().unwrap_or(topic).clone());
         let topics: Vec<_> = topics.iter().map(renamed).collect();
         return backup::restore::restore(&client, &address, &topics, options).await;
     }
@@ -149,11 +151,16 @@ pub(crate) async fn restore(
         return Ok(is_complete);
     }
     if plan["has_archive"] == true {
-        return Ok(restore_archive(&client, &arguments, &plan["topics"], format).await? && is_complete);
+        return Ok(
+            restore_archive(&client, &arguments, &plan["topics"], format).await? && is_complete
+        );
     }
-    left.iter().for_each(|topic| output::warn(&format!("no archive or backup has topic '{topic}'")));
+    left.iter()
+        .for_each(|topic| output::warn(&format!("no archive or backup has topic '{topic}'")));
     if topics.is_empty() {
-        output::warn("no archive is left; schemas, jobs and users need a backup and an empty cluster");
+        output::warn(
+            "no archive is left; schemas, jobs and users need a backup and an empty cluster",
+        );
     }
     Ok(false)
 }
@@ -165,7 +172,8 @@ async fn restore_archive(
     restored: &Value,
     format: Format,
 ) -> anyhow::Result<bool> {
-    let Arguments { check, lost, access, catalog, ref from, ref until, ref topics, .. } = *arguments;
+    let Arguments { check, lost, access, catalog, ref from, ref until, ref topics, .. } =
+        *arguments;
     let archives = list_archives(client).await?;
     let archive = select_archive(&archives, from.as_deref(), lost)?;
     if check {
@@ -174,7 +182,8 @@ async fn restore_archive(
     if access {
         return restore_access(client, archive, format).await;
     }
-    let mut is_complete = catalog || restore_topics(client, (archive, restored), arguments, format).await?;
+    let mut is_complete =
+        catalog || restore_topics(client, (archive, restored), arguments, format).await?;
     if catalog || !lost && topics.is_empty() && archive["has_catalog"] == true {
         is_complete &= restore_catalog(client, archive, until.as_deref(), format).await?;
     }
@@ -210,7 +219,8 @@ async fn restore_topics(
                     output::line(&response.to_string())?;
                 }
                 if let Some(count @ 1..) = response["lost"].as_u64().filter(|_| !lost) {
-                    failures.push(format!("{topic}: at least {count} messages had not been archived"));
+                    failures
+                        .push(format!("{topic}: at least {count} messages had not been archived"));
                 }
                 let fields = ["topic", "message_count", "lost", "newest_message", "subscriptions"];
                 rows.push(fields.map(|field| plain(&response[field])).to_vec());
@@ -233,7 +243,10 @@ async fn restore_topics(
             None => "messages stored after NEWEST had not been archived and were not restored",
             Some(_) => "messages stored after NEWEST were not restored",
         })?;
-    } else if format == Format::Text && failures.is_empty() && restored.as_object().is_none_or(|it| it.is_empty()) {
+    } else if format == Format::Text
+        && failures.is_empty()
+        && restored.as_object().is_none_or(|it| it.is_empty())
+    {
         output::line(if lost { "no partitions are lost" } else { "there is nothing to restore" })?;
     }
     failures.iter().for_each(|failure| output::warn(&failure.to_string()));

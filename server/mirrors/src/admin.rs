@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sprawl_core::cluster::metadata::{CatalogChange, View};
+use sprawl_core::cluster::metadata::{CatalogChange, SettingUpdate, View};
 use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::ids::{IdHash, TopicName};
 use sprawl_core::time::WallTime;
@@ -114,8 +114,8 @@ impl Mirrors {
     }
 
     /// Returns the writes that pause all mirrors of a backup, whose sources have moved on.
-    pub fn pause_all(backup: &sprawl_core::cluster::metadata::View) -> Vec<sprawl_core::cluster::metadata::SettingUpdate> {
-        let following = Mirror::all(backup).into_iter().filter(Mirror::follows);
+    pub fn pause_all(backup: &View) -> Vec<SettingUpdate> {
+        let following = Mirror::all(backup).filter(Mirror::follows);
         following.map(|old| Mirror { is_paused: true, ..old }.store()).collect()
     }
 

@@ -23,6 +23,8 @@ use crate::plan::{ObjectStorePlan, SimRng};
 
 /// Maximum time from the start of a process until a fault redirects it to the wrong object store.
 const WRONG_STORE_DELAY_MS_MAX: u64 = 20_000;
+/// The folder of the named backups.
+const BACKUPS: &str = "backups/";
 
 /// A handle to the simulated object store. Clones share the same store.
 #[derive(Clone, Debug)]
@@ -51,6 +53,19 @@ struct StoreState {
     healed: bool,
 }
 
+impl StoreState {
+    fn new(rng: SimRng) -> Self {
+        Self {
+            objects: BTreeMap::new(),
+            wrong_store: BTreeMap::new(),
+            loss_sampled: BTreeSet::new(),
+            delayed_puts: Vec::new(),
+            rng,
+            healed: false,
+        }
+    }
+}
+
 /// The simulated outcome of a request.
 enum RequestOutcome {
     Success,
@@ -71,15 +86,7 @@ impl SimObjectStore {
         findings: Findings,
     ) -> Self {
         findings.lock().tiers = Some(TierChecker::default());
-        let inner = StoreState {
-            objects: BTreeMap::new(),
-            wrong_store: BTreeMap::new(),
-            loss_sampled: BTreeSet::new(),
-            delayed_puts: Vec::new(),
-            rng,
-            healed: false,
-        };
-        let (plan, inner) = (Arc::new(plan), Arc::new(Mutex::new(inner)));
+        let (plan, inner) = (Arc::new(plan), Arc::new(Mutex::new(StoreState::new(rng))));
         Self { plan, started_at, findings, wrong_store_since: None, must_encrypt: false, inner }
     }
 
@@ -108,6 +115,25 @@ impl SimObjectStore {
     /// Ends all faults.
     pub(crate) fn heal(&self) {
         self.lock().healed = true;
+    }
+
+    /// Returns a faultless store that has only the backups of this one.
+    pub(crate) fn with_only_backups(&self, findings: Findings) -> Self {
+        let inner = self.lock();
+        let backups = inner.objects.iter().filter(|(name, _)| name.starts_with(BACKUPS));
+        let objects = backups.map(|(name, content)| (name.clone(), content.clone())).collect();
+        let state = StoreState { objects, healed: true, ..StoreState::new(inner.rng.clone()) };
+        Self { findings, inner: Arc::new(Mutex::new(state)), ..self.clone() }
+    }
+
+    /// Returns the names of the complete backups.
+    pub(crate) fn backups(&self) -> BTreeSet<String> {
+        let name = |object: &String| {
+            let (_, name) =
+                object.strip_prefix(BACKUPS)?.strip_prefix("index/")?.split_once('/')?;
+            Some(name.to_owned())
+        };
+        self.lock().objects.keys().filter_map(name).collect()
     }
 
     /// Whether an upload of a key object whose response was lost has yet to be repeated.
@@ -214,7 +240,10 @@ impl ObjectStore for SimObjectStore {
     fn put<'a>(&'a self, name: &'a str, content: Bytes) -> ObjectFuture<'a, ()> {
         if self.must_encrypt {
             // Markers and wrapped keys hold no data.
-            let is_exempt = matches!(name.split('/').nth(1), Some("store" | "nodes" | "keys"));
+            let is_exempt = matches!(
+                name.trim_start_matches(BACKUPS).split('/').nth(1),
+                Some("store" | "nodes" | "keys")
+            );
             let has_valid_form = is_exempt || is_encrypted_object(&content);
             check_stored(&format!("the object {name}"), &content, has_valid_form, &self.findings);
         }

@@ -6,6 +6,7 @@
 
 mod at_least_once;
 mod attributes_preserved;
+pub(crate) mod backups;
 mod batch_keeps_order;
 mod bounds_hold;
 mod clock_skew;
@@ -136,6 +137,8 @@ pub(crate) fn is_liveness(name: &str) -> bool {
         "MirrorCatchesUp",
         "PromotionFinishes",
         "FailbackFinishes",
+        "BackupCompletes",
+        "OneSideWritable",
     ]
     .contains(&name)
 }

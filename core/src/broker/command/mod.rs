@@ -20,19 +20,19 @@ use super::log::{ActiveProducer, CommittedOffset, LogBounds, TransactionMarker};
 use crate::cluster::remote::Origin;
 use crate::ids::TopicName;
 use crate::level::{
-    BACKUPS_LEVEL, GROUPS_LEVEL, KAFKA_4_LEVEL, KAFKA_LEVEL, MIRRORS_LEVEL, OWNERS_LEVEL, SWITCHOVER_LEVEL,
-    Versioned,
+    BACKUPS_LEVEL, GROUPS_LEVEL, KAFKA_4_LEVEL, KAFKA_LEVEL, MIRRORS_LEVEL, OWNERS_LEVEL,
+    SWITCHOVER_LEVEL, Versioned,
 };
 pub(crate) use append::is_one_large_payload;
 pub use append::{APPEND_BATCH_BYTES_MAX, APPEND_BATCH_MESSAGES_MAX, AppendBatch, Appended};
 pub use backup::{BackupCommand, BackupProgress, BackupTarget};
 pub use compact::CompactCommand;
-pub use cut::{CutCommand, CutResponse};
-pub use load::{LoadProgress, LoadStep};
 pub use cursor::{
     ACK_RANGES_MAX, Acknowledgements, CursorAction, CursorCommand, CursorPosition, CursorTarget,
     Handoff,
 };
+pub use cut::{CutCommand, CutResponse};
+pub use load::{LoadProgress, LoadStep};
 pub use mirror::{MirrorCommand, MirrorCopy, MirrorEnd};
 pub use range::{RangeCommand, RangeResponse};
 pub use task::{TaskCall, TaskReply};

@@ -202,7 +202,8 @@ impl State {
         let (mut state, _) = Self::open(partition, bytes)?;
         let (sealed, marker, _) = split(bytes).ok_or(BadCheckpoint::Checksum)?;
         let (stored, parts) = decode(&sealed[..sealed.len() - marker.len()])?;
-        let window = parts.into_iter().filter(|(id, _)| [SAVED_IDS_PART, ID_LISTS_PART].contains(id));
+        let window =
+            parts.into_iter().filter(|(id, _)| [SAVED_IDS_PART, ID_LISTS_PART].contains(id));
         state.parts.extend(window);
         (state.dedup, state.has_new_parts) = (DedupWindow::after(state.time), true);
         Ok((state, stored.window_first))

@@ -5,6 +5,7 @@ use super::schedule::Schedule;
 use crate::cluster::metadata::View;
 use crate::ids::{Boot, DiskId};
 use crate::time::WallTime;
+use crate::zoo::{Bug, planted};
 
 /// Work that a node takes up by itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,7 +30,8 @@ impl Duty {
         match Operation::running(view) {
             Some(running) if is_running(running.runner) => None,
             Some(running) if matches!(running.kind, OperationKind::Restore(_)) => {
-                Some(Self::Resume(Operation { runner: me, ..running }))
+                let resumed = Self::Resume(Operation { runner: me, ..running });
+                (!planted(Bug::RestoreNotResumed)).then_some(resumed)
             }
             Some(running) => Some(Self::Abandon(running)),
             None => {

@@ -478,7 +478,7 @@ impl Control {
             raft,
             time: self.clock.at(now),
             clock_off: self.clock.off(now),
-            sessions: self.controller.session_statuses(now),
+            sessions: self.controller.session_statuses(&self.view, now),
             ignored: self.ignored,
             load_moves: self.controller.load_moves(),
         }

@@ -457,7 +457,7 @@ impl Controller {
     }
 
     /// Returns the sessions for the status API.
-    pub(super) fn session_statuses(&self, now: Now) -> Vec<SessionStatus> {
+    pub(super) fn session_statuses(&self, view: &View, now: Now) -> Vec<SessionStatus> {
         let sessions = self.sessions.iter().filter(|_| self.is_voter);
         let statuses = sessions.map(|(disk, session)| {
             // A node sends no heartbeats to itself.
@@ -467,7 +467,11 @@ impl Controller {
                 disk: *disk,
                 boot: session.boot,
                 silent: age.unwrap_or_default(),
-                applied: if is_me { view.change_index(self.status.applied.0) } else { session.applied },
+                applied: if is_me {
+                    view.change_index(self.status.applied.0)
+                } else {
+                    session.applied
+                },
                 wall: session.wall,
             }
         });

@@ -1,9 +1,9 @@
 //! The feature level that each metadata change needs.
 
 use super::{Change, RestoredSubscription, settings};
-use crate::level::{BACKUPS_LEVEL, 
-    BASE_LEVEL, GROUPS_LEVEL, KAFKA_4_LEVEL, KAFKA_LEVEL, OWNERS_LEVEL, SETTINGS_LEVEL,
-    STREAMS_LEVEL, Versioned,
+use crate::level::{
+    BACKUPS_LEVEL, BASE_LEVEL, GROUPS_LEVEL, KAFKA_4_LEVEL, KAFKA_LEVEL, OWNERS_LEVEL,
+    SETTINGS_LEVEL, STREAMS_LEVEL, Versioned,
 };
 
 impl Versioned for RestoredSubscription {

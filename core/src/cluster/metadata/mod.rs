@@ -38,12 +38,12 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 
 pub use catalog::CatalogChange;
-pub use cluster_restore::{ClusterRestore, is_own_topic};
 pub use change::{
     CAPACITY_NORMAL, Change, FEATURE_LEVEL, ISR_CHANGES_MAX, IsrAddition, IsrChange, Leaving,
     PARTITION_CHANGES_MAX, PartitionChange, Registration, Requester, RestoredSubscription,
     RestoredTopic,
 };
+pub use cluster_restore::{ClusterRestore, is_own_topic};
 pub use fingerprint::Fingerprint;
 pub use pins::{PINS_MAX, Pins};
 pub use restore_cut::RestoreCut;

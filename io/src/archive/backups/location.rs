@@ -45,7 +45,8 @@ pub(super) fn open(
     location: Option<&str>,
     archive: Option<&ArchiveClient>,
 ) -> Result<Arc<dyn ObjectStore>, LocationError> {
-    let is_plain = |text: &str| text.len() <= LOCATION_BYTES_MAX && !text.contains(char::is_control);
+    let is_plain =
+        |text: &str| text.len() <= LOCATION_BYTES_MAX && !text.contains(char::is_control);
     let (objects, prefix): (Arc<dyn ObjectStore>, _) = match location {
         None => (archive.ok_or(LocationError::NoStore)?.metered.clone(), KeyPrefix::default()),
         Some(text) if !is_plain(text) => return Err(LocationError::Malformed),
@@ -103,7 +104,11 @@ impl ObjectStore for Below {
         Box::pin(async move {
             let after = if after.is_empty() { String::new() } else { self.key(after) };
             let keys = self.objects.list(&self.key(prefix), &after).await?;
-            Ok(keys.iter().filter_map(|key| key.strip_prefix(&self.prefix)).map(Into::into).collect())
+            Ok(keys
+                .iter()
+                .filter_map(|key| key.strip_prefix(&self.prefix))
+                .map(Into::into)
+                .collect())
         })
     }
 

@@ -51,6 +51,16 @@ impl NodeHandle {
         let archive = self.archive.clone().filter(|_| location.is_none());
         Ok(BackupStore { objects, encrypted, archive })
     }
+
+    /// Wraps the keys of the backups in the object store under exactly this node's root keys.
+    pub(crate) async fn rotate_backup_keys(&self) -> Result<(), String> {
+        let store = self.backup_store(None).map_err(|error| error.to_string())?;
+        let Some((encrypted, cluster)) = store.encrypted.as_ref().zip(self.view().cluster) else {
+            return Ok(());
+        };
+        let keys = store.list(&format!("{cluster}/keys/")).await.map_err(|it| it.to_string())?;
+        if keys.is_empty() { Ok(()) } else { encrypted.rotate().await }
+    }
 }
 
 impl BackupStore {
@@ -134,16 +144,6 @@ impl BackupStore {
             Box::pin(async move { archive.check_store(cluster).await.map_err(ObjectError::Failed) })
         };
         request(("find", "the store's marker"), Duration::ZERO, check).await
-    }
-
-    /// Wraps the keys of the cluster's backups under exactly this node's root keys.
-    pub(crate) async fn rotate_keys(&self, cluster: ClusterId) -> Result<(), String> {
-        match &self.encrypted {
-            Some(store) if !self.list(&format!("{cluster}/keys/")).await?.is_empty() => {
-                store.rotate().await
-            }
-            Some(_) | None => Ok(()),
-        }
     }
 }
 

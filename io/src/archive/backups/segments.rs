@@ -63,7 +63,9 @@ impl ArchiveClient {
         let object = download(&*self.objects, &name, segment.object_bytes).await?;
         match index_of(home.partition, &object) {
             Ok(index) if index.rows.iter().all(|row| row.is_intact_in(&object)) => Ok(object),
-            Ok(_) | Err(_) => Err(ArchiveReadError::Damaged(format!("the object {name} is corrupt"))),
+            Ok(_) | Err(_) => {
+                Err(ArchiveReadError::Damaged(format!("the object {name} is corrupt")))
+            }
         }
     }
 

@@ -91,18 +91,27 @@ pub(crate) struct Address {
 impl Address {
     fn path(&self, action: Option<&str>) -> String {
         let segments: Vec<&str> = ["backups", &self.name].into_iter().chain(action).collect();
-        let place = [("location", self.location.as_deref()), ("cluster_id", self.cluster.as_deref())];
+        let place =
+            [("location", self.location.as_deref()), ("cluster_id", self.cluster.as_deref())];
         url_path::build(&segments, &place)
     }
 
     fn of_operation(operation: &Value) -> Self {
         let text = |field: &str| operation[field].as_str().map(str::to_owned);
-        Self { name: plain(&operation["backup"]), location: text("location"), cluster: text("cluster_id") }
+        Self {
+            name: plain(&operation["backup"]),
+            location: text("location"),
+            cluster: text("cluster_id"),
+        }
     }
 }
 
 /// Makes a backup, or runs a subcommand. Returns whether it did all of its work.
-pub(crate) async fn run(client: &Client, arguments: Arguments, format: Format) -> anyhow::Result<bool> {
+pub(crate) async fn run(
+    client: &Client,
+    arguments: Arguments,
+    format: Format,
+) -> anyhow::Result<bool> {
     let client = client.with_retries(RETRY_TIMEOUT);
     let schedule = |name: &str| url_path::build(&["backup-schedules", name], &[]);
     match arguments.command {
@@ -114,21 +123,33 @@ pub(crate) async fn run(client: &Client, arguments: Arguments, format: Format) -
         }
         Some(Command::Verify(address)) => verify(&client, &address, format).await,
         Some(Command::Delete(address)) => {
-            let ended = operation::perform(&client, Method::DELETE, &address.path(None), None).await?;
+            let ended =
+                operation::perform(&client, Method::DELETE, &address.path(None), None).await?;
             operation::report(&ended, &format!("deleted backup {}", address.name), format)
         }
         Some(Command::Operations) => {
-            let fields = ["number", "kind", "backup", "status", "started_at", "problem_count", "error"];
+            let fields =
+                ["number", "kind", "backup", "status", "started_at", "problem_count", "error"];
             print_list(&get(&client, "/backup-operations").await?["operations"], &fields, format)
         }
         Some(Command::Schedules) => {
-            let fields = ["name", "every", "keep", "location", "last_backup_at", "next_backup_at", "failing"];
+            let fields = [
+                "name",
+                "every",
+                "keep",
+                "location",
+                "last_backup_at",
+                "next_backup_at",
+                "failing",
+            ];
             print_list(&get(&client, "/backup-schedules").await?["schedules"], &fields, format)
         }
         Some(Command::Schedule { name, every, keep, location }) => {
             let body = json!({"every": every, "keep": keep, "location": location});
-            let set = client.request(Method::PUT, &schedule(&name), Some(&body), REQUEST_TIMEOUT).await?;
-            let text = format!("schedule {name} makes a backup every {every}, and keeps {}", set["keep"]);
+            let set =
+                client.request(Method::PUT, &schedule(&name), Some(&body), REQUEST_TIMEOUT).await?;
+            let text =
+                format!("schedule {name} makes a backup every {every}, and keeps {}", set["keep"]);
             output::result(&set, &text, format).map(|()| true)
         }
         Some(Command::Unschedule { name }) => {
@@ -140,15 +161,25 @@ pub(crate) async fn run(client: &Client, arguments: Arguments, format: Format) -
 }
 
 /// Verifies a backup. Returns whether it is intact.
-pub(crate) async fn verify(client: &RetryingClient, address: &Address, format: Format) -> anyhow::Result<bool> {
-    let ended = operation::perform(client, Method::POST, &address.path(Some("verify")), None).await?;
+pub(crate) async fn verify(
+    client: &RetryingClient,
+    address: &Address,
+    format: Format,
+) -> anyhow::Result<bool> {
+    let ended =
+        operation::perform(client, Method::POST, &address.path(Some("verify")), None).await?;
     operation::report(&ended, &format!("backup {} is intact", address.name), format)
 }
 
-async fn back_up(client: &RetryingClient, arguments: &Arguments, format: Format) -> anyhow::Result<bool> {
+async fn back_up(
+    client: &RetryingClient,
+    arguments: &Arguments,
+    format: Format,
+) -> anyhow::Result<bool> {
     let Arguments { name, location, full, .. } = arguments;
     let is_plain = name.is_none() && location.is_none() && !full;
-    let is_supported = client.find("/backup-operations").await?.is_some_and(|it| it["supported"] == true);
+    let is_supported =
+        client.find("/backup-operations").await?.is_some_and(|it| it["supported"] == true);
     let backup = if is_plain && !is_supported {
         client.request(Method::POST, "/backup", None, REQUEST_TIMEOUT).await?
     } else {
@@ -184,7 +215,10 @@ fn print_list(items: &Value, fields: &[&str], format: Format) -> anyhow::Result<
     if format == Format::Json {
         return items.try_for_each(|item| output::line(&item.to_string())).map(|()| true);
     }
-    let mut rows = vec![fields.iter().map(|field| field.to_uppercase().replace('_', " ")).collect()];
-    rows.extend(items.map(|item| fields.iter().map(|field| plain(&item[field])).collect::<Vec<_>>()));
+    let mut rows =
+        vec![fields.iter().map(|field| field.to_uppercase().replace('_', " ")).collect()];
+    rows.extend(
+        items.map(|item| fields.iter().map(|field| plain(&item[field])).collect::<Vec<_>>()),
+    );
     output::table(&rows).map(|()| true)
 }

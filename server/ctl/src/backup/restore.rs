@@ -44,7 +44,8 @@ pub(crate) async fn follow_plan(
     let mut is_complete = true;
     for (name, topics) in by_backup {
         let cluster = plan["cluster_id"].as_str().map(str::to_owned);
-        is_complete &= restore(client, &Address { name, location: None, cluster }, &topics, options).await?;
+        is_complete &=
+            restore(client, &Address { name, location: None, cluster }, &topics, options).await?;
     }
     for problem in plan["problems"].as_array().into_iter().flatten() {
         output::warn(&plain(problem));
@@ -64,7 +65,8 @@ pub(crate) async fn restore(
     let (path, mut is_complete) = (from.path(Some("restore")), true);
     let parts = if topics.is_empty() { vec![topics] } else { topics.chunks(TOPICS_MAX).collect() };
     for part in parts {
-        let names: Vec<_> = part.iter().map(|(topic, new)| json!({"topic": topic, "as": new})).collect();
+        let names: Vec<_> =
+            part.iter().map(|(topic, new)| json!({"topic": topic, "as": new})).collect();
         let mut body = json!({"topics": names, "access": options.has_access});
         options.retention.iter().for_each(|retention| body["retention"] = json!(retention));
         let ended = operation::perform(client, Method::POST, &path, Some(&body)).await?;
@@ -79,7 +81,11 @@ pub(crate) async fn restore(
     Ok(is_complete)
 }
 
-fn print_restored(backup: &Value, topics: &[(String, String)], options: Options<'_>) -> anyhow::Result<()> {
+fn print_restored(
+    backup: &Value,
+    topics: &[(String, String)],
+    options: Options<'_>,
+) -> anyhow::Result<()> {
     let mut rows = Vec::new();
     for old in backup["archived"].as_array().into_iter().flatten() {
         let own = plain(&old["topic"]);
@@ -98,7 +104,11 @@ fn print_restored(backup: &Value, topics: &[(String, String)], options: Options<
     if options.format == Format::Json {
         return Ok(());
     }
-    output::line(&format!("restored backup {} of {}", plain(&backup["name"]), plain(&backup["time"])))?;
+    output::line(&format!(
+        "restored backup {} of {}",
+        plain(&backup["name"]),
+        plain(&backup["time"])
+    ))?;
     if topics.is_empty() {
         output::line("jobs continue from their state; connectors and mirrors are paused")?;
     }

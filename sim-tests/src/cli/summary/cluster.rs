@@ -46,6 +46,7 @@ pub(super) struct ClusterSummary {
     mqtt: WorkloadCounts,
     streams: WorkloadCounts,
     schemas: WorkloadCounts,
+    backups: WorkloadCounts,
     /// The number of runs with two or more added workloads.
     combined: u64,
     faults: BTreeMap<&'static str, u64>,
@@ -173,10 +174,11 @@ impl ClusterSummary {
             *self.limits_reached.entry(limit.clone()).or_insert(0) += 1;
         }
         self.schemas.add(&outcome.schemas);
+        self.backups.add(&outcome.backups);
         self.combined += u64::from(outcome.workloads >= 2);
     }
 
-    fn workloads(&self) -> [(&'static str, &WorkloadCounts); 7] {
+    fn workloads(&self) -> [(&'static str, &WorkloadCounts); 8] {
         let Self { groups, security, kafka, mqtt, streams, schemas, .. } = self;
         [
             ("groups", groups),
@@ -186,6 +188,7 @@ impl ClusterSummary {
             ("mqtt", mqtt),
             ("streams", streams),
             ("schemas", schemas),
+            ("backups", &self.backups),
         ]
     }
 

@@ -258,6 +258,35 @@ impl RecordHistory {
         }
     }
 
+    /// Checks that a restored backup has each transaction as a whole or not at all. `present` has
+    /// the records of `partitions`, and `offsets` the stable offset of each producer's group.
+    pub(crate) fn check_restored(
+        &self,
+        (partitions, present): (&[TopicPartition], &BTreeSet<u64>),
+        offsets: &BTreeMap<u64, i64>,
+        findings: &Findings,
+    ) {
+        let of_transactions = (0_u64..).zip(&self.records).filter_map(|(id, record)| {
+            let is_read = record.offset.is_some() && partitions.contains(&record.partition);
+            Some((id, record.transaction.filter(|_| is_read)?))
+        });
+        let (kept, lost): (Vec<_>, Vec<_>) =
+            of_transactions.partition(|it| present.contains(&it.0));
+        let offset_of = |of: TransactionIndex| offsets.get(&self.transactions[of.0].producer);
+        for (id, of) in &lost {
+            if kept.iter().any(|(_, other)| other == of) || offset_of(*of) == Some(&of.offset()) {
+                let detail = format!("a backup has transaction {} without its record {id}", of.0);
+                findings.violated("TransactionIsAtomic", detail);
+            }
+        }
+        for (_, of) in kept.iter().filter(|it| self.transactions[it.1.0].offset_added.is_some()) {
+            if offset_of(*of).is_some_and(|offset| *offset < of.offset()) {
+                let detail = format!("a backup has transaction {} without its offset", of.0);
+                findings.violated("TransactionIsAtomic", detail);
+            }
+        }
+    }
+
     /// Checks that the absence of a committed record from the final log has a reason.
     fn check_missing(
         &self,
@@ -330,6 +359,22 @@ mod tests {
         assert_eq!(read_back(&mut history, partition, &[]), HOLDS);
         assert_eq!(read_back(&mut history, partition, &[0]), ["TransactionIsAtomic"]);
         assert_eq!(read_back(&mut history, partition, &[0, 1]), HOLDS);
+    }
+
+    #[test]
+    fn backup_has_a_transaction_with_all_its_records_and_its_offset() {
+        let partition = (OUTPUTS, 0);
+        let (mut history, transaction) = written(&[partition; 2]);
+        history.on_offset_added(transaction, Duration::ZERO);
+        let check = |ids: &[u64], offset| {
+            let (present, offsets) = (ids.iter().copied().collect(), BTreeMap::from([(0, offset)]));
+            violations_of(|it| history.check_restored((&[partition], &present), &offsets, it))
+        };
+        assert_eq!(check(&[], -1), HOLDS);
+        assert_eq!(check(&[0, 1], 1), HOLDS);
+        for (ids, offset) in [(&[0][..], 1), (&[0, 1], -1), (&[], 1)] {
+            assert_eq!(check(ids, offset), ["TransactionIsAtomic"]);
+        }
     }
 
     #[test]

@@ -60,6 +60,12 @@ impl DeliveryHistory {
         self.messages[number].sent
     }
 
+    /// Returns the accepted messages that were first sent after a time.
+    pub(crate) fn accepted_since(&self, time: Duration) -> BTreeSet<usize> {
+        let is_due = |message: &Message| message.is_accepted == Some(true) && time < message.sent;
+        (0..self.messages.len()).filter(|number| is_due(&self.messages[*number])).collect()
+    }
+
     /// Registers a subscription before its SUBSCRIBE is sent.
     pub(crate) fn add_subscription(&mut self, client_id: &str, qos: QoS) -> SubscriptionIndex {
         self.subscriptions.push(Subscription {

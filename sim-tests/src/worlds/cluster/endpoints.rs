@@ -3,9 +3,14 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::machine::{Machine, MachineState, ip};
+use super::observer::ClusterObserver;
 use super::secure_process::{ADMIN_TOKEN, HTTP_PORT};
 use crate::client::HttpClient;
 use crate::plan::SimRng;
+
+/// A restored cluster, its observer, and the machine for its clients.
+pub(super) type Restored<'a> =
+    (&'a Endpoints, &'a ClusterObserver, &'a madsim::runtime::NodeHandle);
 
 /// The machines of a run, shared by all clients. Clones share the state.
 #[derive(Clone, Default)]

@@ -4,6 +4,7 @@
 //! The behaviour of a node on its own is tested in the single-node world.
 
 mod addresses;
+mod backups;
 mod endpoints;
 mod event;
 mod faults;
@@ -116,6 +117,8 @@ pub(crate) struct Outcome {
     pub(crate) limits_reached: Vec<String>,
     /// How often each event of a `--schemas` plan occurred.
     pub(crate) schemas: Vec<(&'static str, u64)>,
+    /// How often each event of a `--backups` plan occurred.
+    pub(crate) backups: Vec<(&'static str, u64)>,
     /// The number of workloads beside the ordinary one.
     pub(crate) workloads: u64,
     /// Delivery statistics of all subscriptions.

@@ -94,6 +94,9 @@ pub(crate) struct ClusterPlan {
     /// Whether all replicas are damaged near the end of the run.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) repair: bool,
+    /// Whether a client makes backups, which are restored at the end of the run.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) backups: bool,
     pub(crate) link: LinkPlan,
     pub(crate) disk: DiskLatency,
     /// Set if nodes run the production segment store instead of the model disk.
@@ -213,6 +216,7 @@ impl ClusterPlan {
             older_rate: knobs.pick(&[0, 0, 20_000]),
             adaptive: false,
             repair: false,
+            backups: false,
             link: link(&mut SimRng::new(seed, RngStream::Net as u64), calm),
             disk: disk_latency(&mut SimRng::new(seed, RngStream::Disk as u64)),
             segments: None,
@@ -268,6 +272,16 @@ impl ClusterPlan {
         let (has_faults, is_upgraded) = (!self.faults.is_empty(), !self.upgrades_ms.is_empty());
         self.security = Some(SecurityPlan::of_seed(self.seed, has_faults, is_upgraded));
         self
+    }
+
+    /// Adds the client that makes backups, and an object store if the plan lacks one.
+    pub(crate) fn with_backups(mut self) -> Self {
+        let (mut rng, calm) =
+            (SimRng::new(self.seed, RngStream::Bucket as u64), self.faults.is_empty());
+        while self.bucket.is_none() {
+            self.bucket = ObjectStorePlan::sample(&mut rng, calm, self.chaos_ms, KEEP_MS_MAX);
+        }
+        Self { backups: true, ..self }
     }
 
     /// Adds Kafka listeners and clients.

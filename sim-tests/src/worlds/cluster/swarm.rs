@@ -33,6 +33,13 @@ pub(crate) const FEATURES: &[Feature] = &[
         is_on: |plan| plan.load,
     },
     Feature {
+        name: "backups",
+        help: "Make and delete backups, and restore each into a new cluster",
+        percent: 15,
+        enable: ClusterPlan::with_backups,
+        is_on: |plan| plan.backups,
+    },
+    Feature {
         name: "groups",
         help: "Add consumer groups, splits and merges, atomic appends and compaction",
         percent: 30,

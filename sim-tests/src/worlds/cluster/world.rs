@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use madsim::runtime::Handle;
 
+use super::backups::BackupWorkload;
 use super::endpoints::Endpoints;
 use super::groups::GroupWorkload;
 use super::kafka::KafkaWorkload;
@@ -67,6 +68,7 @@ pub(super) struct World {
     pub(super) mqtt: Option<MqttWorkload>,
     pub(super) streams: Option<StreamsWorkload>,
     pub(super) schemas: Option<SchemasWorkload>,
+    pub(super) backups: Option<BackupWorkload>,
     pub(super) replicas: ReplicaChecker,
     pub(super) outcome: Outcome,
     /// Raft members whose disks were destroyed.
@@ -166,6 +168,7 @@ impl World {
             mqtt,
             streams,
             schemas,
+            backups: None,
             replicas,
             outcome: Outcome::default(),
             destroyed: Default::default(),
@@ -235,7 +238,7 @@ impl World {
     }
 
     /// Starts the metadata clients, readers, publishers and subscribers.
-    fn start_workload(&self) {
+    fn start_workload(&mut self) {
         for client in 0..u64::from(self.plan.clients) {
             let rng = SimRng::new(self.plan.seed, RngStream::Clients as u64 + client);
             let pause_ms = self.plan.change_pause_ms;
@@ -275,6 +278,7 @@ impl World {
         self.mqtt.iter().for_each(MqttWorkload::start);
         self.streams.iter().for_each(StreamsWorkload::start);
         self.schemas.iter().for_each(SchemasWorkload::start);
+        self.backups = self.plan.backups.then(|| BackupWorkload::start(self));
     }
 
     /// Advances to `time`, restarting any process that exits in the meantime.
@@ -404,6 +408,7 @@ impl World {
         self.outcome.mqtt = self.mqtt.iter().flat_map(MqttWorkload::finish).collect();
         self.outcome.streams = self.streams.iter().flat_map(StreamsWorkload::finish).collect();
         self.outcome.schemas = self.schemas.iter().flat_map(SchemasWorkload::finish).collect();
+        self.outcome.backups = self.backups.iter().flat_map(BackupWorkload::finish).collect();
         self.outcome.workloads = self.plan.workloads();
         for machine in &self.machines {
             machine.kill(false);

@@ -90,7 +90,11 @@ async fn options<T: Default + DeserializeOwned>(
     request: Request,
 ) -> Result<T, Problem> {
     let buffered = body::read(service, request).await?;
-    if buffered.bytes.trim_ascii().is_empty() { Ok(T::default()) } else { decode::parse(&buffered.bytes) }
+    if buffered.bytes.trim_ascii().is_empty() {
+        Ok(T::default())
+    } else {
+        decode::parse(&buffered.bytes)
+    }
 }
 
 fn started(operation: Operation) -> Response {
@@ -110,7 +114,11 @@ fn started(operation: Operation) -> Response {
         (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
     )
 )]
-async fn back_up(State(backups): State<Backups>, caller: Caller, _: NoQuery) -> Result<Response, Problem> {
+async fn back_up(
+    State(backups): State<Backups>,
+    caller: Caller,
+    _: NoQuery,
+) -> Result<Response, Problem> {
     let backup = backups.back_up(&caller).await?.map_or_else(Backup::from, Backup::from);
     Ok(json(StatusCode::OK, &backup))
 }
@@ -134,7 +142,8 @@ async fn list_backups(
 ) -> Result<Response, Problem> {
     let location = query.take("location");
     query.finish("location")?;
-    let (all, own) = (backups.list_backups(&caller, location.as_deref()).await?, service.view().cluster);
+    let (all, own) =
+        (backups.list_backups(&caller, location.as_deref()).await?, service.view().cluster);
     let entries = all.into_iter().map(|listed| {
         let is_own = own == Some(listed.cluster);
         BackupEntry::new(listed, is_own)
@@ -290,7 +299,8 @@ async fn plan_restore(
     let RestoreQuestion { cluster_id, topics, until } = options(&service, request).await?;
     let from = cluster_id.map(|id| PathParam(id).parse()).transpose()?;
     let topics: Result<Vec<_>, _> = topics.into_iter().map(|it| PathParam(it).parse()).collect();
-    let sources = backups.plan_restore(&caller, from, &topics?, parse_until(until.as_deref())?).await?;
+    let sources =
+        backups.plan_restore(&caller, from, &topics?, parse_until(until.as_deref())?).await?;
     Ok(json(StatusCode::OK, &RestoreAdvice::from(sources)))
 }
 

@@ -38,7 +38,15 @@ use binary::BinaryBatches;
 /// The schema name of a problem document.
 const PROBLEM: &str = "ProblemDocument";
 /// The schema names of the request bodies that may be omitted.
-const OPTIONAL_BODIES: [&str; 7] = ["TokenRotation", "Redrive", "MergeOptions", "ResumeOptions", "BackupRequest", "RestoreRequest", "RestoreQuestion"];
+const OPTIONAL_BODIES: [&str; 7] = [
+    "TokenRotation",
+    "Redrive",
+    "MergeOptions",
+    "ResumeOptions",
+    "BackupRequest",
+    "RestoreRequest",
+    "RestoreQuestion",
+];
 
 /// The OpenAPI definition. It must list the same endpoints as the router.
 #[derive(OpenApi)]

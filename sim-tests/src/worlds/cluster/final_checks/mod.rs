@@ -2,6 +2,7 @@
 //! after the invariant that it checks, and is tested by the planted bug that it must catch.
 
 mod backlog;
+mod backup_restores;
 mod converges;
 mod copies_are_made;
 mod copies_are_refused;
@@ -56,6 +57,7 @@ pub(super) async fn run(world: &mut World) {
         return;
     }
     direct_links_return::wait(world).await;
+    backup_restores::make_last_backup(world).await;
     registry_serves::stop_workload(world).await;
     rotation_finishes::stop_workload(world).await;
     transactions_end::stop_workload(world).await;
@@ -86,6 +88,7 @@ pub(super) async fn run(world: &mut World) {
     }
     unclean_election::lose_the_isr(world).await;
     restore::destroy_and_restore(world).await;
+    backup_restores::restore_each(world).await;
 }
 
 /// Checks AtLeastOnce and SubscribedMeansFromHere: every message that was read back reaches its

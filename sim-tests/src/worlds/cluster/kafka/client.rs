@@ -154,8 +154,9 @@ impl Client {
 
     /// Returns the address of a random machine, which may be down.
     pub(super) fn pick_host(&mut self) -> Option<IpAddr> {
-        let last = self.shared.endpoints.all().len().checked_sub(1)?;
-        Some(ip(self.rng.range(0, last as u64) as usize))
+        let all = self.shared.endpoints.all();
+        let last = all.len().checked_sub(1)?;
+        Some(ip(all[self.rng.range(0, last as u64) as usize].number))
     }
 
     /// Drops the cached address of a broker.

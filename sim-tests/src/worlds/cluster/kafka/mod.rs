@@ -19,6 +19,7 @@ mod processors;
 mod producer;
 mod read_back;
 mod reading;
+mod restored;
 mod share;
 mod shared_topics;
 mod transactions;

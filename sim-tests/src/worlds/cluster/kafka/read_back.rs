@@ -89,7 +89,7 @@ impl Client {
     }
 
     /// Checks AbandonedTransactionTimesOut. Every transaction with records has begun by now.
-    async fn await_transactions(&mut self) {
+    pub(super) async fn await_transactions(&mut self) {
         let timeout = Duration::from_millis(self.shared.plan.transaction_timeout_ms);
         let mut deadline = Deadline::new(timeout + TIMEOUT_SLACK);
         for partition in self.shared.partitions().into_iter().filter(|one| *one != INPUT) {

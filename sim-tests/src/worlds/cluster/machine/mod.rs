@@ -158,6 +158,11 @@ impl Machine {
         Self { bootstraps: true, ..self }
     }
 
+    /// Gives the machine another object store.
+    pub(super) fn with_object_store(self, store: SimObjectStore) -> Self {
+        Self { object_store: Some(store), ..self }
+    }
+
     /// Makes the machine serve HTTP, and join the machines with the numbers from `first` on.
     pub(super) fn in_mirror_world(self, first: usize) -> Self {
         Self { first_peer: Some(first), ..self }

@@ -7,6 +7,7 @@ mod attributes;
 mod deliveries;
 mod pipeline;
 mod reading;
+mod restored;
 mod subscribing;
 
 use std::collections::BTreeSet;

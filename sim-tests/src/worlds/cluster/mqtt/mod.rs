@@ -9,6 +9,7 @@ mod device;
 mod fleet;
 pub(super) mod probes;
 mod publisher;
+mod sleeper;
 mod subscriber;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -86,6 +87,8 @@ struct WorkloadState {
     replaced: BTreeSet<ConnectionIndex>,
     /// The client id and the values of each subscriber to retained messages, by its RNG stream.
     values: BTreeMap<u64, (String, RetainedValues)>,
+    /// The time at which the sleeper's subscription was granted.
+    sleeper_granted: Option<std::time::Duration>,
     connections: ConnectionHistory,
     deliveries: DeliveryHistory,
     retained: RetainedHistory,

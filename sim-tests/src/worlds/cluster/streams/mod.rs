@@ -7,6 +7,7 @@ mod client;
 mod jobs;
 mod publisher;
 mod read_back;
+mod restored;
 mod source;
 
 use std::collections::BTreeMap;

@@ -1,0 +1,277 @@
+//! The workload of `--backups` plans: a client that makes and deletes backups over HTTP, and one
+//! that writes a chain of messages meanwhile.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use madsim::runtime::{Handle, NodeHandle};
+use serde_json::{Value, json};
+use sprawl_core::broker::command::{AppendBatch, Command, PartitionCommand};
+use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::request::{Request, Response};
+use sprawl_core::cluster::event::ControlRequest;
+use sprawl_core::cluster::topic::ConfigPatch;
+use sprawl_core::ids::{Source, TopicName};
+use tokio::time::{sleep, timeout};
+
+use super::endpoints::Endpoints;
+use super::kafka::KafkaWorkload;
+use super::machine::Machine;
+use super::messaging::MessageHistory;
+use super::mqtt::MqttWorkload;
+use super::observer::ClusterObserver;
+use super::world::World;
+use crate::client::HttpResult;
+use crate::invariants::backups::Chain;
+use crate::plan::SimRng;
+
+/// RNG streams of the operator and of the chain's writer.
+const OPERATOR_STREAM: u64 = 79_000;
+const WRITER_STREAM: u64 = 79_001;
+/// The address of the clients' machine.
+const CLIENTS_IP: [u8; 4] = [10, 0, 1, 9];
+/// The topic of the chain, and its number of partitions.
+pub(super) const CHAIN: &str = "backups.chain";
+const CHAIN_PARTITIONS: u32 = 4;
+/// The number of complete backups beyond which one is deleted.
+const KEPT_MAX: usize = 2;
+/// Percentage of backups whose node is killed or paused, if the plan has faults.
+const AIMED_PERCENT: u64 = 15;
+/// Most writes of the chain during one backup.
+const WRITES_MAX: u64 = 150;
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What was acknowledged before a backup was requested.
+#[derive(Clone)]
+pub(super) struct Promise {
+    pub(super) chain: Chain,
+    pub(super) messages: BTreeSet<String>,
+    pub(super) records: BTreeSet<u64>,
+    /// The messages for the sleeping MQTT session, if it exists.
+    pub(super) queued: Option<BTreeSet<usize>>,
+}
+
+/// The clients of a run. Clones share the state.
+#[derive(Clone)]
+pub(super) struct BackupWorkload {
+    has_faults: bool,
+    endpoints: Endpoints,
+    observer: ClusterObserver,
+    messages: MessageHistory,
+    kafka: Option<KafkaWorkload>,
+    mqtt: Option<MqttWorkload>,
+    /// The machine on which the clients run.
+    pub(super) clients: NodeHandle,
+    state: Arc<Mutex<WorkloadState>>,
+}
+
+#[derive(Default)]
+pub(super) struct WorkloadState {
+    /// The requested backups whose deletion was not requested.
+    pub(super) requested: BTreeMap<String, Promise>,
+    /// Those of them that were reported complete.
+    pub(super) complete: BTreeSet<String>,
+    pub(super) chain: Chain,
+    /// The number of writes that the chain may still get during this backup.
+    writes_left: u64,
+    /// Whether the last backup is wanted, and whether it is complete.
+    pub(super) is_ending: bool,
+    pub(super) has_ended: bool,
+    pub(super) latest_error: String,
+    pub(super) deleted: u64,
+    pub(super) restored: u64,
+}
+
+impl BackupWorkload {
+    /// Starts the clients.
+    pub(super) fn start(world: &World) -> Self {
+        let clients = Handle::current().create_node().name("backups").ip(CLIENTS_IP.into()).build();
+        let workload = Self {
+            has_faults: !world.plan.faults.is_empty(),
+            endpoints: world.endpoints.clone(),
+            observer: world.observer.clone(),
+            messages: world.messages.clone(),
+            kafka: world.kafka.clone(),
+            mqtt: world.mqtt.clone(),
+            clients,
+            state: Arc::default(),
+        };
+        let rng = |stream| SimRng::new(world.plan.seed, stream);
+        workload.clients.spawn(workload.clone().operate(rng(OPERATOR_STREAM)));
+        workload.clients.spawn(workload.clone().write_chain(rng(WRITER_STREAM)));
+        world.mqtt.iter().for_each(MqttWorkload::start_sleeper);
+        workload
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, WorkloadState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Kills the clients, and returns how often each event occurred.
+    pub(super) fn finish(&self) -> Vec<(&'static str, u64)> {
+        Handle::current().kill(self.clients.id());
+        let state = self.state();
+        vec![("deletions", state.deleted), ("restores", state.restored)]
+    }
+
+    /// Makes backups until the faults heal, and later a last one.
+    async fn operate(self, mut rng: SimRng) {
+        for number in 0.. {
+            sleep(Duration::from_millis(rng.log_range(100, 3_000))).await;
+            let is_last = self.state().is_ending;
+            if self.endpoints.is_closed() && !is_last {
+                continue;
+            }
+            let result = self.back_up(format!("b{number}"), &mut rng).await;
+            let is_complete = result.map_err(|error| self.state().latest_error = error).is_ok();
+            self.delete_one(&mut rng).await;
+            if is_complete && is_last {
+                return self.state().has_ended = true;
+            }
+        }
+    }
+
+    async fn back_up(&self, name: String, rng: &mut SimRng) -> Result<(), String> {
+        let machine = self.pick(rng).ok_or("no node runs")?;
+        let chain = self.state().chain.clone();
+        let promise = Promise {
+            chain,
+            messages: self.messages.acknowledged(),
+            records: self.kafka.iter().flat_map(KafkaWorkload::committed).collect(),
+            queued: self.mqtt.as_ref().and_then(MqttWorkload::queued),
+        };
+        self.state().requested.insert(name.clone(), promise);
+        self.state().writes_left = WRITES_MAX;
+        if self.has_faults && rng.percent(AIMED_PERCENT) {
+            tokio::spawn(self.clone().aim_fault(machine.number, rng.range(0, u32::MAX.into())));
+        }
+        let request = ("POST", "/backups", json!({"name": name}));
+        let result = perform((&self.endpoints, &self.observer), machine.number, request, rng).await;
+        self.state().writes_left = 0;
+        result.map(|()| drop(self.state().complete.insert(name)))
+    }
+
+    async fn aim_fault(self, number: usize, seed: u64) {
+        let mut rng = SimRng::new(seed, OPERATOR_STREAM);
+        sleep(Duration::from_millis(rng.log_range(10, 3_000))).await;
+        let Some(machine) = self.endpoints.aim(|machine| machine.number == number) else { return };
+        self.observer.log_world(&format!("a fault is aimed at machine {number}"));
+        machine.disrupt(rng.range(0, 2), Duration::from_millis(rng.log_range(10, 3_000)));
+    }
+
+    async fn delete_one(&self, rng: &mut SimRng) {
+        let complete = Vec::from_iter(self.state().complete.clone());
+        let Some(machine) = self.pick(rng).filter(|_| complete.len() > KEPT_MAX) else { return };
+        let name = &complete[rng.range(0, complete.len() as u64 - 1) as usize];
+        self.state().complete.remove(name);
+        self.state().requested.remove(name);
+        let request = ("DELETE", &*format!("/backups/{name}"), Value::Null);
+        let result = perform((&self.endpoints, &self.observer), machine.number, request, rng).await;
+        self.state().deleted += u64::from(result.is_ok());
+    }
+
+    /// Writes to one partition after another without a pause, while a backup runs.
+    async fn write_chain(self, mut rng: SimRng) {
+        let topic: TopicName = CHAIN.parse().expect("the topic name is valid");
+        let mut number = 0;
+        while !self.state().has_ended {
+            let is_wanted = self.state().writes_left > 0;
+            let node = self.pick(&mut rng).and_then(|machine| machine.handle());
+            if let Some(node) = node.filter(|_| is_wanted) {
+                if node.view().topics.contains_key(&topic) {
+                    number += 1;
+                    let response = node.request(append(&topic, number));
+                    if let Ok(Response::Command(_)) = timeout(RESPONSE_TIMEOUT, response).await {
+                        let mut state = self.state();
+                        state.chain.0.insert(number);
+                        state.writes_left = state.writes_left.saturating_sub(1);
+                        continue;
+                    }
+                } else {
+                    let patch =
+                        ConfigPatch { partitions: Some(CHAIN_PARTITIONS), ..Default::default() };
+                    let create =
+                        ControlRequest::ConfigureTopic { name: topic.clone(), patch, reset: false };
+                    _ = timeout(RESPONSE_TIMEOUT, node.control(create)).await;
+                }
+            }
+            sleep(POLL_INTERVAL / 4).await;
+        }
+    }
+
+    fn pick(&self, rng: &mut SimRng) -> Option<Machine> {
+        pick_server(&self.endpoints, rng)
+    }
+}
+
+/// Picks a machine that serves HTTP.
+fn pick_server(endpoints: &Endpoints, rng: &mut SimRng) -> Option<Machine> {
+    let mut all = endpoints.all();
+    all.retain(|machine| machine.handle().is_some() && !machine.is_old());
+    let last = all.len().checked_sub(1)?;
+    Some(all.swap_remove(rng.range(0, last as u64) as usize))
+}
+
+/// Starts an operation, and waits for its outcome.
+async fn perform(
+    cluster: (&Endpoints, &ClusterObserver),
+    machine: usize,
+    request: (&str, &str, Value),
+    rng: &mut SimRng,
+) -> Result<(), String> {
+    let number = begin(cluster, machine, request).await?;
+    await_outcome(cluster, number, rng).await
+}
+
+/// Starts an operation, and returns its number.
+pub(super) async fn begin(
+    (endpoints, observer): (&Endpoints, &ClusterObserver),
+    machine: usize,
+    (method, path, body): (&str, &str, Value),
+) -> Result<u64, String> {
+    let body = if body.is_null() { String::new() } else { body.to_string() };
+    let mut http = endpoints.admin_client(machine);
+    let result = http.request(method, path, &[], body.into(), RESPONSE_TIMEOUT * 4).await;
+    observer.log_client(&format!("{method} {path}: {result:?}"));
+    let number = match &result {
+        HttpResult::Response(202, operation) => operation["number"].as_u64(),
+        _ => None,
+    };
+    number.ok_or_else(|| format!("the answer to {method} {path} is {result:?}"))
+}
+
+/// Waits until an operation has ended. The error describes its failure.
+pub(super) async fn await_outcome(
+    (endpoints, observer): (&Endpoints, &ClusterObserver),
+    number: u64,
+    rng: &mut SimRng,
+) -> Result<(), String> {
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let Some(machine) = pick_server(endpoints, rng) else { continue };
+        let mut http = endpoints.admin_client(machine.number);
+        let result = http.get("/backup-operations", RESPONSE_TIMEOUT).await;
+        let mut all =
+            result.ok().and_then(|list| list["operations"].as_array()).into_iter().flatten();
+        if let Some(ended) = all.find(|one| one["number"] == number && one["status"] != "running") {
+            observer.log_client(&format!("an operation has ended: {ended}"));
+            return if ended["status"] == "complete" { Ok(()) } else { Err(ended.to_string()) };
+        }
+    }
+}
+
+fn append(topic: &TopicName, number: u64) -> Request {
+    let message =
+        ExtendedMessage { payload: Some(number.to_string().into()), ..Default::default() };
+    let (source, messages) = (Source(WRITER_STREAM), vec![message]);
+    let batch =
+        AppendBatch { source, messages, writer: None, expected_offset: None, leader_epoch: None };
+    let (topic, partition) = (topic.clone(), number as u32 % CHAIN_PARTITIONS);
+    Request::Command(Box::new(PartitionCommand {
+        topic,
+        partition,
+        command: Command::Append(batch),
+    }))
+}

@@ -1,0 +1,161 @@
+//! BackupCompletes and BackupRestores: the healed cluster makes a backup; and after all disks and
+//! the live archive are destroyed, each complete backup restores into a new cluster, in which the
+//! checks of messages, transactions, jobs and sessions pass.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use serde_json::json;
+use sprawl_core::broker::request::Response;
+use sprawl_core::ids::{Offset, TopicName};
+use sprawl_io::handle::NodeHandle;
+use tokio::time::{sleep, timeout};
+
+use super::{CONVERGE_LIMIT, DRAIN_LIMIT, poll_until};
+use crate::invariants::backups::check_holds;
+use crate::plan::SimRng;
+use crate::worlds::cluster::backups::{BackupWorkload, CHAIN, Promise, await_outcome, begin};
+use crate::worlds::cluster::endpoints::Endpoints;
+use crate::worlds::cluster::machine::{Machine, MachineState};
+use crate::worlds::cluster::messaging::fetch;
+use crate::worlds::cluster::observer::ClusterObserver;
+use crate::worlds::cluster::world::World;
+
+/// RNG stream of the first restore. The others follow.
+const FIRST_STREAM: u64 = 79_100;
+/// Time limit for a backup or a restore. A slow store takes half a second for each small object.
+const OPERATION_LIMIT: Duration = Duration::from_secs(300);
+/// Percentage of restores whose node loses power.
+const INTERRUPTED_PERCENT: u64 = 50;
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A new cluster of one node.
+#[derive(Clone)]
+struct NewCluster {
+    machine: Machine,
+    endpoints: Endpoints,
+    observer: ClusterObserver,
+}
+
+pub(super) async fn make_last_backup(world: &mut World) {
+    let Some(backups) = world.backups.clone() else { return };
+    backups.state().is_ending = true;
+    let limit = world.began.elapsed() + OPERATION_LIMIT;
+    if poll_until(world, limit, |_| backups.state().has_ended.then_some(())).await.is_none() {
+        let detail =
+            format!("the healed cluster makes no backup: {}", backups.state().latest_error);
+        world.findings.violated("BackupCompletes", detail);
+    }
+}
+
+pub(super) async fn restore_each(world: &World) {
+    let Some((backups, store)) = world.backups.as_ref().zip(world.object_store.as_ref()) else {
+        return;
+    };
+    for machine in world.machines.iter().filter(|machine| machine.state() != MachineState::Gone) {
+        machine.set_state(MachineState::Gone);
+        machine.kill(true);
+    }
+    let (stored, requested) = (store.backups(), backups.state().requested.clone());
+    if let Some(name) = backups.state().complete.difference(&stored).next() {
+        world.findings.violated("BackupRestores", format!("the complete backup {name} is gone"));
+    }
+    let complete = requested.iter().filter(|(name, _)| stored.contains(*name));
+    for (position, (name, promise)) in complete.enumerate() {
+        let (observer, findings) = world.observer.for_second_cluster("a restored backup");
+        // Earlier checks have used the next two numbers.
+        let machine = world.new_machine(world.machines.len() + 2 + position, &observer);
+        let machine = machine.bootstrapping().with_object_store(store.with_only_backups(findings));
+        let endpoints = Endpoints::new(world.plan.security.is_some());
+        endpoints.add(&machine);
+        endpoints.close();
+        let cluster = NewCluster { machine, endpoints, observer };
+        let rng = SimRng::new(world.plan.seed, FIRST_STREAM + position as u64);
+        let restore = backups.clients.spawn(cluster.clone().restore(name.clone(), rng));
+        let result = match timeout(OPERATION_LIMIT, restore).await {
+            Ok(Ok(Ok(()))) => cluster.check(world, backups, promise).await,
+            Ok(Ok(Err(failure))) => Err(failure),
+            _ => Err("the restore does not end".to_owned()),
+        };
+        cluster.machine.set_state(MachineState::Gone);
+        cluster.machine.kill(false);
+        world.observer.log_client(&format!("restored {name}: {:?}", cluster.observer.chain()));
+        if let Err(failure) = result {
+            return world.findings.violated("BackupRestores", format!("backup {name}: {failure}"));
+        }
+        backups.state().restored += 1;
+    }
+}
+
+impl NewCluster {
+    async fn restore(self, name: String, mut rng: SimRng) -> Result<(), String> {
+        self.machine.start();
+        while self.machine.handle().is_none() {
+            sleep(RETRY_INTERVAL).await;
+        }
+        sleep(Duration::from_secs(1)).await;
+        let (cluster, path) =
+            ((&self.endpoints, &self.observer), format!("/backups/{name}/restore"));
+        let number = begin(cluster, self.machine.number, ("POST", &path, json!({}))).await?;
+        if rng.percent(INTERRUPTED_PERCENT) {
+            sleep(Duration::from_millis(rng.log_range(10, 10_000))).await;
+            self.machine.restart(true, RETRY_INTERVAL);
+        }
+        await_outcome(cluster, number, &mut rng).await
+    }
+
+    async fn check(
+        &self,
+        world: &World,
+        backups: &BackupWorkload,
+        promise: &Promise,
+    ) -> Result<(), String> {
+        let node = self.machine.handle().ok_or("the node has stopped")?;
+        let chain = timeout(CONVERGE_LIMIT, read_chain(&node)).await;
+        let chain = chain.map_err(|_| "the chain cannot be read")?;
+        backups.state().chain.check_cut(&chain, &world.findings);
+        check_holds("the write", (&promise.chain.0, &chain), &world.findings);
+        world.messages.check_restored(&node, &promise.messages, CONVERGE_LIMIT).await?;
+        let cluster = (&self.endpoints, &self.observer, &backups.clients);
+        let checks = [
+            (
+                "transactions",
+                world.kafka.as_ref().map(|it| it.check_restored(cluster, &promise.records)),
+            ),
+            (
+                "sessions",
+                world
+                    .mqtt
+                    .as_ref()
+                    .zip(promise.queued.as_ref())
+                    .map(|(it, due)| it.check_restored(cluster, due)),
+            ),
+            ("jobs", world.streams.as_ref().map(|it| it.check_restored(cluster, DRAIN_LIMIT))),
+        ];
+        for (what, check) in checks.into_iter().filter_map(|(what, check)| Some((what, check?))) {
+            let checked = timeout(DRAIN_LIMIT * 3, check).await;
+            drop(checked.map_err(|_| format!("its {what} cannot be read back"))?);
+        }
+        Ok(())
+    }
+}
+
+/// Returns the numbers of the chain's writes.
+async fn read_chain(node: &NodeHandle) -> BTreeSet<u64> {
+    let topic: TopicName = CHAIN.parse().expect("the topic name is valid");
+    let partitions = node.view().topics.get(&topic).map_or(0, |it| it.partitions.len() as u32);
+    let (mut all, mut number, mut from) = (BTreeSet::new(), 0, Offset(0));
+    while number < partitions {
+        let response = node.request(fetch(&topic, number, from, 1_000, Duration::ZERO)).await;
+        let Response::Fetched { records, next, end, .. } = response else {
+            sleep(RETRY_INTERVAL).await;
+            continue;
+        };
+        all.extend(records.iter().filter_map(|record| {
+            let payload = record.message().ok()??.payload?;
+            str::from_utf8(&payload).ok()?.parse::<u64>().ok()
+        }));
+        (number, from) = if next < end { (number, next) } else { (number + 1, Offset(0)) };
+    }
+    all
+}

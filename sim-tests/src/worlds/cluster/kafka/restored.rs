@@ -1,0 +1,66 @@
+//! The check of transactions and offsets in a restored backup.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tokio::task::JoinHandle;
+
+use super::client::{BACKOFF_MS, Client};
+use super::{FIRST_STREAM, INPUT, KafkaWorkload, transactional_id};
+use crate::invariants::backups::check_holds;
+use crate::invariants::kafka::{RECENT, TABLE, TopicPartition};
+use crate::worlds::cluster::endpoints::Restored;
+
+impl KafkaWorkload {
+    /// Returns the records that are known to be committed, and that nothing removes.
+    pub(crate) fn committed(&self) -> BTreeSet<u64> {
+        let (partitions, state) = (self.lasting_partitions(), self.state());
+        partitions.into_iter().flat_map(|one| state.records.committed(one)).collect()
+    }
+
+    /// Starts a client that checks a restored cluster, which must have the records `due`.
+    pub(in crate::worlds::cluster) fn check_restored(
+        &self,
+        (endpoints, observer, clients): Restored<'_>,
+        due: &BTreeSet<u64>,
+    ) -> JoinHandle<()> {
+        let restored =
+            Self { endpoints: endpoints.clone(), observer: observer.clone(), ..self.clone() };
+        clients.spawn(Client::new(&restored, FIRST_STREAM).check_restored(due.clone()))
+    }
+
+    /// Returns the partitions that are neither compacted nor trimmed.
+    fn lasting_partitions(&self) -> Vec<TopicPartition> {
+        let mut partitions = self.partitions();
+        partitions.retain(|(topic, _)| ![TABLE, RECENT].contains(topic));
+        partitions
+    }
+}
+
+impl Client {
+    async fn check_restored(mut self, due: BTreeSet<u64>) {
+        let (mut present, mut offsets) = (BTreeSet::new(), BTreeMap::new());
+        let mut partitions = self.shared.lasting_partitions();
+        partitions.retain(|(topic, _)| self.shared.partition_count(topic) > 0);
+        if self.shared.has_topics() {
+            self.await_transactions().await;
+            for producer in 0..self.shared.plan.transactional_ids {
+                offsets.insert(producer, self.await_stable_offset(producer).await);
+            }
+        }
+        for partition in &partitions {
+            present.extend(self.read_log(*partition).await.iter().map(|record| record.id));
+        }
+        let findings = &self.shared.findings;
+        check_holds("the record", (&due, &present), findings);
+        self.shared.state().records.check_restored((&partitions, &present), &offsets, findings);
+    }
+
+    async fn await_stable_offset(&mut self, producer: u64) -> i64 {
+        loop {
+            if let Some(offset) = self.stable_offset(&transactional_id(producer), INPUT).await {
+                return offset;
+            }
+            self.pause(BACKOFF_MS).await;
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! The check of the jobs in a restored backup. They go on from their state, and must reach the
+//! correct results for the restored inputs.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use madsim::task::JoinHandle;
+use sprawl_core::tasks::jobs::JOB_PREFIX;
+
+use super::client::Client;
+use super::{
+    CHANGES, CONNECTOR_TOPIC, EVENT_TOPICS, READER_STREAM, StreamsWorkload, WorkloadState,
+};
+use crate::worlds::cluster::endpoints::Restored;
+
+impl StreamsWorkload {
+    /// Starts a client that closes all windows in a restored cluster, and reads everything back.
+    pub(in crate::worlds::cluster) fn check_restored(
+        &self,
+        (endpoints, observer, clients): Restored<'_>,
+        limit: Duration,
+    ) -> JoinHandle<()> {
+        let (last_id, counts) = (self.state().last_id, self.counts().into_iter().collect());
+        let state = WorkloadState { is_stopped: true, last_id, counts, ..WorkloadState::default() };
+        let mut restored = Self {
+            endpoints: endpoints.clone(),
+            observer: observer.clone(),
+            state: Arc::new(Mutex::new(state)),
+            ..self.clone()
+        };
+        let exists = |topic: &str| !restored.partitions(topic).is_empty();
+        let inputs = EVENT_TOPICS.into_iter().map(|(topic, _)| topic);
+        let is_set_up = inputs.chain([CHANGES, CONNECTOR_TOPIC]).all(exists);
+        let mut plan = (*self.plan).clone();
+        plan.jobs.retain(|job| exists(&format!("{JOB_PREFIX}{}", job.query.name())));
+        restored.plan = Arc::new(plan);
+        clients.spawn(async move {
+            let client = || Client::new(&restored, READER_STREAM);
+            for (topic, partitions) in EVENT_TOPICS.into_iter().filter(|_| is_set_up) {
+                for number in 0..partitions {
+                    client().run_publisher(topic, number).await;
+                }
+            }
+            if is_set_up {
+                client().read_back(limit).await;
+            }
+        })
+    }
+}
