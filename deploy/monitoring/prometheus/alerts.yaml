@@ -278,6 +278,30 @@ groups:
         annotations:
           summary: "Mirror {{ $labels.mirror }} of {{ $labels.job }} is over a minute behind"
           runbook_url: docs/operating/runbooks.md#sprawlmirrorlagging
+      - alert: SprawlSwitchoverStuck
+        expr: max by (namespace, job) (sprawl_mirror_switchovers_stuck) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "A switchover of {{ $labels.job }} is stuck"
+          runbook_url: docs/operating/runbooks.md#sprawlswitchoverstuck
+
+  - name: sprawl-backups
+    rules:
+      - alert: SprawlBackupOld
+        expr: time() - max by (namespace, job) (sprawl_backup_timestamp_seconds > 0) > 26 * 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last backup of {{ $labels.job }} is more than 26 hours old"
+          runbook_url: docs/operating/runbooks.md#sprawlbackupold
+      - alert: SprawlBackupScheduleFailing
+        expr: max by (namespace, job) (sprawl_backup_schedules_failing) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "A backup schedule of {{ $labels.job }} is failing"
+          runbook_url: docs/operating/runbooks.md#sprawlbackupschedulefailing
 
   - name: sprawl-security
     rules:

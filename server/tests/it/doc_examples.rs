@@ -304,7 +304,8 @@ mod interop {
 
     #[test]
     fn backup_examples_work() {
-        run_examples(BACKUP, 2);
+        run_examples(BACKUP, 5);
+        run_examples(&section(CHECKS, "Backups"), 1);
     }
 
     #[test]

@@ -43,3 +43,20 @@ tests:
             exp_annotations:
               summary: "Mirror dr of sprawl is over a minute behind"
               runbook_url: docs/operating/runbooks.md#sprawlmirrorlagging
+
+  - name: SprawlSwitchoverStuck
+    interval: 1m
+    input_series:
+      - series: sprawl_mirror_switchovers_stuck{job="sprawl", instance="n1"}
+        values: 1x20
+      - series: sprawl_mirror_switchovers_stuck{job="other", instance="n1"}
+        values: 0x20
+    alert_rule_test:
+      - {eval_time: 4m, alertname: SprawlSwitchoverStuck, exp_alerts: []}
+      - eval_time: 6m
+        alertname: SprawlSwitchoverStuck
+        exp_alerts:
+          - exp_labels: {severity: critical, job: sprawl}
+            exp_annotations:
+              summary: "A switchover of sprawl is stuck"
+              runbook_url: docs/operating/runbooks.md#sprawlswitchoverstuck

@@ -1,4 +1,4 @@
-"""Backups, and restores into a new cluster, with a folder as the object store."""
+"""Restores from the archive into a new cluster, with a folder as the object store."""
 
 import json
 import re
@@ -7,21 +7,15 @@ import time
 
 import pytest
 from mirroring import create, messages, publish, url, wait_until_equal
-from nodes import AUTHENTICATION, BINARIES, Node, running_cluster, wait_for
+from nodes import ADMIN_TOKEN, AUTHENTICATION, BINARIES, Node, running_cluster, wait_for
 
 CENTS = """(module (func (export "cents") (param i64) (result i64)
   (i64.mul (local.get 0) (i64.const 100))))"""
 
 
-@pytest.fixture
-def store(tmp_path):
-    """The flags of a node that archives to the test's folder."""
-    (tmp_path / "objects").mkdir()
-    return ["--storage-type", "folder", "--archive-folder", str(tmp_path / "objects")]
-
-
 def ctl(node, *arguments, status=0):
     command = [BINARIES / "sprawlctl", "-n", url(node), *arguments]
+    command += ["--token", ADMIN_TOKEN] * (ADMIN_TOKEN in node.flags)
     done = subprocess.run(
         command, capture_output=True, text=True, timeout=120, check=False
     )

@@ -145,6 +145,8 @@ impl Fixture {
             "/store/archives/restore-access" | "/store/archives/restore-catalog" => {
                 json!({"cluster_id": archived["cluster_id"]})
             }
+            "/backups" | "/backups/{name}/restore" | "/store/archives/plan-restore" => json!({}),
+            "/backup-schedules/{name}" => json!({"every": "1h"}),
             "/ai/thresholds" => json!({"cpu_scale_up_threshold": 71}),
             "/auth/login" => json!({"username": "sample", "password": "a long password"}),
             "/auth/tokens" => json!({"name": "fresh", "roles": ["monitor"]}),

@@ -1,0 +1,199 @@
+"""Named backups: their independence of the cluster, their schedules, and their restore."""
+
+import json
+import os
+import shutil
+import time
+
+import pytest
+from mirroring import messages, publish
+from nodes import AUTHENTICATION, Node, running_cluster, wait_for
+from test_backup import consume, ctl, subscribe
+
+TOTALS = "CREATE TABLE totals AS SELECT k, SUM(n) AS total FROM sales GROUP BY k"
+
+
+@pytest.fixture
+def vault(tmp_path):
+    """A folder for backups, apart from any object store."""
+    (tmp_path / "vault").mkdir()
+    return str(tmp_path / "vault")
+
+
+def names(node):
+    return [one["name"] for one in node.get("/backups")["backups"]]
+
+
+def objects(folder):
+    return sorted(folder.glob("backups/*/data/*"), key=lambda path: path.stat().st_size)
+
+
+def sell(node, amount):
+    node.call("POST", "/publish", {"topic": "sales", "payload": json.dumps({"n": amount})})
+
+
+def await_total(node, total):
+    def totals():
+        return [row["total"] for row in node.get("/tables/totals/rows")["rows"]]
+
+    wait_for(f"a total of {total}", lambda: totals() == [total])
+
+
+def test_deleted_topic_comes_back_under_any_name(tmp_path, store):
+    with Node(tmp_path, store) as node:
+        node.create_topic("orders")
+        subscribe(node)
+        publish(node, "orders", range(20))
+        assert consume(node, 5) == list(range(5))
+        ctl(node, "backup", "--name", "before")
+        original = messages(node, "orders")
+        publish(node, "orders", range(20, 30))
+        assert "exists" in ctl(node, "backup", "--name", "before", status=1)
+        assert "'orders' exists" in ctl(node, "restore", "--backup", "before", "orders", status=1)
+        assert "only into an empty cluster" in ctl(node, "restore", "--backup", "before", status=1)
+        node.call("DELETE", "/subscriptions/billing")
+        node.call("DELETE", "/topics/orders")
+        ctl(node, "restore", "--backup", "before", "orders", "--as", "copy")
+        assert [one | {"topic": "orders"} for one in messages(node, "copy")] == original
+        report = ctl(node, "restore", "--backup", "before", "orders", "unknown", status=1)
+        assert "the backup has no topic 'unknown'" in report
+        ctl(node, "backup", "delete", "before")
+        node.kill()
+        node.start()
+        node.wait_until_ready()
+        assert messages(node, "orders") == original
+        publish(node, "orders", [100])
+        assert consume(node, 16) == [*range(5, 20), 100]
+
+
+def test_cluster_comes_back_whole_from_a_folder(tmp_path, vault):
+    with Node(tmp_path, AUTHENTICATION, name="old") as old:
+        old.create_user("ada", "a long password", ["monitor"])
+        old.create_topic("orders", 4)
+        old.create_topic("sales")
+        publish(old, "orders", range(200))
+        old.call("POST", "/sql", {"sql": TOTALS})
+        sell(old, 5)
+        await_total(old, 5)
+        # Only the job's state has this amount now.
+        old.call("DELETE", "/topics/sales/messages")
+        ctl(old, "backup", "--name", "all", "--location", vault)
+        original = messages(old, "orders")
+    nodes = [Node(tmp_path, AUTHENTICATION, name=f"new-{n}") for n in "123"]
+    with running_cluster(nodes) as new:
+        ctl(new[1], "restore", "--backup", "all", "--location", vault)
+        assert messages(new[1], "orders") == original
+        new[1].call("POST", "/auth/login", {"username": "ada", "password": "a long password"})
+        sell(new[1], 2)
+        await_total(new[1], 7)
+        wait_for(
+            "three replicas of each partition",
+            lambda: all(len(one["in_sync"]) == 3 for one in new[1].partitions("orders")),
+        )
+        new[0].kill()
+        publish(new[2], "orders", [200])
+        assert len(messages(new[2], "orders")) == 201
+
+
+def test_later_backup_shares_objects_and_outlives_the_earlier_one(tmp_path, store):
+    with Node(tmp_path, store) as node:
+        for number in range(20):
+            publish(node, "orders", [number], payload=os.urandom(50_000).hex())
+        first = node.call("POST", "/backup")
+        publish(node, "orders", [20])
+        second = node.call("POST", "/backup")
+        assert second["uploaded_bytes"] < first["bytes"] / 20
+        ctl(node, "backup", "delete", first["name"])
+        assert names(node) == [second["name"]]
+        ctl(node, "backup", "verify", second["name"])
+        ctl(node, "backup", "delete", second["name"])
+        assert objects(tmp_path / "objects") == []
+
+
+@pytest.mark.parametrize("fault", ["flipped", "missing"])
+def test_damaged_object_is_named_and_nothing_is_restored(tmp_path, store, fault):
+    with Node(tmp_path, store, name="old") as old:
+        publish(old, "small", [1])
+        publish(old, "orders", [1], payload=os.urandom(50_000).hex())
+        ctl(old, "backup", "--name", "broken")
+    largest = objects(tmp_path / "objects")[-1]
+    content = bytearray(largest.read_bytes())
+    content[1_000] ^= 1
+    largest.write_bytes(content)
+    if fault == "missing":
+        largest.unlink()
+    with Node(tmp_path, store, name="new") as new:
+        assert largest.name in ctl(new, "backup", "verify", "broken", status=1)
+        assert largest.name in ctl(new, "restore", "--backup", "broken", status=1)
+        assert not {"small", "orders"} & set(new.topics())
+
+
+def test_encrypted_backup_needs_its_root_key(tmp_path, vault):
+    def key(name):
+        path = tmp_path / name
+        if not path.exists():
+            path.touch(0o600)
+            path.write_text(os.urandom(32).hex())
+        return ["--encryption-key-file", str(path)]
+
+    place = ["--location", vault]
+    with Node(tmp_path, key("right"), name="old") as old:
+        publish(old, "orders", [1], payload="a secret")
+        ctl(old, "backup", "--name", "locked", *place)
+    assert not any(b"a secret" in path.read_bytes() for path in objects(tmp_path / "vault"))
+    for name, flags in {"wrong": key("other"), "keyless": []}.items():
+        with Node(tmp_path, flags, name=name) as new:
+            assert "root key" in ctl(new, "backup", "verify", "locked", *place, status=1)
+            assert "root key" in ctl(new, "restore", "--backup", "locked", *place, status=1)
+            assert "orders" not in new.topics()
+    with Node(tmp_path, key("right"), name="new") as new:
+        ctl(new, "restore", "--backup", "locked", *place)
+        assert new.payloads("orders") == ["a secret"]
+
+
+def test_restore_continues_after_its_node_is_killed(tmp_path, store):
+    with Node(tmp_path, store, name="old") as old:
+        old.create_topic("orders", 32)
+        for first in range(0, 400, 20):
+            publish(old, "orders", range(first, first + 20), payload=os.urandom(5_000).hex())
+        ctl(old, "backup", "--name", "all")
+        original, cluster = messages(old, "orders"), old.get("/backups/all")["cluster_id"]
+    shutil.rmtree(tmp_path / "objects" / cluster)
+    with Node(tmp_path, store, name="new") as new:
+        new.call("POST", "/backups/all/restore")
+        while "orders" not in new.topics():
+            assert new.get("/backup-operations")["operations"][0]["error"] is None
+            time.sleep(0.005)
+        new.kill()
+        new.start()
+        new.wait_until_ready()
+        wait_for(
+            "the end of the restore",
+            lambda: new.get("/backup-operations")["operations"][0]["status"] == "complete",
+            60,
+        )
+        assert messages(new, "orders") == original
+
+
+def test_schedule_keeps_its_newest_backups_and_reports_failure(tmp_path, store, vault):
+    def is_failing():
+        return "backups_failing" in node.request("GET", "/health")[1]
+
+    def complete():
+        operations = node.get("/backup-operations")["operations"]
+        return [one["backup"] for one in operations if one["status"] == "complete"]
+
+    with Node(tmp_path, store) as node:
+        ctl(node, "backup", "--name", "manual")
+        ctl(node, "backup", "schedule", "often", "--every", "1s", "--keep", "2")
+        wait_for("four backups", lambda: len(complete()) >= 4)
+        first = complete()[1]
+        kept = names(node)
+        assert "manual" in kept
+        assert first not in kept
+        assert not is_failing()
+        ctl(node, "backup", "schedule", "often", "--every", "1s", "--location", vault)
+        shutil.rmtree(vault, ignore_errors=True)
+        wait_for("a health finding", is_failing, 60)
+        ctl(node, "backup", "unschedule", "often")
+        wait_for("the end of the finding", lambda: not is_failing())
