@@ -25,21 +25,29 @@ const RESTORED_TOPICS_BYTES_MAX: usize = 32 << 10;
 /// The choices of a new backup.
 #[derive(Default)]
 pub struct NewBackup {
+    /// Defaults to one with the date and time.
     pub name: Option<BackupName>,
+    /// The bucket or folder; `None` is the object store.
     pub location: Option<String>,
+    /// Whether it shares no object with earlier backups.
     pub is_full: bool,
 }
 
 /// Names an existing backup. The cluster is needed only if several others have the name.
 pub struct BackupAddress {
+    /// The name of the backup.
     pub name: BackupName,
+    /// The bucket or folder; `None` is the object store.
     pub location: Option<String>,
+    /// The cluster that was backed up.
     pub cluster: Option<ClusterId>,
 }
 
 /// A backup in a listing.
 pub struct ListedBackup {
+    /// The cluster that was backed up.
     pub cluster: ClusterId,
+    /// The name of the backup.
     pub name: BackupName,
     /// The summary, or the reason why it is unreadable.
     pub summary: Result<Summary, String>,
@@ -65,6 +73,7 @@ impl Backups {
         Ok(all)
     }
 
+    /// Returns the summary of a backup.
     pub async fn describe_backup(
         &self,
         caller: &Caller,
@@ -86,6 +95,7 @@ impl Backups {
         Ok((Operation::all(&self.service.view()).collect(), is_supported))
     }
 
+    /// Starts a backup, unless its name is taken.
     pub async fn start_backup(
         &self,
         caller: &Caller,
@@ -136,6 +146,7 @@ impl Backups {
         })
     }
 
+    /// Starts to read every object of a backup.
     pub async fn start_verification(
         &self,
         caller: &Caller,
@@ -144,6 +155,7 @@ impl Backups {
         self.start_on(caller, of, OperationKind::Verify).await
     }
 
+    /// Starts to delete a backup.
     pub async fn start_deletion(
         &self,
         caller: &Caller,
@@ -152,6 +164,7 @@ impl Backups {
         self.start_on(caller, of, OperationKind::Delete).await
     }
 
+    /// Starts a restore of some topics, or of the whole cluster.
     pub async fn start_restore(
         &self,
         caller: &Caller,

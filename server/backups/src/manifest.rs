@@ -21,7 +21,9 @@ pub(crate) type Hash = [u8; 32];
 /// The description of a complete backup. It is the backup's last object to be written.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Summary {
+    /// The name of the backup.
     pub name: BackupName,
+    /// The cluster that was backed up.
     pub cluster: ClusterId,
     /// The schedule that made it.
     pub schedule: Option<BackupName>,
@@ -31,17 +33,25 @@ pub struct Summary {
     pub cut_time: WallTime,
     /// The time for which the cut held acknowledgements back, at most.
     pub pause_millis: u64,
-    /// The size of all its objects, and of those that no earlier backup had.
+    /// The size of all its objects.
     pub bytes: u64,
+    /// The size of the objects that no earlier backup had.
     pub uploaded_bytes: u64,
+    /// Whether its objects are encrypted.
     pub is_encrypted: bool,
     /// The topics of clients, sorted by name.
     pub topics: Vec<TopicSummary>,
+    /// The number of subscriptions and groups.
     pub subscriptions: u64,
+    /// The number of users.
     pub users: u64,
+    /// The number of schemas.
     pub schemas: u64,
+    /// The number of functions.
     pub functions: u64,
+    /// The number of jobs.
     pub jobs: u64,
+    /// The number of connectors.
     pub connectors: u64,
     /// The number of its operation.
     pub(crate) operation: u64,
@@ -51,12 +61,17 @@ pub struct Summary {
 /// A topic in a backup.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct TopicSummary {
+    /// The name of the topic.
     pub name: TopicName,
+    /// The number of messages.
     pub messages: u64,
+    /// The size of its objects.
     pub bytes: u64,
+    /// The time of the newest message.
     pub newest: Option<WallTime>,
     /// The first retained offset and the end of each partition.
     pub offsets: Vec<(Offset, Offset)>,
+    /// The subscriptions that match it.
     pub subscriptions: Vec<SubscriptionId>,
 }
 
@@ -112,6 +127,7 @@ pub(crate) struct ObjectRef {
 }
 
 impl Summary {
+    /// Finds a topic of clients.
     pub fn topic(&self, name: &TopicName) -> Option<&TopicSummary> {
         self.topics.iter().find(|topic| topic.name == *name)
     }

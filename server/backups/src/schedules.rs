@@ -23,12 +23,16 @@ const LATENESS_MAX: Duration = Duration::from_secs(600);
 
 /// The settings of a schedule.
 pub struct NewSchedule {
+    /// The interval between two backups.
     pub every: Duration,
+    /// The number of its backups that are kept.
     pub keep: u32,
+    /// The bucket or folder; `None` is the object store.
     pub location: Option<String>,
 }
 
 impl Backups {
+    /// Returns the schedules, sorted by name.
     pub async fn list_schedules(&self, caller: &Caller) -> Result<Vec<Schedule>, ServiceError> {
         self.service.authorize(caller, Need::MONITOR)?;
         self.service.catch_up_view().await;

@@ -305,7 +305,7 @@ mod interop {
     #[test]
     fn backup_examples_work() {
         run_examples(BACKUP, 5);
-        run_examples(&section(CHECKS, "Backups"), 1);
+        run_examples(section(CHECKS, "Backups"), 1);
     }
 
     #[test]

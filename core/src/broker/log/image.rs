@@ -134,7 +134,7 @@ impl PartitionImage {
         committed: &BTreeSet<TransactionId>,
         resumed: impl Fn(&SubscriptionId) -> Option<ChangeIndex>,
     ) {
-        let (state, end) = (&mut self.state, self.state.end);
+        let (end, state) = (self.state.end, &mut self.state);
         state.transactions.settle(end, |id, number| committed.contains(&(id.clone(), number)));
         state.ranges.restore(end);
         let cursors = std::mem::take(&mut state.cursors).into_iter();

@@ -306,7 +306,8 @@ pub fn find_topic<'a>(view: &'a View, name: &TopicName) -> Result<&'a Arc<Topic>
     view.topics.get(name).ok_or_else(|| Refused::NoTopic(name.clone()).into())
 }
 
-pub(crate) fn partitions_of<'a>(
+/// Returns a topic's partitions, by number.
+pub fn partitions_of<'a>(
     view: &'a View,
     topic: &'a Topic,
 ) -> impl Iterator<Item = &'a Arc<Partition>> {

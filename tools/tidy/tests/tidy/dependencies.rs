@@ -9,7 +9,7 @@ use super::source::read;
 const SDK: &str = "clients/rust";
 /// The workspace members, each with the others that it may depend on, without their `sprawl-`. No
 /// front end depends on another.
-pub(super) const MEMBERS: [(&str, &[&str]); 22] = [
+pub(super) const MEMBERS: [(&str, &[&str]); 23] = [
     ("clients/proto", &[]),
     ("clients/rust", &["launcher"]),
     ("core", &[]),

@@ -110,13 +110,14 @@ pub(super) struct BackupRequest {
 
 /// A request for a restore.
 #[derive(Default, Deserialize, ToSchema)]
-#[serde(default, deny_unknown_fields)]
+#[serde(deny_unknown_fields)]
 pub(super) struct RestoreRequest {
     /// The topics to restore. Without any, the whole cluster is restored, which must be empty.
+    #[serde(default)]
     pub(super) topics: Vec<RestoredName>,
     /// New retention of the topics, counted from the time each message was originally stored.
     /// `null` retains messages forever. Defaults to the setting in the backup.
-    #[serde(deserialize_with = "given")]
+    #[serde(default, deserialize_with = "given")]
     #[schema(value_type = Option<schema::Span>, inline)]
     pub(super) retention: Option<Option<Span>>,
     /// Whether a whole cluster gets its users, roles, API tokens, ACLs and quotas. Defaults to

@@ -37,6 +37,8 @@ pub(crate) enum Span {}
 pub(crate) enum Position {}
 /// A retention limit in bytes.
 pub(crate) enum Retained {}
+/// The name of a backup or of a schedule.
+pub(crate) enum BackupName {}
 /// A disk id or cluster id.
 pub(crate) enum Hexadecimal {}
 /// An ack token.
