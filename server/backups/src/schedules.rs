@@ -97,7 +97,8 @@ impl Backups {
         let operations: Vec<Operation> = Operation::all(&view).collect();
         let is_failing = |schedule: &Schedule| {
             let mut own = operations.iter().rev().filter(|it| {
-                matches!(&it.kind, OperationKind::Backup { schedule: Some(name), .. } if *name == schedule.name)
+                let OperationKind::Backup { schedule: name, .. } = &it.kind else { return false };
+                name.as_ref() == Some(&schedule.name)
             });
             let has_failed =
                 own.find_map(|it| it.outcome.as_ref()).is_some_and(|it| !it.is_success());

@@ -52,7 +52,7 @@ impl Backups {
             Some(Duty::Resume(operation)) => {
                 let plan = |view: &View| {
                     let is_due = operation.is_current(view)
-                        || matches!(Duty::of(view, me, now), Some(Duty::Resume(it)) if it == operation);
+                        || Duty::of(view, me, now) == Some(Duty::Resume(operation.clone()));
                     let update = is_due.then(|| operation.to_update());
                     Ok::<_, ServiceError>((change(update.into_iter().collect()), is_due))
                 };

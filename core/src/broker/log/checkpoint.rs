@@ -193,8 +193,8 @@ impl State {
         self.encode_checkpoint(partition, true, self.dedup.first())
     }
 
-    /// Like [`Self::open`], but leaves the dedup window in its stored form, which only the log could
-    /// complete. Returns the window's first entry, with which the state is encoded again.
+    /// Like [`Self::open`], but leaves the dedup window in its stored form, which only the log
+    /// can complete. Returns the window's first entry, with which the state is encoded again.
     pub(super) fn open_without_log(
         partition: PartitionId,
         bytes: &[u8],

@@ -347,10 +347,8 @@ impl RemoteLog {
     }
 
     /// Makes copies of the retained segments, with these sizes, the partition's own.
-    pub(crate) fn adopt_copies(&mut self, object_bytes: &[u64]) {
-        for (segment, bytes) in self.segments.iter_mut().zip(object_bytes) {
-            segment.object_bytes = *bytes;
-        }
+    pub(crate) fn adopt_copies(&mut self, sizes: &[u64]) {
+        self.segments.iter_mut().zip(sizes).for_each(|(one, size)| one.object_bytes = *size);
         self.retired.clear();
         self.inherited.clear();
         self.version += 1;

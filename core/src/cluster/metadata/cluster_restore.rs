@@ -139,7 +139,7 @@ impl View {
         }
     }
 
-    /// Replaces this cluster's own topics with those of `source`, whose partitions await their data.
+    /// Replaces this cluster's own topics with those of `source`, which await their data.
     fn replace_all_topics(&mut self, source: &Self, retention: Option<Option<Duration>>) {
         let replaced = self.partitions.clone();
         replaced.values().for_each(|one| self.delete_topic(&one.topic, one.id));

@@ -133,7 +133,7 @@ impl BackupStore {
         request(("delete", name), Duration::ZERO, || self.objects.remove(name)).await
     }
 
-    /// Checks that the default location is the cluster's object store, and not an empty mount point.
+    /// Checks that the default location is the cluster's object store, not an empty mount point.
     ///
     /// # Errors
     ///

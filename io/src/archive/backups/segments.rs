@@ -1,4 +1,4 @@
-//! Whole segment objects, as a backup copies them out of the archive and a restore copies them back.
+//! Whole segment objects, which a backup copies out of the archive and a restore copies back.
 
 use bytes::Bytes;
 use sprawl_core::broker::log::{Record, Segment, move_entry};

@@ -14,7 +14,7 @@ use crate::progress;
 const OPERATIONS: &str = "/backup-operations";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Waits for its turn, sends the request, and returns the record of the operation once it has ended.
+/// Waits for its turn, sends the request, and returns the operation once it has ended.
 pub(super) async fn perform(
     client: &RetryingClient,
     method: Method,

@@ -1,4 +1,4 @@
-//! The first step of a backup: archives every partition up to now, and then the metadata (rule O12).
+//! The first step of a backup: archives every partition up to now, then the metadata (rule O12).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
