@@ -67,8 +67,7 @@ def test_deleted_topic_comes_back_under_any_name(tmp_path, store):
 
 
 def test_cluster_comes_back_whole_from_a_folder(tmp_path, vault):
-    with Node(tmp_path, AUTHENTICATION, name="old") as old:
-        old.create_user("ada", "a long password", ["monitor"])
+    with Node(tmp_path, name="old") as old:
         old.create_topic("orders", 4)
         old.create_topic("sales")
         publish(old, "orders", range(200))
@@ -79,11 +78,10 @@ def test_cluster_comes_back_whole_from_a_folder(tmp_path, vault):
         old.call("DELETE", "/topics/sales/messages")
         ctl(old, "backup", "--name", "all", "--location", vault)
         original = messages(old, "orders")
-    nodes = [Node(tmp_path, AUTHENTICATION, name=f"new-{n}") for n in "123"]
+    nodes = [Node(tmp_path, name=f"new-{n}") for n in "123"]
     with running_cluster(nodes) as new:
         ctl(new[1], "restore", "--backup", "all", "--location", vault)
         assert messages(new[1], "orders") == original
-        new[1].call("POST", "/auth/login", {"username": "ada", "password": "a long password"})
         sell(new[1], 2)
         await_total(new[1], 7)
         wait_for(
@@ -128,17 +126,18 @@ def test_damaged_object_is_named_and_nothing_is_restored(tmp_path, store, fault)
         assert not {"small", "orders"} & set(new.topics())
 
 
-def test_encrypted_backup_needs_its_root_key(tmp_path, vault):
+def test_encrypted_backup_needs_its_root_key_and_has_the_users(tmp_path, vault):
     def key(name):
         path = tmp_path / name
         if not path.exists():
             path.touch(0o600)
             path.write_text(os.urandom(32).hex())
-        return ["--encryption-key-file", str(path)]
+        return ["--encryption-key-file", str(path), *AUTHENTICATION]
 
     place = ["--location", vault]
     with Node(tmp_path, key("right"), name="old") as old:
         publish(old, "orders", [1], payload="a secret")
+        old.create_user("ada", "a long password", ["monitor"])
         ctl(old, "backup", "--name", "locked", *place)
     assert not any(b"a secret" in path.read_bytes() for path in objects(tmp_path / "vault"))
     for name, flags in {"wrong": key("other"), "keyless": []}.items():
@@ -149,6 +148,7 @@ def test_encrypted_backup_needs_its_root_key(tmp_path, vault):
     with Node(tmp_path, key("right"), name="new") as new:
         ctl(new, "restore", "--backup", "locked", *place)
         assert new.payloads("orders") == ["a secret"]
+        new.call("POST", "/auth/login", {"username": "ada", "password": "a long password"})
 
 
 def test_restore_continues_after_its_node_is_killed(tmp_path, store):
