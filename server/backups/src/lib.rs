@@ -17,6 +17,7 @@ mod restore;
 mod runner;
 mod schedules;
 mod supervisor;
+mod transactions;
 
 use std::sync::Arc;
 

@@ -13,6 +13,7 @@ use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{ClusterRestore, Partition, View};
 use sprawl_core::cluster::remote::Origin;
 use sprawl_core::ids::{ChangeIndex, SubscriptionId, TopicName};
+use sprawl_core::time::WallTime;
 use sprawl_io::archive::ArchivedTopic;
 use sprawl_server_jobs::Connectors;
 use sprawl_server_mirrors::Mirrors;
@@ -26,6 +27,7 @@ use crate::commands::{failure, is_transient};
 use crate::load::Load;
 use crate::manifest::{Manifest, PartitionCopy};
 use crate::runner::{Outcome, TRANSFERS_MAX, Work};
+use crate::transactions;
 
 /// The largest metadata of a whole cluster, which is restored in one entry of the Raft log.
 const METADATA_BYTES_MAX: usize = 12 << 20;
@@ -37,6 +39,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 struct Source {
     manifest: Manifest,
     view: View,
+    cut_time: WallTime,
 }
 
 impl Work {
@@ -47,7 +50,7 @@ impl Work {
         if view.level > self.service.view().level {
             return Err(conflict(format!("the backup needs feature level {}", view.level)));
         }
-        let source = Source { manifest, view };
+        let source = Source { manifest, view, cut_time: summary.cut_time };
         match plan.topics.is_empty() {
             true => self.restore_cluster(&source, plan).boxed().await,
             false => self.restore_topics(&source, plan).boxed().await,
@@ -93,6 +96,8 @@ impl Work {
         );
         problems.extend(self.load_all(topics).await);
         problems.extend(self.load_all(tasks).await);
+        let ended = transactions::end_all(&self.service, source.cut_time).boxed().await;
+        problems.extend(ended.err().map(|it| format!("open transactions were not ended: {it}")));
         Ok(problems)
     }
 

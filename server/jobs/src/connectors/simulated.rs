@@ -1,6 +1,6 @@
 //! A simulated node runs no connector workers, because they need real sockets.
 
-use sprawl_core::cluster::metadata::View;
+use sprawl_core::cluster::metadata::{SettingUpdate, View};
 use sprawl_core::time::WallTime;
 use sprawl_server_service::{Service, ServiceError};
 
@@ -15,6 +15,11 @@ impl Connectors {
     /// Starts no task.
     pub fn start(_: Service) -> Self {
         Self
+    }
+
+    /// Returns no write, because no backup has a connector.
+    pub fn pause_all(_: &View) -> Vec<SettingUpdate> {
+        Vec::new()
     }
 
     pub(crate) async fn restore_connectors(

@@ -6,6 +6,7 @@ import shutil
 import time
 
 import pytest
+from confluent_kafka import Producer
 from mirroring import messages, publish
 from nodes import AUTHENTICATION, Node, running_cluster, wait_for
 from test_backup import consume, ctl, subscribe
@@ -91,6 +92,29 @@ def test_cluster_comes_back_whole_from_a_folder(tmp_path, vault):
         new[0].kill()
         publish(new[2], "orders", [200])
         assert len(messages(new[2], "orders")) == 201
+
+
+@pytest.mark.parametrize("topics", [[], ["ledger"]])
+def test_open_transaction_is_aborted_and_hides_no_committed_one(tmp_path, vault, topics):
+    def begin(node, name, partitions):
+        producer = Producer({"bootstrap.servers": node.address, "transactional.id": name})
+        producer.init_transactions(30)
+        producer.begin_transaction()
+        for partition in partitions:
+            producer.produce("ledger", name, partition=partition)
+        assert producer.flush(30) == 0
+        return producer
+
+    with Node(tmp_path, name="old") as old:
+        old.create_topic("ledger", 2)
+        unfinished = begin(old, "open", [0])
+        begin(old, "committed", [0, 1]).commit_transaction(30)
+        wait_for("the commit", lambda: old.get("/topics/ledger/messages?partition=1")["messages"])
+        ctl(old, "backup", "--name", "busy", "--location", vault)
+        unfinished.commit_transaction(30)
+    with Node(tmp_path, name="new") as new:
+        ctl(new, "restore", "--backup", "busy", "--location", vault, *topics)
+        assert [one["payload"] for one in messages(new, "ledger")] == ["committed"] * 2
 
 
 def test_later_backup_shares_objects_and_outlives_the_earlier_one(tmp_path, store):

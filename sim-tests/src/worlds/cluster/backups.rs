@@ -150,7 +150,8 @@ impl BackupWorkload {
         let request = ("POST", "/backups", json!({"name": name}));
         let result = perform((&self.endpoints, &self.observer), machine.number, request, rng).await;
         self.state().writes_left = 0;
-        result.map(|()| drop(self.state().complete.insert(name)))
+        self.state().complete.extend(result.is_ok().then_some(name));
+        result
     }
 
     async fn aim_fault(self, number: usize, seed: u64) {
