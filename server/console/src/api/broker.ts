@@ -16,6 +16,7 @@ export interface ClusterNode {
 }
 
 export interface Cluster {
+  cluster_id: string | null;
   node_id: string;
   leader: string | null;
   nodes: ClusterNode[];

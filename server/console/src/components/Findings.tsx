@@ -17,6 +17,7 @@ const PAGES: Record<string, [section: string, label: string]> = {
   connectors_failing: ["connectors", "Show the connectors"],
   mirrors_failing: ["mirrors", "Show the mirrors"],
   switchovers_stuck: ["mirrors", "Show the mirrors"],
+  backups_failing: ["backups", "Show the backups"],
 };
 
 const isCritical = ({ status }: Finding) => status === "critical";

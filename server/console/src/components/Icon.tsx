@@ -2,6 +2,7 @@ const PATHS = {
   overview: "M3 12h4l3-8 4 16 3-8h4",
   topology: "M9 3h6v6H9zM2 15h6v6H2zM16 15h6v6h-6zM12 9v3M5 15v-3h14v3",
   storage: "M3 4h18v7H3zM3 13h18v7H3zM7 7.5h.1M7 16.5h.1",
+  backups: "M3 12a9 9 0 1 0 3-6.7L3 8M3 3v5h5M12 7v5l3 2",
   mirrors: "M9 9h12v12H9zM5 15H3V3h12v2",
   topics: "M12 3l9 5-9 5-9-5zM3 12.5l9 5 9-5M3 17l9 5 9-5",
   subscriptions: "M4 11a9 9 0 0 1 9 9M4 4a16 16 0 0 1 16 16M4 19h1v1H4z",

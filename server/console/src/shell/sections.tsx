@@ -2,6 +2,8 @@ import type { ComponentChildren } from "preact";
 import type { ClusterAccess } from "../api/security";
 import type { IconName } from "../components/Icon";
 import { hasAccess } from "../lib/session";
+import { BackupPage } from "../pages/backups/Backup";
+import { Backups } from "../pages/backups/Backups";
 import { Group } from "../pages/groups/Group";
 import { Groups } from "../pages/groups/Groups";
 import { Advice } from "../pages/insight/Advice";
@@ -69,6 +71,14 @@ export const SECTIONS: Section[] = [
     key: "b",
     needs: "monitor",
     page: () => <Storage />,
+  },
+  {
+    id: "backups",
+    label: "Backups",
+    group: "Cluster",
+    key: "p",
+    needs: "monitor",
+    page: (name) => (name ? <BackupPage name={name} /> : <Backups />),
   },
   {
     id: "mirrors",

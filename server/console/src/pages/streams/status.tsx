@@ -25,6 +25,7 @@ interface Process {
 const TONES: Record<string, Tone> = {
   running: "good",
   mirroring: "good",
+  complete: "good",
   paused: "plain",
   promoted: "plain",
   failed: "bad",

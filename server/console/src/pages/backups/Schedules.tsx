@@ -1,0 +1,137 @@
+import type { Schedule } from "../../api/backups";
+import { path, send } from "../../api/client";
+import { Badge } from "../../components/Badge";
+import { Card } from "../../components/Card";
+import { openDialog } from "../../components/Dialog";
+import { Field } from "../../components/Field";
+import { Form, type Read } from "../../components/Form";
+import { Empty, Loaded } from "../../components/States";
+import { type Column, numberColumn, Table } from "../../components/Table";
+import { scalar } from "../../lib/fields";
+import { duration } from "../../lib/format";
+import { usePoll } from "../../lib/poll";
+import { href } from "../../lib/route";
+import { hasAccess } from "../../lib/session";
+import { RowActions, textColumn } from "../security/parts";
+import { LocationField, locationName, timeColumn } from "./parts";
+
+const scheduleUrl = (name: string) => path`backup-schedules/${name}`;
+
+async function save(name: string, read: Read): Promise<string> {
+  await send("PUT", scheduleUrl(name), {
+    every: scalar(read("every")),
+    keep: scalar(read("keep")),
+    location: read("location").trim() || null,
+  });
+  return `Saved schedule ${name}.`;
+}
+
+function Settings({ every, keep, location }: Pick<Schedule, "every" | "keep" | "location">) {
+  return (
+    <>
+      <div class="fields">
+        <Field
+          name="every"
+          label="Interval"
+          initial={duration(every)}
+          hint="Such as 6h or 1d."
+          isRequired
+        />
+        <Field
+          name="keep"
+          label="Backups to keep"
+          initial={String(keep)}
+          hint="The schedule deletes its older ones."
+          isRequired
+        />
+      </div>
+      <LocationField initial={location ?? ""} />
+    </>
+  );
+}
+
+function openCreate(existing: Schedule[], location: string): void {
+  const action = async (read: Read) => {
+    const name = read("name").trim();
+    // The request would change that schedule, which may then delete backups.
+    if (existing.some((one) => one.name === name))
+      throw new Error(`The schedule ${name} exists. Edit it, or choose another name.`);
+    return save(name, read);
+  };
+  openDialog(
+    "Create schedule",
+    <Form submit="Create schedule" action={action}>
+      <p>Its first backup starts at once.</p>
+      <Field name="name" label="Name" hint="Lower-case letters, digits and dashes." isRequired />
+      <Settings every={86_400} keep={7} location={location} />
+    </Form>,
+  );
+}
+
+function openEdit(schedule: Schedule): void {
+  openDialog(
+    `Edit ${schedule.name}`,
+    <Form submit="Save" action={(read) => save(schedule.name, read)}>
+      <Settings {...schedule} />
+    </Form>,
+  );
+}
+
+function State({ of: { failing, last_backup_at: last } }: { of: Schedule }) {
+  if (failing) return <Badge tone="bad">Failing</Badge>;
+  return last ? <Badge tone="good">Healthy</Badge> : <Badge>No backup yet</Badge>;
+}
+
+function Location({ of: { location } }: { of: Schedule }) {
+  return (
+    <span class="clip" title={location ?? undefined}>
+      {location && hasAccess("admin") ? (
+        <a href={href("backups", "", { location })}>{location}</a>
+      ) : (
+        locationName(location)
+      )}
+    </span>
+  );
+}
+
+const COLUMNS: Column<Schedule>[] = [
+  textColumn("Name", ({ name }) => name),
+  { title: "Status", value: ({ failing }) => Number(!failing), cell: (one) => <State of={one} /> },
+  numberColumn("Interval", ({ every }) => every, duration),
+  numberColumn("Keeps", ({ keep }) => keep),
+  { title: "Location", value: ({ location }) => location, cell: (one) => <Location of={one} /> },
+  timeColumn("Last backup", ({ last_backup_at }) => last_backup_at),
+  timeColumn("Next backup", ({ next_backup_at }) => next_backup_at),
+];
+
+const ACTIONS: Column<Schedule> = {
+  title: "Actions",
+  cell: (one) => (
+    <RowActions name={one.name} url={scheduleUrl(one.name)} onEdit={() => openEdit(one)}>
+      The schedule makes no more backups. Those that it has made stay.
+    </RowActions>
+  ),
+};
+
+export function Schedules({ location, mayChange }: { location: string; mayChange: boolean }) {
+  const polled = usePoll<{ schedules: Schedule[] }>("backup-schedules", 5000);
+  const { data } = polled;
+  const create = mayChange && data && (
+    <button onClick={() => openCreate(data.schedules, location)}>Create schedule</button>
+  );
+  return (
+    <Card title="Schedules" actions={create}>
+      <Loaded from={polled} what="the schedules">
+        {({ schedules }) => (
+          <Table
+            label="schedules"
+            rows={schedules}
+            columns={mayChange ? [...COLUMNS, ACTIONS] : COLUMNS}
+            id={({ name }) => name}
+            empty={<Empty title="No schedules yet" />}
+          />
+        )}
+      </Loaded>
+    </Card>
+  );
+}
