@@ -33,7 +33,7 @@ export function mayOperate({ data }: Polled<OperationList>): boolean {
   return hasAccess("admin") && data?.supported === true;
 }
 
-/** Shows what keeps an operation from starting: a running one, or the feature level. */
+/** Shows the running operation, the failure of the latest one, or why none can run. */
 export function CurrentOperation({ from: { data } }: { from: Polled<OperationList> }) {
   if (data?.supported === false) {
     return (
@@ -45,7 +45,18 @@ export function CurrentOperation({ from: { data } }: { from: Polled<OperationLis
     );
   }
   const running = data?.operations.find(({ status }) => status === "running");
-  return running ? <Progress of={running} /> : null;
+  if (running) return <Progress of={running} />;
+  const latest = data?.operations.at(-1);
+  if (latest?.status !== "failed") return null;
+  const { kind, backup, error, problems, problem_count: total } = latest;
+  return (
+    <Notice tone="bad">
+      <strong>
+        {ACTIVITIES[kind]} {backup} failed:
+      </strong>{" "}
+      {error ?? problems[0]} {total > 1 && `(${plural(total, "problem")})`}
+    </Notice>
+  );
 }
 
 function Progress({ of: operation }: { of: Operation }) {

@@ -12,7 +12,7 @@ import { duration } from "../../lib/format";
 import { usePoll } from "../../lib/poll";
 import { href } from "../../lib/route";
 import { hasAccess } from "../../lib/session";
-import { RowActions, textColumn } from "../security/parts";
+import { RowActions } from "../security/parts";
 import { LocationField, locationName, timeColumn } from "./parts";
 
 const scheduleUrl = (name: string) => path`backup-schedules/${name}`;
@@ -82,24 +82,26 @@ function State({ of: { failing, last_backup_at: last } }: { of: Schedule }) {
   return last ? <Badge tone="good">Healthy</Badge> : <Badge>No backup yet</Badge>;
 }
 
-function Location({ of: { location } }: { of: Schedule }) {
+function Name({ of: { name, location } }: { of: Schedule }) {
   return (
-    <span class="clip" title={location ?? undefined}>
-      {location && hasAccess("admin") ? (
-        <a href={href("backups", "", { location })}>{location}</a>
-      ) : (
-        locationName(location)
-      )}
-    </span>
+    <>
+      {name}
+      <span class="below muted clip" title={location ?? undefined}>
+        {location && hasAccess("admin") ? (
+          <a href={href("backups", "", { location })}>{location}</a>
+        ) : (
+          locationName(location)
+        )}
+      </span>
+    </>
   );
 }
 
 const COLUMNS: Column<Schedule>[] = [
-  textColumn("Name", ({ name }) => name),
+  { title: "Name", value: ({ name }) => name, cell: (one) => <Name of={one} /> },
   { title: "Status", value: ({ failing }) => Number(!failing), cell: (one) => <State of={one} /> },
   numberColumn("Interval", ({ every }) => every, duration),
   numberColumn("Keeps", ({ keep }) => keep),
-  { title: "Location", value: ({ location }) => location, cell: (one) => <Location of={one} /> },
   timeColumn("Last backup", ({ last_backup_at }) => last_backup_at),
   timeColumn("Next backup", ({ next_backup_at }) => next_backup_at),
 ];
