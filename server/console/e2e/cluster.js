@@ -76,6 +76,20 @@ export class Cluster {
     await this.#startNode(name, "eu-west-a", { "memory-to-disk-age": "1s" });
   }
 
+  /** Starts one node whose object store is a folder. @param {string} name */
+  async startWithStore(name) {
+    mkdirSync(OUTPUT, { recursive: true });
+    const store = { "storage-type": "folder", "archive-folder": this.createFolder("objects") };
+    await this.#startNode(name, "eu-west-a", store);
+  }
+
+  /** Returns the path of a new folder, which is removed with the cluster. @param {string} name */
+  createFolder(name) {
+    const folder = join(this.#folder, name);
+    mkdirSync(folder);
+    return folder;
+  }
+
   /** Damages a stored payload in the nodes' segment files. @param {string} payload */
   flipBit(payload) {
     const names = readdirSync(this.#folder, { recursive: true, encoding: "utf8" });

@@ -37,3 +37,14 @@ export function scenario(name, body) {
 
 /** @param {string | RegExp} hasText */
 export const row = (hasText) => ui.page.locator("tbody tr", { hasText });
+
+/**
+ * Loads a page with fixed responses, for states that one node does not reach.
+ * @param {string} route @param {Record<string, object>} responses
+ */
+export async function visitWith(route, responses) {
+  for (const [path, json] of Object.entries(responses))
+    await ui.page.route(cluster.url + path, (request) => request.fulfill({ json }));
+  await ui.visit(route);
+  await ui.page.reload();
+}

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { eventually } from "./cluster.js";
-import { cluster, HTML, row, scenario, setUp, ui } from "./session.js";
+import { cluster, HTML, row, scenario, setUp, ui, visitWith } from "./session.js";
 
 const DOOMED = "the-message-that-loses-a-bit";
 
@@ -11,17 +11,6 @@ setUp(() => cluster.startAlone("storage"));
 /** @param {string} label */
 const button = (label) => ui.page.getByRole("button", { name: label });
 const damage = async () => (await cluster.call("GET", "/store/damage")).replicas;
-
-/**
- * Loads a page with fixed responses, for states that one node does not reach.
- * @param {string} route @param {Record<string, object>} responses
- */
-async function visitWith(route, responses) {
-  for (const [path, json] of Object.entries(responses))
-    await ui.page.route(cluster.url + path, (request) => request.fulfill({ json }));
-  await ui.visit(route);
-  await ui.page.reload();
-}
 
 scenario("a scrub finds a flipped bit, and a salvage accepts the loss", async () => {
   await cluster.call("PUT", "/topics/orders", { partitions: 1 });
