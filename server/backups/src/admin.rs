@@ -269,8 +269,9 @@ impl Backups {
         match (own, &clusters[..]) {
             (Some(id), _) | (None, &[id]) => Ok(BackupRef::new(location, id, name)),
             (None, []) => Err(ServiceError::NotFound(format!("there is no backup '{name}'"))),
-            (None, _) => Err(ServiceError::Conflict(format!(
-                "several clusters have a backup '{name}'; name one of them"
+            (None, all) => Err(ServiceError::Conflict(format!(
+                "the clusters {} each have a backup '{name}'; give the id of one",
+                all.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ")
             ))),
         }
     }

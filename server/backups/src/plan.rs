@@ -43,6 +43,8 @@ struct Difference {
     is_newer: bool,
     /// Whether the archive has lost messages of the backup, or has another topic of that name.
     is_diminished: bool,
+    /// Whether it has another topic of that name, which had no message at the wanted time.
+    is_replaced: bool,
 }
 
 impl Backups {
@@ -132,46 +134,55 @@ impl Backups {
         for topic in backup.topics.iter().filter(|it| named.is_empty() || named.contains(&it.name))
         {
             let difference = match archive {
-                Some(archive) => archive.compare(topic, metadata).await?,
+                Some(archive) => archive.compare(topic, metadata, until).await?,
                 None => None,
             };
-            wanted.push((&topic.name, difference));
+            wanted.push((topic, difference));
         }
+        let of_clients = || wanted.iter().filter(|(topic, _)| !is_own_topic(&topic.name));
         let is_newer = archive.is_some_and(|it| it.view.has_additions_since(metadata))
-            || wanted
-                .iter()
-                .any(|(name, it)| !is_own_topic(name) && it.as_ref().is_some_and(|it| it.is_newer));
-        let is_current = until.map_or(!is_newer, |until| until <= backup.cut_time);
+            || of_clients().any(|(_, it)| it.as_ref().is_some_and(|it| it.is_newer));
+        let reaches = until.map_or(!is_newer, |until| until <= backup.cut_time);
+        let overshoots = |topic: &TopicSummary| until.is_some() && topic.newest > until;
+        let is_exact = reaches && !of_clients().any(|(topic, _)| overshoots(topic));
         let (name, time, view) = (&backup.name, rfc3339(backup.time), self.service.view());
         let is_free = view.restore_obstacle().is_none() || view.is_restored_from(metadata);
         // Unless the operator names a backup, mirrored topics come back writable.
-        let is_preferred = is_current && Mirrors::pause_all(metadata).is_empty();
+        let is_preferred = is_exact && Mirrors::pause_all(metadata).is_empty();
+        let later = format!("has the messages up to {}", rfc3339(backup.cut_time));
         if named.is_empty() && is_free && (is_preferred || archive.is_none()) {
             sources.whole = Some(name.clone());
-            sources.problems.extend((!is_current).then(|| format!("nothing after {time} is left")));
+            sources.problems.extend((!reaches).then(|| format!("nothing after {time} is left")));
+            sources.problems.extend((reaches && !is_exact).then(|| format!("the cluster {later}")));
             return Ok(());
         }
-        for (topic, difference) in wanted {
-            match difference {
-                _ if named.is_empty() && is_own_topic(topic) && view.topics.contains_key(topic) => {
-                }
-                _ if is_current => drop(sources.topics.insert(topic.clone(), name.clone())),
-                // Without a time, the latest state is wanted, and the topic was deleted in it.
-                _ if until.is_none() => {}
-                None => {
-                    sources.topics.insert(topic.clone(), name.clone());
-                    sources
-                        .problems
-                        .push(format!("topic '{topic}' lacks its messages after {time}"));
-                }
-                Some(Difference { is_diminished: true, .. }) => sources.problems.push(format!(
-                    "the archive has lost messages of topic '{topic}' that backup '{name}' has"
-                )),
-                Some(_) => {}
+        for (summary, difference) in wanted {
+            let topic = &summary.name;
+            let Difference { is_diminished, is_replaced, .. } =
+                difference.unwrap_or(Difference::GONE);
+            if named.is_empty() && is_own_topic(topic) && view.topics.contains_key(topic) {
+                continue;
+            }
+            // Without a time, the latest state is wanted, even if the topic was deleted in it.
+            if is_exact || until.is_some() && (is_replaced || is_diminished && reaches) {
+                sources.topics.insert(topic.clone(), name.clone());
+                let lacks = format!("topic '{topic}' lacks its messages after {time}");
+                sources.problems.extend((!reaches).then_some(lacks));
+                let is_later = !is_exact && overshoots(summary);
+                sources.problems.extend(is_later.then(|| format!("topic '{topic}' {later}")));
+            } else if until.is_some() && is_diminished {
+                sources.problems.push(format!(
+                    "the archive has lost messages of topic '{topic}'; for them, run `sprawlctl restore --backup {name} {topic} --as NAME`"
+                ));
             }
         }
         Ok(())
     }
+}
+
+impl Difference {
+    /// That of a topic which the archive lacks.
+    const GONE: Self = Self { is_newer: false, is_diminished: true, is_replaced: true };
 }
 
 impl Archive<'_> {
@@ -180,16 +191,19 @@ impl Archive<'_> {
         &self,
         backup: &TopicSummary,
         metadata: &View,
+        until: Option<WallTime>,
     ) -> Result<Option<Difference>, ServiceError> {
         let Some(topic) = self.view.topics.get(&backup.name) else { return Ok(None) };
-        let first = |view: &View| view.partition_number(&backup.name, 0).map(|it| it.created);
-        if first(&self.view) != first(metadata) {
-            return Ok(Some(Difference { is_newer: true, is_diminished: true }));
-        }
         let points = match self.client.archived_topic(&self.view, topic).await {
             Err(error) if is_permanent(&error) => return Ok(None),
             other => other?.left,
         };
+        let first = |view: &View| view.partition_number(&backup.name, 0).map(|it| it.created);
+        if first(&self.view) != first(metadata) {
+            let mut segments = points.iter().flatten().flat_map(|it| &it.segments);
+            let is_replaced = segments.all(|(_, segment)| Some(segment.from) > until);
+            return Ok(Some(Difference { is_newer: true, is_diminished: true, is_replaced }));
+        }
         let mut difference = Difference::default();
         for (point, (start, end)) in points.iter().zip(&backup.offsets) {
             difference.is_newer |=

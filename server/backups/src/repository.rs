@@ -134,8 +134,16 @@ impl Repository {
         // A backup that cannot be read may use any object, so its error ends the deletion.
         let others = self.names().await?.into_iter().filter(|(id, _)| *id == cluster);
         for (_, name) in others.filter(|_| !planted(Bug::SharedObjectsDeleted)) {
-            let summary = self.summary(cluster, &name).await?;
-            for object in self.manifest(&summary).await?.objects().chain([&summary.manifest]) {
+            let blocked = |error| {
+                let reason = format!(
+                    "the deleted backup's objects stay, because backup '{name}' may use them: {error}"
+                );
+                ArchiveReadError::Damaged(reason)
+            };
+            let summary = self.summary(cluster, &name).await.map_err(blocked)?;
+            for object in
+                self.manifest(&summary).await.map_err(blocked)?.objects().chain([&summary.manifest])
+            {
                 unused.remove(&object.name);
             }
         }

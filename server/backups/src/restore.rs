@@ -25,7 +25,7 @@ use tokio::time::sleep;
 
 use crate::commands::{failure, is_transient};
 use crate::load::Load;
-use crate::manifest::{Manifest, PartitionCopy};
+use crate::manifest::{Manifest, PartitionCopy, Summary};
 use crate::runner::{Outcome, TRANSFERS_MAX, Work};
 use crate::transactions;
 
@@ -53,7 +53,11 @@ impl Work {
         let source = Source { manifest, view, cut_time: summary.cut_time };
         match plan.topics.is_empty() {
             true => self.restore_cluster(&source, plan).boxed().await,
-            false => self.restore_topics(&source, plan).boxed().await,
+            false => {
+                let mut problems = self.restore_topics(&source, plan).boxed().await?;
+                problems.extend(self.find_expired((&source, &summary), plan));
+                Ok(problems)
+            }
         }
     }
 
@@ -145,6 +149,24 @@ impl Work {
         self.enter(Phase::Loading, loads.iter().map(|load| load.copy.bytes()).sum());
         problems.extend(self.load_all(loads).await);
         Ok(problems)
+    }
+
+    /// Describes the restored topics that retention is about to empty.
+    fn find_expired(
+        &self,
+        (source, summary): (&Source, &Summary),
+        plan: &RestorePlan,
+    ) -> Vec<String> {
+        let (view, now) = (self.service.view(), self.service.now());
+        let expired = plan.topics.iter().filter_map(|(name, target)| {
+            let newest = summary.topic(name).filter(|it| it.messages > 0)?.newest?;
+            let retention = view.topics.get(target)?.config.retention?;
+            let is_expired = newest.0.saturating_add(retention.as_millis() as u64) < now.0;
+            (is_expired && source.is_restored(name, (&view, target))).then(|| format!(
+                "the messages of '{target}' are older than its retention; delete it, and restore it with a longer one"
+            ))
+        });
+        expired.collect()
     }
 
     fn check_empty(&self) -> Result<(), ServiceError> {

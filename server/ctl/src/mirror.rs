@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use sprawl_core::ids::TopicName;
 use sprawl_server_formats::duration;
 
-use crate::client::Client;
+use crate::client::{Client, RequestError};
 use crate::output::{self, Format, plain};
 use crate::{input_file, show, units, values};
 
@@ -220,8 +220,19 @@ async fn promote(client: &Client, promotion: Promotion, format: Format) -> anyho
         }
     }
     let (node, path) = (client.with_retries(Duration::ZERO), format!("/mirrors/{name}/promote"));
-    let report = node.request(Method::POST, &path, Some(&body), timeout + PROMOTION_WAIT).await?;
+    let result = node.request(Method::POST, &path, Some(&body), timeout + PROMOTION_WAIT).await;
+    if !dry_run && matches!(result, Err(RequestError::Unreachable { .. })) {
+        output::warn(&format!(
+            "a promotion that has begun finishes or rolls back by itself; see `sprawlctl mirror status {name}`"
+        ));
+    }
+    let report = result?;
     if dry_run {
+        if allow_differences {
+            let (strict, wait) = (json!({"dry_run": true}), timeout + PROMOTION_WAIT);
+            let refusal = node.request(Method::POST, &path, Some(&strict), wait).await.err();
+            refusal.iter().for_each(|differences| output::warn(&differences.to_string()));
+        }
         output::result(&report, &format!("mirror {name} can switch over"), format)?;
         return Ok(true);
     }

@@ -67,6 +67,10 @@ impl Comparison {
         all.extend(survey.with_hidden_consumers.iter().cloned().map(Difference::HiddenConsumers));
         let consumers = survey.consumers.iter().filter(|one| differs(mirror, view, one));
         all.extend(consumers.map(|one| Difference::Consumer(one.id.clone())));
+        let is_taken = |id: &&_| view.subscriptions.contains_key(*id) && !view.is_kafka_group(id);
+        all.extend(
+            survey.kafka.share_groups.iter().filter(is_taken).cloned().map(Difference::Consumer),
+        );
         let cut = survey.acks.iter().filter(|(.., acks)| !acks.is_complete);
         all.extend(cut.map(|(id, ..)| Difference::Acknowledgements(id.clone())));
         all.dedup();

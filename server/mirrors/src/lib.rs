@@ -12,6 +12,7 @@ mod definition;
 mod differences;
 mod diverged;
 mod failback;
+mod kafka_groups;
 mod link;
 mod monitor;
 mod promotion;

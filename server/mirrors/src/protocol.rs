@@ -126,6 +126,7 @@ pub(crate) struct Survey {
     pub(crate) unlisted_dead_letters: Vec<TopicName>,
     pub(crate) acks: Vec<(SubscriptionId, TopicName, u32, Acknowledgements)>,
     pub(crate) barriers: Vec<(TopicName, u32, BarrierList)>,
+    pub(crate) kafka: crate::kafka_groups::KafkaGroups,
 }
 
 /// The topics that match a mirror's patterns.

@@ -16,6 +16,7 @@ use sprawl_server_service::authorization::Need;
 use sprawl_server_service::{Caller, ServiceError};
 
 use crate::Mirrors;
+use crate::kafka_groups::KafkaGroups;
 use crate::protocol::{ReplyBody, SourceRequest, Survey};
 use crate::source::CONCURRENT_REQUESTS;
 
@@ -29,13 +30,15 @@ impl Mirrors {
         let view = self.service.view();
         let topics = self.offered_topics(caller, &view, request)?;
         let consumers = self.export_consumers(caller, &view, &topics).await?;
-        let mut survey = Survey { consumers, ..Survey::default() };
+        let kafka = KafkaGroups::of(&view, &consumers);
+        let mut survey = Survey { consumers, kafka, ..Survey::default() };
         if let Some(one) = survey.consumers.iter().find(|one| !one.is_complete) {
             let detail = format!("a partition does not report the offset of '{}'", one.id);
             return Err(ServiceError::Unavailable(detail));
         }
         if request.state {
             self.read_state(&view, &topics, &mut survey).await?;
+            self.export_commits(&survey.consumers, &mut survey.kafka).await?;
             // The topics are listed last, so that they hold each acknowledged dead letter.
             self.service.sync_catalog().await?;
         }

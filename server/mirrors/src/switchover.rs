@@ -159,7 +159,10 @@ impl Switchover {
                 let own = mirrors.mirror_end(topic, number).await.ok().map(|own| own.end);
                 let source = lags.get(&(topic.clone(), number));
                 if !source.is_some_and(|(source, _)| source.is_sealed && Some(source.end) == own) {
-                    let detail = format!("partition {number} of '{topic}' has not caught up");
+                    let detail = format!(
+                        "partition {number} of '{topic}' has not caught up; the link is too slow, \
+                         or a transaction is open"
+                    );
                     return Err(ServiceError::Unavailable(detail));
                 }
             }
@@ -195,6 +198,7 @@ impl Switchover {
             let copied = survey.acks.iter().filter(|(_, topic, ..)| mirror.owns(&view, topic));
             let imports: Vec<_> = copied.map(|acks| mirrors.import_acks(mirror, acks)).collect();
             stream::iter(imports).buffer_unordered(CONCURRENT_REQUESTS).try_collect::<()>().await?;
+            mirrors.import_kafka_groups(mirror, &survey.kafka).await?;
         } else if !self.worker.sync_consumers().await? {
             return Err(ServiceError::Unavailable("consumer offsets are missing".to_owned()));
         }

@@ -12,6 +12,7 @@ use crate::process::Node;
 
 mod append;
 mod auth;
+mod backups;
 mod groups;
 mod mirrors;
 mod rows;

@@ -264,17 +264,17 @@ pub(crate) fn check_restore(folder: &Path, flags: &[&str]) {
     });
     node.kill();
     let node = Node::start_with(&folder.join("other"), flags);
-    let sprawlctl = |words: &[&str]| {
+    let sprawlctl = |words: &[&str], code| {
         let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_sprawlctl"));
         let output = run(command.args(["-n", &node.address, "--output", "json"]).args(words));
-        assert!(output.status.success(), "{words:?}: {output:?}");
+        assert_eq!(output.status.code(), Some(code), "{words:?}: {output:?}");
         let line = String::from_utf8(output.stdout).expect("valid text");
         serde_json::from_str::<Value>(line.trim()).expect("one JSON value")
     };
-    let checked = sprawlctl(&["restore", "--check", TOPIC]);
+    let checked = sprawlctl(&["restore", "--check", TOPIC], 0);
     assert_eq!(checked["messages"], MESSAGES, "{checked}");
     subscribe(&node, "other", "elsewhere");
-    let restored = sprawlctl(&["restore", TOPIC]);
+    let restored = sprawlctl(&["restore", TOPIC], 1);
     assert_eq!((&restored["message_count"], &restored["lost"]), (&json!(MESSAGES), &json!(0)));
     assert_eq!(restored["subscriptions"], json!(["reader"]));
     assert_eq!(restored["names_taken"], json!(["other"]));

@@ -142,7 +142,11 @@ pub(crate) async fn run(
                 "next_backup_at",
                 "failing",
             ];
-            print_list(&get(&client, "/backup-schedules").await?["schedules"], &fields, format)
+            let mut all = get(&client, "/backup-schedules").await?["schedules"].take();
+            for one in all.as_array_mut().into_iter().flatten().filter(|_| format == Format::Text) {
+                one["every"] = format!("{}s", one["every"].as_f64().unwrap_or_default()).into();
+            }
+            print_list(&all, &fields, format)
         }
         Some(Command::Schedule { name, every, keep, location }) => {
             let body = json!({"every": every, "keep": keep, "location": location});

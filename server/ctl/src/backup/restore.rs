@@ -73,8 +73,8 @@ pub(crate) async fn restore(
         if operation::warn_of_failures(&ended) {
             let backup = get(client, &Address::of_operation(&ended).path(None)).await?;
             print_restored(&backup, part, options)?;
-        } else if ended["error"].is_null() {
-            output::warn(&format!("all else was restored from backup {}", from.name));
+        } else if ended["error"].is_null() && part.len() != 1 {
+            output::warn(&format!("whatever is not listed was restored from backup {}", from.name));
         }
         is_complete &= ended["status"] == "complete";
     }

@@ -9,7 +9,7 @@ import pytest
 from confluent_kafka import Producer
 from mirroring import messages, publish
 from nodes import AUTHENTICATION, Node, running_cluster, wait_for
-from test_backup import consume, ctl, subscribe
+from test_backup import consume, ctl, publish_apart, subscribe
 
 TOTALS = "CREATE TABLE totals AS SELECT k, SUM(n) AS total FROM sales GROUP BY k"
 
@@ -65,6 +65,20 @@ def test_deleted_topic_comes_back_under_any_name(tmp_path, store):
         assert messages(node, "orders") == original
         publish(node, "orders", [100])
         assert consume(node, 16) == [*range(5, 20), 100]
+
+
+def test_restore_to_a_time_takes_a_re_created_topic_from_its_backup(tmp_path, store):
+    with Node(tmp_path, store, name="old") as old:
+        publish(old, "orders", range(3))
+        old.call("POST", "/backup")
+        original, until = messages(old, "orders"), publish_apart(old, "orders", [3])
+        old.call("DELETE", "/topics/orders")
+        publish(old, "orders", [4])
+        old.call("POST", "/backup")
+    with Node(tmp_path, store, name="new") as new:
+        report = ctl(new, "restore", "orders", "--until", until, status=1)
+        assert "lacks its messages after" in report
+        assert messages(new, "orders") == original
 
 
 def test_cluster_comes_back_whole_from_a_folder(tmp_path, vault):

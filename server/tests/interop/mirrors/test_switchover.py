@@ -1,8 +1,9 @@
 """What a planned switchover carries over or refuses, and its recovery."""
 
 import threading
-from contextlib import suppress
+from contextlib import closing, suppress
 
+from confluent_kafka import Consumer, TopicPartition
 from mirroring import create, messages, publish, url, wait_until_equal
 from nodes import wait_for
 
@@ -104,3 +105,20 @@ def test_interrupted_switchover_rolls_back_by_itself(pair):
     wait_for("a writable source", lambda: is_writable(east), 60)
     assert not is_writable(west)
     assert west.get("/mirrors/dr")["switchover_error"]
+
+
+def test_kafka_commit_keeps_its_metadata(pair):
+    def consumer(node):
+        return Consumer({"bootstrap.servers": node.address, "group.id": "streams"})
+
+    east, west = pair
+    east.create_topic("orders")
+    publish(east, "orders", range(5))
+    with closing(consumer(east)) as old:
+        old.commit(offsets=[TopicPartition("orders", 0, 3, "a time")], asynchronous=False)
+    create(west, [url(east)])
+    wait_until_equal(east, west, "orders")
+    west.call("POST", "/mirrors/dr/promote")
+    with closing(consumer(west)) as new:
+        [found] = new.committed([TopicPartition("orders", 0)], timeout=30)
+    assert (found.offset, found.metadata) == (3, "a time")

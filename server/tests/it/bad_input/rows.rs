@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::append::{APPEND, APPEND_PATH};
 use super::auth::{ACCESS_NAMES, AUTH_FIELDS};
+use super::backups::{BACKUP_FIELDS, BACKUP_NAMES};
 use super::groups::{COMMIT, CREATE_GROUP, FieldCase, GROUP_FIELDS, JOIN, RESET};
 use super::mirrors::{CREATE_MIRROR, FAILBACK, FAILBACK_NAMES, MIRROR_FIELDS, MIRROR_NAMES};
 use super::streams::STREAM_FIELDS;
@@ -284,8 +285,10 @@ impl Rows {
             }
             return;
         }
-        if template.starts_with("/auth/") || template.starts_with("/quotas/") {
-            for (name, status, detail) in ACCESS_NAMES {
+        let is_backup = template.starts_with("/backup");
+        if is_backup || template.starts_with("/auth/") || template.starts_with("/quotas/") {
+            for &(name, status, detail) in if is_backup { &BACKUP_NAMES[..] } else { &ACCESS_NAMES }
+            {
                 self.add(operation, fill_template(template, name, name), b"x", (status, detail));
             }
             return;
@@ -412,7 +415,9 @@ pub(super) fn rows(document: &Value) -> Vec<Row> {
         }
     }
     let fields = [&FIELDS[..], &GROUP_FIELDS, &AUTH_FIELDS, &STREAM_FIELDS, &MIRROR_FIELDS];
-    for (method, template, query, body, status, detail) in fields.concat() {
+    for (method, template, query, body, status, detail) in
+        [&fields.concat()[..], &BACKUP_FIELDS].concat()
+    {
         let path = format!("{}{query}", fill_template(template, "t", "s"));
         rows.add((method, template), path, body.as_bytes(), (status, detail));
     }

@@ -93,7 +93,11 @@ impl Fixture {
         for action in [["archive", "verify", "--cluster"].as_slice(), &["restore", "--from"]] {
             let output =
                 run(binary("sprawlctl").args(["-n", &node.address]).args(action).arg(cluster));
-            assert!(output.status.success(), "{action:?}: {output:?}");
+            // A restore fails for the fixture's unarchived messages, and for nothing else.
+            let errors = String::from_utf8_lossy(&output.stderr);
+            let mut lines = errors.lines();
+            assert!(lines.all(|line| line.ends_with("had not been archived")), "{output:?}");
+            assert_eq!(output.status.success(), errors.is_empty(), "{action:?}: {output:?}");
         }
         node
     }

@@ -1,0 +1,176 @@
+//! The state of Kafka's groups beside their cursors, which a switchover carries over (rule F19).
+
+use std::collections::BTreeSet;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use serde::{Deserialize, Serialize};
+use sprawl_core::broker::command::{Command, CommandResponse, CursorAction, CursorCommand};
+use sprawl_core::broker::log::CommittedOffset;
+use sprawl_core::cluster::event::ControlRequest;
+use sprawl_core::cluster::metadata::{SettingKey, SettingScope, SettingUpdate, View};
+use sprawl_core::cluster::subscription::{DeliveryPatch, EXPIRES_NEVER};
+use sprawl_core::ids::{SubscriptionId, TopicName};
+use sprawl_core::tasks::groups::{
+    Committer, GroupAction, GroupReply, OffsetsAction, OffsetsReply, OffsetsRequest,
+};
+use sprawl_server_service::ServiceError;
+use sprawl_server_service::groups::commands::{CHANGE_WAIT, bad_reply};
+use sprawl_server_service::groups::shares::share_of;
+use tokio::time::Instant;
+
+use crate::Mirrors;
+use crate::consumers::reads_only_copies;
+use crate::definition::Mirror;
+use crate::protocol::{ConsumerKind, SourceConsumer};
+use crate::source::CONCURRENT_REQUESTS;
+
+/// The prefix of a group's configs, and of the marks of a share group's unstarted partitions.
+const SETTINGS_PREFIX: &str = "kafka.";
+
+/// A group, a partition, and the group's commit for it.
+type Commit = (SubscriptionId, TopicName, u32, CommittedOffset);
+
+/// The Kafka state of a survey's consumers.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct KafkaGroups {
+    /// The share groups to which some of the consumers belong.
+    pub(crate) share_groups: BTreeSet<SubscriptionId>,
+    settings: Vec<(SubscriptionId, Vec<SettingUpdate>)>,
+    /// The commits that have metadata.
+    commits: Vec<Commit>,
+}
+
+impl KafkaGroups {
+    pub(crate) fn of(view: &View, consumers: &[SourceConsumer]) -> Self {
+        let ids = consumers.iter().map(|one| &one.id);
+        let owners = ids.clone().filter_map(|id| share_of(view, id.as_str())?.0.parse().ok());
+        let share_groups: BTreeSet<SubscriptionId> = owners.collect();
+        let settings =
+            ids.chain(&share_groups).map(|id| (id.clone(), settings_of(view, id))).collect();
+        Self { share_groups, settings, commits: Vec::new() }
+    }
+}
+
+impl Mirrors {
+    /// Adds the commits of the consumers to `groups`.
+    pub(crate) async fn export_commits(
+        &self,
+        consumers: &[SourceConsumer],
+        groups: &mut KafkaGroups,
+    ) -> Result<(), ServiceError> {
+        let mut reads = Vec::new();
+        for one in consumers.iter().filter(|one| !matches!(one.kind, ConsumerKind::Subscription)) {
+            reads.extend(
+                one.offsets.iter().map(|(topic, at, _)| self.read_commit(&one.id, topic, *at)),
+            );
+        }
+        let commits: Vec<_> =
+            stream::iter(reads).buffered(CONCURRENT_REQUESTS).try_collect().await?;
+        groups.commits.extend(commits.into_iter().flatten().filter(|it| !it.3.metadata.is_empty()));
+        Ok(())
+    }
+
+    /// Copies the state, once the consumers exist and their cursors are in place.
+    pub(crate) async fn import_kafka_groups(
+        &self,
+        mirror: &Mirror,
+        groups: &KafkaGroups,
+    ) -> Result<(), ServiceError> {
+        for id in &groups.share_groups {
+            let create = ControlRequest::ExtendGroup { id: id.clone(), topics: Vec::new() };
+            if !self.service.view().subscriptions.contains_key(id) {
+                self.service.change_metadata(create).await?;
+            }
+            if self.service.view().is_kafka_group(id) {
+                let patch = DeliveryPatch { expires: Some(EXPIRES_NEVER), ..Default::default() };
+                let keep = ControlRequest::UpdateSubscription { id: id.clone(), patch };
+                self.service.change_metadata(keep).await?;
+            }
+        }
+        for (id, wanted) in &groups.settings {
+            let view = self.service.view();
+            let is_copy =
+                view.subscriptions.get(id).is_some_and(|it| reads_only_copies(mirror, &view, it));
+            let mut updates = settings_of(&view, id);
+            if is_copy && updates != *wanted {
+                updates.retain(|(key, _)| wanted.iter().all(|(other, _)| other != key));
+                updates.iter_mut().for_each(|(_, value)| *value = None);
+                // The source may write only the settings of this consumer.
+                updates.extend(wanted.iter().filter(|(key, _)| is_setting_of(key, id)).cloned());
+                self.service.change_metadata(ControlRequest::Set(updates)).await?;
+            }
+        }
+        let writes: Vec<_> =
+            groups.commits.iter().map(|it| self.write_commit(mirror, it)).collect();
+        stream::iter(writes).buffer_unordered(CONCURRENT_REQUESTS).try_collect().await
+    }
+
+    async fn read_commit(
+        &self,
+        id: &SubscriptionId,
+        topic: &TopicName,
+        number: u32,
+    ) -> Result<Option<Commit>, ServiceError> {
+        let view = self.service.view();
+        let found = view.subscriptions.get(id).zip(view.partition_number(topic, number));
+        let Some((group, partition)) = found else { return Ok(None) };
+        let reply = self.call_offsets(id, OffsetsAction::Read(vec![partition.id])).await?;
+        let OffsetsReply::Pending(mut pending) = reply else { return Err(bad_reply()) };
+        let (subscription, created, action) = (id.clone(), group.created, CursorAction::ReadOffset);
+        let read = Command::Cursor(CursorCommand { subscription, created, action });
+        let commit = match pending.pop().and_then(|it| it.unapplied) {
+            Some(unapplied) => unapplied,
+            None => {
+                let response = self.command_partition(topic, number, read).await?;
+                let CommandResponse::Offset(stored) = response else { return Err(bad_reply()) };
+                stored
+            }
+        };
+        Ok(commit.map(|commit| (id.clone(), topic.clone(), number, commit)))
+    }
+
+    /// Commits as a client that is no member. A group that has members here refuses that.
+    async fn write_commit(
+        &self,
+        mirror: &Mirror,
+        (id, topic, number, commit): &Commit,
+    ) -> Result<(), ServiceError> {
+        let view = self.service.view();
+        let is_copy = view.is_group(id)
+            && mirror.owns(&view, topic)
+            && view.subscriptions.get(id).is_some_and(|it| it.matched.contains(topic));
+        let Some(partition) = view.partition_number(topic, *number).filter(|_| is_copy) else {
+            return Ok(());
+        };
+        // Leader epochs differ between the clusters.
+        let offsets =
+            vec![(partition.id, CommittedOffset { leader_epoch: None, ..commit.clone() })];
+        let committer = Committer { generation: -1, member: String::new(), instance: None };
+        self.call_offsets(id, OffsetsAction::Commit { committer, producer: None, offsets })
+            .await
+            .map(drop)
+    }
+
+    async fn call_offsets(
+        &self,
+        id: &SubscriptionId,
+        action: OffsetsAction,
+    ) -> Result<OffsetsReply, ServiceError> {
+        let request =
+            GroupAction::Offsets(OffsetsRequest { view: self.service.view().version, action });
+        let reply = self.service.call_group(id, request, Instant::now() + CHANGE_WAIT).await?;
+        if let GroupReply::Offsets(reply) = reply { Ok(reply) } else { Err(bad_reply()) }
+    }
+}
+
+fn settings_of(view: &View, id: &SubscriptionId) -> Vec<SettingUpdate> {
+    let scope = SettingScope::Subscription(id.clone());
+    let key = |name| SettingKey { scope: scope.clone(), name };
+    let all = view.settings_with_prefix(&scope, SETTINGS_PREFIX);
+    all.map(|(name, value)| (key(name.clone()), Some((**value).clone()))).collect()
+}
+
+fn is_setting_of(key: &SettingKey, id: &SubscriptionId) -> bool {
+    key.scope == SettingScope::Subscription(id.clone())
+        && key.name.as_str().starts_with(SETTINGS_PREFIX)
+}
