@@ -16,6 +16,7 @@ mod repository;
 mod restore;
 mod runner;
 mod schedules;
+mod shortfalls;
 mod supervisor;
 mod transactions;
 

@@ -25,7 +25,7 @@ use tokio::time::sleep;
 
 use crate::commands::{failure, is_transient};
 use crate::load::Load;
-use crate::manifest::{Manifest, PartitionCopy, Summary};
+use crate::manifest::{Manifest, PartitionCopy};
 use crate::runner::{Outcome, TRANSFERS_MAX, Work};
 use crate::transactions;
 
@@ -36,9 +36,9 @@ const ATTEMPTS_MAX: u32 = 30;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The backup that is restored.
-struct Source {
+pub(crate) struct Source {
     manifest: Manifest,
-    view: View,
+    pub(crate) view: View,
     cut_time: WallTime,
 }
 
@@ -51,14 +51,13 @@ impl Work {
             return Err(conflict(format!("the backup needs feature level {}", view.level)));
         }
         let source = Source { manifest, view, cut_time: summary.cut_time };
-        match plan.topics.is_empty() {
-            true => self.restore_cluster(&source, plan).boxed().await,
-            false => {
-                let mut problems = self.restore_topics(&source, plan).boxed().await?;
-                problems.extend(self.find_expired((&source, &summary), plan));
-                Ok(problems)
-            }
-        }
+        let before = self.service.view();
+        let mut problems = match plan.topics.is_empty() {
+            true => self.restore_cluster(&source, plan).boxed().await?,
+            false => self.restore_topics(&source, plan).boxed().await?,
+        };
+        problems.extend(self.find_shortfalls((&source, &summary), plan, &before).boxed().await?);
+        Ok(problems)
     }
 
     async fn restore_cluster(&self, source: &Source, plan: &RestorePlan) -> Outcome {
@@ -149,24 +148,6 @@ impl Work {
         self.enter(Phase::Loading, loads.iter().map(|load| load.copy.bytes()).sum());
         problems.extend(self.load_all(loads).await);
         Ok(problems)
-    }
-
-    /// Describes the restored topics that retention is about to empty.
-    fn find_expired(
-        &self,
-        (source, summary): (&Source, &Summary),
-        plan: &RestorePlan,
-    ) -> Vec<String> {
-        let (view, now) = (self.service.view(), self.service.now());
-        let expired = plan.topics.iter().filter_map(|(name, target)| {
-            let newest = summary.topic(name).filter(|it| it.messages > 0)?.newest?;
-            let retention = view.topics.get(target)?.config.retention?;
-            let is_expired = newest.0.saturating_add(retention.as_millis() as u64) < now.0;
-            (is_expired && source.is_restored(name, (&view, target))).then(|| format!(
-                "the messages of '{target}' are older than its retention; delete it, and restore it with a longer one"
-            ))
-        });
-        expired.collect()
     }
 
     fn check_empty(&self) -> Result<(), ServiceError> {
@@ -288,7 +269,11 @@ impl Source {
     }
 
     /// Whether the topic `target` of this cluster is restored from the backup's topic `name`.
-    fn is_restored(&self, name: &TopicName, (view, target): (&View, &TopicName)) -> bool {
+    pub(crate) fn is_restored(
+        &self,
+        name: &TopicName,
+        (view, target): (&View, &TopicName),
+    ) -> bool {
         let pair = self.view.partition_number(name, 0).zip(view.partition_number(target, 0));
         pair.is_some_and(|(old, new)| new.origin == Some(self.origin(old)))
     }

@@ -56,6 +56,11 @@ def test_deleted_topic_comes_back_under_any_name(tmp_path, store):
         node.call("DELETE", "/topics/orders")
         ctl(node, "restore", "--backup", "before", "orders", "--as", "copy")
         assert [one | {"topic": "orders"} for one in messages(node, "copy")] == original
+        again = ["restore", "--backup", "before", "orders", "--as", "copy"]
+        ctl(node, *again)
+        assert "another retention" in ctl(node, *again, "--retention", "1h", status=1)
+        node.call("DELETE", "/topics/copy/messages")
+        assert "has lost messages" in ctl(node, *again, status=1)
         report = ctl(node, "restore", "--backup", "before", "orders", "unknown", status=1)
         assert "the backup has no topic 'unknown'" in report
         ctl(node, "backup", "delete", "before")

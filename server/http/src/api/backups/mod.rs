@@ -353,10 +353,11 @@ async fn put_backup_schedule(
     _: NoQuery,
     request: Request,
 ) -> Result<Response, Problem> {
+    let name = name.parse()?;
     let BackupScheduleSettings { every, keep, location } =
         decode::parse(&body::read(&service, request).await?.bytes)?;
     let new = NewSchedule { every: every.0, keep: keep.unwrap_or(KEEP_DEFAULT), location };
-    let schedule = backups.put_schedule(&caller, name.parse()?, new).await?;
+    let schedule = backups.put_schedule(&caller, name, new).await?;
     Ok(json(StatusCode::OK, &BackupSchedule::new(schedule, &backups.failing_schedules())))
 }
 

@@ -1,0 +1,70 @@
+//! Finds the restored topics that lack their messages, although they were loaded.
+
+use sprawl_core::broker::command::{Command, CommandResponse, MirrorCommand};
+use sprawl_core::cluster::backups::RestorePlan;
+use sprawl_core::cluster::metadata::{View, is_own_topic};
+use sprawl_core::ids::TopicName;
+use sprawl_server_service::ServiceError;
+use sprawl_server_service::groups::commands::bad_reply;
+
+use crate::commands::send;
+use crate::manifest::{Summary, TopicSummary};
+use crate::restore::Source;
+use crate::runner::{Outcome, Work};
+
+impl Work {
+    /// Describes the topics that an earlier operation has restored, which this one has skipped, and
+    /// that have changed since. Also describes the named topics that retention is about to empty.
+    pub(crate) async fn find_shortfalls(
+        &self,
+        (source, summary): (&Source, &Summary),
+        plan: &RestorePlan,
+        before: &View,
+    ) -> Outcome {
+        let (view, is_whole, mut problems) =
+            (self.service.view(), plan.topics.is_empty(), Vec::new());
+        let of_clients = summary.topics.iter().filter(|it| is_whole && !is_own_topic(&it.name));
+        let named = plan.topics.iter().filter_map(|(name, new)| Some((summary.topic(name)?, new)));
+        let all: Vec<_> = of_clients.map(|it| (it, &it.name)).chain(named).collect();
+        for (topic, target) in all {
+            let is_restored = |view| source.is_restored(&topic.name, (view, target));
+            // A resumed operation has no caller.
+            let is_repeat = self.caller.is_some()
+                && (is_restored(before) || is_whole && before.is_restored_from(&source.view));
+            let retention = view.topics.get(target).and_then(|it| it.config.retention);
+            let expiry = retention.zip(topic.newest.filter(|_| topic.messages > 0));
+            let expiry =
+                expiry.map(|(span, newest)| newest.0.saturating_add(span.as_millis() as u64));
+            let problem = if !is_restored(&view) {
+                is_repeat.then_some("was deleted after an earlier restore; restore it by name")
+            } else if is_repeat && plan.retention.is_some_and(|wanted| wanted != retention) {
+                Some("was restored earlier, with another retention; delete it first")
+            } else if is_repeat && self.has_lost_messages(topic, (&view, target)).await? {
+                Some("has lost messages since an earlier restore; delete it first")
+            } else {
+                let is_expired = !is_whole && expiry.is_some_and(|at| at < self.service.now().0);
+                is_expired
+                    .then_some("has only expired messages; restore it with a longer retention")
+            };
+            problems.extend(problem.map(|problem| format!("topic '{target}' {problem}")));
+        }
+        Ok(problems)
+    }
+
+    async fn has_lost_messages(
+        &self,
+        topic: &TopicSummary,
+        (view, target): (&View, &TopicName),
+    ) -> Result<bool, ServiceError> {
+        for (number, &(start, end)) in (0..).zip(&topic.offsets) {
+            let Some(partition) = view.partition_number(target, number) else { continue };
+            let bounds =
+                send(&self.service, partition, Command::Mirror(MirrorCommand::End)).await?;
+            let CommandResponse::MirrorEnd(bounds) = bounds else { return Err(bad_reply()) };
+            if start < end && start < bounds.start {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
