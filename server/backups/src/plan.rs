@@ -172,7 +172,8 @@ impl Backups {
                 sources.problems.extend(is_later.then(|| format!("topic '{topic}' {later}")));
             } else if until.is_some() && is_diminished {
                 sources.problems.push(format!(
-                    "the archive has lost messages of topic '{topic}'; for them, run `sprawlctl restore --backup {name} {topic} --as NAME`"
+                    "the archive has lost messages of topic '{topic}'; for them, run \
+                     `sprawlctl restore --backup {name} {topic} --as NAME`"
                 ));
             }
         }

@@ -136,7 +136,8 @@ impl Repository {
         for (_, name) in others.filter(|_| !planted(Bug::SharedObjectsDeleted)) {
             let blocked = |error| {
                 let reason = format!(
-                    "the deleted backup's objects stay, because backup '{name}' may use them: {error}"
+                    "the deleted backup's objects stay, because backup '{name}' may use them: \
+                     {error}"
                 );
                 ArchiveReadError::Damaged(reason)
             };

@@ -223,7 +223,8 @@ async fn promote(client: &Client, promotion: Promotion, format: Format) -> anyho
     let result = node.request(Method::POST, &path, Some(&body), timeout + PROMOTION_WAIT).await;
     if !dry_run && matches!(result, Err(RequestError::Unreachable { .. })) {
         output::warn(&format!(
-            "a promotion that has begun finishes or rolls back by itself; see `sprawlctl mirror status {name}`"
+            "a promotion that has begun finishes or rolls back by itself; see \
+             `sprawlctl mirror status {name}`"
         ));
     }
     let report = result?;

@@ -8,7 +8,7 @@ import time
 import pytest
 from confluent_kafka import Producer
 from mirroring import messages, publish
-from nodes import AUTHENTICATION, Node, running_cluster, wait_for
+from nodes import AUTHENTICATION, ROOT, Node, running_cluster, wait_for
 from test_backup import consume, ctl, publish_apart, subscribe
 
 TOTALS = "CREATE TABLE totals AS SELECT k, SUM(n) AS total FROM sales GROUP BY k"
@@ -134,6 +134,17 @@ def test_open_transaction_is_aborted_and_hides_no_committed_one(tmp_path, vault,
     with Node(tmp_path, name="new") as new:
         ctl(new, "restore", "--backup", "busy", "--location", vault, *topics)
         assert [one["payload"] for one in messages(new, "ledger")] == ["committed"] * 2
+
+
+def test_backup_of_format_1_restores(tmp_path, store):
+    fixture = ROOT / "server/tests/fixtures/backup-1"
+    shutil.copytree(fixture, tmp_path / "objects", dirs_exist_ok=True)
+    with Node(tmp_path, store) as node:
+        ctl(node, "restore", "--backup", "fixture", "--retention", "36500d")
+        assert [int(one["payload"]) for one in messages(node, "orders")] == list(range(20))
+        assert consume(node, 15) == list(range(5, 20))
+        sell(node, 2)
+        await_total(node, 7)
 
 
 def test_later_backup_shares_objects_and_outlives_the_earlier_one(tmp_path, store):

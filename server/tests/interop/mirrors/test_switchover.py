@@ -4,6 +4,13 @@ import threading
 from contextlib import closing, suppress
 
 from confluent_kafka import Consumer, TopicPartition
+from confluent_kafka.admin import (
+    AdminClient,
+    AlterConfigOpType,
+    ConfigEntry,
+    ConfigResource,
+    ResourceType,
+)
 from mirroring import create, messages, publish, url, wait_until_equal
 from nodes import wait_for
 
@@ -122,3 +129,19 @@ def test_kafka_commit_keeps_its_metadata(pair):
     with closing(consumer(west)) as new:
         [found] = new.committed([TopicPartition("orders", 0)], timeout=30)
     assert (found.offset, found.metadata) == (3, "a time")
+
+
+def test_share_group_keeps_its_configs(pair):
+    east, west = pair
+    old, new = (AdminClient({"bootstrap.servers": node.address}) for node in pair)
+    name, operation = "share.auto.offset.reset", AlterConfigOpType.SET
+    entry = ConfigEntry(name, "earliest", incremental_operation=operation)
+    group = ConfigResource(ResourceType.GROUP, "workers", incremental_configs=[entry])
+    old.incremental_alter_configs([group])[group].result(30)
+    publish(east, "orders", range(5))
+    # A share group keeps its positions in a subscription of this name.
+    east.call("POST", "/subscribe", {"id": "workers.share.orders", "topics": ["orders"]})
+    create(west, [url(east)])
+    wait_until_equal(east, west, "orders")
+    west.call("POST", "/mirrors/dr/promote")
+    assert new.describe_configs([group])[group].result(30)[name].value == "earliest"
