@@ -27,6 +27,8 @@ pub(crate) struct LogChecker {
     durable: BTreeMap<PartitionId, DurableMessages>,
     /// The ids of the destroyed messages that a retry has stored again.
     replaced: BTreeSet<String>,
+    /// The partitions whose ids a restore has taken over, each with the last epoch of the backup.
+    taken_over: BTreeMap<PartitionId, Epoch>,
     violations: Violations,
 }
 
@@ -39,9 +41,18 @@ impl LogChecker {
         self.violations.record(invariant, detail);
     }
 
+    /// Notes that a backup's partition has replaced one with the same id. Up to `epoch`, their
+    /// entries cannot be told apart.
+    pub(crate) fn on_taken_over(&mut self, partition: PartitionId, epoch: Epoch) {
+        self.taken_over.insert(partition, epoch);
+    }
+
     /// Checks an entry that was written to the disk, synced or not.
     pub(crate) fn on_write(&mut self, partition: PartitionId, record: &Record) {
         let header = record.header();
+        if self.taken_over.get(&partition).is_some_and(|last| header.epoch <= *last) {
+            return;
+        }
         let position = (partition, header.epoch, header.index);
         let before = self.written.insert(position, record.checksum());
         if before.is_some_and(|before| before != record.checksum()) {

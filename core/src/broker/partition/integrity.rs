@@ -54,6 +54,9 @@ impl Partition {
         if self.replication.withholds_log_end(&self.view, view, &self.replica) {
             return None;
         }
+        if self.is_partly_loaded() {
+            return Some(LogEnd::default());
+        }
         let end = self.replication.log_end(&self.replica);
         let is_unverified = !planted(Bug::ErasedBeforeVerified)
             && self.replication.needs_surplus(&self.view, view, &mut self.replica);

@@ -39,9 +39,18 @@ impl Partition {
 
     /// Whether this is the leader of a partition that a restore has yet to fill.
     pub(super) fn is_loading(&self) -> bool {
+        self.awaits_backup() && self.view.led_by() == Some(self.replication.me().0)
+    }
+
+    /// Whether a restore has begun to fill this replica. In an election it counts as empty, so that
+    /// it leads again after a crash, and the restore goes on.
+    pub(super) fn is_partly_loaded(&self) -> bool {
+        self.awaits_backup() && self.replica.is_filling() && self.replica.damaged().is_none()
+    }
+
+    fn awaits_backup(&self) -> bool {
         let origin = self.view.origin.filter(Origin::is_in_backup);
         origin.is_some_and(|origin| self.replica.last_epoch() <= origin.epoch)
-            && self.view.led_by() == Some(self.replication.me().0)
     }
 
     fn load_progress(&self) -> LoadProgress {

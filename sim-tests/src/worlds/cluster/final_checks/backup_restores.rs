@@ -25,6 +25,8 @@ use crate::worlds::cluster::world::World;
 const FIRST_STREAM: u64 = 79_100;
 /// Time limit for a backup or a restore. A slow store takes half a second for each small object.
 const OPERATION_LIMIT: Duration = Duration::from_secs(300);
+/// Longest time for which the workloads go on for the last backup.
+const HEALED_ACTIVITY: Duration = Duration::from_secs(15);
 /// Percentage of restores whose node loses power.
 const INTERRUPTED_PERCENT: u64 = 50;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -37,9 +39,17 @@ struct NewCluster {
     observer: ClusterObserver,
 }
 
-pub(super) async fn make_last_backup(world: &mut World) {
+/// Starts the last backup, and gives it some time while the workloads still run.
+pub(super) async fn begin_last_backup(world: &mut World) {
     let Some(backups) = world.backups.clone() else { return };
     backups.state().is_ending = true;
+    let limit = world.began.elapsed() + HEALED_ACTIVITY;
+    poll_until(world, limit, |_| backups.state().has_ended.then_some(())).await;
+}
+
+/// Waits for the last backup. No cut succeeds while a workload keeps key ranges moving.
+pub(super) async fn await_last_backup(world: &mut World) {
+    let Some(backups) = world.backups.clone() else { return };
     let limit = world.began.elapsed() + OPERATION_LIMIT;
     if poll_until(world, limit, |_| backups.state().has_ended.then_some(())).await.is_none() {
         let detail =

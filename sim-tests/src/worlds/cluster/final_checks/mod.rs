@@ -57,13 +57,14 @@ pub(super) async fn run(world: &mut World) {
         return;
     }
     direct_links_return::wait(world).await;
-    backup_restores::make_last_backup(world).await;
+    backup_restores::begin_last_backup(world).await;
     registry_serves::stop_workload(world).await;
     rotation_finishes::stop_workload(world).await;
     transactions_end::stop_workload(world).await;
     sessions_drain::stop_workload(world).await;
     jobs_drain::stop_workload(world).await;
     groups_settle::drain_workload(world).await;
+    backup_restores::await_last_backup(world).await;
     operations_finish::await_clients(world).await;
     no_oscillation::stay_idle(world).await;
     operations_finish::play_calm_round(world).await;

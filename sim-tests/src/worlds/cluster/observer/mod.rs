@@ -475,7 +475,13 @@ impl ObserverState {
                 self.timeline.record(lane, kind, partition, || text);
             }
             for (id, new) in &view.partitions {
-                let before = newest.partitions.get(id).map_or(0, |old| old.trusted);
+                let old = newest.partitions.get(id);
+                if let Some(origin) =
+                    new.origin.filter(|it| old.is_some_and(|old| old.origin != Some(*it)))
+                {
+                    self.findings.lock().log.on_taken_over(*id, origin.epoch);
+                }
+                let before = old.map_or(0, |old| old.trusted);
                 if new.trusted > before {
                     self.trusted.insert(*id, Instant::now());
                 }

@@ -20,7 +20,8 @@ impl StreamsWorkload {
         (endpoints, observer, clients): Restored<'_>,
         limit: Duration,
     ) -> JoinHandle<()> {
-        let (last_id, counts) = (self.state().last_id, self.counts().into_iter().collect());
+        let counts = self.counts().into_iter().collect();
+        let last_id = self.state().last_id;
         let state = WorkloadState { is_stopped: true, last_id, counts, ..WorkloadState::default() };
         let mut restored = Self {
             endpoints: endpoints.clone(),
