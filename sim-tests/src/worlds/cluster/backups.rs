@@ -34,8 +34,8 @@ const CLIENTS_IP: [u8; 4] = [10, 0, 1, 9];
 /// The topic of the chain, and its number of partitions.
 pub(super) const CHAIN: &str = "backups.chain";
 const CHAIN_PARTITIONS: u32 = 4;
-/// The number of complete backups beyond which one is deleted.
-const KEPT_MAX: usize = 2;
+/// The number of complete backups beyond which one is always deleted.
+const KEPT_MAX: u64 = 2;
 /// Percentage of backups whose node is killed or paused, if the plan has faults.
 const AIMED_PERCENT: u64 = 15;
 /// Most writes of the chain during one backup.
@@ -164,7 +164,8 @@ impl BackupWorkload {
 
     async fn delete_one(&self, rng: &mut SimRng) {
         let complete = Vec::from_iter(self.state().complete.clone());
-        let Some(machine) = self.pick(rng).filter(|_| complete.len() > KEPT_MAX) else { return };
+        let kept = rng.range(1, KEPT_MAX) as usize;
+        let Some(machine) = self.pick(rng).filter(|_| complete.len() > kept) else { return };
         let name = &complete[rng.range(0, complete.len() as u64 - 1) as usize];
         self.state().complete.remove(name);
         self.state().requested.remove(name);
