@@ -146,9 +146,11 @@ final class Shares extends Scenario {
     }
   }
 
+  /** Records the distinct results: the partitions of the last poll depend on timing. */
   private void commit(ShareConsumer<String, String> member) {
     step("commit", () -> member.commitSync(WAIT).values().stream()
-        .map(error -> error.map(e -> e.getClass().getSimpleName()).orElse("ok")).toList());
+        .map(error -> error.map(e -> e.getClass().getSimpleName()).orElse("ok"))
+        .distinct().toList());
   }
 
   private void leave(ShareConsumer<String, String> member) throws Exception {
