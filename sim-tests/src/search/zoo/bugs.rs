@@ -327,7 +327,7 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     mirror(RollbackLeavesSourceSealed, "F17", "OneSideWritable"),
     mirror(FollowerReportsItsEnd, "R10", "ReaderNeverSentBack"),
     cluster(HoldCommitsOn, "BK1", "BackupIsConsistent", &["few-nodes", "backups"]),
-    cluster(StateTakenLate, "BK3", "BackupRestores", &["few-nodes", "backups"]),
+    cluster(StateTakenLate, "BK3", "BackupIsConsistent", &["few-nodes", "backups"]),
     cluster(SharedObjectsDeleted, "BK4", "BackupRestores", &["few-nodes", "backups"]),
     cluster(RestoreNotResumed, "BK6", "BackupRestores", &["few-nodes", "backups"]),
     cluster(RepairAsksOnlyTheLeader, "P8", "ReplicasHeal", &["few-nodes", "repair"]),

@@ -11,7 +11,7 @@ use sprawl_core::broker::command::{AppendBatch, Command, PartitionCommand};
 use sprawl_core::broker::log::ExtendedMessage;
 use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::cluster::event::ControlRequest;
-use sprawl_core::cluster::topic::ConfigPatch;
+use sprawl_core::cluster::topic::{ConfigPatch, Durability};
 use sprawl_core::ids::{Source, TopicName};
 use tokio::time::{sleep, timeout};
 
@@ -38,8 +38,8 @@ const CHAIN_PARTITIONS: u32 = 4;
 const KEPT_MAX: u64 = 2;
 /// Percentage of backups whose node is killed or paused, if the plan has faults.
 const AIMED_PERCENT: u64 = 15;
-/// Most writes of the chain during one backup.
-const WRITES_MAX: u64 = 150;
+/// The writes of the chain at a step of a cut.
+const BURST: u64 = 16;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -74,8 +74,6 @@ pub(super) struct WorkloadState {
     /// Those of them that were reported complete.
     pub(super) complete: BTreeSet<String>,
     pub(super) chain: Chain,
-    /// The number of writes that the chain may still get during this backup.
-    writes_left: u64,
     /// Whether the last backup is wanted, and whether it is complete.
     pub(super) is_ending: bool,
     pub(super) has_ended: bool,
@@ -143,13 +141,11 @@ impl BackupWorkload {
             queued: self.mqtt.as_ref().and_then(MqttWorkload::queued),
         };
         self.state().requested.insert(name.clone(), promise);
-        self.state().writes_left = WRITES_MAX;
         if self.has_faults && rng.percent(AIMED_PERCENT) {
             tokio::spawn(self.clone().aim_fault(machine.number, rng.range(0, u32::MAX.into())));
         }
         let request = ("POST", "/backups", json!({"name": name}));
         let result = perform((&self.endpoints, &self.observer), machine.number, request, rng).await;
-        self.state().writes_left = 0;
         self.state().complete.extend(result.is_ok().then_some(name));
         result
     }
@@ -174,32 +170,44 @@ impl BackupWorkload {
         self.state().deleted += u64::from(result.is_ok());
     }
 
-    /// Writes to one partition after another without a pause, while a backup runs.
+    /// Writes to one partition after another: slowly, and in a burst at each step of a cut. Each
+    /// write goes to its leader, which answers at once, so that the chain outruns the cut's messages.
     async fn write_chain(self, mut rng: SimRng) {
         let topic: TopicName = CHAIN.parse().expect("the topic name is valid");
-        let mut number = 0;
+        self.create_chain(&topic, &mut rng).await;
+        let (cut_steps, mut number) = (self.observer.cut_steps(), 0);
         while !self.state().has_ended {
-            let is_wanted = self.state().writes_left > 0;
-            let node = self.pick(&mut rng).and_then(|machine| machine.handle());
-            if let Some(node) = node.filter(|_| is_wanted) {
-                if node.view().topics.contains_key(&topic) {
-                    number += 1;
-                    let response = node.request(append(&topic, number));
-                    if let Ok(Response::Command(_)) = timeout(RESPONSE_TIMEOUT, response).await {
-                        let mut state = self.state();
-                        state.chain.0.insert(number);
-                        state.writes_left = state.writes_left.saturating_sub(1);
-                        continue;
-                    }
-                } else {
-                    let patch =
-                        ConfigPatch { partitions: Some(CHAIN_PARTITIONS), ..Default::default() };
-                    let create =
-                        ControlRequest::ConfigureTopic { name: topic.clone(), patch, reset: false };
-                    _ = timeout(RESPONSE_TIMEOUT, node.control(create)).await;
+            let is_cutting = timeout(POLL_INTERVAL * 2, cut_steps.notified()).await.is_ok();
+            for _ in 0..if is_cutting { BURST } else { 1 } {
+                number += 1;
+                let view = self.observer.newest_view();
+                let partition = view.partition_number(&topic, number as u32 % CHAIN_PARTITIONS);
+                let leader = partition.and_then(|partition| partition.led_by());
+                let mut nodes = self.endpoints.all().into_iter().filter_map(|it| it.handle());
+                let Some(node) = nodes.find(|it| Some(it.identity().disk) == leader) else {
+                    continue;
+                };
+                let response =
+                    timeout(RESPONSE_TIMEOUT, node.request(append(&topic, number))).await;
+                let Ok(Response::Command(_)) = response else { break };
+                if self.state().has_ended {
+                    return;
                 }
+                self.state().chain.0.insert(number);
+                // The shortest sleep of the runtime.
+                sleep(Duration::from_millis(1)).await;
             }
-            sleep(POLL_INTERVAL / 4).await;
+        }
+    }
+
+    async fn create_chain(&self, name: &TopicName, rng: &mut SimRng) {
+        let (partitions, durability) = (Some(CHAIN_PARTITIONS), Some(Durability::Leader));
+        while !self.observer.newest_view().topics.contains_key(name) {
+            sleep(POLL_INTERVAL).await;
+            let Some(node) = self.pick(rng).and_then(|machine| machine.handle()) else { continue };
+            let patch = ConfigPatch { partitions, durability, ..ConfigPatch::default() };
+            let create = ControlRequest::ConfigureTopic { name: name.clone(), patch, reset: false };
+            _ = timeout(RESPONSE_TIMEOUT, node.control(create)).await;
         }
     }
 

@@ -281,6 +281,8 @@ impl ClusterPlan {
         while self.bucket.is_none() {
             self.bucket = ObjectStorePlan::sample(&mut rng, calm, self.chaos_ms, KEEP_MS_MAX);
         }
+        // A backup waits for the archive, so the store must keep up with the writes.
+        self.bucket.iter_mut().for_each(|it| it.answer_us_max = it.answer_us_max.min(50_000));
         Self { backups: true, ..self }
     }
 

@@ -103,6 +103,8 @@ struct ObserverState {
     groups: Option<GroupChecks>,
     /// The checkers of a `--security` plan.
     access: Option<AccessChecks>,
+    /// Notified when a backup asks to hold a partition, or for its state.
+    cut_steps: Arc<tokio::sync::Notify>,
 }
 
 impl ClusterObserver {
@@ -131,6 +133,7 @@ impl ClusterObserver {
             ignored: BTreeSet::new(),
             groups: None,
             access: None,
+            cut_steps: Arc::default(),
         };
         Self { inner: Arc::new(Mutex::new(state)) }
     }
@@ -301,6 +304,10 @@ impl ClusterObserver {
     }
 
     /// Returns how often a node was marked down or up again.
+    pub(super) fn cut_steps(&self) -> Arc<tokio::sync::Notify> {
+        self.lock().cut_steps.clone()
+    }
+
     pub(super) fn liveness_changes(&self) -> u64 {
         self.lock().newest.2
     }

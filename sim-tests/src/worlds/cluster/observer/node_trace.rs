@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use sprawl_core::broker::Shard;
+use sprawl_core::broker::command::{Command, CutCommand};
 use sprawl_core::broker::event::{ShardEffect, ShardInput};
+use sprawl_core::broker::request::Request;
 use sprawl_core::cluster::Control;
 use sprawl_core::cluster::event::{ControlEffect, ControlInput, Report};
 use sprawl_core::cluster::gossip::{Gossip, GossipEffect, GossipInput};
@@ -171,6 +173,12 @@ impl Trace<Shard> for NodeTrace {
         state.findings.lock().skew.sample(shard.cluster_time(now), true_time);
         if let Some(phase) = Phase::of_input(input) {
             state.phases.on_phase(self.machine, phase);
+        }
+        if let ShardInput::Requested { request: Request::Command(asked), .. } = input
+            && let Command::Cut(CutCommand::Hold { .. } | CutCommand::ReadState { .. }) =
+                asked.command
+        {
+            state.cut_steps.notify_waiters();
         }
         explain::record_shard_input(&state.timeline, (self.lane(), shard.id()), input);
     }
