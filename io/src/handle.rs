@@ -21,6 +21,7 @@ use sprawl_core::streams::Extensions;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::archive::ArchiveClient;
+use crate::archive::backups::{BackupStore, LocationError};
 use crate::call::ExitReason;
 use crate::call::{Call, ShardSenders, describe, enqueue};
 #[cfg(not(no_compat))]
@@ -188,9 +189,21 @@ impl NodeHandle {
         // The archive comes first, so that retries during its outage do not use up data keys.
         if let Some(archive) = &self.archive {
             archive.rotate_key().await.map_err(EncryptionError::Archive)?;
-            self.rotate_backup_keys().await.map_err(EncryptionError::Archive)?;
+        }
+        if let Ok(backups) = self.backup_store(None) {
+            backups.rotate_keys(self.view().cluster).await.map_err(EncryptionError::Archive)?;
         }
         keyring.rotate_data_key().await
+    }
+
+    /// Opens the backups in a bucket (`s3://BUCKET/PREFIX`), in a folder, or by default in the
+    /// cluster's object store.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the location is malformed, or if this node cannot use it.
+    pub fn backup_store(&self, location: Option<&str>) -> Result<BackupStore, LocationError> {
+        BackupStore::open(location, self.archive.as_ref(), (self.keyring.clone(), &self.view))
     }
 
     /// Requests that this node's files be rewritten without deleted entries, after compacting by

@@ -6,18 +6,19 @@
 mod location;
 mod segments;
 
-use std::sync::Arc;
+use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use sprawl_core::backoff::Backoff;
+use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::ClusterId;
 use tokio::time::{Instant, sleep};
 
 use super::encrypted::{EncryptedStore, NO_ROOT_KEY, is_encrypted_object};
 use super::objects::{LISTED_MAX, ObjectError, ObjectFuture, ObjectStore, upload_time};
 use super::{ArchiveClient, ArchiveReadError, REQUEST_TIMEOUT, with_timeout};
-use crate::handle::NodeHandle;
+use crate::keyring::Keyring;
 pub use location::LocationError;
 pub use segments::{pack_entries, unpack_entries};
 
@@ -36,34 +37,28 @@ pub struct BackupStore {
     archive: Option<ArchiveClient>,
 }
 
-impl NodeHandle {
-    /// Opens the backups in a bucket (`s3://BUCKET/PREFIX`), in a folder, or by default in the
-    /// cluster's object store.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the location is malformed, or if this node cannot use it.
-    pub fn backup_store(&self, location: Option<&str>) -> Result<BackupStore, LocationError> {
-        let plain = location::open(location, self.archive.as_ref())?;
-        let encrypt = |keys| Arc::new(EncryptedStore::new(plain.clone(), keys, self.view.clone()));
-        let encrypted = self.keyring.clone().map(encrypt);
+impl BackupStore {
+    pub(crate) fn open(
+        location: Option<&str>,
+        archive: Option<&ArchiveClient>,
+        (keyring, view): (Option<Keyring>, &Arc<RwLock<Arc<View>>>),
+    ) -> Result<Self, LocationError> {
+        let plain = location::open(location, archive)?;
+        let encrypt = |keys| Arc::new(EncryptedStore::new(plain.clone(), keys, view.clone()));
+        let encrypted = keyring.map(encrypt);
         let objects = encrypted.clone().map_or(plain, |store| store);
-        let archive = self.archive.clone().filter(|_| location.is_none());
-        Ok(BackupStore { objects, encrypted, archive })
+        Ok(Self { objects, encrypted, archive: archive.filter(|_| location.is_none()).cloned() })
     }
 
-    /// Wraps the keys of the backups in the object store under exactly this node's root keys.
-    pub(crate) async fn rotate_backup_keys(&self) -> Result<(), String> {
-        let store = self.backup_store(None).map_err(|error| error.to_string())?;
-        let Some((encrypted, cluster)) = store.encrypted.as_ref().zip(self.view().cluster) else {
+    /// Wraps the keys of a cluster's backups under exactly this node's root keys.
+    pub(crate) async fn rotate_keys(&self, cluster: Option<ClusterId>) -> Result<(), String> {
+        let Some((encrypted, cluster)) = self.encrypted.as_ref().zip(cluster) else {
             return Ok(());
         };
-        let keys = store.list(&format!("{cluster}/keys/")).await.map_err(|it| it.to_string())?;
+        let keys = self.list(&format!("{cluster}/keys/")).await.map_err(|it| it.to_string())?;
         if keys.is_empty() { Ok(()) } else { encrypted.rotate().await }
     }
-}
 
-impl BackupStore {
     /// Returns whether new objects are encrypted.
     #[must_use]
     pub fn is_encrypted(&self) -> bool {
