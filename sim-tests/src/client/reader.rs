@@ -14,6 +14,8 @@ use crate::invariants::{FetchPage, check_page};
 use crate::plan::SimRng;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause between two lookups while the node is down. It is shorter than most syncs.
+const RESTART_POLL: Duration = Duration::from_millis(5);
 
 /// Performs random reads until the fault phase ends.
 pub(crate) async fn read(ctx: ClientContext, topics: u32, mut rng: SimRng) {
@@ -37,6 +39,22 @@ async fn by_offset(ctx: &ClientContext, http: &mut HttpClient, topic: u32, rng: 
     let (response, window) = fetch(ctx, http, topic, &query, REQUEST_TIMEOUT).await;
     if let Some(body) = response.ok() {
         observe_page(ctx, (topic, Some(from)), body, window);
+    } else if matches!(response, HttpResult::NoResponse) && rng.percent(20) {
+        await_restart(ctx, http).await;
+    }
+}
+
+/// Looks up the newest stored message until the node answers, which may be before it has recovered.
+async fn await_restart(ctx: &ClientContext, http: &mut HttpClient) {
+    let newest = {
+        let history = ctx.history();
+        let stored = history.published.iter().filter(|(_, message)| message.position().is_some());
+        let found = stored.max_by_key(|(_, message)| message.sent_ms);
+        found.map(|(id, message)| (id.clone(), message.topic))
+    };
+    let Some((id, topic)) = newest else { return };
+    while ctx.phase() == RunPhase::Chaos && !look_up(ctx, http, (&id, topic)).await {
+        tokio::time::sleep(RESTART_POLL).await;
     }
 }
 
@@ -64,10 +82,15 @@ async fn by_id(ctx: &ClientContext, http: &mut HttpClient, rng: &mut SimRng) {
         found.map(|(id, message)| (id.clone(), message.topic))
     };
     let Some((id, topic)) = candidate else { return };
+    look_up(ctx, http, (&id, topic)).await;
+}
+
+/// Checks the lookup of a stored message. Returns whether the node has answered.
+async fn look_up(ctx: &ClientContext, http: &mut HttpClient, (id, topic): (&str, u32)) -> bool {
     let (response, window) = fetch(ctx, http, topic, &format!("id={id}"), REQUEST_TIMEOUT).await;
     match &response {
         HttpResult::Response(404, _) => {
-            ctx.history().failed_id_lookups.push((id.clone(), window.to_ms))
+            ctx.history().failed_id_lookups.push((id.to_owned(), window.to_ms))
         }
         HttpResult::Response(..) | HttpResult::NoResponse => {}
     }
@@ -80,6 +103,7 @@ async fn by_id(ctx: &ClientContext, http: &mut HttpClient, rng: &mut SimRng) {
         }
         ctx.history().count(history::FOUND_BY_ID, 1);
     }
+    !matches!(response, HttpResult::NoResponse)
 }
 
 /// Fetches messages of a topic.
