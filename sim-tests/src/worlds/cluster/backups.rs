@@ -171,7 +171,7 @@ impl BackupWorkload {
     }
 
     /// Writes to one partition after another: slowly, and in a burst at each step of a cut. Each
-    /// write goes to its leader, which answers at once, so that the chain outruns the cut's messages.
+    /// write goes to its leader, which answers at once, so that the chain outruns the holds.
     async fn write_chain(self, mut rng: SimRng) {
         let topic: TopicName = CHAIN.parse().expect("the topic name is valid");
         self.create_chain(&topic, &mut rng).await;
