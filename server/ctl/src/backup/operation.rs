@@ -7,7 +7,7 @@ use reqwest::Method;
 use serde_json::Value;
 
 use super::{REQUEST_TIMEOUT, get};
-use crate::client::RetryingClient;
+use crate::client::{RequestError, RetryingClient};
 use crate::output::{self, Format, plain};
 use crate::progress;
 
@@ -21,12 +21,20 @@ pub(super) async fn perform(
     path: &str,
     body: Option<&Value>,
 ) -> anyhow::Result<Value> {
-    while let Some(other) = find(client, |it| it["status"] == "running").await? {
-        let (kind, name) = (plain(&other["kind"]), plain(&other["backup"]));
-        output::warn(&format!("waiting for the running {kind} of {name}"));
-        follow(client, other).await?;
+    loop {
+        while let Some(other) = find(client, |it| it["status"] == "running").await? {
+            let (kind, name) = (plain(&other["kind"]), plain(&other["backup"]));
+            output::warn(&format!("waiting for the running {kind} of {name}"));
+            follow(client, other).await?;
+        }
+        match client.request(method.clone(), path, body, REQUEST_TIMEOUT).await {
+            // A schedule or another client has taken the turn meanwhile.
+            Err(RequestError::Rejected(reason)) if reason.contains("one runs at a time") => {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            started => return follow(client, started?).await,
+        }
     }
-    follow(client, client.request(method, path, body, REQUEST_TIMEOUT).await?).await
 }
 
 /// Prints the outcome of an operation. Returns whether it did all of its work.
