@@ -46,7 +46,7 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "NAME", value_parser = crate::url_path::segment)]
     #[arg(conflicts_with_all = ["lost", "access", "catalog", "until", "archive"])]
     backup: Option<String>,
-    /// Its place: s3://BUCKET/PREFIX, or a folder on the node; defaults to the object store
+    /// s3://BUCKET/PREFIX, or a folder on the node; defaults to the object store
     #[arg(long, value_name = "LOCATION", requires = "backup")]
     location: Option<String>,
     /// Give the one restored topic this name

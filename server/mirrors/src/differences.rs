@@ -44,7 +44,7 @@ pub enum Difference {
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Comparison {
-    /// What a switchover would leave behind.
+    /// The differences that a switchover cannot carry over.
     pub differences: Vec<Difference>,
 }
 

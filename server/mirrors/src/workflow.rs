@@ -36,7 +36,7 @@ pub(crate) trait StepRunner<Step> {
     -> impl Future<Output = Result<StepOutcome, ServiceError>> + Send;
 }
 
-/// What this node's machines have found, by the name of the mirror.
+/// The status of this node's state machines, by mirror name.
 #[derive(Debug, Default)]
 pub(crate) struct Notes(Mutex<BTreeMap<String, Note>>);
 

@@ -33,7 +33,7 @@ impl LoadStep {
     }
 }
 
-/// What a partition needs next.
+/// The progress of a load, with the next input that the partition needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum LoadProgress {
@@ -41,7 +41,7 @@ pub enum LoadProgress {
     NeedsState(u64),
     /// The entries from this one on.
     NeedsEntries(crate::ids::EntryIndex),
-    /// Nothing for now: the disk is writing.
+    /// A write is in progress; the caller polls again.
     Writing,
     /// Nothing: the partition serves.
     Done,

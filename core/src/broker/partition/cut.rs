@@ -23,7 +23,7 @@ const PIECE_BYTES: usize = 1 << 20;
 /// The interval at which a leader checks that the backup is still running.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What a leader keeps for a backup. It ends with the leader epoch.
+/// A leader's state for one backup. It ends with the leader epoch.
 #[derive(Debug)]
 pub(super) struct HeldCut {
     id: CutId,

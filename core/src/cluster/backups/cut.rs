@@ -92,7 +92,7 @@ impl Cut {
     ///
     /// # Errors
     ///
-    /// Fails if the attempt could not succeed, so that it pauses no partition in vain.
+    /// Fails if a partition is unavailable, or a key range is moving.
     pub fn on_view(&self, view: &View) -> Result<CutStep, CutError> {
         let mut partitions = view.partitions.values();
         if let Some(one) = partitions.find(|one| one.frozen || view.is_leaderless(one)) {

@@ -27,7 +27,7 @@ pub(crate) struct Arguments {
     /// The name of the new backup; defaults to one with the date and time
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// Where to write it: s3://BUCKET/PREFIX, or a folder on the node; defaults to the object store
+    /// s3://BUCKET/PREFIX, or a folder on the node; defaults to the object store
     #[arg(long, value_name = "LOCATION")]
     location: Option<String>,
     /// Copy everything, and share no object with earlier backups

@@ -43,7 +43,7 @@ const BURST: u64 = 16;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What was acknowledged before a backup was requested.
+/// The writes that were acknowledged before a backup was requested.
 #[derive(Clone)]
 pub(super) struct Promise {
     pub(super) chain: Chain,
