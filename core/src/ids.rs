@@ -281,8 +281,12 @@ impl TopicName {
 
     /// Whether this topic holds the state of groups, MQTT sessions or transactions.
     pub(crate) fn is_of_coordinator(&self) -> bool {
-        matches!(self.as_str(), "_sys.groups" | "_sys.sessions" | "_sys.transactions")
+        Self::OF_COORDINATORS.contains(&self.as_str())
     }
+
+    /// The topics that hold the state of groups, MQTT sessions and transactions.
+    pub(crate) const OF_COORDINATORS: [&str; 3] =
+        ["_sys.groups", "_sys.sessions", "_sys.transactions"];
 }
 
 impl Source {

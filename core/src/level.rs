@@ -45,6 +45,9 @@ pub const BACKUPS_LEVEL: u32 = KAFKA_4_LEVEL;
 /// The feature level that adds the stored stages of promotions and failbacks, and the copying of
 /// dead letters, acknowledgements and barriers between clusters.
 pub const SWITCHOVER_LEVEL: u32 = KAFKA_4_LEVEL;
+/// The feature level that adds task tables beyond 64 MiB, the cursors of MQTT sessions, and grants
+/// on MQTT topics.
+pub const LARGE_TABLES_LEVEL: u32 = KAFKA_4_LEVEL;
 
 /// A value that is stored on disk or sent to another node.
 pub trait Versioned {

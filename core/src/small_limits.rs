@@ -82,6 +82,10 @@ pub enum Limit {
     MemberSweep,
     /// Messages per fetch while a task loads its table.
     TaskLoadPage,
+    /// Bytes in one page of a task's table.
+    TaskPageBytes,
+    /// Bytes of a task's pages that are in memory.
+    TaskCacheBytes,
     /// Messages per fetch from an input of a task.
     TaskInputPage,
     /// Rows in one append to the log of a task.
@@ -120,6 +124,12 @@ pub enum Limit {
     MqttStepRows,
     /// Notices that wait for a node before it gets a complete list instead.
     MqttNotices,
+    /// Offsets of one partition in one page of an MQTT session's backlog.
+    MqttBacklogPage,
+    /// Interval at which the marks that no MQTT session needs are deleted.
+    MqttSweepMs,
+    /// Messages that wait for one MQTT connection with a cursor.
+    MqttMailbox,
     /// Rows that one page of retained messages scans.
     RetainedScan,
     /// Nodes, topics or other items in one chunk of a metadata snapshot.

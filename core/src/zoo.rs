@@ -353,6 +353,12 @@ pub enum Bug {
     MqttKeepAliveIgnored,
     /// The session expiry interval of a DISCONNECT is ignored.
     MqttDisconnectExpiryIgnored,
+    /// A node sends a message to a persistent MQTT session before its cursor is stored.
+    MqttSentBeforeSaved,
+    /// The marks of an absent MQTT session are deleted although it has not read them.
+    MqttMarksSweptEarly,
+    /// A changed page of a task's table leaves the cache without being written again.
+    ChangedPageNotWritten,
     /// A job commits its results without the positions of the messages that caused them.
     JobPositionNotStored,
     /// A job leaves the changes of its state out of the commit.

@@ -12,6 +12,7 @@ mod compat;
 pub mod config;
 mod front_ends;
 mod kafka_listeners;
+mod mqtt_listeners;
 #[cfg(not(madsim))]
 pub mod providers;
 pub mod serve;
@@ -50,7 +51,9 @@ pub mod kafka {
 
 /// The MQTT wire protocol, and the settings of its listener.
 pub mod mqtt {
-    pub use sprawl_server_mqtt::{MqttRule, MqttSettings, codec};
+    pub use sprawl_server_mqtt::{MqttLimits, MqttRule, MqttSettings, codec};
+
+    pub use crate::mqtt_listeners::{MqttListener, MqttOptions};
 }
 
 /// Stream wrappers for client connections.

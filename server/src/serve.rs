@@ -32,6 +32,7 @@ use tokio_util::sync::CancellationToken;
 pub use crate::compat::serve::*;
 use crate::front_ends::{self, MqttFrontEnd};
 use crate::kafka_listeners::{KafkaListener, KafkaOptions};
+use crate::mqtt_listeners::{MqttListener, MqttOptions};
 
 /// Maximum number of concurrent connections on the health port.
 const HEALTH_CONNECTIONS_MAX: usize = 64;
@@ -129,15 +130,15 @@ pub async fn serve_protocols(
     features: Features,
     stop: impl Future<Output = ()>,
 ) {
-    let kafka = KafkaOptions::default();
-    serve_with_kafka(listeners, protocols, kafka, node, settings, features, stop).await;
+    let options = (KafkaOptions::default(), MqttOptions::default());
+    serve_with_options(listeners, protocols, options, node, settings, features, stop).await;
 }
 
-/// Like [`serve_protocols`], with further Kafka listeners and settings.
-pub async fn serve_with_kafka(
+/// Like [`serve_protocols`], with further listeners and settings for Kafka and MQTT.
+pub async fn serve_with_options(
     listeners: Listeners,
     protocols: ProtocolListeners,
-    kafka: KafkaOptions,
+    (kafka, mqtt): (KafkaOptions, MqttOptions),
     node: NodeHandle,
     settings: Settings,
     features: Features,
@@ -147,7 +148,8 @@ pub async fn serve_with_kafka(
     let (limits, origins) = (settings.limits, features.origins.clone());
     let shutdown = CancellationToken::new();
     let service = Service::new(node, settings, features, shutdown.clone());
-    let state = start_features(&service, describe(&listeners.api, &protocols, &kafka, &security));
+    let state =
+        start_features(&service, describe(&listeners.api, &protocols, (&kafka, &mqtt), &security));
     #[cfg(not(madsim))]
     let metric_export = api::start_metric_export(&state);
     if let Some(listener) = listeners.health {
@@ -165,10 +167,7 @@ pub async fn serve_with_kafka(
     let accepting =
         acceptor.http(listeners.api, &slots, api::router(state, origins.clone()), PING_INTERVAL);
     let kafka = acceptor.kafka(protocols.kafka, protocols.kafka_default_partitions, kafka, &slots);
-    let mqtt = protocols.mqtt.map(|(listener, settings)| {
-        let mqtt = Mqtt::new(service.clone(), settings);
-        acceptor.stream(listener, &mqtt_slots, MqttFrontEnd { mqtt, origins })
-    });
+    let mqtt = protocols.mqtt.map(|default| acceptor.mqtt(default, mqtt, origins, &mqtt_slots));
     #[cfg(not(madsim))]
     let grpc = protocols.grpc.map(|listener| {
         let router = sprawl_server_grpc::router(service.clone());
@@ -223,7 +222,7 @@ async fn drain(service: &Service, slots: &ConnectionSlots, mqtt_slots: &Connecti
 fn describe(
     api: &TcpListener,
     protocols: &ProtocolListeners,
-    kafka: &KafkaOptions,
+    (kafka, mqtt): (&KafkaOptions, &MqttOptions),
     security: &SecuritySettings,
 ) -> Vec<ClientListener> {
     #[cfg(not(madsim))]
@@ -244,7 +243,12 @@ fn describe(
         let tls = listener.tls.is_some();
         Some(ClientListener::new(ListenerProtocol::Kafka, listener.socket.local_addr().ok()?, tls))
     });
-    bound.chain(named).collect()
+    let further = mqtt.listeners.iter().filter_map(|listener| {
+        #[cfg(not(madsim))]
+        let tls = listener.tls.is_some();
+        Some(ClientListener::new(ListenerProtocol::Mqtt, listener.socket.local_addr().ok()?, tls))
+    });
+    bound.chain(named).chain(further).collect()
 }
 
 /// The state that the accept loops of all ports for clients share.
@@ -285,17 +289,35 @@ impl Acceptor<'_> {
                 tls: listener.tls,
                 ..self.security.clone()
             };
-            let socket = listener.socket;
-            loops.push(Box::pin(async move {
-                let acceptor = Acceptor {
-                    security: &security,
-                    service: self.service,
-                    shutdown: self.shutdown,
-                };
-                acceptor.stream(socket, slots, kafka).await
-            }));
+            loops.push(Box::pin(self.stream(listener.socket, security, slots, kafka)));
         }
         Some(async move { futures_util::future::select_all(loops).await.0 })
+    }
+
+    /// Serves all MQTT listeners, which share their sessions and their connection limit.
+    async fn mqtt(
+        self,
+        (socket, settings): (TcpListener, MqttSettings),
+        options: MqttOptions,
+        origins: AllowedOrigins,
+        slots: &ConnectionSlots,
+    ) -> Infallible {
+        let default = MqttListener {
+            #[cfg(not(madsim))]
+            tls: self.security.tls.clone(),
+            ..MqttListener::new(socket)
+        };
+        let mqtt = Mqtt::new(self.service.clone(), settings, options.limits);
+        let front_end = MqttFrontEnd { mqtt, origins };
+        let loops = [default].into_iter().chain(options.listeners).map(|listener| {
+            let security = SecuritySettings {
+                #[cfg(not(madsim))]
+                tls: listener.tls,
+                ..self.security.clone()
+            };
+            Box::pin(self.stream(listener.socket, security, slots, front_end.clone()))
+        });
+        futures_util::future::select_all(loops.collect::<Vec<_>>()).await.0
     }
 
     /// Serves `router` over HTTP, with TLS if it is configured.
@@ -319,11 +341,12 @@ impl Acceptor<'_> {
     async fn stream(
         self,
         listener: TcpListener,
+        security: SecuritySettings,
         slots: &ConnectionSlots,
         front_end: impl front_ends::FrontEnd,
     ) -> Infallible {
         let spawn = |socket, permit, front_end| {
-            front_ends::open(front_end, socket, permit, self.service.clone(), self.security);
+            front_ends::open(front_end, socket, permit, self.service.clone(), &security);
         };
         accept_loop(listener, slots.clone(), self.service.clone(), front_end, spawn).await
     }

@@ -34,8 +34,19 @@ def fill(node: Node, megabytes: int) -> None:
 
 
 def back_up(node: Node, name: str) -> dict[str, Any]:
-    """Makes a backup while a client publishes one message after another."""
-    done, waits = threading.Event(), []
+    """Makes a backup while a client publishes one message after another.
+
+    As a control, another thread syncs a file on the disk that the nodes share with MinIO.
+    """
+    done, waits, syncs = threading.Event(), [], []
+
+    def sync() -> None:
+        with tempfile.TemporaryFile(buffering=0) as file:
+            while not done.wait(0.1):
+                began = time.monotonic()
+                file.write(b"x")
+                os.fsync(file.fileno())
+                syncs.append(time.monotonic() - began)
 
     def probe() -> None:
         while not done.wait(0.005):
@@ -48,20 +59,25 @@ def back_up(node: Node, name: str) -> dict[str, Any]:
         assert operation["status"] != "failed", operation
         return bool(operation["status"] == "complete")
 
-    client, began = threading.Thread(target=probe), time.monotonic()
+    client, control = threading.Thread(target=probe), threading.Thread(target=sync)
+    began = time.monotonic()
     client.start()
+    control.start()
     try:
         node.call("POST", "/backups", {"name": name})
         wait_for("the backup", has_ended, 1_200)
     finally:
         done.set()
         client.join()
+        control.join()
     backup: dict[str, Any] = node.get(f"/backups/{name}")
     waits.sort()
     print(
         f"{name}: {time.monotonic() - began:.1f} s, uploaded {backup['uploaded_bytes']:,} of "
         f"{backup['bytes']:,} bytes, pause {backup['pause_ms']} ms; {len(waits)} publishes took "
-        f"{waits[len(waits) // 2] * 1e3:.0f} ms at the median, and at most {waits[-1] * 1e3:.0f} ms",
+        f"{waits[len(waits) // 2] * 1e3:.0f} ms at the median, "
+        f"{waits[len(waits) * 99 // 100] * 1e3:.0f} ms at p99, at most {waits[-1] * 1e3:.0f} ms; "
+        f"the longest sync of the control took {max(syncs, default=0) * 1e3:.0f} ms",
         flush=True,
     )
     return backup

@@ -13,10 +13,10 @@ pub mod transactions;
 
 use crate::cluster::metadata::Partition;
 pub use runtime::{
-    BulkStep, CallId, INPUTS_MAX, InputStatus, KEY_BYTES_MAX, LimitExceeded, REQUESTS_MAX,
-    ROW_BYTES_MAX, STEP_BYTES_MAX, STEP_ROWS_MAX, TABLE_BYTES_MAX, Table, Task, TaskContext,
-    TaskEffect, TaskEvent, TaskFactory, TaskHost, TaskInput, TaskStatus, TopicPartition,
-    batch_epoch,
+    BulkStep, CallId, INPUTS_MAX, InputStatus, KEY_BYTES_MAX, LimitExceeded, PageStore,
+    REQUESTS_MAX, ROW_BYTES_MAX, STEP_BYTES_MAX, STEP_ROWS_MAX, TABLE_BYTES_MAX, Table,
+    TableLayout, Task, TaskContext, TaskEffect, TaskEvent, TaskFactory, TaskHost, TaskInput,
+    TaskStatus, TopicPartition, batch_epoch,
 };
 
 /// Creates the broker's own task for a partition; `None` if its topic has none.

@@ -5,8 +5,12 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use sprawl_core::tasks::PageStore;
 
 use super::format::raise_format;
+use super::pages::PageFile;
 use crate::keyring::KEYS_FILE;
 use crate::storage::rocks::{CheckedDatabase, RocksOptions, RocksStorage, Salvage};
 use crate::storage::{Disk, Files, OpenError};
@@ -15,6 +19,8 @@ use crate::storage::{Disk, Files, OpenError};
 const LOCK_FILE: &str = "lock";
 /// The database directory.
 const DATABASE: &str = "db";
+/// The pages of task tables. In the database directory they count towards the disk limit.
+const PAGE_FILE: &str = "tasks.pages";
 /// The sync marker that the database keeps next to its directory.
 const SYNC_MARKER: &str = "db.synced";
 
@@ -121,5 +127,12 @@ impl Disk for DataDir {
         let raised = raise_format(&self.files, Self::FORMAT_MIN).await;
         raised.map_err(|error| OpenError::Failed(error.to_string()))?;
         RocksStorage::open_checked(database)
+    }
+
+    fn page_store(&self) -> Result<Option<Arc<dyn PageStore>>, OpenError> {
+        let file = PageFile::new(self.files.path.join(DATABASE).join(PAGE_FILE));
+        Ok(Some(Arc::new(
+            file.map_err(|error| OpenError::Failed(format!("{PAGE_FILE}: {error}")))?,
+        )))
     }
 }

@@ -14,6 +14,8 @@ use crate::storage::Files;
 mod folder;
 mod format;
 mod history;
+#[cfg(not(madsim))]
+mod pages;
 
 #[cfg(not(madsim))]
 pub use folder::{DataDir, DirError};

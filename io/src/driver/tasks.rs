@@ -1,12 +1,12 @@
-//! The driver loop of the task host. It starts when the node first serves a `_sys` partition.
+//! The driver loop of the task host. It starts when the node first holds a `_sys` partition.
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use sprawl_core::broker::event::{TaskMessage, TaskOutcome};
 use sprawl_core::broker::request::{Request, entry_shard};
-use sprawl_core::ids::{RequestId, ShardId};
+use sprawl_core::ids::{DiskId, RequestId, ShardId};
 use sprawl_core::streams::Extensions;
-use sprawl_core::tasks::{TaskEffect, TaskHost, TaskInput, builtin_task};
+use sprawl_core::tasks::{PageStore, TaskEffect, TaskHost, TaskInput, builtin_task};
 use tokio::sync::mpsc;
 
 use super::{INPUTS_MAX, MachineRunner};
@@ -14,7 +14,7 @@ use crate::call::{ExitReason, ShardSenders, enqueue};
 use crate::clock::Clock;
 use crate::inspect::{Inspection, Inspector};
 use crate::spawn::spawn;
-use crate::sync::watch::{WatchReceiver, WatchSender};
+use crate::sync::watch::WatchSender;
 use crate::trace::{TaskObserver, TraceRaft};
 
 /// A function that passes the result of a call to a shard.
@@ -44,14 +44,14 @@ struct TaskLoop<C> {
     responses: mpsc::UnboundedSender<TaskInput>,
     shards: ShardSenders,
     answers: AnswerSink,
-    stopped: WatchReceiver<Option<ExitReason>>,
+    stop: WatchSender<Option<ExitReason>>,
     extensions: ExtensionSlot,
 }
 
 impl TaskLink {
     /// Prepares the loop without spawning it.
     pub(crate) fn new<C: Clock, T: TraceRaft + Send + 'static>(
-        (clock, trace): (C, T),
+        (clock, trace, node, pages): (C, T, DiskId, Option<Arc<dyn PageStore>>),
         shards: ShardSenders,
         answers: AnswerSink,
         stop: WatchSender<Option<ExitReason>>,
@@ -62,8 +62,8 @@ impl TaskLink {
         let responses = sender.clone();
         let (inspector, inspections) = mpsc::unbounded_channel();
         let starter: Starter = Box::new(move || {
-            let runner = MachineRunner::new(TaskHost::new(builtin_task), clock, trace.tasks());
-            let stopped = stop.subscribe();
+            let host = TaskHost::new(builtin_task).on_node(node, pages);
+            let runner = MachineRunner::new(host, clock, trace.tasks());
             let driver = TaskLoop {
                 runner,
                 inputs,
@@ -71,7 +71,7 @@ impl TaskLink {
                 responses,
                 shards,
                 answers,
-                stopped,
+                stop: stop.clone(),
                 extensions,
             };
             if let Err(error) = spawn("sprawl-tasks".to_owned(), &stop, driver.run()) {
@@ -110,12 +110,13 @@ impl TaskLink {
 impl<C: Clock> TaskLoop<C> {
     /// Runs until the node stops.
     async fn run(mut self) {
+        let mut stopped = self.stop.subscribe();
         loop {
             self.runner.update_deadline();
             let mut inputs = Vec::new();
             tokio::select! {
                 biased;
-                _ = self.stopped.wait_for(Option::is_some) => return,
+                _ = stopped.wait_for(Option::is_some) => return,
                 Some(work) = self.inspections.recv() => {
                     work(&mut self.runner.machine, self.runner.clock.now());
                 }
@@ -130,6 +131,12 @@ impl<C: Clock> TaskLoop<C> {
                 self.runner.handle(now, input);
             }
             self.runner.wake_if_due(TaskInput::Woke);
+            if self.runner.machine.is_damaged() {
+                let why =
+                    "the disk has lost a page of task state; a restart rebuilds it".to_owned();
+                self.stop.set_if(Option::is_none, Some(ExitReason::Halted(why)));
+                return;
+            }
             for effect in std::mem::take(&mut self.runner.effects) {
                 match effect {
                     TaskEffect::Request { id, request } => self.submit(id, request),

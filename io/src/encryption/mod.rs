@@ -9,6 +9,8 @@ mod values;
 use std::io;
 use std::sync::Arc;
 
+use sprawl_core::tasks::PageStore;
+
 pub use crate::archive::encrypted::{ArchiveKeysStatus, EncryptedStore, is_encrypted_object};
 use crate::clock::Clock;
 use crate::data_dir::is_encrypted;
@@ -107,5 +109,9 @@ impl<D: Disk> Disk for EncryptedDisk<D> {
 
     fn keyring(&self) -> Option<&Keyring> {
         self.keyring.as_ref().or_else(|| self.disk.keyring())
+    }
+
+    fn page_store(&self) -> Result<Option<Arc<dyn PageStore>>, OpenError> {
+        self.disk.page_store()
     }
 }

@@ -21,6 +21,7 @@ use sprawl_core::cluster::metadata::{Registration, View};
 use sprawl_core::cluster::time::{is_far_ahead, start_time};
 use sprawl_core::ids::{Boot, ClusterId, DiskId, PartitionId, SHARDS_MAX, ShardId};
 use sprawl_core::level::OWNERS_LEVEL;
+use sprawl_core::tasks::PageStore;
 use sprawl_core::time::{Now, WallTime};
 use sprawl_core::zoo::{Bug, planted};
 use tokio::sync::{mpsc, oneshot};
@@ -179,8 +180,9 @@ where
     let seed = ControlInit { said: own_registration, founds: bootstrap_id, view, origin, newest };
     let fence = WatchSender::new(None);
     let links = ClusterLinks::open(&network, &mut inbound, group, gossip, discovery, &fence);
-    let keys = directory.disk.keyring().cloned();
-    let resources = LoopResources { origin, storage, keys, clock, trace, to_writer, gauges, stop };
+    let (keys, pages) = (directory.disk.keyring().cloned(), directory.disk.page_store()?);
+    let resources =
+        LoopResources { origin, storage, keys, pages, clock, trace, to_writer, gauges, stop };
     let (shutdown_sender, shutdown_requests) = mpsc::channel(1);
     let ended = WatchSender::new(None);
     let (identity, exit) = (directory.identity.clone(), (shutdown_sender, ended.subscribe()));
@@ -307,6 +309,7 @@ struct LoopResources<S, C, T> {
     origin: Now,
     storage: S,
     keys: Option<Keyring>,
+    pages: Option<Arc<dyn PageStore>>,
     clock: C,
     trace: T,
     to_writer: WriterHandle,
@@ -475,8 +478,8 @@ where
             archive: options.archive.as_ref().map(|archive| archive.options),
             ..shard_budget(options.budget, options.shards)
         };
-        let (senders, io) =
-            (ShardSenders::from(requests), (self.clock.clone(), self.trace.clone()));
+        let senders = ShardSenders::from(requests);
+        let io = (self.clock.clone(), self.trace.clone(), node.0, self.pages.clone());
         let (answers, extensions) = (task_answers(&inboxes), ExtensionSlot::default());
         let tasks =
             TaskLink::new(io, senders.clone(), answers, self.stop.clone(), extensions.clone());

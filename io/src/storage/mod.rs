@@ -14,6 +14,7 @@ use sprawl_core::broker::log::{Record, WriteBatch};
 use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::{ChangeIndex, EntryIndex, Epoch, Offset, PartitionId};
 use sprawl_core::level::Versioned;
+use sprawl_core::tasks::PageStore;
 use sprawl_core::time::WallTime;
 
 #[cfg(not(no_compat))]
@@ -395,6 +396,16 @@ pub trait Disk: Send + Sync + 'static {
     /// Returns the keys under which the database is encrypted, if it is.
     fn keyring(&self) -> Option<&Keyring> {
         None
+    }
+
+    /// Returns empty scratch space for task tables, once the database is open. Without any, the
+    /// tables stay in memory.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the scratch space of an earlier start cannot be removed.
+    fn page_store(&self) -> Result<Option<Arc<dyn PageStore>>, OpenError> {
+        Ok(None)
     }
 }
 

@@ -104,7 +104,7 @@ impl<'a> Copier<'a> {
         let mut copy =
             PartitionCopy { id: partition.id, state, segments: Vec::new(), chunks: Vec::new() };
         for (home, segment) in image.segments(self.work.operation.backup.cluster) {
-            let object = self.copy_segment(home, &segment).await?;
+            let object = self.copy_segment(partition, home, &segment).await?;
             self.work.advance(segment.object_bytes);
             copy.segments.push(SegmentCopy { home, segment, object });
         }
@@ -127,6 +127,7 @@ impl<'a> Copier<'a> {
 
     async fn copy_segment(
         &self,
+        partition: &Partition,
         home: RemotePartition,
         segment: &Segment,
     ) -> Result<ObjectRef, Setback> {
@@ -136,13 +137,28 @@ impl<'a> Copier<'a> {
         }
         let archive = self.work.service.archive().map_err(Setback::Fatal)?;
         let content = match archive.download_segment(home, segment).await {
-            // Retention or compaction may have deleted it since the cut.
-            Err(ArchiveReadError::Damaged(reason)) => return Err(Setback::Retry(reason)),
+            // Retention or compaction may have deleted it since the cut, or the store has lost it.
+            Err(ArchiveReadError::Damaged(reason)) => {
+                let is_own = home.partition == partition.id && segment.compaction == 0;
+                let rebuilt = if is_own { self.rebuild(partition, segment).await } else { None };
+                rebuilt.ok_or(Setback::Retry(reason))?
+            }
             other => other?,
         };
         let object = self.write(content).await?;
         self.known().segments.insert(name, object.clone());
         Ok(object)
+    }
+
+    /// Builds the object of a segment from the leader's disk, if that still has all of its entries.
+    async fn rebuild(&self, partition: &Partition, segment: &Segment) -> Option<Bytes> {
+        let (mut entries, mut next) = (Vec::<Record>::new(), segment.first);
+        while next <= segment.last {
+            entries.extend(self.read(partition, (next, segment.last)).await.ok()?);
+            next = entries.last()?.header().index.next();
+        }
+        let (rebuilt, object) = pack_entries(partition.id, &entries).await?;
+        ((rebuilt.last, rebuilt.end) == (segment.last, segment.end)).then_some(object)
     }
 
     /// Returns the known chunks that hold the entries from `first` on.

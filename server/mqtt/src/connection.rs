@@ -100,6 +100,11 @@ impl<S: Socket> Connection<S> {
     /// Ends the session's use of the connection, and closes it.
     pub(crate) async fn close(mut self: Box<Self>, ending: Ending) {
         let statistics = self.mqtt.service.mqtt_statistics();
+        self.session.announce_end(&match ending {
+            Ending::ByClient { .. } => "the client disconnected".to_owned(),
+            Ending::ByServer(code) => format!("the node closed the connection: {code:?}"),
+            Ending::Broken => "the connection broke".to_owned(),
+        });
         match ending {
             // A client that waits for the close then knows that its will is gone.
             Ending::ByClient { is_normal, expiry_secs } => {

@@ -19,7 +19,7 @@ use sprawl_server_service::origins::AllowedOrigins;
 use sprawl_server_service::statistics::count;
 
 pub use crate::service::Mqtt;
-pub use crate::service::settings::{MqttRule, MqttSettings};
+pub use crate::service::settings::{MqttLimits, MqttRule, MqttSettings};
 use link::Socket;
 
 /// The protocols that a TLS client may ask for: MQTT itself, and HTTP for a WebSocket.
@@ -43,7 +43,6 @@ pub async fn serve_connection(
     };
     if let Some(mut connection) = accepted {
         let ending = connection.run().await;
-        tracing::debug!(address = %permit.address, ?ending, "closing an MQTT connection");
         Box::pin(connection.close(ending)).await;
     }
     statistics.connections.fetch_sub(1, Ordering::Relaxed);

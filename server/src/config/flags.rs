@@ -99,8 +99,10 @@ fn argument(option: &'static OptionSpec) -> Arg {
         let argument = argument.value_name("BOOL").num_args(0..=1).require_equals(true);
         return argument.default_missing_value("true");
     }
-    let is_list =
-        matches!(option.key, OptionId::Security(_, ValueKind::List) | OptionId::KafkaListeners);
+    let is_list = matches!(
+        option.key,
+        OptionId::Security(_, ValueKind::List) | OptionId::KafkaListeners | OptionId::MqttListeners
+    );
     // Allow values that begin with a dash, so that the option's own parser reports a precise error.
     argument
         .value_name(option.value)

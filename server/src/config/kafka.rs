@@ -1,14 +1,11 @@
 //! The options of named Kafka listeners (`docs/operating/kafka-listeners.md`).
 
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::time::Duration;
 
-use sprawl_io::certificates::TlsFiles;
 use sprawl_server_kafka::Authentication;
 use sprawl_server_service::cluster::kafka_address::DEFAULT_LISTENER;
 
-use super::{Config, ListenerConfig, addresses};
+use super::{Config, ListenerConfig, addresses, listener_text};
 use crate::tls_options::ClientTlsOptions;
 
 const LISTENERS_MAX: usize = 16;
@@ -59,26 +56,11 @@ pub(super) fn listeners(text: &str, config: &Config) -> Result<Vec<KafkaListener
 }
 
 fn listener(name: &str, text: &str, config: &Config) -> Result<KafkaListenerConfig, String> {
-    let (bind, query) = text.split_once('?').unwrap_or((text, ""));
-    let bind = match bind.strip_prefix(':') {
-        Some(port) => port.parse().ok().map(|port| SocketAddr::new(config.http.ip(), port)),
-        None => bind.parse().ok(),
-    };
-    let bind = bind.ok_or("the bind address must be :PORT, IPv4:PORT or [IPv6]:PORT")?;
-    let mut keys = BTreeMap::new();
-    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-        let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-        if !KEYS.contains(&key) {
-            return Err(format!("unknown key {key:?}; valid keys: {}", KEYS.join(", ")));
-        }
-        if value.is_empty() || keys.insert(key, value).is_some() {
-            return Err(format!("{key} needs exactly one value"));
-        }
-    }
+    let (bind, keys) = listener_text::parse(text, &KEYS, config)?;
     let advertised = keys.get("advertise").copied().map(addresses::reachable).transpose();
     let (advertised_host, port) = advertised.map_err(|why| format!("advertise {why}"))?.unzip();
     let address = ListenerConfig { bind, advertised_host, advertised_port: port.flatten() };
-    let tls = tls(&keys, config.security.tls.options.as_ref())?;
+    let tls = listener_text::tls(&keys, config.security.tls.options.as_ref())?;
     let authentication = keys.get("auth").copied().map(str::parse::<Authentication>).transpose();
     let authentication = authentication.map_err(|error| error.to_string())?;
     let has_ca = tls.as_ref().is_some_and(|tls| tls.files.ca.is_some());
@@ -86,33 +68,6 @@ fn listener(name: &str, text: &str, config: &Config) -> Result<KafkaListenerConf
         return Err("auth=certificate requires TLS with a client CA".to_owned());
     }
     Ok(KafkaListenerConfig { name: name.to_owned(), address, tls, authentication })
-}
-
-fn tls(
-    keys: &BTreeMap<&str, &str>,
-    node: Option<&ClientTlsOptions>,
-) -> Result<Option<ClientTlsOptions>, &'static str> {
-    let [mode, cert, key, ca, client_auth] =
-        ["tls", "cert", "key", "client-ca", "client-auth"].map(|key| keys.get(key).copied());
-    let requires_certificate = match client_auth {
-        None => ca.is_some(),
-        Some(_) if ca.is_none() => return Err("client-auth requires client-ca"),
-        Some("required") => true,
-        Some("optional") => false,
-        Some(_) => return Err("client-auth must be required or optional"),
-    };
-    match (mode, cert, key) {
-        (None, Some(cert), Some(key)) => {
-            let files = TlsFiles { cert: cert.into(), key: key.into(), ca: ca.map(Into::into) };
-            Ok(Some(ClientTlsOptions { files, requires_certificate, allows_plain: false }))
-        }
-        (_, None, None) if ca.is_some() => Err("client-ca requires cert and key"),
-        (Some("off"), None, None) => Ok(None),
-        (Some("node"), None, None) if node.is_none() => Err("tls=node requires --tls-cert"),
-        (None | Some("node"), None, None) => Ok(node.cloned()),
-        (Some(_), ..) => Err("tls must be node or off, and excludes cert and key"),
-        (None, ..) => Err("cert and key require each other"),
-    }
 }
 
 #[cfg(test)]

@@ -30,6 +30,7 @@ mod flags;
 mod general_options;
 mod insight;
 mod kafka;
+mod listener_text;
 mod options;
 mod protocols;
 mod s3;
@@ -47,7 +48,7 @@ pub use archive::{Archive, ObjectStoreConfig};
 pub use insight::InsightConfig;
 pub use kafka::KafkaListenerConfig;
 use options::{OptionId, OptionSpec, ValueKind};
-pub use protocols::{ListenerConfig, MqttConfig, ProtocolConfig};
+pub use protocols::{ListenerConfig, MqttConfig, MqttListenerConfig, ProtocolConfig};
 use security::SecurityConfig;
 
 /// Minimum of `--disk-max-size`. Below it, the database's own files do not fit.
@@ -239,6 +240,10 @@ pub struct ExtraConfig {
     pub kafka_listeners: Vec<KafkaListenerConfig>,
     /// The longest timeout of a Kafka transaction; `None` for the default.
     pub kafka_transaction_timeout_max: Option<Duration>,
+    /// The further MQTT listeners.
+    pub mqtt_listeners: Vec<MqttListenerConfig>,
+    /// The limits on what MQTT clients store.
+    pub mqtt_limits: crate::mqtt::MqttLimits,
 }
 
 /// Like [`from_process`], and also returns all other options.
@@ -328,6 +333,7 @@ fn read_with_extras(
     let protocols = raw.protocols(config.http.ip())?;
     let listeners = raw.parsed(OptionId::KafkaListeners, |text| kafka::listeners(text, &config))?;
     let timeout = raw.parsed(OptionId::KafkaMaxTransactionTimeout, kafka::transaction_timeout)?;
+    let (mqtt_listeners, mqtt_limits) = (raw.mqtt_listeners(&config)?, raw.mqtt_limits()?);
     let rate = |text: &str| rate(text).map_err(|why| why.replace("for no limit", "to turn it off"));
     let dedup_max_bytes = raw.size(OptionId::DedupMaxSize, MEMORY_BYTES_MIN, MEMORY_BYTES_MAX)?;
     let scrub_rate =
@@ -340,6 +346,8 @@ fn read_with_extras(
             dedup_max_bytes,
             kafka_listeners: listeners.unwrap_or_default(),
             kafka_transaction_timeout_max: timeout,
+            mqtt_listeners,
+            mqtt_limits,
         },
     ))
 }

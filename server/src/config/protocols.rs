@@ -4,15 +4,21 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use sprawl_core::cluster::topic::PARTITIONS_MAX;
+use sprawl_core::tasks::mqtt::{LARGE_RETAINED_BYTES_MAX, LARGE_SUBSCRIPTIONS_MAX};
 
 use super::options::OptionId;
-use super::{ConfigError, RawOptions, addresses};
+use super::{Config, ConfigError, RawOptions, addresses, listener_text};
 use crate::duration;
-use crate::mqtt::{MqttRule, MqttSettings};
+use crate::mqtt::{MqttLimits, MqttRule, MqttSettings};
 use crate::settings::{AdvertisedAddress, MQTT_CONNECTIONS_DEFAULT};
+use crate::tls_options::ClientTlsOptions;
 
 /// Maximum of `--mqtt-max-connections`.
 const MQTT_CONNECTIONS_MAX: u32 = 1_000_000;
+/// Maximum of `--mqtt-max-sessions`.
+const MQTT_SESSIONS_MAX: u32 = 2_000_000;
+/// Maximum number of entries in `--mqtt-listeners`.
+const MQTT_LISTENERS_MAX: usize = 16;
 
 /// The validated options of the listeners besides HTTP. By default, all are off.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -36,6 +42,16 @@ pub struct MqttConfig {
     pub connections_max: usize,
     /// The mapping to topics, and the limits on packets and sessions.
     pub settings: MqttSettings,
+}
+
+/// A validated entry of `--mqtt-listeners`.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct MqttListenerConfig {
+    /// The listen address. Port 0 picks a free port.
+    pub bind: SocketAddr,
+    /// The TLS settings, which may be the node's; `None` if TLS is off.
+    pub tls: Option<ClientTlsOptions>,
 }
 
 /// A listener that tells clients the address at which to reach it.
@@ -65,7 +81,7 @@ impl ListenerConfig {
 }
 
 impl RawOptions {
-    /// Validates the listeners, which are bound on the address of the HTTP API.
+    /// Validates the listeners, which are by default bound on the address of the HTTP API.
     pub(super) fn protocols(&self, http: IpAddr) -> Result<ProtocolConfig, ConfigError> {
         let advertised = self.parsed(OptionId::KafkaAdvertiseAddr, addresses::reachable)?;
         let port = self.port(OptionId::KafkaPort)?;
@@ -90,11 +106,50 @@ impl RawOptions {
     fn mqtt(&self, http: IpAddr) -> Result<Option<MqttConfig>, ConfigError> {
         let connections = self.count(OptionId::MqttMaxConnections, MQTT_CONNECTIONS_MAX)?;
         let settings = self.mqtt_settings()?;
-        Ok(self.port(OptionId::MqttPort)?.map(|port| MqttConfig {
-            bind: SocketAddr::new(http, port),
+        let parse = |text: &str| text.parse().map_err(|_| "expected an IP address".to_owned());
+        let (address, port) =
+            (self.parsed(OptionId::MqttAddr, parse)?, self.port(OptionId::MqttPort)?);
+        let dependent = [OptionId::MqttAddr, OptionId::MqttListeners];
+        if let (None, Some((source, _))) = (port, dependent.iter().find_map(|key| self.0.get(key)))
+        {
+            return Err(ConfigError::Value(source.clone(), "requires --mqtt-port".to_owned()));
+        }
+        Ok(port.map(|port| MqttConfig {
+            bind: SocketAddr::new(address.unwrap_or(http), port),
             connections_max: connections.map_or(MQTT_CONNECTIONS_DEFAULT, |count| count as usize),
             settings,
         }))
+    }
+
+    pub(super) fn mqtt_listeners(
+        &self,
+        config: &Config,
+    ) -> Result<Vec<MqttListenerConfig>, ConfigError> {
+        let listener = |entry: &str| {
+            let (bind, keys) = listener_text::parse(entry, &listener_text::TLS_KEYS, config)?;
+            let tls = listener_text::tls(&keys, config.security.tls.options.as_ref())?;
+            Ok(MqttListenerConfig { bind, tls })
+        };
+        let all = self.parsed(OptionId::MqttListeners, |text| {
+            let entries = text.split(',').map(str::trim).filter(|entry| !entry.is_empty());
+            if entries.clone().count() > MQTT_LISTENERS_MAX {
+                return Err(format!("at most {MQTT_LISTENERS_MAX} listeners are allowed"));
+            }
+            entries.map(listener).collect()
+        });
+        Ok(all?.unwrap_or_default())
+    }
+
+    pub(super) fn mqtt_limits(&self) -> Result<MqttLimits, ConfigError> {
+        let sessions = self.count(OptionId::MqttMaxSessions, MQTT_SESSIONS_MAX)?;
+        let filters = self.count(OptionId::MqttMaxSubscriptions, LARGE_SUBSCRIPTIONS_MAX as u32)?;
+        let bytes =
+            self.size(OptionId::MqttMaxRetainedSize, 1 << 20, LARGE_RETAINED_BYTES_MAX as u64)?;
+        let mut limits = MqttLimits::default();
+        limits.sessions_max = sessions.unwrap_or(limits.sessions_max);
+        limits.subscriptions_max = filters.unwrap_or(limits.subscriptions_max);
+        limits.retained_bytes_max = bytes.unwrap_or(limits.retained_bytes_max);
+        Ok(limits)
     }
 
     fn mqtt_settings(&self) -> Result<MqttSettings, ConfigError> {
@@ -200,6 +255,11 @@ mod tests {
             ("--mqtt-port", "65536"),
             ("--grpc-port", "-1"),
             ("--mqtt-max-connections", "0"),
+            ("--mqtt-addr", "localhost"),
+            ("--mqtt-listeners", ":8883"),
+            ("--mqtt-max-sessions", "0"),
+            ("--mqtt-max-subscriptions", "50001"),
+            ("--mqtt-max-retained-size", "4GiB"),
             ("--mqtt-max-connections", "1000001"),
             ("--mqtt-topic", "a/b"),
             ("--mqtt-rules", "sensors/#"),

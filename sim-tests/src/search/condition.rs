@@ -64,6 +64,11 @@ const CLUSTER_CONDITIONS: Conditions<ClusterPlan> = &[
     ("session-faults", |plan| plan.mqtt.as_ref().is_some_and(|one| one.aimed_percent > 0)),
     ("task-faults", |plan| plan.streams.as_ref().is_some_and(|one| one.aimed_percent > 0)),
     ("small-table-pages", |plan| plan.limits.has(sprawl_core::small_limits::Limit::TaskLoadPage)),
+    ("evicted-pages", |plan| {
+        plan.limits.has(sprawl_core::small_limits::Limit::TaskPageBytes)
+            && plan.limits.has(sprawl_core::small_limits::Limit::TaskCacheBytes)
+    }),
+    ("frequent-sweeps", |plan| plan.limits.has(sprawl_core::small_limits::Limit::MqttSweepMs)),
     ("id-lists", |plan| plan.limits.has(sprawl_core::small_limits::Limit::CheckpointBytes)),
     ("small-packs", |plan| plan.limits.has(sprawl_core::small_limits::Limit::PackMessages)),
     ("few-transactional-ids", |plan| {

@@ -24,6 +24,8 @@ const CONFIRMATION_AGE_MAX: Duration = Duration::from_secs(5);
 pub(super) struct TaskLinks {
     running: BTreeMap<PartitionId, RunningTask>,
     calls: BTreeMap<RequestId, PendingCall>,
+    /// Whether the task host gets every view from this shard, to follow tables (rule J10).
+    pub(super) is_following: bool,
 }
 
 #[derive(Debug)]
@@ -62,9 +64,9 @@ impl TaskLinks {
         }
     }
 
-    /// Passes a view to the task host, if a task runs on this shard.
+    /// Passes a view to the task host, if it needs one from this shard.
     pub(super) fn send_view(&self, view: &Arc<View>, effects: &mut Vec<ShardEffect>) {
-        if !self.running.is_empty() {
+        if !self.running.is_empty() || self.is_following {
             effects.push(ShardEffect::Task(TaskMessage::View(view.clone())));
         }
     }

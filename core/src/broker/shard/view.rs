@@ -10,7 +10,7 @@ use crate::broker::event::ShardEffect;
 use crate::cluster::metadata;
 use crate::cluster::metadata::{SettingScope, View};
 use crate::cluster::subscription::Subscription;
-use crate::ids::{PartitionId, SubscriptionId, TopicName, shard_of};
+use crate::ids::{PartitionId, ShardId, SubscriptionId, TopicName, shard_of};
 
 /// The leadership differences between two views.
 #[derive(Default)]
@@ -53,6 +53,8 @@ impl Shard {
         self.abandon_stranded_polls(ctx);
         self.restart_pulls(&changes.moved_topics, ctx);
         self.resume_topic_waiters(&old, ctx);
+        self.tasks.is_following = self.tasks.is_following
+            || self.id == ShardId(0) && view.coordinators_on(self.node.0).next().is_some();
         self.tasks.send_view(&view, ctx.effects);
     }
 

@@ -28,7 +28,7 @@ pub use credential::{
 };
 pub use name::{ACCESS_NAME_BYTES_MAX, AccessName, Principal, PrincipalKind, Selector};
 pub use owner::{Owner, Suspension};
-pub use pattern::GrantPattern;
+pub use pattern::{BadMqttPattern, GrantPattern};
 pub use permissions::Permissions;
 pub use policy::AccessPolicy;
 pub use quota::{Quota, QuotaLimits};

@@ -18,9 +18,12 @@ const GROUP_KINDS: [&str; 2] = ["oidc-group", "ldap-group"];
 /// Defines a validated string. The type must implement `FromStr`.
 macro_rules! text_type {
     ($(#[$doc:meta])* $name:ident) => {
+        text_type! { $(#[$doc])* $name, stored as "String" }
+    };
+    ($(#[$doc:meta])* $name:ident, stored as $stored:literal) => {
         $(#[$doc])*
         #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-        #[serde(try_from = "String", into = "String")]
+        #[serde(try_from = $stored, into = "String")]
         pub struct $name(Arc<str>);
 
         impl $name {

@@ -6,6 +6,7 @@ use super::acl::{Acl, AclSet, Operation, PatternType, ResourceType};
 use super::name::Principal;
 use super::role::{Action, ClusterAccess, Grant, Role};
 use crate::cluster::group_names::unescape_name;
+use crate::ids::TopicName;
 use crate::time::WallTime;
 
 /// The operations that the actions on topics include.
@@ -55,6 +56,13 @@ impl Permissions {
         Self { address: Some(address), ..self }
     }
 
+    /// Returns the permissions with the grants of one more role. ACLs can still deny them.
+    #[must_use]
+    pub fn with_grants_of(mut self, role: Arc<Role>) -> Self {
+        self.roles.push(role);
+        self
+    }
+
     /// Returns the client.
     #[must_use]
     pub fn principal(&self) -> &Principal {
@@ -90,6 +98,20 @@ impl Permissions {
     pub fn allows_topics(&self, action: Action, topics: &str) -> bool {
         let mut included = TOPIC_OPERATIONS.into_iter().filter(|one| is_part(*one, action));
         included.all(|operation| self.allows(operation, ResourceType::Topic, topics))
+    }
+
+    /// Returns whether a grant on MQTT topics allows an action on a name, or on every name that a
+    /// filter matches, for the MQTT client with this id.
+    #[must_use]
+    pub fn allows_mqtt(&self, action: Action, requested: &str, client: &str) -> bool {
+        let mut patterns = self.grants().filter(|it| it.includes(action)).flat_map(|it| &it.topics);
+        patterns.any(|pattern| pattern.covers_mqtt(requested, &self.principal, client))
+    }
+
+    /// Returns whether a grant on MQTT topics allows a will, and no ACL denies its Sprawl topic.
+    pub(crate) fn allows_will(&self, topic: &TopicName, name: &str, client: &str) -> bool {
+        self.allows_mqtt(Action::Publish, name, client)
+            && self.by_acls(Operation::Write, ResourceType::Topic, topic.as_str()) != Some(false)
     }
 
     /// Returns whether an action is allowed on a subscription or consumer group. The id of a member

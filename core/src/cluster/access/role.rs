@@ -87,7 +87,7 @@ impl ClusterAccess {
 pub struct Grant {
     /// The allowed actions.
     pub actions: BTreeSet<Action>,
-    /// The patterns of topic names.
+    /// The patterns of topic names, and from feature level 9 those of MQTT topics.
     pub topics: Vec<GrantPattern>,
     /// The patterns of subscription and consumer group ids.
     pub groups: Vec<GrantPattern>,

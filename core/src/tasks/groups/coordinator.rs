@@ -15,7 +15,7 @@ use crate::broker::event::Freshness;
 use crate::error::Refused;
 use crate::ids::{ChangeIndex, SubscriptionId};
 use crate::state_machine::InvariantViolation;
-use crate::tasks::runtime::{CallId, Holder, Task, TaskContext, TaskEvent};
+use crate::tasks::runtime::{CallId, Holder, TableLayout, Task, TaskContext, TaskEvent};
 use crate::time::Time;
 use crate::wire;
 
@@ -45,7 +45,6 @@ struct LoadedGroups {
 impl Task for Coordinator {
     fn handle(&mut self, event: TaskEvent<'_>, ctx: &mut TaskContext<'_>) {
         if matches!(event, TaskEvent::Loaded) {
-            ctx.divide_table(holder_of);
             self.loaded = Some(LoadedGroups::read(ctx));
         }
         let is_ready = |loaded: &mut LoadedGroups| {
@@ -70,6 +69,10 @@ impl Task for Coordinator {
             }
             TaskEvent::Woke => groups.on_timer(ctx),
         }
+    }
+
+    fn layout(&self) -> TableLayout {
+        TableLayout { paged: Offsets::PAGED, has_own_limits: true, holder_of: Some(holder_of) }
     }
 
     fn wakeup(&self) -> Option<Time> {

@@ -2,25 +2,34 @@
 
 use std::time::Duration;
 
+use super::delayed::Delayed;
+use super::dispatch::COUNTED_PAGES;
 use super::fanout::Fanout;
+use super::liveness::has_ended;
 use super::message::{MqttMessage, Qos};
-use super::reply::{RetainedMessage, SessionError, SessionReply, SessionStatistics};
+use super::reply::{
+    RetainedMessage, SessionError, SessionReply, SessionStatistics, SessionSummary,
+};
 use super::request::{REQUEST_BYTES_MAX, RETAINED_PARTITION, SessionRequest};
-use super::retained::Retained;
-use super::sessions::{Sessions, has_ended};
+use super::retained::{RETAINED_MESSAGE_BYTES_MAX, Retained};
+use super::session::Session;
+use super::sessions::{SESSIONS_MAX, Sessions};
 use super::subscription::LogPosition;
+use super::update::SUBSCRIPTIONS_MAX;
 use super::{rows, sources};
 use crate::broker::log::Record;
 use crate::error::Refused;
 use crate::health::Occupancy;
 use crate::state_machine::InvariantViolation;
-use crate::tasks::runtime::{CallId, Task, TaskContext, TaskEvent, TopicPartition};
-use crate::time::Time;
+use crate::tasks::runtime::{CallId, TableLayout, Task, TaskContext, TaskEvent, TopicPartition};
+use crate::time::{Time, WallTime};
 use crate::wire;
 
 /// The time for which a will or a QoS 2 message is retried while its topic is missing or rejects
 /// it (rule J8).
 pub const OUTBOX_PATIENCE: Duration = Duration::from_secs(30);
+/// The pages of each partition's backlog that are counted for a session in a list.
+const LISTED_PAGES: usize = 1;
 
 /// The task of one partition of `_sys.sessions`.
 #[derive(Debug)]
@@ -28,15 +37,17 @@ pub struct SessionCoordinator {
     holds_retained: bool,
     sessions: Sessions,
     retained: Retained,
+    delayed: Delayed,
 }
 
 impl Task for SessionCoordinator {
     fn handle(&mut self, event: TaskEvent<'_>, ctx: &mut TaskContext<'_>) {
         match event {
             TaskEvent::Loaded => {
-                ctx.divide_table(rows::holder_of);
+                sources::consume_all(ctx);
                 self.sessions.load(ctx);
                 self.retained.load(ctx);
+                self.delayed = Delayed::load(ctx);
                 self.on_view(ctx);
             }
             TaskEvent::ViewChanged => self.on_view(ctx),
@@ -46,7 +57,7 @@ impl Task for SessionCoordinator {
             TaskEvent::Called { call, request } => {
                 // Only nodes build these requests, so a malformed one comes from a newer version.
                 let request = wire::decode(request).map_err(|_| Refused::NotReady);
-                match request.and_then(|request| admit(request, ctx)) {
+                match request.and_then(|request| admit(request, &self.sessions, ctx)) {
                     Ok(request) => self.on_call(call, request, ctx),
                     Err(error) => ctx.refuse(call, error),
                 }
@@ -58,22 +69,26 @@ impl Task for SessionCoordinator {
             TaskEvent::Woke => {
                 self.sessions.on_timer(ctx);
                 self.retained.on_timer(ctx);
+                self.release_delayed(ctx);
             }
             TaskEvent::Responded { .. } => {}
         }
     }
 
+    fn layout(&self) -> TableLayout {
+        rows::LAYOUT
+    }
+
     fn occupancy(&self, ctx: &TaskContext<'_>) -> Vec<Occupancy> {
-        let bytes = ctx.table_bytes();
+        let (bytes, limit) = rows::usage(rows::OFFLINE_TABLE_BYTES_MAX, ctx);
         if self.holds_retained {
-            return vec![Occupancy::new(
-                "bytes of retained messages",
-                bytes,
-                super::RETAINED_BYTES_MAX,
-            )];
+            let limit = self.retained.limit(ctx);
+            return vec![Occupancy::new("bytes of retained messages", bytes, limit)];
         }
-        let queues = Occupancy::new("bytes of MQTT sessions", bytes, rows::OFFLINE_TABLE_BYTES_MAX);
-        vec![queues, Occupancy::new("MQTT sessions", self.sessions.count(), super::SESSIONS_MAX)]
+        // From feature level 9, the limit is known once a client has connected.
+        let count_max = self.sessions.limit.or((!ctx.is_table_large()).then_some(SESSIONS_MAX));
+        let count = count_max.map(|it| Occupancy::new("MQTT sessions", self.sessions.count(), it));
+        [Occupancy::new("bytes of MQTT sessions", bytes, limit)].into_iter().chain(count).collect()
     }
 
     fn dropped(&self, ctx: &TaskContext<'_>) -> u64 {
@@ -82,7 +97,10 @@ impl Task for SessionCoordinator {
     }
 
     fn wakeup(&self) -> Option<Time> {
-        self.sessions.wakeup().into_iter().chain(self.retained.wakeup()).min()
+        [self.sessions.wakeup(), self.retained.wakeup(), self.delayed.at]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     fn accepts_input(&self) -> bool {
@@ -104,12 +122,13 @@ impl SessionCoordinator {
     #[must_use]
     pub fn new(partition: u32) -> Self {
         let holds_retained = partition == RETAINED_PARTITION;
-        Self { holds_retained, sessions: Sessions::default(), retained: Retained::default() }
+        let (sessions, retained, delayed) = Default::default();
+        Self { holds_retained, sessions, retained, delayed }
     }
 
     fn on_view(&mut self, ctx: &mut TaskContext<'_>) {
         sources::consume_all(ctx);
-        self.sessions.on_view(ctx.view);
+        self.sessions.on_view(ctx);
     }
 
     fn on_call(&mut self, call: CallId, request: SessionRequest, ctx: &mut TaskContext<'_>) {
@@ -121,6 +140,21 @@ impl SessionCoordinator {
             }
             SessionRequest::ConnectAs(connect, owner) => {
                 sessions.connect(&connect, Some(&owner), ctx).map(SessionReply::Connected)
+            }
+            SessionRequest::Open { connect, owner, sessions_max } => {
+                sessions.limit = Some(sessions_max as usize);
+                let opened = sessions.open(&connect, owner.as_deref(), ctx);
+                opened.map(|opened| SessionReply::Opened(opened.into()))
+            }
+            SessionRequest::ReadBacklog(client, ranges) => {
+                let found = sessions.find(&client).ok_or(SessionError::Fenced);
+                found.and_then(|one| one.backlog(&ranges, ctx)).map(SessionReply::Backlog)
+            }
+            SessionRequest::FindShare(_, filter) => {
+                Ok(SessionReply::Share(sessions.index.member_of(&filter).map(|it| it.from.clone())))
+            }
+            SessionRequest::AdmitRetained(limit, writes) => {
+                Ok(SessionReply::RetainedRoom(retained.admit(limit as usize, &writes, ctx)))
             }
             SessionRequest::ExplainWill(client) => {
                 let paused = sessions.find(&client).and_then(|one| one.will_pause.as_ref());
@@ -136,22 +170,26 @@ impl SessionCoordinator {
                 return sessions.watch(call, &watch, ctx);
             }
             SessionRequest::ReadRetained(read) => return retained.read(call, read, ctx),
-            SessionRequest::DeleteRetained(topic) => retained.delete(&topic, ctx).map(done),
+            SessionRequest::DeleteRetained(topic) => Retained::delete(&topic, ctx).map(done),
             SessionRequest::ListSessions { prefix, after, count_max, partition: _ } => {
-                Ok(SessionReply::Sessions(sessions.list(&prefix, after.as_deref(), count_max)))
+                let page = sessions.list(&prefix, after.as_deref(), count_max);
+                Ok(SessionReply::Sessions(
+                    page.map(|one| summary(one, LISTED_PAGES, ctx)).collect(),
+                ))
             }
             SessionRequest::DescribeSession(client) => {
-                let found = sessions.find(&client).ok_or(SessionError::NotFound);
-                found
-                    .map(|one| SessionReply::Session(one.summary().into(), one.subscription_list()))
+                sessions.find(&client).map(|one| describe(one, ctx)).ok_or(SessionError::NotFound)
             }
             SessionRequest::DeleteSession(client) => sessions.delete(&client, ctx).map(done),
-            SessionRequest::Statistics(_) => Ok(SessionReply::Statistics(SessionStatistics {
-                retained: retained.count,
-                retained_bytes: retained.bytes as u64,
-                counters: rows::counters(ctx),
-                ..sessions.statistics()
-            })),
+            SessionRequest::Statistics(_) => {
+                sessions.count_backlogs(ctx);
+                Ok(SessionReply::Statistics(SessionStatistics {
+                    retained: ctx.paged(rows::RETAINED).rows as u64,
+                    retained_bytes: ctx.paged(rows::RETAINED).bytes as u64,
+                    counters: rows::counters(ctx),
+                    ..sessions.statistics()
+                }))
+            }
         };
         ctx.reply(call, result.unwrap_or_else(SessionReply::Refused).encode());
     }
@@ -163,7 +201,7 @@ impl SessionCoordinator {
         lost: u64,
         ctx: &mut TaskContext<'_>,
     ) {
-        if !self.holds_retained && !self.sessions.has_subscribers() {
+        if !self.holds_retained && !self.sessions.index.has_subscribers() {
             return;
         }
         rows::count(|all| &mut all.lost, lost, ctx);
@@ -173,26 +211,85 @@ impl SessionCoordinator {
         let (topic, offset) = (input.topic.clone(), record.header().offset);
         let position = LogPosition { topic, number: input.number, partition, offset };
         let (stored_at, expires_at) = (record.header().time, message.expires_at(record));
+        let due = Some(record.header().timing.due).filter(|due| *due > WallTime(0));
+        let delay = due.filter(|_| ctx.is_table_large()).map(|due| (due, &position));
         if self.holds_retained && message.retain {
+            let position = position.clone();
             let retained = RetainedMessage { message, position, stored_at, expires_at };
-            self.retained.replace(&retained, ctx);
+            match delay.filter(|_| wire::length(&retained) < RETAINED_MESSAGE_BYTES_MAX) {
+                Some(delay) => self.delayed.add(delay, &retained, ctx),
+                None => self.retained.replace(&retained, ctx),
+            }
         } else if !self.holds_retained && message.qos > Qos::AtMostOnce {
+            if let Some(delay) = delay {
+                return self.delayed.add(
+                    delay,
+                    &Fanout::new(message, position.clone(), expires_at),
+                    ctx,
+                );
+            }
+            self.sessions.mark(&message, &position, ctx);
             self.sessions.fan_out(Fanout::new(message, position, expires_at), ctx);
+        }
+    }
+
+    /// Retains or queues one delayed message that is due.
+    fn release_delayed(&mut self, ctx: &mut TaskContext<'_>) {
+        let Some((key, row)) = self.delayed.due(ctx) else { return };
+        if !self.holds_retained
+            && let Ok(fanout) = wire::decode(&row)
+        {
+            self.sessions.enqueue((&key, fanout), true, ctx);
+            return;
+        }
+        rows::delete(&key, ctx);
+        if let Ok(retained) = wire::decode(&row) {
+            self.retained.replace(&RetainedMessage { stored_at: ctx.now.wall, ..retained }, ctx);
         }
     }
 }
 
+fn summary(session: &Session, pages_max: usize, ctx: &TaskContext<'_>) -> SessionSummary {
+    let summary = session.summary();
+    SessionSummary { queued: summary.queued + session.backlog_len(pages_max, ctx), ..summary }
+}
+
+/// The starts of very many subscriptions would not fit in a reply.
+fn describe(session: &Session, ctx: &TaskContext<'_>) -> SessionReply {
+    let mut subscriptions = session.subscription_list();
+    subscriptions.iter_mut().skip(SUBSCRIPTIONS_MAX).for_each(|one| one.from.clear());
+    SessionReply::Session(summary(session, COUNTED_PAGES, ctx).into(), subscriptions)
+}
+
 /// Checks the conditions of a request that may hold again later.
-fn admit(request: SessionRequest, ctx: &TaskContext<'_>) -> Result<SessionRequest, Refused> {
+fn admit(
+    request: SessionRequest,
+    sessions: &Sessions,
+    ctx: &TaskContext<'_>,
+) -> Result<SessionRequest, Refused> {
     match &request {
-        // The connection would count as broken at once.
+        // One of the two nodes has yet to learn of feature level 9.
+        SessionRequest::Open { .. } | SessionRequest::AdmitRetained(..)
+            if !ctx.is_table_large() =>
+        {
+            return Err(Refused::NotReady);
+        }
         SessionRequest::Connect(connect) | SessionRequest::ConnectAs(connect, _)
+            if sessions.find(&connect.client).is_some_and(|one| one.cursors.is_some()) =>
+        {
+            return Err(Refused::NotReady);
+        }
+        // The connection would count as broken at once.
+        SessionRequest::Connect(connect)
+        | SessionRequest::ConnectAs(connect, _)
+        | SessionRequest::Open { connect, .. }
             if has_ended(connect.connection.node, ctx.view) =>
         {
             return Err(Refused::NotReady);
         }
         SessionRequest::Connect(_)
         | SessionRequest::ConnectAs(..)
+        | SessionRequest::Open { .. }
         | SessionRequest::Update(_)
         | SessionRequest::Disconnect(_)
         | SessionRequest::DeleteRetained(_)
@@ -202,6 +299,9 @@ fn admit(request: SessionRequest, ctx: &TaskContext<'_>) -> Result<SessionReques
         | SessionRequest::ListSessions { .. }
         | SessionRequest::DescribeSession(_)
         | SessionRequest::ExplainWill(_)
+        | SessionRequest::ReadBacklog(..)
+        | SessionRequest::FindShare(..)
+        | SessionRequest::AdmitRetained(..)
         | SessionRequest::Statistics(_) => {}
     }
     Ok(request)

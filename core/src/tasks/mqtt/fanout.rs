@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::index::SubscriptionIndex;
 use super::message::{MqttMessage, Qos};
 use super::queue::QueueRow;
 use super::rows::SessionId;
-use super::session::SubscriptionIndex;
 use super::subscription::{DeliveryOptions, LogPosition, SubscriptionOptions};
 use crate::time::WallTime;
 
@@ -33,13 +33,15 @@ impl Fanout {
         Self { message: MqttMessage { retain, publisher, ..bare }, position, expires_at, next: 0 }
     }
 
-    /// Returns the remaining sessions, each with its matching subscriptions.
+    /// Returns the remaining sessions, each with its matching subscriptions. Cursors pass a
+    /// message that `is_delayed`, so it is queued for their sessions too.
     pub(super) fn targets(
         &self,
         index: &SubscriptionIndex,
+        is_delayed: bool,
     ) -> BTreeMap<SessionId, Vec<SubscriptionOptions>> {
         let mut targets: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for (&session, subscription) in index.matches(&self.message.topic) {
+        for (session, subscription) in index.matches(&self.message.topic, is_delayed) {
             if session >= self.next && subscription.covers(&self.position) {
                 targets.entry(session).or_default().push(subscription.options);
             }

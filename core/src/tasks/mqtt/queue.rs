@@ -1,4 +1,5 @@
-//! A persistent session's queue of references to messages (rules H4 and H6).
+//! A persistent session's queue of references to messages (rules H4 and H6). A session with
+//! cursors queues only delayed messages.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +12,8 @@ use crate::time::WallTime;
 use crate::wire;
 use crate::zoo::{Bug, planted};
 
-/// The maximum number of deliveries in a session's queue. Further ones are dropped and counted.
+/// The maximum number of deliveries in a session's queue below feature level 9. Further ones are
+/// dropped and counted.
 pub const QUEUE_MESSAGES_MAX: u32 = 10_000;
 
 /// The number of packet ids, and so the longest span of positions in flight.
@@ -59,7 +61,7 @@ impl Queue {
 
     /// Appends a delivery. Returns `false` if the queue is full.
     pub(super) fn push(&mut self, row: &QueueRow, ctx: &mut TaskContext<'_>) -> bool {
-        if self.len >= QUEUE_MESSAGES_MAX {
+        if self.len >= QUEUE_MESSAGES_MAX && !ctx.is_table_large() {
             let oldest = self.rows_from(self.sent_below, ctx).next();
             let Some((position, _)) = oldest.filter(|(_, row)| row.has_expired(ctx)) else {
                 return false;
@@ -87,6 +89,9 @@ impl Queue {
         ctx: &mut TaskContext<'_>,
     ) -> Updated {
         let (mut updated, mut expired) = (Updated::default(), Vec::new());
+        if self.len == 0 {
+            return updated;
+        }
         // A later position would share its packet id with the first one.
         let limit = self.first(ctx).map_or(0, |first| first + PACKET_IDS);
         let count_max = count_max.min(PAGE_ITEMS_MAX) as usize;
@@ -129,7 +134,7 @@ impl Queue {
         let index = u64::from(packet_id).checked_sub(1).filter(|index| *index < PACKET_IDS)?;
         let first = self.first(ctx)?;
         let position = first + (index + PACKET_IDS - first % PACKET_IDS) % PACKET_IDS;
-        (position < self.sent_below && ctx.get(&self.key(position)).is_some()).then_some(position)
+        (position < self.sent_below && ctx.read(&self.key(position)).is_some()).then_some(position)
     }
 
     fn remove(&mut self, position: u64, ctx: &mut TaskContext<'_>) {
@@ -146,9 +151,9 @@ impl Queue {
         from: u64,
         ctx: &'a TaskContext<'_>,
     ) -> impl Iterator<Item = (u64, QueueRow)> + use<'a> {
-        let rows = ctx.scan_from(&Part::Queue.key(self.session, &[]), &self.key(from));
+        let rows = ctx.scan_paged(&Part::Queue.key(self.session, &[]), &self.key(from));
         rows.filter_map(|(key, value)| {
-            Some((u64::from_be_bytes(*key.last_chunk()?), wire::decode(value).ok()?))
+            Some((u64::from_be_bytes(*key.last_chunk()?), wire::decode(&value).ok()?))
         })
     }
 

@@ -3,9 +3,11 @@
 use serde::{Deserialize, Serialize};
 
 use super::message::MqttMessage;
+use super::progress::Progress;
 use super::request::{ConnectionId, SessionEpoch, WatchCursor};
 use super::subscription::{DeliveryOptions, LogPosition, MqttSubscription};
 use crate::broker::command::TaskReply;
+use crate::ids::{Offset, PartitionId};
 use crate::mqtt_topic::MqttTopic;
 use crate::time::WallTime;
 use crate::wire::{self, BadFrame};
@@ -36,6 +38,50 @@ pub enum SessionReply {
     Refused(SessionError),
     /// The reply to `ExplainWill`: the reason, if the will is due and waits for a grant.
     WillPaused(Option<String>),
+    /// The reply to `Open`.
+    Opened(Box<Opened>),
+    /// The reply to `ReadBacklog`, with a page for each range.
+    Backlog(Vec<BacklogPage>),
+    /// The reply to `FindShare`.
+    Share(Option<Vec<LogPosition>>),
+    /// The reply to `AdmitRetained`.
+    RetainedRoom(RetainedRoom),
+}
+
+/// An accepted connection, with the session's place in the log.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Opened {
+    /// The connection. Only shared subscriptions come with their starts.
+    pub connected: Connected,
+    /// `None` unless the session has cursors.
+    pub progress: Option<Progress>,
+    /// For each partition, the latest start of any subscription.
+    pub starts: Vec<LogPosition>,
+    /// Whether the session's queue has deliveries.
+    pub has_queued: bool,
+}
+
+/// The first messages of a [`BacklogRange`](super::BacklogRange).
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct BacklogPage {
+    /// The partition.
+    pub partition: PartitionId,
+    /// The offsets, ascending. They may include messages that match no subscription.
+    pub offsets: Vec<Offset>,
+    /// The offset at which the next page starts.
+    pub next: Offset,
+}
+
+/// The space for retained messages.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RetainedRoom {
+    /// For each write, whether it fits.
+    pub fits: Vec<bool>,
+    /// The bytes that are free after those writes.
+    pub free: u64,
 }
 
 /// The reason for [`SessionReply::Refused`].
@@ -83,7 +129,7 @@ pub struct Connected {
     pub epoch: SessionEpoch,
     /// Whether an earlier session was resumed.
     pub session_present: bool,
-    /// Whether the task queues the session's messages of QoS 1 and 2.
+    /// Whether the session keeps its messages of QoS 1 and 2 without a connection.
     pub is_persistent: bool,
     /// The subscriptions of a resumed session.
     pub subscriptions: Vec<MqttSubscription>,
@@ -173,7 +219,8 @@ pub struct SessionSummary {
     pub has_will: bool,
     /// The number of stored subscriptions.
     pub subscriptions: u32,
-    /// The number of queued deliveries, including those in flight.
+    /// The number of messages that wait for the client, including those in flight. A backlog is
+    /// counted only in part if it is long.
     pub queued: u32,
     /// The number of the client's QoS 2 messages that await PUBREL.
     pub unreleased: u32,

@@ -5,12 +5,13 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::message::MqttMessage;
+use super::progress::Progress;
 use super::subscription::{LogPosition, MqttSubscription};
 use crate::broker::command::{Command, PartitionCommand, TaskCall};
 use crate::broker::request::Request;
 use crate::cluster::access::Owner;
 use crate::cluster::topic::TopicConfig;
-use crate::ids::{Boot, DiskId, Epoch, IdHash, TopicName};
+use crate::ids::{Boot, DiskId, Epoch, IdHash, Offset, TopicName};
 use crate::mqtt_topic::{MqttTopic, TopicFilter};
 use crate::wire;
 
@@ -69,6 +70,58 @@ pub enum SessionRequest {
     ConnectAs(Box<Connect>, Box<Owner>),
     /// Asks why the will of the session with this client id waits. Needs feature level 7.
     ExplainWill(String),
+    /// A `Connect` for a node that moves the session's cursors. It and the following requests need
+    /// feature level 9.
+    Open {
+        /// The connection.
+        connect: Box<Connect>,
+        /// The owner of the will, as in `ConnectAs`.
+        owner: Option<Box<Owner>>,
+        /// The maximum number of sessions of one principal in the partition.
+        sessions_max: u32,
+    },
+    /// Lists the first messages in these ranges that the session with this client id wants.
+    ReadBacklog(String, Vec<BacklogRange>),
+    /// Asks this partition for the start of a share, if one of its sessions is a member.
+    FindShare(u32, TopicFilter),
+    /// Asks which writes keep the retained messages within this size in bytes.
+    AdmitRetained(u64, Vec<RetainedWrite>),
+}
+
+/// A part of a partition in which a session may have missed messages.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct BacklogRange {
+    /// The first position.
+    pub from: LogPosition,
+    /// The offset after the last one.
+    pub until: Offset,
+}
+
+/// A retained message that a client wants to publish.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RetainedWrite {
+    pub(super) topic: TopicName,
+    pub(super) name: MqttTopic,
+    /// The size of the encoded message.
+    pub bytes: u64,
+}
+
+impl BacklogRange {
+    /// Returns the range from an offset to `until`.
+    #[must_use]
+    pub fn new(from: Offset, until: LogPosition) -> Self {
+        Self { until: until.offset, from: LogPosition { offset: from, ..until } }
+    }
+}
+
+impl RetainedWrite {
+    /// Describes a message for a Sprawl topic.
+    #[must_use]
+    pub fn new(topic: TopicName, message: &MqttMessage) -> Self {
+        Self { topic, name: message.topic.clone(), bytes: wire::length(message) as u64 }
+    }
 }
 
 /// The number of a connection among all that one partition has accepted. It is never reused.
@@ -164,6 +217,17 @@ pub enum Operation {
     Acknowledge(u16),
     /// The node cannot send a delivery.
     Discard(u16, DiscardReason),
+    /// Stores the session's cursors and window. Needs feature level 9.
+    Save {
+        /// The cursors and the window.
+        progress: Box<Progress>,
+        /// The number of messages that have expired since the last save.
+        expired: u64,
+        /// The number of those that are no longer in their partition.
+        lost: u64,
+        /// The number of those that could not be sent to the client.
+        undeliverable: u64,
+    },
 }
 
 /// The reason for [`Operation::Discard`].
@@ -249,18 +313,22 @@ impl SessionRequest {
     #[must_use]
     pub fn partition(&self) -> u32 {
         match self {
-            Self::Connect(connect) | Self::ConnectAs(connect, _) => {
+            Self::Connect(connect) | Self::ConnectAs(connect, _) | Self::Open { connect, .. } => {
                 Self::partition_of(&connect.client)
             }
             Self::Update(Update { client, .. })
             | Self::Disconnect(Disconnect { client, .. })
             | Self::DescribeSession(client)
             | Self::ExplainWill(client)
+            | Self::ReadBacklog(client, _)
             | Self::DeleteSession(client) => Self::partition_of(client),
             Self::Watch(Watch { partition, .. })
             | Self::ListSessions { partition, .. }
+            | Self::FindShare(partition, _)
             | Self::Statistics(partition) => *partition,
-            Self::ReadRetained(_) | Self::DeleteRetained(_) => RETAINED_PARTITION,
+            Self::ReadRetained(_) | Self::DeleteRetained(_) | Self::AdmitRetained(..) => {
+                RETAINED_PARTITION
+            }
         }
     }
 
@@ -271,6 +339,7 @@ impl SessionRequest {
             self,
             Self::Connect(_)
                 | Self::ConnectAs(..)
+                | Self::Open { .. }
                 | Self::DeleteSession(_)
                 | Self::DeleteRetained(_)
         );

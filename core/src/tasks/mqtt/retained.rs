@@ -3,48 +3,55 @@
 //! A row's key is the MQTT topic, a zero byte and a hash of the Sprawl topic. A client that may
 //! publish to one Sprawl topic therefore cannot replace the retained messages of another.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::reply::{RetainedMessage, RetainedPage, SessionError, SessionReply};
-use super::request::{CALL_WAIT, PAGE_ITEMS_MAX, ReadRetained};
+use super::reply::{RetainedMessage, RetainedRoom, SessionError, SessionReply};
+use super::request::{CALL_WAIT, ReadRetained, RetainedWrite};
+use super::retained_search::read_page;
 use super::rows::{self, RESERVE_TABLE_BYTES_MAX, STEP_WRITES_MAX};
 use super::sources;
 use crate::fair_share::FairShare;
-use crate::ids::IdHash;
+use crate::ids::{IdHash, TopicName};
 use crate::mqtt_topic::MqttTopic;
-use crate::small_limits::Limit;
 use crate::tasks::runtime::{CallId, TaskContext, row_bytes};
 use crate::time::{Time, WallTime};
 use crate::wire;
 
-/// The maximum size of retained messages in bytes, apart from a reserve for the Sprawl topics that
-/// hold few. Further ones are dropped and counted.
+/// The maximum size of retained messages in bytes below feature level 9, apart from a reserve for
+/// the Sprawl topics that hold few. Further ones are dropped and counted.
 pub const RETAINED_BYTES_MAX: usize = 48 << 20;
+/// The highest limit that a node may apply to the retained messages of its clients.
+pub const LARGE_RETAINED_BYTES_MAX: usize = 3 << 30;
 /// The maximum size of one retained message in bytes.
 pub const RETAINED_MESSAGE_BYTES_MAX: usize = 1_536 << 10;
 
 const BYTES: FairShare = FairShare::between(RETAINED_BYTES_MAX, RESERVE_TABLE_BYTES_MAX);
-/// The size from which a page takes no further topics.
-const PAGE_BYTES_MAX: usize = 1 << 20;
-/// The number of rows after which a page ends, however few of them match.
-const PAGE_SCANNED_MAX: usize = 10_000;
-/// The length of a key's part after the MQTT topic.
-const KEY_SUFFIX_BYTES: usize = 9;
+/// The limit from feature level 9. It leaves room for all that the nodes have admitted.
+const LARGE_BYTES: FairShare = FairShare::within(4 << 30);
+/// An estimate of what a row has besides its message and its key.
+const POSITION_BYTES: usize = 48;
 /// The interval at which waiting reads are checked after a message was consumed.
 const BUSY_INTERVAL: Duration = Duration::from_millis(1);
 /// The same without a message. An input also advances past offsets that were trimmed.
 const IDLE_INTERVAL: Duration = Duration::from_millis(100);
-/// The interval at which expired messages are deleted. Reads skip them meanwhile.
+/// The pause between two searches for expired messages, which reads skip meanwhile. It is longer
+/// by a millisecond for each message.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// The rows that one step of a sweep looks at, and the pause after it.
+const SWEEP_ROWS: usize = 256;
+const SWEEP_STEP_PAUSE: Duration = Duration::from_millis(20);
 
-/// The size of the retained messages, their expiry times, and the reads that wait.
+/// The sweep of expired messages, and the reads that wait.
 #[derive(Debug, Default)]
 pub(super) struct Retained {
-    pub(super) count: u64,
-    pub(super) bytes: usize,
-    expiries: BTreeSet<(WallTime, Vec<u8>)>,
+    /// No message that the sweep has passed expires before this time.
+    first_expiry: Option<WallTime>,
+    /// The key at which a sweep in progress continues.
+    sweep_from: Option<Vec<u8>>,
     sweep_at: Time,
+    /// The limit in the latest `AdmitRetained`.
+    limit: Option<usize>,
     /// The reads with their deadlines. The shard limits their number.
     waiting: VecDeque<(CallId, ReadRetained, Time)>,
     poll_at: Time,
@@ -52,17 +59,41 @@ pub(super) struct Retained {
 
 impl Retained {
     pub(super) fn load(&mut self, ctx: &TaskContext<'_>) {
-        for (key, value) in ctx.scan(rows::RETAINED) {
-            let expires_at =
-                wire::decode(value).ok().and_then(|one: RetainedMessage| one.expires_at);
-            self.on_stored(key, value, expires_at);
-        }
+        self.first_expiry = (ctx.paged(rows::RETAINED).rows > 0).then_some(WallTime(0));
     }
 
-    /// Replaces a topic's retained message. One with an empty payload only deletes it.
+    /// Returns the size from which messages are refused or dropped.
+    pub(super) fn limit(&self, ctx: &TaskContext<'_>) -> usize {
+        self.limit.unwrap_or(pool(ctx).open())
+    }
+
+    /// Decides which writes a node may acknowledge. The table itself accepts more (rule H8).
+    pub(super) fn admit(
+        &mut self,
+        limit: usize,
+        writes: &[RetainedWrite],
+        ctx: &TaskContext<'_>,
+    ) -> RetainedRoom {
+        let limit = *self.limit.insert(limit.min(LARGE_RETAINED_BYTES_MAX));
+        let (pool, mut used) = (FairShare::within(limit), ctx.paged(rows::RETAINED).bytes);
+        let fits = |RetainedWrite { topic, name, bytes }: &RetainedWrite| {
+            let (key, bytes) = (key_of(name, topic), *bytes as usize);
+            let growth = match rows::read::<RetainedMessage>(&key, ctx) {
+                Some(old) => bytes.saturating_sub(wire::length(&old.message)),
+                None => row_bytes(&key, &[]) + POSITION_BYTES + bytes,
+            };
+            let fits = pool.admits(used, growth, || held_by_topic(&key, ctx));
+            used += if fits { growth } else { 0 };
+            fits
+        };
+        let fits = writes.iter().map(fits).collect();
+        RetainedRoom { fits, free: pool.open().saturating_sub(used) as u64 }
+    }
+
+    /// Replaces a topic's retained message. One with an empty payload only deletes it, and one that
+    /// does not fit leaves it as it is.
     pub(super) fn replace(&mut self, new: &RetainedMessage, ctx: &mut TaskContext<'_>) {
-        let source = IdHash::of(new.position.topic.as_str().as_bytes()).slot().to_be_bytes();
-        let key = [&prefix_of(&new.message.topic)[..], &source].concat();
+        let key = key_of(&new.message.topic, &new.position.topic);
         // A key's older messages may be in another partition, which is consumed independently.
         let is_newer = |old: RetainedMessage| {
             old.position.number != new.position.number && old.stored_at > new.stored_at
@@ -71,29 +102,28 @@ impl Retained {
             return;
         }
         if new.message.payload.is_empty() {
-            return self.remove(&key, ctx);
+            return rows::delete(&key, ctx);
         }
         let value = wire::encode(new);
         // Only growth needs room, so a topic keeps its values while others use the reserve.
-        let old = ctx.get(&key).map_or(0, |old| row_bytes(&key, old));
-        let held = || rows::holder_of(&key).map_or(0, |topic| ctx.held_bytes(topic));
-        let fits = BYTES.admits(self.bytes, row_bytes(&key, &value).saturating_sub(old), held);
-        self.remove(&key, ctx);
+        let old = ctx.read(&key).map_or(0, |old| row_bytes(&key, &old));
+        let (used, growth) =
+            (ctx.paged(rows::RETAINED).bytes, row_bytes(&key, &value).saturating_sub(old));
+        let fits = pool(ctx).admits(used, growth, || held_by_topic(&key, ctx));
         if value.len() > RETAINED_MESSAGE_BYTES_MAX || !fits {
             return rows::count(|all| &mut all.retained_dropped, 1, ctx);
         }
-        self.on_stored(&key, &value, new.expires_at);
+        self.on_expiry(new.expires_at);
         ctx.put(&key, value).expect("the retained messages leave space in the table");
     }
 
-    pub(super) fn delete(
-        &mut self,
-        topic: &MqttTopic,
-        ctx: &mut TaskContext<'_>,
-    ) -> Result<(), SessionError> {
-        let keys: Vec<_> =
-            ctx.scan(&prefix_of(topic)).take(STEP_WRITES_MAX).map(|row| row.0.to_vec()).collect();
-        keys.iter().for_each(|key| self.remove(key, ctx));
+    pub(super) fn delete(topic: &MqttTopic, ctx: &mut TaskContext<'_>) -> Result<(), SessionError> {
+        let keys: Vec<_> = ctx
+            .scan_paged(&prefix_of(topic), &[])
+            .take(STEP_WRITES_MAX)
+            .map(|row| row.0.to_vec())
+            .collect();
+        keys.iter().for_each(|key| rows::delete(key, ctx));
         if keys.is_empty() { Err(SessionError::NotFound) } else { Ok(()) }
     }
 
@@ -119,18 +149,14 @@ impl Retained {
             }
         }
         if self.sweep_at <= now {
-            let due = self.expiries.iter().take_while(|(at, _)| *at <= ctx.now.wall);
-            let keys: Vec<_> = due.take(STEP_WRITES_MAX).map(|(_, key)| key.clone()).collect();
-            keys.iter().for_each(|key| self.remove(key, ctx));
-            if keys.len() < STEP_WRITES_MAX {
-                self.sweep_at = now + SWEEP_INTERVAL;
-            }
+            self.sweep(ctx);
         }
     }
 
     pub(super) fn wakeup(&self) -> Option<Time> {
         let poll = (!self.waiting.is_empty()).then_some(self.poll_at);
-        poll.into_iter().chain((!self.expiries.is_empty()).then_some(self.sweep_at)).min()
+        let sweeps = self.first_expiry.is_some() || self.sweep_from.is_some();
+        poll.into_iter().chain(sweeps.then_some(self.sweep_at)).min()
     }
 
     fn answer_or_wait(
@@ -149,50 +175,40 @@ impl Retained {
         }
     }
 
-    fn on_stored(&mut self, key: &[u8], value: &[u8], expires_at: Option<WallTime>) {
-        self.count += 1;
-        self.bytes += row_bytes(key, value);
-        self.expiries.extend(expires_at.map(|at| (at, key.to_vec())));
+    /// Runs one step of a sweep, and starts one if a message may have expired.
+    fn sweep(&mut self, ctx: &mut TaskContext<'_>) {
+        let (now, wall) = (ctx.now.since_start, ctx.now.wall);
+        self.sweep_at = now + SWEEP_INTERVAL;
+        let start = || self.first_expiry.take_if(|at| *at <= wall).map(|_| Vec::new());
+        let Some(from) = self.sweep_from.take().or_else(start) else { return };
+        let mut page: Vec<_> = ctx.scan_paged(rows::RETAINED, &from).take(SWEEP_ROWS + 1).collect();
+        self.sweep_from = page.get(SWEEP_ROWS).map(|(key, _)| key.to_vec());
+        page.truncate(SWEEP_ROWS);
+        for (key, value) in page {
+            match wire::decode(&value).ok().and_then(|one: RetainedMessage| one.expires_at) {
+                Some(at) if at <= wall => rows::delete(&key, ctx),
+                later => self.on_expiry(later),
+            }
+        }
+        let pause = Duration::from_millis(ctx.paged(rows::RETAINED).rows as u64) + SWEEP_INTERVAL;
+        self.sweep_at = now + if self.sweep_from.is_some() { SWEEP_STEP_PAUSE } else { pause };
     }
 
-    fn remove(&mut self, key: &[u8], ctx: &mut TaskContext<'_>) {
-        let Some(value) = ctx.get(key) else { return };
-        self.count -= 1;
-        self.bytes -= row_bytes(key, value);
-        if let Ok(RetainedMessage { expires_at: Some(at), .. }) = wire::decode(value) {
-            self.expiries.remove(&(at, key.to_vec()));
-        }
-        rows::delete(key, ctx);
+    fn on_expiry(&mut self, at: Option<WallTime>) {
+        self.first_expiry = self.first_expiry.into_iter().chain(at).min();
     }
 }
 
-/// Reads a page. It ends only between two MQTT topics.
-fn read_page(read: &ReadRetained, ctx: &TaskContext<'_>) -> RetainedPage {
-    let literal = read.filter.as_ref().map_or("", |filter| filter.literal_prefix());
-    let prefix = [rows::RETAINED, literal.as_bytes()].concat();
-    let after = |topic: &MqttTopic| [rows::RETAINED, topic.as_str().as_bytes(), &[1]].concat();
-    let from = read.after.as_ref().map(after).unwrap_or_default();
-    let count_max = read.count_max.clamp(1, PAGE_ITEMS_MAX) as usize;
-    let (mut messages, mut bytes, mut last) = (Vec::new(), 0, &[][..]);
-    for (scanned, (key, value)) in ctx.scan_from(&prefix, &from).enumerate() {
-        let name = &key[rows::RETAINED.len()..key.len() - KEY_SUFFIX_BYTES];
-        let is_full = messages.len() >= count_max
-            || bytes >= PAGE_BYTES_MAX
-            || Limit::RetainedScan.is_reached(scanned, PAGE_SCANNED_MAX);
-        if is_full && name != last {
-            let next = std::str::from_utf8(last).ok().and_then(|last| last.parse().ok());
-            return RetainedPage { messages, next };
-        }
-        last = name;
-        if read.filter.as_ref().is_none_or(|filter| filter.matches_key(name))
-            && let Ok(found) = wire::decode::<RetainedMessage>(value)
-            && found.expires_at.is_none_or(|at| at > ctx.now.wall)
-        {
-            bytes += value.len();
-            messages.push(found);
-        }
-    }
-    RetainedPage { messages, next: None }
+fn pool(ctx: &TaskContext<'_>) -> FairShare {
+    if ctx.is_table_large() { LARGE_BYTES } else { BYTES }
+}
+
+fn held_by_topic(key: &[u8], ctx: &TaskContext<'_>) -> usize {
+    rows::holder_of(key).map_or(0, |topic| ctx.held_bytes(topic))
+}
+
+fn key_of(name: &MqttTopic, topic: &TopicName) -> Vec<u8> {
+    [&prefix_of(name)[..], &IdHash::of(topic.as_str().as_bytes()).slot().to_be_bytes()].concat()
 }
 
 /// The prefix of the rows of an MQTT topic.

@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::reply::SessionCounters;
-use crate::tasks::runtime::{Holder, TaskContext};
+use crate::tasks::runtime::{Holder, TableLayout, TaskContext};
 use crate::wire;
 
 /// The prefix of a session's row, which the client id follows.
@@ -19,10 +19,21 @@ pub(super) const LAST_EPOCH: &[u8] = b"e";
 pub(super) const FANOUT: &[u8] = b"f";
 /// The key of the names of the Sprawl topics that the task consumes.
 pub(super) const SOURCES: &[u8] = b"i";
+/// The prefix of a delayed message's row.
+pub(super) const DELAYED: &[u8] = b"l";
+/// The prefix of a row of marks.
+pub(super) const MARKS: &[u8] = b"m";
 /// The key of the [`SessionCounters`].
 const COUNTERS: &[u8] = b"n";
 /// The prefix of a retained message's row.
 pub(super) const RETAINED: &[u8] = b"r";
+
+/// The division of the table.
+pub(super) const LAYOUT: TableLayout = TableLayout {
+    paged: &[SESSION, SESSION_PART, DELAYED, MARKS, RETAINED],
+    has_own_limits: true,
+    holder_of: Some(holder_of),
+};
 
 /// The maximum number of rows that one activity writes or deletes in a step.
 pub(super) const STEP_WRITES_MAX: usize = 1_000;
@@ -37,6 +48,9 @@ pub(super) const WILL_TABLE_BYTES_MAX: usize = 53 << 20;
 /// The end of the reserve, in which those who hold little may exceed the other limits.
 pub(super) const RESERVE_TABLE_BYTES_MAX: usize = 55 << 20;
 
+/// The factor by which these five sizes are larger from feature level 9.
+const LARGE_TABLE_FACTOR: usize = 8;
+
 /// The identity of a session: the epoch of the connection that created it.
 pub(super) type SessionId = u64;
 
@@ -44,6 +58,8 @@ pub(super) type SessionId = u64;
 #[derive(Clone, Copy, Debug)]
 #[repr(u8)]
 pub(super) enum Part {
+    /// The cursors and the window, from feature level 9.
+    Progress = b'k',
     /// A packet id of the client that awaits PUBREL.
     Unreleased = b'p',
     /// A queued delivery, by position.
@@ -77,8 +93,14 @@ pub(super) fn holder_of(key: &[u8]) -> Option<Holder> {
     Some(Holder::numbered(u64::from_be_bytes(*number?)))
 }
 
+/// Returns the size of the rows of all sessions, and the limit that one of the five sizes sets.
+pub(super) fn usage(limit: usize, ctx: &TaskContext<'_>) -> (usize, usize) {
+    let used = ctx.table_bytes() - ctx.paged(MARKS).bytes - ctx.paged(DELAYED).bytes;
+    (used, if ctx.is_table_large() { limit * LARGE_TABLE_FACTOR } else { limit })
+}
+
 pub(super) fn read<T: DeserializeOwned>(key: &[u8], ctx: &TaskContext<'_>) -> Option<T> {
-    wire::decode(ctx.get(key)?).ok()
+    wire::decode(&ctx.read(key)?).ok()
 }
 
 pub(super) fn write(key: &[u8], value: &impl Serialize, ctx: &mut TaskContext<'_>) {

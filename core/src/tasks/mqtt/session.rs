@@ -6,22 +6,21 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::index::{Feed, SubscriptionIndex};
 use super::outbox;
+use super::progress::Progress;
 use super::queue::Queue;
 use super::reply::{Connected, SessionError, SessionSummary};
 use super::request::{Connect, ConnectionId, EXPIRY_NEVER, SessionEpoch, Will};
 use super::rows::{self, Part, SessionId};
 use super::subscription::MqttSubscription;
-use super::trie::FilterTrie;
 use crate::cluster::access::{Actor, Owner, Suspension};
+use crate::ids::{Offset, PartitionId};
 use crate::mqtt_topic::TopicFilter;
 use crate::tasks::runtime::TaskContext;
 use crate::time::{Time, WallTime};
 use crate::wire;
 use crate::zoo::{Bug, planted};
-
-/// The subscriptions for which the task queues messages.
-pub(super) type SubscriptionIndex = FilterTrie<SessionId, Arc<MqttSubscription>>;
 
 /// A session's row. This is a stored form.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -52,6 +51,12 @@ pub(super) struct Session {
     pub(super) row: SessionRow,
     pub(super) subscriptions: BTreeMap<TopicFilter, Arc<MqttSubscription>>,
     pub(super) queue: Queue,
+    /// The stored cursors, unless all messages go through the queue.
+    pub(super) cursors: Option<Vec<(PartitionId, Offset)>>,
+    /// The number of messages in the stored window.
+    pub(super) in_window: u32,
+    /// The number of messages behind the cursors when they were last counted.
+    pub(super) counted_backlog: u32,
     /// The number of the client's packet ids that await PUBREL.
     pub(super) unreleased: u32,
     pub(super) will_at: Option<Time>,
@@ -82,14 +87,18 @@ impl Session {
             client,
             subscriptions: BTreeMap::new(),
             queue: Queue::load(row.id, row.sent_below, ctx),
-            unreleased: ctx.scan(&Part::Unreleased.key(row.id, &[])).count() as u32,
+            cursors: None,
+            in_window: 0,
+            counted_backlog: 0,
+            unreleased: ctx.scan_paged(&Part::Unreleased.key(row.id, &[]), &[]).count() as u32,
             will_at: None,
             will_pause: None,
             expires_at: None,
             counted_bytes: 0,
             row,
         };
-        for subscription in ctx.scan(&stored).filter_map(|(_, value)| wire::decode(value).ok()) {
+        session.progress(ctx).inspect(|progress| session.on_progress(progress));
+        for subscription in ctx.scan_paged(&stored, &[]).flat_map(|(_, row)| wire::decode(&row)) {
             session.add_subscription(subscription, index);
         }
         session.set_timers(ctx);
@@ -122,7 +131,7 @@ impl Session {
         self.set_timers(ctx);
         self.save(ctx);
         let prefix = Part::Unreleased.key(self.row.id, &[]);
-        let ids = ctx.scan(&prefix).filter_map(|(key, _)| key.last_chunk().copied());
+        let ids = ctx.scan_paged(&prefix, &[]).filter_map(|(key, _)| key.last_chunk().copied());
         let mut unreleased: Vec<u16> = ids.map(u16::from_be_bytes).collect();
         if planted(Bug::MqttPacketIdForgotten) {
             unreleased.drain(..).for_each(|packet_id| self.release(packet_id, ctx));
@@ -152,7 +161,15 @@ impl Session {
         let Some(will) = rows::read::<Will>(&self.will_key(), ctx) else { return };
         let (owner, writes) = (rows::read(&self.will_owner_key(), ctx), vec![will.topic.clone()]);
         let actor = Actor::new("will", &self.client, owner, Vec::new(), writes);
-        if let Err(reason) = actor.check_grants(ctx.view.access(), ctx.now.wall) {
+        let (policy, now) = (ctx.view.access(), ctx.now.wall);
+        let has_mqtt_grant = || {
+            let granted = actor.owner.as_ref().and_then(|it| it.permissions(policy, now).ok());
+            let name = will.message.topic.as_str();
+            granted.is_some_and(|it| it.allows_will(&will.topic, name, &self.client))
+        };
+        if let Err(reason) = actor.check_grants(policy, now)
+            && !has_mqtt_grant()
+        {
             self.will_pause = Some(Box::new(reason));
             return;
         }
@@ -166,16 +183,14 @@ impl Session {
 
     pub(super) fn discard_will(&mut self, ctx: &mut TaskContext<'_>) {
         rows::delete(&self.will_key(), ctx);
-        if ctx.get(&self.will_owner_key()).is_some() {
-            rows::delete(&self.will_owner_key(), ctx);
-        }
+        rows::delete(&self.will_owner_key(), ctx);
         (self.row.will_delay_secs, self.will_at, self.will_pause) = (None, None, None);
     }
 
     /// Frees a packet id of the client.
     pub(super) fn release(&mut self, packet_id: u16, ctx: &mut TaskContext<'_>) {
         let key = self.unreleased_key(packet_id);
-        if ctx.get(&key).is_some() {
+        if ctx.read(&key).is_some() {
             rows::delete(&key, ctx);
             self.unreleased -= 1;
         }
@@ -188,9 +203,8 @@ impl Session {
         index: &mut SubscriptionIndex,
     ) {
         let new = Arc::new(new);
-        if self.is_indexed(&new.filter) {
-            index.insert(&new.filter, self.row.id, new.clone());
-        }
+        self.remove_subscription(&new.filter, index);
+        index.insert(self.row.id, self.feed(), &new);
         self.subscriptions.insert(new.filter.clone(), new);
     }
 
@@ -200,14 +214,34 @@ impl Session {
         filter: &TopicFilter,
         index: &mut SubscriptionIndex,
     ) {
-        if self.subscriptions.remove(filter).is_some() && self.is_indexed(filter) {
-            index.remove(filter, &self.row.id);
+        self.subscriptions.remove(filter).inspect(|old| index.remove(self.row.id, old));
+    }
+
+    /// Whether the task keeps track of the messages for a subscription with this filter.
+    pub(super) fn is_indexed(&self, filter: &TopicFilter) -> bool {
+        self.row.is_persistent && filter.share_name().is_none()
+    }
+
+    pub(super) fn feed(&self) -> Feed {
+        match self.cursors {
+            Some(_) => Feed::Cursors,
+            None if self.row.is_persistent => Feed::Queue,
+            None => Feed::Node,
         }
     }
 
-    /// Whether the task queues messages for a subscription with this filter.
-    pub(super) fn is_indexed(&self, filter: &TopicFilter) -> bool {
-        self.row.is_persistent && filter.share_name().is_none()
+    pub(super) fn progress(&self, ctx: &TaskContext<'_>) -> Option<Progress> {
+        rows::read(&Part::Progress.key(self.row.id, &[]), ctx)
+    }
+
+    pub(super) fn save_progress(&mut self, progress: &Progress, ctx: &mut TaskContext<'_>) {
+        rows::write(&Part::Progress.key(self.row.id, &[]), progress, ctx);
+        self.on_progress(progress);
+    }
+
+    fn on_progress(&mut self, progress: &Progress) {
+        self.cursors = Some(progress.cursors.iter().map(|it| (it.partition, it.offset)).collect());
+        self.in_window = progress.window.len() as u32;
     }
 
     /// Whether the connection with this epoch holds the session (rule H1).
@@ -235,7 +269,7 @@ impl Session {
             is_persistent: self.row.is_persistent,
             has_will: self.row.will_delay_secs.is_some(),
             subscriptions: self.subscriptions.len() as u32,
-            queued: self.queue.len,
+            queued: self.queue.len + self.in_window,
             unreleased: self.unreleased,
         }
     }

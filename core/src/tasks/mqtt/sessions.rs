@@ -4,21 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, RangeInclusive};
 
 use super::fanout::Fanout;
+use super::index::{Feed, SubscriptionIndex};
+use super::liveness::Liveness;
+use super::marks::Sweep;
 use super::outbox;
-use super::reply::{Connected, SessionError, SessionStatistics, SessionSummary, Updated};
+use super::reply::{Connected, Opened, SessionError, SessionStatistics, Updated};
 use super::request::{
     CLIENT_ID_BYTES_MAX, Connect, ConnectionId, Disconnect, NodeRun, PAGE_ITEMS_MAX, SessionEpoch,
     Update, Watch,
 };
-use super::rows::{
-    self, GROWTH_TABLE_BYTES_MAX, OFFLINE_TABLE_BYTES_MAX, ONLINE_TABLE_BYTES_MAX, STEP_WRITES_MAX,
-    SessionId, WILL_TABLE_BYTES_MAX,
-};
-use super::session::{Session, SessionRow, SubscriptionIndex};
+use super::rows::{self, GROWTH_TABLE_BYTES_MAX, STEP_WRITES_MAX, SessionId, WILL_TABLE_BYTES_MAX};
+use super::session::{Session, SessionRow};
 use super::shares::Shares;
 use super::watchers::Watchers;
 use crate::cluster::access::Owner;
-use crate::cluster::metadata::View;
 use crate::fair_share::FairShare;
 use crate::ids::ChangeIndex;
 use crate::small_limits::Limit;
@@ -27,27 +26,35 @@ use crate::time::Time;
 use crate::wire;
 use crate::zoo::{Bug, planted};
 
-/// The maximum number of sessions of one principal in a partition.
+/// The maximum number of sessions of one principal in a partition below feature level 9.
 pub const SESSIONS_MAX: usize = 50_000;
-const SESSIONS: FairShare = FairShare::above(SESSIONS_MAX);
 /// The maximum stored size of a will in bytes.
 pub const WILL_BYTES_MAX: usize = 256 << 10;
 
 /// The sessions, and their indexes.
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
-    by_id: BTreeMap<SessionId, Box<Session>>,
+    pub(super) by_id: BTreeMap<SessionId, Box<Session>>,
     by_client: BTreeMap<String, SessionId>,
     by_connection: BTreeMap<ConnectionId, SessionId>,
     timers: BTreeSet<(Time, SessionId)>,
-    index: SubscriptionIndex,
+    pub(super) index: SubscriptionIndex,
+    liveness: Liveness,
     /// The connections that are yet to be closed because their node no longer has them.
     broken: BTreeSet<ConnectionId>,
     /// The ended sessions whose rows are yet to be deleted.
     ended: BTreeSet<SessionId>,
-    fanout: Option<Fanout>,
-    watchers: Watchers,
-    shares: Shares,
+    pub(super) fanout: Option<Fanout>,
+    /// The absent sessions without cursors. They get them once any session has them.
+    unconverted: BTreeSet<SessionId>,
+    uses_cursors: bool,
+    pub(super) sweep: Sweep,
+    /// The session whose backlog is counted next.
+    pub(super) uncounted: SessionId,
+    pub(super) watchers: Watchers,
+    pub(super) shares: Shares,
+    /// The limit on sessions in the latest `Open`.
+    pub(super) limit: Option<usize>,
     /// The revision of the access policy in the latest view.
     policy: ChangeIndex,
 }
@@ -58,27 +65,50 @@ impl Sessions {
     }
 
     pub(super) fn load(&mut self, ctx: &mut TaskContext<'_>) {
-        let decode = |(key, value): (&[u8], &bytes::Bytes)| {
+        let decode = |(key, value): (bytes::Bytes, bytes::Bytes)| {
             let client = String::from_utf8(key[rows::SESSION.len()..].to_vec()).ok()?;
-            Some((client, wire::decode(value).ok()?))
+            Some((client, wire::decode(&value).ok()?))
         };
         let stored: Vec<(String, SessionRow)> =
-            ctx.scan(rows::SESSION).filter_map(decode).collect();
+            ctx.scan_paged(rows::SESSION, &[]).filter_map(decode).collect();
         for (client, row) in stored {
             self.by_client.insert(client.clone(), row.id);
             let mut session = Session::load(client, row, &mut self.index, ctx);
             session.queue.forget_if_planted(ctx);
+            if planted(Bug::MqttQueueNotLoaded) && session.cursors.is_some() {
+                session.skip_backlog(ctx);
+            }
             if planted(Bug::MqttTimersNotRestored) {
                 (session.will_at, session.expires_at) = (None, None);
             }
             self.shares.count(&mut session, ctx);
             self.insert(Box::new(session));
         }
-        let owners = ctx.scan(rows::SESSION_PART).filter_map(|(key, _)| {
+        let first_from = |id: SessionId| {
+            let (key, _) = ctx.scan_paged(rows::SESSION_PART, &rows::parts_prefix(id)).next()?;
             key[rows::SESSION_PART.len()..].first_chunk().copied().map(u64::from_be_bytes)
-        });
+        };
+        let owners = std::iter::successors(first_from(0), |id| first_from(id + 1));
         self.ended = owners.filter(|id| !self.by_id.contains_key(id)).collect();
+        self.sweep.schedule(ctx);
         self.fanout = rows::read(rows::FANOUT, ctx);
+    }
+
+    /// Like [`Self::connect`], and gives a persistent session cursors.
+    pub(super) fn open(
+        &mut self,
+        connect: &Connect,
+        owner: Option<&Owner>,
+        ctx: &mut TaskContext<'_>,
+    ) -> Result<Opened, SessionError> {
+        let connected = self.connect(connect, owner, ctx)?;
+        let mut session = self.take_client(&connect.client).expect("the session is connected");
+        if self.fanout.is_none() || session.subscriptions.is_empty() {
+            session.start_cursors(&mut self.index, ctx);
+        }
+        let opened = session.opened(connected, ctx);
+        self.insert(session);
+        Ok(opened)
     }
 
     pub(super) fn connect(
@@ -170,9 +200,10 @@ impl Sessions {
         self.watchers.watch(call, (node, cursor), list, ctx);
     }
 
-    /// Marks the connections of the nodes whose runs have ended as broken, and retries the
-    /// paused wills if grants have changed.
-    pub(super) fn on_view(&mut self, view: &View) {
+    /// Finds the nodes with connections that are not up, and retries the paused wills if grants
+    /// have changed.
+    pub(super) fn on_view(&mut self, ctx: &TaskContext<'_>) {
+        let view = ctx.view;
         if std::mem::replace(&mut self.policy, view.access().revision) != self.policy {
             let paused = self.by_id.values().filter(|one| one.will_pause.is_some());
             for id in paused.map(|one| one.row.id).collect::<Vec<_>>() {
@@ -181,50 +212,12 @@ impl Sessions {
                 self.insert(session);
             }
         }
-        let mut next = self.by_connection.keys().next();
-        while let Some(all) = next.map(|connection| connections_of(connection.node)) {
-            if has_ended(all.start().node, view) {
-                self.broken.extend(self.by_connection.range(all.clone()).map(|(one, _)| *one));
-            }
-            let later = (Bound::Excluded(*all.end()), Bound::Unbounded);
-            next = self.by_connection.range(later).next().map(|(connection, _)| connection);
-        }
-    }
-
-    /// Queues a message for as many sessions as fit in the step, and stores the rest of the work.
-    pub(super) fn fan_out(&mut self, mut fanout: Fanout, ctx: &mut TaskContext<'_>) {
-        let mut targets = fanout.targets(&self.index).into_iter();
-        let mut dropped = 0;
-        for (id, matching) in targets.by_ref().take(Limit::MqttStepRows.get(STEP_WRITES_MAX)) {
-            let Some(session) = self.by_id.get_mut(&id) else { continue };
-            let Some(row) = fanout.delivery(&session.client, &matching) else { continue };
-            let limit = match session.row.connection {
-                Some(_) => ONLINE_TABLE_BYTES_MAX,
-                None => OFFLINE_TABLE_BYTES_MAX,
-            };
-            let has_room = self.shares.admits(&session.row.owner, limit, 1, ctx);
-            if !has_room || !session.queue.push(&row, ctx) {
-                dropped += 1;
-                continue;
-            }
-            self.shares.count(session, ctx);
-            if let Some(connection) = session.row.connection {
-                self.watchers.wake(connection);
-            }
-        }
-        rows::count(|all| &mut all.queue_dropped, dropped, ctx);
-        if let Some((next, _)) = targets.next() {
-            fanout.next = next;
-            rows::write(rows::FANOUT, &fanout, ctx);
-            self.fanout = Some(fanout);
-        } else {
-            rows::delete(rows::FANOUT, ctx);
-        }
-    }
-
-    /// Whether any session wants messages.
-    pub(super) fn has_subscribers(&self) -> bool {
-        !self.index.is_empty()
+        let after = |run: &NodeRun| {
+            let later = (Bound::Excluded(*connections_of(*run).end()), Bound::Unbounded);
+            self.by_connection.range(later).next().map(|(connection, _)| connection.node)
+        };
+        let first = self.by_connection.keys().next().map(|connection| connection.node);
+        self.liveness.on_view(std::iter::successors(first, after), view, ctx.now.since_start);
     }
 
     /// Whether a message is yet to be queued for some of its sessions.
@@ -235,6 +228,9 @@ impl Sessions {
     /// Does one piece of the work that is due, which fits in a step.
     pub(super) fn on_timer(&mut self, ctx: &mut TaskContext<'_>) {
         let due = self.timers.first().copied().filter(|(at, _)| *at <= ctx.now.since_start);
+        if let Some(run) = self.liveness.pop_due(ctx.now.since_start) {
+            self.broken.extend(self.by_connection.range(connections_of(run)).map(|(one, _)| *one));
+        }
         if let Some(fanout) = self.fanout.take() {
             self.fan_out(fanout, ctx);
         } else if let Some(connection) = self.broken.pop_first() {
@@ -248,28 +244,44 @@ impl Sessions {
             self.put_back(session, ctx);
         } else if let Some(id) = self.ended.pop_first() {
             self.delete_parts(id, ctx);
+        } else if let Some(&id) = self.unconverted.first().filter(|_| self.uses_cursors) {
+            let mut session = self.take(id).expect("a listed session");
+            session.start_cursors(&mut self.index, ctx);
+            self.insert(session);
+        } else if self.sweep.at.is_some_and(|at| at <= ctx.now.since_start) {
+            self.sweep_marks(ctx);
         }
         self.watchers.on_timer(ctx);
     }
 
     pub(super) fn wakeup(&self) -> Option<Time> {
-        if self.fanout.is_some() || !self.broken.is_empty() || !self.ended.is_empty() {
+        let converts = self.uses_cursors && !self.unconverted.is_empty();
+        if self.fanout.is_some() || !self.broken.is_empty() || !self.ended.is_empty() || converts {
             return Some(Time(0));
         }
-        self.timers.first().map(|(at, _)| *at).into_iter().chain(self.watchers.wakeup()).min()
+        let timer = self.timers.first().map(|(at, _)| *at);
+        [timer, self.watchers.wakeup(), self.liveness.wakeup(), self.sweep.at]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     pub(super) fn find(&self, client: &str) -> Option<&Session> {
         self.by_id.get(self.by_client.get(client)?).map(Box::as_ref)
     }
 
-    pub(super) fn list(&self, prefix: &str, after: Option<&str>, max: u32) -> Vec<SessionSummary> {
+    pub(super) fn list<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: Option<&str>,
+        max: u32,
+    ) -> impl Iterator<Item = &'a Session> {
         let after = after.filter(|after| *after >= prefix);
         let from = after.map_or(Bound::Included(prefix), Bound::Excluded);
         let all = self.by_client.range::<str, _>((from, Bound::Unbounded));
-        let page = all.take_while(|(client, _)| client.starts_with(prefix));
+        let page = all.take_while(move |(client, _)| client.starts_with(prefix));
         let page = page.take(max.min(PAGE_ITEMS_MAX) as usize);
-        page.filter_map(|(_, id)| Some(self.by_id.get(id)?.summary())).collect()
+        page.filter_map(|(_, id)| self.by_id.get(id).map(Box::as_ref))
     }
 
     pub(super) fn statistics(&self) -> SessionStatistics {
@@ -277,7 +289,11 @@ impl Sessions {
             sessions: self.by_id.len() as u64,
             connected: self.by_connection.len() as u64,
             subscriptions: self.by_id.values().map(|one| one.subscriptions.len() as u64).sum(),
-            queued: self.by_id.values().map(|one| u64::from(one.queue.len)).sum(),
+            queued: self
+                .by_id
+                .values()
+                .map(|one| u64::from(one.queue.len + one.in_window + one.counted_backlog))
+                .sum(),
             ..SessionStatistics::default()
         }
     }
@@ -285,10 +301,7 @@ impl Sessions {
     pub(super) fn check(&self) -> Result<(), String> {
         let (sessions, clients) = (self.by_id.len(), self.by_client.len());
         let (connections, timers) = (self.by_connection.len(), self.timers.len());
-        if sessions == clients
-            && connections + timers <= sessions
-            && sessions <= SESSIONS.capacity()
-        {
+        if sessions == clients && connections + timers <= sessions {
             return Ok(());
         }
         Err(format!(
@@ -317,7 +330,8 @@ impl Sessions {
             // A known client frees space when it connects, so it is admitted for longer.
             Some(_) => connect.will.is_some() && !has_room(WILL_TABLE_BYTES_MAX),
             None => {
-                !SESSIONS.admits(self.by_id.len(), 1, held) || !has_room(GROWTH_TABLE_BYTES_MAX)
+                let pool = FairShare::above(self.limit.unwrap_or(SESSIONS_MAX));
+                !pool.admits(self.by_id.len(), 1, held) || !has_room(GROWTH_TABLE_BYTES_MAX)
             }
         };
         if is_full { Err(SessionError::Full) } else { Ok(()) }
@@ -367,7 +381,7 @@ impl Sessions {
     fn delete_parts(&mut self, id: SessionId, ctx: &mut TaskContext<'_>) {
         let prefix = rows::parts_prefix(id);
         let keys: Vec<_> = ctx
-            .scan(&prefix)
+            .scan_paged(&prefix, &[])
             .take(Limit::MqttStepRows.get(STEP_WRITES_MAX))
             .map(|(key, _)| key.to_vec())
             .collect();
@@ -384,6 +398,7 @@ impl Sessions {
     /// Removes a session with its timer and its connection, for a change that may alter them.
     fn take(&mut self, id: SessionId) -> Option<Box<Session>> {
         let session = self.by_id.remove(&id)?;
+        self.unconverted.remove(&id);
         if let Some(at) = session.wakeup() {
             self.timers.remove(&(at, id));
         }
@@ -397,15 +412,11 @@ impl Sessions {
         let id = session.row.id;
         self.timers.extend(session.wakeup().map(|at| (at, id)));
         self.by_connection.extend(session.row.connection.map(|connection| (connection, id)));
+        if session.feed() == Feed::Queue && session.row.connection.is_none() {
+            self.unconverted.insert(id);
+        }
+        self.uses_cursors |= session.feed() == Feed::Cursors;
         self.by_id.insert(id, session);
-    }
-}
-
-/// Whether a node has restarted, is down or is retired. A view that lags does not say so.
-pub(super) fn has_ended(run: NodeRun, view: &View) -> bool {
-    match view.nodes.get(&run.disk) {
-        Some(node) => node.boot > run.boot || (node.boot == run.boot && node.down.is_some()),
-        None => view.retired.contains_key(&run.disk),
     }
 }
 

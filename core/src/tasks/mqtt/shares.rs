@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::rows::RESERVE_TABLE_BYTES_MAX;
+use super::rows::{self, RESERVE_TABLE_BYTES_MAX};
 use super::session::Session;
 use crate::fair_share::FairShare;
 use crate::tasks::runtime::{Holder, TaskContext};
@@ -27,7 +27,9 @@ impl Shares {
         wanted: usize,
         ctx: &TaskContext<'_>,
     ) -> bool {
-        let (used, share) = (ctx.table_bytes(), FairShare::between(limit, RESERVE_TABLE_BYTES_MAX));
+        let ((used, limit), (_, end)) =
+            (rows::usage(limit, ctx), rows::usage(RESERVE_TABLE_BYTES_MAX, ctx));
+        let share = FairShare::between(limit, end);
         // The reserve only makes up for the largest holder. Otherwise absent devices with a
         // principal each would take the space of the connected ones (rule H9).
         let largest = self.by_size.last().map_or(0, |(bytes, _)| *bytes);

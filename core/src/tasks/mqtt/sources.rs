@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::reply::SessionError;
 use super::rows;
 use super::subscription::LogPosition;
-use crate::ids::TopicName;
+use crate::ids::{Offset, TopicName};
 use crate::tasks::runtime::{INPUTS_MAX, TaskContext, TopicPartition};
 
 /// Consumes every partition of the stored topics, as far as the limit on inputs allows.
@@ -53,9 +53,17 @@ pub(super) fn require(ends: &[LogPosition], ctx: &mut TaskContext<'_>) -> Result
 
 /// Whether the task has consumed all messages before `end`.
 pub(super) fn has_reached(end: &LogPosition, ctx: &TaskContext<'_>) -> bool {
-    // Partition ids rise, so a higher one has replaced the partition of `end`.
-    let position = ctx.input_position(&input_of(end));
-    end.offset.0 == 0 || position.is_some_and(|at| at >= (end.partition, end.offset))
+    end.offset <= read_below(end, ctx)
+}
+
+/// Returns the offset below which the task has consumed the partition of a position.
+pub(super) fn read_below(position: &LogPosition, ctx: &TaskContext<'_>) -> Offset {
+    match ctx.input_position(&input_of(position)) {
+        Some((partition, offset)) if partition == position.partition => offset,
+        // Partition ids rise, so a higher one has replaced it.
+        Some((partition, _)) if partition > position.partition => Offset(u64::MAX),
+        Some(_) | None => Offset(0),
+    }
 }
 
 fn stored(ctx: &TaskContext<'_>) -> BTreeSet<TopicName> {

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::message::{MqttMessage, Qos};
+use crate::cluster::metadata::Partition;
 use crate::ids::{Offset, PartitionId, TopicName};
 use crate::mqtt_topic::TopicFilter;
 
@@ -43,6 +44,7 @@ pub struct MqttSubscription {
     /// The options.
     pub options: SubscriptionOptions,
     /// The end of each partition of the Sprawl topics that the subscription reads, at its start.
+    /// For a shared filter it is the start of the share, and empty below feature level 9.
     pub from: Vec<LogPosition>,
 }
 
@@ -65,6 +67,12 @@ impl MqttSubscription {
         let is_later =
             |end: &LogPosition| end.partition == position.partition && end.offset > position.offset;
         self.from.iter().any(|end| end.topic == position.topic) && !self.from.iter().any(is_later)
+    }
+
+    /// Returns the first offset of a partition that the subscription covers, if it reads it.
+    pub(super) fn start_in(&self, partition: &Partition) -> Option<Offset> {
+        let own = self.from.iter().filter(|end| end.topic == partition.topic);
+        own.map(|end| if end.partition == partition.id { end.offset } else { Offset(0) }).max()
     }
 }
 

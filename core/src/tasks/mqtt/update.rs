@@ -1,12 +1,14 @@
 //! Applies a connection's update to its session, wholly and at most once (rules H2 and H5).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use super::index::SubscriptionIndex;
+use super::message::Qos;
 use super::outbox;
 use super::reply::{SessionCounters, SessionError, Updated};
 use super::request::{DiscardReason, OPERATIONS_MAX, Operation, Update};
 use super::rows::{self, GROWTH_TABLE_BYTES_MAX, Part};
-use super::session::{Session, SubscriptionIndex};
+use super::session::Session;
 use super::shares::Shares;
 use super::sources;
 use super::subscription::MqttSubscription;
@@ -14,8 +16,12 @@ use crate::mqtt_topic::TopicFilter;
 use crate::tasks::runtime::TaskContext;
 use crate::zoo::{Bug, planted};
 
-/// The maximum number of subscriptions of a session.
+/// The maximum number of subscriptions of a session below feature level 9.
 pub const SUBSCRIPTIONS_MAX: usize = 256;
+/// The highest limit on the subscriptions of a session that a node may apply from feature level 9.
+pub const LARGE_SUBSCRIPTIONS_MAX: usize = 50_000;
+/// The maximum length of all filters of a session together, which fit in one reply.
+const FILTERS_BYTES_MAX: usize = 4 << 20;
 /// The maximum number of a client's QoS 2 messages that await PUBREL.
 pub const UNRELEASED_MAX: usize = 1_024;
 
@@ -78,14 +84,15 @@ impl Session {
         if operations.len() > OPERATIONS_MAX {
             return Err(SessionError::TooLarge);
         }
-        let mut filters: BTreeSet<&TopicFilter> = self.subscriptions.keys().collect();
+        // Whether each changed filter is subscribed to in the end.
+        let mut changed: BTreeMap<&TopicFilter, bool> = BTreeMap::new();
         let (mut taken, mut freed) = (BTreeSet::new(), BTreeSet::new());
         let (mut published, mut grows) = (0, false);
-        let is_stored = |packet_id: u16| ctx.get(&self.unreleased_key(packet_id)).is_some();
+        let is_stored = |packet_id: u16| ctx.read(&self.unreleased_key(packet_id)).is_some();
         for operation in operations {
             match operation {
-                Operation::Subscribe(new) => grows |= filters.insert(&new.filter),
-                Operation::Unsubscribe(filter) => _ = filters.remove(filter),
+                Operation::Subscribe(new) => _ = changed.insert(&new.filter, true),
+                Operation::Unsubscribe(filter) => _ = changed.insert(filter, false),
                 Operation::Publish { packet_id, topic, message } => {
                     let is_repeat = is_stored(*packet_id) && !freed.contains(packet_id);
                     if !is_repeat && taken.insert(*packet_id) {
@@ -97,22 +104,38 @@ impl Session {
                     taken.remove(packet_id);
                     freed.extend(is_stored(*packet_id).then_some(*packet_id));
                 }
-                Operation::Received(_) | Operation::Acknowledge(_) | Operation::Discard(..) => {}
+                Operation::Received(_)
+                | Operation::Acknowledge(_)
+                | Operation::Discard(..)
+                | Operation::Save { .. } => {}
             }
         }
+        let adds = changed.iter().any(|(one, is)| *is && !self.subscriptions.contains_key(*one));
         let subscribes = operations.iter().any(|one| matches!(one, Operation::Subscribe(_)));
         let has_room = shares.admits(&self.row.owner, GROWTH_TABLE_BYTES_MAX, published + 1, ctx);
         if published > PUBLISHED_BYTES_MAX {
             Err(SessionError::TooLarge)
-        } else if filters.len() > SUBSCRIPTIONS_MAX {
+        } else if adds && self.exceeds_filter_limits(&changed, ctx) {
             Err(SessionError::TooManySubscriptions)
         } else if self.unreleased as usize + taken.len() - freed.len() > UNRELEASED_MAX {
             Err(SessionError::TooManyUnreleased)
-        } else if (grows && !has_room) || (subscribes && ctx.is_table_full()) {
+        } else if ((grows || adds) && !has_room) || (subscribes && ctx.is_table_full()) {
             Err(SessionError::Full)
         } else {
             Ok(())
         }
+    }
+
+    fn exceeds_filter_limits(
+        &self,
+        changed: &BTreeMap<&TopicFilter, bool>,
+        ctx: &TaskContext<'_>,
+    ) -> bool {
+        let kept = self.subscriptions.keys().filter(|filter| !changed.contains_key(filter));
+        let all = kept.chain(changed.iter().filter(|(_, is)| **is).map(|(filter, _)| *filter));
+        let (count, bytes) = all.fold((0, 0), |sum, it| (sum.0 + 1, sum.1 + it.as_str().len()));
+        let limit = if ctx.is_table_large() { LARGE_SUBSCRIPTIONS_MAX } else { SUBSCRIPTIONS_MAX };
+        count > limit || bytes > FILTERS_BYTES_MAX
     }
 
     fn apply(
@@ -134,7 +157,7 @@ impl Session {
             }
             Operation::Publish { packet_id, topic, message } => {
                 let key = self.unreleased_key(packet_id);
-                if ctx.get(&key).is_none() {
+                if ctx.read(&key).is_none() {
                     outbox::publish(&topic, &message, ctx).expect("the limits were checked");
                     rows::write(&key, &(), ctx);
                     self.unreleased += 1;
@@ -152,12 +175,26 @@ impl Session {
                 let discarded = self.queue.finish(packet_id, ctx);
                 rows::count(counter, discarded.into(), ctx);
             }
+            Operation::Save { .. } if self.cursors.is_none() => {}
+            Operation::Save { progress, expired, lost, undeliverable } => {
+                self.save_progress(&progress, ctx);
+                rows::count(|all| &mut all.expired, expired, ctx);
+                rows::count(|all| &mut all.lost, lost, ctx);
+                rows::count(|all| &mut all.undeliverable, undeliverable, ctx);
+            }
         }
     }
 
     /// Keeps the start of the subscription that `new` replaces, so that no message is skipped.
     fn with_earlier_start(&self, mut new: MqttSubscription) -> MqttSubscription {
         let Some(old) = self.subscriptions.get(&new.filter) else { return new };
+        // Cursors do not record what was sent with QoS 0, which would be sent again.
+        if self.cursors.is_some()
+            && self.is_indexed(&old.filter)
+            && old.options.qos == Qos::AtMostOnce
+        {
+            return new;
+        }
         for end in &mut new.from {
             if old.from.iter().any(|start| start.topic == end.topic) {
                 let start = old.from.iter().find(|start| start.partition == end.partition);

@@ -7,9 +7,9 @@ use bytes::Bytes;
 
 use super::bulk::BulkStep;
 use super::calls::{CallId, Calls};
-use super::holdings::{Holder, HolderOf, Holdings};
 use super::inputs::{InputStatus, Inputs};
-use super::journal::{BatchNumber, FULL_TABLE_BYTES, Journal, LimitExceeded};
+use super::journal::{BatchNumber, FULL_TABLE_BYTES, Journal, LimitExceeded, successor};
+use super::layout::{Amount, Holder};
 use super::outbox::Outbox;
 use super::port::{Outgoing, Purpose, TopicPartition};
 use super::table::Section;
@@ -71,13 +71,33 @@ impl TaskContext<'_> {
         (self.state.partition, self.state.epoch)
     }
 
-    /// Returns the value of a row.
+    /// Returns the value of a row that is not [paged](super::Task::layout).
     #[must_use]
     pub fn get(&self, key: &[u8]) -> Option<&Bytes> {
         self.state.journal.staged.get(&Section::Task.key(key))
     }
 
-    /// Returns the rows whose keys start with `prefix`, sorted by key.
+    /// Returns the value of any row.
+    pub(in crate::tasks) fn read(&self, key: &[u8]) -> Option<Bytes> {
+        self.state.journal.read(&Section::Task.key(key))
+    }
+
+    /// Returns the paged rows whose keys start with `prefix` and are not below `from`, sorted.
+    pub(in crate::tasks) fn scan_paged(
+        &self,
+        prefix: &[u8],
+        from: &[u8],
+    ) -> impl Iterator<Item = (Bytes, Bytes)> + use<'_> {
+        let (journal, mut from) = (&self.state.journal, Section::Task.key(from.max(prefix)));
+        let prefix = Section::Task.key(prefix);
+        std::iter::from_fn(move || {
+            let (key, value) = journal.seek(&prefix, from.clone())?;
+            from = successor(&key);
+            Some((key.slice(1..), value))
+        })
+    }
+
+    /// Returns the rows that are not paged and whose keys start with `prefix`, sorted by key.
     pub fn scan(&self, prefix: &[u8]) -> impl Iterator<Item = (&[u8], &Bytes)> {
         let rows = self.state.journal.staged.scan(Section::Task.key(prefix));
         rows.map(|(key, value)| (&key[1..], value))
@@ -128,23 +148,28 @@ impl TaskContext<'_> {
     /// The size of the table in bytes, including the outbox.
     #[must_use]
     pub fn table_bytes(&self) -> usize {
-        self.state.journal.staged.bytes()
+        self.state.journal.staged.bytes() + self.state.journal.totals.paged_bytes()
     }
 
-    /// Starts to count the bytes of each holder. A task calls this once it is loaded.
-    pub(in crate::tasks) fn divide_table(&mut self, holder_of: HolderOf) {
-        self.state.journal.holdings = Some(Holdings::new(&self.state.journal.staged, holder_of));
+    /// Whether the paged rows have only the task's own limits, as they do from feature level 9.
+    pub(in crate::tasks) fn is_table_large(&self) -> bool {
+        self.state.journal.is_large
+    }
+
+    /// Returns the total of the rows with one of the paged prefixes.
+    pub(in crate::tasks) fn paged(&self, prefix: &[u8]) -> Amount {
+        self.state.journal.totals.of_prefix(prefix)
     }
 
     /// Returns the size of a holder's rows.
     pub(in crate::tasks) fn held_bytes(&self, holder: Holder) -> usize {
-        self.state.journal.holdings.as_ref().map_or(0, |all| all.of(holder))
+        self.state.journal.totals.held_by(holder)
     }
 
     /// Returns whether the namespace of `name` may add `wanted` bytes. A full table has no room.
     pub(in crate::tasks) fn has_room_for(&self, name: &str, wanted: usize) -> bool {
         let held = || self.held_bytes(Holder::namespace(name.as_bytes()));
-        FairShare::within(FULL_TABLE_BYTES).admits(self.table_bytes(), wanted, held)
+        FairShare::within(FULL_TABLE_BYTES).admits(self.state.journal.limited_bytes(), wanted, held)
     }
 
     /// Checks that a write would commit soon. A task calls this before it writes for a call.
@@ -245,6 +270,18 @@ impl TaskContext<'_> {
     #[must_use]
     pub fn input_position(&self, input: &TopicPartition) -> Option<(PartitionId, Offset)> {
         self.state.inputs.position(input)
+    }
+
+    /// Returns each input that has been fetched, with its partition and its position.
+    pub(in crate::tasks) fn input_positions(
+        &self,
+    ) -> impl Iterator<Item = (&TopicPartition, (PartitionId, Offset))> {
+        self.state.inputs.positions()
+    }
+
+    /// Returns the first retained offset of a consumed partition, as of the latest fetch.
+    pub(in crate::tasks) fn input_start(&self, partition: PartitionId) -> Option<Offset> {
+        self.state.inputs.start_of(partition)
     }
 
     /// Puts a message in the outbox. If the step commits, the partition stores the message exactly

@@ -5,7 +5,10 @@ use std::hash::Hash;
 use std::sync::Arc;
 
 use super::calls::CallId;
-use super::port::Purpose;
+use super::fold::Fold;
+use super::load::Loader;
+use super::pages::PageStore;
+use super::port::{Outgoing, Purpose, TopicPartition};
 use super::runner::{RunContext, Runner};
 use super::table::Table;
 use super::task::Task;
@@ -14,7 +17,7 @@ use crate::broker::request::{Request, Response};
 use crate::cluster::metadata::{Partition, View};
 use crate::digest::Digest;
 use crate::error::Refused;
-use crate::ids::{Epoch, Offset, PartitionId, RequestId, ShardId};
+use crate::ids::{DiskId, Epoch, Offset, PartitionId, RequestId, ShardId};
 use crate::state_machine::{InvariantViolation, Machine};
 use crate::streams::Extensions;
 use crate::time::{Now, Time};
@@ -72,7 +75,8 @@ pub struct TaskStatus<'a> {
     pub partition: PartitionId,
     /// The leader epoch in which the task runs.
     pub epoch: Epoch,
-    /// The table. It equals the fold of the partition's messages below `end`.
+    /// The fold of the partition's messages below `end`. It lacks the paged rows, which
+    /// [`TaskHost::whole_table`] includes, but its checksum covers them.
     pub table: &'a Table,
     /// The offset after the last message that the task loaded or committed.
     pub end: Offset,
@@ -86,6 +90,10 @@ pub struct TaskHost {
     /// The newest view that any shard has sent.
     view: Arc<View>,
     runners: BTreeMap<PartitionId, Runner>,
+    /// The tables of the coordinators that this node may lead next (rule J10).
+    followers: BTreeMap<PartitionId, Loader>,
+    node: Option<DiskId>,
+    pages: Option<Arc<dyn PageStore>>,
     /// The requests in flight. Each part of a runner limits its own.
     requests: BTreeMap<RequestId, (PartitionId, Purpose)>,
     last_request: RequestId,
@@ -100,9 +108,32 @@ impl TaskHost {
             extensions: None,
             view: Arc::default(),
             runners: BTreeMap::new(),
+            followers: BTreeMap::new(),
+            node: None,
+            pages: None,
             requests: BTreeMap::new(),
             last_request: RequestId(0),
         }
+    }
+
+    /// Makes the host follow the tables of the coordinators of which `node` has a replica, and
+    /// keep paged rows in `pages`. Without a store they stay in memory.
+    #[must_use]
+    pub fn on_node(self, node: DiskId, pages: Option<Arc<dyn PageStore>>) -> Self {
+        Self { node: Some(node), pages, ..self }
+    }
+
+    /// Whether the store has lost a page of a running task. That task emits nothing more, and the
+    /// driver must stop the node, which ends its leader epoch.
+    #[must_use]
+    pub fn is_damaged(&self) -> bool {
+        self.runners.values().any(Runner::is_damaged)
+    }
+
+    /// Returns a copy of the committed table of a loaded task, with its paged rows.
+    #[must_use]
+    pub fn whole_table(&self, partition: PartitionId) -> Option<Table> {
+        Some(self.runners.get(&partition)?.committed()?.to_table())
     }
 
     /// Provides the node's message formats and custom functions. Jobs wait for them.
@@ -119,8 +150,8 @@ impl TaskHost {
     /// The tasks that have loaded their tables.
     pub fn tasks(&self) -> impl Iterator<Item = TaskStatus<'_>> {
         self.runners.iter().filter_map(|(&partition, runner)| {
-            let (table, end) = runner.committed()?;
-            Some(TaskStatus { partition, epoch: runner.epoch, table, end })
+            let Fold { resident: table, end, .. } = runner.committed()?;
+            Some(TaskStatus { partition, epoch: runner.epoch, table, end: *end })
         })
     }
 
@@ -143,20 +174,26 @@ impl TaskHost {
                 for partition in self.runners.keys().copied().collect::<Vec<_>>() {
                     self.run(partition, now, effects, |runner, ctx| runner.on_view(ctx));
                 }
+                self.follow_replicas();
             }
             TaskMessage::Start { partition, epoch } => {
                 if let Some(metadata) = self.view.partitions.get(&partition)
                     && let Some(task) = (self.factory)(metadata)
                 {
-                    self.runners.insert(partition, Runner::new(metadata, epoch, task));
+                    let warm = self.followers.remove(&partition).map(Loader::promote);
+                    let loader = warm.unwrap_or_else(|| self.loader(metadata, &*task));
+                    self.requests.retain(|_, (owner, _)| *owner != partition);
+                    self.runners.insert(partition, Runner::new(partition, epoch, task, loader));
                     self.run(partition, now, effects, |_, _| {});
                 }
             }
             TaskMessage::Stop { .. } if planted(Bug::DeposedTaskCommits) => {}
             TaskMessage::Stop { partition } => {
                 self.with_runner(partition, now, effects, Runner::stop);
-                self.runners.remove(&partition);
+                let Some(runner) = self.runners.remove(&partition) else { return };
                 self.requests.retain(|_, (owner, _)| *owner != partition);
+                self.followers.extend(runner.into_follower().map(|loader| (partition, loader)));
+                self.follow_replicas();
             }
             TaskMessage::Call { id, partition, call, disk } => {
                 if !self.runners.contains_key(&partition) {
@@ -167,6 +204,32 @@ impl TaskHost {
                     runner.on_call(CallId { shard: from, id }, &call.request, disk, ctx);
                 });
             }
+        }
+    }
+
+    fn loader(&self, partition: &Partition, task: &dyn Task) -> Loader {
+        let log = TopicPartition { topic: partition.topic.clone(), number: partition.number };
+        Loader::new(log, Fold::new(task.layout(), self.pages.clone()))
+    }
+
+    /// Follows exactly the coordinators of which the node has a replica that it does not lead.
+    fn follow_replicas(&mut self) {
+        let mut old = std::mem::take(&mut self.followers);
+        let replicas = self.node.iter().flat_map(|node| self.view.coordinators_on(*node));
+        let followed =
+            replicas.filter(|one| !self.runners.contains_key(&one.id)).filter_map(|one| {
+                let cold = || Some(self.loader(one, &*(self.factory)(one)?));
+                Some((one.id, old.remove(&one.id).or_else(cold)?))
+            });
+        self.followers = followed.collect();
+        self.requests.retain(|_, (owner, _)| !old.contains_key(owner));
+    }
+
+    fn send(&mut self, partition: PartitionId, requests: Outgoing, effects: &mut Vec<TaskEffect>) {
+        for (purpose, request) in requests {
+            self.last_request = self.last_request.next();
+            self.requests.insert(self.last_request, (partition, purpose));
+            effects.push(TaskEffect::Request { id: self.last_request, request });
         }
     }
 
@@ -197,12 +260,12 @@ impl TaskHost {
         let extensions = self.extensions.as_deref();
         let mut ctx = RunContext { now, view: &self.view, extensions, requests, answers };
         work(runner, &mut ctx);
-        for (purpose, request) in ctx.requests {
-            self.last_request = self.last_request.next();
-            self.requests.insert(self.last_request, (partition, purpose));
-            effects.push(TaskEffect::Request { id: self.last_request, request });
+        if runner.is_damaged() {
+            return;
         }
-        for (CallId { shard, id }, outcome) in ctx.answers {
+        let RunContext { requests, answers, .. } = ctx;
+        self.send(partition, requests, effects);
+        for (CallId { shard, id }, outcome) in answers {
             effects.push(TaskEffect::Answer { to: shard, id, outcome });
         }
     }
@@ -217,11 +280,14 @@ impl Machine for TaskHost {
             TaskInput::Received { from, message } => self.on_message(from, message, now, effects),
             TaskInput::Responded { id, response } => {
                 // The request of a stopped task is no longer listed.
-                if let Some((partition, purpose)) = self.requests.remove(&id) {
-                    self.run(partition, now, effects, |runner, ctx| {
-                        runner.on_response(purpose, response, ctx);
-                    });
+                let Some((partition, purpose)) = self.requests.remove(&id) else { return };
+                if let Some(follower) = self.followers.get_mut(&partition) {
+                    follower.on_response(response, now.since_start);
+                    return;
                 }
+                self.run(partition, now, effects, |runner, ctx| {
+                    runner.on_response(purpose, response, ctx);
+                });
             }
             TaskInput::Woke => {
                 let is_due =
@@ -230,12 +296,20 @@ impl Machine for TaskHost {
                 for partition in due.map(|(&partition, _)| partition).collect::<Vec<_>>() {
                     self.run(partition, now, effects, |_, _| {});
                 }
+                let mut followers = std::mem::take(&mut self.followers);
+                for (partition, follower) in &mut followers {
+                    let mut requests = Vec::new();
+                    follower.poll(now.since_start, &mut requests);
+                    self.send(*partition, requests, effects);
+                }
+                self.followers = followers;
             }
         }
     }
 
     fn wakeup(&self) -> Option<Time> {
-        self.runners.values().filter_map(Runner::wakeup).min()
+        let followers = self.followers.values().filter_map(|follower| follower.retry.wakeup());
+        self.runners.values().filter_map(Runner::wakeup).chain(followers).min()
     }
 
     fn digest(&self, hash: &mut Digest) {

@@ -40,7 +40,8 @@ struct Input {
     retry: Retry,
     /// Whether the stored position belongs to an earlier partition of the same name.
     is_recreated: bool,
-    /// The partition's end at the latest fetch.
+    /// The partition's first retained offset and its end at the latest fetch.
+    start: Offset,
     end: Offset,
     /// Whether the latest fetch reached the last readable message.
     is_drained: bool,
@@ -94,6 +95,16 @@ impl Inputs {
         let input = self.0.get(name)?;
         let next = input.page.front().map_or(input.next, |record| record.header().offset);
         Some((input.partition?, next))
+    }
+
+    pub(super) fn positions(
+        &self,
+    ) -> impl Iterator<Item = (&TopicPartition, (PartitionId, Offset))> {
+        self.0.keys().filter_map(|name| Some((name, self.position(name)?)))
+    }
+
+    pub(super) fn start_of(&self, partition: PartitionId) -> Option<Offset> {
+        self.0.values().find(|input| input.partition == Some(partition)).map(|input| input.start)
     }
 
     pub(super) fn status(&self, name: &TopicPartition, now: Time) -> Option<InputStatus<'_>> {
@@ -199,7 +210,7 @@ impl Inputs {
         input.is_drained = next >= end || records.is_empty() && next == input.next;
         let is_quiet = records.is_empty() && next >= end;
         input.quiet = is_quiet.then(|| (input.quiet.map_or(now, |(first, _)| first), now));
-        (input.next, input.end, input.page) = (next, end, records.into());
+        (input.next, input.start, input.end, input.page) = (next, start, end, records.into());
         input.retry.on_success();
     }
 

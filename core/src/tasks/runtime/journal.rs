@@ -4,18 +4,22 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-use super::holdings::Holdings;
+use super::fold::Fold;
+use super::layout::Totals;
+use super::pages::Row;
 use super::port::{Outgoing, Purpose, Retry, TopicPartition};
 use super::table::{Table, row_bytes};
 use crate::broker::command::CommandResponse;
 use crate::broker::log::{ExtendedMessage, WriterSequence};
 use crate::broker::request::{Request, Response};
+use crate::cluster::metadata::View;
 use crate::ids::{Epoch, Offset};
+use crate::level::LARGE_TABLES_LEVEL;
 use crate::small_limits::Limit;
 use crate::time::Time;
 use crate::zoo::{Bug, planted};
 
-/// The maximum size of a task's table in bytes. A failover takes as long as loading it.
+/// The maximum size of a task's table in bytes, without the paged rows that the task limits itself.
 pub const TABLE_BYTES_MAX: usize = 64 << 20;
 /// The maximum size of a row's key in bytes.
 pub const KEY_BYTES_MAX: usize = 1_000;
@@ -73,14 +77,16 @@ struct Batch {
 pub(super) struct Journal {
     log: TopicPartition,
     epoch: Epoch,
-    /// The fold of the log below `end`.
-    pub(super) committed: Table,
-    pub(super) end: Offset,
+    pub(super) committed: Fold,
     pub(super) committed_batch: BatchNumber,
-    /// The table after all uncommitted batches.
+    /// The resident rows and the checksum after all uncommitted batches.
     pub(super) staged: Table,
-    /// The holders of `staged`, if the task divides its table.
-    pub(super) holdings: Option<Holdings>,
+    /// The newest uncommitted write of each paged row, with its batch.
+    unfolded: BTreeMap<Bytes, (BatchNumber, Option<Bytes>)>,
+    /// The totals after all uncommitted batches.
+    pub(super) totals: Totals,
+    /// Whether paged rows are exempt from [`TABLE_BYTES_MAX`]. An older leader could not load them.
+    pub(super) is_large: bool,
     /// Batches that no longer change, so that a retry repeats the first one exactly.
     sealed: VecDeque<Batch>,
     open: Batch,
@@ -92,15 +98,16 @@ pub(super) struct Journal {
 }
 
 impl Journal {
-    pub(super) fn new(log: TopicPartition, epoch: Epoch, table: Table, end: Offset) -> Self {
+    pub(super) fn new(log: TopicPartition, epoch: Epoch, committed: Fold) -> Self {
         Self {
             log,
             epoch,
-            committed: table.clone(),
-            end,
             committed_batch: 0,
-            staged: table,
-            holdings: None,
+            staged: committed.resident.clone(),
+            unfolded: BTreeMap::new(),
+            totals: committed.totals.clone(),
+            is_large: false,
+            committed,
             sealed: VecDeque::new(),
             open: Batch::default(),
             sequence: 0,
@@ -108,6 +115,51 @@ impl Journal {
             step_rows: 0,
             step_bytes: 0,
         }
+    }
+
+    pub(super) fn on_view(&mut self, view: &View) {
+        self.is_large = self.totals.layout.has_own_limits && view.level >= LARGE_TABLES_LEVEL;
+    }
+
+    pub(super) fn is_paged(&self, key: &[u8]) -> bool {
+        self.totals.layout.prefix_of(key).is_some()
+    }
+
+    /// Returns the staged value of any row.
+    pub(super) fn read(&self, key: &Bytes) -> Option<Bytes> {
+        if !self.is_paged(key) {
+            return self.staged.get(key).cloned();
+        }
+        match self.unfolded.get(key) {
+            Some((_, value)) => value.clone(),
+            None => self.committed.pages.borrow_mut().get(key),
+        }
+    }
+
+    /// Returns the first staged, paged row that starts with `prefix` and is not below `from`.
+    pub(super) fn seek(&self, prefix: &[u8], mut from: Bytes) -> Option<Row> {
+        let is_wanted = |key: &Bytes| key.starts_with(prefix);
+        loop {
+            let folded = self.committed.pages.borrow_mut().seek(&from);
+            let folded = folded.filter(|(key, _)| is_wanted(key));
+            let precedes = |key| folded.as_ref().is_none_or(|(folded, _)| key <= folded);
+            let mut writes = (self.unfolded.range(from..))
+                .take_while(|(key, _)| is_wanted(key) && precedes(*key));
+            if let Some(row) = writes.find_map(|(key, (_, new))| Some((key.clone(), new.clone()?)))
+            {
+                return Some(row);
+            }
+            let (key, value) = folded?;
+            if !self.unfolded.contains_key(&key) {
+                return Some((key, value));
+            }
+            from = successor(&key);
+        }
+    }
+
+    /// The size that counts towards [`TABLE_BYTES_MAX`].
+    pub(super) fn limited_bytes(&self) -> usize {
+        self.staged.bytes() + if self.is_large { 0 } else { self.totals.paged_bytes() }
     }
 
     /// Checks that the current step may make a write.
@@ -125,9 +177,12 @@ impl Journal {
     /// Checks that the current step may write a row, and that the table has space for it.
     pub(super) fn check_put(&self, key: &Bytes, value: &[u8]) -> Result<(), LimitExceeded> {
         self.check_write(key, value)?;
-        let old = self.staged.get(key).map_or(0, |old| row_bytes(key, old));
+        if self.is_large && self.is_paged(key) {
+            return Ok(());
+        }
+        let old = self.read(key).map_or(0, |old| row_bytes(key, &old));
         let growth = row_bytes(key, value).saturating_sub(old);
-        let fits = growth == 0 || self.staged.bytes() + growth <= TABLE_BYTES_MAX;
+        let fits = growth == 0 || self.limited_bytes() + growth <= TABLE_BYTES_MAX;
         if fits { Ok(()) } else { Err(LimitExceeded::Table) }
     }
 
@@ -136,7 +191,7 @@ impl Journal {
         if self.step_rows + rows > STEP_ROWS_MAX || self.step_bytes + bytes > STEP_BYTES_MAX {
             return Err(LimitExceeded::Step);
         }
-        if self.staged.bytes() + bytes > TABLE_BYTES_MAX {
+        if self.limited_bytes() + bytes > TABLE_BYTES_MAX {
             Err(LimitExceeded::Table)
         } else {
             Ok(())
@@ -145,18 +200,21 @@ impl Journal {
 
     /// Stages a write. A write that changes nothing is dropped.
     pub(super) fn write(&mut self, key: Bytes, value: Option<Bytes>) {
-        let old = self.staged.get(&key);
-        if old == value.as_ref() {
+        let old = self.read(&key);
+        if old == value {
             return;
         }
-        if let Some(holdings) = &mut self.holdings {
-            holdings.on_write(&key, old.map(|old| &old[..]), value.as_deref());
-        }
+        self.totals.on_write(&key, old.as_deref(), value.as_deref());
         let bytes = row_bytes(&key, value.as_deref().unwrap_or_default());
         self.step_rows += 1;
         self.step_bytes += bytes;
         self.open.bytes += bytes;
-        self.staged.set(key.clone(), value.clone());
+        if self.is_paged(&key) {
+            self.staged.count_paged(&key, old.as_deref(), value.as_deref());
+            self.unfolded.insert(key.clone(), (self.open_batch(), value.clone()));
+        } else {
+            self.staged.set(key.clone(), value.clone());
+        }
         self.open.writes.insert(key, value);
     }
 
@@ -200,7 +258,7 @@ impl Journal {
 
     /// Whether the table is within two steps of its limit.
     pub(super) fn is_table_full(&self) -> bool {
-        self.staged.bytes() > FULL_TABLE_BYTES
+        self.limited_bytes() > FULL_TABLE_BYTES
     }
 
     /// Appends the oldest uncommitted batch, if that is due.
@@ -238,10 +296,16 @@ impl Journal {
             && let Some(batch) = self.sealed.pop_front()
         {
             let count = batch.writes.len() as u64;
-            batch.writes.into_iter().for_each(|(key, value)| self.committed.set(key, value));
-            self.end = Offset(appended.first.0 + count);
-            self.sequence += count;
             self.committed_batch += 1;
+            for (key, value) in batch.writes {
+                if self.unfolded.get(&key).is_some_and(|(of, _)| *of == self.committed_batch) {
+                    self.unfolded.remove(&key);
+                }
+                self.committed.set(key, value);
+            }
+            self.committed.sealed_at = appended.first;
+            self.committed.end = Offset(appended.first.0 + count);
+            self.sequence += count;
             self.retry.on_success();
         } else {
             self.retry.on_failure(now);
@@ -254,12 +318,12 @@ impl Journal {
 
     pub(super) fn check(&self) -> Result<(), String> {
         // The runtime's own rows are small, and are written without a check.
-        let bytes = self.staged.bytes();
+        let bytes = self.limited_bytes();
         if bytes > TABLE_BYTES_MAX + BATCH_BYTES {
             return Err(format!("a table of {bytes} bytes, the limit is {TABLE_BYTES_MAX}"));
         }
         let is_idle = self.last_batch() == self.committed_batch;
-        if is_idle && self.staged.checksum() != self.committed.checksum() {
+        if is_idle && self.staged.checksum() != self.committed.resident.checksum() {
             return Err("the staged table differs although every batch is committed".to_owned());
         }
         Ok(())
@@ -274,4 +338,9 @@ impl Journal {
         self.open.writes.insert(key, Some(value));
         self.sealed.push_back(std::mem::take(&mut self.open));
     }
+}
+
+/// Returns the lowest key above `key`.
+pub(super) fn successor(key: &[u8]) -> Bytes {
+    [key, &[0]].concat().into()
 }

@@ -1,11 +1,14 @@
-//! Loads a task's table from its log (rule J2).
+//! Folds a task's log into its table: on the leader until it serves, and on followers all the time
+//! (rules J2 and J10).
 
 use std::time::Duration;
 
+use bytes::Bytes;
+
+use super::fold::Fold;
 use super::port::{Outgoing, Purpose, Retry, TopicPartition};
-use super::table::Table;
+use super::table::SEAL_KEY;
 use crate::broker::request::Response;
-use crate::ids::Offset;
 use crate::small_limits::Limit;
 use crate::time::Time;
 use crate::zoo::{Bug, planted};
@@ -15,51 +18,86 @@ const PAGE_MESSAGES_MAX: usize = 4_096;
 /// The maximum passes over the log. If the checksum still differs, the log has lost rows for good,
 /// and the task starts from the remaining ones.
 const PASSES_MAX: u32 = 4;
+/// The time for which a follower's fetch waits for a message.
+const FOLLOWER_WAIT: Duration = Duration::from_secs(10);
+/// The pause of a follower that has reached the end of the log, so that it reads in large pages.
+const FOLLOWER_PAUSE: Duration = Duration::from_secs(1);
 
 /// A load in progress.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Loader {
-    table: Table,
-    next: Offset,
+    pub(super) log: TopicPartition,
+    pub(super) fold: Fold,
     passes: u32,
     pub(super) retry: Retry,
+    /// Whether the next fetch waits for a message.
+    is_at_end: bool,
 }
 
 impl Loader {
+    pub(super) fn new(log: TopicPartition, fold: Fold) -> Self {
+        Self { log, fold, passes: 0, retry: Retry::default(), is_at_end: false }
+    }
+
+    /// Prepares a follower's table for the leader. It reads the newest seal again, because an
+    /// unclean election may have removed that batch from the log.
+    pub(super) fn promote(self) -> Self {
+        let Self { log, mut fold, .. } = self;
+        fold.set(Bytes::from_static(SEAL_KEY), None);
+        fold.end = fold.sealed_at;
+        Self::new(log, fold)
+    }
+
     /// Fetches the next page, if that is due.
-    pub(super) fn poll(&mut self, log: &TopicPartition, now: Time, outgoing: &mut Outgoing) {
+    pub(super) fn poll(&mut self, now: Time, outgoing: &mut Outgoing) {
         if self.retry.try_begin(now) {
             let count_max = Limit::TaskLoadPage.get(PAGE_MESSAGES_MAX);
-            outgoing.push((Purpose::Load, log.fetch(self.next, count_max, Duration::ZERO)));
+            let wait = if self.is_at_end { FOLLOWER_WAIT } else { Duration::ZERO };
+            outgoing.push((Purpose::Load, self.log.fetch(self.fold.end, count_max, wait)));
         }
     }
 
-    /// Folds a page into the table. Returns the table and the end of the log after the last page.
-    pub(super) fn on_response(&mut self, response: Response, now: Time) -> Option<(Table, Offset)> {
-        let Some(end) = self.apply_page(response) else {
+    /// Folds a page into the table. Returns whether the table is complete.
+    pub(super) fn on_response(&mut self, response: Response, now: Time) -> bool {
+        self.is_at_end = false;
+        let Some(has_more) = self.apply_page(response) else {
             self.retry.on_failure(now);
-            return None;
+            return false;
         };
         self.retry.on_success();
-        if self.next < end && !planted(Bug::TableLoadedInPart) {
-            return None;
+        if has_more && !planted(Bug::TableLoadedInPart) {
+            return false;
         }
-        let table = std::mem::take(&mut self.table);
-        self.next = Offset(0);
-        self.passes += 1;
         // Compaction may have removed a tombstone after this pass read the value that it deletes.
-        (table.is_intact() || self.passes >= PASSES_MAX).then_some((table, end))
+        self.passes =
+            if self.fold.resident.is_intact() { 0 } else { self.passes.saturating_add(1) };
+        if (1..PASSES_MAX).contains(&self.passes) {
+            self.fold.clear();
+            return false;
+        }
+        self.is_at_end = true;
+        self.retry.postpone(now + FOLLOWER_PAUSE);
+        true
     }
 
-    /// Returns the end of the log, or `None` if the page must be fetched again.
-    fn apply_page(&mut self, response: Response) -> Option<Offset> {
+    /// Returns whether the log continues, or `None` if the page must be fetched again.
+    fn apply_page(&mut self, response: Response) -> Option<bool> {
         let Response::Fetched { records, next, end, .. } = response else { return None };
-        for record in records {
-            if let Some(message) = record.message().ok()? {
-                self.table.apply(&message);
-            }
+        if next < self.fold.end || self.fold.is_damaged() {
+            self.fold.clear();
+            return Some(true);
         }
-        self.next = next;
-        Some(end)
+        for record in records {
+            let Some(message) = record.message().ok()? else { continue };
+            let Some(key) = message.key else { continue };
+            if key == SEAL_KEY {
+                self.fold.sealed_at = record.header().offset;
+            }
+            // Copies, so that a row does not keep a whole page of the log in memory.
+            let value = message.payload.as_deref().map(Bytes::copy_from_slice);
+            self.fold.set(Bytes::copy_from_slice(&key), value);
+        }
+        self.fold.end = next;
+        Some(next < end || self.fold.is_damaged())
     }
 }

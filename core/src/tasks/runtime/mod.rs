@@ -4,12 +4,14 @@
 mod bulk;
 mod calls;
 mod context;
-mod holdings;
+mod fold;
 mod host;
 mod inputs;
 mod journal;
+mod layout;
 mod load;
 mod outbox;
+mod pages;
 mod port;
 mod runner;
 mod table;
@@ -18,12 +20,14 @@ mod task;
 pub use bulk::BulkStep;
 pub use calls::CallId;
 pub use context::{REQUESTS_MAX, TaskContext};
-pub(super) use holdings::Holder;
 pub use host::{TaskEffect, TaskFactory, TaskHost, TaskInput, TaskStatus};
 pub use inputs::{INPUTS_MAX, InputStatus};
 pub use journal::{
     KEY_BYTES_MAX, LimitExceeded, ROW_BYTES_MAX, STEP_BYTES_MAX, STEP_ROWS_MAX, TABLE_BYTES_MAX,
 };
+pub(super) use layout::Holder;
+pub use layout::TableLayout;
+pub use pages::PageStore;
 pub use port::TopicPartition;
 pub(super) use table::row_bytes;
 pub use table::{Table, batch_epoch};

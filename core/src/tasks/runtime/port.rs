@@ -91,6 +91,10 @@ impl Retry {
         *self = Self::default();
     }
 
+    pub(super) fn postpone(&mut self, until: Time) {
+        self.at = until;
+    }
+
     pub(super) fn on_failure(&mut self, now: Time) {
         let backoff = RETRY_BACKOFF.after(self.backoff);
         *self = Self {

@@ -5,19 +5,20 @@ use std::time::Duration;
 
 use super::calls::{CallId, Calls};
 use super::context::{TaskContext, TaskRequests, TaskState};
+use super::fold::Fold;
 use super::inputs::Inputs;
 use super::journal::{FULL_TABLE_BYTES, Journal};
 use super::load::Loader;
 use super::outbox::Outbox;
+use super::pages::CACHE_BYTES;
 use super::port::{Outgoing, Purpose, TopicPartition};
-use super::table::Table;
 use super::task::{Task, TaskEvent};
 use crate::broker::event::TaskOutcome;
 use crate::broker::request::Response;
-use crate::cluster::metadata::{Partition, View};
+use crate::cluster::metadata::View;
 use crate::error::Refused;
 use crate::health::{Concern, ConcernKind, Occupancy};
-use crate::ids::{Epoch, Offset, PartitionId};
+use crate::ids::{Epoch, PartitionId};
 use crate::small_limits::Limit;
 use crate::state_machine::{DiskSpace, InvariantViolation};
 use crate::streams::Extensions;
@@ -35,7 +36,8 @@ pub(super) struct Runner {
     log: TopicPartition,
     pub(super) epoch: Epoch,
     task: Box<dyn Task>,
-    loader: Loader,
+    /// `None` once the table is loaded.
+    loader: Option<Loader>,
     /// `None` until the table is loaded.
     state: Option<TaskState>,
     /// Whether a task that reads in bulk has a response to look at.
@@ -54,11 +56,15 @@ pub(super) struct RunContext<'a> {
 }
 
 impl Runner {
-    pub(super) fn new(partition: &Partition, epoch: Epoch, task: Box<dyn Task>) -> Self {
-        let log = TopicPartition { topic: partition.topic.clone(), number: partition.number };
-        let loader = Loader::default();
+    pub(super) fn new(
+        partition: PartitionId,
+        epoch: Epoch,
+        task: Box<dyn Task>,
+        loader: Loader,
+    ) -> Self {
+        let (log, loader) = (loader.log.clone(), Some(loader));
         Self {
-            partition: partition.id,
+            partition,
             log,
             epoch,
             task,
@@ -69,12 +75,23 @@ impl Runner {
         }
     }
 
-    /// The committed table, and the offset below which it is the fold of the log.
-    pub(super) fn committed(&self) -> Option<(&Table, Offset)> {
-        self.state.as_ref().map(|state| (&state.journal.committed, state.journal.end))
+    /// The committed table, once it is loaded.
+    pub(super) fn committed(&self) -> Option<&Fold> {
+        self.state.as_ref().map(|state| &state.journal.committed)
+    }
+
+    /// Whether a page of the table was lost, so that a step may have seen wrong rows.
+    pub(super) fn is_damaged(&self) -> bool {
+        self.committed().is_some_and(Fold::is_damaged)
+    }
+
+    /// Returns the load with which the node continues as a follower.
+    pub(super) fn into_follower(self) -> Option<Loader> {
+        Some(Loader::new(self.log, self.loader?.fold))
     }
 
     pub(super) fn on_view(&mut self, ctx: &RunContext<'_>) {
+        self.state.iter_mut().for_each(|state| state.journal.on_view(ctx.view));
         self.step(TaskEvent::ViewChanged, ctx);
     }
 
@@ -105,8 +122,8 @@ impl Runner {
     ) {
         let now = ctx.now.since_start;
         let Some(state) = &mut self.state else {
-            if let Some((table, end)) = self.loader.on_response(response, now) {
-                self.start(table, end, ctx);
+            if let Some(loader) = self.loader.take_if(|loader| loader.on_response(response, now)) {
+                self.start(loader.fold, ctx);
             }
             return;
         };
@@ -146,7 +163,7 @@ impl Runner {
         }
         let now = ctx.now.since_start;
         let Some(state) = &mut self.state else {
-            return self.loader.poll(&self.log, now, &mut ctx.requests);
+            return self.loader.iter_mut().for_each(|loader| loader.poll(now, &mut ctx.requests));
         };
         state.journal.poll(now, &mut ctx.requests);
         state.requests.poll(state.journal.committed_batch, &mut ctx.requests);
@@ -161,10 +178,11 @@ impl Runner {
         let Some(mut state) = self.state.take() else { return };
         state.calls.abandon_all();
         ctx.answers.append(&mut state.calls.answers);
+        self.loader = Some(Loader::new(self.log.clone(), state.journal.committed));
     }
 
     pub(super) fn wakeup(&self) -> Option<Time> {
-        let Some(state) = &self.state else { return self.loader.retry.wakeup() };
+        let Some(state) = &self.state else { return self.loader.as_ref()?.retry.wakeup() };
         let journal = &state.journal;
         let is_open = !journal.is_table_full() && self.task.accepts_input();
         let has_input = match self.task.reads_in_bulk() {
@@ -187,9 +205,8 @@ impl Runner {
         let (id, at) = (self.partition, now.since_start);
         let down = |detail| Concern::new(ConcernKind::TaskDown, id, detail);
         let Some(state) = &mut self.state else {
-            return Vec::from_iter(
-                self.loader.retry.is_stuck(at).then(|| down("cannot read its state")),
-            );
+            let is_stuck = self.loader.as_ref().is_some_and(|loader| loader.retry.is_stuck(at));
+            return Vec::from_iter(is_stuck.then(|| down("cannot read its state")));
         };
         let mut all = Vec::from_iter(
             state.journal.retry.is_stuck(at).then(|| down("cannot store its state")),
@@ -200,9 +217,13 @@ impl Runner {
             let detail = stuck.map(|it| format!("cannot {verb} {}/{}", it.topic, it.number));
             all.extend(detail.map(|it| Concern::new(ConcernKind::ForwardingStuck, id, it)));
         }
+        let table =
+            Occupancy::new("bytes of state", state.journal.limited_bytes(), FULL_TABLE_BYTES);
+        let cached = state.journal.committed.pages.borrow().cached_bytes;
+        let cache =
+            Occupancy::new("bytes of state that wait for disk space", cached, 8 * CACHE_BYTES);
         let ctx = TaskContext { now, view, extensions: None, state };
-        let table = Occupancy::new("bytes of state", ctx.table_bytes(), FULL_TABLE_BYTES);
-        let limits = self.task.occupancy(&ctx).into_iter().chain([table]);
+        let limits = self.task.occupancy(&ctx).into_iter().chain([table, cache]);
         all.extend(limits.filter_map(|limit| limit.concern(id)));
         let dropped = self.task.dropped(&ctx);
         if dropped > self.dropped.0 {
@@ -221,8 +242,9 @@ impl Runner {
         self.task.check()
     }
 
-    fn start(&mut self, table: Table, end: Offset, ctx: &RunContext<'_>) {
-        let journal = Journal::new(self.log.clone(), self.epoch, table, end);
+    fn start(&mut self, fold: Fold, ctx: &RunContext<'_>) {
+        let mut journal = Journal::new(self.log.clone(), self.epoch, fold);
+        journal.on_view(ctx.view);
         let cluster = ctx.view.cluster.map_or(0, |cluster| cluster.0);
         let writer = format!("_task.{cluster:x}.{}", self.partition).parse();
         self.state = Some(TaskState {

@@ -13,7 +13,7 @@ use crate::ids::Epoch;
 use crate::wire;
 
 /// The key of the row that every batch writes: its leader epoch and the table's checksum.
-const SEAL_KEY: &[u8] = b"s";
+pub(super) const SEAL_KEY: &[u8] = b"s";
 /// The bytes that a row counts in addition to its key and value.
 const ROW_OVERHEAD_BYTES: usize = 64;
 
@@ -112,6 +112,12 @@ impl Table {
         }
     }
 
+    /// Includes a change of a paged row in the checksum.
+    pub(super) fn count_paged(&mut self, key: &[u8], old: Option<&[u8]>, new: Option<&[u8]>) {
+        let hash = |value: Option<&[u8]>| value.map_or(0, |value| row_hash(key, value));
+        self.checksum = self.checksum.wrapping_sub(hash(old)).wrapping_add(hash(new));
+    }
+
     /// Returns the row that ends a batch which leads to this table.
     pub(super) fn seal(&self, epoch: Epoch) -> (Bytes, Bytes) {
         (Bytes::from_static(SEAL_KEY), wire::encode(&(epoch, self.checksum)).into())
@@ -123,7 +129,7 @@ impl Table {
             Some(seal) => {
                 wire::decode::<(Epoch, u64)>(seal).is_ok_and(|(_, sum)| sum == self.checksum)
             }
-            None => self.rows.is_empty(),
+            None => self.rows.is_empty() && self.checksum == 0,
         }
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::calls::CallId;
 use super::context::TaskContext;
+use super::layout::TableLayout;
 use super::port::TopicPartition;
 use crate::broker::log::Record;
 use crate::broker::request::Response;
@@ -26,6 +27,11 @@ pub trait Task: fmt::Debug + Send {
     /// The time at which the task needs [`TaskEvent::Woke`]. A task with more work than fits in one
     /// step returns a time in the past.
     fn wakeup(&self) -> Option<Time>;
+
+    /// The division of the task's table. It never changes.
+    fn layout(&self) -> TableLayout {
+        TableLayout::default()
+    }
 
     /// Whether the task takes input messages now. A task that needs several steps for one message
     /// returns `false` until it has finished.

@@ -19,7 +19,7 @@ use crate::health::Occupancy;
 use crate::ids::SubscriptionId;
 use crate::small_limits::Limit;
 use crate::state_machine::InvariantViolation;
-use crate::tasks::runtime::{CallId, Holder, Task, TaskContext, TaskEvent};
+use crate::tasks::runtime::{CallId, Holder, TableLayout, Task, TaskContext, TaskEvent};
 use crate::time::Time;
 use crate::wire;
 use crate::zoo::{Bug, planted};
@@ -78,6 +78,12 @@ impl Task for TransactionCoordinator {
         self.send_markers(ctx);
     }
 
+    fn layout(&self) -> TableLayout {
+        // The coordinator keeps each id's state in memory, so the table's limit still applies.
+        let holder_of = |id: &[u8]| Some(Holder::namespace(id));
+        TableLayout { paged: &[b""], has_own_limits: false, holder_of: Some(holder_of) }
+    }
+
     fn occupancy(&self, _: &TaskContext<'_>) -> Vec<Occupancy> {
         let in_use = self.namespaces.values().map(|one| one.count - one.idle.len()).sum::<usize>();
         vec![Occupancy::new("transactional ids", in_use, TRANSACTIONAL_IDS_MAX)]
@@ -98,11 +104,10 @@ impl Task for TransactionCoordinator {
 }
 
 impl TransactionCoordinator {
-    fn load(&mut self, ctx: &mut TaskContext<'_>) {
-        ctx.divide_table(|id| Some(Holder::namespace(id)));
-        for (key, value) in ctx.scan(&[]) {
-            let id = std::str::from_utf8(key).ok().and_then(|id| id.parse().ok());
-            if let Some((id, row)) = id.zip(TransactionRow::decode(value)) {
+    fn load(&mut self, ctx: &TaskContext<'_>) {
+        for (key, value) in ctx.scan_paged(&[], &[]) {
+            let id = std::str::from_utf8(&key).ok().and_then(|id| id.parse().ok());
+            if let Some((id, row)) = id.zip(TransactionRow::decode(&value)) {
                 self.resume(id, row, ctx);
             }
         }

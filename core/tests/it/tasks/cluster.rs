@@ -1,6 +1,7 @@
 //! Test harness: a task host on each node of a [`Nodes`] cluster.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use sprawl_core::broker::command::{Command, CommandResponse, TaskReply};
@@ -14,6 +15,7 @@ use sprawl_core::state_machine::Machine;
 use sprawl_core::tasks::{
     Table, TaskEffect, TaskFactory, TaskHost, TaskInput, TaskStatus, batch_epoch,
 };
+use sprawl_core::testing::MemoryPages;
 use sprawl_core::time::WallTime;
 
 use crate::forwarding::nodes::{Nodes, name};
@@ -40,15 +42,32 @@ pub(super) struct Cluster {
     pub(super) held: Vec<(DiskId, RequestId, Request)>,
     /// Every command that a host has sent, with the number of its partition.
     pub(super) commands: Vec<(u32, Command)>,
+    /// The number of messages that the hosts have fetched.
+    pub(super) fetched: usize,
 }
 
 impl Cluster {
     pub(super) fn new(count: u128, factory: TaskFactory) -> Self {
+        Self::at_level(count, factory, FEATURE_LEVEL)
+    }
+
+    pub(super) fn at_level(count: u128, factory: TaskFactory, level: u32) -> Self {
         let mut nodes = Nodes::new(count);
-        nodes.commit(Change::Raise { level: FEATURE_LEVEL });
+        nodes.commit(Change::Raise { level });
         let hosts = nodes.disks().into_iter().map(|disk| (disk, TaskHost::new(factory))).collect();
         let (pending, faults, held, commands) = Default::default();
-        Self { nodes, hosts, pending, faults, hold_if: |_| false, held, commands }
+        Self { nodes, hosts, pending, faults, hold_if: |_| false, held, commands, fetched: 0 }
+    }
+
+    /// Gives the hosts a page store, and lets them follow tables. Call it before any task starts.
+    pub(super) fn with_pages(mut self, pages: &Arc<MemoryPages>) -> Self {
+        let on_node = |(disk, host): (_, TaskHost)| (disk, host.on_node(disk, Some(pages.clone())));
+        self.hosts = self.hosts.into_iter().map(on_node).collect();
+        self
+    }
+
+    pub(super) fn has_damaged_host(&self) -> bool {
+        self.hosts.values().any(TaskHost::is_damaged)
     }
 
     pub(super) fn commit(&mut self, change: Change) {
@@ -159,7 +178,7 @@ impl Cluster {
             assert!(batch_epoch(&message).is_none_or(|epoch| epoch == header.epoch));
             fold.apply(&message);
         }
-        assert_eq!(&fold, task.table);
+        assert!(self.hosts[&partition.leader].whole_table(partition.id) == Some(fold.clone()));
         fold
     }
 
@@ -186,6 +205,9 @@ impl Cluster {
             let (disk, id, fault) = self.pending.remove(&done)?;
             let response = self.nodes.responses.remove(&done).filter(|_| fault == Fault::None);
             let response = response.unwrap_or(Response::Unknown);
+            if let Response::Fetched { records, .. } = &response {
+                self.fetched += records.len();
+            }
             return Some((disk, TaskInput::Responded { id, response }));
         }
         let now = self.nodes.now.since_start;

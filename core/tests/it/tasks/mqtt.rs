@@ -1,5 +1,8 @@
 //! MQTT sessions: takeover, queues, QoS 2, wills and retained messages, across failovers.
 
+mod cursors;
+mod tables;
+
 use std::time::Duration;
 
 use proptest::prelude::*;
@@ -8,7 +11,7 @@ use sprawl_core::cluster::access::Action;
 use sprawl_core::cluster::metadata::{Change, View};
 use sprawl_core::cluster::subscription::{Condition, Filter};
 use sprawl_core::ids::{Boot, DiskId, Offset};
-use sprawl_core::level::{MQTT_LEVEL, Versioned};
+use sprawl_core::level::{MQTT_LEVEL, PACKS_LEVEL, Versioned};
 use sprawl_core::tasks::builtin_task;
 use sprawl_core::tasks::mqtt::{
     Connect, Connected, ConnectionId, Disconnect, FilterTrie, LogPosition, MqttMessage,
@@ -37,11 +40,15 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        Self::with_nodes(3)
+        Self::on(Cluster::new(3, builtin_task))
     }
 
-    fn with_nodes(count: u128) -> Self {
-        let mut cluster = Cluster::new(count, builtin_task);
+    /// Returns one node whose tables are limited to 64 MiB.
+    fn with_small_tables() -> Self {
+        Self::on(Cluster::at_level(1, builtin_task, PACKS_LEVEL))
+    }
+
+    fn on(mut cluster: Cluster) -> Self {
         cluster.create_topic("t", 1);
         let config = sessions_topic_config();
         cluster.commit(Change::CreateTopic { name: sessions_topic(), config });
@@ -253,7 +260,7 @@ fn will_without_a_grant_waits_until_its_client_returns() {
 }
 
 #[test]
-fn connection_breaks_when_its_node_is_declared_down() {
+fn connection_breaks_once_its_node_has_been_down_for_some_seconds() {
     let mut fixture = Fixture::new();
     let leader = fixture.cluster.partition(SESSIONS_TOPIC, SessionRequest::partition_of(CLIENT));
     let disk = (1..=3).map(DiskId).find(|disk| *disk != leader.leader).expect("another node");
@@ -261,11 +268,14 @@ fn connection_breaks_when_its_node_is_declared_down() {
         .try_connect(|connect| (connect.connection.node.disk, connect.will) = (disk, will("w", 0)));
     let (nodes, at) = (vec![(disk, Boot(1))], fixture.cluster.nodes.now.wall);
     fixture.cluster.commit(Change::Fail { nodes, at, rulings: Vec::new() });
-    let request = SessionRequest::DescribeSession(CLIENT.to_owned()).to_request();
-    fixture.cluster.advance(MOMENT);
-    let reply = SessionReply::decode(&reply_of(fixture.cluster.request(leader.leader.0, request)));
-    let Ok(SessionReply::Session(session, _)) = reply else { panic!("{reply:?}") };
-    assert_eq!((session.connection, session.has_will), (None, false));
+    for (seconds, is_open) in [(6, true), (3, false)] {
+        let request = SessionRequest::DescribeSession(CLIENT.to_owned()).to_request();
+        fixture.cluster.advance(Duration::from_secs(seconds));
+        let reply =
+            SessionReply::decode(&reply_of(fixture.cluster.request(leader.leader.0, request)));
+        let Ok(SessionReply::Session(session, _)) = reply else { panic!("{reply:?}") };
+        assert_eq!((session.connection.is_some(), session.has_will), (is_open, is_open));
+    }
 }
 
 #[test]
@@ -382,7 +392,8 @@ proptest! {
 
 #[test]
 fn principal_that_fills_the_sessions_leaves_a_reserve() {
-    let (mut fixture, partition) = (Fixture::with_nodes(1), SessionRequest::partition_of(CLIENT));
+    let (mut fixture, partition) =
+        (Fixture::with_small_tables(), SessionRequest::partition_of(CLIENT));
     let names = (0..).map(|number| format!("c{number}"));
     let clients: Vec<_> =
         names.filter(|one| SessionRequest::partition_of(one) == partition).take(200).collect();
@@ -408,7 +419,7 @@ fn principal_that_fills_the_sessions_leaves_a_reserve() {
 
 #[test]
 fn topic_that_fills_the_retained_messages_leaves_a_reserve() {
-    let mut fixture = Fixture::with_nodes(1);
+    let mut fixture = Fixture::with_small_tables();
     fixture.cluster.create_topic("u", 1);
     let (partition, topics) = (RETAINED_PARTITION, vec![name("t"), name("u")]);
     let watch = Watch { partition, node: NODE, cursor: None, topics, gone: Vec::new() };
@@ -431,4 +442,9 @@ fn topic_that_fills_the_retained_messages_leaves_a_reserve() {
     assert_eq!(retain("t", 0..51, 1_000_000), (50, 1));
     assert_eq!(retain("u", 0..5, 1_000_000), (54, 2));
     assert_eq!(retain("t", 0..1, 999_000), (54, 2), "a value that does not grow is replaced");
+    assert_eq!(
+        retain("t", 0..1, 1_040_000),
+        (54, 3),
+        "a value that does not fit leaves the old one"
+    );
 }

@@ -6,6 +6,7 @@ export interface Grant {
   actions: string[];
   topics: string[];
   groups: string[];
+  mqtt_topics?: string[];
 }
 
 export interface Identity {

@@ -11,10 +11,11 @@ export function Grants({ grants }: { grants: Grant[] }) {
     );
   return (
     <>
-      {grants.map(({ actions, topics, groups }, index) => (
+      {grants.map(({ actions, topics, groups, mqtt_topics }, index) => (
         <div key={index}>
           {actions.join(", ")}:{patterns("topics", topics)}
           {patterns("groups", groups)}
+          {patterns("MQTT topics", mqtt_topics ?? [])}
         </div>
       ))}
     </>

@@ -51,6 +51,10 @@ pub(crate) struct RoleSettings {
     /// for more. The actions are publish, consume, manage and admin; '' removes all grants
     #[arg(long = "grant", value_name = "ACTIONS:TOPICS[:GROUPS]", value_parser = grant)]
     grants: Vec<Value>,
+    /// Actions on MQTT topics, such as 'publish,consume:devices/{username}/#'; repeat the flag for
+    /// more. Together with --grant, it replaces all grants
+    #[arg(long = "mqtt-grant", value_name = "ACTIONS:FILTER", value_parser = mqtt_grant)]
+    mqtt_grants: Vec<Value>,
     /// A principal that has the role, such as cert:billing or oidc-group:ops; repeat the flag for
     /// more. '' removes all members
     #[arg(long = "member", value_name = "KIND:NAME")]
@@ -64,7 +68,8 @@ pub(crate) struct RoleSettings {
 }
 
 impl RoleSettings {
-    fn fields(self) -> Map<String, Value> {
+    fn fields(mut self) -> Map<String, Value> {
+        self.grants.append(&mut self.mqtt_grants);
         let grants = (!self.grants.is_empty())
             .then(|| self.grants.into_iter().filter(|grant| !grant.is_null()).collect::<Value>());
         values::object([
@@ -88,6 +93,15 @@ fn grant(text: &str) -> Result<Value, &'static str> {
         _ => return Err("expected ACTIONS:TOPICS[:GROUPS], such as 'consume:orders.>:billing'"),
     };
     Ok(json!({"actions": list(actions), "topics": list(topics), "groups": list(groups)}))
+}
+
+/// Parses a grant on one filter, which may have commas and colons.
+fn mqtt_grant(text: &str) -> Result<Value, &'static str> {
+    let (actions, filter) =
+        text.split_once(':').ok_or("expected ACTIONS:FILTER, such as 'consume:sensors/#'")?;
+    Ok(
+        json!({"actions": Value::from_iter(actions.split(',').map(str::trim)), "mqtt_topics": [filter]}),
+    )
 }
 
 /// Runs a subcommand of `roles`.

@@ -8,8 +8,9 @@ use rmqtt_codec::v5::{
 
 use super::{PacketError, malformed};
 
-/// Translates a packet that a client has sent.
-pub(super) fn upgrade(packet: v3::Packet) -> Result<Packet, PacketError> {
+/// Translates a packet that a client has sent. A bridge does not get its own messages back, and
+/// gets the retain flag as it was published.
+pub(super) fn upgrade(packet: v3::Packet, is_bridge: bool) -> Result<Packet, PacketError> {
     let first = |packet_id| PublishAck { packet_id, ..PublishAck::default() };
     let second = |packet_id| PublishAck2 { packet_id, ..PublishAck2::default() };
     Ok(match packet {
@@ -20,7 +21,12 @@ pub(super) fn upgrade(packet: v3::Packet) -> Result<Packet, PacketError> {
         v3::Packet::PublishRelease { packet_id } => Packet::PublishRelease(second(packet_id)),
         v3::Packet::PublishComplete { packet_id } => Packet::PublishComplete(second(packet_id)),
         v3::Packet::Subscribe { packet_id, topic_filters } => {
-            let options = |qos| SubscriptionOptions { qos, ..SubscriptionOptions::default() };
+            let options = |qos| SubscriptionOptions {
+                qos,
+                no_local: is_bridge,
+                retain_as_published: is_bridge,
+                ..SubscriptionOptions::default()
+            };
             let filters = topic_filters.into_iter().map(|(filter, qos)| (filter, options(qos)));
             let (topic_filters, user_properties) = (filters.collect(), Vec::new());
             v5::Subscribe { packet_id, id: None, user_properties, topic_filters }.into()

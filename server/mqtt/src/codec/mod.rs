@@ -2,6 +2,7 @@
 //!
 //! The rest of the front end sees only the packets of MQTT 5; `legacy` translates those of 3.1.1.
 
+mod expiry;
 mod legacy;
 #[cfg(test)]
 mod tests;
@@ -23,6 +24,8 @@ const LENGTH_BYTES_MAX: usize = 4;
 const CONNECT: u8 = 0x10;
 /// The packet type of PUBLISH, in the upper half of the first byte.
 const PUBLISH_TYPE: u8 = 3;
+/// The bit of the protocol level by which mosquitto's bridge makes itself known.
+const BRIDGE_BIT: u8 = 0x80;
 /// The start of the body of an MQTT 5 CONNECT packet. The connect flags follow.
 const CONNECT_PREFIX: &[u8] = b"\0\x04MQTT\x05";
 
@@ -60,6 +63,8 @@ pub enum PacketError {
 pub struct Decoder {
     packet_bytes_max: usize,
     version: Option<Version>,
+    /// Whether the client is a bridge of MQTT 3.1.1 or 3.1.
+    is_bridge: bool,
 }
 
 /// The sizes in the fixed header of a frame.
@@ -73,7 +78,7 @@ impl Decoder {
     /// Creates the decoder of a new connection.
     #[must_use]
     pub fn new(packet_bytes_max: usize) -> Self {
-        Self { packet_bytes_max, version: None }
+        Self { packet_bytes_max, version: None, is_bridge: false }
     }
 
     /// Returns the protocol version, once a CONNECT packet has named it.
@@ -107,13 +112,22 @@ impl Decoder {
         let mut frame = input.split_to(size.total);
         let version = match self.version {
             Some(version) => version,
-            None => *self.version.insert(detect_version(&mut frame, size)?),
+            None => {
+                self.is_bridge = take_bridge_bit(&mut frame[size.header..]);
+                *self.version.insert(detect_version(&mut frame, size)?)
+            }
         };
-        let packet = match version {
-            Version::V3 => legacy::upgrade(complete(v3::Codec::default().decode(&mut frame))?)?,
+        let has_zero_expiry = version == Version::V5 && expiry::hide_zero(&mut frame, size.header);
+        let mut packet = match version {
+            Version::V3 => {
+                legacy::upgrade(complete(v3::Codec::default().decode(&mut frame))?, self.is_bridge)?
+            }
             Version::V5 if first == CONNECT => decode_connect(frame, size)?,
             Version::V5 => complete(v5::Codec::default().decode(&mut frame))?,
         };
+        if has_zero_expiry {
+            expiry::remove(&mut packet);
+        }
         let has_no_body = matches!(packet, Packet::PingRequest)
             || version == Version::V3 && matches!(packet, Packet::Disconnect(_));
         if has_no_body && size.total > size.header {
@@ -158,6 +172,16 @@ fn frame_size(input: &[u8]) -> Result<Option<FrameSize>, PacketError> {
         return Err(malformed("the remaining length has more than four bytes"));
     }
     Ok(None)
+}
+
+/// Removes the bridge's bit from the protocol level of a CONNECT. Returns whether it was set.
+fn take_bridge_bit(body: &mut [u8]) -> bool {
+    let name_bytes = body.first_chunk().map_or(0, |length| u16::from_be_bytes(*length));
+    let level = body.get_mut(2 + usize::from(name_bytes));
+    level
+        .filter(|level| matches!(**level ^ BRIDGE_BIT, 3 | 4))
+        .map(|it| *it ^= BRIDGE_BIT)
+        .is_some()
 }
 
 fn detect_version(frame: &mut BytesMut, size: FrameSize) -> Result<Version, PacketError> {

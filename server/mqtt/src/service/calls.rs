@@ -8,8 +8,8 @@ use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::topic::{Routing, TopicConfig};
 use sprawl_core::error::Refused;
-use sprawl_core::ids::{NUMBER_MAX, Offset, TopicName};
-use sprawl_core::level::MQTT_LEVEL;
+use sprawl_core::ids::{MessageId, NUMBER_MAX, Offset, TopicName};
+use sprawl_core::level::{LARGE_TABLES_LEVEL, MQTT_LEVEL};
 use sprawl_core::tasks::mqtt::{LogPosition, NodeRun, sessions_topic, sessions_topic_config};
 use sprawl_server_service::{ErrorKind, Page, ServiceError, response};
 use tokio::time::{Instant, sleep};
@@ -91,16 +91,33 @@ impl Mqtt {
         let mapped = self.settings().topics().into_iter();
         let mapped = mapped.map(|name| (name, TopicConfig::default()));
         for (name, config) in mapped.chain([(sessions_topic(), sessions_topic_config())]) {
-            if self.service.view().topics.contains_key(&name) {
-                continue;
-            }
-            let request = ControlRequest::CreateTopic { name, config, routing: Routing::Range };
-            match self.service.change_metadata(request).await {
-                Ok(()) | Err(ServiceError::Refused(Refused::TopicExists(_))) => {}
-                Err(error) => return Err(error),
-            }
+            self.ensure_topic(name, config).await?;
         }
         Ok(())
+    }
+
+    pub(super) async fn ensure_topic(
+        &self,
+        name: TopicName,
+        config: TopicConfig,
+    ) -> Result<(), ServiceError> {
+        if self.service.view().topics.contains_key(&name) {
+            return Ok(());
+        }
+        let request = ControlRequest::CreateTopic { name, config, routing: Routing::Range };
+        match self.service.change_metadata(request).await {
+            Ok(()) | Err(ServiceError::Refused(Refused::TopicExists(_))) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns whether the session task knows the requests of feature level 9.
+    pub(super) fn has_large_tables(&self) -> bool {
+        self.service.view().level >= LARGE_TABLES_LEVEL
+    }
+
+    pub(super) fn new_message_id(&self) -> MessageId {
+        self.service.generate_id().parse().expect("a generated id is valid")
     }
 
     /// Reads a partition on the node's behalf. Permissions and quotas apply at delivery.

@@ -5,7 +5,8 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
-use sprawl_core::ids::PartitionId;
+use sprawl_core::ids::{Offset, PartitionId, TopicName};
+use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::mqtt::{
     DeliveryOptions, FilterTrie, LogPosition, MqttSubscription, Notices, Qos, SessionRequest,
     TopicFilter,
@@ -21,8 +22,20 @@ const WAITING_BYTES_MAX: usize = 8 << 20;
 /// The maximum number of lost connections that one call reports to the session task.
 const GONE_MAX: usize = 10_000;
 
-/// A message, and the form in which a connection sends it.
-pub(super) type Matched = (Arc<StoredMessage>, DeliveryOptions);
+/// A message, the form in which a connection sends it, and the partition that holds it.
+pub(super) type Matched = (Arc<StoredMessage>, DeliveryOptions, (PartitionId, u32));
+
+/// The source from which a connection gets its messages of QoS 1 and 2.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Feed {
+    /// The hub. A connection that falls behind is closed.
+    #[default]
+    Hub,
+    /// The queue in the session task.
+    Queue,
+    /// The hub, and the log when the connection falls behind. The queue has the delayed messages.
+    Cursors,
+}
 
 /// The registry of a node's connections, by their numbers.
 #[derive(Debug, Default)]
@@ -39,8 +52,8 @@ pub(super) struct Registry {
     /// The partitions and numbers of connections that ended without telling the session task. It
     /// grows only while that task is unreachable, when no new connection is accepted either.
     gone: BTreeSet<(u32, u64)>,
-    /// The partitions that the node reads.
-    pub(super) tailed: BTreeSet<PartitionId>,
+    /// The partitions that the node reads, each with the position of the next message to dispatch.
+    pub(super) tailed: BTreeMap<PartitionId, LogPosition>,
     pub(super) is_watching: bool,
 }
 
@@ -50,8 +63,7 @@ pub(super) struct Mailbox {
     client: String,
     /// The partition that holds the session.
     partition: u32,
-    /// Whether the session task queues the messages of QoS 1 and 2.
-    pub(super) is_persistent: bool,
+    pub(super) feed: Feed,
     messages: VecDeque<Matched>,
     bytes: usize,
     /// Whether the connection should send an update.
@@ -121,6 +133,29 @@ impl Registry {
         !self.subscriptions.is_empty()
     }
 
+    /// Empties a connection's mailbox. Returns the positions from which it gets every message.
+    pub(super) fn reopen(&mut self, number: u64) -> Vec<LogPosition> {
+        let mailbox = self.mailbox(number);
+        (mailbox.messages, mailbox.bytes, mailbox.has_overflowed) = Default::default();
+        self.tailed.values().cloned().collect()
+    }
+
+    /// Returns the positions before which a connection has taken all of its messages, unless some
+    /// still wait.
+    pub(super) fn taken_below(&mut self, number: u64) -> Option<Vec<LogPosition>> {
+        let mailbox = self.mailbox(number);
+        let is_empty = mailbox.messages.is_empty() && !mailbox.has_overflowed;
+        is_empty.then(|| self.tailed.values().cloned().collect())
+    }
+
+    pub(super) fn on_passed(&mut self, partition: PartitionId, next: Offset) {
+        self.tailed.entry(partition).and_modify(|position| position.offset = next);
+    }
+
+    pub(super) fn is_tailing(&self, topic: &TopicName) -> bool {
+        self.tailed.values().any(|next| next.topic == *topic)
+    }
+
     /// Passes a message to the connections that subscribe to it.
     pub(super) fn dispatch(
         &mut self,
@@ -135,10 +170,13 @@ impl Registry {
             let Some(mailbox) = self.connections.get_mut(own[0].0) else { continue };
             let options = own.iter().map(|(_, subscription)| &subscription.options);
             let combined = DeliveryOptions::combine(&stored.message, &mailbox.client, options);
-            if let Some(options) = combined
-                && (!mailbox.is_persistent || options.qos == Qos::AtMostOnce)
-                && !mailbox.push((stored.clone(), options))
-            {
+            let Some(options) = combined else { continue };
+            let is_kept = mailbox.feed != Feed::Hub && options.qos > Qos::AtMostOnce;
+            if is_kept && (mailbox.feed == Feed::Queue || stored.due().is_some()) {
+                continue;
+            }
+            let place = (position.partition, position.number);
+            if !mailbox.push((stored.clone(), options, place)) && !is_kept {
                 statistics.dropped_messages.fetch_add(1, Ordering::Relaxed);
             }
         }
@@ -181,10 +219,13 @@ impl Mailbox {
     }
 
     /// Returns `false` if the message does not fit. After an overflow none does, so that the client
-    /// sees no gap.
+    /// sees no gap, and the log has the rest in order.
     fn push(&mut self, matched: Matched) -> bool {
-        let is_full =
-            self.messages.len() >= WAITING_MESSAGES_MAX || self.bytes >= WAITING_BYTES_MAX;
+        let count_max = match self.feed == Feed::Cursors && matched.1.qos > Qos::AtMostOnce {
+            true => Limit::MqttMailbox.applied_to(self.messages.len(), WAITING_MESSAGES_MAX),
+            false => WAITING_MESSAGES_MAX,
+        };
+        let is_full = self.messages.len() >= count_max || self.bytes >= WAITING_BYTES_MAX;
         let fits = !is_full && !self.has_overflowed;
         if fits {
             self.bytes += matched.0.bytes();

@@ -37,6 +37,11 @@ impl StoredMessage {
         Self { message, topic, offset, stored_at, expires_at, record: None }.if_mapped(settings)
     }
 
+    /// Returns the time before which a message that was published with a delay is not sent.
+    pub(super) fn due(&self) -> Option<WallTime> {
+        Some(self.record.as_ref()?.header().timing.due).filter(|due| *due > WallTime(0))
+    }
+
     /// Returns the approximate size in memory.
     pub(super) fn bytes(&self) -> usize {
         self.record.as_ref().map_or(self.message.payload.len(), Record::len)

@@ -3,20 +3,26 @@
 //! A [`session`] serves one connection. The node's `hub` knows all of them: `tail` feeds it the
 //! messages of the mapped topics, and `watch` the notices of the session task.
 
+mod access;
 mod calls;
 mod hub;
 pub(crate) mod message;
+mod retained;
 pub(crate) mod session;
 pub(crate) mod settings;
+mod system;
 mod tail;
 mod watch;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
+use sprawl_core::cluster::access::Role;
 use sprawl_server_service::Service;
 
 use hub::Hub;
-use settings::MqttSettings;
+use settings::{MqttLimits, MqttSettings};
+use system::SystemTopics;
 
 /// The MQTT sessions of one node. Clones share their state.
 #[derive(Clone, Debug)]
@@ -28,13 +34,22 @@ pub struct Mqtt {
 #[derive(Debug)]
 struct MqttState {
     settings: MqttSettings,
+    limits: MqttLimits,
     hub: Hub,
+    /// The grants with which a client acts on an MQTT topic that is granted to it.
+    lent_role: Arc<Role>,
+    /// The bytes of retained messages that the node may accept before it asks for room again.
+    retained_allowance: AtomicU64,
+    system: SystemTopics,
 }
 
 impl Mqtt {
-    /// Creates the state of a listener.
-    pub fn new(service: Service, settings: MqttSettings) -> Self {
-        Self { service, state: Arc::new(MqttState { settings, hub: Hub::default() }) }
+    /// Creates the state that all listeners of a node share.
+    pub fn new(service: Service, settings: MqttSettings, limits: MqttLimits) -> Self {
+        let (lent_role, system) = (Arc::new(access::lent_role(&settings)), SystemTopics::new());
+        let (hub, retained_allowance) = Default::default();
+        let state = MqttState { settings, limits, hub, lent_role, retained_allowance, system };
+        Self { service, state: Arc::new(state) }
     }
 
     /// Returns the settings of the listener.

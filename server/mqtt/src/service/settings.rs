@@ -3,11 +3,36 @@
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use sprawl_core::ids::TopicName;
 use sprawl_core::tasks::mqtt::{MqttTopic, TopicFilter};
 use sprawl_server_service::messages::publish;
+
+/// The first level of the topics that only the broker publishes.
+const SYSTEM_LEVEL: &str = "$SYS";
+/// The topic that stores the events below `$SYS`.
+pub(super) static EVENTS_TOPIC: LazyLock<TopicName> =
+    LazyLock::new(|| "_events.mqtt".parse().expect("a valid topic name"));
+
+/// The limits on what clients store. They apply from feature level 9.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MqttLimits {
+    /// The maximum number of subscriptions of a session.
+    pub subscriptions_max: u32,
+    /// The maximum number of sessions of one principal in the cluster.
+    pub sessions_max: u32,
+    /// The maximum size of all retained messages, in bytes.
+    pub retained_bytes_max: u64,
+}
+
+impl Default for MqttLimits {
+    fn default() -> Self {
+        Self { subscriptions_max: 10_000, sessions_max: 1_000_000, retained_bytes_max: 2 << 30 }
+    }
+}
 
 /// The settings of the MQTT listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,6 +86,9 @@ impl MqttSettings {
 
     /// Returns the topic that stores the messages with an MQTT topic name.
     pub(crate) fn topic_of(&self, name: &MqttTopic) -> &TopicName {
+        if is_system(name.as_str()) {
+            return &EVENTS_TOPIC;
+        }
         let rule = self.rules.iter().find(|rule| rule.filter.matches(name));
         rule.map_or(&self.topic, |rule| &rule.topic)
     }
@@ -68,6 +96,9 @@ impl MqttSettings {
     /// Returns the topics that a filter can reach: those of the rules that overlap it, up to the
     /// first rule that covers it, and the default topic if none does.
     pub(crate) fn topics_of(&self, filter: &TopicFilter) -> Vec<TopicName> {
+        if is_system(filter.pattern()) {
+            return vec![EVENTS_TOPIC.clone()];
+        }
         let mut topics = Vec::new();
         for rule in self.rules.iter().filter(|rule| overlaps(&rule.filter, filter)) {
             add(&mut topics, &rule.topic);
@@ -110,6 +141,11 @@ impl fmt::Display for MqttRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}={}", self.filter, self.topic)
     }
+}
+
+/// Returns whether a name or a filter is below `$SYS`.
+pub(super) fn is_system(text: &str) -> bool {
+    text.split('/').next() == Some(SYSTEM_LEVEL)
 }
 
 fn add(topics: &mut Vec<TopicName>, topic: &TopicName) {

@@ -1,10 +1,12 @@
 //! One reader per partition of the mapped topics, for all of a node's subscribers.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use sprawl_core::ids::{Offset, TopicName};
 use sprawl_core::tasks::mqtt::LogPosition;
+use sprawl_core::time::WallTime;
 use sprawl_server_service::{MESSAGES_MAX, Page};
 
 use super::message::StoredMessage;
@@ -15,12 +17,24 @@ const READ_WAIT: Duration = Duration::from_secs(2);
 /// The pause after a failed read.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
+/// The delayed messages of a partition, by due time. The partition limits their number.
+type Delayed = BTreeSet<(WallTime, Offset)>;
+
 impl Mqtt {
-    /// Starts to read each partition from its position, unless it is being read already.
+    /// Starts to read each partition from its position, unless it is being read already. A new
+    /// partition of a topic that has subscribers is read from its first message.
     pub(super) fn ensure_tails(&self, starts: &[LogPosition]) {
         let mut hub = self.state.hub.lock();
-        for start in starts.iter().filter(|start| hub.tailed.insert(start.partition)) {
-            let (mqtt, start) = (self.clone(), start.clone());
+        let new = starts.iter().filter(|start| !hub.tailed.contains_key(&start.partition));
+        let first = |start: &LogPosition| match hub.is_tailing(&start.topic) {
+            true => LogPosition { offset: Offset(0), ..start.clone() },
+            false => start.clone(),
+        };
+        for start in new.map(first).collect::<Vec<_>>() {
+            if hub.tailed.insert(start.partition, start.clone()).is_some() {
+                continue;
+            }
+            let mqtt = self.clone();
             tokio::spawn(async move {
                 tokio::select! {
                     biased;
@@ -33,6 +47,7 @@ impl Mqtt {
 
     /// Reads a partition until its topic has been created again.
     async fn tail(&self, mut next: LogPosition) {
+        let mut delayed = Delayed::new();
         loop {
             let current = self.first_positions(&next.topic);
             self.ensure_tails(&current);
@@ -41,30 +56,63 @@ impl Mqtt {
                 self.state.hub.lock().tailed.remove(&next.partition);
                 return;
             }
+            self.dispatch_due(&next, &mut delayed).await;
+            let left =
+                |due: WallTime| Duration::from_millis(due.0.saturating_sub(self.service.now().0));
+            let wait = delayed.first().map_or(READ_WAIT, |(due, _)| left(*due).min(READ_WAIT));
             let place = (&next.topic, next.number);
-            match self.read_mapped(place, next.offset, MESSAGES_MAX, READ_WAIT).await {
-                Ok(page) if page.partition_id == next.partition => self.dispatch(page, &mut next),
+            match self.read_mapped(place, next.offset, MESSAGES_MAX, wait).await {
+                Ok(page) if page.partition_id == next.partition => {
+                    self.dispatch(page, &mut next, &mut delayed);
+                }
                 Ok(_) | Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
             }
         }
     }
 
-    fn dispatch(&self, page: Page, next: &mut LogPosition) {
-        let (state, settings) = (&self.state, self.settings());
-        let end = page.next.min(page.end).max(next.offset);
-        if state.hub.lock().has_subscriptions() {
-            for record in page.records {
-                next.offset = record.header().offset;
-                if let Some(stored) = StoredMessage::read(record, &next.topic, settings) {
-                    state.hub.lock().dispatch(
-                        &Arc::new(stored),
-                        next,
-                        self.service.mqtt_statistics(),
-                    );
-                }
+    fn dispatch(&self, page: Page, next: &mut LogPosition, delayed: &mut Delayed) {
+        let (hub, end) = (&self.state.hub, page.next.min(page.end).max(next.offset));
+        {
+            let mut hub = hub.lock();
+            if !hub.has_subscriptions() {
+                next.offset = end;
+                return hub.on_passed(next.partition, end);
             }
         }
+        for record in page.records {
+            next.offset = record.header().offset;
+            let stored = StoredMessage::read(record, &next.topic, self.settings());
+            // The position moves under the same lock, so a mailbox has all that follows (rule H11).
+            let mut hub = hub.lock();
+            match stored.map(|stored| (stored.due(), stored)) {
+                Some((Some(due), _)) => _ = delayed.insert((due, next.offset)),
+                Some((None, one)) => {
+                    hub.dispatch(&one.into(), next, self.service.mqtt_statistics())
+                }
+                None => {}
+            }
+            hub.on_passed(next.partition, next.offset.next());
+        }
         next.offset = end;
+        hub.lock().on_passed(next.partition, end);
+    }
+
+    /// Reads and passes on some delayed messages that are due (rule H12).
+    async fn dispatch_due(&self, of: &LogPosition, delayed: &mut Delayed) {
+        for _ in 0..MESSAGES_MAX {
+            let Some(&(_, offset)) = delayed.first().filter(|it| it.0 <= self.service.now()) else {
+                return;
+            };
+            let read = self.read_mapped((&of.topic, of.number), offset, 1, Duration::ZERO).await;
+            let Some(page) = read.ok().filter(|it| it.partition_id == of.partition) else { return };
+            delayed.pop_first();
+            let record = page.records.into_iter().find(|record| record.header().offset == offset);
+            let stored = record.and_then(|it| StoredMessage::read(it, &of.topic, self.settings()));
+            if let Some(stored) = stored.map(Arc::new) {
+                let position = LogPosition { offset, ..of.clone() };
+                self.state.hub.lock().dispatch(&stored, &position, self.service.mqtt_statistics());
+            }
+        }
     }
 
     /// Returns offset 0 of each partition of a topic.

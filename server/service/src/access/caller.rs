@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use sprawl_core::cluster::access::{ClientIdentity, Principal};
+use sprawl_core::cluster::access::{ClientIdentity, Principal, Role};
 use sprawl_core::ids::{IdHash, Source};
 use sprawl_core::time::WallTime;
 
@@ -46,6 +46,8 @@ pub struct Caller {
     pub address: IpAddr,
     /// The result of authentication; `None` before it, and if it is off.
     pub identity: Option<Arc<ClientIdentity>>,
+    /// Further grants for one operation, which its front end has authorized by a finer rule.
+    pub lent: Option<Arc<Role>>,
 }
 
 impl Caller {

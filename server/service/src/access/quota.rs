@@ -76,7 +76,13 @@ impl Service {
 impl ConnectionPermit {
     /// Returns the caller for requests that arrive on this connection.
     pub fn caller(&self, protocol: Protocol) -> Caller {
-        Caller { source: self.quota.source, protocol, address: self.address, identity: None }
+        Caller {
+            source: self.quota.source,
+            protocol,
+            address: self.address,
+            identity: None,
+            lent: None,
+        }
     }
 }
 
@@ -253,8 +259,13 @@ mod tests {
         assert!(proxied.try_reserve(200).is_none());
         let identity =
             ClientIdentity::new(Principal::bootstrap_admin(), Credential::Token(TokenId(1)));
-        let caller =
-            Caller { source: one.source, protocol, address, identity: Some(identity.into()) };
+        let caller = Caller {
+            source: one.source,
+            protocol,
+            address,
+            identity: Some(identity.into()),
+            lent: None,
+        };
         assert_eq!(proxied.assign(&caller, || Ok(None)), Ok(()));
         assert!(proxied.try_reserve(200).is_some());
         assert_eq!(quotas.connections(), 3);

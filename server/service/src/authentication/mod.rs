@@ -95,9 +95,13 @@ impl Service {
         caller: Caller,
         presented: Presented<'_>,
     ) -> Result<Caller, ServiceError> {
-        // The form decides, so that a user who is named `token` can still send a password.
-        let presented = if let Presented::Password(TOKEN_USER, password) = presented
+        // The form decides, so that a user who is named `token` can still send a password. A
+        // token may also come with its own name, as devices send it.
+        let is_named =
+            |token, user| self.token_principal(token).is_some_and(|it| it.name() == user);
+        let presented = if let Presented::Password(user, password) = presented
             && self.is_bearer(&password.0)
+            && (user == TOKEN_USER || is_named(&password.0, user))
         {
             Presented::Bearer(&password.0)
         } else {

@@ -88,7 +88,7 @@ fn validate_grant(grant: &Grant) -> Result<(), &'static str> {
         return Err("needs at least one action");
     }
     if grant.topics.is_empty() && grant.groups.is_empty() {
-        return Err("needs a pattern in topics or groups; '>' matches every name");
+        return Err("needs a pattern in topics, groups or mqtt_topics; '>' matches every name");
     }
     if grant.topics.iter().any(|pattern| pattern.as_str().starts_with("_sys.")) {
         return Err("the topics below _sys are internal, and cannot be granted");

@@ -170,7 +170,9 @@ impl Service {
             caller.identity.as_ref().ok_or_else(|| rejected("credentials are needed"))?;
         let permissions = view.access().permissions(identity, self.now());
         let permissions = permissions.map(|granted| granted.at(address_bits(caller.address)));
-        permissions.ok_or_else(|| rejected("the credential has expired or was revoked"))
+        let own =
+            permissions.ok_or_else(|| rejected("the credential has expired or was revoked"))?;
+        Ok(caller.lent.iter().cloned().fold(own, Permissions::with_grants_of))
     }
 }
 

@@ -66,6 +66,11 @@ impl SettleRequest {
         Self { tokens: tokens.collect(), settlement: Settlement::Ack }
     }
 
+    /// Extends the leases of such deliveries by the subscription's `ack_wait`.
+    pub fn extend_tracked(tokens: Vec<AckToken>) -> Self {
+        Self { settlement: Settlement::Extend { by: None }, ..Self::ack_tracked(tokens) }
+    }
+
     fn new(tokens: &[String], settlement: Settlement) -> Result<Self, ServiceError> {
         if tokens.len() > TOKENS_MAX {
             let reason = format!("more than {TOKENS_MAX}; send them in parts");

@@ -6,7 +6,6 @@ use anyhow::{Context as _, ensure};
 use sprawl_server::config::{Config, ExtraConfig, KafkaListenerConfig, ListenerConfig};
 use sprawl_server::kafka::{KafkaListener, KafkaOptions};
 use sprawl_server::settings::{AdvertisedAddress, SecuritySettings};
-use sprawl_server::tls::ClientTls;
 
 /// Binds the named listeners. `resolved` is the IP address of `--advertise-addr`.
 pub(super) fn bind(
@@ -69,20 +68,7 @@ fn open(
     }
     let mut listener = KafkaListener::new(name.to_owned(), socket, address);
     listener.authentication = authentication;
-    if own.tls == config.security.tls.options {
-        listener.tls.clone_from(&security.tls);
-    } else if let Some(options) = &own.tls {
-        if crate::tls::shares_ca_with_peers(options, config) {
-            tracing::warn!(
-                listener = name,
-                "client-ca and --peer-tls-ca share a CA, so only the cluster key keeps a client \
-                 from joining as a node; use separate CAs"
-            );
-        }
-        // The label lasts as long as the process.
-        let tls = ClientTls::start_named(format!("kafka:{name}").leak(), options)?;
-        security.certificates.push(tls.clone());
-        listener.tls = Some(tls);
-    }
+    listener.tls =
+        crate::tls::of_listener(format!("kafka:{name}"), own.tls.as_ref(), config, security)?;
     Ok(listener)
 }

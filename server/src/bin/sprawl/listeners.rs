@@ -4,10 +4,11 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context as _, anyhow};
-use sprawl_server::config::{Config, ListenerConfig, ProtocolConfig};
+use sprawl_server::config::{Config, ExtraConfig, ListenerConfig, ProtocolConfig};
 use sprawl_server::kafka::KafkaOptions;
+use sprawl_server::mqtt::{MqttListener, MqttOptions};
 use sprawl_server::serve::ProtocolListeners;
-use sprawl_server::settings::{AdvertisedAddress, Limits};
+use sprawl_server::settings::{AdvertisedAddress, Limits, SecuritySettings};
 use tokio::net::{TcpListener, TcpSocket};
 
 /// Listen backlog. The kernel may cap it at a lower value.
@@ -89,6 +90,36 @@ impl ConnectionLimits {
     }
 }
 
+/// Binds the further MQTT listeners.
+pub(super) fn bind_mqtt(
+    extras: &ExtraConfig,
+    config: &Config,
+    security: &mut SecuritySettings,
+) -> anyhow::Result<MqttOptions> {
+    let mut options = MqttOptions::default();
+    options.limits = extras.mqtt_limits;
+    let warn_if_exposed = |address: SocketAddr, tls: bool, authenticates: bool| {
+        if !(address.ip().to_canonical().is_loopback() || (tls && authenticates)) {
+            tracing::warn!(%address, tls, authenticates, "an MQTT listener beyond loopback lacks TLS or authentication");
+        }
+    };
+    let authenticates = security.requires_authentication();
+    if let Some(own) = extras.protocols.mqtt.as_ref().filter(|it| it.bind.ip() != config.http.ip())
+    {
+        warn_if_exposed(own.bind, security.tls.is_some(), authenticates);
+    }
+    for own in &extras.mqtt_listeners {
+        let context = || format!("listener {} of --mqtt-listeners", own.bind);
+        let mut listener = MqttListener::new(bind_socket(own.bind).with_context(context)?);
+        let label = format!("mqtt:{}", listener.socket.local_addr()?);
+        let tls = crate::tls::of_listener(label, own.tls.as_ref(), config, security);
+        listener.tls = tls.with_context(context)?;
+        warn_if_exposed(own.bind, listener.tls.is_some(), authenticates);
+        options.listeners.push(listener);
+    }
+    Ok(options)
+}
+
 /// Binds a listener with `SO_REUSEADDR`, so that lingering connections of a previous process do not
 /// block the port.
 pub(super) fn bind_socket(at: SocketAddr) -> io::Result<TcpListener> {
@@ -110,8 +141,8 @@ pub(super) fn listen(what: &str, at: SocketAddr) -> anyhow::Result<TcpListener> 
 pub(super) fn bind_hint(what: &str, port: u16, error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::AddrNotAvailable => {
-            // All ports for clients are bound on the address of the HTTP API.
-            let what = if what == "bind" { what } else { "http" };
+            // The other ports for clients are bound on the address of the HTTP API.
+            let what = if matches!(what, "bind" | "mqtt") { what } else { "http" };
             format!("set --{what}-addr to an address of this machine")
         }
         _ => format!("set --{what}-port to a port other than {port}"),
@@ -119,13 +150,17 @@ pub(super) fn bind_hint(what: &str, port: u16, error: &io::Error) -> String {
 }
 
 /// Returns the part of the startup line that names the listeners, such as `MQTT on ADDRESS, `.
-pub(super) fn describe(protocols: &ProtocolListeners, named: &KafkaOptions) -> io::Result<String> {
+pub(super) fn describe(
+    protocols: &ProtocolListeners,
+    (named, further): &(KafkaOptions, MqttOptions),
+) -> io::Result<String> {
     let kafka = protocols.kafka.as_ref().map(|(listener, _)| listener);
     let mqtt = protocols.mqtt.as_ref().map(|(listener, _)| listener);
     [("Kafka", kafka), ("MQTT", mqtt), ("gRPC", protocols.grpc.as_ref())]
         .into_iter()
         .filter_map(|(name, listener)| Some((name.to_owned(), listener?)))
         .chain(named.listeners.iter().map(|one| (format!("Kafka {}", one.name), &one.socket)))
+        .chain(further.listeners.iter().map(|one| ("MQTT".to_owned(), &one.socket)))
         .map(|(name, listener)| Ok(format!("{name} on {}, ", listener.local_addr()?)))
         .collect()
 }

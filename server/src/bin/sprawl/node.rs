@@ -31,7 +31,8 @@ use sprawl_io::storage::rocks::RocksOptions;
 use sprawl_server::config::{CliAction, Config, ExtraConfig, ObjectStoreConfig};
 use sprawl_server::host::Machine;
 use sprawl_server::kafka::KafkaOptions;
-use sprawl_server::serve::{Listeners, ProtocolListeners, serve_with_kafka};
+use sprawl_server::mqtt::MqttOptions;
+use sprawl_server::serve::{Listeners, ProtocolListeners, serve_with_options};
 use sprawl_server::settings::{Features, Limits, MonitorSettings, Settings};
 use sprawl_server::telemetry::{self, Telemetry};
 use sprawl_server::{VERSION, config};
@@ -131,6 +132,7 @@ async fn run_node(
     let cluster = cluster_options(&config, address, http)?;
     let protocols = protocols.into_listeners(&config, address.ip(), connections)?;
     let kafka = crate::kafka::bind(&extras, &config, address.ip(), &mut security)?;
+    let options = (kafka, crate::listeners::bind_mqtt(&extras, &config, &mut security)?);
     let node = start_node(&config, &data, sockets, cluster).await?;
     if let Some(bytes) = extras.dedup_max_bytes {
         node.set_dedup_budget(bytes as usize).await;
@@ -140,7 +142,7 @@ async fn run_node(
     // Clients that connect in the meantime wait in the listen backlog instead of being rejected.
     await_startup(&node).await;
     crate::self_repair::start(&node, data.clone(), extras.scrub_rate);
-    announce(&config, &node, &listeners, &protocols, &kafka, &data)?;
+    announce(&config, &node, &listeners, &protocols, &options, &data)?;
     let settings = Settings {
         address: advertised(&config),
         entropy: entropy()?,
@@ -158,7 +160,7 @@ async fn run_node(
         security,
     };
     let stop = wait_for_stop(signals, node.clone(), memory.as_ref().map(|memory| memory.0.clone()));
-    serve_with_kafka(listeners, protocols, kafka, node.clone(), settings, features, stop).await;
+    serve_with_options(listeners, protocols, options, node.clone(), settings, features, stop).await;
     let ended = node.shutdown().await;
     drop(memory);
     exit_result(ended)
@@ -437,7 +439,7 @@ fn announce(
     node: &NodeHandle,
     listeners: &Listeners,
     protocols: &ProtocolListeners,
-    kafka: &KafkaOptions,
+    options: &(KafkaOptions, MqttOptions),
     data: &Path,
 ) -> anyhow::Result<()> {
     let (name, at) = (&node.identity().name, advertised(config));
@@ -446,7 +448,7 @@ fn announce(
         Some(listener) => format!("health on http://{}, ", listener.local_addr()?),
         None => String::new(),
     };
-    let others = listeners::describe(protocols, kafka)?;
+    let others = listeners::describe(protocols, options)?;
     let url = format!("{}://{http}", crate::tls::scheme(config));
     let printed = print(&format!(
         "sprawl {VERSION}: node {name} at {at}, HTTP on {url}, {health}{others}data in {data}\n"

@@ -86,3 +86,27 @@ pub(super) fn shares_ca_with_peers(tls: &ClientTlsOptions, config: &Config) -> b
         [client_ca, &peer.ca].map(|path| read_certificates(path).unwrap_or_default());
     clients.iter().any(|ca| peers.contains(ca))
 }
+
+/// Returns the TLS of a further listener, which shares the node's if its options are the same.
+pub(super) fn of_listener(
+    label: String,
+    options: Option<&sprawl_server::tls_options::ClientTlsOptions>,
+    config: &Config,
+    security: &mut SecuritySettings,
+) -> anyhow::Result<Option<std::sync::Arc<ClientTls>>> {
+    if options == config.security.tls.options.as_ref() {
+        return Ok(security.tls.clone());
+    }
+    let Some(options) = options else { return Ok(None) };
+    if shares_ca_with_peers(options, config) {
+        tracing::warn!(
+            listener = label,
+            "client-ca and --peer-tls-ca share a CA, so only the cluster key keeps a client from \
+             joining as a node; use separate CAs"
+        );
+    }
+    // The label lasts as long as the process.
+    let tls = ClientTls::start_named(label.leak(), options)?;
+    security.certificates.push(tls.clone());
+    Ok(Some(tls))
+}

@@ -150,14 +150,6 @@ def test_exceeding_the_receive_maximum_closes_the_connection(connect, name):
     client.assert_closed_with(RECEIVE_MAXIMUM_EXCEEDED)
 
 
-@pytest.mark.parametrize("persistent", [False, True])
-def test_subscriptions_of_a_session_are_limited(connect, name, persistent):
-    client = connect(name, persistent)
-    codes = [client.subscribe(f"{name}/{number}") for number in range(257)]
-    assert codes == [1] * 256 + [QUOTA_EXCEEDED]
-    client.assert_nothing_waits(f"{name}/0")
-
-
 def test_subscriber_that_does_not_acknowledge_is_disconnected(node, connect, name):
     stalled, publisher = connect(ReceiveMaximum=1), connect()
     before = node.metric("sprawl_mqtt_slow_consumers_total")

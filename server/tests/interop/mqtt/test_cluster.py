@@ -1,6 +1,8 @@
 """Three nodes, of which each is killed in turn."""
 
 import contextlib
+import signal
+import time
 
 import pytest
 from mqtt_nodes import MqttNode
@@ -63,6 +65,21 @@ def test_session_is_taken_over_through_another_node(cluster, connect, name):
         old.assert_closed_with(TAKEN_OVER)
         assert client.connack.session_present
         client.assert_nothing_waits(name)
+
+
+def test_pause_of_a_node_fires_no_will(cluster, connect, name):
+    watcher = connect(cluster[0])
+    watcher.subscribe(name)
+    device = connect(cluster[1], name, will=Will(name))
+    cluster[1].process.send_signal(signal.SIGSTOP)
+    try:
+        time.sleep(4)
+    finally:
+        cluster[1].process.send_signal(signal.SIGCONT)
+    device.publish(name, b"online")
+    assert watcher.receive().payload == b"online"
+    device.disconnect()
+    wait_for("full ISRs", lambda: is_in_sync(cluster[0]), RECOVERY_SECONDS_MAX)
 
 
 @pytest.mark.parametrize("victim", [0, 1, 2])

@@ -1,6 +1,7 @@
 """Messages that cross between MQTT, HTTP and Kafka, and the rules that map them to topics."""
 
 import base64
+import time
 
 import pytest
 from mqtt_nodes import MqttNode
@@ -80,3 +81,17 @@ def test_header_that_mqtt_cannot_express_does_not_block_delivery(node, connect, 
     client.subscribe(name)
     node.kcat("-P", "-t", "devices", "-K", ":", "-H", b"binary=\xff", text=f"{name}:value\n")
     assert client.receive().payload == b"value"
+
+
+@pytest.mark.parametrize("kind", ["clean", "persistent", "qos0", "shared"])
+def test_delayed_message_waits_and_holds_no_other_back(node, connect, name, kind):
+    client = connect(name, kind in ("persistent", "qos0"))
+    client.subscribe(f"$share/g/{name}" if kind == "shared" else name, int(kind != "qos0"))
+    body = {"topic": "devices", "key": name, "headers": {"mqtt-retain": "1"}}
+    node.call("POST", "/publish", {**body, "payload": "never", "delay": "1h"})
+    node.call("POST", "/publish", {**body, "payload": "now"})
+    assert client.receive().payload == b"now"
+    began = time.monotonic()
+    node.call("POST", "/publish", {**body, "payload": "soon", "delay": "1s"})
+    assert client.receive().payload == b"soon"
+    assert time.monotonic() - began > 0.9

@@ -2,6 +2,8 @@
 
 import ssl
 import time
+import urllib.error
+import urllib.request
 
 import pytest
 from mqtt_nodes import MqttNode, run
@@ -188,3 +190,46 @@ def test_connection_quota_rejects_a_further_connection(node, connect, dial):
     assert dial().connect(password=token).code == QUOTA_EXCEEDED
     first.disconnect()
     wait_for("a free connection", lambda: dial().connect(password=token).code == 0)
+
+
+def create_device(node, name, *filters):
+    """Returns the credentials of a token whose role has only grants on MQTT topics."""
+    grant = {"actions": ["publish", "consume"], "mqtt_topics": list(filters)}
+    role = node.call("POST", "/auth/roles", {"name": name, "grants": [grant]})
+    assert role["grants"] == [{**grant, "topics": [], "groups": []}]
+    return {"user": name, "password": create_token(node, name, [name])}
+
+
+def test_one_rule_confines_each_device_to_its_own_topics(node, connect, dial):
+    own = create_device(node, "dev-a", "devices/{username}/#", "by-id/{client_id}")
+    device, root = connect("a", persistent=True, **own), connect(**ROOT)
+    root.publish("devices/dev-b/state", b"secret", retain=True)
+    for name in ("devices/dev-b/state", "devices/+/state", "#", "by-id/b", "$share/g/devices/#"):
+        assert device.subscribe(name) == NOT_AUTHORIZED
+    for qos in (1, 2):
+        assert device.try_publish("devices/dev-b/state", b"", qos, retain=True) == NOT_AUTHORIZED
+    assert dial().connect(will=Will("devices/dev-b/state"), **own).code == NOT_AUTHORIZED
+    assert connect("+", **own).subscribe("by-id/+") == NOT_AUTHORIZED
+
+    for name in ("devices/dev-a/#", "$share/g/by-id/a"):
+        assert device.subscribe(name) == 1
+    device.assert_nothing_waits("devices/dev-a/state")
+    device.assert_nothing_waits("by-id/a")
+    connect(will=Will("devices/dev-a/state"), **own).close()
+    assert device.receive().payload == b"gone"
+
+
+def test_grant_on_mqtt_topics_gives_nothing_over_http(node):
+    token = create_device(node, "dev-c", "#")["password"]
+    url = f"https://127.0.0.1:{node.http_port}/topics/mqtt/messages"
+    request = urllib.request.Request(url, headers={"Authorization": f"Bearer {token}"})
+    with pytest.raises(urllib.error.HTTPError, match="403"):
+        urllib.request.urlopen(request, context=ssl.create_default_context(cafile=node.certificate))
+
+
+def test_removing_a_grant_on_mqtt_topics_closes_the_connection(node, connect):
+    device = connect(**create_device(node, "dev-d", "a/#"))
+    assert device.subscribe("a/b") == 1
+    grant = {"actions": ["consume"], "mqtt_topics": ["a/c"]}
+    node.call("PUT", "/auth/roles/dev-d", {"grants": [grant]})
+    device.assert_closed_with(NOT_AUTHORIZED)

@@ -79,12 +79,34 @@ def test_shared_subscription_gets_qos_1_at_most_and_no_retained_messages(connect
     client.assert_nothing_waits(name)
 
 
-def test_first_expiry_in_the_receive_window_costs_no_attempt(node, connect, name):
-    member = connect()
-    member.subscribe(f"$share/expiry/{name}")
+def test_connected_member_gets_no_message_twice(node, connect, name):
+    member, publisher = connect(), connect()
+    member.subscribe(f"$share/slow/{name}")
     ids = [one["id"] for one in node.get("/subscriptions")["subscriptions"]]
-    (shared,) = (one for one in ids if one.startswith("mqtt-share.expiry."))
-    node.call("PATCH", f"/subscriptions/{shared}", {"max_deliver": 1, "ack_wait": "1s"})
-    connect().publish(name, b"work")
-    member.expect(PUBLISH)
-    assert member.receive().payload == b"work"
+    (shared,) = (one for one in ids if one.startswith("mqtt-share.slow."))
+    node.call("PATCH", f"/subscriptions/{shared}", {"max_deliver": 1, "ack_wait": "3s"})
+    publisher.publish(name, b"work")
+    work = member.expect(PUBLISH)
+    assert select.select([member.socket], [], [], 5)[0] == []
+    member.acknowledge(work)
+    member.assert_nothing_waits(name)
+
+
+def test_slow_members_get_equal_parts_of_a_burst(connect, name):
+    members, publisher = [connect(), connect()], connect()
+    for member in members:
+        member.subscribe(f"$share/g/{name}")
+    for payload in numbered(32):
+        publisher.send_publish(name, payload)
+    parts = [[member.expect(PUBLISH).payload for _ in range(16)] for member in members]
+    assert sorted(parts[0] + parts[1]) == sorted(numbered(32))
+
+
+def test_share_ends_with_its_last_session(connect, name):
+    first, publisher, second = connect(name), connect(), connect()
+    first.subscribe(f"$share/g/{name}")
+    first.disconnect()
+    for payload in numbered(20):
+        publisher.publish(name, payload)
+    second.subscribe(f"$share/g/{name}")
+    second.assert_nothing_waits(name)

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sprawl_core::broker::log::Record;
 use sprawl_core::ids::{ChangeIndex, EntryIndex, Epoch, Offset, PartitionId};
+use sprawl_core::tasks::PageStore;
+use sprawl_core::testing::MemoryPages;
 use sprawl_core::time::WallTime;
 use sprawl_io::storage::{
     Batch, Cell, CommitError, Disk, OpenError, Progress, ReadError, ReadRange, Reclaim, Storage,
@@ -38,6 +40,10 @@ impl Disk for SimDisk {
             state.generation
         };
         Ok(SimStorage { disk: self.clone(), generation, store: OpenStore::open(self).await? })
+    }
+
+    fn page_store(&self) -> Result<Option<Arc<dyn PageStore>>, OpenError> {
+        Ok(Some(Arc::new(MemoryPages::default())))
     }
 }
 

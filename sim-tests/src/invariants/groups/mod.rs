@@ -137,7 +137,8 @@ impl GroupHistory {
     /// Checks the tables of a node's tasks.
     pub(crate) fn on_task_step(&mut self, host: &TaskHost, findings: &Findings) {
         for task in host.tasks() {
-            self.tasks.on_step(task, self.logs.messages(task.partition), findings);
+            let whole = || host.whole_table(task.partition).expect("a loaded task");
+            self.tasks.on_step(task, whole, self.logs.messages(task.partition), findings);
         }
     }
 }

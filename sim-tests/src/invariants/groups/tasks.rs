@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use sprawl_core::broker::log::{ExtendedMessage, Record};
 use sprawl_core::ids::{Epoch, Offset, PartitionId};
-use sprawl_core::tasks::{TaskStatus, batch_epoch};
+use sprawl_core::tasks::{Table, TaskStatus, batch_epoch};
 
 use crate::invariants::Findings;
 
@@ -17,13 +17,20 @@ pub(crate) struct TaskChecker {
 }
 
 impl TaskChecker {
-    /// Checks a task's table against the committed messages of its partition.
-    pub(super) fn on_step(&mut self, task: TaskStatus<'_>, log: &[Record], findings: &Findings) {
+    /// Checks a task's table against the committed messages of its partition. `whole` returns the
+    /// table with its paged rows.
+    pub(super) fn on_step(
+        &mut self,
+        task: TaskStatus<'_>,
+        whole: impl FnOnce() -> Table,
+        log: &[Record],
+        findings: &Findings,
+    ) {
         let TaskStatus { partition, epoch, table, end } = task;
         if !self.compared.insert((partition, epoch, end, table.checksum())) {
             return;
         }
-        if !log.get(..end.0 as usize).is_some_and(|log| table.iter().eq(&fold(log))) {
+        if !log.get(..end.0 as usize).is_some_and(|log| whole().iter().eq(&fold(log))) {
             let detail = format!(
                 "the task of partition {partition} in epoch {epoch} has another table than the \
                  messages below offset {end}"
@@ -66,8 +73,6 @@ pub(super) fn check_writer(partition: PartitionId, entry: &Record, findings: &Fi
 
 #[cfg(test)]
 mod tests {
-    use sprawl_core::tasks::Table;
-
     use super::*;
     use crate::invariants::fixtures::{HOLDS, P, draft, sealed, violations_of};
 
@@ -83,7 +88,9 @@ mod tests {
         let found = [1, 2, 3].map(|end| {
             let task =
                 TaskStatus { partition: P, epoch: Epoch(1), table: &table, end: Offset(end) };
-            violations_of(|findings| TaskChecker::default().on_step(task, &log, findings))
+            violations_of(|findings| {
+                TaskChecker::default().on_step(task, || table.clone(), &log, findings)
+            })
         });
         assert_eq!(found[0], HOLDS);
         assert_eq!(found[1..], [["TableIsFoldOfLog"]; 2]);

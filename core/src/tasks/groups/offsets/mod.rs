@@ -62,6 +62,9 @@ struct HeldReply {
 pub(super) type Written = Vec<PartitionId>;
 
 impl Offsets {
+    /// The starts of the keys of the rows that need not stay in memory.
+    pub(super) const PAGED: &[&[u8]] = &[rows::SETTLED_PREFIX];
+
     pub(super) fn load(ctx: &TaskContext<'_>) -> Self {
         let (commits, transactions) = (Commits::load(ctx), TransactionalOffsets::load(ctx));
         Self { commits, transactions, settled: Settled::load(ctx), ..Self::default() }

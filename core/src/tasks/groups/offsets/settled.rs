@@ -16,7 +16,9 @@ use crate::time::Time;
 use crate::wire;
 use crate::zoo::{Bug, planted};
 
-/// The table size from which no row is added, so that members and commits find room.
+/// The size of the rows from which none is added. Further offsets are read from their cursors.
+const BYTES_MAX: usize = 2 << 30;
+/// The same for the whole table below feature level 9, so that members and commits find room.
 const TABLE_BYTES_SHARE: usize = TABLE_BYTES_MAX / 4 * 3;
 /// The maximum numbers of imports that wait, and that are in flight.
 const QUEUED_MAX: usize = 65_536;
@@ -41,8 +43,14 @@ pub(super) struct Settled {
 
 impl Settled {
     pub(super) fn load(ctx: &TaskContext<'_>) -> Self {
-        let keys = ctx.scan(SETTLED_PREFIX).filter_map(|(key, _)| parse_key(key));
-        Self { unswept: keys.map(|((id, _), _)| id).collect(), ..Self::default() }
+        let (mut settled, mut from) = (Self::default(), Vec::new());
+        while let Some((key, _)) = ctx.scan_paged(SETTLED_PREFIX, &from).next() {
+            // One row of each group is enough. No encoded number starts with 0xff.
+            let id = parse_key(&key).map(|((id, _), _)| id);
+            from = [&id.as_ref().map_or_else(|| key.to_vec(), prefix_of)[..], &[0xff]].concat();
+            settled.unswept.extend(id);
+        }
+        settled
     }
 
     pub(super) fn get(
@@ -50,7 +58,7 @@ impl Settled {
         vacancy: Vacancy,
         ctx: &TaskContext<'_>,
     ) -> Option<Option<CommittedOffset>> {
-        let (generation, row) = decode(ctx.get(&row_key(key))?)?;
+        let (generation, row) = decode(&ctx.read(&row_key(key))?)?;
         (vacancy == Some(generation)).then_some(row.commit)
     }
 
@@ -62,12 +70,14 @@ impl Settled {
         ctx: &mut TaskContext<'_>,
     ) -> bool {
         let name = row_key(key);
-        let old_bytes = ctx.get(&name).map(|old| old.len());
+        let old_bytes = ctx.read(&name).map(|old| old.len());
         if old_bytes.is_some() && planted(Bug::SettledOffsetKept) {
             return true;
         }
-        let has_room =
-            ctx.table_bytes() < TABLE_BYTES_SHARE && ctx.has_room_for(key.0.0.as_str(), 1);
+        let has_room = match ctx.is_table_large() {
+            true => ctx.paged(SETTLED_PREFIX).bytes < BYTES_MAX,
+            false => ctx.table_bytes() < TABLE_BYTES_SHARE && ctx.has_room_for(key.0.0.as_str(), 1),
+        };
         let value = vacancy.map(|generation| wire::encode(&(generation, row)));
         match value.filter(|value| has_room || Some(value.len()) <= old_bytes) {
             Some(value) => ctx.put(&name, value).is_ok(),
@@ -78,7 +88,7 @@ impl Settled {
     /// Forgets an offset, because its cursor changes without the coordinator.
     pub(super) fn forget(&mut self, key: &Key, ctx: &mut TaskContext<'_>) {
         self.cancel_import(key);
-        if ctx.get(&row_key(key)).is_some() {
+        if ctx.read(&row_key(key)).is_some() {
             ctx.delete(&row_key(key)).expect("the offsets of one request fit a step");
         }
     }
@@ -123,8 +133,7 @@ impl Settled {
             }
         }
         let Some(id) = self.unswept.pop_first() else { return };
-        let prefix = [SETTLED_PREFIX, &wire::encode(&id)].concat();
-        let obsolete = ctx.scan(&prefix).filter(|(key, value)| {
+        let obsolete = ctx.scan_paged(&prefix_of(&id), &[]).filter(|(key, value)| {
             let row = parse_key(key).zip(decode(value));
             row.is_none_or(|(key, (_, row))| is_obsolete(&key, &row, ctx.view))
         });
@@ -138,6 +147,10 @@ impl Settled {
         let imports = !self.queued.is_empty() && self.in_flight.len() < IN_FLIGHT_MAX;
         (imports || !self.unswept.is_empty()).then_some(Time(0))
     }
+}
+
+fn prefix_of(group: &SubscriptionId) -> Vec<u8> {
+    [SETTLED_PREFIX, &wire::encode(group)].concat()
 }
 
 fn row_key((group, partition): &Key) -> Vec<u8> {

@@ -42,6 +42,13 @@ function GrantFields({ grant, number }: { grant: Grant; number: number }) {
           placeholder="billing.*"
         />
       </div>
+      <Field
+        name={`mqtt${number}`}
+        label="MQTT topics, one per line"
+        initial={grant.mqtt_topics?.join("\n") ?? ""}
+        placeholder="devices/{username}/#"
+        rows={2}
+      />
     </fieldset>
   );
 }
@@ -51,6 +58,7 @@ function readGrant(read: Read, number: number): Grant {
     actions: ACTIONS.filter((action) => read(`${action}${number}`)),
     topics: list(read(`topics${number}`)),
     groups: list(read(`groups${number}`)),
+    mqtt_topics: read(`mqtt${number}`).split("\n").filter(Boolean),
   };
 }
 
@@ -64,7 +72,7 @@ function RoleForm({ role }: { role?: Role }) {
       cluster: read("cluster"),
       grants: grants
         .map((_, index) => readGrant(read, index + 1))
-        .filter(({ actions, topics, groups }) => [...actions, ...topics, ...groups].length > 0),
+        .filter((grant) => Object.values(grant).flat().length > 0),
       members: read("members")
         .split("\n")
         .map((member) => member.trim())

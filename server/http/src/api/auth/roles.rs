@@ -33,13 +33,18 @@ pub(super) struct RoleGrant {
     /// Patterns of subscription and consumer group ids.
     #[serde(default)]
     groups: Vec<String>,
+    /// Filters of MQTT topics, for MQTT clients. A level may be `{principal}`, `{username}`,
+    /// `{certificate}` or `{client_id}`. Left out if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    mqtt_topics: Vec<String>,
 }
 
 impl RoleGrant {
     pub(super) fn of(grant: &Grant) -> Self {
         Self {
             actions: texts(grant.actions.iter().map(|action| action.name())),
-            topics: texts(&grant.topics),
+            topics: texts(grant.topics.iter().filter(|one| one.mqtt_filter().is_none())),
+            mqtt_topics: texts(grant.topics.iter().filter_map(GrantPattern::mqtt_filter)),
             groups: texts(&grant.groups),
         }
     }
@@ -51,9 +56,16 @@ impl RoleGrant {
                 invalid(&format!("{field}.actions"), rule)
             })
         };
+        let actions = self.actions.iter().map(action).collect::<Result<_, _>>()?;
+        let mut topics: Vec<GrantPattern> = parse_all(&format!("{field}.topics"), &self.topics)?;
+        for filter in &self.mqtt_topics {
+            let refuse =
+                |error| invalid(&format!("{field}.mqtt_topics"), format!("'{filter}': {error}"));
+            topics.push(GrantPattern::of_mqtt(filter).map_err(refuse)?);
+        }
         Ok(Grant {
-            actions: self.actions.iter().map(action).collect::<Result<_, _>>()?,
-            topics: parse_all::<GrantPattern, _>(&format!("{field}.topics"), &self.topics)?,
+            actions,
+            topics,
             groups: parse_all::<GrantPattern, _>(&format!("{field}.groups"), &self.groups)?,
         })
     }

@@ -44,6 +44,7 @@ pub fn start_metric_export(state: &ApiState) -> Option<JoinHandle<()>> {
 async fn scrape(state: &ApiState) -> Result<Vec<Family>, String> {
     let identity = ClientIdentity::new(Principal::bootstrap_admin(), Credential::AdminToken);
     let caller = Caller {
+        lent: None,
         source: Source::NODE,
         protocol: Protocol::Http,
         address: Ipv4Addr::LOCALHOST.into(),

@@ -1,7 +1,9 @@
 //! The identity of a connection, and its calls to the session task.
 
+use std::borrow::Cow;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use sprawl_core::cluster::access::Action;
 use sprawl_core::tasks::mqtt::{
     Disconnect, MqttTopic, OPERATIONS_MAX, Operation, SessionEpoch, SessionError, SessionReply,
     SessionRequest, Update, Updated,
@@ -39,24 +41,45 @@ impl SessionContext {
         operations: Vec<Operation>,
         wanted: Wanted,
     ) -> Result<(Vec<Result<(), SessionError>>, Updated), SessionFailure> {
-        if operations.len() <= OPERATIONS_MAX
-            && let Ok(updated) = self.update_atomically(operations.clone(), wanted).await?
-        {
-            return Ok((vec![Ok(()); operations.len()], updated));
+        let is_single = operations.len() <= OPERATIONS_MAX;
+        let (mut results, mut rest) = (Vec::new(), &operations[..]);
+        loop {
+            let (part, later) = rest.split_at(rest.len().min(OPERATIONS_MAX));
+            match self
+                .update_atomically(part.to_vec(), if is_single { wanted } else { (0, 0) })
+                .await?
+            {
+                Ok(updated) if is_single => return Ok((vec![Ok(()); part.len()], updated)),
+                Ok(_) => results.extend(vec![Ok(()); part.len()]),
+                // A rejection does not name the operation that caused it.
+                Err(_) => {
+                    for operation in part {
+                        let alone = self.update_atomically(vec![operation.clone()], (0, 0)).await?;
+                        results.push(alone.map(drop));
+                    }
+                }
+            }
+            rest = later;
+            if rest.is_empty() {
+                return Ok((
+                    results,
+                    Updated { deliveries: Vec::new(), has_more: self.is_persistent },
+                ));
+            }
         }
-        // A rejection does not name the operation that caused it.
-        let mut results = Vec::new();
-        for operation in operations {
-            results.push(self.update_atomically(vec![operation], (0, 0)).await?.map(drop));
-        }
-        Ok((results, Updated { deliveries: Vec::new(), has_more: self.is_persistent }))
+    }
+
+    /// Returns the caller that performs an action on an MQTT topic or a filter.
+    pub(super) fn acting(&self, action: Action, on: &str) -> Result<Cow<'_, Caller>, ServiceError> {
+        self.mqtt.acting((&self.caller, &self.client), action, on)
     }
 
     /// Checks that the caller may still publish its will.
     pub(super) fn authorize_will(&self) -> Result<(), ServiceError> {
         let Some(name) = &self.will_topic else { return Ok(()) };
         let topic = self.mqtt.settings().topic_of(name);
-        self.mqtt.service.authorize(&self.caller, Need::Publish(topic))
+        let caller = self.acting(Action::Publish, name.as_str())?;
+        self.mqtt.service.authorize(&caller, Need::Publish(topic))
     }
 
     /// Tells the session task that the connection has ended. Returns whether it has answered.

@@ -132,7 +132,7 @@ impl SessionContext {
         let answers = batch.iter().filter_map(|waiting| match &waiting.request {
             ClientRequest::Publish(Publication { packet_id, message }) => {
                 let outcome = if waiting.is_repeat { Ok(()) } else { outcomes.next()? };
-                Some(SessionEvent::Published(*packet_id, message.qos, outcome.map_err(Into::into)))
+                Some(SessionEvent::Published(*packet_id, message.qos, outcome))
             }
             ClientRequest::Release(id) => Some(SessionEvent::Released(*id)),
             ClientRequest::Subscribe(..) | ClientRequest::Unsubscribe(..) => None,
@@ -148,6 +148,7 @@ impl SessionContext {
         batch: Vec<Waiting>,
         wanted: Wanted,
     ) -> Result<(Vec<SessionEvent>, Updated), SessionFailure> {
+        let save = operations.iter().position(|one| matches!(one, Operation::Save { .. }));
         // Each answer, with the place of the operation that it depends on.
         let mut answers: Vec<(Option<usize>, SessionEvent)> = Vec::new();
         for (at, operation) in operations.iter().enumerate() {
@@ -171,10 +172,7 @@ impl SessionContext {
                         operations.len() - 1
                     });
                     let (at, outcome) = (place.as_ref().ok().copied(), place.map(drop));
-                    answers.push((
-                        at,
-                        SessionEvent::Published(packet_id, qos, outcome.map_err(Into::into)),
-                    ));
+                    answers.push((at, SessionEvent::Published(packet_id, qos, outcome)));
                 }
                 ClientRequest::Release(id) => {
                     answers.push((Some(operations.len()), SessionEvent::Released(id)));
@@ -185,6 +183,9 @@ impl SessionContext {
         }
         let (results, updated) = self.update(operations, wanted).await?;
         let mut events = Vec::new();
+        if let Some(Err(error)) = save.map(|at| results[at]) {
+            return Err(error.into());
+        }
         for (at, mut event) in answers {
             if let Some(Err(error)) = at.map(|at| results[at]) {
                 let SessionEvent::Published(_, _, outcome) = &mut event else {

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use sprawl_core::level::OWNERS_LEVEL;
 use sprawl_core::tasks::mqtt::{
-    CLIENT_ID_BYTES_MAX, Connect, Connected, ConnectionId, SessionError, SessionReply,
-    SessionRequest, Will,
+    CLIENT_ID_BYTES_MAX, Connect, Connected, ConnectionId, Opened, RETAINED_PARTITION,
+    SessionError, SessionReply, SessionRequest, Will,
 };
 use sprawl_server_service::mqtt::unexpected_reply;
 use sprawl_server_service::{Caller, ServiceError};
@@ -17,9 +17,10 @@ use tokio::time::{sleep, timeout};
 
 use super::context::SessionContext;
 use super::protocol::{ConnectRequest, SessionFailure};
-use super::{MqttSession, Registration};
+use super::{MqttSession, Registration, Resumed};
 use crate::Mqtt;
 use crate::service::calls::{Retries, retry};
+use crate::service::hub::Feed;
 
 /// The longest time for which a connection waits until its client's previous one has ended.
 const PREDECESSOR_WAIT_MAX: Duration = Duration::from_secs(3);
@@ -45,7 +46,8 @@ impl Mqtt {
         let will = match will {
             Some((message, delay_secs)) => {
                 // The session task knows no quotas, so a will is charged in advance (rule Z11).
-                let admitted = timeout(WILL_WAIT_MAX, self.admit_to_outbox(&caller, &message));
+                let admitted =
+                    timeout(WILL_WAIT_MAX, self.admit_to_outbox((&caller, &client), &message));
                 let topic = admitted.await.map_err(|_| ServiceError::timed_out())??;
                 Some(Will { topic, message, delay_secs })
             }
@@ -60,10 +62,14 @@ impl Mqtt {
             caller.identity.as_ref().map(|one| one.principal.to_string()).unwrap_or_default();
         let connect =
             Connect { client: client.clone(), owner, connection, clean_start, expiry_secs, will };
-        let mut connected = self.connect_session(&caller, connect).await?;
+        let mut accepted = self.connect_session(&caller, connect).await?;
         registration.may_be_open = true;
-        let Connected { epoch, is_persistent, session_present, .. } = connected;
-        self.state.hub.lock().mailbox(number).is_persistent = is_persistent;
+        let Connected { epoch, is_persistent, session_present, .. } = accepted.connected;
+        self.state.hub.lock().mailbox(number).feed = match accepted.progress {
+            Some(_) => Feed::Cursors,
+            None if is_persistent => Feed::Queue,
+            None => Feed::Hub,
+        };
         let (mqtt, sequence) = (self.clone(), AtomicU64::new(0));
         let context = SessionContext {
             mqtt,
@@ -75,12 +81,18 @@ impl Mqtt {
             will_topic,
             sequence,
         };
-        if let Err(error) = context.resume(&mut connected.subscriptions).await {
-            // A refused connection has no will.
-            registration.may_be_open = !context.disconnect(true, None).await;
-            return Err(error.into());
-        }
-        let session = MqttSession::new(Arc::new(context), registration, connected, receive_max);
+        let has_cursors = accepted.progress.is_some();
+        let ends = match context.resume(&mut accepted.connected.subscriptions, has_cursors).await {
+            Ok(ends) => ends,
+            Err(error) => {
+                // A refused connection has no will.
+                registration.may_be_open = !context.disconnect(true, None).await;
+                return Err(error.into());
+            }
+        };
+        self.announce((&context.caller, &context.client), epoch, None);
+        let session =
+            MqttSession::new(Arc::new(context), registration, (accepted, ends), receive_max);
         Ok((session, session_present))
     }
 
@@ -101,37 +113,55 @@ impl Mqtt {
         &self,
         caller: &Caller,
         connect: Connect,
-    ) -> Result<Connected, SessionFailure> {
+    ) -> Result<Resumed, SessionFailure> {
         let needs_owner = connect.will.is_some() && self.service.view().level >= OWNERS_LEVEL;
-        let request = match self.service.owner_for(caller)?.filter(|_| needs_owner) {
-            Some(owner) => SessionRequest::ConnectAs(Box::new(connect), Box::new(owner)),
-            None => SessionRequest::Connect(Box::new(connect)),
-        };
+        let owner = self.service.owner_for(caller)?.filter(|_| needs_owner).map(Box::new);
+        let sessions_max = self.state.limits.sessions_max.div_ceil(RETAINED_PARTITION);
         let mut retries = Retries::new();
         let reply = loop {
+            let connect = Box::new(connect.clone());
+            let request = match owner.clone() {
+                owner if self.has_large_tables() => {
+                    SessionRequest::Open { connect, owner, sessions_max }
+                }
+                Some(owner) => SessionRequest::ConnectAs(connect, owner),
+                None => SessionRequest::Connect(connect),
+            };
             match self.service.call_session_task(&request).await {
                 Ok(reply) => break reply,
                 Err(error) if error.may_be_stored() => return Err(error.into()),
                 Err(error) => retries.wait(error).await?,
             }
         };
-        if let SessionReply::Refused(error) = reply {
-            return Err(error.into());
+        match reply {
+            SessionReply::Refused(error) => Err(error.into()),
+            SessionReply::Opened(opened) => {
+                let Opened { connected, progress, starts, has_queued, .. } = *opened;
+                Ok(Resumed { connected, progress, starts, has_queued })
+            }
+            SessionReply::Connected(connected) => {
+                let has_queued = connected.session_present;
+                Ok(Resumed { connected, progress: None, starts: Vec::new(), has_queued })
+            }
+            _ => Err(unexpected_reply().into()),
         }
-        let SessionReply::Connected(connected) = reply else {
-            return Err(unexpected_reply().into());
-        };
-        Ok(connected)
     }
 }
 
 impl MqttSession {
+    /// Logs and publishes the end of the connection.
+    pub(crate) fn announce_end(&self, reason: &str) {
+        let SessionContext { mqtt, caller, client, epoch, .. } = &*self.context;
+        mqtt.announce((caller, client), *epoch, Some(reason));
+    }
+
     /// Carries out the remaining requests, and ends the connection. Unless the end `is_normal`, the
     /// will is published. `expiry_secs` replaces the session expiry interval.
     pub(crate) async fn close(&mut self, is_normal: bool, expiry_secs: Option<u32>) {
         let context = self.context.clone();
         context.mqtt.state.hub.lock().mark_closing(context.number);
         self.is_closing = true;
+        self.outbound.stream.iter_mut().for_each(|stream| stream.cursor.close());
         let drained = poll_fn(|task| match self.poll_work(task) {
             Ok(()) if self.work.is_some() => Poll::Pending,
             Ok(()) | Err(_) => Poll::Ready(()),
@@ -140,7 +170,7 @@ impl MqttSession {
         let _ = timeout(DRAIN_TIME_MAX, drained).await;
         self.work = None;
         let call = context.disconnect(is_normal || context.authorize_will().is_err(), expiry_secs);
-        let (has_ended, ()) = futures_util::future::join(call, self.outbound.close()).await;
+        let (has_ended, ()) = futures_util::future::join(call, self.outbound.shares.close()).await;
         self.registration.may_be_open = !has_ended;
         context.mqtt.state.hub.lock().unmark_closing(context.number);
     }

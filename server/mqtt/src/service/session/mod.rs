@@ -11,10 +11,12 @@ mod outgoing;
 pub(crate) mod protocol;
 mod publish;
 mod share_groups;
+mod shares;
+mod stream;
 mod subscribe;
 mod superseded;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -22,16 +24,22 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use sprawl_core::tasks::mqtt::{Connected, OPERATIONS_MAX, Operation, Qos, TopicFilter, Updated};
+use sprawl_core::ids::ChangeIndex;
+use sprawl_core::tasks::mqtt::{
+    Connected, LogPosition, OPERATIONS_MAX, Operation, Progress, Qos, TopicFilter, Updated,
+};
 use sprawl_server_service::ServiceError;
 use tokio::time::{Sleep, sleep};
 
 use crate::Mqtt;
+use crate::service::hub::Feed;
+use crate::service::settings::is_system;
 use context::SessionContext;
 use inbound::{Inbound, Route};
 use outbound::Outbound;
 use outgoing::RetainedCursor;
 use protocol::{ClientRequest, PacketId, Receipt, SendRetained, SessionEvent, SessionFailure};
+use stream::Stream;
 use subscribe::{Accepted, Subscriptions};
 
 /// The interval at which a connection's credential and permissions are checked again.
@@ -49,8 +57,6 @@ pub(crate) struct MqttSession {
     answers: VecDeque<SessionEvent>,
     /// Whether the session task has news, which may be a takeover.
     is_notified: bool,
-    /// Whether the session task may have further deliveries.
-    has_queued: bool,
     /// Whether the latest batch was an update. Updates and other batches take turns.
     has_just_updated: bool,
     /// Whether deliveries wait, because retained messages must go first.
@@ -58,7 +64,19 @@ pub(crate) struct MqttSession {
     is_closing: bool,
     /// `None` if authentication is off.
     recheck: Option<Pin<Box<Sleep>>>,
+    /// The revision of the access policy that allowed the subscriptions.
+    checked_policy: Option<ChangeIndex>,
     registration: Registration,
+}
+
+/// A session as its task has given it to a connection.
+struct Resumed {
+    connected: Connected,
+    /// `None` unless the session has cursors.
+    progress: Option<Progress>,
+    /// For each partition, the latest start of any subscription.
+    starts: Vec<LogPosition>,
+    has_queued: bool,
 }
 
 /// A connection's entry in the hub.
@@ -82,19 +100,27 @@ impl MqttSession {
     fn new(
         context: Arc<SessionContext>,
         registration: Registration,
-        connected: Connected,
+        (resumed, ends): (Resumed, Vec<LogPosition>),
         receive_max: usize,
     ) -> Self {
+        let Resumed { connected, progress, starts, has_queued } = resumed;
         let mut subscriptions = Subscriptions::new(context.mqtt.clone(), context.number);
         connected.subscriptions.into_iter().for_each(|one| _ = subscriptions.insert(one));
+        let mut outbound = Outbound::new(context.clone(), receive_max);
+        let stream = |it| Stream::new(context.clone(), it, (&starts, &ends), &subscriptions).into();
+        (outbound.stream, outbound.has_queued) = (progress.map(stream), has_queued);
+        subscriptions.shared().for_each(|one| outbound.shares.join(one));
+        if subscriptions.iter().any(|one| is_system(one.filter.as_str())) {
+            outbound.send_figures(&subscriptions, false);
+        }
         Self {
             subscriptions,
             inbound: Inbound::new(context.clone(), &connected.unreleased),
-            outbound: Outbound::new(context.clone(), receive_max),
+            outbound,
             work: None,
             answers: VecDeque::new(),
             is_notified: false,
-            has_queued: connected.session_present,
+            checked_policy: None,
             has_just_updated: false,
             is_subscribing: false,
             is_closing: false,
@@ -139,11 +165,11 @@ impl MqttSession {
         }
         self.answers = VecDeque::new();
         if !self.is_subscribing
-            && let Some(event) = self.outbound.poll_event(task, self.subscriptions.iter())?
+            && let Some(event) = self.outbound.poll_event(task, &self.subscriptions)?
         {
             return Poll::Ready(Ok(event));
         }
-        // Discarded deliveries leave receipts and free slots.
+        // Discarded deliveries leave receipts and free slots, and new ones need a save.
         if self.work.is_none() && self.needs_update() {
             task.waker().wake_by_ref();
         }
@@ -154,6 +180,7 @@ impl MqttSession {
     pub(crate) fn poll_progress(&mut self, task: &mut Context<'_>) -> Result<(), SessionFailure> {
         self.poll_mailbox(task)?;
         self.poll_recheck(task)?;
+        self.outbound.shares.poll_leases(task);
         self.poll_work(task)
     }
 
@@ -162,7 +189,8 @@ impl MqttSession {
         let mailbox = hub.mailbox(self.context.number);
         mailbox.waker = Some(task.waker().clone());
         self.is_notified |= std::mem::take(&mut mailbox.is_notified);
-        if mailbox.has_overflowed { Err(SessionFailure::SlowConsumer) } else { Ok(()) }
+        let is_slow = mailbox.has_overflowed && mailbox.feed != Feed::Cursors;
+        if is_slow { Err(SessionFailure::SlowConsumer) } else { Ok(()) }
     }
 
     fn poll_recheck(&mut self, task: &mut Context<'_>) -> Result<(), ServiceError> {
@@ -170,8 +198,11 @@ impl MqttSession {
             self.recheck = Some(Box::pin(sleep(RECHECK_INTERVAL)));
             self.context.mqtt.service.permissions(&self.context.caller)?;
             self.context.authorize_will()?;
-            for subscription in self.subscriptions.iter() {
-                self.context.authorize_filter(&subscription.filter)?;
+            let policy = self.context.mqtt.service.view().access().revision;
+            if self.checked_policy.replace(policy) != Some(policy) {
+                for subscription in self.subscriptions.iter() {
+                    self.context.authorize_filter(&subscription.filter)?;
+                }
             }
         }
         Ok(())
@@ -197,8 +228,9 @@ impl MqttSession {
     }
 
     fn needs_update(&self) -> bool {
-        let wants_news = self.is_notified || self.has_queued && self.outbound.wanted().1 > 0;
-        !self.outbound.receipts.is_empty() || wants_news && !self.is_closing
+        let wants_news =
+            self.is_notified || self.outbound.has_queued && self.outbound.wanted().1 > 0;
+        self.outbound.has_news(self.is_closing) || wants_news && !self.is_closing
     }
 
     fn start_work(&mut self) -> Option<Work> {
@@ -216,9 +248,11 @@ impl MqttSession {
                 ))
             }
             Route::Session => {
-                let count = self.outbound.receipts.len().min(OPERATIONS_MAX);
-                let receipts = self.outbound.receipts.drain(..count).collect();
-                let batch = self.inbound.take(route, count);
+                let save = self.outbound.stream.as_mut().and_then(|it| it.save(self.is_closing));
+                let count = self.outbound.receipts.len().min(OPERATIONS_MAX - 1);
+                let receipts: Vec<_> =
+                    save.into_iter().chain(self.outbound.receipts.drain(..count)).collect();
+                let batch = self.inbound.take(route, receipts.len());
                 let wanted = if self.is_closing { (0, 0) } else { self.outbound.wanted() };
                 self.is_notified = false;
                 Some(Box::pin(async move {
@@ -228,7 +262,11 @@ impl MqttSession {
             }
             Route::Alone => {
                 let request = self.inbound.take(route, 0).pop()?.request;
-                Some(Box::pin(change_subscriptions(context, request)))
+                let excess = match &request {
+                    ClientRequest::Subscribe(_, filters) => self.subscriptions.excess(filters),
+                    _ => BTreeSet::new(),
+                };
+                Some(Box::pin(change_subscriptions(context, request, excess)))
             }
         }
     }
@@ -237,7 +275,6 @@ impl MqttSession {
         match done {
             Done::Published(answers) => self.answer(answers),
             Done::Updated(answers, updated) => {
-                self.has_queued = updated.has_more;
                 self.outbound.on_updated(updated);
                 self.answer(answers);
             }
@@ -271,12 +308,18 @@ impl MqttSession {
     /// Starts stored subscriptions. SUBACK waits for the log ends that bound their retained
     /// messages, so that no message that is published after it counts as one.
     fn on_stored(&mut self, packet_id: PacketId, accepted: Vec<Accepted>) {
-        let (mut granted, mut with_retained) = (Vec::new(), Vec::new());
+        let (mut granted, mut with_retained, mut has_system) = (Vec::new(), Vec::new(), false);
         for one in accepted {
             granted.push(one.map(|(subscription, retained)| {
                 self.outbound.stop_filter(&subscription.filter);
                 let (qos, is_new) =
                     (subscription.options.qos, self.subscriptions.insert(subscription.clone()));
+                if subscription.filter.share_name().is_some() {
+                    self.outbound.shares.join(&Arc::new(subscription.clone()));
+                } else if let Some(stream) = &mut self.outbound.stream {
+                    stream.on_subscribed(&subscription.from);
+                }
+                has_system |= is_system(subscription.filter.as_str());
                 let sends =
                     retained == SendRetained::Always || retained == SendRetained::IfNew && is_new;
                 if sends && subscription.filter.share_name().is_none() {
@@ -284,6 +327,9 @@ impl MqttSession {
                 }
                 qos
             }));
+        }
+        if has_system {
+            self.outbound.send_figures(&self.subscriptions, true);
         }
         let (context, answer) =
             (self.context.clone(), SessionEvent::Subscribed(packet_id, granted));
@@ -297,10 +343,11 @@ impl MqttSession {
 async fn change_subscriptions(
     context: Arc<SessionContext>,
     request: ClientRequest,
+    excess: BTreeSet<usize>,
 ) -> Result<Done, SessionFailure> {
     match request {
         ClientRequest::Subscribe(id, filters) => {
-            Ok(Done::Stored(id, context.subscribe(filters).await?))
+            Ok(Done::Stored(id, context.subscribe(filters, excess).await?))
         }
         ClientRequest::Unsubscribe(id, texts) => {
             let filters: Vec<Option<TopicFilter>> =

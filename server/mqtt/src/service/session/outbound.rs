@@ -8,13 +8,11 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use sprawl_core::broker::request::AckToken;
 use sprawl_core::cluster::access::Action;
-use sprawl_core::ids::SubscriptionId;
 use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::mqtt::{
-    DeliveryOptions, DiscardReason, MqttSubscription, Operation, QUEUE_PACKET_ID_MAX, Qos,
-    QueuedDelivery, TopicFilter, Updated,
+    CURSOR_PACKET_IDS, DeliveryOptions, DiscardReason, Operation, Qos, QueuedDelivery, TopicFilter,
+    Updated,
 };
 use sprawl_server_service::ServiceError;
 use sprawl_server_service::authorization::Need;
@@ -23,6 +21,9 @@ use tokio::time::Sleep;
 use super::context::{SessionContext, Wanted};
 use super::outgoing::{Content, Origin, Outgoing, RetainedCursor};
 use super::protocol::{Delivery, PacketId, Receipt, SessionEvent, SessionFailure};
+use super::shares::Shares;
+use super::stream::{Batch, Stream};
+use super::subscribe::Subscriptions;
 use super::superseded::Superseded;
 use crate::service::message::StoredMessage;
 
@@ -30,8 +31,8 @@ use crate::service::message::StoredMessage;
 const IN_FLIGHT_MAX: usize = 256;
 /// The longest pause of a client that is over its quota, before the quota is checked again.
 const QUOTA_PAUSE_MAX: Duration = Duration::from_secs(1);
-
-type PendingPull = BoxFuture<'static, Result<Vec<Outgoing>, ServiceError>>;
+/// The interval at which a subscriber gets the figures below `$SYS`.
+const FIGURES_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The outbound half of a session.
 pub(super) struct Outbound {
@@ -49,11 +50,16 @@ pub(super) struct Outbound {
     /// The filter whose retained messages are being read.
     reading_for: Option<TopicFilter>,
     superseded: Superseded,
-    pulls: BTreeMap<TopicFilter, PendingPull>,
+    /// `None` unless the session has cursors.
+    pub(super) stream: Option<Box<Stream>>,
+    /// Whether the session task may have further deliveries. They go before those of the stream.
+    pub(super) has_queued: bool,
+    pub(super) shares: Shares,
+    /// The timer of the figures, once the client has subscribed below `$SYS`.
+    figures: Option<Pin<Box<Sleep>>>,
     pause: Option<Pin<Box<Sleep>>>,
     /// The receipts that the session task has yet to learn.
     pub(super) receipts: Vec<Operation>,
-    share_acks: BTreeMap<SubscriptionId, Vec<AckToken>>,
 }
 
 /// The packet that a delivery in flight waits for.
@@ -72,6 +78,7 @@ enum Read {
 impl Outbound {
     pub(super) fn new(context: Arc<SessionContext>, receive_max: usize) -> Self {
         Self {
+            shares: Shares::new(context.clone()),
             context,
             window: receive_max.min(Limit::MqttInFlight.get(IN_FLIGHT_MAX)),
             in_flight: BTreeMap::new(),
@@ -83,10 +90,11 @@ impl Outbound {
             reading: None,
             reading_for: None,
             superseded: Superseded::default(),
-            pulls: BTreeMap::new(),
+            stream: None,
+            has_queued: false,
+            figures: None,
             pause: None,
             receipts: Vec::new(),
-            share_acks: BTreeMap::new(),
         }
     }
 
@@ -95,7 +103,16 @@ impl Outbound {
         (self.next_position, self.free_slots() as u32)
     }
 
+    /// Returns whether the session task has to learn of receipts, or store the cursors.
+    pub(super) fn has_news(&self, is_closing: bool) -> bool {
+        let is_busy = !is_closing && !self.ready.is_empty();
+        !self.receipts.is_empty()
+            || self.stream.as_ref().is_some_and(|it| it.cursor.needs_save(is_busy))
+    }
+
     pub(super) fn on_updated(&mut self, updated: Updated) {
+        self.has_queued = updated.has_more;
+        self.stream.iter_mut().for_each(|stream| stream.cursor.on_saved());
         if let Some(last) = updated.deliveries.last() {
             self.next_position = last.position + 1;
         }
@@ -113,6 +130,7 @@ impl Outbound {
                 }
                 // Rule H6.
                 self.receipts.push(Operation::Received(id.get()));
+                self.stream.iter_mut().for_each(|stream| stream.cursor.on_received(id.get()));
                 return None;
             }
             (Receipt::Undeliverable, _) => Some(DiscardReason::Undeliverable),
@@ -127,13 +145,15 @@ impl Outbound {
     }
 
     /// Returns the next packet to send, or `None` if it must wait.
-    pub(super) fn poll_event<'a>(
+    pub(super) fn poll_event(
         &mut self,
         task: &mut Context<'_>,
-        subscriptions: impl Iterator<Item = &'a Arc<MqttSubscription>> + Clone,
+        subscriptions: &Subscriptions,
     ) -> Result<Option<SessionEvent>, SessionFailure> {
-        self.poll_shares(task, subscriptions.clone())?;
-        while self.fill_ready(task)? && self.may_send_next(task)? {
+        let free = self.free_slots();
+        self.ready.extend(self.shares.poll_pulls(task, free)?);
+        self.poll_figures(task, subscriptions);
+        while self.fill_ready(task, subscriptions)? && self.may_send_next(task)? {
             let Some(Outgoing { content, origin }) = self.ready.pop_front() else { break };
             match content {
                 Content::Discard(reason) => self.finish(origin, Some(reason)),
@@ -141,7 +161,7 @@ impl Outbound {
                     return Ok(Some(SessionEvent::Release(self.track(origin, Awaited::Pubcomp))));
                 }
                 Content::Message(stored, options) => {
-                    if self.is_superseded(&stored, &origin, subscriptions.clone()) {
+                    if self.is_superseded(&stored, &origin, subscriptions) {
                         self.finish(origin, None);
                     } else if let Some(delivery) = self.start_delivery(stored, options, origin) {
                         return Ok(Some(SessionEvent::Deliver(delivery)));
@@ -152,32 +172,29 @@ impl Outbound {
         if self.ready.is_empty() {
             self.ready = VecDeque::new();
         }
-        self.send_share_acks();
+        self.shares.send_acknowledgements();
         Ok(None)
     }
 
     /// Stops the work for a filter that the client has removed or replaced.
     pub(super) fn stop_filter(&mut self, filter: &TopicFilter) {
-        self.pulls.remove(filter);
+        self.shares.leave(filter);
         self.retained.retain(|cursor| cursor.subscription.filter != *filter);
         if self.reading_for.take_if(|current| current == filter).is_some() {
             self.reading = None;
         }
     }
 
-    /// Returns the unacknowledged messages of shared subscriptions to their other members.
-    pub(super) async fn close(&mut self) {
-        self.pulls.clear();
-        self.send_share_acks();
-        let sent = std::mem::take(&mut self.in_flight).into_values().map(|(origin, _)| origin);
-        let mut leased: BTreeMap<SubscriptionId, Vec<AckToken>> = BTreeMap::new();
-        for origin in sent.chain(self.ready.drain(..).map(|outgoing| outgoing.origin)) {
-            if let Origin::Share(id, token) = origin {
-                leased.entry(id).or_default().push(token);
+    /// Sends the figures that the subscriptions below `$SYS` match: now, and then at intervals.
+    pub(super) fn send_figures(&mut self, subscriptions: &Subscriptions, retain: bool) {
+        self.figures = Some(Box::pin(tokio::time::sleep(FIGURES_INTERVAL)));
+        for stored in self.context.mqtt.figures() {
+            let matching = subscriptions.matching(&stored.message.topic).map(|one| &one.options);
+            if let Some(options) = DeliveryOptions::combine(&stored.message, "", matching) {
+                let content =
+                    Content::Message(stored.into(), DeliveryOptions { retain, ..options });
+                self.ready.push_back(Outgoing { content, origin: Origin::Local });
             }
-        }
-        for (id, tokens) in leased {
-            self.context.mqtt.service.release(&id, tokens).await;
         }
     }
 
@@ -185,46 +202,51 @@ impl Outbound {
         self.window.saturating_sub(self.in_flight.len() + self.ready.len() + self.queued.len())
     }
 
-    fn poll_shares<'a>(
+    fn poll_figures(&mut self, task: &mut Context<'_>, subscriptions: &Subscriptions) {
+        while self.ready.is_empty()
+            && self.figures.as_mut().is_some_and(|timer| timer.poll_unpin(task).is_ready())
+        {
+            self.send_figures(subscriptions, false);
+        }
+    }
+
+    /// Takes the next messages from the stream or the hub. Returns `false` if there are none.
+    fn take_new(
         &mut self,
         task: &mut Context<'_>,
-        subscriptions: impl Iterator<Item = &'a Arc<MqttSubscription>>,
-    ) -> Result<(), ServiceError> {
-        for subscription in subscriptions.filter(|one| one.filter.share_name().is_some()) {
-            let (filter, count) = (&subscription.filter, self.free_slots());
-            if count > 0
-                && !self.pulls.contains_key(filter)
-                && let Some(id) = filter.shared_subscription_id()
-            {
-                let (context, subscription) = (self.context.clone(), subscription.clone());
-                let pull = async move { context.pull_share(&id, &subscription, count).await };
-                self.pulls.insert(filter.clone(), Box::pin(pull));
-            }
-            if let Some(pull) = self.pulls.get_mut(filter)
-                && let Poll::Ready(pulled) = pull.poll_unpin(task)
-            {
-                self.pulls.remove(filter);
-                self.ready.extend(pulled?);
-                // The next pull starts at the next poll.
-                task.waker().wake_by_ref();
-            }
+        subscriptions: &Subscriptions,
+    ) -> Result<bool, SessionFailure> {
+        let (free, context) = (self.free_slots(), &self.context);
+        let Some(stream) = &mut self.stream else {
+            let live = context.mqtt.state.hub.lock().mailbox(context.number).pop();
+            let Some((stored, options, _)) = live else { return Ok(false) };
+            let content = Content::Message(stored, options);
+            self.ready.push_back(Outgoing { content, origin: Origin::Local });
+            return Ok(true);
+        };
+        match if self.has_queued { None } else { stream.poll(task, subscriptions, free)? } {
+            Some(Batch::Resends(deliveries)) => self.queued.extend(deliveries),
+            Some(Batch::Messages(messages)) => self.ready = messages,
+            None => return Ok(false),
         }
-        Ok(())
+        Ok(true)
     }
 
     /// Returns whether a delivery is ready. If none is, starts to read the next ones.
-    fn fill_ready(&mut self, task: &mut Context<'_>) -> Result<bool, SessionFailure> {
+    fn fill_ready(
+        &mut self,
+        task: &mut Context<'_>,
+        subscriptions: &Subscriptions,
+    ) -> Result<bool, SessionFailure> {
         while self.ready.is_empty() {
             if self.reading.is_none() {
                 self.reading = self.start_reading();
             }
             let Some(reading) = &mut self.reading else {
-                let context = &self.context;
-                let live = context.mqtt.state.hub.lock().mailbox(context.number).pop();
-                let Some((stored, options)) = live else { return Ok(false) };
-                let content = Content::Message(stored, options);
-                self.ready.push_back(Outgoing { content, origin: Origin::Local });
-                break;
+                match self.take_new(task, subscriptions)? {
+                    true => continue,
+                    false => return Ok(false),
+                }
             };
             let Poll::Ready(read) = reading.poll_unpin(task) else { return Ok(false) };
             (self.reading, self.reading_for) = (None, None);
@@ -267,7 +289,8 @@ impl Outbound {
             return Ok(false);
         }
         let SessionContext { mqtt, caller, .. } = &*self.context;
-        mqtt.service.authorize(caller, Need::Topics(Action::Consume, stored.topic.as_str()))?;
+        let acting = self.context.acting(Action::Consume, stored.message.topic.as_str())?;
+        mqtt.service.authorize(&acting, Need::Topics(Action::Consume, stored.topic.as_str()))?;
         // A pull has charged its own messages.
         if matches!(origin, Origin::Share(..)) {
             return Ok(true);
@@ -287,18 +310,17 @@ impl Outbound {
     }
 
     /// Returns whether a value is left out. It never is if another subscription matches it too.
-    fn is_superseded<'a>(
+    fn is_superseded(
         &mut self,
         stored: &StoredMessage,
         origin: &Origin,
-        subscriptions: impl Iterator<Item = &'a Arc<MqttSubscription>>,
+        subscriptions: &Subscriptions,
     ) -> bool {
         match origin {
             Origin::RecentValue => self.superseded.on_retained(stored),
             Origin::Local | Origin::Queue { .. } if stored.record.is_some() => {
-                let matching =
-                    subscriptions.filter(|one| one.filter.matches(&stored.message.topic));
-                return self.superseded.on_streamed(stored) && matching.count() == 1;
+                return self.superseded.on_streamed(stored)
+                    && subscriptions.matching(&stored.message.topic).count() == 1;
             }
             Origin::Local | Origin::Queue { .. } | Origin::Share(..) => {}
         }
@@ -336,9 +358,12 @@ impl Outbound {
     /// Puts a delivery in flight, and returns its packet id.
     fn track(&mut self, origin: Origin, awaited: Awaited) -> PacketId {
         let id = match origin {
-            Origin::Queue { packet_id, .. } => packet_id,
+            Origin::Queue { packet_id, .. } => {
+                self.stream.iter_mut().for_each(|stream| stream.cursor.on_sent(packet_id.get()));
+                packet_id
+            }
             Origin::Local | Origin::RecentValue | Origin::Share(..) => loop {
-                let first = PacketId::MIN.saturating_add(QUEUE_PACKET_ID_MAX);
+                let first = PacketId::MIN.saturating_add(*CURSOR_PACKET_IDS.end());
                 self.last_local_id = self.last_local_id.checked_add(1).unwrap_or(first);
                 if !self.in_flight.contains_key(&self.last_local_id) {
                     break self.last_local_id;
@@ -353,17 +378,16 @@ impl Outbound {
     fn finish(&mut self, origin: Origin, discarded: Option<DiscardReason>) {
         match origin {
             Origin::Local | Origin::RecentValue => {}
+            Origin::Queue { packet_id, .. } if CURSOR_PACKET_IDS.contains(&packet_id.get()) => {
+                let Some(stream) = &mut self.stream else { return };
+                stream.cursor.finish(packet_id.get());
+                discarded.into_iter().for_each(|reason| stream.cursor.discard(reason, 1));
+            }
             Origin::Queue { packet_id, .. } => self.receipts.push(match discarded {
                 Some(reason) => Operation::Discard(packet_id.get(), reason),
                 None => Operation::Acknowledge(packet_id.get()),
             }),
-            Origin::Share(id, token) => self.share_acks.entry(id).or_default().push(token),
-        }
-    }
-
-    fn send_share_acks(&mut self) {
-        for (id, tokens) in std::mem::take(&mut self.share_acks) {
-            self.context.acknowledge_share(id, tokens);
+            Origin::Share(id, token) => self.shares.finish(&id, token),
         }
     }
 }

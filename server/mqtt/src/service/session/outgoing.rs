@@ -42,7 +42,7 @@ pub(super) enum Origin {
     Local,
     /// The table of retained messages, for a value that may be ahead of the stream.
     RecentValue,
-    /// The queue in the session task.
+    /// The queue in the session task, or the window of the cursors.
     Queue { packet_id: PacketId, is_duplicate: bool },
     /// A shared subscription.
     Share(SubscriptionId, AckToken),

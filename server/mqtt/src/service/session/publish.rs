@@ -1,6 +1,7 @@
 //! Stores a client's messages: directly, or through the session task for QoS 2 (rule H5).
 
 use sprawl_core::broker::log::Draft;
+use sprawl_core::cluster::access::Action;
 use sprawl_core::ids::{MessageId, TopicName};
 use sprawl_core::tasks::mqtt::{MqttMessage, Operation};
 use sprawl_server_service::messages::publish::{NewMessage, PreparedMessage};
@@ -8,6 +9,7 @@ use sprawl_server_service::quotas::Write;
 use sprawl_server_service::{Caller, ServiceError};
 
 use super::context::SessionContext;
+use super::protocol::SessionFailure;
 use crate::Mqtt;
 use crate::service::calls::{Retries, is_transient, retry};
 
@@ -18,25 +20,26 @@ impl Mqtt {
     /// returns its topic.
     pub(super) async fn admit_to_outbox(
         &self,
-        caller: &Caller,
+        client: (&Caller, &str),
         message: &MqttMessage,
-    ) -> Result<TopicName, ServiceError> {
+    ) -> Result<TopicName, SessionFailure> {
+        self.admit_retained(&[message]).await?.into_iter().collect::<Result<(), _>>()?;
         let stored = [message.to_extended()];
         // Each attempt checks the grant, which may be revoked during the wait for a quota.
         let admit = || async {
-            let topic = self.check_mqtt_message(caller, message).await?;
+            let topic = self.check_mqtt_message(client, message).await?;
             let write = Write::atomic(&topic, &stored);
-            self.service.charge_writes(caller, std::iter::once(write)).map(|_| topic)
+            self.service.charge_writes(client.0, std::iter::once(write)).map(|_| topic)
         };
-        retry(admit).await
+        Ok(retry(admit).await?)
     }
 
     async fn check_mqtt_message(
         &self,
-        caller: &Caller,
+        client: (&Caller, &str),
         message: &MqttMessage,
     ) -> Result<TopicName, ServiceError> {
-        let mut prepared = self.prepare_mqtt_message(caller, message, self.new_message_id())?;
+        let mut prepared = self.prepare_mqtt_message(client, message, self.new_message_id())?;
         self.service.check_schemas(std::slice::from_mut(&mut prepared)).await;
         prepared.into_verdict()?;
         Ok(self.settings().topic_of(&message.topic).clone())
@@ -44,10 +47,11 @@ impl Mqtt {
 
     fn prepare_mqtt_message(
         &self,
-        caller: &Caller,
+        client: (&Caller, &str),
         message: &MqttMessage,
         id: MessageId,
     ) -> Result<PreparedMessage, ServiceError> {
+        let caller = self.acting(client, Action::Publish, message.topic.as_str())?;
         let Draft { envelope, payload } = message.to_draft(id);
         let deletes_retained = message.retain && payload.is_empty();
         let message = NewMessage {
@@ -59,12 +63,8 @@ impl Mqtt {
             headers: envelope.headers,
             ..NewMessage::default()
         };
-        let prepared = self.service.prepare(caller, message)?;
+        let prepared = self.service.prepare(&caller, message)?;
         Ok(if deletes_retained { prepared.into_tombstone() } else { prepared })
-    }
-
-    fn new_message_id(&self) -> MessageId {
-        self.service.generate_id().parse().expect("a generated id is valid")
     }
 }
 
@@ -74,7 +74,19 @@ impl SessionContext {
     pub(super) async fn publish(
         &self,
         messages: &[&MqttMessage],
-    ) -> Result<Vec<Outcome>, ServiceError> {
+    ) -> Result<Vec<Result<(), SessionFailure>>, ServiceError> {
+        let verdicts = self.mqtt.admit_retained(messages).await?;
+        let admitted = messages.iter().zip(&verdicts).filter(|(_, verdict)| verdict.is_ok());
+        let admitted: Vec<&MqttMessage> = admitted.map(|(message, _)| *message).collect();
+        let mut stored = self.store(&admitted).await?.into_iter();
+        let outcomes = verdicts.into_iter().map(|verdict| {
+            verdict?;
+            Ok(stored.next().expect("an outcome for each admitted message")?)
+        });
+        Ok(outcomes.collect())
+    }
+
+    async fn store(&self, messages: &[&MqttMessage]) -> Result<Vec<Outcome>, ServiceError> {
         let ids: Vec<MessageId> = messages.iter().map(|_| self.mqtt.new_message_id()).collect();
         let mut outcomes: Vec<Outcome> = vec![Err(ServiceError::timed_out()); messages.len()];
         let is_open = |outcome: &Outcome| outcome.as_ref().is_err_and(is_transient);
@@ -83,7 +95,8 @@ impl SessionContext {
             let (mut places, mut batch, mut bytes) = (Vec::new(), Vec::new(), 0);
             for (at, outcome) in outcomes.iter_mut().enumerate().filter(|(_, one)| is_open(one)) {
                 let id = ids[at].clone();
-                match self.mqtt.prepare_mqtt_message(&self.caller, messages[at], id) {
+                match self.mqtt.prepare_mqtt_message((&self.caller, &self.client), messages[at], id)
+                {
                     Ok(prepared) => {
                         bytes += messages[at].payload.len();
                         places.push(at);
@@ -107,8 +120,8 @@ impl SessionContext {
         &self,
         packet_id: u16,
         message: MqttMessage,
-    ) -> Result<Operation, ServiceError> {
-        let topic = self.mqtt.admit_to_outbox(&self.caller, &message).await?;
+    ) -> Result<Operation, SessionFailure> {
+        let topic = self.mqtt.admit_to_outbox((&self.caller, &self.client), &message).await?;
         Ok(Operation::Publish { packet_id, topic, message: Box::new(message) })
     }
 

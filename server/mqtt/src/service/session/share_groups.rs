@@ -3,15 +3,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use sprawl_core::broker::request::{AckToken, Delivered};
+use sprawl_core::cluster::access::Action;
 use sprawl_core::cluster::subscription::{Condition, Filter, StartFrom};
 use sprawl_core::error::Refused;
-use sprawl_core::ids::SubscriptionId;
-use sprawl_core::tasks::mqtt::{DeliveryOptions, DiscardReason, MqttSubscription, TopicFilter};
+use sprawl_core::ids::{SubscriptionId, TopicName};
+use sprawl_core::tasks::mqtt::{
+    DeliveryOptions, DiscardReason, LogPosition, MqttSubscription, RETAINED_PARTITION,
+    SessionReply, SessionRequest, TopicFilter,
+};
 use sprawl_server_service::ServiceError;
 use sprawl_server_service::messages::consumer::{PULL_MAX, PULL_WAIT_MAX};
 use sprawl_server_service::messages::delivery_settings::DeliverySettings;
 use sprawl_server_service::messages::settle::SettleRequest;
+use sprawl_server_service::mqtt::unexpected_reply;
 
 use super::context::SessionContext;
 use super::outgoing::{Content, Origin, Outgoing};
@@ -35,8 +41,8 @@ impl SessionContext {
         let topics: Vec<String> =
             settings.topics_of(filter).iter().map(ToString::to_string).collect();
         let subscribe = || async {
-            let new =
-                mqtt.service.prepare_subscription(&self.caller, Some(id.to_string()), &topics)?;
+            let caller = self.acting(Action::Consume, filter.pattern())?;
+            let new = mqtt.service.prepare_subscription(&caller, Some(id.to_string()), &topics)?;
             if mqtt.service.view().subscriptions.contains_key(id) {
                 return Ok(());
             }
@@ -48,9 +54,38 @@ impl SessionContext {
                 max_deliver: None,
                 backoff: None,
             };
-            mqtt.service.subscribe(&self.caller, new, StartFrom::Latest, delivery).await.map(drop)
+            mqtt.service.subscribe(&caller, new, StartFrom::Latest, delivery).await.map(drop)
         };
         retry(subscribe).await
+    }
+
+    /// Returns the start of a share: that of its members or, if it has none, the present. Its
+    /// subscription may hold older messages, from a share that has ended (rule H13).
+    pub(super) async fn share_start(
+        &self,
+        filter: &TopicFilter,
+        topics: &[TopicName],
+    ) -> Result<Vec<LogPosition>, ServiceError> {
+        if !self.mqtt.has_large_tables() {
+            return Ok(Vec::new());
+        }
+        // These come first, so that they precede the SUBACK of any member that is not found.
+        let ends = self.mqtt.log_ends(topics).await?;
+        let find = async |partition| {
+            let request = SessionRequest::FindShare(partition, filter.clone());
+            match retry(|| self.mqtt.service.call_session_task(&request)).await? {
+                SessionReply::Share(start) => Ok(start),
+                _ => Err(unexpected_reply()),
+            }
+        };
+        // One round can miss both a member that joins and the one that then leaves.
+        for _ in 0..2 {
+            let found = try_join_all((0..RETAINED_PARTITION).map(find)).await?;
+            if let Some(start) = found.into_iter().flatten().next() {
+                return Ok(start);
+            }
+        }
+        Ok(ends)
     }
 
     /// Waits for messages of a shared subscription. Fails only if the caller has lost access.
@@ -63,7 +98,8 @@ impl SessionContext {
         let (service, count_max) = (&self.mqtt.service, count_max.min(PULL_MAX));
         loop {
             // The client's receive window is a buffer (rule S10).
-            let pull = service.pull_or_prefetch(&self.caller, id, count_max, PULL_WAIT_MAX, true);
+            let caller = self.acting(Action::Consume, subscription.filter.pattern())?;
+            let pull = service.pull_or_prefetch(&caller, id, count_max, PULL_WAIT_MAX, true);
             let failure = match pull.await {
                 Ok(pulled) if pulled.messages.is_empty() => None,
                 Ok(pulled) => {
@@ -82,12 +118,20 @@ impl SessionContext {
         }
     }
 
-    /// Acknowledges messages in the background. If the retries fail too, they are delivered again.
-    pub(super) fn acknowledge_share(&self, id: SubscriptionId, tokens: Vec<AckToken>) {
-        let (mqtt, caller) = (self.mqtt.clone(), self.caller.clone());
+    /// Acknowledges messages or extends their leases, in the background. If the retries fail too,
+    /// they are delivered again.
+    pub(super) fn settle_share(
+        &self,
+        (id, filter): (SubscriptionId, &TopicFilter),
+        tokens: Vec<AckToken>,
+        request: fn(Vec<AckToken>) -> SettleRequest,
+    ) {
+        let Ok(caller) = self.acting(Action::Consume, filter.pattern()) else { return };
+        let (service, caller) = (self.mqtt.service.clone(), caller.into_owned());
         tokio::spawn(async move {
-            let request = || SettleRequest::ack_tracked(tokens.clone());
-            if let Err(error) = retry(|| mqtt.service.settle(&caller, &id, request())).await {
+            if let Err(error) =
+                retry(|| service.settle(&caller, &id, request(tokens.clone()))).await
+            {
                 tracing::debug!(subscription = %id, %error, "MQTT acknowledgements failed");
             }
         });
@@ -99,7 +143,12 @@ impl SessionContext {
         subscription: &MqttSubscription,
         Delivered { topic, record, token, .. }: Delivered,
     ) -> Outgoing {
-        let stored = StoredMessage::read(record, &topic, self.mqtt.settings());
+        let offset = record.header().offset;
+        let is_later =
+            |start: &LogPosition| start.partition == token.partition && start.offset > offset;
+        let is_current = !subscription.from.iter().any(is_later);
+        let stored =
+            StoredMessage::read(record, &topic, self.mqtt.settings()).filter(|_| is_current);
         let message = stored.and_then(|stored| {
             let options = [&subscription.options];
             let options = DeliveryOptions::combine(&stored.message, &self.client, options)?;

@@ -1,13 +1,14 @@
 //! Adds and removes the subscriptions of a session.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use sprawl_core::cluster::access::Action;
-use sprawl_core::ids::TopicName;
+use sprawl_core::ids::{Offset, TopicName};
 use sprawl_core::tasks::mqtt::{
-    LogPosition, MqttSubscription, Operation, Qos, SubscriptionOptions, TopicFilter,
+    LogPosition, MqttSubscription, MqttTopic, Operation, Qos, SessionError, SubscriptionOptions,
+    TopicFilter,
 };
 use sprawl_server_service::ServiceError;
 use sprawl_server_service::authorization::Need;
@@ -16,12 +17,31 @@ use super::context::SessionContext;
 use super::outgoing::RetainedCursor;
 use super::protocol::{FilterRequest, SendRetained, SessionFailure};
 use crate::Mqtt;
+use crate::service::settings::is_system;
 
 /// The subscriptions of a connection, which the hub knows until this is dropped.
 pub(super) struct Subscriptions {
     mqtt: Mqtt,
     number: u64,
-    by_filter: BTreeMap<TopicFilter, Arc<MqttSubscription>>,
+    /// The subscriptions of each [`Kind`], so that a message is not compared with all of them.
+    by_kind: [BTreeMap<TopicFilter, Arc<MqttSubscription>>; 3],
+}
+
+#[derive(Clone, Copy)]
+enum Kind {
+    Exact,
+    Wildcard,
+    Shared,
+}
+
+impl Kind {
+    fn of(filter: &TopicFilter) -> usize {
+        (match filter.share_name() {
+            Some(_) => Self::Shared,
+            None if filter.as_str().contains(['+', '#']) => Self::Wildcard,
+            None => Self::Exact,
+        }) as usize
+    }
 }
 
 /// The result of one filter of a SUBSCRIBE packet.
@@ -29,16 +49,44 @@ pub(super) type Accepted = Result<(MqttSubscription, SendRetained), SessionFailu
 
 impl Subscriptions {
     pub(super) fn new(mqtt: Mqtt, number: u64) -> Self {
-        Self { mqtt, number, by_filter: BTreeMap::new() }
+        Self { mqtt, number, by_kind: Default::default() }
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Arc<MqttSubscription>> + Clone {
-        self.by_filter.values()
+        self.by_kind.iter().flat_map(BTreeMap::values)
+    }
+
+    pub(super) fn shared(&self) -> impl Iterator<Item = &Arc<MqttSubscription>> {
+        self.by_kind[Kind::Shared as usize].values()
+    }
+
+    /// Returns the subscriptions that match a topic and are not shared.
+    pub(super) fn matching(&self, topic: &MqttTopic) -> impl Iterator<Item = &MqttSubscription> {
+        let exact = topic.as_str().parse::<TopicFilter>().ok();
+        let exact = exact.and_then(|filter| self.by_kind[Kind::Exact as usize].get(&filter));
+        let wild = self.by_kind[Kind::Wildcard as usize].values();
+        exact.into_iter().chain(wild.filter(|one| one.filter.matches(topic))).map(|one| &**one)
+    }
+
+    /// Returns the places of the new filters that exceed the limit on subscriptions.
+    pub(super) fn excess(&self, requests: &[FilterRequest]) -> BTreeSet<usize> {
+        let count: usize = self.by_kind.iter().map(BTreeMap::len).sum();
+        let room = (self.mqtt.state.limits.subscriptions_max as usize).saturating_sub(count);
+        let (mut added, mut excess) = (BTreeSet::new(), BTreeSet::new());
+        for (at, request) in requests.iter().enumerate() {
+            let Ok(filter) = request.filter.parse::<TopicFilter>() else { continue };
+            if self.by_kind[Kind::of(&filter)].contains_key(&filter) || added.contains(&filter) {
+                continue;
+            }
+            _ = if added.len() < room { added.insert(filter) } else { excess.insert(at) };
+        }
+        excess
     }
 
     /// Returns whether the subscription is new. One that replaces another keeps its start.
     pub(super) fn insert(&mut self, mut subscription: MqttSubscription) -> bool {
-        let old = self.by_filter.remove(&subscription.filter);
+        let kind = Kind::of(&subscription.filter);
+        let old = self.by_kind[kind].remove(&subscription.filter);
         match &old {
             Some(old) => subscription.from.clone_from(&old.from),
             None => {
@@ -52,13 +100,13 @@ impl Subscriptions {
         }
         let subscription = Arc::new(subscription);
         self.mqtt.state.hub.lock().subscribe(self.number, &subscription);
-        self.by_filter.insert(subscription.filter.clone(), subscription);
+        self.by_kind[kind].insert(subscription.filter.clone(), subscription);
         old.is_none()
     }
 
     /// Returns whether the subscription existed.
     pub(super) fn remove(&mut self, filter: &TopicFilter) -> bool {
-        let existed = self.by_filter.remove(filter).is_some();
+        let existed = self.by_kind[Kind::of(filter)].remove(filter).is_some();
         self.mqtt.state.hub.lock().unsubscribe(self.number, filter);
         self.mqtt
             .service
@@ -71,7 +119,7 @@ impl Subscriptions {
 
 impl Drop for Subscriptions {
     fn drop(&mut self) {
-        while let Some(filter) = self.by_filter.keys().next().cloned() {
+        for filter in self.iter().map(|one| one.filter.clone()).collect::<Vec<_>>() {
             self.remove(&filter);
         }
     }
@@ -84,22 +132,26 @@ impl SessionContext {
         filter: &TopicFilter,
     ) -> Result<Vec<TopicName>, ServiceError> {
         let topics = self.mqtt.settings().topics_of(filter);
+        let caller = self.acting(Action::Consume, filter.pattern())?;
         for topic in &topics {
-            self.mqtt
-                .service
-                .authorize(&self.caller, Need::Topics(Action::Consume, topic.as_str()))?;
+            self.mqtt.service.authorize(&caller, Need::Topics(Action::Consume, topic.as_str()))?;
         }
         Ok(topics)
     }
 
-    /// Stores subscriptions in the session, and starts to read their topics.
+    /// Stores subscriptions in the session, and starts to read their topics. Those at the places
+    /// in `excess` are refused.
     pub(super) async fn subscribe(
         &self,
         requests: Vec<FilterRequest>,
+        excess: BTreeSet<usize>,
     ) -> Result<Vec<Accepted>, SessionFailure> {
         let (mut accepted, mut ends) = (Vec::new(), Vec::new());
-        for FilterRequest { filter, options, retained } in requests {
-            let subscription = self.open_subscription(&filter, options, &mut ends).await;
+        for (at, FilterRequest { filter, options, retained }) in requests.into_iter().enumerate() {
+            let subscription = match excess.contains(&at) {
+                true => Err(SessionError::TooManySubscriptions.into()),
+                false => self.open_subscription(&filter, options, &mut ends).await,
+            };
             accepted.push(subscription.map(|subscription| (subscription, retained)));
         }
         self.mqtt.ensure_tails(&ends);
@@ -130,18 +182,30 @@ impl SessionContext {
         Ok(cursors)
     }
 
-    /// Starts to read the topics of a resumed session, whose permissions may have changed.
+    /// Starts to read the topics of a resumed session, whose permissions may have changed. Returns
+    /// their ends.
     ///
-    /// Its subscriptions start anew for this node. The node's reader may lag, and would otherwise
-    /// repeat messages of QoS 0 that the previous connection has delivered (rule H4).
-    pub(super) async fn resume(&self, stored: &mut [MqttSubscription]) -> Result<(), ServiceError> {
+    /// The node's reader may lag, and must not repeat messages of QoS 0 that the previous
+    /// connection has delivered (rule H4). So subscriptions start anew for this node, unless the
+    /// session `has_cursors`, whose stream selects the messages itself.
+    pub(super) async fn resume(
+        &self,
+        stored: &mut [MqttSubscription],
+        has_cursors: bool,
+    ) -> Result<Vec<LogPosition>, ServiceError> {
         let mut ends = Vec::new();
         for subscription in stored {
             let topics = self.authorize_filter(&subscription.filter)?;
-            subscription.from = self.ends_of(&topics, &mut ends).await?;
+            if subscription.filter.share_name().is_none() {
+                subscription.from = self.ends_of(&topics, &mut ends).await?;
+            }
+            if has_cursors && subscription.filter.share_name().is_none() {
+                subscription.from.dedup_by(|one, other| one.topic == other.topic);
+                subscription.from.iter_mut().for_each(|start| start.offset = Offset(0));
+            }
         }
         self.mqtt.ensure_tails(&ends);
-        Ok(())
+        Ok(ends)
     }
 
     async fn open_subscription(
@@ -152,13 +216,17 @@ impl SessionContext {
     ) -> Result<MqttSubscription, SessionFailure> {
         let filter: TopicFilter = filter.parse()?;
         let topics = self.authorize_filter(&filter)?;
+        if is_system(filter.pattern()) {
+            self.mqtt.ensure_events_topic().await?;
+        }
         let Some(id) = filter.shared_subscription_id() else {
             let from = self.ends_of(&topics, ends).await?;
             return Ok(MqttSubscription { filter, options, from });
         };
         self.join_share(&id, &filter).await?;
         options.qos = options.qos.min(Qos::AtLeastOnce);
-        Ok(MqttSubscription { filter, options, from: Vec::new() })
+        let from = self.share_start(&filter, &topics).await?;
+        Ok(MqttSubscription { filter, options, from })
     }
 
     /// Returns the log ends of topics. Reads only those that `known` lacks, and adds them to it.

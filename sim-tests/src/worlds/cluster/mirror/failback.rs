@@ -86,8 +86,23 @@ impl Client {
                 if end.is_some() && end == self.end(Side::Source, partition).await {
                     break;
                 }
+                self.resume_after_retention().await;
                 self.pause(BACKOFF_MS * 2).await;
             }
+        }
+    }
+
+    /// Resumes the former source's mirror if it has stopped at messages that retention removed. A
+    /// long switchover can outlast the plan's retention. The other messages are still compared.
+    async fn resume_after_retention(&mut self) {
+        if self.world.plan.retention_ms.is_none() {
+            return;
+        }
+        let status = self.http_to(Side::Source, "/mirrors/dr", None, FAILBACK_TIMEOUT).await;
+        let gap = format!("{}: the source removed offsets", TOPICS[TOPICS.len() - 1].0);
+        if status.ok().and_then(|it| it["error"].as_str()).is_some_and(|it| it.starts_with(&gap)) {
+            let path = "/mirrors/dr/resume";
+            self.http_to(Side::Source, path, Some(&json!({})), FAILBACK_TIMEOUT).await;
         }
     }
 

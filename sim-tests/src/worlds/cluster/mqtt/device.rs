@@ -18,8 +18,9 @@ impl Client {
             let is_persistent = self.rng.percent(75);
             let will_delay = Some(self.rng.pick(&WILL_DELAYS));
             let options = SessionOptions { will_delay, ..self.options(is_persistent) };
+            // A rival may take the session over, which publishes the will, before the CONNACK.
+            let is_due = will_delay == Some(0) && self.shared.is_set_up();
             let mut link = self.connect(options).await;
-            let is_due = will_delay == Some(0) && self.shared.state().are_wills_consumed;
             if self.operate(&mut link).await.is_some() && self.rng.percent(50) {
                 _ = link.send(Outgoing::LEAVE).await;
             } else if is_due {
@@ -36,12 +37,12 @@ impl Client {
         loop {
             let will_delay = Some(self.rng.pick(&WILL_DELAYS));
             let options = SessionOptions { will_delay, ..SessionOptions::new(true, true) };
+            let is_due = will_delay == Some(0) && self.shared.is_set_up();
             let mut link = self.connect(options).await;
             if let Some(index) = disconnected.take().filter(|_| !link.is_resumed) {
                 self.shared.state().connections.on_disconnected(index, &self.shared.findings);
                 self.shared.count("normal disconnects", 1);
             }
-            let is_due = will_delay == Some(0) && self.shared.state().are_wills_consumed;
             let is_open = self.operate(&mut link).await.is_some();
             if self.shared.is_stopped() {
                 return self.end_without_faults().await;

@@ -1,0 +1,135 @@
+//! A session with cursors, as the task sees it: its start, and the messages that wait (rule H11).
+
+use std::collections::BTreeMap;
+
+use super::index::{Feed, FilterId, SubscriptionIndex};
+use super::message::Qos;
+use super::progress::Progress;
+use super::reply::{BacklogPage, Connected, Opened, SessionError};
+use super::request::BacklogRange;
+use super::session::Session;
+use super::subscription::{LogPosition, MqttSubscription};
+use super::{marks, sources};
+use crate::cluster::metadata::Partition;
+use crate::ids::{Offset, PartitionId};
+use crate::small_limits::Limit;
+use crate::tasks::runtime::TaskContext;
+
+/// The maximum number of offsets in the page of one partition.
+const PAGE_OFFSETS_MAX: usize = 1_024;
+
+impl Session {
+    /// Gives a persistent session cursors, unless it has them. They start where the task's inputs
+    /// are, because its queue has all earlier messages. No fan-out may be in progress.
+    pub(super) fn start_cursors(
+        &mut self,
+        index: &mut SubscriptionIndex,
+        ctx: &mut TaskContext<'_>,
+    ) {
+        if self.feed() != Feed::Queue {
+            return;
+        }
+        self.skip_backlog(ctx);
+        self.subscription_list().into_iter().for_each(|one| self.add_subscription(one, index));
+    }
+
+    /// Sets the cursors to the positions of the task's inputs, with an empty window.
+    pub(super) fn skip_backlog(&mut self, ctx: &mut TaskContext<'_>) {
+        let inputs = ctx.input_positions().filter(|_| !self.subscriptions.is_empty());
+        let cursors = inputs.map(|(input, (partition, offset))| LogPosition {
+            topic: input.topic.clone(),
+            number: input.number,
+            partition,
+            offset,
+        });
+        let progress = Progress::at(cursors.collect());
+        self.save_progress(&progress, ctx);
+    }
+
+    /// Completes the reply to `Open`. It leaves out the start of each subscription, which is large.
+    pub(super) fn opened(&self, mut connected: Connected, ctx: &TaskContext<'_>) -> Opened {
+        let mut starts: BTreeMap<PartitionId, LogPosition> = BTreeMap::new();
+        let plain =
+            connected.subscriptions.iter_mut().filter(|it| it.filter.share_name().is_none());
+        for start in plain.flat_map(|one| std::mem::take(&mut one.from)) {
+            let offset = start.offset;
+            let latest = starts.entry(start.partition).or_insert(start);
+            latest.offset = latest.offset.max(offset);
+        }
+        let (progress, starts) = (self.progress(ctx), starts.into_values().collect());
+        Opened { connected, progress, starts, has_queued: self.queue.len > 0 }
+    }
+
+    /// Returns the first offset of a partition that one of the session's subscriptions still wants.
+    pub(super) fn wanted_from(
+        &self,
+        subscription: &MqttSubscription,
+        partition: &Partition,
+    ) -> Option<Offset> {
+        let cursor = self.cursors.as_ref()?.iter().find(|(id, _)| *id == partition.id);
+        Some(subscription.start_in(partition)?.max(cursor.map(|it| it.1).unwrap_or_default()))
+    }
+
+    /// Lists the first messages of each range, as far as the task has read its partition.
+    pub(super) fn backlog(
+        &self,
+        ranges: &[BacklogRange],
+        ctx: &mut TaskContext<'_>,
+    ) -> Result<Vec<BacklogPage>, SessionError> {
+        let starts: Vec<LogPosition> = ranges.iter().map(|range| range.from.clone()).collect();
+        sources::require(&starts, ctx)?;
+        let page = |BacklogRange { from, until }: &BacklogRange| {
+            let read = sources::read_below(from, ctx).min(*until);
+            let (mut offsets, mut next) = match ctx.view.partitions.get(&from.partition) {
+                Some(partition) => self.marked(partition, from.offset..read, ctx),
+                // The view is behind, unless a newer partition has taken its place.
+                None if read == *until
+                    && ctx.view.partitions.range(from.partition..).next().is_some() =>
+                {
+                    (Vec::new(), read)
+                }
+                None => (Vec::new(), from.offset),
+            };
+            let count_max = Limit::MqttBacklogPage.applied_to(offsets.len(), PAGE_OFFSETS_MAX);
+            next = offsets.get(count_max).copied().unwrap_or(next);
+            offsets.truncate(count_max);
+            BacklogPage { partition: from.partition, offsets, next }
+        };
+        Ok(ranges.iter().map(page).collect())
+    }
+
+    /// Counts the messages behind the cursors, from at most `pages_max` pages of each partition.
+    pub(super) fn backlog_len(&self, pages_max: usize, ctx: &TaskContext<'_>) -> u32 {
+        let mut count = 0;
+        for (_, (id, end)) in ctx.input_positions().filter(|_| self.cursors.is_some()) {
+            let (Some(partition), mut from) = (ctx.view.partitions.get(&id), Offset(0)) else {
+                continue;
+            };
+            for _ in 0..pages_max {
+                let (offsets, next) = self.marked(partition, from..end, ctx);
+                (count, from) = (count + offsets.len() as u32, next);
+                if from >= end {
+                    break;
+                }
+            }
+        }
+        count
+    }
+
+    fn marked(
+        &self,
+        partition: &Partition,
+        range: std::ops::Range<Offset>,
+        ctx: &TaskContext<'_>,
+    ) -> (Vec<Offset>, Offset) {
+        let is_marked = |one: &&MqttSubscription| {
+            one.options.qos > Qos::AtMostOnce && one.filter.share_name().is_none()
+        };
+        let start = |one: &MqttSubscription| {
+            Some((FilterId::of(&one.filter), self.wanted_from(one, partition)?.max(range.start)))
+        };
+        let all = self.subscriptions.values().map(|one| &**one);
+        let filters: Vec<_> = all.filter(is_marked).filter_map(start).collect();
+        marks::list(partition.id, &filters, range.end, ctx)
+    }
+}

@@ -1,0 +1,127 @@
+//! The reading of a session's backlog: the messages between its cursors and the point from which
+//! its node passes it new ones (rule H11).
+//!
+//! Partitions are merged by the time of storing, which keeps the order of a key that has moved.
+
+use std::collections::VecDeque;
+
+use super::reply::BacklogPage;
+use super::request::BacklogRange;
+use super::subscription::LogPosition;
+use crate::broker::log::Record;
+use crate::ids::{Offset, PartitionId};
+
+/// The most offsets that one read spans.
+const READ_SPAN_MAX: u64 = 256;
+
+/// The state machine of one catch-up.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct CatchUp {
+    lanes: Vec<Lane>,
+}
+
+/// The next thing that a [`CatchUp`] needs or has.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum CatchUpStep {
+    /// Ask the session task for these ranges, and pass the reply to [`CatchUp::on_listed`].
+    List(Vec<BacklogRange>),
+    /// Read at most so many messages from a position, and pass them to [`CatchUp::on_read`].
+    Read(LogPosition, usize),
+    /// The next message, with its position.
+    Deliver(LogPosition, Record),
+    /// The backlog has been read. The cursors may move to these positions.
+    Done(Vec<LogPosition>),
+}
+
+/// The backlog in one partition.
+#[derive(Debug)]
+struct Lane {
+    /// The part that is yet to be listed.
+    range: BacklogRange,
+    listed: VecDeque<Offset>,
+    read: VecDeque<Record>,
+}
+
+impl CatchUp {
+    /// Starts to read these ranges.
+    #[must_use]
+    pub fn new(ranges: impl IntoIterator<Item = BacklogRange>) -> Self {
+        let lane = |range| Lane { range, listed: VecDeque::new(), read: VecDeque::new() };
+        Self { lanes: ranges.into_iter().map(lane).collect() }
+    }
+
+    /// Returns the next step. A request is repeated until its answer has been passed in.
+    pub fn step(&mut self) -> CatchUpStep {
+        let drained = || self.lanes.iter().filter(|lane| lane.read.is_empty());
+        if let Some(read) = drained().find_map(Lane::next_read) {
+            return read;
+        }
+        let unlisted = drained().map(|lane| &lane.range).filter(|it| it.from.offset < it.until);
+        let ranges: Vec<BacklogRange> = unlisted.cloned().collect();
+        if !ranges.is_empty() {
+            return CatchUpStep::List(ranges);
+        }
+        let time_of = |lane: &Lane| lane.read.front().map(|record| record.header().time);
+        let lanes = self.lanes.iter_mut().filter(|lane| !lane.read.is_empty());
+        let oldest = lanes.min_by_key(|lane| time_of(lane));
+        match oldest.and_then(|lane| Some((lane.read.pop_front()?, &*lane))) {
+            Some((record, lane)) => CatchUpStep::Deliver(lane.at(record.header().offset), record),
+            None => CatchUpStep::Done(self.lanes.iter().map(|it| it.at(it.range.until)).collect()),
+        }
+    }
+
+    /// Takes the reply to [`CatchUpStep::List`]. Returns `false` if the task had nothing new,
+    /// because it has not read that far itself.
+    pub fn on_listed(&mut self, pages: Vec<BacklogPage>) -> bool {
+        let mut has_advanced = false;
+        for BacklogPage { partition, offsets, next } in pages {
+            let Some(lane) = self.lane(partition) else { continue };
+            has_advanced |= next > lane.range.from.offset;
+            lane.range.from.offset = lane.range.from.offset.max(next);
+            lane.listed.extend(offsets);
+        }
+        has_advanced
+    }
+
+    /// Takes the result of [`CatchUpStep::Read`]: the messages of a partition below `next`, of
+    /// which it retains those from `start` on. Returns the number of messages that retention has
+    /// removed, or `None` if the page ends before the first wanted one.
+    pub fn on_read(
+        &mut self,
+        partition: PartitionId,
+        records: Vec<Record>,
+        (start, next): (Offset, Offset),
+    ) -> Option<u64> {
+        let lane = self.lane(partition)?;
+        let passed = lane.listed.partition_point(|offset| *offset < next.max(start));
+        let wanted: Vec<Offset> = lane.listed.drain(..passed).collect();
+        let is_wanted = |record: &Record| wanted.binary_search(&record.header().offset).is_ok();
+        lane.read.extend(records.into_iter().filter(is_wanted));
+        (passed > 0).then(|| wanted.partition_point(|offset| *offset < start) as u64)
+    }
+
+    /// Gives up a partition whose topic was deleted. Returns the number of its listed messages.
+    pub fn on_deleted(&mut self, partition: PartitionId) -> u64 {
+        let gone = self.lanes.extract_if(.., |lane| lane.range.from.partition == partition);
+        gone.map(|lane| lane.listed.len() as u64).sum()
+    }
+
+    fn lane(&mut self, partition: PartitionId) -> Option<&mut Lane> {
+        self.lanes.iter_mut().find(|lane| lane.range.from.partition == partition)
+    }
+}
+
+impl Lane {
+    fn at(&self, offset: Offset) -> LogPosition {
+        LogPosition { offset, ..self.range.from.clone() }
+    }
+
+    fn next_read(&self) -> Option<CatchUpStep> {
+        let first = *self.listed.front()?;
+        let spans = self.listed.iter().map(|offset| offset.0 - first.0 + 1);
+        let span = spans.take_while(|span| *span <= READ_SPAN_MAX).last()?;
+        Some(CatchUpStep::Read(self.at(first), span as usize))
+    }
+}

@@ -1,0 +1,64 @@
+//! The committed rows of a task: those in memory, and those in pages (rule J9).
+
+use std::cell::RefCell;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::layout::{TableLayout, Totals};
+use super::pages::{PageStore, Pages};
+use super::table::Table;
+use crate::ids::Offset;
+
+/// The fold of a task's log below `end`. It outlives the leader epochs on its node.
+#[derive(Debug)]
+pub(super) struct Fold {
+    /// The rows that stay in memory, with the checksum of all rows.
+    pub(super) resident: Table,
+    /// A read moves pages into the cache.
+    pub(super) pages: RefCell<Pages>,
+    pub(super) totals: Totals,
+    pub(super) end: Offset,
+    /// An offset in the newest batch that is at most that of its seal.
+    pub(super) sealed_at: Offset,
+}
+
+impl Fold {
+    pub(super) fn new(layout: TableLayout, store: Option<Arc<dyn PageStore>>) -> Self {
+        let (pages, totals) = (RefCell::new(Pages::new(store)), Totals::new(layout));
+        Self { resident: Table::default(), pages, totals, end: Offset(0), sealed_at: Offset(0) }
+    }
+
+    /// Writes a row, or deletes it if `value` is `None`.
+    pub(super) fn set(&mut self, key: Bytes, value: Option<Bytes>) {
+        if self.totals.layout.prefix_of(&key).is_none() {
+            let old = self.resident.get(&key);
+            self.totals.on_write(&key, old.map(|old| &old[..]), value.as_deref());
+            return self.resident.set(key, value);
+        }
+        let old = self.pages.get_mut().set(key.clone(), value.clone());
+        self.totals.on_write(&key, old.as_deref(), value.as_deref());
+        self.resident.count_paged(&key, old.as_deref(), value.as_deref());
+    }
+
+    /// Returns to the start of the log.
+    pub(super) fn clear(&mut self) {
+        self.pages.get_mut().clear();
+        (self.resident, self.totals) = (Table::default(), Totals::new(self.totals.layout));
+        (self.end, self.sealed_at) = (Offset(0), Offset(0));
+    }
+
+    pub(super) fn is_damaged(&self) -> bool {
+        self.pages.borrow().is_damaged
+    }
+
+    /// Returns a copy in which all rows are in memory.
+    pub(super) fn to_table(&self) -> Table {
+        let resident = self.resident.iter().map(|(key, value)| (key.clone(), value.clone()));
+        let mut table = Table::default();
+        for (key, value) in resident.chain(self.pages.borrow().to_vec()) {
+            table.set(key, Some(value));
+        }
+        table
+    }
+}

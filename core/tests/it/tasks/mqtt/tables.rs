@@ -1,0 +1,77 @@
+//! Tables that are larger than their cache, on leaders and on followers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use sprawl_core::broker::request::Request;
+use sprawl_core::tasks::mqtt::{
+    MqttMessage, RETAINED_PARTITION, ReadRetained, RetainedWrite, SESSIONS_TOPIC, SessionReply,
+    SessionRequest, Watch,
+};
+use sprawl_core::tasks::{TABLE_BYTES_MAX, builtin_task};
+use sprawl_core::testing::MemoryPages;
+
+use super::{Cluster, Fixture, MOMENT, NODE, message, name};
+
+const VALUE_BYTES: usize = 1_000_000;
+
+fn value(number: usize, bytes: usize) -> MqttMessage {
+    MqttMessage { retain: true, payload: vec![7; bytes].into(), ..message(&format!("a/{number}")) }
+}
+
+/// Returns a cluster with so many retained messages, and its page store.
+fn filled(nodes: u128, count: usize) -> (Fixture, Arc<MemoryPages>) {
+    let pages = Arc::default();
+    let mut fixture = Fixture::on(Cluster::new(nodes, builtin_task).with_pages(&pages));
+    let (partition, topics) = (RETAINED_PARTITION, vec![name("t")]);
+    let watch = Watch { partition, node: NODE, cursor: None, topics, gone: Vec::new() };
+    fixture.ask(SessionRequest::Watch(watch));
+    for number in 0..count {
+        let mut request = crate::forwarding::nodes::message("t", &format!("m{number}"));
+        request.draft = value(number, VALUE_BYTES).to_draft(request.draft.envelope.id.clone());
+        fixture.cluster.request(1, Request::Publish(request));
+    }
+    fixture.cluster.advance(Duration::from_secs(2));
+    (fixture, pages)
+}
+
+fn read(topic: &str) -> SessionRequest {
+    let (filter, ends) = (topic.parse().ok(), Vec::new());
+    SessionRequest::ReadRetained(ReadRetained { filter, after: None, ends, count_max: 1 })
+}
+
+#[test]
+fn table_beyond_64_mib_is_paged_and_admits_only_what_fits() {
+    let count = TABLE_BYTES_MAX / VALUE_BYTES + 3;
+    let (mut fixture, pages) = filled(1, count);
+    assert!(pages.count() > count / 2);
+    let table = fixture.cluster.table(SESSIONS_TOPIC, RETAINED_PARTITION);
+    assert_eq!(table.iter().filter(|(key, _)| key.starts_with(b"tr")).count(), count);
+
+    let writes = [value(0, VALUE_BYTES), value(0, VALUE_BYTES + 1), value(count, 1)];
+    let writes = writes.iter().map(|one| RetainedWrite::new(name("t"), one)).collect();
+    let reply = fixture.ask(SessionRequest::AdmitRetained(TABLE_BYTES_MAX as u64, writes));
+    let SessionReply::RetainedRoom(room) = reply else { panic!("{reply:?}") };
+    assert_eq!((room.fits, room.free), (vec![true, false, false], 0));
+}
+
+#[test]
+fn new_leader_reads_only_the_tail_of_the_log() {
+    let (mut fixture, _) = filled(3, 20);
+    fixture.cluster.fetched = 0;
+    fixture.cluster.fail_over(SESSIONS_TOPIC, RETAINED_PARTITION);
+    fixture.cluster.advance(MOMENT);
+    assert!(fixture.cluster.fetched < 10, "{} messages were read", fixture.cluster.fetched);
+    let table = fixture.cluster.table(SESSIONS_TOPIC, RETAINED_PARTITION);
+    assert_eq!(table.iter().filter(|(key, _)| key.starts_with(b"tr")).count(), 20);
+}
+
+#[test]
+fn task_that_has_lost_a_page_answers_nothing() {
+    let (mut fixture, pages) = filled(1, 20);
+    pages.wipe();
+    let id = fixture.cluster.nodes.send(1, read("a/0").to_request());
+    fixture.cluster.advance(MOMENT);
+    assert!(fixture.cluster.has_damaged_host());
+    assert!(!fixture.cluster.nodes.responses.contains_key(&id));
+}

@@ -1,0 +1,166 @@
+//! A connection's pulls from its shared subscriptions, and the leases that it holds (rule H13).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use sprawl_core::broker::request::AckToken;
+use sprawl_core::ids::SubscriptionId;
+use sprawl_core::tasks::mqtt::{MqttSubscription, TopicFilter};
+use sprawl_server_service::ServiceError;
+use sprawl_server_service::messages::consumer::PULL_MAX;
+use sprawl_server_service::messages::settle::SettleRequest;
+use tokio::time::{Sleep, sleep};
+
+use super::context::SessionContext;
+use super::outgoing::{Origin, Outgoing};
+
+/// The number of unacknowledged messages that a member may always have.
+const LEASED_MIN: usize = 16;
+/// The longest time between two extensions of a lease. It is less if `ack_wait` is short.
+const EXTEND_INTERVAL_MAX: Duration = Duration::from_secs(5);
+
+/// The shares of a connection, including those that it has left with messages in flight.
+pub(super) struct Shares {
+    context: Arc<SessionContext>,
+    members: BTreeMap<SubscriptionId, Member>,
+}
+
+struct Member {
+    filter: TopicFilter,
+    /// `None` once the client has unsubscribed.
+    subscription: Option<Arc<MqttSubscription>>,
+    pull: Option<BoxFuture<'static, Result<Vec<Outgoing>, ServiceError>>>,
+    /// The size of a pull. It starts at one, so that the members take turns, and grows while this
+    /// one finishes whole pulls at once.
+    batch: usize,
+    /// The number of messages that have ended since the latest pull was answered.
+    finished: usize,
+    leased: BTreeSet<AckToken>,
+    acknowledged: Vec<AckToken>,
+    /// The timer of the next extension, while there are leases.
+    extension: Option<Pin<Box<Sleep>>>,
+}
+
+impl Shares {
+    pub(super) fn new(context: Arc<SessionContext>) -> Self {
+        Self { context, members: BTreeMap::new() }
+    }
+
+    /// Starts to pull for a subscription, if it is shared.
+    pub(super) fn join(&mut self, subscription: &Arc<MqttSubscription>) {
+        let Some(id) = subscription.filter.shared_subscription_id() else { return };
+        let member = self.members.entry(id).or_insert_with(|| Member {
+            filter: subscription.filter.clone(),
+            subscription: None,
+            pull: None,
+            batch: 1,
+            finished: 0,
+            leased: BTreeSet::new(),
+            acknowledged: Vec::new(),
+            extension: None,
+        });
+        member.subscription = Some(subscription.clone());
+    }
+
+    pub(super) fn leave(&mut self, filter: &TopicFilter) {
+        if let Some(member) =
+            filter.shared_subscription_id().and_then(|id| self.members.get_mut(&id))
+        {
+            (member.subscription, member.pull) = (None, None);
+        }
+    }
+
+    /// Returns pulled messages, and starts pulls for up to `free` more.
+    pub(super) fn poll_pulls(
+        &mut self,
+        task: &mut Context<'_>,
+        free: usize,
+    ) -> Result<Vec<Outgoing>, ServiceError> {
+        let mut all = Vec::new();
+        for (id, member) in &mut self.members {
+            member.start_pull(id, free.saturating_sub(all.len()), &self.context);
+            if let Some(Poll::Ready(pulled)) = member.pull.as_mut().map(|it| it.poll_unpin(task)) {
+                member.pull = None;
+                let pulled = pulled?;
+                member.on_pulled(&pulled);
+                all.extend(pulled);
+                // The next pull starts at the next poll.
+                task.waker().wake_by_ref();
+            }
+        }
+        Ok(all)
+    }
+
+    /// Extends the leases that are due, so that no message is repeated while the client is there.
+    pub(super) fn poll_leases(&mut self, task: &mut Context<'_>) {
+        for (id, member) in self.members.iter_mut().filter(|(_, one)| !one.leased.is_empty()) {
+            let timer = || {
+                let view = self.context.mqtt.service.view();
+                let third = view.subscriptions.get(id).map(|one| one.delivery.ack_wait / 3);
+                Box::pin(sleep(third.map_or(EXTEND_INTERVAL_MAX, |it| it.min(EXTEND_INTERVAL_MAX))))
+            };
+            while member.extension.get_or_insert_with(timer).poll_unpin(task).is_ready() {
+                member.extension = None;
+                let (share, tokens) = ((id.clone(), &member.filter), member.leased.iter().copied());
+                self.context.settle_share(share, tokens.collect(), SettleRequest::extend_tracked);
+            }
+        }
+    }
+
+    /// Ends a delivery.
+    pub(super) fn finish(&mut self, id: &SubscriptionId, token: AckToken) {
+        let Some(member) = self.members.get_mut(id) else { return };
+        member.leased.remove(&token);
+        member.acknowledged.push(token);
+        member.finished += 1;
+        member.extension.take_if(|_| member.leased.is_empty());
+    }
+
+    pub(super) fn send_acknowledgements(&mut self) {
+        for (id, member) in self.members.iter_mut().filter(|(_, one)| !one.acknowledged.is_empty())
+        {
+            let (share, tokens) =
+                ((id.clone(), &member.filter), std::mem::take(&mut member.acknowledged));
+            self.context.settle_share(share, tokens, SettleRequest::ack_tracked);
+        }
+        self.members.retain(|_, one| one.subscription.is_some() || !one.leased.is_empty());
+    }
+
+    /// Returns the unacknowledged messages to the other members.
+    pub(super) async fn close(&mut self) {
+        self.send_acknowledgements();
+        let all = std::mem::take(&mut self.members).into_iter().map(|(id, one)| (id, one.leased));
+        for (id, leased) in all.filter(|(_, leased)| !leased.is_empty()).collect::<Vec<_>>() {
+            self.context.mqtt.service.release(&id, leased.into_iter().collect()).await;
+        }
+    }
+}
+
+impl Member {
+    fn start_pull(&mut self, id: &SubscriptionId, free: usize, context: &Arc<SessionContext>) {
+        let room = LEASED_MIN.max(2 * self.batch).saturating_sub(self.leased.len());
+        let count = self.batch.min(free).min(room);
+        if let Some(subscription) =
+            self.subscription.clone().filter(|_| self.pull.is_none() && count > 0)
+        {
+            let (context, id) = (context.clone(), id.clone());
+            self.pull =
+                Some(Box::pin(async move { context.pull_share(&id, &subscription, count).await }));
+        }
+    }
+
+    fn on_pulled(&mut self, pulled: &[Outgoing]) {
+        let keeps_up = pulled.len() >= self.batch && self.finished >= self.leased.len().max(1);
+        self.batch = if keeps_up { (2 * self.batch).min(PULL_MAX) } else { pulled.len().max(1) };
+        self.finished = 0;
+        self.leased.extend(pulled.iter().filter_map(|one| match one.origin {
+            Origin::Share(_, token) => Some(token),
+            _ => None,
+        }));
+    }
+}
