@@ -137,6 +137,24 @@ impl TopicFilter {
         std::str::from_utf8(key).is_ok_and(|key| self.matches_text(key) && check_topic(key).is_ok())
     }
 
+    /// Whether the filter matches every topic that `other` matches.
+    #[must_use]
+    pub fn covers(&self, other: &Self) -> bool {
+        let (outer, inner) = (self.pattern(), other.pattern());
+        // A leading wildcard does not match a leading `$`.
+        if outer.starts_with('$') != inner.starts_with('$') {
+            return false;
+        }
+        let (mut outer, mut inner) = (outer.split('/'), inner.split('/'));
+        loop {
+            match (outer.next(), inner.next()) {
+                (Some("#"), _) | (None, None) => return true,
+                (Some(wide), Some(narrow)) if narrow != "#" && (wide == "+" || wide == narrow) => {}
+                _ => return false,
+            }
+        }
+    }
+
     /// A text with which every matching topic starts.
     #[must_use]
     pub fn literal_prefix(&self) -> &str {

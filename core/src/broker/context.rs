@@ -23,6 +23,7 @@ use super::request::{ReplyTo, Response};
 use super::status::{AdaptiveCounters, Counters};
 use crate::cluster::ClusterClock;
 use crate::cluster::metadata::View;
+use crate::cluster::subscription::Filter;
 use crate::error::Refused;
 use crate::ids::{
     ChangeIndex, DiskId, EntryIndex, MessageId, Offset, PartitionId, ReadId, RequestId,
@@ -439,6 +440,8 @@ pub(in crate::broker) struct Fetch {
     /// Whether an in-sync follower may serve it (rule R10).
     pub(in crate::broker) accepts_follower: bool,
     pub(in crate::broker) packs: KeptPacks,
+    /// The filters of which a message must pass one, if the fetch has any.
+    pub(in crate::broker) filters: Option<Arc<[Filter]>>,
 }
 
 impl Fetch {

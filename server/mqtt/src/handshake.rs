@@ -107,7 +107,10 @@ async fn open(
     let request =
         ConnectRequest { client: client.clone(), clean_start, expiry_secs, will, receive_max };
     let opened = mqtt.open_mqtt_session(caller, request).await;
-    let (session, session_present) = opened.map_err(|failure| reasons::for_connect(&failure))?;
+    let (session, session_present) = opened.map_err(|failure| {
+        tracing::info!(?client, address = %permit.address, reason = ?failure.to_string(), "refused an MQTT client");
+        reasons::for_connect(&failure)
+    })?;
     // Only MQTT 5 can tell a client to use another keep-alive.
     let most = u16::try_from(settings.keep_alive_max.as_secs()).unwrap_or(u16::MAX);
     let is_replaced = version == Version::V5 && !(1..=most).contains(&connect.keep_alive);

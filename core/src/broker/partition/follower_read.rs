@@ -40,6 +40,7 @@ impl Partition {
             until: ctx.now.since_start + wait,
             accepts_follower: true,
             packs: KeptPacks::None,
+            filters: None,
         };
         self.fetch_now(fetch, ctx);
     }

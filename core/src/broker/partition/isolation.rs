@@ -51,6 +51,7 @@ impl Partition {
             until,
             accepts_follower,
             packs: if keeps_packs { KeptPacks::Kafka } else { KeptPacks::None },
+            filters: None,
         };
         let Some(at) = created_since else { return self.fetch_now(fetch(from), ctx) };
         let (state, index) = (&self.replica.state, self.replica.state.create_times.as_ref());

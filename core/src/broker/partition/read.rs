@@ -8,7 +8,7 @@ use crate::broker::context::{Context, Fetch, ReadPurpose};
 use crate::broker::delivery::DELIVERY_BYTES_MAX;
 use crate::broker::event::{RemoteRead, ShardEffect};
 use crate::broker::expansions::{KeptPacks, PageRequest};
-use crate::broker::log::{CacheRead, Isolation, Record, Segment};
+use crate::broker::log::{CacheRead, ExtendedMessage, Isolation, Record, Segment};
 use crate::broker::request::{FetchFrom, ReplyTo, Response};
 use crate::cluster::remote::RemotePartition;
 use crate::error::{ReadFailure, Refused};
@@ -49,6 +49,7 @@ impl Partition {
                 until,
                 accepts_follower,
                 packs: KeptPacks::None,
+                filters: None,
             }
         };
         match from {
@@ -56,6 +57,12 @@ impl Partition {
             FetchFrom::Packs(from) => {
                 self.fetch_now(
                     Fetch { packs: KeptPacks::All, ..fetch(from, count_max, None) },
+                    ctx,
+                );
+            }
+            FetchFrom::Matching(from, filters) => {
+                self.fetch_now(
+                    Fetch { filters: Some(filters), ..fetch(from, count_max, None) },
                     ctx,
                 );
             }
@@ -170,7 +177,16 @@ impl Partition {
             true => Offset(next.0 - 1),
             false => next,
         };
-        if !records.is_empty() || fetch.only.is_some() {
+        if let Some(filters) = &fetch.filters {
+            let passes = |it: ExtendedMessage| {
+                filters.iter().any(|one| one.passes_binary(it.key.as_deref(), &it.headers))
+            };
+            records.retain(|record| {
+                !filters.is_empty() && record.message().ok().flatten().is_some_and(passes)
+            });
+        }
+        // A reader with filters learns how far it has got, which others may wait for.
+        if !records.is_empty() || fetch.only.is_some() || fetch.filters.is_some() {
             self.respond_to_fetch(fetch, records, ctx);
             return true;
         }

@@ -10,6 +10,7 @@ mod zone;
 
 use std::hash::Hash;
 use std::num::NonZeroU64;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -17,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::command::{CommandResponse, PartitionCommand};
 use super::log::{PublishRequest, Record};
 use super::status::ShardStatus;
+use crate::cluster::subscription::Filter;
 use crate::error::Refused;
 use crate::ids::{MessageId, Offset, PartitionId, RequestId, ShardId, SubscriptionId, TopicName};
 use crate::time::WallTime;
@@ -167,6 +169,9 @@ pub enum FetchFrom {
     Id(MessageId),
     /// Like `Offset`, but whole packs are returned as they are stored. Needs feature level 8.
     Packs(Offset),
+    /// Like `Offset`, but only the messages that pass any of the filters are returned. A page may
+    /// be empty although it has advanced. Needs feature level 9.
+    Matching(Offset, Arc<[Filter]>),
 }
 
 /// A consumer's decision about a delivered message.

@@ -1,20 +1,26 @@
 //! A session with cursors, as the task sees it: its start, and the messages that wait (rule H11).
 
 use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
 
 use super::index::{Feed, FilterId, SubscriptionIndex};
 use super::message::Qos;
 use super::progress::Progress;
 use super::reply::{BacklogPage, Connected, Opened, SessionError};
 use super::request::BacklogRange;
+use super::rows::{self, Part};
 use super::session::Session;
 use super::subscription::{LogPosition, MqttSubscription};
 use super::{marks, sources};
 use crate::cluster::metadata::Partition;
 use crate::ids::{Offset, PartitionId};
+use crate::mqtt_topic::TopicFilter;
 use crate::small_limits::Limit;
 use crate::tasks::runtime::TaskContext;
 
+/// The maximum number of replaced subscriptions that one save removes.
+const FORGOTTEN_MAX: usize = 8;
 /// The maximum number of offsets in the page of one partition.
 const PAGE_OFFSETS_MAX: usize = 1_024;
 
@@ -44,6 +50,63 @@ impl Session {
         });
         let progress = Progress::at(cursors.collect());
         self.save_progress(&progress, ctx);
+    }
+
+    /// Returns the subscription to store in place of any with its filter, whose backlog it keeps.
+    /// One of QoS 0 has no marks, and cursors do not record what it was sent. So it takes over no
+    /// start and passes none on, and the subscription that it replaces stays until it is read.
+    pub(super) fn keep_backlog(
+        &mut self,
+        new: MqttSubscription,
+        index: &mut SubscriptionIndex,
+        ctx: &mut TaskContext<'_>,
+    ) -> MqttSubscription {
+        let Some(old) = self.subscriptions.get(&new.filter).cloned() else { return new };
+        match [&old.options, &new.options].map(|options| options.qos > Qos::AtMostOnce) {
+            [true, true] | [false, false] => new.after(&old),
+            [false, true] => match self.forget_replaced(&new.filter, index, ctx) {
+                Some(first) => new.after(&first),
+                None => new,
+            },
+            [true, false] => {
+                self.remove_subscription(&new.filter, index);
+                rows::write(
+                    &Part::Replaced.key(self.row.id, new.filter.as_str().as_bytes()),
+                    &*old,
+                    ctx,
+                );
+                self.add_replaced(MqttSubscription::clone(&old), index);
+                new
+            }
+        }
+    }
+
+    pub(super) fn forget_replaced(
+        &mut self,
+        filter: &TopicFilter,
+        index: &mut SubscriptionIndex,
+        ctx: &mut TaskContext<'_>,
+    ) -> Option<Arc<MqttSubscription>> {
+        let old = self.replaced.remove(filter)?;
+        index.remove(self.row.id, &old);
+        rows::delete(&Part::Replaced.key(self.row.id, filter.as_str().as_bytes()), ctx);
+        Some(old)
+    }
+
+    /// Removes replaced subscriptions whose backlog the cursors have passed.
+    pub(super) fn forget_passed(
+        &mut self,
+        index: &mut SubscriptionIndex,
+        ctx: &mut TaskContext<'_>,
+    ) {
+        let cursor = |id| self.cursors.iter().flatten().find(|it| it.0 == id).map(|it| it.1);
+        let is_passed =
+            |start: &LogPosition| start.offset <= cursor(start.partition).unwrap_or_default();
+        let successors = self.replaced.keys().filter_map(|filter| self.subscriptions.get(filter));
+        let passed = successors.filter(|one| one.from.iter().all(is_passed)).take(FORGOTTEN_MAX);
+        for filter in passed.map(|one| one.filter.clone()).collect::<Vec<_>>() {
+            self.forget_replaced(&filter, index, ctx);
+        }
     }
 
     /// Completes the reply to `Open`. It leaves out the start of each subscription, which is large.
@@ -102,7 +165,9 @@ impl Session {
     pub(super) fn backlog_len(&self, pages_max: usize, ctx: &TaskContext<'_>) -> u32 {
         let mut count = 0;
         for (_, (id, end)) in ctx.input_positions().filter(|_| self.cursors.is_some()) {
-            let (Some(partition), mut from) = (ctx.view.partitions.get(&id), Offset(0)) else {
+            let (Some(partition), mut from) =
+                (ctx.view.partitions.get(&id), ctx.input_start(id).unwrap_or_default())
+            else {
                 continue;
             };
             for _ in 0..pages_max {
@@ -119,17 +184,23 @@ impl Session {
     fn marked(
         &self,
         partition: &Partition,
-        range: std::ops::Range<Offset>,
+        range: Range<Offset>,
         ctx: &TaskContext<'_>,
     ) -> (Vec<Offset>, Offset) {
         let is_marked = |one: &&MqttSubscription| {
             one.options.qos > Qos::AtMostOnce && one.filter.share_name().is_none()
         };
-        let start = |one: &MqttSubscription| {
-            Some((FilterId::of(&one.filter), self.wanted_from(one, partition)?.max(range.start)))
+        let wanted = |one: &MqttSubscription| {
+            let is_replaced = self.replaced.contains_key(&one.filter);
+            let successor = self.subscriptions.get(&one.filter).filter(|_| is_replaced);
+            let end = successor.and_then(|it| it.start_in(partition)).unwrap_or(Offset(u64::MAX));
+            Some((
+                FilterId::of(&one.filter),
+                self.wanted_from(one, partition)?.max(range.start)..end,
+            ))
         };
-        let all = self.subscriptions.values().map(|one| &**one);
-        let filters: Vec<_> = all.filter(is_marked).filter_map(start).collect();
+        let all = self.subscriptions.values().chain(self.replaced.values()).map(|one| &**one);
+        let filters: Vec<_> = all.filter(is_marked).filter_map(wanted).collect();
         marks::list(partition.id, &filters, range.end, ctx)
     }
 }

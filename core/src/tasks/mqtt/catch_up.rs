@@ -86,20 +86,22 @@ impl CatchUp {
     }
 
     /// Takes the result of [`CatchUpStep::Read`]: the messages of a partition below `next`, of
-    /// which it retains those from `start` on. Returns the number of messages that retention has
-    /// removed, or `None` if the page ends before the first wanted one.
+    /// which it retains those from `start` on. Returns the numbers of wanted messages that retention
+    /// has removed and that have expired, or `None` if the page ends before the first wanted one.
     pub fn on_read(
         &mut self,
         partition: PartitionId,
         records: Vec<Record>,
         (start, next): (Offset, Offset),
-    ) -> Option<u64> {
+    ) -> Option<(u64, u64)> {
         let lane = self.lane(partition)?;
         let passed = lane.listed.partition_point(|offset| *offset < next.max(start));
         let wanted: Vec<Offset> = lane.listed.drain(..passed).collect();
         let is_wanted = |record: &Record| wanted.binary_search(&record.header().offset).is_ok();
         lane.read.extend(records.into_iter().filter(is_wanted));
-        (passed > 0).then(|| wanted.partition_point(|offset| *offset < start) as u64)
+        let lost = wanted.partition_point(|offset| *offset < start);
+        let expired = passed.saturating_sub(lost + lane.read.len());
+        (passed > 0).then_some((lost as u64, expired as u64))
     }
 
     /// Gives up a partition whose topic was deleted. Returns the number of its listed messages.

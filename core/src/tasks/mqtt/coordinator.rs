@@ -1,12 +1,13 @@
 //! The session coordinator as a task: the dispatch of its calls, messages and timers.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::delayed::Delayed;
 use super::dispatch::COUNTED_PAGES;
 use super::fanout::Fanout;
 use super::liveness::has_ended;
-use super::message::{MqttMessage, Qos};
+use super::message::{MqttMessage, Qos, RETAIN};
 use super::reply::{
     RetainedMessage, SessionError, SessionReply, SessionStatistics, SessionSummary,
 };
@@ -18,6 +19,7 @@ use super::subscription::LogPosition;
 use super::update::SUBSCRIPTIONS_MAX;
 use super::{rows, sources};
 use crate::broker::log::Record;
+use crate::cluster::subscription::{Condition, Filter};
 use crate::error::Refused;
 use crate::health::Occupancy;
 use crate::state_machine::InvariantViolation;
@@ -35,6 +37,8 @@ const LISTED_PAGES: usize = 1;
 #[derive(Debug)]
 pub struct SessionCoordinator {
     holds_retained: bool,
+    /// The filter on the inputs of that partition.
+    retained_filter: Option<Arc<[Filter]>>,
     sessions: Sessions,
     retained: Retained,
     delayed: Delayed,
@@ -72,6 +76,11 @@ impl Task for SessionCoordinator {
                 self.release_delayed(ctx);
             }
             TaskEvent::Responded { .. } => {}
+        }
+        if ctx.is_table_large() {
+            let interest = &self.sessions.index.interest;
+            let filters = self.retained_filter.as_ref().unwrap_or(interest.filters());
+            ctx.filter_inputs(interest.version(), filters);
         }
     }
 
@@ -123,7 +132,9 @@ impl SessionCoordinator {
     pub fn new(partition: u32) -> Self {
         let holds_retained = partition == RETAINED_PARTITION;
         let (sessions, retained, delayed) = Default::default();
-        Self { holds_retained, sessions, retained, delayed }
+        let headers = vec![(RETAIN.to_owned(), Condition::Exists(true))];
+        let retained_filter = holds_retained.then(|| [Filter { key: None, headers }].into());
+        Self { holds_retained, retained_filter, sessions, retained, delayed }
     }
 
     fn on_view(&mut self, ctx: &mut TaskContext<'_>) {

@@ -87,6 +87,12 @@ impl SessionCursor {
         cursor.offset = cursor.offset.max(position.offset);
     }
 
+    /// Passes a message of the backlog that is sent with QoS 0, once [`Self::is_saved`] holds.
+    pub fn pass(&mut self, message: &LogPosition) {
+        self.advance(&LogPosition { offset: message.offset.next(), ..message.clone() });
+        self.required += 1;
+    }
+
     /// Puts the next message of a partition into the window, and returns its packet id. The message
     /// must not be sent before [`Self::is_saved`] holds.
     pub fn admit(&mut self, message: &LogPosition, options: DeliveryOptions) -> u16 {

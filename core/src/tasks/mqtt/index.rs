@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::interest::Interest;
 use super::message::Qos;
 use super::rows::SessionId;
 use super::subscription::MqttSubscription;
@@ -34,6 +35,8 @@ pub(super) struct SubscriptionIndex {
     /// Their subscriptions. Those of QoS 0, which need no marks, sort last.
     readers: BTreeMap<(FilterId, bool, SessionId), Arc<MqttSubscription>>,
     shared: BTreeMap<(FilterId, SessionId), Arc<MqttSubscription>>,
+    /// The summary of `queued` and `readers`.
+    pub(super) interest: Interest,
 }
 
 impl FilterId {
@@ -52,9 +55,11 @@ impl SubscriptionIndex {
         if new.filter.share_name().is_some() {
             self.shared.insert((id(), session), new.clone());
         } else if feed == Feed::Queue {
+            self.interest.add(&new.filter);
             self.queued.insert(&new.filter, session, new.clone());
         } else if feed == Feed::Cursors {
             let id = id();
+            self.interest.add(&new.filter);
             self.marked.insert(&new.filter, (), id);
             self.readers.insert((id, new.options.qos == Qos::AtMostOnce, session), new.clone());
         }
@@ -66,8 +71,11 @@ impl SubscriptionIndex {
             self.shared.remove(&(id, session));
             return;
         }
-        self.queued.remove(&old.filter, &session);
-        self.readers.remove(&(id, old.options.qos == Qos::AtMostOnce, session));
+        let reader = self.readers.remove(&(id, old.options.qos == Qos::AtMostOnce, session));
+        if self.queued.remove(&old.filter, &session).or(reader).is_some() {
+            let all = || self.queued.values().into_iter().chain(self.readers.values());
+            self.interest.remove(|| all().map(|one| &one.filter));
+        }
         if self.subscribers(id).next().is_none() {
             self.marked.remove(&old.filter, &());
         }
@@ -87,7 +95,14 @@ impl SubscriptionIndex {
     ) -> Vec<(SessionId, &MqttSubscription)> {
         let queued = self.queued.matches(topic).into_iter().map(|(id, one)| (*id, &**one));
         let filters = if includes_all { self.marked.matches(topic) } else { Vec::new() };
-        queued.chain(filters.into_iter().flat_map(|(_, id)| self.subscribers(*id))).collect()
+        let current = filters.into_iter().flat_map(|(_, &id)| {
+            // A session with two subscriptions has replaced the one of the higher QoS.
+            self.subscribers(id).filter(move |(session, one)| {
+                one.options.qos == Qos::AtMostOnce
+                    || !self.readers.contains_key(&(id, true, *session))
+            })
+        });
+        queued.chain(current).collect()
     }
 
     /// Returns the filters for which a message is marked.

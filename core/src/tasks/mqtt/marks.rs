@@ -53,24 +53,26 @@ pub(super) fn mark(filters: &[FilterId], message: &LogPosition, ctx: &mut TaskCo
     }
 }
 
-/// Lists the offsets below `until` that are marked for any of the filters, each from its own start.
+/// Lists the offsets below `until` that are marked for any of the filters, each in its own range.
 /// Also returns the offset below which the list is complete.
 pub(super) fn list(
     partition: PartitionId,
-    filters: &[(FilterId, Offset)],
+    filters: &[(FilterId, Range<Offset>)],
     mut until: Offset,
     ctx: &TaskContext<'_>,
 ) -> (Vec<Offset>, Offset) {
-    let any = filters.iter().map(|(_, from)| (FilterId::ANY, *from)).min();
+    let any =
+        filters.iter().map(|(_, range)| range.start).min().map(|from| (FilterId::ANY, from..until));
     let mut blocks: BTreeMap<u64, Vec<Offset>> = BTreeMap::new();
-    for &(filter, from) in filters.iter().chain(&any) {
+    for &(filter, Range { start: from, end }) in filters.iter().chain(&any) {
         let first = key_of(filter, partition, from.0 / BLOCK_OFFSETS);
         for (key, row) in ctx.scan_paged(&first[..first.len() - 8], &first) {
-            let Some((.., block)) = parse_key(&key).filter(|it| it.2 * BLOCK_OFFSETS < until.0)
+            let Some((.., block)) =
+                parse_key(&key).filter(|it| it.2 * BLOCK_OFFSETS < until.min(end).0)
             else {
                 break;
             };
-            blocks.entry(block).or_default().extend(offsets_in(block, &row, from..until));
+            blocks.entry(block).or_default().extend(offsets_in(block, &row, from..until.min(end)));
             if blocks.len() > LISTED_BLOCKS_MAX
                 && let Some((last, _)) = blocks.pop_last()
             {

@@ -14,7 +14,7 @@ use crate::mqtt_topic::MqttTopic;
 use crate::time::WallTime;
 
 const QOS: &str = "mqtt-qos";
-const RETAIN: &str = "mqtt-retain";
+pub(super) const RETAIN: &str = "mqtt-retain";
 const CLIENT_ID: &str = "mqtt-client-id";
 const EXPIRY: &str = "mqtt-message-expiry";
 const PAYLOAD_FORMAT: &str = "mqtt-payload-format";

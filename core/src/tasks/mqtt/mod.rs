@@ -13,6 +13,7 @@ mod delayed;
 mod dispatch;
 mod fanout;
 mod index;
+mod interest;
 mod liveness;
 mod marks;
 mod message;
@@ -39,6 +40,7 @@ pub use crate::mqtt_topic::{
 pub use catch_up::{CatchUp, CatchUpStep};
 pub use coordinator::{OUTBOX_PATIENCE, SessionCoordinator};
 pub use cursor::{CURSOR_PACKET_IDS, SessionCursor};
+pub use interest::Interest;
 pub use message::{MqttMessage, Qos};
 pub use progress::Progress;
 pub use queue::QUEUE_MESSAGES_MAX;

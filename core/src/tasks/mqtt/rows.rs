@@ -64,6 +64,8 @@ pub(super) enum Part {
     Unreleased = b'p',
     /// A queued delivery, by position.
     Queue = b'q',
+    /// A subscription that one of QoS 0 has replaced, while it has a backlog; by filter.
+    Replaced = b'r',
     /// A subscription, by filter.
     Subscription = b's',
     /// The will.

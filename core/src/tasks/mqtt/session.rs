@@ -50,6 +50,8 @@ pub(super) struct Session {
     pub(super) client: String,
     pub(super) row: SessionRow,
     pub(super) subscriptions: BTreeMap<TopicFilter, Arc<MqttSubscription>>,
+    /// The subscriptions that one of QoS 0 has replaced. Their marks count up to its start.
+    pub(super) replaced: BTreeMap<TopicFilter, Arc<MqttSubscription>>,
     pub(super) queue: Queue,
     /// The stored cursors, unless all messages go through the queue.
     pub(super) cursors: Option<Vec<(PartitionId, Offset)>>,
@@ -87,6 +89,7 @@ impl Session {
             client,
             subscriptions: BTreeMap::new(),
             queue: Queue::load(row.id, row.sent_below, ctx),
+            replaced: BTreeMap::new(),
             cursors: None,
             in_window: 0,
             counted_backlog: 0,
@@ -101,6 +104,10 @@ impl Session {
         for subscription in ctx.scan_paged(&stored, &[]).flat_map(|(_, row)| wire::decode(&row)) {
             session.add_subscription(subscription, index);
         }
+        let replaced = ctx.scan_paged(&Part::Replaced.key(session.row.id, &[]), &[]);
+        replaced
+            .flat_map(|(_, row)| wire::decode(&row))
+            .for_each(|old| session.add_replaced(old, index));
         session.set_timers(ctx);
         session
     }
@@ -215,6 +222,12 @@ impl Session {
         index: &mut SubscriptionIndex,
     ) {
         self.subscriptions.remove(filter).inspect(|old| index.remove(self.row.id, old));
+    }
+
+    pub(super) fn add_replaced(&mut self, old: MqttSubscription, index: &mut SubscriptionIndex) {
+        let old = Arc::new(old);
+        index.insert(self.row.id, self.feed(), &old);
+        self.replaced.insert(old.filter.clone(), old);
     }
 
     /// Whether the task keeps track of the messages for a subscription with this filter.

@@ -371,6 +371,7 @@ impl Sessions {
         for filter in session.subscriptions.keys().cloned().collect::<Vec<_>>() {
             session.remove_subscription(&filter, &mut self.index);
         }
+        session.replaced.values().for_each(|old| self.index.remove(session.row.id, old));
         self.shares.remove(&mut session);
         self.by_client.remove(&session.client);
         rows::delete(&session.key(), ctx);

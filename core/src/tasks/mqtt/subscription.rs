@@ -69,6 +69,17 @@ impl MqttSubscription {
         self.from.iter().any(|end| end.topic == position.topic) && !self.from.iter().any(is_later)
     }
 
+    /// Takes the start of the subscription that this one replaces, so that no message is skipped.
+    pub(super) fn after(mut self, old: &Self) -> Self {
+        for end in &mut self.from {
+            if old.from.iter().any(|start| start.topic == end.topic) {
+                let start = old.from.iter().find(|start| start.partition == end.partition);
+                end.offset = start.map(|start| start.offset).unwrap_or_default();
+            }
+        }
+        self
+    }
+
     /// Returns the first offset of a partition that the subscription covers, if it reads it.
     pub(super) fn start_in(&self, partition: &Partition) -> Option<Offset> {
         let own = self.from.iter().filter(|end| end.topic == partition.topic);

@@ -50,6 +50,12 @@ impl<K: Ord, V> FilterTrie<K, V> {
         found
     }
 
+    /// Returns the values of all entries.
+    #[must_use]
+    pub fn values(&self) -> Vec<&V> {
+        self.entries.values().chain(self.children.values().flat_map(|it| it.values())).collect()
+    }
+
     fn collect<'a>(
         &'a self,
         mut levels: Split<'_, char>,

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::index::SubscriptionIndex;
-use super::message::Qos;
 use super::outbox;
 use super::reply::{SessionCounters, SessionError, Updated};
 use super::request::{DiscardReason, OPERATIONS_MAX, Operation, Update};
@@ -11,7 +10,6 @@ use super::rows::{self, GROWTH_TABLE_BYTES_MAX, Part};
 use super::session::Session;
 use super::shares::Shares;
 use super::sources;
-use super::subscription::MqttSubscription;
 use crate::mqtt_topic::TopicFilter;
 use crate::tasks::runtime::TaskContext;
 use crate::zoo::{Bug, planted};
@@ -146,7 +144,13 @@ impl Session {
     ) {
         match operation {
             Operation::Subscribe(new) => {
-                let new = self.with_earlier_start(new);
+                let new = match self.cursors.is_some() && self.is_indexed(&new.filter) {
+                    true => self.keep_backlog(new, index, ctx),
+                    false => self
+                        .subscriptions
+                        .get(&new.filter)
+                        .map_or(new.clone(), |old| new.after(old)),
+                };
                 rows::write(&self.subscription_key(&new.filter), &new, ctx);
                 self.add_subscription(new, index);
             }
@@ -154,6 +158,7 @@ impl Session {
             Operation::Unsubscribe(filter) => {
                 rows::delete(&self.subscription_key(&filter), ctx);
                 self.remove_subscription(&filter, index);
+                self.forget_replaced(&filter, index, ctx);
             }
             Operation::Publish { packet_id, topic, message } => {
                 let key = self.unreleased_key(packet_id);
@@ -178,30 +183,12 @@ impl Session {
             Operation::Save { .. } if self.cursors.is_none() => {}
             Operation::Save { progress, expired, lost, undeliverable } => {
                 self.save_progress(&progress, ctx);
+                self.forget_passed(index, ctx);
                 rows::count(|all| &mut all.expired, expired, ctx);
                 rows::count(|all| &mut all.lost, lost, ctx);
                 rows::count(|all| &mut all.undeliverable, undeliverable, ctx);
             }
         }
-    }
-
-    /// Keeps the start of the subscription that `new` replaces, so that no message is skipped.
-    fn with_earlier_start(&self, mut new: MqttSubscription) -> MqttSubscription {
-        let Some(old) = self.subscriptions.get(&new.filter) else { return new };
-        // Cursors do not record what was sent with QoS 0, which would be sent again.
-        if self.cursors.is_some()
-            && self.is_indexed(&old.filter)
-            && old.options.qos == Qos::AtMostOnce
-        {
-            return new;
-        }
-        for end in &mut new.from {
-            if old.from.iter().any(|start| start.topic == end.topic) {
-                let start = old.from.iter().find(|start| start.partition == end.partition);
-                end.offset = start.map(|start| start.offset).unwrap_or_default();
-            }
-        }
-        new
     }
 
     fn subscription_key(&self, filter: &TopicFilter) -> Vec<u8> {

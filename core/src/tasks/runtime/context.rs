@@ -18,6 +18,7 @@ use crate::broker::event::Freshness;
 use crate::broker::log::ExtendedMessage;
 use crate::broker::request::Request;
 use crate::cluster::metadata::View;
+use crate::cluster::subscription::Filter;
 use crate::error::Refused;
 use crate::fair_share::FairShare;
 use crate::ids::{Epoch, Offset, PartitionId, RequestId};
@@ -242,6 +243,12 @@ impl TaskContext<'_> {
         start: Option<(PartitionId, Offset)>,
     ) -> Result<(), LimitExceeded> {
         self.state.inputs.add(input, start, &self.state.journal)
+    }
+
+    /// Lets the leaders of the inputs leave out the messages that pass none of the filters. The
+    /// version must change whenever they get wider. Needs feature level 9.
+    pub(in crate::tasks) fn filter_inputs(&mut self, version: u64, filters: &Arc<[Filter]>) {
+        self.state.inputs.filter(version, filters);
     }
 
     /// Returns the state of an input.

@@ -1,14 +1,16 @@
 //! Reads a task's inputs, and keeps their positions in its table (rule J6).
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::journal::{Journal, LimitExceeded};
 use super::port::{Outgoing, Purpose, Retry, TopicPartition};
 use super::table::Section;
 use crate::broker::log::Record;
-use crate::broker::request::Response;
+use crate::broker::request::{FetchFrom, Response};
 use crate::cluster::metadata::View;
+use crate::cluster::subscription::Filter;
 use crate::ids::{Offset, PartitionId};
 use crate::small_limits::Limit;
 use crate::time::Time;
@@ -23,10 +25,16 @@ const PAGE_MESSAGES_MAX: usize = 1_024;
 const FETCH_WAIT: Duration = Duration::from_secs(10);
 /// The same for a task that reads in bulk. Each empty response shows that the input is quiet.
 const BULK_FETCH_WAIT: Duration = Duration::from_secs(1);
+/// The interval at which a position is stored that has only passed unwanted messages.
+const SKIP_STORE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The partitions that a task consumes.
 #[derive(Debug, Default)]
-pub(super) struct Inputs(BTreeMap<TopicPartition, Input>);
+pub(super) struct Inputs {
+    all: BTreeMap<TopicPartition, Input>,
+    /// The filters for all fetches, with their version.
+    filters: Option<(u64, Arc<[Filter]>)>,
+}
 
 #[derive(Debug, Default)]
 struct Input {
@@ -47,6 +55,12 @@ struct Input {
     is_drained: bool,
     /// The times of the first and the last of the fetches since a message was last found.
     quiet: Option<(Time, Time)>,
+    /// The version of the filters of the fetch in flight.
+    filtered_by: Option<u64>,
+    /// Whether the next fetch has no filters, so that it counts however often they change.
+    is_refetching: bool,
+    /// The time from which a position that has only passed unwanted messages is stored.
+    skip_store_at: Time,
 }
 
 /// The state of an input, for a task that reads in bulk.
@@ -76,23 +90,28 @@ impl Inputs {
         start: Option<(PartitionId, Offset)>,
         journal: &Journal,
     ) -> Result<(), LimitExceeded> {
-        if self.0.contains_key(&name) {
+        if self.all.contains_key(&name) {
             return Ok(());
         }
-        if self.0.len() >= INPUTS_MAX {
+        if self.all.len() >= INPUTS_MAX {
             return Err(LimitExceeded::Inputs);
         }
         let row = journal.staged.get(&Section::Input.key(&name.encode()));
         let start = start.map(|(partition, offset)| (Some(partition), offset));
         let (partition, next) =
             row.and_then(|row| wire::decode(row).ok()).or(start).unwrap_or_default();
-        self.0.insert(name, Input { partition, next, ..Input::default() });
+        self.all.insert(name, Input { partition, next, ..Input::default() });
         Ok(())
+    }
+
+    pub(super) fn filter(&mut self, version: u64, filters: &Arc<[Filter]>) {
+        self.filters.take_if(|(known, _)| *known != version);
+        self.filters.get_or_insert_with(|| (version, filters.clone()));
     }
 
     /// An input's partition, and the offset below which the task has had all of its messages.
     pub(super) fn position(&self, name: &TopicPartition) -> Option<(PartitionId, Offset)> {
-        let input = self.0.get(name)?;
+        let input = self.all.get(name)?;
         let next = input.page.front().map_or(input.next, |record| record.header().offset);
         Some((input.partition?, next))
     }
@@ -100,15 +119,15 @@ impl Inputs {
     pub(super) fn positions(
         &self,
     ) -> impl Iterator<Item = (&TopicPartition, (PartitionId, Offset))> {
-        self.0.keys().filter_map(|name| Some((name, self.position(name)?)))
+        self.all.keys().filter_map(|name| Some((name, self.position(name)?)))
     }
 
     pub(super) fn start_of(&self, partition: PartitionId) -> Option<Offset> {
-        self.0.values().find(|input| input.partition == Some(partition)).map(|input| input.start)
+        self.all.values().find(|input| input.partition == Some(partition)).map(|input| input.start)
     }
 
     pub(super) fn status(&self, name: &TopicPartition, now: Time) -> Option<InputStatus<'_>> {
-        let input = self.0.get(name)?;
+        let input = self.all.get(name)?;
         Some(InputStatus {
             page: &input.page,
             lost: input.lost,
@@ -127,7 +146,7 @@ impl Inputs {
     /// count of 0, it stages only the start of a re-created partition.
     pub(super) fn skip(&mut self, name: &TopicPartition, count: usize, journal: &mut Journal) {
         let position = self.position(name);
-        let Some(input) = self.0.get_mut(name) else { return };
+        let Some(input) = self.all.get_mut(name) else { return };
         if count == 0 {
             if let Some((_, start)) = position.filter(|_| input.is_recreated) {
                 input.store_position(name, start, journal);
@@ -143,7 +162,7 @@ impl Inputs {
 
     /// The inputs that have a buffered message.
     pub(super) fn ready(&self) -> impl Iterator<Item = &TopicPartition> {
-        self.0.iter().filter(|(_, input)| !input.page.is_empty()).map(|(name, _)| name)
+        self.all.iter().filter(|(_, input)| !input.page.is_empty()).map(|(name, _)| name)
     }
 
     /// Takes an input's next message, and stages the position after it. Also returns the number of
@@ -153,7 +172,7 @@ impl Inputs {
         name: &TopicPartition,
         journal: &mut Journal,
     ) -> Option<(Record, u64)> {
-        let input = self.0.get_mut(name)?;
+        let input = self.all.get_mut(name)?;
         let record = input.page.pop_front()?;
         input.store_position(name, record.header().offset.next(), journal);
         Some((record, std::mem::take(&mut input.lost)))
@@ -161,7 +180,7 @@ impl Inputs {
 
     /// Fetches the next page of each input whose buffer is empty.
     pub(super) fn poll(&mut self, view: &View, now: Time, is_bulk: bool, outgoing: &mut Outgoing) {
-        for (name, input) in &mut self.0 {
+        for (name, input) in &mut self.all {
             if input.page.is_empty() && input.retry.try_begin(now) {
                 // The position in a replaced partition may be the end of the new one.
                 let is_replaced =
@@ -172,8 +191,13 @@ impl Inputs {
                     true => Duration::ZERO,
                     false => FETCH_WAIT,
                 };
-                let request =
-                    name.fetch(input.next, Limit::TaskInputPage.get(PAGE_MESSAGES_MAX), wait);
+                let filters = self.filters.as_ref().filter(|_| !input.is_refetching);
+                (input.filtered_by, input.is_refetching) = (filters.map(|it| it.0), false);
+                let from = match filters {
+                    Some((_, filters)) => FetchFrom::Matching(input.next, filters.clone()),
+                    None => FetchFrom::Offset(input.next),
+                };
+                let request = name.fetch(from, Limit::TaskInputPage.get(PAGE_MESSAGES_MAX), wait);
                 outgoing.push((Purpose::Input(name.clone()), request));
             }
         }
@@ -183,14 +207,19 @@ impl Inputs {
         &mut self,
         name: &TopicPartition,
         response: Response,
-        view: &View,
-        now: Time,
+        (view, now): (&View, Time),
+        journal: &mut Journal,
     ) {
-        let Some(input) = self.0.get_mut(name) else { return };
+        let Some(input) = self.all.get_mut(name) else { return };
         let Response::Fetched { of, records, next, start, end, .. } = response else {
             input.quiet = None;
             return input.retry.on_failure(now);
         };
+        let version = self.filters.as_ref().map(|(version, _)| *version);
+        if input.filtered_by.is_some_and(|asked| Some(asked) != version) {
+            input.is_refetching = true;
+            return input.retry.on_success();
+        }
         if input.partition.is_some_and(|known| known != of) {
             // Only a restore keeps the offsets under a new partition id.
             match view.partitions.get(&of) {
@@ -212,17 +241,21 @@ impl Inputs {
         input.quiet = is_quiet.then(|| (input.quiet.map_or(now, |(first, _)| first), now));
         (input.next, input.start, input.end, input.page) = (next, start, end, records.into());
         input.retry.on_success();
+        if input.filtered_by.is_some() && input.page.is_empty() && input.skip_store_at <= now {
+            input.skip_store_at = now + SKIP_STORE_INTERVAL;
+            input.store_position(name, next, journal);
+        }
     }
 
     /// An existing input whose fetches keep failing.
     pub(super) fn stuck(&self, view: &View, now: Time) -> Option<&TopicPartition> {
-        let stuck = self.0.iter().filter(|(_, input)| input.retry.is_stuck(now));
+        let stuck = self.all.iter().filter(|(_, input)| input.retry.is_stuck(now));
         stuck.map(|(name, _)| name).find(|name| view.topics.contains_key(&name.topic))
     }
 
     /// The time of the next fetch.
     pub(super) fn wakeup(&self) -> Option<Time> {
-        let idle = self.0.values().filter(|input| input.page.is_empty());
+        let idle = self.all.values().filter(|input| input.page.is_empty());
         idle.filter_map(|input| input.retry.wakeup()).min()
     }
 }

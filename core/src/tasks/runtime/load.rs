@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::fold::Fold;
 use super::port::{Outgoing, Purpose, Retry, TopicPartition};
 use super::table::SEAL_KEY;
-use crate::broker::request::Response;
+use crate::broker::request::{FetchFrom, Response};
 use crate::small_limits::Limit;
 use crate::time::Time;
 use crate::zoo::{Bug, planted};
@@ -53,7 +53,10 @@ impl Loader {
         if self.retry.try_begin(now) {
             let count_max = Limit::TaskLoadPage.get(PAGE_MESSAGES_MAX);
             let wait = if self.is_at_end { FOLLOWER_WAIT } else { Duration::ZERO };
-            outgoing.push((Purpose::Load, self.log.fetch(self.fold.end, count_max, wait)));
+            outgoing.push((
+                Purpose::Load,
+                self.log.fetch(FetchFrom::Offset(self.fold.end), count_max, wait),
+            ));
         }
     }
 

@@ -6,7 +6,7 @@ use crate::backoff::Backoff;
 use crate::broker::command::{AppendBatch, Command, PartitionCommand};
 use crate::broker::log::{ExtendedMessage, WriterSequence};
 use crate::broker::request::{FetchFrom, Request};
-use crate::ids::{Epoch, Offset, RequestId, Source, TopicName};
+use crate::ids::{Epoch, RequestId, Source, TopicName};
 use crate::time::Time;
 use crate::wire;
 
@@ -61,9 +61,8 @@ impl TopicPartition {
         wire::decode(key).ok().map(|(topic, number)| Self { topic, number })
     }
 
-    pub(super) fn fetch(&self, from: Offset, count_max: usize, wait: Duration) -> Request {
-        let (topic, from) = (self.topic.clone(), FetchFrom::Offset(from));
-        Request::Fetch { topic, partition: self.number, from, count_max, wait }
+    pub(super) fn fetch(&self, from: FetchFrom, count_max: usize, wait: Duration) -> Request {
+        Request::Fetch { topic: self.topic.clone(), partition: self.number, from, count_max, wait }
     }
 
     pub(super) fn append(

@@ -131,7 +131,10 @@ impl Runner {
         match purpose {
             Purpose::Load => unreachable!("a loaded task has no page of its log in flight"),
             Purpose::Commit => state.journal.on_response(&response, now),
-            Purpose::Input(name) => state.inputs.on_response(&name, response, ctx.view, now),
+            Purpose::Input(name) => {
+                state.inputs.on_response(&name, response, (ctx.view, now), &mut state.journal);
+                state.journal.end_step();
+            }
             Purpose::Forward(to) => {
                 let TaskState { outbox, journal, .. } = state;
                 let patience = self.task.outbox_patience();

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use sprawl_core::cluster::access::{Action, ClusterAccess, Grant, Role};
 use sprawl_server_service::{Caller, ServiceError};
 
-use super::settings::{EVENTS_TOPIC, MqttSettings, is_system};
+use super::settings::{EVENTS_TOPIC, MqttSettings, is_own_bridge_state, is_system};
 use crate::Mqtt;
 
 /// Returns the role that allows the mapped topics, and the subscriptions of all shares.
@@ -37,7 +37,10 @@ impl Mqtt {
         action: Action,
         requested: &str,
     ) -> Result<Cow<'a, Caller>, ServiceError> {
-        if action == Action::Publish && is_system(requested) {
+        if action == Action::Publish
+            && is_system(requested)
+            && !is_own_bridge_state(requested, client)
+        {
             return Err(ServiceError::Denied("the topics below $SYS are read-only".to_owned()));
         }
         let granted = self.service.permissions(caller)?;

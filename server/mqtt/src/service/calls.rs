@@ -123,13 +123,21 @@ impl Mqtt {
     /// Reads a partition on the node's behalf. Permissions and quotas apply at delivery.
     pub(super) async fn read_mapped(
         &self,
-        (topic, partition): (&TopicName, u32),
+        place: (&TopicName, u32),
         from: Offset,
+        count_max: usize,
+    ) -> Result<Page, ServiceError> {
+        self.fetch(place, FetchFrom::Offset(from), count_max, Duration::ZERO).await
+    }
+
+    pub(super) async fn fetch(
+        &self,
+        (topic, partition): (&TopicName, u32),
+        from: FetchFrom,
         count_max: usize,
         wait: Duration,
     ) -> Result<Page, ServiceError> {
-        let (topic, from) = (topic.clone(), FetchFrom::Offset(from));
-        let request = Request::Fetch { topic, partition, from, count_max, wait };
+        let request = Request::Fetch { topic: topic.clone(), partition, from, count_max, wait };
         response::fetched(self.service.request(request, wait).await)
     }
 
@@ -140,7 +148,7 @@ impl Mqtt {
         topics: &[TopicName],
     ) -> Result<Vec<LogPosition>, ServiceError> {
         let end = async |topic: TopicName, number: u32| {
-            let read = || self.read_mapped((&topic, number), Offset(NUMBER_MAX), 1, Duration::ZERO);
+            let read = || self.read_mapped((&topic, number), Offset(NUMBER_MAX), 1);
             let Page { partition_id: partition, end: offset, .. } = retry(read).await?;
             Ok::<_, ServiceError>(LogPosition { topic, number, partition, offset })
         };

@@ -8,8 +8,8 @@ use std::task::Waker;
 use sprawl_core::ids::{Offset, PartitionId, TopicName};
 use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::mqtt::{
-    DeliveryOptions, FilterTrie, LogPosition, MqttSubscription, Notices, Qos, SessionRequest,
-    TopicFilter,
+    DeliveryOptions, FilterTrie, Interest, LogPosition, MqttSubscription, Notices, Qos,
+    SessionRequest, TopicFilter,
 };
 use sprawl_server_service::statistics::mqtt::MqttStatistics;
 
@@ -47,6 +47,8 @@ pub(super) struct Registry {
     last_number: u64,
     connections: BTreeMap<u64, Mailbox>,
     subscriptions: FilterTrie<u64, Arc<MqttSubscription>>,
+    /// The summary of the subscriptions, by which the node fetches.
+    pub(super) interest: Interest,
     /// The client ids and numbers of the connections that are ending their sessions.
     closing: BTreeSet<(String, u64)>,
     /// The partitions and numbers of connections that ended without telling the session task. It
@@ -118,19 +120,18 @@ impl Registry {
 
     /// Adds or replaces a subscription. A shared one has its own pulls, and is left out.
     pub(super) fn subscribe(&mut self, number: u64, subscription: &Arc<MqttSubscription>) {
-        if subscription.filter.share_name().is_none() {
-            self.subscriptions.insert(&subscription.filter, number, subscription.clone());
+        let filter = &subscription.filter;
+        if filter.share_name().is_none()
+            && self.subscriptions.insert(filter, number, subscription.clone()).is_none()
+        {
+            self.interest.add(filter);
         }
     }
 
     pub(super) fn unsubscribe(&mut self, number: u64, filter: &TopicFilter) {
-        if filter.share_name().is_none() {
-            self.subscriptions.remove(filter, &number);
+        if filter.share_name().is_none() && self.subscriptions.remove(filter, &number).is_some() {
+            self.interest.remove(|| self.subscriptions.values().into_iter().map(|it| &it.filter));
         }
-    }
-
-    pub(super) fn has_subscriptions(&self) -> bool {
-        !self.subscriptions.is_empty()
     }
 
     /// Empties a connection's mailbox. Returns the positions from which it gets every message.

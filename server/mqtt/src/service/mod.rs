@@ -7,6 +7,7 @@ mod access;
 mod calls;
 mod hub;
 pub(crate) mod message;
+mod pending;
 mod retained;
 pub(crate) mod session;
 pub(crate) mod settings;
@@ -21,6 +22,7 @@ use sprawl_core::cluster::access::Role;
 use sprawl_server_service::Service;
 
 use hub::Hub;
+use pending::PendingSubscriptions;
 use settings::{MqttLimits, MqttSettings};
 use system::SystemTopics;
 
@@ -36,6 +38,7 @@ struct MqttState {
     settings: MqttSettings,
     limits: MqttLimits,
     hub: Hub,
+    pending: PendingSubscriptions,
     /// The grants with which a client acts on an MQTT topic that is granted to it.
     lent_role: Arc<Role>,
     /// The bytes of retained messages that the node may accept before it asks for room again.
@@ -47,8 +50,9 @@ impl Mqtt {
     /// Creates the state that all listeners of a node share.
     pub fn new(service: Service, settings: MqttSettings, limits: MqttLimits) -> Self {
         let (lent_role, system) = (Arc::new(access::lent_role(&settings)), SystemTopics::new());
-        let (hub, retained_allowance) = Default::default();
-        let state = MqttState { settings, limits, hub, lent_role, retained_allowance, system };
+        let (hub, pending, retained_allowance) = Default::default();
+        let state =
+            MqttState { settings, limits, hub, pending, lent_role, retained_allowance, system };
         Self { service, state: Arc::new(state) }
     }
 

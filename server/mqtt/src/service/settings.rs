@@ -16,6 +16,11 @@ const SYSTEM_LEVEL: &str = "$SYS";
 pub(super) static EVENTS_TOPIC: LazyLock<TopicName> =
     LazyLock::new(|| "_events.mqtt".parse().expect("a valid topic name"));
 
+/// The topics on which bridges report their state, as mosquitto's does by default. They are stored
+/// like ordinary topics.
+static BRIDGE_STATES: LazyLock<TopicFilter> =
+    LazyLock::new(|| "$SYS/broker/connection/+/state".parse().expect("a valid filter"));
+
 /// The limits on what clients store. They apply from feature level 9.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -86,7 +91,7 @@ impl MqttSettings {
 
     /// Returns the topic that stores the messages with an MQTT topic name.
     pub(crate) fn topic_of(&self, name: &MqttTopic) -> &TopicName {
-        if is_system(name.as_str()) {
+        if is_system(name.as_str()) && !BRIDGE_STATES.matches(name) {
             return &EVENTS_TOPIC;
         }
         let rule = self.rules.iter().find(|rule| rule.filter.matches(name));
@@ -96,13 +101,13 @@ impl MqttSettings {
     /// Returns the topics that a filter can reach: those of the rules that overlap it, up to the
     /// first rule that covers it, and the default topic if none does.
     pub(crate) fn topics_of(&self, filter: &TopicFilter) -> Vec<TopicName> {
-        if is_system(filter.pattern()) {
-            return vec![EVENTS_TOPIC.clone()];
+        let mut topics = Vec::from_iter(is_system(filter.pattern()).then(|| EVENTS_TOPIC.clone()));
+        if !topics.is_empty() && !overlaps(&BRIDGE_STATES, filter) {
+            return topics;
         }
-        let mut topics = Vec::new();
         for rule in self.rules.iter().filter(|rule| overlaps(&rule.filter, filter)) {
             add(&mut topics, &rule.topic);
-            if covers(&rule.filter, filter) {
+            if rule.filter.covers(filter) {
                 return topics;
             }
         }
@@ -148,6 +153,11 @@ pub(super) fn is_system(text: &str) -> bool {
     text.split('/').next() == Some(SYSTEM_LEVEL)
 }
 
+/// Returns whether a name is the one topic below `$SYS` on which a client may publish.
+pub(super) fn is_own_bridge_state(name: &str, client: &str) -> bool {
+    BRIDGE_STATES.matches_key(name.as_bytes()) && name.split('/').nth(3) == Some(client)
+}
+
 fn add(topics: &mut Vec<TopicName>, topic: &TopicName) {
     if !topics.contains(topic) {
         topics.push(topic.clone());
@@ -166,18 +176,6 @@ fn overlaps(one: &TopicFilter, other: &TopicFilter) -> bool {
         match (one.next(), other.next()) {
             (Some("#"), _) | (_, Some("#")) | (None, None) => return true,
             (Some(left), Some(right)) if left == "+" || right == "+" || left == right => {}
-            _ => return false,
-        }
-    }
-}
-
-/// Returns whether `outer` matches every name that `inner` matches. The two must overlap.
-fn covers(outer: &TopicFilter, inner: &TopicFilter) -> bool {
-    let (mut outer, mut inner) = (outer.pattern().split('/'), inner.pattern().split('/'));
-    loop {
-        match (outer.next(), inner.next()) {
-            (Some("#"), _) | (None, None) => return true,
-            (Some(wide), Some(narrow)) if narrow != "#" && (wide == "+" || wide == narrow) => {}
             _ => return false,
         }
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use sprawl_core::broker::request::FetchFrom;
 use sprawl_core::ids::{Offset, TopicName};
 use sprawl_core::tasks::mqtt::LogPosition;
 use sprawl_core::time::WallTime;
@@ -47,7 +48,7 @@ impl Mqtt {
 
     /// Reads a partition until its topic has been created again.
     async fn tail(&self, mut next: LogPosition) {
-        let mut delayed = Delayed::new();
+        let (mut delayed, mut is_refetching) = (Delayed::new(), false);
         loop {
             let current = self.first_positions(&next.topic);
             self.ensure_tails(&current);
@@ -60,41 +61,56 @@ impl Mqtt {
             let left =
                 |due: WallTime| Duration::from_millis(due.0.saturating_sub(self.service.now().0));
             let wait = delayed.first().map_or(READ_WAIT, |(due, _)| left(*due).min(READ_WAIT));
-            let place = (&next.topic, next.number);
-            match self.read_mapped(place, next.offset, MESSAGES_MAX, wait).await {
+            // A fetch without filters counts however often they change.
+            let may_filter = !std::mem::take(&mut is_refetching) && self.has_large_tables();
+            let (from, version) = match &self.state.hub.lock().interest {
+                it if may_filter => {
+                    (FetchFrom::Matching(next.offset, it.filters().clone()), Some(it.version()))
+                }
+                _ => (FetchFrom::Offset(next.offset), None),
+            };
+            match self.fetch((&next.topic, next.number), from, MESSAGES_MAX, wait).await {
                 Ok(page) if page.partition_id == next.partition => {
-                    self.dispatch(page, &mut next, &mut delayed);
+                    is_refetching =
+                        self.dispatch((page, version), &mut next, &mut delayed).is_none();
                 }
                 Ok(_) | Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
             }
         }
     }
 
-    fn dispatch(&self, page: Page, next: &mut LogPosition, delayed: &mut Delayed) {
-        let (hub, end) = (&self.state.hub, page.next.min(page.end).max(next.offset));
-        {
-            let mut hub = hub.lock();
-            if !hub.has_subscriptions() {
-                next.offset = end;
-                return hub.on_passed(next.partition, end);
-            }
-        }
+    /// Passes on a page that was filtered by a version of the hub's interest. Returns `None` once
+    /// that has changed, because the rest may lack messages of a new subscription (rule H14).
+    fn dispatch(
+        &self,
+        (page, version): (Page, Option<u64>),
+        next: &mut LogPosition,
+        delayed: &mut Delayed,
+    ) -> Option<()> {
+        let end = page.next.min(page.end).max(next.offset);
+        // The position moves under the same lock, so a mailbox has all that follows (rule H11).
+        let lock = || {
+            let hub = self.state.hub.lock();
+            version.is_none_or(|asked| asked == hub.interest.version()).then_some(hub)
+        };
         for record in page.records {
-            next.offset = record.header().offset;
+            let offset = record.header().offset;
             let stored = StoredMessage::read(record, &next.topic, self.settings());
-            // The position moves under the same lock, so a mailbox has all that follows (rule H11).
-            let mut hub = hub.lock();
+            let mut hub = lock()?;
+            next.offset = offset;
             match stored.map(|stored| (stored.due(), stored)) {
-                Some((Some(due), _)) => _ = delayed.insert((due, next.offset)),
+                Some((Some(due), _)) => _ = delayed.insert((due, offset)),
                 Some((None, one)) => {
                     hub.dispatch(&one.into(), next, self.service.mqtt_statistics())
                 }
                 None => {}
             }
-            hub.on_passed(next.partition, next.offset.next());
+            next.offset = offset.next();
+            hub.on_passed(next.partition, next.offset);
         }
+        lock()?.on_passed(next.partition, end);
         next.offset = end;
-        hub.lock().on_passed(next.partition, end);
+        Some(())
     }
 
     /// Reads and passes on some delayed messages that are due (rule H12).
@@ -103,7 +119,7 @@ impl Mqtt {
             let Some(&(_, offset)) = delayed.first().filter(|it| it.0 <= self.service.now()) else {
                 return;
             };
-            let read = self.read_mapped((&of.topic, of.number), offset, 1, Duration::ZERO).await;
+            let read = self.read_mapped((&of.topic, of.number), offset, 1).await;
             let Some(page) = read.ok().filter(|it| it.partition_id == of.partition) else { return };
             delayed.pop_first();
             let record = page.records.into_iter().find(|record| record.header().offset == offset);

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 from mqtt_nodes import MqttNode
-from nodes import reserve_port
+from nodes import reserve_port, wait_for
 from wire import (
     CONNACK,
     NOT_AUTHORIZED,
@@ -36,6 +36,28 @@ def test_backlog_is_bounded_by_retention_alone(node, connect, name, is_connected
         client = connect(name, persistent=True)
     assert client.payloads(11_000) == numbered(11_000)
     client.assert_nothing_waits(name)
+
+
+@pytest.mark.parametrize("qos", [0, 1])
+def test_subscribing_again_keeps_the_backlog_ahead_of_the_retained_value(node, connect, name, qos):
+    client = connect(name, persistent=True)
+    client.subscribe(name)
+    client.disconnect()
+    publish_over_http(node, name, numbered(2_000))
+    connect().publish(name, b"latest", retain=True)
+    client = connect(name, persistent=True)
+    assert client.subscribe(name, qos) == qos
+    assert client.payloads(2_002) == [*numbered(2_000), b"latest", b"latest"]
+    client.assert_nothing_waits(name)
+
+
+def test_metric_counts_the_backlog_of_an_absent_session(tmp_path, connect, name):
+    with MqttNode(tmp_path) as node:
+        client = connect(name, persistent=True, to=node)
+        client.subscribe(name)
+        client.disconnect()
+        publish_over_http(node, name, numbered(500))
+        wait_for("the metric", lambda: node.metric("sprawl_mqtt_queued_messages") == 500)
 
 
 def test_backlog_keeps_the_order_of_a_key_across_a_split(tmp_path, connect, name):
@@ -107,8 +129,14 @@ def test_sys_has_figures_and_is_read_only(connect):
 
 def test_bridge_keeps_the_retain_flag_and_does_not_get_its_own_messages(connect, dial, name):
     bridge = dial(version=V3)
-    bridge.send(bridge.connect_packet(name).replace(b"MQTT\x04", b"MQTT\x84"))
+    state, watcher = f"$SYS/broker/connection/{name}/state", connect()
+    packet = bridge.connect_packet(name, will=Will(state, b"0", retain=True))
+    bridge.send(packet.replace(b"MQTT\x04", b"MQTT\x84"))
     assert bridge.expect(CONNACK).code == 0
+    bridge.publish(state, b"1", retain=True)
+    assert watcher.try_publish(state, b"0") == NOT_AUTHORIZED
+    watcher.subscribe("$SYS/broker/connection/#")
+    assert watcher.receive().payload == b"1"
     bridge.subscribe(name)
     bridge.send_publish(name, b"own")
     bridge.expect(PUBACK)

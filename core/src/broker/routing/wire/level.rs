@@ -4,7 +4,9 @@ use super::{
     PeerRequest, PeerResponse, RequestHead, ResponseHead, WireError, WireFetchFrom, WireOutcome,
     WireSettlement, split_request, split_response,
 };
-use crate::level::{BASE_LEVEL, GROUPS_LEVEL, OWNERS_LEVEL, PACKS_LEVEL, Versioned};
+use crate::level::{
+    BASE_LEVEL, GROUPS_LEVEL, LARGE_TABLES_LEVEL, OWNERS_LEVEL, PACKS_LEVEL, Versioned,
+};
 
 impl Versioned for PeerRequest {
     fn level(&self) -> u32 {
@@ -15,6 +17,7 @@ impl Versioned for PeerRequest {
                 ..
             } => OWNERS_LEVEL,
             RequestHead::Fetch { from: WireFetchFrom::Packs(_), .. } => PACKS_LEVEL,
+            RequestHead::Fetch { from: WireFetchFrom::Matching(..), .. } => LARGE_TABLES_LEVEL,
             // Below this level, a member's id does not decode.
             RequestHead::Pull { subscription, .. }
             | RequestHead::Settle { subscription, .. }

@@ -27,6 +27,7 @@ use crate::broker::request::{
 };
 use crate::broker::rpc::{Hops, PeerRequest, PeerResponse, RouteHint};
 use crate::cluster::dht::Route;
+use crate::cluster::subscription::Filter;
 #[cfg(not(no_compat))]
 #[doc(hidden)]
 pub use crate::compat::broker::routing::wire::*;
@@ -99,6 +100,7 @@ enum WireFetchFrom {
     Time(WallTime),
     Id(MessageId),
     Packs(Offset),
+    Matching(Offset, Vec<Filter>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -216,6 +218,7 @@ fn split_request(peer_request: &PeerRequest) -> (RequestFrame, Vec<&Bytes>) {
             let from = match from {
                 FetchFrom::Offset(offset) => WireFetchFrom::Offset(*offset),
                 FetchFrom::Packs(offset) => WireFetchFrom::Packs(*offset),
+                FetchFrom::Matching(offset, all) => WireFetchFrom::Matching(*offset, all.to_vec()),
                 FetchFrom::Time(at) => WireFetchFrom::Time(*at),
                 FetchFrom::Id(id) => WireFetchFrom::Id(id.clone()),
             };
@@ -289,6 +292,7 @@ pub fn decode_request(bytes: Bytes) -> Result<PeerRequest, BadFrame> {
             let from = match from {
                 WireFetchFrom::Offset(offset) => FetchFrom::Offset(offset),
                 WireFetchFrom::Packs(offset) => FetchFrom::Packs(offset),
+                WireFetchFrom::Matching(offset, all) => FetchFrom::Matching(offset, all.into()),
                 WireFetchFrom::Time(at) => FetchFrom::Time(at),
                 WireFetchFrom::Id(id) => FetchFrom::Id(id),
             };

@@ -57,6 +57,9 @@ impl RoleGrant {
             })
         };
         let actions = self.actions.iter().map(action).collect::<Result<_, _>>()?;
+        if !self.mqtt_topics.is_empty() && self.actions == [Action::Manage.name()] {
+            return Err(invalid(&format!("{field}.mqtt_topics"), "needs publish or consume"));
+        }
         let mut topics: Vec<GrantPattern> = parse_all(&format!("{field}.topics"), &self.topics)?;
         for filter in &self.mqtt_topics {
             let refuse =

@@ -33,6 +33,7 @@ use tokio::time::{Sleep, sleep};
 
 use crate::Mqtt;
 use crate::service::hub::Feed;
+use crate::service::pending::Pending;
 use crate::service::settings::is_system;
 use context::SessionContext;
 use inbound::{Inbound, Route};
@@ -91,7 +92,7 @@ struct Registration {
 enum Done {
     Published(Vec<SessionEvent>),
     Updated(Vec<SessionEvent>, Updated),
-    Stored(PacketId, Vec<Accepted>),
+    Stored(PacketId, Vec<Accepted>, Pending),
     Subscribed(SessionEvent, Vec<RetainedCursor>),
     Unsubscribed(PacketId, Vec<Option<TopicFilter>>),
 }
@@ -278,7 +279,7 @@ impl MqttSession {
                 self.outbound.on_updated(updated);
                 self.answer(answers);
             }
-            Done::Stored(packet_id, accepted) => self.on_stored(packet_id, accepted),
+            Done::Stored(packet_id, accepted, _pending) => self.on_stored(packet_id, accepted),
             Done::Subscribed(answer, cursors) => {
                 self.is_subscribing = false;
                 self.outbound.retained.extend(cursors);
@@ -347,7 +348,10 @@ async fn change_subscriptions(
 ) -> Result<Done, SessionFailure> {
     match request {
         ClientRequest::Subscribe(id, filters) => {
-            Ok(Done::Stored(id, context.subscribe(filters, excess).await?))
+            let parsed = filters.iter().flat_map(|one| one.filter.parse());
+            let allowed = parsed.filter(|filter| context.may_subscribe(filter)).collect();
+            let pending = context.mqtt.hold_publishes(context.number, allowed);
+            Ok(Done::Stored(id, context.subscribe(filters, excess).await?, pending))
         }
         ClientRequest::Unsubscribe(id, texts) => {
             let filters: Vec<Option<TopicFilter>> =

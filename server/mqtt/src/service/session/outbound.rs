@@ -41,7 +41,7 @@ pub(super) struct Outbound {
     in_flight: BTreeMap<PacketId, (Origin, Awaited)>,
     last_local_id: PacketId,
     ready: VecDeque<Outgoing>,
-    /// Retained messages go before all that were stored later.
+    /// Retained messages go after a backlog, and before all that were stored later.
     pub(super) retained: VecDeque<RetainedCursor>,
     /// Deliveries from the session task whose messages have not been read yet.
     queued: VecDeque<QueuedDelivery>,
@@ -198,6 +198,12 @@ impl Outbound {
         }
     }
 
+    /// Returns whether a session with cursors has messages that go before retained ones.
+    fn has_backlog(&self) -> bool {
+        let has_queued = self.has_queued || !self.queued.is_empty();
+        self.stream.as_ref().is_some_and(|stream| has_queued || stream.has_backlog())
+    }
+
     fn free_slots(&self) -> usize {
         self.window.saturating_sub(self.in_flight.len() + self.ready.len() + self.queued.len())
     }
@@ -217,6 +223,7 @@ impl Outbound {
         subscriptions: &Subscriptions,
     ) -> Result<bool, SessionFailure> {
         let (free, context) = (self.free_slots(), &self.context);
+        let has_retained = !self.retained.is_empty();
         let Some(stream) = &mut self.stream else {
             let live = context.mqtt.state.hub.lock().mailbox(context.number).pop();
             let Some((stored, options, _)) = live else { return Ok(false) };
@@ -224,10 +231,14 @@ impl Outbound {
             self.ready.push_back(Outgoing { content, origin: Origin::Local });
             return Ok(true);
         };
-        match if self.has_queued { None } else { stream.poll(task, subscriptions, free)? } {
+        match if self.has_queued {
+            None
+        } else {
+            stream.poll(task, subscriptions, (free, has_retained))?
+        } {
             Some(Batch::Resends(deliveries)) => self.queued.extend(deliveries),
             Some(Batch::Messages(messages)) => self.ready = messages,
-            None => return Ok(false),
+            None => return Ok(has_retained && !self.has_backlog()),
         }
         Ok(true)
     }
@@ -265,7 +276,9 @@ impl Outbound {
     }
 
     fn start_reading(&mut self) -> Option<BoxFuture<'static, Result<Read, SessionFailure>>> {
-        if let Some(cursor) = self.retained.pop_front() {
+        if !self.has_backlog()
+            && let Some(cursor) = self.retained.pop_front()
+        {
             self.reading_for = Some(cursor.subscription.filter.clone());
             let context = self.context.clone();
             return Some(Box::pin(async move {

@@ -1,7 +1,6 @@
 //! Messages that are ready for the client, and the reads that produce them.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use sprawl_core::broker::request::AckToken;
 use sprawl_core::ids::SubscriptionId;
@@ -138,7 +137,7 @@ impl SessionContext {
         let place = (&first.topic, first.number);
         let mut retries = Retries::new();
         loop {
-            let read = || self.mqtt.read_mapped(place, first.offset, count, Duration::ZERO);
+            let read = || self.mqtt.read_mapped(place, first.offset, count);
             let page = retry(read).await?;
             let mut outgoing = Vec::new();
             while let Some(delivery) = deliveries.get(outgoing.len())
@@ -170,7 +169,12 @@ impl SessionContext {
         let found = page.records.binary_search_by_key(&position.offset, |one| one.header().offset);
         let Ok(at) = found else {
             let is_passed = position.offset < page.next.min(page.end);
-            return is_passed.then_some(Content::Discard(DiscardReason::Lost));
+            return is_passed.then_some(match delivery.options.qos {
+                // The client may have the message, and then keeps its packet id until PUBREL.
+                Qos::ExactlyOnce if delivery.is_duplicate => Content::Release,
+                _ if position.offset < page.start => Content::Discard(DiscardReason::Lost),
+                _ => Content::Discard(DiscardReason::Expired),
+            });
         };
         let (record, settings) = (page.records[at].clone(), self.mqtt.settings());
         Some(match StoredMessage::read(record, &position.topic, settings) {

@@ -1,5 +1,7 @@
 //! Stores a client's messages: directly, or through the session task for QoS 2 (rule H5).
 
+use std::time::Duration;
+
 use sprawl_core::broker::log::Draft;
 use sprawl_core::cluster::access::Action;
 use sprawl_core::ids::{MessageId, TopicName};
@@ -54,7 +56,10 @@ impl Mqtt {
         let caller = self.acting(client, Action::Publish, message.topic.as_str())?;
         let Draft { envelope, payload } = message.to_draft(id);
         let deletes_retained = message.retain && payload.is_empty();
+        // An expired retained message must still reach the table, to replace the older one.
+        let ttl = message.expiry_secs.filter(|_| !message.retain);
         let message = NewMessage {
+            ttl: ttl.map(|secs| Duration::from_secs(secs.into())),
             topic: self.settings().topic_of(&message.topic).to_string(),
             payload,
             id: Some(envelope.id.to_string()),
@@ -75,6 +80,7 @@ impl SessionContext {
         &self,
         messages: &[&MqttMessage],
     ) -> Result<Vec<Result<(), SessionFailure>>, ServiceError> {
+        self.mqtt.await_subscriptions(messages).await;
         let verdicts = self.mqtt.admit_retained(messages).await?;
         let admitted = messages.iter().zip(&verdicts).filter(|(_, verdict)| verdict.is_ok());
         let admitted: Vec<&MqttMessage> = admitted.map(|(message, _)| *message).collect();
@@ -121,6 +127,7 @@ impl SessionContext {
         packet_id: u16,
         message: MqttMessage,
     ) -> Result<Operation, SessionFailure> {
+        self.mqtt.await_subscriptions(&[&message]).await;
         let topic = self.mqtt.admit_to_outbox((&self.caller, &self.client), &message).await?;
         Ok(Operation::Publish { packet_id, topic, message: Box::new(message) })
     }

@@ -98,12 +98,13 @@ impl Stream {
     }
 
     /// Returns the next messages, for a client with `free` slots that has been sent all earlier
-    /// ones. Returns `None` while there are none, or they wait for a save.
+    /// ones. Returns `None` while there are none, or they wait for a save. With `is_backlog_only`,
+    /// the hub's messages wait.
     pub(super) fn poll(
         &mut self,
         task: &mut Context<'_>,
         subscriptions: &Subscriptions,
-        free: usize,
+        (free, is_backlog_only): (usize, bool),
     ) -> Result<Option<Batch>, SessionFailure> {
         if !self.resends.is_empty() {
             let is_due = self.cursor.is_saved();
@@ -113,13 +114,18 @@ impl Stream {
             (0, if self.held.is_empty() { free + AHEAD_MESSAGES } else { 0 });
         while self.held.len() < count_max
             && bytes < BATCH_BYTES_MAX
-            && let Some(candidate) = self.poll_next(task, subscriptions)?
+            && let Some(candidate) = self.poll_next(task, subscriptions, is_backlog_only)?
         {
             bytes += candidate.1.bytes();
             self.admit(candidate);
         }
         let is_due = !self.held.is_empty() && self.cursor.is_saved();
         Ok(is_due.then(|| Batch::Messages(std::mem::take(&mut self.held))))
+    }
+
+    /// Returns whether messages wait that are older than those in the hub.
+    pub(super) fn has_backlog(&self) -> bool {
+        !self.resends.is_empty() || self.catch_up.is_some() || !self.held.is_empty()
     }
 
     /// Returns the operation that stores the cursors, if they have changed.
@@ -183,6 +189,7 @@ impl Stream {
         &mut self,
         task: &mut Context<'_>,
         subscriptions: &Subscriptions,
+        is_backlog_only: bool,
     ) -> Result<Option<Candidate>, SessionFailure> {
         loop {
             if let Some(request) = &mut self.request {
@@ -195,6 +202,9 @@ impl Stream {
                     Some(candidate) => return Ok(Some(candidate)),
                     None => continue,
                 }
+            }
+            if is_backlog_only {
+                return Ok(None);
             }
             let (live, has_overflowed) = {
                 let mut hub = self.context.mqtt.state.hub.lock();
@@ -234,7 +244,16 @@ impl Stream {
                 let stored = stored.filter(|stored| stored.due().is_none())?;
                 let matching = subscriptions.matching(&stored.message.topic).map(|it| &it.options);
                 let options = DeliveryOptions::combine(&stored.message, &context.client, matching)?;
-                return (options.qos > Qos::AtMostOnce).then(|| (position, stored.into(), options));
+                if options.qos == Qos::AtMostOnce {
+                    // Unless No Local explains the QoS, the subscription was replaced meanwhile.
+                    let mut matching = subscriptions.matching(&stored.message.topic);
+                    let is_own = stored.message.publisher.as_ref() == Some(&context.client);
+                    if is_own && matching.any(|one| one.options.no_local) {
+                        return None;
+                    }
+                    self.cursor.pass(&position);
+                }
+                return Some((position, Arc::new(stored), options));
             }
             CatchUpStep::Done(ends) => {
                 ends.iter().for_each(|end| self.cursor.advance(end));
@@ -252,15 +271,18 @@ impl Stream {
 
     fn on_answer(&mut self, answer: Answer) {
         let Some(catch_up) = &mut self.catch_up else { return };
-        let lost = match answer {
-            Answer::Listed(pages) => catch_up.on_listed(pages).then_some(0),
+        let missing = match answer {
+            Answer::Listed(pages) => catch_up.on_listed(pages).then_some((0, 0)),
             Answer::Read(Page { partition_id, records, start, next, end, .. }) => {
                 catch_up.on_read(partition_id, records, (start, next.min(end)))
             }
-            Answer::Deleted(partition) => Some(catch_up.on_deleted(partition)),
+            Answer::Deleted(partition) => Some((catch_up.on_deleted(partition), 0)),
         };
-        self.cursor.discard(DiscardReason::Lost, lost.unwrap_or_default());
-        self.pause = lost.map_or((2 * self.pause).clamp(PAUSE_MIN, PAUSE_MAX), |_| Duration::ZERO);
+        let (lost, expired) = missing.unwrap_or_default();
+        self.cursor.discard(DiscardReason::Lost, lost);
+        self.cursor.discard(DiscardReason::Expired, expired);
+        self.pause =
+            missing.map_or((2 * self.pause).clamp(PAUSE_MIN, PAUSE_MAX), |_| Duration::ZERO);
     }
 }
 
@@ -288,11 +310,7 @@ async fn read(
             return Ok(Answer::Deleted(from.partition));
         }
         let place = (&from.topic, from.number);
-        context
-            .mqtt
-            .read_mapped(place, from.offset, count_max, Duration::ZERO)
-            .await
-            .map(Answer::Read)
+        context.mqtt.read_mapped(place, from.offset, count_max).await.map(Answer::Read)
     };
     Ok(retry(attempt).await?)
 }

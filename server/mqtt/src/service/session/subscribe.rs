@@ -139,6 +139,15 @@ impl SessionContext {
         Ok(topics)
     }
 
+    /// Like [`Self::authorize_filter`], but a denial is neither counted nor audited.
+    pub(super) fn may_subscribe(&self, filter: &TopicFilter) -> bool {
+        let Ok(caller) = self.acting(Action::Consume, filter.pattern()) else { return false };
+        let may_read = |topic: &TopicName| {
+            self.mqtt.service.permits(&caller, Need::Topics(Action::Consume, topic.as_str()))
+        };
+        self.mqtt.settings().topics_of(filter).iter().all(may_read)
+    }
+
     /// Stores subscriptions in the session, and starts to read their topics. Those at the places
     /// in `excess` are refused.
     pub(super) async fn subscribe(
