@@ -5,6 +5,7 @@
 
 mod access;
 mod calls;
+mod clock;
 mod hub;
 pub(crate) mod message;
 mod pending;
@@ -21,6 +22,7 @@ use std::sync::atomic::AtomicU64;
 use sprawl_core::cluster::access::Role;
 use sprawl_server_service::Service;
 
+use clock::Clock;
 use hub::Hub;
 use pending::PendingSubscriptions;
 use settings::{MqttLimits, MqttSettings};
@@ -37,6 +39,7 @@ pub struct Mqtt {
 struct MqttState {
     settings: MqttSettings,
     limits: MqttLimits,
+    clock: Clock,
     hub: Hub,
     pending: PendingSubscriptions,
     /// The grants with which a client acts on an MQTT topic that is granted to it.
@@ -50,9 +53,17 @@ impl Mqtt {
     /// Creates the state that all listeners of a node share.
     pub fn new(service: Service, settings: MqttSettings, limits: MqttLimits) -> Self {
         let (lent_role, system) = (Arc::new(access::lent_role(&settings)), SystemTopics::new());
-        let (hub, pending, retained_allowance) = Default::default();
-        let state =
-            MqttState { settings, limits, hub, pending, lent_role, retained_allowance, system };
+        let (clock, hub, pending, retained_allowance) = Default::default();
+        let state = MqttState {
+            settings,
+            limits,
+            clock,
+            hub,
+            pending,
+            lent_role,
+            retained_allowance,
+            system,
+        };
         Self { service, state: Arc::new(state) }
     }
 

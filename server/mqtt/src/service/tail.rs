@@ -59,7 +59,7 @@ impl Mqtt {
             }
             self.dispatch_due(&next, &mut delayed).await;
             let left =
-                |due: WallTime| Duration::from_millis(due.0.saturating_sub(self.service.now().0));
+                |due: WallTime| Duration::from_millis(due.0.saturating_sub(self.cluster_time().0));
             let wait = delayed.first().map_or(READ_WAIT, |(due, _)| left(*due).min(READ_WAIT));
             // A fetch without filters counts however often they change.
             let may_filter = !std::mem::take(&mut is_refetching) && self.has_large_tables();
@@ -116,7 +116,8 @@ impl Mqtt {
     /// Reads and passes on some delayed messages that are due (rule H12).
     async fn dispatch_due(&self, of: &LogPosition, delayed: &mut Delayed) {
         for _ in 0..MESSAGES_MAX {
-            let Some(&(_, offset)) = delayed.first().filter(|it| it.0 <= self.service.now()) else {
+            let Some(&(_, offset)) = delayed.first().filter(|it| it.0 <= self.cluster_time())
+            else {
                 return;
             };
             let read = self.read_mapped((&of.topic, of.number), offset, 1).await;

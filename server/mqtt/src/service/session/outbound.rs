@@ -349,7 +349,7 @@ impl Outbound {
     ) -> Option<Delivery> {
         let is_duplicate = matches!(origin, Origin::Queue { is_duplicate: true, .. });
         let millis_left =
-            stored.expires_at.map(|at| at.0.saturating_sub(self.context.mqtt.service.now().0));
+            stored.expires_at.map(|at| at.0.saturating_sub(self.context.mqtt.cluster_time().0));
         if millis_left == Some(0) && !is_duplicate {
             self.finish(origin, Some(DiscardReason::Expired));
             return None;
