@@ -205,7 +205,8 @@ def publish_all(port: int, topics: list[str], payload: bytes, retain: bool = Fal
 
 def count_retained(port: int, expected: int) -> None:
     reader = Client(port, "reader")
-    reader.topics = topics = set()
+    topics: set[bytes] = set()
+    reader.topics = topics
     reader.subscribe("state/#")
     serve([reader], lambda: len(topics) == expected)
 

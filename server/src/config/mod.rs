@@ -30,6 +30,7 @@ mod flags;
 mod general_options;
 mod insight;
 mod kafka;
+mod listener_options;
 mod listener_text;
 mod options;
 mod protocols;
@@ -354,7 +355,8 @@ fn read_with_extras(
 
 /// Returns all options, in the order of `--help`.
 fn all_options() -> impl Iterator<Item = &'static OptionSpec> + Clone {
-    general_options::OPTIONS.iter().chain(s3::OPTIONS).chain(security::TABLES.into_iter().flatten())
+    let tables = [listener_options::OPTIONS, general_options::OPTIONS, s3::OPTIONS];
+    tables.into_iter().chain(security::TABLES).flatten()
 }
 
 /// Formats a value for a one-line error message, hiding the user and password if it is a URL.

@@ -256,7 +256,6 @@ mod tests {
             ("--grpc-port", "-1"),
             ("--mqtt-max-connections", "0"),
             ("--mqtt-addr", "localhost"),
-            ("--mqtt-listeners", ":8883"),
             ("--mqtt-max-sessions", "0"),
             ("--mqtt-max-subscriptions", "50001"),
             ("--mqtt-max-retained-size", "4GiB"),
@@ -273,6 +272,14 @@ mod tests {
             let error = protocols(&[flag, given]).expect_err(given);
             assert!(error.starts_with(&format!("flag {flag}: '{given}': ")), "{error}");
         }
+    }
+
+    #[test]
+    fn further_mqtt_listeners_need_the_main_one_and_an_address() {
+        let error = protocols(&["--mqtt-listeners=:8883"]).expect_err("MQTT is off");
+        assert_eq!(error, "flag --mqtt-listeners: requires --mqtt-port");
+        let error = protocols(&["--mqtt-port=0", "--mqtt-listeners=8883"]).expect_err("no colon");
+        assert!(error.contains("the bind address must be"), "{error}");
     }
 
     #[test]

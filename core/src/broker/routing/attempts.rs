@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Routed;
+use super::breaker::Breakers;
 use super::forwarder::{
     ForwardPurpose, ForwardTarget, ForwardedRequest, Forwarder, RESPONSE_WAIT, RetryState,
     bytes_of, is_idempotent, is_valid_response, wait_of,
@@ -152,7 +153,10 @@ impl Forwarder {
         let forwarded = self.pending.get_mut(&id)?;
         let ForwardTarget { disk: to, epochs } = forwarded.to.clone()?;
         let hops = forwarded.retry.hops.next()?;
-        if !self.breakers.admits(to, now) {
+        let is_publish =
+            matches!(*forwarded.request, Request::Publish(_) | Request::PublishBatch(..));
+        let admits = if is_publish { Breakers::admits_publish } else { Breakers::admits };
+        if !admits(&mut self.breakers, to, now) {
             return None;
         }
         let mut request = forwarded.request.clone();

@@ -28,6 +28,8 @@ struct Breaker {
     interval: Duration,
     /// The time at which the next probe is allowed.
     until: Time,
+    /// The same for a publish while another probe is in flight.
+    publish_until: Time,
     /// The number of probes in flight.
     probes: u32,
 }
@@ -48,6 +50,19 @@ impl Breakers {
             breaker.until = now + breaker.interval;
         }
         admitted
+    }
+
+    /// Like [`Self::admits`], for a publish. It has a turn of its own while a probe is in flight,
+    /// because long polls could otherwise take every turn, and answer none for seconds.
+    pub(crate) fn admits_publish(&mut self, peer: DiskId, now: Time) -> bool {
+        let is_admitted = self.admits(peer, now);
+        let Some(breaker) = self.0.get_mut(&peer) else { return is_admitted };
+        let has_turn = !is_admitted && breaker.probes > 0 && breaker.publish_until <= now;
+        if is_admitted || has_turn {
+            breaker.probes = breaker.probes.saturating_add(has_turn.into());
+            breaker.publish_until = now + breaker.interval;
+        }
+        is_admitted || has_turn
     }
 
     /// The time at which an open breaker admits its next probe.
@@ -139,6 +154,14 @@ mod tests {
         assert!(breakers.admits(PEER, at(200)), "a pending probe does not block the next");
         breakers.on_response(PEER);
         assert!(breakers.admits(PEER, at(200)) && breakers.admits(PEER, at(200)));
+    }
+
+    #[test]
+    fn long_polls_do_not_take_the_turn_of_a_publish() {
+        let mut breakers = opened();
+        assert!(!breakers.admits_publish(PEER, at(99)));
+        assert!(breakers.admits(PEER, at(100)) && breakers.admits_publish(PEER, at(101)));
+        assert!(!breakers.admits_publish(PEER, at(102)), "one publish per interval");
     }
 
     #[test]

@@ -28,12 +28,12 @@ pub enum BadMqttPattern {
     /// The filter is shared.
     #[error("leave out $share/NAME/; the filter after it covers every share")]
     Shared,
-    /// A level has braces, but is no placeholder.
+    /// A level has braces, but is no variable.
     #[error(
         "a level with braces must be {PRINCIPAL_LEVEL}, {USER_NAME_LEVEL}, {CERTIFICATE_LEVEL} or \
          {CLIENT_ID_LEVEL}"
     )]
-    Placeholder,
+    UnknownVariable,
 }
 
 text_type! {
@@ -58,17 +58,17 @@ impl TryFrom<StoredPattern> for GrantPattern {
 }
 
 impl GrantPattern {
-    /// Parses a filter of MQTT topics, whose levels may be placeholders.
+    /// Parses a filter of MQTT topics, whose levels may be variables.
     ///
     /// # Errors
     ///
-    /// Fails if the filter is invalid or shared, or has an unknown placeholder.
+    /// Fails if the filter is invalid or shared, or has an unknown variable.
     pub fn of_mqtt(filter: &str) -> Result<Self, BadMqttPattern> {
         let known = [PRINCIPAL_LEVEL, USER_NAME_LEVEL, CERTIFICATE_LEVEL, CLIENT_ID_LEVEL];
         if filter.parse::<TopicFilter>()?.share_name().is_some() {
             Err(BadMqttPattern::Shared)
         } else if filter.split('/').any(|one| one.contains(['{', '}']) && !known.contains(&one)) {
-            Err(BadMqttPattern::Placeholder)
+            Err(BadMqttPattern::UnknownVariable)
         } else {
             Ok(Self(format!("{MQTT_PREFIX}{filter}").into()))
         }
@@ -81,7 +81,7 @@ impl GrantPattern {
     }
 
     /// Returns whether this matches every MQTT topic that `requested` can match, which is a name
-    /// or a filter. A placeholder matches one level, so a value with `/`, `+` or `#` matches none.
+    /// or a filter. A variable matches one level, so a value with `/`, `+` or `#` matches none.
     pub(super) fn covers_mqtt(&self, requested: &str, principal: &Principal, client: &str) -> bool {
         let Some(filter) = self.mqtt_filter() else { return false };
         let (mut levels, has_certificate) =

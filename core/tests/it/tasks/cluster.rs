@@ -178,8 +178,14 @@ impl Cluster {
             assert!(batch_epoch(&message).is_none_or(|epoch| epoch == header.epoch));
             fold.apply(&message);
         }
-        assert!(self.hosts[&partition.leader].whole_table(partition.id) == Some(fold.clone()));
+        assert!(self.loaded_table(topic, number) == fold);
         fold
+    }
+
+    /// Returns the table of a partition's task. Unlike [`Self::table`], it allows a compacted log.
+    pub(super) fn loaded_table(&self, topic: &str, number: u32) -> Table {
+        let partition = self.partition(topic, number);
+        self.hosts[&partition.leader].whole_table(partition.id).expect("a loaded task")
     }
 
     /// Passes messages between the shards and the hosts until none are left.

@@ -267,7 +267,7 @@ fn coordinator_loads_its_groups_from_a_compacted_log() {
     assert_eq!(fixture.cluster.messages(&log).len(), 0, "the messages are not compacted");
     fixture.fail_over();
     assert_eq!(fixture.settled(), [(49, 2), (50, 2)]);
-    assert_eq!(fixture.cluster.table(GROUPS_TOPIC, fixture.log_number()), table);
+    assert_eq!(fixture.cluster.loaded_table(GROUPS_TOPIC, fixture.log_number()), table);
     assert_eq!(fixture.join(51).0, Generation(99));
 }
 

@@ -49,7 +49,7 @@ impl Fixture {
 
     fn rows(&mut self, prefix: &[u8]) -> usize {
         self.cluster.advance(MOMENT);
-        let table = self.cluster.table(SESSIONS_TOPIC, SessionRequest::partition_of(CLIENT));
+        let table = self.cluster.loaded_table(SESSIONS_TOPIC, SessionRequest::partition_of(CLIENT));
         table.iter().filter(|(key, _)| key.starts_with(prefix)).count()
     }
 
@@ -148,6 +148,7 @@ fn delayed_message_is_queued_when_it_is_due() {
     fixture.cluster.request(1, Request::Publish(request));
     assert_eq!((fixture.backlog(), fixture.update(vec![])), (vec![], vec![]));
     fixture.fail_over();
+    fixture.cluster.nodes.now.wall.0 += 5_000;
     fixture.cluster.advance(Duration::from_secs(3));
     assert_eq!((fixture.update(vec![]).len(), fixture.rows(b"tl")), (1, 0));
 }

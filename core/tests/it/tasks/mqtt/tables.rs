@@ -45,7 +45,7 @@ fn table_beyond_64_mib_is_paged_and_admits_only_what_fits() {
     let count = TABLE_BYTES_MAX / VALUE_BYTES + 3;
     let (mut fixture, pages) = filled(1, count);
     assert!(pages.count() > count / 2);
-    let table = fixture.cluster.table(SESSIONS_TOPIC, RETAINED_PARTITION);
+    let table = fixture.cluster.loaded_table(SESSIONS_TOPIC, RETAINED_PARTITION);
     assert_eq!(table.iter().filter(|(key, _)| key.starts_with(b"tr")).count(), count);
 
     let writes = [value(0, VALUE_BYTES), value(0, VALUE_BYTES + 1), value(count, 1)];
@@ -62,7 +62,7 @@ fn new_leader_reads_only_the_tail_of_the_log() {
     fixture.cluster.fail_over(SESSIONS_TOPIC, RETAINED_PARTITION);
     fixture.cluster.advance(MOMENT);
     assert!(fixture.cluster.fetched < 10, "{} messages were read", fixture.cluster.fetched);
-    let table = fixture.cluster.table(SESSIONS_TOPIC, RETAINED_PARTITION);
+    let table = fixture.cluster.loaded_table(SESSIONS_TOPIC, RETAINED_PARTITION);
     assert_eq!(table.iter().filter(|(key, _)| key.starts_with(b"tr")).count(), 20);
 }
 

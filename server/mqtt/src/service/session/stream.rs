@@ -48,7 +48,7 @@ pub(super) struct Stream {
     held: VecDeque<Outgoing>,
 }
 
-/// What a [`Stream`] has for the connection.
+/// The next item of a [`Stream`] for the connection.
 pub(super) enum Batch {
     /// Deliveries whose messages are yet to be read.
     Resends(Vec<QueuedDelivery>),
