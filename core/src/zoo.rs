@@ -353,8 +353,8 @@ pub enum Bug {
     MqttKeepAliveIgnored,
     /// The session expiry interval of a DISCONNECT is ignored.
     MqttDisconnectExpiryIgnored,
-    /// A node sends a message to a persistent MQTT session before its cursor is stored.
-    MqttSentBeforeSaved,
+    /// A node stores the cursors of an MQTT session without the unacknowledged messages below them.
+    MqttWindowNotSaved,
     /// The marks of an absent MQTT session are deleted although it has not read them.
     MqttMarksSweptEarly,
     /// A changed page of a task's table leaves the cache without being written again.

@@ -109,7 +109,7 @@ impl SessionCursor {
     /// Whether the stored window has every admitted message.
     #[must_use]
     pub fn is_saved(&self) -> bool {
-        self.saved == self.required || planted(Bug::MqttSentBeforeSaved)
+        self.saved == self.required
     }
 
     /// Notes that a message has been passed to the connection.
@@ -157,6 +157,7 @@ impl SessionCursor {
         }
         (self.saving, self.is_changed) = (self.required, false);
         let mut window = self.window.clone();
+        window.retain(|_| !planted(Bug::MqttWindowNotSaved));
         window.iter_mut().for_each(|one| one.is_sent |= !is_last);
         let cursors = self.cursors.values().cloned().collect();
         let progress = Box::new(Progress { cursors, window, last_packet_id: self.last_packet_id });

@@ -282,7 +282,7 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     ),
     cluster(MqttTakeoverUnfenced, "H1", "OneActingConnection", &["few-nodes", "mqtt"]),
     cluster(MqttQueueNotLoaded, "H4", "MqttAtLeastOnce", &["few-nodes", "mqtt", "session-faults"]),
-    cluster(MqttSentBeforeSaved, "H10", "MqttExactlyOnce", &["few-nodes", "mqtt"]),
+    cluster(MqttWindowNotSaved, "H10", "MqttAtLeastOnce", &["few-nodes", "mqtt"]),
     cluster(
         MqttMarksSweptEarly,
         "H11",
