@@ -108,7 +108,8 @@ async fn open(
         ConnectRequest { client: client.clone(), clean_start, expiry_secs, will, receive_max };
     let opened = mqtt.open_mqtt_session(caller, request).await;
     let (session, session_present) = opened.map_err(|failure| {
-        tracing::info!(?client, address = %permit.address, reason = ?failure.to_string(), "refused an MQTT client");
+        let reason = failure.to_string();
+        tracing::info!(?client, address = %permit.address, ?reason, "refused an MQTT client");
         reasons::for_connect(&failure)
     })?;
     // Only MQTT 5 can tell a client to use another keep-alive.

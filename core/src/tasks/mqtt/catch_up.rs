@@ -86,8 +86,8 @@ impl CatchUp {
     }
 
     /// Takes the result of [`CatchUpStep::Read`]: the messages of a partition below `next`, of
-    /// which it retains those from `start` on. Returns the numbers of wanted messages that retention
-    /// has removed and that have expired, or `None` if the page ends before the first wanted one.
+    /// which it retains those from `start` on. Returns how many wanted messages retention has
+    /// removed and how many have expired, or `None` if the page ends before the first wanted one.
     pub fn on_read(
         &mut self,
         partition: PartitionId,

@@ -99,9 +99,8 @@ fn grant(text: &str) -> Result<Value, &'static str> {
 fn mqtt_grant(text: &str) -> Result<Value, &'static str> {
     let (actions, filter) =
         text.split_once(':').ok_or("expected ACTIONS:FILTER, such as 'consume:sensors/#'")?;
-    Ok(
-        json!({"actions": Value::from_iter(actions.split(',').map(str::trim)), "mqtt_topics": [filter]}),
-    )
+    let actions = Value::from_iter(actions.split(',').map(str::trim));
+    Ok(json!({"actions": actions, "mqtt_topics": [filter]}))
 }
 
 /// Runs a subcommand of `roles`.
