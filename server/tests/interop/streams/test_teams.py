@@ -4,7 +4,7 @@ import base64
 import http.client
 import json
 import socket
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from typing import Any
 
 import pytest
@@ -153,6 +153,19 @@ def connect(team: Team, port: int, stack: ExitStack) -> int:
     return client.recv(4, socket.MSG_WAITALL)[3]
 
 
+def await_slot(team: Team, port: int, stack: ExitStack) -> int:
+    """Like `connect`. A refused connection keeps its slot for a moment after its CONNACK."""
+    codes = []
+
+    def is_answered():
+        with suppress(ConnectionError, IndexError):
+            codes.append(connect(team, port, stack))
+        return bool(codes)
+
+    wait_for("a free connection slot", is_answered)
+    return codes[0]
+
+
 def test_silent_connections_leave_a_reserve_for_other_addresses(tmp_path):
     port = reserve_port()
     flags = [*AUTHENTICATION, "--mqtt-max-connections=16", f"--mqtt-port={port}"]
@@ -183,7 +196,7 @@ def test_fixed_pools_keep_a_reserve_only_for_a_second_team(tmp_path):
         assert subscribe(blue, "blue.0", "blue.0") == 200
         with ExitStack() as stack:
             assert [connect(red, port, stack) == 0 for _ in range(2)] == [True, False]
-            assert connect(blue, port, stack) == 0
+            assert await_slot(blue, port, stack) == 0
         wait_for("the audit topic", lambda: node.request("GET", "/topics/_audit")[0] == 200)
         assert {publish(red, f"red.{n}") for n in range(8)} == {200, 429}
         assert "fair share of topics" in red.send("PUT", "/topics/red.9", {"partitions": 1})[1]
