@@ -100,7 +100,12 @@ pub(super) fn bind_mqtt(
     options.limits = extras.mqtt_limits;
     let warn_if_exposed = |address: SocketAddr, tls: bool, authenticates: bool| {
         if !(address.ip().to_canonical().is_loopback() || (tls && authenticates)) {
-            tracing::warn!(%address, tls, authenticates, "an MQTT listener beyond loopback lacks TLS or authentication");
+            tracing::warn!(
+                %address,
+                tls,
+                authenticates,
+                "an MQTT listener beyond loopback lacks TLS or authentication"
+            );
         }
     };
     let authenticates = security.requires_authentication();
