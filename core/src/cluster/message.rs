@@ -189,7 +189,7 @@ pub struct LogEnd {
     pub epoch: Epoch,
     /// The last durable entry.
     pub last: EntryIndex,
-    /// The last entry that the node knows to be committed.
+    /// The last entry that the node knows to be committed, or 0 while its task table is cold.
     pub commit: EntryIndex,
     /// Whether the log fails verification, has to be truncated below the commit index, or is still
     /// being backfilled.
@@ -197,6 +197,17 @@ pub struct LogEnd {
 }
 
 impl LogEnd {
+    /// Marks the replica's task table as cold. A commit index that is too low is always safe, so
+    /// older controllers need not know the mark.
+    pub(crate) fn into_cold(self) -> Self {
+        Self { commit: EntryIndex(0), ..self }
+    }
+
+    /// Whether a replica of a `_sys` partition has yet to fold much of its log (rule J10).
+    pub(crate) fn is_cold(&self) -> bool {
+        self.commit == EntryIndex(0) && self.last > EntryIndex(0)
+    }
+
     /// Whether surplus replicas have to stay, because this one may need their entries (rule P8b).
     pub(crate) fn is_unverified(&self) -> bool {
         self.epoch == Epoch(0) && self.last > EntryIndex(0)

@@ -189,7 +189,10 @@ where
                 }
                 Some(update) = self.inbox.control.recv() => self.handle(match update {
                     ControlUpdate::View(view) => ShardInput::Viewed(view),
-                    ControlUpdate::Time(clock) => ShardInput::Timed(clock),
+                    ControlUpdate::Time(clock) => {
+                        self.outbox.tasks.set_time(clock);
+                        ShardInput::Timed(clock)
+                    }
                     ControlUpdate::LogEndsRequest { by, ask } => {
                         ShardInput::LogEndsAsked { by, ask }
                     }

@@ -1,10 +1,13 @@
 //! The driver loop of the task host. It starts when the node first holds a `_sys` partition.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+use sprawl_core::broker::Shard;
 use sprawl_core::broker::event::{TaskMessage, TaskOutcome};
 use sprawl_core::broker::request::{Request, entry_shard};
-use sprawl_core::ids::{DiskId, RequestId, ShardId};
+use sprawl_core::cluster::ClusterClock;
+use sprawl_core::ids::{DiskId, PartitionId, RequestId, ShardId};
 use sprawl_core::streams::Extensions;
 use sprawl_core::tasks::{PageStore, TaskEffect, TaskHost, TaskInput, builtin_task};
 use tokio::sync::mpsc;
@@ -31,6 +34,7 @@ type Starter = Box<dyn FnOnce() + Send>;
 pub(crate) struct TaskLink {
     inputs: mpsc::UnboundedSender<TaskInput>,
     inspections: mpsc::UnboundedSender<Inspection<TaskHost>>,
+    time: Arc<Mutex<ClusterClock>>,
     /// `None` once the loop has been spawned.
     starter: Arc<Mutex<Option<Starter>>>,
 }
@@ -46,13 +50,18 @@ struct TaskLoop<C> {
     answers: AnswerSink,
     stop: WatchSender<Option<ExitReason>>,
     extensions: ExtensionSlot,
+    time: Arc<Mutex<ClusterClock>>,
+    shard_inspectors: Vec<Inspector<Shard>>,
+    /// The cold tables, as the shards know them.
+    cold: BTreeSet<PartitionId>,
 }
 
 impl TaskLink {
     /// Prepares the loop without spawning it.
     pub(crate) fn new<C: Clock, T: TraceRaft + Send + 'static>(
         (clock, trace, node, pages): (C, T, DiskId, Option<Arc<dyn PageStore>>),
-        shards: ShardSenders,
+        (shards, shard_inspectors): (ShardSenders, Vec<Inspector<Shard>>),
+        time: ClusterClock,
         answers: AnswerSink,
         stop: WatchSender<Option<ExitReason>>,
         extensions: ExtensionSlot,
@@ -61,6 +70,8 @@ impl TaskLink {
         let (sender, inputs) = mpsc::unbounded_channel();
         let responses = sender.clone();
         let (inspector, inspections) = mpsc::unbounded_channel();
+        let time = Arc::new(Mutex::new(time));
+        let shared_time = time.clone();
         let starter: Starter = Box::new(move || {
             let host = TaskHost::new(builtin_task).on_node(node, pages);
             let runner = MachineRunner::new(host, clock, trace.tasks());
@@ -73,6 +84,9 @@ impl TaskLink {
                 answers,
                 stop: stop.clone(),
                 extensions,
+                time: shared_time,
+                shard_inspectors,
+                cold: BTreeSet::new(),
             };
             if let Err(error) = spawn("sprawl-tasks".to_owned(), &stop, driver.run()) {
                 let why = format!("cannot start the thread for tasks: {error}");
@@ -82,6 +96,7 @@ impl TaskLink {
         Self {
             inputs: sender,
             inspections: inspector,
+            time,
             starter: Arc::new(Mutex::new(Some(starter))),
         }
     }
@@ -94,6 +109,11 @@ impl TaskLink {
                 drop(sender.send(work));
             }
         }))
+    }
+
+    /// Passes on the node's estimate of cluster time.
+    pub(crate) fn set_time(&self, clock: ClusterClock) {
+        *self.time.lock().unwrap_or_else(PoisonError::into_inner) = clock;
     }
 
     /// Sends a shard's message to the loop. The first message spawns it.
@@ -126,6 +146,9 @@ impl<C: Clock> TaskLoop<C> {
             if let Some(extensions) = self.extensions.get() {
                 self.runner.machine.set_extensions(Arc::clone(extensions));
             }
+            self.runner
+                .machine
+                .set_clock(*self.time.lock().unwrap_or_else(PoisonError::into_inner));
             for input in inputs {
                 let now = self.runner.clock.now();
                 self.runner.handle(now, input);
@@ -137,12 +160,24 @@ impl<C: Clock> TaskLoop<C> {
                 self.stop.set_if(Option::is_none, Some(ExitReason::Halted(why)));
                 return;
             }
+            self.report_cold_tables();
             for effect in std::mem::take(&mut self.runner.effects) {
                 match effect {
                     TaskEffect::Request { id, request } => self.submit(id, request),
                     TaskEffect::Answer { to, id, outcome } => (self.answers)(to, id, outcome),
                 }
             }
+        }
+    }
+
+    fn report_cold_tables(&mut self) {
+        let cold = self.runner.machine.cold_tables();
+        if cold != self.cold {
+            for shard in &self.shard_inspectors {
+                let cold = cold.clone();
+                (shard.0)(Box::new(|shard, _| shard.set_cold_tables(cold)));
+            }
+            self.cold = cold;
         }
     }
 

@@ -13,6 +13,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use sprawl_core::broker::{Shard, ShardOptions, ShardSeed};
+use sprawl_core::cluster::ClusterClock;
 use sprawl_core::cluster::Control;
 use sprawl_core::cluster::control::ControlInit;
 use sprawl_core::cluster::event::Report;
@@ -481,11 +482,11 @@ where
         let senders = ShardSenders::from(requests);
         let io = (self.clock.clone(), self.trace.clone(), node.0, self.pages.clone());
         let (answers, extensions) = (task_answers(&inboxes), ExtensionSlot::default());
-        let tasks =
-            TaskLink::new(io, senders.clone(), answers, self.stop.clone(), extensions.clone());
+        let shards = || inboxes.iter().map(|(_, to)| inspector(to.clone())).collect();
+        let (links, time) = ((senders.clone(), shards()), ClusterClock::new(self.origin));
+        let tasks = TaskLink::new(io, links, time, answers, self.stop.clone(), extensions.clone());
         let dead_letters = inboxes.iter().map(|(_, to)| dead_letter_link(to.clone())).collect();
-        let shards = inboxes.iter().map(|(_, to)| inspector(to.clone())).collect();
-        let inspectors = Arc::new(Inspectors { shards, tasks: tasks.inspector() });
+        let inspectors = Arc::new(Inspectors { shards: shards(), tasks: tasks.inspector() });
         let scrubber =
             Scrubber::spawn(self.storage.clone(), inspectors.clone(), self.stop.subscribe());
         let mut activity: Vec<ActivitySource> = Vec::new();

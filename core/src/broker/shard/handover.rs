@@ -33,7 +33,8 @@ impl Shard {
                 true => partition.log_end_at_shutdown(ctx),
                 false => partition.log_end(ctx),
             });
-            ends.extend(end.flatten().map(|end| (id, end)));
+            let is_cold = self.tasks.cold.contains(&id);
+            ends.extend(end.flatten().map(|end| (id, if is_cold { end.into_cold() } else { end })));
         }
         if !ends.is_empty() {
             let ends = LogEnds { number: request.number, ends };

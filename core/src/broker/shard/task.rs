@@ -1,6 +1,6 @@
 //! Connects the `_sys` partitions that this shard serves to the node's task host (rules J1, J5).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,6 +26,8 @@ pub(super) struct TaskLinks {
     calls: BTreeMap<RequestId, PendingCall>,
     /// Whether the task host gets every view from this shard, to follow tables (rule J10).
     pub(super) is_following: bool,
+    /// The partitions whose tables the task host is still folding.
+    pub(super) cold: BTreeSet<PartitionId>,
 }
 
 #[derive(Debug)]
@@ -77,6 +79,12 @@ impl TaskLinks {
 }
 
 impl Shard {
+    /// Names the partitions whose tasks could not start soon on this node. The controller prefers
+    /// other leaders for them (rule J10).
+    pub fn set_cold_tables(&mut self, partitions: BTreeSet<PartitionId>) {
+        self.tasks.cold = partitions;
+    }
+
     /// Passes a call to the task of a partition.
     pub(super) fn call_task(
         &mut self,

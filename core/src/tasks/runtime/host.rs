@@ -1,6 +1,6 @@
 //! The state machine that runs all tasks of a node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hash;
 use std::sync::Arc;
 
@@ -14,6 +14,7 @@ use super::table::Table;
 use super::task::Task;
 use crate::broker::event::{TaskMessage, TaskOutcome};
 use crate::broker::request::{Request, Response};
+use crate::cluster::ClusterClock;
 use crate::cluster::metadata::{Partition, View};
 use crate::digest::Digest;
 use crate::error::Refused;
@@ -87,6 +88,7 @@ pub struct TaskStatus<'a> {
 pub struct TaskHost {
     factory: TaskFactory,
     extensions: Option<Arc<dyn Extensions>>,
+    clock: Option<ClusterClock>,
     /// The newest view that any shard has sent.
     view: Arc<View>,
     runners: BTreeMap<PartitionId, Runner>,
@@ -106,6 +108,7 @@ impl TaskHost {
         Self {
             factory,
             extensions: None,
+            clock: None,
             view: Arc::default(),
             runners: BTreeMap::new(),
             followers: BTreeMap::new(),
@@ -139,6 +142,18 @@ impl TaskHost {
     /// Provides the node's message formats and custom functions. Jobs wait for them.
     pub fn set_extensions(&mut self, extensions: Arc<dyn Extensions>) {
         self.extensions = Some(extensions);
+    }
+
+    /// Gives the tasks cluster time in place of the node's wall clock, which may be wrong.
+    pub fn set_clock(&mut self, clock: ClusterClock) {
+        self.clock = Some(clock);
+    }
+
+    /// The followed tables that are far behind their logs, for
+    /// [`Shard::set_cold_tables`](crate::broker::Shard::set_cold_tables).
+    #[must_use]
+    pub fn cold_tables(&self) -> BTreeSet<PartitionId> {
+        self.followers.iter().filter(|(_, one)| one.is_cold()).map(|(id, _)| *id).collect()
     }
 
     /// The view by which to choose the entry shard of a request.
@@ -258,6 +273,7 @@ impl TaskHost {
         let Some(runner) = self.runners.get_mut(&partition) else { return };
         let (requests, answers) = (Vec::new(), Vec::new());
         let extensions = self.extensions.as_deref();
+        let now = Now { wall: self.clock.map_or(now.wall, |clock| clock.at(now)), ..now };
         let mut ctx = RunContext { now, view: &self.view, extensions, requests, answers };
         work(runner, &mut ctx);
         if runner.is_damaged() {

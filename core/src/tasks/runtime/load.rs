@@ -22,6 +22,8 @@ const PASSES_MAX: u32 = 4;
 const FOLLOWER_WAIT: Duration = Duration::from_secs(10);
 /// The pause of a follower that has reached the end of the log, so that it reads in large pages.
 const FOLLOWER_PAUSE: Duration = Duration::from_secs(1);
+/// The time of continuous reading after which a follower's table is cold.
+const COLD_AFTER: Duration = Duration::from_secs(2);
 
 /// A load in progress.
 #[derive(Debug)]
@@ -32,11 +34,18 @@ pub(super) struct Loader {
     pub(super) retry: Retry,
     /// Whether the next fetch waits for a message.
     is_at_end: bool,
+    /// The times of the first and the latest page since the end of the log was last reached.
+    behind: Option<(Time, Time)>,
 }
 
 impl Loader {
     pub(super) fn new(log: TopicPartition, fold: Fold) -> Self {
-        Self { log, fold, passes: 0, retry: Retry::default(), is_at_end: false }
+        Self { log, fold, passes: 0, retry: Retry::default(), is_at_end: false, behind: None }
+    }
+
+    /// Whether a task would have to read for long before it serves.
+    pub(super) fn is_cold(&self) -> bool {
+        self.behind.is_some_and(|(first, latest)| latest.since(first) >= COLD_AFTER)
     }
 
     /// Prepares a follower's table for the leader. It reads the newest seal again, because an
@@ -68,6 +77,7 @@ impl Loader {
             return false;
         };
         self.retry.on_success();
+        self.behind = has_more.then(|| (self.behind.map_or(now, |(first, _)| first), now));
         if has_more && !planted(Bug::TableLoadedInPart) {
             return false;
         }

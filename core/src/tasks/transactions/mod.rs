@@ -2,6 +2,7 @@
 //! transactions (`docs/internals/design/transactions.md`).
 
 mod coordinator;
+mod ids;
 mod markers;
 mod protocol;
 mod row;

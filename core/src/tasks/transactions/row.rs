@@ -37,7 +37,7 @@ pub(super) struct TransactionRow {
     pub(super) number: u64,
     pub(super) state: TransactionState,
     /// The time at which `state` was entered.
-    since: WallTime,
+    pub(super) since: WallTime,
     /// The participants of a transaction that is open or ending.
     pub(super) participants: BTreeSet<Participant>,
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::markers::{Markers, PendingMarker};
 use super::protocol::{
     InitProducer, Outcome, PARTICIPANTS_MAX, Participant, TransactionAction, TransactionError,
-    TransactionReply, TransactionSummary,
+    TransactionReply,
 };
 use super::row::{TransactionRow, TransactionState};
 use crate::error::Refused;
@@ -35,7 +35,7 @@ const BUSY: TransactionReply = TransactionReply::Refused(TransactionError::Busy)
 pub(super) struct Transaction {
     pub(super) id: SubscriptionId,
     row: TransactionRow,
-    /// The time of the timeout, of the expiry, or of the next attempt at a failed write.
+    /// The time of the timeout, or of the next attempt at a failed write.
     deadline: Time,
     /// The participants that have not confirmed the row's marker to this coordinator.
     unconfirmed: BTreeSet<Participant>,
@@ -100,10 +100,6 @@ impl Transaction {
         self.row.marker().is_none() && self.held.is_empty()
     }
 
-    pub(super) fn summary(&self, has_participants: bool) -> TransactionSummary {
-        self.row.summary(&self.id, has_participants)
-    }
-
     /// Executes the action of a call, and answers or holds the call.
     pub(super) fn on_call(
         &mut self,
@@ -136,12 +132,8 @@ impl Transaction {
         }
     }
 
-    /// Handles the deadlines that have passed. Returns `None` if the id has expired.
-    pub(super) fn on_timer(
-        mut self,
-        markers: &mut Markers,
-        ctx: &mut TaskContext<'_>,
-    ) -> Option<Self> {
+    /// Handles the deadlines that have passed.
+    pub(super) fn on_timer(&mut self, markers: &mut Markers, ctx: &mut TaskContext<'_>) {
         let now = ctx.now.since_start;
         let overdue: Vec<_> = self.held.extract_if(.., |held| held.deadline <= now).collect();
         for HeldCall { call, wait, .. } in overdue {
@@ -149,7 +141,7 @@ impl Transaction {
             ctx.reply(call, reply.encode());
         }
         if self.deadline > now {
-            return Some(self);
+            return;
         }
         // A successful write replaces this deadline.
         self.deadline = now + WRITE_BACKOFF;
@@ -160,14 +152,10 @@ impl Transaction {
             TransactionState::Ending(_) if self.unconfirmed.is_empty() => {
                 self.complete_if_confirmed(markers, ctx);
             }
-            TransactionState::Ending(_) => self.deadline = Time(u64::MAX),
-            TransactionState::Empty | TransactionState::Ended(_) => {
-                if self.held.is_empty() && ctx.delete(self.id.as_str().as_bytes()).is_ok() {
-                    return None;
-                }
+            TransactionState::Ending(_) | TransactionState::Empty | TransactionState::Ended(_) => {
+                self.deadline = Time(u64::MAX);
             }
         }
-        Some(self)
     }
 
     /// Executes an action. An error means that nothing was written.

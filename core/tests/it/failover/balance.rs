@@ -7,6 +7,7 @@ use sprawl_core::cluster::controller::{
     BALANCE_AFTER, BALANCE_INTERVAL, MOVES_MAX, SLOW_NODE_COOLDOWN,
 };
 use sprawl_core::cluster::metadata::*;
+use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::ids::*;
 
 use super::Harness;
@@ -339,4 +340,31 @@ fn only_a_lasting_imbalance_moves_a_leader() {
     }
     harness.settle(20);
     assert_eq!(harness.loads(), [(6, 2); 3]);
+}
+
+#[test]
+fn node_with_cold_tables_leads_no_task_until_they_are_warm() {
+    let mut harness = Harness::new(3, 3);
+    let name = "_sys.sessions".parse().expect("valid name");
+    let config = TopicConfig { partitions: 9, ..TopicConfig::default() };
+    harness.commit(&Change::CreateTopic { name, config });
+    harness.set_all_log_ends();
+    let tasks = |harness: &Harness, disk| {
+        let led = harness.view.partitions.values().filter(|one| one.leader == DiskId(disk));
+        led.filter(|one| one.topic.is_internal()).count()
+    };
+    let before = tasks(&harness, 2);
+    harness.set_log_end(DiskId(2), 1, 6, 0);
+    harness.fail(&[DiskId(1)]);
+    harness.tick(Duration::ZERO);
+    harness.tick(Duration::ZERO);
+    assert_eq!([1, 2, 3].map(|disk| tasks(&harness, disk)), [0, before, 9 - before]);
+
+    harness.register(DiskId(1), 2);
+    harness.set_log_end(DiskId(1), 1, 5, 0);
+    harness.settle(60);
+    assert_eq!(tasks(&harness, 1), 0);
+    harness.set_all_log_ends();
+    harness.settle(60);
+    assert_eq!(harness.loads(), [(12, 4); 3]);
 }

@@ -8,6 +8,7 @@ use sprawl_core::broker::command::{Command, CommandResponse, TaskReply};
 use sprawl_core::broker::event::ShardInput;
 use sprawl_core::broker::log::{ExtendedMessage, Header};
 use sprawl_core::broker::request::{Request, Response};
+use sprawl_core::cluster::ClusterClock;
 use sprawl_core::cluster::metadata::{Change, FEATURE_LEVEL, Partition, PartitionChange};
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::ids::{Boot, DiskId, RequestId};
@@ -16,7 +17,7 @@ use sprawl_core::tasks::{
     Table, TaskEffect, TaskFactory, TaskHost, TaskInput, TaskStatus, batch_epoch,
 };
 use sprawl_core::testing::MemoryPages;
-use sprawl_core::time::WallTime;
+use sprawl_core::time::{Now, WallTime};
 
 use crate::forwarding::nodes::{Nodes, name};
 
@@ -64,6 +65,13 @@ impl Cluster {
         let on_node = |(disk, host): (_, TaskHost)| (disk, host.on_node(disk, Some(pages.clone())));
         self.hosts = self.hosts.into_iter().map(on_node).collect();
         self
+    }
+
+    /// Gives the tasks a cluster time that advances, and is `ahead` of the nodes' fixed wall clock.
+    pub(super) fn set_cluster_time(&mut self, ahead: Duration) {
+        let wall = WallTime(self.nodes.now.wall.0 + ahead.as_millis() as u64);
+        let clock = ClusterClock::new(Now { wall, ..self.nodes.now });
+        self.hosts.values_mut().for_each(|host| host.set_clock(clock));
     }
 
     pub(super) fn has_damaged_host(&self) -> bool {

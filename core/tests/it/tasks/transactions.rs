@@ -11,7 +11,7 @@ use sprawl_core::ids::{KafkaProducer, SubscriptionId};
 use sprawl_core::tasks::builtin_task;
 use sprawl_core::tasks::transactions::TransactionReply::{Done, Producer, Refused};
 use sprawl_core::tasks::transactions::{
-    InitProducer, Outcome, Participant, TRANSACTIONAL_IDS_MAX, TRANSACTIONS_TOPIC,
+    ID_EXPIRY, InitProducer, Outcome, Participant, TRANSACTIONAL_IDS_MAX, TRANSACTIONS_TOPIC,
     TransactionAction, TransactionError, TransactionReply, TransactionRequest, transactions_topic,
     transactions_topic_config,
 };
@@ -243,4 +243,15 @@ fn oldest_idle_id_makes_room_and_an_open_transaction_stays() {
     assert_eq!(fixture.add(0, 1), Refused(TransactionError::UnknownProducer));
     fixture.id = open;
     assert_eq!(fixture.end(0, Outcome::Commit), Done);
+}
+
+#[test]
+fn idle_id_survives_a_failover_until_it_expires() {
+    let mut fixture = Fixture::new();
+    fixture.cluster.set_cluster_time(ID_EXPIRY - Duration::from_secs(60));
+    fixture.fail_over();
+    assert_eq!(fixture.end(0, Outcome::Commit), Refused(TransactionError::InvalidState));
+    fixture.cluster.set_cluster_time(ID_EXPIRY);
+    fixture.fail_over();
+    assert_eq!(fixture.end(0, Outcome::Commit), Refused(TransactionError::UnknownProducer));
 }

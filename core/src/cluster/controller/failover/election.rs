@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{ReplicaEnds, is_due_for_replacement};
+use crate::cluster::message::LogEnd;
 use crate::cluster::metadata::{
     IsrMember, IsrState, Partition, PartitionChange, Pins, REPLICAS_MAX, View,
 };
@@ -298,7 +299,7 @@ impl Elector<'_> {
         let is_intact = |disk: &DiskId| ends.get(disk).is_some_and(|end| !end.damaged);
         let is_eligible = |disk: &DiskId| !self.is_backfilling(partition, *disk) || is_intact(disk);
         let best = self.candidates(partition).filter(is_eligible).max_by_key(|disk| {
-            let end = ends.get(disk).map(|end| (end.epoch, end.last));
+            let end = ends.get(disk).map(|end| (is_warm(partition, end), end.epoch, end.last));
             (Some(*disk) != slow_reporter, end, std::cmp::Reverse(*disk))
         });
         best.filter(|best| Some(*best) != slow_reporter)
@@ -318,8 +319,8 @@ impl Elector<'_> {
         };
         let others = self.candidates(partition).filter(|disk| *disk != partition.leader);
         let responded = others.filter(fits).filter_map(|disk| Some((ends.get(&disk)?, disk)));
-        let best =
-            responded.max_by_key(|(end, disk)| (end.epoch, end.last, std::cmp::Reverse(*disk)));
+        let warm = responded.filter(|(end, _)| is_warm(partition, end));
+        let best = warm.max_by_key(|(end, disk)| (end.epoch, end.last, std::cmp::Reverse(*disk)));
         best.map(|(_, disk)| disk)
     }
 
@@ -377,4 +378,10 @@ impl Elector<'_> {
         let unassigned = wanted.saturating_sub(partition.replicas.len());
         wanted.saturating_sub(staying).min(gone + unassigned)
     }
+}
+
+/// Whether a replica could serve at once. Tasks acknowledge only committed entries, so a warm
+/// replica with a shorter log loses nothing.
+fn is_warm(partition: &Partition, end: &LogEnd) -> bool {
+    !(partition.topic.is_internal() && end.is_cold())
 }
