@@ -13,6 +13,9 @@ pub const TOPIC_BYTES_MAX: usize = 960;
 /// The maximum number of levels in an MQTT topic or filter.
 pub const TOPIC_LEVELS_MAX: usize = 64;
 
+/// The header that holds a Message Expiry Interval, in seconds.
+pub(crate) const EXPIRY: &str = "mqtt-message-expiry";
+
 const SHARE_PREFIX: &str = "$share/";
 /// The maximum number of characters of a share name that appear in its subscription's id.
 const SHARE_ID_CHARS_MAX: usize = 64;

@@ -158,10 +158,11 @@ impl Replica {
         topic_ttl: Option<Duration>,
         now: WallTime,
     ) -> Vec<Record> {
-        let timing = self.timing(&PublishOptions::default(), topic_ttl, now);
         let (count, mut buffer) = (messages.len(), BytesMut::new());
         let mut records = Vec::with_capacity(count);
         for (message, id) in messages {
+            let ttl = message.ttl(writer.as_ref()).or(topic_ttl);
+            let timing = self.timing(&PublishOptions::default(), ttl, now);
             let offset = self.log_end();
             let position = if records.len() + 1 < count {
                 BatchPosition::Continued

@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -136,6 +138,14 @@ impl ExtendedMessage {
         let id = self.id.as_ref().map_or(0, |id| id.as_str().len());
         let content_type = self.content_type.as_ref().map_or(0, String::len);
         id + len(&self.key) + content_type + headers + len(&self.payload)
+    }
+
+    /// The message's own time to live. Appends have no field for one, so a task's outbox passes on
+    /// that of an MQTT message in its header.
+    pub(crate) fn ttl(&self, batch: Option<&WriterBatch>) -> Option<Duration> {
+        batch.filter(|batch| batch.writer.id.is_task_writer())?;
+        let (_, value) = self.headers.iter().find(|(name, _)| name == crate::mqtt_topic::EXPIRY)?;
+        std::str::from_utf8(value.as_ref()?).ok()?.parse().ok().map(Duration::from_secs)
     }
 }
 

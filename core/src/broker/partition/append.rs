@@ -91,9 +91,11 @@ impl Partition {
         let bytes = pack.as_ref().map_or_else(|| sizes.sum(), Pack::payload_bytes);
         ctx.counters().published_bytes += bytes as u64;
         ctx.meter(|meter| meter.on_appended(self.view.id, count.into(), bytes));
+        // The messages of a pack expire together.
+        let may_pack = messages.iter().all(|one| one.ttl(writer.as_ref()).is_none());
         let (mut messages, ttl) = (messages.into_iter().zip(ids).collect(), self.view.config.ttl);
         let packing = || Packing::of(&ctx.resources.view, &self.view);
-        let records = match pack.or_else(|| packing().take(&mut messages)) {
+        let records = match pack.or_else(|| may_pack.then(packing)?.take(&mut messages)) {
             Some(pack) => vec![self.replica.append_pack(pack, writer, ttl, ctx.cluster_time)],
             None => self.replica.append_batch(messages, writer, ttl, ctx.cluster_time),
         };

@@ -168,7 +168,8 @@ impl Partition {
         };
         let (next, now) = (last.end(), ctx.ttl_time());
         let before = count(&records);
-        records.retain(|record| !record.header().timing.is_over(now));
+        // An expired retained message still replaces the older one, so MQTT checks expiry itself.
+        records.retain(|record| fetch.filters.is_some() || !record.header().timing.is_over(now));
         ctx.counters().expired += before - count(&records);
         records.retain(|one| {
             self.skip_aborted(one.header().offset, fetch.isolation) == one.header().offset

@@ -169,8 +169,8 @@ pub enum FetchFrom {
     Id(MessageId),
     /// Like `Offset`, but whole packs are returned as they are stored. Needs feature level 8.
     Packs(Offset),
-    /// Like `Offset`, but only the messages that pass any of the filters are returned. A page may
-    /// be empty although it has advanced. Needs feature level 9.
+    /// Like `Offset`, but only the messages that pass any of the filters are returned, even if they
+    /// have expired. A page may be empty although it has advanced. Needs feature level 9.
     Matching(Offset, Arc<[Filter]>),
 }
 

@@ -133,6 +133,12 @@ impl Session {
         Some(subscription.start_in(partition)?.max(cursor.map(|it| it.1).unwrap_or_default()))
     }
 
+    /// Like [`Self::wanted_from`], for a partition that has been deleted.
+    pub(super) fn lost_from(&self, one: &MqttSubscription, id: PartitionId) -> Option<Offset> {
+        let cursor = self.cursors.as_ref()?.iter().find(|it| it.0 == id).map(|it| it.1);
+        cursor.max(one.from.iter().find(|start| start.partition == id).map(|start| start.offset))
+    }
+
     /// Lists the first messages of each range, as far as the task has read its partition.
     pub(super) fn backlog(
         &self,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::delayed::Delayed;
+use super::delayed::{Deferred, Delayed};
 use super::dispatch::COUNTED_PAGES;
 use super::fanout::Fanout;
 use super::liveness::has_ended;
@@ -247,6 +247,10 @@ impl SessionCoordinator {
     /// Retains or queues one delayed message that is due.
     fn release_delayed(&mut self, ctx: &mut TaskContext<'_>) {
         let Some((key, row)) = self.delayed.due(ctx) else { return };
+        if let Some(deferred) = Deferred::decode(&key, &row) {
+            rows::delete(&key, ctx);
+            return self.sessions.retry(deferred, ctx);
+        }
         if !self.holds_retained
             && let Ok(fanout) = wire::decode(&row)
         {

@@ -1,24 +1,70 @@
 //! The messages that were published with a delay, until they are due (rule H12).
 //!
-//! A row's key is a stored form: the due time, the partition's id and the offset.
+//! A row's key is a stored form: the due time, the partition's id and the offset. That of a
+//! [`Deferred`] also has its first session.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
-use super::rows::{self, DELAYED};
-use super::subscription::LogPosition;
+use super::queue::QueueRow;
+use super::rows::{self, DELAYED, SessionId};
+use super::subscription::{DeliveryOptions, LogPosition};
 use crate::tasks::runtime::TaskContext;
 use crate::time::{Time, WallTime};
+use crate::wire;
 
-/// The longest sleep, because the wall clock may jump meanwhile.
+/// The longest sleep, because the clock may be corrected meanwhile.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// The pause before a deferred message is tried again, in milliseconds. It grows with the number of
+/// rows, which bounds the rate of writes.
+const RETRY_MILLIS_PER_ROW: u64 = 10;
+const RETRY_MILLIS_MIN: u64 = 5_000;
+const RETRY_MILLIS_MAX: u64 = 300_000;
 
 /// The timer of the first row.
 #[derive(Debug, Default)]
 pub(super) struct Delayed {
     pub(super) at: Option<Time>,
+}
+
+/// A message that is due, and the sessions whose queues had no room for it. It costs a few bytes for
+/// each of them. This is a stored form.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Deferred {
+    message: LogPosition,
+    expires_at: Option<WallTime>,
+    sessions: Vec<(SessionId, DeliveryOptions)>,
+}
+
+impl Deferred {
+    /// Combines the deliveries of one message, unless there are none.
+    pub(super) fn of(rows: Vec<(SessionId, QueueRow)>) -> Option<Self> {
+        let (_, first) = rows.first()?;
+        let (message, expires_at) = (first.message.clone(), first.expires_at);
+        let sessions = rows.into_iter().map(|(id, row)| (id, row.options)).collect();
+        Some(Self { message, expires_at, sessions })
+    }
+
+    /// Returns `None` for another kind of row.
+    pub(super) fn decode(key: &[u8], row: &[u8]) -> Option<Self> {
+        (key.len() == DELAYED.len() + size_of::<[u64; 4]>()).then(|| wire::decode(row).ok())?
+    }
+
+    pub(super) fn store(&self, ctx: &mut TaskContext<'_>) {
+        let pause = ctx.paged(DELAYED).rows as u64 * RETRY_MILLIS_PER_ROW;
+        let due = ctx.now.wall.0 + pause.clamp(RETRY_MILLIS_MIN, RETRY_MILLIS_MAX);
+        let numbers = [due, self.message.partition.0, self.message.offset.0, self.sessions[0].0];
+        rows::write(&[DELAYED, numbers.map(u64::to_be_bytes).as_flattened()].concat(), self, ctx);
+    }
+
+    pub(super) fn into_rows(self) -> impl Iterator<Item = (SessionId, QueueRow)> {
+        let Self { message, expires_at, sessions } = self;
+        sessions.into_iter().map(move |(id, options)| {
+            (id, QueueRow { message: message.clone(), options, expires_at, is_received: false })
+        })
+    }
 }
 
 impl Delayed {

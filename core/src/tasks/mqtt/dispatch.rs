@@ -1,13 +1,16 @@
 //! Passes a consumed message to the sessions that want it: as marks, or into their queues (rules
 //! H4, H11 and H12).
 
+use super::delayed::Deferred;
 use super::fanout::Fanout;
 use super::marks;
 use super::message::MqttMessage;
-use super::rows::{self, OFFLINE_TABLE_BYTES_MAX, ONLINE_TABLE_BYTES_MAX, STEP_WRITES_MAX};
+use super::queue::QueueRow;
+use super::rows::{
+    self, OFFLINE_TABLE_BYTES_MAX, ONLINE_TABLE_BYTES_MAX, STEP_WRITES_MAX, SessionId,
+};
 use super::sessions::Sessions;
 use super::subscription::LogPosition;
-use crate::cluster::metadata::Partition;
 use crate::small_limits::Limit;
 use crate::tasks::runtime::TaskContext;
 
@@ -57,25 +60,17 @@ impl Sessions {
         ctx: &mut TaskContext<'_>,
     ) -> Option<Fanout> {
         let mut targets = fanout.targets(&self.index, is_delayed).into_iter();
-        let mut dropped = 0;
+        let mut refused = Vec::new();
         for (id, matching) in targets.by_ref().take(Limit::MqttStepRows.get(STEP_WRITES_MAX)) {
-            let Some(session) = self.by_id.get_mut(&id) else { continue };
+            let Some(session) = self.by_id.get(&id) else { continue };
             let Some(row) = fanout.delivery(&session.client, &matching) else { continue };
-            let limit = match session.row.connection {
-                Some(_) => ONLINE_TABLE_BYTES_MAX,
-                None => OFFLINE_TABLE_BYTES_MAX,
-            };
-            let has_room = self.shares.admits(&session.row.owner, limit, 1, ctx);
-            if !has_room || !session.queue.push(&row, ctx) {
-                dropped += 1;
-                continue;
-            }
-            self.shares.count(session, ctx);
-            if let Some(connection) = session.row.connection {
-                self.watchers.wake(connection);
-            }
+            refused.extend((!self.push(id, &row, ctx)).then_some((id, row)));
         }
-        rows::count(|all| &mut all.queue_dropped, dropped, ctx);
+        if is_delayed {
+            Deferred::of(refused).into_iter().for_each(|deferred| deferred.store(ctx));
+        } else {
+            rows::count(|all| &mut all.queue_dropped, refused.len() as u64, ctx);
+        }
         let Some((next, _)) = targets.next() else {
             rows::delete(key, ctx);
             return None;
@@ -85,12 +80,50 @@ impl Sessions {
         Some(fanout)
     }
 
+    /// Queues a delayed message for the sessions that had no room for it, or defers it again.
+    pub(super) fn retry(&mut self, deferred: Deferred, ctx: &mut TaskContext<'_>) {
+        let (mut refused, mut lost) = (Vec::new(), 0);
+        for (id, row) in deferred.into_rows() {
+            let is_retained = ctx.view.partitions.contains_key(&row.message.partition)
+                && Some(row.message.offset) >= ctx.input_start(row.message.partition);
+            match self.push(id, &row, ctx) {
+                true => {}
+                false if is_retained => refused.push((id, row)),
+                false => lost += 1,
+            }
+        }
+        rows::count(|all| &mut all.lost, lost, ctx);
+        Deferred::of(refused).into_iter().for_each(|deferred| deferred.store(ctx));
+    }
+
+    /// Queues a delivery, unless its session has ended. Returns `false` if there is no room.
+    fn push(&mut self, id: SessionId, row: &QueueRow, ctx: &mut TaskContext<'_>) -> bool {
+        let Some(session) = self.by_id.get_mut(&id) else { return true };
+        let limit = match session.row.connection {
+            Some(_) => ONLINE_TABLE_BYTES_MAX,
+            None => OFFLINE_TABLE_BYTES_MAX,
+        };
+        if !self.shares.admits(&session.row.owner, limit, 1, ctx) || !session.queue.push(row, ctx) {
+            return false;
+        }
+        self.shares.count(session, ctx);
+        if let Some(connection) = session.row.connection {
+            self.watchers.wake(connection);
+        }
+        true
+    }
+
     /// Deletes some of the marks that no session needs.
     pub(super) fn sweep_marks(&mut self, ctx: &mut TaskContext<'_>) {
         let Self { sweep, index, by_id, .. } = self;
-        let needed_from = |filter, partition: &Partition| {
-            let readers = index.readers(filter);
-            readers.filter_map(|(id, one)| by_id.get(&id)?.wanted_from(one, partition)).min()
+        let view = ctx.view;
+        let needed_from = |filter, id| {
+            let starts =
+                index.readers(filter).filter_map(|(session, one)| match view.partitions.get(&id) {
+                    Some(partition) => by_id.get(&session)?.wanted_from(one, partition),
+                    None => by_id.get(&session)?.lost_from(one, id),
+                });
+            starts.min()
         };
         sweep.run(needed_from, ctx);
     }

@@ -11,7 +11,6 @@ use std::time::Duration;
 use super::index::FilterId;
 use super::rows::{self, MARKS, STEP_WRITES_MAX};
 use super::subscription::LogPosition;
-use crate::cluster::metadata::Partition;
 use crate::ids::{Offset, PartitionId};
 use crate::small_limits::Limit;
 use crate::tasks::runtime::TaskContext;
@@ -94,10 +93,17 @@ impl Sweep {
         }
     }
 
+    /// Starts a sweep if an input was deleted, while the cursors still tell what was unread.
+    pub(super) fn on_view(&mut self, ctx: &TaskContext<'_>) {
+        if ctx.input_positions().any(|(_, (id, _))| is_deleted(id, ctx)) {
+            self.at = self.at.map(|_| Time(0));
+        }
+    }
+
     /// Runs one step. `needed_from` returns the lowest offset that a reader of a filter wants.
     pub(super) fn run(
         &mut self,
-        needed_from: impl Fn(FilterId, &Partition) -> Option<Offset>,
+        needed_from: impl Fn(FilterId, PartitionId) -> Option<Offset>,
         ctx: &mut TaskContext<'_>,
     ) {
         let mut known = None;
@@ -114,7 +120,8 @@ impl Sweep {
             let (_, needed) = *known.get_or_insert_with(lowest);
             let unread = needed.map(|from| offsets_in(block, &row, from..Offset(u64::MAX)));
             let unread: Vec<Offset> = unread.into_iter().flatten().collect();
-            if unread.last().is_some_and(|last| Some(*last) >= ctx.input_start(id)) {
+            let is_retained = unread.last().is_some_and(|last| Some(*last) >= ctx.input_start(id));
+            if is_retained && !is_deleted(id, ctx) {
                 // The later blocks are needed too.
                 self.from = key_of(filter, id, u64::MAX);
                 continue;
@@ -132,16 +139,20 @@ impl Sweep {
 fn lowest_needed(
     filter: FilterId,
     partition: PartitionId,
-    needed_from: impl Fn(FilterId, &Partition) -> Option<Offset>,
+    needed_from: impl Fn(FilterId, PartitionId) -> Option<Offset>,
     ctx: &TaskContext<'_>,
 ) -> Option<Offset> {
-    match ctx.view.partitions.get(&partition) {
-        _ if planted(Bug::MqttMarksSweptEarly) => None,
-        Some(_) if filter == FilterId::ANY => Some(Offset(0)),
-        Some(partition) => needed_from(filter, partition),
-        // Partition ids rise, so a view that lacks only newer ones may be behind.
-        None => ctx.view.partitions.range(partition..).next().is_none().then_some(Offset(0)),
+    if planted(Bug::MqttMarksSweptEarly) {
+        None
+    } else if filter == FilterId::ANY || !ctx.view.has_known(partition) {
+        Some(Offset(0))
+    } else {
+        needed_from(filter, partition)
     }
+}
+
+fn is_deleted(partition: PartitionId, ctx: &TaskContext<'_>) -> bool {
+    ctx.view.has_known(partition) && !ctx.view.partitions.contains_key(&partition)
 }
 
 fn key_of(filter: FilterId, partition: PartitionId, block: u64) -> Vec<u8> {

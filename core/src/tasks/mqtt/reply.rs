@@ -117,8 +117,9 @@ pub enum SessionError {
     /// The partition has no space for further sessions, subscriptions or messages.
     #[error("the session store is full")]
     Full,
-    /// The task has not read far enough yet. The caller repeats the request.
-    #[error("the retained messages are not up to date yet; retry later")]
+    /// The task has not read far enough yet, or waits for the previous connection of the client.
+    /// The caller repeats the request.
+    #[error("the sessions or retained messages are not up to date yet; retry later")]
     Lagging,
 }
 

@@ -22,6 +22,11 @@ use crate::time::{Time, WallTime};
 use crate::wire;
 use crate::zoo::{Bug, planted};
 
+/// The longest time for which a takeover waits for the old connection.
+const TAKEOVER_WAIT: Duration = Duration::from_secs(1);
+/// The time after that wait from which the client that asked is assumed to have given up.
+const TAKEOVER_LAPSE: Duration = Duration::from_secs(5);
+
 /// A session's row. This is a stored form.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct SessionRow {
@@ -65,6 +70,8 @@ pub(super) struct Session {
     /// The grant for which a will that is due waits.
     pub(super) will_pause: Option<Box<Suspension>>,
     pub(super) expires_at: Option<Time>,
+    /// The time from which another node may take the session over, once one has asked.
+    pub(super) takeover_at: Option<Time>,
     /// The size at which the session counts in its owner's share.
     pub(super) counted_bytes: usize,
 }
@@ -97,6 +104,7 @@ impl Session {
             will_at: None,
             will_pause: None,
             expires_at: None,
+            takeover_at: None,
             counted_bytes: 0,
             row,
         };
@@ -121,6 +129,7 @@ impl Session {
         ctx: &mut TaskContext<'_>,
     ) -> Connected {
         self.discard_will(ctx);
+        self.takeover_at = None;
         if let Some(will) = &connect.will {
             rows::write(&self.will_key(), will, ctx);
             owner.iter().for_each(|owner| rows::write(&self.will_owner_key(), owner, ctx));
@@ -150,6 +159,15 @@ impl Session {
             subscriptions: self.subscription_list(),
             unreleased,
         }
+    }
+
+    /// Returns the connection for which a takeover has to wait. Its node may still hold the
+    /// client's DISCONNECT, and its last messages on the topic of the will (rule H7).
+    pub(super) fn await_predecessor(&mut self, new: &Connect, now: Time) -> Option<ConnectionId> {
+        let old = self.row.connection.filter(|old| old.node != new.connection.node)?;
+        self.row.will_delay_secs.filter(|_| self.row.owner == new.owner)?;
+        self.takeover_at.take_if(|at| *at + TAKEOVER_LAPSE < now);
+        (now < *self.takeover_at.get_or_insert(now + TAKEOVER_WAIT)).then_some(old)
     }
 
     /// Ends the connection, and starts the will's delay and the expiry interval.

@@ -101,6 +101,11 @@ impl Sessions {
         owner: Option<&Owner>,
         ctx: &mut TaskContext<'_>,
     ) -> Result<Opened, SessionError> {
+        let known = self.by_client.get(&connect.client).and_then(|id| self.by_id.get_mut(id));
+        if let Some(old) = known.and_then(|it| it.await_predecessor(connect, ctx.now.since_start)) {
+            self.watchers.wake(old);
+            return Err(SessionError::Lagging);
+        }
         let connected = self.connect(connect, owner, ctx)?;
         let mut session = self.take_client(&connect.client).expect("the session is connected");
         if self.fanout.is_none() || session.subscriptions.is_empty() {
@@ -204,6 +209,7 @@ impl Sessions {
     /// have changed.
     pub(super) fn on_view(&mut self, ctx: &TaskContext<'_>) {
         let view = ctx.view;
+        self.sweep.on_view(ctx);
         if std::mem::replace(&mut self.policy, view.access().revision) != self.policy {
             let paused = self.by_id.values().filter(|one| one.will_pause.is_some());
             for id in paused.map(|one| one.row.id).collect::<Vec<_>>() {

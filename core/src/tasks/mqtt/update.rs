@@ -43,6 +43,10 @@ impl Session {
         } else if sequence < self.row.last_update.0 {
             return Err(SessionError::Superseded);
         } else if sequence > self.row.last_update.0 {
+            if operations.is_empty() {
+                // The connection has nothing left to store.
+                self.takeover_at = self.takeover_at.map(|at| at.min(ctx.now.since_start));
+            }
             self.row.last_update = (sequence, self.apply_all(operations, shares, index, ctx).err());
         }
         let result = match self.row.last_update.1 {

@@ -7,7 +7,7 @@ import time
 import pytest
 from mqtt_nodes import MqttNode
 from nodes import running_cluster, wait_for
-from wire import PUBCOMP, PUBLISH, PUBREC, PUBREL, TAKEN_OVER, Will, numbered
+from wire import DISCONNECT, PUBCOMP, PUBLISH, PUBREC, PUBREL, TAKEN_OVER, Will, frame, numbered
 
 RECOVERY_SECONDS_MAX = 60
 
@@ -65,6 +65,17 @@ def test_session_is_taken_over_through_another_node(cluster, connect, name):
         old.assert_closed_with(TAKEN_OVER)
         assert client.connack.session_present
         client.assert_nothing_waits(name)
+
+
+def test_last_messages_survive_an_immediate_move_to_another_node(cluster, connect, name):
+    observer = connect(cluster[0])
+    observer.subscribe(name)
+    for number in range(12):
+        client = connect(cluster[number % 3], name, will=Will(name))
+        for payload in numbered(3, 3 * number):
+            client.publish(name, payload, qos=0)
+        client.send(frame(DISCONNECT))
+    assert observer.payloads(36) == numbered(36)
 
 
 def test_pause_of_a_node_fires_no_will(cluster, connect, name):

@@ -9,7 +9,8 @@ from dataclasses import dataclass, replace
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from mqtt_nodes import TIMEOUT, MqttNode, run
-from nodes import reserve_port
+from nodes import reserve_port, wait_for
+from wire import Will
 
 
 @dataclass(frozen=True)
@@ -138,3 +139,14 @@ def test_message_means_the_same_to_every_consumer(node, connect, name, protocol)
     for session in ("plain", "shared"):
         messages = from_mqtt(connect(f"{name}-{session}", persistent=True))
         assert [next(messages) for _ in due] == due
+
+
+def test_expiry_is_a_ttl_on_every_path_into_the_topic(node, connect, name):
+    will = Will(f"{name}/will", properties={"MessageExpiryInterval": 600})
+    client = connect(name, persistent=True, will=will)
+    client.publish(f"{name}/retained", b"x", retain=True, MessageExpiryInterval=600)
+    client.publish(f"{name}/qos-2", b"x", qos=2, MessageExpiryInterval=600)
+    client.close()
+    for path in ("retained", "qos-2", "will"):
+        (stored,) = wait_for(path, lambda path=path: node.messages("mqtt", f"{name}/{path}"))
+        assert stored["expires_at"]

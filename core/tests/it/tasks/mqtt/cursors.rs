@@ -3,19 +3,20 @@
 use std::time::Duration;
 
 use sprawl_core::broker::request::Request;
-use sprawl_core::ids::Offset;
+use sprawl_core::cluster::metadata::Change;
+use sprawl_core::ids::{DiskId, Offset};
 use sprawl_core::tasks::mqtt::{
     BacklogRange, Connect, ConnectionId, DeliveryOptions, LogPosition, Opened, Qos, SESSIONS_TOPIC,
-    SessionCursor, SessionReply, SessionRequest,
+    SessionCursor, SessionError, SessionReply, SessionRequest, Will,
 };
 
 use super::{CLIENT, Fixture, MOMENT, NODE, message};
-use crate::forwarding::nodes;
+use crate::forwarding::nodes::{self, name};
 
 impl Fixture {
-    fn open(&mut self, client: &str) -> Opened {
+    fn try_open(&mut self, client: &str, change: impl FnOnce(&mut Connect)) -> SessionReply {
         self.connections += 1;
-        let connect = Box::new(Connect {
+        let mut connect = Box::new(Connect {
             client: client.to_owned(),
             owner: "user:a".to_owned(),
             connection: ConnectionId { node: NODE, number: self.connections },
@@ -23,7 +24,19 @@ impl Fixture {
             expiry_secs: 600,
             will: None,
         });
-        let reply = self.ask(SessionRequest::Open { connect, owner: None, sessions_max: 10 });
+        change(&mut connect);
+        self.ask(SessionRequest::Open { connect, owner: None, sessions_max: 10_000 })
+    }
+
+    fn publish_with_delay(&mut self, topic: &str, delay: Duration) {
+        let mut request = nodes::message("t", "late");
+        request.draft = message(topic).to_draft(request.draft.envelope.id.clone());
+        request.terms.delay = delay;
+        self.cluster.request(1, Request::Publish(request));
+    }
+
+    fn open(&mut self, client: &str) -> Opened {
+        let reply = self.try_open(client, |_| {});
         let SessionReply::Opened(opened) = reply else { panic!("{reply:?}") };
         (self.epoch, self.sequence) = (opened.connected.epoch, 0);
         *opened
@@ -138,17 +151,74 @@ fn absent_session_keeps_its_queue_and_continues_with_cursors() {
 }
 
 #[test]
-fn delayed_message_is_queued_when_it_is_due() {
+fn delayed_message_is_queued_when_it_is_due_by_cluster_time() {
     let mut fixture = Fixture::new();
+    fixture.cluster.set_cluster_time(Duration::ZERO);
     fixture.open(CLIENT);
     fixture.subscribe("a", Qos::AtLeastOnce);
-    let mut request = nodes::message("t", "late");
-    request.draft = message("a").to_draft(request.draft.envelope.id.clone());
-    request.terms.delay = Duration::from_secs(3);
-    fixture.cluster.request(1, Request::Publish(request));
-    assert_eq!((fixture.backlog(), fixture.update(vec![])), (vec![], vec![]));
+    fixture.publish_with_delay("a", Duration::from_secs(3));
+    fixture.cluster.nodes.now.wall.0 += 3_600_000;
     fixture.fail_over();
-    fixture.cluster.nodes.now.wall.0 += 5_000;
-    fixture.cluster.advance(Duration::from_secs(3));
+    assert_eq!((fixture.backlog(), fixture.update(vec![])), (vec![], vec![]));
+    fixture.cluster.advance(Duration::from_secs(4));
     assert_eq!((fixture.update(vec![]).len(), fixture.rows(b"tl")), (1, 0));
+}
+
+#[test]
+fn delayed_message_waits_for_room_in_a_full_table() {
+    let mut fixture = Fixture::on(super::Cluster::new(1, sprawl_core::tasks::builtin_task));
+    fixture.cluster.set_cluster_time(Duration::ZERO);
+    fixture.open(CLIENT);
+    fixture.subscribe("a", Qos::AtLeastOnce);
+    fixture.disconnect(true, None);
+    let mut will = Will { topic: name("t"), message: message("gone"), delay_secs: 0 };
+    will.message.payload = vec![0; 260_000].into();
+    let partition = SessionRequest::partition_of(CLIENT);
+    let names = (0..).map(|number| format!("c{number}"));
+    for client in names.filter(|it| SessionRequest::partition_of(it) == partition).take(1_040) {
+        fixture.try_open(&client, |connect| connect.will = Some(will.clone()));
+    }
+    fixture.publish_with_delay("a", Duration::from_millis(1));
+    fixture.cluster.advance(Duration::from_secs(2));
+    assert!(!fixture.open(CLIENT).has_queued, "an absent session has no room");
+    fixture.cluster.advance(Duration::from_secs(6));
+    assert_eq!((fixture.update(vec![]).len(), fixture.rows(b"tl")), (1, 0));
+}
+
+#[test]
+fn backlog_in_a_deleted_topic_is_counted_as_lost() {
+    let mut fixture = Fixture::new();
+    let (mut cursor, _) = fixture.resume();
+    fixture.subscribe("a", Qos::AtLeastOnce);
+    (0..5).for_each(|_| fixture.publish(&message("a")));
+    cursor.pass(&fixture.at(1));
+    fixture.update(Vec::from_iter(cursor.save(true)));
+    assert_eq!(fixture.backlog(), [2, 3, 4]);
+    let first = fixture.end().partition;
+    fixture.cluster.commit(Change::DeleteTopic { name: name("t"), first, asked: None });
+    assert_eq!(fixture.rows(b"tm"), 0);
+    let reply = fixture.ask(SessionRequest::Statistics(SessionRequest::partition_of(CLIENT)));
+    let SessionReply::Statistics(all) = reply else { panic!("{reply:?}") };
+    assert_eq!(all.counters.lost, 3);
+}
+
+#[test]
+fn takeover_through_another_node_waits_for_the_old_connection() {
+    let ends: [fn(&mut Fixture); 3] = [
+        |fixture| fixture.disconnect(true, None),
+        |fixture| drop(fixture.update(vec![])),
+        |fixture| fixture.cluster.advance(Duration::from_secs(1)),
+    ];
+    for (end, wills) in ends.into_iter().zip([0, 1, 1]) {
+        let mut fixture = Fixture::new();
+        fixture.connect(Some(Will { topic: name("t"), message: message("gone"), delay_secs: 0 }));
+        let elsewhere = |connect: &mut Connect| connect.connection.node.disk = DiskId(2);
+        assert_eq!(
+            fixture.try_open(CLIENT, elsewhere),
+            SessionReply::Refused(SessionError::Lagging)
+        );
+        end(&mut fixture);
+        assert!(matches!(fixture.try_open(CLIENT, elsewhere), SessionReply::Opened(_)));
+        assert_eq!(fixture.stored().len(), wills);
+    }
 }

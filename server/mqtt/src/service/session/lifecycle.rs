@@ -129,6 +129,9 @@ impl Mqtt {
                 None => SessionRequest::Connect(connect),
             };
             match self.service.call_session_task(&request).await {
+                Ok(SessionReply::Refused(error @ SessionError::Lagging)) => {
+                    retries.wait(ServiceError::Unavailable(error.to_string())).await?;
+                }
                 Ok(reply) => break reply,
                 Err(error) if error.may_be_stored() => return Err(error.into()),
                 Err(error) => retries.wait(error).await?,

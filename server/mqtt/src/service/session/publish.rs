@@ -56,8 +56,8 @@ impl Mqtt {
         let caller = self.acting(client, Action::Publish, message.topic.as_str())?;
         let Draft { envelope, payload } = message.to_draft(id);
         let deletes_retained = message.retain && payload.is_empty();
-        // An expired retained message must still reach the table, to replace the older one.
-        let ttl = message.expiry_secs.filter(|_| !message.retain);
+        // Below level 9, the table would miss an expired message, and keep the older one.
+        let ttl = message.expiry_secs.filter(|_| !message.retain || self.has_large_tables());
         let message = NewMessage {
             ttl: ttl.map(|secs| Duration::from_secs(secs.into())),
             topic: self.settings().topic_of(&message.topic).to_string(),
