@@ -131,7 +131,12 @@ impl<S: Socket> Connection<S> {
     /// Reads and writes until neither can progress.
     fn poll_rounds(&mut self, task: &mut Context<'_>) -> Result<(), Ending> {
         for _ in 0..ROUNDS_PER_POLL_MAX {
+            let has_waited = self.session.is_about_to_publish();
             let has_read = self.poll_reads(task)?;
+            // Connections wake in any order, so first let others read a SUBSCRIBE that has arrived.
+            if !has_waited && self.session.is_about_to_publish() {
+                break;
+            }
             let was_full = !self.session.accepts_requests();
             let mut has_written = false;
             while !self.transport.is_congested()

@@ -103,7 +103,12 @@ impl Partition {
     pub(super) fn fetch_now(&mut self, mut fetch: Fetch, ctx: &mut Context<'_>) {
         fetch.from = fetch.from.max(self.replica.state.start);
         loop {
-            fetch.from = self.skip_aborted(fetch.from, fetch.isolation);
+            let asked = fetch.from;
+            fetch.from = self.skip_aborted(asked, fetch.isolation);
+            if fetch.filters.is_some() && fetch.from > asked {
+                // Reads of retained messages wait for this reader to pass an aborted tail.
+                fetch.until = ctx.now.since_start;
+            }
             if fetch.from >= self.log_bounds().readable_end(fetch.isolation) {
                 return self.fetch_at_end(fetch, ctx);
             }

@@ -140,6 +140,7 @@ impl SessionCoordinator {
     fn on_view(&mut self, ctx: &mut TaskContext<'_>) {
         sources::consume_all(ctx);
         self.sessions.on_view(ctx);
+        self.retained.on_view(ctx);
     }
 
     fn on_call(&mut self, call: CallId, request: SessionRequest, ctx: &mut TaskContext<'_>) {

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use super::index::FilterId;
 use super::rows::{self, MARKS, STEP_WRITES_MAX};
+use super::sources::{has_deleted_input, is_deleted};
 use super::subscription::LogPosition;
 use crate::ids::{Offset, PartitionId};
 use crate::small_limits::Limit;
@@ -95,7 +96,7 @@ impl Sweep {
 
     /// Starts a sweep if an input was deleted, while the cursors still tell what was unread.
     pub(super) fn on_view(&mut self, ctx: &TaskContext<'_>) {
-        if ctx.input_positions().any(|(_, (id, _))| is_deleted(id, ctx)) {
+        if has_deleted_input(ctx) {
             self.at = self.at.map(|_| Time(0));
         }
     }
@@ -149,10 +150,6 @@ fn lowest_needed(
     } else {
         needed_from(filter, partition)
     }
-}
-
-fn is_deleted(partition: PartitionId, ctx: &TaskContext<'_>) -> bool {
-    ctx.view.has_known(partition) && !ctx.view.partitions.contains_key(&partition)
 }
 
 fn key_of(filter: FilterId, partition: PartitionId, block: u64) -> Vec<u8> {

@@ -62,6 +62,13 @@ impl Retained {
         self.first_expiry = (ctx.paged(rows::RETAINED).rows > 0).then_some(WallTime(0));
     }
 
+    /// Starts a sweep for the messages of a deleted topic, which no subscriber gets.
+    pub(super) fn on_view(&mut self, ctx: &TaskContext<'_>) {
+        if sources::has_deleted_input(ctx) {
+            self.load(ctx);
+        }
+    }
+
     /// Returns the size from which messages are refused or dropped.
     pub(super) fn limit(&self, ctx: &TaskContext<'_>) -> usize {
         self.limit.unwrap_or(pool(ctx).open())
@@ -185,7 +192,11 @@ impl Retained {
         self.sweep_from = page.get(SWEEP_ROWS).map(|(key, _)| key.to_vec());
         page.truncate(SWEEP_ROWS);
         for (key, value) in page {
-            match wire::decode(&value).ok().and_then(|one: RetainedMessage| one.expires_at) {
+            let Ok(RetainedMessage { position, expires_at, .. }) = wire::decode(&value) else {
+                continue;
+            };
+            match expires_at {
+                _ if sources::is_deleted(position.partition, ctx) => rows::delete(&key, ctx),
                 Some(at) if at <= wall => rows::delete(&key, ctx),
                 later => self.on_expiry(later),
             }

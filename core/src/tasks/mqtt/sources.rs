@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::reply::SessionError;
 use super::rows;
 use super::subscription::LogPosition;
-use crate::ids::{Offset, TopicName};
+use crate::ids::{Offset, PartitionId, TopicName};
 use crate::tasks::runtime::{INPUTS_MAX, TaskContext, TopicPartition};
 
 /// Consumes every partition of the stored topics, as far as the limit on inputs allows.
@@ -64,6 +64,14 @@ pub(super) fn read_below(position: &LogPosition, ctx: &TaskContext<'_>) -> Offse
         Some((partition, _)) if partition > position.partition => Offset(u64::MAX),
         Some(_) | None => Offset(0),
     }
+}
+
+pub(super) fn is_deleted(partition: PartitionId, ctx: &TaskContext<'_>) -> bool {
+    ctx.view.has_known(partition) && !ctx.view.partitions.contains_key(&partition)
+}
+
+pub(super) fn has_deleted_input(ctx: &TaskContext<'_>) -> bool {
+    ctx.input_positions().any(|(_, (id, _))| is_deleted(id, ctx))
 }
 
 fn stored(ctx: &TaskContext<'_>) -> BTreeSet<TopicName> {

@@ -8,6 +8,7 @@ mod calls;
 mod clock;
 mod hub;
 pub(crate) mod message;
+mod pauses;
 mod pending;
 mod retained;
 pub(crate) mod session;
@@ -24,6 +25,7 @@ use sprawl_server_service::Service;
 
 use clock::Clock;
 use hub::Hub;
+use pauses::Pauses;
 use pending::PendingSubscriptions;
 use settings::{MqttLimits, MqttSettings};
 use system::SystemTopics;
@@ -41,6 +43,7 @@ struct MqttState {
     limits: MqttLimits,
     clock: Clock,
     hub: Hub,
+    pauses: Pauses,
     pending: PendingSubscriptions,
     /// The grants with which a client acts on an MQTT topic that is granted to it.
     lent_role: Arc<Role>,
@@ -53,12 +56,13 @@ impl Mqtt {
     /// Creates the state that all listeners of a node share.
     pub fn new(service: Service, settings: MqttSettings, limits: MqttLimits) -> Self {
         let (lent_role, system) = (Arc::new(access::lent_role(&settings)), SystemTopics::new());
-        let (clock, hub, pending, retained_allowance) = Default::default();
+        let (clock, hub, pauses, pending, retained_allowance) = Default::default();
         let state = MqttState {
             settings,
             limits,
             clock,
             hub,
+            pauses,
             pending,
             lent_role,
             retained_allowance,

@@ -22,6 +22,7 @@ impl Mqtt {
                     biased;
                     () = mqtt.service.shutting_down() => {}
                     () = mqtt.watch_sessions(partition) => {}
+                    () = mqtt.state.pauses.tick(), if partition == 0 => {}
                 }
             });
         }

@@ -73,7 +73,7 @@ const CONCERNS: [(ConcernKind, HealthCode, Severity, &str, &str); 11] = [
         HealthCode::MessagesDropped,
         Severity::Warning,
         "MQTT coordinators have recently dropped messages",
-        "delete abandoned sessions; the metrics sprawl_mqtt_* give the reasons",
+        "the metrics sprawl_mqtt_* give the reasons, such as retention or a deleted topic",
     ),
     (
         ConcernKind::NearLimit,

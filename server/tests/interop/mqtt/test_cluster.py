@@ -93,6 +93,22 @@ def test_pause_of_a_node_fires_no_will(cluster, connect, name):
     wait_for("full ISRs", lambda: is_in_sync(cluster[0]), RECOVERY_SECONDS_MAX)
 
 
+def test_paused_node_does_not_publish_for_a_client_that_has_moved(cluster, connect, name):
+    old = connect(cluster[1], name)
+    cluster[1].process.send_signal(signal.SIGSTOP)
+    try:
+        time.sleep(1.5)
+        old.send_publish(name, b"stale", 1, retain=True)
+        new = connect(cluster[0], name)
+        new.publish(name, b"new", retain=True)
+    finally:
+        cluster[1].process.send_signal(signal.SIGCONT)
+    old.assert_closed_with(TAKEN_OVER)
+    wait_for("full ISRs", lambda: is_in_sync(cluster[0]), RECOVERY_SECONDS_MAX)
+    new.subscribe(name)
+    assert new.receive().payload == b"new"
+
+
 @pytest.mark.parametrize("victim", [0, 1, 2])
 def test_sessions_survive_the_death_of_their_node(cluster, connect, name, victim):
     dying, survivor = cluster[victim], cluster[victim - 1]

@@ -150,3 +150,16 @@ def test_expiry_is_a_ttl_on_every_path_into_the_topic(node, connect, name):
     for path in ("retained", "qos-2", "will"):
         (stored,) = wait_for(path, lambda path=path: node.messages("mqtt", f"{name}/{path}"))
         assert stored["expires_at"]
+
+
+def test_returning_session_gets_a_delayed_message_in_the_order_of_time(node, connect, name):
+    client, observer = connect(name, persistent=True), connect(f"{name}-2", persistent=True)
+    for one in (client, observer):
+        one.subscribe(name)
+    client.disconnect()
+    observer.publish(name, b"first")
+    node.call("POST", "/publish", {"topic": "mqtt", "key": name, "payload": "due", "delay": "1s"})
+    assert observer.payloads(2) == [b"first", b"due"]
+    wait_for("the queue", lambda: node.get(f"/mqtt/sessions/{name}")["queued"] == 2)
+    observer.publish(name, b"last")
+    assert connect(name, persistent=True).payloads(3) == [b"first", b"due", b"last"]

@@ -29,6 +29,8 @@ pub(super) struct SessionContext {
     pub(super) will_topic: Option<MqttTopic>,
     /// The number of the latest update.
     pub(super) sequence: AtomicU64,
+    /// The number of the node's pauses after which the connection still had its session.
+    pub(super) pauses: AtomicU64,
 }
 
 /// The deliveries that an update asks for: the first queue position, and their maximum number.
@@ -67,6 +69,16 @@ impl SessionContext {
                 ));
             }
         }
+    }
+
+    /// Fails if the session was taken over while the node was paused, or while a publish `is_late`.
+    /// Old messages would otherwise follow those of the new connection (rule H1).
+    pub(super) async fn confirm_session(&self, is_late: bool) -> Result<(), SessionFailure> {
+        let pauses = self.mqtt.state.pauses.count();
+        if self.pauses.swap(pauses, Ordering::Relaxed) < pauses || is_late {
+            self.update(Vec::new(), (0, 0)).await?;
+        }
+        Ok(())
     }
 
     /// Returns the caller that performs an action on an MQTT topic or a filter.

@@ -63,6 +63,7 @@ impl Mqtt {
             caller.identity.as_ref().map(|one| one.principal.to_string()).unwrap_or_default();
         let connect =
             Connect { client: client.clone(), owner, connection, clean_start, expiry_secs, will };
+        let pauses = AtomicU64::new(self.state.pauses.count());
         let mut accepted = self.connect_session(&caller, connect).await?;
         registration.may_be_open = true;
         let Connected { epoch, is_persistent, session_present, .. } = accepted.connected;
@@ -81,6 +82,7 @@ impl Mqtt {
             is_persistent,
             will_topic,
             sequence,
+            pauses,
         };
         let has_cursors = accepted.progress.is_some();
         let ends = match context.resume(&mut accepted.connected.subscriptions, has_cursors).await {

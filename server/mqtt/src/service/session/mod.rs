@@ -8,6 +8,7 @@ mod inbound;
 mod lifecycle;
 mod outbound;
 mod outgoing;
+mod overdue;
 pub(crate) mod protocol;
 mod publish;
 mod share_groups;
@@ -138,6 +139,11 @@ impl MqttSession {
     /// Returns whether the front end should read further packets.
     pub(crate) fn accepts_requests(&self) -> bool {
         !self.inbound.is_full()
+    }
+
+    /// Returns whether the next poll starts to publish.
+    pub(crate) fn is_about_to_publish(&self) -> bool {
+        self.work.is_none() && self.inbound.next_route() == Some(Route::Topics)
     }
 
     /// Returns the number of the client's QoS 2 messages that await PUBREL.

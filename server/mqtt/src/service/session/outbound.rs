@@ -14,12 +14,14 @@ use sprawl_core::tasks::mqtt::{
     CURSOR_PACKET_IDS, DeliveryOptions, DiscardReason, Operation, Qos, QueuedDelivery, TopicFilter,
     Updated,
 };
+use sprawl_core::time::WallTime;
 use sprawl_server_service::ServiceError;
 use sprawl_server_service::authorization::Need;
 use tokio::time::Sleep;
 
 use super::context::{SessionContext, Wanted};
 use super::outgoing::{Content, Origin, Outgoing, RetainedCursor};
+use super::overdue::Overdue;
 use super::protocol::{Delivery, PacketId, Receipt, SessionEvent, SessionFailure};
 use super::shares::Shares;
 use super::stream::{Batch, Stream};
@@ -45,6 +47,7 @@ pub(super) struct Outbound {
     pub(super) retained: VecDeque<RetainedCursor>,
     /// Deliveries from the session task whose messages have not been read yet.
     queued: VecDeque<QueuedDelivery>,
+    overdue: Overdue,
     next_position: u64,
     reading: Option<BoxFuture<'static, Result<Read, SessionFailure>>>,
     /// The filter whose retained messages are being read.
@@ -86,6 +89,7 @@ impl Outbound {
             ready: VecDeque::new(),
             retained: VecDeque::new(),
             queued: VecDeque::new(),
+            overdue: Overdue::default(),
             next_position: 0,
             reading: None,
             reading_for: None,
@@ -200,7 +204,7 @@ impl Outbound {
 
     /// Returns whether a session with cursors has messages that go before retained ones.
     fn has_backlog(&self) -> bool {
-        let has_queued = self.has_queued || !self.queued.is_empty();
+        let has_queued = self.has_queued || !self.queued.is_empty() || !self.overdue.is_empty();
         self.stream.as_ref().is_some_and(|stream| has_queued || stream.has_backlog())
     }
 
@@ -237,7 +241,10 @@ impl Outbound {
             stream.poll(task, subscriptions, (free, has_retained))?
         } {
             Some(Batch::Resends(deliveries)) => self.queued.extend(deliveries),
-            Some(Batch::Messages(messages)) => self.ready = messages,
+            Some(Batch::Messages(messages)) => self.overdue.merge(messages, &mut self.ready),
+            None if !self.overdue.is_empty() && !stream.has_backlog() => {
+                self.overdue.release(WallTime(u64::MAX), &mut self.ready);
+            }
             None => return Ok(has_retained && !self.has_backlog()),
         }
         Ok(true)
@@ -268,7 +275,11 @@ impl Outbound {
                 }
                 Read::Queued(outgoing) => {
                     self.queued.drain(..outgoing.len());
-                    self.ready.extend(outgoing);
+                    if self.stream.is_some() {
+                        outgoing.into_iter().for_each(|it| self.overdue.push(it, &mut self.ready));
+                    } else {
+                        self.ready.extend(outgoing);
+                    }
                 }
             }
         }

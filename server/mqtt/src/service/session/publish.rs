@@ -9,11 +9,13 @@ use sprawl_core::tasks::mqtt::{MqttMessage, Operation};
 use sprawl_server_service::messages::publish::{NewMessage, PreparedMessage};
 use sprawl_server_service::quotas::Write;
 use sprawl_server_service::{Caller, ServiceError};
+use tokio::time::Instant;
 
 use super::context::SessionContext;
 use super::protocol::SessionFailure;
 use crate::Mqtt;
 use crate::service::calls::{Retries, is_transient, retry};
+use crate::service::pauses::SILENCE_MAX;
 
 type Outcome = Result<(), ServiceError>;
 
@@ -79,7 +81,7 @@ impl SessionContext {
     pub(super) async fn publish(
         &self,
         messages: &[&MqttMessage],
-    ) -> Result<Vec<Result<(), SessionFailure>>, ServiceError> {
+    ) -> Result<Vec<Result<(), SessionFailure>>, SessionFailure> {
         self.mqtt.await_subscriptions(messages).await;
         let verdicts = self.mqtt.admit_retained(messages).await?;
         let admitted = messages.iter().zip(&verdicts).filter(|(_, verdict)| verdict.is_ok());
@@ -92,12 +94,13 @@ impl SessionContext {
         Ok(outcomes.collect())
     }
 
-    async fn store(&self, messages: &[&MqttMessage]) -> Result<Vec<Outcome>, ServiceError> {
+    async fn store(&self, messages: &[&MqttMessage]) -> Result<Vec<Outcome>, SessionFailure> {
         let ids: Vec<MessageId> = messages.iter().map(|_| self.mqtt.new_message_id()).collect();
         let mut outcomes: Vec<Outcome> = vec![Err(ServiceError::timed_out()); messages.len()];
         let is_open = |outcome: &Outcome| outcome.as_ref().is_err_and(is_transient);
-        let mut retries = Retries::new();
+        let (mut retries, began) = (Retries::new(), Instant::now());
         loop {
+            self.confirm_session(began.elapsed() > SILENCE_MAX).await?;
             let (mut places, mut batch, mut bytes) = (Vec::new(), Vec::new(), 0);
             for (at, outcome) in outcomes.iter_mut().enumerate().filter(|(_, one)| is_open(one)) {
                 let id = ids[at].clone();
