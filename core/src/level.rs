@@ -48,6 +48,12 @@ pub const SWITCHOVER_LEVEL: u32 = KAFKA_4_LEVEL;
 /// The feature level that adds task tables beyond 64 MiB, the cursors of MQTT sessions, and grants
 /// on MQTT topics.
 pub const LARGE_TABLES_LEVEL: u32 = KAFKA_4_LEVEL;
+/// The level from which jobs pass on their progress and can be replaced, and from which the
+/// broker's own readers keep key order across moves.
+pub const CHAINS_LEVEL: u32 = KAFKA_4_LEVEL;
+/// The feature level that adds plain inserts, concurrent webhooks, Parquet, and the other options
+/// of connectors that earlier nodes cannot read.
+pub const CONNECTOR_OPTIONS_LEVEL: u32 = KAFKA_4_LEVEL;
 
 /// A value that is stored on disk or sent to another node.
 pub trait Versioned {

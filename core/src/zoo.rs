@@ -367,8 +367,30 @@ pub enum Bug {
     JobWatermarkForgotten,
     /// A job follows its fastest input instead of its slowest one.
     JobWatermarkFromFastest,
+    /// A job's watermark ignores how far the job that writes its input has got.
+    JobOutrunsUpstream,
+    /// A join does not wait for the job that writes its table.
+    JoinOutrunsTable,
+    /// A task reads a moved key range without waiting for its donor.
+    ReaderIgnoresBarrier,
+    /// A job writes to the receiver of a key range without a barrier for its older results.
+    JobOutputIgnoresMove,
+    /// A replaced stream writes the results of its old input again.
+    ReplacedJobRepeats,
+    /// A replaced table leaves the keys of its old plan in its topic.
+    ReplacedTableKeepsKeys,
+    /// A job adds the new version of a row to its group without retracting the old one.
+    JobRetractionSkipped,
     /// A connector's task accepts a commit whatever checkpoint it is based on.
     ConnectorCommitUnchecked,
+    /// A source lets its database discard changes before they are committed.
+    SourceConfirmsFirst,
+    /// A sink writes a batch without committing its range first.
+    SinkRangeUncommitted,
+    /// A sink reads a moved key range before it has written the donor's messages.
+    SinkIgnoresBarrier,
+    /// A sink writes a redriven message although its row has a newer one.
+    SinkWritesOutdatedRedrive,
     /// A partition stores a mirror's copy of offsets that it already has.
     MirrorCopyRepeated,
     /// A partition stores a mirror's copies after its topic was promoted.

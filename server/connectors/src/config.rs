@@ -1,69 +1,24 @@
-//! The kinds of connectors, their configurations, and the function that opens one.
+//! The configurations of connectors, and the function that opens one.
 
-use std::str::FromStr;
 use std::time::Duration;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
+use sprawl_core::level::{CONNECTOR_OPTIONS_LEVEL, OWNERS_LEVEL, STREAMS_LEVEL};
 
 use crate::allow_list::Destination;
 use crate::batch::Batching;
 use crate::connector::{Connector, ConnectorIdentity};
 use crate::environment::Environment;
 use crate::error::ConfigError;
+use crate::kind::{ConnectorKind, SinkEffect};
 use crate::postgres::{PostgresSink, PostgresSinkConfig, PostgresSource, PostgresSourceConfig};
 use crate::s3::{S3Sink, S3SinkConfig};
 use crate::webhook::{WebhookSink, WebhookSinkConfig};
 
 /// The maximum size of a configuration as JSON, in bytes.
 pub const CONFIG_BYTES_MAX: usize = 32 << 10;
-
-/// The type of a connector.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ConnectorKind {
-    /// Posts each message to a URL.
-    WebhookSink,
-    /// Upserts messages into a PostgreSQL table.
-    PostgresSink,
-    /// Publishes the changes of a PostgreSQL table.
-    PostgresSource,
-    /// Writes messages to an S3 bucket.
-    S3Sink,
-}
-
-impl ConnectorKind {
-    /// Every kind.
-    pub const ALL: [Self; 4] =
-        [Self::WebhookSink, Self::PostgresSink, Self::PostgresSource, Self::S3Sink];
-
-    /// Returns the name that the API uses.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::WebhookSink => "webhook_sink",
-            Self::PostgresSink => "postgres_sink",
-            Self::PostgresSource => "postgres_source",
-            Self::S3Sink => "s3_sink",
-        }
-    }
-
-    /// Returns whether connectors of this kind write to their topic.
-    #[must_use]
-    pub fn is_source(self) -> bool {
-        self == Self::PostgresSource
-    }
-}
-
-impl FromStr for ConnectorKind {
-    type Err = ConfigError;
-
-    fn from_str(text: &str) -> Result<Self, ConfigError> {
-        Self::ALL.into_iter().find(|kind| kind.as_str() == text).ok_or_else(|| {
-            let names = Self::ALL.map(Self::as_str).join(", ");
-            ConfigError::invalid(format!("the connector type must be one of {names}"))
-        })
-    }
-}
 
 /// A valid configuration. It holds the names of secrets, and never their values.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -96,12 +51,85 @@ impl ConnectorConfig {
         match &config {
             Self::WebhookSink(options) => options.validate()?,
             Self::PostgresSink(options) => options.validate()?,
-            Self::PostgresSource(_) => {}
+            Self::PostgresSource(options) => options.validate()?,
             Self::S3Sink(options) => options.validate()?,
         }
         // The stored form has the defaults, and must be accepted again.
         check_size(&config.to_json().to_string())?;
         Ok(config)
+    }
+
+    /// Applies a JSON object of changed options, in which `null` restores the default.
+    ///
+    /// # Errors
+    ///
+    /// [`ConfigError::Invalid`] if the result is invalid, or an option cannot change.
+    pub fn edited(&self, changes: &str) -> Result<Self, ConfigError> {
+        check_size(changes)?;
+        let mut options = self.to_json().as_object().cloned().unwrap_or_default();
+        for (name, value) in parse_options::<Map<String, Value>>(changes)? {
+            if value.is_null() {
+                options.remove(&name);
+            } else {
+                options.insert(name, value);
+            }
+        }
+        let edited = Self::parse(self.kind(), &Value::Object(options).to_string())?;
+        if let (Self::S3Sink(old), Self::S3Sink(new)) = (self, &edited) {
+            old.check_edit(new)?;
+        }
+        if let (Self::PostgresSource(old), Self::PostgresSource(new)) = (self, &edited) {
+            old.check_edit(new)?;
+        }
+        Ok(edited)
+    }
+
+    /// Returns the lowest feature level at which every node can read these options.
+    #[must_use]
+    pub fn level(&self) -> u32 {
+        let needs_level_9 = match self {
+            Self::WebhookSink(options) => options.concurrency.is_some(),
+            Self::PostgresSink(options) => options.needs_level_9(),
+            Self::PostgresSource(options) => options.needs_level_9(),
+            Self::S3Sink(options) => options.needs_level_9(),
+        };
+        if needs_level_9 {
+            CONNECTOR_OPTIONS_LEVEL
+        } else if self.sets_addressing() || self.sets_headers() {
+            OWNERS_LEVEL
+        } else {
+            STREAMS_LEVEL
+        }
+    }
+
+    /// Returns `schema.table` and the topic of each table of a source, whose own topic is `topic`.
+    #[must_use]
+    pub fn source_tables(&self, topic: &str) -> Vec<(String, String)> {
+        let Self::PostgresSource(options) = self else { return Vec::new() };
+        options.topics(topic)
+    }
+
+    /// Returns what a message does at the destination of a sink.
+    #[must_use]
+    pub fn effect(&self) -> SinkEffect {
+        match self {
+            Self::PostgresSink(options) if options.inserts() => SinkEffect::Insert,
+            Self::PostgresSink(_) => SinkEffect::Replace,
+            Self::WebhookSink(_) | Self::PostgresSource(_) | Self::S3Sink(_) => SinkEffect::Forward,
+        }
+    }
+
+    /// Returns whether a sink writes typed columns, and so needs exact values and decoded keys.
+    #[must_use]
+    pub fn writes_columns(&self) -> bool {
+        matches!(self, Self::PostgresSink(_))
+            || matches!(self, Self::S3Sink(options) if options.is_parquet())
+    }
+
+    /// Returns whether a sink fails on a message that it cannot write, and makes no dead letter.
+    #[must_use]
+    pub fn stops_on_error(&self) -> bool {
+        matches!(self, Self::PostgresSink(options) if options.stops_on_error())
     }
 
     /// Returns the connector's type.
@@ -117,7 +145,7 @@ impl ConnectorConfig {
 
     /// Returns the options with their defaults, in the form that [`Self::parse`] accepts.
     #[must_use]
-    pub fn to_json(&self) -> serde_json::Value {
+    pub fn to_json(&self) -> Value {
         serde_json::to_value(self).expect("options can be serialized")
     }
 
@@ -133,7 +161,7 @@ impl ConnectorConfig {
         matches!(self, Self::WebhookSink(options) if options.headers().count() > 0)
     }
 
-    /// Returns the only host and port that the connector connects to.
+    /// Returns the host and port that the connector connects to, or the first of several.
     #[must_use]
     pub fn destination(&self) -> &Destination {
         match self {
@@ -148,7 +176,7 @@ impl ConnectorConfig {
     #[must_use]
     pub fn batching(&self) -> Batching {
         let (messages_max, bytes_max, linger_ms) = match self {
-            Self::WebhookSink(_) => (100, 1 << 20, 0),
+            Self::WebhookSink(options) => (options.batch_messages(), 1 << 20, 0),
             Self::PostgresSink(_) | Self::PostgresSource(_) => (1_000, 1 << 20, 0),
             Self::S3Sink(options) => (10_000, 8 << 20, options.flush_interval_ms),
         };
@@ -170,8 +198,14 @@ impl Environment {
                 return options.signing_key(&self.secrets).await.map(drop);
             }
             ConnectorConfig::S3Sink(options) => return options.keys(&self.secrets).await.map(drop),
-            ConnectorConfig::PostgresSink(options) => &options.password_secret,
-            ConnectorConfig::PostgresSource(options) => &options.password_secret,
+            ConnectorConfig::PostgresSink(options) => {
+                options.url.check(self).await?;
+                &options.password_secret
+            }
+            ConnectorConfig::PostgresSource(options) => {
+                options.url.check(self).await?;
+                &options.password_secret
+            }
         };
         match password {
             Some(name) => self.secrets.read(name).await.map(drop),
@@ -214,10 +248,23 @@ fn parse_options<T: DeserializeOwned>(json: &str) -> Result<T, ConfigError> {
         return Err(ConfigError::invalid("config must be a JSON object"));
     }
     let mut deserializer = serde_json::Deserializer::from_str(json);
-    serde_path_to_error::deserialize(&mut deserializer).map_err(|error| {
+    serde_path_to_error::deserialize(&mut deserializer).or_else(|error| {
+        if let Some(unquoted) = unquote(json, &error) {
+            return parse_options(&unquoted);
+        }
         // The position refers to a text that the user has not seen.
         let text = error.to_string();
         let reason = text.rsplit_once(" at line ").map_or(text.as_str(), |(reason, _)| reason);
-        ConfigError::invalid(format!("config is invalid: {reason}"))
+        Err(ConfigError::invalid(format!("config is invalid: {reason}")))
     })
+}
+
+/// Rewrites the option that caused an error, if it is a number or a boolean written as text, as
+/// templates and the configurations of Kafka Connect have them.
+fn unquote(json: &str, error: &serde_path_to_error::Error<serde_json::Error>) -> Option<String> {
+    let is_mistyped = error.inner().to_string().starts_with("invalid type");
+    let mut options: Value = serde_json::from_str(json).ok().filter(|_| is_mistyped)?;
+    let option = options.get_mut(error.path().to_string())?;
+    *option = serde_json::from_str(option.as_str()?).ok()?;
+    (option.is_number() || option.is_boolean()).then(|| options.to_string())
 }

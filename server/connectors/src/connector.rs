@@ -2,7 +2,12 @@
 
 use std::pin::Pin;
 
-use crate::batch::{Rejection, SinkBatch, SourceBatch};
+use bytes::Bytes;
+use sprawl_core::streams::RowType;
+use sprawl_core::tasks::connectors::SourceTable;
+
+use crate::batch::{Rejection, SinkBatch, SinkMessage, SourceBatch};
+use crate::changes::Changes;
 use crate::error::ConnectorError;
 
 /// The future of a call to a [`Connector`].
@@ -39,12 +44,34 @@ pub trait Connector: Send {
         Box::pin(async { Err(ConnectorError::fatal("this connector is not a sink")) })
     }
 
+    /// Identifies the row that each message replaces or deletes, if it names one. The node calls
+    /// it after `connect`, to find out whether a redriven message is outdated.
+    fn row_keys<'a>(
+        &'a mut self,
+        messages: &'a [SinkMessage],
+    ) -> ConnectorFuture<'a, Vec<Option<Bytes>>> {
+        Box::pin(async move { Ok(messages.iter().map(|message| message.key.clone()).collect()) })
+    }
+
+    /// Tells a sink the typed columns that its topic has now. The node calls it before `write`.
+    fn set_columns(&mut self, _columns: Option<RowType>) {}
+
     /// Returns the messages after `checkpoint`, without waiting for new ones.
     ///
     /// The checkpoint must be a committed one, because the source may discard everything before
     /// it. It is empty at first.
     fn read<'a>(&'a mut self, _checkpoint: &'a [u8]) -> ConnectorFuture<'a, SourceBatch> {
         Box::pin(async { Err(ConnectorError::fatal("this connector is not a source")) })
+    }
+
+    /// Like [`Self::read`], and tells the tables of a source apart. The node calls this method.
+    fn read_changes<'a>(&'a mut self, checkpoint: &'a [u8]) -> ConnectorFuture<'a, Changes> {
+        Box::pin(async move { self.read(checkpoint).await.map(Changes::from) })
+    }
+
+    /// Describes each table of a source that exists, and changes nothing in the outside system.
+    fn describe_tables(&mut self) -> ConnectorFuture<'_, Vec<Option<SourceTable>>> {
+        Box::pin(async { Ok(Vec::new()) })
     }
 
     /// Lets the outside system discard what precedes a committed checkpoint. A missed call loses

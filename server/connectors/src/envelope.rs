@@ -22,19 +22,26 @@ pub(crate) fn append(out: &mut String, batch: &SinkBatch, message: &SinkMessage)
     if let Some(content_type) = &message.content_type {
         out.push_str(&format!(r#","content_type":{}"#, json_string(content_type)));
     }
-    out.push_str(r#","headers":["#);
+    out.push_str(r#","headers":"#);
+    append_headers(out, message);
+    out.push(',');
+    match &message.payload {
+        Some(payload) => append_payload(out, payload),
+        None => out.push_str(r#""tombstone":true"#),
+    }
+    out.push('}');
+}
+
+/// Appends the headers of a message as a JSON array.
+pub(crate) fn append_headers(out: &mut String, message: &SinkMessage) {
+    out.push('[');
     for (index, (name, value)) in message.headers.iter().enumerate() {
         let separator = if index == 0 { "" } else { "," };
         out.push_str(&format!(r#"{separator}{{"name":{},"#, json_string(name)));
         append_bytes(out, "value", "value_base64", value);
         out.push('}');
     }
-    out.push_str("],");
-    match &message.payload {
-        Some(payload) => append_payload(out, payload),
-        None => out.push_str(r#""tombstone":true"#),
-    }
-    out.push('}');
+    out.push(']');
 }
 
 /// Returns a text as a JSON string.

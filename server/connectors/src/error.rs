@@ -1,7 +1,5 @@
 //! The errors of connectors. Their texts hold neither secrets nor message content.
 
-use std::error::Error;
-use std::ops::RangeInclusive;
 use std::time::Duration;
 
 /// The maximum length of an error's text or a rejection's reason, in bytes.
@@ -72,10 +70,11 @@ impl From<ConfigError> for ConnectorError {
 }
 
 /// Checks the value of a numeric option.
+#[cfg(not(madsim))]
 pub(crate) fn check_range(
     option: &str,
     value: u64,
-    allowed: RangeInclusive<u64>,
+    allowed: std::ops::RangeInclusive<u64>,
 ) -> Result<(), ConfigError> {
     if allowed.contains(&value) {
         return Ok(());
@@ -91,7 +90,8 @@ pub(crate) fn one_line(text: &str) -> String {
 }
 
 /// Returns the text of the innermost cause of an error.
-pub(crate) fn root_cause(mut error: &dyn Error) -> String {
+#[cfg(not(madsim))]
+pub(crate) fn root_cause(mut error: &dyn std::error::Error) -> String {
     while let Some(cause) = error.source() {
         error = cause;
     }

@@ -1,11 +1,14 @@
 //! The webhook sink: one signed POST per message, in the Standard Webhooks format.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
 use hmac::{Hmac, KeyInit, Mac as _};
 use reqwest::header::{CONTENT_TYPE, HeaderMap, RETRY_AFTER};
 use reqwest::{Client, Response};
@@ -26,6 +29,12 @@ use crate::{envelope, tls};
 const TIMEOUT_MS_MAX: u64 = 60_000;
 /// The upper limit of the option `max_attempts`.
 const ATTEMPTS_MAX: u64 = 1_000;
+/// The upper limit of the option `concurrency`.
+const CONCURRENCY_MAX: u64 = 64;
+/// The messages of a batch for each concurrent request, and for all of them. A node that takes
+/// over repeats up to one batch.
+const BATCH_MESSAGES: usize = 100;
+const BATCH_MESSAGES_MAX: usize = 1_000;
 /// The attempts for one message within one `write`. The node's backoff follows them.
 const QUICK_ATTEMPTS_MAX: u32 = 3;
 /// The delays between quick attempts.
@@ -51,6 +60,8 @@ pub struct WebhookSinkConfig {
     headers: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     secret_headers: BTreeMap<String, SecretName>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) concurrency: Option<u64>,
 }
 
 fn default_timeout_ms() -> u64 {
@@ -65,7 +76,16 @@ impl WebhookSinkConfig {
     pub(crate) fn validate(&self) -> Result<(), ConfigError> {
         check_range("timeout_ms", self.timeout_ms, 1..=TIMEOUT_MS_MAX)?;
         check_range("max_attempts", self.max_attempts, 1..=ATTEMPTS_MAX)?;
+        check_range("concurrency", self.concurrency.unwrap_or(1), 1..=CONCURRENCY_MAX)?;
         self.headers().validate()
+    }
+
+    fn requests_max(&self) -> usize {
+        self.concurrency.unwrap_or(1) as usize
+    }
+
+    pub(crate) fn batch_messages(&self) -> usize {
+        (BATCH_MESSAGES * self.requests_max()).min(BATCH_MESSAGES_MAX)
     }
 
     pub(crate) fn headers(&self) -> AddedHeaders<'_> {
@@ -96,9 +116,15 @@ pub(crate) struct WebhookSink {
 struct Progress {
     /// The batch's partition and offset range.
     batch: Option<(u32, u64, u64)>,
-    /// The lowest offset that is neither delivered nor rejected.
-    next_offset: u64,
-    /// The failed attempts for that message that count towards `max_attempts`.
+    lanes: Vec<Lane>,
+}
+
+/// Messages that are delivered one after another.
+#[derive(Default)]
+struct Lane {
+    /// The offsets that are neither delivered nor rejected.
+    offsets: VecDeque<u64>,
+    /// The failed attempts for the first message that count towards `max_attempts`.
     failures: u64,
     rejections: Vec<Rejection>,
 }
@@ -155,56 +181,105 @@ impl WebhookSink {
         let headers = self.config.headers().read(&self.environment.secrets).await?;
         let range = Some((batch.partition, batch.first_offset, batch.last_offset));
         if self.progress.batch != range {
-            self.progress = Progress { batch: range, ..Progress::default() };
+            self.progress = Progress { batch: range, lanes: lanes(batch, &self.config) };
         }
-        for message in &batch.messages {
-            if message.offset < self.progress.next_offset {
-                continue;
-            }
-            let request = self.request(batch, message, headers.clone());
-            if let Some(reason) = self.deliver(&client, &key, &request).await? {
-                self.progress.rejections.push(Rejection { offset: message.offset, reason });
-            }
-            self.progress.next_offset = message.offset + 1;
-            self.progress.failures = 0;
+        let (config, connector_id, is_halted) = (&self.config, self.connector_id, false.into());
+        let delivery = Delivery { config, connector_id, client, key, headers, batch, is_halted };
+        let mut runs = Vec::new();
+        for lane in &mut self.progress.lanes {
+            runs.push(delivery.run(lane));
         }
-        Ok(std::mem::take(&mut self.progress).rejections)
+        let ends: Vec<_> =
+            stream::iter(runs).buffer_unordered(config.requests_max()).collect().await;
+        let wait = |error: &ConnectorError| match error {
+            ConnectorError::Retryable { retry_after, .. } => *retry_after,
+            ConnectorError::Fatal { .. } => Some(Duration::MAX),
+        };
+        if let Some(error) = ends.into_iter().filter_map(Result::err).max_by_key(wait) {
+            return Err(error);
+        }
+        let lanes = std::mem::take(&mut self.progress).lanes.into_iter();
+        let mut rejections: Vec<_> = lanes.flat_map(|lane| lane.rejections).collect();
+        rejections.sort_by_key(|rejection| rejection.offset);
+        Ok(rejections)
+    }
+}
+
+/// Divides a batch by key. A message without a key has a lane of its own, unless requests are sent
+/// one at a time.
+fn lanes(batch: &SinkBatch, config: &WebhookSinkConfig) -> Vec<Lane> {
+    let (mut lanes, mut by_key) = (Vec::new(), BTreeMap::new());
+    for message in &batch.messages {
+        let index = match message.key.as_deref() {
+            _ if config.requests_max() == 1 => 0,
+            Some(key) => *by_key.entry(key).or_insert(lanes.len()),
+            None => lanes.len(),
+        };
+        if index == lanes.len() {
+            lanes.push(Lane::default());
+        }
+        lanes[index].offsets.push_back(message.offset);
+    }
+    lanes
+}
+
+/// What the lanes of one `write` share.
+struct Delivery<'a> {
+    config: &'a WebhookSinkConfig,
+    connector_id: u64,
+    client: Client,
+    key: Vec<u8>,
+    headers: HeaderMap,
+    batch: &'a SinkBatch,
+    /// Whether a lane has failed. The others then finish their message, and start no further one.
+    is_halted: AtomicBool,
+}
+
+impl Delivery<'_> {
+    async fn run(&self, lane: &mut Lane) -> Result<(), ConnectorError> {
+        while let Some(&offset) = lane.offsets.front()
+            && !self.is_halted.load(Relaxed)
+        {
+            let messages = &self.batch.messages;
+            if let Ok(index) = messages.binary_search_by_key(&offset, |message| message.offset) {
+                let result = self.deliver(&self.request(&messages[index]), lane).await;
+                self.is_halted.fetch_or(result.is_err(), Relaxed);
+                lane.rejections.extend(result?.map(|reason| Rejection { offset, reason }));
+            }
+            lane.offsets.pop_front();
+            lane.failures = 0;
+        }
+        Ok(())
     }
 
-    fn request(
-        &self,
-        batch: &SinkBatch,
-        message: &SinkMessage,
-        headers: HeaderMap,
-    ) -> WebhookRequest {
-        let id = format!("{:016x}_{}_{}", self.connector_id, batch.partition, message.offset);
+    fn request(&self, message: &SinkMessage) -> WebhookRequest {
+        let id = format!("{:016x}_{}_{}", self.connector_id, self.batch.partition, message.offset);
         let mut body = String::new();
-        envelope::append(&mut body, batch, message);
-        WebhookRequest { id, headers, body: body.into() }
+        envelope::append(&mut body, self.batch, message);
+        WebhookRequest { id, headers: self.headers.clone(), body: body.into() }
     }
 
     /// Delivers one message. Returns the reason if it must be dead-lettered.
     async fn deliver(
-        &mut self,
-        client: &Client,
-        key: &[u8],
+        &self,
         request: &WebhookRequest,
+        lane: &mut Lane,
     ) -> Result<Option<String>, ConnectorError> {
         let (mut attempts, mut delay) = (0, Duration::ZERO);
         loop {
             let Err(Failure { kind, reason, retry_after }) =
-                request.post(client, &self.config.url, key).await
+                request.post(&self.client, &self.config.url, &self.key).await
             else {
                 return Ok(None);
             };
             match kind {
                 FailureKind::Rejected => return Ok(Some(reason)),
                 FailureKind::Gone => return Err(ConnectorError::fatal(reason)),
-                FailureKind::Failed => self.progress.failures += 1,
+                FailureKind::Failed => lane.failures += 1,
                 FailureKind::Unavailable => {}
             }
-            if self.progress.failures >= self.config.max_attempts {
-                return Ok(Some(format!("{reason}, after {} attempts", self.progress.failures)));
+            if lane.failures >= self.config.max_attempts {
+                return Ok(Some(format!("{reason}, after {} attempts", lane.failures)));
             }
             attempts += 1;
             let is_quick = kind == FailureKind::Failed && retry_after.is_none();
@@ -276,7 +351,7 @@ fn check_status(response: &Response) -> Result<(), Failure> {
         200..=299 => return Ok(()),
         300..=399 => (FailureKind::Unavailable, "; redirects are not followed"),
         // These concern the endpoint or its credentials, and would dead-letter the whole topic.
-        401 | 403..=405 | 407 | 429 => (FailureKind::Unavailable, ""),
+        401 | 403..=405 | 407 | 429 | 502 | 503 => (FailureKind::Unavailable, ""),
         410 => (FailureKind::Gone, ", which asks to stop deliveries"),
         408 | 425 => (FailureKind::Failed, ""),
         400..=499 => (FailureKind::Rejected, ""),

@@ -1,4 +1,4 @@
-//! `sprawlctl connectors`: lists, creates, shows, pauses, resumes and deletes connectors.
+//! `sprawlctl connectors`: lists, creates, shows, edits, pauses, resumes and deletes connectors.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -27,6 +27,8 @@ pub(crate) enum Command {
     Show(ConnectorName),
     /// Creates a connector; fails if it exists
     Create(Definition),
+    /// Changes the settings of a connector; it keeps its position
+    Edit(Changes),
     /// Stops a connector; it keeps its position
     Pause(ConnectorName),
     /// Continues a connector that is paused or has failed
@@ -74,6 +76,23 @@ pub(crate) struct Definition {
     dead_letter_topic: Option<TopicName>,
 }
 
+/// The arguments of `connectors edit`.
+#[derive(Debug, Args)]
+pub(crate) struct Changes {
+    /// The connector
+    name: TopicName,
+    /// The options to replace, as a JSON object; null restores a default
+    #[arg(long, value_name = "JSON")]
+    #[arg(required_unless_present_any = ["config_file", "dead_letter_topic"])]
+    config: Option<String>,
+    /// Read the options from this file; - is standard input
+    #[arg(long, value_name = "FILE", conflicts_with = "config")]
+    config_file: Option<PathBuf>,
+    /// The topic for the messages that the destination rejects
+    #[arg(long, value_name = "TOPIC")]
+    dead_letter_topic: Option<TopicName>,
+}
+
 /// Runs a subcommand of `connectors`.
 pub(crate) async fn connectors(
     client: &Client,
@@ -91,6 +110,7 @@ pub(crate) async fn connectors(
             return show::one(client, &format!("/connectors/{name}"), describe, format).await;
         }
         Command::Create(definition) => return create(client, definition, format).await,
+        Command::Edit(changes) => return edit(client, changes, format).await,
         Command::Delete { connector: ConnectorName { name }, force } => {
             let path = format!("/connectors/{name}{}", if force { "?force=true" } else { "" });
             let node = client.with_retries(Duration::ZERO);
@@ -112,18 +132,12 @@ pub(crate) async fn connectors(
 async fn create(client: &Client, definition: Definition, format: Format) -> anyhow::Result<bool> {
     let Definition { name, kind, topic, config, config_file, start, dead_letter_topic } =
         definition;
-    let config = match config_file {
-        Some(file) => input_file::text(&file)?,
-        None => config.unwrap_or_default(),
-    };
-    // Parsing as a map would quote a string, which may be a secret, in the error.
-    let config: Value = serde_json::from_str(&config).context("the settings are not valid JSON")?;
-    anyhow::ensure!(config.is_object(), "the settings must be a JSON object");
+    let config = read_config(config, config_file)?;
     let body = Value::Object(values::object([
         ("name", Some(name.as_str().into())),
         ("type", Some(kind.into())),
         ("topic", Some(topic.as_str().into())),
-        ("config", Some(config)),
+        ("config", config),
         ("start", start.map(Value::from)),
         ("dead_letter_topic", dead_letter_topic.map(|topic| topic.as_str().into())),
     ]));
@@ -131,6 +145,28 @@ async fn create(client: &Client, definition: Definition, format: Format) -> anyh
     let response = node.request(Method::POST, "/connectors", Some(&body), Duration::ZERO).await?;
     output::result(&response, &format!("created connector {name}"), format)?;
     Ok(true)
+}
+
+async fn edit(client: &Client, changes: Changes, format: Format) -> anyhow::Result<bool> {
+    let Changes { name, config, config_file, dead_letter_topic } = changes;
+    let body = Value::Object(values::object([
+        ("config", read_config(config, config_file)?),
+        ("dead_letter_topic", dead_letter_topic.map(|topic| topic.as_str().into())),
+    ]));
+    let (node, path) = (client.with_retries(RETRY_TIMEOUT), format!("/connectors/{name}"));
+    let response = node.request(Method::PATCH, &path, Some(&body), Duration::ZERO).await?;
+    output::result(&response, &format!("changed connector {name}"), format)?;
+    Ok(true)
+}
+
+fn read_config(text: Option<String>, file: Option<PathBuf>) -> anyhow::Result<Option<Value>> {
+    let Some(text) = file.map(|file| input_file::text(&file)).transpose()?.or(text) else {
+        return Ok(None);
+    };
+    // Parsing as a map would quote a string, which may be a secret, in the error.
+    let config: Value = serde_json::from_str(&text).context("the settings are not valid JSON")?;
+    anyhow::ensure!(config.is_object(), "the settings must be a JSON object");
+    Ok(Some(config))
 }
 
 fn describe(connector: &Value) -> anyhow::Result<()> {

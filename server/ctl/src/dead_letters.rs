@@ -207,7 +207,7 @@ impl DeadLetterQueue {
         let wanted = max.map_or(count, |max| max.min(count));
         let (path, mut redriven, mut left) = (format!("/topics/{}/redrive", self.topic), 0, count);
         // Skipped messages move to the end of the topic, so a full pass over them ends the loop.
-        let (mut missing, mut skipped_in_a_row) = (BTreeSet::new(), 0);
+        let (mut missing, mut skipped_in_a_row, mut outdated) = (BTreeSet::new(), 0, 0);
         while redriven < wanted && left > 0 {
             let body = json!({ "max": (wanted - redriven).min(REDRIVE_MAX) });
             let response = node.request(Method::POST, &path, Some(&body), Duration::ZERO).await;
@@ -216,6 +216,7 @@ impl DeadLetterQueue {
             })?;
             let number = |field: &str| response[field].as_u64().unwrap_or_default();
             (redriven, left) = (redriven + number("redriven"), number("left"));
+            outdated += number("outdated");
             missing.extend(response["missing_topics"].as_array().into_iter().flatten().map(plain));
             if number("redriven") > 0 {
                 skipped_in_a_row = 0;
@@ -228,6 +229,10 @@ impl DeadLetterQueue {
         let mut text = format!("redrove {redriven} from {}; {left} left", self.topic);
         let topic = self.topic.as_str();
         let mut result = json!({"topic": topic, "redriven": redriven, "left": left});
+        if outdated > 0 {
+            text += &format!("; {outdated} were only removed, as their keys have newer messages");
+            result["outdated"] = json!(outdated);
+        }
         if !missing.is_empty() {
             let missing = Vec::from_iter(missing);
             text += &format!("; skipped those of missing topics: {}", missing.join(", "));

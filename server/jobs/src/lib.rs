@@ -1,6 +1,5 @@
 //! SQL statements, jobs and connectors on a node, and their restore from an archived catalog.
 
-#[cfg_attr(madsim, path = "connectors/simulated.rs")]
 pub mod connectors;
 pub mod restore_catalog;
 pub mod restored_entry;

@@ -95,7 +95,6 @@ pub struct SecuritySettings {
     /// The destinations of the audit log.
     pub audit: AuditSettings,
     /// The destinations and secrets that connectors may use.
-    #[cfg(not(madsim))]
     pub connectors: sprawl_connectors::Environment,
 }
 

@@ -108,6 +108,7 @@ fn redrive_restores_an_extended_message() {
     let (redriven, mut expected) = (read_all(at, "t").remove(1), binary_message());
     let headers = expected["header_list"].as_array_mut().expect("a list");
     headers.push(json!({"name": "Sprawl-Redriven-Subscription", "value": "s"}));
+    headers.push(json!({"name": "Sprawl-Redriven-From", "value": "t/0/0"}));
     for (field, value) in expected.as_object().expect("an object") {
         assert_eq!(redriven.get(field), Some(value), "{field}");
     }

@@ -14,6 +14,7 @@ mod cluster_deliveries;
 mod cluster_messages;
 mod commit_never_regresses;
 mod committed_prefix_agrees;
+pub(crate) mod connectors;
 mod content;
 mod damage_stops_the_start;
 mod dead_letters;
@@ -133,6 +134,7 @@ pub(crate) fn is_liveness(name: &str) -> bool {
         "ReplacedConnectionCloses",
         "RetainedConverges",
         "JobsDrain",
+        "ConnectorsDrain",
         "RegistryServes",
         "MirrorCatchesUp",
         "PromotionFinishes",

@@ -1,10 +1,11 @@
 //! The checkpoint of a connector, as a task on `_sys.connectors.NAME`
-//! (`docs/internals/design/streams.md`).
+//! (`docs/internals/design/connectors.md`).
 //!
 //! The task does no I/O. A worker outside the core talks to the external system, and commits its
 //! position here, together with the messages that it has read. `protocol` defines these calls.
 
 mod protocol;
+mod source_table;
 mod task;
 
 pub use protocol::{
@@ -13,4 +14,5 @@ pub use protocol::{
     FAILURE_BYTES_MAX, OUTBOX_BYTES_MAX, OutboxMessage, RejectedCommit, connector_topic,
     connector_topic_config,
 };
+pub use source_table::{SourceColumn, SourceTable};
 pub use task::ConnectorTask;

@@ -1,5 +1,7 @@
 //! The task of one connector: a checkpoint that changes only by compare-and-set.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -13,6 +15,7 @@ use crate::cluster::metadata::View;
 use crate::error::Refused;
 use crate::ids::{IdHash, PartitionId, TopicName};
 use crate::state_machine::InvariantViolation;
+use crate::tasks::jobs::Routes;
 use crate::tasks::runtime::{
     ROW_BYTES_MAX, STEP_BYTES_MAX, STEP_ROWS_MAX, TABLE_BYTES_MAX, Task, TaskContext, TaskEvent,
     TopicPartition,
@@ -26,6 +29,8 @@ const HEALTH_KEY: &[u8] = b"health";
 /// An upper bound of the bytes that the outbox writes for a message, apart from the message: two
 /// keys with the topic's name, and the writer's state.
 const MESSAGE_OVERHEAD_BYTES: usize = 1 << 10;
+/// The number of rows of routes, each of a few KiB, that may share a step with a commit.
+const ROUTES_PER_COMMIT_MAX: usize = 4;
 
 // A commit within its own limits fits one step, so none of its writes can fail.
 const _: () = {
@@ -40,6 +45,8 @@ const _: () = {
 pub struct ConnectorTask {
     progress: Progress,
     health: ConnectorHealth,
+    /// The routes of keyed messages, for each topic that this leader has written (rule V11).
+    routes: BTreeMap<TopicName, Routes>,
 }
 
 /// The result of all commits.
@@ -68,8 +75,15 @@ impl Task for ConnectorTask {
                 Ok(reply) => ctx.reply(call, reply.encode()),
                 Err(error) => ctx.refuse(call, error),
             },
+            TaskEvent::Responded { id, response } => {
+                for (topic, routes) in &mut self.routes {
+                    routes.on_response(id, &response);
+                    if routes.is_changing() {
+                        routes.poll(topic, ctx);
+                    }
+                }
+            }
             TaskEvent::ViewChanged
-            | TaskEvent::Responded { .. }
             | TaskEvent::Consumed { .. }
             | TaskEvent::Woke
             | TaskEvent::Abandoned { .. } => {}
@@ -92,7 +106,8 @@ impl Task for ConnectorTask {
 
 impl ConnectorTask {
     fn load(&mut self, ctx: &TaskContext<'_>) {
-        for row in ctx.scan(&[]).filter_map(|(_, row)| wire::decode(row).ok()) {
+        let rows = [PROGRESS_KEY, HEALTH_KEY].into_iter().filter_map(|key| ctx.get(key));
+        for row in rows.filter_map(|row| wire::decode(row).ok()) {
             match row {
                 ConnectorRow::ProgressV1(progress) => self.progress = progress,
                 ConnectorRow::HealthV1(health) => self.health = health,
@@ -109,6 +124,10 @@ impl ConnectorTask {
         match wire::decode(request).map_err(|_| Refused::NotReady)? {
             ConnectorRequest::Read => Ok(ConnectorReply::State(self.state(ctx))),
             ConnectorRequest::Commit(commit) => self.on_commit(commit, ctx),
+            ConnectorRequest::CheckDelivery => Ok(match ctx.outbox_bytes() {
+                0 => ConnectorReply::Done,
+                _ => ConnectorReply::Rejected(RejectedCommit::OutboxFull),
+            }),
             ConnectorRequest::Report { partition, expected_version, health } => {
                 match self.is_at(partition, expected_version, ctx) {
                     true => self.on_report(health, ctx),
@@ -136,6 +155,9 @@ impl ConnectorTask {
             return Ok(ConnectorReply::Rejected(rejected));
         }
         ctx.check_writable()?;
+        if !self.update_routes(&commit.messages, ctx)? {
+            return Ok(ConnectorReply::Rejected(RejectedCommit::OutboxFull));
+        }
         self.progress = Progress {
             version: self.progress.version + 1,
             commit: id,
@@ -146,12 +168,37 @@ impl ConnectorTask {
         let row = wire::encode(&ConnectorRow::ProgressV1(self.progress.clone()));
         ctx.put(PROGRESS_KEY, row).expect("a checked commit fits the step");
         for OutboxMessage { topic, message } in commit.messages {
-            let number = partition_number(&topic, &message, next_version, ctx.view);
+            let ranges = self.routes.get(&topic).and_then(|routes| routes.current.as_ref());
+            let owner =
+                message.key.as_deref().and_then(|key| ranges?.owner(IdHash::of(key).slot()));
+            let number =
+                owner.unwrap_or_else(|| partition_number(&topic, &message, next_version, ctx.view));
             let to = TopicPartition { topic, number };
             let message = ExtendedMessage { id: None, created: None, ..message };
             ctx.emit(&to, &message).expect("a checked commit fits the step");
         }
         Ok(ConnectorReply::Done)
+    }
+
+    /// Returns whether the routes of the messages are settled. The worker's retries drive a change.
+    fn update_routes(
+        &mut self,
+        messages: &[OutboxMessage],
+        ctx: &mut TaskContext<'_>,
+    ) -> Result<bool, Refused> {
+        let keyed = messages.iter().filter(|one| one.message.key.is_some());
+        let topics: BTreeSet<&TopicName> = keyed.map(|one| &one.topic).collect();
+        let (mut is_settled, mut written) = (true, 0_usize);
+        for topic in topics {
+            let routes =
+                self.routes.entry(topic.clone()).or_insert_with(|| Routes::of_topic(topic));
+            routes.on_view(topic, ctx);
+            let was_stored = routes.current.is_some();
+            is_settled &= routes.poll(topic, ctx);
+            written += usize::from(!was_stored && routes.current.is_some());
+        }
+        // The repeat of the commit then has a whole step for itself.
+        if written > ROUTES_PER_COMMIT_MAX { Err(Refused::NotReady) } else { Ok(is_settled) }
     }
 
     fn on_report(

@@ -2,19 +2,28 @@
 
 mod change;
 mod checkpoint;
+mod cursor;
 mod log_reader;
 pub mod pgoutput;
 mod publication;
+mod published_table;
+mod relation;
+mod replication;
 mod row;
 mod session;
 mod sink;
+mod sink_progress;
+mod sink_transaction;
 mod slot;
 mod snapshot;
 mod source;
+mod source_config;
+mod stream;
 mod table;
+mod transport;
 mod url;
 
 pub(crate) use sink::PostgresSink;
 pub use sink::PostgresSinkConfig;
 pub(crate) use source::PostgresSource;
-pub use source::PostgresSourceConfig;
+pub use source_config::PostgresSourceConfig;

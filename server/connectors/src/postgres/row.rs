@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::value::RawValue;
+use sprawl_core::streams::{DataType, RowType, Value};
 use time::format_description::well_known::Rfc3339;
-use time::{Duration, OffsetDateTime, UtcOffset};
+use time::{OffsetDateTime, UtcOffset};
 
 use super::table::{Column, Table, ValueKind, list};
 use crate::batch::SinkMessage;
+use crate::column_value;
 use crate::envelope::json_string;
 
 /// The statement that a message needs. It holds nothing of the message's content.
@@ -17,6 +19,8 @@ use crate::envelope::json_string;
 pub(super) enum RowStatement {
     /// Sets the columns with these indexes.
     Upsert(Vec<usize>),
+    /// Adds a row with the columns with these indexes.
+    Insert(Vec<usize>),
     Delete,
 }
 
@@ -26,6 +30,26 @@ pub(super) struct RowWrite {
     pub(super) statement: RowStatement,
     /// A JSON object of column values, which PostgreSQL converts to the columns' types.
     pub(super) values: String,
+    /// The identity of the row; `None` for a plain insert.
+    pub(super) key: Option<String>,
+}
+
+/// The reason why a message fits no row of the table.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RowError {
+    /// The table may get the column later.
+    #[error("table {table} has no column {}", json_string(.field))]
+    NoColumn { table: String, field: String },
+    #[error("{0}")]
+    Invalid(String),
+}
+
+/// The conversion of messages for one table. Without a key, each message is a plain insert.
+pub(super) struct RowMapping<'a> {
+    pub(super) table: &'a Table,
+    pub(super) ignores_unknown_fields: bool,
+    /// The types that the fields have in the topic.
+    pub(super) fields: Option<&'a RowType>,
 }
 
 impl RowStatement {
@@ -37,7 +61,7 @@ impl RowStatement {
             let fields = list(columns, |column| format!("{} {}", column.quoted, column.sql_type));
             format!("json_to_record($1::json) AS r({fields})")
         };
-        let Self::Upsert(indexes) = self else {
+        let (Self::Upsert(indexes) | Self::Insert(indexes)) = self else {
             return format!(
                 "DELETE FROM {} AS t USING {} WHERE ({}) = ({})",
                 table.own_rows(),
@@ -47,6 +71,14 @@ impl RowStatement {
             );
         };
         let columns = || indexes.iter().map(|index| &table.columns[*index]);
+        if matches!(self, Self::Insert(_)) {
+            let (names, fields) = (list(columns(), name), list(columns(), field));
+            return format!(
+                "INSERT INTO {} ({names}) OVERRIDING SYSTEM VALUE SELECT {fields} FROM {}",
+                table.quoted,
+                record(indexes),
+            );
+        }
         let updated = indexes.iter().filter(|index| !table.key.contains(index));
         let updated = updated.map(|index| &table.columns[*index]).filter(|one| !one.is_identity);
         let updated: Vec<&Column> = updated.collect();
@@ -86,30 +118,98 @@ impl RowStatement {
 }
 
 impl RowWrite {
-    /// Converts a message, or returns the reason why it fits no row of the table.
-    pub(super) fn new(
-        table: &Table,
+    /// Returns whether this write leaves nothing of an earlier one.
+    pub(super) fn replaces(&self, earlier: &Self) -> bool {
+        self.key.is_some()
+            && self.key == earlier.key
+            && match (&self.statement, &earlier.statement) {
+                (RowStatement::Delete, _) => true,
+                (RowStatement::Upsert(new), RowStatement::Upsert(old)) => {
+                    old.iter().all(|index| new.contains(index))
+                }
+                _ => false,
+            }
+    }
+}
+
+impl RowMapping<'_> {
+    /// Converts a message.
+    pub(super) fn write(&self, message: &SinkMessage) -> Result<RowWrite, RowError> {
+        let table = self.table;
+        let values = self.values(message, self.ignores_unknown_fields)?;
+        let (key, columns) = (self.key_of(&values), values.keys().copied().collect());
+        let statement = match (&message.payload, &key) {
+            (None, _) => RowStatement::Delete,
+            (Some(_), Some(_)) => RowStatement::Upsert(columns),
+            (Some(_), None) => RowStatement::Insert(columns),
+        };
+        let fields = values.iter().map(|(index, value)| {
+            let column = &table.columns[*index];
+            let converted = self.convert(column, value).map_err(RowError::Invalid)?;
+            Ok(format!("{}:{}", json_string(&column.name), converted.as_ref().unwrap_or(value)))
+        });
+        let values = format!("{{{}}}", fields.collect::<Result<Vec<_>, RowError>>()?.join(","));
+        Ok(RowWrite { offset: message.offset, statement, values, key })
+    }
+
+    /// Identifies the row of a message, whether or not its other fields fit the table.
+    pub(super) fn key(&self, message: &SinkMessage) -> Option<String> {
+        self.key_of(&self.values(message, true).ok()?)
+    }
+
+    /// Joins the texts of the key's values, so that `42` and `"42"` are the same row.
+    fn key_of(&self, values: &BTreeMap<usize, String>) -> Option<String> {
+        let parts = self.table.key.iter().map(|index| {
+            let converted = self.convert(&self.table.columns[*index], &values[index]);
+            column_value::text(&converted.ok().flatten().unwrap_or_else(|| values[index].clone()))
+        });
+        parts.reduce(|joined, part| joined + "\0" + &part)
+    }
+
+    /// Returns the JSON of a message's values by column index. The key is among them.
+    fn values(
+        &self,
         message: &SinkMessage,
         ignores_unknown_fields: bool,
-    ) -> Result<Self, String> {
-        let (statement, values) = match &message.payload {
+    ) -> Result<BTreeMap<usize, String>, RowError> {
+        let (table, key) = (self.table, message.key.as_deref());
+        let values = match &message.payload {
             Some(payload) => {
-                let values = payload_values(table, payload, ignores_unknown_fields)?;
-                (RowStatement::Upsert(values.keys().copied().collect()), values)
+                let mut values = record_key(table, key).unwrap_or_default();
+                values.extend(payload_values(table, payload, ignores_unknown_fields)?);
+                values
             }
-            None => (RowStatement::Delete, key_values(table, message.key.as_deref())?),
+            None if table.key.is_empty() => {
+                return Err(RowError::Invalid("mode insert cannot apply a tombstone".to_owned()));
+            }
+            None => key_values(table, key).map_err(RowError::Invalid)?,
         };
         let is_missing = |index: &&usize| values.get(index).is_none_or(|value| value == "null");
         if let Some(index) = table.key.iter().find(is_missing) {
-            return Err(format!("key column {} is missing or null", table.columns[*index].quoted));
+            let column = &table.columns[*index].quoted;
+            return Err(RowError::Invalid(format!("key column {column} is missing or null")));
         }
-        let fields = values.iter().map(|(index, value)| {
-            let column = &table.columns[*index];
-            let converted = convert(column, value)?;
-            Ok(format!("{}:{}", json_string(&column.name), converted.as_ref().unwrap_or(value)))
-        });
-        let values = format!("{{{}}}", fields.collect::<Result<Vec<_>, String>>()?.join(","));
-        Ok(Self { offset: message.offset, statement, values })
+        if values.is_empty() {
+            return Err(RowError::Invalid("the payload has no column of the table".to_owned()));
+        }
+        Ok(values)
+    }
+
+    /// Like [`convert`], and also rewrites the values whose meaning depends on their field's type.
+    fn convert(&self, column: &Column, json: &str) -> Result<Option<String>, String> {
+        let is_interval = column.sql_type.starts_with("interval");
+        let fields = self.fields.filter(|_| is_interval || column.kind == ValueKind::Integer);
+        let field = fields.and_then(|row| row.field(&column.name));
+        let typed = field.and_then(|field| column_value::read(json, field.data_type).ok());
+        Ok(Some(match typed {
+            // PostgreSQL would take the milliseconds for seconds.
+            Some(Value::Interval(_)) if is_interval && !json.starts_with('"') => {
+                json_string(&format!("{json} milliseconds"))
+            }
+            Some(Value::Date(days)) => days.to_string(),
+            Some(Value::Timestamp(time)) => time.micros.div_euclid(1_000).to_string(),
+            _ => return convert(column, json),
+        }))
     }
 }
 
@@ -118,25 +218,36 @@ fn payload_values(
     table: &Table,
     payload: &[u8],
     ignores_unknown_fields: bool,
-) -> Result<BTreeMap<usize, String>, String> {
+) -> Result<BTreeMap<usize, String>, RowError> {
     let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(payload)
-        .map_err(|error| format!("the payload is not a JSON object: {error}"))?;
+        .map_err(|error| RowError::Invalid(format!("the payload is not a JSON object: {error}")))?;
     let mut values = BTreeMap::new();
-    for (name, value) in fields {
-        match table.position(&name) {
+    for (field, value) in fields {
+        match table.position(&field) {
             Some(index) if table.columns[index].is_generated => {}
             Some(index) => drop(values.insert(index, value.get().to_owned())),
             None if ignores_unknown_fields => {}
-            None => {
-                return Err(format!("table {} has no column {}", table.quoted, json_string(&name)));
-            }
+            None => return Err(RowError::NoColumn { table: table.quoted.clone(), field }),
         }
     }
     Ok(values)
 }
 
+/// Reads a key that is an object with a field for each key column, as a decoded record is.
+fn record_key(table: &Table, key: Option<&[u8]>) -> Option<BTreeMap<usize, String>> {
+    let is_document =
+        matches!(table.key[..], [only] if table.columns[only].kind == ValueKind::Json);
+    let key = key.filter(|key| key.starts_with(b"{") && !is_document)?;
+    let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(key).ok()?;
+    let value = |index: usize| Some(fields.get(&table.columns[index].name)?.get().to_owned());
+    table.key.iter().map(|index| Some((*index, value(*index)?))).collect()
+}
+
 /// Returns the JSON of each part of a tombstone's key, by column index.
 fn key_values(table: &Table, key: Option<&[u8]>) -> Result<BTreeMap<usize, String>, String> {
+    if let Some(values) = record_key(table, key) {
+        return Ok(values);
+    }
     let key = key.and_then(|key| str::from_utf8(key).ok());
     let key = key.ok_or("a tombstone needs a key that is text")?;
     if let [index] = table.key[..] {
@@ -161,8 +272,8 @@ fn key_values(table: &Table, key: Option<&[u8]>) -> Result<BTreeMap<usize, Strin
 fn convert(column: &Column, json: &str) -> Result<Option<String>, String> {
     Ok(match column.kind {
         ValueKind::Timestamp => utc_time(json).map(|time| json_string(&time)),
-        ValueKind::Date => date_of_days(json).map(|date| json_string(&date)),
-        ValueKind::Integer => json.strip_suffix(".0").map(str::to_owned),
+        ValueKind::Date => date_of_number(json).map(|date| json_string(&date)),
+        ValueKind::Integer => json.trim_end_matches('0').strip_suffix('.').map(str::to_owned),
         ValueKind::Bytes => match serde_json::from_str::<String>(json) {
             Ok(text) if !text.starts_with(r"\x") => {
                 let reason = |_| format!(r"column {} needs base64, or hex after \x", column.quoted);
@@ -176,16 +287,22 @@ fn convert(column: &Column, json: &str) -> Result<Option<String>, String> {
 
 /// Converts epoch milliseconds or RFC 3339 to UTC. A `timestamp` column would ignore the offset.
 fn utc_time(json: &str) -> Option<String> {
-    let time = match json.parse::<i64>() {
-        Ok(ms) => OffsetDateTime::from_unix_timestamp_nanos(i128::from(ms) * 1_000_000).ok()?,
-        Err(_) => OffsetDateTime::parse(serde_json::from_str(json).ok()?, &Rfc3339).ok()?,
+    let time = if json.starts_with('"') {
+        OffsetDateTime::parse(serde_json::from_str(json).ok()?, &Rfc3339).ok()?
+    } else {
+        let Value::Timestamp(time) = Value::read(json, DataType::TimestampTz).ok()? else {
+            return None;
+        };
+        OffsetDateTime::from_unix_timestamp_nanos(i128::from(time.micros) * 1_000).ok()?
     };
     time.checked_to_offset(UtcOffset::UTC)?.format(&Rfc3339).ok()
 }
 
-/// Converts days since the Unix epoch, which is Avro's form of a date.
-fn date_of_days(json: &str) -> Option<String> {
-    let days = Duration::days(json.parse::<i32>().ok()?.into());
+/// Converts days or milliseconds since the Unix epoch.
+fn date_of_number(json: &str) -> Option<String> {
+    json.parse::<f64>().ok()?;
+    let Value::Date(days) = column_value::read(json, DataType::Date).ok()? else { return None };
+    let days = time::Duration::days(days.into());
     Some(OffsetDateTime::UNIX_EPOCH.date().checked_add(days)?.to_string())
 }
 

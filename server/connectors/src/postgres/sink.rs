@@ -1,19 +1,18 @@
-//! The PostgreSQL sink: upserts messages by key, and deletes on tombstones.
+//! The PostgreSQL sink: upserts messages by key and deletes on tombstones, or inserts them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesOrdered;
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use tokio_postgres::Statement;
-use tokio_postgres::error::SqlState;
-use tokio_postgres::types::Type;
+use sprawl_core::streams::RowType;
 
-use super::row::{RowStatement, RowWrite};
-use super::session::{Database, Session, TextParameter, is_row_error, timed};
+use super::row::{RowError, RowMapping};
+use super::session::{Database, Session};
+use super::sink_progress::InsertProgress;
+use super::sink_transaction::RowWriter;
 use super::table::{Identifier, Table, quote};
 use super::url::PostgresUrl;
-use crate::batch::{Rejection, SinkBatch};
+use crate::batch::{Rejection, SinkBatch, SinkMessage};
 use crate::connector::{Connector, ConnectorFuture, ConnectorIdentity};
 use crate::environment::Environment;
 use crate::error::{ConfigError, ConnectorError, one_line};
@@ -46,11 +45,50 @@ pub struct PostgresSinkConfig {
     key_columns: Option<Vec<Identifier>>,
     #[serde(default)]
     ignore_unknown_fields: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mode: Option<Mode>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    on_error: Option<OnError>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Mode {
+    Upsert,
+    Insert,
+}
+
+/// The handling of a message that the table does not accept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum OnError {
+    /// Waits if the condition can pass, and makes a dead letter otherwise.
+    Wait,
+    /// Always makes a dead letter.
+    DeadLetter,
+    /// Waits if the condition can pass, and fails otherwise.
+    Stop,
 }
 
 impl PostgresSinkConfig {
+    pub(crate) fn inserts(&self) -> bool {
+        self.mode == Some(Mode::Insert)
+    }
+
+    pub(crate) fn stops_on_error(&self) -> bool {
+        self.on_error == Some(OnError::Stop)
+    }
+
+    pub(crate) fn needs_level_9(&self) -> bool {
+        self.mode.is_some() || self.on_error.is_some() || self.url.needs_level_9()
+    }
+
     pub(crate) fn validate(&self) -> Result<(), ConfigError> {
+        self.url.check_trust(self.ca_pem.as_ref())?;
         let Some(columns) = &self.key_columns else { return Ok(()) };
+        if self.inserts() {
+            return Err(ConfigError::invalid("key_columns does not apply to mode insert"));
+        }
         let distinct: BTreeSet<_> = columns.iter().map(Identifier::as_str).collect();
         if distinct.len() == columns.len() && (1..=KEY_COLUMNS_MAX).contains(&columns.len()) {
             return Ok(());
@@ -66,6 +104,19 @@ pub(crate) struct PostgresSink {
     /// The key of the advisory lock that the writing session holds.
     lock_key: String,
     session: Option<Session>,
+    /// The progress in the database, in mode `insert`.
+    inserted: Option<InsertProgress>,
+    settled: Settled,
+    fields: Option<RowType>,
+}
+
+/// The messages of an unfinished batch that a repeated `write` leaves out.
+#[derive(Clone, Default)]
+struct Settled {
+    /// The batch's partition and offset range.
+    batch: Option<(u32, u64, u64)>,
+    written: BTreeSet<u64>,
+    rejections: Vec<Rejection>,
 }
 
 impl PostgresSink {
@@ -81,7 +132,11 @@ impl PostgresSink {
             application_name: format!("sprawl {}", identity.name),
             environment,
         };
-        Self { config, database, lock_key: identity.id.cast_signed().to_string(), session: None }
+        let lock_key = identity.id.cast_signed().to_string();
+        let inserted =
+            config.inserts().then(|| InsertProgress::new(&config.schema, lock_key.clone()));
+        let settled = Settled::default();
+        Self { config, database, lock_key, session: None, inserted, settled, fields: None }
     }
 
     async fn take_over(&mut self) -> Result<(), ConnectorError> {
@@ -91,48 +146,121 @@ impl PostgresSink {
         let session = self.database.connect().await?;
         session.query(END_PREDECESSOR, &[&self.lock_key]).await?;
         session.query("SELECT pg_advisory_lock($1::int8)", &[&self.lock_key]).await?;
+        if let Some(inserted) = &self.inserted {
+            inserted.prepare(&session).await?;
+        }
         self.session = Some(session);
         Ok(())
     }
 
+    /// Takes the session, so that an error drops it. Connecting here would skip the node's commit
+    /// after `connect`.
+    fn take_session(&mut self) -> Result<Session, ConnectorError> {
+        self.session.take().ok_or_else(|| ConnectorError::retryable("the sink is not connected"))
+    }
+
     async fn write_batch(&mut self, batch: &SinkBatch) -> Result<Vec<Rejection>, ConnectorError> {
-        // Connecting here would skip the node's commit after `connect`. An error drops the session.
-        let session = self.session.take();
-        let session =
-            session.ok_or_else(|| ConnectorError::retryable("the sink is not connected"))?;
-        let table = self.describe(&session).await?;
-        let (mut rows, mut rejections) = (Vec::new(), Vec::new());
-        for message in &batch.messages {
-            match RowWrite::new(&table, message, self.config.ignore_unknown_fields) {
+        let session = self.take_session()?;
+        let range = Some((batch.partition, batch.first_offset, batch.last_offset));
+        if self.settled.batch != range {
+            self.settled = Settled { batch: range, ..Settled::default() };
+        }
+        if let Some(inserted) = &self.inserted {
+            self.settled.written = inserted.read(&session, batch).await?;
+        }
+        let obstacle = loop {
+            let before = self.settled.written.len();
+            let obstacle = self.attempt(&session, batch).await?;
+            // A row that was just written may be the parent of one that waits.
+            if obstacle.is_none() || self.settled.written.len() == before {
+                break obstacle;
+            }
+        };
+        self.session = Some(session);
+        if let Some((offset, reason)) = obstacle {
+            let partition = batch.partition;
+            let reason = format!("offset {offset} of partition {partition} waits: {reason}");
+            return Err(ConnectorError::retryable(reason));
+        }
+        let mut rejections = std::mem::take(&mut self.settled).rejections;
+        rejections.sort_by_key(|rejection| rejection.offset);
+        Ok(rejections)
+    }
+
+    /// Writes the unsettled messages in one transaction. Returns the first that waits, and why.
+    async fn attempt(
+        &mut self,
+        session: &Session,
+        batch: &SinkBatch,
+    ) -> Result<Option<(u64, String)>, ConnectorError> {
+        let table = self.describe(session).await?;
+        let waits = self.config.on_error != Some(OnError::DeadLetter);
+        let (mut settled, mut rows, mut obstacle) = (self.settled.clone(), Vec::new(), None);
+        let rejected: BTreeSet<u64> = settled.rejections.iter().map(|one| one.offset).collect();
+        for message @ &SinkMessage { offset, .. } in &batch.messages {
+            if settled.written.contains(&offset) || rejected.contains(&offset) {
+                continue;
+            }
+            match self.mapping(&table).write(message) {
                 Ok(row) => rows.push(row),
-                Err(reason) => {
-                    rejections
-                        .push(Rejection { offset: message.offset, reason: one_line(&reason) });
+                Err(error @ RowError::NoColumn { .. }) if waits => {
+                    let reason = format!("{error}; add it, or set ignore_unknown_fields");
+                    obstacle = Some((offset, reason));
+                    break;
+                }
+                Err(error) => {
+                    let reason = one_line(&error.to_string());
+                    settled.rejections.push(Rejection { offset, reason });
                 }
             }
         }
-        rejections.extend(write_rows(&session, &table, &rows).await?);
-        rejections.sort_by_key(|rejection| rejection.offset);
+        let attempt = RowWriter::prepare(session, &table, &rows).await?.attempt(waits).await?;
+        settled.written.extend(attempt.written);
+        settled.rejections.extend(attempt.rejections);
+        if let Some(inserted) = &self.inserted {
+            inserted.store(session, batch, &settled.written).await?;
+        }
+        session.run("COMMIT").await?;
+        self.settled = settled;
+        Ok(attempt.obstacle.or(obstacle))
+    }
+
+    async fn identify_rows(
+        &mut self,
+        messages: &[SinkMessage],
+    ) -> Result<Vec<Option<Bytes>>, ConnectorError> {
+        let session = self.take_session()?;
+        let table = self.describe(&session).await?;
         self.session = Some(session);
-        Ok(rejections)
+        let mapping = self.mapping(&table);
+        Ok(messages.iter().map(|message| mapping.key(message).map(Bytes::from)).collect())
+    }
+
+    fn mapping<'a>(&'a self, table: &'a Table) -> RowMapping<'a> {
+        let ignores_unknown_fields = self.config.ignore_unknown_fields;
+        RowMapping { table, ignores_unknown_fields, fields: self.fields.as_ref() }
     }
 
     /// Describes the table, with the configured key columns as its key.
     async fn describe(&self, session: &Session) -> Result<Table, ConnectorError> {
         let mut table = Table::describe(session, &self.config.schema, &self.config.table).await?;
-        let fatal =
-            |reason: &str| ConnectorError::fatal(format!("table {} {reason}", table.quoted));
+        if self.config.inserts() {
+            table.key.clear();
+            return Ok(table);
+        }
+        let unfit =
+            |reason: &str| ConnectorError::retryable(format!("table {} {reason}", table.quoted));
         if let Some(names) = &self.config.key_columns {
             let positions = names.iter().map(Identifier::as_str).map(|name| {
-                table.position(name).ok_or_else(|| fatal(&format!("has no column {}", quote(name))))
+                table.position(name).ok_or_else(|| unfit(&format!("has no column {}", quote(name))))
             });
             table.key = positions.collect::<Result<_, _>>()?;
         }
         if table.key.is_empty() {
-            return Err(fatal("has no primary key; add one, or set key_columns"));
+            return Err(unfit("has no primary key; add one, or set key_columns or mode insert"));
         }
         if table.key_columns().any(|column| column.is_generated) {
-            return Err(fatal("has a generated column in its key"));
+            return Err(unfit("has a generated column in its key"));
         }
         Ok(table)
     }
@@ -140,69 +268,27 @@ impl PostgresSink {
 
 impl Connector for PostgresSink {
     fn connect(&mut self) -> ConnectorFuture<'_, ()> {
-        Box::pin(self.take_over())
+        Box::pin(async move { self.take_over().await.map_err(passing) })
     }
 
     fn write<'a>(&'a mut self, batch: &'a SinkBatch) -> ConnectorFuture<'a, Vec<Rejection>> {
-        Box::pin(self.write_batch(batch))
+        Box::pin(async move { self.write_batch(batch).await.map_err(passing) })
+    }
+
+    fn row_keys<'a>(
+        &'a mut self,
+        messages: &'a [SinkMessage],
+    ) -> ConnectorFuture<'a, Vec<Option<Bytes>>> {
+        Box::pin(async move { self.identify_rows(messages).await.map_err(passing) })
+    }
+
+    fn set_columns(&mut self, columns: Option<RowType>) {
+        self.fields = columns;
     }
 }
 
-/// Writes all rows in one transaction. If PostgreSQL rejects one, writes each in its own instead.
-async fn write_rows(
-    session: &Session,
-    table: &Table,
-    rows: &[RowWrite],
-) -> Result<Vec<Rejection>, ConnectorError> {
-    let mut statements = BTreeMap::new();
-    for row in rows {
-        if !statements.contains_key(&row.statement) {
-            let sql = row.statement.sql(table);
-            let prepared = timed(session.client.prepare_typed(&sql, &[Type::TEXT])).await??;
-            statements.insert(row.statement.clone(), prepared);
-        }
-    }
-    session.run("BEGIN").await?;
-    if execute(session, &statements, rows, 1).await?.is_empty() {
-        // A deferred constraint fails here.
-        match timed(session.client.batch_execute("COMMIT")).await? {
-            Ok(()) => return Ok(Vec::new()),
-            Err(error) if is_row_error(&error) => {}
-            Err(error) => return Err(error.into()),
-        }
-    } else {
-        session.run("ROLLBACK").await?;
-    }
-    execute(session, &statements, rows, rows.len()).await
-}
-
-/// Runs the rows' statements in order, without waiting between them, and collects up to
-/// `rejections_max` rejections.
-async fn execute(
-    session: &Session,
-    statements: &BTreeMap<RowStatement, Statement>,
-    rows: &[RowWrite],
-    rejections_max: usize,
-) -> Result<Vec<Rejection>, ConnectorError> {
-    // Each statement is sent when its future is first polled, which happens in this order.
-    let mut results = FuturesOrdered::new();
-    for row in rows {
-        let values = [TextParameter(&row.values)];
-        results.push_back(session.client.execute_raw(&statements[&row.statement], values));
-    }
-    let mut rejections = Vec::new();
-    for row in rows {
-        let Some(Err(error)) = timed(results.next()).await? else { continue };
-        // Extensions such as PostGIS report an invalid value as an internal error.
-        let is_rejected = is_row_error(&error) || error.code() == Some(&SqlState::INTERNAL_ERROR);
-        let Some(report) = error.as_db_error().filter(|_| is_rejected) else {
-            return Err(error.into());
-        };
-        let reason = format!("SQLSTATE {}: {}", report.code().code(), report.message());
-        rejections.push(Rejection { offset: row.offset, reason: one_line(&reason) });
-        if rejections.len() == rejections_max {
-            break;
-        }
-    }
-    Ok(rejections)
+/// A missing table, index or privilege can be added at any time, and a sink loses nothing by
+/// trying again.
+fn passing(error: ConnectorError) -> ConnectorError {
+    ConnectorError::retryable(error.to_string())
 }

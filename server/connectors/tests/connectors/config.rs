@@ -37,7 +37,15 @@ fn invalid_option_is_refused_without_repeating_a_password() {
         (WebhookSink, "signing_secret", json!("../hunter2"), "name of a file"),
         (WebhookSink, "signing_secret", json!("/hunter2"), "name of a file"),
         (WebhookSink, "signing_secret", json!("whsec_hunter2"), "not the signing key"),
-        (WebhookSink, "timeout_ms", json!("5"), "timeout_ms: invalid type"),
+        (WebhookSink, "timeout_ms", json!("soon"), "timeout_ms: invalid type"),
+        (WebhookSink, "timeout_ms", json!("0"), "timeout_ms is 0"),
+        (WebhookSink, "concurrency", json!(65), "from 1 to 64"),
+        (PostgresSink, "mode", json!("merge"), "`upsert` or `insert`"),
+        (S3Sink, "time_path", json!("../%Y"), "time_path"),
+        (S3Sink, "time_path", json!("%Y//%m"), "time_path"),
+        (S3Sink, "time_path", json!("%q"), "time_path"),
+        (S3Sink, "columns", json!({"a": "decimal(39,2)"}), "38 digits"),
+        (S3Sink, "columns", json!({"a": "text"}), "only to format parquet"),
         (WebhookSink, "timeout_ms", json!(0), "timeout_ms is 0"),
         (WebhookSink, "max_attempts", json!(1_001), "from 1 to 1000"),
         (WebhookSink, "ca_pem", json!("hunter2"), "PEM certificates"),
@@ -46,14 +54,19 @@ fn invalid_option_is_refused_without_repeating_a_password() {
         (PostgresSink, "url", json!("postgres://app:hunter2@a.test/db"), "password_secret"),
         (PostgresSink, "url", json!("postgres://app@a.test/db?password=hunter2"), "sslmode"),
         (PostgresSink, "url", json!("postgres://app@a.test/db?host=b.test"), "sslmode"),
-        (PostgresSink, "url", json!("postgres://app@a.test/db?sslmode=prefer"), "sslmode"),
-        (PostgresSink, "url", json!("postgres://app@a.test,b.test/db"), "HOST:PORT"),
+        (PostgresSink, "url", json!("postgres://app@a.test/db?sslmode=maybe"), "sslmode"),
+        (PostgresSink, "url", json!("postgres://app@a.test/db?sslmode=verify-ca"), "needs ca_pem"),
+        (PostgresSink, "url", json!("postgres://app@a.test/db?sslrootcert=/hunter2"), "a file"),
+        (PostgresSink, "url", json!("postgres://app@a.test,*.test/db"), "HOST:PORT"),
         (PostgresSink, "url", json!("postgres://app@%2Fsocket/db"), "HOST:PORT"),
         (PostgresSink, "url", json!("postgres://app%00options@a.test/db"), "form"),
         (PostgresSink, "url", json!("host=a.test password=hunter2"), "form"),
         (PostgresSink, "key_columns", json!([]), "key_columns"),
         (PostgresSink, "key_columns", json!(["a", "a"]), "key_columns"),
         (PostgresSource, "table", json!("t".repeat(64)), "63 bytes"),
+        (PostgresSource, "table", Value::Null, "1 to 256 different tables"),
+        (PostgresSource, "tables", json!(["u", {"table": "t"}]), "different tables"),
+        (PostgresSource, "tables", json!([{"name": "u"}]), "table, schema and topic"),
         (PostgresSource, "schema", json!("a\0b"), "control"),
         (S3Sink, "endpoint", json!("https://a.test/path"), "endpoint"),
         (S3Sink, "bucket", json!("b.test/lake"), "bucket"),
@@ -126,4 +139,27 @@ fn s3_destination_follows_the_addressing_and_defaults_to_https() {
             Ok(config)
         );
     }
+}
+
+#[test]
+fn numbers_and_booleans_may_be_written_as_text() {
+    for (kind, option, text, stored) in [
+        (WebhookSink, "timeout_ms", "500", json!(500)),
+        (WebhookSink, "concurrency", "8", json!(8)),
+        (PostgresSource, "snapshot", "false", json!(false)),
+        (PostgresSink, "table", "2026", json!("2026")),
+    ] {
+        assert_eq!(parse(kind, option, json!(text)).expect("valid").to_json()[option], stored);
+    }
+}
+
+#[test]
+fn edit_replaces_and_resets_options_but_never_renames_objects_in_place() {
+    let old = parse(S3Sink, "region", json!("eu-west-1")).expect("valid");
+    assert_eq!(old.edited(r#"{"region":null,"prefix":"a"}"#), parse(S3Sink, "prefix", json!("a")));
+    for refused in [r#"{"format":"parquet"}"#, r#"{"bucket":null}"#, r#"{"other":1}"#, "[]"] {
+        assert!(old.edited(refused).is_err(), "{refused}");
+    }
+    let moved = old.edited(r#"{"format":"parquet","prefix":"new/"}"#).expect("valid");
+    assert_eq!((old.level(), moved.level()), (6, 9));
 }

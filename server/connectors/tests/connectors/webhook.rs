@@ -104,10 +104,10 @@ async fn request_without_an_answer_times_out() {
 
 #[tokio::test]
 async fn problem_of_the_endpoint_rejects_no_message() {
-    let script = ["401 No", "403 No", "404 No", "410 Gone"];
+    let script = ["401 No", "403 No", "404 No", "502 No", "503 No", "410 Gone"];
     let (_endpoint, _fixture, mut sink) = start(&script, json!({"max_attempts": 1})).await;
     let batch = batch(&[b"1"]);
-    for _ in 0..3 {
+    for _ in 0..5 {
         assert!(matches!(sink.write(&batch).await, Err(ConnectorError::Retryable { .. })));
     }
     assert!(matches!(sink.write(&batch).await, Err(ConnectorError::Fatal { .. })));

@@ -33,7 +33,6 @@ mod cluster;
 pub mod codec;
 #[cfg(not(madsim))]
 mod compress;
-#[cfg_attr(madsim, path = "connectors/simulated.rs")]
 mod connectors;
 mod console;
 mod cors;
@@ -227,7 +226,8 @@ pub fn router(state: ApiState, origins: AllowedOrigins) -> Router {
     let is_open = !state.service.requires_authentication() && !state.service.checks_permissions();
     let inner = middleware::from_fn_with_state(state.clone(), pipeline::inner);
     let router = if is_open { router } else { router.layer(inner) };
-    with_middleware(router, pipeline::Outer { state, origins, includes_inner: is_open })
+    let outer = pipeline::Outer { state, origins, includes_inner: is_open };
+    registry::accept_trailing_slash(with_middleware(router, outer))
 }
 
 /// Builds the router for the separate health port.
@@ -306,8 +306,12 @@ fn mqtt_routes() -> Router<ApiState> {
 }
 
 fn registry_routes() -> Router<ApiState> {
-    use registry::{compatibility as check, ids, settings, subjects, versions};
+    use registry::{compatibility as check, ids, search, settings, subjects, versions};
     Router::new()
+        .route("/registry/", get(search::get_registry))
+        .route("/registry/schemas", get(search::list_schemas))
+        .route("/registry/schemas/guids/{guid}", get(search::get_schema_by_guid))
+        .route("/registry/subjects/{subject}/metadata", get(search::get_version_by_metadata))
         .route("/registry/schemas/types", get(ids::list_schema_types))
         .route("/registry/schemas/ids/{id}", get(ids::get_schema))
         .route("/registry/schemas/ids/{id}/schema", get(ids::get_schema_text))

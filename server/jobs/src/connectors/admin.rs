@@ -1,25 +1,22 @@
-//! Creating, describing, pausing, resuming and deleting connectors.
+//! Creating, describing, editing, pausing, resuming and deleting connectors.
 
 use sprawl_connectors::{ConfigError, ConnectorConfig, ConnectorKind};
 use sprawl_core::cluster::event::ControlRequest;
-use sprawl_core::cluster::metadata::{CatalogChange, View};
-use sprawl_core::cluster::topic::{DEAD_LETTERS, TopicConfig};
+use sprawl_core::cluster::metadata::CatalogChange;
+use sprawl_core::cluster::topic::DEAD_LETTERS;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::TopicName;
-use sprawl_core::level::OWNERS_LEVEL;
-use sprawl_core::tasks::connectors::{connector_topic, connector_topic_config};
+use sprawl_core::tasks::connectors::connector_topic;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::messages::publish::parse_topic;
 use sprawl_server_service::{Caller, ServiceError};
 
-use super::dead_letter::check_accepts_any_payload;
+use super::creation::{plan_creation, plan_definition};
 use super::definition::{ConnectorSettings, Definition};
 use super::positions::SinkPositions;
 use super::status::ConnectorInfo;
 use crate::Connectors;
 
-/// The maximum number of connectors in a cluster. Each buffers one batch on its node.
-const CONNECTORS_MAX: usize = 64;
 /// The maximum length of a connector's name.
 const NAME_BYTES_MAX: usize = 100;
 
@@ -40,6 +37,15 @@ pub struct NewConnector {
     pub dead_letter_topic: Option<String>,
 }
 
+/// The changes that a client makes to a connector.
+#[derive(Debug)]
+pub struct ConnectorChanges {
+    /// The changed options as JSON.
+    pub config: Option<String>,
+    /// The topic that receives dead letters from now on.
+    pub dead_letter_topic: Option<String>,
+}
+
 impl Connectors {
     /// Creates a connector, its dead-letter topic, and the topic of a source. A repeat with the
     /// same settings returns the existing connector.
@@ -51,12 +57,7 @@ impl Connectors {
         self.service.authorize(caller, Need::ADMIN)?;
         let log = parse_name(&new.name)?;
         let (settings, config) = parse_settings(new)?;
-        self.service.security().connectors.check(&config).await.map_err(invalid_config)?;
-        self.service.await_first_level().await;
-        let current = self.service.view().level;
-        if (config.sets_addressing() || config.sets_headers()) && current < OWNERS_LEVEL {
-            return Err(Refused::FeatureLevel { needed: OWNERS_LEVEL, current }.into());
-        }
+        self.check_config(&config).await?;
         let start = match config.kind().is_source() {
             true => None,
             false => Some(self.start_positions(&settings).await?),
@@ -72,10 +73,51 @@ impl Connectors {
             accepted_version: None,
             owner: self.service.owner_for(caller)?,
         };
-        let create = self.service.edit_catalog(|view| plan_creation(view, &definition));
+        let tables = self.describe_source(&definition).await;
+        let create = self.service.edit_catalog(|view| plan_creation(view, &definition, &tables));
         let created =
             self.service.within_topic_quota(caller, definition.actor().writes, create).await?;
         Ok(self.connector_info(created).await)
+    }
+
+    /// Changes the settings of a connector. It keeps its position, identity and owner, and tries
+    /// again if it had failed. Unlike a resume, an edit accepts no loss of input.
+    pub async fn update_connector(
+        &self,
+        caller: &Caller,
+        name: &str,
+        changes: &ConnectorChanges,
+    ) -> Result<ConnectorInfo, ServiceError> {
+        self.service.authorize(caller, Need::ADMIN)?;
+        let seen = self.edit_connector(name, |_| {}).await?;
+        let mut edited = seen.clone();
+        if let Some(options) = &changes.config {
+            let config = seen.config().and_then(|old| old.edited(options));
+            let config = config.map_err(invalid_config)?;
+            self.check_config(&config).await?;
+            edited.settings.config = config.to_json().to_string();
+        }
+        if let Some(topic) = &changes.dead_letter_topic {
+            edited.settings.dead_letter_topic =
+                parse_dead_letter_topic(name, &seen.settings.topic, Some(topic))?;
+        }
+        let tables = self.describe_source(&edited).await;
+        let update = self.service.edit_catalog(|view| {
+            let old = Definition::find(view, &seen.log).ok_or_else(|| no_connector(name))?;
+            if old.settings == edited.settings {
+                return Ok((CatalogChange::default(), old));
+            }
+            if (old.id, &old.settings) != (seen.id, &seen.settings) {
+                let detail = format!("connector \"{name}\" was changed meanwhile; try again");
+                return Err(ServiceError::Conflict(detail));
+            }
+            let (settings, resumes) = (edited.settings.clone(), old.resumes + 1);
+            let new = Definition { settings, resumes, ..old.clone() };
+            plan_definition(view, Some(&old), &new, &tables)
+        });
+        let updated =
+            self.service.within_topic_quota(caller, edited.actor().writes, update).await?;
+        Ok(self.connector_info(updated).await)
     }
 
     /// Describes one connector.
@@ -90,7 +132,7 @@ impl Connectors {
             self.service.await_view(|view| view.topics.contains_key(&log)).await;
         }
         let found = Definition::find(&self.service.view(), &log);
-        let found = found.filter(|one| visible.has_topic(&one.settings.topic));
+        let found = found.filter(|one| one.topics().iter().any(|topic| visible.has_topic(topic)));
         if found.is_none() {
             // A hidden connector and a missing one get the same answer.
             self.service.authorize(caller, Need::DescribeTopic(name))?;
@@ -162,10 +204,22 @@ impl Connectors {
             }
             tracing::warn!(connector = name, error, "deleting a connector that cannot clean up");
         }
+        self.end_loading(&paused).await?;
         match self.service.change_metadata(ControlRequest::DeleteTopic { name: paused.log }).await {
             Err(ServiceError::Refused(Refused::NoTopic(_))) => Ok(()),
             result => result,
         }
+    }
+
+    /// Checks that this node could run a configuration, and that all nodes can read it.
+    async fn check_config(&self, config: &ConnectorConfig) -> Result<(), ServiceError> {
+        self.service.security().connectors.check(config).await.map_err(invalid_config)?;
+        self.service.await_first_level().await;
+        let (needed, current) = (config.level(), self.service.view().level);
+        if current < needed {
+            return Err(Refused::FeatureLevel { needed, current }.into());
+        }
+        Ok(())
     }
 
     async fn release_connector(&self, definition: &Definition) -> Result<(), String> {
@@ -209,54 +263,6 @@ impl Connectors {
     }
 }
 
-pub(super) fn plan_creation(
-    view: &View,
-    new: &Definition,
-) -> Result<(CatalogChange, Definition), ServiceError> {
-    if let Some(old) = Definition::find(view, &new.log) {
-        if old.settings == new.settings {
-            return Ok((CatalogChange::default(), old));
-        }
-        let detail = format!("connector \"{}\" exists with other settings", new.name());
-        return Err(ServiceError::Conflict(detail));
-    }
-    if Definition::all(view).count() >= CONNECTORS_MAX {
-        let detail = format!("the cluster has {CONNECTORS_MAX} connectors, which is the maximum");
-        return Err(ServiceError::Conflict(detail));
-    }
-    if new.start.is_some() && dead_letters_return(view, &new.settings) {
-        let reason = "other sinks would send its messages back to this sink's topic";
-        return Err(ServiceError::invalid("dead_letter_topic", reason));
-    }
-    let letters_of = new.settings.dead_letter_topic.as_str().strip_prefix("_dead.");
-    if let Some(other) = letters_of.and_then(|name| name.parse::<TopicName>().ok())
-        && other != new.settings.topic
-        && view.topics.contains_key(&other)
-    {
-        let reason =
-            format!("the default holds the dead letters of \"{other}\"; name another topic");
-        return Err(ServiceError::invalid("dead_letter_topic", reason));
-    }
-    let mut outputs = vec![("dead_letter_topic", &new.settings.dead_letter_topic)];
-    outputs.extend(new.start.is_none().then_some(("topic", &new.settings.topic)));
-    let mut topics = vec![(new.log.clone(), connector_topic_config())];
-    for (field, topic) in outputs {
-        check_accepts_any_payload(view, topic).map_err(|why| ServiceError::invalid(field, why))?;
-        topics.push((topic.clone(), TopicConfig::default()));
-    }
-    Ok((CatalogChange { updates: new.to_updates(), topics }, new.clone()))
-}
-
-/// Whether existing sinks lead from the dead letters of a new sink to its own topic.
-fn dead_letters_return(view: &View, new: &ConnectorSettings) -> bool {
-    let mut sinks: Vec<_> = Definition::all(view).filter(|one| one.start.is_some()).collect();
-    let mut reached = vec![new.dead_letter_topic.clone()];
-    while let Some(index) = sinks.iter().position(|one| reached.contains(&one.settings.topic)) {
-        reached.push(sinks.swap_remove(index).settings.dead_letter_topic);
-    }
-    reached.contains(&new.topic)
-}
-
 /// Returns the topic of the connector with this name.
 fn parse_name(name: &str) -> Result<TopicName, ServiceError> {
     let parsed: TopicName = name.parse().map_err(|error| ServiceError::invalid("name", error))?;
@@ -287,10 +293,8 @@ fn parse_settings(
     if topic.is_internal() {
         return Err(ServiceError::invalid("topic", "a connector cannot read a _sys topic"));
     }
-    let dead_letter_topic = parse_dead_letter_topic(new)?;
-    if dead_letter_topic == topic {
-        return Err(ServiceError::invalid("dead_letter_topic", "must differ from topic"));
-    }
+    let dead_letter_topic =
+        parse_dead_letter_topic(&new.name, &topic, new.dead_letter_topic.as_ref())?;
     let (kind, json) = (kind.as_str().to_owned(), config.to_json().to_string());
     Ok((
         ConnectorSettings { kind, config: json, topic, dead_letter_topic, starts_at_latest },
@@ -298,14 +302,21 @@ fn parse_settings(
     ))
 }
 
-fn parse_dead_letter_topic(new: &NewConnector) -> Result<TopicName, ServiceError> {
-    let default = format!("{DEAD_LETTERS}.connectors.{}", new.name);
-    let name = new.dead_letter_topic.as_ref().unwrap_or(&default);
+fn parse_dead_letter_topic(
+    connector: &str,
+    own: &TopicName,
+    given: Option<&String>,
+) -> Result<TopicName, ServiceError> {
+    let default = format!("{DEAD_LETTERS}.connectors.{connector}");
+    let name = given.unwrap_or(&default);
     let topic: TopicName =
         name.parse().map_err(|error| ServiceError::invalid("dead_letter_topic", error))?;
-    if topic.is_system() && *name != default && *name != format!("{DEAD_LETTERS}.{}", new.topic) {
+    if topic.is_system() && *name != default && *name != format!("{DEAD_LETTERS}.{own}") {
         let rule = "names that start with '_' are reserved for the system, except _dead.TOPIC";
         return Err(ServiceError::invalid("dead_letter_topic", rule));
+    }
+    if topic == *own {
+        return Err(ServiceError::invalid("dead_letter_topic", "must differ from topic"));
     }
     Ok(topic)
 }

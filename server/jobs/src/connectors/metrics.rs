@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Mutex, PoisonError};
 
 /// The counts of this node's connectors. The totals start with the node.
 #[derive(Debug, Default)]
@@ -18,6 +19,8 @@ pub struct ConnectorMetrics {
     pub dead_letters: u64,
     /// The number of failed attempts.
     pub errors: u64,
+    /// The number of redriven messages that sinks passed over.
+    pub outdated: u64,
 }
 
 /// The totals of all workers of this node.
@@ -26,6 +29,7 @@ pub(super) struct ConnectorCounters {
     pub(super) messages: AtomicU64,
     pub(super) dead_letters: AtomicU64,
     pub(super) errors: AtomicU64,
+    pub(super) outdated: AtomicU64,
 }
 
 /// The condition of one worker.
@@ -33,10 +37,24 @@ pub(super) struct ConnectorCounters {
 pub(super) struct WorkerFlags {
     pub(super) is_retrying: AtomicBool,
     pub(super) is_failed: AtomicBool,
+    /// The text of the latest failure.
+    reason: Mutex<String>,
     /// Whether a step has succeeded since the supervisor last looked.
     pub(super) has_stepped: AtomicBool,
     /// Whether the check of idle sources may have replaced the health that the worker stored.
     pub(super) is_health_stale: AtomicBool,
+}
+
+impl WorkerFlags {
+    pub(super) fn set_reason(&self, reason: &str) {
+        reason.clone_into(&mut self.reason.lock().unwrap_or_else(PoisonError::into_inner));
+    }
+
+    /// Returns why the worker has failed or is retrying.
+    pub(super) fn failure(&self) -> Option<String> {
+        let is_failing = self.is_failed.load(Relaxed) || self.is_retrying.load(Relaxed);
+        is_failing.then(|| self.reason.lock().unwrap_or_else(PoisonError::into_inner).clone())
+    }
 }
 
 impl ConnectorCounters {
@@ -48,6 +66,7 @@ impl ConnectorCounters {
             messages: self.messages.load(Relaxed),
             dead_letters: self.dead_letters.load(Relaxed),
             errors: self.errors.load(Relaxed),
+            outdated: self.outdated.load(Relaxed),
             ..ConnectorMetrics::default()
         };
         for flags in workers {

@@ -1,5 +1,5 @@
 //! Connectors: their administration, and the workers that run them
-//! (`docs/internals/design/streams.md`).
+//! (`docs/internals/design/connectors.md`).
 //!
 //! A connector is the topic `_sys.connectors.NAME`, with its `definition` as a setting and its
 //! progress in the topic's task. The `supervisor` of the node that leads the topic runs a `worker`,
@@ -7,15 +7,19 @@
 
 mod admin;
 mod checkpoint;
+mod creation;
 mod dead_letter;
 mod definition;
 mod interruption;
 mod metrics;
 mod positions;
+mod redriven;
 mod restoration;
 mod sink;
 mod sink_input;
 mod source;
+mod source_sweep;
+mod source_topics;
 mod status;
 mod supervisor;
 mod worker;
@@ -24,7 +28,7 @@ use std::sync::Arc;
 
 use sprawl_server_service::Service;
 
-pub use admin::NewConnector;
+pub use admin::{ConnectorChanges, NewConnector};
 pub use metrics::ConnectorMetrics;
 pub use status::{ConnectorInfo, ConnectorStatus};
 use supervisor::ConnectorWorkers;

@@ -74,6 +74,11 @@ impl SinkPositions {
         wire::encode(&StoredPositions::V1(self.clone())).into()
     }
 
+    /// Returns the offset below which the sink is done with a partition.
+    pub(super) fn done_below(&self, number: u32) -> Offset {
+        self.partitions.get(number as usize).map_or(Offset(0), |position| position.next)
+    }
+
     /// Adds the partitions that the topic has gained.
     pub(super) fn add_partitions(&mut self, view: &View, topic: &TopicName) {
         let ranges = view.topics.get(topic).into_iter().flat_map(|topic| &topic.partitions);

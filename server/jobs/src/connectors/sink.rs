@@ -2,17 +2,20 @@
 //! (rule F7).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
-use sprawl_connectors::{Batching, Connector, ConnectorConfig, REASON_BYTES_MAX};
+use sprawl_connectors::{Connector, ConnectorConfig, REASON_BYTES_MAX};
 use sprawl_core::broker::log::ExtendedMessage;
 use sprawl_core::cluster::access::{Action, Traffic};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{Offset, TopicName};
+use sprawl_core::key_order::KeyOrder;
 use sprawl_core::tasks::connectors::{COMMIT_BYTES_MAX, COMMIT_MESSAGES_MAX};
+use sprawl_core::zoo::{Bug, planted};
 use sprawl_server_service::ServiceError;
 
 use super::checkpoint::{CheckpointStore, Output};
@@ -20,8 +23,10 @@ use super::dead_letter::dead_letter;
 use super::definition::Definition;
 use super::interruption::Interruption;
 use super::positions::{PendingBatch, SinkPositions};
-use super::sink_input::{InputBatch, ReadFailure};
+use super::redriven::RedriveCheck;
+use super::sink_input::{InputBatch, ReadFailure, ReadScope};
 use crate::Connectors;
+use crate::streams::topic_columns;
 
 /// The time for which a read waits for a message.
 const FETCH_WAIT: Duration = Duration::from_secs(10);
@@ -31,7 +36,7 @@ pub(super) struct Sink<'a> {
     connectors: &'a Connectors,
     definition: &'a Definition,
     connector: Box<dyn Connector>,
-    batching: Batching,
+    config: ConnectorConfig,
     /// The committed positions, apart from changes that can be derived again after a restart.
     positions: SinkPositions,
     /// The messages of the pending batch.
@@ -45,6 +50,9 @@ pub(super) struct Sink<'a> {
     /// The offsets that the admitted partitions must reach before further ones are admitted, and
     /// the number that is admitted then.
     barrier: Option<(Vec<Offset>, u32)>,
+    order: KeyOrder,
+    /// The partitions whose next message waits for the donor of its key range (rule F7b).
+    held: BTreeSet<u32>,
 }
 
 impl<'a> Sink<'a> {
@@ -78,13 +86,15 @@ impl<'a> Sink<'a> {
                 positions.generation,
                 &connectors.service.security().connectors,
             ),
-            batching: config.batching(),
+            config: config.clone(),
             positions,
             input: None,
             rejections: None,
             waits: FuturesUnordered::new(),
             awaited: BTreeSet::new(),
             barrier: None,
+            order: KeyOrder::default(),
+            held: BTreeSet::new(),
         })
     }
 
@@ -102,16 +112,17 @@ impl<'a> Sink<'a> {
                 None => return Ok(()),
             },
         };
-        let input = match self.input.take() {
+        let mut input = match self.input.take() {
             Some(input) => input,
             None => self.read(number, end, store).await?,
         };
+        self.held.extend(input.is_held.then_some(number));
         if input.originals.is_empty() && end.is_none() {
             return self.skip_to(number, input.end, store).await;
         }
         let start = PendingBatch { partition: number, end: input.end, dead_below: Offset(0) };
         let pending = *self.positions.pending.get_or_insert(start);
-        let result = self.deliver(&input, pending, store).await;
+        let result = self.deliver(&mut input, pending, store).await;
         self.input = result.is_err().then_some(input);
         result
     }
@@ -127,6 +138,12 @@ impl<'a> Sink<'a> {
             return Ok(Some(number as u32));
         }
         self.admit_partitions(view).await?;
+        // A failed read may have left questions open, on which held partitions depend.
+        self.connectors.service.sync_key_order(self.topic(), &mut self.order).await?;
+        self.held.retain(|&number| {
+            let done_below = |partition| self.positions.done_below(partition);
+            self.order.limit(number, done_below) <= done_below(number)
+        });
         (0..self.positions.admitted).for_each(|number| self.await_partition(number, FETCH_WAIT));
         let (number, result) = tokio::select! {
             biased;
@@ -141,21 +158,25 @@ impl<'a> Sink<'a> {
         Ok(result?.then_some(number))
     }
 
-    /// Starts to wait for a partition's next batch, unless that is in progress.
+    /// Starts to wait for a partition's next batch, unless that is in progress or held.
     fn await_partition(&mut self, number: u32, wait: Duration) {
-        if self.awaited.insert(number) {
+        if !self.held.contains(&number) && self.awaited.insert(number) {
             let (partition, position) =
                 ((self.topic(), number), self.positions.partitions[number as usize]);
-            let ready = self.connectors.await_sink_batch(partition, position, self.batching, wait);
+            let ready =
+                self.connectors.await_sink_batch(partition, position, self.config.batching(), wait);
             self.waits.push(ready.map(move |result| (number, result)).boxed());
         }
     }
 
     /// Starts to read added partitions once the older ones have reached the ends that they had
-    /// after the keys moved (rule F7b).
+    /// after the keys moved (rule F7b). Where barriers give the exact order, all start at once.
     async fn admit_partitions(&mut self, view: &View) -> Result<(), Interruption> {
         let topic = self.topic();
         self.positions.add_partitions(view, topic);
+        if KeyOrder::applies(view, topic) {
+            self.positions.admitted = self.positions.partitions.len() as u32;
+        }
         while (self.positions.admitted as usize) < self.positions.partitions.len() {
             if self.barrier.is_none() && view.range_moves(topic).is_empty() {
                 let pages = self.connectors.sink_bounds(topic, self.positions.admitted).await?;
@@ -179,15 +200,18 @@ impl<'a> Sink<'a> {
         store: &mut CheckpointStore,
     ) -> Result<InputBatch, Interruption> {
         let (connectors, topic) = (self.connectors, self.topic());
-        let (actor, mut batching) = (self.definition.actor(), self.batching);
+        let (actor, mut batching) = (self.definition.actor(), self.config.batching());
         let allowed = connectors.service.admit_actor(&actor).map_err(|_| Interruption::Held)?.read;
         batching.messages_max = allowed.messages.min(batching.messages_max as u64) as usize;
         batching.bytes_max = allowed.bytes.min(batching.bytes_max as u64) as usize;
-        let position = &mut self.positions.partitions[number as usize];
+        let mut position = self.positions.partitions[number as usize];
+        let (is_exact, positions) = (self.config.writes_columns(), &self.positions);
+        let scope = ReadScope { end, batching, is_exact, order: &mut self.order, positions };
         let read = match connectors.service.view().partition_number(topic, number) {
-            Some(_) => connectors.read_sink_batch((topic, number), position, end, batching).await,
+            Some(_) => connectors.read_sink_batch((topic, number), &mut position, scope).await,
             None => Err(ReadFailure::Lost("was deleted".to_owned())),
         };
+        self.positions.partitions[number as usize] = position;
         match read {
             Ok(input) => {
                 let used = Traffic::of(input.originals.values().map(ExtendedMessage::bytes));
@@ -216,7 +240,7 @@ impl<'a> Sink<'a> {
     /// Writes the pending batch unless that is done, and commits its completion.
     async fn deliver(
         &mut self,
-        input: &InputBatch,
+        input: &mut InputBatch,
         mut pending: PendingBatch,
         store: &mut CheckpointStore,
     ) -> Result<(), Interruption> {
@@ -227,6 +251,9 @@ impl<'a> Sink<'a> {
             Some(rejections) => rejections,
             None => self.write(input, store).await?,
         };
+        if let Some(first) = rejections.first_key_value().filter(|_| self.config.stops_on_error()) {
+            return Err(stop_at(pending.partition, first));
+        }
         let rejections = self.rejections.insert(rejections);
         let (view, mut output, mut bytes) = (self.connectors.service.view(), Output::default(), 0);
         for (&offset, reason) in rejections.range(pending.dead_below.0..) {
@@ -244,10 +271,13 @@ impl<'a> Sink<'a> {
             output.messages.push(letter);
             output.dead_letters += 1;
         }
-        output.transferred = input.originals.len().saturating_sub(rejections.len()) as u64;
+        let handled = input.batch.messages.len() + input.rejected.len();
+        output.transferred = handled.saturating_sub(rejections.len()) as u64;
         let mut next = SinkPositions { pending: None, ..self.positions.clone() };
         next.partitions[pending.partition as usize].next = pending.end;
         store.commit(next.encode(), output).await?;
+        let outdated = (input.originals.len() - handled) as u64;
+        self.connectors.state.counters.outdated.fetch_add(outdated, Relaxed);
         (self.positions, self.rejections) = (next, None);
         Ok(())
     }
@@ -256,17 +286,30 @@ impl<'a> Sink<'a> {
     /// fails if another worker has taken over.
     async fn write(
         &mut self,
-        input: &InputBatch,
+        input: &mut InputBatch,
         store: &mut CheckpointStore,
     ) -> Result<BTreeMap<u64, String>, Interruption> {
-        let mut rejections = input.undecodable.clone();
-        if !input.batch.messages.is_empty() {
-            self.connector.connect().await?;
-            store.commit(self.positions.encode(), Output::default()).await?;
-            let rejected = self.connector.write(&input.batch).await?;
-            rejections.extend(rejected.into_iter().map(|one| (one.offset, one.reason)));
+        if input.batch.messages.is_empty() {
+            return Ok(input.rejected.clone());
         }
-        Ok(rejections)
+        let Self { connectors, definition, .. } = *self;
+        self.connector.connect().await?;
+        if !planted(Bug::SinkRangeUncommitted) {
+            store.commit(self.positions.encode(), Output::default()).await?;
+        }
+        if self.config.writes_columns() {
+            let service = &connectors.service;
+            let columns = topic_columns(service, &service.view(), self.topic());
+            self.connector.set_columns(columns);
+        }
+        if !input.is_checked {
+            let (positions, effect) = (&self.positions, self.config.effect());
+            let check = RedriveCheck { connectors, definition, positions, effect };
+            check.apply(input, &mut *self.connector).await?;
+            input.is_checked = true;
+        }
+        let rejected = self.connector.write(&input.batch).await?.into_iter();
+        Ok(rejected.map(|one| (one.offset, one.reason)).chain(input.rejected.clone()).collect())
     }
 
     /// Records that input is gone, so that the next resume accepts it (rule F7a).
@@ -277,4 +320,13 @@ impl<'a> Sink<'a> {
             Interruption::Fatal(format!("{loss}; resume the connector to accept the loss"))
         })
     }
+}
+
+/// Fails a sink that makes no dead letters. What follows a colon in a reason may quote the message.
+fn stop_at(partition: u32, (offset, reason): (&u64, &String)) -> Interruption {
+    let cause = reason.split(':').next().unwrap_or_default();
+    Interruption::Fatal(format!(
+        "offset {offset} of partition {partition} cannot be written ({cause}); correct the table \
+         and resume, or change on_error"
+    ))
 }

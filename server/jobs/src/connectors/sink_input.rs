@@ -10,12 +10,17 @@ use sprawl_connectors::{Batching, SinkBatch, SinkMessage};
 use sprawl_core::broker::log::{ExtendedMessage, Record};
 use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::ids::{NUMBER_MAX, Offset, TopicName};
+use sprawl_core::key_order::KeyOrder;
+use sprawl_core::streams::Value;
+use sprawl_core::zoo::{Bug, planted};
 use sprawl_server_service::groups::commands::CONCURRENT_COMMANDS_MAX;
-use sprawl_server_service::schemas::{DecodeError, is_wire_format};
+use sprawl_server_service::schemas::{
+    DecodeError, KEY_SCHEMA_HEADER, VALUE_SCHEMA_HEADER, is_wire_format, with_schema_id,
+};
 use sprawl_server_service::{MESSAGES_MAX, Page, ServiceError, response};
 use tokio::time::{Instant, sleep};
 
-use super::positions::Position;
+use super::positions::{Position, SinkPositions};
 use crate::Connectors;
 
 /// The interval at which a sink that lingers checks whether its batch is full, and at which it
@@ -27,13 +32,30 @@ pub(super) struct InputBatch {
     pub(super) batch: SinkBatch,
     /// The offset after the batch.
     pub(super) end: Offset,
-    /// The stored messages by offset, including the undecodable ones.
+    /// The stored messages by offset, including the rejected ones.
     pub(super) originals: BTreeMap<u64, ExtendedMessage>,
-    /// The reasons why messages are not in `batch`, by offset.
-    pub(super) undecodable: BTreeMap<u64, String>,
+    /// The reasons why messages are dead letters and not in `batch`, by offset.
+    pub(super) rejected: BTreeMap<u64, String>,
+    /// Whether outdated redriven messages have been removed from `batch`.
+    pub(super) is_checked: bool,
+    /// Whether the batch ends at messages that must wait for another partition.
+    pub(super) is_held: bool,
+    /// Whether keys are decoded too, and values lose no precision.
+    is_exact: bool,
     bytes: usize,
     /// Whether the view is known to have the schemas of all messages that were read so far.
     has_schemas: bool,
+}
+
+/// What decides the content of a batch.
+pub(super) struct ReadScope<'a> {
+    /// The end of a batch that is repeated.
+    pub(super) end: Option<Offset>,
+    pub(super) batching: Batching,
+    pub(super) is_exact: bool,
+    pub(super) order: &'a mut KeyOrder,
+    /// The progress in all partitions.
+    pub(super) positions: &'a SinkPositions,
 }
 
 /// The reason why a batch could not be read.
@@ -103,10 +125,9 @@ impl Connectors {
         &self,
         (topic, number): (&TopicName, u32),
         position: &mut Position,
-        end: Option<Offset>,
-        batching: Batching,
+        ReadScope { end, batching, is_exact, order, positions }: ReadScope<'_>,
     ) -> Result<InputBatch, ReadFailure> {
-        let mut input = InputBatch::new(topic, number);
+        let mut input = InputBatch::new(topic, number, is_exact);
         let mut cursor = *position;
         'pages: loop {
             let room = batching.messages_max.saturating_sub(input.originals.len());
@@ -119,9 +140,16 @@ impl Connectors {
                 *position = cursor;
             }
             input.has_schemas = false;
+            if end.is_none() && !planted(Bug::SinkIgnoresBarrier) {
+                order.on_fetched(&self.service.view(), topic, number, page.end);
+                self.service.sync_key_order(topic, order).await?;
+            }
+            let limit = order.limit(number, |donor| positions.done_below(donor));
             for record in &page.records {
                 let offset = record.header().offset;
-                if end.map_or_else(|| input.is_full(batching), |end| offset >= end) {
+                input.is_held = end.is_none() && offset >= limit;
+                let is_full = end.map_or_else(|| input.is_full(batching), |end| offset >= end);
+                if is_full || input.is_held {
                     cursor.next = offset;
                     break 'pages;
                 }
@@ -144,7 +172,7 @@ impl Connectors {
         Ok(input)
     }
 
-    async fn add_to_batch(
+    pub(super) async fn add_to_batch(
         &self,
         input: &mut InputBatch,
         record: &Record,
@@ -161,16 +189,16 @@ impl Connectors {
             content_type: original.content_type.clone(),
             headers: headers.map(|(name, value)| (name, value.unwrap_or_default())).collect(),
         };
+        let [key_schema, value_schema] = [KEY_SCHEMA_HEADER, VALUE_SCHEMA_HEADER].map(|wanted| {
+            let found = original.headers.iter().rfind(|(name, _)| name.as_str() == wanted);
+            found.and_then(|(_, value)| value.clone())
+        });
         input.bytes += original.bytes();
         input.originals.insert(offset, original);
-        if let Some(payload) = message.payload.as_ref().filter(|payload| is_wire_format(payload)) {
-            let mut decoded = self.service.schemas().to_json(&self.service.view(), payload);
-            if matches!(decoded, Err(DecodeError::UnknownId(_))) && !input.has_schemas {
-                self.service.sync_catalog().await?;
-                input.has_schemas = true;
-                decoded = self.service.schemas().to_json(&self.service.view(), payload);
-            }
-            match decoded {
+        if let Some(payload) = message.payload.clone()
+            && (value_schema.is_some() || is_wire_format(&payload))
+        {
+            match self.decode_for_sink(input, value_schema, &payload).await? {
                 Ok(json) => {
                     input.bytes += json.len().saturating_sub(payload.len());
                     message.payload = Some(Bytes::from(json));
@@ -180,16 +208,53 @@ impl Connectors {
                 Err(DecodeError::UnknownId(_)) => {}
                 Err(error @ DecodeError::Invalid(_)) => {
                     let reason = format!("the payload does not match its schema id: {error}");
-                    input.undecodable.insert(offset, reason);
+                    input.rejected.insert(offset, reason);
                     return Ok(());
                 }
             }
+        }
+        // A binary key that only starts like the wire format stays as it is.
+        if let Some(key) = message.key.clone()
+            && input.is_exact
+            && (key_schema.is_some() || is_wire_format(&key))
+            && let Ok(json) = self.decode_for_sink(input, key_schema, &key).await?
+        {
+            message.key = Some(match Value::from_json(&json) {
+                Some(Value::Text(text)) => text.into(),
+                Some(_) | None => json.into(),
+            });
         }
         input.batch.messages.push(message);
         Ok(())
     }
 
-    async fn sink_page(
+    async fn decode_for_sink(
+        &self,
+        input: &mut InputBatch,
+        schema_header: Option<Bytes>,
+        body: &Bytes,
+    ) -> Result<Result<String, DecodeError>, ServiceError> {
+        let decode = |is_exact: bool| -> Result<String, DecodeError> {
+            let view = self.service.view();
+            let encoded = match &schema_header {
+                Some(header) => with_schema_id(&view, header, body)?,
+                None => body.clone(),
+            };
+            match is_exact {
+                true => self.service.schemas().to_exact_json(&view, &encoded),
+                false => self.service.schemas().to_json(&view, &encoded),
+            }
+        };
+        let decoded = decode(input.is_exact);
+        if !matches!(decoded, Err(DecodeError::UnknownId(_))) || input.has_schemas {
+            return Ok(decoded);
+        }
+        self.service.sync_catalog().await?;
+        input.has_schemas = true;
+        Ok(decode(input.is_exact))
+    }
+
+    pub(super) async fn sink_page(
         &self,
         (topic, partition): (&TopicName, u32),
         from: Offset,
@@ -203,13 +268,16 @@ impl Connectors {
 }
 
 impl InputBatch {
-    fn new(topic: &TopicName, partition: u32) -> Self {
+    pub(super) fn new(topic: &TopicName, partition: u32, is_exact: bool) -> Self {
         let (topic, messages) = (topic.to_string(), Vec::new());
         Self {
             batch: SinkBatch { topic, partition, first_offset: 0, last_offset: 0, messages },
             end: Offset(0),
             originals: BTreeMap::new(),
-            undecodable: BTreeMap::new(),
+            rejected: BTreeMap::new(),
+            is_checked: false,
+            is_held: false,
+            is_exact,
             bytes: 0,
             has_schemas: false,
         }

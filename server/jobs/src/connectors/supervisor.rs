@@ -9,7 +9,7 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{PartitionId, TopicName};
 use sprawl_core::tasks::connectors::{CONNECTOR_PREFIX, ConnectorFailure, ConnectorHealth};
 use sprawl_server_service::Service;
-use tokio::runtime::{self, Handle};
+use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 
@@ -23,6 +23,7 @@ use crate::Connectors;
 /// The shortest time between two looks at the view, so that a burst of changes costs little.
 const RECONCILE_PAUSE: Duration = Duration::from_millis(10);
 /// The thread reports once whether its runtime has started.
+#[cfg(not(madsim))]
 const START_RESULTS_MAX: usize = 1;
 /// The pause before the workers' thread is started again, after that has failed.
 const THREAD_RETRY_PAUSE: Duration = Duration::from_secs(5);
@@ -68,6 +69,11 @@ impl Connectors {
                 .collect()
         }));
         let started = Self { service, state: Arc::default() };
+        // An idle supervisor would only slow down the simulations that have no connectors.
+        #[cfg(madsim)]
+        if !sprawl_connectors::has_outside_systems() {
+            return started;
+        }
         let connectors = started.clone();
         tokio::spawn(async move {
             tokio::select! {
@@ -90,6 +96,16 @@ impl Connectors {
         workers
             .counters
             .read(workers.lock().values().filter(is_admitted).map(|worker| &*worker.flags))
+    }
+
+    /// Names the connectors of this node that have failed or are retrying, with their reasons.
+    pub fn failing_connectors(&self) -> Vec<(String, String)> {
+        let describe = |worker: &RunningWorker| {
+            let reason = worker.flags.failure()?;
+            let status = self.service.actor_status(worker.definition.actor(), false);
+            status.suspension.is_none().then(|| (worker.definition.name().to_owned(), reason))
+        };
+        self.state.lock().values().filter_map(describe).collect()
     }
 
     async fn supervise_connectors(&self) {
@@ -204,14 +220,21 @@ impl Connectors {
         }
     }
 
+    /// A simulated node has one thread.
+    #[cfg(madsim)]
+    fn start_worker_thread(&self) -> std::io::Result<Handle> {
+        Ok(Handle::current())
+    }
+
     /// Starts the thread on which all workers run. Their decoding and encoding must not delay the
     /// threads that serve connections.
+    #[cfg(not(madsim))]
     fn start_worker_thread(&self) -> std::io::Result<Handle> {
         let (sender, receiver) = std::sync::mpsc::sync_channel(START_RESULTS_MAX);
         let shutdown = self.service.shutdown_token().clone();
         // The runtime is built on its own thread, because it cannot be dropped inside another one.
         std::thread::Builder::new().name("connectors".to_owned()).spawn(move || {
-            match runtime::Builder::new_current_thread().enable_all().build() {
+            match tokio::runtime::Builder::new_current_thread().enable_all().build() {
                 Ok(runtime) => {
                     drop(sender.send(Ok(runtime.handle().clone())));
                     runtime.block_on(shutdown.cancelled());

@@ -46,6 +46,9 @@ impl Worker {
             let (connectors, log) = (self.connectors.clone(), self.definition.log.clone());
             let mut store = CheckpointStore::load(connectors, log, self.definition.actor()).await;
             let has_failed = self.definition.has_failed(store.state());
+            if let Some(failure) = self.definition.failure(store.state()) {
+                self.flags.set_reason(&failure.message);
+            }
             self.flags.is_failed.store(has_failed, Relaxed);
             if has_failed {
                 sleep(FAILURE_RECHECK).await;
@@ -120,6 +123,7 @@ impl Worker {
         message: String,
         is_fatal: bool,
     ) -> Result<(), Interruption> {
+        self.flags.set_reason(&message);
         self.connectors.state.counters.errors.fetch_add(1, Relaxed);
         let (connector, known) = (self.definition.name(), store.state().health.clone());
         let resumes = self.definition.resumes;

@@ -1,8 +1,9 @@
 //! Redrive: moving dead letters back to their original topics.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytes::Bytes;
 use sprawl_core::broker::command::AppendBatch;
 use sprawl_core::broker::log::{
     Body, Draft, Envelope, ExtendedMessage, PublishOptions, PublishRequest, Record,
@@ -12,6 +13,9 @@ use sprawl_core::cluster::access::Action;
 use sprawl_core::ids::{IdHash, MessageId, Offset, Source, TopicName};
 use sprawl_server_formats::duration;
 
+use super::origin::{
+    Origin, REDRIVEN_CONNECTOR, REDRIVEN_FROM, Recency, RecencySearch, header, redriven_from,
+};
 use crate::authorization::Need;
 use crate::quotas::Write;
 use crate::schemas::Incoming;
@@ -26,14 +30,17 @@ const ORIGIN_PREFIX: &str = "Sprawl-Dead-";
 const ORIGIN_TOPIC: &str = "Sprawl-Dead-Topic";
 /// The header with the original partition.
 const ORIGIN_PARTITION: &str = "Sprawl-Dead-Partition";
+/// The header with the original offset.
+const ORIGIN_OFFSET: &str = "Sprawl-Dead-Offset";
 /// The header with the original TTL, which restarts on redrive.
 const ORIGIN_TTL: &str = "Sprawl-Dead-Ttl";
 /// The dead-letter headers that a redriven message keeps, with their new names: the original id, by
-/// which consumers can deduplicate; the subscription that failed; and the producer and sequence.
+/// which consumers can deduplicate; the consumer that failed; and the producer and sequence.
 /// The last two stay headers, because publishing with them would make the message a duplicate.
-const RENAMED_HEADERS: [(&str, &str); 4] = [
+const RENAMED_HEADERS: [(&str, &str); 5] = [
     ("Sprawl-Dead-Id", "Sprawl-Redriven-Id"),
     ("Sprawl-Dead-Subscription", "Sprawl-Redriven-Subscription"),
+    ("Sprawl-Dead-Connector", REDRIVEN_CONNECTOR),
     ("Sprawl-Dead-Producer", "Sprawl-Redriven-Producer"),
     ("Sprawl-Dead-Sequence", "Sprawl-Redriven-Sequence"),
 ];
@@ -43,6 +50,8 @@ const RENAMED_HEADERS: [(&str, &str); 4] = [
 pub struct RedriveOutcome {
     /// The number of messages that were moved.
     pub redriven: usize,
+    /// The number of those that were only removed, because their keys have newer messages.
+    pub outdated: usize,
     /// The number of dead letters that remain.
     pub remaining: u64,
     /// The number of those that were passed over, because their original topics are gone.
@@ -77,6 +86,7 @@ impl Service {
                 done => done?,
             };
             total.redriven += done.redriven;
+            total.outdated += done.outdated;
             total.remaining += done.remaining;
             total.skipped += done.skipped;
             total.missing_topics.extend(done.missing_topics);
@@ -105,10 +115,18 @@ impl Service {
         let page = response::fetched(self.read_from_leader(request, wait).await)?;
         let steps = self.plan_redrive(caller, (topic, partition), &page.records, max).await?;
         let missing: Vec<_> = steps.iter().map(|step| step.missing.clone()).collect();
+        let outdated = self.find_outdated(&steps).await?;
         let outcome = |done: usize, remaining: u64| {
             let skipped = missing[..done].iter().flatten().count();
             let missing_topics = missing[..done].iter().flatten().cloned().collect();
-            RedriveOutcome { redriven: done - skipped, remaining, skipped, missing_topics }
+            let outdated = outdated.range(..done).count();
+            RedriveOutcome {
+                redriven: done - skipped,
+                outdated,
+                remaining,
+                skipped,
+                missing_topics,
+            }
         };
         let is_whole_log = steps.len() == page.records.len() && page.next >= page.end;
         if steps.is_empty() || is_whole_log && missing.iter().all(Option::is_some) {
@@ -120,7 +138,9 @@ impl Service {
         let originals = steps.iter().filter(|step| step.missing.is_none());
         let charge = self.charge_writes(caller, originals.map(|step| step.request.write()))?;
         // Count only the stored prefix, so that every trimmed message has been stored again.
-        let (requests, mut done) = (steps.into_iter().map(|step| step.request).collect(), 0);
+        let steps = steps.into_iter().enumerate();
+        let requests = steps.map(|(at, step)| (!outdated.contains(&at)).then_some(step.request));
+        let (requests, mut done) = (requests.collect(), 0);
         let result = self.store_originals(requests, &mut done).await;
         let charged = (0..missing.len()).filter(|at| missing[*at].is_none());
         self.settle_writes(charge, charged.map(|at| result.as_ref().err().filter(|_| at >= done)));
@@ -154,6 +174,7 @@ impl Service {
             if let Original::Published(publish) = &mut request {
                 publish.source = self.publish_source(caller, &target);
             }
+            self.follow_key(&mut request);
             let authorize = || self.authorize(caller, Need::Publish(&target));
             let is_created =
                 matches!(request, Original::Published(_)) && self.creates_implicitly(&target);
@@ -188,17 +209,67 @@ impl Service {
         rejection.filter(|_| steps.iter().all(|step| step.missing.is_some())).map_or(Ok(steps), Err)
     }
 
-    /// Stores messages in order up to the first failure, and counts them in `stored`.
+    /// Sends a sink's dead letter to the partition that has its key now, so that it precedes the
+    /// key's next message for every reader.
+    fn follow_key(&self, original: &mut Original) {
+        let view = self.view();
+        if let Some((key, _)) = original.sink_origin()
+            && let Original::Appended(topic, partition, _) = original
+            && view.has_moved_ranges(topic)
+            && let Some(id) = view.partition_for(topic, Some(&key), || IdHash::of(&key).slot())
+            && let Some(owner) = view.partitions.get(&id)
+        {
+            *partition = owner.number;
+        }
+    }
+
+    /// Returns the indexes of the sinks' dead letters that would replace a newer message in a
+    /// compacted topic (rule F7c).
+    async fn find_outdated(&self, steps: &[Step]) -> Result<BTreeSet<usize>, ServiceError> {
+        let (view, mut topics) = (self.view(), BTreeMap::<_, Vec<_>>::new());
+        for (at, Step { request, .. }) in steps.iter().enumerate() {
+            let first = view.partition_number(request.topic(), 0);
+            let is_compacted = first.is_some_and(|one| one.config.compaction);
+            if let Some(origin) = request.sink_origin().filter(|_| is_compacted) {
+                topics.entry(request.topic()).or_default().push((at, origin));
+            }
+        }
+        let mut outdated = BTreeSet::new();
+        for (topic, letters) in topics {
+            let (indexes, origins): (Vec<_>, Vec<_>) = letters.into_iter().unzip();
+            let mut search =
+                RecencySearch::start(self, topic, origins, |_| Offset(u64::MAX)).await?;
+            while let Some(page) = search.next_page(self).await? {
+                for record in &page.records {
+                    if let Some(message) = record.message()?
+                        && let Some(key) = &message.key
+                    {
+                        search.observe(key, &message, (page.partition, record.header().offset));
+                    }
+                }
+            }
+            let results = indexes.into_iter().zip(search.finish());
+            outdated.extend(results.filter(|(_, it)| *it == Recency::Outdated).map(|(at, _)| at));
+        }
+        Ok(outdated)
+    }
+
+    /// Stores messages in order up to the first failure, and counts them in `stored`. `None` only
+    /// counts.
     async fn store_originals(
         &self,
-        items: Vec<Original>,
+        items: Vec<Option<Original>>,
         stored: &mut usize,
     ) -> Result<(), ServiceError> {
         let mut published = Vec::new();
         for item in items {
             match item {
-                Original::Published(request) => published.push(request),
-                Original::Appended(topic, partition, batch) => {
+                None => {
+                    self.republish(std::mem::take(&mut published), stored).await?;
+                    *stored += 1;
+                }
+                Some(Original::Published(request)) => published.push(request),
+                Some(Original::Appended(topic, partition, batch)) => {
                     self.republish(std::mem::take(&mut published), stored).await?;
                     // The topic may have been created again with fewer partitions.
                     let partition = partition % self.partition_count(&topic);
@@ -263,6 +334,14 @@ impl Original {
         }
     }
 
+    /// Returns the key and the origin of a keyed message that a sink has rejected.
+    fn sink_origin(&self) -> Option<(Bytes, Origin)> {
+        let Self::Appended(topic, _, batch) = self else { return None };
+        let message = &batch.messages[0];
+        header(message, REDRIVEN_CONNECTOR)?;
+        message.key.clone().zip(redriven_from(message, topic))
+    }
+
     fn write(&self) -> Write {
         match self {
             Self::Published(request) => Write::publish(request),
@@ -302,11 +381,12 @@ fn restore_original(
     // A client may have forged the header, which must not give it access to system topics.
     let origin = origin.filter(|topic| !topic.is_system() || is_dead_letter_topic(topic));
     let origin = origin.ok_or_else(not_dead)?;
+    let from = first_position(&message, &origin);
     let id = derived_id("redriven", topic, partition, record);
     let Body::Message(Draft { mut envelope, payload }) = record.body()? else {
         let number = header(&message, ORIGIN_PARTITION).and_then(|number| number.parse().ok());
         let number = number.ok_or_else(not_dead)?;
-        restore_headers(&mut message.headers);
+        restore_headers(&mut message.headers, from.map(|text| Some(text.into())));
         let messages = vec![ExtendedMessage { id: Some(id), ..message }];
         let (writer, expected_offset, leader_epoch) = (None, None, None);
         let batch = AppendBatch { source, messages, writer, expected_offset, leader_epoch };
@@ -318,7 +398,7 @@ fn restore_original(
         priority: record.header().timing.priority,
         ..PublishOptions::default()
     };
-    restore_headers(&mut envelope.headers);
+    restore_headers(&mut envelope.headers, from);
     let draft = Draft { envelope: Envelope { id, sequence: None, ..envelope }, payload };
     Ok(Original::Published(PublishRequest { source, topic: origin, draft, terms }))
 }
@@ -331,26 +411,29 @@ fn derived_id(prefix: &str, topic: &TopicName, partition: u32, record: &Record) 
     id.parse().expect("hexadecimal digits form a valid message id")
 }
 
-/// The first header with this name, if its value is text.
-fn header<'a>(message: &'a ExtendedMessage, name: &str) -> Option<&'a str> {
-    let (_, value) = message.headers.iter().find(|(one, _)| one == name)?;
-    std::str::from_utf8(value.as_deref()?).ok()
+/// Returns the value of [`REDRIVEN_FROM`]. A message that fails again keeps its first position.
+fn first_position(letter: &ExtendedMessage, topic: &TopicName) -> Option<String> {
+    let (partition, offset) = redriven_from(letter, topic).or_else(|| {
+        let offset = Offset(header(letter, ORIGIN_OFFSET)?.parse().ok()?);
+        Some((header(letter, ORIGIN_PARTITION)?.parse().ok()?, offset))
+    })?;
+    Some(format!("{topic}/{partition}/{offset}"))
 }
 
 /// Renames the dead-letter headers that a redriven message keeps, and removes the others.
-fn restore_headers<V>(headers: &mut Vec<(String, V)>) {
+fn restore_headers<V>(headers: &mut Vec<(String, V)>, from: Option<V>) {
     headers.retain(|(name, _)| RENAMED_HEADERS.iter().all(|(_, new)| name != new));
     for (name, _) in &mut *headers {
         if let Some((_, new)) = RENAMED_HEADERS.iter().find(|(old, _)| name == old) {
             *name = (*new).to_owned();
         }
     }
-    headers.retain(|(name, _)| !name.starts_with(ORIGIN_PREFIX));
+    headers.retain(|(name, _)| !name.starts_with(ORIGIN_PREFIX) && name != REDRIVEN_FROM);
+    headers.extend(from.map(|position| (REDRIVEN_FROM.to_owned(), position)));
 }
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
     use sprawl_core::broker::log::{Header, Timing};
     use sprawl_core::ids::{EntryIndex, Epoch, PartitionId, Priority};
     use sprawl_core::time::WallTime;

@@ -4,6 +4,7 @@ import http.server
 import json
 import os
 import pty
+import re
 import select
 import signal
 import subprocess
@@ -16,6 +17,8 @@ from nodes import BINARIES, Node, wait_for
 
 LUHN = Path(__file__).parents[4] / "docs/guide/functions/luhn.wat"
 ENVIRONMENT = {k: v for k, v in os.environ.items() if not k.startswith("SPRAWL_")}
+# The sequences with which the line editor draws its prompt.
+PROMPT_CODES = re.compile(r"\x1b\[(\?20\d\d[hl]|\d*[CK])|\r(?=\x1b|$)")
 SIGNING_KEY = "the-signing-key-of-the-command-line-tests"
 
 
@@ -60,14 +63,23 @@ class Cli:
 class Terminal:
     """A process on a pseudo-terminal."""
 
-    def __init__(self, command):
+    def __init__(self, command, home):
+        variables = ENVIRONMENT | {"HOME": str(home), "TERM": "xterm"}
         self.master, slave = pty.openpty()
         # As the leader of the terminal's session, the process gets SIGINT for Ctrl-C.
         self.process = subprocess.Popen(
-            ["setsid", "--ctty", *command], stdin=slave, stdout=slave, stderr=slave, env=ENVIRONMENT
+            ["setsid", "--ctty", *command], stdin=slave, stdout=slave, stderr=slave, env=variables
         )
         os.close(slave)
         self.unread = b""
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self.process.kill()
+        self.process.wait()
+        os.close(self.master)
 
     def type(self, text):
         os.write(self.master, text.encode())
@@ -78,7 +90,7 @@ class Terminal:
             assert select.select([self.master], [], [], 30)[0], f"no {text!r} in {self.unread!r}"
             self.unread += os.read(self.master, 65536)
         before, _, self.unread = self.unread.partition(text.encode())
-        return before.decode().replace("\r\n", "\n")
+        return PROMPT_CODES.sub("", before.decode()).replace("\r\n", "\n")
 
 
 @pytest.fixture(scope="module")
@@ -107,15 +119,10 @@ def orders(cli):
 
 
 @pytest.fixture
-def shell(cli):
-    terminal = Terminal([*cli.command, "sql"])
-    try:
+def shell(cli, tmp_path):
+    with Terminal([*cli.command, "sql"], tmp_path) as terminal:
         terminal.expect("sql> ")
         yield terminal
-    finally:
-        terminal.process.kill()
-        terminal.process.wait()
-        os.close(terminal.master)
 
 
 def test_rows_keep_their_column_order_and_digits(cli, orders):
@@ -200,6 +207,44 @@ def test_shell_returns_to_the_prompt_after_errors_and_interrupts(cli, orders, sh
     assert shell.process.wait(30) == 0
 
 
+def test_shell_edits_a_statement_from_the_history_of_an_earlier_shell(cli, orders, shell, tmp_path):
+    shell.type(f"SELECT id FROM {orders}\nLIMIT 1;\n")
+    shell.expect("(1 row)")
+    assert (tmp_path / ".sprawl_sql_history").stat().st_mode & 0o077 == 0
+    with Terminal([*cli.command, "sql"], tmp_path) as later:
+        later.expect("sql> ")
+        up, left, backspace = "\x1b[A", "\x1b[D", "\x7f"
+        later.type(f"{up}{left}{backspace}2\n")
+        assert str(2**53 + 1) in later.expect("(2 rows)")
+
+
+@pytest.mark.parametrize("end", ["\r", "\r\n"])
+def test_line_ends_do_not_change_what_a_file_means(cli, orders, tmp_path, end):
+    cli.run("publish", "-t", orders, "--lines", stdin=f'{{"id":2}}{end}{{"id":3}}{end}')
+    script = f"-- small ones{end}SELECT COUNT(*) AS n FROM {orders} -- only{end}WHERE id < 9;{end}"
+    assert cli.json("sql", stdin=script) == [{"n": 3}]
+    assert cli.node.call("POST", "/sql", {"sql": script})["rows"] == [{"n": 3}]
+
+    clean = '// An order.\nsyntax = "proto3";\nmessage Order { int64 id = 1; }\n'
+    (tmp_path / "ORDER.PROTO").write_text(clean, newline=end)
+    [registered] = cli.json("schemas", "register", orders, tmp_path / "ORDER.PROTO")
+    for text in (clean, clean.replace("\n", end)):
+        body = {"schemaType": "PROTOBUF", "schema": text}
+        assert cli.node.call("POST", f"/registry/subjects/{orders}/versions", body) == registered
+    cli.run("schemas", "delete", orders, "--permanent")
+
+
+def test_rows_of_a_failed_table_come_with_a_notice(cli):
+    cli.publish("crowd", *({"id": number} for number in range(200)))
+    select = "SELECT id, COUNT(*) AS n FROM crowd GROUP BY id"
+    cli.run("sql", f"CREATE TABLE heads WITH (state_limit = '1KiB') AS {select}")
+    wait_for("the job to fail", lambda: cli.node.get("/jobs/heads")["status"] == "failed")
+    notice = cli.node.get("/tables/heads/rows")["stale"]
+    assert notice in cli.run("sql", "SELECT * FROM heads")[1]
+    assert notice in cli.run("jobs", "rows", "heads", "--output", "json")[1]
+    cli.run("jobs", "drop", "heads")
+
+
 def test_control_characters_do_not_reach_the_terminal(cli, shell):
     row = {"a\x1b[2J": "\x1b]0;title\x07\r\n\x9b\u202e", "nested": ["\x9b"], "z": "end"}
     cli.publish("hostile", row)
@@ -261,6 +306,8 @@ def test_connector_delivers_and_is_paused_and_deleted(cli, orders, webhook):
         orders,
         "paused",
     ]
+    [edited] = cli.json("connectors", "edit", "hook", "--config", '{"timeout_ms": "900"}')
+    assert (edited["config"]["timeout_ms"], edited["status"], edited["lag"]) == (900, "paused", 0)
     assert cli.json("connectors", "resume", "hook")[0]["status"] == "running"
     cli.run("connectors", "delete", "hook")
     assert cli.json("connectors") == [{"connectors": []}]

@@ -7,10 +7,12 @@ import json
 import select
 import socket
 import threading
-from http.server import BaseHTTPRequestHandler, HTTPServer
+from decimal import Decimal
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import boto3
 import botocore.config
+import duckdb
 import pytest
 from connector_calls import append, connector_flags, create, dead_reasons, wait_until
 from moto.server import ThreadedMotoServer
@@ -31,6 +33,8 @@ class Handler(BaseHTTPRequestHandler):
         body = self.rfile.read(int(self.headers["Content-Length"]))
         attempt = sum(earlier == body for _, earlier in self.server.requests)
         self.server.requests.append((self.headers, body))
+        if self.path == "/together" and json.loads(body)["offset"] < 4 and not attempt:
+            self.server.together.wait(30)
         self.send_response(json.loads(body)["payload"][attempt])
         self.send_header("Retry-After", "0")
         self.send_header("Location", f"http://{self.server.forbidden}/")
@@ -50,8 +54,9 @@ def forbidden():
 
 @pytest.fixture(scope="module")
 def webhook(forbidden):
-    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
         server.requests, server.forbidden = [], forbidden
+        server.together = threading.Barrier(4)
         threading.Thread(target=server.serve_forever, daemon=True).start()
         yield server
         server.shutdown()
@@ -77,11 +82,19 @@ def s3():
 def node(tmp_path_factory, webhook, s3, forbidden):
     """A node whose environment names the forbidden socket as its proxy and S3 endpoint."""
     folder = tmp_path_factory.mktemp("node")
-    allowed = [f"127.0.0.1:{webhook.server_port}", s3.meta.endpoint_url.removeprefix("http://")]
+    allowed = [
+        f"127.0.0.1:{webhook.server_port}",
+        s3.meta.endpoint_url.removeprefix("http://"),
+    ]
     flags = [*connector_flags(folder, allowed, **SECRETS), "--log-level", "trace"]
     with contextlib.ExitStack() as stack:
         with pytest.MonkeyPatch.context() as patch:
-            for variable in ("HTTP_PROXY", "http_proxy", "ALL_PROXY", "AWS_ENDPOINT_URL"):
+            for variable in (
+                "HTTP_PROXY",
+                "http_proxy",
+                "ALL_PROXY",
+                "AWS_ENDPOINT_URL",
+            ):
                 patch.setenv(variable, f"http://{forbidden}")
             for variable in ("NO_PROXY", "no_proxy"):
                 patch.delenv(variable, raising=False)
@@ -91,7 +104,12 @@ def node(tmp_path_factory, webhook, s3, forbidden):
 
 def s3_config(endpoint):
     keys = {"access_key_secret": "access", "secret_key_secret": "secret"}
-    return {"endpoint": endpoint, "bucket": "lake", "prefix": "raw/", "flush_interval_ms": 0} | keys
+    return {
+        "endpoint": endpoint,
+        "bucket": "lake",
+        "prefix": "raw/",
+        "flush_interval_ms": 0,
+    } | keys
 
 
 def assert_no_secret_or_body_is_shown(node):
@@ -101,6 +119,7 @@ def assert_no_secret_or_body_is_shown(node):
 
 
 def test_webhook_gets_signed_requests_and_rejections_are_dead_letters(node, webhook):
+    webhook.requests.clear()
     scripts = [[200], [503, 429, 307, 204], [400], [500, 500], [201]]
     append(node, node.create_topic("hook"), [(None, script) for script in scripts])
     url = f"http://127.0.0.1:{webhook.server_port}/"
@@ -113,8 +132,12 @@ def test_webhook_gets_signed_requests_and_rejections_are_dead_letters(node, webh
     ids = [headers["Idempotency-Key"] for headers, _ in webhook.requests]
     assert len(set(ids)) == len(set(zip(ids, offsets, strict=True))) == len(scripts)
     for headers, body in webhook.requests:
-        signed = f"{headers['webhook-id']}.{headers['webhook-timestamp']}.".encode() + body
-        signature = base64.b64encode(hmac.digest(SIGNING_KEY, signed, "sha256")).decode()
+        signed = (
+            f"{headers['webhook-id']}.{headers['webhook-timestamp']}.".encode() + body
+        )
+        signature = base64.b64encode(
+            hmac.digest(SIGNING_KEY, signed, "sha256")
+        ).decode()
         assert headers["webhook-signature"] == f"v1,{signature}"
     assert dead_reasons(node, "hook", 2) == [
         "the webhook answered with status 400",
@@ -123,19 +146,110 @@ def test_webhook_gets_signed_requests_and_rejections_are_dead_letters(node, webh
     assert_no_secret_or_body_is_shown(node)
 
 
+def test_concurrent_requests_keep_the_order_of_each_key(node, webhook):
+    """The first four requests are answered only once all of them have arrived."""
+    webhook.requests.clear()
+    scripts = [[503, 200] if n % 13 == 1 else [200] for n in range(40)]
+    append(
+        node,
+        node.create_topic("wide"),
+        [(str(n % 4), one) for n, one in enumerate(scripts)],
+    )
+    url = f"http://127.0.0.1:{webhook.server_port}/together"
+    config = {"url": url, "signing_secret": "signing", "concurrency": "4"}
+    create(node, "wide", "webhook_sink", "wide", config)
+    wait_until(node, "wide", messages=40, dead_letters=0)
+    assert not webhook.together.broken
+    offsets = [json.loads(body)["offset"] for _, body in webhook.requests]
+    expected = [n for n, script in enumerate(scripts) for _ in script]
+    assert sorted(offsets, key=lambda n: n % 4) == sorted(expected, key=lambda n: n % 4)
+
+
+def read_parquet(node, s3, folder, topic, count, **options):
+    """Writes a topic as Parquet, and returns the downloaded files as a relation of DuckDB."""
+    s3.create_bucket(Bucket=topic)
+    config = (
+        s3_config(s3.meta.endpoint_url)
+        | {"bucket": topic, "format": "parquet"}
+        | options
+    )
+    create(node, topic, "s3_sink", topic, config)
+    wait_until(node, topic, messages=count, dead_letters=0)
+    for one in s3.list_objects_v2(Bucket=topic)["Contents"]:
+        (folder / one["Key"]).parent.mkdir(parents=True, exist_ok=True)
+        content = s3.get_object(Bucket=topic, Key=one["Key"])["Body"].read()
+        (folder / one["Key"]).write_bytes(content)
+    database = duckdb.connect(config={"autoinstall_known_extensions": False})
+    database.execute("SET TimeZone = 'UTC'")
+    files = f"{folder}/raw/{topic}/**/*.parquet"
+    return database.read_parquet(files, hive_partitioning=True).order("_offset")
+
+
+def test_duckdb_reads_typed_columns_in_folders_by_time(node, s3, tmp_path):
+    fields = [
+        ("boolean", "true", "true"),
+        ("integer", "-7", "-7"),
+        ("bigint", "9007199254740993", "9007199254740993"),
+        ("real", "1.5", "1.5"),
+        ("double", "2", "2.0"),
+        ("decimal(24,2)", "-12345678901234567890.1", "-12345678901234567890.10"),
+        ("date", '"2026-02-01"', "2026-02-01"),
+        ("timestamp", "1767225600123.456", "2026-01-01 00:00:00.123456"),
+        ("timestamptz", '"2026-01-01T02:00:00+02:00"', "2026-01-01 00:00:00+00"),
+        ("text", '"caf\\u00e9"', "caf\u00e9"),
+        ("json", '{"a":[1]}', '{"a":[1]}'),
+    ]
+    row = "{" + ",".join(f'"c{n}":{one[1]}' for n, one in enumerate(fields)) + "}"
+    unfit = '{"c1":"many","c5":0.001,"other":1}'
+    times = ["2025-01-31T23:59:59Z", "2025-02-01T00:00:00Z"] * 2
+    pairs = zip([row, unfit, "text", None], times, strict=True)
+    messages = [
+        {"key": "k", "payload": payload, "create_time": at} for payload, at in pairs
+    ]
+    node.create_topic("typed")
+    node.call("POST", "/topics/typed/partitions/0/append", {"messages": messages})
+    columns = {f"c{n}": one[0] for n, one in enumerate(fields)}
+    options = {"columns": columns, "time_path": "dt=%Y-%m-%d/hr=%H"}
+    table = read_parquet(node, s3, tmp_path, "typed", 4, **options)
+
+    texts = table.select(", ".join(f"{name}::text" for name in columns)).fetchall()
+    assert texts == [tuple(one[2] for one in fields), *[(None,) * len(fields)] * 3]
+    assert table.select(
+        "dt::text, hr::int, _key, _deleted, _extra, _raw"
+    ).fetchall() == [
+        ("2025-01-31", 23, b"k", False, None, None),
+        ("2025-02-01", 0, b"k", False, unfit, None),
+        ("2025-01-31", 23, b"k", False, None, b"text"),
+        ("2025-02-01", 0, b"k", True, None, None),
+    ]
+    assert len(list(tmp_path.rglob("*.parquet"))) == 2
+
+
+def test_parquet_takes_its_columns_from_a_job(node, s3, tmp_path):
+    append(node, node.create_topic("prices"), [(None, '{"id":1,"price":19.99}')])
+    sql = "CREATE STREAM priced AS SELECT id, price FROM prices (id BIGINT, price DECIMAL(9,2))"
+    node.call("POST", "/sql", {"sql": sql})
+    table = read_parquet(node, s3, tmp_path, "priced", 1)
+    assert table.select("id, price, _extra").fetchall() == [(1, Decimal("19.99"), None)]
+
+
 def test_s3_has_every_offset_in_exactly_one_object(node, s3):
     append(node, node.create_topic("lake"), [(f"k{n}", {"n": n}) for n in range(300)])
     create(node, "lake", "s3_sink", "lake", s3_config(s3.meta.endpoint_url))
-    assert "NoSuchBucket" in wait_until(node, "lake", status="failed")["error"]
+    assert "NoSuchBucket" in wait_until(node, "lake", status="retrying")["error"]
     append(node, "lake", [("k0", None), (None, "two\nlines")])
     s3.create_bucket(Bucket="lake")
-    node.call("POST", "/connectors/lake/resume")
     wait_until(node, "lake", messages=302, dead_letters=0)
 
     names = [one["Key"] for one in s3.list_objects_v2(Bucket="lake")["Contents"]]
     ranges = [name.rsplit("-", 1)[0] for name in names]
-    assert ranges == [f"raw/lake/0/{0:020}-{299:020}", f"raw/lake/0/{300:020}-{301:020}"]
-    content = b"".join(s3.get_object(Bucket="lake", Key=name)["Body"].read() for name in names)
+    assert ranges == [
+        f"raw/lake/0/{0:020}-{299:020}",
+        f"raw/lake/0/{300:020}-{301:020}",
+    ]
+    content = b"".join(
+        s3.get_object(Bucket="lake", Key=name)["Body"].read() for name in names
+    )
     lines = [json.loads(line) for line in content.splitlines()]
     assert [line["offset"] for line in lines] == list(range(302))
     assert (lines[7]["key"], lines[7]["payload"]) == ("k7", {"n": 7})

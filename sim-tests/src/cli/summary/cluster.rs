@@ -46,6 +46,7 @@ pub(super) struct ClusterSummary {
     mqtt: WorkloadCounts,
     streams: WorkloadCounts,
     schemas: WorkloadCounts,
+    connectors: WorkloadCounts,
     backups: WorkloadCounts,
     /// The number of runs with two or more added workloads.
     combined: u64,
@@ -173,12 +174,13 @@ impl ClusterSummary {
         for limit in &outcome.limits_reached {
             *self.limits_reached.entry(limit.clone()).or_insert(0) += 1;
         }
+        self.connectors.add(&outcome.connectors);
         self.schemas.add(&outcome.schemas);
         self.backups.add(&outcome.backups);
         self.combined += u64::from(outcome.workloads >= 2);
     }
 
-    fn workloads(&self) -> [(&'static str, &WorkloadCounts); 8] {
+    fn workloads(&self) -> [(&'static str, &WorkloadCounts); 9] {
         let Self { groups, security, kafka, mqtt, streams, schemas, .. } = self;
         [
             ("groups", groups),
@@ -188,6 +190,7 @@ impl ClusterSummary {
             ("mqtt", mqtt),
             ("streams", streams),
             ("schemas", schemas),
+            ("connectors", &self.connectors),
             ("backups", &self.backups),
         ]
     }

@@ -5,6 +5,8 @@
 
 mod addresses;
 mod backups;
+mod connectors;
+mod connectors_plan;
 mod endpoints;
 mod event;
 mod faults;
@@ -117,6 +119,8 @@ pub(crate) struct Outcome {
     pub(crate) limits_reached: Vec<String>,
     /// How often each event of a `--schemas` plan occurred.
     pub(crate) schemas: Vec<(&'static str, u64)>,
+    /// How often each event of a `--connectors` plan occurred.
+    pub(crate) connectors: Vec<(&'static str, u64)>,
     /// How often each event of a `--backups` plan occurred.
     pub(crate) backups: Vec<(&'static str, u64)>,
     /// The number of workloads beside the ordinary one.
@@ -207,6 +211,7 @@ where
     let ran = crate::panics::catch(&findings, || {
         runtime.block_on(run_on_own_node(run_world(findings.clone(), observer.clone())))
     });
+    sprawl_connectors::set_outside_systems(None);
     let (mut outcome, stats) = ran.unwrap_or_default();
     (outcome.chain, outcome.events) = observer.chain();
     (outcome.raft, outcome.compared) = observer.counts();

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::connectors_plan::ConnectorsPlan;
 use super::event::{CLASSES, Event};
 use super::groups_plan::GroupsPlan;
 use super::kafka_plan::KafkaPlan;
@@ -159,6 +160,9 @@ pub(crate) struct ClusterPlan {
     /// The clients of the schema registry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) schemas: Option<SchemasPlan>,
+    /// The connectors, and their outside systems.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) connectors: Option<ConnectorsPlan>,
     pub(crate) chaos_ms: u64,
     pub(crate) faults: Vec<ClusterFault>,
     /// The faults that begin when the others heal, and last until the healthy nodes progress.
@@ -248,6 +252,7 @@ impl ClusterPlan {
             streams: None,
             lasting: Vec::new(),
             schemas: None,
+            connectors: None,
             chaos_ms: CHAOS_MS,
             faults: if calm { Vec::new() } else { faults(seed) },
         };
@@ -395,6 +400,8 @@ impl ClusterPlan {
             ("/streams/skew_ms", 0),
             ("/streams/aimed_percent", 0),
             ("/schemas/clients", 1),
+            ("/connectors/failure_percent", 0),
+            ("/connectors/aimed_percent", 0),
             ("/link/tail_permille", 0),
             ("/link/loss_permille", 0),
             ("/link/duplicate_permille", 0),
@@ -413,6 +420,7 @@ impl ClusterPlan {
             "/mqtt/pause_ms",
             "/streams/pause_ms",
             "/schemas/pause_ms",
+            "/connectors/pause_ms",
         ],
     };
 

@@ -103,6 +103,13 @@ pub(crate) const FEATURES: &[Feature] = &[
         is_on: |plan| plan.streams.is_some(),
     },
     Feature {
+        name: "connectors",
+        help: "Add the workers of a source and two sinks, with simulated outside systems",
+        percent: 12,
+        enable: ClusterPlan::with_connectors,
+        is_on: |plan| plan.connectors.is_some(),
+    },
+    Feature {
         name: "schemas",
         help: "Add clients of the schema registry, and topics that require schemas",
         percent: 25,
@@ -220,9 +227,10 @@ impl ClusterPlan {
 
     /// Returns the number of workloads that run beside the ordinary one.
     pub(crate) fn workloads(&self) -> u64 {
-        let Self { groups, security, kafka, mqtt, streams, schemas, .. } = self;
+        let Self { groups, security, kafka, mqtt, streams, schemas, connectors, .. } = self;
         let protocols = [kafka.is_some(), mqtt.is_some(), schemas.is_some()];
-        let others = [groups.is_some(), security.is_some(), streams.is_some()];
+        let others =
+            [groups.is_some(), security.is_some(), streams.is_some(), connectors.is_some()];
         protocols.into_iter().chain(others).map(u64::from).sum()
     }
 
@@ -236,6 +244,7 @@ impl ClusterPlan {
             self.kafka.as_mut().map(|one| &mut one.pause_ms),
             self.mqtt.as_mut().map(|one| &mut one.pause_ms),
             self.streams.as_mut().map(|one| &mut one.pause_ms),
+            self.connectors.as_mut().map(|one| &mut one.pause_ms),
             self.schemas.as_mut().map(|one| &mut one.pause_ms),
         ];
         pauses.into_iter().flatten().for_each(|pause_ms| *pause_ms *= sharers);

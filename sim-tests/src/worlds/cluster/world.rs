@@ -7,6 +7,7 @@ use std::time::Duration;
 use madsim::runtime::Handle;
 
 use super::backups::BackupWorkload;
+use super::connectors::ConnectorsWorkload;
 use super::endpoints::Endpoints;
 use super::groups::GroupWorkload;
 use super::kafka::KafkaWorkload;
@@ -67,6 +68,7 @@ pub(super) struct World {
     pub(super) kafka: Option<KafkaWorkload>,
     pub(super) mqtt: Option<MqttWorkload>,
     pub(super) streams: Option<StreamsWorkload>,
+    pub(super) connectors: Option<ConnectorsWorkload>,
     pub(super) schemas: Option<SchemasWorkload>,
     pub(super) backups: Option<BackupWorkload>,
     pub(super) replicas: ReplicaChecker,
@@ -146,6 +148,10 @@ impl World {
             let (endpoints, findings) = (endpoints.clone(), findings.clone());
             StreamsWorkload::new((streams, plan.seed), endpoints, findings, observer.clone())
         });
+        let connectors = plan.connectors.as_ref().map(|connectors| {
+            let (endpoints, findings) = (endpoints.clone(), findings.clone());
+            ConnectorsWorkload::new((connectors, plan.seed), endpoints, findings, observer.clone())
+        });
         let schemas = plan.schemas.as_ref().map(|schemas| {
             let (endpoints, findings) = (endpoints.clone(), findings.clone());
             SchemasWorkload::new((schemas, plan.seed), endpoints, findings, observer.clone())
@@ -167,6 +173,7 @@ impl World {
             kafka,
             mqtt,
             streams,
+            connectors,
             schemas,
             backups: None,
             replicas,
@@ -277,6 +284,7 @@ impl World {
         self.kafka.iter().for_each(KafkaWorkload::start);
         self.mqtt.iter().for_each(MqttWorkload::start);
         self.streams.iter().for_each(StreamsWorkload::start);
+        self.connectors.iter().for_each(ConnectorsWorkload::start);
         self.schemas.iter().for_each(SchemasWorkload::start);
         self.backups = self.plan.backups.then(|| BackupWorkload::start(self));
     }
@@ -407,6 +415,8 @@ impl World {
         self.outcome.kafka = self.kafka.iter().flat_map(KafkaWorkload::finish).collect();
         self.outcome.mqtt = self.mqtt.iter().flat_map(MqttWorkload::finish).collect();
         self.outcome.streams = self.streams.iter().flat_map(StreamsWorkload::finish).collect();
+        self.outcome.connectors =
+            self.connectors.iter().flat_map(ConnectorsWorkload::finish).collect();
         self.outcome.schemas = self.schemas.iter().flat_map(SchemasWorkload::finish).collect();
         self.outcome.backups = self.backups.iter().flat_map(BackupWorkload::finish).collect();
         self.outcome.workloads = self.plan.workloads();

@@ -67,17 +67,18 @@ pub(super) const MEMBERS: [(&str, &[&str]); 23] = [
     ("server/schemas", &[]),
     ("server/service", &["connectors", "core", "io", "schemas", "server-formats", "server-host"]),
     ("server/sql", &["core", "server-formats"]),
-    ("sim-tests", &["core", "io", "server"]),
+    ("sim-tests", &["connectors", "core", "io", "server"]),
     ("tools/bench", &["core", "io", "launcher", "server"]),
     ("tools/launcher", &[]),
     ("tools/tidy", &[]),
 ];
 /// The members that no simulation links.
-pub(super) const UNSIMULATED_MEMBERS: [&str; 5] =
-    [SDK, "server/connectors", "server/ctl", "server/grpc", "tools/launcher"];
+pub(super) const UNSIMULATED_MEMBERS: [&str; 4] =
+    [SDK, "server/ctl", "server/grpc", "tools/launcher"];
 /// The crates that core may use: encoding, compression, hashing, cryptography, dates, seeded
 /// randomness and persistent collections. None of them does I/O.
-const CORE_ALLOWED: [&str; 20] = [
+const CORE_ALLOWED: [&str; 24] = [
+    "bigdecimal",
     "bincode",
     "bytes",
     "chacha20poly1305",
@@ -86,8 +87,11 @@ const CORE_ALLOWED: [&str; 20] = [
     "hkdf",
     "hmac",
     "imbl",
+    "jiff",
     "lz4_flex",
     "rand_chacha",
+    "regex-automata",
+    "regex-syntax",
     "serde",
     "serde_json",
     "sha2",
@@ -109,7 +113,7 @@ const NEVER_SIMULATED: [&str; 11] = [
     "aws-sdk-s3",
     "rustix",
     "sprawl-client",
-    "sprawl-connectors",
+    "tokio-postgres",
     "sprawl-proto",
     "sprawl-launcher",
     "sprawl-server-ctl",

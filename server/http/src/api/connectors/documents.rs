@@ -3,7 +3,9 @@
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use sprawl_server_formats::duration;
-use sprawl_server_jobs::connectors::{ConnectorInfo, ConnectorStatus, NewConnector};
+use sprawl_server_jobs::connectors::{
+    ConnectorChanges, ConnectorInfo, ConnectorStatus, NewConnector,
+};
 use utoipa::ToSchema;
 
 use crate::api::owners::{Suspension, owner_fields};
@@ -28,6 +30,17 @@ pub(super) struct ConnectorDefinition {
     dead_letter_topic: Option<String>,
 }
 
+/// The changes to a connector. Omitted fields stay as they are.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ConnectorEdit {
+    /// The options to replace. `null` restores the default of an option.
+    #[schema(value_type = Option<Object>)]
+    config: Option<Box<RawValue>>,
+    /// The topic for messages that cannot be transferred.
+    dead_letter_topic: Option<String>,
+}
+
 /// A connector, with its progress.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Connector {
@@ -38,6 +51,8 @@ pub(super) struct Connector {
     kind: String,
     /// The topic that a sink reads, or that a source writes.
     topic: String,
+    /// The topic that a sink reads, or the topic of each table of a source.
+    topics: Vec<String>,
     /// The settings of the type, with their defaults. Empty unless the client is a monitor.
     #[schema(value_type = Object)]
     config: Box<RawValue>,
@@ -86,6 +101,12 @@ impl From<ConnectorDefinition> for NewConnector {
     }
 }
 
+impl From<ConnectorEdit> for ConnectorChanges {
+    fn from(ConnectorEdit { config, dead_letter_topic }: ConnectorEdit) -> Self {
+        Self { config: config.map(|json| json.get().to_owned()), dead_letter_topic }
+    }
+}
+
 impl From<ConnectorInfo> for Connector {
     fn from(info: ConnectorInfo) -> Self {
         let (owner, suspension, rate_quotas) = owner_fields(&info.ownership);
@@ -93,6 +114,7 @@ impl From<ConnectorInfo> for Connector {
             name: info.name,
             kind: info.kind,
             topic: info.topic.to_string(),
+            topics: info.topics.iter().map(ToString::to_string).collect(),
             config: RawValue::from_string(info.config).unwrap_or_default(),
             start: info.starts_at_latest.map(|latest| if latest { "latest" } else { "earliest" }),
             dead_letter_topic: info.dead_letter_topic.to_string(),

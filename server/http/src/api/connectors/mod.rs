@@ -1,4 +1,4 @@
-//! /connectors: creates, lists, describes, pauses, resumes and deletes connectors.
+//! /connectors: creates, lists, describes, edits, pauses, resumes and deletes connectors.
 
 mod documents;
 
@@ -15,12 +15,15 @@ use crate::api::codec::query::{NoQuery, PathParam, Query};
 use crate::api::codec::{body, decode};
 use crate::api::{ApiState, json};
 use crate::problem::{Problem, ProblemDocument};
-use documents::{Connector, ConnectorDefinition, ConnectorList};
+use documents::{Connector, ConnectorDefinition, ConnectorEdit, ConnectorList};
 
 pub(super) fn routes() -> Router<ApiState> {
     Router::new()
         .route("/connectors", get(list_connectors).post(create_connector))
-        .route("/connectors/{name}", get(get_connector).delete(delete_connector))
+        .route(
+            "/connectors/{name}",
+            get(get_connector).patch(edit_connector).delete(delete_connector),
+        )
         .route("/connectors/{name}/pause", post(pause_connector))
         .route("/connectors/{name}/take-ownership", post(take_connector))
         .route("/connectors/{name}/resume", post(resume_connector))
@@ -32,6 +35,7 @@ pub(super) fn routes() -> Router<ApiState> {
     list_connectors,
     create_connector,
     get_connector,
+    edit_connector,
     delete_connector,
     pause_connector,
     take_connector,
@@ -105,6 +109,31 @@ async fn get_connector(
     _: NoQuery,
 ) -> Result<Response, Problem> {
     let info = connectors.describe_connector(&caller, &name).await?;
+    Ok(json(StatusCode::OK, &Connector::from(info)))
+}
+
+/// Changes the settings of a connector. It keeps its position, and tries again if it had failed.
+#[utoipa::path(
+    patch, path = "/connectors/{name}", tag = "connectors",
+    params(("name" = String, Path, description = "Connector name")),
+    request_body = ConnectorEdit,
+    responses(
+        (status = 200, description = "The connector", body = Connector),
+        (status = 404, description = "The connector does not exist", body = ProblemDocument),
+        (status = 409, description = "The connector changed meanwhile", body = ProblemDocument),
+        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+    )
+)]
+async fn edit_connector(
+    State(service): State<Service>,
+    State(connectors): State<Connectors>,
+    caller: Caller,
+    PathParam(name): PathParam,
+    _: NoQuery,
+    request: Request,
+) -> Result<Response, Problem> {
+    let edit: ConnectorEdit = decode::parse(&body::read(&service, request).await?.bytes)?;
+    let info = connectors.update_connector(&caller, &name, &edit.into()).await?;
     Ok(json(StatusCode::OK, &Connector::from(info)))
 }
 

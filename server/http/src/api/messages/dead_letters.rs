@@ -28,6 +28,10 @@ pub(crate) struct Redrive {
 pub(crate) struct Redriven {
     /// Number of messages that were republished and removed from the dead-letter topic.
     redriven: usize,
+    /// Number of those that were only removed: dead letters of sinks whose keys have newer
+    /// messages in a compacted topic. Omitted if none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    outdated: Option<usize>,
     /// Number of messages left in the dead-letter topic.
     left: u64,
     /// Number of those that were passed over because their topics are gone. Omitted if none.
@@ -71,6 +75,7 @@ pub(crate) async fn redrive(
     let skipped = Some(outcome.skipped).filter(|count| *count > 0);
     let missing_topics =
         skipped.map(|_| outcome.missing_topics.iter().map(ToString::to_string).collect());
+    let outdated = Some(outcome.outdated).filter(|count| *count > 0);
     let (redriven, left) = (outcome.redriven, outcome.remaining);
-    Ok(json(StatusCode::OK, &Redriven { redriven, left, skipped, missing_topics }))
+    Ok(json(StatusCode::OK, &Redriven { redriven, outdated, left, skipped, missing_topics }))
 }

@@ -44,22 +44,12 @@ pub(super) async fn findings(state: &ApiState, caller: &Caller) -> Vec<HealthFin
     let failing = state.backups.failing_schedules().into_iter().map(|name| name.to_string());
     let backups = HealthFinding::listing(HealthCode::BackupsFailing, "backups", text, failing);
     let found = jobs.into_iter().chain(mirrors).chain(stuck).chain(backups);
-    #[cfg(not(madsim))]
-    let found = found.chain(check_connectors(state));
-    found.collect()
+    found.chain(check_connectors(state)).collect()
 }
 
-#[cfg(not(madsim))]
 fn check_connectors(state: &ApiState) -> Option<HealthFinding> {
-    let metrics = state.connectors.connector_metrics();
-    let (failed, retrying) = (metrics.failed, metrics.retrying);
-    (failed + retrying > 0).then(|| HealthFinding {
-        code: HealthCode::ConnectorsFailing,
-        subject: "connectors",
-        severity: sprawl_server_service::cluster::health::Severity::Warning,
-        detail: format!(
-            "{failed} connectors have failed, and {retrying} are retrying; `sprawlctl connectors` \
-             shows their errors"
-        ),
-    })
+    let failing = state.connectors.failing_connectors().into_iter();
+    let failing = failing.map(|(name, reason)| format!("{name} ({reason})"));
+    let text = ("connectors have failed or are retrying", "`sprawlctl connectors` lists them");
+    HealthFinding::listing(HealthCode::ConnectorsFailing, "connectors", text, failing)
 }

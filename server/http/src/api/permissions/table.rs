@@ -74,6 +74,10 @@ pub(super) const ROUTES: &[(&str, &str, Permission)] = &[
     ("PUT", "/functions/{name}", Admin),
     ("DELETE", "/functions/{name}", Admin),
     // Schema registry
+    ("GET", "/registry/", Authenticated),
+    ("GET", "/registry/schemas", Authenticated),
+    ("GET", "/registry/schemas/guids/{guid}", DescribeTopic),
+    ("GET", "/registry/subjects/{subject}/metadata", DescribeTopic),
     ("GET", "/registry/schemas/types", Authenticated),
     ("GET", "/registry/schemas/ids/{id}", DescribeTopic),
     ("GET", "/registry/schemas/ids/{id}/schema", DescribeTopic),
@@ -105,6 +109,7 @@ pub(super) const ROUTES: &[(&str, &str, Permission)] = &[
     ("GET", "/connectors", Authenticated),
     ("POST", "/connectors", Admin),
     ("GET", "/connectors/{name}", DescribeTopic),
+    ("PATCH", "/connectors/{name}", Admin),
     ("DELETE", "/connectors/{name}", Admin),
     ("POST", "/connectors/{name}/pause", Admin),
     ("POST", "/connectors/{name}/take-ownership", Admin),

@@ -59,6 +59,7 @@ struct Call {
 struct Fixture {
     member: String,
     ack_token: Value,
+    guid: String,
     /// The node's own URL, so that a mirror contacts no other address.
     source: String,
 }
@@ -77,11 +78,12 @@ impl Fixture {
         });
         let schema = json!({"schema": "\"long\""});
         admin.expect(200, "POST /registry/subjects/orders-key/versions", schema);
+        let guid = admin.get("/registry/schemas/ids/1")["guid"].as_str().expect("text").to_owned();
         admin.node.token_with(json!({"name": "sample"}));
         let user = json!({"name": "sample", "password": "a long password", "roles": []});
         admin.expect(201, "POST /auth/users", user);
         admin.expect(201, "POST /quotas", json!({"name": "sample", "max_topics": 1_000}));
-        Self { member, ack_token, source: format!("http://{}", admin.node.address) }
+        Self { member, ack_token, guid, source: format!("http://{}", admin.node.address) }
     }
 
     fn path(&self, method: &str, template: &str) -> String {
@@ -103,6 +105,7 @@ impl Fixture {
             ("{name}", if is_job { "orders" } else { "sample" }),
             ("{subject}", "orders-value"),
             ("{version}", "1"),
+            ("{guid}", self.guid.as_str()),
             ("{client_id}", "sample"),
             ("{file}", "licenses.txt"),
         ];
@@ -162,6 +165,7 @@ impl Fixture {
                 let config = json!({"url": "http://127.0.0.1:1/", "signing_secret": "key"});
                 json!({"name": "new", "type": "webhook_sink", "topic": "orders", "config": config})
             }
+            "/connectors/{name}" => json!({"config": {"timeout_ms": 1_000}}),
             "/mirrors" => json!({"name": "new", "source": [self.source], "topics": ["other"]}),
             "/mirrors/{name}" => json!({"topics": ["other"]}),
             "/mirrors/{name}/promote" => json!({"force": true}),

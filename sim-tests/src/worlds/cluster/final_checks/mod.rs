@@ -3,6 +3,7 @@
 
 mod backlog;
 mod backup_restores;
+mod connectors_drain;
 mod converges;
 mod copies_are_made;
 mod copies_are_refused;
@@ -63,6 +64,7 @@ pub(super) async fn run(world: &mut World) {
     transactions_end::stop_workload(world).await;
     sessions_drain::stop_workload(world).await;
     jobs_drain::stop_workload(world).await;
+    connectors_drain::stop_workload(world).await;
     groups_settle::drain_workload(world).await;
     backup_restores::await_last_backup(world).await;
     operations_finish::await_clients(world).await;

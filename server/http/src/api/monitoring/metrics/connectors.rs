@@ -15,6 +15,8 @@ impl MetricWriter {
         self.counter("sprawl_connector_messages", help, metrics.messages);
         let help = "Messages that connectors sent to a dead-letter topic";
         self.counter("sprawl_connector_dead_letters", help, metrics.dead_letters);
+        let help = "Redriven messages that sinks passed over as outdated or already written";
+        self.counter("sprawl_connector_outdated_messages", help, metrics.outdated);
         let help = "Failed attempts of connectors";
         self.counter("sprawl_connector_errors", help, metrics.errors);
     }

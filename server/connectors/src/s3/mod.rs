@@ -1,8 +1,13 @@
-//! The S3 sink: one NDJSON object per batch.
+//! The S3 sink: one NDJSON or Parquet object for each batch and period of time.
 //!
 //! It does not use the archive's client, which takes proxies and credentials from the node's
 //! environment.
 
+mod parquet_column;
+mod parquet_file;
+mod time_path;
+
+use std::collections::BTreeMap;
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -14,15 +19,17 @@ use aws_sdk_s3::error::{ProvideErrorMetadata as _, SdkError};
 use aws_sdk_s3::operation::put_object::PutObjectError;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use md5::{Digest as _, Md5};
 use serde::{Deserialize, Deserializer, Serialize};
+use sprawl_core::streams::RowType;
 use sprawl_io::archive::s3::direct_client;
 use sprawl_io::archive::s3_layout::check_virtual_host;
 use tracing::Dispatch;
 use tracing::instrument::WithSubscriber as _;
 
 use crate::allow_list::Destination;
-use crate::batch::{Rejection, SinkBatch};
+use crate::batch::{Rejection, SinkBatch, SinkMessage};
 use crate::connector::{Connector, ConnectorFuture, ConnectorIdentity};
 use crate::envelope;
 use crate::environment::Environment;
@@ -30,11 +37,16 @@ use crate::error::{ConfigError, ConnectorError, check_range, root_cause};
 use crate::http_url::HttpUrl;
 use crate::secrets::{Secret, SecretName, Secrets};
 use crate::tls::{self, CaPem};
+use parquet_column::DeclaredType;
+use parquet_file::ParquetLayout;
+use time_path::TimePath;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(120);
 const FLUSH_INTERVAL_MS_MAX: u64 = 3_600_000;
 const PREFIX_BYTES_MAX: usize = 512;
+/// The number of a batch's objects that are uploaded at the same time.
+const UPLOADS_MAX: usize = 8;
 /// The endings of bucket names for which the SDK chooses another host than the endpoint.
 const SPECIAL_BUCKET_SUFFIXES: [&str; 3] = ["--x-s3", "--xa-s3", "--op-s3"];
 
@@ -57,9 +69,22 @@ pub struct S3SinkConfig {
     ca_pem: Option<CaPem>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) addressing: Option<Addressing>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    format: Option<Format>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    time_path: Option<TimePath>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    columns: BTreeMap<String, DeclaredType>,
     /// The bucket's own host under virtual addressing. Validation sets it.
     #[serde(skip)]
     virtual_host: OnceLock<Destination>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Format {
+    Ndjson,
+    Parquet,
 }
 
 /// The place of the bucket's name in a URL.
@@ -106,12 +131,33 @@ impl S3SinkConfig {
                 "prefix must have at most {PREFIX_BYTES_MAX} bytes, no control characters, and no \
                  segment that is '.' or '..'"
             )
+        } else if !self.columns.is_empty() && !self.is_parquet() {
+            "columns applies only to format parquet".to_owned()
         } else {
             self.resolve_virtual_host()?;
+            parquet_file::check_names(&self.columns)?;
             let allowed = 0..=FLUSH_INTERVAL_MS_MAX;
             return check_range("flush_interval_ms", self.flush_interval_ms, allowed);
         };
         Err(ConfigError::Invalid(reason))
+    }
+
+    pub(crate) fn is_parquet(&self) -> bool {
+        self.format == Some(Format::Parquet)
+    }
+
+    pub(crate) fn needs_level_9(&self) -> bool {
+        self.format.is_some() || self.time_path.is_some()
+    }
+
+    /// Refuses an edit after which the batch in progress could have two names in one place.
+    pub(crate) fn check_edit(&self, new: &Self) -> Result<(), ConfigError> {
+        let is_renamed = self.is_parquet() != new.is_parquet() || self.time_path != new.time_path;
+        if is_renamed && (&self.bucket, &self.prefix) == (&new.bucket, &new.prefix) {
+            let reason = "format and time_path can change only together with prefix or bucket";
+            return Err(ConfigError::invalid(reason));
+        }
+        Ok(())
     }
 
     fn resolve_virtual_host(&self) -> Result<(), ConfigError> {
@@ -147,6 +193,16 @@ pub(crate) struct S3Sink {
     environment: Environment,
     /// The client, and the keys that it was created with.
     client: Option<(Client, [Secret; 2])>,
+    fields: Option<RowType>,
+}
+
+/// The encoded messages of one batch and period.
+struct Object {
+    /// The expanded `time_path` with a final slash, or nothing.
+    period: String,
+    body: Vec<u8>,
+    /// The `Content-MD5`, which buckets with Object Lock require.
+    digest: String,
 }
 
 impl S3Sink {
@@ -155,7 +211,7 @@ impl S3Sink {
         identity: &ConnectorIdentity,
         environment: Environment,
     ) -> Self {
-        Self { config, connector_id: identity.id, environment, client: None }
+        Self { config, connector_id: identity.id, environment, client: None, fields: None }
     }
 
     async fn client(&mut self) -> Result<Client, ConnectorError> {
@@ -177,16 +233,26 @@ impl S3Sink {
         let SinkBatch { topic, partition, first_offset, last_offset, .. } = batch;
         let S3SinkConfig { bucket, prefix, .. } = &self.config;
         // The id keeps a topic that was created again from overwriting the objects of the old one.
-        let range = format!("{first_offset:020}-{last_offset:020}");
-        let name = format!("{prefix}{topic}/{partition}/{range}-{:016x}.ndjson", self.connector_id);
-        let batch = batch.clone();
-        let (body, digest) = tokio::task::spawn_blocking(move || encode(&batch))
-            .await
-            .map_err(|error| ConnectorError::retryable(error.to_string()))?;
-        let put = client.put_object().bucket(bucket).key(name).content_md5(digest);
-        let put = put.content_type("application/x-ndjson").body(body.into());
-        // The SDK's debug logs hold the access key, and its trace logs the body.
-        put.send().with_subscriber(Dispatch::none()).await.map_err(|error| upload_error(&error))?;
+        let range = format!("{first_offset:020}-{last_offset:020}-{:016x}", self.connector_id);
+        let (extension, content_type) = match self.config.is_parquet() {
+            true => ("parquet", "application/vnd.apache.parquet"),
+            false => ("ndjson", "application/x-ndjson"),
+        };
+        let (batch, config, fields) = (batch.clone(), self.config.clone(), self.fields.clone());
+        let encoded = tokio::task::spawn_blocking(move || encode(&batch, &config, fields.as_ref()));
+        let objects =
+            encoded.await.map_err(|error| ConnectorError::retryable(error.to_string()))??;
+        let upload = |Object { period, body, digest }| {
+            // Query engines expect the files directly in the folder of their period.
+            let separator = if period.is_empty() { '/' } else { '-' };
+            let name = format!("{prefix}{topic}/{period}{partition}{separator}{range}.{extension}");
+            let put = client.put_object().bucket(bucket).key(name).content_md5(digest);
+            let put = put.content_type(content_type).body(body.into());
+            // The SDK's debug logs hold the access key, and its trace logs the body.
+            put.send().with_subscriber(Dispatch::none())
+        };
+        let mut uploads = stream::iter(objects).map(upload).buffer_unordered(UPLOADS_MAX);
+        while uploads.try_next().await.map_err(|error| upload_error(&error))?.is_some() {}
         Ok(Vec::new())
     }
 }
@@ -195,17 +261,43 @@ impl Connector for S3Sink {
     fn write<'a>(&'a mut self, batch: &'a SinkBatch) -> ConnectorFuture<'a, Vec<Rejection>> {
         Box::pin(self.write_batch(batch))
     }
+
+    fn set_columns(&mut self, columns: Option<RowType>) {
+        self.fields = columns;
+    }
 }
 
-/// Returns the object, and its `Content-MD5`, which buckets with Object Lock require.
-fn encode(batch: &SinkBatch) -> (Vec<u8>, String) {
-    let mut body = String::new();
+/// Divides a batch by the times of its messages, so that a repeat gives the same objects.
+fn encode(
+    batch: &SinkBatch,
+    config: &S3SinkConfig,
+    fields: Option<&RowType>,
+) -> Result<Vec<Object>, ConnectorError> {
+    let mut periods = BTreeMap::<String, Vec<&SinkMessage>>::new();
     for message in &batch.messages {
+        let period = config.time_path.as_ref().map(|path| path.folder(message.timestamp_ms));
+        periods.entry(period.unwrap_or_default()).or_default().push(message);
+    }
+    let layout = config.is_parquet().then(|| ParquetLayout::new(fields, &config.columns));
+    let objects = periods.into_iter().map(|(period, messages)| {
+        let body = match &layout {
+            Some(layout) => layout.encode(batch.partition, &messages).map_err(|error| {
+                ConnectorError::fatal(format!("cannot encode a Parquet file: {error}"))
+            })?,
+            None => encode_lines(batch, &messages),
+        };
+        Ok(Object { period, digest: STANDARD.encode(Md5::digest(&body)), body })
+    });
+    objects.collect()
+}
+
+fn encode_lines(batch: &SinkBatch, messages: &[&SinkMessage]) -> Vec<u8> {
+    let mut body = String::new();
+    for message in messages {
         envelope::append(&mut body, batch, message);
         body.push('\n');
     }
-    let digest = STANDARD.encode(Md5::digest(&body));
-    (body.into_bytes(), digest)
+    body.into_bytes()
 }
 
 async fn new_client(config: &S3SinkConfig, [access_key, secret_key]: &[Secret; 2]) -> Client {
@@ -236,7 +328,7 @@ fn upload_error(error: &SdkError<PutObjectError>) -> ConnectorError {
     let code = error.code().unwrap_or("no error code");
     let reason = format!("S3 answered with status {status} ({code})");
     match (status, code) {
-        (_, "NoSuchBucket") => ConnectorError::fatal(format!("{reason}; create the bucket")),
+        (_, "NoSuchBucket") => ConnectorError::retryable(format!("{reason}; create the bucket")),
         (301, _) | (_, "AuthorizationHeaderMalformed") => {
             ConnectorError::fatal(format!("{reason}; check the endpoint and the region"))
         }

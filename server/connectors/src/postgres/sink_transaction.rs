@@ -1,0 +1,153 @@
+//! The statements of one attempt to write a batch, and the classification of rejected rows.
+//!
+//! An attempt is one transaction, so readers never see the older rows that a repeat passes through.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::StreamExt as _;
+use futures_util::future::join;
+use futures_util::stream::FuturesOrdered;
+use tokio_postgres::Statement;
+use tokio_postgres::error::{DbError, SqlState};
+use tokio_postgres::types::Type;
+
+use super::row::{RowStatement, RowWrite};
+use super::session::{Session, TextParameter, is_row_error, timed};
+use super::table::{Table, quote};
+use crate::batch::Rejection;
+use crate::error::{ConnectorError, one_line};
+
+/// Checks deferred constraints now, while the transaction can still continue.
+const CHECK_CONSTRAINTS: &str = "SET CONSTRAINTS ALL IMMEDIATE";
+
+/// The result of an attempt, which takes effect when the caller commits.
+#[derive(Default)]
+pub(super) struct Attempt {
+    /// The offsets that must not be written again.
+    pub(super) written: Vec<u64>,
+    pub(super) rejections: Vec<Rejection>,
+    /// The first offset that has to wait, and the reason. The reason quotes no value.
+    pub(super) obstacle: Option<(u64, String)>,
+}
+
+/// Rows with their prepared statements.
+pub(super) struct RowWriter<'a> {
+    session: &'a Session,
+    rows: &'a [RowWrite],
+    statements: BTreeMap<&'a RowStatement, Statement>,
+}
+
+impl<'a> RowWriter<'a> {
+    pub(super) async fn prepare(
+        session: &'a Session,
+        table: &Table,
+        rows: &'a [RowWrite],
+    ) -> Result<Self, ConnectorError> {
+        let mut statements = BTreeMap::new();
+        for row in rows {
+            if !statements.contains_key(&row.statement) {
+                let sql = row.statement.sql(table);
+                let prepared = timed(session.client.prepare_typed(&sql, &[Type::TEXT])).await??;
+                statements.insert(&row.statement, prepared);
+            }
+        }
+        Ok(Self { session, rows, statements })
+    }
+
+    /// Begins a transaction, and writes the rows that PostgreSQL accepts. Unless `waits` is set, a
+    /// condition that can pass rejects its row.
+    pub(super) async fn attempt(&self, waits: bool) -> Result<Attempt, ConnectorError> {
+        self.session.run("BEGIN").await?;
+        if self.write_all().await? {
+            let written = self.rows.iter().map(|row| row.offset).collect();
+            return Ok(Attempt { written, ..Attempt::default() });
+        }
+        self.session.run(&format!("ROLLBACK; BEGIN; {CHECK_CONSTRAINTS}; SAVEPOINT one")).await?;
+        self.write_each(waits).await
+    }
+
+    /// Sends all statements without waiting between them. Returns whether all rows were accepted.
+    async fn write_all(&self) -> Result<bool, ConnectorError> {
+        // Each statement is sent when its future is first polled, which happens in this order.
+        let mut results = FuturesOrdered::new();
+        for row in self.rows {
+            results.push_back(self.execute(row));
+        }
+        while let Some(result) = timed(results.next()).await? {
+            if row_error(result)?.is_some() {
+                return Ok(false);
+            }
+        }
+        let checked = timed(self.session.client.batch_execute(CHECK_CONSTRAINTS)).await?;
+        Ok(row_error(checked)?.is_none())
+    }
+
+    /// Writes each row under a savepoint. A row that waits holds back only the later rows of its
+    /// key, because one of the others may be what it, or another sink, is waiting for.
+    async fn write_each(&self, waits: bool) -> Result<Attempt, ConnectorError> {
+        let (mut attempt, mut held) = (Attempt::default(), BTreeSet::<&String>::new());
+        let mut reset = "RELEASE one; SAVEPOINT one";
+        for (index, row) in self.rows.iter().enumerate() {
+            if row.key.as_ref().is_some_and(|key| held.contains(key)) {
+                continue;
+            }
+            let both = join(self.session.client.batch_execute(reset), self.execute(row));
+            let (was_reset, result) = timed(both).await?;
+            was_reset?;
+            let Some(report) = row_error(result)? else {
+                attempt.written.push(row.offset);
+                reset = "RELEASE one; SAVEPOINT one";
+                continue;
+            };
+            reset = "ROLLBACK TO one";
+            match passing_condition(&report).filter(|_| waits) {
+                // Its parent may be gone for good, and the table does not need this version.
+                Some(_) if self.rows[index + 1..].iter().any(|later| later.replaces(row)) => {
+                    attempt.written.push(row.offset);
+                }
+                Some(reason) => {
+                    attempt.obstacle.get_or_insert((row.offset, reason));
+                    held.extend(&row.key);
+                }
+                // A row that waits may be the cause, for example by keeping a unique value.
+                None if attempt.obstacle.is_some() => held.extend(&row.key),
+                None => {
+                    let reason = format!("SQLSTATE {}: {}", report.code().code(), report.message());
+                    let reason = one_line(&reason);
+                    attempt.rejections.push(Rejection { offset: row.offset, reason });
+                }
+            }
+        }
+        self.session.run(reset).await?;
+        Ok(attempt)
+    }
+
+    async fn execute(&self, row: &RowWrite) -> Result<(), tokio_postgres::Error> {
+        let values = [TextParameter(&row.values)];
+        self.session.client.execute_raw(&self.statements[&row.statement], values).await.map(drop)
+    }
+}
+
+/// Separates the rejection of a row from a failure of the whole attempt.
+fn row_error(result: Result<(), tokio_postgres::Error>) -> Result<Option<DbError>, ConnectorError> {
+    let Err(error) = result else { return Ok(None) };
+    // Extensions such as PostGIS report an invalid value as an internal error.
+    let is_rejected = is_row_error(&error) || error.code() == Some(&SqlState::INTERNAL_ERROR);
+    let report = error.as_db_error().filter(|_| is_rejected).cloned();
+    report.map(Some).ok_or_else(|| error.into())
+}
+
+/// Describes a rejection that another writer or a migration can end.
+fn passing_condition(report: &DbError) -> Option<String> {
+    let code = report.code().code();
+    let condition = match (code, report.routine()) {
+        ("23503" | "23001", _) => {
+            let name = quote(report.constraint().unwrap_or_default());
+            format!("foreign key {name} needs a parent row, or still refers to a deleted one")
+        }
+        ("23514", Some("ExecFindPartition")) => "the table has no partition for it".to_owned(),
+        ("22P02", Some("enum_in")) => "an enum type lacks one of its values".to_owned(),
+        _ => return None,
+    };
+    Some(format!("{condition} (SQLSTATE {code})"))
+}

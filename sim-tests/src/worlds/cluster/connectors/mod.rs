@@ -1,0 +1,126 @@
+//! The workload of `--connectors` plans. The nodes' own workers copy the changes of a simulated
+//! database through a topic into a simulated table and bucket.
+
+mod operator;
+mod systems;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use madsim::runtime::{Handle, NodeHandle};
+use madsim::task::JoinHandle;
+use operator::Operator;
+use sprawl_connectors::{Connector, ConnectorIdentity, set_outside_systems};
+use systems::SystemClient;
+
+use super::connectors_plan::ConnectorsPlan;
+use super::endpoints::Endpoints;
+use super::observer::ClusterObserver;
+use crate::invariants::Findings;
+use crate::invariants::connectors::Destinations;
+use crate::plan::SimRng;
+
+/// RNG stream of the outside systems. Those of the clients follow it.
+const FIRST_STREAM: u64 = 76_900;
+/// The address of the clients' machine.
+const CLIENTS_IP: [u8; 4] = [10, 0, 1, 69];
+/// The name of the sink that replaces rows.
+const TABLE_SINK: &str = "table";
+
+/// The events that are counted. Each must occur in a sweep.
+const COUNTED: [&str; 6] =
+    ["changes", "edits", "failed calls", "redriven rows", "topic resizes", "written batches"];
+
+/// The outside systems and the clients of a run. Clones share the state.
+#[derive(Clone)]
+pub(super) struct ConnectorsWorkload {
+    plan: Arc<ConnectorsPlan>,
+    seed: u64,
+    endpoints: Endpoints,
+    findings: Findings,
+    observer: ClusterObserver,
+    clients: NodeHandle,
+    state: Arc<Mutex<WorkloadState>>,
+}
+
+struct WorkloadState {
+    rng: SimRng,
+    is_set_up: bool,
+    /// Whether the source has stopped changing, and the systems have stopped failing.
+    is_stopped: bool,
+    /// The number of changes in the source, and of those that it has discarded.
+    changes: u64,
+    confirmed: u64,
+    /// The only session that may write the table.
+    session: u64,
+    destinations: Destinations,
+    counts: BTreeMap<&'static str, u64>,
+}
+
+impl ConnectorsWorkload {
+    pub(super) fn new(
+        (plan, seed): (&ConnectorsPlan, u64),
+        endpoints: Endpoints,
+        findings: Findings,
+        observer: ClusterObserver,
+    ) -> Self {
+        let clients =
+            Handle::current().create_node().name("connectors").ip(CLIENTS_IP.into()).build();
+        let state = Arc::new(Mutex::new(WorkloadState {
+            rng: SimRng::new(seed, FIRST_STREAM),
+            is_set_up: false,
+            is_stopped: false,
+            changes: 0,
+            confirmed: 0,
+            session: 0,
+            destinations: Destinations::default(),
+            counts: COUNTED.into_iter().map(|event| (event, 0)).collect(),
+        }));
+        let plan = Arc::new(plan.clone());
+        let workload = Self { plan, seed, endpoints, findings, observer, clients, state };
+        let shared = workload.clone();
+        let open = move |identity: &ConnectorIdentity| -> Box<dyn Connector> {
+            Box::new(SystemClient::new(shared.clone(), &identity.name))
+        };
+        set_outside_systems(Some(Box::new(open)));
+        workload
+    }
+
+    /// Starts the clients.
+    pub(super) fn start(&self) {
+        self.clients.spawn(Operator::new(self, FIRST_STREAM + 1).operate());
+        self.clients.spawn(Operator::new(self, FIRST_STREAM + 2).change_source());
+    }
+
+    fn state(&self) -> MutexGuard<'_, WorkloadState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn count(&self, event: &'static str, times: u64) {
+        *self.state().counts.get_mut(event).expect("the event is listed") += times;
+    }
+
+    pub(super) fn is_set_up(&self) -> bool {
+        self.state().is_set_up
+    }
+
+    /// Ends changes and failures. The returned client ends once the destinations are complete, and
+    /// it has deleted the connectors.
+    pub(super) fn drain(&self) -> JoinHandle<()> {
+        self.observer.log_world("the connectors workload stops");
+        self.state().is_stopped = true;
+        self.clients.spawn(Operator::new(self, FIRST_STREAM + 3).drain())
+    }
+
+    /// Describes a change that a destination lacks.
+    pub(super) fn missing(&self) -> Option<String> {
+        let state = self.state();
+        state.destinations.missing(state.changes)
+    }
+
+    /// Kills the clients, and returns how often each event occurred.
+    pub(super) fn finish(&self) -> Vec<(&'static str, u64)> {
+        Handle::current().kill(self.clients.id());
+        self.state().counts.iter().map(|(event, count)| (*event, *count)).collect()
+    }
+}

@@ -1,0 +1,150 @@
+//! The outside systems as a worker sees them: slow, and failing before or after a call's effect.
+
+use std::time::Duration;
+
+use sprawl_connectors::{
+    Connector, ConnectorError, ConnectorFuture, Rejection, SinkBatch, SinkMessage, SourceBatch,
+    SourceMessage,
+};
+use tokio::time::sleep;
+
+use super::{ConnectorsWorkload, TABLE_SINK};
+use crate::invariants::connectors::ROWS;
+
+/// Most changes per read of the source.
+const READ_MAX: u64 = 20;
+/// Longest time that a request or its answer is under way.
+const LATENCY_MS_MAX: u64 = 300;
+/// The table rejects every such change until it is redriven.
+const REJECTED_EVERY: u64 = 7;
+
+/// One worker's client of the source, the table or the bucket.
+pub(super) struct SystemClient {
+    shared: ConnectorsWorkload,
+    is_table: bool,
+    session: Option<u64>,
+}
+
+impl SystemClient {
+    pub(super) fn new(shared: ConnectorsWorkload, connector: &str) -> Self {
+        Self { shared, is_table: connector == TABLE_SINK, session: None }
+    }
+
+    /// Carries a request or an answer, and sometimes loses it with the connection.
+    async fn travel(&mut self) -> Result<(), ConnectorError> {
+        let (latency_ms, fails) = {
+            let (mut state, percent) = (self.shared.state(), self.shared.plan.failure_percent / 2);
+            match state.is_stopped {
+                true => (1, false),
+                false => (state.rng.log_range(1, LATENCY_MS_MAX), state.rng.percent(percent)),
+            }
+        };
+        sleep(Duration::from_millis(latency_ms)).await;
+        if fails {
+            self.session = None;
+            self.shared.count("failed calls", 1);
+            return Err(ConnectorError::retryable("the connection broke"));
+        }
+        Ok(())
+    }
+
+    fn write_table(&mut self, batch: &SinkBatch) -> Result<Vec<Rejection>, ConnectorError> {
+        let mut state = self.shared.state();
+        if self.session != Some(state.session) {
+            self.session = None;
+            return Err(ConnectorError::retryable("another worker has ended the session"));
+        }
+        let (mut changes, mut rejections) = (Vec::new(), Vec::new());
+        for message in &batch.messages {
+            if change_of(message).is_multiple_of(REJECTED_EVERY) && !is_redriven(message) {
+                rejections.push(Rejection { offset: message.offset, reason: "no".to_owned() });
+            } else {
+                changes.push(change_of(message));
+            }
+        }
+        state.destinations.commit(&changes, &self.shared.findings);
+        Ok(rejections)
+    }
+
+    fn write_object(&self, batch: &SinkBatch) {
+        let name = (batch.partition, batch.first_offset, batch.last_offset);
+        for message in batch.messages.iter().filter(|message| !is_redriven(message)) {
+            let (change, place) = (change_of(message), (name, message.offset));
+            self.shared.state().destinations.store(change, place, &self.shared.findings);
+        }
+    }
+}
+
+impl Connector for SystemClient {
+    fn connect(&mut self) -> ConnectorFuture<'_, ()> {
+        Box::pin(async move {
+            if self.is_table && self.session.is_none() {
+                self.travel().await?;
+                let mut state = self.shared.state();
+                state.session += 1;
+                self.session = Some(state.session);
+            }
+            Ok(())
+        })
+    }
+
+    fn write<'a>(&'a mut self, batch: &'a SinkBatch) -> ConnectorFuture<'a, Vec<Rejection>> {
+        Box::pin(async move {
+            self.travel().await?;
+            let changes: Vec<_> =
+                batch.messages.iter().map(|it| (it.offset, change_of(it))).collect();
+            let (sink, number) = (if self.is_table { "table" } else { "bucket" }, batch.partition);
+            self.shared.observer.log_client(&format!("the {sink} gets {changes:?} of {number}"));
+            let mut rejections = Vec::new();
+            match self.is_table {
+                true => rejections = self.write_table(batch)?,
+                false => self.write_object(batch),
+            }
+            self.shared.count("written batches", 1);
+            self.travel().await.map(|()| rejections)
+        })
+    }
+
+    fn read<'a>(&'a mut self, checkpoint: &'a [u8]) -> ConnectorFuture<'a, SourceBatch> {
+        Box::pin(async move {
+            self.travel().await?;
+            let state = self.shared.state();
+            // Like PostgreSQL, the source silently starts after what it has discarded.
+            let first = position(checkpoint).max(state.confirmed);
+            let end = state.changes.min(first + READ_MAX);
+            let message = |change: u64| SourceMessage {
+                key: Some(format!("k{}", change % ROWS)),
+                payload: Some(change.to_string().into()),
+                ..SourceMessage::default()
+            };
+            Ok(SourceBatch {
+                messages: (first..end).map(message).collect(),
+                checkpoint: end.to_be_bytes().to_vec(),
+                has_more: end < state.changes,
+                lag_bytes: 0,
+            })
+        })
+    }
+
+    fn confirm<'a>(&'a mut self, checkpoint: &'a [u8]) -> ConnectorFuture<'a, ()> {
+        Box::pin(async move {
+            self.travel().await?;
+            let confirmed = self.shared.state().confirmed.max(position(checkpoint));
+            self.shared.state().confirmed = confirmed;
+            self.travel().await
+        })
+    }
+}
+
+fn position(checkpoint: &[u8]) -> u64 {
+    checkpoint.try_into().map_or(0, u64::from_be_bytes)
+}
+
+fn change_of(message: &SinkMessage) -> u64 {
+    let payload = message.payload.as_deref().unwrap_or_default();
+    serde_json::from_slice(payload).expect("the payload is the number of a change")
+}
+
+fn is_redriven(message: &SinkMessage) -> bool {
+    message.headers.iter().any(|(name, _)| name.starts_with("Sprawl-Redriven-"))
+}

@@ -1,0 +1,26 @@
+//! ConnectorsDrain: after healing, the destinations of a `--connectors` plan get every change of
+//! the source, without anyone resuming a connector.
+
+use std::time::Duration;
+
+use super::{CONVERGE_LIMIT, DRAIN_LIMIT, poll_until};
+use crate::worlds::cluster::world::World;
+
+/// Time for which the workload goes on in the healed cluster.
+const HEALED_ACTIVITY: Duration = Duration::from_secs(4);
+
+pub(super) async fn stop_workload(world: &mut World) {
+    let Some(connectors) = world.connectors.clone() else { return };
+    let limit = world.began.elapsed() + CONVERGE_LIMIT;
+    if poll_until(world, limit, |_| connectors.is_set_up().then_some(())).await.is_none() {
+        world.findings.violated("ConnectorsDrain", "a connector cannot be created".to_owned());
+    }
+    world.run_until(world.began.elapsed() + HEALED_ACTIVITY).await;
+    // A worker may be at its longest backoff, which is half of the usual limit.
+    let (client, limit) = (connectors.drain(), world.began.elapsed() + DRAIN_LIMIT * 2);
+    if poll_until(world, limit, |_| client.is_finished().then_some(())).await.is_none() {
+        let detail = connectors.missing().unwrap_or("a connector cannot be deleted".to_owned());
+        world.findings.violated("ConnectorsDrain", detail);
+    }
+    connectors.finish();
+}
