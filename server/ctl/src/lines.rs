@@ -1,19 +1,21 @@
 //! Splits a text file or stream into the payloads of `publish --lines`.
 
-use std::io::{BufRead, Read as _};
+use std::io::{BufRead as _, BufReader, Read};
 
 use anyhow::{bail, ensure};
 use sprawl_core::broker::log::PAYLOAD_BYTES_MAX;
 
+use crate::input_file::LineFeeds;
+
 /// The non-blank lines of a UTF-8 text, each with its line number and without its line ending.
 pub(crate) struct Lines<R> {
-    input: R,
+    input: BufReader<LineFeeds<R>>,
     number: u64,
 }
 
-impl<R: BufRead> Lines<R> {
+impl<R: Read> Lines<R> {
     pub(crate) fn new(input: R) -> Self {
-        Self { input, number: 0 }
+        Self { input: BufReader::new(LineFeeds::new(input)), number: 0 }
     }
 
     fn read(&mut self) -> anyhow::Result<Option<(u64, String)>> {
@@ -34,7 +36,7 @@ impl<R: BufRead> Lines<R> {
             };
             // Concatenated files have a byte order mark on later lines too.
             let line = line.strip_prefix('\u{feff}').unwrap_or(line);
-            let line = line.trim_end_matches(['\r', '\n']);
+            let line = line.trim_end_matches('\n');
             if !line.trim().is_empty() {
                 return Ok(Some((number, line.to_owned())));
             }
@@ -42,7 +44,7 @@ impl<R: BufRead> Lines<R> {
     }
 }
 
-impl<R: BufRead> Iterator for Lines<R> {
+impl<R: Read> Iterator for Lines<R> {
     type Item = anyhow::Result<(u64, String)>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -70,7 +72,7 @@ mod tests {
     #[test]
     fn byte_order_marks_line_endings_and_blank_lines_are_dropped() {
         let expected = [(1, "one"), (4, " two "), (5, "three")].map(|(n, t)| (n, t.to_owned()));
-        assert_eq!(split(b"\xef\xbb\xbfone\r\n\r\n \t\n two \nthree"), Ok(expected.to_vec()));
+        assert_eq!(split(b"\xef\xbb\xbfone\r\n\r\n \t\n two \rthree"), Ok(expected.to_vec()));
     }
 
     #[test]

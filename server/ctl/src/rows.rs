@@ -24,6 +24,8 @@ struct RowSet<'a> {
     #[serde(default)]
     skipped: u64,
     skipped_reason: Option<String>,
+    /// The reason why a table's rows are out of date.
+    stale: Option<String>,
 }
 
 /// The columns of the rows so far, in the order of their first appearance.
@@ -57,6 +59,9 @@ pub(crate) fn print(body: &[u8], format: Format) -> anyhow::Result<()> {
             output::table(&rows)?;
             output::line(&format!("({count} {})", if count == 1 { "row" } else { "rows" }))?;
         }
+    }
+    if let Some(notice) = &set.stale {
+        output::warn(notice);
     }
     if set.truncated {
         output::warn("the result is incomplete, because it reached a limit; narrow the query");

@@ -125,7 +125,8 @@ impl Subject {
 impl Candidate {
     fn body(&self) -> anyhow::Result<Value> {
         let extension = self.file.extension().and_then(|extension| extension.to_str());
-        let kind = match (&self.kind, extension) {
+        let extension = extension.map(str::to_ascii_lowercase);
+        let kind = match (&self.kind, extension.as_deref()) {
             (Some(kind), _) => kind.as_str(),
             (None, Some("avsc")) => "avro",
             (None, Some("json")) => "json",

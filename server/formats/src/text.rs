@@ -50,6 +50,12 @@ pub fn utf8(bytes: &[u8]) -> Result<&str, String> {
     })
 }
 
+/// Converts the line ends CRLF and CR to LF.
+#[must_use]
+pub fn with_line_feeds(text: &str) -> String {
+    text.replace("\r\n", "\n").replace('\r', "\n")
+}
+
 /// Describes a byte offset as `line 2 column 7`, or as `column 7` if the text has only one line.
 #[must_use]
 pub fn position(bytes: &[u8], offset: usize) -> String {

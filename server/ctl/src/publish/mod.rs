@@ -4,7 +4,7 @@
 mod atomic;
 
 use std::fs::File;
-use std::io::{self, BufReader, IsTerminal as _, Read as _, Seek as _};
+use std::io::{self, IsTerminal as _, Read as _, Seek as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -225,7 +225,7 @@ fn plaintexts(arguments: &Arguments) -> anyhow::Result<BoxStream<'static, Number
     // Use a dedicated thread, because a read of standard input cannot be cancelled.
     let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
     std::thread::spawn(move || {
-        for line in Lines::new(BufReader::new(input)) {
+        for line in Lines::new(input) {
             let is_last = line.is_err();
             let line = line.map(|(number, line)| (number, line.into_bytes()));
             if sender.blocking_send(line).is_err() || is_last {
@@ -243,7 +243,7 @@ fn open_text(path: &Path) -> anyhow::Result<File> {
     if !file.metadata()?.file_type().is_file() {
         return Ok(file);
     }
-    Lines::new(BufReader::new(&file)).try_for_each(|line| line.map(drop))?;
+    Lines::new(&file).try_for_each(|line| line.map(drop))?;
     file.rewind()?;
     Ok(file)
 }

@@ -1,7 +1,9 @@
 //! `sprawlctl sql`: runs SQL statements from an argument, a file, a pipe or a shell.
 
 mod diagnostic;
+mod editor;
 mod live;
+mod script;
 mod session;
 mod shell;
 mod splitter;
@@ -51,8 +53,8 @@ pub(crate) async fn sql(
     };
     let session = Session { client, format, from, max, is_interactive: script.is_none() };
     match script {
-        Some(script) => shell::run_script(&session, script).await?,
-        None => shell::run_interactive(&session).await?,
+        Some(script) => script::run(&session, script).await?,
+        None => shell::run(&session).await?,
     }
     Ok(true)
 }

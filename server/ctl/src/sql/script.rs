@@ -1,0 +1,70 @@
+//! Reads statements from a script, and runs each as soon as it is complete.
+
+use std::io::{BufRead as _, BufReader, Read};
+
+use anyhow::{Context as _, anyhow};
+use sprawl_server_formats::text;
+use tokio::sync::mpsc;
+
+use super::session::{Ending, Interrupts, Session};
+use super::splitter::{STATEMENT_BYTES_MAX, Splitter};
+use crate::input_file::LineFeeds;
+use crate::output;
+
+/// The maximum number of lines that are read ahead.
+const LINES_QUEUED_MAX: usize = 64;
+
+/// The lines of the input, without their line endings.
+type Lines = mpsc::Receiver<anyhow::Result<String>>;
+
+/// Runs the statements of a script, up to the first error or Ctrl-C.
+pub(super) async fn run(session: &Session<'_>, input: Box<dyn Read + Send>) -> anyhow::Result<()> {
+    let (mut lines, mut interrupts) = (read_lines(input)?, Interrupts::listen()?);
+    let (mut splitter, mut is_empty) = (Splitter::default(), true);
+    loop {
+        let line = interrupts.cancel(lines.recv()).await.context("interrupted")?.transpose()?;
+        let statements = match &line {
+            Some(line) => splitter.push(line)?,
+            None => splitter.finish()?.into_iter().collect(),
+        };
+        is_empty &= statements.is_empty();
+        for statement in statements {
+            if session.run(&statement, &mut interrupts).await? == Ending::Interrupted {
+                return Ok(());
+            }
+        }
+        if line.is_none() {
+            if is_empty {
+                output::warn("the input has no statement");
+            }
+            return Ok(());
+        }
+    }
+}
+
+/// Reads on a thread of its own, because the runtime would wait for a blocked read at exit.
+fn read_lines(input: Box<dyn Read + Send>) -> anyhow::Result<Lines> {
+    let (sender, receiver) = mpsc::channel(LINES_QUEUED_MAX);
+    let read = move || {
+        let mut input = BufReader::new(LineFeeds::new(input));
+        for number in 1_u64.. {
+            let mut bytes = Vec::new();
+            // The splitter rejects a line that is cut off here.
+            let limit = 2 * STATEMENT_BYTES_MAX as u64;
+            let line = match input.by_ref().take(limit).read_until(b'\n', &mut bytes) {
+                Ok(0) => return,
+                Ok(_) => text::utf8(&bytes).map(|line| line.trim_end_matches('\n').into()),
+                Err(error) => {
+                    let _ = sender.blocking_send(Err(anyhow!("cannot read the input: {error}")));
+                    return;
+                }
+            };
+            let line = line.map_err(|cause| anyhow!("cannot read line {number}: {cause}"));
+            if sender.blocking_send(line).is_err() {
+                return;
+            }
+        }
+    };
+    std::thread::Builder::new().spawn(read).context("cannot start a thread")?;
+    Ok(receiver)
+}
