@@ -18,10 +18,13 @@
 //! | Absent Protobuf field | Its default, or `null` if it tracks presence and declares none |
 
 mod avro;
+mod columns;
 mod error;
+mod input;
 #[cfg(not(madsim))]
 mod json;
 mod limits;
+mod normalize;
 mod output;
 #[cfg(not(madsim))]
 mod protobuf;
@@ -32,6 +35,7 @@ mod schema_text;
 mod simulated;
 pub mod wire;
 
+pub use columns::{Column, Columns};
 pub use error::{SchemaError, Violation};
 pub use limits::{MESSAGE_DEPTH_MAX, REFERENCES_MAX, SCHEMA_BYTES_MAX};
 pub use reference::Reference;

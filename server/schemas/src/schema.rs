@@ -3,7 +3,9 @@
 use std::{fmt, thread};
 
 use crate::avro::AvroSchema;
+use crate::columns::{Columns, of_json_schema};
 use crate::error::{SchemaError, Violation};
+use crate::input::Input;
 use crate::limits::{INCOMPATIBILITIES_MAX, REFERENCES_MAX, SCHEMA_BYTES_MAX, TOTAL_BYTES_MAX};
 use crate::output::Output;
 use crate::reference::Reference;
@@ -109,6 +111,16 @@ impl Schema {
         &self.text
     }
 
+    /// Returns whether `text`, from which this schema was parsed, has syntax that nodes below
+    /// feature level 9 reject, such as look-ahead or an edition.
+    pub fn has_extended_syntax(&self, text: &str) -> bool {
+        match &self.parsed {
+            Parsed::Avro(_) => false,
+            Parsed::Json(schema) => schema.has_look_ahead(),
+            Parsed::Protobuf(_) => ProtobufSchema::needs_rewriting(text),
+        }
+    }
+
     /// Returns a Protobuf schema as a `FileDescriptorProto` in base64.
     pub fn serialized(&self) -> Option<&str> {
         match &self.parsed {
@@ -136,7 +148,42 @@ impl Schema {
     ///
     /// The body is not [valid](Self::validate), or its JSON is out of proportion to its size.
     pub fn to_json(&self, body: &[u8]) -> Result<String, Violation> {
-        let mut output = Output::for_body(body);
+        self.decode(body, Output::for_body(body))
+    }
+
+    /// Like [`Self::to_json`], but a date is text, and the milliseconds of a time have a fraction.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::to_json`], or a date is beyond the year 9999.
+    pub fn to_exact_json(&self, body: &[u8]) -> Result<String, Violation> {
+        self.decode(body, Output::for_body(body).exact())
+    }
+
+    /// Converts [exact JSON](Self::to_exact_json) to a valid body. A time may be RFC 3339 text.
+    ///
+    /// # Errors
+    ///
+    /// The JSON does not fit the schema, or has members that the schema lacks.
+    pub fn encode(&self, json: &[u8]) -> Result<Vec<u8>, Violation> {
+        let body = match &self.parsed {
+            Parsed::Avro(schema) => schema.encode(Input::parse(json)?)?,
+            Parsed::Json(_) => json.to_vec(),
+            Parsed::Protobuf(schema) => schema.encode(Input::parse(json)?)?,
+        };
+        self.validate(&body).map(|()| body)
+    }
+
+    /// Returns the top-level fields; `None` unless the schema describes one kind of record.
+    pub fn columns(&self) -> Option<Columns> {
+        match &self.parsed {
+            Parsed::Avro(schema) => schema.columns(),
+            Parsed::Json(_) => of_json_schema(&self.canonical),
+            Parsed::Protobuf(schema) => schema.columns(),
+        }
+    }
+
+    fn decode(&self, body: &[u8], mut output: Output) -> Result<String, Violation> {
         match &self.parsed {
             Parsed::Avro(schema) => schema.decode(body, &mut output),
             Parsed::Json(schema) => schema.decode(body, &mut output),

@@ -3,7 +3,9 @@
 
 use std::fmt;
 
+use crate::columns::Columns;
 use crate::error::{SchemaError, Violation};
+use crate::input::Input;
 use crate::output::Output;
 use crate::reference::Reference;
 
@@ -22,6 +24,14 @@ impl Unsupported {
         false
     }
 
+    pub(crate) fn needs_rewriting(_: &str) -> bool {
+        false
+    }
+
+    pub(crate) fn has_look_ahead(&self) -> bool {
+        match *self {}
+    }
+
     pub(crate) fn serialized(&self) -> &str {
         match *self {}
     }
@@ -31,6 +41,14 @@ impl Unsupported {
     }
 
     pub(crate) fn decode(&self, _: &[u8], _: &mut Output) -> Result<(), Violation> {
+        match *self {}
+    }
+
+    pub(crate) fn encode(&self, _: Input<'_>) -> Result<Vec<u8>, Violation> {
+        match *self {}
+    }
+
+    pub(crate) fn columns(&self) -> Option<Columns> {
         match *self {}
     }
 

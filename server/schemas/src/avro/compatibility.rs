@@ -97,10 +97,15 @@ impl Check<'_> {
             self.comparisons += 1 + field.aliases.len();
             let path = join(path, &field.name);
             let mut names = [&field.name].into_iter().chain(&field.aliases);
-            match names.find_map(|name| written.get(name)) {
-                Some(node) => self.schedule(field.node, *node, path),
-                None if field.has_default => {}
-                None => {
+            match (names.find_map(|name| written.get(name)), &field.default) {
+                (Some(node), _) => self.schedule(field.node, *node, path),
+                (None, Some(default)) => {
+                    if !self.reader.is_valid_default(field.node, default, &mut self.comparisons) {
+                        let kind = self.reader.nodes[field.node].describe();
+                        self.report(&path, format!("the reader's default is not a valid {kind}"));
+                    }
+                }
+                (None, None) => {
                     self.report(&path, "the writer lacks it, and the reader has no default".into());
                 }
             }

@@ -4,8 +4,11 @@
 //! expands defaults without a bound, and its decoder builds a tree of the whole message. Only its
 //! rules for names are used here. The tests compare the decoder with its encoder.
 
+mod columns;
 mod compatibility;
 mod decode;
+mod default_check;
+mod encode;
 mod model;
 mod parse;
 

@@ -271,6 +271,10 @@ fn costs(nodes: &[Subschema]) -> Result<Costs, SchemaError> {
         let names = node.all("patternProperties").keys().map(|pattern| patterns.add(pattern));
         costs.name_states = costs.name_states.max(names.sum::<Result<_, _>>()?);
     }
+    costs.has_look_ahead = patterns.seen.iter().any(|one| pattern::has_look_ahead(one));
+    if costs.has_look_ahead && patterns.seen.iter().any(|one| pattern::has_word_boundary(one)) {
+        return Err(SchemaError::new("a schema cannot have both look-ahead and word boundaries"));
+    }
     Ok(costs)
 }
 
@@ -327,7 +331,8 @@ impl<'a> Patterns<'a> {
         }
         pattern::matcher(pattern).map(|_| states.active).ok_or_else(|| {
             SchemaError::new(format_args!(
-                "a pattern is invalid, too large, or uses look-around or a backreference: {pattern}"
+                "a pattern is invalid, too large, or uses a backreference, or look-around other \
+                 than look-ahead directly after a leading ^: {pattern}"
             ))
         })
     }

@@ -38,6 +38,8 @@ pub(super) struct Costs {
     pub(super) string_states: usize,
     /// The active states of the largest set of `patternProperties`.
     pub(super) name_states: usize,
+    /// Whether a pattern needs the engine that has look-ahead.
+    pub(super) has_look_ahead: bool,
 }
 
 pub(crate) struct Meter {

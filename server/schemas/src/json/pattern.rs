@@ -1,10 +1,10 @@
-//! Regular expressions in schemas. The engine does not backtrack, so it has no look-around and no
-//! backreferences. A match takes at most the length of the text times the states of the pattern.
+//! Regular expressions in schemas. A match takes at most the length of the text times the states of
+//! the pattern, so there are no backreferences, and look-ahead only directly after a leading `^`.
 
 use std::str::Chars;
 
-use jsonschema::{PatternOptions, Regex, Validator};
-use serde_json::json;
+use jsonschema::{FancyRegex, PatternOptions, Regex, Validator};
+use serde_json::{Value, json};
 
 /// The memory of one compiled pattern.
 const COMPILED_BYTES_MAX: usize = 4 << 20;
@@ -12,15 +12,75 @@ const COMPILED_BYTES_MAX: usize = 4 << 20;
 const CACHE_BYTES_MAX: usize = 256 << 10;
 /// The states that a Unicode class such as `\p{L}` counts as.
 const UNICODE_CLASS_STATES: usize = 50;
+/// The look-aheads of one pattern.
+const LOOK_AHEADS_MAX: usize = 16;
+/// A negative look-ahead takes one. Only syntax that JSON Schema lacks, such as `a++`, takes more.
+const BACKTRACKS_MAX: usize = 4 * LOOK_AHEADS_MAX;
 
 pub(super) fn options() -> PatternOptions<Regex> {
     PatternOptions::regex().size_limit(COMPILED_BYTES_MAX).dfa_size_limit(CACHE_BYTES_MAX)
 }
 
+/// The engine of a schema with look-ahead. It runs each part of such a pattern once, on the linear
+/// engine, unless the pattern has a word boundary.
+pub(super) fn look_ahead_options() -> PatternOptions<FancyRegex> {
+    PatternOptions::fancy_regex()
+        .backtrack_limit(BACKTRACKS_MAX)
+        .size_limit(COMPILED_BYTES_MAX)
+        .dfa_size_limit(CACHE_BYTES_MAX)
+}
+
 /// Compiles a schema that accepts the strings that match `pattern`.
 pub(super) fn matcher(pattern: &str) -> Option<Validator> {
-    let options = jsonschema::options().offline().with_pattern_options(options());
-    options.build(&json!({ "pattern": pattern })).ok()
+    let schema = split_look_ahead(pattern).unwrap_or_else(|| json!({ "pattern": pattern }));
+    jsonschema::options().offline().with_pattern_options(options()).build(&schema).ok()
+}
+
+pub(super) fn has_look_ahead(pattern: &str) -> bool {
+    pattern.starts_with("^(?=") || pattern.starts_with("^(?!")
+}
+
+pub(super) fn has_word_boundary(pattern: &str) -> bool {
+    let mut rest = pattern.chars();
+    while rest.any(|character| character == '\\') {
+        if matches!(rest.next(), Some('b' | 'B' | '<' | '>')) {
+            return true;
+        }
+    }
+    false
+}
+
+/// Rewrites `^(?=A)(?!B)C` as a schema that requires `^A` and `^C`, and forbids `^B`.
+fn split_look_ahead(pattern: &str) -> Option<Value> {
+    let anchored = |part: &str| json!({ "pattern": format!("^(?:{part})") });
+    let mut rest = pattern.strip_prefix('^').filter(|_| has_look_ahead(pattern))?;
+    let mut parts = Vec::new();
+    while let Some(inner) = rest.strip_prefix("(?=").or_else(|| rest.strip_prefix("(?!")) {
+        let end = find_outside_groups(inner, ')').filter(|_| parts.len() < LOOK_AHEADS_MAX)?;
+        let part = anchored(&inner[..end]);
+        parts.push(if rest.starts_with("(?!") { json!({ "not": part }) } else { part });
+        rest = &inner[end + 1..];
+    }
+    parts.push(anchored(rest));
+    // The anchor would not apply to a second alternative.
+    find_outside_groups(rest, '|').is_none().then(|| json!({ "allOf": parts }))
+}
+
+fn find_outside_groups(pattern: &str, wanted: char) -> Option<usize> {
+    let (mut depth, mut is_in_class, mut is_escaped) = (0_usize, false, false);
+    for (index, character) in pattern.char_indices() {
+        match character {
+            _ if is_escaped => is_escaped = false,
+            '\\' => is_escaped = true,
+            '[' | ']' => is_in_class = character == '[',
+            _ if is_in_class => {}
+            _ if character == wanted && depth == 0 => return Some(index),
+            '(' => depth += 1,
+            ')' => depth = depth.saturating_sub(1),
+            _ => {}
+        }
+    }
+    None
 }
 
 /// An estimate of a pattern's size.

@@ -58,13 +58,18 @@ impl JsonSchema {
             })?;
         let base = jsonschema::uri::from_str(BASE_URI).map_err(SchemaError::new)?;
         let graph = Graph::build(&root, registry.resolver(base), draft)?;
+        let options = jsonschema::options_for::<Metered>();
+        let options = if graph.costs.has_look_ahead {
+            options.with_pattern_options(pattern::look_ahead_options())
+        } else {
+            options.with_pattern_options(pattern::options())
+        };
         // Formats and content types are annotations, as they are for the serializers.
-        let validator = jsonschema::options_for::<Metered>()
+        let validator = options
             .offline()
             .with_registry(&registry)
             .with_base_uri(BASE_URI)
             .with_draft(draft)
-            .with_pattern_options(pattern::options())
             .should_validate_formats(false)
             .without_content_media_type_support("application/json")
             .without_content_encoding_support("base64")
@@ -74,6 +79,10 @@ impl JsonSchema {
                 path => SchemaError::new(format_args!("at {path}: {error}")),
             })?;
         Ok((Self { validator, graph }, canonical))
+    }
+
+    pub(crate) fn has_look_ahead(&self) -> bool {
+        self.graph.costs.has_look_ahead
     }
 
     pub(crate) fn validate(&self, body: &[u8]) -> Result<(), Violation> {

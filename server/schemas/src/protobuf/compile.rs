@@ -10,7 +10,7 @@ use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorProto};
 use protox::Compiler;
 use protox::file::{File, FileResolver, GoogleFileResolver};
 
-use super::builtin;
+use super::{builtin, editions, prepare};
 use crate::error::SchemaError;
 use crate::limits::{DECLARATIONS_MAX, NAME_BYTES_MAX};
 use crate::reference::Reference;
@@ -45,6 +45,19 @@ pub(super) fn compile(text: &str, references: &[Reference]) -> Result<FileDescri
 pub(super) fn descriptor_bytes(text: &str) -> Option<Vec<u8>> {
     let bytes = BASE64_STANDARD.decode(text.trim()).ok();
     bytes.filter(|bytes| !bytes.is_empty())
+}
+
+/// Returns whether a valid schema compiles only after it is rewritten.
+pub(super) fn needs_rewriting(text: &str) -> bool {
+    if let Some(bytes) = descriptor_bytes(text) {
+        let file = FileDescriptorProto::decode(bytes.as_slice());
+        return file.is_ok_and(|file| file.syntax() == "editions");
+    }
+    let Ok(file) = File::from_source(ROOT_NAME, text) else { return true };
+    let mut tree = file.file_descriptor_proto().transcode_to_dynamic();
+    let before = tree.encode_to_vec();
+    prepare::prepare(&mut tree);
+    tree.encode_to_vec() != before
 }
 
 /// The only files that an import can name, next to the built-in ones.
@@ -85,9 +98,23 @@ impl Files {
     }
 
     fn load_source(&mut self, name: &str, text: &str) -> Result<File, SchemaError> {
-        let mut file = FileDescriptorProto::from(File::from_source(name, text).map_err(describe)?);
+        let edition = editions::replace_heading(text)?;
+        let text = edition.as_deref().unwrap_or(text);
+        let parsed = File::from_source(name, text)
+            .or_else(|_| File::from_source(name, &prepare::widen_extension_numbers(text)))
+            .map_err(describe);
+        let mut file = FileDescriptorProto::from(parsed.map_err(|error| match edition {
+            Some(_) => SchemaError::new(format_args!("{error}; an edition is read as proto3")),
+            None => error,
+        })?);
         let positions = file.source_code_info.take();
-        self.check_tree(&file.transcode_to_dynamic(), 0, 0)?;
+        let mut tree = file.transcode_to_dynamic();
+        self.check_tree(&tree, 0, 0)?;
+        if edition.is_some() {
+            editions::replace_features(&mut tree)?;
+        }
+        prepare::prepare(&mut tree);
+        let mut file: FileDescriptorProto = tree.transcode_to().map_err(SchemaError::new)?;
         file.source_code_info = positions.filter(|info| info.location.len() <= POSITIONS_MAX);
         Ok(File::from_file_descriptor_proto(file))
     }
@@ -104,6 +131,9 @@ impl Files {
         file.clear_field_by_name("source_code_info");
         file.set_field_by_name("name", Value::String(ROOT_NAME.to_owned()));
         self.check_tree(&file, 0, 0)?;
+        if editions::replace_syntax(&mut file)? {
+            editions::replace_features(&mut file)?;
+        }
         file.set_field_by_name("name", Value::String(name.to_owned()));
         File::decode_file_descriptor_proto(file.encode_to_vec().as_slice()).map_err(invalid)
     }

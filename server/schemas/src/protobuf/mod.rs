@@ -4,11 +4,15 @@
 //! message allocates for every field and its errors do not name the field.
 
 mod builtin;
+mod columns;
 mod compatibility;
 mod compile;
 mod decode;
+mod editions;
+mod encode;
 mod model;
 mod options;
+mod prepare;
 mod print;
 mod validate;
 

@@ -80,7 +80,7 @@ fn invalid_schemas_are_refused() {
         (json!({"$ref": "#/definitions/gone"}), "/definitions/gone"),
         (json!({"$ref": "gone.json"}), "not one of the schema's references: gone.json"),
         (json!({"pattern": "("}), "a pattern is invalid"),
-        (json!({"pattern": "^(?!a)b+"}), "look-around"),
+        (json!({"pattern": "b+(?!a)"}), "look-around"),
         (json!({"$schema": DRAFT_2020, "$dynamicRef": "#a"}), "not supported"),
     ] {
         assert_refused(Json, schema, reason);

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use lru::LruCache;
 use sprawl_core::cluster::metadata::{SettingValue, View};
 use sprawl_schemas::wire::schema_id;
-use sprawl_schemas::{Format, REFERENCES_MAX, Reference, Schema};
+use sprawl_schemas::{Format, REFERENCES_MAX, Reference, Schema, Violation};
 
 use super::error::RegistryError;
 use super::readers::IndexCache;
@@ -29,7 +29,7 @@ pub struct SchemaCache(Arc<Shared>);
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The view has no schema with the payload's id. A newer view may have it.
-    #[error("schema {0} does not exist")]
+    #[error("{} does not exist", schema_label(*.0))]
     UnknownId(u32),
     /// The payload does not fit its schema.
     #[error("{0}")]
@@ -63,6 +63,10 @@ impl Default for Entries {
     }
 }
 
+fn schema_label(id: u32) -> String {
+    if id == 0 { "the schema that the message names".to_owned() } else { format!("schema {id}") }
+}
+
 /// Returns whether a payload starts with the five-byte header of Confluent's wire format.
 pub fn is_wire_format(payload: &[u8]) -> bool {
     schema_id(payload).is_some()
@@ -71,11 +75,30 @@ pub fn is_wire_format(payload: &[u8]) -> bool {
 impl SchemaCache {
     /// Converts a payload in wire format to JSON. Call it off the threads that serve connections.
     pub fn to_json(&self, view: &View, payload: &[u8]) -> Result<String, DecodeError> {
-        let Some((id, body)) = schema_id(payload) else {
-            return Err(DecodeError::Invalid("the payload has no schema id".to_owned()));
-        };
+        let (id, body) = split(payload)?;
+        self.convert(view, id, |schema| schema.to_json(body))
+    }
+
+    /// Like [`Self::to_json`], but a date is text, and the milliseconds of a time have a fraction.
+    pub fn to_exact_json(&self, view: &View, payload: &[u8]) -> Result<String, DecodeError> {
+        let (id, body) = split(payload)?;
+        self.convert(view, id, |schema| schema.to_exact_json(body))
+    }
+
+    /// Converts JSON to a payload in wire format.
+    pub fn encode(&self, view: &View, id: u32, json: &[u8]) -> Result<Vec<u8>, DecodeError> {
+        let body = self.convert(view, id, |schema| schema.encode(json))?;
+        Ok([&[0][..], &id.to_be_bytes(), &body].concat())
+    }
+
+    fn convert<T>(
+        &self,
+        view: &View,
+        id: u32,
+        convert: impl FnOnce(&Schema) -> Result<T, Violation>,
+    ) -> Result<T, DecodeError> {
         match self.get(Registry(view), id) {
-            Ok(schema) => schema.to_json(body).map_err(|why| DecodeError::Invalid(why.to_string())),
+            Ok(schema) => convert(&schema).map_err(|why| DecodeError::Invalid(why.to_string())),
             Err(RegistryError::NoSchema(_)) => Err(DecodeError::UnknownId(id)),
             Err(error) => Err(DecodeError::Invalid(error.to_string())),
         }
@@ -127,6 +150,11 @@ impl SchemaCache {
     fn lock(&self) -> MutexGuard<'_, Entries> {
         self.0.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn split(payload: &[u8]) -> Result<(u32, &[u8]), DecodeError> {
+    schema_id(payload)
+        .ok_or_else(|| DecodeError::Invalid("the payload has no schema id".to_owned()))
 }
 
 /// Parses a schema, and returns it with the size of all the texts that it consists of.

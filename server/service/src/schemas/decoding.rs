@@ -3,9 +3,11 @@
 use bytes::Bytes;
 use serde_json::value::RawValue;
 use sprawl_core::broker::log::Record;
+use sprawl_core::cluster::metadata::View;
 use sprawl_schemas::wire::schema_id;
 
-use super::cache::SchemaCache;
+use super::cache::{DecodeError, SchemaCache};
+use super::guid::{value_header, with_schema_id};
 use super::runner::Lane;
 use super::store::Registry;
 use crate::{Caller, Service, ServiceError};
@@ -16,20 +18,42 @@ const DECODED_BYTES_MAX: usize = 32 << 20;
 /// The result of decoding a payload in wire format.
 #[derive(Clone)]
 pub struct DecodedPayload {
-    /// The schema that the payload names.
+    /// The schema that the message names, or 0 if its header names none that exists.
     pub schema_id: u32,
     /// The payload as JSON, or the reason why it cannot be decoded.
     pub json: Result<Box<RawValue>, String>,
 }
 
-/// Returns the schema id and the payload of each record that is in wire format.
+/// A payload that names a schema, in its prefix or in a header.
+pub struct EncodedPayload {
+    header: Option<Bytes>,
+    payload: Bytes,
+}
+
+impl EncodedPayload {
+    fn schema_id(&self, view: &View) -> u32 {
+        let prefix = self.header.as_ref().map(|one| with_schema_id(view, one, &[]));
+        let prefix = prefix.map_or_else(|| self.payload.clone(), Result::unwrap_or_default);
+        schema_id(&prefix).map_or(0, |(id, _)| id)
+    }
+
+    fn into_wire_format(self, view: &View) -> Result<Bytes, DecodeError> {
+        match self.header {
+            Some(header) => with_schema_id(view, &header, &self.payload),
+            None => Ok(self.payload),
+        }
+    }
+}
+
+/// Returns the payload of each record that names a schema.
 pub fn encoded_payloads<'a>(
     records: impl IntoIterator<Item = &'a Record>,
-) -> Vec<Option<(u32, Bytes)>> {
+) -> Vec<Option<EncodedPayload>> {
     let of = |record: &Record| {
-        let payload = record.message().ok()??.payload?;
-        let (id, _) = schema_id(&payload)?;
-        Some((id, payload))
+        let message = record.message().ok()??;
+        let (header, payload) = (value_header(&message.headers).cloned(), message.payload?);
+        let is_encoded = header.is_some() || schema_id(&payload).is_some();
+        is_encoded.then_some(EncodedPayload { header, payload })
     };
     records.into_iter().map(of).collect()
 }
@@ -40,9 +64,11 @@ impl Service {
     pub async fn decode_payloads(
         &self,
         caller: &Caller,
-        payloads: Vec<Option<(u32, Bytes)>>,
+        payloads: Vec<Option<EncodedPayload>>,
     ) -> Vec<Option<DecodedPayload>> {
-        let ids: Vec<Option<u32>> = payloads.iter().map(|one| Some(one.as_ref()?.0)).collect();
+        let view = self.view();
+        let ids: Vec<Option<u32>> =
+            payloads.iter().map(|one| Some(one.as_ref()?.schema_id(&view))).collect();
         if ids.iter().all(Option::is_none) {
             return vec![None; ids.len()];
         }
@@ -50,8 +76,8 @@ impl Service {
             let failed = |schema_id| DecodedPayload { schema_id, json: Err(error.to_string()) };
             ids.iter().map(|id| id.map(failed)).collect::<Vec<_>>()
         };
-        let (view, granted) = match self.permissions(caller) {
-            Ok(granted) => (self.view(), granted),
+        let granted = match self.permissions(caller) {
+            Ok(granted) => granted,
             Err(error) => return fail(error),
         };
         let reader = self.schemas().reader(&view, granted.as_ref());
@@ -61,10 +87,14 @@ impl Service {
         let lag = if has_unknown { self.catch_up_registry().await.err() } else { None };
         let decoded = self.with_registry(Lane::Decoding, move |registry, cache| {
             let mut room = DECODED_BYTES_MAX;
-            let mut decode = |(schema_id, payload): (u32, Bytes)| {
-                let json = match &lag {
-                    Some(lag) if registry.schema_entry(schema_id).is_none() => Err(lag.to_string()),
-                    Some(_) | None => cache
+            let mut decode = |encoded: EncodedPayload| {
+                let schema_id = encoded.schema_id(registry.0);
+                let json = match (&lag, encoded.into_wire_format(registry.0)) {
+                    (Some(lag), _) if registry.schema_entry(schema_id).is_none() => {
+                        Err(lag.to_string())
+                    }
+                    (_, Err(error)) => Err(error.to_string()),
+                    (_, Ok(payload)) => cache
                         .check_payload(registry.0, granted.as_ref(), &payload)
                         .map_err(|error| error.to_string())
                         .and_then(|()| decode_within(registry, cache, &payload, &mut room)),

@@ -11,8 +11,9 @@ use sprawl_core::ids::TopicName;
 use sprawl_schemas::Schema;
 use sprawl_schemas::wire::schema_id;
 
-use super::cache::SchemaCache;
+use super::cache::{DecodeError, SchemaCache};
 use super::error::RegistryError;
+use super::guid::{VALUE_SCHEMA_HEADER, value_header, with_schema_id};
 use super::requirement::required_subject;
 use super::runner::Lane;
 use super::store::{Registry, SchemaType};
@@ -29,20 +30,28 @@ pub struct Incoming<'a> {
     topic: &'a TopicName,
     payload: Option<&'a Bytes>,
     has_key: bool,
+    schema_header: Option<&'a [u8]>,
 }
 
 impl<'a> Incoming<'a> {
-    fn new(topic: &'a TopicName, payload: Option<&'a Bytes>, has_key: bool) -> Self {
-        Self { topic, payload, has_key }
-    }
-
     pub(crate) fn published(request: &'a PublishRequest) -> Self {
-        let draft = &request.draft;
-        Self::new(&request.topic, Some(&draft.payload), draft.envelope.key.is_some())
+        let envelope = &request.draft.envelope;
+        let header = envelope.headers.iter().rfind(|(name, _)| name == VALUE_SCHEMA_HEADER);
+        Self {
+            topic: &request.topic,
+            payload: Some(&request.draft.payload),
+            has_key: envelope.key.is_some(),
+            schema_header: header.map(|(_, value)| value.as_bytes()),
+        }
     }
 
     pub(crate) fn appended(topic: &'a TopicName, message: &'a ExtendedMessage) -> Self {
-        Self::new(topic, message.payload.as_ref(), message.key.is_some())
+        Self {
+            topic,
+            payload: message.payload.as_ref(),
+            has_key: message.key.is_some(),
+            schema_header: value_header(&message.headers).map(|value| &value[..]),
+        }
     }
 
     /// Returns the messages of an atomic batch, with their positions.
@@ -66,6 +75,18 @@ pub struct SchemaCheck {
     place: usize,
     subject: Arc<str>,
     payload: Bytes,
+    schema_header: Option<Vec<u8>>,
+}
+
+impl SchemaCheck {
+    /// Returns the payload, in wire format if a header names its schema.
+    fn resolve(&self, view: &View) -> Result<Bytes, Rejection> {
+        let Some(header) = &self.schema_header else { return Ok(self.payload.clone()) };
+        with_schema_id(view, header, &self.payload).map_err(|error| Rejection {
+            may_be_stale: matches!(error, DecodeError::UnknownId(_)),
+            error: ServiceError::invalid("headers", &error),
+        })
+    }
 }
 
 /// The reason why a payload was not accepted.
@@ -93,7 +114,8 @@ impl Service {
                 && let Some(payload) = message.checked_payload(&view)
             {
                 let (subject, payload) = (subject.clone(), payload.clone());
-                checks.push(SchemaCheck { place, subject, payload });
+                let schema_header = message.schema_header.map(<[u8]>::to_vec);
+                checks.push(SchemaCheck { place, subject, payload, schema_header });
             }
         }
         checks
@@ -132,8 +154,10 @@ impl Service {
         let shared = checks.clone();
         let validated = self.with_registry(Lane::Validation, move |registry, cache| {
             let mut validator = Validator::new(registry, cache);
-            let rejected = shared.iter().filter_map(|SchemaCheck { place, subject, payload }| {
-                Some((*place, validator.validate(subject, payload).err()?))
+            let rejected = shared.iter().filter_map(|check| {
+                let payload = check.resolve(registry.0);
+                let outcome = payload.and_then(|one| validator.validate(&check.subject, &one));
+                Some((check.place, outcome.err()?))
             });
             rejected.collect::<Vec<_>>()
         });

@@ -159,7 +159,7 @@ fn with_digests(
 
 fn read_schema(registry: Registry<'_>, id: u32) -> Result<ExportedSchema, ServiceError> {
     let schema = registry.schema(id).map_err(into_error)?;
-    let text = registry.text(id, &schema).map_err(into_error)?;
+    let text = registry.stored_text(id, &schema).map_err(into_error)?;
     Ok(ExportedSchema(schema, text))
 }
 

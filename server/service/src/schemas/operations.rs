@@ -2,6 +2,8 @@
 
 use super::cache::SchemaCache;
 use super::error::RegistryError;
+use super::guid::Guid;
+use super::metadata::Metadata;
 use super::registration::{self, Candidate, NewSchema};
 use super::runner::Lane;
 use super::store::{Registry, SchemaReference, SchemaType};
@@ -16,6 +18,10 @@ type Outcome<T> = Result<T, RegistryError>;
 pub struct SchemaInfo {
     /// The id that payloads carry.
     pub id: u32,
+    /// The id that headers carry.
+    pub guid: Guid,
+    /// The tags and properties of the schema.
+    pub metadata: Option<Metadata>,
     /// The language of the schema.
     pub schema_type: SchemaType,
     /// The source text of the schema.
@@ -55,7 +61,7 @@ pub enum Deleted {
 }
 
 impl Deleted {
-    fn lists(self, is_deleted: bool) -> bool {
+    pub(super) fn lists(self, is_deleted: bool) -> bool {
         self == Self::Included || is_deleted == (self == Self::Only)
     }
 }
@@ -178,7 +184,7 @@ impl Service {
             let subject = registry.subject(&name)?;
             subject.listed(with_deleted)?;
             let candidate = Candidate::parse(registry, &new, with_deleted)?;
-            let version = candidate.find(registry, &subject, with_deleted)?;
+            let version = candidate.find((registry, cache), &subject, &new, with_deleted)?;
             let version = version.ok_or_else(|| RegistryError::NotRegistered(name.to_string()))?;
             describe_version(registry, cache, (name, version), form)
         })
@@ -358,10 +364,18 @@ fn describe_schema(
     let (stored, schema) = (registry.schema(id)?, cache.get(registry, id)?);
     let text = if form == TextForm::Serialized { schema.serialized() } else { None };
     let text = text.unwrap_or_else(|| schema.text()).to_owned();
-    Ok(SchemaInfo { id, schema_type: stored.schema_type, text, references: stored.references })
+    let (guid, metadata) = (Guid(stored.digest), registry.metadata(id)?);
+    Ok(SchemaInfo {
+        id,
+        guid,
+        metadata,
+        schema_type: stored.schema_type,
+        text,
+        references: stored.references,
+    })
 }
 
-fn describe_version(
+pub(super) fn describe_version(
     registry: Registry<'_>,
     cache: &SchemaCache,
     (subject, version): (SubjectName, Version),

@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 
 use sprawl_core::ids::IdHash;
+use sprawl_core::level::KAFKA_4_LEVEL;
 use sprawl_core::wire;
 use sprawl_schemas::{REFERENCES_MAX, Schema, can_read};
 
 use super::cache::{self, SchemaCache};
 use super::error::RegistryError;
+use super::metadata::Metadata;
 use super::store::{Edit, Registry, SchemaReference, SchemaType, StoredSchema};
 use super::subject::{
     Mode, NAME_BYTES_MAX, NUMBER_MAX, Subject, SubjectName, Version, VersionSelector,
@@ -31,6 +33,10 @@ pub struct NewSchema {
     pub id: Option<u32>,
     /// The number to give to the version.
     pub version: Option<u32>,
+    /// The metadata. Without any, a new version inherits that of the latest one.
+    pub metadata: Option<Metadata>,
+    /// Whether a version with the same normalized text counts as this schema.
+    pub normalize: bool,
 }
 
 /// A reference as a client sent it.
@@ -48,6 +54,8 @@ pub struct NewReference {
 pub(super) struct Candidate {
     schema: Schema,
     stored: StoredSchema,
+    /// The stored form of the metadata.
+    prefix: String,
 }
 
 impl Candidate {
@@ -58,31 +66,50 @@ impl Candidate {
         with_deleted: bool,
     ) -> Result<Self, RegistryError> {
         let NewSchema { schema_type, text, .. } = new;
-        if text.len() > TEXT_BYTES_MAX || new.references.len() > REFERENCES_MAX {
+        let prefix = new.metadata.as_ref().map(Metadata::to_prefix).unwrap_or_default();
+        let text_bytes = prefix.len() + text.len();
+        if text_bytes > TEXT_BYTES_MAX || new.references.len() > REFERENCES_MAX {
             return Err(RegistryError::TooLarge(format!(
                 "the limits are {TEXT_BYTES_MAX} bytes and {REFERENCES_MAX} references"
             )));
         }
         let references = find_references(registry, new, with_deleted)?;
         let (schema, _) = cache::parse(registry, *schema_type, text, &references)?;
-        let named: BTreeSet<_> =
-            references.iter().map(|one| (&one.name, &one.subject, one.version, one.id)).collect();
-        let digest = IdHash::of(&wire::encode(&(schema_type, schema.canonical(), named))).0;
-        let stored =
-            StoredSchema { schema_type: *schema_type, references, digest, text_bytes: text.len() };
-        Ok(Self { schema, stored })
+        let identity = format!("{prefix}{}", schema.canonical());
+        let digest = digest(*schema_type, &identity, &references);
+        let stored = StoredSchema { schema_type: *schema_type, references, digest, text_bytes };
+        Ok(Self { schema, stored, prefix })
     }
 
-    /// Returns the newest version of a subject that has this schema.
+    /// Returns the newest version of a subject that has this schema, preferring an exact match.
     pub(super) fn find(
         &self,
-        registry: Registry<'_>,
+        (registry, cache): (Registry<'_>, &SchemaCache),
         subject: &Subject,
+        new: &NewSchema,
         with_deleted: bool,
     ) -> Result<Option<Version>, RegistryError> {
-        for version in subject.versions.iter().rev().filter(|one| with_deleted || !one.is_deleted) {
+        let versions = subject.versions.iter().rev().filter(|one| with_deleted || !one.is_deleted);
+        for version in versions.clone() {
             if registry.schema(version.id)?.digest == self.stored.digest {
                 return Ok(Some(*version));
+            }
+        }
+        let normalizes = new.normalize && new.schema_type == SchemaType::Protobuf;
+        let identify = |schema: &Schema, stored: &StoredSchema| {
+            let text = if normalizes { schema.normalized() } else { schema.canonical().into() };
+            digest(stored.schema_type, &text, &stored.references)
+        };
+        let wanted = identify(&self.schema, &self.stored);
+        for version in versions {
+            let prefix = registry.metadata(version.id)?.unwrap_or_default().to_prefix();
+            // A serializer knows its schema, but not the metadata that others have attached.
+            let may_match = if prefix == self.prefix { normalizes } else { new.metadata.is_none() };
+            if may_match {
+                let schema = cache.get(registry, version.id)?;
+                if identify(&schema, &registry.schema(version.id)?) == wanted {
+                    return Ok(Some(*version));
+                }
             }
         }
         Ok(None)
@@ -136,13 +163,23 @@ pub(super) fn register(
 ) -> Result<u32, RegistryError> {
     let registry = edit.registry;
     let mut subject = registry.subject(name)?;
-    let candidate = Candidate::parse(registry, new, false)?;
-    let existing = candidate.find(registry, &subject, false)?;
+    let mut candidate = Candidate::parse(registry, new, false)?;
+    let existing = candidate.find((registry, cache), &subject, new, false)?;
     if let Some(existing) = existing.filter(|one| new.is_satisfied_by(one.id, one.number)) {
         return Ok(existing.id);
     }
     let refuse =
         |reason: &str| Err(RegistryError::NotPermitted(format!("subject '{name}' {reason}")));
+    if let (None, None, Some(latest)) = (&new.metadata, new.id, subject.live().next_back())
+        && let metadata @ Some(_) = registry.metadata(latest.id)?
+    {
+        candidate = Candidate::parse(registry, &NewSchema { metadata, ..new.clone() }, false)?;
+    }
+    if registry.0.level < KAFKA_4_LEVEL
+        && (!candidate.prefix.is_empty() || candidate.schema.has_extended_syntax(&new.text))
+    {
+        return refuse("cannot take this schema's metadata or syntax until every node is upgraded");
+    }
     let next = subject.versions.last().map_or(1, |last| last.number + 1);
     let number = new.version.unwrap_or(next);
     let id = match (registry.policy(&subject)?.mode.unwrap_or_default(), new.id) {
@@ -168,13 +205,19 @@ pub(super) fn register(
         return refuse(&format!("already has a version {number}"));
     };
     if registry.schema_entry(id).is_none() {
-        edit.add_schema(id, &candidate.stored, &new.text)?;
+        edit.add_schema(id, &candidate.stored, &format!("{}{}", candidate.prefix, new.text))?;
     } else if registry.schema(id)?.digest != candidate.stored.digest {
         return refuse(&format!("cannot use id {id}, which belongs to another schema"));
     }
     subject.versions.insert(place, Version { number, id, is_deleted: false });
     edit.put_subject(&subject)?;
     Ok(id)
+}
+
+fn digest(schema_type: SchemaType, text: &str, references: &[SchemaReference]) -> u128 {
+    let named: BTreeSet<_> =
+        references.iter().map(|one| (&one.name, &one.subject, one.version, one.id)).collect();
+    IdHash::of(&wire::encode(&(schema_type, text, named))).0
 }
 
 fn find_references(

@@ -5,7 +5,7 @@
 //! | `schemas.state` | [`State`] |
 //! | `schemas.subject.HASH` | [`Subject`] |
 //! | `schemas.id.ID` | [`StoredSchema`] |
-//! | `schemas.text.ID.N` | Chunk N of a schema's text, as it was registered |
+//! | `schemas.text.ID.N` | Chunk N of a schema's [`Metadata`] and text |
 //! | `schemas.digest.HASH` | The id of the schema with this digest |
 
 use std::collections::BTreeSet;
@@ -20,6 +20,7 @@ use sprawl_core::ids::IdHash;
 use sprawl_core::wire;
 
 use super::error::RegistryError;
+use super::metadata::Metadata;
 use super::subject::{Policy, Subject, SubjectName};
 use crate::ServiceError;
 
@@ -154,6 +155,19 @@ impl<'a> Registry<'a> {
     }
 
     pub(super) fn text(self, id: u32, schema: &StoredSchema) -> Result<String, RegistryError> {
+        Ok(Metadata::split(&self.stored_text(id, schema)?).map_err(|_| corrupt())?.1.to_owned())
+    }
+
+    pub(super) fn metadata(self, id: u32) -> Result<Option<Metadata>, RegistryError> {
+        Ok(Metadata::split(&self.stored_text(id, &self.schema(id)?)?).map_err(|_| corrupt())?.0)
+    }
+
+    /// Returns a schema's text together with its metadata.
+    pub(super) fn stored_text(
+        self,
+        id: u32,
+        schema: &StoredSchema,
+    ) -> Result<String, RegistryError> {
         let mut text = Vec::with_capacity(schema.text_bytes);
         for number in 0..schema.chunks() {
             let chunk = self.0.settings.get(&chunk_key(id, number)).map(Arc::as_ref);

@@ -74,7 +74,15 @@ fn name(subject: &str) -> SubjectName {
 
 fn schema(schema_type: SchemaType, text: &str) -> NewSchema {
     let (text, references) = (text.to_owned(), Vec::new());
-    NewSchema { schema_type, text, references, id: None, version: None }
+    NewSchema {
+        schema_type,
+        text,
+        references,
+        id: None,
+        version: None,
+        metadata: None,
+        normalize: false,
+    }
 }
 
 fn record(fields: &[&str]) -> NewSchema {

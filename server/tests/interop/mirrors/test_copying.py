@@ -26,7 +26,8 @@ def test_mirror_keeps_messages_settings_schemas_and_positions(pair):
     wait_until_equal(east, west, "orders")
     assert len(messages(west, "orders")) == 45
     assert west.topics() == ["orders"]
-    assert west.get(f"/registry/schemas/ids/{schema['id']}") == {"schema": '"long"'}
+    copied = west.get(f"/registry/schemas/ids/{schema['id']}")
+    assert copied == {"schema": '"long"', "guid": schema["guid"]}
 
     def committed(node):
         status, text = node.request("GET", "/offsets?group_id=g")

@@ -106,11 +106,11 @@ def proto(fields):
     return Schema(f'syntax = "proto3"; message M {{ {fields} }}', "PROTOBUF")
 
 
-def produce(node, topic, value):
+def produce(node, topic, value, headers=None):
     """Sends one record over Kafka, and returns its error or None."""
     results = []
     producer = Producer({"bootstrap.servers": node.address})
-    producer.produce(topic, value, on_delivery=lambda error, _: results.append(error))
+    producer.produce(topic, value, headers=headers, on_delivery=lambda why, _: results.append(why))
     assert producer.flush(30) == 0
     return results[0]
 

@@ -177,8 +177,8 @@ def test_subjects_need_grants_on_their_topics(tmp_path):
         other = {"schemaType": "JSON", "schema": "{}"}
         hidden = {"name": "h", "subject": "hidden-value", "version": 1}
         assert send("GET", "subjects", headers={}) == 401
-        assert send("POST", "subjects/orders-value/versions", SCHEMA) == {"id": 1}
-        assert send("POST", "subjects/lib%2Fmoney.json/versions", SCHEMA) == {"id": 1}
+        assert send("POST", "subjects/orders-value/versions", SCHEMA)["id"] == 1
+        assert send("POST", "subjects/lib%2Fmoney.json/versions", SCHEMA)["id"] == 1
         assert send("GET", "subjects") == ["lib/money.json", "orders-value"]
         assert send("GET", "schemas/ids/1/subjects") == ["lib/money.json", "orders-value"]
         for request in [

@@ -254,7 +254,7 @@ const FIELDS: [FieldCase; 51] = [
 /// Fills a path template with a topic name and a subscription name.
 fn fill_template(template: &str, topic: &str, subscription: &str) -> String {
     let template = template.replace("{group}", subscription).replace("{name}", subscription);
-    let template = template.replace("{client_id}", subscription);
+    let template = template.replace("{client_id}", subscription).replace("{guid}", subscription);
     let template = template.replace("{subject}", topic).replace("{version}", "1");
     template.replace("{topic}", topic).replace("{id}", subscription).replace("{partition}", "0")
 }

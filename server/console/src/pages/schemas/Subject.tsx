@@ -18,6 +18,16 @@ function referenceFact({ name, subject, version }: SchemaReference): Fact {
   return [`Reference ${name}`, link];
 }
 
+function propertyFacts({
+  properties = {},
+  sensitive = [],
+}: SchemaVersion["metadata"] = {}): Fact[] {
+  return Object.entries(properties).map(([name, value]) => [
+    `Property ${name}`,
+    sensitive.includes(name) ? "Hidden" : value,
+  ]);
+}
+
 function VersionPicker({ subject, shown }: { subject: string; shown: string }) {
   const { data = [] } = usePoll<number[]>(path`registry/subjects/${subject}/versions`, 5000);
   return (
@@ -53,14 +63,16 @@ export function Subject({ name }: { name: string }) {
     <Page title={name} parent={{ label: "Schemas", href: href("schemas") }} actions={actions}>
       <Card title="Schema" actions={<VersionPicker subject={name} shown={shown} />}>
         <Loaded from={polled} what="the schema">
-          {({ version, id, schemaType = "AVRO", schema, references = [] }) => (
+          {({ version, id, guid, metadata, schemaType = "AVRO", schema, references = [] }) => (
             <>
               <Facts
                 items={[
                   ["Version", version],
                   ["Schema id", id],
+                  ["GUID", guid],
                   ["Format", FORMATS[schemaType] ?? schemaType],
                   ...references.map(referenceFact),
+                  ...propertyFacts(metadata),
                 ]}
               />
               <pre tabIndex={0} role="group" aria-label="Schema text">

@@ -6,7 +6,7 @@ use utoipa::openapi::{self, Content, Ref, RefOr, ResponseBuilder};
 use utoipa::{Modify, OpenApi};
 
 use super::response::{MEDIA_TYPE, RegistryErrorDocument};
-use super::{compatibility, ids, settings, subjects, versions};
+use super::{compatibility, ids, search, settings, subjects, versions};
 use crate::problem;
 
 const JSON: &str = "application/json";
@@ -14,6 +14,10 @@ const JSON: &str = "application/json";
 #[derive(OpenApi)]
 #[openapi(
     paths(
+        search::get_registry,
+        search::list_schemas,
+        search::get_schema_by_guid,
+        search::get_version_by_metadata,
         ids::list_schema_types,
         ids::get_schema,
         ids::get_schema_text,

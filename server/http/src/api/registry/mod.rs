@@ -8,12 +8,15 @@ mod document;
 pub(super) mod ids;
 mod request;
 mod response;
+pub(super) mod search;
 pub(super) mod settings;
+mod slash;
 pub(super) mod subjects;
 pub(super) mod versions;
 
 pub(super) use document::RegistryOperations;
 pub(super) use response::add_error_fields;
+pub(super) use slash::accept_trailing_slash;
 
 /// The start of every route of the registry.
 pub(super) const PREFIX: &str = "/registry/";

@@ -6,9 +6,10 @@ use axum::extract::{FromRequestParts, RawPathParams, Request};
 use axum::http::request::Parts;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
+use sprawl_server_formats::text;
 use sprawl_server_service::Service;
 use sprawl_server_service::schemas::{
-    Deleted, NewReference, NewSchema, RegistryError, SchemaType, SubjectName, TextForm,
+    Deleted, Metadata, NewReference, NewSchema, RegistryError, SchemaType, SubjectName, TextForm,
     VersionSelector,
 };
 use utoipa::ToSchema;
@@ -62,11 +63,17 @@ pub(super) fn text_form(query: &mut Query) -> TextForm {
     if is_serialized { TextForm::Serialized } else { TextForm::Source }
 }
 
+/// Reads the `subjectPrefix` parameter, without the wildcard for Confluent's contexts.
+pub(super) fn subject_prefix(query: &mut Query) -> String {
+    let prefix = query.take("subjectPrefix").unwrap_or_default();
+    prefix.strip_prefix(":*:").unwrap_or(&prefix).to_owned()
+}
+
 /// The parameters that select a part of a list.
 pub(super) struct Listing {
     pub(super) deleted: Deleted,
-    offset: usize,
-    limit: usize,
+    pub(super) offset: usize,
+    pub(super) limit: usize,
 }
 
 impl Listing {
@@ -107,10 +114,10 @@ pub(super) struct RegistrySchemaRequest {
     #[serde(default)]
     #[schema(value_type = Option<i32>)]
     version: Option<JsonSigned>,
-    /// Not supported; must be empty.
+    /// `tags`, `properties` and `sensitive`. Defaults to the metadata of the latest version.
     #[serde(default)]
     #[schema(value_type = Option<Object>)]
-    metadata: Option<Unsupported>,
+    metadata: Option<Metadata>,
     /// Not supported; must be empty.
     #[serde(default)]
     #[schema(value_type = Option<Object>)]
@@ -129,7 +136,7 @@ struct RegistryReferenceRequest {
     version: JsonSigned,
 }
 
-/// An object of Confluent's data contracts.
+/// The rules of Confluent's data contracts.
 type Unsupported = BTreeMap<String, Option<IgnoredAny>>;
 
 /// Reads the schema in a request's body.
@@ -137,11 +144,9 @@ pub(super) async fn read_schema(service: &Service, request: Request) -> Result<N
     let buffered = body::read(service, request).await?;
     let body: RegistrySchemaRequest = decode::parse(&buffered.bytes)?;
     // Dropping a rule, such as the encryption of a field, would go unnoticed.
-    for (field, given) in [("metadata", &body.metadata), ("ruleSet", &body.rule_set)] {
-        if given.iter().flat_map(BTreeMap::values).any(Option::is_some) {
-            let detail = format!("{field}: data contracts are not supported");
-            return Err(Problem::new(Kind::Impossible, detail).into());
-        }
+    if body.rule_set.iter().flat_map(BTreeMap::values).any(Option::is_some) {
+        let detail = "ruleSet: the rules of data contracts are not supported".to_owned();
+        return Err(Problem::new(Kind::Impossible, detail).into());
     }
     let name = body.schema_type.as_deref().unwrap_or(SchemaType::Avro.name());
     let schema_type = SchemaType::ALL.into_iter().find(|known| known.name() == name);
@@ -156,5 +161,9 @@ pub(super) async fn read_schema(service: &Service, request: Request) -> Result<N
     // Confluent's clients send 0 or -1 for a number that they leave to the registry.
     let positive = |given: Option<JsonSigned>| u32::try_from(given?.0).ok().filter(|n| *n > 0);
     let (id, version) = (positive(body.id), positive(body.version));
-    Ok(NewSchema { schema_type, text: body.schema, references, id, version })
+    // A comment in a .proto file ends only at LF.
+    let has_lone_cr = body.schema.split("\r\n").any(|line| line.contains('\r'));
+    let text = if has_lone_cr { text::with_line_feeds(&body.schema) } else { body.schema };
+    let metadata = body.metadata;
+    Ok(NewSchema { schema_type, text, references, id, version, metadata, normalize: false })
 }

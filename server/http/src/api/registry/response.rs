@@ -8,7 +8,9 @@ use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
-use sprawl_server_service::schemas::{RegistryError, SchemaInfo, SchemaType, VersionInfo};
+use sprawl_server_service::schemas::{
+    Metadata, RegistryError, SchemaInfo, SchemaType, VersionInfo,
+};
 use utoipa::ToSchema;
 
 use crate::api::codec::decode;
@@ -43,6 +45,12 @@ pub(super) struct RegistrySchema {
     references: Vec<RegistryReference>,
     /// The text of the schema.
     schema: String,
+    /// The id of the schema in message headers.
+    guid: String,
+    /// The `tags`, `properties` and `sensitive` of the schema. Omitted if there are none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Object>)]
+    metadata: Option<Metadata>,
 }
 
 /// A reference of a schema to a version of a subject.
@@ -70,7 +78,7 @@ pub(super) struct RegistryVersion {
 }
 
 impl From<SchemaInfo> for RegistrySchema {
-    fn from(SchemaInfo { schema_type, text, references, .. }: SchemaInfo) -> Self {
+    fn from(SchemaInfo { schema_type, text, references, guid, metadata, .. }: SchemaInfo) -> Self {
         let references = references.into_iter().map(|one| RegistryReference {
             name: one.name,
             subject: one.subject.to_string(),
@@ -80,6 +88,8 @@ impl From<SchemaInfo> for RegistrySchema {
             schema_type: (schema_type != SchemaType::Avro).then(|| schema_type.name()),
             references: references.collect(),
             schema: text,
+            guid: guid.to_string(),
+            metadata,
         }
     }
 }

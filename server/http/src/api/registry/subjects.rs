@@ -4,12 +4,11 @@ use axum::extract::{Request, State};
 use sprawl_server_service::schemas::SubjectName;
 use sprawl_server_service::{Caller, Service};
 
-use super::request::{Listing, RegistrySchemaRequest, SubjectPath, read_schema, text_form};
+use super::request::{
+    Listing, RegistrySchemaRequest, SubjectPath, read_schema, subject_prefix, text_form,
+};
 use super::response::{RegistryVersion, Reply, reply};
 use crate::api::codec::query::Query;
-
-/// The prefix with which Confluent's clients ask for the subjects of all contexts.
-const ANY_CONTEXT: &str = ":*:";
 
 /// Lists the subjects.
 #[utoipa::path(
@@ -29,11 +28,10 @@ pub(in crate::api) async fn list_subjects(
     mut query: Query,
 ) -> Reply {
     let listing = Listing::parse(&mut query)?;
-    let prefix = query.take("subjectPrefix").unwrap_or_default();
-    let prefix = prefix.strip_prefix(ANY_CONTEXT).unwrap_or(&prefix);
+    let prefix = subject_prefix(&mut query);
     let subjects = service.subjects(&caller, listing.deleted).await?;
     let names = subjects.iter().map(SubjectName::as_str);
-    reply(&listing.page(names.filter(|name| name.starts_with(prefix))))
+    reply(&listing.page(names.filter(|name| name.starts_with(&prefix))))
 }
 
 /// Finds the version of a subject that has a schema.
@@ -44,6 +42,8 @@ pub(in crate::api) async fn list_subjects(
         ("deleted" = Option<bool>, Query, description = "Whether to include deleted versions"),
         ("format" = Option<String>, Query,
             description = "`serialized` returns Protobuf as a `FileDescriptorProto` in base64"),
+        ("normalize" = Option<bool>, Query,
+            description = "Whether to ignore the order of Protobuf's imports and fields"),
     ),
     request_body = RegistrySchemaRequest,
     responses((status = 200, description = "The version", body = RegistryVersion))
@@ -56,7 +56,8 @@ pub(in crate::api) async fn look_up_schema(
     request: Request,
 ) -> Reply {
     let (deleted, form) = (query.boolean("deleted")?, text_form(&mut query));
-    let schema = read_schema(&service, request).await?;
+    let mut schema = read_schema(&service, request).await?;
+    schema.normalize = query.boolean("normalize")?;
     let found = service.look_up_schema(&caller, (subject, schema), deleted, form).await?;
     reply(&RegistryVersion::from(found))
 }

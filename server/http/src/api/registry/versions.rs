@@ -2,6 +2,7 @@
 
 use axum::extract::{Request, State};
 use serde::Serialize;
+use sprawl_server_service::schemas::TextForm;
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
@@ -16,6 +17,8 @@ use crate::api::codec::query::Query;
 struct RegistrySchemaId {
     /// The id of the schema, which is the same in every subject.
     id: u32,
+    /// The id of the schema in message headers.
+    guid: String,
 }
 
 /// Lists the versions of a subject.
@@ -46,7 +49,11 @@ pub(in crate::api) async fn list_subject_versions(
 /// compatibility level is rejected with 409.
 #[utoipa::path(
     post, path = "/registry/subjects/{subject}/versions", tag = "registry",
-    params(("subject" = String, Path, min_length = 1, description = "Subject name")),
+    params(
+        ("subject" = String, Path, min_length = 1, description = "Subject name"),
+        ("normalize" = Option<bool>, Query,
+            description = "Whether to ignore the order of Protobuf's imports and fields"),
+    ),
     request_body = RegistrySchemaRequest,
     responses((status = 200, description = "The schema is registered", body = RegistrySchemaId))
 )]
@@ -54,10 +61,14 @@ pub(in crate::api) async fn register_schema(
     State(service): State<Service>,
     caller: Caller,
     SubjectPath(subject): SubjectPath,
+    mut query: Query,
     request: Request,
 ) -> Reply {
-    let schema = read_schema(&service, request).await?;
-    reply(&RegistrySchemaId { id: service.register_schema(&caller, (subject, schema)).await? })
+    let mut schema = read_schema(&service, request).await?;
+    schema.normalize = query.boolean("normalize")?;
+    let id = service.register_schema(&caller, (subject, schema)).await?;
+    let guid = service.schema(&caller, id, TextForm::Source).await?.guid.to_string();
+    reply(&RegistrySchemaId { id, guid })
 }
 
 /// Returns a version of a subject.

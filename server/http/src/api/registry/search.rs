@@ -1,0 +1,101 @@
+//! The registry's root, and the routes that find schemas by other means than an id or a version.
+
+use std::collections::BTreeMap;
+
+use axum::extract::{self, State};
+use sprawl_server_service::schemas::{TextForm, VersionFilter};
+use sprawl_server_service::{Caller, Service};
+
+use super::request::{Listing, SubjectPath, subject_prefix, text_form};
+use super::response::{RegistrySchema, RegistryVersion, Reply, reply};
+use crate::api::codec::query::{PathParam, Query};
+use crate::problem::{Kind, Problem};
+
+/// Returns an empty object. Clients use it to test their connection.
+#[utoipa::path(
+    get, path = "/registry/", tag = "registry",
+    responses((status = 200, description = "An empty object", body = BTreeMap<String, String>))
+)]
+pub(in crate::api) async fn get_registry() -> Reply {
+    reply(&BTreeMap::<String, String>::new())
+}
+
+/// Lists the versions of all subjects, with their schemas.
+#[utoipa::path(
+    get, path = "/registry/schemas", tag = "registry",
+    params(
+        ("subjectPrefix" = Option<String>, Query, description = "Only subjects with this prefix"),
+        ("latestOnly" = Option<bool>, Query, description = "Whether to omit older versions"),
+        ("deleted" = Option<bool>, Query, description = "Whether to include deleted versions"),
+        ("offset" = Option<i32>, Query, description = "Number of items to skip"),
+        ("limit" = Option<i32>, Query, description = "Maximum number of items; -1 for all"),
+    ),
+    responses((status = 200, description = "The versions", body = Vec<RegistryVersion>))
+)]
+pub(in crate::api) async fn list_schemas(
+    State(service): State<Service>,
+    caller: Caller,
+    mut query: Query,
+) -> Reply {
+    let (listing, mut filter) = (Listing::parse(&mut query)?, VersionFilter::default());
+    (filter.offset, filter.limit) = (listing.offset, listing.limit);
+    filter.prefix = subject_prefix(&mut query);
+    filter.latest_only = query.boolean("latestOnly")?;
+    let versions = service.list_versions(&caller, filter, listing.deleted).await?;
+    reply(&versions.into_iter().map(RegistryVersion::from).collect::<Vec<_>>())
+}
+
+/// Returns the schema that a message's header names.
+#[utoipa::path(
+    get, path = "/registry/schemas/guids/{guid}", tag = "registry",
+    params(
+        ("guid" = String, Path, min_length = 1, description = "Schema GUID"),
+        ("format" = Option<String>, Query,
+            description = "`serialized` returns Protobuf as a `FileDescriptorProto` in base64"),
+    ),
+    responses((status = 200, description = "The schema", body = RegistrySchema))
+)]
+pub(in crate::api) async fn get_schema_by_guid(
+    State(service): State<Service>,
+    caller: Caller,
+    PathParam(guid): PathParam,
+    mut query: Query,
+) -> Reply {
+    let (guid, form) = (guid.parse()?, text_form(&mut query));
+    reply(&RegistrySchema::from(service.schema_by_guid(&caller, guid, form).await?))
+}
+
+/// Returns the latest version of a subject whose metadata has the given properties.
+#[utoipa::path(
+    get, path = "/registry/subjects/{subject}/metadata", tag = "registry",
+    params(
+        ("subject" = String, Path, min_length = 1, description = "Subject name"),
+        ("key" = Option<Vec<String>>, Query, description = "The name of each property"),
+        ("value" = Option<Vec<String>>, Query, description = "The value of each property"),
+        ("deleted" = Option<bool>, Query, description = "Whether to include deleted versions"),
+        ("format" = Option<String>, Query,
+            description = "`serialized` returns Protobuf as a `FileDescriptorProto` in base64"),
+    ),
+    responses((status = 200, description = "The version", body = RegistryVersion))
+)]
+pub(in crate::api) async fn get_version_by_metadata(
+    State(service): State<Service>,
+    caller: Caller,
+    SubjectPath(subject): SubjectPath,
+    // Unlike on other routes, parameters repeat.
+    extract::Query(pairs): extract::Query<Vec<(String, String)>>,
+) -> Reply {
+    let all = |name: &str| -> Vec<String> {
+        pairs.iter().filter(|(key, _)| key == name).map(|(_, value)| value.clone()).collect()
+    };
+    let (keys, values) = (all("key"), all("value"));
+    if keys.len() != values.len() {
+        return Err(Problem::new(Kind::Impossible, "each key needs one value").into());
+    }
+    let deleted = all("deleted").iter().any(|one| one.eq_ignore_ascii_case("true"));
+    let form =
+        if all("format") == ["serialized"] { TextForm::Serialized } else { TextForm::Source };
+    let wanted = (subject, keys.into_iter().zip(values).collect());
+    let found = service.version_with_properties(&caller, wanted, deleted, form).await?;
+    reply(&RegistryVersion::from(found))
+}
