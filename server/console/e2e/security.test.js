@@ -48,9 +48,12 @@ scenario("a role and a user are created, and their text stays text", async () =>
   await ui.click("Create role");
   await ui.dialog.getByLabel("consume").check();
   await ui.inspect("create-role");
+  await ui.dialog.getByLabel("MQTT topics").fill("devices/{username}/#\nall/cmd \n \n");
   await ui.submit({ Name: "reader", Description: HTML, Topics: "orders.>" });
   await row(/reader.*consume: topics orders\.>/).waitFor();
   assert.equal(await ui.page.locator("main :is(img, script, b)").count(), 0);
+  const { grants } = await cluster.call("GET", "/auth/roles/reader");
+  assert.deepEqual(grants[0].mqtt_topics.sort(), ["all/cmd", "devices/{username}/#"]);
   await ui.inspect("roles");
   await ui.click("Users");
   await ui.click("Create user");

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createServer } from "node:http";
 import { Cluster, eventually } from "./cluster.js";
-import { cluster, HTML, row, scenario, setUp, ui } from "./session.js";
+import { cluster, HTML, row, scenario, setUp, ui, visitWith } from "./session.js";
 
 /** An integer that a JavaScript number would round. */
 const BIG = "9007199254740993";
@@ -14,7 +14,8 @@ let deliveries = 0;
 
 setUp(async () => {
   const webhook = createServer((request, response) => {
-    deliveries += 1;
+    if (request.url === "/busy") response.statusCode = 503;
+    else deliveries += 1;
     request.resume().on("end", () => response.end());
   });
   await once(webhook.listen(0, "127.0.0.1").unref(), "listening");
@@ -83,20 +84,70 @@ scenario("a table is created, looked up, paused, resumed and dropped", async () 
   await ui.see("No jobs yet");
 });
 
-scenario("a connector is created, paused and deleted", async () => {
-  await ui.visit("connectors");
-  await ui.click("Create connector");
-  const config = { url: `http://${destination}/`, signing_secret: "hook-key" };
-  await ui.submit({ Name: "hook", Topic: "orders", Settings: JSON.stringify(config) });
-  await eventually("a delivery", () => deliveries > 0);
+scenario("a typed table keeps its decimals, is replaced, and says when it is stale", async () => {
+  await ui.visit("sql");
+  await run(
+    "CREATE TABLE fees AS SELECT customer, SUM(id * 0.10) AS fee FROM orders (id BIGINT, customer TEXT) GROUP BY 1",
+  );
+  await ui.page.getByRole("link", { name: "fees" }).click();
+  await ui.see("from 1 in");
+  await ui.see(/^(decimal|numeric)/i);
+  await ui.click("Replace");
+  await ui.page.getByRole("heading", { name: "SQL" }).waitFor();
+  await run((await editor().inputValue()).replace("0.10", "0.20"));
+  await ui.page.getByRole("link", { name: "fees" }).click();
+  await ui.see("1 time");
+  await eventually("the new result", async () => {
+    const { rows, stale } = await cluster.call("GET", "/tables/fees/rows");
+    return !stale && rows[0]?.fee > 1e15;
+  });
   await ui.click("Pause");
-  await ui.page.getByRole("button", { name: "Resume" }).waitFor();
-  await ui.inspect("connector");
-  ui.expectFailure(/404.*connectors\/hook$/);
-  await ui.click("Delete");
-  await ui.submit({ "Type hook to confirm": "hook" });
-  await ui.see("No connectors yet");
+  await ui.see("Paused fees.");
+  await ui.click("Look up rows");
+  await ui.click("Look up");
+  await row("ada1801439850948198.60").waitFor();
+  await ui.see(/^Warning: .*paused/);
+  await ui.inspect("stale-table");
+
+  const job = await cluster.call("GET", "/jobs/fees");
+  const notices = { advice: "the job ignores deletes", waiting_for: "disk space for its state" };
+  await visitWith("jobs/old", { "/jobs/old": { ...job, ...notices } });
+  await ui.see(notices.advice);
+  await ui.see(notices.waiting_for);
+  await ui.inspect("job-advice");
 });
+
+scenario(
+  "a connector is created, says why it waits, and is edited, paused and deleted",
+  async () => {
+    await ui.visit("connectors");
+    await ui.click("Create connector");
+    const config = { url: `http://${destination}/`, signing_secret: "hook-key" };
+    const busy = { ...config, url: `${config.url}busy`, headers: { "x-team": "shop" } };
+    await ui.submit({ Name: "hook", Topic: "orders", Settings: JSON.stringify(busy) });
+    await ui.see(/tries again: .*503/);
+    await ui.click("Edit");
+    await ui.inspect("connector-edit");
+    await ui.submit({ Settings: JSON.stringify(config) });
+    await eventually("a delivery", () => deliveries > 0);
+    await ui.click("Pause");
+    await ui.page.getByRole("button", { name: "Resume" }).waitFor();
+    await ui.inspect("connector");
+    const sink = await cluster.call("GET", "/connectors/hook");
+    assert.equal(sink.config.headers?.["x-team"], undefined);
+    ui.expectFailure(/404.*connectors\/hook$/);
+    await ui.click("Delete");
+    await ui.submit({ "Type hook to confirm": "hook" });
+    await ui.see("No connectors yet");
+
+    const tables = ["orders", "customers", "products", "returns"];
+    const topics = tables.map((table) => `shop.${table}`);
+    const source = { ...sink, type: "postgres_source", config: { tables }, topics };
+    await visitWith("connectors/shop", { "/connectors/shop": source });
+    await ui.page.getByRole("link", { name: "shop.returns" }).waitFor();
+    await ui.inspect("source");
+  },
+);
 
 scenario("a schema is registered and evolved, and decodes messages", async () => {
   /** @param {string} type */

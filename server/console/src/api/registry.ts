@@ -9,6 +9,8 @@ export interface SchemaReference {
 export interface SchemaVersion {
   version: number;
   id: number;
+  guid: string;
+  metadata?: { properties?: Record<string, string>; sensitive?: string[] };
   /** Absent for Avro. */
   schemaType?: string;
   schema: string;

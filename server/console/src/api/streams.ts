@@ -17,6 +17,14 @@ export interface Job extends Owned {
   plan: string;
   status: string;
   error: string | null;
+  /** The reason why a running job reads nothing, or closes no window. */
+  waiting_for: string | null;
+  /** Set if creating the job again would correct its results. */
+  advice: string | null;
+  /** The number of times that the job was replaced. */
+  revision: number;
+  /** The type is null if it depends on the row. */
+  columns: { name: string; type: string | null }[];
   sources: string[];
   topic: string;
   errors_topic: string;
@@ -45,7 +53,7 @@ export interface Skipped {
 
 /** The answer to a statement that is not a live query. */
 export type Answer =
-  | ({ kind: "rows"; truncated?: boolean } & Skipped)
+  | ({ kind: "rows"; truncated?: boolean; stale?: string } & Skipped)
   | { kind: "job"; job: Job }
   | { kind: "plan"; plan: string }
   | { kind: "dropped"; name: string };
@@ -61,7 +69,9 @@ export interface Connector extends Owned {
   name: string;
   type: string;
   topic: string;
-  config: object;
+  /** The topic of a sink, or that of each table of a source. */
+  topics: string[];
+  config: Record<string, unknown>;
   dead_letter_topic?: string | null;
   status: string;
   error: string | null;

@@ -1,5 +1,8 @@
 import { useId, useState } from "preact/hooks";
 
+/** A text area grows with its lines up to this height. */
+const GROWN_ROWS_MAX = 12;
+
 interface Props {
   name: string;
   label: string;
@@ -58,7 +61,12 @@ export function Field({
           ))}
         </select>
       ) : rows ? (
-        <textarea {...shared} rows={rows} placeholder={placeholder} spellcheck={false} />
+        <textarea
+          {...shared}
+          rows={Math.max(rows, value.split("\n", GROWN_ROWS_MAX).length)}
+          placeholder={placeholder}
+          spellcheck={false}
+        />
       ) : isTime ? (
         <input {...shared} type="datetime-local" step={1} />
       ) : secret ? (

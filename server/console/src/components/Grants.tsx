@@ -12,7 +12,7 @@ export function Grants({ grants }: { grants: Grant[] }) {
   return (
     <>
       {grants.map(({ actions, topics, groups, mqtt_topics }, index) => (
-        <div key={index}>
+        <div key={index} class="wrap grant">
           {actions.join(", ")}:{patterns("topics", topics)}
           {patterns("groups", groups)}
           {patterns("MQTT topics", mqtt_topics ?? [])}

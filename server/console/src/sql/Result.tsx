@@ -20,6 +20,9 @@ function Rows({ state: { answer, rows, isRunning } }: { state: QueryState }) {
   );
   return (
     <Card title="Result" actions={summary}>
+      {answer?.kind === "rows" && answer.stale && (
+        <Notice tone="warn">Warning: {answer.stale}</Notice>
+      )}
       {truncated && (
         <Notice tone="warn">The result is incomplete, because it reached a limit.</Notice>
       )}

@@ -53,12 +53,19 @@ function GrantFields({ grant, number }: { grant: Grant; number: number }) {
   );
 }
 
+function lines(text: string): string[] {
+  return text
+    .split("\n")
+    .map((line) => line.trim())
+    .filter(Boolean);
+}
+
 function readGrant(read: Read, number: number): Grant {
   return {
     actions: ACTIONS.filter((action) => read(`${action}${number}`)),
     topics: list(read(`topics${number}`)),
     groups: list(read(`groups${number}`)),
-    mqtt_topics: read(`mqtt${number}`).split("\n").filter(Boolean),
+    mqtt_topics: lines(read(`mqtt${number}`)),
   };
 }
 
@@ -73,10 +80,7 @@ function RoleForm({ role }: { role?: Role }) {
       grants: grants
         .map((_, index) => readGrant(read, index + 1))
         .filter((grant) => Object.values(grant).flat().length > 0),
-      members: read("members")
-        .split("\n")
-        .map((member) => member.trim())
-        .filter(Boolean),
+      members: lines(read("members")),
     };
     await (role ? send("PUT", path`auth/roles/${name}`, body) : send("POST", "auth/roles", body));
     return `Saved role ${name}.`;

@@ -3,17 +3,48 @@ import type { Connector } from "../../api/streams";
 import { Card } from "../../components/Card";
 import { openDialog } from "../../components/Dialog";
 import { Facts } from "../../components/Facts";
+import { Field } from "../../components/Field";
 import { Form, type Read } from "../../components/Form";
 import { Links } from "../../components/Links";
 import { Page } from "../../components/Page";
-import { Loaded } from "../../components/States";
+import { Loaded, Notice } from "../../components/States";
 import { Stats } from "../../components/Stats";
 import { count, dateTime } from "../../lib/format";
 import { usePoll } from "../../lib/poll";
 import { href, navigate } from "../../lib/route";
 import { hasAccess } from "../../lib/session";
-import { isSource, lagOf, typeName } from "./Connectors";
+import { isSource, lagOf, parseSettings, SETTINGS_HINT, typeName } from "./Connectors";
 import { LastError, ownerFacts, PauseButton, Status } from "./status";
+
+function openEdit({ name, config: old, dead_letter_topic: oldTopic }: Connector): void {
+  const action = async (read: Read) => {
+    const [edited, topic] = [parseSettings(read("config")), read("dead_letters").trim()];
+    // Sending only the changes keeps what others have edited meanwhile. Null restores a default.
+    const changed = Object.keys({ ...old, ...edited }).filter(
+      (key) => JSON.stringify(old[key]) !== JSON.stringify(edited[key]),
+    );
+    await send("PATCH", path`connectors/${name}`, {
+      config: Object.fromEntries(changed.map((key) => [key, edited[key] ?? null])),
+      dead_letter_topic: topic === oldTopic ? undefined : topic,
+    });
+    return `Saved connector ${name}.`;
+  };
+  openDialog(
+    `Edit ${name}`,
+    <Form submit="Save" action={action}>
+      <p>The connector keeps its position. A setting that you remove returns to its default.</p>
+      <Field
+        name="config"
+        label="Settings"
+        rows={12}
+        initial={JSON.stringify(old, null, 2)}
+        hint={SETTINGS_HINT}
+        isRequired
+      />
+      <Field name="dead_letters" label="Dead-letter topic" initial={oldTopic ?? ""} isRequired />
+    </Form>,
+  );
+}
 
 function openDelete(connector: Connector): void {
   const { name } = connector;
@@ -37,10 +68,16 @@ function openDelete(connector: Connector): void {
 }
 
 function Details({ connector }: { connector: Connector }) {
-  const { topic, dead_letter_topic: deadLetters } = connector;
+  const { topics, dead_letter_topic: deadLetters } = connector;
   return (
     <>
-      <LastError of={connector} />
+      {connector.status === "retrying" && connector.error ? (
+        <Notice tone="warn">
+          The connector keeps its position and tries again: {connector.error}
+        </Notice>
+      ) : (
+        <LastError of={connector} />
+      )}
       <Stats
         items={[
           ["Status", <Status of={connector} />],
@@ -54,7 +91,10 @@ function Details({ connector }: { connector: Connector }) {
           <Facts
             items={[
               ["Type", typeName(connector)],
-              ["Topic", <Links section="topics" names={[topic]} />],
+              [
+                isSource(connector) ? "Topics of its tables" : "Topic",
+                <Links section="topics" names={topics} max={topics.length} />,
+              ],
               [
                 "Dead-letter topic",
                 deadLetters && <Links section="messages" names={[deadLetters]} />,
@@ -79,6 +119,7 @@ export function ConnectorPage({ name }: { name: string }) {
   const { data } = polled;
   const actions = data && hasAccess("admin") && (
     <>
+      <button onClick={() => openEdit(data)}>Edit</button>
       <PauseButton section="connectors" of={data} />
       <button class="danger" onClick={() => openDelete(data)}>
         Delete

@@ -13,16 +13,25 @@ import { hasAccess } from "../../lib/session";
 import { RecordList, textColumn } from "../security/parts";
 import { statusColumns } from "./status";
 
-const POSTGRES = { url: "postgres://user@host:5432/database", password_secret: "", table: "" };
+const POSTGRES = { url: "postgres://user@host:5432/database", password_secret: "" };
 
 /** Each type's label, and the settings that its form starts with. */
 const TYPES: Record<string, { label: string; config: object }> = {
   webhook_sink: { label: "Webhook sink", config: { url: "", signing_secret: "" } },
-  postgres_sink: { label: "PostgreSQL sink", config: { ...POSTGRES, key_columns: ["id"] } },
-  postgres_source: { label: "PostgreSQL source", config: POSTGRES },
+  postgres_sink: {
+    label: "PostgreSQL sink",
+    config: { ...POSTGRES, table: "", mode: "upsert", key_columns: ["id"] },
+  },
+  postgres_source: { label: "PostgreSQL source", config: { ...POSTGRES, tables: [""] } },
   s3_sink: {
     label: "S3 sink",
-    config: { endpoint: "", bucket: "", access_key_secret: "", secret_key_secret: "" },
+    config: {
+      endpoint: "",
+      bucket: "",
+      access_key_secret: "",
+      secret_key_secret: "",
+      format: "ndjson",
+    },
   },
 };
 
@@ -42,20 +51,26 @@ export function lagOf(connector: Connector): string {
 const COLUMNS: Column<Connector>[] = [
   ...statusColumns<Connector>("connectors"),
   textColumn("Type", typeName),
-  { title: "Topic", cell: ({ topic }) => <Links section="topics" names={[topic]} /> },
+  { title: "Topics", cell: ({ topics }) => <Links section="topics" names={topics} /> },
   { title: "Lag", value: ({ lag }) => lag, cell: lagOf, isNumeric: true },
   numberColumn("Messages", ({ messages }) => messages),
   numberColumn("Dead letters", ({ dead_letters }) => dead_letters),
 ];
 
-async function create(read: Read): Promise<string> {
-  const name = read("name").trim();
-  let config: unknown;
+export const SETTINGS_HINT =
+  "A field that ends in _secret names a file in the nodes' --connector-secrets-dir. The destination must be in --connector-allow.";
+
+export function parseSettings(text: string): Connector["config"] {
+  if (!text.trimStart().startsWith("{")) throw new Error("The settings must be a JSON object.");
   try {
-    config = JSON.parse(read("config"));
+    return JSON.parse(text) as Connector["config"];
   } catch (thrown) {
     throw new Error(`The settings are not valid JSON. ${String(thrown)}`, { cause: thrown });
   }
+}
+
+async function create(read: Read): Promise<string> {
+  const [name, config] = [read("name").trim(), parseSettings(read("config"))];
   const [type, topic, start] = [read("type"), read("topic").trim(), read("start") || undefined];
   await send("POST", "connectors", { name, type, topic, start, config });
   navigate(href("connectors", name));
@@ -75,7 +90,12 @@ function CreateForm() {
           options={Object.entries(TYPES).map(([id, { label }]) => [id, label])}
           onChange={setType}
         />
-        <Field name="topic" label="Topic" isRequired />
+        <Field
+          name="topic"
+          label="Topic"
+          hint={isSource({ type }) ? "Each of the tables goes to TOPIC.TABLE." : undefined}
+          isRequired
+        />
         {!isSource({ type }) && (
           <Field
             name="start"
@@ -93,7 +113,7 @@ function CreateForm() {
         label="Settings"
         rows={9}
         initial={JSON.stringify(TYPES[type]?.config, null, 2)}
-        hint="A field that ends in _secret names a file in the nodes' --connector-secrets-dir. The destination must be in --connector-allow."
+        hint={SETTINGS_HINT}
         isRequired
       />
     </Form>
@@ -117,7 +137,7 @@ export function Connectors() {
         url="connectors"
         what="connectors"
         id={({ name }) => name}
-        filter={({ name, type, topic, status }) => `${name} ${type} ${topic} ${status}`}
+        filter={({ name, type, topics, status }) => [name, type, status, ...topics].join(" ")}
         columns={COLUMNS}
       />
     </Page>

@@ -7,10 +7,10 @@ import { Field } from "../../components/Field";
 import { Form, type Read } from "../../components/Form";
 import { Links } from "../../components/Links";
 import { Page } from "../../components/Page";
-import { Empty, Loaded } from "../../components/States";
+import { Empty, Loaded, Notice } from "../../components/States";
 import { Stats } from "../../components/Stats";
 import { type Column, numberColumn, Table } from "../../components/Table";
-import { bytes, count, dateTime, words } from "../../lib/format";
+import { bytes, count, dateTime, plural, words } from "../../lib/format";
 import { usePoll } from "../../lib/poll";
 import { href, navigate } from "../../lib/route";
 import { textColumn } from "../security/parts";
@@ -52,11 +52,18 @@ function openDrop({ name }: Job): void {
   );
 }
 
+/** Opens the job's statement in the editor, as one that replaces the job. */
+function editStatement({ sql }: Job): void {
+  const heading = /^\s*CREATE\s+(?:OR\s+REPLACE\s+)?(STREAM|TABLE)(?:\s+IF\s+NOT\s+EXISTS)?/im;
+  navigate(href("sql", "", { q: sql.replace(heading, "CREATE OR REPLACE $1") }));
+}
+
 function Actions({ job }: { job: Job }) {
   const lookUp = () => navigate(href("sql", "", { tab: "lookup", table: job.name }));
   return (
     <>
       {job.kind === "table" && <button onClick={lookUp}>Look up rows</button>}
+      <button onClick={() => editStatement(job)}>Replace</button>
       {job.status === "failed" ? (
         <button onClick={() => openResume(job)}>Resume</button>
       ) : (
@@ -73,6 +80,8 @@ function Details({ job }: { job: Job }) {
   return (
     <>
       <LastError of={job} />
+      {job.waiting_for && <Notice tone="info">Waiting for {job.waiting_for}.</Notice>}
+      {job.advice && <Notice tone="warn">Check the results: {job.advice}.</Notice>}
       <Stats
         items={[
           ["Status", <Status of={job} />],
@@ -95,6 +104,7 @@ function Details({ job }: { job: Job }) {
               ["Output topic", <Links section="messages" names={[job.topic]} />],
               ["Errors topic", <Links section="messages" names={[job.errors_topic]} />],
               ["Parallelism", job.parallelism],
+              ["Replaced", job.revision ? plural(job.revision, "time") : null],
               ["Watermark", job.watermark === null ? null : dateTime(job.watermark)],
               ...ownerFacts("jobs", job),
               ["Created", dateTime(job.created_at)],
@@ -107,6 +117,16 @@ function Details({ job }: { job: Job }) {
           </pre>
         </Card>
       </div>
+      {job.columns.length > 0 && (
+        <Card title="Columns">
+          <Facts
+            items={job.columns.map(({ name, type }) => [
+              name,
+              type ? <code>{type}</code> : "Untyped",
+            ])}
+          />
+        </Card>
+      )}
       <Card title="Inputs">
         <Table<JobInput>
           label="inputs"
