@@ -1,0 +1,1 @@
+"""Generates rows, changes and statements, and compares their results with PostgreSQL's."""
