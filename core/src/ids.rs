@@ -287,6 +287,8 @@ impl TopicName {
     /// The topics that hold the state of groups, MQTT sessions and transactions.
     pub(crate) const OF_COORDINATORS: [&str; 3] =
         ["_sys.groups", "_sys.sessions", "_sys.transactions"];
+    /// The start of the names of the topics of jobs.
+    pub(crate) const JOB_PREFIX: &str = "_sys.jobs.";
 }
 
 impl Source {

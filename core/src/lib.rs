@@ -22,6 +22,7 @@ pub mod fair_share;
 pub mod health;
 pub mod ids;
 pub mod insight;
+pub mod key_order;
 pub mod level;
 pub mod limits;
 pub mod mirror;

@@ -65,9 +65,16 @@ impl RangeTable {
     }
 
     /// Returns the number of the partition that owns `slot`.
-    pub(super) fn owner(&self, slot: u64) -> Option<u32> {
+    pub(crate) fn owner(&self, slot: u64) -> Option<u32> {
         let after = self.starts.partition_point(|&(first, _)| first <= slot);
         Some(self.starts.get(after.checked_sub(1)?)?.1)
+    }
+
+    /// Returns the donor and the receiver of each range that has another owner in `new`.
+    pub(crate) fn changes_to(&self, new: &Self) -> BTreeSet<(u32, u32)> {
+        let slots = self.starts.iter().chain(&new.starts).map(|(first, _)| *first);
+        let owners = slots.filter_map(|slot| self.owner(slot).zip(new.owner(slot)));
+        owners.filter(|(from, to)| from != to).collect()
     }
 
     /// Returns every range with its owner, in slot order.
@@ -179,7 +186,7 @@ impl RangeTable {
     }
 
     /// Returns whether the table's invariants hold for a topic with `count` partitions.
-    pub(super) fn is_valid(&self, count: u32) -> bool {
+    pub(crate) fn is_valid(&self, count: u32) -> bool {
         let is_within_donor = |one: &PendingMove| {
             let RangeMove { from, to, first, last } = one.range;
             let position = |slot| self.starts.partition_point(|&(start, _)| start <= slot);

@@ -3,13 +3,25 @@
 use serde::{Deserialize, Serialize};
 
 use super::join::Side;
+use super::plan::TIME_MAX;
+use crate::time::WallTime;
 use crate::zoo::{Bug, planted};
+
+/// The days by which an event time may be ahead of both its message and the earlier rows.
+const AHEAD_DAYS_MAX: i64 = 7;
+/// The same in milliseconds, for a row that WHERE excludes. It allows for a producer's clock.
+const EXCLUDED_AHEAD_MAX: i64 = 60_000;
 
 /// The watermark, and the newest event time of each input. This is a stored form: add no fields.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Watermarks {
     current: Option<i64>,
     inputs: Vec<InputClock>,
+    /// The time above which `current` may not rise yet (rule F4a), and its value without that.
+    #[serde(skip)]
+    ceiling: Option<i64>,
+    #[serde(skip)]
+    wanted: Option<i64>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -37,6 +49,44 @@ impl Watermarks {
 
     pub(super) fn newest(&self, side: Side, partition: u32) -> Option<i64> {
         self.inputs[self.index(side, partition)?].newest
+    }
+
+    pub(super) fn wanted(&self) -> Option<i64> {
+        self.wanted
+    }
+
+    /// The newest event time of one side, or of both.
+    pub(super) fn newest_of(&self, side: Option<Side>) -> Option<i64> {
+        let inputs = self.inputs.iter().filter(|input| side.is_none_or(|side| input.side == side));
+        inputs.filter_map(|input| input.newest).max()
+    }
+
+    /// Rejects an event time that would close every window for long (rule F3a).
+    pub(super) fn check_time(&self, time: i64, stored: WallTime) -> Result<(), String> {
+        if !self.is_ahead(time - AHEAD_DAYS_MAX * 86_400_000, stored) {
+            return Ok(());
+        }
+        Err(format!(
+            "the event time {time} is more than {AHEAD_DAYS_MAX} days in the future; a number \
+             must be milliseconds since 1970"
+        ))
+    }
+
+    /// Whether a row that WHERE excludes shows that time has passed. It may have been excluded for
+    /// its wrong time.
+    pub(super) fn trusts_excluded(&self, time: i64, stored: WallTime) -> bool {
+        !self.is_ahead(time - EXCLUDED_AHEAD_MAX, stored)
+    }
+
+    /// Moves all inputs of a side to at least this time, from the next [`Self::update`] on.
+    pub(super) fn advance(&mut self, side: Side, time: i64) {
+        let inputs = self.inputs.iter_mut().filter(|input| input.side == side);
+        inputs.for_each(|input| input.newest = input.newest.max(Some(time)));
+    }
+
+    /// Sets the ceiling. It takes effect at the next [`Self::update`].
+    pub(super) fn set_ceiling(&mut self, ceiling: Option<i64>) {
+        self.ceiling = ceiling;
     }
 
     /// Notes the event time of a row.
@@ -73,7 +123,14 @@ impl Watermarks {
     }
 
     pub(super) fn raise(&mut self, time: i64) {
-        self.current = self.current.max(Some(time));
+        self.wanted = self.wanted.max(Some(time));
+        if self.ceiling.is_none_or(|ceiling| ceiling >= -TIME_MAX) {
+            self.current = self.current.max(Some(time.min(self.ceiling.unwrap_or(time))));
+        }
+    }
+
+    fn is_ahead(&self, time: i64, stored: WallTime) -> bool {
+        u64::try_from(time).is_ok_and(|time| time > stored.0) && Some(time) > self.newest_of(None)
     }
 
     fn index(&self, side: Side, partition: u32) -> Option<usize> {

@@ -2,6 +2,7 @@
 //!
 //! It is never synced, and is deleted at each start. Its pages are encrypted with a key that only
 //! this process knows, so the file holds no plaintext, and a damaged page is never used.
+//! The cipher is AES-256-GCM, because processors accelerate it and a job reads a page per row.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -11,7 +12,8 @@ use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use sprawl_core::cipher::{CipherKey, KEY_BYTES, NONCE_BYTES, OVERHEAD_BYTES};
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, MAX_TAG_LEN, NONCE_LEN, Nonce, UnboundKey};
+use sprawl_core::cipher::KEY_BYTES;
 use sprawl_core::tasks::PageStore;
 
 /// The unit in which space is allocated.
@@ -23,7 +25,7 @@ const LENGTH_BITS: u32 = 28;
 #[derive(Debug)]
 pub(super) struct PageFile {
     path: PathBuf,
-    key: CipherKey,
+    key: LessSafeKey,
     state: Mutex<Space>,
 }
 
@@ -49,7 +51,8 @@ impl PageFile {
         })?;
         let mut secret = [0; KEY_BYTES];
         getrandom::fill(&mut secret).map_err(|error| io::Error::other(error.to_string()))?;
-        Ok(Self { path, key: CipherKey::new(secret), state: Mutex::default() })
+        let key = UnboundKey::new(&AES_256_GCM, &secret).expect("a key of 256 bits");
+        Ok(Self { path, key: LessSafeKey::new(key), state: Mutex::default() })
     }
 
     fn lock(&self) -> MutexGuard<'_, Space> {
@@ -57,7 +60,7 @@ impl PageFile {
     }
 
     fn store(&self, space: &mut Space, page: &[u8]) -> io::Result<u64> {
-        let length = page.len() + OVERHEAD_BYTES;
+        let length = page.len() + MAX_TAG_LEN + NONCE_LEN;
         if length >> LENGTH_BITS > 0 {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
@@ -69,10 +72,13 @@ impl PageFile {
         let free = space.free.entry(slot_blocks(length)).or_default();
         let block = free.last().copied().unwrap_or(space.blocks);
         let address = block << LENGTH_BITS | length as u64;
-        let (mut nonce, mut sealed) = ([0; NONCE_BYTES], Vec::new());
+        let (mut nonce, mut sealed) = ([0; NONCE_LEN], Vec::with_capacity(length));
         space.writes += 1;
         nonce[..8].copy_from_slice(&space.writes.to_le_bytes());
-        self.key.encrypt_into(nonce, &address.to_le_bytes(), page, &mut sealed);
+        sealed.extend_from_slice(page);
+        let (once, place) = (Nonce::assume_unique_for_key(nonce), Aad::from(address.to_le_bytes()));
+        self.key.seal_in_place_append_tag(once, place, &mut sealed).expect("a page below 64 GiB");
+        sealed.extend_from_slice(&nonce);
         let file = space.file.as_ref().expect("the file was opened");
         file.write_all_at(&sealed, block * BLOCK_BYTES as u64)?;
         if free.pop().is_none() {
@@ -80,6 +86,15 @@ impl PageFile {
         }
         space.pages += 1;
         Ok(address)
+    }
+
+    fn decrypt(&self, address: u64, mut sealed: Vec<u8>) -> Option<Vec<u8>> {
+        let (body, nonce) = sealed.split_last_chunk_mut::<NONCE_LEN>()?;
+        let (once, place) =
+            (Nonce::assume_unique_for_key(*nonce), Aad::from(address.to_le_bytes()));
+        let length = self.key.open_in_place(once, place, body).ok()?.len();
+        sealed.truncate(length);
+        Some(sealed)
     }
 }
 
@@ -99,7 +114,8 @@ impl PageStore for PageFile {
         let mut sealed = vec![0; length];
         let read =
             self.lock().file.as_ref()?.read_exact_at(&mut sealed, block * BLOCK_BYTES as u64);
-        let open = |()| self.key.decrypt(&address.to_le_bytes(), &sealed).map_err(io::Error::other);
+        let open =
+            |()| self.decrypt(address, sealed).ok_or_else(|| io::Error::other("it is corrupt"));
         let page = read.and_then(open);
         page.inspect_err(|error| tracing::error!(%error, "cannot read a page of task state"))
             .map(Bytes::from)

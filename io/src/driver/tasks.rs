@@ -167,6 +167,8 @@ impl<C: Clock> TaskLoop<C> {
                     TaskEffect::Answer { to, id, outcome } => (self.answers)(to, id, outcome),
                 }
             }
+            // A busy job is always due, and would keep the responses from being passed on.
+            tokio::task::yield_now().await;
         }
     }
 

@@ -31,7 +31,7 @@ pub(crate) enum Command {
     Resume {
         #[command(flatten)]
         job: JobName,
-        /// A new limit on the state of each task, such as 40MiB
+        /// A new limit on the state of each task, such as 1GiB
         #[arg(long, value_name = "SIZE", value_parser = size::parse)]
         state_limit: Option<u64>,
     },
@@ -123,7 +123,7 @@ pub(crate) fn status_line(job: &Value) -> String {
 pub(crate) fn describe(job: &Value) -> anyhow::Result<()> {
     let names = "name kind status error sources topic errors_topic parallelism created_at lag \
                  watermark state_bytes state_limit rows_in rows_out rows_late rows_failed \
-                 owner rate_quotas";
+                 owner rate_quotas revision waiting_for advice";
     show::fields(names.split(' ').map(|name| (name, &job[name])))?;
     output::line(&format!("\n{}\n", plain(&job["sql"]).trim()))?;
     let titles = ["TASK", "TOPIC", "PARTITION", "OFFSET", "LAG"];

@@ -30,6 +30,7 @@ pub(crate) mod error;
 pub mod groups;
 pub(crate) mod id_generator;
 pub mod insight;
+mod key_order;
 pub mod messages;
 pub mod monitor;
 pub mod mqtt;

@@ -2,6 +2,7 @@
 //! running the other seeds.
 
 use super::case::TestCase;
+use crate::invariants::streams::Query;
 use crate::plan;
 use crate::plan::{NodePlan, ObjectStorePlan};
 use crate::worlds::cluster;
@@ -63,6 +64,13 @@ const CLUSTER_CONDITIONS: Conditions<ClusterPlan> = &[
     ("coordinator-faults", |plan| plan.kafka.as_ref().is_some_and(|one| one.aimed_percent > 0)),
     ("session-faults", |plan| plan.mqtt.as_ref().is_some_and(|one| one.aimed_percent > 0)),
     ("task-faults", |plan| plan.streams.as_ref().is_some_and(|one| one.aimed_percent > 0)),
+    ("chained-windows", |plan| plan.streams.as_ref().is_some_and(|one| one.has(Query::Timed))),
+    ("chained-join", |plan| plan.streams.as_ref().is_some_and(|one| one.has(Query::Tiers))),
+    ("chained-totals", |plan| plan.streams.as_ref().is_some_and(|one| one.has(Query::GrandTotal))),
+    ("resized-stream", |plan| plan.streams.as_ref().is_some_and(|one| one.has(Query::Keyed))),
+    ("replaced-jobs", |plan| {
+        plan.streams.as_ref().is_some_and(|one| one.has(Query::ReplacedTotals))
+    }),
     ("small-table-pages", |plan| plan.limits.has(sprawl_core::small_limits::Limit::TaskLoadPage)),
     ("evicted-pages", |plan| {
         plan.limits.has(sprawl_core::small_limits::Limit::TaskPageBytes)

@@ -20,8 +20,8 @@ use super::log::{ActiveProducer, CommittedOffset, LogBounds, TransactionMarker};
 use crate::cluster::remote::Origin;
 use crate::ids::TopicName;
 use crate::level::{
-    BACKUPS_LEVEL, GROUPS_LEVEL, KAFKA_4_LEVEL, KAFKA_LEVEL, MIRRORS_LEVEL, OWNERS_LEVEL,
-    SWITCHOVER_LEVEL, Versioned,
+    BACKUPS_LEVEL, CHAINS_LEVEL, GROUPS_LEVEL, KAFKA_4_LEVEL, KAFKA_LEVEL, MIRRORS_LEVEL,
+    OWNERS_LEVEL, SWITCHOVER_LEVEL, Versioned,
 };
 pub(crate) use append::is_one_large_payload;
 pub use append::{APPEND_BATCH_BYTES_MAX, APPEND_BATCH_MESSAGES_MAX, AppendBatch, Appended};
@@ -178,6 +178,7 @@ impl Versioned for Command {
             | Self::Range(RangeCommand::ReadBarriers | RangeCommand::CopyBarriers(..)) => {
                 SWITCHOVER_LEVEL
             }
+            Self::Range(RangeCommand::Follow(_)) => CHAINS_LEVEL,
             Self::Marker(_) => KAFKA_LEVEL,
             Self::Cut(_) | Self::Load(..) => BACKUPS_LEVEL,
             Self::Mirror(_) | Self::Backup(_) => MIRRORS_LEVEL,

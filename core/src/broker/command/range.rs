@@ -22,6 +22,9 @@ pub enum RangeCommand {
     ReadBarriers,
     /// The mirror with this token gives its copy the barriers of the source.
     CopyBarriers(u64, BarrierList),
+    /// A job has written keys to the donor after their range moved. The receiver is to commit
+    /// another barrier before the job continues there.
+    Follow(Cession),
 }
 
 /// The result of a [`RangeCommand`].
@@ -38,7 +41,7 @@ pub enum RangeResponse {
 impl RangeCommand {
     pub(super) fn bytes(&self) -> usize {
         match self {
-            Self::Prepare(_) | Self::Acquire(..) | Self::ReadBarriers => 0,
+            Self::Prepare(_) | Self::Acquire(..) | Self::ReadBarriers | Self::Follow(_) => 0,
             Self::CopyBarriers(_, list) => list.bytes(),
             Self::Inherit(_, inheritance) => inheritance.bytes(),
             Self::Passed(_, subscriptions) => subscriptions.len() * NAME_BYTES_MAX,

@@ -24,6 +24,11 @@ const BLOCK_BYTES: usize = 256 << 10;
 const BLOCK_BYTES_MAX: usize = RECORD_BYTES_MAX - 512;
 /// Maximum distinct keys and bytes that one round takes from the uncompacted log.
 const ROUND_INPUT_MAX: (usize, u64) = (1_000_000, 8 << 30);
+/// The number of keys up to which that limit grows with the survivors, all of which a round
+/// rewrites. A key takes about 40 bytes of memory.
+const LARGE_ROUND_KEYS_MAX: usize = 3_000_000;
+/// The number of keys from which a round can show that a table is growing.
+const GROWTH_KEYS_MIN: u64 = 50_000;
 /// Maximum messages and bytes of one page, which bounds the work per input.
 const PAGE_MAX: (usize, usize) = (4_096, 2 * BLOCK_BYTES);
 
@@ -99,6 +104,8 @@ impl CompactionRound {
         let settled = survivors.blocks().take_while(|block| block.summary.delayed_after.is_none());
         let options = CompactionOptions { by_key: true, end: end.offset, now, forgets: None };
         let aborted = state.transactions.aborted().overlapping(Offset(0), end.offset);
+        let kept: usize = survivors.blocks().map(|block| block.summary.messages as usize).sum();
+        let keys_max = (2 * kept).clamp(ROUND_INPUT_MAX.0, LARGE_ROUND_KEYS_MAX);
         Self {
             rules: Compaction::new(options).without(&aborted),
             now,
@@ -107,12 +114,18 @@ impl CompactionRound {
             moves_horizon: horizon == survivors.horizon(),
             next: settled.last().map_or(Offset(0), |block| block.end()),
             is_rewriting: false,
-            input_max: ROUND_INPUT_MAX,
+            input_max: (keys_max, ROUND_INPUT_MAX.1),
             input_bytes: 0,
             input_end: None,
             open: OpenBlock::default(),
             removed: 0,
         }
+    }
+
+    /// Whether a finished round has found many keys, and nearly all of them were new.
+    pub(crate) fn has_found_growth(&self) -> bool {
+        let keys = self.rules.keys() as u64;
+        keys >= GROWTH_KEYS_MIN && self.removed < keys / 8
     }
 
     /// The first offset and the limits of the next page, or `None` if the round is over. `start` is

@@ -39,9 +39,9 @@ pub enum RangeRecord {
 #[non_exhaustive]
 pub struct BarrierList {
     /// The highest stamp that the partition has issued or acquired.
-    clock: u64,
+    pub(crate) clock: u64,
     /// The first withheld offset of each barrier, in log order.
-    barriers: Vec<(Offset, Cession)>,
+    pub(crate) barriers: Vec<(Offset, Cession)>,
 }
 
 impl BarrierList {

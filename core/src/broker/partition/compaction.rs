@@ -32,6 +32,8 @@ const DELAY_MIN: Duration = Duration::from_secs(10);
 const DELAY_MAX: Duration = Duration::from_secs(86_400);
 /// The wait in milliseconds, per byte of survivors for each byte of uncompacted log.
 const DELAY_MILLIS_PER_RATIO: u64 = 60_000;
+/// The factor by which rounds are rarer while they find mostly new keys, and so free little.
+const GROWTH_FACTOR: u64 = 3;
 /// The size of survivors that adds nothing to the wait.
 const SMALL_TABLE_BYTES: u64 = 64 << 10;
 /// The time between a round's `Begin` and its first read, in which consumers can reach its end.
@@ -64,6 +66,8 @@ pub(super) struct LocalCompaction {
     requested: Option<Offset>,
     /// The entry whose commit completes the last request.
     completes_at: EntryIndex,
+    /// Whether the previous round found mostly new keys.
+    is_growing: bool,
 }
 
 #[derive(Debug, Default)]
@@ -157,6 +161,7 @@ impl Partition {
         if compaction.requested.is_some() {
             return Some(now);
         }
+        let old = if compaction.is_growing { GROWTH_FACTOR * old } else { old };
         if new >= old && Limit::UncompactedBytes.is_reached(new, UNCOMPACTED_BYTES_MIN) {
             return Some(compaction.not_before);
         }
@@ -242,6 +247,7 @@ impl Partition {
         }
         let Some((from, limits)) = running.round.next_page(self.replica.state.start) else {
             ctx.counters().compaction.removed += running.round.removed;
+            self.compaction.is_growing = running.round.has_found_growth();
             let last = running.uncommitted.back().copied().unwrap_or(commit);
             self.compaction.phase = Phase::Committing(last);
             return self.continue_compaction(ctx);

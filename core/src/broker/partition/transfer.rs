@@ -262,6 +262,16 @@ impl Partition {
                 return self.respond_fenced(reply, range_response(list), ctx);
             }
             RangeCommand::CopyBarriers(token, list) => self.copied_barriers(token, list, ctx),
+            RangeCommand::Follow(cession) if self.replica.state.ranges.has_acquired(&cession) => {
+                Ok(None)
+            }
+            RangeCommand::Follow(cession) => {
+                let is_ready = self.transfers.committing.len() < COMMITTING_MAX
+                    && !self.view.frozen
+                    && ctx.may_write()
+                    && self.has_room_for_barrier();
+                is_ready.then_some(Some(RangeRecord::Acquired(cession))).ok_or(Refused::NotReady)
+            }
             RangeCommand::Prepare(transfer) => {
                 let is_ready = !self.view.frozen && ctx.may_write() && self.has_room_for_barrier();
                 let ready = is_ready.then_some(None).ok_or(Refused::NotReady);

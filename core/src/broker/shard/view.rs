@@ -54,7 +54,7 @@ impl Shard {
         self.restart_pulls(&changes.moved_topics, ctx);
         self.resume_topic_waiters(&old, ctx);
         self.tasks.is_following = self.tasks.is_following
-            || self.id == ShardId(0) && view.coordinators_on(self.node.0).next().is_some();
+            || self.id == ShardId(0) && view.warm_tasks_on(self.node.0).next().is_some();
         self.tasks.send_view(&view, ctx.effects);
     }
 

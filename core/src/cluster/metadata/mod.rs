@@ -241,9 +241,10 @@ impl View {
         self.partitions.get(&range.partition)
     }
 
-    /// Returns the partitions of the coordinators of which a node has a replica.
-    pub(crate) fn coordinators_on(&self, node: DiskId) -> impl Iterator<Item = &Arc<Partition>> {
+    /// Returns the partitions of the coordinators and jobs of which a node has a replica.
+    pub(crate) fn warm_tasks_on(&self, node: DiskId) -> impl Iterator<Item = &Arc<Partition>> {
         let names = TopicName::OF_COORDINATORS.iter().flat_map(|name| name.parse::<TopicName>());
+        let names = names.chain(self.topics_with_prefix(TopicName::JOB_PREFIX).cloned());
         let ranges = names.filter_map(|name| self.topics.get(&name)).flat_map(|it| &it.partitions);
         let all = ranges.filter_map(|range| self.partitions.get(&range.partition));
         all.filter(move |partition| partition.replicas.contains(&node))

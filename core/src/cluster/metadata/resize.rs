@@ -85,6 +85,13 @@ impl View {
         self.pending_moves(topic).iter().map(|one| one.range).collect()
     }
 
+    /// Returns the current owners of a topic's slots; `None` if it has no key ranges.
+    pub(crate) fn slot_owners(&self, topic: &TopicName) -> Option<RangeTable> {
+        let mut table = self.range_table(self.topics.get(topic)?);
+        table.forget_moves();
+        (self.routing(topic) == Routing::Range).then_some(table)
+    }
+
     /// Returns whether any key range of the topic has moved or is moving.
     #[must_use]
     pub fn has_moved_ranges(&self, topic: &TopicName) -> bool {

@@ -1,5 +1,6 @@
 //! A job's entries in the metadata. They are settings of its topic, `_sys.jobs.NAME`.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -8,21 +9,25 @@ use crate::cluster::access::Actor;
 use crate::cluster::metadata::{SettingKey, SettingScope, SettingUpdate, SettingValue, View};
 use crate::cluster::topic::TopicConfig;
 use crate::ids::{Offset, PartitionId, TopicName};
+use crate::level::LARGE_TABLES_LEVEL;
 use crate::streams::Plan;
 use crate::time::WallTime;
 use crate::wire;
 
 /// The prefix of the topics of jobs.
-pub const JOB_PREFIX: &str = "_sys.jobs.";
+pub const JOB_PREFIX: &str = TopicName::JOB_PREFIX;
 /// The maximum number of tasks of a job.
 pub const PARALLELISM_MAX: u32 = 16;
-/// The default and the maximum of [`JobControl::state_bytes_max`].
+/// The default and the maximum of [`JobControl::state_bytes_max`] below feature level 9.
 pub const STATE_BYTES_MAX: u64 = 40 << 20;
+/// The same from feature level 9: half of the size at which a log is no longer compacted.
+pub const LARGE_STATE_BYTES_MAX: u64 = 4 << 30;
 
 const DEFINITION: &str = "job.definition";
 const CONTROL: &str = "job.control";
+const REVISION: &str = "job.revision";
 
-/// The part of a job that never changes. This is a stored form: add no fields.
+/// The part of a job that only CREATE OR REPLACE changes. This is a stored form: add no fields.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JobDefinition {
     /// The statement that created the job.
@@ -54,8 +59,18 @@ pub struct JobControl {
     pub is_paused: bool,
     /// The number of requests to resume. Raising it restarts a failed job.
     pub resumes: u64,
-    /// The size of each task's state at which the job fails; at most [`STATE_BYTES_MAX`].
+    /// The size of each task's state at which the job fails; see [`Self::state_limit`].
     pub state_bytes_max: u64,
+}
+
+/// The part of a definition that needs feature level 9. This is a stored form: add no fields.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct JobRevision {
+    /// The number of times that the job was replaced.
+    pub number: u64,
+    /// The id of the schema with which results are encoded; `None` for plain JSON.
+    pub schema: Option<u32>,
 }
 
 /// A stored value with its version. Append new variants at the end.
@@ -83,12 +98,27 @@ impl JobDefinition {
         read(view, topic, DEFINITION)
     }
 
+    /// Returns the topic of the job that writes its results to `output`.
+    #[must_use]
+    pub fn writer_of(view: &View, output: &TopicName) -> Option<TopicName> {
+        // Most jobs have the name of their output, which spares decoding the others.
+        let named = job_topic(output.as_str());
+        let mut jobs = named.iter().chain(view.topics_with_prefix(JOB_PREFIX));
+        jobs.find(|job| Self::of(view, job).is_some_and(|one| one.output == *output)).cloned()
+    }
+
+    /// Returns the topics that the job reads, each once.
+    #[must_use]
+    pub fn sources(&self) -> Vec<&TopicName> {
+        let mut seen = BTreeSet::new();
+        self.plan.sources().map(|one| &one.topic).filter(|topic| seen.insert(*topic)).collect()
+    }
+
     /// Describes the job with this topic as an actor.
     #[must_use]
     pub fn actor(&self, view: &View, topic: &TopicName) -> Actor {
         let name = topic.as_str().strip_prefix(JOB_PREFIX).unwrap_or_default();
-        let mut reads: Vec<_> = self.plan.sources().map(|source| source.topic.clone()).collect();
-        reads.dedup();
+        let reads = self.sources().into_iter().cloned().collect();
         let writes = vec![self.output.clone(), self.errors.clone()];
         Actor::new("job", name, view.owner_at(&SettingKey::task_owner(topic)), reads, writes)
     }
@@ -107,10 +137,39 @@ impl JobControl {
         read(view, topic, CONTROL)
     }
 
+    /// Returns the highest limit on a task's state that the cluster allows.
+    #[must_use]
+    pub fn largest_state_limit(view: &View) -> u64 {
+        if view.level >= LARGE_TABLES_LEVEL { LARGE_STATE_BYTES_MAX } else { STATE_BYTES_MAX }
+    }
+
+    /// Returns the size of each task's state at which the job fails. A job from before feature
+    /// level 9 that has the default of that time gets the current one.
+    #[must_use]
+    pub fn state_limit(&self, job: &JobDefinition, view: &View) -> u64 {
+        let has_old_default = self.state_bytes_max == STATE_BYTES_MAX && !job.plan.is_revised();
+        let largest = Self::largest_state_limit(view);
+        if has_old_default { largest } else { self.state_bytes_max.min(largest) }
+    }
+
     /// Returns the write that stores the controls.
     #[must_use]
     pub fn to_update(&self, topic: &TopicName) -> SettingUpdate {
         update(topic, CONTROL, self)
+    }
+}
+
+impl JobRevision {
+    /// Reads the revision of the job with this topic.
+    #[must_use]
+    pub fn of(view: &View, topic: &TopicName) -> Self {
+        read(view, topic, REVISION).unwrap_or_default()
+    }
+
+    /// Returns the write that stores the revision.
+    #[must_use]
+    pub fn to_update(&self, topic: &TopicName) -> SettingUpdate {
+        update(topic, REVISION, self)
     }
 }
 

@@ -4,14 +4,21 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::definition::JobDefinition;
-use super::protocol::InputProgress;
+use super::exchange::{Exchange, report_in};
+use super::protocol::{InputProgress, JobRequest};
+use super::replacement::Replay;
 use crate::ids::Offset;
-use crate::streams::{Pipeline, Share};
+use crate::streams::{Division, Pipeline, Share};
 use crate::tasks::runtime::{INPUTS_MAX, TaskContext, TopicPartition};
+use crate::time::WallTime;
 
 /// The inputs of one task.
 #[derive(Debug, Default)]
-pub(super) struct JobInputs(Vec<JobInput>);
+pub(super) struct JobInputs {
+    all: Vec<JobInput>,
+    /// The calls for the positions of the job's other tasks.
+    pub(super) exchange: Exchange,
+}
 
 #[derive(Debug)]
 struct JobInput {
@@ -24,12 +31,10 @@ struct JobInput {
 /// handles. A job without state divides its partitions. Any other reads all of them in every task,
 /// and divides its keys. `None` is for a task with nothing to do.
 pub(super) fn shares(definition: &JobDefinition, task: Share) -> Option<(Share, Share)> {
-    let has_own_keys = definition.is_table || definition.plan.aggregation.is_some();
-    match (definition.plan.join.is_some(), has_own_keys) {
-        (false, false) => Some((task, Share::ALL)),
-        (true, false) | (false, true) => Some((Share::ALL, task)),
-        // The keys of the join differ from those of the result.
-        (true, true) => (task.index == 0).then_some((Share::ALL, Share::ALL)),
+    match definition.plan.division(definition.is_table) {
+        Division::Partitions => Some((task, Share::ALL)),
+        Division::Keys => Some((Share::ALL, task)),
+        Division::Single => (task.index == 0).then_some((Share::ALL, Share::ALL)),
     }
 }
 
@@ -42,18 +47,19 @@ impl JobInputs {
         pipeline: &mut Pipeline,
         ctx: &mut TaskContext<'_>,
     ) -> Result<(), String> {
-        self.0.clear();
-        for source in definition.plan.sources() {
-            let topic = &source.topic;
+        self.all.clear();
+        let mut outcome = Ok(());
+        for topic in definition.sources() {
             let view = ctx.view;
             let Some(partitions) = view.topics.get(topic).map(|topic| &topic.partitions) else {
-                return Err(format!("the topic \"{topic}\" does not exist"));
+                outcome = Err(format!("the topic \"{topic}\" does not exist"));
+                continue;
             };
             pipeline.set_partitions(topic, partitions.len() as u32);
             for (number, range) in (0..).zip(partitions) {
                 let name = TopicPartition { topic: topic.clone(), number };
-                if number % share.count != share.index || self.0.iter().any(|one| one.name == name)
-                {
+                if number % share.count != share.index {
+                    ctx.note_foreign_input(name, Offset(0));
                     continue;
                 }
                 let start = definition.starts.iter().find(|(id, _)| *id == range.partition);
@@ -62,38 +68,101 @@ impl JobInputs {
                         "a task reads at most {INPUTS_MAX} partitions, and \"{topic}\" has more"
                     )
                 })?;
-                self.0.push(JobInput {
+                self.all.push(JobInput {
                     name,
                     is_table: definition.plan.joined_table() == Some(topic),
                 });
             }
         }
-        Ok(())
+        outcome
+    }
+
+    /// While an input waits at a barrier, asks how far the tasks of the other partitions have
+    /// delivered their results (rule V10).
+    pub(super) fn ask_other_tasks(
+        &mut self,
+        (own, share): (&TopicPartition, Share),
+        revision: u64,
+        ctx: &mut TaskContext<'_>,
+    ) {
+        if share.count == 1 || !self.all.iter().any(|input| ctx.is_input_held(&input.name)) {
+            return;
+        }
+        let others = (0..share.count).filter(|task| *task != own.number);
+        let calls = others.map(|task| JobRequest::Report.to_request(&own.topic, task));
+        let Some(responses) = self.exchange.poll(calls, ctx) else { return };
+        let reports = responses.iter().filter_map(report_in).filter(|it| it.revision == revision);
+        for InputProgress { topic, partition, offset, .. } in reports.flat_map(|it| it.inputs) {
+            ctx.note_foreign_input(TopicPartition { topic, number: partition }, offset);
+        }
+        self.exchange.pause(false, ctx.now.since_start);
+    }
+
+    /// The inputs other than a joined table.
+    pub(super) fn streams(&self) -> impl Iterator<Item = &TopicPartition> {
+        self.all.iter().filter(|input| !input.is_table).map(|input| &input.name)
+    }
+
+    /// The time at which the newest unread message of the streams' pages was stored.
+    pub(super) fn newest_fetched(&self, ctx: &TaskContext<'_>) -> Option<WallTime> {
+        let pages = self.streams().filter_map(|name| ctx.input(name)).map(|input| input.page);
+        // After a clock was set back, the first message is the newer one.
+        let ends = pages.flat_map(|page| [page.front(), page.back()]).flatten();
+        ends.map(|record| record.header().time).max()
+    }
+
+    /// The time up to which the task has read all stored messages; `None` if it has caught up.
+    pub(super) fn behind(&self, ctx: &TaskContext<'_>) -> Option<WallTime> {
+        let lagging = self.all.iter().filter(|input| !ctx.is_input_caught_up(&input.name));
+        lagging.map(|input| WallTime(ctx.input_time(&input.name).0.saturating_sub(1))).min()
+    }
+
+    /// The offset at which a replay stops reading an input. A new table is read whole.
+    pub(super) fn end_of(&self, name: &TopicPartition, replay: Option<&Replay>) -> Offset {
+        let Some(Replay { inputs, .. }) = replay else { return Offset(u64::MAX) };
+        match inputs.iter().find(|old| old.topic == name.topic && old.partition == name.number) {
+            Some(old) => old.offset,
+            None if self.streams().any(|stream| stream == name) => Offset(0),
+            None => Offset(u64::MAX),
+        }
+    }
+
+    pub(super) fn has_replayed(&self, replay: &Replay, ctx: &TaskContext<'_>) -> bool {
+        self.all.iter().all(|JobInput { name, .. }| match self.end_of(name, Some(replay)) {
+            Offset(u64::MAX) => ctx.is_input_caught_up(name),
+            end => ctx.input(name).is_some_and(|input| input.offset >= end),
+        })
     }
 
     /// Chooses the input to read next. A joined table comes first, and then the input with the
-    /// oldest event time. An input that has more to fetch keeps those after it waiting.
+    /// oldest event time. An input that has more to fetch keeps those after it waiting, but
+    /// one at a barrier must not hold up its donor.
     pub(super) fn next(
         &self,
         pipeline: &Pipeline,
-        taken: &BTreeMap<TopicPartition, usize>,
+        (taken, replay): (&BTreeMap<TopicPartition, usize>, Option<&Replay>),
         ctx: &TaskContext<'_>,
     ) -> Option<&TopicPartition> {
-        let candidates = self.0.iter().filter_map(|input| {
+        let candidates = self.all.iter().filter_map(|input| {
             let status = ctx.input(&input.name)?;
             let next = status.page.get(taken.get(&input.name).copied().unwrap_or(0));
             let time = pipeline.newest_time(&input.name.topic, input.name.number);
+            let last = status.page.back().map(|one| one.header().offset.next());
+            let offset = next.map(|one| one.header().offset).or(last).unwrap_or(status.offset);
+            let is_held = next.is_none() && ctx.is_input_held(&input.name);
             // Among equals, the oldest message goes first, so that no partition starves.
-            let order = (!input.is_table, time, next.is_none(), next.map(|one| one.header().time));
-            (next.is_some() || status.has_more).then_some((order, &input.name))
+            let stored = next.map(|one| one.header().time);
+            let order = (!input.is_table, is_held, time, next.is_none(), stored);
+            let is_unread = next.is_some() || status.has_more;
+            (is_unread && offset < self.end_of(&input.name, replay)).then_some((order, &input.name))
         });
-        let ((_, _, is_empty, _), name) = candidates.min_by_key(|(order, _)| *order)?;
+        let ((.., is_empty, _), name) = candidates.min_by_key(|(order, _)| *order)?;
         (!is_empty).then_some(name)
     }
 
     /// The inputs whose partitions have replaced those that the task had read.
     pub(super) fn recreated(&self, ctx: &TaskContext<'_>) -> Vec<TopicPartition> {
-        let names = self.0.iter().map(|input| &input.name);
+        let names = self.all.iter().map(|input| &input.name);
         names.filter(|name| ctx.input(name).is_some_and(|one| one.is_recreated)).cloned().collect()
     }
 
@@ -105,9 +174,9 @@ impl JobInputs {
         ctx: &TaskContext<'_>,
     ) -> bool {
         let unread =
-            self.0.iter().filter(|one| taken.get(&one.name).is_none_or(|count| *count == 0));
+            self.all.iter().filter(|one| taken.get(&one.name).is_none_or(|count| *count == 0));
         let mut statuses = unread.filter_map(|one| ctx.input(&one.name));
-        let mut positions = self.0.iter().filter_map(|one| ctx.input_position(&one.name));
+        let mut positions = self.all.iter().filter_map(|one| ctx.input_position(&one.name));
         statuses.any(|status| status.lost > 0 || status.page.is_empty() && status.has_more)
             || positions.any(|(partition, _)| !ctx.view.partitions.contains_key(&partition))
     }
@@ -119,7 +188,7 @@ impl JobInputs {
         pipeline: &mut Pipeline,
         ctx: &TaskContext<'_>,
     ) {
-        for JobInput { name, .. } in &self.0 {
+        for JobInput { name, .. } in &self.all {
             let quiet = ctx.input(name).and_then(|status| status.quiet_for);
             pipeline.set_idle(&name.topic, name.number, quiet.is_some_and(|time| time >= timeout));
         }
@@ -131,6 +200,6 @@ impl JobInputs {
                 ctx.input(name).map_or((Offset(0), Offset(0)), |one| (one.offset, one.end));
             InputProgress { topic: name.topic.clone(), partition: name.number, offset, end }
         };
-        self.0.iter().map(progress).collect()
+        self.all.iter().map(progress).collect()
     }
 }

@@ -6,10 +6,12 @@ use bytes::Bytes;
 
 use super::definition::JobDefinition;
 use crate::broker::log::ExtendedMessage;
+use crate::cluster::layout::RangeTable;
 use crate::cluster::metadata::View;
 use crate::ids::{IdHash, TopicName};
 use crate::streams::{Output, RESULT_BYTES_MAX, Rejected, ResultRow};
 use crate::tasks::runtime::TopicPartition;
+use crate::time::WallTime;
 
 const JSON: &str = "application/json";
 /// The maximum length of the text of an error, in characters.
@@ -24,31 +26,52 @@ pub(super) fn payload_bytes_max(view: &View, topic: &TopicName) -> usize {
 /// Returns the messages of a step for each destination, in order.
 pub(super) fn by_destination(
     output: Output,
-    definition: &JobDefinition,
+    (definition, routes): (&JobDefinition, Option<&RangeTable>),
     view: &View,
 ) -> Vec<(TopicPartition, Vec<ExtendedMessage>)> {
     let results = output.results.into_iter().map(result_message);
     let bytes_max = payload_bytes_max(view, &definition.errors);
     let errors = output.rejected.into_iter().map(|row| error_message(row, bytes_max));
-    let mut all = route(results, &definition.output, view);
-    all.extend(route(errors, &definition.errors, view));
+    let mut all = route(results, (&definition.output, routes), view);
+    all.extend(route(errors, (&definition.errors, None), view));
     all
 }
 
-/// Sends each message to the partition that a publish of its key would reach. Messages without a
+/// Returns the messages that delete keys from a topic.
+pub(super) fn tombstones(
+    keys: Vec<Bytes>,
+    to: (&TopicName, Option<&RangeTable>),
+    view: &View,
+) -> Vec<(TopicPartition, Vec<ExtendedMessage>)> {
+    let tombstone = |key| (ExtendedMessage { key: Some(key), ..Default::default() }, 0);
+    route(keys.into_iter().map(tombstone), to, view)
+}
+
+/// Returns the creation time that a result takes over from its input.
+pub(super) fn created(row: &ResultRow) -> Option<WallTime> {
+    WallTime::try_from(u64::try_from(row.timestamp?).ok()?).ok()
+}
+
+/// Sends each message to the owner of its key in `routes`, or else in the view. Messages without a
 /// key follow the number of their input partition.
 fn route(
     messages: impl Iterator<Item = (ExtendedMessage, u32)>,
-    topic: &TopicName,
+    (topic, routes): (&TopicName, Option<&RangeTable>),
     view: &View,
 ) -> Vec<(TopicPartition, Vec<ExtendedMessage>)> {
     let count = view.topics.get(topic).map_or(1, |topic| topic.partitions.len() as u32);
     let mut partitions: BTreeMap<u32, Vec<ExtendedMessage>> = BTreeMap::new();
     for (message, input_partition) in messages {
         let owner = message.key.as_deref().filter(|_| count > 1).and_then(|key| {
-            view.partitions.get(&view.partition_for(topic, Some(key), || IdHash::of(key).slot())?)
+            let slot = || IdHash::of(key).slot();
+            match routes {
+                Some(routes) => routes.owner(slot()),
+                None => {
+                    Some(view.partitions.get(&view.partition_for(topic, Some(key), slot)?)?.number)
+                }
+            }
         });
-        let number = owner.map_or(input_partition % count, |partition| partition.number);
+        let number = owner.unwrap_or(input_partition % count);
         partitions.entry(number).or_default().push(message);
     }
     let address = |(number, messages)| (TopicPartition { topic: topic.clone(), number }, messages);
@@ -56,8 +79,12 @@ fn route(
 }
 
 fn result_message(row: ResultRow) -> (ExtendedMessage, u32) {
-    let (key, content_type) = (row.message_key(), row.json.is_some().then(|| JSON.to_owned()));
-    let message = ExtendedMessage { key, content_type, payload: row.json, ..Default::default() };
+    // A payload in a registered format starts with a zero byte.
+    let content_type =
+        row.json.as_ref().filter(|it| !it.starts_with(&[0])).map(|_| JSON.to_owned());
+    let (key, created) = (row.message_key(), created(&row));
+    let message =
+        ExtendedMessage { key, content_type, created, payload: row.json, ..Default::default() };
     (message, row.input_partition)
 }
 

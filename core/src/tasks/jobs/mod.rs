@@ -2,14 +2,24 @@
 //! `docs/internals/design/streams.md`.
 
 mod definition;
+mod exchange;
 mod inputs;
+mod job;
 mod messages;
 mod protocol;
+mod replacement;
+mod reports;
+mod routes;
+mod rows;
+mod status;
+mod step;
 mod task;
+mod upstream;
 
 pub use definition::{
-    JOB_PREFIX, JobControl, JobDefinition, PARALLELISM_MAX, STATE_BYTES_MAX, job_topic,
-    job_topic_config,
+    JOB_PREFIX, JobControl, JobDefinition, JobRevision, LARGE_STATE_BYTES_MAX, PARALLELISM_MAX,
+    STATE_BYTES_MAX, job_topic, job_topic_config,
 };
-pub use protocol::{InputProgress, JobProgress, JobReply, JobRequest};
+pub use protocol::{InputProgress, JobProgress, JobReply, JobReport, JobRequest};
+pub(super) use routes::Routes;
 pub use task::JobTask;

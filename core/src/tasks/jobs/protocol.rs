@@ -1,13 +1,17 @@
 //! The calls that a job's task answers. They are sent between nodes: append new variants at the
 //! end.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::broker::command::{Command, PartitionCommand, TaskCall, TaskReply};
+use crate::broker::log::ExtendedMessage;
 use crate::broker::request::Request;
-use crate::ids::{Offset, TopicName};
-use crate::streams::Counters;
+use crate::ids::{ChangeIndex, Offset, TopicName};
+use crate::streams::{Counters, Floors, InputMessage};
+use crate::time::WallTime;
 use crate::wire::{self, BadFrame};
 
 /// A request to one task of a job. It changes nothing.
@@ -24,6 +28,8 @@ pub enum JobRequest {
         /// The maximum number of rows.
         count_max: u32,
     },
+    /// Returns [`JobReply::Report`]. Needs feature level 9.
+    Report,
 }
 
 /// The answer of a task. It reveals only committed state.
@@ -42,6 +48,58 @@ pub enum JobReply {
     },
     /// The request is malformed, or comes from a newer version.
     Invalid,
+    /// The progress of the task, once the results that it covers are in their topic.
+    Report(JobReport),
+    /// From feature level 9, replaces `Status` if the task waits, and says for what.
+    Waiting(JobProgress, String),
+    /// From feature level 9, replaces `Rows` if the table is stale, or continues after no row.
+    Page {
+        /// The key and the JSON object of each row.
+        rows: Vec<(Vec<u8>, Bytes)>,
+        /// The key at which the range continues.
+        next: Option<Vec<u8>>,
+        /// The inputs that the rows reflect.
+        inputs: Vec<InputProgress>,
+        /// The end of a sentence about the job that says why the table is stale.
+        stale: Option<String>,
+    },
+}
+
+/// What is known of the results that a task has yet to write (rule F4a).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct JobReport {
+    /// The revision of the definition that the task runs.
+    pub revision: u64,
+    pub(super) is_replacing: bool,
+    /// The version of the task's view. An older one may lack partitions that hold results.
+    pub(super) view: ChangeIndex,
+    pub(super) inputs: Vec<InputProgress>,
+    /// The time up to which stored input has had its results; `None` if all input has.
+    pub(super) behind: Option<WallTime>,
+    pub(super) lanes: Vec<Lane>,
+    pub(super) floors: Floors,
+    /// While windows are open: the earliest event time in one, and the newest time so far.
+    pub(super) open: Option<(i64, i64)>,
+}
+
+/// Results that have the order of one input partition, or of one task's groups. The output topic
+/// mixes the lanes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Lane {
+    /// The newest result, from which a reader computes its own event time.
+    pub(super) sample: Option<Sample>,
+    /// The time since then, unless the lane is behind or its job has stopped.
+    pub(super) quiet_for: Option<Duration>,
+}
+
+/// A result. This is also a stored form: add no fields.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Sample {
+    pub(super) key: Option<Bytes>,
+    pub(super) json: Bytes,
+    pub(super) created: Option<WallTime>,
+    pub(super) stored: WallTime,
 }
 
 /// The progress of one task.
@@ -81,6 +139,35 @@ impl JobRequest {
         let call = TaskCall { request: wire::encode(self).into(), is_idempotent: true };
         let (topic, command) = (topic.clone(), Command::Task(call));
         Request::Command(Box::new(PartitionCommand { topic, partition: task, command }))
+    }
+}
+
+impl JobReport {
+    /// Adds the report of another task of the same job.
+    pub(super) fn merge(mut self, other: Self) -> Self {
+        self.floors.retain_mut(|(name, floor)| {
+            let same = other.floors.iter().find(|(other, _)| other == name);
+            same.inspect(|(_, other)| *floor = (*floor).min(*other)).is_some()
+        });
+        self.view = self.view.max(other.view);
+        self.behind = self.behind.into_iter().chain(other.behind).min();
+        self.lanes.extend(other.lanes);
+        self.widen(other.open);
+        self
+    }
+
+    /// Includes further open windows.
+    pub(super) fn widen(&mut self, open: Option<(i64, i64)>) {
+        let both = self.open.into_iter().chain(open);
+        self.open = both.reduce(|one, other| (one.0.min(other.0), one.1.max(other.1)));
+    }
+}
+
+impl Sample {
+    pub(super) fn to_input(&self, topic: &TopicName) -> InputMessage {
+        let Self { key, json, created, stored } = self.clone();
+        let message = ExtendedMessage { key, payload: Some(json), created, ..Default::default() };
+        InputMessage { topic: topic.clone(), partition: 0, offset: Offset(0), stored, message }
     }
 }
 

@@ -10,9 +10,9 @@ use super::calls::{CallId, Calls};
 use super::inputs::{InputStatus, Inputs};
 use super::journal::{BatchNumber, FULL_TABLE_BYTES, Journal, LimitExceeded, successor};
 use super::layout::{Amount, Holder};
-use super::outbox::Outbox;
+use super::outbox::{Outbox, OutboxMark};
 use super::port::{Outgoing, Purpose, TopicPartition};
-use super::table::Section;
+use super::table::{Section, row_bytes};
 use crate::broker::command::TaskReply;
 use crate::broker::event::Freshness;
 use crate::broker::log::ExtendedMessage;
@@ -24,7 +24,7 @@ use crate::fair_share::FairShare;
 use crate::ids::{Epoch, Offset, PartitionId, RequestId};
 use crate::state_machine::DiskSpace;
 use crate::streams::Extensions;
-use crate::time::Now;
+use crate::time::{Now, WallTime};
 
 /// The maximum number of a task's own requests that have no response yet.
 pub const REQUESTS_MAX: usize = 1_024;
@@ -255,6 +255,53 @@ impl TaskContext<'_> {
     #[must_use]
     pub fn input(&self, input: &TopicPartition) -> Option<InputStatus<'_>> {
         self.state.inputs.status(input, self.now.since_start)
+    }
+
+    /// Whether an input has fetched messages that wait for earlier ones of their keys (rule V10).
+    pub(in crate::tasks) fn is_input_held(&self, input: &TopicPartition) -> bool {
+        self.state.inputs.is_held(input)
+    }
+
+    /// Whether a recent fetch has shown that a task that reads in bulk has had all of an input.
+    pub(in crate::tasks) fn is_input_caught_up(&self, input: &TopicPartition) -> bool {
+        self.state.inputs.is_caught_up(input, self.now.since_start)
+    }
+
+    /// Returns a time before which no unread message of an input was stored.
+    pub(in crate::tasks) fn input_time(&self, input: &TopicPartition) -> WallTime {
+        self.state.inputs.time(input).unwrap_or_default()
+    }
+
+    /// Notes that another task reads a partition of an input's topic, and is done below `offset`.
+    pub(in crate::tasks) fn note_foreign_input(&mut self, input: TopicPartition, offset: Offset) {
+        let known = self.state.inputs.foreign.entry(input).or_default();
+        *known = offset.max(*known);
+    }
+
+    /// Stops consuming all inputs. Unless `keeps_positions` is set, also deletes their positions.
+    pub(in crate::tasks) fn reset_inputs(&mut self, keeps_positions: bool) {
+        self.state.inputs.reset(keeps_positions, &mut self.state.journal);
+    }
+
+    /// Marks the messages that are in the outbox now.
+    pub(in crate::tasks) fn mark_outbox(&self) -> OutboxMark {
+        self.state.outbox.mark(&self.state.journal)
+    }
+
+    /// Whether the marked messages have reached their destinations.
+    pub(in crate::tasks) fn has_delivered(&self, mark: &OutboxMark) -> bool {
+        mark.0.iter().all(|key| self.state.journal.staged.get(key).is_none())
+    }
+
+    /// Returns the size of the messages in the outbox.
+    pub(in crate::tasks) fn outbox_bytes(&self) -> usize {
+        let rows = self.state.journal.staged.scan(Section::Outbox.key(&[]));
+        rows.map(|(key, value)| row_bytes(key, value)).sum()
+    }
+
+    /// Whether so many pages wait for disk space that the table must stop growing.
+    pub(in crate::tasks) fn is_cache_full(&self) -> bool {
+        self.state.journal.committed.pages.borrow_mut().is_overfull()
     }
 
     /// Describes a destination that has been rejecting the outbox's messages for some seconds.

@@ -31,14 +31,22 @@ impl Fold {
 
     /// Writes a row, or deletes it if `value` is `None`.
     pub(super) fn set(&mut self, key: Bytes, value: Option<Bytes>) {
+        let old = match self.totals.layout.prefix_of(&key) {
+            Some(_) => self.pages.get_mut().get(&key),
+            None => self.resident.get(&key).cloned(),
+        };
+        self.replace(key, old.as_deref(), value);
+    }
+
+    /// Like [`Self::set`], for a caller that knows the old value. It need not read the row's page.
+    pub(super) fn replace(&mut self, key: Bytes, old: Option<&[u8]>, value: Option<Bytes>) {
+        self.totals.on_write(&key, old, value.as_deref());
         if self.totals.layout.prefix_of(&key).is_none() {
-            let old = self.resident.get(&key);
-            self.totals.on_write(&key, old.map(|old| &old[..]), value.as_deref());
-            return self.resident.set(key, value);
+            self.resident.set(key, value);
+        } else if old != value.as_deref() {
+            self.pages.get_mut().set(&key, value.as_deref());
+            self.resident.count_paged(&key, old, value.as_deref());
         }
-        let old = self.pages.get_mut().set(key.clone(), value.clone());
-        self.totals.on_write(&key, old.as_deref(), value.as_deref());
-        self.resident.count_paged(&key, old.as_deref(), value.as_deref());
     }
 
     /// Returns to the start of the log.

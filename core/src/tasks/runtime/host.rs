@@ -92,13 +92,15 @@ pub struct TaskHost {
     /// The newest view that any shard has sent.
     view: Arc<View>,
     runners: BTreeMap<PartitionId, Runner>,
-    /// The tables of the coordinators that this node may lead next (rule J10).
+    /// The tables of the tasks that this node may lead next (rule J10).
     followers: BTreeMap<PartitionId, Loader>,
     node: Option<DiskId>,
     pages: Option<Arc<dyn PageStore>>,
     /// The requests in flight. Each part of a runner limits its own.
     requests: BTreeMap<RequestId, (PartitionId, Purpose)>,
     last_request: RequestId,
+    /// The task that had the latest long step.
+    last_turn: Option<PartitionId>,
 }
 
 impl TaskHost {
@@ -116,10 +118,11 @@ impl TaskHost {
             pages: None,
             requests: BTreeMap::new(),
             last_request: RequestId(0),
+            last_turn: None,
         }
     }
 
-    /// Makes the host follow the tables of the coordinators of which `node` has a replica, and
+    /// Makes the host follow the tables of the tasks of which `node` has a replica, and
     /// keep paged rows in `pages`. Without a store they stay in memory.
     #[must_use]
     pub fn on_node(self, node: DiskId, pages: Option<Arc<dyn PageStore>>) -> Self {
@@ -227,10 +230,10 @@ impl TaskHost {
         Loader::new(log, Fold::new(task.layout(), self.pages.clone()))
     }
 
-    /// Follows exactly the coordinators of which the node has a replica that it does not lead.
+    /// Follows exactly the coordinators and jobs of which the node is a follower.
     fn follow_replicas(&mut self) {
         let mut old = std::mem::take(&mut self.followers);
-        let replicas = self.node.iter().flat_map(|node| self.view.coordinators_on(*node));
+        let replicas = self.node.iter().flat_map(|node| self.view.warm_tasks_on(*node));
         let followed =
             replicas.filter(|one| !self.runners.contains_key(&one.id)).filter_map(|one| {
                 let cold = || Some(self.loader(one, &*(self.factory)(one)?));
@@ -245,6 +248,25 @@ impl TaskHost {
             self.last_request = self.last_request.next();
             self.requests.insert(self.last_request, (partition, purpose));
             effects.push(TaskEffect::Request { id: self.last_request, request });
+        }
+    }
+
+    /// Gives the tasks that read in bulk their turns, until one has had work. Such a step is long,
+    /// so all other inputs are handled before the next (rule J11).
+    fn run_bulk_steps(&mut self, now: Now, effects: &mut Vec<TaskEffect>) {
+        let due = self.runners.iter().filter(|(_, runner)| runner.has_bulk_step(now.since_start));
+        let mut due: Vec<PartitionId> = due.map(|(partition, _)| *partition).collect();
+        let served = due.partition_point(|partition| Some(*partition) <= self.last_turn);
+        due.rotate_left(served);
+        for partition in due {
+            let mut has_written = false;
+            self.run(partition, now, effects, |runner, ctx| {
+                has_written = runner.run_bulk_step(ctx)
+            });
+            if has_written {
+                self.last_turn = Some(partition);
+                return;
+            }
         }
     }
 
@@ -306,6 +328,7 @@ impl Machine for TaskHost {
                 });
             }
             TaskInput::Woke => {
+                self.run_bulk_steps(now, effects);
                 let is_due =
                     |runner: &Runner| runner.wakeup().is_some_and(|at| at <= now.since_start);
                 let due = self.runners.iter().filter(|(_, runner)| is_due(runner));

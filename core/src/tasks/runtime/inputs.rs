@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::input_order::InputOrder;
 use super::journal::{Journal, LimitExceeded};
 use super::port::{Outgoing, Purpose, Retry, TopicPartition};
 use super::table::Section;
@@ -12,8 +13,9 @@ use crate::broker::request::{FetchFrom, Response};
 use crate::cluster::metadata::View;
 use crate::cluster::subscription::Filter;
 use crate::ids::{Offset, PartitionId};
+use crate::key_order::KeyOrder;
 use crate::small_limits::Limit;
-use crate::time::Time;
+use crate::time::{Time, WallTime};
 use crate::wire;
 use crate::zoo::{Bug, planted};
 
@@ -34,6 +36,11 @@ pub(super) struct Inputs {
     all: BTreeMap<TopicPartition, Input>,
     /// The filters for all fetches, with their version.
     filters: Option<(u64, Arc<[Filter]>)>,
+    pub(super) order: InputOrder,
+    /// The offsets below which other tasks are done with the partitions that they read.
+    pub(super) foreign: BTreeMap<TopicPartition, Offset>,
+    /// The number of calls of [`Self::reset`]. The responses to earlier fetches are void.
+    pub(super) resets: u64,
 }
 
 #[derive(Debug, Default)]
@@ -43,6 +50,12 @@ struct Input {
     /// The offset at which the next fetch starts.
     next: Offset,
     page: VecDeque<Record>,
+    /// The fetched messages after `page`, which wait for earlier messages of their keys.
+    held: VecDeque<Record>,
+    /// The time at which the newest taken message was stored.
+    taken_time: WallTime,
+    /// The time of the latest fetch, unless it failed.
+    fetched_at: Option<Time>,
     /// The number of offsets that were trimmed before the first message of `page`.
     lost: u64,
     retry: Retry,
@@ -104,6 +117,57 @@ impl Inputs {
         Ok(())
     }
 
+    /// Stops consuming all inputs. Unless `keeps_positions` is set, also deletes their positions.
+    pub(super) fn reset(&mut self, keeps_positions: bool, journal: &mut Journal) {
+        self.all.clear();
+        self.foreign.clear();
+        self.resets += 1;
+        let rows = journal.staged.scan(Section::Input.key(&[])).filter(|_| !keeps_positions);
+        let keys: Vec<_> = rows.map(|(key, _)| key.clone()).collect();
+        keys.into_iter().for_each(|key| journal.write(key, None));
+    }
+
+    /// Whether an input has fetched messages that wait at a barrier.
+    pub(super) fn is_held(&self, name: &TopicPartition) -> bool {
+        self.all.get(name).is_some_and(|input| !input.held.is_empty())
+    }
+
+    /// A time before which no unread message of an input was stored.
+    pub(super) fn time(&self, name: &TopicPartition) -> Option<WallTime> {
+        let input = self.all.get(name)?;
+        let next = input.page.front().or(input.held.front());
+        Some(next.map_or(input.taken_time, |record| record.header().time))
+    }
+
+    /// Whether a recent fetch has shown that the task has had all messages of an input.
+    pub(super) fn is_caught_up(&self, name: &TopicPartition, now: Time) -> bool {
+        self.all.get(name).is_some_and(|input| {
+            input.offset() >= input.end
+                && input.fetched_at.is_some_and(|at| now.since(at) <= 3 * BULK_FETCH_WAIT)
+        })
+    }
+
+    /// Passes on the fetched messages that no barrier holds back. Returns whether there were any.
+    pub(super) fn release(&mut self, view: &View) -> bool {
+        self.order.follow(view);
+        let mut limits = Vec::new();
+        for (name, input) in self.all.iter().filter(|(_, input)| !input.held.is_empty()) {
+            let done_below = |number| {
+                let donor = TopicPartition { topic: name.topic.clone(), number };
+                let own = self.all.get(&donor).map(Input::offset);
+                own.or_else(|| self.foreign.get(&donor).copied()).unwrap_or(KeyOrder::UNLIMITED)
+            };
+            limits.push(self.order.limit((name, input.end), view, done_below));
+        }
+        let mut has_released = false;
+        for (input, limit) in self.all.values_mut().filter(|it| !it.held.is_empty()).zip(limits) {
+            let count = input.held.partition_point(|record| record.header().offset < limit);
+            input.page.extend(input.held.drain(..count));
+            has_released |= count > 0;
+        }
+        has_released
+    }
+
     pub(super) fn filter(&mut self, version: u64, filters: &Arc<[Filter]>) {
         self.filters.take_if(|(known, _)| *known != version);
         self.filters.get_or_insert_with(|| (version, filters.clone()));
@@ -112,8 +176,7 @@ impl Inputs {
     /// An input's partition, and the offset below which the task has had all of its messages.
     pub(super) fn position(&self, name: &TopicPartition) -> Option<(PartitionId, Offset)> {
         let input = self.all.get(name)?;
-        let next = input.page.front().map_or(input.next, |record| record.header().offset);
-        Some((input.partition?, next))
+        Some((input.partition?, input.offset()))
     }
 
     pub(super) fn positions(
@@ -132,9 +195,9 @@ impl Inputs {
             page: &input.page,
             lost: input.lost,
             is_recreated: input.is_recreated && input.partition.is_some(),
-            offset: input.page.front().map_or(input.next, |record| record.header().offset),
+            offset: input.offset(),
             end: input.end,
-            has_more: !input.is_drained,
+            has_more: !input.is_drained || !input.held.is_empty(),
             quiet_for: input
                 .quiet
                 .filter(|(_, last)| now.since(*last) <= 3 * BULK_FETCH_WAIT)
@@ -174,14 +237,16 @@ impl Inputs {
     ) -> Option<(Record, u64)> {
         let input = self.all.get_mut(name)?;
         let record = input.page.pop_front()?;
+        input.taken_time = record.header().time;
         input.store_position(name, record.header().offset.next(), journal);
         Some((record, std::mem::take(&mut input.lost)))
     }
 
     /// Fetches the next page of each input whose buffer is empty.
     pub(super) fn poll(&mut self, view: &View, now: Time, is_bulk: bool, outgoing: &mut Outgoing) {
+        self.order.poll(now, outgoing);
         for (name, input) in &mut self.all {
-            if input.page.is_empty() && input.retry.try_begin(now) {
+            if input.is_empty() && input.retry.try_begin(now) {
                 // The position in a replaced partition may be the end of the new one.
                 let is_replaced =
                     input.partition.is_some_and(|id| !view.partitions.contains_key(&id));
@@ -198,7 +263,7 @@ impl Inputs {
                     None => FetchFrom::Offset(input.next),
                 };
                 let request = name.fetch(from, Limit::TaskInputPage.get(PAGE_MESSAGES_MAX), wait);
-                outgoing.push((Purpose::Input(name.clone()), request));
+                outgoing.push((Purpose::Input(name.clone(), self.resets), request));
             }
         }
     }
@@ -212,7 +277,7 @@ impl Inputs {
     ) {
         let Some(input) = self.all.get_mut(name) else { return };
         let Response::Fetched { of, records, next, start, end, .. } = response else {
-            input.quiet = None;
+            (input.quiet, input.fetched_at) = (None, None);
             return input.retry.on_failure(now);
         };
         let version = self.filters.as_ref().map(|(version, _)| *version);
@@ -221,6 +286,7 @@ impl Inputs {
             return input.retry.on_success();
         }
         if input.partition.is_some_and(|known| known != of) {
+            self.order.forget();
             // Only a restore keeps the offsets under a new partition id.
             match view.partitions.get(&of) {
                 None => return input.retry.on_failure(now),
@@ -239,9 +305,10 @@ impl Inputs {
         input.is_drained = next >= end || records.is_empty() && next == input.next;
         let is_quiet = records.is_empty() && next >= end;
         input.quiet = is_quiet.then(|| (input.quiet.map_or(now, |(first, _)| first), now));
-        (input.next, input.start, input.end, input.page) = (next, start, end, records.into());
+        (input.next, input.start, input.end, input.held) = (next, start, end, records.into());
+        input.fetched_at = Some(now);
         input.retry.on_success();
-        if input.filtered_by.is_some() && input.page.is_empty() && input.skip_store_at <= now {
+        if input.filtered_by.is_some() && input.is_empty() && input.skip_store_at <= now {
             input.skip_store_at = now + SKIP_STORE_INTERVAL;
             input.store_position(name, next, journal);
         }
@@ -249,18 +316,28 @@ impl Inputs {
 
     /// An existing input whose fetches keep failing.
     pub(super) fn stuck(&self, view: &View, now: Time) -> Option<&TopicPartition> {
-        let stuck = self.all.iter().filter(|(_, input)| input.retry.is_stuck(now));
+        let fetches = self.all.iter().map(|(name, input)| (name, &input.retry));
+        let stuck = fetches.chain(self.order.retries()).filter(|(_, retry)| retry.is_stuck(now));
         stuck.map(|(name, _)| name).find(|name| view.topics.contains_key(&name.topic))
     }
 
     /// The time of the next fetch.
     pub(super) fn wakeup(&self) -> Option<Time> {
-        let idle = self.all.values().filter(|input| input.page.is_empty());
-        idle.filter_map(|input| input.retry.wakeup()).min()
+        let idle = self.all.values().filter(|input| input.is_empty()).map(|input| &input.retry);
+        idle.chain(self.order.retries().map(|(_, retry)| retry)).filter_map(Retry::wakeup).min()
     }
 }
 
 impl Input {
+    /// The offset below which the task has had all messages.
+    fn offset(&self) -> Offset {
+        self.page.front().or(self.held.front()).map_or(self.next, |record| record.header().offset)
+    }
+
+    fn is_empty(&self) -> bool {
+        self.page.is_empty() && self.held.is_empty()
+    }
+
     fn store_position(&mut self, name: &TopicPartition, next: Offset, journal: &mut Journal) {
         let position = wire::encode(&(self.partition, next));
         journal.write(Section::Input.key(&name.encode()), Some(position.into()));

@@ -64,10 +64,17 @@ pub enum LimitExceeded {
 /// The number of a batch within a leader epoch, from 1. The loaded table is batch 0.
 pub(super) type BatchNumber = u64;
 
-/// The newest write of each key, where `None` deletes the row.
+/// The values of a row before and after a batch; `None` where it is absent.
+#[derive(Debug)]
+struct Change {
+    old: Option<Bytes>,
+    new: Option<Bytes>,
+}
+
+/// The rows that some steps have changed.
 #[derive(Debug, Default)]
 struct Batch {
-    writes: BTreeMap<Bytes, Option<Bytes>>,
+    writes: BTreeMap<Bytes, Change>,
     /// An upper bound: overwritten values are not subtracted.
     bytes: usize,
 }
@@ -215,7 +222,7 @@ impl Journal {
         } else {
             self.staged.set(key.clone(), value.clone());
         }
-        self.open.writes.insert(key, value);
+        self.open.writes.entry(key).or_insert(Change { old, new: None }).new = value;
     }
 
     /// Ends a step. Returns whether it wrote anything.
@@ -273,9 +280,9 @@ impl Journal {
         if self.sealed.is_empty() {
             self.seal();
         }
-        let message = |(key, value): (&Bytes, &Option<Bytes>)| ExtendedMessage {
+        let message = |(key, change): (&Bytes, &Change)| ExtendedMessage {
             key: Some(key.clone()),
-            payload: value.clone(),
+            payload: change.new.clone(),
             ..ExtendedMessage::default()
         };
         let messages = self.sealed.front()?.writes.iter().map(message).collect();
@@ -297,11 +304,9 @@ impl Journal {
         {
             let count = batch.writes.len() as u64;
             self.committed_batch += 1;
-            for (key, value) in batch.writes {
-                if self.unfolded.get(&key).is_some_and(|(of, _)| *of == self.committed_batch) {
-                    self.unfolded.remove(&key);
-                }
-                self.committed.set(key, value);
+            self.unfolded.retain(|_, (of, _)| *of > self.committed_batch);
+            for (key, Change { old, new }) in batch.writes {
+                self.committed.replace(key, old.as_deref(), new);
             }
             self.committed.sealed_at = appended.first;
             self.committed.end = Offset(appended.first.0 + count);
@@ -334,8 +339,9 @@ impl Journal {
             return;
         }
         let (key, value) = self.staged.seal(self.epoch);
+        let old = self.staged.get(&key).cloned();
         self.staged.set(key.clone(), Some(value.clone()));
-        self.open.writes.insert(key, Some(value));
+        self.open.writes.insert(key, Change { old, new: Some(value) });
         self.sealed.push_back(std::mem::take(&mut self.open));
     }
 }

@@ -35,6 +35,10 @@ pub(super) struct Outbox {
     destinations: BTreeMap<TopicPartition, Destination>,
 }
 
+/// The messages that an outbox held at some time, as the key of the newest for each destination.
+#[derive(Debug)]
+pub(in crate::tasks) struct OutboxMark(pub(super) Vec<Bytes>);
+
 #[derive(Debug, Default)]
 struct Destination {
     /// The newest chunk, and the batch that holds it.
@@ -188,6 +192,11 @@ impl Outbox {
             destination.rejection = Some(error.clone());
         }
         destination.retry.on_failure(now);
+    }
+
+    pub(super) fn mark(&self, journal: &Journal) -> OutboxMark {
+        let newest = |to| Some(journal.staged.scan(message_key(to, &[])).last()?.0.clone());
+        OutboxMark(self.destinations.keys().filter_map(newest).collect())
     }
 
     /// A destination whose appends keep failing.

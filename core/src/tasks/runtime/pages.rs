@@ -1,21 +1,24 @@
 //! Sorted rows in pages, of which a bounded cache is in memory (rule J9).
 //!
-//! The other pages are in a [`PageStore`]. Only the first key of each stays in memory, so the store
-//! sees no keys and needs no order.
+//! The other pages are in a [`PageStore`]. The first key of each stays in memory, so the store sees
+//! no keys and needs no order. So do a filter of its keys and its newest writes: a random write
+//! then costs a fraction of a page write, and the read of an absent key costs no page read.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use bytes::{Buf as _, BufMut as _, Bytes};
+use bytes::Bytes;
 
-use super::table::row_bytes;
+use super::page_rows::{KeyFilter, PageRows, append, encoded_len, writes};
 use crate::small_limits::Limit;
 use crate::zoo::{Bug, planted};
 
 /// The size above which a page is split.
-const PAGE_BYTES: usize = 16 << 10;
+const PAGE_BYTES: usize = 8 << 10;
+/// The maximum size of the buffered writes of one page, and of all pages of a table.
+const BUFFER_BYTES_MAX: (usize, usize) = (1 << 10, 64 << 20);
 /// The size of one table's pages in memory, unless the store has no space for the others.
 pub(super) const CACHE_BYTES: usize = 16 << 20;
 
@@ -41,24 +44,30 @@ pub(super) type Row = (Bytes, Bytes);
 pub(super) struct Pages {
     /// Without a store, all pages stay in memory.
     store: Option<Arc<dyn PageStore>>,
-    /// The pages, each by a key that is above all keys of the previous one and at most its own.
-    index: BTreeMap<Bytes, Page>,
-    /// The pages in memory, by their latest use.
-    cached: BTreeMap<u64, Bytes>,
+    /// The positions in `pages`, each by a key that is above all keys of the previous page and at
+    /// most its own.
+    index: BTreeMap<Box<[u8]>, usize>,
+    pages: Vec<Page>,
+    unused: Vec<usize>,
+    /// The pages in memory, in the order in which eviction looks at them.
+    cached: VecDeque<usize>,
     pub(super) cached_bytes: usize,
-    uses: u64,
+    buffered_bytes: usize,
     /// Whether the store has lost a page. The rows are then incomplete.
     pub(super) is_damaged: bool,
 }
 
 #[derive(Debug, Default)]
 struct Page {
-    /// The place of an unchanged copy in the store.
+    /// The place of a copy in the store, which lacks only the writes in `buffer`.
     address: Option<u64>,
-    /// Empty while the page is not in memory.
-    rows: Vec<Row>,
-    /// The key in `cached`, or 0.
-    used: u64,
+    buffer: Vec<u8>,
+    /// The keys of the stored copy and of the buffer.
+    filter: KeyFilter,
+    /// The current rows, while the page is in memory.
+    rows: Option<Box<PageRows>>,
+    /// Whether the page was used again since eviction last looked at it.
+    is_used: bool,
 }
 
 impl Pages {
@@ -69,54 +78,72 @@ impl Pages {
     }
 
     pub(super) fn get(&mut self, key: &[u8]) -> Option<Bytes> {
-        let first = self.page_of(key)?;
-        let rows = &self.open(&first).rows;
-        Some(rows[search(rows, key).ok()?].1.clone())
+        let id = *self.page_of(key)?.1;
+        if !self.pages[id].filter.may_contain(key) {
+            return None;
+        }
+        let (found, value) = self.open(id).seek(key)?;
+        (found == key).then(|| Bytes::copy_from_slice(value))
     }
 
     /// Returns the first row whose key is not below `from`.
     pub(super) fn seek(&mut self, from: &[u8]) -> Option<Row> {
-        let mut first = self.page_of(from).or_else(|| self.index.keys().next().cloned())?;
+        let mut page = self.page_of(from).or_else(|| self.page_after(from))?;
         loop {
-            let rows = &self.open(&first).rows;
-            if let Some(row) = rows.get(search(rows, from).unwrap_or_else(|at| at)) {
-                return Some(row.clone());
+            let (first, id) = (page.0.to_vec(), *page.1);
+            if let Some((key, value)) = self.open(id).seek(from) {
+                return Some((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
             }
-            let later = (Bound::Excluded(&first[..]), Bound::Unbounded);
-            first = self.index.range::<[u8], _>(later).next()?.0.clone();
+            // Buffered deletions may have emptied the page.
+            self.remove_if_empty(id, &first);
+            page = self.page_after(&first)?;
         }
     }
 
-    /// Writes a row, or deletes it if `value` is `None`. Returns the old value.
-    pub(super) fn set(&mut self, key: Bytes, value: Option<Bytes>) -> Option<Bytes> {
-        let first = self.page_of(&key).unwrap_or_default();
-        self.index.entry(first.clone()).or_default();
-        let added = value.as_ref().map_or(0, |value| row_bytes(&key, value));
-        let page = self.open(&first);
-        let old = match (search(&page.rows, &key), value) {
-            (Ok(at), Some(value)) => Some(std::mem::replace(&mut page.rows[at].1, value)),
-            (Ok(at), None) => Some(page.rows.remove(at).1),
-            (Err(at), value) => {
-                value.into_iter().for_each(|value| page.rows.insert(at, (key.clone(), value)));
-                None
-            }
-        };
-        let is_kept = planted(Bug::ChangedPageNotWritten) && !page.rows.is_empty();
-        let address = page.address.take_if(|_| !is_kept);
-        self.free(address);
-        self.cached_bytes += added;
-        self.cached_bytes -= old.as_ref().map_or(0, |old| row_bytes(&key, old));
-        self.rebalance(&first);
-        old
+    /// Writes a row, or deletes it if `value` is `None`.
+    pub(super) fn set(&mut self, key: &[u8], value: Option<&[u8]>) {
+        let known = self.page_of(key).map(|(_, id)| *id);
+        let id = known.unwrap_or_else(|| self.add(Box::default(), PageRows::default()));
+        let (page, length) = (&mut self.pages[id], encoded_len((key, value)));
+        let is_buffered = page.address.is_some()
+            && page.buffer.len() + length <= BUFFER_BYTES_MAX.0
+            && self.buffered_bytes + length <= BUFFER_BYTES_MAX.1;
+        if is_buffered && !planted(Bug::ChangedPageNotWritten) {
+            append((key, value), &mut page.buffer);
+            page.filter.insert(key);
+            self.buffered_bytes += length;
+        }
+        if is_buffered && page.rows.is_none() {
+            return;
+        }
+        let rows = self.open(id);
+        let before = rows.encoded().len();
+        rows.apply((key, value));
+        let after = rows.encoded().len();
+        self.cached_bytes = self.cached_bytes + after - before;
+        if !is_buffered {
+            self.discard_copy(id);
+        }
+        self.split(id);
+        self.remove_if_empty(id, key);
+        self.evict(id);
     }
 
     /// Returns all rows. It leaves the cache as it is.
     pub(super) fn to_vec(&self) -> Vec<Row> {
-        let rows = |page: &Page| match page.used {
-            0 => self.read(page.address).unwrap_or_default(),
-            _ => page.rows.clone(),
-        };
-        self.index.values().flat_map(rows).collect()
+        let (mut all, copy) = (Vec::new(), Bytes::copy_from_slice);
+        for page in self.index.values().map(|id| &self.pages[*id]) {
+            let stored = page.rows.is_none().then(|| self.read(page)).flatten();
+            let rows = page.rows.as_deref().or(stored.as_ref()).map_or(&[][..], PageRows::encoded);
+            all.extend(writes(rows).filter_map(|(key, value)| Some((copy(key), copy(value?)))));
+        }
+        all
+    }
+
+    /// Whether the store has had no space for many pages.
+    pub(super) fn is_overfull(&mut self) -> bool {
+        self.evict(usize::MAX);
+        self.store.is_some() && self.cached_bytes >= 8 * CACHE_BYTES
     }
 
     /// Deletes all rows.
@@ -124,116 +151,112 @@ impl Pages {
         *self = Self::new(self.store.clone());
     }
 
-    fn page_of(&self, key: &[u8]) -> Option<Bytes> {
-        let before = self.index.range::<[u8], _>((Bound::Unbounded, Bound::Included(key)));
-        before.map(|(first, _)| first.clone()).next_back()
+    fn page_of(&self, key: &[u8]) -> Option<(&[u8], &usize)> {
+        let mut before = self.index.range::<[u8], _>((Bound::Unbounded, Bound::Included(key)));
+        before.next_back().map(|(first, id)| (&**first, id))
     }
 
-    /// Brings a page into memory, and makes it the most recently used one.
-    fn open(&mut self, first: &Bytes) -> &mut Page {
-        let Page { address, used, .. } = self.index[first];
-        if used == 0 || used < self.uses {
-            let loaded = (used == 0).then(|| self.read(address));
-            self.is_damaged |= loaded.as_ref().is_some_and(Option::is_none);
-            self.cached.remove(&used);
-            self.uses += 1;
-            self.cached.insert(self.uses, first.clone());
-            let page = self.index.get_mut(first).expect("an indexed page");
-            page.used = self.uses;
-            if let Some(rows) = loaded.flatten() {
-                self.cached_bytes += size(&rows);
-                page.rows = rows;
-            }
-            self.evict();
+    fn page_after(&self, key: &[u8]) -> Option<(&[u8], &usize)> {
+        let mut after = self.index.range::<[u8], _>((Bound::Excluded(key), Bound::Unbounded));
+        after.next().map(|(first, id)| (&**first, id))
+    }
+
+    /// Adds a page whose rows already count as cached.
+    fn add(&mut self, first: Box<[u8]>, rows: PageRows) -> usize {
+        let id = self.unused.pop().unwrap_or_else(|| {
+            self.pages.push(Page::default());
+            self.pages.len() - 1
+        });
+        self.pages[id].rows = Some(Box::new(rows));
+        self.pages[id].is_used = true;
+        self.index.insert(first, id);
+        self.cached.push_back(id);
+        id
+    }
+
+    /// Brings a page into memory.
+    fn open(&mut self, id: usize) -> &mut PageRows {
+        self.pages[id].is_used = self.pages[id].rows.is_some();
+        if self.pages[id].rows.is_none() {
+            let rows = self.read(&self.pages[id]);
+            self.is_damaged |= rows.is_none();
+            let rows = rows.unwrap_or_default();
+            self.cached_bytes += rows.encoded().len();
+            self.pages[id].rows = Some(Box::new(rows));
+            self.cached.push_back(id);
+            self.evict(id);
         }
-        self.index.get_mut(first).expect("an indexed page")
+        self.pages[id].rows.as_mut().expect("a cached page")
     }
 
-    /// Removes a page that has become empty, and splits one that has become too large.
-    fn rebalance(&mut self, first: &Bytes) {
-        let page = self.index.get_mut(first).expect("an indexed page");
-        if page.rows.is_empty() {
-            self.cached.remove(&page.used);
-            self.index.remove(first);
-        } else if page.rows.len() > 1
-            && Limit::TaskPageBytes.is_reached(size(&page.rows), PAGE_BYTES)
+    /// Splits a cached page until no part with several rows is too large.
+    fn split(&mut self, id: usize) {
+        while let Some(rows) = &mut self.pages[id].rows
+            && rows.count() > 1
+            && Limit::TaskPageBytes.is_reached(rows.encoded().len(), PAGE_BYTES)
         {
-            let rows = page.rows.split_off(page.rows.len() / 2);
-            // A copy, so that the index does not keep the page's buffer in memory.
-            let first = Bytes::copy_from_slice(&rows[0].0);
-            self.uses += 1;
-            self.cached.insert(self.uses, first.clone());
-            self.index.insert(first, Page { address: None, rows, used: self.uses });
-            self.evict();
+            let upper = rows.split_off();
+            let first = upper.seek(&[]).expect("a row in each part").0.into();
+            self.discard_copy(id);
+            let upper = self.add(first, upper);
+            self.split(upper);
         }
     }
 
-    /// Moves pages to the store until the cache fits. The most recently used one stays.
-    fn evict(&mut self) {
+    /// Removes a cached page without rows. `key` is in its range.
+    fn remove_if_empty(&mut self, id: usize, key: &[u8]) {
+        if self.pages[id].rows.take_if(|rows| rows.count() == 0).is_some() {
+            let first = self.page_of(key).expect("an indexed page").0.to_vec();
+            self.index.remove(&first[..]);
+            self.discard_copy(id);
+            self.cached.retain(|cached| *cached != id);
+            self.unused.push(id);
+        }
+    }
+
+    /// Moves pages other than `kept` to the store until the cache fits.
+    fn evict(&mut self, kept: usize) {
         let Some(store) = &self.store else { return };
         while self.cached.len() > 1
             && Limit::TaskCacheBytes.is_reached(self.cached_bytes, CACHE_BYTES)
-            && let Some(oldest) = self.cached.first_entry()
         {
-            let page = self.index.get_mut(oldest.get()).expect("an indexed page");
-            page.address = page.address.or_else(|| store.write(&encode(&page.rows)));
-            if page.address.is_none() {
-                return;
+            let page = &mut self.pages[self.cached[0]];
+            if std::mem::take(&mut page.is_used) || self.cached[0] == kept {
+                self.cached.rotate_left(1);
+                continue;
             }
-            self.cached_bytes -= size(&std::mem::take(&mut page.rows));
-            page.used = 0;
-            oldest.remove();
+            let rows = page.rows.as_ref().expect("a cached page");
+            if page.address.is_none() {
+                let Some(address) = store.write(rows.encoded()) else { return };
+                (page.address, page.filter) = (Some(address), KeyFilter::of(rows));
+            }
+            self.cached_bytes -= rows.encoded().len();
+            page.rows = None;
+            self.cached.pop_front();
         }
     }
 
-    fn read(&self, address: Option<u64>) -> Option<Vec<Row>> {
-        let Some((store, address)) = self.store.as_ref().zip(address) else {
-            return Some(Vec::new());
-        };
-        decode(store.read(address)?)
+    fn read(&self, page: &Page) -> Option<PageRows> {
+        let mut rows = PageRows::decode(self.store.as_ref()?.read(page.address?)?.into());
+        writes(&page.buffer).for_each(|write| rows.apply(write));
+        Some(rows)
     }
 
-    fn free(&self, address: Option<u64>) {
-        if let Some((store, address)) = self.store.as_ref().zip(address) {
+    /// Leaves a page only in memory, so that eviction writes it anew.
+    fn discard_copy(&mut self, id: usize) {
+        let page = &mut self.pages[id];
+        if let Some((store, address)) = self.store.as_ref().zip(page.address.take()) {
             store.free(address);
+            self.buffered_bytes -= std::mem::take(&mut page.buffer).len();
+            page.filter = KeyFilter::default();
         }
     }
 }
 
 impl Drop for Pages {
     fn drop(&mut self) {
-        self.index.values().for_each(|page| self.free(page.address));
+        (0..self.pages.len()).for_each(|id| self.discard_copy(id));
     }
-}
-
-fn search(rows: &[Row], key: &[u8]) -> Result<usize, usize> {
-    rows.binary_search_by(|(own, _)| own[..].cmp(key))
-}
-
-fn size(rows: &[Row]) -> usize {
-    rows.iter().map(|(key, value)| row_bytes(key, value)).sum()
-}
-
-fn encode(rows: &[Row]) -> Vec<u8> {
-    let mut page = Vec::with_capacity(size(rows));
-    for part in rows.iter().flat_map(|(key, value)| [key, value]) {
-        page.put_u32_le(part.len() as u32);
-        page.put_slice(part);
-    }
-    page
-}
-
-/// The rows share the page's buffer.
-fn decode(mut page: Bytes) -> Option<Vec<Row>> {
-    let part = |page: &mut Bytes| {
-        let length = page.try_get_u32_le().ok()? as usize;
-        (length <= page.len()).then(|| page.split_to(length))
-    };
-    let mut rows = Vec::new();
-    while !page.is_empty() {
-        rows.push((part(&mut page)?, part(&mut page)?));
-    }
-    Some(rows)
 }
 
 #[cfg(test)]
@@ -248,7 +271,7 @@ mod tests {
     fn filled(store: &Arc<MemoryPages>) -> Pages {
         let mut pages = Pages::new(Some(store.clone()));
         for key in 0..40 {
-            pages.set(vec![key].into(), Some(vec![key; LARGE].into()));
+            pages.set(&[key], Some(&vec![key; LARGE]));
         }
         pages
     }
@@ -270,7 +293,9 @@ mod tests {
                     Some(value) => model.insert(key.clone(), value),
                     None => model.remove(&key),
                 };
-                prop_assert!(pages.set(key, value) == old);
+                // Without a read, the write may go to a page that is not in memory.
+                prop_assert!(key[0] % 2 == 0 || pages.get(&key) == old);
+                pages.set(&key, value.as_deref());
                 prop_assert!(pages.get(&from).as_ref() == model.get(&from));
                 let next = model.range(from.clone()..).next().map(|(k, v)| (k.clone(), v.clone()));
                 prop_assert!(pages.seek(&from) == next);
@@ -289,6 +314,18 @@ mod tests {
         let mut pages = filled(&store);
         assert!(pages.cached_bytes > 40 * LARGE);
         assert_eq!(pages.get(&[0]).map(|value| value.len()), Some(LARGE));
+    }
+
+    #[test]
+    fn small_writes_and_absent_keys_read_no_page() {
+        let store = Arc::new(MemoryPages::default());
+        let mut pages = filled(&store);
+        pages.set(&[1, 1], Some(b"new"));
+        pages.set(&[1], None);
+        assert_eq!(pages.seek(&[1]), Some((vec![1, 1].into(), "new".into())));
+        store.wipe();
+        pages.set(&[0, 1], Some(b"new"));
+        assert!(pages.get(&[0, 2]).is_none() && !pages.is_damaged);
     }
 
     #[test]

@@ -7,6 +7,7 @@ use crate::broker::command::{AppendBatch, Command, PartitionCommand};
 use crate::broker::log::{ExtendedMessage, WriterSequence};
 use crate::broker::request::{FetchFrom, Request};
 use crate::ids::{Epoch, RequestId, Source, TopicName};
+use crate::key_order::Question;
 use crate::time::Time;
 use crate::wire;
 
@@ -29,8 +30,10 @@ pub(super) enum Purpose {
     Load,
     /// The append of the oldest uncommitted batch.
     Commit,
-    /// A page of an input.
-    Input(TopicPartition),
+    /// A page of an input, with the number of times that the inputs had been reset.
+    Input(TopicPartition, u64),
+    /// A question about the barriers of an input's topic, with its generation.
+    Order(TopicPartition, u64, Question),
     /// The append of the oldest outbox messages for a destination.
     Forward(TopicPartition),
     /// A request of the task itself.

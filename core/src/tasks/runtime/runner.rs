@@ -127,11 +127,15 @@ impl Runner {
             }
             return;
         };
-        self.has_news |= matches!(purpose, Purpose::Input(_) | Purpose::Forward(_));
+        self.has_news |= matches!(purpose, Purpose::Input(..) | Purpose::Forward(_));
         match purpose {
             Purpose::Load => unreachable!("a loaded task has no page of its log in flight"),
             Purpose::Commit => state.journal.on_response(&response, now),
-            Purpose::Input(name) => {
+            Purpose::Order(name, generation, question) => {
+                state.inputs.order.on_response((name, generation, question), &response, now);
+            }
+            Purpose::Input(_, resets) if resets != state.inputs.resets => {}
+            Purpose::Input(name, _) => {
                 state.inputs.on_response(&name, response, (ctx.view, now), &mut state.journal);
                 state.journal.end_step();
             }
@@ -153,17 +157,16 @@ impl Runner {
         }
     }
 
-    /// Runs the steps that are due, and sends everything that may leave.
+    /// Runs the short steps that are due, and sends everything that may leave.
     pub(super) fn advance(&mut self, ctx: &mut RunContext<'_>) {
         let is_bulk = self.task.reads_in_bulk();
-        if is_bulk {
-            self.run_bulk_step(ctx);
-        }
+        self.release_inputs(ctx);
         for _ in 0..Limit::TaskRounds.get(ROUNDS_MAX) {
             if is_bulk || !self.run_round(ctx) {
                 break;
             }
         }
+        self.release_inputs(ctx);
         let now = ctx.now.since_start;
         let Some(state) = &mut self.state else {
             return self.loader.iter_mut().for_each(|loader| loader.poll(now, &mut ctx.requests));
@@ -266,14 +269,21 @@ impl Runner {
         self.dropped.1 = None;
     }
 
-    /// Runs at most one step of a task that reads in bulk, because such a step is long.
-    fn run_bulk_step(&mut self, ctx: &RunContext<'_>) {
-        let is_due =
-            self.has_news || self.task.wakeup().is_some_and(|at| at <= ctx.now.since_start);
-        if is_due && self.state.as_ref().is_some_and(|state| !state.journal.is_backlogged()) {
-            self.has_news = false;
-            self.step(TaskEvent::Woke, ctx);
-        }
+    /// Whether a task that reads in bulk waits for its turn.
+    pub(super) fn has_bulk_step(&self, now: Time) -> bool {
+        self.task.reads_in_bulk()
+            && (self.has_news || self.task.wakeup().is_some_and(|at| at <= now))
+            && self.state.as_ref().is_some_and(|state| !state.journal.is_backlogged())
+    }
+
+    /// Returns whether the step wrote anything.
+    pub(super) fn run_bulk_step(&mut self, ctx: &RunContext<'_>) -> bool {
+        self.has_news = false;
+        self.step(TaskEvent::Woke, ctx)
+    }
+
+    fn release_inputs(&mut self, ctx: &RunContext<'_>) {
+        self.has_news |= self.state.as_mut().is_some_and(|state| state.inputs.release(ctx.view));
     }
 
     /// Runs the task's timer if it is due, and one message of each input. Returns whether there

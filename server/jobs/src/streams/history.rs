@@ -7,6 +7,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{NUMBER_MAX, Offset, PartitionId, TopicName};
+use sprawl_core::key_order::KeyOrder;
 use sprawl_server_service::groups::commands::{CHANGE_WAIT, CONCURRENT_COMMANDS_MAX};
 use sprawl_server_service::messages::fetch::{FetchRequest, MESSAGES_MAX};
 use sprawl_server_service::{Caller, ErrorKind, Page, ServiceError, response};
@@ -43,13 +44,59 @@ pub(super) struct PartitionCursor {
     pub(super) end: Offset,
 }
 
-impl PartitionCursor {
-    pub(super) fn position(&self) -> QueryPosition {
-        QueryPosition { topic: self.topic.clone(), partition: self.partition, offset: self.next }
+/// The messages that a topic had when a query started, in an order that keeps that of each key.
+pub(super) struct History {
+    /// The cursors, by the number of their partition.
+    pub(super) cursors: Vec<PartitionCursor>,
+    order: KeyOrder,
+}
+
+impl History {
+    pub(super) fn positions(&self) -> Vec<QueryPosition> {
+        let position = |PartitionCursor { topic, partition, next, .. }: &PartitionCursor| {
+            QueryPosition { topic: topic.clone(), partition: *partition, offset: *next }
+        };
+        self.cursors.iter().map(position).collect()
+    }
+
+    /// Returns the first partition with messages before a barrier, and the end of those.
+    fn next_range(&self) -> Option<(usize, Offset)> {
+        let done_below = |number: u32| {
+            let unread = self.cursors.get(number as usize).filter(|one| one.next < one.end);
+            unread.map_or(KeyOrder::UNLIMITED, |cursor| cursor.next)
+        };
+        self.cursors.iter().filter(|cursor| cursor.next < cursor.end).find_map(|cursor| {
+            let end = cursor.end.min(self.order.limit(cursor.partition, done_below));
+            (cursor.next < end).then_some((cursor.partition as usize, end))
+        })
     }
 }
 
 impl Jobs {
+    /// Starts to read a topic up to its current end.
+    pub(super) async fn open_history(&self, topic: &TopicName) -> Result<History, ServiceError> {
+        let cursors = self.open_cursors(topic).await?;
+        let (view, mut order) = (self.service.view(), KeyOrder::default());
+        cursors.iter().for_each(|one| order.on_fetched(&view, topic, one.partition, one.end));
+        self.read_barriers(topic, &mut order).await?;
+        Ok(History { cursors, order })
+    }
+
+    /// Brings a topic's key order up to date, also during a failover.
+    pub(super) async fn read_barriers(
+        &self,
+        topic: &TopicName,
+        order: &mut KeyOrder,
+    ) -> Result<(), ServiceError> {
+        let deadline = Instant::now() + CHANGE_WAIT;
+        loop {
+            match self.service.sync_key_order(topic, order).await {
+                Err(_) if Instant::now() < deadline => sleep(RETRY_INTERVAL).await,
+                outcome => return outcome,
+            }
+        }
+    }
+
     /// Returns a cursor at the start of each partition of a topic. A read beyond the end needs
     /// proof of leadership (rule R9), so no end is stale.
     pub(super) async fn open_cursors(
@@ -61,25 +108,25 @@ impl Jobs {
         cursors.buffered(CONCURRENT_COMMANDS_MAX).try_collect().await
     }
 
-    /// Reads the next messages below the cursor's end, and advances it. Returns `None` at the end,
-    /// or at an open transaction.
+    /// Reads the next messages of a history. Returns `None` at its end. An open transaction ends
+    /// its partition.
     pub(super) async fn read_history(
         &self,
         caller: &Caller,
-        cursor: &mut PartitionCursor,
+        history: &mut History,
         deadline: Instant,
     ) -> Result<Option<VecDeque<QueryInput>>, ServiceError> {
-        if cursor.next >= cursor.end {
-            return Ok(None);
-        }
-        let count_max = (cursor.end.0 - cursor.next.0).min(MESSAGES_MAX as u64) as usize;
+        let Some((index, end)) = history.next_range() else { return Ok(None) };
+        let cursor = &mut history.cursors[index];
+        let count_max = (end.0 - cursor.next.0).min(MESSAGES_MAX as u64) as usize;
         let page =
             self.read_page(caller, cursor, count_max, Duration::ZERO, Some(deadline)).await?;
         if page.next <= cursor.next {
-            return Ok(None);
+            cursor.end = cursor.next;
+            return Ok(Some(VecDeque::new()));
         }
-        cursor.next = page.next.min(cursor.end);
-        let records = page.records.into_iter().filter(|one| one.header().offset < cursor.end);
+        cursor.next = page.next.min(end);
+        let records = page.records.into_iter().filter(|one| one.header().offset < end);
         let input = |record| QueryInput::Message(cursor.topic.clone(), cursor.partition, record);
         Ok(Some(records.map(input).collect()))
     }

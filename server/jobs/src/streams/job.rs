@@ -5,7 +5,7 @@ use std::sync::Arc;
 use sprawl_core::cluster::access::{Action, Owner};
 use sprawl_core::cluster::metadata::{SettingKey, View};
 use sprawl_core::ids::TopicName;
-use sprawl_core::tasks::jobs::{JOB_PREFIX, JobControl, JobDefinition, job_topic};
+use sprawl_core::tasks::jobs::{JOB_PREFIX, JobControl, JobDefinition, JobRevision, job_topic};
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::owners::ActorStatus;
 use sprawl_server_service::{Caller, Service, ServiceError};
@@ -22,6 +22,7 @@ pub struct JobEntry {
     /// The topic that holds the state of the tasks.
     pub(super) topic: TopicName,
     pub definition: Arc<JobDefinition>,
+    pub revision: JobRevision,
     pub control: JobControl,
     pub(super) owner: Option<Owner>,
     /// The number of tasks.
@@ -44,6 +45,7 @@ impl JobEntry {
             name: topic.as_str().strip_prefix(JOB_PREFIX)?.to_owned(),
             topic: topic.clone(),
             definition: Arc::new(JobDefinition::of(view, topic)?),
+            revision: JobRevision::of(view, topic),
             control: JobControl::of(view, topic)?,
             owner: view.owner_at(&SettingKey::task_owner(topic)),
             parallelism: view.topics.get(topic)?.partitions.len() as u32,
@@ -57,9 +59,7 @@ impl JobEntry {
 
     /// Returns the topics that the job reads, each once.
     pub fn sources(&self) -> Vec<&TopicName> {
-        let mut topics: Vec<_> = self.definition.plan.sources().map(|one| &one.topic).collect();
-        topics.dedup();
-        topics
+        self.definition.sources()
     }
 }
 

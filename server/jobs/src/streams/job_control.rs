@@ -6,7 +6,7 @@ use sprawl_core::cluster::access::Action;
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{CatalogChange, SettingKey, View};
 use sprawl_core::error::{Refused, SettingsError};
-use sprawl_core::tasks::jobs::STATE_BYTES_MAX;
+use sprawl_core::tasks::jobs::JobControl;
 use sprawl_server_formats::size;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::{Caller, ServiceError};
@@ -44,7 +44,7 @@ impl Jobs {
         name: &str,
         state_bytes_max: Option<u64>,
     ) -> Result<JobInfo, ServiceError> {
-        state_bytes_max.map_or(Ok(()), check_state_limit)?;
+        state_bytes_max.map_or(Ok(()), |bytes| check_state_limit(&self.service.view(), bytes))?;
         let resume = |JobEntry { control, .. }: &mut JobEntry| {
             (control.is_paused, control.resumes) = (false, control.resumes + 1);
             control.state_bytes_max = state_bytes_max.unwrap_or(control.state_bytes_max);
@@ -147,11 +147,12 @@ impl Jobs {
 }
 
 /// Checks a limit on the state of each task.
-fn check_state_limit(bytes: u64) -> Result<(), ServiceError> {
-    if (1..=STATE_BYTES_MAX).contains(&bytes) {
+pub(super) fn check_state_limit(view: &View, bytes: u64) -> Result<(), ServiceError> {
+    let largest = JobControl::largest_state_limit(view);
+    if (1..=largest).contains(&bytes) {
         return Ok(());
     }
-    let reason = format!("must be from 1 byte to {}", size::render(STATE_BYTES_MAX));
+    let reason = format!("must be from 1 byte to {}", size::render(largest));
     Err(ServiceError::invalid("state_limit", reason))
 }
 

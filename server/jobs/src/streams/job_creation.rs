@@ -4,14 +4,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use sprawl_core::cluster::access::{Action, Permissions};
-use sprawl_core::cluster::metadata::{CatalogChange, SettingKey, View, WriteMode};
+use sprawl_core::cluster::metadata::{CatalogChange, SettingKey, SettingUpdate, View, WriteMode};
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::fair_share::FairShare;
 use sprawl_core::ids::{Offset, PartitionId, TopicName};
-use sprawl_core::streams::Plan;
+use sprawl_core::streams::{Division, Plan, RowType};
 use sprawl_core::tasks::INPUTS_MAX;
 use sprawl_core::tasks::jobs::{
-    JOB_PREFIX, JobControl, JobDefinition, PARALLELISM_MAX, job_topic, job_topic_config,
+    JOB_PREFIX, JobControl, JobDefinition, JobRevision, LARGE_STATE_BYTES_MAX, PARALLELISM_MAX,
+    job_topic, job_topic_config,
 };
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::catalog::function_definition::FunctionDefinition;
@@ -22,6 +23,7 @@ use sprawl_server_service::{Caller, ServiceError};
 use sprawl_sql::{CreateJob, JobKind, Start, custom_functions};
 
 use super::job::{JobEntry, check_name};
+use super::job_control::check_state_limit;
 use super::query::topics_in_order;
 use crate::Jobs;
 
@@ -38,7 +40,47 @@ impl Jobs {
         statement: CreateJob,
         basis: &View,
     ) -> Result<(JobEntry, bool), ServiceError> {
-        let CreateJob { name, kind, if_not_exists, plan, options, explanation } = statement;
+        let (if_not_exists, partitions) = (statement.if_not_exists, statement.options.partitions);
+        let mut job = self.define_job(caller, sql, statement).await?;
+        let exists = basis.topics.contains_key(&job.topic);
+        if !exists {
+            job.revision.schema = self.schema_of_results(caller, &job).await?;
+        }
+        let outputs = vec![job.definition.output.clone(), job.definition.errors.clone()];
+        let granted = self.service.permissions(caller)?;
+        let mut is_over_share = false;
+        let create = self.service.edit_catalog(|view| match JobEntry::find(view, &job.name) {
+            Some(existing) if if_not_exists => Ok((CatalogChange::default(), (existing, false))),
+            None if exists => Err(ServiceError::Conflict(format!(
+                "job '{}' has just been dropped; try again",
+                job.name
+            ))),
+            Some(_) | None => {
+                self.check_name_is_free(caller, view, &job)?;
+                check_job(view, basis, &job)?;
+                check_share(view, granted.as_ref()).inspect_err(|_| is_over_share = true)?;
+                let mut change = creation(&job, partitions);
+                change.updates.extend(output_type(view, &job.definition, false));
+                Ok((change, (job.clone(), true)))
+            }
+        });
+        let created = self.service.within_topic_quota(caller, outputs, create).await;
+        if is_over_share && created.is_err() {
+            self.service.count_pool_rejection(Pool::JOBS);
+        }
+        let (job, is_new) = created?;
+        self.service.authorize(caller, Need::DescribeTopic(job.definition.output.as_str()))?;
+        Ok((job, is_new))
+    }
+
+    /// Returns the job of a statement, if the caller may run it.
+    pub(super) async fn define_job(
+        &self,
+        caller: &Caller,
+        sql: String,
+        statement: CreateJob,
+    ) -> Result<JobEntry, ServiceError> {
+        let CreateJob { name, kind, plan, options, explanation, .. } = statement;
         let mut definition = JobDefinition {
             sql,
             explanation,
@@ -53,8 +95,8 @@ impl Jobs {
         };
         self.authorize_job_change(caller, &definition)?;
         check_name(&name)?;
-        let outputs = vec![definition.output.clone(), definition.errors.clone()];
-        outputs.iter().try_for_each(|topic| check_not_reserved(caller.protocol, topic))?;
+        let outputs = [&definition.output, &definition.errors];
+        outputs.into_iter().try_for_each(|topic| check_not_reserved(caller.protocol, topic))?;
         self.service.await_first_level().await;
         if definition.is_table {
             self.service.check_compaction()?;
@@ -62,32 +104,31 @@ impl Jobs {
         if options.start == Start::Latest {
             definition.starts = self.end_offsets(&definition.plan).await?;
         }
-        let job = JobEntry {
+        let view = self.service.view();
+        let state_bytes_max = match options.state_limit {
+            LARGE_STATE_BYTES_MAX => JobControl::largest_state_limit(&view),
+            chosen => check_state_limit(&view, chosen).map(|()| chosen)?,
+        };
+        Ok(JobEntry {
             topic: job_topic(&name).expect("a valid name gives a valid topic"),
             name,
             definition: Arc::new(definition),
-            control: JobControl { state_bytes_max: options.state_limit, ..JobControl::default() },
+            control: JobControl { state_bytes_max, ..JobControl::default() },
             owner: self.service.owner_for(caller)?,
             parallelism: options.parallelism,
-        };
-        let granted = self.service.permissions(caller)?;
-        let mut is_over_share = false;
-        let create = self.service.edit_catalog(|view| match JobEntry::find(view, &job.name) {
-            Some(existing) if if_not_exists => Ok((CatalogChange::default(), (existing, false))),
-            Some(_) | None => {
-                self.check_name_is_free(caller, view, &job)?;
-                check_job(view, basis, &job)?;
-                check_share(view, granted.as_ref()).inspect_err(|_| is_over_share = true)?;
-                Ok((creation(&job, options.partitions), (job.clone(), true)))
-            }
-        });
-        let created = self.service.within_topic_quota(caller, outputs, create).await;
-        if is_over_share && created.is_err() {
-            self.service.count_pool_rejection(Pool::JOBS);
-        }
-        let (job, is_new) = created?;
-        self.service.authorize(caller, Need::DescribeTopic(job.definition.output.as_str()))?;
-        Ok((job, is_new))
+            revision: JobRevision::default(),
+        })
+    }
+
+    /// Returns the schema with which a job encodes its results, and registers it if necessary.
+    pub(super) async fn schema_of_results(
+        &self,
+        caller: &Caller,
+        job: &JobEntry,
+    ) -> Result<Option<u32>, ServiceError> {
+        let JobDefinition { plan, output, .. } = &*job.definition;
+        let Some(row_type) = plan.row_type() else { return Ok(None) };
+        self.service.output_schema(caller, output, plan.format(), row_type).await
     }
 
     /// Returns the ends of a plan's sources, except those of a joined table, which is read whole.
@@ -112,6 +153,9 @@ pub(super) fn creation(job: &JobEntry, partitions: Option<u32>) -> CatalogChange
         ..TopicConfig::default()
     };
     let mut updates = vec![definition.to_update(&job.topic), job.control.to_update(&job.topic)];
+    if job.revision != JobRevision::default() {
+        updates.push(job.revision.to_update(&job.topic));
+    }
     if job.owner.is_some() {
         updates.push(SettingKey::task_owner(&job.topic).set_owner(job.owner.as_ref()));
     }
@@ -123,6 +167,20 @@ pub(super) fn creation(job: &JobEntry, partitions: Option<u32>) -> CatalogChange
             (job.topic.clone(), job_topic_config(job.parallelism)),
         ],
     }
+}
+
+/// Returns the write that records the columns of a job's topic. They also cover the topic's older
+/// messages, unless the job replaces their writer.
+pub(super) fn output_type(
+    view: &View,
+    job: &JobDefinition,
+    replaces: bool,
+) -> Option<SettingUpdate> {
+    let (topic, own) = (&job.output, job.plan.row_type()?);
+    if replaces || !view.topics.contains_key(topic) {
+        return Some(RowType::setting(topic, Some(own)));
+    }
+    RowType::of_topic(view, topic).map(|old| RowType::setting(topic, Some(&old.union(own))))
 }
 
 /// Checks that a client's share has room for a job. Without permissions, it holds all of them.
@@ -145,9 +203,11 @@ fn check_share(view: &View, granted: Option<&Permissions>) -> Result<(), Service
 /// Checks that a job, which was compiled against `basis`, can be added to `view`.
 pub(super) fn check_job(view: &View, basis: &View, job: &JobEntry) -> Result<(), ServiceError> {
     let conflict = |detail: String| Err(ServiceError::Conflict(detail));
-    let (name, definition) = (&job.name, &job.definition);
+    let name = &job.name;
     if view.topics.contains_key(&job.topic) {
-        return conflict(format!("job '{name}' exists; drop it first, or use IF NOT EXISTS"));
+        return conflict(format!(
+            "job '{name}' exists; drop it first, or use IF NOT EXISTS or OR REPLACE"
+        ));
     }
     if view.topics_with_prefix(JOB_PREFIX).count() >= JOBS.capacity() {
         return conflict(format!(
@@ -155,6 +215,17 @@ pub(super) fn check_job(view: &View, basis: &View, job: &JobEntry) -> Result<(),
             JOBS.capacity()
         ));
     }
+    check_definition(view, basis, job)
+}
+
+/// Checks a job's definition against the topics, the functions and the other jobs of `view`.
+pub(super) fn check_definition(
+    view: &View,
+    basis: &View,
+    job: &JobEntry,
+) -> Result<(), ServiceError> {
+    let conflict = |detail: String| Err(ServiceError::Conflict(detail));
+    let definition = &job.definition;
     for function in custom_functions(&definition.plan) {
         if FunctionDefinition::of(view, function) != FunctionDefinition::of(basis, function) {
             return conflict(format!("function '{function}' has just changed; try again"));
@@ -169,11 +240,15 @@ pub(super) fn check_job(view: &View, basis: &View, job: &JobEntry) -> Result<(),
         if view.write_mode(topic) != WriteMode::Writable {
             return conflict(format!("topic '{topic}' is read-only, so no job can write it"));
         }
-        if required_subject(view, topic).is_some() {
-            return conflict(format!("topic '{topic}' requires a schema, so no job can write it"));
+        let is_encoded = topic == output && job.revision.schema.is_some();
+        if required_subject(view, topic).is_some() && !is_encoded {
+            return conflict(format!(
+                "topic '{topic}' requires a schema, so the job cannot write it"
+            ));
         }
     }
-    let others: Vec<JobEntry> = JobEntry::all(view).collect();
+    let others: Vec<JobEntry> =
+        JobEntry::all(view).filter(|other| other.name != job.name).collect();
     check_single_writer(&others, definition)?;
     check_no_cycle(&others, job)
 }
@@ -186,7 +261,7 @@ fn check_inputs(view: &View, job: &JobEntry) -> Result<(), ServiceError> {
         total += find_topic(view, topic)?.partitions.len();
     }
     let JobDefinition { plan, is_table, .. } = &*job.definition;
-    let is_divided = !is_table && plan.join.is_none() && plan.aggregation.is_none();
+    let is_divided = plan.division(*is_table) == Division::Partitions;
     let each = if is_divided { total.div_ceil(job.parallelism as usize) } else { total };
     if each <= INPUTS_MAX {
         return Ok(());

@@ -7,7 +7,9 @@ use futures_util::{StreamExt as _, future, stream};
 use sprawl_core::broker::command::CommandResponse;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::TopicName;
-use sprawl_core::tasks::jobs::{InputProgress, JOB_PREFIX, JobProgress, JobReply, JobRequest};
+use sprawl_core::tasks::jobs::{
+    InputProgress, JOB_PREFIX, JobDefinition, JobProgress, JobReply, JobRequest,
+};
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::cluster::node::StatsByPartition;
 use sprawl_server_service::groups::commands::{CONCURRENT_COMMANDS_MAX, REPORT_WAIT, bad_reply};
@@ -15,6 +17,7 @@ use sprawl_server_service::owners::ActorStatus;
 use sprawl_server_service::{Caller, ServiceError};
 use tokio::time::Instant;
 
+use super::advice::advice;
 use super::job::{JobEntry, no_job};
 use crate::Jobs;
 
@@ -47,6 +50,10 @@ pub struct JobInfo {
     pub state: JobState,
     /// The reason why the job is failed or unavailable, or cannot make progress.
     pub error: Option<String>,
+    /// The way in which replacing an old job would correct its results.
+    pub advice: Option<String>,
+    /// The size of each task's state at which the job fails.
+    pub state_limit: u64,
     /// The owner, and the result of its check.
     pub ownership: ActorStatus,
     /// The tasks that responded.
@@ -60,10 +67,12 @@ pub struct TaskInfo {
     pub number: u32,
     /// The progress. Its inputs have the current bounds of their partitions, if those are known.
     pub progress: JobProgress,
+    /// What the task waits for, if anything.
+    pub waiting_for: Option<String>,
 }
 
 /// The responses of some tasks of a job, by number.
-type TaskReports = Vec<(u32, Result<JobProgress, ServiceError>)>;
+type TaskReports = Vec<(u32, Result<TaskInfo, ServiceError>)>;
 
 impl JobInfo {
     /// Returns the number of messages that some task has yet to read.
@@ -139,6 +148,37 @@ impl Jobs {
         infos.into_iter().next().expect("one description for each job")
     }
 
+    /// Says why the table in a topic is stale, if a job writes one there.
+    pub(super) async fn staleness_of_topic(&self, topic: &TopicName) -> Option<String> {
+        let view = self.service.view();
+        view.topics.get(topic).filter(|found| found.config.compaction)?;
+        let job = JobEntry::of_topic(&view, &JobDefinition::writer_of(&view, topic)?)
+            .filter(|job| job.definition.is_table)?;
+        let nothing = JobRequest::Scan { from: Vec::new(), before: Vec::new(), count_max: 0 };
+        let deadline = Instant::now() + REPORT_WAIT;
+        let calls = (0..job.parallelism).map(|n| self.call_job_task(&job, n, &nothing, deadline));
+        let replies = future::join_all(calls.collect::<Vec<_>>()).await;
+        let cause = replies.into_iter().find_map(|reply| match reply {
+            Ok(JobReply::Page { stale, .. }) => stale,
+            Ok(_) => None,
+            Err(_) => Some("does not respond".to_owned()),
+        });
+        self.staleness(&job, cause)
+    }
+
+    /// Says why a table is stale, given the cause that one of its tasks has named.
+    pub(super) fn staleness(&self, job: &JobEntry, cause: Option<String>) -> Option<String> {
+        let is_suspended =
+            || job.ownership(&self.service, &self.service.view()).suspension.is_some();
+        let cause = match &cause {
+            Some(cause) => cause.as_str(),
+            None if job.control.is_paused => "is paused",
+            None if is_suspended() => "is suspended",
+            None => return None,
+        };
+        Some(format!("table '{}' is stale: its job {cause}", job.name))
+    }
+
     /// Sends a request to a task, and repeats it while the task is not ready.
     pub(super) async fn call_job_task(
         &self,
@@ -197,10 +237,13 @@ impl Jobs {
         job: &JobEntry,
         task: u32,
         deadline: Instant,
-    ) -> Result<JobProgress, ServiceError> {
+    ) -> Result<TaskInfo, ServiceError> {
         let reply = self.call_job_task(job, task, &JobRequest::Status, deadline).await?;
+        if let JobReply::Waiting(progress, cause) = reply {
+            return Ok(TaskInfo { number: task, progress, waiting_for: Some(cause) });
+        }
         let JobReply::Status(progress) = reply else { return Err(bad_reply()) };
-        Ok(progress)
+        Ok(TaskInfo { number: task, progress, waiting_for: None })
     }
 }
 
@@ -220,13 +263,13 @@ fn summarize(
     let mut is_passed = false;
     for (number, report) in reports {
         match report {
-            Ok(mut progress) => {
-                for input in &mut progress.inputs {
+            Ok(mut task) => {
+                for input in &mut task.progress.inputs {
                     let position = input.offset;
                     update_bounds(view, stats, input);
                     is_passed |= input.offset > position;
                 }
-                tasks.push(TaskInfo { number, progress });
+                tasks.push(task);
             }
             Err(ServiceError::OutcomeUnknown(_)) => {
                 silence = Some(format!("task {number} does not respond"));
@@ -247,7 +290,9 @@ fn summarize(
             None => (JobState::Running, obstacle(view, &job, &tasks)),
         },
     };
-    JobInfo { job, state, error, ownership, tasks }
+    let advice = advice(view, &job.definition);
+    let state_limit = job.control.state_limit(&job.definition, view);
+    JobInfo { job, state, error, advice, state_limit, ownership, tasks }
 }
 
 /// Replaces the end that a task last saw with the current one, and skips removed messages.

@@ -81,10 +81,12 @@ impl Jobs {
         let slot = self.live_slot(caller, &plan)?;
         let mut cursors = Vec::new();
         for topic in &topics {
-            cursors.extend(self.open_cursors(topic).await?);
+            if table.as_ref() != Some(topic) {
+                cursors.extend(self.open_cursors(topic).await?);
+            }
         }
         for cursor in &mut cursors {
-            if start == Start::Latest && table.as_ref() != Some(&cursor.topic) {
+            if start == Start::Latest {
                 cursor.next = cursor.end;
             }
         }
@@ -137,13 +139,14 @@ impl LiveRun {
         mut cursors: Vec<PartitionCursor>,
         table: Option<TopicName>,
     ) -> Result<(), ServiceError> {
-        for cursor in &mut cursors {
-            while table.as_ref() == Some(&cursor.topic)
-                && let Some(rows) =
-                    jobs.read_history(caller, cursor, Instant::now() + QUERY_TIME_MAX).await?
+        if let Some(table) = table {
+            let mut history = jobs.open_history(&table).await?;
+            while let Some(rows) =
+                jobs.read_history(caller, &mut history, Instant::now() + QUERY_TIME_MAX).await?
             {
                 self.evaluator.push(rows).await?;
             }
+            cursors.splice(..0, history.cursors);
         }
         let (mut inputs, mut known) = (LiveInputs::new(jobs, caller, cursors), Vec::new());
         while self.rows_left > 0 {

@@ -1,6 +1,7 @@
 //! The partitions that a live query follows, merged by the time at which messages were stored.
+//! Each key keeps its order across moves of its range (rule V10).
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -8,6 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use sprawl_core::broker::log::Record;
 use sprawl_core::ids::{Offset, TopicName};
+use sprawl_core::key_order::KeyOrder;
 use sprawl_core::tasks::INPUTS_MAX;
 use sprawl_core::time::WallTime;
 use sprawl_server_service::messages::fetch::MESSAGES_MAX;
@@ -32,7 +34,7 @@ const FIRST_PAGE_MESSAGES: usize = 16;
 pub(super) struct LiveInputs {
     jobs: Jobs,
     caller: Caller,
-    topics: Vec<TopicName>,
+    topics: BTreeMap<TopicName, KeyOrder>,
     inputs: Vec<Input>,
     /// At most one fetch for each input, with the input's index.
     fetches: FuturesUnordered<BoxFuture<'static, (usize, Result<Page, ServiceError>)>>,
@@ -41,6 +43,8 @@ pub(super) struct LiveInputs {
 struct Input {
     cursor: PartitionCursor,
     records: VecDeque<Record>,
+    /// The offset from which `records` wait at a barrier.
+    limit: Offset,
     count_max: usize,
     /// The start of the fetch in progress. A slow client delays its completion.
     fetched_at: Option<WallTime>,
@@ -62,8 +66,7 @@ pub(super) struct InputActivity {
 impl LiveInputs {
     /// Follows all partitions of the topics, from these cursors on.
     pub(super) fn new(jobs: &Jobs, caller: &Caller, cursors: Vec<PartitionCursor>) -> Self {
-        let mut topics: Vec<_> = cursors.iter().map(|cursor| cursor.topic.clone()).collect();
-        topics.dedup();
+        let topics = cursors.iter().map(|one| (one.topic.clone(), KeyOrder::default())).collect();
         let inputs = cursors.into_iter().map(Input::new).collect();
         let (jobs, caller) = (jobs.clone(), caller.clone());
         Self { jobs, caller, topics, inputs, fetches: FuturesUnordered::new() }
@@ -72,7 +75,7 @@ impl LiveInputs {
     /// Adds the partitions by which the topics have grown. Returns the partition count of each.
     pub(super) fn follow_growth(&mut self) -> Result<Vec<(TopicName, u32)>, ServiceError> {
         let (view, mut counts) = (self.jobs.service.view(), Vec::new());
-        for topic in &self.topics {
+        for topic in self.topics.keys() {
             let known = self.inputs.iter().filter(|input| input.cursor.topic == *topic);
             let mut partition = known.count() as u32;
             while let Some(id) = view.partition_number(topic, partition).map(|found| found.id) {
@@ -88,6 +91,7 @@ impl LiveInputs {
     /// Returns the next messages. Returns none if a fetch has ended without making any available.
     pub(super) async fn next_batch(&mut self) -> Result<VecDeque<QueryInput>, ServiceError> {
         self.start_fetches();
+        self.update_limits().await?;
         if self.oldest().is_none()
             && let Some((index, page)) = self.fetches.next().await
         {
@@ -96,6 +100,7 @@ impl LiveInputs {
         while let Some(Some((index, page))) = self.fetches.next().now_or_never() {
             self.inputs[index].accept(page?);
         }
+        self.update_limits().await?;
         let mut batch = VecDeque::new();
         while batch.len() < MESSAGES_MAX
             && let Some(Input { cursor, records, .. }) = self.oldest()
@@ -118,12 +123,34 @@ impl LiveInputs {
         }
     }
 
+    async fn update_limits(&mut self) -> Result<(), ServiceError> {
+        let view = self.jobs.service.view();
+        for (topic, order) in &mut self.topics {
+            let mut positions = BTreeMap::new();
+            for Input { cursor, records, .. } in &self.inputs {
+                if cursor.topic == *topic {
+                    order.on_fetched(&view, topic, cursor.partition, cursor.end);
+                    let next = records.front().map_or(cursor.next, |one| one.header().offset);
+                    positions.insert(cursor.partition, next);
+                }
+            }
+            self.jobs.read_barriers(topic, order).await?;
+            let done_below = |number: u32| positions.get(&number).copied().unwrap_or_default();
+            for input in self.inputs.iter_mut().filter(|input| input.cursor.topic == *topic) {
+                input.limit = order.limit(input.cursor.partition, done_below);
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the input with the oldest buffered message, unless an older one may be on its way.
     fn oldest(&mut self) -> Option<&mut Input> {
         if self.inputs.iter().any(|input| input.is_behind && input.records.is_empty()) {
             return None;
         }
-        let buffered = self.inputs.iter_mut().filter(|input| !input.records.is_empty());
+        let buffered = self.inputs.iter_mut().filter(|input| {
+            input.records.front().is_some_and(|record| record.header().offset < input.limit)
+        });
         buffered.min_by_key(|input| input.records[0].header().time)
     }
 
@@ -148,6 +175,7 @@ impl Input {
             is_behind: cursor.next < cursor.end,
             cursor,
             records: VecDeque::new(),
+            limit: KeyOrder::UNLIMITED,
             count_max: FIRST_PAGE_MESSAGES,
             fetched_at: None,
             last_message: Instant::now(),
@@ -164,6 +192,7 @@ impl Input {
         self.is_behind = page.next < page.end && !page.records.is_empty();
         let is_idle = page.next >= page.end && self.last_message.elapsed() >= IDLE_TIMEOUT;
         self.idle_at = self.fetched_at.take().filter(|_| is_idle);
+        self.cursor.end = page.end;
         (self.cursor.next, self.records) = (page.next, page.records.into());
     }
 }

@@ -9,6 +9,8 @@ use sprawl_core::streams::Extensions;
 use sprawl_server_service::Service;
 
 mod admission;
+mod advice;
+mod columns;
 mod evaluator;
 #[cfg_attr(madsim, path = "simulated_extensions.rs")]
 mod extensions;
@@ -17,6 +19,7 @@ mod history;
 mod job;
 mod job_control;
 mod job_creation;
+mod job_replacement;
 mod job_status;
 mod live;
 mod live_inputs;
@@ -31,6 +34,7 @@ mod wasm;
 #[cfg(not(madsim))]
 mod wasm_limits;
 
+pub(crate) use columns::topic_columns;
 pub use functions::{FunctionRequest, ModuleSource};
 pub use history::QueryPosition;
 pub use job::check_name;

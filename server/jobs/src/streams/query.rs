@@ -1,19 +1,19 @@
 //! One-off queries, over the history of topics or the current rows of a table.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{self, Either};
 use sprawl_core::ids::TopicName;
-use sprawl_core::streams::{Plan, QueryRun};
+use sprawl_core::streams::{Plan, QueryRun, StateTooLarge};
 use sprawl_server_service::{Caller, ServiceError};
 use sprawl_sql::{Direction, Query, TableScan};
 use tokio::time::{Instant, timeout};
 
 use super::evaluator::{Evaluator, QueryInput};
-use super::history::{PartitionCursor, QueryPosition};
+use super::history::{History, QueryPosition};
 use super::slots::interrupted;
 use crate::Jobs;
 
@@ -35,6 +35,8 @@ pub struct QueryRows {
     pub skipped_reason: Option<String>,
     /// The position that the query reached in each partition.
     pub positions: Vec<QueryPosition>,
+    /// The reason why a table that was read does not follow its input.
+    pub stale: Option<String>,
 }
 
 /// A one-off query in progress.
@@ -46,6 +48,7 @@ struct OneOffQuery<'a> {
     /// Whether further input cannot change the result.
     is_complete: bool,
     positions: Vec<QueryPosition>,
+    stale: Option<String>,
 }
 
 impl Jobs {
@@ -68,6 +71,7 @@ impl Jobs {
             deadline: Instant::now() + QUERY_TIME_MAX,
             is_complete: false,
             positions: Vec::new(),
+            stale: None,
         };
         let run = query.run(topics, table.map(|scan| (source, scan)));
         let mut result = tokio::select! {
@@ -87,38 +91,41 @@ impl OneOffQuery<'_> {
         topics: Vec<TopicName>,
         table: Option<(TopicName, TableScan)>,
     ) -> Result<QueryRows, ServiceError> {
-        let mut cursors = Vec::new();
+        let mut histories = Vec::new();
         for topic in &topics {
             if table.as_ref().is_none_or(|(scanned, _)| scanned != topic) {
-                cursors.extend(self.jobs.open_cursors(topic).await?);
+                histories.push(self.jobs.open_history(topic).await?);
+                self.stale = self.jobs.staleness_of_topic(topic).await.or(self.stale.take());
             }
         }
-        for cursor in cursors {
-            self.read_partition(cursor).await?;
+        for history in histories {
+            self.read_topic(history).await?;
         }
         if let Some((_, scan)) = table {
             self.read_table(scan).await?;
         }
-        let positions = self.positions;
+        let too_large = |error: StateTooLarge| ServiceError::Invalid(error.to_string());
+        while self.evaluator.slice(|run, env| run.drain(env)).await?.map_err(too_large)? {}
+        let (positions, stale) = (self.positions, self.stale);
         let finish = self.evaluator.slice(|run, env| {
             let result = run.finish(env);
             let (skipped, skipped_reason) = (run.skipped(), run.first_error().map(str::to_owned));
             let (rows, is_truncated) = (result.rows, result.has_more);
-            QueryRows { rows, is_truncated, skipped, skipped_reason, positions }
+            QueryRows { rows, is_truncated, skipped, skipped_reason, positions, stale }
         });
         finish.await
     }
 
-    async fn read_partition(&mut self, mut cursor: PartitionCursor) -> Result<(), ServiceError> {
+    async fn read_topic(&mut self, mut history: History) -> Result<(), ServiceError> {
         let (jobs, caller, deadline) = (self.jobs, self.caller, self.deadline);
-        let (mut position, mut page) = (cursor.position(), None);
+        let (mut positions, mut page) = (history.positions(), None);
         if !self.is_complete {
-            page = jobs.read_history(caller, &mut cursor, deadline).await?;
+            page = jobs.read_history(caller, &mut history, deadline).await?;
         }
         // The next page is read while this one is evaluated.
         while let Some(rows) = page.take() {
-            position = cursor.position();
-            let next = pin!(jobs.read_history(caller, &mut cursor, deadline));
+            positions = history.positions();
+            let next = pin!(jobs.read_history(caller, &mut history, deadline));
             let (is_complete, next) = match future::select(next, pin!(self.push(rows))).await {
                 Either::Left((page, push)) => (push.await?, Either::Left(future::ready(page))),
                 Either::Right((pushed, next)) => (pushed?, Either::Right(next)),
@@ -127,7 +134,7 @@ impl OneOffQuery<'_> {
                 page = next.await?;
             }
         }
-        self.positions.push(position);
+        self.positions.extend(positions);
         Ok(())
     }
 
@@ -140,6 +147,7 @@ impl OneOffQuery<'_> {
         {
             self.push(rows.into_iter().map(QueryInput::Row).collect()).await?;
         }
+        self.stale = reader.staleness().or(self.stale.take());
         self.positions.extend(reader.positions());
         Ok(())
     }
@@ -156,8 +164,11 @@ impl OneOffQuery<'_> {
 /// must.
 pub(super) fn topics_in_order(plan: &Plan) -> Vec<TopicName> {
     let mut topics: Vec<TopicName> = plan.sources().map(|source| source.topic.clone()).collect();
-    topics.reverse();
-    topics.dedup();
+    if plan.join.is_some() {
+        topics.reverse();
+    }
+    let mut seen = BTreeSet::new();
+    topics.retain(|topic| seen.insert(topic.clone()));
     topics
 }
 

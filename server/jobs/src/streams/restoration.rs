@@ -66,7 +66,9 @@ impl Jobs {
         let starts = cursors.iter().map(|one| (one.id, start_of(backup, &old.definition, one)));
         let definition = JobDefinition { starts: starts.collect(), ..(*old.definition).clone() };
         let control = JobControl { is_paused: true, resumes: 0, ..old.control };
-        let new = JobEntry { definition: Arc::new(definition), control, ..old.clone() };
+        let mut new = JobEntry { definition: Arc::new(definition), control, ..old.clone() };
+        // Its tasks start without state, so they have nothing to replace.
+        new.revision.number = 0;
         let job = self.service.edit_catalog(|view| plan_job(view, backup, &new)).await?;
         let start = |cursor: PartitionCursor| {
             let fixed = job.definition.starts.iter().find(|(id, _)| *id == cursor.id);

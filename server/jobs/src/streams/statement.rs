@@ -10,6 +10,7 @@ use sprawl_server_service::catalog::function_definition::FunctionDefinition;
 use sprawl_server_service::{Caller, ServiceError};
 use sprawl_sql::{JobKind, Listing, SqlError, Start, Statement};
 
+use super::columns::TopicColumns;
 use super::job::no_job;
 use super::job_control::Intent;
 use super::job_status::JobInfo;
@@ -63,7 +64,7 @@ impl PreparedStatement {
     /// Returns the action for the audit log and the name of the job, if the statement changes one.
     pub fn job_change(&self) -> Option<(&'static str, &str)> {
         match &self.statement {
-            Statement::Create(job) => Some(("job.create", &job.name)),
+            Statement::Create(job) | Statement::Replace(job) => Some(("job.create", &job.name)),
             Statement::Pause(name) => Some(("job.pause", name)),
             Statement::Resume(name) => Some(("job.resume", name)),
             Statement::Drop { name, .. } => Some(("job.delete", name)),
@@ -85,7 +86,9 @@ impl Jobs {
         let visible = self.service.visibility(caller)?;
         // The client may just have created a topic, a job or a function through another node.
         self.service.catch_up_view().await;
-        let names = VisibleNames { view: self.service.view(), visible, hidden: OnceCell::new() };
+        let types = TopicColumns::new(&self.service, caller)?;
+        let names =
+            VisibleNames { view: self.service.view(), visible, types, hidden: OnceCell::new() };
         let compile = move || (sprawl_sql::compile(&sql, &names), sql, names);
         let (compiled, sql, names) = self.state.slots.compile(compile).await?;
         let VisibleNames { view, hidden, .. } = names;
@@ -117,6 +120,10 @@ impl Jobs {
                 StatementOutcome::Rows(self.run_query(caller, *query).await?)
             }
             Statement::Create(job) => match self.create_job(caller, sql, *job, &view).await? {
+                (job, true) => StatementOutcome::Created(self.inspect_job(job).await),
+                (job, false) => StatementOutcome::Job(self.inspect_job(job).await),
+            },
+            Statement::Replace(job) => match self.replace_job(caller, sql, *job, &view).await? {
                 (job, true) => StatementOutcome::Created(self.inspect_job(job).await),
                 (job, false) => StatementOutcome::Job(self.inspect_job(job).await),
             },

@@ -49,6 +49,7 @@ struct TaskScan {
     rows: VecDeque<(Vec<u8>, Bytes)>,
     /// The key at which the next page starts; `None` after the last page.
     next: Option<Vec<u8>>,
+    stale: Option<String>,
 }
 
 impl Jobs {
@@ -74,7 +75,16 @@ impl Jobs {
         let has_message_keys = plan.key.is_empty() && plan.aggregation.is_none();
         let value = |KeyBound { text, json }| {
             let json = json.filter(|json| !has_message_keys || matches!(json, Value::Text(_)));
-            json.unwrap_or(Value::Text(text))
+            let mut written = Vec::new();
+            let value = json.unwrap_or_else(|| Value::Text(text.clone()));
+            match value {
+                _ if !plan.is_revised() => return value,
+                // The text has all digits of a number.
+                Value::Float(_) => written.extend(text.trim().bytes()),
+                _ => value.write_json(&mut written),
+            }
+            let key_type = sprawl_sql::key_type(plan);
+            Value::read(&String::from_utf8_lossy(&written), key_type).unwrap_or(value)
         };
         let (from, to, deadline) = (from.map(value), to.map(value), Instant::now() + CHANGE_WAIT);
         let mut reader = self.table_reader(caller, table, (from.as_ref(), to.as_ref()), deadline);
@@ -89,7 +99,7 @@ impl Jobs {
                 result.rows.extend((!result.is_truncated).then_some(row));
             }
         }
-        Ok(QueryRows { positions: reader.positions(), ..result })
+        Ok(QueryRows { stale: reader.staleness(), positions: reader.positions(), ..result })
     }
 
     /// Finds a table that the caller may read.
@@ -121,7 +131,7 @@ impl Jobs {
         let (from, mut before) = (key(from), key(to));
         before.push(AFTER_ALL_VALUES);
         let next = Some(from).filter(|from| *from < before);
-        let task = |_| TaskScan { rows: VecDeque::new(), next: next.clone() };
+        let task = |_| TaskScan { rows: VecDeque::new(), next: next.clone(), stale: None };
         let (tasks, positions) = ((0..table.parallelism).map(task).collect(), BTreeMap::new());
         TableReader { jobs: self, caller, table, before, deadline, tasks, positions }
     }
@@ -146,7 +156,10 @@ impl TableReader<'_> {
             )
         };
         let count_max = jobs.retry_read(topic, Some(self.deadline), allowance).await?;
-        self.fill(count_max).await?;
+        // A page has no rows if HAVING leaves out all of its groups.
+        while self.tasks.iter().any(TaskScan::needs_page) {
+            self.fill(count_max.max(1)).await?;
+        }
         let mut rows = Vec::new();
         while rows.len() < count_max && !self.tasks.iter().any(TaskScan::needs_page) {
             let buffers = self.tasks.iter_mut().map(|task| &mut task.rows);
@@ -157,6 +170,11 @@ impl TableReader<'_> {
         let bytes = rows.iter().map(|row| row.len() as u64).sum();
         jobs.service.charge_rows(caller, &self.table.definition.output, rows.len() as u64, bytes);
         Ok(Some(rows).filter(|rows| !rows.is_empty()))
+    }
+
+    /// Says why the table does not follow its input, if it does not.
+    pub(super) fn staleness(&self) -> Option<String> {
+        self.jobs.staleness(&self.table, self.tasks.iter().find_map(|task| task.stale.clone()))
     }
 
     /// Returns the positions in the table's sources that all rows so far reflect.
@@ -193,6 +211,10 @@ impl TaskScan {
 
     /// Buffers a page, and returns the inputs that it reflects.
     fn accept(&mut self, reply: JobReply) -> Result<Vec<InputProgress>, ServiceError> {
+        if let JobReply::Page { rows, next, inputs, stale } = reply {
+            *self = Self { rows: rows.into(), next, stale: stale.or(self.stale.take()) };
+            return Ok(inputs);
+        }
         let JobReply::Rows { rows, has_more, inputs } = reply else { return Err(bad_reply()) };
         self.next = rows.last().filter(|_| has_more).map(|(key, _)| [key, &[0][..]].concat());
         self.rows = rows.into();

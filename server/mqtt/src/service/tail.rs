@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use sprawl_core::broker::request::FetchFrom;
 use sprawl_core::ids::{Offset, TopicName};
+use sprawl_core::key_order::KeyOrder;
 use sprawl_core::tasks::mqtt::LogPosition;
 use sprawl_core::time::WallTime;
 use sprawl_server_service::{MESSAGES_MAX, Page};
@@ -17,6 +18,9 @@ use crate::Mqtt;
 const READ_WAIT: Duration = Duration::from_secs(2);
 /// The pause after a failed read.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// The interval at which a reader at a barrier looks at the donor's reader.
+const BARRIER_PAUSE: Duration = Duration::from_millis(10);
 
 /// The delayed messages of a partition, by due time. The partition limits their number.
 type Delayed = BTreeSet<(WallTime, Offset)>;
@@ -49,6 +53,7 @@ impl Mqtt {
     /// Reads a partition until its topic has been created again.
     async fn tail(&self, mut next: LogPosition) {
         let (mut delayed, mut is_refetching) = (Delayed::new(), false);
+        let mut order = KeyOrder::default();
         loop {
             let current = self.first_positions(&next.topic);
             self.ensure_tails(&current);
@@ -71,12 +76,37 @@ impl Mqtt {
             };
             match self.fetch((&next.topic, next.number), from, MESSAGES_MAX, wait).await {
                 Ok(page) if page.partition_id == next.partition => {
+                    let page = self.keep_key_order(page, &next, &mut order).await;
                     is_refetching =
                         self.dispatch((page, version), &mut next, &mut delayed).is_none();
                 }
                 Ok(_) | Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
             }
         }
+    }
+
+    /// Cuts a page at the first barrier whose donor has not been passed on (rule V10). If that
+    /// leaves nothing, it waits a while for the donor.
+    async fn keep_key_order(&self, mut page: Page, at: &LogPosition, order: &mut KeyOrder) -> Page {
+        let (view, topic) = (self.service.view(), &at.topic);
+        let Some(first) = page.records.first().map(|one| one.header().offset) else { return page };
+        order.on_fetched(&view, topic, at.number, page.end);
+        // After a failure the messages stay behind the limit, and the next read asks again.
+        _ = self.service.sync_key_order(topic, order).await;
+        let done_below = |number: u32| {
+            let id = view.partition_number(topic, number).map(|donor| donor.id);
+            let tailed = id.and_then(|id| self.state.hub.lock().tailed.get(&id).cloned());
+            tailed.map_or(Offset(0), |position| position.offset)
+        };
+        let deadline = tokio::time::Instant::now() + RETRY_PAUSE;
+        while order.limit(at.number, done_below) <= first && tokio::time::Instant::now() < deadline
+        {
+            tokio::time::sleep(BARRIER_PAUSE).await;
+        }
+        let limit = order.limit(at.number, done_below);
+        page.records.retain(|record| record.header().offset < limit);
+        page.next = page.next.min(limit.max(first));
+        page
     }
 
     /// Passes on a page that was filtered by a version of the hub's interest. Returns `None` once

@@ -225,7 +225,7 @@ def test_job_reports_its_state_limit_and_a_missing_output(api, name):
     api.publish(f"{name}_in", [{"k": 200}])
     assert "limit" in api.job_with(name, status="failed")["error"]
     assert api.metric(f'sprawl_sql_job_failed{{name="{name}",task="0"}}') == 1
-    api.call("POST", f"/jobs/{name}/resume", {"state_limit": "1GiB"}, 422)
+    api.call("POST", f"/jobs/{name}/resume", {"state_limit": "5GiB"}, 422)
     assert (
         api.call("POST", f"/jobs/{name}/resume", {"state_limit": "1MiB"})["status"]
         == "running"

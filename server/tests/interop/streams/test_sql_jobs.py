@@ -51,6 +51,7 @@ def test_job_stops_at_its_state_limit_and_resumes_with_a_higher_one(node, name):
     run(node, f"CREATE TABLE {name} WITH (state_limit = '1MiB') AS {select}")
     publish(node, source, [{"k": f"{n:0300}"} for n in range(3000)])
     assert "state_limit" in wait_for_failure(node, name)
+    assert "has failed" in run(node, f"SELECT n FROM {name} LIMIT 1")["stale"]
     node.call("POST", f"/jobs/{name}/resume", {"state_limit": "20MiB"})
     settle(node, name)
     totals = run(node, f"SELECT COUNT(*) AS keys, SUM(n) AS n FROM {name}")["rows"]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use sprawl_core::broker::log::ExtendedMessage;
 
-use super::queries::{Excluded, Query};
+use super::queries::{Excluded, ORDERS, Query};
 use super::topics::{Event, Position, Topics, decode};
 use crate::invariants::Findings;
 
@@ -33,6 +33,8 @@ pub(crate) fn check_error_rows(
             report(format!("has the row {source:?} twice"));
         }
     }
+    // Behind another job, a row is late only if it was so in its first partition.
+    let origins = topics.positions(ORDERS);
     for &topic in query.sources() {
         let mut newest_times = BTreeMap::new();
         for (position, message) in topics.messages(topic) {
@@ -43,8 +45,9 @@ pub(crate) fn check_error_rows(
                 None => Some(UNDECODABLE),
                 Some(_) if !query.uses_event_time() => None,
                 Some(event @ Event { ts: None, .. }) => query.keeps(&event).then_some(FAILED),
-                Some(Event { ts: Some(ts), .. }) => {
-                    let newest = newest_times.entry(position.0).or_insert(ts);
+                Some(Event { ts: Some(ts), id, .. }) => {
+                    let (partition, _) = origins.get(&id).copied().unwrap_or(position);
+                    let newest = newest_times.entry(partition).or_insert(ts);
                     *newest = ts.max(*newest);
                     if reason == Some(LATE) && ts + grace_ms >= *newest {
                         let detail = format!(
@@ -71,6 +74,15 @@ pub(crate) fn count_errors(query: Query, reason: &str, topics: &Topics) -> usize
     rows.filter(|(_, message)| header(message, REASON_HEADER) == Some(reason)).count()
 }
 
+/// Returns each late row of a job, with the watermark that its error names.
+pub(super) fn watermarks_of_late_rows(query: Query, topics: &Topics) -> Vec<(Event, u64)> {
+    let late = topics.messages(&query.errors_topic()).filter_map(|(_, message)| {
+        let (_, rest) = header(message, "sprawl-error")?.split_once("behind the watermark ")?;
+        Some((decode::<Event>(message)?, rest.split(';').next()?.parse::<u64>().ok()?))
+    });
+    late.collect()
+}
+
 fn source_of(message: &ExtendedMessage) -> Option<(&str, Position)> {
     let partition = header(message, "sprawl-source-partition")?.parse().ok()?;
     let offset = header(message, "sprawl-source-offset")?.parse().ok()?;
@@ -84,7 +96,6 @@ fn header<'a>(message: &'a ExtendedMessage, name: &str) -> Option<&'a str> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::queries::ORDERS;
     use super::super::topics::event_at;
     use super::*;
     use crate::invariants::fixtures::{HOLDS, violations_of};

@@ -5,12 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::error_rows::watermarks_of_late_rows;
 use super::topics::{Event, Position, Topics, decode};
 
 /// The two topics of events, and the compacted topic of customers.
 pub(crate) const ORDERS: &str = "orders";
 pub(crate) const PAYMENTS: &str = "payments";
 pub(crate) const CUSTOMERS: &str = "customers";
+/// The topics between two jobs.
+const TIMED: &str = "timed_orders";
+const KEYED: &str = "keyed_orders";
+const TIERS: &str = "tiers";
 /// The time of the last events. They close all earlier windows, while their own stay open.
 pub(crate) const CLOSING_TIME: u64 = 1_000_000_000;
 
@@ -31,7 +36,7 @@ pub(crate) type Excluded = BTreeSet<(&'static str, Position)>;
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Query {
     Filter,
-    /// The only table: an aggregate per customer, without a window.
+    /// An aggregate per customer, without a window.
     Totals,
     Tumbling,
     Hopping,
@@ -39,6 +44,20 @@ pub(crate) enum Query {
     IntervalJoin,
     LeftIntervalJoin,
     TableJoin,
+    /// The orders that have a time, in one partition, and tumbling windows over those.
+    Timed,
+    ChainedWindows,
+    /// The orders by customer, in a topic that splits and merges, and a copy of that.
+    Keyed,
+    Merged,
+    /// An aggregate over the table of `Totals`.
+    GrandTotal,
+    /// A table of the customers, and a join with it.
+    Tiers,
+    ChainedJoin,
+    /// As `Tumbling` and `Totals`, but their jobs are replaced while they run.
+    ReplacedWindows,
+    ReplacedTotals,
 }
 
 impl Query {
@@ -53,6 +72,15 @@ impl Query {
             Self::IntervalJoin => "paid_orders",
             Self::LeftIntervalJoin => "all_orders",
             Self::TableJoin => "tiered_orders",
+            Self::Timed => TIMED,
+            Self::ChainedWindows => "chained_windows",
+            Self::Keyed => KEYED,
+            Self::Merged => "merged_orders",
+            Self::GrandTotal => "grand_total",
+            Self::Tiers => TIERS,
+            Self::ChainedJoin => "chained_join",
+            Self::ReplacedWindows => "replaced_windows",
+            Self::ReplacedTotals => "replaced_totals",
         }
     }
 
@@ -61,17 +89,25 @@ impl Query {
     }
 
     pub(crate) fn is_table(self) -> bool {
-        self == Self::Totals
+        matches!(self, Self::Totals | Self::GrandTotal | Self::Tiers | Self::ReplacedTotals)
+    }
+
+    pub(crate) fn is_replaced(self) -> bool {
+        matches!(self, Self::ReplacedWindows | Self::ReplacedTotals)
     }
 
     pub(crate) fn uses_event_time(self) -> bool {
-        !matches!(self, Self::Filter | Self::Totals | Self::TableJoin)
+        self.has_windows() || matches!(self, Self::IntervalJoin | Self::LeftIntervalJoin)
     }
 
-    /// Whether an event passes the query's WHERE clause.
+    fn has_windows(self) -> bool {
+        matches!(self, Self::Tumbling | Self::Hopping | Self::Sessions)
+            || matches!(self, Self::ChainedWindows | Self::ReplacedWindows)
+    }
+
+    /// Whether an event passes the query's condition on the amount.
     pub(super) fn keeps(self, event: &Event) -> bool {
-        let is_filtered =
-            matches!(self, Self::Filter | Self::Tumbling | Self::Hopping | Self::Sessions);
+        let is_filtered = self == Self::Filter || self.has_windows();
         !is_filtered || event.amount >= AMOUNT_MIN
     }
 
@@ -79,6 +115,9 @@ impl Query {
     pub(super) fn sources(self) -> &'static [&'static str] {
         match self {
             Self::IntervalJoin | Self::LeftIntervalJoin => &[ORDERS, PAYMENTS],
+            Self::ChainedWindows => &[TIMED],
+            Self::Merged => &[KEYED],
+            Self::GrandTotal | Self::Tiers => &[],
             _ => &[ORDERS],
         }
     }
@@ -86,10 +125,11 @@ impl Query {
     /// The columns that tell the messages of the output topic apart.
     pub(super) fn identity(self) -> [&'static str; 2] {
         match self {
-            Self::Filter | Self::TableJoin => ["customer", "id"],
-            Self::Totals => ["customer", "n"],
-            Self::Tumbling | Self::Hopping | Self::Sessions => ["customer", "window_start"],
+            Self::Totals | Self::GrandTotal | Self::ReplacedTotals => ["customer", "n"],
+            Self::Tiers => ["id", "tier"],
             Self::IntervalJoin | Self::LeftIntervalJoin => ["id", "payment"],
+            _ if self.has_windows() => ["customer", "window_start"],
+            _ => ["customer", "id"],
         }
     }
 
@@ -97,9 +137,11 @@ impl Query {
     pub(crate) fn select(self) -> String {
         let interval = |ms| format!("INTERVAL '{ms}' MILLISECOND");
         let aggregates = "COUNT(*) AS n, SUM(amount) AS total, MAX(id) AS newest";
+        let source = self.sources().first().copied().unwrap_or_default();
+        let customers = if self == Self::ChainedJoin { TIERS } else { CUSTOMERS };
         let windowed = |window: String| {
             format!(
-                "SELECT customer, window_start, window_end, {aggregates} FROM {ORDERS} \
+                "SELECT customer, window_start, window_end, {aggregates} FROM {source} \
                  WHERE amount >= {AMOUNT_MIN} GROUP BY customer, {window}"
             )
         };
@@ -116,17 +158,23 @@ impl Query {
                 "SELECT id, customer, amount * 2 AS twice FROM {ORDERS} \
                  WHERE amount >= {AMOUNT_MIN}"
             ),
-            Self::Totals => {
+            Self::Timed => format!("SELECT * FROM {ORDERS} WHERE ts IS NOT NULL"),
+            Self::Keyed | Self::Merged => format!("SELECT id, customer, amount, ts FROM {source}"),
+            Self::GrandTotal => "SELECT COUNT(*) AS customers, SUM(n) AS n FROM totals".to_owned(),
+            Self::Tiers => format!("SELECT * FROM {CUSTOMERS}"),
+            Self::Totals | Self::ReplacedTotals => {
                 format!("SELECT customer, {aggregates} FROM {ORDERS} GROUP BY customer")
             }
-            Self::Tumbling => windowed(format!("TUMBLE(ts, {size})")),
+            Self::Tumbling | Self::ChainedWindows | Self::ReplacedWindows => {
+                windowed(format!("TUMBLE(ts, {size})"))
+            }
             Self::Hopping => windowed(format!("HOP(ts, {slide}, {size})")),
             Self::Sessions => windowed(format!("SESSION(ts, {})", interval(SESSION_GAP))),
             Self::IntervalJoin => joined("JOIN"),
             Self::LeftIntervalJoin => joined("LEFT JOIN"),
-            Self::TableJoin => format!(
+            Self::TableJoin | Self::ChainedJoin => format!(
                 "SELECT o.id AS id, o.customer AS customer, c.tier AS tier FROM {ORDERS} o \
-                 LEFT JOIN {CUSTOMERS} c ON o.customer = c.id"
+                 LEFT JOIN {customers} c ON o.customer = c.id"
             ),
         }
     }
@@ -137,7 +185,7 @@ impl Query {
             let kept = topics.messages(topic).filter(|(at, _)| !excluded.contains(&(topic, *at)));
             kept.filter_map(|(_, message)| decode::<Event>(message)).collect::<Vec<_>>()
         };
-        let orders = events(ORDERS);
+        let orders = events(self.sources().first().copied().unwrap_or(ORDERS));
         let large = orders.iter().filter(|order| self.keeps(order));
         match self {
             Self::Filter => {
@@ -147,13 +195,35 @@ impl Query {
                 };
                 large.map(row).collect()
             }
-            Self::Totals => aggregate(orders.iter().map(|order| (order, None))),
-            Self::Tumbling => hopping_windows(large, WINDOW_SIZE),
-            Self::Hopping => hopping_windows(large, WINDOW_SLIDE),
+            Self::Timed => orders.iter().filter(|it| it.ts.is_some()).map(|it| json!(it)).collect(),
+            Self::Keyed | Self::Merged => orders.iter().map(|order| json!(order)).collect(),
+            Self::GrandTotal => {
+                let customers: BTreeSet<_> = orders.iter().map(|order| &order.customer).collect();
+                vec![json!({"customers": customers.len(), "n": orders.len()})]
+            }
+            Self::Tiers => {
+                let changes = topics.messages(CUSTOMERS).map(|(_, change)| (&change.key, change));
+                changes.collect::<BTreeMap<_, _>>().into_values().filter_map(decode).collect()
+            }
+            Self::Totals | Self::ReplacedTotals => {
+                aggregate(orders.iter().map(|order| (order, None)))
+            }
+            Self::Tumbling | Self::ChainedWindows | Self::ReplacedWindows => {
+                aggregate(hopping_windows(large, WINDOW_SIZE))
+            }
+            Self::Hopping => {
+                // A late row still counts in those of its windows that were open.
+                let late = watermarks_of_late_rows(self, topics);
+                let open = late.iter().flat_map(|(order, watermark)| {
+                    let windows = hopping_windows(std::iter::once(order), WINDOW_SLIDE);
+                    windows.filter(move |(_, window)| window.is_some_and(|it| it.1 > *watermark))
+                });
+                aggregate(hopping_windows(large, WINDOW_SLIDE).chain(open))
+            }
             Self::Sessions => session_windows(large),
             Self::IntervalJoin => interval_join(&orders, &events(PAYMENTS), false),
             Self::LeftIntervalJoin => interval_join(&orders, &events(PAYMENTS), true),
-            Self::TableJoin => table_join(&orders, topics),
+            Self::TableJoin | Self::ChainedJoin => table_join(&orders, topics),
         }
     }
 }
@@ -184,12 +254,15 @@ fn aggregate<'a>(members: impl Iterator<Item = (&'a Event, Option<Window>)>) -> 
     rows
 }
 
-fn hopping_windows<'a>(orders: impl Iterator<Item = &'a Event>, slide: u64) -> Vec<Value> {
-    aggregate(closed(orders).flat_map(|(order, ts)| {
+fn hopping_windows<'a>(
+    orders: impl Iterator<Item = &'a Event>,
+    slide: u64,
+) -> impl Iterator<Item = (&'a Event, Option<Window>)> {
+    closed(orders).flat_map(move |(order, ts)| {
         let starts = (0..=ts / slide).rev().map(move |number| number * slide);
         let windows = starts.map(|start| (start, start + WINDOW_SIZE));
         windows.take_while(move |(_, end)| ts < *end).map(move |window| (order, Some(window)))
-    }))
+    })
 }
 
 fn session_windows<'a>(orders: impl Iterator<Item = &'a Event>) -> Vec<Value> {

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use serde_json::Value;
 
 use super::queries::{ORDERS, Query};
@@ -13,8 +14,12 @@ use crate::invariants::Findings;
 /// counts.
 pub(crate) fn check_results(query: Query, topics: &Topics, batch: &[Value], findings: &Findings) {
     let (name, mut seen) = (query.name(), BTreeMap::new());
-    let (mut rows, mut newest) = (Vec::new(), BTreeMap::new());
+    let (mut rows, mut newest) = (Vec::new(), BTreeMap::<&Option<Bytes>, _>::new());
     for (position, message) in topics.messages(name) {
+        if matches!(query, Query::Tiers | Query::ReplacedTotals) && message.payload.is_none() {
+            newest.remove(&&message.key);
+            continue;
+        }
         let row: Value = decode(message).unwrap_or_default();
         let identity = query.identity().map(|column| row[column].to_string());
         if let Some((first, earlier)) = seen.insert(identity, (position, row.clone())) {

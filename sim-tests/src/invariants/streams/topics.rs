@@ -37,6 +37,11 @@ impl Topics {
         self.0.get(topic).into_iter().flatten().map(|(position, message)| (*position, message))
     }
 
+    /// Returns the positions of a topic's events, by their ids.
+    pub(super) fn positions(&self, topic: &str) -> BTreeMap<u64, Position> {
+        self.messages(topic).filter_map(|(at, one)| Some((decode::<Event>(one)?.id, at))).collect()
+    }
+
     /// Appends messages with these payloads to a partition.
     #[cfg(test)]
     pub(super) fn with(mut self, topic: &str, partition: u32, payloads: &[impl ToString]) -> Self {

@@ -7,11 +7,20 @@ use crate::plan::SimRng;
 
 /// RNG stream of this part of the plan.
 const STREAM: u64 = 16_000;
-/// Every plan has one query of each of these families.
+/// A plan has one query of each of these families.
 const FAMILIES: [&[Query]; 3] = [
     &[Query::Tumbling, Query::Hopping, Query::Sessions],
     &[Query::Filter, Query::Totals],
     &[Query::IntervalJoin, Query::LeftIntervalJoin, Query::TableJoin],
+];
+
+/// Half of the plans have one of these pairs in place of the last two families.
+const PAIRS: [[Query; 2]; 5] = [
+    [Query::Timed, Query::ChainedWindows],
+    [Query::Keyed, Query::Merged],
+    [Query::Totals, Query::GrandTotal],
+    [Query::Tiers, Query::ChainedJoin],
+    [Query::ReplacedWindows, Query::ReplacedTotals],
 ];
 
 /// The jobs and clients of a run.
@@ -46,13 +55,24 @@ impl StreamsPlan {
         let rng = &mut SimRng::new(seed, STREAM);
         let job =
             |family| JobPlan { query: rng.pick(family), parallelism: rng.pick(&[1, 1, 2, 3]) };
-        Self {
+        let mut plan = Self {
             jobs: FAMILIES.map(job).into(),
             grace_ms: rng.pick(&[0, 300, 1_000]),
             skew_ms: rng.pick(&[0, 1_500, 1_500]),
             workers: 2,
             pause_ms: rng.log_range(250, 600),
             aimed_percent: rng.pick(&[0, 10, 20]) * u64::from(has_faults),
+        };
+        if rng.percent(50) {
+            for (job, query) in plan.jobs[1..].iter_mut().zip(rng.pick(&PAIRS)) {
+                let is_single = matches!(query, Query::ReplacedWindows | Query::GrandTotal);
+                *job = JobPlan { query, parallelism: if is_single { 1 } else { job.parallelism } };
+            }
         }
+        plan
+    }
+
+    pub(crate) fn has(&self, query: Query) -> bool {
+        self.jobs.iter().any(|job| job.query == query)
     }
 }

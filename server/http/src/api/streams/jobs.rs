@@ -4,6 +4,7 @@ use axum::extract::{Request as HttpRequest, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use serde::{Deserialize, Serialize};
+use sprawl_core::streams::{DataType, RowType};
 use sprawl_core::tasks::jobs::JobProgress;
 use sprawl_server_formats::duration;
 use sprawl_server_jobs::Jobs;
@@ -69,6 +70,24 @@ pub(crate) struct Job {
     rows_failed: u64,
     /// The position of each task in each partition that it reads.
     inputs: Vec<JobInput>,
+    /// What a task waits for, such as the job that writes its input; otherwise `null`.
+    waiting_for: Option<String>,
+    /// How replacing a job of an older version would correct its results; otherwise `null`.
+    advice: Option<String>,
+    /// Number of times that the job was replaced.
+    revision: u64,
+    /// The known columns of the results.
+    columns: Vec<JobColumn>,
+}
+
+/// A column of a job's results.
+#[derive(Serialize, ToSchema)]
+struct JobColumn {
+    /// Column name.
+    name: String,
+    /// The SQL type, or `null` if it depends on the row.
+    #[serde(rename = "type")]
+    data_type: Option<String>,
 }
 
 /// The position of a task in one partition.
@@ -133,14 +152,25 @@ impl From<JobInfo> for Job {
             lag: info.lag(),
             watermark: tasks.iter().map(|task| task.progress.watermark).min().flatten(),
             state_bytes: sum(|progress| progress.state_bytes),
-            state_limit: job.control.state_bytes_max,
+            state_limit: info.state_limit,
             rows_in: sum(|progress| progress.counters.rows_in),
             rows_out: sum(|progress| progress.counters.rows_out),
             rows_late: sum(|progress| progress.counters.rows_late),
             rows_failed: sum(|progress| progress.counters.rows_failed),
             inputs: tasks.iter().flat_map(inputs_of).collect(),
+            waiting_for: tasks.iter().find_map(|task| task.waiting_for.clone()),
+            advice: info.advice.clone(),
+            revision: job.revision.number,
+            columns: definition.plan.row_type().into_iter().flat_map(columns_of).collect(),
         }
     }
+}
+
+fn columns_of(row_type: &RowType) -> impl Iterator<Item = JobColumn> {
+    row_type.fields.iter().map(|field| JobColumn {
+        name: field.name.clone(),
+        data_type: (field.data_type != DataType::Any).then(|| field.data_type.to_string()),
+    })
 }
 
 fn inputs_of(task: &TaskInfo) -> impl Iterator<Item = JobInput> {

@@ -27,6 +27,9 @@ pub(crate) struct SqlRows {
     skipped_reason: Option<String>,
     /// The positions up to which the rows reflect their input.
     positions: Vec<SqlPosition>,
+    /// The reason why a table that was read does not follow its input. Absent if all do.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stale: Option<String>,
 }
 
 /// A position in a partition.
@@ -64,6 +67,7 @@ pub(super) fn rows_response(result: QueryRows) -> Response {
         skipped: result.skipped,
         skipped_reason: result.skipped_reason,
         positions: result.positions.into_iter().map(position).collect(),
+        stale: result.stale,
     };
     json(StatusCode::OK, &rows)
 }

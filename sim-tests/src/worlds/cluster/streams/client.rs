@@ -24,7 +24,7 @@ use crate::worlds::cluster::messaging::fetch;
 /// Mean backoff after a failed request.
 pub(super) const BACKOFF_MS: u64 = 100;
 /// Time after which a client gives up on a response. It doubles once the workload has stopped.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Most messages per fetch.
 const PAGE: usize = 1_000;
 /// Longest downtime after an aimed fault. Most downtimes are long enough for a failover.
@@ -156,7 +156,7 @@ impl Client {
     }
 
     /// Picks a random machine that runs a node.
-    fn pick_machine(&mut self) -> Option<Machine> {
+    pub(super) fn pick_machine(&mut self) -> Option<Machine> {
         let mut all = self.shared.endpoints.all();
         all.retain(|machine| machine.handle().is_some());
         let last = all.len().checked_sub(1)?;

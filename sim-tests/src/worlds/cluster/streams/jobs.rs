@@ -1,4 +1,4 @@
-//! The owner of a job, which creates it, watches its status, and pauses and resumes it.
+//! The owner of a job, which creates it, watches its status, and pauses, resumes and replaces it.
 
 use serde_json::Value;
 
@@ -10,18 +10,28 @@ use crate::worlds::cluster::streams_plan::JobPlan;
 /// Percentage of rounds in which a running job is paused, and in which a paused one is resumed.
 const PAUSE_PERCENT: u64 = 8;
 const RESUME_PERCENT: u64 = 50;
+/// Percentage of rounds in which a job that is to be replaced is, and in which a topic is resized.
+const REPLACE_PERCENT: u64 = 10;
+const RESIZE_PERCENT: u64 = 40;
 /// An idle timeout that no run reaches, so that every partition holds back the watermark.
 const IDLE_TIMEOUT: &str = "24h";
 
 impl Client {
     pub(super) async fn run_job(mut self, job: JobPlan) {
-        if job.query == Query::TableJoin {
+        if matches!(job.query, Query::TableJoin | Query::Tiers) {
             self.write_customers().await;
         }
         self.create_job(job).await;
         let name = job.query.name();
+        let mut is_outdated = job.query.is_replaced();
         while self.next_round().await {
-            if job.query.is_table() && job.parallelism == 1 {
+            if is_outdated && self.rng.percent(REPLACE_PERCENT) {
+                is_outdated = !self.replace_job(job).await;
+            }
+            if job.query == Query::Keyed && self.rng.percent(RESIZE_PERCENT) {
+                self.resize_keyed_topic().await;
+            }
+            if job.query == Query::Totals && job.parallelism == 1 {
                 let answer = self.get(&format!("/tables/{name}/rows?from=c")).await;
                 self.shared.state().lookups.extend(answer.ok().cloned());
             }
@@ -35,17 +45,39 @@ impl Client {
                 self.shared.count("pauses", result.ok().is_some().into());
             }
         }
+        while is_outdated && !self.replace_job(job).await {
+            self.pause(BACKOFF_MS).await;
+        }
     }
 
-    async fn create_job(&mut self, JobPlan { query, parallelism }: JobPlan) {
+    /// Returns whether the job now has its final statement.
+    async fn replace_job(&mut self, job: JobPlan) -> bool {
+        let (kind, rest) = self.definition(job);
+        let statement = format!("CREATE OR REPLACE {kind} {rest}");
+        matches!(self.sql(&statement).await, HttpResult::Response(200 | 201, _))
+    }
+
+    /// Returns the kind of a job, and its statement from the name on.
+    fn definition(&self, JobPlan { query, parallelism }: JobPlan) -> (&'static str, String) {
         let (name, kind) = (query.name(), if query.is_table() { "TABLE" } else { "STREAM" });
         let mut options = format!("parallelism = {parallelism}, start = 'earliest'");
         if query.uses_event_time() {
             let grace_ms = self.shared.plan.grace_ms;
             options += &format!(", grace = '{grace_ms}ms', idle_timeout = '{IDLE_TIMEOUT}'");
         }
-        let statement =
-            format!("CREATE {kind} IF NOT EXISTS {name} WITH ({options}) AS {}", query.select());
+        if query == Query::Keyed {
+            options += ", key = 'customer'";
+        }
+        (kind, format!("{name} WITH ({options}) AS {}", query.select()))
+    }
+
+    async fn create_job(&mut self, job: JobPlan) {
+        let (name, (kind, mut rest)) = (job.query.name(), self.definition(job));
+        if job.query == Query::ReplacedTotals {
+            rest = rest.replace("SELECT customer", "SELECT amount AS customer");
+            rest = rest.replace("BY customer", "BY amount");
+        }
+        let statement = format!("CREATE {kind} IF NOT EXISTS {rest}");
         while self.pause(BACKOFF_MS).await {
             let result = self.sql(&statement).await;
             let uncreated = &mut self.shared.state().uncreated;
@@ -60,7 +92,8 @@ impl Client {
     /// Reads the status of a job, and checks its watermark if all of its tasks have answered.
     pub(super) async fn job_status(&mut self, query: Query) -> Option<Value> {
         let job = self.get(&format!("/jobs/{}", query.name())).await.ok()?.clone();
-        if job["status"] == "running" {
+        // A replaced job builds its watermark anew.
+        if job["status"] == "running" && !query.is_replaced() {
             let (shared, watermark) = (&self.shared, job["watermark"].as_i64());
             shared.state().watermarks.on_report(query.name(), watermark, &shared.findings);
             shared.count("watermarks", watermark.is_some().into());

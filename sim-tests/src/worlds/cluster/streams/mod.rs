@@ -7,6 +7,7 @@ mod client;
 mod jobs;
 mod publisher;
 mod read_back;
+mod resizes;
 mod restored;
 mod source;
 
@@ -26,7 +27,7 @@ use super::endpoints::Endpoints;
 use super::observer::ClusterObserver;
 use super::streams_plan::StreamsPlan;
 use crate::invariants::Findings;
-use crate::invariants::streams::{ORDERS, PAYMENTS, WatermarkHistory};
+use crate::invariants::streams::{ORDERS, PAYMENTS, Query, WatermarkHistory};
 
 /// RNG streams of the first client, and of the one that reads everything back.
 const FIRST_STREAM: u64 = 74_000;
@@ -136,9 +137,11 @@ impl StreamsWorkload {
         (0..).map_while(|number| view.partition_number(&topic, number).cloned()).collect()
     }
 
-    /// Returns the number of input rows that each job of the plan has reported.
+    /// Returns the number of input rows that each job has reported, if that number keeps rising.
     pub(super) fn rows_read(&self) -> Vec<(&'static str, u64)> {
-        let (names, state) = (self.plan.jobs.iter().map(|job| job.query.name()), self.state());
+        let queries = self.plan.jobs.iter().map(|job| job.query);
+        let rising = queries.filter(|query| *query != Query::Tiers && !query.is_replaced());
+        let (names, state) = (rising.map(Query::name), self.state());
         names.map(|name| (name, state.rows_read.get(name).copied().unwrap_or(0))).collect()
     }
 

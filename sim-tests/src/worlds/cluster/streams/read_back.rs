@@ -111,7 +111,10 @@ impl Client {
         let (topics, grace_ms) = (&reading.topics, self.shared.plan.grace_ms);
         let batch = query.evaluate(topics, &check_error_rows(query, grace_ms, topics, findings));
         check_results(query, topics, &batch, findings);
-        if query.is_table() {
+        if matches!(query, Query::Keyed | Query::Merged) {
+            self.check_order_of(name, topics, findings).await?;
+        }
+        if query == Query::Totals {
             // An answer of several pages reports only the positions of its oldest page.
             let is_one_page = !Limit::JobTablePageBytes.was_reached();
             for answer in self.shared.state().lookups.iter().filter(|_| is_one_page) {

@@ -11,6 +11,7 @@ use super::client::Client;
 use super::{
     CHANGES, CONNECTOR_TOPIC, EVENT_TOPICS, READER_STREAM, StreamsWorkload, WorkloadState,
 };
+use crate::invariants::streams::Query;
 use crate::worlds::cluster::endpoints::Restored;
 
 impl StreamsWorkload {
@@ -34,6 +35,9 @@ impl StreamsWorkload {
         let is_set_up = inputs.chain([CHANGES, CONNECTOR_TOPIC]).all(exists);
         let mut plan = (*self.plan).clone();
         plan.jobs.retain(|job| exists(&format!("{JOB_PREFIX}{}", job.query.name())));
+        // The backup may precede a replacement, or lie within a move (rule V9).
+        let is_resized = |query: Query| matches!(query, Query::Keyed | Query::Merged);
+        plan.jobs.retain(|job| !job.query.is_replaced() && !is_resized(job.query));
         restored.plan = Arc::new(plan);
         clients.spawn(async move {
             let client = || Client::new(&restored, READER_STREAM);

@@ -23,6 +23,8 @@ impl MetricWriter {
         self.by_task(("sprawl_sql_job_failed", "1 if the task has failed"), jobs, |task| {
             Gauge(u64::from(task.progress.failure.is_some()))
         });
+        let described = ("sprawl_sql_job_waiting", "1 if the task waits, as for another job");
+        self.by_task(described, jobs, |task| Gauge(u64::from(task.waiting_for.is_some())));
         let described = ("sprawl_sql_job_lag_messages", "Messages that the task has yet to read");
         self.by_task(described, jobs, |task| Gauge(task.lag()));
         let described = ("sprawl_sql_job_state_bytes", "Size of the task's state");

@@ -1,0 +1,31 @@
+//! The conversion of a job's results to the schema of its output topic.
+
+use super::Pipeline;
+use crate::streams::extensions::Environment;
+use crate::streams::results::{Reason, Rejected, ResultRow};
+
+impl Pipeline {
+    /// The results that have not been taken.
+    pub(crate) fn results(&self) -> &[ResultRow] {
+        &self.output.results
+    }
+
+    /// Replaces the JSON of each result by its encoding. A result without one becomes an error row.
+    pub(crate) fn encode_results(&mut self, schema: u32, env: &Environment<'_>) {
+        let (counters, limit) = (&mut self.progress.counters, self.result_bytes_max);
+        for row in std::mem::take(&mut self.output.results) {
+            let error = match row.json.as_ref().map(|json| env.encode(schema, json)).transpose() {
+                Ok(json) if json.as_ref().is_none_or(|encoded| encoded.len() <= limit) => {
+                    self.output.results.push(ResultRow { json, ..row });
+                    continue;
+                }
+                Ok(_) => format!("the result is larger than {limit} bytes"),
+                Err(error) => error.to_string(),
+            };
+            counters.rows_out -= 1;
+            let rejected =
+                Rejected { reason: Reason::Failed, error, input: None, values: row.json };
+            self.output.reject(rejected, counters);
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! A loaded task of a job: its definition, its parts, and the order in which they run.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::definition::{JobControl, JobDefinition, JobRevision};
+use super::exchange::Exchange;
+use super::inputs::{JobInputs, shares};
+use super::messages::payload_bytes_max;
+use super::replacement::{Replacement, Stage};
+use super::reports::Reports;
+use super::routes::Routes;
+use super::rows;
+use super::upstream::{Need, Upstream, Writers};
+use crate::cluster::access::{Actor, Allowance};
+use crate::level::CHAINS_LEVEL;
+use crate::streams::{Environment, Mode, Pipeline, Share};
+use crate::tasks::runtime::{TaskContext, TopicPartition};
+use crate::time::{Time, WallTime};
+use crate::wire;
+use crate::zoo::{Bug, planted};
+
+/// The interval at which the task retries work that no event announces.
+const TICK: Duration = Duration::from_millis(500);
+
+#[derive(Debug)]
+pub(super) struct Job {
+    pub(super) own: TopicPartition,
+    /// The number of the job's tasks.
+    pub(super) tasks: u32,
+    pub(super) definition: JobDefinition,
+    pub(super) revision: JobRevision,
+    /// The definition that has replaced this one in the catalog.
+    pub(super) successor: Option<(JobDefinition, JobRevision)>,
+    pub(super) control: JobControl,
+    pub(super) actor: Actor,
+    /// The limits that the owner's quotas put on the current step.
+    pub(super) allowance: Allowance,
+    /// The task's shares of the partitions and of the keys.
+    shares: (Share, Share),
+    pub(super) pipeline: Pipeline,
+    pub(super) inputs: JobInputs,
+    /// The reason why the inputs cannot be read. It goes away with its cause.
+    pub(super) input_error: Option<String>,
+    pub(super) upstreams: Vec<Upstream>,
+    writers: Writers,
+    pub(super) routes: Routes,
+    pub(super) reports: Reports,
+    pub(super) replacement: Replacement,
+    /// The units of work at which a step ends, since one was too large.
+    pub(super) units_max: usize,
+}
+
+impl Job {
+    pub(super) fn load(own: &TopicPartition, ctx: &mut TaskContext<'_>) -> Option<Self> {
+        let (view, topic) = (ctx.view, &own.topic);
+        let newest = (JobDefinition::of(view, topic)?, JobRevision::of(view, topic));
+        let (definition, revision) = match rows::read::<(_, JobRevision)>(rows::INSTALLED, ctx) {
+            Some(installed) if installed.1 != newest.1 => installed,
+            Some(_) => newest,
+            // The job may have been replaced before it ran at a level that stores definitions.
+            None => (newest.0, JobRevision { number: 0, ..newest.1 }),
+        };
+        let tasks = view.topics.get(topic)?.partitions.len() as u32;
+        let shares = shares(&definition, Share { index: own.number, count: tasks })?;
+        let mut job = Self {
+            own: own.clone(),
+            tasks,
+            control: JobControl::of(view, topic)?,
+            actor: definition.actor(view, topic),
+            allowance: Allowance::UNLIMITED,
+            pipeline: load_pipeline(&definition, shares.1, ctx),
+            definition,
+            revision,
+            successor: None,
+            shares,
+            inputs: JobInputs::default(),
+            input_error: None,
+            upstreams: Vec::new(),
+            writers: Writers::default(),
+            routes: Routes::default(),
+            reports: Reports::new(ctx.now.since_start),
+            replacement: Replacement::load(ctx),
+            units_max: usize::MAX,
+        };
+        job.on_view(ctx);
+        Some(job)
+    }
+
+    pub(super) fn on_view(&mut self, ctx: &mut TaskContext<'_>) {
+        let (view, topic) = (ctx.view, &self.own.topic);
+        self.control = JobControl::of(view, topic).unwrap_or(self.control);
+        let revision = JobRevision::of(view, topic);
+        if revision.number > self.revision.number {
+            self.successor = JobDefinition::of(view, topic).map(|new| (new, revision));
+        }
+        // A job that was dropped must not take a last step as one without an owner.
+        if view.topics.contains_key(topic) {
+            let newest = self.successor.as_ref().map_or(&self.definition, |(new, _)| new);
+            self.actor = newest.actor(view, topic);
+        }
+        self.update_inputs(ctx);
+        self.routes.on_view(&self.definition.output, ctx);
+        if view.level >= CHAINS_LEVEL {
+            self.find_upstreams(ctx);
+            if self.successor.is_none() && ctx.get(rows::INSTALLED).is_none() {
+                // After an error, the next view tries again.
+                _ = ctx.put(rows::INSTALLED, wire::encode(&(&self.definition, self.revision)));
+            }
+        }
+    }
+
+    /// Runs one step. Returns the time of the next one, besides those for new input.
+    pub(super) fn run(&mut self, ctx: &mut TaskContext<'_>) -> Time {
+        let now = ctx.now.since_start;
+        let Some(extensions) = ctx.extensions else { return now + TICK };
+        let env = Environment::new(ctx.view, extensions).of_task(ctx.term().0);
+        self.inputs.ask_other_tasks((&self.own, self.shares.0), self.revision.number, ctx);
+        self.survey_upstreams(&env, ctx);
+        let has_worked = self.step(&env, ctx);
+        self.answer_calls(&env, ctx);
+        let pauses = self.exchanges().filter_map(|exchange| exchange.wakeup(now));
+        if has_worked { Time(0) } else { pauses.fold(now + TICK, Time::min) }
+    }
+
+    pub(super) fn exchanges(&mut self) -> impl Iterator<Item = &mut Exchange> {
+        let Self { inputs, routes, replacement, upstreams, .. } = self;
+        let own = [&mut inputs.exchange, &mut routes.exchange, &mut replacement.exchange];
+        upstreams.iter_mut().map(|upstream| &mut upstream.exchange).chain(own)
+    }
+
+    pub(super) fn is_replacing(&self) -> bool {
+        self.successor.is_some() || self.replacement.stage.is_some()
+    }
+
+    /// Drops what the pipeline holds, and continues from the table.
+    pub(super) fn reload_pipeline(&mut self, ctx: &mut TaskContext<'_>) {
+        self.pipeline = load_pipeline(&self.definition, self.shares.1, ctx);
+        self.update_inputs(ctx);
+    }
+
+    /// The highest watermark that the upstreams, or a replay, allow.
+    pub(super) fn ceiling(&self) -> Option<i64> {
+        if let Some(replay) = self.replacement.replay() {
+            return Some(replay.watermark.unwrap_or(i64::MIN));
+        }
+        let is_timed = |one: &&Upstream| self.pipeline.wanted_watermark(&one.topic).is_some();
+        let ceiling = self.upstreams.iter().filter(is_timed).map(|one| one.ceiling).min();
+        ceiling.filter(|_| !planted(Bug::JobOutrunsUpstream))
+    }
+
+    /// Whether a stream's row that was stored at this time must wait for the table (rule F4b).
+    pub(super) fn awaits_table(&self, stored: WallTime) -> bool {
+        let table = self.definition.plan.joined_table();
+        let Some(upstream) = self.upstreams.iter().find(|one| Some(&one.topic) == table) else {
+            return false;
+        };
+        // A replay reads the table only as far as the old plan had.
+        let mut replayed = self.replacement.replay().into_iter().flat_map(|replay| &replay.inputs);
+        stored.max(self.definition.created) > upstream.complete_until
+            && !replayed.any(|input| input.topic == upstream.topic)
+            && !planted(Bug::JoinOutrunsTable)
+    }
+
+    fn update_inputs(&mut self, ctx: &mut TaskContext<'_>) {
+        self.pipeline.result_bytes_max = payload_bytes_max(ctx.view, &self.definition.output);
+        let updated = self.inputs.update(&self.definition, self.shares.0, &mut self.pipeline, ctx);
+        self.input_error = updated.err();
+    }
+
+    fn find_upstreams(&mut self, ctx: &TaskContext<'_>) {
+        let topics = self.definition.sources();
+        self.writers.on_view(ctx.view, &topics);
+        let mut old = std::mem::take(&mut self.upstreams);
+        for topic in topics {
+            let Some(writer) = self.writers.of(ctx.view, topic) else { continue };
+            let same = old.iter().position(|one| one.topic == *topic && one.writer == writer);
+            let new = || Upstream::new(topic.clone(), writer);
+            self.upstreams.push(same.map_or_else(new, |at| old.swap_remove(at)));
+        }
+    }
+
+    fn survey_upstreams(&mut self, env: &Environment<'_>, ctx: &mut TaskContext<'_>) {
+        if self.upstreams.is_empty() {
+            return;
+        }
+        let JobDefinition { created, idle_timeout, ref plan, .. } = self.definition;
+        let fetched = self.inputs.newest_fetched(ctx).map(|time| time.max(created));
+        let fetched_until = fetched.unwrap_or(created).max(ctx.now.wall);
+        let rebuilt = (self.replacement.stage == Some(Stage::Rebuilding)).then_some(created);
+        let asked_at = self.reports.asked_at();
+        for upstream in &mut self.upstreams {
+            let joined = fetched.filter(|_| plan.joined_table() == Some(&upstream.topic));
+            let complete_until = joined.or(rebuilt);
+            let need = Need { complete_until, fetched_until, asked_at, idle_timeout };
+            upstream.poll(need, (&mut self.pipeline, env), ctx);
+        }
+    }
+}
+
+fn load_pipeline(definition: &JobDefinition, keys: Share, ctx: &TaskContext<'_>) -> Pipeline {
+    let retention = i64::try_from(definition.retention.as_millis()).unwrap_or(i64::MAX);
+    let mode = if definition.is_table { Mode::Table { retention } } else { Mode::Stream };
+    Pipeline::new(Arc::new(definition.plan.clone()), mode, keys, ctx)
+}

@@ -1,0 +1,228 @@
+//! The change of a task to a new definition, after CREATE OR REPLACE (rule F5a).
+//!
+//! The task keeps its outbox, and builds its state anew. Each stage commits with the step that
+//! reaches it, so the next leader continues there.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::exchange::{Exchange, end_in, report_in};
+use super::job::Job;
+use super::messages::tombstones;
+use super::protocol::{InputProgress, JobReport, JobRequest};
+use super::rows::{self, Write};
+use crate::broker::request::{FetchFrom, Request, Response};
+use crate::ids::{IdHash, Offset};
+use crate::key_order::end_request;
+use crate::streams::{Division, Section};
+use crate::tasks::runtime::{BulkStep, TaskContext};
+use crate::zoo::{Bug, planted};
+
+/// The maximum number of rows that one step deletes, lists or sweeps.
+const STEP_ROWS: usize = 500;
+/// A size that no message key of a table reaches.
+const KEY_BYTES_MAX: usize = 4 << 10;
+
+/// This is a stored form: append new variants at the end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Stage {
+    /// The task deletes the old state.
+    Clearing(Option<Replay>),
+    /// A stream reads again what the old plan had read, and writes nothing.
+    Replaying(Replay),
+    /// The first task of a table notes the keys of the table's topic as leftovers.
+    Listing,
+    /// The only task of a table reads its input again. A key that it writes is no leftover.
+    Rebuilding,
+    /// The first task writes a tombstone for each leftover. Several tasks do not know each other's
+    /// keys, so they sweep before they rebuild.
+    Sweeping,
+    /// The other tasks wait until the tombstones are in the topic.
+    Waiting,
+}
+
+/// The point up to which a stream's results were written. This is a stored form: add no fields.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Replay {
+    pub(super) inputs: Vec<InputProgress>,
+    pub(super) watermark: Option<i64>,
+}
+
+/// The stage of a task, and the part of its progress that a new leader repeats.
+#[derive(Debug, Default)]
+pub(super) struct Replacement {
+    pub(super) stage: Option<Stage>,
+    pub(super) exchange: Exchange,
+    /// Whether all tasks have delivered the last results of the old plan.
+    is_drained: bool,
+    /// The unlisted offsets of each partition.
+    unlisted: Option<Vec<(u32, Offset, Offset)>>,
+}
+
+impl Replacement {
+    pub(super) fn load(ctx: &TaskContext<'_>) -> Self {
+        Self { stage: rows::read(rows::STAGE, ctx), ..Self::default() }
+    }
+
+    pub(super) fn replay(&self) -> Option<&Replay> {
+        if let Some(Stage::Replaying(replay)) = &self.stage { Some(replay) } else { None }
+    }
+
+    /// Whether the stage reads the job's inputs.
+    pub(super) fn reads_input(&self) -> bool {
+        matches!(self.stage, None | Some(Stage::Replaying(_) | Stage::Rebuilding))
+    }
+
+    fn enter(&mut self, stage: Option<Stage>, ctx: &mut TaskContext<'_>) -> Option<()> {
+        let row = stage.as_ref().map(|stage| rows::write(rows::STAGE, stage));
+        commit(vec![row.unwrap_or_else(|| rows::deletion(rows::STAGE))], ctx)?;
+        self.stage = stage;
+        Some(())
+    }
+}
+
+impl Job {
+    /// Stores the successor as the task's definition. The old plan must have nothing left to write.
+    pub(super) fn install_successor(&mut self, ctx: &mut TaskContext<'_>) -> Option<()> {
+        let successor @ (new, _) = self.successor.as_ref()?;
+        let has_state = new.plan.division(new.is_table) != Division::Partitions;
+        let replay = if let Some(Stage::Clearing(Some(old)) | Stage::Replaying(old)) =
+            &self.replacement.stage
+        {
+            Some(old.clone())
+        } else {
+            let (inputs, watermark) = (self.inputs.progress(ctx), self.pipeline.watermark());
+            (has_state && !new.is_table).then_some(Replay { inputs, watermark })
+        };
+        let starts_again = has_state || replay.is_some();
+        let replay = replay.filter(|_| !planted(Bug::ReplacedJobRepeats));
+        let mut writes = vec![
+            rows::write(rows::INSTALLED, successor),
+            rows::write(rows::STAGE, &Stage::Clearing(replay)),
+            rows::deletion(&Section::Failure.key(&[])),
+        ];
+        if starts_again || self.pipeline.is_timed() {
+            writes.push(rows::deletion(&Section::Progress.key(&[])));
+        }
+        commit(writes, ctx)?;
+        ctx.reset_inputs(!starts_again);
+        self.reports.refuse_all(ctx);
+        *self = Self::load(&self.own, ctx)?;
+        Some(())
+    }
+
+    /// Runs a step of the stage, after the task has read what it can. Returns `None` if it waits.
+    pub(super) fn continue_replacement(&mut self, ctx: &mut TaskContext<'_>) -> Option<()> {
+        let next = match self.replacement.stage.clone()? {
+            Stage::Clearing(replay) => {
+                let all = rows::PAGED.iter().flat_map(|prefix| ctx.scan_paged(prefix, &[]));
+                let deletions: Vec<_> = all.take(STEP_ROWS).map(|(key, _)| (key, None)).collect();
+                if !deletions.is_empty() {
+                    return commit(deletions, ctx);
+                }
+                self.reload_pipeline(ctx);
+                match self.definition.is_table && !planted(Bug::ReplacedTableKeepsKeys) {
+                    true if self.own.number == 0 => Some(Stage::Listing),
+                    true => Some(Stage::Waiting),
+                    false => replay.map(Stage::Replaying),
+                }
+            }
+            Stage::Replaying(replay) => {
+                self.inputs.has_replayed(&replay, ctx).then_some(())?;
+                // The old plan has written the windows below its watermark.
+                if replay.watermark.is_some_and(|time| self.pipeline.raise_watermark(time)) {
+                    return Some(());
+                }
+                None
+            }
+            Stage::Listing if self.list_leftovers(ctx)? => return Some(()),
+            Stage::Listing if self.tasks == 1 => Some(Stage::Rebuilding),
+            Stage::Listing => Some(Stage::Sweeping),
+            Stage::Rebuilding => {
+                let upstreams = self.upstreams.iter().map(|one| one.complete_until);
+                let mut times = upstreams.chain(self.inputs.behind(ctx));
+                times.all(|time| time >= self.definition.created).then_some(())?;
+                Some(Stage::Sweeping)
+            }
+            Stage::Sweeping if ctx.paged(rows::LEFTOVER).rows > 0 => return self.sweep(ctx),
+            Stage::Sweeping => None,
+            Stage::Waiting => {
+                self.await_tasks(0..1, |report| !report.is_replacing, ctx)?;
+                None
+            }
+        };
+        self.replacement.enter(next, ctx)
+    }
+
+    /// Returns `None` until these tasks of the job have this revision, and fit a condition.
+    fn await_tasks(
+        &mut self,
+        tasks: std::ops::Range<u32>,
+        is_ready: impl Fn(&JobReport) -> bool,
+        ctx: &mut TaskContext<'_>,
+    ) -> Option<()> {
+        let calls = tasks.map(|task| JobRequest::Report.to_request(&self.own.topic, task));
+        let responses = self.replacement.exchange.poll(calls, ctx)?;
+        let fits = |report: JobReport| report.revision == self.revision.number && is_ready(&report);
+        let is_over = responses.iter().all(|response| report_in(response).is_some_and(fits));
+        self.replacement.exchange.pause(is_over, ctx.now.since_start);
+        is_over.then_some(())
+    }
+
+    /// Notes the keys of a page of the table's topic. Returns whether there may be more.
+    fn list_leftovers(&mut self, ctx: &mut TaskContext<'_>) -> Option<bool> {
+        if !self.replacement.is_drained {
+            (ctx.outbox_bytes() == 0).then_some(())?;
+            self.await_tasks(1..self.tasks, |_| true, ctx)?;
+            self.replacement.is_drained = true;
+        }
+        let (topic, now) = (self.definition.output.clone(), ctx.now.since_start);
+        let Replacement { exchange, unlisted, .. } = &mut self.replacement;
+        let Some(ranges) = unlisted else {
+            let count = ctx.view.topics.get(&topic).map_or(0, |it| it.partitions.len() as u32);
+            let ends = exchange.poll((0..count).map(|number| end_request(&topic, number)), ctx)?;
+            let range = |(number, end)| Some((number, Offset(0), end_in(end)?));
+            *unlisted = (0..).zip(&ends).map(range).collect();
+            exchange.pause(unlisted.is_some(), now);
+            return None;
+        };
+        ranges.retain(|(_, next, end)| next < end);
+        let Some((partition, offset, _)) = ranges.last_mut() else { return Some(false) };
+        let (from, wait) = (FetchFrom::Offset(*offset), std::time::Duration::ZERO);
+        let read =
+            Request::Fetch { topic, partition: *partition, from, count_max: STEP_ROWS, wait };
+        let (records, next) = match exchange.poll([read], ctx)?.pop() {
+            Some(Response::Fetched { records, next, .. }) if next > *offset => (records, next),
+            // The topic may have been deleted, so the listing starts again.
+            Some(_) | None => {
+                *unlisted = None;
+                exchange.pause(false, now);
+                return None;
+            }
+        };
+        let writes = records.iter().filter_map(|record| {
+            let found = record.key().ok()?.filter(|found| found.key.len() <= KEY_BYTES_MAX)?;
+            let value = (!found.is_tombstone).then(|| Bytes::copy_from_slice(&found.key));
+            Some((leftover_key(&found.key), value))
+        });
+        commit(writes.collect(), ctx)?;
+        *offset = next;
+        Some(true)
+    }
+
+    fn sweep(&mut self, ctx: &mut TaskContext<'_>) -> Option<()> {
+        let leftovers = ctx.scan_paged(rows::LEFTOVER, &[]).take(STEP_ROWS);
+        let (rows, keys): (_, Vec<_>) = leftovers.map(|(row, key)| ((row, None), key)).unzip();
+        let to = (&self.definition.output, self.routes.current.as_ref());
+        let messages = tombstones(keys, to, ctx.view);
+        self.write(BulkStep { rows, messages, ..BulkStep::default() }, ctx).then_some(())
+    }
+}
+
+pub(super) fn leftover_key(message_key: &[u8]) -> Bytes {
+    [rows::LEFTOVER, &IdHash::of(message_key).0.to_be_bytes()].concat().into()
+}
+
+fn commit(rows: Vec<Write>, ctx: &mut TaskContext<'_>) -> Option<()> {
+    ctx.write_in_bulk(BulkStep { rows, ..BulkStep::default() }).ok()
+}

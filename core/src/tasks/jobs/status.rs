@@ -1,0 +1,87 @@
+//! The answers of a job's task about its progress and the rows of its table.
+
+use super::job::Job;
+use super::protocol::{JobProgress, JobReply};
+use super::rows;
+use super::upstream::Upstream;
+use crate::level::CHAINS_LEVEL;
+use crate::small_limits::Limit;
+use crate::streams::{Section, table_row};
+use crate::tasks::runtime::TaskContext;
+
+/// The size at which a page of a table ends.
+const PAGE_BYTES_MAX: usize = 1 << 20;
+/// The number of rows after which a page ends, counting the groups that HAVING leaves out.
+const PAGE_ROWS_MAX: usize = 20_000;
+
+impl Job {
+    pub(super) fn status(&self, ctx: &TaskContext<'_>) -> JobReply {
+        let progress = JobProgress {
+            failure: self.failure(ctx).or_else(|| ctx.outbox_error()),
+            watermark: self.pipeline.watermark(),
+            state_bytes: rows::state_bytes(ctx),
+            outbox_bytes: ctx.outbox_bytes() as u64,
+            counters: self.pipeline.counters(),
+            inputs: self.inputs.progress(ctx),
+        };
+        match self.waiting_for(ctx).filter(|_| ctx.view.level >= CHAINS_LEVEL) {
+            Some(cause) => JobReply::Waiting(progress, cause),
+            None => JobReply::Status(progress),
+        }
+    }
+
+    pub(super) fn scan(
+        &self,
+        (from, before): (&[u8], &[u8]),
+        count_max: usize,
+        ctx: &TaskContext<'_>,
+    ) -> JobReply {
+        let all = ctx.scan_paged(&Section::Table.key(&[]), &Section::Table.key(&[from]));
+        let (mut rows, mut bytes, mut next) = (Vec::new(), 0, None);
+        for (seen, (key, value)) in all.take_while(|(key, _)| &key[1..] < before).enumerate() {
+            if rows.len() >= count_max
+                || seen >= PAGE_ROWS_MAX
+                || Limit::JobTablePageBytes.is_reached(bytes, PAGE_BYTES_MAX)
+            {
+                next = Some(key[1..].to_vec());
+                break;
+            }
+            let Some(json) = table_row(&value) else { continue };
+            bytes += key.len() + json.len();
+            rows.push((key[1..].to_vec(), json));
+        }
+        let (inputs, stale) = (self.inputs.progress(ctx), self.staleness(ctx));
+        if ctx.view.level >= CHAINS_LEVEL && (stale.is_some() || rows.is_empty() && next.is_some())
+        {
+            return JobReply::Page { rows, next, inputs, stale };
+        }
+        JobReply::Rows { rows, has_more: next.is_some(), inputs }
+    }
+
+    /// The end of a sentence that starts with "the job waits for".
+    fn waiting_for(&self, ctx: &TaskContext<'_>) -> Option<String> {
+        let own = [
+            (ctx.is_cache_full(), "disk space for its state"),
+            (self.is_replacing(), "its state to be rebuilt after it was replaced"),
+            (self.routes.is_changing(), "key ranges of its output topic to move"),
+        ];
+        let own = own.into_iter().find_map(|(applies, cause)| applies.then(|| cause.to_owned()));
+        own.or_else(|| self.upstreams.iter().find_map(|one| one.stall(ctx.now.since_start)))
+    }
+
+    /// The reason why the table does not follow its input. It names no topic, because a reader of
+    /// the table may not be allowed to see it.
+    fn staleness(&self, ctx: &TaskContext<'_>) -> Option<String> {
+        let awaits_table = |one: &Upstream| {
+            self.definition.plan.joined_table() == Some(&one.topic)
+                && one.stall(ctx.now.since_start).is_some()
+        };
+        let causes = [
+            (self.failure(ctx).or_else(|| ctx.outbox_error()).is_some(), "has failed"),
+            (self.is_replacing(), "was replaced, and is rebuilding the table"),
+            (ctx.is_cache_full(), "waits for disk space"),
+            (self.upstreams.iter().any(awaits_table), "waits for the table that it joins"),
+        ];
+        causes.into_iter().find_map(|(applies, cause)| applies.then(|| cause.to_owned()))
+    }
+}

@@ -1,0 +1,307 @@
+//! A step of a job. It commits results, state and input positions together (rule F2).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::job::Job;
+use super::messages::by_destination;
+use super::replacement::{Stage, leftover_key};
+use super::rows::{self, Write};
+use crate::broker::log::{ExtendedMessage, Record};
+use crate::cluster::access::{Action, Allowance, Traffic};
+use crate::ids::TopicName;
+use crate::level::CHAINS_LEVEL;
+use crate::small_limits::Limit;
+use crate::streams::{Environment, InputMessage, Section};
+use crate::tasks::runtime::{BulkStep, TaskContext, TopicPartition};
+use crate::zoo::{Bug, planted};
+
+/// The maximum number of messages and closed windows in one step.
+const STEP_UNITS_MAX: usize = 4_096;
+/// The number of changed rows and results, their bytes, and the fuel, at which a step ends.
+const STEP_LIMITS: (usize, usize, u64) = (2_000, 1 << 20, 8_000_000);
+/// The maximum number of consecutive messages from one input.
+const RUN_MESSAGES_MAX: usize = 64;
+/// The size of the outbox at which the task waits.
+const OUTBOX_BYTES_MAX: usize = 6 << 20;
+/// The time for which a new message waits for its schema to reach this node's view.
+const SCHEMA_WAIT: Duration = Duration::from_secs(5);
+
+/// The reason why a task has stopped until the job is resumed. This is a stored form.
+#[derive(Debug, Serialize, Deserialize)]
+struct Failure {
+    message: String,
+    /// [`super::JobControl::resumes`] at the time of the failure.
+    resumes: u64,
+    cause: Cause,
+}
+
+/// The kind of a failure. This is a stored form: append new variants at the end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Cause {
+    /// The state exceeds a limit.
+    Limit,
+    /// Retention removed input. Resuming continues after the gap.
+    Loss,
+    /// A source was re-created. Resuming reads it from its start (rule F2a).
+    Recreation,
+}
+
+/// The work of one step so far.
+#[derive(Default)]
+struct Work {
+    units: usize,
+    read: Traffic,
+    taken: BTreeMap<TopicPartition, usize>,
+    /// The index of the newest result of each input.
+    newest: BTreeMap<TopicPartition, usize>,
+    failure: Option<(String, Cause)>,
+}
+
+impl Job {
+    /// The reason why the task reads nothing. A stored failure lasts until the job is resumed.
+    pub(super) fn failure(&self, ctx: &TaskContext<'_>) -> Option<String> {
+        let stored = stored_failure(ctx).filter(|one| one.resumes >= self.control.resumes);
+        stored.map(|failure| failure.message).or_else(|| self.input_error.clone())
+    }
+
+    /// Runs one step. Returns whether another may have work at once.
+    pub(super) fn step(&mut self, env: &Environment<'_>, ctx: &mut TaskContext<'_>) -> bool {
+        let waiting = ctx.outbox_bytes();
+        if self.control.is_paused
+            || self.successor.is_none() && self.failure(ctx).is_some()
+            || waiting > Limit::JobOutboxBytes.applied_to(waiting, OUTBOX_BYTES_MAX)
+            || ctx.is_cache_full()
+            || !self.routes.poll(&self.definition.output, ctx)
+        {
+            return false;
+        }
+        // The pages were fetched before this check, so they hold nothing from after a revocation.
+        let unchecked = || planted(Bug::JobOutlivesGrant).then_some(Allowance::UNLIMITED);
+        let admitted = ctx.extensions.and_then(|extensions| extensions.admit(&self.actor));
+        let Some(allowance) = admitted.or_else(unchecked) else { return false };
+        self.allowance = allowance;
+        if self.successor.is_some() {
+            let owes_results = self.replacement.stage.is_none()
+                && ctx.get(rows::INSTALLED).is_some()
+                && self.pipeline.has_backlog(ctx);
+            return owes_results && self.evaluate(env, ctx)
+                || self.install_successor(ctx).is_some();
+        }
+        let has_worked = self.replacement.reads_input() && self.evaluate(env, ctx);
+        let is_busy = self.replacement.reads_input() && self.pipeline.has_backlog(ctx);
+        !is_busy && self.continue_replacement(ctx).is_some() || has_worked
+    }
+
+    /// Writes a step and charges the owner, or does nothing if it exceeds the limits of a step.
+    pub(super) fn write(&self, step: BulkStep, ctx: &mut TaskContext<'_>) -> bool {
+        let traffic = traffic_of(&step, ctx);
+        let is_written = ctx.write_in_bulk(step).is_ok();
+        if let Some(extensions) = ctx.extensions.filter(|_| is_written) {
+            for (action, topic, used) in traffic {
+                extensions.charge(&self.actor, action, &topic, used);
+            }
+        }
+        is_written
+    }
+
+    /// Runs the pipeline, and commits its work. Returns whether it had any.
+    fn evaluate(&mut self, env: &Environment<'_>, ctx: &mut TaskContext<'_>) -> bool {
+        let work = self.work(env, ctx);
+        self.pipeline.flush(ctx, env);
+        let units = work.units;
+        if self.commit(work, env, ctx) {
+            self.units_max = self.units_max.max(units + units.div_ceil(16));
+            return units > 0;
+        }
+        // The step is too large for one commit. It is repeated from the table, in smaller parts.
+        self.reload_pipeline(ctx);
+        self.units_max = (units / 2).max(1);
+        if units <= 1 {
+            let message = "one row changes more state than one step may write: a group has too \
+                           many distinct values, or too many groups are large";
+            let failure = Some((message.to_owned(), Cause::Limit));
+            self.commit(Work { failure, ..Work::default() }, env, ctx);
+        }
+        units > 1
+    }
+
+    /// Closes the windows that are due, and then reads inputs, until the step is full.
+    fn work(&mut self, env: &Environment<'_>, ctx: &TaskContext<'_>) -> Work {
+        let mut work = Work::default();
+        for name in self.inputs.recreated(ctx) {
+            if !has_accepted(Cause::Recreation, ctx) {
+                work.failure = Some((recreation_message(&name.topic), Cause::Recreation));
+                return work;
+            }
+            work.taken.insert(name, 0);
+        }
+        let (timeout, now) = (self.definition.idle_timeout, ctx.now.wall.0 as i64);
+        self.inputs.mark_idle(timeout, &mut self.pipeline, ctx);
+        self.pipeline.set_clock(now);
+        self.pipeline.set_ceiling(self.ceiling());
+        self.pipeline.tick(now - timeout.as_millis() as i64, ctx);
+        while !self.is_step_full(&work, env) && self.pipeline.close_one(ctx, env) {
+            work.units += 1;
+        }
+        let limit = self.control.state_limit(&self.definition, ctx.view);
+        if rows::state_bytes(ctx) > limit {
+            // The windows that this step has closed may free enough.
+            let failure = || (state_limit_message(limit, ctx), Cause::Limit);
+            work.failure = (work.units == 0).then(failure);
+            return work;
+        }
+        while !self.is_step_full(&work, env)
+            && self.successor.is_none()
+            && let replay = self.replacement.replay()
+            && let Some(name) =
+                self.inputs.next(&self.pipeline, (&work.taken, replay), ctx).cloned()
+        {
+            if !self.read(name, &mut work, env, ctx) {
+                break;
+            }
+        }
+        work
+    }
+
+    /// Reads a run of messages from one input. Returns whether the step may go on.
+    fn read(
+        &mut self,
+        name: TopicPartition,
+        work: &mut Work,
+        env: &Environment<'_>,
+        ctx: &TaskContext<'_>,
+    ) -> bool {
+        let Some(input) = ctx.input(&name) else { return false };
+        if input.lost > 0 && !has_accepted(Cause::Loss, ctx) {
+            let (topic, number, lost) = (&name.topic, name.number, input.lost);
+            let message = format!(
+                "{lost} messages of {topic}/{number} were removed before the job read them; \
+                 resume the job to continue without them"
+            );
+            work.failure = Some((message, Cause::Loss));
+            return false;
+        }
+        let before = work.taken.get(&name).copied().unwrap_or(0);
+        let (mut taken, mut is_waiting) = (before, false);
+        let (end, results) =
+            (self.inputs.end_of(&name, self.replacement.replay()), self.pipeline.results().len());
+        let is_stream = self.definition.plan.joined_table() != Some(&name.topic);
+        for record in input.page.range(before..).take(Limit::JobRunMessages.get(RUN_MESSAGES_MAX)) {
+            is_waiting = is_stream && self.awaits_table(record.header().time);
+            if is_waiting || record.header().offset >= end {
+                break;
+            }
+            let age = Duration::from_millis(ctx.now.wall.0.abs_diff(record.header().time.0));
+            let message = InputMessage::of(&name.topic, name.number, record);
+            is_waiting =
+                message.is_some_and(|one| !self.pipeline.push(&one, age < SCHEMA_WAIT, ctx, env));
+            taken += usize::from(!is_waiting);
+            work.units += usize::from(!is_waiting);
+            work.read = Traffic::new(work.read.messages + 1, work.read.bytes + record.len() as u64);
+            if is_waiting || self.is_step_full(work, env) {
+                break;
+            }
+        }
+        let newest = self.pipeline.results()[results..].iter().rposition(|row| row.json.is_some());
+        work.newest.extend(newest.map(|index| (name.clone(), results + index)));
+        work.taken.insert(name, taken);
+        !is_waiting
+    }
+
+    fn is_step_full(&self, work: &Work, env: &Environment<'_>) -> bool {
+        let (rows, bytes) = self.pipeline.pending_size();
+        work.units >= self.units_max
+            || Limit::JobStepUnits.is_reached(work.units, STEP_UNITS_MAX)
+            || rows >= STEP_LIMITS.0
+            || bytes >= STEP_LIMITS.1
+            || env.fuel() >= STEP_LIMITS.2
+            || work.read.reaches(self.allowance.read)
+            || work.units > 0
+                && Traffic::new(rows as u64, bytes as u64).reaches(self.allowance.write)
+    }
+
+    /// Writes everything that the step did, or nothing if that exceeds the limits of a step.
+    fn commit(&mut self, work: Work, env: &Environment<'_>, ctx: &mut TaskContext<'_>) -> bool {
+        let mut rows = self.samples(&work, ctx);
+        let failure_key = Section::Failure.key(&[]);
+        let is_skipping = stored_failure(ctx).is_some_and(|one| one.cause != Cause::Limit);
+        if let Some((message, cause)) = work.failure {
+            let failure = Failure { message, resumes: self.control.resumes, cause };
+            rows.push(rows::write(&failure_key, &failure));
+        } else if !is_skipping || !self.inputs.has_gap_after(&work.taken, ctx) {
+            rows.push(rows::deletion(&failure_key));
+        }
+        if self.replacement.replay().is_some() {
+            self.pipeline.take_output();
+        }
+        if let Some(schema) = self.revision.schema {
+            self.pipeline.encode_results(schema, env);
+        }
+        let output = self.pipeline.take_output();
+        if self.replacement.stage == Some(Stage::Rebuilding) {
+            let keys = output.results.iter().filter_map(|row| row.message_key());
+            rows.extend(keys.map(|key| (leftover_key(&key), None)));
+        }
+        let routes = self.routes.current.as_ref();
+        let messages = by_destination(output, (&self.definition, routes), ctx.view);
+        rows.extend(self.pipeline.take_changes());
+        if planted(Bug::JobStateNotStored) {
+            rows.retain(|(key, _)| key.len() == 1);
+        }
+        self.write(BulkStep { rows, messages, taken: work.taken }, ctx)
+    }
+
+    /// Returns the writes that store the newest result of each lane (rule F4a).
+    fn samples(&mut self, work: &Work, ctx: &TaskContext<'_>) -> Vec<Write> {
+        let results = self.pipeline.results();
+        let newest: Vec<_> = match self.pipeline.keeps_row_order() {
+            _ if ctx.view.level < CHAINS_LEVEL => Vec::new(),
+            true => work.newest.iter().map(|(name, at)| (Some(name), &results[*at])).collect(),
+            false => Vec::from_iter(
+                results.iter().rfind(|row| row.json.is_some()).map(|row| (None, row)),
+            ),
+        };
+        newest.into_iter().filter_map(|(lane, row)| self.reports.sample(lane, row, ctx)).collect()
+    }
+}
+
+fn stored_failure(ctx: &TaskContext<'_>) -> Option<Failure> {
+    rows::read(&Section::Failure.key(&[]), ctx)
+}
+
+/// Whether the job was resumed after a failure with this cause. Only a running task asks.
+fn has_accepted(cause: Cause, ctx: &TaskContext<'_>) -> bool {
+    stored_failure(ctx).is_some_and(|failure| failure.cause == cause)
+}
+
+/// Returns the messages that a step consumes from, and publishes to, each partition.
+fn traffic_of(step: &BulkStep, ctx: &TaskContext<'_>) -> Vec<(Action, TopicName, Traffic)> {
+    let reads = step.taken.iter().filter_map(|(name, count)| {
+        let sizes = ctx.input(name)?.page.iter().take(*count).map(Record::len);
+        Some((Action::Consume, name.topic.clone(), Traffic::of(sizes)))
+    });
+    let writes = step.messages.iter().map(|(name, messages)| {
+        let sizes = messages.iter().map(ExtendedMessage::bytes);
+        (Action::Publish, name.topic.clone(), Traffic::of(sizes))
+    });
+    reads.chain(writes).collect()
+}
+
+fn state_limit_message(limit: u64, ctx: &TaskContext<'_>) -> String {
+    let may_raise = limit < super::JobControl::largest_state_limit(ctx.view);
+    let raise = if may_raise { "resume the job with a higher state_limit, or " } else { "" };
+    format!(
+        "the state of a task exceeds its limit of {limit} bytes; {raise}create the job again with \
+         more parallelism, a state_ttl, fewer keys or shorter windows"
+    )
+}
+
+fn recreation_message(topic: &TopicName) -> String {
+    format!(
+        "the topic \"{topic}\" was re-created; resume the job to read it from its start, or drop \
+         the job and create it again if the topic repeats messages, as it does after a failback"
+    )
+}

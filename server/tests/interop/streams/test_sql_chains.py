@@ -1,0 +1,141 @@
+"""Jobs behind other jobs and behind splits, large state, stale tables, and replaced jobs."""
+
+import json
+
+import pytest
+from nodes import Node, wait_for
+from sql_jobs import messages, publish, results, run, settle
+
+COUNTS = "SELECT window_start, COUNT(*) AS n FROM {} GROUP BY TUMBLE({}, INTERVAL '1' SECOND)"
+
+
+def append(node, topic, partition, times):
+    body = {"messages": [{"payload": json.dumps({"ts": time})} for time in times]}
+    node.call("POST", f"/topics/{topic}/partitions/{partition}/append", body)
+
+
+def wait_for_results(node, topic, count):
+    wait_for(f"{count} results", lambda: len(results(node, topic)) >= count)
+    return results(node, topic)
+
+
+def resize(node, topic, action):
+    node.call("POST", f"/topics/{topic}/partitions/{action}")
+    wait_for("the move", lambda: not node.get(f"/topics/{topic}").get("moves"))
+
+
+def test_slow_partition_holds_back_windows_behind_two_filters(node, name):
+    source = node.create_topic(f"{name}_in", partitions=2)
+    append(node, source, 0, range(0, 5001, 100))
+    append(node, source, 1, [0, 1000])
+    run(node, f"CREATE STREAM {name}_a AS SELECT * FROM {source} WHERE ts >= 0")
+    run(node, f"CREATE STREAM {name}_b AS SELECT ts + 1000 AS t FROM {name}_a WHERE ts >= 0")
+    select = COUNTS.format(f"{name}_b", "t")
+    run(node, f"CREATE STREAM {name} WITH (idle_timeout = '1h') AS {select}")
+    assert wait_for_results(node, name, 1) == [{"window_start": 1000, "n": 11}]
+    append(node, source, 1, range(2000, 5001, 1000))
+    assert [row["n"] for row in wait_for_results(node, name, 5)] == [11] * 5
+    assert settle(node, name)["rows_late"] == 0
+
+
+def test_window_closes_with_the_windows_that_it_reads(node, name):
+    source = node.create_topic(f"{name}_in")
+    append(node, source, 0, [0, 1500, 1600, 60_000])
+    select = COUNTS.format(source, "ts").replace("window_start", "window_start AS t")
+    run(node, f"CREATE STREAM {name}_s AS {select}")
+    select = f"SELECT SUM(n) AS n FROM {name}_s GROUP BY TUMBLE(t, INTERVAL '1' MINUTE)"
+    run(node, f"CREATE STREAM {name} AS {select}")
+    assert wait_for_results(node, name, 1) == [{"n": 3}]
+
+
+def test_join_waits_for_a_paused_table_whose_readers_are_told(node, name):
+    users, orders = node.create_topic(f"{name}_u"), node.create_topic(f"{name}_o")
+    table = f"{name}_t"
+    run(node, f"CREATE TABLE {table} WITH (key = 'id') AS SELECT * FROM {users}")
+    run(node, f"PAUSE JOB {table}")
+    publish(node, users, [{"id": n} for n in range(50)])
+    publish(node, orders, [{"buyer": n} for n in range(50)])
+    select = f"SELECT u.id AS id FROM {orders} o JOIN {table} u ON o.buyer = u.id"
+    run(node, f"CREATE STREAM {name} AS {select}")
+    assert table in wait_for("the reason", lambda: node.get(f"/jobs/{name}")["waiting_for"])
+    assert "is paused" in node.get(f"/tables/{table}/rows")["stale"]
+    assert "is paused" in run(node, select)["stale"]
+    run(node, f"RESUME JOB {table}")
+    assert wait_for_results(node, name, 50) == [{"id": n} for n in range(50)]
+    assert "stale" not in node.get(f"/tables/{table}/rows")
+
+
+@pytest.mark.parametrize(("condition", "failed"), [("", 1), ("WHERE ts < 9999", 0)], ids="ab")
+def test_absurd_time_closes_no_window(node, name, condition, failed):
+    source = node.create_topic(f"{name}_in")
+    append(node, source, 0, [1_800_000_000_000_000, 0, 500, 1000])
+    run(node, f"CREATE STREAM {name} AS {COUNTS.format(f'{source} {condition}', 'ts')}")
+    assert wait_for_results(node, name, 1) == [{"window_start": 0, "n": 2}]
+    assert settle(node, name)["rows_failed"] == failed
+
+
+def test_keys_stay_in_order_while_input_and_output_are_resized(node, name):
+    source, middle = node.create_topic(f"{name}_in"), f"{name}_m"
+    run(node, f"CREATE STREAM {middle} WITH (parallelism = 2) AS SELECT * FROM {source}")
+    rows = [{"k": n % 20, "n": n} for n in range(900)]
+    for first, action in [(0, "0/split"), (300, "1/merge"), (600, "0/split")]:
+        publish(node, source, rows[first : first + 300], key="k")
+        resize(node, middle, action)
+        resize(node, source, action)
+    run(node, f"CREATE STREAM {name} WITH (parallelism = 2) AS SELECT * FROM {middle}")
+    copied = wait_for_results(node, name, len(rows))
+    live = {"sql": f"SELECT * FROM {middle} LIMIT 900 EMIT CHANGES", "from": "earliest"}
+    lines = node.request("POST", "/sql", live)[1].splitlines()
+    followed = [json.loads(line)["row"] for line in lines if line.startswith('{"row"')]
+    for found in (copied, run(node, f"SELECT * FROM {middle}")["rows"], followed):
+        assert sorted(found, key=lambda row: row["k"]) == sorted(rows, key=lambda row: row["k"])
+
+
+def test_state_on_disk_survives_a_restart(tmp_path):
+    with Node(tmp_path) as node:
+        publish(node, "events", [{"k": n * 7919 % 6000} for n in range(6000)])
+        select = f"SELECT k, COUNT(*) AS n, '{'x' * 8000}' AS filler FROM events GROUP BY k"
+        run(node, f"CREATE TABLE large AS {select}")
+        assert settle(node, "large")["state_bytes"] > 40 << 20
+        node.kill()
+        node.start()
+        node.wait_until_ready()
+        publish(node, "events", [{"k": n} for n in range(0, 6000, 100)])
+        settle(node, "large")
+        assert run(node, "SELECT SUM(n) AS n FROM large WHERE k < 500")["rows"] == [{"n": 505}]
+
+
+def test_replaced_stream_continues_and_keeps_its_open_windows(node, name):
+    source = node.create_topic(f"{name}_in")
+    append(node, source, 0, [0, 1000, 1100])
+    counts, plain = COUNTS.format(source, "ts"), f"SELECT ts AS n FROM {source}"
+    for job, select in [(name, counts), (f"{name}_p", plain)]:
+        run(node, f"CREATE OR REPLACE STREAM {job} AS {select}")
+        settle(node, job)
+        for _ in range(2):
+            run(node, f"CREATE OR REPLACE STREAM {job} AS {select.replace('AS n', '* 10 AS n')}")
+        assert node.get(f"/jobs/{job}")["revision"] == 1
+    append(node, source, 0, [2000])
+    assert [row["n"] for row in wait_for_results(node, name, 2)] == [1, 20]
+    assert [row["n"] for row in wait_for_results(node, f"{name}_p", 4)] == [0, 1000, 1100, 20_000]
+    sql = f"CREATE OR REPLACE TABLE {name} WITH (topic = '{name}_t') AS {counts}"
+    status, text = node.request("POST", "/sql", {"sql": sql})
+    assert status == 409 and "it is a stream" in text
+
+
+@pytest.mark.parametrize("tasks", [1, 3])
+def test_replaced_table_leaves_no_old_key(node, name, tasks):
+    source = node.create_topic(f"{name}_in")
+    publish(node, source, [{"id": n} for n in range(1200)])
+    heading = f"CREATE OR REPLACE TABLE {name} WITH (parallelism = {tasks})"
+    for keys in (600, 3):
+        run(node, f"{heading} AS SELECT id % {keys} AS k, COUNT(*) AS n FROM {source} GROUP BY 1")
+        settle(node, name)
+
+    def current():
+        newest = {one["key"]: one["payload"] for one in messages(node, name)}
+        return [json.loads(newest[key]) for key in sorted(newest) if newest[key]]
+
+    expected = [{"k": k, "n": 400} for k in range(3)]
+    wait_for("the old keys to go", lambda: current() == expected)
+    assert node.get(f"/tables/{name}/rows")["rows"] == expected

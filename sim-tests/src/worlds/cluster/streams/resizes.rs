@@ -1,0 +1,53 @@
+//! Splits and merges the topic between two jobs, and checks the barriers that this leaves.
+
+use sprawl_core::cluster::event::ControlRequest;
+use sprawl_core::cluster::topic::Resize;
+use sprawl_core::ids::Offset;
+use sprawl_core::key_order::KeyOrder;
+use tokio::time::timeout;
+
+use super::client::{Client, RESPONSE_TIMEOUT};
+use super::topic_name;
+use crate::invariants::Findings;
+use crate::invariants::streams::{Query, Topics, check_key_order};
+
+impl Client {
+    /// Splits the topic in two, or merges it again, whatever the outcome.
+    pub(super) async fn resize_keyed_topic(&mut self) {
+        let (view, topic) = (self.shared.observer.newest_view(), topic_name(Query::Keyed.name()));
+        let resize = match view.key_range(&topic, 1) {
+            Some(_) => Resize::Merge { partition: 1, into: None },
+            None => Resize::Split { partition: 0 },
+        };
+        let Some(node) = self.pick_machine().and_then(|machine| machine.handle()) else { return };
+        let request = ControlRequest::Resize { topic, resize };
+        let response = timeout(RESPONSE_TIMEOUT, node.control(request)).await.ok();
+        self.log(&format!("{resize:?}: {response:?}"));
+    }
+
+    /// Checks that even the least favourable reader of a job's topic gets each key in order.
+    pub(super) async fn check_order_of(
+        &mut self,
+        name: &str,
+        topics: &Topics,
+        findings: &Findings,
+    ) -> Result<(), String> {
+        let (view, topic) = (self.shared.observer.newest_view(), topic_name(name));
+        let mut order = KeyOrder::default();
+        for ((partition, offset), _) in topics.messages(name) {
+            order.on_fetched(&view, &topic, partition, Offset(offset + 1));
+        }
+        while let Some(question) = order.questions().last() {
+            let response = self.request(question.to_request(&topic)).await;
+            if !response.is_some_and(|response| order.on_response(question, &response)) {
+                return Err(format!("the barriers of {name} cannot be read"));
+            }
+        }
+        let waits = |earlier: (u32, u64), later: (u32, u64)| {
+            let done = |number: u32| Offset(if number == earlier.0 { earlier.1 } else { u64::MAX });
+            order.limit(later.0, done) <= Offset(later.1)
+        };
+        check_key_order((name, topics), waits, findings);
+        Ok(())
+    }
+}
