@@ -6,6 +6,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::{ClientConfig, RootCertStore};
 
 mod client;
+mod libpq;
 mod material;
 mod reload;
 mod roots;
@@ -15,6 +16,7 @@ mod x509;
 
 pub use crate::certificates::TlsFiles;
 pub use client::{reloading_client_config, reloading_identity};
+pub use libpq::{private_ca_client_config, unverified_client_config};
 pub use material::{TlsError, TlsMaterial, read_certificates};
 pub use reload::Reloadable;
 pub use roots::{pem_roots, system_roots, trusted_roots};

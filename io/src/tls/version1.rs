@@ -1,4 +1,4 @@
-//! X.509 version 1 client certificates, which `openssl x509 -req` creates and rustls rejects.
+//! X.509 version 1 certificates, which `openssl x509 -req` creates and rustls rejects.
 //!
 //! Such a certificate has no extensions. It is accepted only if a trusted CA without name
 //! constraints has signed it directly, so there is no path to build and no constraint to evaluate.
@@ -6,7 +6,9 @@
 use std::sync::Arc;
 
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::verify_tls13_signature_with_raw_key;
+use rustls::crypto::{
+    verify_tls12_signature, verify_tls13_signature, verify_tls13_signature_with_raw_key,
+};
 use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -53,28 +55,6 @@ struct Verifier {
     version3: Arc<dyn ClientCertVerifier>,
 }
 
-impl Verifier {
-    fn is_signed_by_root(&self, der: &[u8], certificate: &X509Certificate<'_>) -> Option<bool> {
-        let (issuer, _) = split(certificate.issuer().as_raw())?;
-        let (fields, _) = split(der)?;
-        let (_, after_body) = split(fields)?;
-        let (algorithm_id, _) = split(after_body)?;
-        let (body, signature) =
-            (certificate.tbs_certificate.as_ref(), &certificate.signature_value.data);
-        let algorithms = provider().signature_verification_algorithms.all;
-        let mut issuers = self
-            .roots
-            .roots
-            .iter()
-            .filter(|root| *root.subject == *issuer && root.name_constraints.is_none());
-        Some(issuers.any(|root| {
-            let mut named =
-                algorithms.iter().filter(|one| *one.signature_alg_id() == *algorithm_id);
-            named.any(|one| verifies(*one, &root.subject_public_key_info, body, signature))
-        }))
-    }
-}
-
 impl ClientCertVerifier for Verifier {
     fn client_auth_mandatory(&self) -> bool {
         self.version3.client_auth_mandatory()
@@ -93,14 +73,8 @@ impl ClientCertVerifier for Verifier {
         let Some(certificate) = parse(leaf) else {
             return self.version3.verify_client_cert(leaf, intermediates, now);
         };
-        let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-        if now < certificate.validity().not_before.timestamp() {
-            return Err(CertificateError::NotValidYet.into());
-        }
-        if now > certificate.validity().not_after.timestamp() {
-            return Err(CertificateError::Expired.into());
-        }
-        if self.is_signed_by_root(leaf, &certificate) != Some(true) {
+        check_validity(&certificate, now)?;
+        if is_signed_by_root(&self.roots, leaf, &certificate) != Some(true) {
             let why = TlsError::Rejected(NOT_DIRECTLY_SIGNED.to_owned());
             return Err(CertificateError::Other(OtherError(Arc::new(why))).into());
         }
@@ -113,17 +87,7 @@ impl ClientCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let Some(parsed) = parse(certificate) else {
-            return self.version3.verify_tls12_signature(message, certificate, signed);
-        };
-        let (key_info, _) = split(parsed.public_key().raw).ok_or(CertificateError::BadEncoding)?;
-        let mapping = provider().signature_verification_algorithms.mapping.iter();
-        let mut algorithms =
-            mapping.filter(|(scheme, _)| *scheme == signed.scheme).flat_map(|(_, all)| *all);
-        match algorithms.any(|one| verifies(*one, key_info, message, signed.signature())) {
-            true => Ok(HandshakeSignatureValid::assertion()),
-            false => Err(CertificateError::BadSignature.into()),
-        }
+        verify_tls12(message, certificate, signed)
     }
 
     fn verify_tls13_signature(
@@ -132,17 +96,86 @@ impl ClientCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let Some(parsed) = parse(certificate) else {
-            return self.version3.verify_tls13_signature(message, certificate, signed);
-        };
-        let (key, algorithms) =
-            (parsed.public_key().raw.into(), provider().signature_verification_algorithms);
-        verify_tls13_signature_with_raw_key(message, &key, signed, &algorithms)
+        verify_tls13(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.version3.supported_verify_schemes()
     }
+}
+
+pub(super) fn is_signed_by_root(
+    roots: &RootCertStore,
+    der: &[u8],
+    certificate: &X509Certificate<'_>,
+) -> Option<bool> {
+    let (issuer, _) = split(certificate.issuer().as_raw())?;
+    let (fields, _) = split(der)?;
+    let (_, after_body) = split(fields)?;
+    let (algorithm_id, _) = split(after_body)?;
+    let (body, signature) =
+        (certificate.tbs_certificate.as_ref(), &certificate.signature_value.data);
+    let algorithms = provider().signature_verification_algorithms.all;
+    let mut issuers = roots
+        .roots
+        .iter()
+        .filter(|root| *root.subject == *issuer && root.name_constraints.is_none());
+    Some(issuers.any(|root| {
+        let mut named = algorithms.iter().filter(|one| *one.signature_alg_id() == *algorithm_id);
+        named.any(|one| verifies(*one, &root.subject_public_key_info, body, signature))
+    }))
+}
+
+pub(super) fn check_validity(
+    certificate: &X509Certificate<'_>,
+    now: UnixTime,
+) -> Result<(), Error> {
+    let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
+    if now < certificate.validity().not_before.timestamp() {
+        return Err(CertificateError::NotValidYet.into());
+    }
+    if now > certificate.validity().not_after.timestamp() {
+        return Err(CertificateError::Expired.into());
+    }
+    Ok(())
+}
+
+/// Checks the signature of a TLS 1.2 handshake, for a certificate of version 1 or 3.
+pub(super) fn verify_tls12(
+    message: &[u8],
+    certificate: &CertificateDer<'_>,
+    signed: &DigitallySignedStruct,
+) -> Result<HandshakeSignatureValid, Error> {
+    let supported = provider().signature_verification_algorithms;
+    let Some(parsed) = parse(certificate) else {
+        return verify_tls12_signature(message, certificate, signed, &supported);
+    };
+    let (key_info, _) = split(parsed.public_key().raw).ok_or(CertificateError::BadEncoding)?;
+    let mapping = supported.mapping.iter();
+    let mut algorithms =
+        mapping.filter(|(scheme, _)| *scheme == signed.scheme).flat_map(|(_, all)| *all);
+    match algorithms.any(|one| verifies(*one, key_info, message, signed.signature())) {
+        true => Ok(HandshakeSignatureValid::assertion()),
+        false => Err(CertificateError::BadSignature.into()),
+    }
+}
+
+/// Checks the signature of a TLS 1.3 handshake, for a certificate of version 1 or 3.
+pub(super) fn verify_tls13(
+    message: &[u8],
+    certificate: &CertificateDer<'_>,
+    signed: &DigitallySignedStruct,
+) -> Result<HandshakeSignatureValid, Error> {
+    let supported = provider().signature_verification_algorithms;
+    let Some(parsed) = parse(certificate) else {
+        return verify_tls13_signature(message, certificate, signed, &supported);
+    };
+    verify_tls13_signature_with_raw_key(
+        message,
+        &parsed.public_key().raw.into(),
+        signed,
+        &supported,
+    )
 }
 
 /// Checks a signature against the content of a `SubjectPublicKeyInfo`.

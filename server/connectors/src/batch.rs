@@ -11,7 +11,7 @@ pub const SOURCE_BYTES_MAX: usize = 1 << 20;
 /// The maximum size of a source message's key, in bytes.
 pub const KEY_BYTES_MAX: usize = 4_096;
 /// The maximum size of a source's checkpoint, in bytes.
-pub const CHECKPOINT_BYTES_MAX: usize = 32 << 10;
+pub const CHECKPOINT_BYTES_MAX: usize = 256 << 10;
 
 /// The batch size that a sink asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

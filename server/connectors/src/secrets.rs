@@ -86,11 +86,20 @@ impl Secrets {
 
     /// Reads a secret, without the line break at its end.
     pub(crate) async fn read(&self, name: &SecretName) -> Result<Secret, ConfigError> {
+        self.read_up_to(name, SECRET_BYTES_MAX).await
+    }
+
+    /// Like [`Self::read`], for a file of at most `bytes_max` bytes.
+    pub(crate) async fn read_up_to(
+        &self,
+        name: &SecretName,
+        bytes_max: u64,
+    ) -> Result<Secret, ConfigError> {
         let Some(directory) = &self.directory else {
             return Err(name.error("cannot be read: start every node with --connector-secrets-dir"));
         };
         let path = directory.join(&name.0);
-        let text = tokio::task::spawn_blocking(move || read_file(&path)).await;
+        let text = tokio::task::spawn_blocking(move || read_file(&path, bytes_max)).await;
         let text = text.map_err(io::Error::other).flatten().map_err(|error| {
             name.error(format!("cannot be read from --connector-secrets-dir: {error}"))
         })?;
@@ -101,12 +110,12 @@ impl Secrets {
     }
 }
 
-fn read_file(path: &Path) -> io::Result<String> {
+fn read_file(path: &Path, bytes_max: u64) -> io::Result<String> {
     let metadata = path.metadata()?;
-    if !metadata.is_file() || metadata.len() > SECRET_BYTES_MAX {
-        return Err(io::Error::other(format!("not a file of at most {SECRET_BYTES_MAX} bytes")));
+    if !metadata.is_file() || metadata.len() > bytes_max {
+        return Err(io::Error::other(format!("not a file of at most {bytes_max} bytes")));
     }
     let mut text = String::new();
-    File::open(path)?.take(SECRET_BYTES_MAX).read_to_string(&mut text)?;
+    File::open(path)?.take(bytes_max).read_to_string(&mut text)?;
     Ok(text)
 }

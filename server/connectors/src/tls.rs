@@ -25,6 +25,12 @@ impl TryFrom<String> for CaPem {
     }
 }
 
+impl CaPem {
+    pub(crate) fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
 /// Returns the settings of a client that trusts `ca`, or else the system's authorities.
 pub(crate) async fn client_config(ca: Option<&CaPem>) -> ClientConfig {
     let roots = match ca {

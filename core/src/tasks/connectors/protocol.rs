@@ -40,6 +40,9 @@ pub enum ConnectorRequest {
         /// The new health.
         health: ConnectorHealth,
     },
+    /// Answers [`ConnectorReply::Done`] if every committed message has reached its topic, and
+    /// otherwise [`RejectedCommit::OutboxFull`]. It needs feature level 9.
+    CheckDelivery,
 }
 
 /// A step of a connector, which takes effect completely or not at all.

@@ -5,6 +5,7 @@ use tokio_postgres::types::PgLsn;
 
 use super::table::{Table, ValueKind};
 use crate::batch::{KEY_BYTES_MAX, SOURCE_BYTES_MAX, SOURCE_MESSAGES_MAX, SourceMessage};
+use crate::changes::Sweep;
 use crate::envelope::json_string;
 
 /// The maximum size of a row as JSON. Such a row and the tombstone of its old key fit one batch.
@@ -57,12 +58,30 @@ impl ChangeContext<'_> {
         SourceMessage { key, payload, headers: self.headers(), rejection: Some(reason) }
     }
 
+    /// Returns the deletion of all rows of the table, whose index is `table`.
+    pub(super) fn all_rows(&self, table: usize) -> Sweep {
+        let reason = "the table was truncated, and not every row could get a tombstone";
+        let dead_letter = Some(self.dead_letter(None, reason.to_owned()));
+        Sweep { except: None, dead_letter, ..self.outdated_rows(table) }
+    }
+
+    /// Returns the deletion of the rows that the snapshot at this position did not publish.
+    pub(super) fn outdated_rows(&self, table: usize) -> Sweep {
+        let (scope, except) = (self.table_header(), Some(self.lsn_header()));
+        Sweep { table, scope, except, headers: self.headers(), dead_letter: None }
+    }
+
     fn headers(&self) -> Vec<(String, String)> {
-        vec![
-            ("postgres-operation".to_owned(), self.operation.to_owned()),
-            ("postgres-table".to_owned(), self.table.name.clone()),
-            ("postgres-lsn".to_owned(), PgLsn::from(self.lsn).to_string()),
-        ]
+        let operation = ("postgres-operation".to_owned(), self.operation.to_owned());
+        vec![operation, self.table_header(), self.lsn_header()]
+    }
+
+    fn table_header(&self) -> (String, String) {
+        ("postgres-table".to_owned(), self.table.name.clone())
+    }
+
+    fn lsn_header(&self) -> (String, String) {
+        ("postgres-lsn".to_owned(), PgLsn::from(self.lsn).to_string())
     }
 }
 
@@ -70,13 +89,20 @@ impl ChangeContext<'_> {
 #[derive(Default)]
 pub(super) struct BatchBuilder {
     pub(super) messages: Vec<SourceMessage>,
+    /// The index of each message's table.
+    pub(super) targets: Vec<usize>,
+    pub(super) sweeps: Vec<Sweep>,
     bytes: usize,
 }
 
 impl BatchBuilder {
+    pub(super) fn is_empty(&self) -> bool {
+        self.messages.is_empty() && self.sweeps.is_empty()
+    }
+
     /// Moves all messages of one change into the batch. Returns false, and moves none, if they do
     /// not fit.
-    pub(super) fn try_append(&mut self, change: &mut Vec<SourceMessage>) -> bool {
+    pub(super) fn try_append(&mut self, table: usize, change: &mut Vec<SourceMessage>) -> bool {
         let bytes = self.bytes + change.iter().map(SourceMessage::size).sum::<usize>();
         if bytes > SOURCE_BYTES_MAX || self.messages.len() + change.len() > SOURCE_MESSAGES_MAX {
             assert!(!self.messages.is_empty(), "one change always fits an empty batch");
@@ -84,6 +110,7 @@ impl BatchBuilder {
         }
         self.bytes = bytes;
         self.messages.append(change);
+        self.targets.resize(self.messages.len(), table);
         true
     }
 }

@@ -1,30 +1,82 @@
 //! The position of a PostgreSQL source, which the node stores with the source's messages.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
+use tokio_postgres::types::PgLsn;
 
 use crate::error::ConnectorError;
 
-/// The maximum number of running transactions that a checkpoint records.
-const RUNNING_MAX: usize = 500;
+/// The id of the table in the option `table`.
+pub(super) const MAIN_TABLE: &str = "";
+/// The maximum number of running transactions that a checkpoint records, for all tables together.
+const RUNNING_MAX: usize = 10_000;
 
 #[derive(Serialize, Deserialize)]
 enum StoredCheckpoint {
-    V1(Checkpoint),
+    /// A source with only [`MAIN_TABLE`]. Earlier releases read it, and skip the newer fields.
+    V1(SingleTable),
+    V2(Checkpoint),
+}
+
+#[derive(Serialize, Deserialize)]
+struct SingleTable {
+    #[serde(flatten)]
+    log: LogPosition,
+    #[serde(flatten)]
+    table: TableProgress,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Checkpoint {
+    pub(super) log: LogPosition,
+    pub(super) tables: BTreeMap<String, TableProgress>,
+    /// The object ids of tables that have yet to leave the source's own publication.
+    pub(super) removed: Vec<u32>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct LogPosition {
     /// Every transaction whose commit record starts before this position has been published. The
     /// slot is never ahead of it.
     pub(super) lsn: u64,
     /// The next transaction, if only a part of it has been published.
-    pub(super) partial: Option<PartialTransaction>,
-    /// The progress of the initial snapshot, until it is complete.
+    partial: Option<PartialTransaction>,
+    /// The history to which the positions refer.
+    pub(super) timeline: Option<Timeline>,
+    /// No published message stems from a commit at or after this position.
+    #[serde(default)]
+    horizon: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Timeline {
+    /// The identifier that a primary shares with its standbys.
+    pub(super) system: u64,
+    pub(super) number: u32,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct TableProgress {
+    /// The progress of the snapshot, until its last row is published.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) snapshot: Option<SnapshotProgress>,
+    /// The position that marks the snapshot's rows, until the topic's older rows are deleted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) load_lsn: Option<u64>,
     /// The transactions that are in both the snapshot and the log, until the log has passed them.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) overlap: Option<SnapshotOverlap>,
-    /// The signature of the table's primary key when the slot was created.
+    /// The signature of the table's primary key when the table was added.
     pub(super) key: Vec<String>,
+    pub(super) identity: Option<TableIdentity>,
+}
+
+/// The object ids of a table, and of the catalog entry that includes it in the publication.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct TableIdentity {
+    pub(super) oid: u32,
+    pub(super) membership: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,49 +108,149 @@ pub(super) struct SnapshotOverlap {
 
 impl Checkpoint {
     pub(super) fn encode(&self) -> Vec<u8> {
-        serde_json::to_vec(&StoredCheckpoint::V1(self.clone())).expect("it can be serialized")
+        let stored = match self.tables.get(MAIN_TABLE) {
+            Some(table) if self.tables.len() == 1 && self.removed.is_empty() => {
+                StoredCheckpoint::V1(SingleTable { log: self.log, table: table.clone() })
+            }
+            _ => StoredCheckpoint::V2(self.clone()),
+        };
+        serde_json::to_vec(&stored).expect("it can be serialized")
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, ConnectorError> {
         match serde_json::from_slice(bytes) {
-            Ok(StoredCheckpoint::V1(checkpoint)) => Ok(checkpoint),
+            Ok(StoredCheckpoint::V1(SingleTable { log, mut table })) => {
+                table.load_lsn = table.load_lsn.or(table.snapshot.is_some().then_some(log.lsn));
+                let tables = BTreeMap::from([(MAIN_TABLE.to_owned(), table)]);
+                Ok(Self { log, tables, removed: Vec::new() })
+            }
+            Ok(StoredCheckpoint::V2(checkpoint)) => Ok(checkpoint),
             Err(_) => Err(ConnectorError::fatal("the checkpoint has an unknown format")),
         }
     }
 
-    /// Records that every transaction that committed before `lsn` has been published.
-    pub(super) fn advance(&mut self, lsn: u64) {
-        self.lsn = self.lsn.max(lsn);
-        self.partial.take_if(|partial| partial.commit_lsn < lsn);
-        self.overlap.take_if(|overlap| overlap.lsn <= lsn);
+    pub(super) fn table_mut(&mut self, id: &str) -> &mut TableProgress {
+        self.tables.get_mut(id).expect("a cursor's checkpoint has all of its tables")
     }
 
-    /// Returns how many changes of a transaction have been published: `u64::MAX` for all.
-    pub(super) fn published_changes(&self, commit_lsn: u64, xid: u32) -> u64 {
-        let is_in_snapshot = self.overlap.as_ref().is_some_and(|it| it.contains(commit_lsn, xid));
-        if commit_lsn < self.lsn || is_in_snapshot {
-            return u64::MAX;
+    /// Records that every transaction that committed before `lsn` has been published.
+    pub(super) fn advance(&mut self, lsn: u64) {
+        self.log.lsn = self.log.lsn.max(lsn);
+        self.log.partial.take_if(|partial| partial.commit_lsn < lsn);
+        for table in self.tables.values_mut() {
+            table.overlap.take_if(|overlap| overlap.lsn <= lsn);
         }
-        let partial = self.partial.filter(|partial| partial.commit_lsn == commit_lsn);
-        partial.map_or(0, |partial| partial.changes)
+    }
+
+    /// Records that the first changes of a transaction have been published.
+    pub(super) fn advance_within(&mut self, transaction: PartialTransaction) {
+        self.log.partial = Some(transaction);
+        self.log.horizon = self.log.horizon.max(transaction.commit_lsn.saturating_add(1));
+    }
+
+    /// Records that a table's snapshot begins or continues, while the log ends at `log_end`.
+    pub(super) fn begin_snapshot(&mut self, id: &str, overlap: SnapshotOverlap, log_end: u64) {
+        self.log.horizon = self.log.horizon.max(log_end);
+        let overlaps = self.tables.values().filter_map(|table| table.overlap.as_ref());
+        let running = overlaps.map(|one| one.running.len()).sum::<usize>() + overlap.running.len();
+        let table = self.table_mut(id);
+        // A resumed snapshot keeps the first overlap: rows published then lack later changes.
+        if table.snapshot.as_ref().is_some_and(|snapshot| snapshot.rows == 0) {
+            // Without an overlap, changes are published although the snapshot has their effect.
+            table.overlap = (running <= RUNNING_MAX).then_some(overlap);
+        }
+    }
+
+    /// Returns whether the last counted change of a transaction, to the table `id`, is published.
+    pub(super) fn has_published(&self, id: &str, change: PartialTransaction, xid: u32) -> bool {
+        let PartialTransaction { commit_lsn, changes } = change;
+        let partial = self.log.partial.filter(|partial| partial.commit_lsn == commit_lsn);
+        commit_lsn < self.log.lsn
+            || partial.is_some_and(|partial| changes <= partial.changes)
+            || self.tables[id].overlap.as_ref().is_some_and(|it| it.contains(commit_lsn, xid))
+    }
+
+    /// Continues on a server's timeline, given the text of its history file. After the fork, the
+    /// same positions hold other transactions, so the checkpoint must not be beyond it.
+    pub(super) fn follow(&mut self, new: Timeline, history: &str) -> Result<(), ConnectorError> {
+        let Some(old) = self.log.timeline.replace(new) else {
+            self.log.horizon = self.log.horizon.max(self.log.lsn);
+            return Ok(());
+        };
+        if old == new {
+            return Ok(());
+        }
+        let fork = history.lines().find_map(|line| {
+            let mut fields = line.split_whitespace();
+            let number = fields.next()?.parse::<u32>().ok()?;
+            let lsn = fields.next()?.parse::<PgLsn>().ok()?;
+            (number == old.number && old.system == new.system).then_some(u64::from(lsn))
+        });
+        let Some(fork) = fork.filter(|fork| *fork >= self.log.horizon) else {
+            return Err(ConnectorError::fatal(
+                "the server lacks transactions that were already published: it is another system, \
+                 was restored, or was promoted while it was behind; delete the connector and \
+                 create it again",
+            ));
+        };
+        self.log.lsn = self.log.lsn.min(fork);
+        for overlap in self.tables.values_mut().filter_map(|table| table.overlap.as_mut()) {
+            overlap.lsn = overlap.lsn.min(fork);
+        }
+        Ok(())
+    }
+}
+
+impl TableProgress {
+    pub(super) fn is_loading(&self) -> bool {
+        self.load_lsn.is_some()
     }
 }
 
 impl SnapshotOverlap {
-    /// Creates the overlap from full transaction ids. With too many running transactions it is not
-    /// recorded, and their changes are published although the snapshot has their effect.
-    pub(super) fn new(lsn: u64, xmax: i64, running: &[i64]) -> Option<Self> {
-        // The log has only the low 32 bits of an id.
-        let ids = running.iter().map(|id| *id as u32);
-        (running.len() <= RUNNING_MAX).then(|| Self {
-            lsn,
-            xmax: xmax as u32,
-            running: ids.collect(),
-        })
+    /// Creates the overlap from full transaction ids. The log has only their low 32 bits.
+    pub(super) fn new(lsn: u64, xmax: i64, running: &[i64]) -> Self {
+        Self { lsn, xmax: xmax as u32, running: running.iter().map(|id| *id as u32).collect() }
     }
 
     fn contains(&self, commit_lsn: u64, xid: u32) -> bool {
         let precedes_xmax = xid.wrapping_sub(self.xmax).cast_signed() < 0;
         commit_lsn < self.lsn && precedes_xmax && !self.running.contains(&xid)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const RELEASED: &[u8] = br#"{"V1":{"lsn":16,"partial":{"commit_lsn":32,"changes":2},
+        "snapshot":null,"overlap":{"lsn":64,"xmax":9,"running":[7]},"key":["id integer"]}}"#;
+
+    #[test]
+    fn released_checkpoint_keeps_its_meaning_and_its_form() {
+        let checkpoint = Checkpoint::decode(RELEASED).expect("a known format");
+        let has = |commit_lsn, changes, xid| {
+            checkpoint.has_published(MAIN_TABLE, PartialTransaction { commit_lsn, changes }, xid)
+        };
+        assert_eq!([has(15, 1, 9), has(32, 2, 9), has(48, 1, 8)], [true; 3]);
+        assert_eq!([has(16, 1, 9), has(32, 3, 9), has(48, 1, 7)], [false; 3]);
+        assert!(checkpoint.encode().starts_with(br#"{"V1":{"lsn":16,"partial":{"#));
+        assert_eq!(Checkpoint::decode(&checkpoint.encode()), Ok(checkpoint));
+    }
+
+    #[test]
+    fn promotion_is_followed_unless_it_lost_a_published_change() {
+        let mut checkpoint = Checkpoint::default();
+        checkpoint.follow(Timeline { system: 1, number: 1 }, "").expect("the first timeline");
+        checkpoint.advance_within(PartialTransaction { commit_lsn: 0x20, changes: 1 });
+        checkpoint.advance(0x50);
+        let follow = |system: u64, history: &str| {
+            let mut moved = checkpoint.clone();
+            moved.follow(Timeline { system, number: 3 }, history).ok().map(|()| moved.log.lsn)
+        };
+        assert_eq!(follow(1, "1\t0/60\treason\n\n2\t0/70\treason"), Some(0x50));
+        assert_eq!(follow(1, "1\t0/30\treason"), Some(0x30));
+        assert_eq!(follow(1, "1\t0/20\treason"), None);
+        assert_eq!(follow(2, "1\t0/60\treason"), None);
     }
 }

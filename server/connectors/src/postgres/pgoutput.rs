@@ -87,6 +87,17 @@ pub fn parse(bytes: &[u8]) -> Result<Record<'_>, MalformedRecord> {
     if input.0.is_empty() { Ok(record) } else { Err(MalformedRecord("trailing bytes")) }
 }
 
+/// Returns the object ids of the tables that a change or a truncation concerns. The start of a
+/// change is enough.
+pub(super) fn changed_relations(bytes: &[u8]) -> Result<Vec<u32>, MalformedRecord> {
+    let mut input = Input(bytes);
+    if input.byte()? != b'T' {
+        return Ok(vec![input.u32()?]);
+    }
+    let (count, _options) = (input.u32()?, input.byte()?);
+    (0..count).map(|_| input.u32()).collect()
+}
+
 /// The bytes that are still to be parsed.
 struct Input<'a>(&'a [u8]);
 

@@ -5,6 +5,7 @@
 
 use tokio_postgres::error::SqlState;
 
+use super::published_table::PublishedTable;
 use super::session::{Session, timed};
 use super::table::{Table, quote};
 use crate::error::ConnectorError;
@@ -27,18 +28,31 @@ const STATE: &str = "SELECT p.pubinsert OR p.pubupdate OR p.pubdelete, \
 /// Finds the published table or partition with the worst replica identity. It reads only the
 /// catalog, whereas `pg_partition_tree` would lock every partition.
 const WORST_IDENTITY: &str = "WITH RECURSIVE tree AS (\
-    SELECT r.prrelid AS oid FROM pg_publication_rel r JOIN pg_publication p ON p.oid = r.prpubid \
+    SELECT r.prrelid AS oid, r.prrelid AS root \
+    FROM pg_publication_rel r JOIN pg_publication p ON p.oid = r.prpubid \
     WHERE p.pubname = $1::name UNION ALL \
-    SELECT c.oid FROM tree JOIN pg_inherits h ON h.inhparent = tree.oid \
+    SELECT c.oid, tree.root FROM tree JOIN pg_inherits h ON h.inhparent = tree.oid \
     JOIN pg_class c ON c.oid = h.inhrelid AND c.relispartition) \
     SELECT c.oid::regclass::text, c.relreplident <> 'f' AND i.indexrelid IS NULL, \
     c.relreplident = 'f' AND EXISTS (SELECT FROM pg_attribute a \
         WHERE a.attrelid = c.oid AND a.attgenerated = 'v' AND NOT a.attisdropped), \
-    coalesce(NOT i.indisprimary, false) \
+    coalesce(NOT i.indisprimary, false), tree.root \
     FROM tree JOIN pg_class c ON c.oid = tree.oid AND c.relkind = 'r' AND c.relpersistence = 'p' \
     LEFT JOIN pg_index i ON i.indrelid = c.oid AND i.indisvalid AND i.indimmediate \
     AND CASE c.relreplident WHEN 'd' THEN i.indisprimary WHEN 'i' THEN i.indisreplident END \
     ORDER BY 2 DESC, 3 DESC, 4 DESC LIMIT 1";
+
+const MEMBERS: &str = "SELECT ARRAY(SELECT r.prrelid FROM pg_publication_rel r \
+    JOIN pg_publication p ON p.oid = r.prpubid WHERE p.pubname = $1::name)";
+
+/// The log names only the topmost published table of a row.
+const HAS_NESTED_MEMBERS: &str = "SELECT EXISTS (SELECT FROM pg_publication p \
+    JOIN pg_publication_rel r ON r.prpubid = p.oid CROSS JOIN pg_partition_ancestors(r.prrelid) a \
+    JOIN pg_publication_rel above ON above.prpubid = p.oid AND above.prrelid = a.relid \
+    WHERE p.pubname = $1::name AND above.oid <> r.oid)";
+
+const REMOVE: &str =
+    "SELECT format('ALTER PUBLICATION %I DROP TABLE ONLY %s', $1, $2::oid::regclass)";
 
 const WITHDRAW: &str = "SELECT format($$ALTER PUBLICATION %1$I SET (publish = ''); \
     COMMENT ON PUBLICATION %1$I IS %2$L$$, $1, $2)";
@@ -67,29 +81,59 @@ enum BadIdentity {
 }
 
 impl Publication<'_> {
-    /// Creates the publication, unless the table's writes would then fail. After an error, the
-    /// caller drops the session, which rolls the transaction back.
-    pub(super) async fn create(
+    /// Creates the publication or adds tables to it, unless their writes would then fail. After an
+    /// error, the caller drops the session, which rolls the transaction back.
+    pub(super) async fn include(
         &self,
         session: &Session,
-        table: &Table,
+        tables: &[PublishedTable],
     ) -> Result<(), ConnectorError> {
-        let mut options = vec!["publish_via_partition_root = true"];
-        if session.query_value::<bool>(IS_VERSION_18, &[]).await? {
-            options.push(WITH_GENERATED);
+        let (name, members) = (quote(self.0), self.members(session).await?);
+        session.run(BEGIN).await?;
+        if session.query(STATE, &[self.0]).await?.is_empty() {
+            let mut options = vec!["publish_via_partition_root = true"];
+            if session.query_value::<bool>(IS_VERSION_18, &[]).await? {
+                options.push(WITH_GENERATED);
+            }
+            let create = format!("CREATE PUBLICATION {name} WITH ({})", options.join(", "));
+            session.run(&create).await?;
         }
-        let (name, rows, options) = (quote(self.0), table.own_rows(), options.join(", "));
-        let create = format!("CREATE PUBLICATION {name} FOR TABLE {rows} WITH ({options})");
-        session.run(&format!("{BEGIN}; {create}")).await?;
-        if let Some(problem) = self.bad_identity(session).await? {
+        for PublishedTable { table, .. } in tables {
+            if !members.contains(&table.oid) {
+                let add = format!("ALTER PUBLICATION {name} ADD TABLE {}", table.own_rows());
+                session.run(&add).await?;
+            }
+        }
+        if let Some((_, problem)) = self.bad_identity(session).await? {
             return Err(ConnectorError::fatal(problem.to_string()));
         }
-        probe_writes(session, table).await?;
+        if session.query_value::<bool>(HAS_NESTED_MEMBERS, &[self.0]).await? {
+            let reason = "a source cannot have both a table and one of its partitions";
+            return Err(ConnectorError::fatal(reason));
+        }
+        for PublishedTable { table, .. } in tables {
+            probe_writes(session, table).await?;
+        }
         session.run("COMMIT").await
     }
 
-    /// Adapts the publication to the table as it is now. If the table's writes would fail anyway,
-    /// turns the publication off. Returns the reason why it is off.
+    /// Returns the object ids of the tables that were added to the publication.
+    pub(super) async fn members(&self, session: &Session) -> Result<Vec<u32>, ConnectorError> {
+        session.query_value(MEMBERS, &[self.0]).await
+    }
+
+    /// Removes a table, if the publication has it.
+    pub(super) async fn remove(&self, session: &Session, oid: u32) -> Result<(), ConnectorError> {
+        if !self.members(session).await?.contains(&oid) {
+            return Ok(());
+        }
+        let remove: String = session.query_value(REMOVE, &[self.0, &oid.to_string()]).await?;
+        session.run(&format!("{BEGIN}; {remove}; COMMIT")).await
+    }
+
+    /// Adapts the publication to the tables as they are now. If a table's writes would fail anyway,
+    /// removes it and fails, or turns the publication off if it has no other table. Returns the
+    /// reason why it is off.
     pub(super) async fn repair(&self, session: &Session) -> Result<Option<String>, ConnectorError> {
         let Some(state) = session.query(STATE, &[self.0]).await?.pop() else { return Ok(None) };
         let (is_on, comment): (bool, Option<String>) = (state.try_get(0)?, state.try_get(1)?);
@@ -104,8 +148,17 @@ impl Publication<'_> {
         }
         let reason = match self.bad_identity(session).await? {
             None if !has_table => "the table was dropped, or left the publication".to_owned(),
-            None | Some(BadIdentity::OtherIndex(_)) => return Ok(None),
-            Some(problem) => problem.to_string(),
+            None | Some((_, BadIdentity::OtherIndex(_))) => return Ok(None),
+            Some((root, problem)) => {
+                if self.members(session).await?.len() > 1 {
+                    self.remove(session, root).await?;
+                    return Err(ConnectorError::fatal(format!(
+                        "stopped publishing a table: {problem}; remove it from the connector, and \
+                         add it again once it is corrected"
+                    )));
+                }
+                problem.to_string()
+            }
         };
         // The comment keeps the reason for whichever node runs the connector next.
         let withdraw: String = session.query_value(WITHDRAW, &[self.0, &reason]).await?;
@@ -113,15 +166,19 @@ impl Publication<'_> {
         Ok(Some(reason))
     }
 
-    async fn bad_identity(&self, session: &Session) -> Result<Option<BadIdentity>, ConnectorError> {
+    /// Returns the worst problem, with the object id of the member that has it.
+    async fn bad_identity(
+        &self,
+        session: &Session,
+    ) -> Result<Option<(u32, BadIdentity)>, ConnectorError> {
         let Some(row) = session.query(WORST_IDENTITY, &[self.0]).await?.pop() else {
             return Ok(None);
         };
-        let table = row.try_get(0)?;
+        let (table, root): (String, u32) = (row.try_get(0)?, row.try_get(4)?);
         Ok(match (row.try_get(1)?, row.try_get(2)?, row.try_get(3)?) {
-            (true, _, _) => Some(BadIdentity::Missing(table)),
-            (_, true, _) => Some(BadIdentity::VirtualColumn(table)),
-            (_, _, true) => Some(BadIdentity::OtherIndex(table)),
+            (true, _, _) => Some((root, BadIdentity::Missing(table))),
+            (_, true, _) => Some((root, BadIdentity::VirtualColumn(table))),
+            (_, _, true) => Some((root, BadIdentity::OtherIndex(table))),
             (false, false, false) => None,
         })
     }
@@ -135,6 +192,6 @@ async fn probe_writes(session: &Session, table: &Table) -> Result<(), ConnectorE
     match timed(session.client.batch_execute(&probe)).await? {
         Err(error) if error.code() != Some(&SqlState::INSUFFICIENT_PRIVILEGE) => Err(error.into()),
         // An owner may have revoked its own DELETE.
-        Ok(()) | Err(_) => session.run("ROLLBACK TO probe").await,
+        Ok(()) | Err(_) => session.run("ROLLBACK TO probe; RELEASE probe").await,
     }
 }

@@ -1,35 +1,35 @@
 //! Connections to PostgreSQL, their timeouts, and the classification of their errors.
 
 use std::error::Error;
-use std::sync::Arc;
+use std::fmt;
 use std::time::Duration;
-use std::{fmt, io};
 
 use bytes::BytesMut;
-use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
 use tokio_postgres::config::SslMode;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{FromSql, IsNull, ToSql, Type, to_sql_checked};
 use tokio_postgres::{Client, Config, NoTls, Row};
-use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
 
+use super::transport::{CONNECT_TIMEOUT, Endpoint, tls_attempts};
 use super::url::PostgresUrl;
 use crate::environment::Environment;
 use crate::error::{ConnectorError, root_cause};
-use crate::secrets::SecretName;
-use crate::tls::{self, CaPem};
+use crate::secrets::{Secret, SecretName};
+use crate::tls::CaPem;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The head start of each host over the next one. A silent host delays the others no longer.
+const HOST_DELAY: Duration = Duration::from_millis(250);
+/// The time between the queries of [`Session::wait_until`].
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The time to wait for an answer. It exceeds the server's `statement_timeout` below.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(70);
-/// The `SSLRequest` message: its length and its code.
-const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
+const ROLE: &str = "SELECT pg_is_in_recovery(), current_setting('transaction_read_only')::bool";
 /// Fixes the text form of values, and makes commits durable before they are reported.
-const SETTINGS: &str = "SET DateStyle = 'ISO, YMD'; SET TimeZone = 'UTC'; \
+pub(super) const SETTINGS: &str = "SET DateStyle = 'ISO, YMD'; SET TimeZone = 'UTC'; \
     SET IntervalStyle = 'postgres'; SET extra_float_digits = 3; SET bytea_output = 'hex'; \
     SET statement_timeout = '60s'; SET idle_in_transaction_session_timeout = '10min'; \
     SELECT set_config('synchronous_commit', 'on', false) \
@@ -47,6 +47,7 @@ pub(super) struct Database {
 /// An open connection. Dropping it closes the socket, also during a statement.
 pub(super) struct Session {
     pub(super) client: Client,
+    pub(super) endpoint: Endpoint,
     driver: JoinHandle<()>,
 }
 
@@ -57,62 +58,83 @@ impl Drop for Session {
 }
 
 impl Database {
-    /// Opens a session, if the destination is allowed.
+    /// Opens a session on the first host that is a primary, if all hosts are allowed.
     pub(super) async fn connect(&self) -> Result<Session, ConnectorError> {
-        self.environment.allow_list.check(&self.url.destination)?;
+        let file = self.url.read_ca_file(&self.environment).await?;
+        let tls = tls_attempts(self.url.ssl_mode, file.as_ref().or(self.ca_pem.as_ref())).await?;
+        let (mut attempts, mut delay) = (FuturesUnordered::new(), Duration::ZERO);
+        for host in self.url.hosts() {
+            self.environment.allow_list.check(host)?;
+            let endpoints = tls.iter().map(|tls| Endpoint::new(host.clone(), tls.clone()));
+            attempts.push(self.try_host(endpoints.collect(), delay));
+            delay += HOST_DELAY;
+        }
+        let mut errors: Vec<ConnectorError> = Vec::new();
+        while let Some(result) = attempts.next().await {
+            match result {
+                Ok(session) => return Ok(session),
+                Err(more) => errors.extend(more),
+            }
+        }
+        errors.dedup();
+        let reason = errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
+        match errors.iter().all(|error| matches!(error, ConnectorError::Fatal { .. })) {
+            true => Err(ConnectorError::fatal(reason)),
+            false => Err(ConnectorError::retryable(reason)),
+        }
+    }
+
+    /// Opens a session on one server, if that is a primary.
+    pub(super) async fn connect_to(&self, endpoint: &Endpoint) -> Result<Session, ConnectorError> {
         let mut config = Config::new();
         // TLS is negotiated before the library gets the stream.
         config.user(&self.url.user).dbname(&self.url.database).ssl_mode(SslMode::Disable);
         config.application_name(&self.application_name);
-        if let Some(name) = &self.password_secret {
-            config.password(self.environment.secrets.read(name).await?.expose());
+        if let Some(password) = self.password().await? {
+            config.password(password.expose());
         }
-        let session = tokio::time::timeout(CONNECT_TIMEOUT, self.open(&config)).await;
-        let session = session.map_err(|_| self.unreachable(&io::ErrorKind::TimedOut.into()))??;
+        let session = timeout(CONNECT_TIMEOUT, Session::start(&config, endpoint.clone())).await;
+        let session = session.map_err(|_| endpoint.unreachable("timed out"))??;
+        let role = session.query_one(ROLE, &[]).await?;
+        let (is_standby, is_read_only): (bool, bool) = (role.try_get(0)?, role.try_get(1)?);
+        if is_standby || (is_read_only && self.url.needs_writes) {
+            return Err(endpoint.unreachable("the server is a standby, or read-only"));
+        }
         session.run(SETTINGS).await?;
         Ok(session)
     }
 
-    async fn open(&self, config: &Config) -> Result<Session, ConnectorError> {
-        let destination = &self.url.destination;
-        let socket = TcpStream::connect((destination.host(), destination.port())).await;
-        let socket = socket.map_err(|error| self.unreachable(&error))?;
-        socket.set_nodelay(true).map_err(|error| self.unreachable(&error))?;
-        if !self.url.uses_tls {
-            return Session::start(config, socket).await;
-        }
-        let stream = self.negotiate_tls(socket).await.map_err(|error| self.unreachable(&error))?;
-        Session::start(config, stream).await
+    pub(super) async fn password(&self) -> Result<Option<Secret>, ConnectorError> {
+        let Some(name) = &self.password_secret else { return Ok(None) };
+        Ok(Some(self.environment.secrets.read(name).await?))
     }
 
-    async fn negotiate_tls(&self, mut socket: TcpStream) -> io::Result<TlsStream<TcpStream>> {
-        socket.write_all(&SSL_REQUEST).await?;
-        if socket.read_u8().await? != b'S' {
-            let reason = "the server does not offer TLS; enable it, or use sslmode=disable";
-            return Err(io::Error::other(reason));
+    async fn try_host(
+        &self,
+        endpoints: Vec<Endpoint>,
+        delay: Duration,
+    ) -> Result<Session, Vec<ConnectorError>> {
+        sleep(delay).await;
+        let mut errors = Vec::new();
+        for endpoint in endpoints {
+            match self.connect_to(&endpoint).await {
+                Ok(session) => return Ok(session),
+                Err(error) => errors.push(error),
+            }
         }
-        let name = ServerName::try_from(self.url.destination.host().to_owned());
-        let config = tls::client_config(self.ca_pem.as_ref()).await;
-        TlsConnector::from(Arc::new(config)).connect(name.map_err(io::Error::other)?, socket).await
-    }
-
-    fn unreachable(&self, error: &io::Error) -> ConnectorError {
-        let destination = &self.url.destination;
-        ConnectorError::retryable(format!("cannot connect to PostgreSQL at {destination}: {error}"))
+        Err(errors)
     }
 }
 
 impl Session {
-    async fn start<S>(config: &Config, stream: S) -> Result<Self, ConnectorError>
-    where
-        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    {
-        let (client, mut connection) = config.connect_raw(stream, NoTls).await?;
+    async fn start(config: &Config, mut endpoint: Endpoint) -> Result<Self, ConnectorError> {
+        let socket = endpoint.open().await?;
+        let (client, mut connection) = config.connect_raw(socket, NoTls).await?;
         // Awaiting the connection itself would log notices, which may quote rows.
         let driver = tokio::spawn(async move {
             while let Some(Ok(_)) = std::future::poll_fn(|cx| connection.poll_message(cx)).await {}
         });
-        Ok(Self { client, driver })
+        Ok(Self { client, endpoint, driver })
     }
 
     /// Runs statements that have no parameters.
@@ -150,6 +172,23 @@ impl Session {
     ) -> Result<T, ConnectorError> {
         Ok(self.query_one(sql, parameters).await?.try_get(0)?)
     }
+
+    /// Repeats a query until it returns true. Returns false if that takes longer than `limit`.
+    pub(super) async fn wait_until(
+        &self,
+        condition: &str,
+        parameter: &str,
+        limit: Duration,
+    ) -> Result<bool, ConnectorError> {
+        let start = Instant::now();
+        while !self.query_value::<bool>(condition, &[parameter]).await? {
+            if start.elapsed() >= limit {
+                return Ok(false);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(true)
+    }
 }
 
 /// Waits for an answer of the server for at most [`ANSWER_TIMEOUT`].
@@ -162,42 +201,49 @@ pub(super) async fn timed_for<T>(
     limit: Duration,
     answer: impl Future<Output = T>,
 ) -> Result<T, ConnectorError> {
-    tokio::time::timeout(limit, answer).await.map_err(|_| {
+    timeout(limit, answer).await.map_err(|_| {
         ConnectorError::retryable(format!("PostgreSQL did not answer in {} s", limit.as_secs()))
     })
 }
 
 /// Returns whether the values of a row caused an error, so that other rows can still be written.
 pub(super) fn is_row_error(error: &tokio_postgres::Error) -> bool {
+    error.code().map(SqlState::code).is_some_and(is_row_code)
+}
+
+fn is_row_code(code: &str) -> bool {
     // Cardinality, data, constraint, trigger, view check, size limit and PL/pgSQL errors. Some
     // types, such as tsquery, report an invalid value as a syntax error.
     const PREFIXES: [&str; 8] = ["21", "22", "23", "27", "44", "54", "P0", "42601"];
     // PostgreSQL's own classes start with one of these. Any other code comes from a trigger.
     const OWN_PREFIXES: [&str; 10] = ["0", "2", "3", "4", "5", "72", "F0", "HV", "P0", "XX"];
-    let Some(code) = error.code().map(SqlState::code) else { return false };
     let has_prefix = |prefixes: &[&str]| prefixes.iter().any(|start| code.starts_with(start));
     has_prefix(&PREFIXES) || !has_prefix(&OWN_PREFIXES)
 }
 
 impl From<tokio_postgres::Error> for ConnectorError {
     fn from(error: tokio_postgres::Error) -> Self {
-        // Unsupported feature, unknown database or schema, missing object or privilege, and an
-        // object in the wrong state.
-        const FATAL_PREFIXES: [&str; 5] = ["0A", "3D", "3F", "42", "55000"];
-        let Some(report) = error.as_db_error() else {
-            return Self::retryable(format!("PostgreSQL connection: {}", root_cause(&error)));
-        };
-        let code = report.code().code();
-        if is_row_error(&error) {
-            // The message may quote a row.
-            return Self::fatal(format!("PostgreSQL reported SQLSTATE {code}; see its log"));
+        match error.as_db_error() {
+            Some(report) => server_error(report.code().code(), report.message()),
+            None => Self::retryable(format!("PostgreSQL connection: {}", root_cause(&error))),
         }
-        let reason = format!("PostgreSQL: {} (SQLSTATE {code})", report.message());
-        if FATAL_PREFIXES.iter().any(|start| code.starts_with(start)) {
-            return Self::fatal(reason);
-        }
-        Self::retryable(reason)
     }
+}
+
+/// Classifies an error that the server reported, by its SQLSTATE.
+pub(super) fn server_error(code: &str, message: &str) -> ConnectorError {
+    // Unsupported feature, unknown database or schema, missing object or privilege, and an object
+    // in the wrong state.
+    const FATAL_PREFIXES: [&str; 5] = ["0A", "3D", "3F", "42", "55000"];
+    if is_row_code(code) {
+        // The message may quote a row.
+        return ConnectorError::fatal(format!("PostgreSQL reported SQLSTATE {code}; see its log"));
+    }
+    let reason = format!("PostgreSQL: {message} (SQLSTATE {code})");
+    if FATAL_PREFIXES.iter().any(|start| code.starts_with(start)) {
+        return ConnectorError::fatal(reason);
+    }
+    ConnectorError::retryable(reason)
 }
 
 /// A bound parameter of type `text`. The library logs parameters, so `Debug` omits the value.

@@ -1,12 +1,14 @@
-//! The replication slot and the publication of a source. Both have the same name.
+//! The replication slot of a source. A publication that the source creates has the same name.
 
 use std::time::Duration;
 
 use tokio_postgres::types::PgLsn;
 
 use super::publication::Publication;
+use super::published_table::{PublishedTable, identify};
+use super::replication::Replication;
 use super::session::{Session, timed_for};
-use super::table::{IDENTIFIER_BYTES_MAX, Table, quote};
+use super::table::{IDENTIFIER_BYTES_MAX, Identifier, quote};
 use crate::connector::ConnectorIdentity;
 use crate::error::ConnectorError;
 
@@ -15,12 +17,32 @@ const DROP_ATTEMPTS_MAX: u32 = 50;
 const DROP_BACKOFF: Duration = Duration::from_millis(100);
 const DROP_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// The wait for another session to release the slot, before the status says so.
+const RELEASE_WAIT: Duration = Duration::from_secs(2);
+
+/// `to_jsonb` reads the columns that older versions lack.
 const STATUS: &str = "SELECT pg_current_wal_flush_lsn(), s.slot_name IS NOT NULL, \
-    s.confirmed_flush_lsn, coalesce(s.wal_status = 'lost', false), \
-    EXISTS (SELECT FROM pg_publication p JOIN pg_publication_rel r ON r.prpubid = p.oid \
-            WHERE p.pubname = $1::name AND r.prrelid = to_regclass($2) \
-            AND (p.pubinsert OR p.pubupdate OR p.pubdelete)) \
+    s.confirmed_flush_lsn, coalesce(to_jsonb(s) ->> 'invalidation_reason', \
+        CASE s.wal_status WHEN 'lost' THEN 'wal_removed' END), \
+    EXISTS (SELECT FROM pg_publication WHERE pubname = $2::name), \
+    coalesce(to_jsonb(s) ->> 'failover' = 'false', false), \
+    strpos(current_setting('synchronous_standby_names'), '*') > 0 \
     FROM (SELECT) one LEFT JOIN pg_replication_slots s ON s.slot_name = $1::name";
+
+/// Since version 17, standbys can keep a copy of a slot.
+const IS_VERSION_17: &str = "SELECT current_setting('server_version_num')::int >= 170000";
+
+/// Ends the stream of an earlier instance of the source, whose node may be gone.
+const EVICT: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_replication_slots s \
+    JOIN pg_stat_activity a ON a.pid = s.active_pid WHERE s.slot_name = $1::name \
+    AND a.application_name = current_setting('application_name') AND a.usename = session_user";
+
+const IS_RELEASED: &str =
+    "SELECT NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1::name AND active)";
+
+const IS_DECODING: &str = "SELECT EXISTS (SELECT FROM pg_replication_slots s \
+    JOIN pg_stat_activity a ON a.pid = s.active_pid WHERE s.slot_name = $1::name \
+    AND coalesce(a.wait_event_type, '') NOT IN ('Client', 'Activity'))";
 
 const ADVANCE: &str = "SELECT pg_replication_slot_advance(slot_name, $2::pg_lsn)::text \
     FROM pg_replication_slots WHERE slot_name = $1::name AND confirmed_flush_lsn < $2::pg_lsn";
@@ -39,64 +61,101 @@ const LAG: &str = "SELECT (SELECT (pg_current_wal_flush_lsn() - confirmed_flush_
 
 pub(super) struct Slot {
     pub(super) name: String,
+    /// The publication that the user manages, if the source has none of its own.
+    given_publication: Option<Identifier>,
+}
+
+/// The facts about a server and its slot that a reader acts on.
+#[derive(Clone, Copy)]
+pub(super) struct ServerState {
+    pub(super) log_end: u64,
+    /// The slot's position, or zero until its creation is complete.
+    pub(super) confirmed: u64,
+    /// Whether any replication client that reports a position counts as a synchronous standby.
+    pub(super) awaits_any_standby: bool,
+    /// Whether the slot could be a failover slot, but is none.
+    lacks_failover: bool,
 }
 
 struct SlotStatus {
-    log_end: u64,
+    server: ServerState,
     exists: bool,
-    /// The slot's position, once its creation is complete.
-    confirmed: Option<u64>,
-    is_lost: bool,
-    publishes_table: bool,
+    invalidation: Option<String>,
+    has_publication: bool,
 }
 
 impl Slot {
     /// Names the slot `sprawl_NAME_ID`, with the characters that PostgreSQL allows.
-    pub(super) fn new(identity: &ConnectorIdentity) -> Self {
+    pub(super) fn new(identity: &ConnectorIdentity, given_publication: Option<Identifier>) -> Self {
         let allowed =
             |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '_' };
         let suffix = format!("_{:016x}", identity.id);
         let mut name: String =
             "sprawl_".chars().chain(identity.name.chars().map(allowed)).collect();
         name.truncate(IDENTIFIER_BYTES_MAX - suffix.len());
-        Self { name: name + &suffix }
+        Self { name: name + &suffix, given_publication }
     }
 
-    /// Creates the publication and the slot unless an earlier attempt did. Returns the position at
-    /// which the slot's changes begin.
-    pub(super) async fn create(
+    pub(super) fn publication(&self) -> &str {
+        self.given_publication.as_ref().map_or(self.name.as_str(), Identifier::as_str)
+    }
+
+    pub(super) fn owns_publication(&self) -> bool {
+        self.given_publication.is_none()
+    }
+
+    /// Checks the server, and creates the source's own publication unless an earlier attempt did.
+    pub(super) async fn prepare(
         &self,
         session: &Session,
-        table: &Table,
-    ) -> Result<u64, ConnectorError> {
+        tables: &[PublishedTable],
+    ) -> Result<(), ConnectorError> {
         let level: String = session.query_value("SELECT current_setting('wal_level')", &[]).await?;
         if level != "logical" {
             let reason = format!("PostgreSQL has wal_level = {level}; set it to logical");
             return Err(ConnectorError::fatal(reason));
         }
-        let status = self.status(session, table).await?;
+        let exists = self.status(session).await?.has_publication;
+        if !self.owns_publication() {
+            let missing = format!("publication \"{}\" does not exist", self.publication());
+            return if exists { Ok(()) } else { Err(ConnectorError::fatal(missing)) };
+        }
         // The slot can only decode changes that were made while the publication existed.
-        if !status.publishes_table {
+        if !exists || identify(session, &self.name, tables).await?.contains(&None) {
             self.drop_all(session).await?;
-            Publication(&self.name).create(session, table).await?;
-        } else if let Some(confirmed) = status.confirmed {
-            return Ok(confirmed);
+            Publication(&self.name).include(session, tables).await?;
+        }
+        Ok(())
+    }
+
+    /// Creates the slot unless an earlier attempt did. Returns the position of its first change.
+    pub(super) async fn create(&self, session: &Session) -> Result<u64, ConnectorError> {
+        let status = self.status(session).await?;
+        if status.server.confirmed > 0 {
+            return Ok(status.server.confirmed);
         } else if status.exists {
             return Err(ConnectorError::retryable("the replication slot is still being created"));
         }
-        let create = "SELECT lsn FROM pg_create_logical_replication_slot($1::name, 'pgoutput')";
-        let created = session.query_value::<PgLsn>(create, &[&self.name]).await;
+        let has_failover: bool = session.query_value(IS_VERSION_17, &[]).await?;
+        let create = format!(
+            "SELECT lsn FROM pg_create_logical_replication_slot($1::name, 'pgoutput'{})",
+            if has_failover { ", failover => true" } else { "" }
+        );
+        let created = session.query_value::<PgLsn>(&create, &[&self.name]).await;
         if matches!(created, Err(ConnectorError::Fatal { .. }))
-            && !self.status(session, table).await?.exists
+            && !self.status(session).await?.exists
         {
             self.drop_publication(session).await?;
         }
         Ok(created?.into())
     }
 
-    /// Keeps the table writable, and drops a slot that can never be read again: it would retain the
+    /// Keeps tables writable, and drops a slot that can never be read again: it would retain the
     /// log until the server's disk is full. Fails if the publication had to be turned off.
     pub(super) async fn protect(&self, session: &Session) -> Result<(), ConnectorError> {
+        if !self.owns_publication() {
+            return Ok(());
+        }
         let ended = Publication(&self.name).repair(session).await?;
         if ended.is_some() || session.query_value::<bool>(IS_ORPHAN, &[&self.name]).await? {
             self.drop_slot(session).await?;
@@ -108,32 +167,67 @@ impl Slot {
         )))
     }
 
-    /// Checks that the slot still has every change after `lsn`. Returns the end of the log.
+    /// Checks that the slot and its publication can still be read.
+    pub(super) async fn verify_exists(
+        &self,
+        session: &Session,
+    ) -> Result<ServerState, ConnectorError> {
+        let status = self.status(session).await?;
+        match status.invalidation.as_deref() {
+            _ if !status.has_publication => Err(self.gap("has no publication any more")),
+            _ if !status.exists => Err(self.gap("does not exist")),
+            Some("wal_removed") => Err(self.gap("has exceeded max_slot_wal_keep_size")),
+            Some(reason) => Err(self.gap(&format!("was invalidated ({reason})"))),
+            None => Ok(status.server),
+        }
+    }
+
+    /// Checks that the slot still has every change after `lsn`.
     pub(super) async fn verify(
         &self,
         session: &Session,
-        table: &Table,
         lsn: u64,
-    ) -> Result<u64, ConnectorError> {
-        let status = self.status(session, table).await?;
-        let problem = if !status.publishes_table {
-            "has no publication of the table any more"
-        } else if !status.exists {
-            "does not exist"
-        } else if status.is_lost {
-            "has exceeded max_slot_wal_keep_size"
-        } else if status.confirmed.is_none_or(|confirmed| confirmed > lsn) {
-            "was advanced or created again by another client"
-        } else if status.log_end < lsn {
-            "belongs to a database that was restored to an earlier time"
+    ) -> Result<ServerState, ConnectorError> {
+        let server = self.verify_exists(session).await?;
+        if !(1..=lsn).contains(&server.confirmed) {
+            Err(self.gap("was advanced or created again by another client"))
+        } else if server.log_end < lsn {
+            Err(self.gap("belongs to a database that was restored to an earlier time"))
         } else {
-            return Ok(status.log_end);
-        };
-        Err(ConnectorError::fatal(format!(
-            "replication slot \"{}\" {problem}, so changes may be missing; delete the connector \
-             and create it again",
-            self.name
-        )))
+            Ok(server)
+        }
+    }
+
+    /// Frees the slot from an earlier instance of this source. Other clients are left alone.
+    pub(super) async fn evict_predecessor(&self, session: &Session) -> Result<(), ConnectorError> {
+        session.query(EVICT, &[&self.name]).await?;
+        match session.wait_until(IS_RELEASED, &self.name, RELEASE_WAIT).await? {
+            true => Ok(()),
+            false => Err(self.in_use()),
+        }
+    }
+
+    /// Starts the stream of the transactions that commit at or after `lsn`.
+    pub(super) async fn start(
+        &self,
+        replication: &mut Replication,
+        server: ServerState,
+        lsn: u64,
+    ) -> Result<(), ConnectorError> {
+        let (name, lsn) = (quote(&self.name), PgLsn::from(lsn));
+        // An earlier release created the slot.
+        if server.lacks_failover {
+            replication.command(&format!("ALTER_REPLICATION_SLOT {name} (FAILOVER true)")).await?;
+        }
+        let publication = quote(self.publication()).replace('\'', "''");
+        let options = format!("proto_version '1', publication_names '{publication}'");
+        let start = format!("START_REPLICATION SLOT {name} LOGICAL {lsn} ({options})");
+        replication.command(&start).await.map(drop)
+    }
+
+    /// Returns whether the process that streams the slot is at work, and not waiting.
+    pub(super) async fn is_decoding(&self, session: &Session) -> Result<bool, ConnectorError> {
+        session.query_value(IS_DECODING, &[&self.name]).await
     }
 
     /// Returns the size of the log after the slot's position, if the slot exists.
@@ -147,7 +241,7 @@ impl Slot {
         session.query(ADVANCE, &[&self.name, &PgLsn::from(lsn).to_string()]).await.map(drop)
     }
 
-    /// Drops the slot and the publication, if they exist.
+    /// Drops the slot and the source's own publication, if they exist.
     pub(super) async fn drop_all(&self, session: &Session) -> Result<(), ConnectorError> {
         self.drop_slot(session).await?;
         self.drop_publication(session).await
@@ -166,19 +260,36 @@ impl Slot {
                 }
                 tokio::time::sleep(DROP_BACKOFF).await;
             }
-            Err(ConnectorError::retryable(format!("replication slot \"{}\" is in use", self.name)))
+            Err(self.in_use())
         };
         timed_for(DROP_TIMEOUT, attempts).await?
     }
 
-    async fn status(&self, session: &Session, table: &Table) -> Result<SlotStatus, ConnectorError> {
-        let row = session.query_one(STATUS, &[&self.name, &table.quoted]).await?;
-        Ok(SlotStatus {
+    async fn status(&self, session: &Session) -> Result<SlotStatus, ConnectorError> {
+        let row = session.query_one(STATUS, &[&self.name, self.publication()]).await?;
+        let server = ServerState {
             log_end: row.try_get::<_, PgLsn>(0)?.into(),
+            confirmed: row.try_get::<_, Option<PgLsn>>(2)?.map_or(0, u64::from),
+            awaits_any_standby: row.try_get(6)?,
+            lacks_failover: row.try_get(5)?,
+        };
+        Ok(SlotStatus {
+            server,
             exists: row.try_get(1)?,
-            confirmed: row.try_get::<_, Option<PgLsn>>(2)?.map(u64::from),
-            is_lost: row.try_get(3)?,
-            publishes_table: row.try_get(4)?,
+            invalidation: row.try_get(3)?,
+            has_publication: row.try_get(4)?,
         })
+    }
+
+    fn in_use(&self) -> ConnectorError {
+        ConnectorError::retryable(format!("replication slot \"{}\" is in use", self.name))
+    }
+
+    fn gap(&self, problem: &str) -> ConnectorError {
+        ConnectorError::fatal(format!(
+            "replication slot \"{}\" {problem}, so changes may be missing; delete the connector \
+             and create it again",
+            self.name
+        ))
     }
 }

@@ -7,8 +7,8 @@ use tokio_postgres::types::{PgLsn, Type};
 use tokio_postgres::{Row, RowStream};
 
 use super::change::{BatchBuilder, ChangeContext, Field, ROW_BYTES_MAX};
-use super::checkpoint::{Checkpoint, SnapshotOverlap};
-use super::session::{Session, TextParameter, timed};
+use super::checkpoint::{Checkpoint, SnapshotOverlap, TableProgress};
+use super::session::{Database, Session, TextParameter, timed};
 use super::table::{Column, Table, text_array};
 use crate::batch::{KEY_BYTES_MAX, SourceMessage};
 use crate::error::ConnectorError;
@@ -17,7 +17,8 @@ use crate::error::ConnectorError;
 const PAGE_ROWS_MAX: usize = 2_000;
 
 const VISIBILITY: &str = "SELECT pg_current_wal_insert_lsn(), pg_snapshot_xmax(s)::text::int8, \
-    ARRAY(SELECT pg_snapshot_xip(s)::text::int8) FROM pg_current_snapshot() s";
+    ARRAY(SELECT pg_snapshot_xip(s)::text::int8), pg_current_wal_flush_lsn() \
+    FROM pg_current_snapshot() s";
 
 const INTERRUPT: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity a \
     WHERE a.application_name = current_setting('application_name') AND a.usename = session_user \
@@ -36,23 +37,33 @@ pub(super) struct SnapshotReader {
 }
 
 impl SnapshotReader {
+    /// Opens a session for snapshots, on the server of `control`.
+    pub(super) async fn connect(
+        database: &Database,
+        control: &Session,
+    ) -> Result<Session, ConnectorError> {
+        let session = database.connect_to(&control.endpoint).await?;
+        // A query lasts until the node has committed all of its rows.
+        session.run("SET row_security = off; SET statement_timeout = 0").await?;
+        Ok(session)
+    }
+
     /// Begins the transaction, to continue after the checkpoint's last key.
     pub(super) async fn begin(
         session: &Session,
         table: &Table,
+        id: &str,
         checkpoint: &mut Checkpoint,
     ) -> Result<Self, ConnectorError> {
         // The lock precedes the snapshot, to which a table rewritten in between would look empty.
         let begin = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY";
         session.run(&format!("{begin}; LOCK {} IN ACCESS SHARE MODE", table.own_rows())).await?;
         let row = session.query_one(VISIBILITY, &[]).await?;
-        let progress = checkpoint.snapshot.clone().unwrap_or_default();
-        // A resumed snapshot keeps the first overlap: rows published then lack later changes.
-        if progress.rows == 0 {
-            let lsn = row.try_get::<_, PgLsn>(0)?.into();
-            let running: Vec<i64> = row.try_get(2)?;
-            checkpoint.overlap = SnapshotOverlap::new(lsn, row.try_get(1)?, &running);
-        }
+        let (inserted, flushed): (PgLsn, PgLsn) = (row.try_get(0)?, row.try_get(3)?);
+        let running: Vec<i64> = row.try_get(2)?;
+        let overlap = SnapshotOverlap::new(inserted.into(), row.try_get(1)?, &running);
+        checkpoint.begin_snapshot(id, overlap, flushed.into());
+        let progress = checkpoint.table_mut(id).snapshot.clone().unwrap_or_default();
         Ok(Self { page: None, page_rows: 0, last_key: progress.last_key, pending: Vec::new() })
     }
 
@@ -70,11 +81,12 @@ impl SnapshotReader {
     pub(super) async fn fill(
         &mut self,
         session: &Session,
-        table: &Table,
-        checkpoint: &mut Checkpoint,
+        (index, table): (usize, &Table),
+        checkpoint: &mut TableProgress,
         batch: &mut BatchBuilder,
     ) -> Result<(), ConnectorError> {
-        let context = ChangeContext { table, operation: "snapshot", lsn: checkpoint.lsn };
+        let lsn = checkpoint.load_lsn.unwrap_or_default();
+        let context = ChangeContext { table, operation: "snapshot", lsn };
         loop {
             if self.pending.is_empty() {
                 let Some(row) = self.next_row(session, table).await? else {
@@ -84,7 +96,7 @@ impl SnapshotReader {
                 self.last_key = row.try_get(0)?;
                 self.pending.push(row_message(context, &self.last_key, row.try_get(1)?));
             }
-            if !batch.try_append(&mut self.pending) {
+            if !batch.try_append(index, &mut self.pending) {
                 return Ok(());
             }
             let progress = checkpoint.snapshot.get_or_insert_default();

@@ -1,82 +1,37 @@
-//! The PostgreSQL source: a table's existing rows, then its changes in commit order.
+//! The PostgreSQL source: the existing rows of some tables, then their changes in commit order.
 //!
 //! The checkpoint decides what is published next. The slot only retains the log: it is advanced to
-//! committed checkpoints, and may fall back when PostgreSQL restarts.
+//! committed checkpoints, and may fall back when PostgreSQL restarts or fails over.
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
+use sprawl_core::tasks::connectors::SourceTable;
 
-use super::change::BatchBuilder;
-use super::checkpoint::{Checkpoint, SnapshotProgress};
-use super::log_reader::{LogProgress, LogReader};
+use super::checkpoint::{Checkpoint, SnapshotProgress, TableIdentity, TableProgress};
+use super::cursor::{Cursor, Origin};
+use super::publication::Publication;
+use super::published_table::{PublishedTable, identify};
 use super::session::{Database, Session};
 use super::slot::Slot;
 use super::snapshot::SnapshotReader;
-use super::table::{Identifier, Table};
-use super::url::PostgresUrl;
+use super::source_config::PostgresSourceConfig;
 use crate::batch::SourceBatch;
+use crate::changes::Changes;
 use crate::connector::{Connector, ConnectorFuture, ConnectorIdentity};
 use crate::environment::Environment;
 use crate::error::ConnectorError;
-use crate::secrets::SecretName;
-use crate::tls::CaPem;
 
-/// The time between checkpoints while only other tables change. They let the slot release the log.
-const IDLE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
-/// The time between checks that the source does not get in the way of the application.
-const PROTECT_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The options of a PostgreSQL source.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct PostgresSourceConfig {
-    pub(crate) url: PostgresUrl,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) password_secret: Option<SecretName>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    ca_pem: Option<CaPem>,
-    #[serde(default = "Identifier::default_schema")]
-    schema: Identifier,
-    table: Identifier,
-    #[serde(default = "default_snapshot")]
-    snapshot: bool,
-}
-
-fn default_snapshot() -> bool {
-    true
-}
+/// The time for which added tables wait for older transactions, before the status says so.
+const BARRIER_WAIT: Duration = Duration::from_secs(2);
+const HAS_PASSED: &str = "SELECT pg_snapshot_xmin(pg_current_snapshot()) > $1::xid8";
 
 pub(crate) struct PostgresSource {
-    config: PostgresSourceConfig,
-    database: Database,
-    slot: Slot,
+    origin: Origin,
+    takes_snapshots: bool,
+    /// A transaction id from after the added tables had entered the publication.
+    barrier: Option<String>,
     /// Absent at first, and after an error.
     cursor: Option<Cursor>,
-}
-
-/// Open sessions, and their position.
-struct Cursor {
-    /// The session for short statements.
-    control: Session,
-    /// The session for `reader`.
-    bulk: Session,
-    table: Table,
-    reader: Option<Reader>,
-    /// The position after the last returned message. It may be ahead of `returned` by changes of
-    /// other tables.
-    position: Checkpoint,
-    /// The last returned checkpoint, and the time at which it was new.
-    returned: Vec<u8>,
-    returned_at: Instant,
-    protected_at: Instant,
-    log_end: u64,
-}
-
-enum Reader {
-    Snapshot(SnapshotReader),
-    Log(LogReader),
 }
 
 impl PostgresSource {
@@ -85,195 +40,185 @@ impl PostgresSource {
         identity: &ConnectorIdentity,
         environment: Environment,
     ) -> Self {
+        let tables = config.wanted_tables();
         let database = Database {
-            url: config.url.clone(),
-            password_secret: config.password_secret.clone(),
-            ca_pem: config.ca_pem.clone(),
+            url: config.url,
+            password_secret: config.password_secret,
+            ca_pem: config.ca_pem,
             application_name: format!("sprawl {}", identity.name),
             environment,
         };
-        Self { config, database, slot: Slot::new(identity), cursor: None }
+        let origin = Origin { database, slot: Slot::new(identity, config.publication), tables };
+        Self { origin, takes_snapshots: config.snapshot, barrier: None, cursor: None }
     }
 
-    async fn read_batch(&mut self, checkpoint: &[u8]) -> Result<SourceBatch, ConnectorError> {
+    async fn read_batch(&mut self, checkpoint: &[u8]) -> Result<Changes, ConnectorError> {
         if checkpoint.is_empty() {
-            return self.create_slot().await;
+            return self.create_slot().await.map(without_messages);
         }
         let mut cursor = match self.cursor.take().filter(|cursor| cursor.returned == checkpoint) {
             Some(cursor) => cursor,
-            None => self.open_cursor(checkpoint).await?,
-        };
-        if cursor.protected_at.elapsed() >= PROTECT_INTERVAL {
-            self.slot.protect(&cursor.control).await?;
-            if cursor.position.snapshot.is_some() {
-                SnapshotReader::give_way(&cursor.control).await?;
+            None => {
+                let (position, wanted) = (Checkpoint::decode(checkpoint)?, &self.origin.tables);
+                let has_all = wanted.iter().all(|one| position.tables.contains_key(&one.id));
+                if !has_all || position.tables.len() != wanted.len() {
+                    return self.apply_edit(position).await.map(without_messages);
+                }
+                Cursor::open(&self.origin, position).await?
             }
-            cursor.protected_at = Instant::now();
-        }
-        if cursor.reader.is_none() {
-            self.start_reader(&mut cursor).await?;
-        }
-        let batch = cursor.read().await?;
+        };
+        let changes = cursor.read(&self.origin).await?;
         self.cursor = Some(cursor);
-        Ok(batch)
-    }
-
-    async fn protect_database(&self) -> Result<Option<u64>, ConnectorError> {
-        let session = self.database.connect().await?;
-        self.slot.protect(&session).await?;
-        SnapshotReader::give_way(&session).await?;
-        self.slot.lag(&session).await
+        Ok(changes)
     }
 
     /// Returns the first checkpoint. Once it is committed, a missing slot is an error.
-    async fn create_slot(&self) -> Result<SourceBatch, ConnectorError> {
-        let session = self.database.connect().await?;
-        let table = self.describe(&session).await?;
-        let (lsn, key) = (self.slot.create(&session, &table).await?, table.key_signature());
-        let snapshot = self.config.snapshot.then(SnapshotProgress::default);
-        let checkpoint = Checkpoint { lsn, snapshot, key, ..Checkpoint::default() }.encode();
-        Ok(SourceBatch { checkpoint, has_more: true, ..SourceBatch::default() })
+    async fn create_slot(&mut self) -> Result<Checkpoint, ConnectorError> {
+        let Origin { database, slot, tables } = &self.origin;
+        let session = database.connect().await?;
+        let tables = PublishedTable::describe_all(&session, tables).await?;
+        slot.prepare(&session, &tables).await?;
+        let identities = require_published(&session, slot, &tables).await?;
+        let mut position = Checkpoint::default();
+        let lsn = slot.create(&session).await?;
+        position.advance(lsn);
+        self.start_tables(&mut position, tables, identities, lsn);
+        Ok(position)
     }
 
-    async fn open_cursor(&self, checkpoint: &[u8]) -> Result<Cursor, ConnectorError> {
-        let position = Checkpoint::decode(checkpoint)?;
-        let (control, bulk) = (self.database.connect().await?, self.database.connect().await?);
-        self.slot.protect(&control).await?;
-        // A row security policy then causes an error instead of hiding rows.
-        control.run("SET row_security = off").await?;
-        // A query lasts until the node has committed all of its rows.
-        bulk.run("SET row_security = off; SET statement_timeout = 0").await?;
-        Ok(Cursor {
-            table: self.describe_at(&control, &position).await?,
-            control,
-            bulk,
-            reader: None,
-            log_end: position.lsn,
-            position,
-            returned: checkpoint.to_vec(),
-            returned_at: Instant::now(),
-            protected_at: Instant::now(),
-        })
-    }
-
-    /// Starts the snapshot, or a query for changes if the log has grown.
-    async fn start_reader(&self, cursor: &mut Cursor) -> Result<(), ConnectorError> {
-        let Cursor { control, bulk, table, position, .. } = cursor;
-        let committed = Checkpoint::decode(&cursor.returned)?.lsn;
-        cursor.log_end = self.slot.verify(control, table, committed).await?;
-        if position.snapshot.is_some() {
-            cursor.reader =
-                Some(Reader::Snapshot(SnapshotReader::begin(bulk, table, position).await?));
-        } else if cursor.log_end > position.lsn {
-            *table = self.describe_at(control, position).await?;
-            // Otherwise the query could return nothing but changes that are already published.
-            self.slot.advance(control, committed).await?;
-            let reader = LogReader::start(bulk, &self.slot, cursor.log_end).await?;
-            cursor.reader = Some(Reader::Log(reader));
+    /// Returns a checkpoint with the tables of the options. A table enters the publication before
+    /// that checkpoint is committed, and leaves it afterwards, so none in a checkpoint has a gap.
+    async fn apply_edit(&mut self, mut position: Checkpoint) -> Result<Checkpoint, ConnectorError> {
+        let Origin { database, slot, tables } = &self.origin;
+        let session = database.connect().await?;
+        let lsn = slot.verify_exists(&session).await?.log_end;
+        let mut tables = PublishedTable::describe_all(&session, tables).await?;
+        position.tables.retain(|id, _| tables.iter().any(|one| one.id == *id));
+        if slot.owns_publication() {
+            position.removed = Publication(&slot.name).members(&session).await?;
+            position.removed.retain(|oid| tables.iter().all(|one| one.table.oid != *oid));
         }
-        Ok(())
-    }
-
-    /// Describes the table, and checks that its changes can be published. Publishing a table
-    /// without a replica identity would make PostgreSQL refuse the application's updates.
-    async fn describe(&self, session: &Session) -> Result<Table, ConnectorError> {
-        let table = Table::describe(session, &self.config.schema, &self.config.table).await?;
-        if table.logs_primary_key && !table.key_columns().any(|column| column.is_generated) {
-            return Ok(table);
+        tables.retain(|one| !position.tables.contains_key(&one.id));
+        if tables.is_empty() {
+            return Ok(position);
         }
-        Err(ConnectorError::fatal(format!(
-            "table {} needs a primary key that is neither deferrable nor generated, and REPLICA \
-             IDENTITY DEFAULT or FULL",
-            table.quoted
-        )))
-    }
-
-    /// Like [`Self::describe`], and checks that the table still has the checkpoint's key. Messages
-    /// with another key would not replace or delete the earlier ones.
-    async fn describe_at(
-        &self,
-        session: &Session,
-        checkpoint: &Checkpoint,
-    ) -> Result<Table, ConnectorError> {
-        let table = self.describe(session).await?;
-        if table.key_signature() == checkpoint.key {
-            return Ok(table);
+        if slot.owns_publication() {
+            Publication(&slot.name).include(&session, &tables).await?;
         }
-        Err(ConnectorError::fatal(format!(
-            "the primary key of table {} has changed from ({}) to ({}); delete the connector and \
-             create it again",
-            table.quoted,
-            checkpoint.key.join(", "),
-            table.key_signature().join(", "),
-        )))
+        let identities = require_published(&session, slot, &tables).await?;
+        self.await_older_transactions(&session).await?;
+        self.start_tables(&mut position, tables, identities, lsn);
+        Ok(position)
     }
 
-    async fn confirm_checkpoint(&mut self, checkpoint: &[u8]) -> Result<(), ConnectorError> {
-        // Advancing decodes the log again, so it waits until the current query is exhausted.
-        if let Some(cursor) = self.cursor.take_if(|cursor| cursor.reader.is_none()) {
-            self.slot.advance(&cursor.control, Checkpoint::decode(checkpoint)?.lsn).await?;
-            self.cursor = Some(cursor);
-        }
-        Ok(())
-    }
-}
-
-impl Cursor {
-    async fn read(&mut self) -> Result<SourceBatch, ConnectorError> {
-        let Self { control, bulk, table, position, .. } = self;
-        let mut batch = BatchBuilder::default();
-        let (is_exhausted, has_more) = match &mut self.reader {
-            Some(Reader::Snapshot(reader)) => {
-                reader.fill(bulk, table, position, &mut batch).await?;
-                (position.snapshot.is_none(), true)
-            }
-            Some(Reader::Log(reader)) => {
-                let progress = reader.fill(control, table, position, &mut batch).await?;
-                (progress != LogProgress::BatchFull, progress != LogProgress::CaughtUp)
-            }
-            None => (true, false),
+    /// The log omits what a transaction wrote before its table was published, so the snapshot must
+    /// begin after that transaction has ended.
+    async fn await_older_transactions(&mut self, session: &Session) -> Result<(), ConnectorError> {
+        let barrier: String = match self.barrier.take() {
+            Some(barrier) => barrier,
+            None => session.query_value("SELECT pg_current_xact_id()::text", &[]).await?,
         };
-        if is_exhausted {
-            self.reader = None;
+        if session.wait_until(HAS_PASSED, &barrier, BARRIER_WAIT).await? {
+            return Ok(());
         }
-        let is_due = self.returned_at.elapsed() >= IDLE_CHECKPOINT_INTERVAL;
-        if has_more || is_due || !batch.messages.is_empty() {
-            self.returned = self.position.encode();
-            self.returned_at = Instant::now();
+        let reason = format!("the added tables wait for the transactions before {barrier} to end");
+        self.barrier = Some(barrier);
+        Err(ConnectorError::retryable(reason))
+    }
+
+    fn start_tables(
+        &self,
+        position: &mut Checkpoint,
+        tables: Vec<PublishedTable>,
+        identities: Vec<Option<TableIdentity>>,
+        lsn: u64,
+    ) {
+        for (PublishedTable { id, table, .. }, identity) in tables.into_iter().zip(identities) {
+            let progress = TableProgress {
+                snapshot: self.takes_snapshots.then(SnapshotProgress::default),
+                load_lsn: self.takes_snapshots.then_some(lsn),
+                overlap: None,
+                key: table.key_signature(),
+                identity,
+            };
+            position.tables.insert(id, progress);
         }
-        Ok(SourceBatch {
-            messages: batch.messages,
-            checkpoint: self.returned.clone(),
-            has_more,
-            lag_bytes: self.log_end.saturating_sub(self.position.lsn),
-        })
     }
 }
 
 impl Connector for PostgresSource {
     fn read<'a>(&'a mut self, checkpoint: &'a [u8]) -> ConnectorFuture<'a, SourceBatch> {
+        Box::pin(async move { self.read_changes(checkpoint).await.map(SourceBatch::from) })
+    }
+
+    fn read_changes<'a>(&'a mut self, checkpoint: &'a [u8]) -> ConnectorFuture<'a, Changes> {
         Box::pin(async move {
             let result = self.read_batch(checkpoint).await;
-            // A change of the table that stops the source may also stop the application's writes.
+            // A change of a table that stops the source may also stop the application's writes.
             if matches!(result, Err(ConnectorError::Fatal { .. })) && !checkpoint.is_empty() {
                 // An unreadable checkpoint is fatal even if the database is unreachable.
                 Checkpoint::decode(checkpoint)?;
-                self.protect_database().await?;
+                self.protect().await?;
             }
             result
         })
     }
 
+    fn describe_tables(&mut self) -> ConnectorFuture<'_, Vec<Option<SourceTable>>> {
+        let origin = &self.origin;
+        Box::pin(async move {
+            let (session, mut tables) = (origin.database.connect().await?, Vec::new());
+            for wanted in &origin.tables {
+                let table = PublishedTable::describe(&session, wanted).await;
+                tables.push(table.ok().map(|table| table.description));
+            }
+            Ok(tables)
+        })
+    }
+
     fn protect(&mut self) -> ConnectorFuture<'_, Option<u64>> {
-        Box::pin(self.protect_database())
+        let Origin { database, slot, .. } = &self.origin;
+        Box::pin(async move {
+            let session = database.connect().await?;
+            slot.protect(&session).await?;
+            SnapshotReader::give_way(&session).await?;
+            slot.lag(&session).await
+        })
     }
 
     fn confirm<'a>(&'a mut self, checkpoint: &'a [u8]) -> ConnectorFuture<'a, ()> {
-        Box::pin(self.confirm_checkpoint(checkpoint))
+        if let Some(cursor) = self.cursor.as_ref().filter(|cursor| cursor.returned == checkpoint) {
+            cursor.confirm();
+        }
+        Box::pin(async { Ok(()) })
     }
 
     fn release(&mut self) -> ConnectorFuture<'_, ()> {
         self.cursor = None;
-        Box::pin(async { self.slot.drop_all(&self.database.connect().await?).await })
+        let Origin { database, slot, .. } = &self.origin;
+        Box::pin(async move { slot.drop_all(&database.connect().await?).await })
     }
+}
+
+/// Like [`identify`], and fails unless the publication includes all changes of every table.
+async fn require_published(
+    session: &Session,
+    slot: &Slot,
+    tables: &[PublishedTable],
+) -> Result<Vec<Option<TableIdentity>>, ConnectorError> {
+    let identities = identify(session, slot.publication(), tables).await?;
+    let Some(index) = identities.iter().position(Option::is_none) else { return Ok(identities) };
+    Err(ConnectorError::fatal(format!(
+        "publication \"{}\" must publish insert, update, delete and truncate of table {} under \
+         that name, without a row filter or column list; a partitioned table needs \
+         publish_via_partition_root",
+        slot.publication(),
+        tables[index].table.quoted
+    )))
+}
+
+fn without_messages(position: Checkpoint) -> Changes {
+    let checkpoint = position.encode();
+    let batch = SourceBatch { checkpoint, has_more: true, ..SourceBatch::default() };
+    Changes { batch, ..Changes::default() }
 }

@@ -14,13 +14,17 @@ use sprawl_core::tasks::connectors::{
 };
 use sprawl_server_service::groups::commands::bad_reply;
 use sprawl_server_service::{ServiceError, response};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::interruption::Interruption;
 use crate::Connectors;
 
 /// The backoff between the attempts of a call.
 const CALL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
+/// The wait for an empty outbox before the status says so, and the backoff between its checks.
+const DELIVERY_WAIT: Duration = Duration::from_secs(10);
+const DELIVERY_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(2), Duration::from_millis(200));
 
 /// The effects that commit together with a checkpoint.
 #[derive(Debug, Default)]
@@ -109,6 +113,19 @@ impl CheckpointStore {
         counters.messages.fetch_add(transferred, Relaxed);
         counters.dead_letters.fetch_add(dead_letters, Relaxed);
         Ok(())
+    }
+
+    /// Waits until every committed message is in its topic. It needs feature level 9.
+    pub(super) async fn await_delivery(&self) -> Result<(), Interruption> {
+        let (start, mut pause) = (Instant::now(), Duration::ZERO);
+        loop {
+            let result = self.call(&ConnectorRequest::CheckDelivery).await;
+            if result.is_ok() || start.elapsed() >= DELIVERY_WAIT {
+                return result;
+            }
+            pause = DELIVERY_BACKOFF.after(pause);
+            sleep(pause).await;
+        }
     }
 
     /// Reads the health again, so that [`Self::report`] compares with the stored one.

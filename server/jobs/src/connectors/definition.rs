@@ -81,9 +81,26 @@ impl Definition {
         let (reads, writes) = if self.start.is_some() {
             (vec![topic], vec![dead])
         } else {
-            (Vec::new(), vec![topic, dead])
+            (Vec::new(), [self.source_topics(), vec![dead]].concat())
         };
         Actor::new("connector", self.name(), self.owner.clone(), reads, writes).of_admin()
+    }
+
+    /// Returns the name and the topic of each table of a source, and nothing for a sink.
+    pub(super) fn source_tables(&self) -> Vec<(String, String)> {
+        let config = self.start.is_none().then(|| self.config()).and_then(Result::ok);
+        config.map(|config| config.source_tables(self.settings.topic.as_str())).unwrap_or_default()
+    }
+
+    /// Returns the topics of [`Self::source_tables`]. Those of a stored connector are all valid.
+    pub(super) fn source_topics(&self) -> Vec<TopicName> {
+        self.source_tables().iter().filter_map(|(_, topic)| topic.parse().ok()).collect()
+    }
+
+    /// Returns the topic that a sink reads, or the topics of a source's tables.
+    pub(super) fn topics(&self) -> Vec<TopicName> {
+        let topics = self.source_topics();
+        if topics.is_empty() { vec![self.settings.topic.clone()] } else { topics }
     }
 
     pub(super) fn name(&self) -> &str {

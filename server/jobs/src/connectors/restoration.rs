@@ -6,7 +6,7 @@ use sprawl_core::time::WallTime;
 use sprawl_server_service::ServiceError;
 use sprawl_server_service::topics::find_topic;
 
-use super::admin::plan_creation;
+use super::creation::plan_creation;
 use super::definition::Definition;
 use super::positions::SinkPositions;
 use crate::Connectors;
@@ -44,7 +44,7 @@ impl Connectors {
     ) -> Result<EntryOutcome, ServiceError> {
         let (view, topic) = (self.service.view(), &old.settings.topic);
         // An empty topic in its place would prevent a later restore of the archived one.
-        for needed in [topic, &old.settings.dead_letter_topic] {
+        for needed in old.topics().iter().chain([&old.settings.dead_letter_topic]) {
             if backup.topics.contains_key(needed) {
                 find_topic(&view, needed)?;
             }
@@ -66,7 +66,7 @@ impl Connectors {
         let (id, is_paused) = (self.service.random_number(), true);
         let new =
             Definition { id, start, is_paused, resumes: 0, accepted_version: None, ..old.clone() };
-        let restored = self.service.edit_catalog(|view| plan_creation(view, &new)).await?;
+        let restored = self.service.edit_catalog(|view| plan_creation(view, &new, &[])).await?;
         let note = Some(if restored.start.is_some() { SINK_NOTE } else { SOURCE_NOTE });
         let positions = restored.start.into_iter().flat_map(|start| start.partitions);
         let starts = (0..).zip(positions).map(|(partition, position)| StartOffset {

@@ -3,26 +3,33 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use sprawl_connectors::{Connector, SourceMessage};
-use sprawl_core::broker::log::ExtendedMessage;
-use sprawl_core::cluster::metadata::View;
+use sprawl_connectors::{Changes, Connector};
+use sprawl_core::cluster::access::Actor;
+use sprawl_core::ids::TopicName;
+use sprawl_core::level::CONNECTOR_OPTIONS_LEVEL;
 use sprawl_core::tasks::connectors::{
     CHECKPOINT_BYTES_MAX, COMMIT_BYTES_MAX, COMMIT_MESSAGES_MAX, OutboxMessage, RejectedCommit,
+    SourceTable,
 };
+use sprawl_core::zoo::{Bug, planted};
 use tokio::time::{Instant, sleep};
 
 use super::checkpoint::{CheckpointStore, Output};
 use super::dead_letter::{check_accepts_any_payload, dead_letter};
 use super::definition::Definition;
 use super::interruption::Interruption;
+use super::source_sweep::{Sweeper, to_message};
+use super::source_topics::{described, of_other_sources};
 use crate::Connectors;
 
 /// The pause after a read that reached the end of the input.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The time between comparisons of unchanged descriptions with those in the catalog.
+const DESCRIBE_INTERVAL: Duration = Duration::from_secs(10);
 /// The shortest time between two values of the lag, each of which costs a write.
 const LAG_INTERVAL: Duration = Duration::from_secs(1);
-/// An upper bound of the bytes that the node adds to a message: its type, and a dead letter's
-/// headers.
+/// An upper bound of the bytes that the node adds to a message: its type, the source's name, and
+/// a dead letter's headers.
 const ADDED_BYTES_MAX: usize = 1 << 10;
 
 // Every batch of a source fits one commit.
@@ -35,12 +42,24 @@ const _: () = {
 
 /// A running source.
 pub(super) struct Source<'a> {
-    connectors: &'a Connectors,
-    definition: &'a Definition,
+    destinations: Destinations<'a>,
     connector: Box<dyn Connector>,
+    /// The batch of an interrupted step. Reading it again would restart the source's stream.
+    uncommitted: Option<Changes>,
     /// The unread input in bytes, and the time of that measurement.
     lag: Option<(u64, Instant)>,
     is_caught_up: bool,
+}
+
+/// The topics of a source, in the order of its tables.
+struct Destinations<'a> {
+    connectors: &'a Connectors,
+    definition: &'a Definition,
+    actor: Actor,
+    topics: Vec<TopicName>,
+    /// The newest descriptions, and the time at which the catalog had them.
+    tables: Vec<SourceTable>,
+    described_at: Option<Instant>,
 }
 
 impl<'a> Source<'a> {
@@ -49,7 +68,15 @@ impl<'a> Source<'a> {
         definition: &'a Definition,
         connector: Box<dyn Connector>,
     ) -> Self {
-        Self { connectors, definition, connector, lag: None, is_caught_up: false }
+        let destinations = Destinations {
+            connectors,
+            definition,
+            actor: definition.actor(),
+            topics: definition.source_topics(),
+            tables: Vec::new(),
+            described_at: None,
+        };
+        Self { destinations, connector, uncommitted: None, lag: None, is_caught_up: false }
     }
 
     /// Returns the size of the unread input in bytes, once it is known.
@@ -62,44 +89,104 @@ impl<'a> Source<'a> {
         if std::mem::take(&mut self.is_caught_up) {
             sleep(POLL_INTERVAL).await;
         }
-        let (service, actor) = (&self.connectors.service, self.definition.actor());
-        service.admit_actor(&actor).map_err(|_| Interruption::Held)?;
+        let Destinations { connectors, actor, .. } = &self.destinations;
+        connectors.service.admit_actor(actor).map_err(|_| Interruption::Held)?;
         let committed = store.state().checkpoint.clone();
-        let batch = self.connector.read(&committed).await?;
+        let changes = match self.uncommitted.take() {
+            Some(changes) => changes,
+            None => self.connector.read_changes(&committed).await?,
+        };
+        let changes = self.uncommitted.insert(changes);
         if self.lag.is_none_or(|(_, at)| at.elapsed() >= LAG_INTERVAL) {
-            self.lag = Some((batch.lag_bytes, Instant::now()));
+            self.lag = Some((changes.batch.lag_bytes, Instant::now()));
         }
-        if batch.checkpoint != committed || !batch.messages.is_empty() {
-            service.check_actor_grants(&actor).map_err(|_| Interruption::Held)?;
-            let output = self.output(batch.messages, &self.connectors.service.view())?;
-            let checkpoint = Bytes::from(batch.checkpoint);
-            store.commit(checkpoint.clone(), output).await?;
+        self.destinations.sweep(changes, store).await?;
+        self.destinations.describe(std::mem::take(&mut changes.tables), store).await?;
+        self.is_caught_up = !changes.batch.has_more;
+        if changes.batch.checkpoint == committed && changes.batch.messages.is_empty() {
+            self.uncommitted = None;
+            return Ok(());
+        }
+        let output = self.destinations.output(changes)?;
+        let checkpoint = Bytes::copy_from_slice(&changes.batch.checkpoint);
+        if planted(Bug::SourceConfirmsFirst) {
             self.connector.confirm(&checkpoint).await?;
         }
-        self.is_caught_up = !batch.has_more;
+        store.commit(checkpoint.clone(), output).await?;
+        self.uncommitted = None;
+        Ok(self.connector.confirm(&checkpoint).await?)
+    }
+}
+
+impl Destinations<'_> {
+    /// Completes and removes the sweeps of a batch. One that may have missed rows leaves its dead
+    /// letter in the batch.
+    async fn sweep(
+        &self,
+        changes: &mut Changes,
+        store: &mut CheckpointStore,
+    ) -> Result<(), Interruption> {
+        let (connectors, definition) = (self.connectors, self.definition);
+        while let Some(sweep) = changes.sweeps.last() {
+            let (view, topic) = (connectors.service.view(), &self.topics[sweep.table]);
+            let is_shared = of_other_sources(&view, definition).contains(topic);
+            let sweeper = Sweeper { connectors, definition, topic, is_shared, sweep };
+            let is_complete = view.level >= CONNECTOR_OPTIONS_LEVEL && sweeper.run(store).await?;
+            if let Some(letter) = sweep.dead_letter.clone().filter(|_| !is_complete) {
+                changes.batch.messages.push(letter);
+                changes.targets.push(sweep.table);
+            }
+            changes.sweeps.pop();
+        }
         Ok(())
     }
 
-    fn output(&self, changes: Vec<SourceMessage>, view: &View) -> Result<Output, Interruption> {
-        let topic = &self.definition.settings.topic;
-        check_accepts_any_payload(view, topic).map_err(Interruption::Fatal)?;
-        let mut output = Output::default();
-        for SourceMessage { key, payload, headers, rejection } in changes {
-            let headers = headers.into_iter().map(|(name, value)| (name, Some(value.into())));
-            let message = ExtendedMessage {
-                key: key.map(Bytes::from),
-                content_type: payload.is_some().then(|| "application/json".to_owned()),
-                headers: headers.collect(),
-                payload,
-                ..ExtendedMessage::default()
-            };
-            let message = OutboxMessage { topic: topic.clone(), message };
-            let rejection = rejection.or_else(|| {
-                let error = message.check(view).err()?;
+    /// Keeps the descriptions in the catalog equal to the newest ones of the source.
+    async fn describe(
+        &mut self,
+        tables: Vec<SourceTable>,
+        store: &CheckpointStore,
+    ) -> Result<(), Interruption> {
+        if !tables.is_empty() && tables != self.tables {
+            (self.tables, self.described_at) = (tables, None);
+        }
+        let view = self.connectors.service.view();
+        let is_recent = self.described_at.is_some_and(|at| at.elapsed() < DESCRIBE_INTERVAL);
+        if is_recent || view.level < CONNECTOR_OPTIONS_LEVEL {
+            return Ok(());
+        }
+        let shared = of_other_sources(&view, self.definition);
+        for (topic, own) in self.topics.iter().zip(&self.tables) {
+            // The tables of several sources need not have the same columns.
+            let mut table =
+                if shared.contains(topic) { SourceTable::default() } else { own.clone() };
+            table.is_loading = own.is_loading;
+            if described(&view, topic, &table).is_some() {
+                // Jobs take the end of the loading to mean that the topic has the whole snapshot.
+                store.await_delivery().await?;
+                self.connectors.update_description(|view| described(view, topic, &table)).await?;
+            }
+        }
+        self.described_at = Some(Instant::now());
+        Ok(())
+    }
+
+    fn output(&self, changes: &Changes) -> Result<Output, Interruption> {
+        let service = &self.connectors.service;
+        service.check_actor_grants(&self.actor).map_err(|_| Interruption::Held)?;
+        let (view, mut output) = (service.view(), Output::default());
+        for topic in &self.topics {
+            check_accepts_any_payload(&view, topic).map_err(Interruption::Fatal)?;
+        }
+        for (change, table) in changes.batch.messages.iter().zip(&changes.targets) {
+            let topic = self.topics[*table].clone();
+            let message = OutboxMessage { topic, message: to_message(self.definition, change) };
+            let rejection = change.rejection.clone().or_else(|| {
+                let error = message.check(&view).err()?;
                 matches!(error, RejectedCommit::MessageTooLarge(..)).then(|| error.to_string())
             });
             if let Some(reason) = rejection {
-                let letter = dead_letter(self.definition, message.message, (&reason, None), view)?;
+                let letter = dead_letter(self.definition, message.message, (&reason, None), &view)?;
                 output.messages.push(letter);
                 output.dead_letters += 1;
             } else {

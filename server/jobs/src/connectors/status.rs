@@ -45,6 +45,8 @@ pub struct ConnectorInfo {
     pub kind: String,
     /// The name of the topic.
     pub topic: TopicName,
+    /// The topic that a sink reads, or the topics of a source's tables.
+    pub topics: Vec<TopicName>,
     /// The configuration as JSON, with its defaults. It holds no secrets.
     pub config: String,
     /// Whether a sink started at the end of its topic; `None` for a source.
@@ -72,6 +74,7 @@ impl ConnectorInfo {
     pub(super) fn seen_with(mut self, visible: &Visibility) -> Self {
         if !visible.is_complete() {
             self.ownership.redact(visible);
+            self.topics.retain(|topic| visible.has_topic(topic));
             self.config = "{}".to_owned();
             let hidden = self.error.map(|_| "only a monitor can see the error".to_owned());
             let obstacle =
@@ -91,7 +94,7 @@ impl Connectors {
         let visible = self.service.visibility(caller)?;
         self.service.catch_up_view().await;
         let mut definitions: Vec<Definition> = Definition::all(&self.service.view()).collect();
-        definitions.retain(|one| visible.has_topic(&one.settings.topic));
+        definitions.retain(|one| one.topics().iter().any(|topic| visible.has_topic(topic)));
         let infos = future::join_all(definitions.into_iter().map(|one| self.connector_info(one)));
         Ok(infos.await.into_iter().map(|info| info.seen_with(&visible)).collect())
     }
@@ -119,13 +122,14 @@ impl Connectors {
             (Some(state), None) => state.health.lag,
             (None, _) => None,
         };
-        let name = definition.name().to_owned();
+        let (name, topics) = (definition.name().to_owned(), definition.topics());
         let ConnectorSettings { kind, config, topic, dead_letter_topic, starts_at_latest } =
             definition.settings;
         ConnectorInfo {
             name,
             kind,
             topic,
+            topics,
             config,
             starts_at_latest: definition.start.map(|_| starts_at_latest),
             dead_letter_topic,

@@ -14,7 +14,7 @@ from nodes import reserve_port
 
 PASSWORD = "the-password-of-the-tests"
 # The connectors' user has a password and is no superuser. The tests connect through the socket.
-ACCESS_RULES = "local all all trust\nhost all all 127.0.0.1/32 scram-sha-256\n"
+ACCESS_RULES = "local all,replication all trust\nhost all all 127.0.0.1/32 scram-sha-256\n"
 # PostgreSQL refuses to run as root. Another user could not read root's cache, where it is
 # installed, so root gets another id in a user namespace.
 NOT_ROOT = ["unshare", "--map-user=65534", "--map-group=65534"] if os.geteuid() == 0 else []
@@ -23,8 +23,9 @@ NOT_ROOT = ["unshare", "--map-user=65534", "--map-group=65534"] if os.geteuid() 
 class Postgres:
     """A server with the database `shop`, owned by `app`. Its certificate is for `localhost`."""
 
-    def __init__(self, programs: str = "") -> None:
-        """Takes the server from the folder `programs`, or else from the PATH."""
+    def __init__(self, programs: str = "", primary: Self | None = None) -> None:
+        """Takes the server from `programs`, or else the PATH. With `primary`, it is a standby."""
+        self.primary = primary
         self.programs = Path(programs)
         self.port = reserve_port()
         self.address = f"127.0.0.1:{self.port}"
@@ -33,6 +34,9 @@ class Postgres:
         self.folder = Path(tempfile.mkdtemp(prefix="sprawl-postgres-"))
 
     def __enter__(self) -> Self:
+        if self.primary:
+            self._follow(self.primary)
+            return self
         initdb = self.programs / "initdb"
         self._run(initdb, "-N", "-E", "UTF8", "--no-locale", "-U", "postgres", "data")
         request = ["openssl", "req", "-x509", "-newkey", "ec", "-nodes", "-days", "2"]
@@ -59,6 +63,17 @@ class Postgres:
             self.stop("immediate")
         shutil.rmtree(self.folder)
 
+    def _follow(self, primary: Self) -> None:
+        login = f"host={primary.folder} port={primary.port} user=postgres dbname=postgres"
+        options = ["-NRC", "-S", f"standby_{self.port}", "-c", "fast", "-d", login]
+        self._run(self.programs / "pg_basebackup", "-D", "data", *options)
+        with (self.folder / "data/postgresql.conf").open("a") as settings:
+            settings.write(
+                f"port = {self.port}\nunix_socket_directories = '{self.folder}'\n"
+                "hot_standby_feedback = on\n"
+            )
+        self.start()
+
     def _run(self, *command: str | Path) -> None:
         done = subprocess.run(
             [*NOT_ROOT, *command], cwd=self.folder, capture_output=True, text=True, check=False
@@ -83,6 +98,10 @@ class Postgres:
         )
         assert done.returncode == 0, done.stderr
         return done.stdout.strip()
+
+    def configure(self, setting: str, value: str) -> None:
+        change = f"ALTER SYSTEM SET {setting} = '{value}'; SELECT pg_reload_conf()"
+        self.run(change, user="postgres")
 
     def rows(self, query: str) -> list[dict[str, Any]]:
         return json.loads(self.run(f"SELECT coalesce(json_agg(found), '[]') FROM ({query}) found"))

@@ -183,16 +183,14 @@ def test_change_that_cannot_be_a_message_is_a_dead_letter(node, postgres, name):
     dead_reasons(node, name, 2)
     postgres.run(f"""
         INSERT INTO {name} VALUES ('b', repeat('x', 1000000)), ('c', repeat('x', 17000000));
-        TRUNCATE {name};
         INSERT INTO {name} VALUES ('d', repeat('x', 999000)), ('e', repeat('x', 999000))""")
     assert [key for _, key, _ in changes(node, name, 2)] == ["d", "e"]
     too_large = "the row exceeds 1000000 bytes"
-    assert dead_reasons(node, name, 5) == [
+    assert dead_reasons(node, name, 4) == [
         too_large,
         "the key exceeds 4096 bytes",
         too_large,
         too_large,
-        "the table was truncated, which has no message per row",
     ]
 
 

@@ -1,0 +1,53 @@
+//! The result of a read of a source that has several tables.
+//!
+//! A table is identified by its index in [`crate::ConnectorConfig::source_tables`].
+
+use sprawl_core::tasks::connectors::SourceTable;
+
+use crate::batch::{SourceBatch, SourceMessage};
+
+/// A batch, with the tables that it concerns.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Changes {
+    /// The deletions that the node completes before it commits the batch.
+    pub sweeps: Vec<Sweep>,
+    /// The messages and the checkpoint.
+    pub batch: SourceBatch,
+    /// The table of each message.
+    pub targets: Vec<usize>,
+    /// The description of every table once the sweeps are complete, or none if nothing is new.
+    pub tables: Vec<SourceTable>,
+}
+
+/// A deletion of rows whose keys only the topic knows. The node publishes their tombstones.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Sweep {
+    /// The table whose rows are deleted.
+    pub table: usize,
+    /// The header that all messages of the table have.
+    pub scope: (String, String),
+    /// The header of a new snapshot's rows, which stay. A truncation has none.
+    pub except: Option<(String, String)>,
+    /// The headers of the tombstones.
+    pub headers: Vec<(String, String)>,
+    /// The dead letter for the case that the node cannot find all rows.
+    pub dead_letter: Option<SourceMessage>,
+}
+
+impl From<SourceBatch> for Changes {
+    /// Treats the batch as that of one table with unknown columns and without a snapshot.
+    fn from(batch: SourceBatch) -> Self {
+        let (targets, tables) = (vec![0; batch.messages.len()], vec![SourceTable::default()]);
+        Self { sweeps: Vec::new(), batch, targets, tables }
+    }
+}
+
+impl From<Changes> for SourceBatch {
+    /// Reports each truncation by its dead letter.
+    fn from(Changes { sweeps, batch, .. }: Changes) -> Self {
+        let letters = sweeps.into_iter().filter_map(|sweep| sweep.dead_letter);
+        Self { messages: letters.chain(batch.messages).collect(), ..batch }
+    }
+}

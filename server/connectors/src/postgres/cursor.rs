@@ -1,0 +1,272 @@
+//! The open connections of a source, which read the pending snapshots and then the log.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use sprawl_core::tasks::connectors::SourceTable;
+use tokio::time::Instant;
+
+use super::change::{BatchBuilder, ChangeContext};
+use super::checkpoint::{Checkpoint, Timeline};
+use super::log_reader::{LogProgress, LogReader};
+use super::publication::Publication;
+use super::published_table::{PublishedTable, catalog_version, identify};
+use super::replication::{Replication, unexpected};
+use super::session::{Database, Session, timed_for};
+use super::slot::{ServerState, Slot};
+use super::snapshot::SnapshotReader;
+use super::source_config::WantedTable;
+use super::stream::ChangeStream;
+use crate::batch::SourceBatch;
+use crate::changes::Changes;
+use crate::error::ConnectorError;
+
+/// The time between checkpoints while only other tables change. They let the slot release the log.
+const IDLE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
+/// The time between checks of the slot and the tables, and that the source does not get in the way
+/// of the application.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The time without an answer after which a connection counts as lost.
+const SILENCE_MAX: Duration = Duration::from_secs(20);
+/// The time after which a stream that must not confirm positions is closed, to advance the slot.
+const UNCONFIRMED_STREAM_AGE_MAX: Duration = Duration::from_secs(60);
+
+/// The parts of a source that never change.
+pub(super) struct Origin {
+    pub(super) database: Database,
+    pub(super) slot: Slot,
+    pub(super) tables: Vec<WantedTable>,
+}
+
+pub(super) struct Cursor {
+    /// The session for short statements.
+    control: Arc<Session>,
+    /// The session for snapshots, while there are any.
+    bulk: Option<Session>,
+    snapshot: Option<SnapshotReader>,
+    log: Option<LogReader>,
+    tables: Vec<PublishedTable>,
+    catalog_version: String,
+    /// Whether the next batch carries the descriptions of the tables.
+    should_describe: bool,
+    server: ServerState,
+    /// The position after the last returned message. It may be ahead of `returned` by changes of
+    /// other tables.
+    position: Checkpoint,
+    /// The last returned checkpoint, its position in the log, and the time at which it was new.
+    pub(super) returned: Vec<u8>,
+    returned_lsn: u64,
+    returned_at: Option<Instant>,
+    checked_at: Instant,
+}
+
+impl Cursor {
+    /// Connects, and checks that the server has every change after a committed checkpoint.
+    pub(super) async fn open(
+        origin: &Origin,
+        mut position: Checkpoint,
+    ) -> Result<Self, ConnectorError> {
+        let control = origin.database.connect().await?;
+        for oid in std::mem::take(&mut position.removed) {
+            Publication(&origin.slot.name).remove(&control, oid).await?;
+        }
+        origin.slot.protect(&control).await?;
+        // A row security policy then causes an error instead of hiding rows. A lock request may be
+        // queued behind a statement that waits for the source's own snapshot.
+        control.run("SET row_security = off; SET lock_timeout = '2s'").await?;
+        let mut replication = Replication::connect(&origin.database, &control).await?;
+        follow_timeline(&mut replication, &mut position).await?;
+        replication.close().await?;
+        let mut cursor = Self {
+            server: origin.slot.verify(&control, position.log.lsn).await?,
+            tables: PublishedTable::describe_all(&control, &origin.tables).await?,
+            control: Arc::new(control),
+            bulk: None,
+            snapshot: None,
+            log: None,
+            catalog_version: String::new(),
+            should_describe: true,
+            returned: Vec::new(),
+            returned_lsn: position.log.lsn,
+            returned_at: None,
+            position,
+            checked_at: Instant::now(),
+        };
+        cursor.refresh_tables(origin).await?;
+        Ok(cursor)
+    }
+
+    /// Returns the next batch. The previous one must be committed.
+    pub(super) async fn read(&mut self, origin: &Origin) -> Result<Changes, ConnectorError> {
+        if self.checked_at.elapsed() >= CHECK_INTERVAL {
+            timed_for(SILENCE_MAX, self.check_server(origin)).await??;
+            self.refresh_tables(origin).await?;
+            self.checked_at = Instant::now();
+        }
+        let mut batch = BatchBuilder::default();
+        let loading = self.tables.iter().position(|one| self.position.tables[&one.id].is_loading());
+        let has_more = match loading {
+            Some(index) => self.read_snapshot(origin, index, &mut batch).await.map(|()| true)?,
+            None => self.read_log(origin, &mut batch).await?,
+        };
+        let is_due = self.returned_at.is_none_or(|at| at.elapsed() >= IDLE_CHECKPOINT_INTERVAL);
+        if is_due || loading.is_some() || !batch.is_empty() {
+            self.returned = self.position.encode();
+            self.returned_lsn = self.position.log.lsn;
+            self.returned_at = Some(Instant::now());
+        }
+        let BatchBuilder { messages, targets, sweeps, .. } = batch;
+        let (checkpoint, tables) = (self.returned.clone(), self.take_descriptions());
+        let lag_bytes = self.server.log_end.saturating_sub(self.position.log.lsn);
+        let batch = SourceBatch { messages, checkpoint, has_more, lag_bytes };
+        Ok(Changes { sweeps, batch, targets, tables })
+    }
+
+    /// Lets the server discard the log before the last returned checkpoint, which is committed.
+    pub(super) fn confirm(&self) {
+        if let Some(log) = &self.log {
+            // A client that reports no position never counts as a synchronous standby.
+            log.stream.confirm(if self.server.awaits_any_standby { 0 } else { self.returned_lsn });
+        }
+    }
+
+    async fn check_server(&mut self, origin: &Origin) -> Result<(), ConnectorError> {
+        origin.slot.protect(&self.control).await?;
+        if self.snapshot.is_some() {
+            SnapshotReader::give_way(&self.control).await?;
+        }
+        self.server = origin.slot.verify(&self.control, self.returned_lsn).await?;
+        let silence = self.log.as_ref().map_or(Duration::ZERO, |log| log.stream.silence());
+        // A server that skips a large transaction of other tables answers no heartbeats either.
+        if silence >= SILENCE_MAX && !origin.slot.is_decoding(&self.control).await? {
+            let seconds = SILENCE_MAX.as_secs();
+            let reason = format!("PostgreSQL did not answer a heartbeat in {seconds} s");
+            return Err(ConnectorError::retryable(reason));
+        }
+        Ok(())
+    }
+
+    /// Describes and checks the tables again, if the catalog has changed.
+    async fn refresh_tables(&mut self, origin: &Origin) -> Result<(), ConnectorError> {
+        let publication = origin.slot.publication();
+        let version = catalog_version(&self.control, publication, &self.tables).await?;
+        if version != self.catalog_version {
+            self.tables = PublishedTable::describe_all(&self.control, &origin.tables).await?;
+            let identities = identify(&self.control, publication, &self.tables).await?;
+            for (table, identity) in self.tables.iter().zip(identities) {
+                table.check(identity, self.position.table_mut(&table.id))?;
+            }
+            self.catalog_version = version;
+            self.should_describe = true;
+        }
+        Ok(())
+    }
+
+    async fn read_snapshot(
+        &mut self,
+        origin: &Origin,
+        index: usize,
+        batch: &mut BatchBuilder,
+    ) -> Result<(), ConnectorError> {
+        let PublishedTable { id, table, .. } = &self.tables[index];
+        let progress = self.position.table_mut(id);
+        if progress.snapshot.is_none() {
+            let lsn = progress.load_lsn.take().unwrap_or_default();
+            let context = ChangeContext { table, operation: "delete", lsn };
+            batch.sweeps.push(context.outdated_rows(index));
+            self.should_describe = true;
+            return Ok(());
+        }
+        let bulk = match self.bulk.take() {
+            Some(session) => session,
+            None => SnapshotReader::connect(&origin.database, &self.control).await?,
+        };
+        let mut reader = match self.snapshot.take() {
+            Some(reader) => reader,
+            None => {
+                let reader = SnapshotReader::begin(&bulk, table, id, &mut self.position).await?;
+                // The table may have been altered before the snapshot got its lock.
+                self.refresh_tables(origin).await?;
+                reader
+            }
+        };
+        let PublishedTable { id, table, .. } = &self.tables[index];
+        let progress = self.position.table_mut(id);
+        reader.fill(&bulk, (index, table), progress, batch).await?;
+        self.snapshot = progress.snapshot.is_some().then_some(reader);
+        self.bulk = Some(bulk);
+        Ok(())
+    }
+
+    /// Fills a batch from the log, and returns whether more is ready.
+    async fn read_log(
+        &mut self,
+        origin: &Origin,
+        batch: &mut BatchBuilder,
+    ) -> Result<bool, ConnectorError> {
+        self.bulk = None;
+        self.confirm();
+        if self.server.awaits_any_standby && self.server.confirmed < self.returned_lsn {
+            self.log.take_if(|log| log.started_at.elapsed() >= UNCONFIRMED_STREAM_AGE_MAX);
+        }
+        let mut log = match self.log.take() {
+            Some(log) => log,
+            None => self.start_stream(origin).await?,
+        };
+        let progress = log.fill(&self.control, &self.tables, &mut self.position, batch).await?;
+        self.log = Some(log);
+        if progress == LogProgress::TableDescribed {
+            self.refresh_tables(origin).await?;
+        }
+        Ok(progress != LogProgress::CaughtUp)
+    }
+
+    async fn start_stream(&mut self, origin: &Origin) -> Result<LogReader, ConnectorError> {
+        let Origin { database, slot, .. } = origin;
+        let mut replication = Replication::connect(database, &self.control).await?;
+        if Some(current_timeline(&mut replication).await?) != self.position.log.timeline {
+            return Err(ConnectorError::retryable("another server has become the primary"));
+        }
+        slot.evict_predecessor(&self.control).await?;
+        if self.server.awaits_any_standby {
+            slot.advance(&self.control, self.returned_lsn).await?;
+        }
+        slot.start(&mut replication, self.server, self.position.log.lsn).await?;
+        // The server silently starts later if another client has just advanced the slot.
+        self.server = slot.verify(&self.control, self.returned_lsn).await?;
+        Ok(LogReader::new(ChangeStream::new(replication, Arc::clone(&self.control))))
+    }
+
+    fn take_descriptions(&mut self) -> Vec<SourceTable> {
+        if !std::mem::take(&mut self.should_describe) {
+            return Vec::new();
+        }
+        let describe = |one: &PublishedTable| {
+            let mut description = one.description.clone();
+            description.is_loading = self.position.tables[&one.id].is_loading();
+            description
+        };
+        self.tables.iter().map(describe).collect()
+    }
+}
+
+/// Moves a checkpoint to the server's timeline, which changes with every promotion.
+async fn follow_timeline(
+    replication: &mut Replication,
+    position: &mut Checkpoint,
+) -> Result<(), ConnectorError> {
+    let timeline = current_timeline(replication).await?;
+    let mut history = String::new();
+    if position.log.timeline.is_some_and(|known| known.number < timeline.number) {
+        let command = format!("TIMELINE_HISTORY {}", timeline.number);
+        history = replication.command(&command).await?.pop().ok_or_else(unexpected)?;
+    }
+    position.follow(timeline, &history)
+}
+
+async fn current_timeline(replication: &mut Replication) -> Result<Timeline, ConnectorError> {
+    let values = replication.command("IDENTIFY_SYSTEM").await?;
+    let [system, number, ..] = &values[..] else { return Err(unexpected()) };
+    let system = system.parse::<u64>().map_err(|_| unexpected())?;
+    Ok(Timeline { system, number: number.parse::<u32>().map_err(|_| unexpected())? })
+}

@@ -1,0 +1,120 @@
+//! Converts the rows in the log to messages.
+
+use super::change::{ChangeContext, Field, ROW_BYTES_MAX};
+use super::pgoutput::Value;
+use super::session::Session;
+use super::table::{Table, ValueKind, text_array};
+use crate::batch::SourceMessage;
+use crate::error::ConnectorError;
+
+/// A table as it was at the current position of the log.
+pub(super) struct Relation {
+    /// Each column's name and the object id of its type.
+    pub(super) columns: Vec<(String, u32)>,
+}
+
+impl Relation {
+    /// Returns the messages of a change: a tombstone if a key ceased to exist, and the new row.
+    pub(super) async fn convert(
+        &self,
+        lookups: &Session,
+        context: ChangeContext<'_>,
+        old: Option<Vec<Value<'_>>>,
+        new: Option<Vec<Value<'_>>>,
+    ) -> Result<Vec<SourceMessage>, ConnectorError> {
+        let table = context.table;
+        let old_key = old.as_deref().map(|row| self.key(table, row)).transpose()?;
+        let tombstone =
+            |key: &[&str]| ChangeContext { operation: "delete", ..context }.message(key, None);
+        let Some(mut new) = new else {
+            return Ok(old_key.as_deref().map(tombstone).into_iter().collect());
+        };
+        for (value, old_value) in new.iter_mut().zip(old.iter().flatten()) {
+            if *value == Value::Unchanged && matches!(old_value, Value::Text(_)) {
+                *value = *old_value;
+            }
+        }
+        let key = self.key(table, &new)?;
+        let old_key = old_key.filter(|old_key| *old_key != key);
+        let mut messages: Vec<_> = old_key.as_deref().map(tombstone).into_iter().collect();
+        messages.push(self.row_message(lookups, context, &key, &new).await?);
+        Ok(messages)
+    }
+
+    /// Returns the message of a new row. Large values that the log omits are read from the table,
+    /// and are left out if the row no longer exists.
+    async fn row_message(
+        &self,
+        lookups: &Session,
+        context: ChangeContext<'_>,
+        key: &[&str],
+        row: &[Value<'_>],
+    ) -> Result<SourceMessage, ConnectorError> {
+        let table = context.table;
+        // Only PostgreSQL 18 and newer log generated columns.
+        let generated: Vec<&String> =
+            table.columns.iter().filter(|one| one.is_generated).map(|one| &one.name).collect();
+        let mut published: Vec<_> = self.columns.iter().zip(row).collect();
+        published.retain(|((name, _), _)| !generated.contains(&name));
+        let omitted = published.iter().filter(|(_, value)| **value == Value::Unchanged);
+        let omitted: Vec<_> = omitted.filter_map(|((name, _), _)| table.position(name)).collect();
+        let mut current: Vec<Option<String>> = Vec::new();
+        if !omitted.is_empty()
+            && let Some(found) = lookups.query(&lookup_query(table, &omitted), key).await?.pop()
+        {
+            match found.try_get(0)? {
+                Some(values) => current = values,
+                None => return Ok(context.oversized_row(Some(key))),
+            }
+        }
+        let mut fields = Vec::new();
+        for ((name, type_oid), value) in published {
+            let text = match value {
+                Value::Null => None,
+                Value::Text(text) => Some(*text),
+                Value::Unchanged => {
+                    let index =
+                        omitted.iter().position(|index| table.columns[*index].name == *name);
+                    let Some(text) = index.and_then(|index| current.get(index)) else { continue };
+                    text.as_deref()
+                }
+            };
+            fields.push(Field { name, kind: value_kind(table, *type_oid), text });
+        }
+        Ok(context.message(key, Some(&fields)))
+    }
+
+    /// Returns the values of the table's current primary key in a row of the log.
+    fn key<'a>(&self, table: &Table, row: &[Value<'a>]) -> Result<Vec<&'a str>, ConnectorError> {
+        let values = table.key_columns().map(|column| {
+            let index = self.columns.iter().position(|(name, _)| *name == column.name);
+            match index.and_then(|index| row.get(index)) {
+                Some(Value::Text(text)) => Ok(*text),
+                Some(Value::Null | Value::Unchanged) | None => Err(ConnectorError::fatal(format!(
+                    "a change of table {} lacks key column {}; after a change of the primary key, \
+                     delete the connector and create it again",
+                    table.quoted, column.quoted
+                ))),
+            }
+        });
+        values.collect()
+    }
+}
+
+/// Returns the kind of a type. The table's description knows the base types of its domains.
+fn value_kind(table: &Table, type_oid: u32) -> ValueKind {
+    let column = table.columns.iter().find(|column| column.type_oid == type_oid);
+    column.map_or_else(|| ValueKind::of_type(type_oid), |column| column.kind)
+}
+
+/// Selects some columns of the row with a given key, unless they are far too large.
+fn lookup_query(table: &Table, columns: &[usize]) -> String {
+    format!(
+        "SELECT CASE WHEN pg_column_size(fields) <= {} THEN fields END \
+         FROM (SELECT {} AS fields FROM {} AS t WHERE {} LIMIT 1) found",
+        2 * ROW_BYTES_MAX,
+        text_array(columns.iter().map(|index| &table.columns[*index])),
+        table.own_rows(),
+        table.compare_key("="),
+    )
+}

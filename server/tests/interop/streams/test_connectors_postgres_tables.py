@@ -1,0 +1,190 @@
+"""A source with several tables: its topics, edits, truncation, and a publication of the user."""
+
+import itertools
+import os
+
+import pytest
+from connector_calls import connector_flags, create, read, table_config, wait_until
+from nodes import Node, wait_for
+from postgres_server import Postgres
+
+NAMES = (f"s{number:02}" for number in itertools.count())
+
+
+class Shop:
+    """A schema with the tables a, b and c, which shares its name with its connector."""
+
+    def __init__(self, node, postgres):
+        self.node, self.postgres, self.name = node, postgres, next(NAMES)
+        self.path = f"/connectors/{self.name}"
+        tables = (f"CREATE TABLE {t} (id int PRIMARY KEY); INSERT INTO {t} SELECT 1" for t in "abc")
+        self.sql(f"CREATE SCHEMA {self.name};" + ";".join(tables))
+
+    def sql(self, statements, **login):
+        return self.postgres.run(f"SET search_path = {self.name}; {statements}", **login)
+
+    def start(self, *tables, **options):
+        config = table_config(self.postgres, None, schema=self.name, tables=tables, **options)
+        return create(self.node, self.name, "postgres_source", self.name, config)
+
+    def edit(self, *tables):
+        self.node.call("PATCH", self.path, {"config": {"tables": tables}})
+
+    def expect(self, table, *wanted):
+        messages = read(self.node, f"{self.name}.{table}", len(wanted))
+        found = [f"{one['headers']['postgres-operation']} {one['key']}" for one in messages]
+        assert found == list(wanted)
+
+    def error(self, status="failed"):
+        return wait_until(self.node, self.name, status=status)["error"]
+
+
+@pytest.fixture(scope="module", params=["newest", pytest.param("oldest", marks=pytest.mark.long)])
+def postgres(request):
+    with Postgres(os.environ["OLDEST_POSTGRES_BIN"] if request.param == "oldest" else "") as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory, postgres):
+    folder = tmp_path_factory.mktemp("node")
+    with Node(folder, connector_flags(folder, [postgres.address])) as started:
+        yield started
+
+
+@pytest.fixture
+def shop(node, postgres):
+    shop = Shop(node, postgres)
+    yield shop
+    node.request("DELETE", shop.path)
+
+
+def test_tables_share_a_slot_and_truncation_deletes_their_rows(node, shop):
+    created = shop.start("a", {"table": "b", "topic": f"{shop.name}.other"})
+    assert created["topics"] == [f"{shop.name}.a", f"{shop.name}.other"]
+    topic = node.get(f"/topics/{shop.name}.a")["config"]
+    assert (topic["compaction"], topic["retention"]) == (True, None)
+    shop.expect("other", "snapshot 1")
+    shop.sql("""BEGIN; INSERT INTO a VALUES (2); DELETE FROM a WHERE id = 1; TRUNCATE a, b, c;
+        INSERT INTO a VALUES (2); COMMIT; TRUNCATE b; INSERT INTO b VALUES (5)""")
+    shop.expect("a", "snapshot 1", "insert 2", "delete 1", "truncate 2", "insert 2")
+    shop.expect("other", "snapshot 1", "truncate 1", "insert 5")
+    assert shop.sql("SELECT count(*) FROM pg_replication_slots") == "1"
+    assert node.get(shop.path)["dead_letters"] == 0
+
+
+def test_truncation_reaches_a_job_and_its_sink(node, shop):
+    shop.sql("INSERT INTO a VALUES (2), (3); CREATE TABLE sums (odd int PRIMARY KEY, total int)")
+    shop.start("a")
+    query = f'SELECT id % 2 AS odd, SUM(id) AS total FROM "{shop.name}.a" GROUP BY id % 2'
+    node.call("POST", "/sql", {"sql": f"CREATE TABLE sums AS {query}"})
+    config = table_config(shop.postgres, "sums", schema=shop.name)
+    create(node, "sums", "postgres_sink", "sums", config)
+    wait_for("the sums", lambda: shop.sql("TABLE sums ORDER BY odd") == "0|2\n1|4")
+    shop.sql("TRUNCATE a; INSERT INTO a VALUES (7)")
+    wait_for("the new sum", lambda: shop.sql("TABLE sums") == "1|7")
+
+
+def test_added_table_gets_a_snapshot_that_includes_older_transactions(shop):
+    shop.start("a")
+    shop.expect("a", "snapshot 1")
+    with shop.postgres.transaction(f"INSERT INTO {shop.name}.b VALUES (2)"):
+        shop.edit("b", "a")
+        assert "wait for the transactions" in shop.error("retrying")
+    shop.expect("b", "snapshot 1", "snapshot 2")
+    shop.sql("INSERT INTO a VALUES (3); INSERT INTO b VALUES (4)")
+    shop.expect("a", "snapshot 1", "insert 3")
+    shop.expect("b", "snapshot 1", "snapshot 2", "insert 4")
+    shop.edit("b")
+    published = "SELECT tablename FROM pg_publication_tables WHERE schemaname = current_schema"
+    wait_for("a to leave the publication", lambda: shop.sql(published) == "b")
+
+
+def test_broken_table_is_reloaded_and_the_others_lose_nothing(shop):
+    shop.sql("INSERT INTO b VALUES (2)")
+    shop.start("a", "b")
+    shop.expect("b", "snapshot 1", "snapshot 2")
+    shop.sql("ALTER TABLE b REPLICA IDENTITY NOTHING")
+    assert "has no replica identity" in shop.error()
+    shop.sql("""DELETE FROM b WHERE id = 1; INSERT INTO a VALUES (2);
+        ALTER TABLE b REPLICA IDENTITY DEFAULT""")
+    shop.node.call("POST", f"{shop.path}/resume")
+    assert "some may be missing" in shop.error()
+    shop.edit("a")
+    shop.expect("a", "snapshot 1", "insert 2")
+    shop.edit("a", "b")
+    shop.expect("b", "snapshot 1", "snapshot 2", "snapshot 2", "delete 1")
+
+
+def test_existing_publication_is_checked_and_left_alone(node, shop):
+    alter = 'ALTER PUBLICATION "it\'s, ours"'
+    setup = """ALTER TABLE a OWNER TO postgres; GRANT SELECT ON a TO app;
+        CREATE PUBLICATION "it's, ours" FOR TABLE a, c WITH (publish = 'insert')"""
+    shop.sql(setup, user="postgres")
+    shop.start("a", publication="it's, ours")
+    assert "must publish insert, update, delete and truncate" in shop.error()
+    shop.sql(f"{alter} SET (publish = 'insert, update, delete, truncate')", user="postgres")
+    node.call("POST", f"{shop.path}/resume")
+    shop.expect("a", "snapshot 1")
+    shop.sql("INSERT INTO c VALUES (7); TRUNCATE c; DELETE FROM a", user="postgres")
+    shop.expect("a", "snapshot 1", "delete 1")
+    gap = f"BEGIN; {alter} DROP TABLE a; INSERT INTO a VALUES (2); {alter} ADD TABLE a; COMMIT"
+    shop.sql(gap, user="postgres")
+    assert "some may be missing" in shop.error()
+    assert node.request("DELETE", shop.path)[0] == 204
+    assert shop.sql("SELECT pubname FROM pg_publication") == "it's, ours"
+    assert shop.sql("TABLE pg_replication_slots") == ""
+
+
+def test_sql_knows_the_columns_at_once_and_follows_them(node, shop):
+    def status(column):
+        statement = f'SELECT {column} FROM "{shop.name}.a"'
+        return node.request("POST", "/sql", {"sql": statement})[0]
+
+    shop.start("a")
+    assert (status("ID"), status("price")) == (200, 422)
+    shop.sql("ALTER TABLE a ADD price numeric(10, 2)")
+    wait_for("the new column", lambda: status("price") == 200)
+
+
+def test_unsafe_edits_are_refused(node, shop):
+    shop.start("a")
+    shop.expect("a", "snapshot 1")
+    for config in (
+        {"table": "b"},
+        {"publication": "other"},
+        {"tables": ["a", {"table": "b", "topic": "_sys.groups"}]},
+        {"tables": ["a", {"table": "b", "topic": f"{shop.name}.a"}]},
+        {"url": shop.postgres.url.replace("/shop", ",other.test/shop")},
+    ):
+        assert node.request("PATCH", shop.path, {"config": config})[0] == 422, config
+
+
+@pytest.mark.long
+def test_quota_of_any_topic_suspends_the_source(node, shop):
+    shop.start("a", "b")
+    shop.expect("b", "snapshot 1")
+    node.call("POST", "/quotas", {"name": "b", "topics": [f"{shop.name}.b"], "max_stored_bytes": 1})
+    wait_until(node, shop.name, status="suspended")
+    # The stream of a source that does not read must not hold up a shutdown.
+    shop.sql("DELETE FROM b")
+    shop.postgres.stop("fast")
+    shop.postgres.start()
+    node.call("DELETE", "/quotas/b")
+    shop.expect("b", "snapshot 1", "delete 1")
+
+
+@pytest.mark.long
+def test_crash_within_a_truncation_deletes_each_row_once(node, shop):
+    count = 20_000
+    node.call("PUT", f"/topics/{shop.name}.a", {"partitions": 3})
+    shop.sql(f"INSERT INTO a SELECT generate_series(2, {count})")
+    shop.start("a", "b")
+    shop.expect("b", "snapshot 1")
+    shop.sql("TRUNCATE a; DELETE FROM b")
+    wait_for("a tombstone", lambda: (node.get(shop.path)["messages"] or 0) > count + 1)
+    node.kill()
+    node.start()
+    node.wait_until_ready()
+    shop.expect("b", "snapshot 1", "delete 1")
+    assert node.get(shop.path)["messages"] == 2 * count + 2
