@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::plan::AggregateFunction;
 use super::state::bounded_key;
-use super::value::{Value, sort_key};
+use super::value::{Sum, Value, sort_key};
 
 /// The state of one aggregate function in one group.
 ///
@@ -21,6 +21,19 @@ pub(super) enum Accumulator {
     Avg(Total),
     Min(Value),
     Max(Value),
+    ExactSum(Box<Sum>),
+    ExactAvg(Box<Sum>),
+    /// The number of distinct values, which are rows of their own.
+    DistinctCount(i64),
+    /// The number of rows of a group that can lose them. It follows the aggregates.
+    Rows(i64),
+}
+
+/// Whether a row enters a group or leaves it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Sign {
+    Add = 1,
+    Retract = -1,
 }
 
 /// A sum whose integer part is exact, in whatever order its terms arrive.
@@ -33,14 +46,19 @@ pub(super) struct Total {
 }
 
 /// Checks that a function accepts an argument, so that adding it cannot fail.
-pub(super) fn check_argument(function: AggregateFunction, value: &Value) -> Result<(), String> {
+pub(super) fn check_argument(
+    function: AggregateFunction,
+    value: &Value,
+    is_exact: bool,
+) -> Result<(), String> {
     match function {
-        AggregateFunction::Sum | AggregateFunction::Avg => match value {
-            Value::Null | Value::Int(_) | Value::Float(_) => Ok(()),
-            Value::Bool(_) | Value::Text(_) | Value::Json(_) => {
-                Err(format!("SUM and AVG need a number, not {}", value.type_name()))
+        AggregateFunction::Sum | AggregateFunction::Avg if is_exact => Sum::check(value),
+        AggregateFunction::Sum | AggregateFunction::Avg => {
+            if matches!(value, Value::Null | Value::Int(_) | Value::Float(_)) {
+                return Ok(());
             }
-        },
+            Err(format!("SUM and AVG need a number, not {}", value.type_name()))
+        }
         AggregateFunction::CountDistinct => bounded_key(std::slice::from_ref(value)).map(drop),
         AggregateFunction::Count | AggregateFunction::Min | AggregateFunction::Max => Ok(()),
     }
@@ -58,12 +76,19 @@ impl Accumulator {
         }
     }
 
-    pub(super) fn add(&mut self, value: &Value) {
+    /// Adds or retracts a value. Only counts and exact sums can retract by themselves.
+    pub(super) fn update(&mut self, value: &Value, sign: Sign) {
         if matches!(value, Value::Null) {
             return;
         }
         match self {
-            Self::Count(count) => *count += 1,
+            Self::Count(count) | Self::DistinctCount(count) | Self::Rows(count) => {
+                *count += sign as i64
+            }
+            Self::ExactSum(sum) | Self::ExactAvg(sum) => match sign {
+                Sign::Add => sum.add(value),
+                Sign::Retract => sum.subtract(value),
+            },
             Self::Distinct(seen) => drop(seen.insert(sort_key(std::slice::from_ref(value)).into())),
             Self::Sum(total) | Self::Avg(total) => total.merge(&Total::of(value)),
             Self::Min(best) => keep_best(best, value, Ordering::Less),
@@ -74,7 +99,15 @@ impl Accumulator {
     /// Adds the rows of another accumulator of the same function.
     pub(super) fn merge(&mut self, other: Self) {
         match other {
-            Self::Min(value) | Self::Max(value) => self.add(&value),
+            Self::Min(value) | Self::Max(value) => self.update(&value, Sign::Add),
+            Self::DistinctCount(_) | Self::Rows(_) => {
+                unreachable!("only slices and sessions merge")
+            }
+            Self::ExactSum(more) | Self::ExactAvg(more) => {
+                if let Self::ExactSum(sum) | Self::ExactAvg(sum) = self {
+                    sum.merge(&more);
+                }
+            }
             Self::Count(more) => {
                 if let Self::Count(count) = self {
                     *count += more;
@@ -95,7 +128,11 @@ impl Accumulator {
 
     pub(super) fn value(&self) -> Value {
         match self {
-            Self::Count(count) => Value::Int(*count),
+            Self::Count(count) | Self::DistinctCount(count) | Self::Rows(count) => {
+                Value::Int(*count)
+            }
+            Self::ExactSum(sum) => sum.total(),
+            Self::ExactAvg(sum) => sum.average(),
             Self::Distinct(seen) => Value::Int(seen.len() as i64),
             Self::Sum(Total { count: 0, .. }) | Self::Avg(Total { count: 0, .. }) => Value::Null,
             Self::Sum(total) => match (total.floats, i64::try_from(total.integers)) {
@@ -119,7 +156,7 @@ impl Total {
         match *value {
             Value::Int(term) => Self { count: 1, integers: term.into(), floats: None },
             Value::Float(term) => Self { count: 1, integers: 0, floats: Some(term) },
-            Value::Null | Value::Bool(_) | Value::Text(_) | Value::Json(_) => Self::default(),
+            _ => Self::default(),
         }
     }
 

@@ -44,8 +44,8 @@ pub(super) fn key_of(
 pub(super) fn for_each_candidate(
     kind: JoinKind,
     (side, key, time): (Side, &[u8], i64),
-    state: &State,
-    mut visit: impl FnMut(&Bytes, SourceRow) -> Result<(), String>,
+    state: &State<'_>,
+    mut visit: impl FnMut(Bytes, SourceRow) -> Result<(), String>,
 ) -> Result<(), String> {
     let section = if side == Side::Left { Section::Right } else { Section::Left };
     let prefix = section.key(&[key]);
@@ -55,11 +55,11 @@ pub(super) fn for_each_candidate(
         (JoinKind::Interval { lower, upper }, Side::Right) => Some((time - upper, time - lower)),
     };
     let from = times.map_or(Vec::new(), |(first, _)| section.key(&[key, &time_key(first)]));
-    for (key, value) in state.scan(&prefix, &from) {
+    for (key, value) in state.scan(&prefix, from) {
         if times.is_some_and(|(_, last)| read_time(&key[prefix.len()..]) > Some(last)) {
             break;
         }
-        visit(key, wire::decode(value).map_err(|error| error.to_string())?)?;
+        visit(key, wire::decode(&value).map_err(|error| error.to_string())?)?;
     }
     Ok(())
 }
@@ -70,7 +70,7 @@ pub(super) fn store(
     (lower, upper): (i64, i64),
     (side, key, arrival): (Side, &[u8], u64),
     row: &SourceRow,
-    state: &mut State,
+    state: &mut State<'_>,
 ) {
     let (section, last_partner) = match side {
         Side::Left => (Section::Left, row.time + upper),
@@ -82,32 +82,44 @@ pub(super) fn store(
 }
 
 /// Removes one row of an interval join that has expired at the watermark.
-pub(super) fn expire_one(watermark: i64, state: &mut State) -> Option<(Side, Option<SourceRow>)> {
-    let (_, entry) = state.earliest(Section::JoinExpiry).filter(|(at, _)| *at <= watermark)?;
+pub(super) fn expire_one(
+    watermark: i64,
+    state: &mut State<'_>,
+) -> Option<(Side, Option<SourceRow>)> {
+    let (_, entry) = state.due(Section::JoinExpiry, watermark)?;
     state.delete(&entry);
     let key = &entry[1 + size_of::<i64>()..];
     let side = if key.first() == Some(&(Section::Left as u8)) { Side::Left } else { Side::Right };
-    Some((side, state.delete(key).and_then(|row| wire::decode(&row).ok())))
+    Some((side, state.take(key).and_then(|row| wire::decode(&row).ok())))
 }
 
-/// Replaces the row that a joined table has for a message key, or removes it.
+/// Replaces the row that a joined table has for a message key, or removes it. Returns the join
+/// keys whose rows have changed.
 pub(super) fn update_table(
     message_key: Option<&[u8]>,
     new: Option<(&[u8], &SourceRow)>,
-    state: &mut State,
-) -> Result<(), String> {
+    state: &mut State<'_>,
+) -> Result<Vec<Bytes>, String> {
     let message_key = message_key.ok_or("a row of a joined table needs a message key")?;
     if message_key.len() > KEY_BYTES_MAX {
         return Err(format!("the message key is longer than {KEY_BYTES_MAX} bytes"));
     }
     let index = Section::JoinKey.key(&[message_key]);
-    if let Some(old_key) = state.delete(&index) {
-        state.delete(&old_key);
+    let new = new.map(|(key, row)| {
+        (
+            Bytes::from(Section::Right.key(&[key, message_key])),
+            Bytes::copy_from_slice(&wire::encode(row)),
+        )
+    });
+    if new.as_ref().is_some_and(|(key, row)| state.get(key).as_ref() == Some(row)) {
+        return Ok(Vec::new());
     }
+    let mut changed = Vec::from_iter(state.take(&index).inspect(|old_key| state.delete(old_key)));
     if let Some((key, row)) = new {
-        let key = Bytes::from(Section::Right.key(&[key, message_key]));
-        state.write(key.clone(), row);
-        state.put(index, key);
+        state.put(key.clone(), row);
+        state.put(index, key.clone());
+        changed.push(key);
     }
-    Ok(())
+    changed.dedup();
+    Ok(changed.iter().map(|key| key.slice(1..key.len() - message_key.len())).collect())
 }

@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::expression::Expr;
+use super::modifier::Modifier;
 use crate::ids::TopicName;
 
 /// The maximum number of hopping windows that hold one row.
@@ -28,6 +29,7 @@ pub struct Plan {
     /// The GROUP BY clause and the aggregate functions.
     pub aggregation: Option<Aggregation>,
     /// The output columns, over the result row. A later column replaces one of the same name.
+    /// The modifiers follow them.
     pub select: Vec<Selected>,
     /// The key of an output row, over the result row. If it is empty, a row keeps the key of its
     /// input message. The key of an aggregated table is its group's keys, then `window_start` if it
@@ -64,6 +66,14 @@ pub enum Column {
     Partition,
     /// The offset.
     Offset,
+    /// A top-level field of the payload, with its type.
+    Typed(super::row_type::Field),
+    /// The message key, as text, after decoding a registered format.
+    DecodedKey,
+    /// The current element of `UNNEST`.
+    Element,
+    /// The position of that element, from 1.
+    Ordinal,
 }
 
 /// A join on equal keys. A key that contains NULL matches nothing.
@@ -146,7 +156,7 @@ pub enum AggregateFunction {
     Count,
     /// The number of different values.
     CountDistinct,
-    /// The sum. A sum of integers that overflows becomes a floating-point number.
+    /// The sum.
     Sum,
     /// The arithmetic mean.
     Avg,
@@ -163,12 +173,16 @@ pub enum Selected {
     Named(String, Expr),
     /// All fields of the [`Column::Payload`] at this index of the input row.
     AllFields(u32),
+    /// A further part of the plan, which yields no column.
+    Modifier(Modifier),
 }
 
 impl Plan {
-    /// The first source, and that of the join.
+    /// The first source, that of the join, and those of `UNION ALL`.
     pub fn sources(&self) -> impl Iterator<Item = &Source> {
-        std::iter::once(&self.source).chain(self.join.as_ref().map(|join| &join.source))
+        self.branches().flat_map(|plan| {
+            std::iter::once(&plan.source).chain(plan.join.as_ref().map(|join| &join.source))
+        })
     }
 
     /// The window of the aggregation.

@@ -7,10 +7,11 @@ use bytes::Bytes;
 
 use super::decode::InputMessage;
 use super::extensions::Environment;
-use super::pipeline::{Mode, Pipeline, Share};
+use super::memory_rows::MemoryRows;
+use super::pipeline::{Admission, Mode, Pipeline, Share};
 use super::plan::Plan;
 use super::results::ResultRow;
-use super::state::State;
+use super::value::Value;
 use crate::broker::log::ExtendedMessage;
 use crate::ids::{Offset, TopicName};
 use crate::time::WallTime;
@@ -21,11 +22,14 @@ pub const QUERY_STATE_BYTES_MAX: usize = 64 << 20;
 pub const QUERY_BYTES_MAX: usize = 16 << 20;
 /// The number of changed rows, and their bytes, at which they are collected.
 const PENDING_MAX: (usize, usize) = (4_096, 4 << 20);
+/// The fuel after which [`QueryRun::drain`] returns.
+const DRAIN_FUEL_MAX: u64 = 4_000_000;
 
 /// The error of a query whose state exceeds [`QUERY_STATE_BYTES_MAX`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the query needs more than {} MiB for its groups and joins; narrow it, or create a job",
+    "the query needs more than {} MiB for its groups, joins and rows; narrow it, or create a \
+     job",
     QUERY_STATE_BYTES_MAX >> 20
 )]
 pub struct StateTooLarge;
@@ -43,16 +47,32 @@ pub struct QueryResult {
 /// joined table first.
 #[derive(Debug)]
 pub struct QueryRun {
-    pipeline: Pipeline,
+    branches: Vec<Branch>,
     topic: TopicName,
-    /// For each expression of the plan's key, whether the order is descending.
-    descending: Vec<bool>,
+    order: Order,
     limit: usize,
     rows: Vec<ResultRow>,
     bytes: usize,
     /// The first row that was cut off. No later one is kept, so that `rows` has no gap.
     first_cut: Option<ResultRow>,
     first_error: Option<String>,
+}
+
+/// One `SELECT` of a query.
+#[derive(Debug)]
+struct Branch {
+    pipeline: Pipeline,
+    state: MemoryRows,
+    /// Whether the results of some input rows are also results of the whole input.
+    is_row_wise: bool,
+}
+
+/// The order of a query's rows.
+#[derive(Debug)]
+struct Order {
+    /// For each expression of the plan's key, whether the order is descending.
+    descending: Vec<bool>,
+    is_null_largest: bool,
 }
 
 impl QueryRun {
@@ -70,12 +90,12 @@ impl QueryRun {
 
     /// Sets the number of partitions of a source's topic.
     pub fn set_partitions(&mut self, topic: &TopicName, count: u32) {
-        self.pipeline.set_partitions(topic, count);
+        self.branches.iter_mut().for_each(|one| one.pipeline.set_partitions(topic, count));
     }
 
     /// Sets whether a partition of a live query is idle, and so does not hold back the watermark.
     pub fn set_idle(&mut self, topic: &TopicName, partition: u32, is_idle: bool) {
-        self.pipeline.set_idle(topic, partition, is_idle);
+        self.branches.iter_mut().for_each(|one| one.pipeline.set_idle(topic, partition, is_idle));
     }
 
     /// Handles a message.
@@ -88,13 +108,13 @@ impl QueryRun {
         input: &InputMessage,
         env: &Environment<'_>,
     ) -> Result<(), StateTooLarge> {
-        self.pipeline.push(input, false, env);
-        if self.is_collection_due() {
+        for Branch { pipeline, state, .. } in &mut self.branches {
+            pipeline.push(input, false, state, env);
+        }
+        if self.branches.iter().any(Branch::is_collection_due) {
             self.collect(env);
         }
-        let unread = if self.limit == usize::MAX { self.bytes } else { 0 };
-        let bytes = self.pipeline.state.bytes() + unread;
-        if bytes > QUERY_STATE_BYTES_MAX { Err(StateTooLarge) } else { Ok(()) }
+        self.check_size()
     }
 
     /// Handles a row of a table that is the plan's first source.
@@ -111,33 +131,50 @@ impl QueryRun {
     /// Whether further messages cannot change the result of a one-off query.
     pub fn is_complete(&mut self, env: &Environment<'_>) -> bool {
         self.collect(env);
-        self.descending.is_empty() && (self.rows.len() > self.limit || self.first_cut.is_some())
+        self.order.descending.is_empty()
+            && (self.rows.len() > self.limit || self.first_cut.is_some())
     }
 
     /// Returns the next rows of a live query; call it until there are none. No message with a
     /// timestamp before `quiet_until` is expected in an idle partition.
     pub fn poll(&mut self, quiet_until: WallTime, env: &Environment<'_>) -> Vec<Bytes> {
-        self.pipeline.tick(i64::try_from(quiet_until.0).unwrap_or(0));
+        for Branch { pipeline, state, .. } in &mut self.branches {
+            pipeline.tick(i64::try_from(quiet_until.0).unwrap_or(0), state);
+        }
         self.collect(env);
         while self.rows.is_empty() && self.close_some(env) {}
         self.bytes = 0;
         std::mem::take(&mut self.rows).into_iter().filter_map(|row| row.json).collect()
     }
 
+    /// Evaluates some of the current rows of a one-off query over changes, after its last message.
+    /// Returns whether to call it again before [`Self::finish`].
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::push`].
+    pub fn drain(&mut self, env: &Environment<'_>) -> Result<bool, StateTooLarge> {
+        let has_more = self.release_some(env);
+        self.check_size().map(|()| has_more)
+    }
+
     /// Ends the input of a one-off query.
     pub fn finish(&mut self, env: &Environment<'_>) -> QueryResult {
-        self.pipeline.end_input(env);
+        while self.release_some(env) {}
+        self.branches.iter_mut().for_each(|one| one.pipeline.end_input(&one.state, env));
         while !self.is_complete(env) && self.close_some(env) {}
         self.cut();
         let rows = std::mem::take(&mut self.rows).into_iter().filter_map(|row| row.json).collect();
-        QueryResult { rows, has_more: self.first_cut.is_some() }
+        let is_partial =
+            self.branches.iter().any(|one| one.pipeline.admission == Admission::Overflowed);
+        QueryResult { rows, has_more: is_partial || self.first_cut.is_some() }
     }
 
     /// The number of rows that were late, or could not be decoded or evaluated.
     #[must_use]
     pub fn skipped(&self) -> u64 {
-        let counters = self.pipeline.counters();
-        counters.rows_late + counters.rows_failed
+        let counters = self.branches.iter().map(|branch| branch.pipeline.counters());
+        counters.map(|counters| counters.rows_late + counters.rows_failed).sum()
     }
 
     /// The reason why the first of those rows was skipped.
@@ -147,34 +184,62 @@ impl QueryRun {
     }
 
     fn new(plan: Plan, mode: Mode, descending: Vec<bool>, limit: usize) -> Self {
-        let topic = plan.source.topic.clone();
-        let pipeline = Pipeline::new(Arc::new(plan), mode, Share::ALL, State::default());
-        let (rows, bytes, first_cut, first_error) = Default::default();
-        Self { pipeline, topic, descending, limit, rows, bytes, first_cut, first_error }
+        let branch = |plan: &Plan| {
+            let state = MemoryRows::default();
+            let pipeline = Pipeline::new(Arc::new(plan.first_branch()), mode, Share::ALL, &state);
+            let is_row_wise = plan.aggregation.is_none() && plan.key.is_empty();
+            Branch { pipeline, state, is_row_wise }
+        };
+        let branches = plan.branches().map(branch).collect();
+        let order = Order { descending, is_null_largest: plan.is_revised() };
+        let (topic, (rows, bytes, first_cut, first_error)) =
+            (plan.source.topic, Default::default());
+        Self { branches, topic, order, limit, rows, bytes, first_cut, first_error }
     }
 
-    fn is_collection_due(&self) -> bool {
-        let (rows, bytes) = self.pipeline.pending_size();
-        rows >= PENDING_MAX.0 || bytes >= PENDING_MAX.1
+    fn check_size(&mut self) -> Result<(), StateTooLarge> {
+        let unread = if self.limit == usize::MAX { self.bytes } else { 0 };
+        let bytes = self.branches.iter().map(|one| one.state.bytes()).sum::<usize>() + unread;
+        // A look at a large table gets some of its rows instead of an error.
+        if bytes > QUERY_STATE_BYTES_MAX / 4 * 3 {
+            for Branch { pipeline, is_row_wise, .. } in &mut self.branches {
+                if *is_row_wise && pipeline.admission == Admission::Open {
+                    pipeline.admission = Admission::Closed;
+                }
+            }
+        }
+        if bytes > QUERY_STATE_BYTES_MAX { Err(StateTooLarge) } else { Ok(()) }
+    }
+
+    /// Evaluates a bounded number of current rows. Returns whether more may matter.
+    fn release_some(&mut self, env: &Environment<'_>) -> bool {
+        let fuel_max = env.fuel().saturating_add(DRAIN_FUEL_MAX);
+        let release =
+            |one: &mut Branch| env.fuel() < fuel_max && one.pipeline.release_one(&one.state, env);
+        self.branches.iter_mut().any(|one| one.repeat(release)) && !self.is_complete(env)
     }
 
     /// Closes a bounded number of windows. Returns whether any was due.
     fn close_some(&mut self, env: &Environment<'_>) -> bool {
-        let was_due = self.pipeline.close_one(env);
-        while !self.is_collection_due() && self.pipeline.close_one(env) {}
+        let close = |one: &mut Branch| one.pipeline.close_one(&one.state, env);
+        let was_due = self.branches.iter_mut().any(|one| one.repeat(close));
         self.collect(env);
         was_due
     }
 
     fn collect(&mut self, env: &Environment<'_>) {
-        self.pipeline.flush(env);
-        let output = self.pipeline.take_output();
-        self.pipeline.state.take_changes();
-        let error = output.rejected.into_iter().next().map(|row| row.error);
-        self.first_error = self.first_error.take().or(error);
-        for row in output.results {
+        let mut results = Vec::new();
+        for Branch { pipeline, state, .. } in &mut self.branches {
+            pipeline.flush(state, env);
+            let output = pipeline.take_output();
+            state.apply(pipeline.take_changes());
+            let error = output.rejected.into_iter().next().map(|row| row.error);
+            self.first_error = self.first_error.take().or(error);
+            results.extend(output.results);
+        }
+        for row in results {
             let cut = self.first_cut.as_ref();
-            if cut.is_none_or(|cut| compare(&row, cut, &self.descending) == Ordering::Less) {
+            if cut.is_none_or(|cut| self.order.compare(&row, cut) == Ordering::Less) {
                 self.bytes += row.bytes();
                 self.rows.push(row);
             }
@@ -187,7 +252,7 @@ impl QueryRun {
 
     /// Keeps the first rows that fit the limits.
     fn cut(&mut self) {
-        self.rows.sort_by(|left, right| compare(left, right, &self.descending));
+        self.rows.sort_by(|left, right| self.order.compare(left, right));
         self.bytes = 0;
         let fitting = self.rows.iter().take(self.limit).take_while(|row| {
             self.bytes += row.bytes();
@@ -198,11 +263,28 @@ impl QueryRun {
     }
 }
 
-fn compare(left: &ResultRow, right: &ResultRow, descending: &[bool]) -> Ordering {
-    let keys = left.key.iter().flatten().zip(right.key.iter().flatten()).zip(descending);
-    let mut orders = keys.map(|((left, right), &is_descending)| match is_descending {
-        true => right.total_cmp(left),
-        false => left.total_cmp(right),
-    });
-    orders.find(|order| order.is_ne()).unwrap_or(Ordering::Equal)
+impl Branch {
+    fn is_collection_due(&self) -> bool {
+        let (rows, bytes) = self.pipeline.pending_size();
+        rows >= PENDING_MAX.0 || bytes >= PENDING_MAX.1
+    }
+
+    /// Does units of work until a collection is due. Returns whether there was any.
+    fn repeat(&mut self, work: impl Fn(&mut Self) -> bool) -> bool {
+        let had_work = work(self);
+        while had_work && !self.is_collection_due() && work(self) {}
+        had_work
+    }
+}
+
+impl Order {
+    fn compare(&self, left: &ResultRow, right: &ResultRow) -> Ordering {
+        let keys = left.key.iter().flatten().zip(right.key.iter().flatten());
+        let is_last = |value: &Value| self.is_null_largest && *value == Value::Null;
+        let mut orders = keys.zip(&self.descending).map(|((left, right), &is_descending)| {
+            let order = is_last(left).cmp(&is_last(right)).then_with(|| left.total_cmp(right));
+            if is_descending { order.reverse() } else { order }
+        });
+        orders.find(|order| order.is_ne()).unwrap_or(Ordering::Equal)
+    }
 }

@@ -7,11 +7,14 @@ use super::decode::InputMessage;
 use super::encode::message_key;
 use super::state::{Section, State, time_key};
 use super::value::{Value, sort_key};
+use crate::wire;
 
 /// The maximum size of a result in bytes, unless its topic has a lower limit.
 pub const RESULT_BYTES_MAX: usize = 1 << 20;
 /// The bytes that a message counts in addition to its key and payload.
 const MESSAGE_OVERHEAD_BYTES: usize = 64;
+/// The byte between a table's row and its trailer, which is its group or its key. No UTF-8 has it.
+const TRAILER_SEPARATOR: u8 = 0xFF;
 
 /// The numbers of rows that a pipeline has handled. This is a stored form: add no fields.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,7 +30,7 @@ pub struct Counters {
 }
 
 /// A result.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct ResultRow {
     /// The values of the plan's key; `None` keeps the key of the input message.
     pub(super) key: Option<Vec<Value>>,
@@ -37,6 +40,8 @@ pub(crate) struct ResultRow {
     /// The JSON object; `None` deletes the key from a table.
     pub(crate) json: Option<Bytes>,
     pub(super) window_end: Option<i64>,
+    /// The `_timestamp` that the result takes over from its input message.
+    pub(crate) timestamp: Option<i64>,
 }
 
 /// The reason why a row has no result.
@@ -79,7 +84,8 @@ impl Reason {
 impl ResultRow {
     /// The key of the result's message.
     pub(crate) fn message_key(&self) -> Option<Bytes> {
-        self.key.as_deref().map(message_key).or_else(|| self.input_key.clone())
+        let Some(key) = &self.key else { return self.input_key.clone() };
+        Some(message_key(&key.iter().cloned().map(Value::normalized).collect::<Vec<_>>()))
     }
 
     /// The key of the result in a table.
@@ -94,26 +100,55 @@ impl ResultRow {
     }
 
     /// Writes the result to the table. Returns whether that changed the table.
-    pub(super) fn store(&self, state: &mut State) -> bool {
+    pub(super) fn store(&mut self, state: &mut State<'_>) -> bool {
         let key = Section::Table.key(&[&self.table_key()]);
-        if state.get(&key) == self.json.as_ref() {
+        let stored = state.get(&key);
+        if stored.as_ref().and_then(table_row) == self.json {
             return false;
         }
         if let Some(end) = self.window_end {
             state.write(Section::TableExpiry.key(&[&time_key(end), &key]), &());
         }
+        // Equal times can be written differently, and a row must keep its message key.
+        let first_key = stored
+            .as_deref()
+            .and_then(trailer)
+            .and_then(|key| wire::decode::<Vec<Value>>(key).ok());
+        self.key = first_key.or(self.key.take());
+        let values = self.key.as_deref().unwrap_or_default();
+        let is_time = |value: &Value| {
+            matches!(value, Value::Date(_) | Value::Timestamp(_) | Value::Interval(_))
+        };
         match &self.json {
+            Some(json) if values.iter().any(is_time) => {
+                state.put(key, with_trailer(Some(&json[..]), &values))
+            }
             Some(json) => state.put(key, Bytes::copy_from_slice(json)),
-            None => drop(state.delete(&key)),
+            None => state.delete(&key),
         }
         true
     }
 }
 
+/// Returns the JSON in a value of [`Section::Table`]; `None` for a group that has no result.
+pub(crate) fn table_row(stored: &Bytes) -> Option<Bytes> {
+    let end = stored.iter().position(|byte| *byte == TRAILER_SEPARATOR).unwrap_or(stored.len());
+    (end > 0).then(|| stored.slice(..end))
+}
+
+/// Returns the encoded trailer in a value of [`Section::Table`].
+pub(super) fn trailer(stored: &[u8]) -> Option<&[u8]> {
+    stored.splitn(2, |byte| *byte == TRAILER_SEPARATOR).nth(1)
+}
+
+/// Encodes a result and a trailer as one value of [`Section::Table`].
+pub(super) fn with_trailer(json: Option<&[u8]>, trailer: &impl Serialize) -> Bytes {
+    [json.unwrap_or_default(), &[TRAILER_SEPARATOR], &wire::encode(trailer)].concat().into()
+}
+
 /// Removes from the table one window that ended at or before `time`. Returns whether there was one.
-pub(super) fn expire_table_row(time: i64, state: &mut State) -> bool {
-    let due = state.earliest(Section::TableExpiry).filter(|(end, _)| *end <= time);
-    let Some((_, entry)) = due else { return false };
+pub(super) fn expire_table_row(time: i64, state: &mut State<'_>) -> bool {
+    let Some((_, entry)) = state.due(Section::TableExpiry, time) else { return false };
     state.delete(&entry);
     state.delete(&entry[1 + size_of::<i64>()..]);
     true

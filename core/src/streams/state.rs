@@ -1,19 +1,34 @@
-//! The state of a pipeline: an ordered map of bytes that remembers its changes.
+//! The state of a pipeline: an ordered map of bytes. Its owner stores the rows, and the pipeline
+//! holds only the changes of the current step.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::extensions::Environment;
 use super::value::{Value, sort_key};
+use crate::ids::IdHash;
 use crate::wire;
 
 /// The maximum encoded size of the key of a group, a join or a table row, in bytes.
 pub const KEY_BYTES_MAX: usize = 480;
 /// The bytes that a row counts in addition to its key and value, as in a task's table.
 const ROW_OVERHEAD_BYTES: usize = 65;
+/// The fuel for passing over a row that the step has deleted. It ends a step that does so often.
+const SKIP_FUEL: u64 = 2_000;
+/// The length above which [`short_key`] hashes a key.
+const SHORT_KEY_BYTES_MAX: usize = 48;
+
+/// The rows that earlier steps have written.
+pub(crate) trait StoredRows {
+    fn get(&self, key: &[u8]) -> Option<Bytes>;
+
+    /// Returns the first row that has the prefix and is not below `from`, which has it too.
+    fn seek(&self, prefix: &[u8], from: &[u8]) -> Option<(Bytes, Bytes)>;
+}
 
 /// The first byte of a key. Keys and values are stored forms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,7 +44,7 @@ pub(crate) enum Section {
     Slice = b's',
     /// A key whose slices or sessions may have a window to close, after the time of that.
     Timer = b'd',
-    /// A left row of an interval join, by key, time and arrival.
+    /// A left row of a join: by key, time and arrival, or by key and identity.
     Left = b'l',
     /// A right row of a join: by key, time and arrival, or by key and message key.
     Right = b'r',
@@ -37,23 +52,75 @@ pub(crate) enum Section {
     JoinExpiry = b'x',
     /// The join key of a joined table's row, by its message key.
     JoinKey = b'k',
-    /// A row of the job's table, by its key.
+    /// A row of the job's table, by its key. It may also hold its group.
     Table = b't',
     /// The key of a table's row, after the end of its window.
     TableExpiry = b'w',
+    /// The current version of a changing input's row, by its identity.
+    Input = b'i',
+    /// A distinct value of an aggregate, by the end of its window, its group and the aggregate.
+    Value = b'v',
+    /// A result that competes for a row of the table, by that row's key and then best first.
+    Candidate = b'c',
+    /// The best result of `DISTINCT` so far, by its values.
+    Seen = b'n',
+    /// The next left row to join again, by the join key whose right rows have changed.
+    Refresh = b'j',
+    /// The time at which a key expires.
+    Deadline = b'e',
+    /// A key that may have expired, after the time of that.
+    Expiry = b'y',
+    /// The next value of an expired group to remove, by the prefix of its values.
+    Purge = b'z',
 }
 
-/// The rows of a pipeline.
+/// The writes that are not stored yet.
 #[derive(Debug, Default)]
-pub(crate) struct State {
-    rows: BTreeMap<Bytes, Bytes>,
-    bytes: usize,
-    changed: BTreeSet<Bytes>,
+pub(super) struct Changes {
+    rows: BTreeMap<Bytes, Option<Bytes>>,
     /// An upper bound: overwritten values are not subtracted.
-    changed_bytes: usize,
+    bytes: usize,
+    /// The start of each section that is read as a queue. Polling one then needs no read, and does
+    /// not pass over the rows that were deleted from it.
+    fronts: BTreeMap<u8, Front>,
+}
+
+#[derive(Debug)]
+enum Front {
+    Empty,
+    At(Bytes),
+    After(Bytes),
+}
+
+/// The stored rows with the changes applied.
+pub(super) struct State<'a> {
+    stored: &'a dyn StoredRows,
+    changes: &'a mut Changes,
+    env: &'a Environment<'a>,
 }
 
 impl Section {
+    /// The prefixes of the sections that grow with the input.
+    pub(crate) const PAGED: &'static [&'static [u8]] = &[
+        &[Self::Group as u8],
+        &[Self::Slice as u8],
+        &[Self::Timer as u8],
+        &[Self::Left as u8],
+        &[Self::Right as u8],
+        &[Self::JoinExpiry as u8],
+        &[Self::JoinKey as u8],
+        &[Self::Table as u8],
+        &[Self::TableExpiry as u8],
+        &[Self::Input as u8],
+        &[Self::Value as u8],
+        &[Self::Candidate as u8],
+        &[Self::Seen as u8],
+        &[Self::Refresh as u8],
+        &[Self::Deadline as u8],
+        &[Self::Expiry as u8],
+        &[Self::Purge as u8],
+    ];
+
     pub(crate) fn key(self, parts: &[&[u8]]) -> Vec<u8> {
         let mut key = Vec::with_capacity(1 + parts.iter().map(|part| part.len()).sum::<usize>());
         key.push(self as u8);
@@ -62,92 +129,135 @@ impl Section {
     }
 }
 
-impl State {
-    /// Creates a state from committed rows.
-    pub(crate) fn load<'a>(rows: impl Iterator<Item = (&'a [u8], &'a Bytes)>) -> Self {
-        let rows: BTreeMap<Bytes, Bytes> =
-            rows.map(|(key, value)| (Bytes::copy_from_slice(key), value.clone())).collect();
-        let bytes = rows.iter().map(|(key, value)| row_bytes(key, value)).sum();
-        Self { rows, bytes, ..Self::default() }
+impl Changes {
+    /// Writes a row, or deletes it.
+    pub(super) fn set(&mut self, key: Bytes, value: Option<Bytes>) {
+        if let Some(front) = self.fronts.get_mut(&key[0]) {
+            match (&*front, &value) {
+                (Front::At(first) | Front::After(first), Some(_)) if *first < key => {}
+                (_, Some(_)) => *front = Front::At(key.clone()),
+                (Front::At(first), None) if *first == key => *front = Front::After(key.clone()),
+                (_, None) => {}
+            }
+        }
+        self.bytes += row_bytes(&key, value.as_deref().unwrap_or_default());
+        self.rows.insert(key, value);
     }
 
-    pub(crate) fn get(&self, key: &[u8]) -> Option<&Bytes> {
-        self.rows.get(key)
+    /// The first key of a section.
+    pub(super) fn first(&self, section: Section, stored: &dyn StoredRows) -> Option<Bytes> {
+        let from: &[u8] = match self.fronts.get(&(section as u8)) {
+            Some(Front::Empty) => return None,
+            Some(Front::At(key)) => return Some(key.clone()),
+            Some(Front::After(key)) => key,
+            None => &[],
+        };
+        self.seek(&[section as u8], from, stored, || ()).map(|(key, _)| key)
     }
 
-    pub(crate) fn read<T: DeserializeOwned>(&self, key: &[u8]) -> Option<T> {
-        wire::decode(self.get(key)?).ok()
+    /// The number of changed rows, and an upper bound of their size.
+    pub(super) fn size(&self) -> (usize, usize) {
+        (self.rows.len(), self.bytes)
+    }
+
+    pub(super) fn take(&mut self) -> Vec<(Bytes, Option<Bytes>)> {
+        self.bytes = 0;
+        std::mem::take(&mut self.rows).into_iter().collect()
+    }
+
+    fn seek(
+        &self,
+        prefix: &[u8],
+        from: &[u8],
+        stored: &dyn StoredRows,
+        on_skip: impl Fn(),
+    ) -> Option<(Bytes, Bytes)> {
+        let mut from = from.max(prefix).to_vec();
+        loop {
+            let next = stored.seek(prefix, &from);
+            let end = next.as_ref().map_or(Bound::Unbounded, |(key, _)| Bound::Included(&key[..]));
+            let written = (self.rows.range::<[u8], _>((Bound::Included(&from[..]), end)))
+                .take_while(|(key, _)| key.starts_with(prefix))
+                .find_map(|(key, value)| value.clone().map(|value| (key.clone(), value)));
+            match (written, next) {
+                (None, Some((key, _))) if self.rows.contains_key(&key) => from = successor(&key),
+                (written, next) => return written.or(next),
+            }
+            on_skip();
+        }
+    }
+}
+
+impl<'a> State<'a> {
+    pub(super) fn new(
+        stored: &'a dyn StoredRows,
+        changes: &'a mut Changes,
+        env: &'a Environment<'a>,
+    ) -> Self {
+        Self { stored, changes, env }
+    }
+
+    pub(super) fn get(&self, key: &[u8]) -> Option<Bytes> {
+        self.changes.rows.get(key).cloned().unwrap_or_else(|| self.stored.get(key))
+    }
+
+    pub(super) fn read<T: DeserializeOwned>(&self, key: &[u8]) -> Option<T> {
+        wire::decode(&self.get(key)?).ok()
+    }
+
+    /// The first row with a prefix that is not below `from`.
+    pub(super) fn seek(&self, prefix: &[u8], from: &[u8]) -> Option<(Bytes, Bytes)> {
+        self.changes.seek(prefix, from, self.stored, || self.env.spend(SKIP_FUEL))
     }
 
     /// The rows with a prefix, sorted by key, without the keys below `from`.
-    pub(crate) fn scan<'a>(
-        &'a self,
-        prefix: &'a [u8],
-        from: &[u8],
-    ) -> impl Iterator<Item = (&'a Bytes, &'a Bytes)> + use<'a> {
-        let rows =
-            self.rows.range::<[u8], _>((Bound::Included(from.max(prefix)), Bound::Unbounded));
-        rows.take_while(move |(key, _)| key.starts_with(prefix))
+    pub(super) fn scan(
+        &self,
+        prefix: &[u8],
+        mut from: Vec<u8>,
+    ) -> impl Iterator<Item = (Bytes, Bytes)> {
+        std::iter::from_fn(move || self.seek(prefix, &from).inspect(|row| from = successor(&row.0)))
     }
 
-    /// The last key with a prefix that is below `before`, which has that prefix too.
-    pub(super) fn last_key_before(&self, prefix: &[u8], before: &[u8]) -> Option<&Bytes> {
-        let range = (Bound::Included(prefix), Bound::Excluded(before));
-        self.rows.range::<[u8], _>(range).next_back().map(|(key, _)| key)
+    /// The first key of a section.
+    pub(super) fn first(&mut self, section: Section) -> Option<Bytes> {
+        let first = self.changes.first(section, self.stored);
+        self.changes.fronts.insert(section as u8, first.clone().map_or(Front::Empty, Front::At));
+        first
     }
 
-    /// The first key of a section whose keys start with a time, and that time.
-    pub(super) fn earliest(&self, section: Section) -> Option<(i64, Bytes)> {
-        let prefix = [section as u8];
-        let (key, _) = self.scan(&prefix, &[]).next()?;
-        Some((read_time(&key[1..])?, key.clone()))
+    /// The first key of a section whose keys start with a time, and that time, if it is not after
+    /// `now`.
+    pub(super) fn due(&mut self, section: Section, now: i64) -> Option<(i64, Bytes)> {
+        let key = self.first(section)?;
+        Some((read_time(&key[1..]).filter(|time| *time <= now)?, key))
     }
 
     pub(super) fn put(&mut self, key: impl Into<Bytes>, value: Bytes) {
-        let key: Bytes = key.into();
-        if self.rows.get(&key) == Some(&value) {
-            return;
-        }
-        self.bytes += row_bytes(&key, &value);
-        self.changed_bytes += row_bytes(&key, &value);
-        if let Some(old) = self.rows.insert(key.clone(), value) {
-            self.bytes -= row_bytes(&key, &old);
-        }
-        self.changed.insert(key);
+        self.changes.set(key.into(), Some(value));
     }
 
-    pub(crate) fn write(&mut self, key: impl Into<Bytes>, value: &impl Serialize) {
+    pub(super) fn write(&mut self, key: impl Into<Bytes>, value: &impl Serialize) {
         // The copy has no spare capacity.
         self.put(key, Bytes::copy_from_slice(&wire::encode(value)));
     }
 
-    pub(crate) fn delete(&mut self, key: &[u8]) -> Option<Bytes> {
-        let (key, old) = self.rows.remove_entry(key)?;
-        self.bytes -= row_bytes(&key, &old);
-        self.changed_bytes += row_bytes(&key, &[]);
-        self.changed.insert(key);
-        Some(old)
+    pub(super) fn delete(&mut self, key: &[u8]) {
+        self.changes.set(Bytes::copy_from_slice(key), None);
     }
 
-    /// The size of all rows.
-    pub(crate) fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    /// The number of changed rows, and an upper bound of their size.
-    pub(super) fn change_size(&self) -> (usize, usize) {
-        (self.changed.len(), self.changed_bytes)
-    }
-
-    /// Returns the changes since the previous call. `None` deletes a row.
-    pub(crate) fn take_changes(&mut self) -> Vec<(Bytes, Option<Bytes>)> {
-        self.changed_bytes = 0;
-        let keys = std::mem::take(&mut self.changed).into_iter();
-        keys.map(|key| (key.clone(), self.rows.get(&key).cloned())).collect()
+    /// Deletes a row if it exists, and returns its value.
+    pub(super) fn take(&mut self, key: &[u8]) -> Option<Bytes> {
+        self.get(key).inspect(|_| self.delete(key))
     }
 }
 
-fn row_bytes(key: &[u8], value: &[u8]) -> usize {
+/// The first key after `key`.
+pub(super) fn successor(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
+}
+
+pub(super) fn row_bytes(key: &[u8], value: &[u8]) -> usize {
     key.len() + value.len() + ROW_OVERHEAD_BYTES
 }
 
@@ -164,8 +274,26 @@ pub(super) fn read_time(bytes: &[u8]) -> Option<i64> {
 /// Encodes values as part of a key, unless they are too long.
 pub(super) fn bounded_key(values: &[Value]) -> Result<Vec<u8>, String> {
     let key = sort_key(values);
+    check_key_length(&key).map(|()| key)
+}
+
+pub(super) fn check_key_length(key: &[u8]) -> Result<(), String> {
     if key.len() > KEY_BYTES_MAX {
         return Err(format!("the key has {} bytes; the limit is {KEY_BYTES_MAX}", key.len()));
     }
-    Ok(key)
+    Ok(())
+}
+
+/// Encodes bytes of any length as the last part of a key. Short ones are not hashed, so that
+/// consecutive ids share a page.
+pub(super) fn short_key(bytes: &[u8]) -> Vec<u8> {
+    match bytes.len() {
+        length @ ..=SHORT_KEY_BYTES_MAX => [&[length as u8][..], bytes].concat(),
+        _ => [&[u8::MAX][..], &IdHash::of(bytes).0.to_be_bytes()].concat(),
+    }
+}
+
+/// Reverses the order of encoded values, none of which is a prefix of another.
+pub(super) fn invert(key: &mut [u8]) {
+    key.iter_mut().for_each(|byte| *byte = !*byte);
 }

@@ -24,6 +24,9 @@ pub(crate) type Result<T> = std::result::Result<T, SqlError>;
 /// The position of a problem with the statement as a whole.
 pub(crate) const START: Location = Location { line: 1, column: 1 };
 
+/// The end of the hint for what the built-in engine leaves to a larger one.
+pub(crate) const FLINK_HINT: &str = "run the query in Flink: see docs/guide/flink.md";
+
 /// Creates an error.
 pub(crate) fn error(at: Location, message: impl AsRef<str>, hint: impl AsRef<str>) -> SqlError {
     let (message, hint) = (printable(message.as_ref()), printable(hint.as_ref()));
@@ -37,6 +40,12 @@ pub(crate) fn refuse<T>(
     hint: impl AsRef<str>,
 ) -> Result<T> {
     Err(error(at, message, hint))
+}
+
+/// Refuses something that older nodes of the cluster could not run.
+pub(crate) fn needs_upgrade<T>(at: Location, what: &str) -> Result<T> {
+    let hint = "finish the upgrade of the cluster: see docs/operating/upgrade.md";
+    refuse(at, format!("{what} needs feature level 9"), hint)
 }
 
 /// Quotes a part of the statement for a message.

@@ -22,6 +22,7 @@ use sqlparser::tokenizer::Location;
 pub use self::bind::is_builtin_function;
 pub use self::catalog::{Catalog, JobEntry, TopicEntry};
 pub use self::error::SqlError;
+pub use self::planner::key_type;
 pub use self::statement::{
     CreateJob, Direction, JobKind, JobOptions, Listing, Query, Start, Statement, TableScan,
 };
@@ -59,6 +60,10 @@ pub fn compile(sql: &str, catalog: &dyn Catalog) -> Result<Statement, SqlError> 
 /// The names of the custom functions that a plan calls.
 #[must_use]
 pub fn custom_functions(plan: &Plan) -> BTreeSet<&str> {
+    plan.branches().flat_map(expressions).flat_map(Expr::custom_functions).collect()
+}
+
+fn expressions(plan: &Plan) -> impl Iterator<Item = &Expr> {
     let mut all: Vec<&Expr> = plan.sources().flat_map(|source| &source.time).collect();
     if let Some(join) = &plan.join {
         all.extend(join.left_key.iter().chain(&join.right_key).chain(&join.condition));
@@ -67,11 +72,15 @@ pub fn custom_functions(plan: &Plan) -> BTreeSet<&str> {
         all.extend(aggregation.keys.iter().chain(&aggregation.having));
         all.extend(aggregation.aggregates.iter().map(|aggregate| &aggregate.argument));
     }
+    if let Some(distinct) = plan.distinct() {
+        all.extend(distinct.on.iter().chain(distinct.order.iter().map(|(key, _)| key)));
+    }
+    all.extend(plan.unnest().map(|(array, _)| array));
     all.extend(plan.select.iter().filter_map(|item| match item {
         Selected::Named(_, expr) => Some(expr),
-        Selected::AllFields(_) => None,
+        Selected::AllFields(_) | Selected::Modifier(_) => None,
     }));
-    all.into_iter().chain(&plan.filter).chain(&plan.key).flat_map(Expr::custom_functions).collect()
+    all.into_iter().chain(&plan.filter).chain(&plan.key)
 }
 
 const SIZE_HINT: &str =

@@ -31,6 +31,8 @@ pub enum Statement {
         /// Whether a missing job is not an error.
         if_exists: bool,
     },
+    /// `CREATE OR REPLACE STREAM` or `TABLE`.
+    Replace(Box<CreateJob>),
 }
 
 /// The subject of `SHOW`.
@@ -64,7 +66,7 @@ pub struct CreateJob {
     pub kind: JobKind,
     /// Whether an existing job of this name is not an error.
     pub if_not_exists: bool,
-    /// The plan, which holds the options `key` and `grace`.
+    /// The plan, which holds the options `key`, `grace`, `state_ttl` and `format`.
     pub plan: Plan,
     /// The other options.
     pub options: JobOptions,
@@ -92,7 +94,7 @@ pub struct JobOptions {
     /// The event time for which a table keeps a closed window: 1 day by default.
     pub retention: Duration,
     /// The limit of each task's state in bytes: at least 1 KiB, and by default and at most
-    /// `STATE_BYTES_MAX`.
+    /// `LARGE_STATE_BYTES_MAX`.
     pub state_limit: u64,
 }
 
@@ -123,7 +125,8 @@ pub struct Query {
     pub explanation: String,
 }
 
-/// The direction of an ORDER BY expression. NULL is the smallest value.
+/// The direction of an ORDER BY expression. NULL is the largest value in a revised plan, and
+/// otherwise the smallest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
     /// Smallest first.
@@ -148,7 +151,7 @@ impl Statement {
     #[must_use]
     pub fn plan(&self) -> Option<(&Plan, &str)> {
         match self {
-            Self::Create(job) => Some((&job.plan, &job.explanation)),
+            Self::Create(job) | Self::Replace(job) => Some((&job.plan, &job.explanation)),
             Self::Select(query) => Some((&query.plan, &query.explanation)),
             Self::Explain(statement) => statement.plan(),
             Self::Show(_)

@@ -1,11 +1,14 @@
 //! The evaluated keys and arguments that a row contributes to its groups.
 
-use super::Layout;
+use bytes::Bytes;
+
+use super::{Form, Layout};
 use crate::streams::accumulator::check_argument;
 use crate::streams::extensions::Environment;
 use crate::streams::plan::{AggregateFunction, Aggregation};
 use crate::streams::state::bounded_key;
-use crate::streams::value::Value;
+use crate::streams::value::{Value, sort_key};
+use crate::wire;
 
 /// The maximum bytes that one row adds to all of its windows.
 const CONTRIBUTION_BYTES_MAX: usize = 1 << 20;
@@ -15,26 +18,28 @@ const GROUP_OVERHEAD_BYTES: usize = 512;
 const SMALL_ARGUMENT_BYTES: usize = 64;
 
 /// The part of an input row that its groups need. Adding it cannot fail.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(in crate::streams) struct Contribution {
     pub(in crate::streams) key: Vec<u8>,
-    pub(super) keys: Vec<Value>,
+    pub(in crate::streams) keys: Vec<Value>,
     pub(super) arguments: Vec<Value>,
-    pub(super) time: i64,
+    pub(in crate::streams) time: i64,
     bytes: usize,
 }
 
 impl Contribution {
     pub(in crate::streams) fn of(
+        form: Form,
         aggregation: &Aggregation,
         row: &[Value],
         time: i64,
         env: &Environment<'_>,
     ) -> Result<Self, String> {
-        let keys = aggregation.keys.iter().map(|key| key.evaluate(row, env).map(Value::normalized));
+        let kept = |key: Value| if form.is_revised { key } else { key.normalized() };
+        let keys = aggregation.keys.iter().map(|key| key.evaluate(row, env).map(kept));
         let keys = keys.collect::<Result<Vec<_>, _>>()?;
         let key = bounded_key(&keys)?;
-        let (windows, groups) = match Layout::of(aggregation) {
+        let (windows, groups) = match form.layout {
             Layout::Windows(hop) => (hop.windows_per_row(), hop.windows_per_row()),
             Layout::Slices(hop) => (hop.windows_per_row(), 1),
             Layout::Unbounded | Layout::Sessions { .. } => (1, 1),
@@ -42,7 +47,10 @@ impl Contribution {
         let (mut arguments, mut group_bytes) = (Vec::new(), key.len() + GROUP_OVERHEAD_BYTES);
         for aggregate in &aggregation.aggregates {
             let mut argument = aggregate.argument.evaluate(row, env)?;
-            check_argument(aggregate.function, &argument)?;
+            check_argument(aggregate.function, &argument, form.is_revised)?;
+            if form.is_retractable && form.has_value_rows(aggregate.function) {
+                bounded_key(std::slice::from_ref(&argument))?;
+            }
             if aggregate.function == AggregateFunction::Count && argument != Value::Null {
                 argument = Value::Bool(true);
             }
@@ -55,6 +63,16 @@ impl Contribution {
             arguments.push(argument);
         }
         Ok(Self { key, keys, arguments, time, bytes: groups * group_bytes })
+    }
+
+    /// Encodes what is needed to retract the row. This is a stored form.
+    pub(in crate::streams) fn encode(&self) -> Bytes {
+        wire::encode(&(&self.keys, &self.arguments, self.time)).into()
+    }
+
+    pub(in crate::streams) fn decode(encoded: &[u8]) -> Option<Self> {
+        let (keys, arguments, time): (Vec<Value>, _, _) = wire::decode(encoded).ok()?;
+        Some(Self { key: sort_key(&keys), keys, arguments, time, bytes: GROUP_OVERHEAD_BYTES })
     }
 
     /// An estimate of the bytes that the row adds to the state.

@@ -2,9 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Contribution;
-use crate::streams::accumulator::Accumulator;
+use super::{Contribution, Form, values};
+use crate::streams::accumulator::{Accumulator, Sign};
 use crate::streams::plan::Aggregation;
+use crate::streams::state::State;
 use crate::streams::value::Value;
 
 /// The start and end of a group without a window. Only the end of a one-off query closes it.
@@ -24,23 +25,61 @@ impl Group {
         (self.window != UNBOUNDED).then_some(self.window.1)
     }
 
+    /// Whether the group has lost all of its rows. One without keys and window always exists.
+    pub(in crate::streams) fn is_gone(&self) -> bool {
+        matches!(self.accumulators.last(), Some(Accumulator::Rows(0)))
+            && (!self.keys.is_empty() || self.window != UNBOUNDED)
+    }
+
     /// The group row: the keys, the bounds of the window, and the aggregates.
-    pub(in crate::streams) fn into_row(self) -> Vec<Value> {
+    pub(in crate::streams) fn row(&self) -> Vec<Value> {
         let bound = |time| self.window_end().map_or(Value::Null, |_| Value::Int(time));
         let bounds = [bound(self.window.0), bound(self.window.1)];
-        let aggregates = self.accumulators.iter().map(Accumulator::value);
-        self.keys.into_iter().chain(bounds).chain(aggregates).collect()
+        let aggregates = self
+            .accumulators
+            .iter()
+            .filter(|one| !matches!(one, Accumulator::Rows(_)))
+            .map(Accumulator::value);
+        self.keys.iter().cloned().chain(bounds).chain(aggregates).collect()
     }
 
-    /// Creates an empty group with the keys of `row`.
-    pub(super) fn new(aggregation: &Aggregation, row: &Contribution, window: (i64, i64)) -> Self {
-        let functions = aggregation.aggregates.iter().map(|aggregate| aggregate.function);
-        let accumulators = functions.map(Accumulator::new).collect();
-        Self { keys: row.keys.clone(), window, accumulators }
+    /// Creates an empty group.
+    pub(super) fn new(
+        form: Form,
+        aggregation: &Aggregation,
+        keys: &[Value],
+        window: (i64, i64),
+    ) -> Self {
+        let aggregates = aggregation.aggregates.iter().map(|one| form.accumulator(one.function));
+        let rows = form.is_retractable.then_some(Accumulator::Rows(0));
+        Self { keys: keys.to_vec(), window, accumulators: aggregates.chain(rows).collect() }
     }
 
-    pub(super) fn add(&mut self, row: &Contribution) {
-        self.accumulators.iter_mut().zip(&row.arguments).for_each(|(own, value)| own.add(value));
+    /// Adds a row, or retracts one that was added.
+    pub(super) fn update(
+        &mut self,
+        form: Form,
+        aggregation: &Aggregation,
+        (row, sign): (&Contribution, Sign),
+        state: &mut State<'_>,
+    ) {
+        if let Some(Accumulator::Rows(rows)) = self.accumulators.last_mut() {
+            *rows += sign as i64;
+        }
+        for (index, (own, value)) in self.accumulators.iter_mut().zip(&row.arguments).enumerate() {
+            if *value == Value::Null || !form.has_value_rows(aggregation.aggregates[index].function)
+            {
+                own.update(value, sign);
+                continue;
+            }
+            let mut prefix = values::group_prefix(&row.key, self.window.1);
+            prefix.extend((index as u16).to_be_bytes());
+            if let (Accumulator::DistinctCount(count), false) = (&mut *own, form.is_retractable) {
+                values::insert(count, prefix, value, state);
+            } else {
+                values::update(own, &prefix, (value, sign), state);
+            }
+        }
     }
 
     /// Adds the rows of another group, and widens the window to cover both.

@@ -1,7 +1,9 @@
 //! Hopping windows. The starts and ends of the windows cut time into slices, so that a row changes
-//! one slice, however many windows hold it. A window is the merge of its slices.
+//! one slice, however many windows hold it. A window is the merge of its slices, and of
+//! the rows that came too late for an earlier window.
 
-use super::{Contribution, Group, Groups, set_timer, slice_key};
+use super::{Contribution, Group, Groups, set_timer, slice_key, window_key};
+use crate::streams::accumulator::Sign;
 use crate::streams::plan::Aggregation;
 use crate::streams::state::{Section, State, read_time};
 use crate::wire;
@@ -24,28 +26,34 @@ impl Hop {
         ((time - self.size).div_euclid(self.slide) + 1) * self.slide + self.size
     }
 
-    /// The windows that hold a time.
-    pub(super) fn windows(self, time: i64) -> impl Iterator<Item = (i64, i64)> {
+    /// The windows that hold a time, and end after the watermark.
+    pub(super) fn open_windows(
+        self,
+        time: i64,
+        watermark: i64,
+    ) -> impl Iterator<Item = (i64, i64)> {
         let starts = (self.first_end(time) - self.size..=time).step_by(self.slide as usize);
-        starts.map(move |start| (start, start + self.size))
+        starts.map(move |start| (start, start + self.size)).filter(move |(_, end)| *end > watermark)
     }
 
     /// Merges a key's window that ends at `end`, and removes the slices that no later one holds.
-    pub(super) fn close(self, key: &[u8], end: i64, state: &mut State) -> Option<Group> {
+    pub(super) fn close(self, key: &[u8], end: i64, state: &mut State<'_>) -> Option<Group> {
         let (prefix, start) = (Section::Slice.key(&[key]), end - self.size);
-        let slices: Vec<Group> = (state.scan(&prefix, &slice_key(key, start)))
+        let slices: Vec<Group> = (state.scan(&prefix, slice_key(key, start)))
             .take_while(|(row, _)| read_time(&row[prefix.len()..]).is_some_and(|at| at < end))
-            .filter_map(|(_, stored)| wire::decode(stored).ok())
+            .filter_map(|(_, stored)| wire::decode(&stored).ok())
             .collect();
         for slice in &slices {
             if slice.window.0 < start + self.slide {
                 state.delete(&slice_key(key, slice.window.0));
             }
         }
-        if slices.last()?.window.0 >= start + self.slide {
+        if slices.last().is_some_and(|last| last.window.0 >= start + self.slide) {
             set_timer(key, end + self.slide, state);
         }
-        let mut window = slices.into_iter().reduce(|mut window, slice| {
+        let late =
+            state.take(&window_key(key, end)).and_then(|row| wire::decode::<Group>(&row).ok());
+        let mut window = slices.into_iter().chain(late).reduce(|mut window, slice| {
             window.merge(slice);
             window
         })?;
@@ -68,14 +76,15 @@ impl Groups {
         hop: Hop,
         aggregation: &Aggregation,
         row: &Contribution,
-        state: &mut State,
+        state: &mut State<'_>,
     ) {
-        let (slice, mut is_new) = (hop.slice(row.time), false);
+        let (form, slice, mut is_new) = (self.form, hop.slice(row.time), false);
         let create = || {
             is_new = true;
-            Group::new(aggregation, row, slice)
+            Group::new(form, aggregation, &row.keys, slice)
         };
-        self.open(slice_key(&row.key, slice.0), state, create).add(row);
+        let group = self.open(slice_key(&row.key, slice.0), state, create);
+        group.update(form, aggregation, (row, Sign::Add), state);
         if is_new {
             set_timer(&row.key, hop.first_end(row.time), state);
         }

@@ -1,72 +1,57 @@
 //! The open groups of an aggregation, in tumbling, hopping and session windows or in none.
 
 mod contribution;
+mod form;
 mod group;
 mod hopping;
 mod sessions;
 #[cfg(test)]
 mod tests;
+mod values;
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 pub(super) use contribution::Contribution;
+pub(super) use form::Form;
+use form::Layout;
 pub(super) use group::Group;
 use group::UNBOUNDED;
 use hopping::Hop;
 
-use super::plan::{AggregateFunction, Aggregation, Window};
+use super::accumulator::Sign;
+use super::plan::{Aggregation, Window};
+use super::results::trailer;
 use super::state::{Section, State, time_key};
 use crate::wire;
 
 /// The groups that have changed since the previous flush, by their keys in the state. A group is
 /// decoded and encoded once per flush, however many rows it gets.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Groups {
-    changed: BTreeMap<Vec<u8>, Group>,
+    pub(super) form: Form,
+    changed: BTreeMap<Vec<u8>, ChangedGroup>,
     /// An estimate of the encoded size of `changed`.
     bytes: usize,
 }
 
-/// The outcome of [`close_one`].
+/// A group that awaits a flush.
+#[derive(Debug)]
+pub(super) struct ChangedGroup {
+    pub(super) group: Group,
+    /// The row of the state that it replaces.
+    pub(super) stored: Option<Bytes>,
+}
+
+/// The outcome of [`Groups::close_one`].
 #[derive(Debug)]
 pub(super) enum Closing {
     /// No window or timer is due.
     NothingDue,
-    /// A timer was due, but its session has grown since.
-    Postponed,
+    /// A timer was due but its session has grown since, or a value of a closed window was removed.
+    NoResult,
     /// A window has closed.
     Closed(Group),
-}
-
-/// The way in which an aggregation stores its groups. It is part of the stored state.
-#[derive(Clone, Copy, Debug)]
-enum Layout {
-    /// One group per key.
-    Unbounded,
-    /// One group per key and window.
-    Windows(Hop),
-    /// One group per key and slice. Overlapping windows share the slices.
-    Slices(Hop),
-    /// One group per key and session.
-    Sessions { gap: i64 },
-}
-
-impl Layout {
-    fn of(aggregation: &Aggregation) -> Self {
-        match aggregation.window {
-            None => Self::Unbounded,
-            Some(Window::Session { gap }) => Self::Sessions { gap },
-            Some(Window::Hopping { size, slide }) => {
-                // Merging sets of distinct values could take longer than one step may.
-                let has_sets = (aggregation.aggregates.iter())
-                    .any(|aggregate| aggregate.function == AggregateFunction::CountDistinct);
-                match size == slide || has_sets {
-                    true => Self::Windows(Hop { size, slide }),
-                    false => Self::Slices(Hop { size, slide }),
-                }
-            }
-        }
-    }
 }
 
 /// Whether the watermark has closed a window that a row with this time could belong to.
@@ -77,41 +62,38 @@ pub(super) fn is_late(window: Window, time: i64, watermark: i64) -> bool {
     }
 }
 
-/// The lowest watermark at which [`close_one`] has work.
-pub(super) fn next_due(state: &State) -> Option<i64> {
-    let sections = [Section::Group, Section::Timer].into_iter();
-    sections.filter_map(|section| state.earliest(section)).map(|(due, _)| due).min()
-}
-
-/// Handles the first window or timer that is due at the watermark. No change may await a flush.
-pub(super) fn close_one(aggregation: &Aggregation, watermark: i64, state: &mut State) -> Closing {
-    let layout = Layout::of(aggregation);
-    let section = match layout {
-        Layout::Unbounded | Layout::Windows(_) => Section::Group,
-        Layout::Slices(_) | Layout::Sessions { .. } => Section::Timer,
-    };
-    let Some((due, row)) = state.earliest(section).filter(|(due, _)| *due <= watermark) else {
-        return Closing::NothingDue;
-    };
-    let stored = state.delete(&row);
-    let key = &row[1 + size_of::<i64>()..];
-    let closed = match layout {
-        Layout::Unbounded | Layout::Windows(_) => stored.and_then(|one| wire::decode(&one).ok()),
-        Layout::Slices(hop) => hop.close(key, due, state),
-        Layout::Sessions { .. } => sessions::close(key, due, state),
-    };
-    closed.map_or(Closing::Postponed, Closing::Closed)
-}
-
 impl Groups {
-    /// Adds a row to each of its groups.
-    pub(super) fn add(&mut self, aggregation: &Aggregation, row: &Contribution, state: &mut State) {
+    pub(super) fn new(form: Form) -> Self {
+        Self { form, changed: BTreeMap::new(), bytes: 0 }
+    }
+
+    /// Whether a late row still enters some of its hopping windows.
+    pub(super) fn has_open_window(&self, time: i64, watermark: i64) -> bool {
+        let (Layout::Windows(hop) | Layout::Slices(hop)) = self.form.layout else { return false };
+        self.form.is_revised && hop.open_windows(time, watermark).next().is_some()
+    }
+
+    /// Adds a row to each of its groups that is open at the watermark, or retracts it from them.
+    pub(super) fn update(
+        &mut self,
+        aggregation: &Aggregation,
+        (row, sign): (&Contribution, Sign),
+        watermark: i64,
+        state: &mut State<'_>,
+    ) {
         let groups_before = self.changed.len();
-        match Layout::of(aggregation) {
-            Layout::Unbounded => self.add_to_window(UNBOUNDED, aggregation, row, state),
+        match self.form.layout {
+            Layout::Unbounded => self.update_window(UNBOUNDED, aggregation, (row, sign), state),
             Layout::Windows(hop) => {
-                for window in hop.windows(row.time) {
-                    self.add_to_window(window, aggregation, row, state);
+                for window in hop.open_windows(row.time, watermark) {
+                    self.update_window(window, aggregation, (row, sign), state);
+                }
+            }
+            // The row's slice is also part of windows that are due, but may not be written yet.
+            Layout::Slices(hop) if hop.first_end(row.time) <= watermark => {
+                for window in hop.open_windows(row.time, watermark) {
+                    self.update_window(window, aggregation, (row, sign), state);
+                    set_timer(&row.key, window.1, state);
                 }
             }
             Layout::Slices(hop) => self.add_to_slice(hop, aggregation, row, state),
@@ -124,8 +106,44 @@ impl Groups {
     }
 
     /// Creates the only group of an aggregation without keys and window, unless it exists.
-    pub(super) fn ensure_global(&mut self, aggregation: &Aggregation, state: &State) {
-        self.add_to_window(UNBOUNDED, aggregation, &Contribution::default(), state);
+    pub(super) fn ensure_global(&mut self, aggregation: &Aggregation, state: &State<'_>) {
+        let (key, form) = (self.state_key(&[], UNBOUNDED.1), self.form);
+        if aggregation.keys.is_empty() && aggregation.window.is_none() && state.get(&key).is_none()
+        {
+            self.open(key, state, || Group::new(form, aggregation, &[], UNBOUNDED));
+        }
+    }
+
+    /// Removes a group without a window, and returns the prefix of its values. No change may await
+    /// a flush.
+    pub(super) fn forget(&self, key: &[u8], state: &mut State<'_>) -> Vec<u8> {
+        state.delete(&self.state_key(key, UNBOUNDED.1));
+        values::group_prefix(key, UNBOUNDED.1)
+    }
+
+    /// Handles the first window or timer that is due at the watermark. No change may await a flush.
+    pub(super) fn close_one(&self, watermark: i64, state: &mut State<'_>) -> Closing {
+        let section = match self.form.layout {
+            Layout::Unbounded | Layout::Windows(_) => Section::Group,
+            Layout::Slices(_) | Layout::Sessions { .. } => Section::Timer,
+        };
+        let Some((due, row)) = state.due(section, watermark) else {
+            let Some((_, value)) = state.due(Section::Value, watermark) else {
+                return Closing::NothingDue;
+            };
+            state.delete(&value);
+            return Closing::NoResult;
+        };
+        let stored = state.take(&row);
+        let key = &row[1 + size_of::<i64>()..];
+        let closed = match self.form.layout {
+            Layout::Unbounded | Layout::Windows(_) => {
+                stored.and_then(|one| wire::decode(&one).ok())
+            }
+            Layout::Slices(hop) => hop.close(key, due, state),
+            Layout::Sessions { .. } => sessions::close(key, due, state),
+        };
+        closed.map_or(Closing::NoResult, Closing::Closed)
     }
 
     /// The number of changed groups, and an estimate of their size.
@@ -133,35 +151,50 @@ impl Groups {
         (self.changed.len(), self.bytes)
     }
 
-    /// Writes the changed groups to the state, and returns them.
-    pub(super) fn flush(&mut self, state: &mut State) -> Vec<Group> {
+    /// Takes the changed groups, which the caller writes to the state.
+    pub(super) fn take_changed(&mut self) -> BTreeMap<Vec<u8>, ChangedGroup> {
         self.bytes = 0;
-        let write = |(key, group): (Vec<u8>, Group)| {
-            state.write(key, &group);
-            group
-        };
-        std::mem::take(&mut self.changed).into_iter().map(write).collect()
+        std::mem::take(&mut self.changed)
     }
 
-    fn add_to_window(
+    fn update_window(
         &mut self,
         window: (i64, i64),
         aggregation: &Aggregation,
-        row: &Contribution,
-        state: &State,
+        (row, sign): (&Contribution, Sign),
+        state: &mut State<'_>,
     ) {
-        let key = Section::Group.key(&[&time_key(window.1), &row.key]);
-        self.open(key, state, || Group::new(aggregation, row, window)).add(row);
+        let (key, form) = (self.state_key(&row.key, window.1), self.form);
+        let group = self.open(key, state, || Group::new(form, aggregation, &row.keys, window));
+        group.update(form, aggregation, (row, sign), state);
+    }
+
+    fn state_key(&self, key: &[u8], window_end: i64) -> Vec<u8> {
+        if self.form.is_in_table { Section::Table.key(&[key]) } else { window_key(key, window_end) }
     }
 
     /// Returns a group for changing. It comes from the state, or else from `create`.
-    fn open(&mut self, key: Vec<u8>, state: &State, create: impl FnOnce() -> Group) -> &mut Group {
-        self.changed.entry(key).or_insert_with_key(|key| {
+    fn open(
+        &mut self,
+        key: Vec<u8>,
+        state: &State<'_>,
+        create: impl FnOnce() -> Group,
+    ) -> &mut Group {
+        let changed = self.changed.entry(key).or_insert_with_key(|key| {
             let stored = state.get(key);
-            self.bytes += stored.map_or(0, |stored| stored.len());
-            stored.and_then(|stored| wire::decode(stored).ok()).unwrap_or_else(create)
-        })
+            self.bytes += stored.as_ref().map_or(0, Bytes::len);
+            let group = stored.as_deref().and_then(|row| {
+                wire::decode(if self.form.is_in_table { trailer(row)? } else { row }).ok()
+            });
+            ChangedGroup { group: group.unwrap_or_else(create), stored }
+        });
+        &mut changed.group
     }
+}
+
+/// The key in the state of a whole window's group.
+fn window_key(key: &[u8], end: i64) -> Vec<u8> {
+    Section::Group.key(&[&time_key(end), key])
 }
 
 /// The key in the state of a slice or a session.
@@ -169,7 +202,7 @@ fn slice_key(key: &[u8], start: i64) -> Vec<u8> {
     Section::Slice.key(&[key, &time_key(start)])
 }
 
-/// Has [`close_one`] look at a key's slices or sessions when the watermark reaches `due`.
-fn set_timer(key: &[u8], due: i64, state: &mut State) {
+/// Has [`Groups::close_one`] look at a key's slices or sessions when the watermark reaches `due`.
+fn set_timer(key: &[u8], due: i64, state: &mut State<'_>) {
     state.write(Section::Timer.key(&[&time_key(due), key]), &());
 }

@@ -2,6 +2,7 @@
 //! row of the state. Its timer stays at the end that it first had, and moves only when it is due.
 
 use super::{Contribution, Group, Groups, set_timer, slice_key};
+use crate::streams::accumulator::Sign;
 use crate::streams::plan::Aggregation;
 use crate::streams::state::{Section, State, read_time};
 use crate::wire;
@@ -14,16 +15,14 @@ impl Groups {
         gap: i64,
         aggregation: &Aggregation,
         row: &Contribution,
-        state: &mut State,
+        state: &mut State<'_>,
     ) {
-        let (end, prefix) = (row.time + gap, Section::Slice.key(&[&row.key]));
-        let create = || Group::new(aggregation, row, (row.time, end));
-        let after_row = slice_key(&row.key, row.time + 1);
-        let next = (state.scan(&prefix, &after_row).next())
-            .filter(|(key, _)| read_time(&key[prefix.len()..]).is_some_and(|start| start < end))
-            .map(|(key, _)| key.clone());
-        let next = next.and_then(|key| self.remove(&key, state));
-        let holding = (state.last_key_before(&prefix, &after_row).map(|key| key.to_vec()))
+        let (form, end) = (self.form, row.time + gap);
+        let create = || Group::new(form, aggregation, &row.keys, (row.time, end));
+        let (previous, next) = starts_around(&row.key, row.time, state);
+        let next = next.filter(|start| *start < end);
+        let next = next.and_then(|start| self.remove(&slice_key(&row.key, start), state));
+        let holding = (previous.map(|start| slice_key(&row.key, start)))
             .filter(|key| self.open(key.clone(), state, create).window.1 > row.time);
         let key = holding.unwrap_or_else(|| {
             // Sessions are looked up in the state, so a new one cannot wait for the flush.
@@ -34,23 +33,43 @@ impl Groups {
         });
         let session = self.open(key, state, create);
         session.window.1 = session.window.1.max(end);
-        session.add(row);
+        session.update(form, aggregation, (row, Sign::Add), state);
         if let Some(next) = next {
             session.merge(next);
         }
     }
 
-    fn remove(&mut self, key: &[u8], state: &mut State) -> Option<Group> {
-        let stored = state.delete(key)?;
+    fn remove(&mut self, key: &[u8], state: &mut State<'_>) -> Option<Group> {
+        let stored = state.take(key)?;
         self.bytes += stored.len();
-        self.changed.remove(key).or_else(|| wire::decode(&stored).ok())
+        self.changed.remove(key).map(|changed| changed.group).or_else(|| wire::decode(&stored).ok())
+    }
+}
+
+/// The starts of a key's last session up to a time, and of its first one after it. The state is
+/// read only forwards, so a key with many sessions needs a binary search.
+fn starts_around(key: &[u8], time: i64, state: &State<'_>) -> (Option<i64>, Option<i64>) {
+    let prefix = Section::Slice.key(&[key]);
+    let first_from =
+        |from| read_time(&state.seek(&prefix, &slice_key(key, from))?.0[prefix.len()..]);
+    let (mut previous, mut high) = (None, time);
+    loop {
+        let next = first_from(previous.map_or(i64::MIN, |start: i64| start + 1));
+        let Some(low) = next.filter(|start| *start <= time) else { return (previous, next) };
+        if previous.replace(low).is_some() {
+            let middle = low.midpoint(high);
+            match first_from(middle).filter(|start| *start <= time) {
+                Some(start) => previous = Some(start),
+                None => high = middle,
+            }
+        }
     }
 }
 
 /// Removes a key's first session if it has ended by `due`. Otherwise sets a timer for its end.
-pub(super) fn close(key: &[u8], due: i64, state: &mut State) -> Option<Group> {
+pub(super) fn close(key: &[u8], due: i64, state: &mut State<'_>) -> Option<Group> {
     let prefix = Section::Slice.key(&[key]);
-    let session: Group = wire::decode(state.scan(&prefix, &[]).next()?.1).ok()?;
+    let session: Group = wire::decode(&state.seek(&prefix, &[])?.1).ok()?;
     if session.window.1 > due {
         set_timer(key, session.window.1, state);
         return None;

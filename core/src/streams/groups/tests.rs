@@ -4,7 +4,12 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::cluster::metadata::View;
-use crate::streams::{Aggregate, Environment, Expr, NoExtensions, Value};
+use crate::streams::memory_rows::MemoryRows;
+use crate::streams::state::Changes;
+use crate::streams::{
+    Aggregate, AggregateFunction, Environment, Expr, Mode, Modifier, NoExtensions, Plan, Source,
+    Value,
+};
 
 /// The end, the key, the start and the number of rows of a window.
 type Counted = (i64, i64, i64, i64);
@@ -14,8 +19,9 @@ type Arrival = (i64, i64, bool);
 
 const GRACE: i64 = 12;
 
-/// Returns the rows that were not late as (key, time), and the windows in the order of closing.
-fn aggregate(window: Window, arrivals: &[Arrival]) -> (Vec<(i64, i64)>, Vec<Counted>) {
+/// Returns the rows that entered a window as (key, time, watermark), and the windows in the order
+/// of closing.
+fn aggregate(window: Window, arrivals: &[Arrival]) -> (Vec<(i64, i64, i64)>, Vec<Counted>) {
     let count = Aggregate { function: AggregateFunction::Count, argument: Expr::Column(0) };
     let aggregation = Aggregation {
         keys: vec![Expr::Column(0)],
@@ -25,37 +31,50 @@ fn aggregate(window: Window, arrivals: &[Arrival]) -> (Vec<(i64, i64)>, Vec<Coun
     };
     let view = View::default();
     let env = Environment::new(&view, &NoExtensions);
-    let (mut groups, mut state) = (Groups::default(), State::default());
+    let source = Source { topic: "t".parse().expect("a name"), columns: Vec::new(), time: None };
+    let (join, filter, select, key, grace) = Default::default();
+    let mut plan =
+        Plan { source, join, filter, aggregation: Some(aggregation.clone()), select, key, grace };
+    plan.add(Modifier::Revised);
+    let mut groups = Groups::new(Form::of(&plan, Mode::Stream));
+    let (mut rows, mut changes) = (MemoryRows::default(), Changes::default());
     let (mut accepted, mut closed) = (Vec::new(), Vec::new());
     for (index, &(key, delay, ends_step)) in arrivals.iter().enumerate() {
         let now = 2 * index as i64 - 40;
         let (time, watermark) = (now - delay, now - GRACE);
-        if !is_late(window, time, watermark) {
-            let row = Contribution::of(&aggregation, &[Value::Int(key)], time, &env);
-            groups.add(&aggregation, &row.expect("a small row"), &mut state);
-            accepted.push((key, time));
+        let mut state = State::new(&rows, &mut changes, &env);
+        if !is_late(window, time, watermark) || groups.has_open_window(time, watermark) {
+            let row = Contribution::of(groups.form, &aggregation, &[Value::Int(key)], time, &env);
+            groups.update(
+                &aggregation,
+                (&row.expect("a small row"), Sign::Add),
+                watermark,
+                &mut state,
+            );
+            accepted.push((key, time, watermark));
         }
         if ends_step {
-            groups.flush(&mut state);
-            let due = close_all(&aggregation, watermark, &mut state);
+            let due = close_all(&mut groups, watermark, &mut state);
             assert!(due.iter().all(|(end, ..)| *end <= watermark));
             closed.extend(due);
+            rows.apply(changes.take());
         }
     }
-    groups.flush(&mut state);
-    closed.extend(close_all(&aggregation, i64::MAX, &mut state));
-    assert_eq!(state.bytes(), 0, "closed windows leave no rows");
+    closed.extend(close_all(&mut groups, i64::MAX, &mut State::new(&rows, &mut changes, &env)));
+    rows.apply(changes.take());
+    assert_eq!(rows.bytes(), 0, "closed windows leave no rows");
     (accepted, closed)
 }
 
-fn close_all(aggregation: &Aggregation, watermark: i64, state: &mut State) -> Vec<Counted> {
+fn close_all(groups: &mut Groups, watermark: i64, state: &mut State<'_>) -> Vec<Counted> {
+    groups.take_changed().into_iter().for_each(|(key, changed)| state.write(key, &changed.group));
     let mut closed = Vec::new();
     loop {
-        match close_one(aggregation, watermark, state) {
+        match groups.close_one(watermark, state) {
             Closing::NothingDue => return closed,
-            Closing::Postponed => {}
+            Closing::NoResult => {}
             Closing::Closed(group) => {
-                let row = group.into_row();
+                let row = group.row();
                 let [Value::Int(key), Value::Int(start), Value::Int(end), Value::Int(rows)] =
                     row[..]
                 else {
@@ -77,8 +96,8 @@ proptest! {
         let size = slide + extra;
         let (accepted, closed) = aggregate(Window::Hopping { size, slide }, &rows);
         let mut counts = BTreeMap::new();
-        for (key, time) in accepted {
-            for start in (time - size + 1..=time).filter(|start| start % slide == 0) {
+        for (key, time, watermark) in accepted {
+            for start in (time.max(watermark) - size + 1..=time).filter(|at| at % slide == 0) {
                 *counts.entry((start + size, key, start)).or_insert(0) += 1;
             }
         }

@@ -107,17 +107,23 @@ impl Pipeline {
         }
     }
 
-    /// Returns the watermark of a partition whose newest row is this message.
-    pub(crate) fn watermark_after(
+    pub(crate) fn grace(&self) -> i64 {
+        self.plan.grace
+    }
+
+    /// Returns the event time of a message, if that may move the watermark (rule F3a).
+    pub(crate) fn time_of(
         &self,
         input: &InputMessage,
+        is_excluded: bool,
         env: &Environment<'_>,
     ) -> Option<i64> {
         let json = str::from_utf8(input.message.payload.as_deref()?).ok()?;
         let time = |source| event_time(source, &read_row(source, input, json, env).ok()?, env).ok();
         let time = self.timed_in(&input.topic).map(|(_, source)| time(source)).min()??;
         self.progress.watermarks.check_time(time, input.stored).ok()?;
-        Some(time - self.plan.grace)
+        (!is_excluded || self.progress.watermarks.trusts_excluded(time, input.stored))
+            .then_some(time)
     }
 
     /// The newest event time in any partition of a topic.

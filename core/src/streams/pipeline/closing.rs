@@ -1,105 +1,82 @@
 //! The work that the watermark causes: closing windows, and expiring the rows of joins and tables.
 
-use std::sync::Arc;
-
-use super::rows::Evaluated;
-use super::{Mode, Pipeline};
-use crate::streams::encode::json_array;
-use crate::streams::extensions::Environment;
-use crate::streams::groups::{self, Closing, Group};
+use super::rows::failed;
+use super::{Mode, Pipeline, Step};
+use crate::streams::groups::Closing;
 use crate::streams::join::{self, Side};
-use crate::streams::plan::JoinKind;
-use crate::streams::results::{Reason, Rejected, expire_table_row};
-use crate::streams::state::Section;
-use crate::streams::value::Value;
+use crate::streams::plan::{JoinKind, Plan};
+use crate::streams::results::expire_table_row;
+use crate::streams::state::{Section, StoredRows, read_time};
 
 impl Pipeline {
-    /// Closes one window, or expires one row. Returns whether anything was due.
-    pub(crate) fn close_one(&mut self, env: &Environment<'_>) -> bool {
-        let Some(watermark) = self.watermark() else { return false };
-        let plan = Arc::clone(&self.plan);
-        if let Some(join) = &plan.join
-            && let Some((side, row)) = join::expire_one(watermark, &mut self.state)
-        {
-            if let Some(left) = row.filter(|_| side == Side::Left) {
-                let evaluated = self.evaluate_unmatched(join, &left, env);
-                self.apply_or_reject(evaluated, &left.values);
-            }
-            return true;
-        }
-        self.flush(env);
-        let watermark = self.window_watermark(watermark);
-        let close = |aggregation| groups::close_one(aggregation, watermark, &mut self.state);
-        match plan.aggregation.as_ref().map_or(Closing::NothingDue, close) {
-            Closing::NothingDue => {}
-            Closing::Postponed => return true,
-            Closing::Closed(group) => {
-                self.emit_group(group, env);
-                return true;
-            }
-        }
-        let Mode::Table { retention } = self.mode else { return false };
-        expire_table_row(watermark.saturating_sub(retention), &mut self.state)
+    /// The progress of the results in event time. No later one has a window that ends by then or,
+    /// without windows, a left row from before then.
+    pub(crate) fn output_watermark(&self, rows: &dyn StoredRows) -> Option<i64> {
+        let before_due = self.next_closing(rows).map_or(i64::MAX, |due| due - 1);
+        Some(window_watermark(&self.plan, self.watermark()?.min(before_due)))
     }
 
-    /// Writes the changed groups to the state. Each that has no window emits its new value.
-    pub(crate) fn flush(&mut self, env: &Environment<'_>) {
-        for group in self.groups.flush(&mut self.state) {
-            if group.window_end().is_none() && self.mode != Mode::Batch {
-                self.emit_group(group, env);
-            }
-        }
-    }
-
-    /// Ends the input, so that everything is due. As in SQL, an aggregation without keys has one
-    /// group even without rows.
-    pub(in crate::streams) fn end_input(&mut self, env: &Environment<'_>) {
-        self.progress.watermarks.raise(i64::MAX);
-        if let Some(aggregation) = &self.plan.aggregation
-            && aggregation.keys.is_empty()
-            && aggregation.window.is_none()
-        {
-            self.groups.ensure_global(aggregation, &self.state);
-        }
-        self.flush(env);
+    /// Whether input that has been read has results that are still to come.
+    pub(crate) fn has_backlog(&self, rows: &dyn StoredRows) -> bool {
+        self.changes.first(Section::Refresh, rows).is_some()
+            || self.watermark().is_some_and(|watermark| {
+                self.next_closing(rows).is_some_and(|due| due <= watermark)
+            })
     }
 
     /// The lowest watermark at which a window closes or a join's row expires.
-    pub(super) fn next_closing(&self) -> Option<i64> {
-        let window = groups::next_due(&self.state);
-        let window = window.map(|end| end.saturating_sub(self.window_watermark(0)));
-        window.into_iter().chain(self.state.earliest(Section::JoinExpiry).map(|(at, _)| at)).min()
+    pub(super) fn next_closing(&self, rows: &dyn StoredRows) -> Option<i64> {
+        let earliest = |section| read_time(&self.changes.first(section, rows)?[1..]);
+        let window = [Section::Group, Section::Timer].into_iter().filter_map(earliest).min();
+        let window = window.map(|end| end.saturating_sub(window_watermark(&self.plan, 0)));
+        window.into_iter().chain(earliest(Section::JoinExpiry)).min()
     }
+}
 
-    /// The watermark of the joined rows. A left row can get its match, or be emitted without one,
-    /// until the watermark has passed the end of its interval.
-    fn window_watermark(&self, watermark: i64) -> i64 {
-        match self.plan.join.as_ref().map(|join| join.kind) {
-            Some(JoinKind::Interval { upper, .. }) if watermark < i64::MAX => {
-                watermark - upper.max(0)
+impl Step<'_> {
+    /// Closes one window, or expires one row. Returns whether anything was due.
+    pub(super) fn close_one(&mut self) -> bool {
+        let Some(watermark) = self.progress.watermarks.current() else { return false };
+        if let Some(join) = &self.plan.join
+            && let Some((side, row)) = join::expire_one(watermark, &mut self.state)
+        {
+            if let Some(left) = row.filter(|_| side == Side::Left) {
+                match self.evaluate_unmatched(join, &left) {
+                    Ok(row) => row.into_iter().for_each(|row| self.apply(row, i64::MIN)),
+                    Err(error) => self.reject_values(failed(error), &left.values),
+                }
             }
-            Some(JoinKind::Interval { .. } | JoinKind::Table) | None => watermark,
+            return true;
+        }
+        self.flush();
+        let watermark = window_watermark(self.plan, watermark);
+        match (self.groups.close_one(watermark, &mut self.state), self.mode) {
+            (Closing::Closed(group), _) => {
+                self.emit_group(&group);
+                true
+            }
+            (Closing::NoResult, _) => true,
+            (Closing::NothingDue, Mode::Table { retention }) => {
+                expire_table_row(watermark.saturating_sub(retention), &mut self.state)
+            }
+            (Closing::NothingDue, Mode::Batch) => self.emit_distinct(),
+            (Closing::NothingDue, Mode::Stream) => false,
         }
     }
 
-    fn emit_group(&mut self, group: Group, env: &Environment<'_>) {
-        let window_end = group.window_end();
-        let values = group.into_row();
-        let having = self.plan.aggregation.as_ref().and_then(|one| one.having.as_ref());
-        let passes = having.map_or(Ok(true), |test| test.is_true(&values, env));
-        let row =
-            passes.and_then(|passes| self.project(&values, passes, (None, 0), window_end, env));
-        self.apply_or_reject(row.map(|row| row.map(Evaluated::Result)), &values);
-    }
-
-    fn apply_or_reject(&mut self, evaluated: Result<Option<Evaluated>, String>, values: &[Value]) {
-        match evaluated {
-            Ok(evaluated) => evaluated.into_iter().for_each(|evaluated| self.apply(evaluated)),
-            Err(error) => {
-                let values = Some(json_array(values));
-                let row = Rejected { reason: Reason::Failed, error, input: None, values };
-                self.output.reject(row, &mut self.progress.counters);
-            }
+    /// As in SQL, an aggregation without keys has one group even without rows.
+    pub(super) fn ensure_global_group(&mut self) {
+        if let Some(aggregation) = self.plan.aggregation.as_ref().filter(|_| self.share.owns(&[])) {
+            self.groups.ensure_global(aggregation, &self.state);
         }
+    }
+}
+
+/// The watermark of the joined rows. A left row can get its match, or be emitted without one, until
+/// the watermark has passed the end of its interval.
+fn window_watermark(plan: &Plan, watermark: i64) -> i64 {
+    match plan.join.as_ref().map(|join| join.kind) {
+        Some(JoinKind::Interval { upper, .. }) if watermark < i64::MAX => watermark - upper.max(0),
+        Some(JoinKind::Interval { .. } | JoinKind::Table) | None => watermark,
     }
 }

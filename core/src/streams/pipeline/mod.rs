@@ -1,25 +1,41 @@
 //! The operators of one plan, with their state.
 //!
 //! A row is evaluated completely before it changes any state, so a row that fails has no effect
-//! besides its entry in the errors topic.
+//! besides its entry in the errors topic, and the retraction of the version that it replaces.
 
+mod chaining;
+mod changes;
+mod clocks;
 mod closing;
+mod current_rows;
+mod distinct;
+mod emission;
+mod evaluation;
+mod expiry;
+mod formats;
+mod joins;
 mod rows;
+#[cfg(test)]
+mod tests;
 
 use std::hash::Hasher;
 use std::sync::Arc;
 
+use bytes::Bytes;
+pub(crate) use chaining::{Floors, SessionScan};
+pub(super) use current_rows::Admission;
 use serde::{Deserialize, Serialize};
 
-use super::expression::Expr;
-use super::groups::Groups;
+use super::decode::InputMessage;
+use super::extensions::Environment;
+use super::groups::{Form, Groups};
 use super::join::Side;
-use super::plan::{Column, JoinKind, Plan, Source};
+use super::plan::{JoinKind, Plan, Source};
 use super::results::{Counters, Output, RESULT_BYTES_MAX};
-use super::state::{Section, State};
+use super::state::{Changes, Section, State, StoredRows};
 use super::watermark::Watermarks;
 use crate::digest::Digest;
-use crate::ids::TopicName;
+use crate::wire;
 use crate::zoo::{Bug, planted};
 
 /// The kind of results that a pipeline produces.
@@ -41,7 +57,7 @@ pub(crate) struct Share {
     pub(crate) count: u32,
 }
 
-/// Runs a plan.
+/// Runs a plan. It holds only the changes of its state, and is lent the stored rows for each call.
 #[derive(Debug)]
 pub(crate) struct Pipeline {
     plan: Arc<Plan>,
@@ -49,10 +65,38 @@ pub(crate) struct Pipeline {
     share: Share,
     /// The size of the largest result that the output accepts.
     pub(crate) result_bytes_max: usize,
-    pub(crate) state: State,
+    pub(super) admission: Admission,
+    /// The wall-clock time, for `state_ttl`.
+    now: i64,
+    changes: Changes,
     progress: Progress,
     groups: Groups,
     output: Output,
+}
+
+/// A pipeline during one call, with its stored rows and its environment.
+struct Step<'a> {
+    root: &'a Plan,
+    /// The branch of `root` that handles the current row, and its number.
+    plan: &'a Plan,
+    branch: u8,
+    is_revised: bool,
+    mode: Mode,
+    share: Share,
+    result_bytes_max: usize,
+    now: i64,
+    env: &'a Environment<'a>,
+    state: State<'a>,
+    admission: &'a mut Admission,
+    progress: &'a mut Progress,
+    groups: &'a mut Groups,
+    output: &'a mut Output,
+    /// The `_timestamp` of the message, if the call handles one.
+    timestamp: Option<i64>,
+    /// The watermark before the current row.
+    watermark: i64,
+    /// Whether this pipeline reports the current row if it is rejected.
+    is_own: bool,
 }
 
 /// This is a stored form: add no fields.
@@ -60,8 +104,14 @@ pub(crate) struct Pipeline {
 struct Progress {
     watermarks: Watermarks,
     counters: Counters,
-    /// The number of rows that an interval join has stored.
+    /// The number of rows that an interval join has stored, or that a plan over changes has read.
     arrivals: u64,
+}
+
+impl Mode {
+    pub(super) fn is_table(self) -> bool {
+        matches!(self, Self::Table { .. })
+    }
 }
 
 impl Share {
@@ -78,22 +128,25 @@ impl Share {
 }
 
 impl Pipeline {
-    /// Creates a pipeline that continues from `state`.
-    pub(crate) fn new(plan: Arc<Plan>, mode: Mode, share: Share, state: State) -> Self {
-        let mut progress: Progress = state.read(&Section::Progress.key(&[])).unwrap_or_default();
+    /// Creates a pipeline that continues from `rows`.
+    pub(crate) fn new(plan: Arc<Plan>, mode: Mode, share: Share, rows: &dyn StoredRows) -> Self {
+        let stored = rows.get(&Section::Progress.key(&[]));
+        let mut progress: Progress =
+            stored.and_then(|row| wire::decode(&row).ok()).unwrap_or_default();
         if planted(Bug::JobWatermarkForgotten) {
             progress.watermarks = Watermarks::default();
         }
-        let (groups, output) = Default::default();
         Self {
+            groups: Groups::new(Form::of(&plan, mode)),
             plan,
             mode,
             share,
             result_bytes_max: RESULT_BYTES_MAX,
-            state,
+            admission: Admission::Open,
+            now: 0,
+            changes: Changes::default(),
             progress,
-            groups,
-            output,
+            output: Output::default(),
         }
     }
 
@@ -105,61 +158,95 @@ impl Pipeline {
         self.progress.watermarks.current()
     }
 
-    /// Sets the number of partitions of a source's topic.
-    pub(crate) fn set_partitions(&mut self, topic: &TopicName, count: u32) {
-        for (side, _) in timed_sources(&self.plan).filter(|(_, source)| source.topic == *topic) {
-            self.progress.watermarks.set_partitions(side, count);
+    /// Sets the wall-clock time, in milliseconds, by which keys expire.
+    pub(crate) fn set_clock(&mut self, now: i64) {
+        self.now = now;
+    }
+
+    /// Handles a message. Does nothing and returns `false` if its schema is unknown and `may_wait`
+    /// is set, or if [`Self::close_one`] has to finish an expiry first.
+    pub(crate) fn push(
+        &mut self,
+        input: &InputMessage,
+        may_wait: bool,
+        rows: &dyn StoredRows,
+        env: &Environment<'_>,
+    ) -> bool {
+        self.step(rows, env).push(input, may_wait)
+    }
+
+    /// Does one unit of the work that needs no input: joins a row again, expires a key, or closes a
+    /// window. Returns whether anything was due.
+    pub(crate) fn close_one(&mut self, rows: &dyn StoredRows, env: &Environment<'_>) -> bool {
+        let mut step = self.step(rows, env);
+        step.refresh_one() || step.expire_one() || step.close_one()
+    }
+
+    /// Writes the changed groups to the state. Each that has no window emits its new value.
+    pub(crate) fn flush(&mut self, rows: &dyn StoredRows, env: &Environment<'_>) {
+        let mut step = self.step(rows, env);
+        if step.is_revised && step.mode.is_table() {
+            step.ensure_global_group();
         }
+        step.flush();
     }
 
-    /// The newest event time in a partition, if the plan reads one from it.
-    pub(crate) fn newest_time(&self, topic: &TopicName, partition: u32) -> Option<i64> {
-        let (side, _) = timed_sources(&self.plan).find(|(_, source)| source.topic == *topic)?;
-        self.progress.watermarks.newest(side, partition)
+    /// Evaluates one of the current rows that a one-off query has kept. Returns whether there was
+    /// one.
+    pub(super) fn release_one(&mut self, rows: &dyn StoredRows, env: &Environment<'_>) -> bool {
+        self.step(rows, env).release_one()
     }
 
-    /// Whether the plan has a watermark.
-    pub(crate) fn is_timed(&self) -> bool {
-        timed_sources(&self.plan).next().is_some()
-    }
-
-    /// Sets whether a partition holds back the watermark, from the next [`Self::tick`] on.
-    pub(crate) fn set_idle(&mut self, topic: &TopicName, partition: u32, is_idle: bool) {
-        for (side, _) in timed_sources(&self.plan).filter(|(_, source)| source.topic == *topic) {
-            self.progress.watermarks.set_idle(side, partition, is_idle);
-        }
-    }
-
-    /// Moves the watermark past idle inputs. If all are idle and the event time is the messages'
-    /// timestamp, it follows `quiet_until`: a wall-clock time before which no message is expected.
-    pub(crate) fn tick(&mut self, quiet_until: i64) {
-        self.progress.watermarks.update(self.plan.grace);
-        let is_timestamp = |(_, source): (Side, &Source)| {
-            matches!(source.time, Some(Expr::Column(index))
-                if source.columns.get(index as usize) == Some(&Column::Timestamp))
-        };
-        let time = quiet_until - self.plan.grace;
-        // Without something to close, a new watermark would only cost a commit.
-        if self.is_timed()
-            && timed_sources(&self.plan).all(is_timestamp)
-            && self.progress.watermarks.are_all_idle()
-            && self.next_closing().is_some_and(|due| due <= time)
-        {
-            self.progress.watermarks.raise(time);
-        }
+    /// Ends the input of a one-off query, so that everything is due.
+    pub(super) fn end_input(&mut self, rows: &dyn StoredRows, env: &Environment<'_>) {
+        self.progress.watermarks.raise(i64::MAX);
+        self.step(rows, env).ensure_global_group();
     }
 
     /// The number of changed rows and results since they were last taken, and their approximate
     /// size.
     pub(crate) fn pending_size(&self) -> (usize, usize) {
-        let (state, groups) = (self.state.change_size(), self.groups.change_size());
+        let (state, groups) = (self.changes.size(), self.groups.change_size());
         (state.0 + groups.0 + self.output.len(), state.1 + groups.1 + self.output.bytes)
     }
 
-    /// Writes the watermarks and counters to the state, and takes the output. It follows a flush.
+    /// Takes the results and the rejected rows. It follows a flush.
     pub(crate) fn take_output(&mut self) -> Output {
-        self.state.write(Section::Progress.key(&[]), &self.progress);
+        if self.mode != Mode::Batch && self.plan.is_revised() && !self.plan.key.is_empty() {
+            let keys = self.output.results.iter_mut().filter_map(|row| row.key.as_deref_mut());
+            keys.for_each(super::encode::quote_null_text);
+        }
         std::mem::take(&mut self.output)
+    }
+
+    /// Takes the changed rows, with the watermarks and counters. `None` deletes a row. The caller
+    /// stores them before the next call, or drops the pipeline.
+    pub(crate) fn take_changes(&mut self) -> Vec<(Bytes, Option<Bytes>)> {
+        let progress = Bytes::from(wire::encode(&self.progress));
+        self.changes.set(Section::Progress.key(&[]).into(), Some(progress));
+        self.changes.take()
+    }
+
+    fn step<'a>(&'a mut self, rows: &'a dyn StoredRows, env: &'a Environment<'a>) -> Step<'a> {
+        Step {
+            root: &self.plan,
+            plan: &self.plan,
+            branch: 0,
+            is_revised: self.plan.is_revised(),
+            mode: self.mode,
+            share: self.share,
+            result_bytes_max: self.result_bytes_max,
+            now: self.now,
+            env,
+            state: State::new(rows, &mut self.changes, env),
+            admission: &mut self.admission,
+            watermark: self.progress.watermarks.current().unwrap_or(i64::MIN),
+            progress: &mut self.progress,
+            groups: &mut self.groups,
+            output: &mut self.output,
+            timestamp: None,
+            is_own: true,
+        }
     }
 }
 

@@ -1,344 +1,183 @@
-//! The path of an input row: decoding, join, filter, and projection or grouping.
+//! The path of a message: decoding, event time, and the choice of the operators that handle it.
 
-use std::sync::Arc;
-
-use bytes::Bytes;
-
-use super::{Mode, Pipeline, timed_sources};
+use super::evaluation::Evaluated;
+use super::{Mode, Step, timed_sources};
 use crate::streams::decode::{InputMessage, event_time, read_row};
-use crate::streams::encode::write_row;
-use crate::streams::extensions::{Environment, FormatError};
-use crate::streams::groups::{Contribution, is_late};
-use crate::streams::join::{self, Side, SourceRow};
-use crate::streams::plan::{Join, JoinKind, Source};
-use crate::streams::results::{RESULT_BYTES_MAX, Reason, Rejected, ResultRow};
-use crate::streams::state::bounded_key;
+use crate::streams::encode::json_array;
+use crate::streams::extensions::FormatError;
+use crate::streams::groups::is_late;
+use crate::streams::join::{Side, SourceRow};
+use crate::streams::plan::Source;
+use crate::streams::results::{Reason, Rejected};
+use crate::streams::state::Section;
 use crate::streams::value::Value;
 
-/// The maximum number of rows that one row joins.
-const MATCHES_MAX: usize = 2_000;
-/// The maximum size of the results of one row, and of the stored rows that it changes.
-const MATCH_BYTES_MAX: usize = 3 << 19;
-/// The maximum fuel for the join of one row.
-const JOIN_FUEL_MAX: u64 = 200_000_000;
-
 /// The reason why a row is rejected, and the error's text.
-type Rejection = (Reason, String);
+pub(super) type Rejection = (Reason, String);
 
-/// An evaluated row. Applying it cannot fail.
-pub(super) enum Evaluated {
-    Result(ResultRow),
-    Contribution(Contribution),
-}
+/// A message as a row of a source; `None` for a tombstone.
+pub(super) type Decoded = Result<Option<SourceRow>, Rejection>;
 
-/// The effects of a row of a join.
-#[derive(Default)]
-struct Matches {
-    count: usize,
-    bytes: usize,
-    evaluated: Vec<Evaluated>,
-    /// The stored left rows that have their first match.
-    first_matched: Vec<(Bytes, SourceRow)>,
-}
-
-fn failed(error: String) -> Rejection {
+pub(super) fn failed(error: String) -> Rejection {
     (Reason::Failed, error)
 }
 
-fn late(time: i64, watermark: i64) -> Rejection {
-    (Reason::Late, format!("the event time {time} is too far behind the watermark {watermark}"))
-}
-
-impl Pipeline {
-    /// Handles a message. If its schema is unknown and `may_wait` is set, does nothing and returns
-    /// `false`.
-    pub(crate) fn push(
-        &mut self,
-        input: &InputMessage,
-        may_wait: bool,
-        env: &Environment<'_>,
-    ) -> bool {
-        let text = input.text(env);
+impl Step<'_> {
+    pub(super) fn push(&mut self, input: &InputMessage, may_wait: bool) -> bool {
+        let root = self.root;
+        // A new group must not find the values of one that has expired.
+        if root.state_ttl().is_some() && self.state.first(Section::Purge).is_some() {
+            return false;
+        }
+        let text = if self.is_revised { input.exact_text(self.env) } else { input.text(self.env) };
         if may_wait && matches!(text, Err(FormatError::UnknownSchema(_))) {
             return false;
         }
-        let plan = Arc::clone(&self.plan);
-        let sources = [Side::Left, Side::Right].into_iter().zip(plan.sources());
+        let created = input.message.created.unwrap_or(input.stored);
+        self.timestamp = i64::try_from(created.0).ok();
         let (mut is_counted, mut is_rejected) = (false, false);
-        for (side, source) in sources.filter(|(_, source)| source.topic == input.topic) {
-            // Until the row has a key, its partition decides which pipeline accounts for it.
-            let mut is_own = input.partition % self.share.count == self.share.index;
-            self.progress.counters.rows_in += u64::from(is_own && !is_counted);
-            is_counted = true;
-            let outcome = match &text {
-                Ok(Some(json)) => self.push_row((side, source), input, json, &mut is_own, env),
-                Ok(None) => self.push_tombstone(side, input),
-                Err(error) => Err((Reason::Undecodable, error.to_string())),
-            };
-            if let Err((reason, error)) = outcome
-                && is_own
-                && !std::mem::replace(&mut is_rejected, true)
-            {
-                let row = Rejected { reason, error, input: Some(input.clone()), values: None };
-                self.output.reject(row, &mut self.progress.counters);
+        for (branch, plan) in (0..).zip(root.branches()) {
+            (self.branch, self.plan) = (branch, plan);
+            let right = plan.join.as_ref().map(|join| (Side::Right, &join.source));
+            let sources = std::iter::once((Side::Left, &plan.source)).chain(right);
+            for (side, source) in sources.filter(|(_, source)| source.topic == input.topic) {
+                self.begin_row(input.partition);
+                self.progress.counters.rows_in += u64::from(self.is_own && !is_counted);
+                is_counted = true;
+                let row = match &text {
+                    Ok(Some(json)) => self.decode(source, input, json),
+                    Ok(None) => Ok(None),
+                    Err(error) => Err((Reason::Undecodable, error.to_string())),
+                };
+                if let Err((reason, error)) = self.route(side, input, row)
+                    && self.is_own
+                    && !std::mem::replace(&mut is_rejected, true)
+                {
+                    let row = Rejected { reason, error, input: Some(input.clone()), values: None };
+                    self.output.reject(row, &mut self.progress.counters);
+                }
             }
         }
         true
     }
 
-    /// Deletes a key from a joined table, or from a table that has the keys of its input. Other
-    /// plans skip tombstones.
-    fn push_tombstone(&mut self, side: Side, input: &InputMessage) -> Result<(), Rejection> {
-        let key = input.message.key.clone();
-        if side == Side::Right && self.plan.joined_table().is_some() {
-            return join::update_table(key.as_deref(), None, &mut self.state).map_err(failed);
-        }
-        let is_plain = self.plan.join.is_none() && self.plan.aggregation.is_none();
-        if is_plain && self.plan.key.is_empty() && matches!(self.mode, Mode::Table { .. }) {
-            let deletion = self.result(&[], (key, input.partition), None, None).map_err(failed)?;
-            self.apply(Evaluated::Result(deletion));
-        }
-        Ok(())
+    /// Starts on a row. Until it has a key, its partition decides which pipeline accounts for it.
+    pub(super) fn begin_row(&mut self, partition: u32) {
+        self.is_own = partition % self.share.count == self.share.index;
+        self.watermark = self.progress.watermarks.current().unwrap_or(i64::MIN);
     }
 
-    fn push_row(
+    /// Handles a row that replaces no other. `input` is absent if the row cannot move a watermark.
+    pub(super) fn append(
         &mut self,
-        (side, source): (Side, &Source),
-        input: &InputMessage,
-        json: &str,
-        is_own: &mut bool,
-        env: &Environment<'_>,
+        side: Side,
+        mut row: SourceRow,
+        input: Option<&InputMessage>,
     ) -> Result<(), Rejection> {
-        let values = read_row(source, input, json).map_err(|error| (Reason::Undecodable, error))?;
-        let time = event_time(source, &values, env);
-        let watermark = self.watermark().unwrap_or(i64::MIN);
-        let is_timed = timed_sources(&self.plan).any(|(timed, _)| timed == side);
-        if let Ok(time) = time
-            && is_timed
-            && self.mode != Mode::Batch
-        {
-            self.progress.watermarks.observe(side, input.partition, time, self.plan.grace);
+        if let Some(join) = &self.plan.join {
+            let is_excluded = self.is_timed(side) && self.is_excluded(side, &row.values);
+            let timed = self.read_time(side, &mut row, input, is_excluded);
+            return if is_excluded {
+                Ok(())
+            } else {
+                timed.and_then(|()| self.join(join, side, row))
+            };
         }
-        let (message_key, partition) = (input.message.key.clone(), input.partition);
-        let known_time = *time.as_ref().unwrap_or(&0);
-        let row = SourceRow { values, time: known_time, message_key, partition, is_matched: false };
-        let plan = Arc::clone(&self.plan);
-        if let Some(join) = &plan.join {
-            time.map_err(failed)?;
-            return self.push_joined(join, (side, row), watermark, is_own, env);
-        }
+        let evaluated = self.evaluate_all(&row);
+        let is_excluded = evaluated.as_ref().is_ok_and(Vec::is_empty);
+        let timed = self.read_time(side, &mut row, input, is_excluded);
+        let mut evaluated = evaluated.map_err(failed)?;
         // A row that the filter drops needs no event time.
-        let Some(evaluated) = self.evaluate(&row.values, &row, env).map_err(failed)? else {
+        let Some(first) = evaluated.first() else { return Ok(()) };
+        timed?;
+        self.is_own = self.owns(first);
+        evaluated.retain(|one| self.owns(one));
+        self.apply_in_time(evaluated, row.time)
+    }
+
+    /// Applies the effects of a row, as far as its windows are open.
+    pub(super) fn apply_in_time(
+        &mut self,
+        evaluated: Vec<Evaluated>,
+        time: i64,
+    ) -> Result<(), Rejection> {
+        let checked = self.check_windows(time);
+        if checked.is_ok() || self.groups.has_open_window(time, self.watermark) {
+            evaluated.into_iter().for_each(|one| self.apply(one.at(time), self.watermark));
+        }
+        checked
+    }
+
+    /// Fails if a window of this time has closed.
+    pub(super) fn check_windows(&self, time: i64) -> Result<(), Rejection> {
+        if !self.plan.window().is_some_and(|window| is_late(window, time, self.watermark)) {
+            return Ok(());
+        }
+        let (reason, mut error) = self.late(time);
+        if self.groups.has_open_window(time, self.watermark) {
+            error.push_str("; the row counts only in its windows that were still open");
+        }
+        Err((reason, error))
+    }
+
+    pub(super) fn late(&self, time: i64) -> Rejection {
+        let watermark = self.watermark;
+        (Reason::Late, format!("the event time {time} is too far behind the watermark {watermark}"))
+    }
+
+    /// Sets the event time of a row, and tells the watermark.
+    pub(super) fn read_time(
+        &mut self,
+        side: Side,
+        row: &mut SourceRow,
+        input: Option<&InputMessage>,
+        is_excluded: bool,
+    ) -> Result<(), Rejection> {
+        let Some((_, source)) = timed_sources(self.plan).find(|(timed, _)| *timed == side) else {
             return Ok(());
         };
-        let time = time.map_err(failed)?;
-        *is_own = match &evaluated {
-            Evaluated::Contribution(row) => self.share.owns(&row.key),
-            Evaluated::Result(row) => self.share.count == 1 || self.share.owns(&row.table_key()),
-        };
-        if plan.window().is_some_and(|window| is_late(window, time, watermark)) {
-            return Err(late(time, watermark));
-        }
-        if *is_own {
-            self.apply(evaluated);
+        row.time = event_time(source, &row.values, self.env).map_err(failed)?;
+        let Some(input) = input.filter(|_| self.mode != Mode::Batch) else { return Ok(()) };
+        let watermarks = &mut self.progress.watermarks;
+        watermarks.check_time(row.time, input.stored).map_err(failed)?;
+        if !is_excluded || watermarks.trusts_excluded(row.time, input.stored) {
+            watermarks.observe(side, row.partition, row.time, self.plan.grace);
         }
         Ok(())
     }
 
-    fn push_joined(
-        &mut self,
-        join: &Join,
-        (side, mut row): (Side, SourceRow),
-        watermark: i64,
-        is_own: &mut bool,
-        env: &Environment<'_>,
-    ) -> Result<(), Rejection> {
-        let key = join::key_of(join, side, &row.values, env).map_err(failed)?;
-        if row.values.iter().map(Value::bytes).sum::<usize>() > RESULT_BYTES_MAX {
-            return Err(failed(format!("a joined row may have {RESULT_BYTES_MAX} bytes")));
-        }
-        let owns_key = key.as_ref().map(|key| self.share.owns(key));
-        if join.kind == JoinKind::Table && side == Side::Right {
-            let new = key.as_deref().filter(|_| owns_key == Some(true)).zip(Some(&row));
-            return join::update_table(row.message_key.as_deref(), new, &mut self.state)
-                .map_err(failed);
-        }
-        *is_own = owns_key.unwrap_or(*is_own);
-        let is_too_late = match join.kind {
-            JoinKind::Table => {
-                self.plan.window().is_some_and(|one| is_late(one, row.time, watermark))
-            }
-            JoinKind::Interval { .. } => row.time < watermark,
-        };
-        if is_too_late || !*is_own {
-            return if is_too_late { Err(late(row.time, watermark)) } else { Ok(()) };
-        }
-        let mut matches = Matches::default();
-        if let Some(key) = &key {
-            self.find_matches(join, (side, key, &row), &mut matches, env).map_err(failed)?;
-        }
-        row.is_matched = matches.count > 0;
-        match (join.kind, key) {
-            (JoinKind::Interval { lower, upper }, Some(key)) => {
-                self.progress.arrivals += 1;
-                join::store(
-                    (lower, upper),
-                    (side, &key, self.progress.arrivals),
-                    &row,
-                    &mut self.state,
-                );
-            }
-            (JoinKind::Table, _) | (JoinKind::Interval { .. }, None) if side == Side::Left => {
-                matches.evaluated.extend(self.evaluate_unmatched(join, &row, env).map_err(failed)?);
-            }
-            (JoinKind::Table, _) | (JoinKind::Interval { .. }, None) => {}
-        }
-        matches.first_matched.into_iter().for_each(|(key, left)| self.state.write(key, &left));
-        matches.evaluated.into_iter().for_each(|evaluated| self.apply(evaluated));
-        Ok(())
+    /// Reports a row that has no message.
+    pub(super) fn reject_values(&mut self, (reason, error): Rejection, values: &[Value]) {
+        let row = Rejected { reason, error, input: None, values: Some(json_array(values)) };
+        self.output.reject(row, &mut self.progress.counters);
     }
 
-    fn find_matches(
-        &self,
-        join: &Join,
-        (side, key, row): (Side, &[u8], &SourceRow),
-        matches: &mut Matches,
-        env: &Environment<'_>,
-    ) -> Result<(), String> {
-        let fuel_before = env.fuel();
-        join::for_each_candidate(
-            join.kind,
-            (side, key, row.time),
-            &self.state,
-            |state_key, other| {
-                let (left, right) = if side == Side::Left { (row, &other) } else { (&other, row) };
-                let values = [&left.values[..], &right.values].concat();
-                env.spend(values.iter().map(Value::bytes).sum::<usize>() as u64 + 100);
-                if join.condition.as_ref().map_or(Ok(true), |test| test.is_true(&values, env))? {
-                    matches.count += 1;
-                    if let Some(evaluated) = self.evaluate(&values, left, env)? {
-                        matches.bytes += evaluated.bytes();
-                        matches.evaluated.push(evaluated);
-                    }
-                    if join.is_left && side == Side::Right && !other.is_matched {
-                        matches.bytes += other.values.iter().map(Value::bytes).sum::<usize>();
-                        let left = SourceRow { is_matched: true, ..other };
-                        matches.first_matched.push((state_key.clone(), left));
-                    }
-                }
-                let is_bounded = matches.evaluated.len().max(matches.first_matched.len())
-                    <= MATCHES_MAX
-                    && matches.bytes <= MATCH_BYTES_MAX
-                    && env.fuel() - fuel_before <= JOIN_FUEL_MAX;
-                match is_bounded {
-                    true => Ok(()),
-                    false => Err(format!(
-                        "the row joins too many others; the limits are {MATCHES_MAX} rows and \
-                     {MATCH_BYTES_MAX} bytes of results"
-                    )),
-                }
+    fn is_timed(&self, side: Side) -> bool {
+        timed_sources(self.plan).any(|(timed, _)| timed == side)
+    }
+
+    fn decode(&self, source: &Source, input: &InputMessage, json: &str) -> Decoded {
+        let values = read_row(source, input, json, self.env);
+        let values = values.map_err(|error| (Reason::Undecodable, error))?;
+        let (message_key, partition) = self.origin(input);
+        Ok(Some(SourceRow { values, time: 0, message_key, partition, is_matched: false }))
+    }
+
+    fn route(&mut self, side: Side, input: &InputMessage, row: Decoded) -> Result<(), Rejection> {
+        let plan = self.plan;
+        match (side, &plan.join) {
+            (Side::Right, Some(join)) if plan.joined_table().is_some() => {
+                self.update_joined_table(join, input, row)
+            }
+            (Side::Left, _) if plan.follows_changes() && self.mode == Mode::Batch => {
+                self.hold(input, row)
+            }
+            (Side::Left, _) if plan.follows_changes() => self.change(input, row),
+            (Side::Left | Side::Right, _) => match row? {
+                Some(row) => self.append(side, row, Some(input)),
+                None if self.has_input_keys() => self.delete_key(input),
+                None => Ok(()),
             },
-        )
-    }
-
-    /// Evaluates a left row with NULL for the right side, if the join is a LEFT JOIN and the row
-    /// has had no match.
-    pub(super) fn evaluate_unmatched(
-        &self,
-        join: &Join,
-        left: &SourceRow,
-        env: &Environment<'_>,
-    ) -> Result<Option<Evaluated>, String> {
-        if !join.is_left || left.is_matched {
-            return Ok(None);
-        }
-        let mut values = left.values.clone();
-        values.resize(values.len() + join.source.columns.len(), Value::Null);
-        self.evaluate(&values, left, env)
-    }
-
-    /// Evaluates an input row. `left` is its part from the first source.
-    fn evaluate(
-        &self,
-        values: &[Value],
-        left: &SourceRow,
-        env: &Environment<'_>,
-    ) -> Result<Option<Evaluated>, String> {
-        let passes =
-            self.plan.filter.as_ref().map_or(Ok(true), |test| test.is_true(values, env))?;
-        if let Some(aggregation) = &self.plan.aggregation {
-            let row = passes.then(|| Contribution::of(aggregation, values, left.time, env));
-            return Ok(row.transpose()?.map(Evaluated::Contribution));
-        }
-        let origin = (left.message_key.clone(), left.partition);
-        Ok(self.project(values, passes, origin, None, env)?.map(Evaluated::Result))
-    }
-
-    /// Evaluates the SELECT list if the row `passes` its condition. Otherwise a table without
-    /// windows loses the row's key.
-    pub(super) fn project(
-        &self,
-        values: &[Value],
-        passes: bool,
-        origin: (Option<Bytes>, u32),
-        window_end: Option<i64>,
-        env: &Environment<'_>,
-    ) -> Result<Option<ResultRow>, String> {
-        if !passes && (window_end.is_some() || !matches!(self.mode, Mode::Table { .. })) {
-            return Ok(None);
-        }
-        let key =
-            self.plan.key.iter().map(|part| part.evaluate(values, env).map(Value::normalized));
-        let key = key.collect::<Result<Vec<_>, _>>()?;
-        let json = passes.then(|| write_row(&self.plan.select, values, self.result_bytes_max, env));
-        self.result(&key, origin, json.transpose()?, window_end).map(Some)
-    }
-
-    /// Builds a result, and checks its key.
-    fn result(
-        &self,
-        key: &[Value],
-        (input_key, input_partition): (Option<Bytes>, u32),
-        json: Option<Bytes>,
-        window_end: Option<i64>,
-    ) -> Result<ResultRow, String> {
-        let key = match (self.mode, key, &self.plan.aggregation) {
-            (Mode::Table { .. }, [], None) => {
-                let text = input_key.as_deref().and_then(|key| str::from_utf8(key).ok());
-                let text = text.ok_or("a row of this table needs a message key in UTF-8")?;
-                Some(vec![Value::Text(text.to_owned())])
-            }
-            (Mode::Stream | Mode::Batch, [], _) => None,
-            (Mode::Table { .. } | Mode::Stream | Mode::Batch, key, _) => Some(key.to_vec()),
-        };
-        if let Some(key) = &key
-            && self.mode != Mode::Batch
-        {
-            bounded_key(key)?;
-        }
-        Ok(ResultRow { key, input_key, input_partition, json, window_end })
-    }
-
-    pub(super) fn apply(&mut self, evaluated: Evaluated) {
-        match (evaluated, &self.plan.aggregation) {
-            (Evaluated::Contribution(row), Some(aggregation)) => {
-                self.groups.add(aggregation, &row, &mut self.state);
-            }
-            (Evaluated::Contribution(_), None) => unreachable!("only an aggregation has groups"),
-            (Evaluated::Result(row), _) => {
-                if !matches!(self.mode, Mode::Table { .. }) || row.store(&mut self.state) {
-                    self.output.push(row, &mut self.progress.counters);
-                }
-            }
-        }
-    }
-}
-
-impl Evaluated {
-    fn bytes(&self) -> usize {
-        match self {
-            Self::Result(row) => row.bytes(),
-            Self::Contribution(row) => row.bytes(),
         }
     }
 }

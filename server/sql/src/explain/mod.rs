@@ -35,6 +35,9 @@ pub(crate) fn explain_job(job: &CreateJob) -> String {
         let expiry = plan.window().map(|_| format!(", and a closed window for {retention}"));
         steps.push(format!("Keep the newest row for each key{}", expiry.unwrap_or_default()));
     }
+    if let Some(ttl) = plan.state_ttl() {
+        steps.push(format!("Forget a key after {} without input", format_duration(ttl)));
+    }
     let has_key = job.kind == JobKind::Table || plan.aggregation.is_none() || !plan.key.is_empty();
     let key = if has_key { format!(", keyed by {key}") } else { String::new() };
     steps.push(format!("Write to topic {}{key}", options.topic));
@@ -68,11 +71,8 @@ pub(crate) fn explain_query(query: &Query) -> String {
         steps.push(watermark(plan));
     }
     if !query.order.is_empty() {
-        let keys = plan.key.iter().zip(&query.order).map(|(key, direction)| {
-            let suffix = if *direction == Direction::Descending { " descending" } else { "" };
-            render(key, &steps.names) + suffix
-        });
-        steps.push(format!("Sort by {}", keys.collect::<Vec<_>>().join(", ")));
+        let descending = query.order.iter().map(|direction| *direction == Direction::Descending);
+        steps.push(format!("Sort by {}", steps.order(plan.key.iter().zip(descending))));
     }
     if let Some(limit) = query.limit {
         steps.push(format!("Stop after row {limit}"));
@@ -92,6 +92,14 @@ impl Steps {
         let prefix = if plan.join.is_some() { "left." } else { "" };
         let mut steps = Self { lines: Vec::new(), names: names(&plan.source, prefix) };
         steps.push(read);
+        if plan.follows_changes() {
+            steps.push("Follow the updates and deletes of each message key".to_owned());
+        }
+        if let Some((array, is_left)) = plan.unnest() {
+            let otherwise = if is_left { ", or keep it once if there is none" } else { "" };
+            let array = render(array, &steps.names);
+            steps.push(format!("Repeat each row for each element of {array}{otherwise}"));
+        }
         let time = plan.source.time.as_ref().map(|time| render(time, &steps.names));
         let time = time.unwrap_or_default();
         if let Some(join) = &plan.join {
@@ -103,15 +111,41 @@ impl Steps {
         if let Some(aggregation) = &plan.aggregation {
             steps.aggregate(aggregation, &time);
         }
-        let columns = plan.select.iter().map(|item| match item {
-            Selected::AllFields(index) => render(&Expr::Column(*index), &steps.names),
+        let columns = plan.select.iter().filter_map(|item| match item {
+            Selected::AllFields(index) => Some(render(&Expr::Column(*index), &steps.names)),
             Selected::Named(name, expr) => match (identifier(name), render(expr, &steps.names)) {
-                (name, text) if name == text => name,
-                (name, text) => format!("{text} AS {name}"),
+                (name, text) if name == text => Some(name),
+                (name, text) => Some(format!("{text} AS {name}")),
             },
+            Selected::Modifier(_) => None,
         });
         steps.push(format!("Select {}", columns.collect::<Vec<_>>().join(", ")));
+        if let Some(distinct) = plan.distinct() {
+            let order = steps
+                .order(distinct.order.iter().map(|(key, is_descending)| (key, *is_descending)));
+            let order = if order.is_empty() { order } else { format!(", the first by {order}") };
+            steps.push(format!(
+                "Keep one row for each {}{order}",
+                render_list(&distinct.on, &steps.names)
+            ));
+        }
+        let others = plan.branches().skip(1).map(|other| {
+            Self::new(other, format!("Add the rows of topic {}", other.source.topic))
+                .lines
+                .join("; ")
+        });
+        // Together they get the room of a few lines, so that the description stays small.
+        let bytes_max = LINE_BYTES_MAX.min(4 * LINE_BYTES_MAX / plan.branches().count());
+        steps.lines.extend(others.map(|line| cut(line, bytes_max)));
         steps
+    }
+
+    /// Describes sort keys, each with whether it is descending.
+    fn order<'a>(&self, keys: impl Iterator<Item = (&'a Expr, bool)>) -> String {
+        let keys = keys.map(|(key, is_descending)| {
+            render(key, &self.names) + if is_descending { " descending" } else { "" }
+        });
+        keys.collect::<Vec<_>>().join(", ")
     }
 
     fn join(&mut self, join: &Join, left_time: &str) {
@@ -159,13 +193,16 @@ impl Steps {
     }
 
     fn push(&mut self, line: String) {
-        let mut line = printable(&line);
-        if line.len() > LINE_BYTES_MAX {
-            line.truncate(line.floor_char_boundary(LINE_BYTES_MAX - '…'.len_utf8()));
-            line.push('…');
-        }
-        self.lines.push(line);
+        self.lines.push(cut(printable(&line), LINE_BYTES_MAX));
     }
+}
+
+fn cut(mut line: String, bytes_max: usize) -> String {
+    if line.len() > bytes_max {
+        line.truncate(line.floor_char_boundary(bytes_max - '…'.len_utf8()));
+        line.push('…');
+    }
+    line
 }
 
 fn names(source: &Source, prefix: &str) -> Vec<String> {

@@ -1,7 +1,7 @@
 //! Binds GROUP BY: its keys and its window.
 
+use sprawl_core::streams::Expr;
 use sprawl_core::streams::plan::{TIME_MAX, WINDOWS_PER_ROW_MAX, Window};
-use sprawl_core::streams::{Expr, Value};
 use sqlparser::ast;
 use sqlparser::tokenizer::Location;
 
@@ -94,8 +94,8 @@ pub(super) fn window_call(item: &Expression) -> Option<&ast::Function> {
 }
 
 fn length(binder: &mut Binder<'_>, argument: &ast::Expr, at: Location) -> Result<i64> {
-    match constant(&binder.bind_part(argument, at, Clause::GroupBy)?) {
-        Some(Value::Int(length @ 1..=TIME_MAX)) => Ok(length),
+    match constant(&binder.bind_part(argument, at, Clause::GroupBy)?).and_then(|one| one.millis()) {
+        Some(length @ 1..=TIME_MAX) => Ok(length),
         _ => {
             refuse(at, "the length of a window must be a constant, positive interval", WINDOW_HINT)
         }

@@ -1,23 +1,34 @@
 //! Plans `CREATE STREAM` and `CREATE TABLE`, and refuses the jobs that could not run correctly.
 
 use sprawl_core::ids::TopicName;
-use sprawl_core::streams::{Expr, Plan};
+use sprawl_core::streams::{Division, Expr, Modifier, Plan};
 
 use super::options::Options;
-use super::select::{Purpose, plan_select};
+use super::select::{Context, Planned, Purpose};
+use super::union::plan_branches;
 use crate::catalog::Catalog;
-use crate::error::{Result, refuse};
+use crate::error::{Result, needs_upgrade, refuse};
 use crate::explain::explain_job;
 use crate::statement::{CreateJob, JobKind};
-use crate::syntax::{Create, Select};
+use crate::syntax::{Create, Item, Select};
 
 pub(super) fn plan_job(create: &Create, catalog: &dyn Catalog) -> Result<CreateJob> {
     check_clauses(&create.select)?;
     let settings = Options::of_job(&create.options)?;
     let options = settings.for_job(&create.name)?;
-    let purpose = Purpose::Job { key: settings.get("key").map(|key| &key.value) };
-    let mut plan = plan_select(&create.select, purpose, settings.grace()?, catalog)?;
+    let purpose =
+        Purpose::Job { kind: create.kind, key: settings.get("key").map(|key| &key.value) };
+    let context =
+        Context { catalog, purpose, grace: settings.grace()?, order_by: &create.select.order_by };
+    let Planned { mut plan, row_type, .. } = plan_branches(&create.select, context)?;
     check_key(create, &settings, &plan)?;
+    if plan.is_revised() {
+        check_ttl(create, &settings, &plan)?;
+        plan.add(Modifier::RowType(row_type));
+        settings.modifiers()?.for_each(|modifier| plan.add(modifier));
+    } else if let Some(setting) = settings.get("state_ttl").or(settings.get("format")) {
+        return needs_upgrade(setting.name.at, &format!("the option {}", setting.name.value));
+    }
     if let Some(aggregation) = plan.aggregation.as_ref().filter(|_| plan.key.is_empty()) {
         // In the group row, `window_start` follows the keys.
         let has_start = create.kind == JobKind::Table && aggregation.window.is_some();
@@ -40,8 +51,9 @@ pub(super) fn plan_job(create: &Create, catalog: &dyn Catalog) -> Result<CreateJ
 
 fn check_clauses(select: &Select) -> Result<()> {
     const HINT: &str = "a job never ends; sort or limit its output with a SELECT from the job";
-    if let Some((first, _)) = select.order_by.first() {
-        return refuse(first.at, "a job cannot have ORDER BY", HINT);
+    let has_distinct_on = select.distinct.iter().any(|distinct| !distinct.value.is_empty());
+    if let Some(first) = select.order_by.first().filter(|_| !has_distinct_on) {
+        return refuse(first.by.at, "a job cannot have ORDER BY", HINT);
     }
     if let Some(limit) = &select.limit {
         return refuse(limit.at, "a job cannot have LIMIT", HINT);
@@ -66,6 +78,26 @@ fn check_key(create: &Create, settings: &Options<'_>, plan: &Plan) -> Result<()>
             let hint = "remove the option: the key of this table is its GROUP BY clause";
             refuse(key.name.at, "an aggregated table cannot have the option key", hint)
         }
+        (JobKind::Table, None, Some(key), _) if select.distinct.is_some() => {
+            let hint = "remove the option: the key of this table is what DISTINCT compares";
+            refuse(key.name.at, "a table with DISTINCT cannot have the option key", hint)
+        }
+        (JobKind::Table, None, None, _) if select.distinct.is_some() => {
+            let has_star = select.items.iter().any(|item| matches!(item, Item::AllFields(_)));
+            let Some(distinct) =
+                select.distinct.iter().find(|one| has_star && one.value.is_empty())
+            else {
+                return Ok(());
+            };
+            let hint = "list the columns, or write DISTINCT ON (column) *";
+            refuse(distinct.at, "a whole payload cannot be the key of a table", hint)
+        }
+        (JobKind::Table, None, None, None)
+            if select.unnest.is_some() || !select.union.is_empty() =>
+        {
+            let hint = "add WITH (key = 'a, b') before AS, with columns that identify a result";
+            refuse(create.name.at, "a table over UNNEST or UNION ALL needs a key", hint)
+        }
         (JobKind::Table, None, None, Some(join)) => {
             let hint = "add WITH (key = 'column') before AS, or a GROUP BY clause";
             refuse(join.relation.name.at, "a table over a join needs a key", hint)
@@ -74,12 +106,27 @@ fn check_key(create: &Create, settings: &Options<'_>, plan: &Plan) -> Result<()>
     }
 }
 
+fn check_ttl(create: &Create, settings: &Options<'_>, plan: &Plan) -> Result<()> {
+    let has_keys = create.kind == JobKind::Table || plan.distinct().is_some();
+    match settings.get("state_ttl") {
+        Some(ttl) if !has_keys || plan.window().is_some() => {
+            let message = "state_ttl applies only to DISTINCT, and to a table without a window";
+            refuse(
+                ttl.name.at,
+                message,
+                "remove it; windows and interval joins expire by themselves",
+            )
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Tasks divide a join by its key, so the rows of one group or table key could reach several.
 fn check_parallelism(job: &CreateJob, settings: &Options<'_>) -> Result<()> {
-    let has_second_key = job.plan.aggregation.is_some() || job.kind == JobKind::Table;
-    let is_split = job.plan.join.is_some() && has_second_key && job.options.parallelism > 1;
+    let is_single = job.plan.division(job.kind == JobKind::Table) == Division::Single;
+    let is_split = is_single && job.options.parallelism > 1;
     if let Some(setting) = settings.get("parallelism").filter(|_| is_split) {
-        let message = "a join with GROUP BY, or into a table, needs parallelism = 1";
+        let message = "a join with GROUP BY or DISTINCT, or into a table, needs parallelism = 1";
         let hint = "create a parallel stream for the join, and a second job that reads it";
         return refuse(setting.value.at, message, hint);
     }

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use sprawl_core::cluster::topic::PARTITIONS_MAX;
 use sprawl_core::ids::TopicName;
-use sprawl_core::tasks::jobs::{PARALLELISM_MAX, STATE_BYTES_MAX};
+use sprawl_core::streams::{Modifier, OutputFormat};
+use sprawl_core::tasks::jobs::{LARGE_STATE_BYTES_MAX, PARALLELISM_MAX};
 use sprawl_server_formats::size;
 
 use crate::error::{Result, SqlError, error, quoted, refuse, suggest};
@@ -13,7 +14,7 @@ use crate::statement::{JobOptions, Start};
 use crate::syntax::{Name, Setting};
 use crate::units::parse_duration;
 
-const JOB_OPTIONS: [&str; 10] = [
+const JOB_OPTIONS: [&str; 12] = [
     "topic",
     "partitions",
     "key",
@@ -23,6 +24,8 @@ const JOB_OPTIONS: [&str; 10] = [
     "idle_timeout",
     "retention",
     "state_limit",
+    "state_ttl",
+    "format",
     "errors_topic",
 ];
 const STATE_BYTES_MIN: u64 = 1 << 10;
@@ -50,6 +53,15 @@ impl<'a> Options<'a> {
         Ok(self.read("grace", milliseconds)?.unwrap_or(0))
     }
 
+    /// Reads the options that are modifiers of the plan.
+    pub(super) fn modifiers(&self) -> Result<impl Iterator<Item = Modifier>> {
+        let ttl = self.read("state_ttl", |setting| match milliseconds(setting)? {
+            ..=0 => Err(invalid(setting, "it must be positive")),
+            ttl => Ok(Modifier::StateTtl(ttl)),
+        })?;
+        Ok(ttl.into_iter().chain(self.read("format", format)?.map(Modifier::Format)))
+    }
+
     /// Reads the options that are not part of the plan, for the job with this name.
     pub(super) fn for_job(&self, name: &Name) -> Result<JobOptions> {
         let topic = |option: &str, suffix: &str| -> Result<TopicName> {
@@ -72,7 +84,7 @@ impl<'a> Options<'a> {
             start: self.read("start", start)?.unwrap_or(Start::Earliest),
             idle_timeout: duration("idle_timeout", 1, DEFAULT_IDLE_TIMEOUT)?,
             retention: duration("retention", 0, DEFAULT_RETENTION)?,
-            state_limit: self.read("state_limit", state_limit)?.unwrap_or(STATE_BYTES_MAX),
+            state_limit: self.read("state_limit", state_limit)?.unwrap_or(LARGE_STATE_BYTES_MAX),
         })
     }
 
@@ -139,12 +151,21 @@ fn start(setting: &Setting) -> Result<Start> {
     }
 }
 
+fn format(setting: &Setting) -> Result<OutputFormat> {
+    match setting.value.value.to_ascii_lowercase().as_str() {
+        "json" => Ok(OutputFormat::Json),
+        "avro" => Ok(OutputFormat::Avro),
+        "protobuf" => Ok(OutputFormat::Protobuf),
+        _ => Err(invalid(setting, "write 'json', 'avro' or 'protobuf'")),
+    }
+}
+
 fn state_limit(setting: &Setting) -> Result<u64> {
-    let range = STATE_BYTES_MIN..=STATE_BYTES_MAX;
+    let range = STATE_BYTES_MIN..=LARGE_STATE_BYTES_MAX;
     size::parse_decimal(&setting.value.value).filter(|bytes| range.contains(bytes)).ok_or_else(
         || {
-            let (least, most) = (STATE_BYTES_MIN >> 10, STATE_BYTES_MAX >> 20);
-            invalid(setting, format!("write a size from '{least}KiB' to '{most}MiB'"))
+            let (least, most) = (STATE_BYTES_MIN >> 10, LARGE_STATE_BYTES_MAX >> 30);
+            invalid(setting, format!("write a size from '{least}KiB' to '{most}GiB'"))
         },
     )
 }

@@ -4,10 +4,11 @@ use sprawl_core::streams::Expr;
 use sprawl_core::streams::plan::Column;
 use sqlparser::ast::{self, AccessExpr};
 
+use super::inputs::unnest_columns;
 use crate::COLUMNS_MAX;
 use crate::bind::{Binder, Clause, Slot, function_name, metadata_column};
-use crate::error::{Result, quoted, refuse, suggest};
-use crate::syntax::{Expression, Item, Located, Name};
+use crate::error::{Result, SqlError, error, quoted, refuse, suggest};
+use crate::syntax::{Expression, Item, Located, Name, Select};
 
 /// The bound SELECT list.
 pub(super) struct Output {
@@ -21,31 +22,47 @@ pub(super) struct OutputColumn {
 }
 
 impl Output {
-    /// Binds the list, and gives the binder its aliases.
-    pub(super) fn bind(binder: &mut Binder<'_>, items: &[Item], is_job: bool) -> Result<Self> {
+    /// Binds the list, and gives the binder its aliases. After UNION ALL, the columns get `names`.
+    pub(super) fn bind(
+        binder: &mut Binder<'_>,
+        select: &Select,
+        names: Option<&[Option<String>]>,
+        is_job: bool,
+    ) -> Result<Self> {
         let (mut output, mut aliases) = (Self { columns: Vec::new() }, Vec::new());
-        for item in items {
+        for item in &select.items {
             match item {
-                Item::AllFields(Located { at, value: qualifier }) => {
-                    for source in binder.sources_of(qualifier.as_deref(), *at)? {
-                        let value = binder.refer(Slot::Input(source, Column::Payload));
-                        output.push(None, Located { at: *at, value })?;
-                    }
-                }
+                Item::AllFields(qualifier) => output.push_all(binder, select, qualifier)?,
                 Item::Expression(expression, alias) => {
                     let value = binder.bind(expression, Clause::Select)?;
                     aliases
                         .extend(alias.as_ref().map(|alias| (alias.value.clone(), value.clone())));
-                    let name = match alias {
-                        Some(alias) => alias.value.clone(),
-                        None => output.default_name(expression, is_job)?,
+                    let is_name = matches!(
+                        expression.value,
+                        ast::Expr::Identifier(_) | ast::Expr::CompoundIdentifier(_)
+                    );
+                    let name = match (names, alias, binder.column_name(&value)) {
+                        (Some(names), ..) => {
+                            let name = names.get(output.columns.len()).cloned().flatten();
+                            name.ok_or_else(|| other_columns(select))?
+                        }
+                        (None, Some(alias), _) => alias.value.clone(),
+                        (None, None, Some(name)) if is_name => name.to_owned(),
+                        (None, None, _) => output.default_name(expression, is_job)?,
                     };
                     output.push(Some(name), Located { at: expression.at, value })?;
                 }
             }
         }
+        if names.is_some_and(|names| output.columns.iter().map(|column| &column.name).ne(names)) {
+            return Err(other_columns(select));
+        }
         binder.set_aliases(aliases);
         Ok(output)
+    }
+
+    pub(super) fn has_all_fields(&self) -> bool {
+        self.columns.iter().any(|column| column.name.is_none())
     }
 
     /// Binds an item of GROUP BY or ORDER BY, in which a whole number is a position in the list.
@@ -77,7 +94,7 @@ impl Output {
         item: &Expression,
     ) -> Result<Located<Expr>> {
         let value = if let ast::Expr::Identifier(name) = &item.value
-            && let Some(expr) = self.named(&name.value)
+            && let Some(expr) = self.named(&name.value).or_else(|| self.named_in_any_case(name))
         {
             binder.copy(expr, item.at)?
         } else {
@@ -96,7 +113,7 @@ impl Output {
             let value = match (self.named(name), &sources[..]) {
                 (Some(expr), _) => binder.copy(expr, at)?,
                 (None, [source]) if !name.is_empty() && metadata_column(name).is_none() => {
-                    binder.refer(Slot::Input(*source, Column::Field(name.to_owned())))
+                    binder.field(*source, name, at)?
                 }
                 (None, _) => {
                     let known = self.columns.iter().filter_map(|column| column.name.as_deref());
@@ -113,6 +130,36 @@ impl Output {
     fn named(&self, name: &str) -> Option<&Expr> {
         let column = self.columns.iter().find(|column| column.name.as_deref() == Some(name))?;
         Some(&column.expr.value)
+    }
+
+    fn named_in_any_case(&self, name: &ast::Ident) -> Option<&Expr> {
+        let mut names = self.columns.iter().filter_map(|column| column.name.as_deref());
+        self.named(
+            names
+                .find(|one| name.quote_style.is_none() && one.eq_ignore_ascii_case(&name.value))?,
+        )
+    }
+
+    /// Adds the columns that `*` or `qualifier.*` stands for.
+    fn push_all(
+        &mut self,
+        binder: &mut Binder<'_>,
+        select: &Select,
+        qualifier: &Located<Option<String>>,
+    ) -> Result<()> {
+        let (at, qualifier) = (qualifier.at, qualifier.value.as_deref());
+        let unnest =
+            select.unnest.as_ref().filter(|one| qualifier.is_none_or(|name| name == one.alias));
+        if qualifier.is_none() || unnest.is_none() {
+            for source in binder.sources_of(qualifier, at)? {
+                let value = binder.refer(Slot::Input(source, Column::Payload));
+                self.push(None, Located { at, value })?;
+            }
+        }
+        for (name, value) in unnest.map(|one| unnest_columns(binder, one)).unwrap_or_default() {
+            self.push(Some(name.to_owned()), Located { at, value })?;
+        }
+        Ok(())
     }
 
     fn push(&mut self, name: Option<String>, expr: Located<Expr>) -> Result<()> {
@@ -151,4 +198,13 @@ impl Output {
             None => Ok(expression.value.to_string()),
         }
     }
+}
+
+fn other_columns(select: &Select) -> SqlError {
+    let message = "each SELECT of UNION ALL must have the same number of columns";
+    error(
+        select.at,
+        message,
+        "list the columns in the order of the first, and * only where that has it",
+    )
 }

@@ -1,80 +1,49 @@
 //! Builds the plan of a `SELECT`.
 
-use sprawl_core::ids::TopicName;
-use sprawl_core::streams::plan::{Aggregation, JoinKind, Selected, Source};
-use sprawl_core::streams::{Expr, Plan};
-use sprawl_core::wire;
+use sprawl_core::streams::plan::{Aggregation, Column, JoinKind, Selected, Source};
+use sprawl_core::streams::{Distinct, Expr, Modifier, Plan, RowType};
 
+use super::continuous;
 use super::grouping::{Grouping, window_call};
+use super::inputs::{Input, bind_unnest, qualifiers};
 use super::join::plan_join;
 use super::layout::Layout;
+use super::ordering::Ordering;
 use super::output::Output;
 use crate::bind::{Binder, Clause, Slot, without_time_cast};
 use crate::catalog::Catalog;
-use crate::error::{Result, START, quoted, refuse, suggest};
-use crate::syntax::{Expression, Located, Name, Select};
-use crate::{PLAN_BYTES_MAX, plan_too_large};
+use crate::error::{Result, needs_upgrade, refuse};
+use crate::statement::{Direction, JobKind};
+use crate::syntax::{Expression, Located, Name, Select, SortKey};
 
 /// The use of a `SELECT`.
 #[derive(Clone, Copy)]
 pub(super) enum Purpose<'a> {
-    /// A query, whose first source may be the rows of a table.
+    /// A one-off query, whose first source may be the rows of a table.
     Query { scans_table: bool },
+    /// A query with `EMIT CHANGES`.
+    Live,
     /// A job, with its option `key`.
-    Job { key: Option<&'a Name> },
+    Job { kind: JobKind, key: Option<&'a Name> },
 }
 
-/// Plans a `SELECT`. Until [`lay_out`], the plan's expressions refer to the binder's slots.
-pub(super) fn plan_select(
-    select: &Select,
-    purpose: Purpose<'_>,
-    grace: i64,
-    catalog: &dyn Catalog,
-) -> Result<Plan> {
-    let (topic, _) = resolve(&select.from.name, catalog)?;
-    let mut source = Source { topic, columns: Vec::new(), time: None };
-    let has_window = select.group_by.iter().any(|item| window_call(item).is_some());
-    let scans_table = matches!(purpose, Purpose::Query { scans_table: true });
-    let binder = &mut Binder::new(catalog, qualifiers(select)?, has_window, scans_table);
-    let output = Output::bind(binder, &select.items, matches!(purpose, Purpose::Job { .. }))?;
-    let join = select.join.as_ref().map(|clause| {
-        plan_join(binder, clause, &mut source, resolve(&clause.relation.name, catalog)?)
-    });
-    let join = join.transpose()?;
-    let filter = select.filter.as_ref().map(|filter| binder.bind(filter, Clause::Where));
-    let filter = filter.transpose()?;
-    let mut grouping = Grouping::bind(binder, &select.group_by, &output)?;
-    if let Some(time) = grouping.time.take() {
-        set_window_time(binder, &mut source, time, join.as_ref().map(|join| join.kind))?;
-    }
-    let having = select.having.as_ref().map(|having| located(binder, having, Clause::Having));
-    let having = having.transpose()?;
-    let key = match purpose {
-        Purpose::Job { key: Some(names) } => output.key(binder, names)?,
-        _ => select
-            .order_by
-            .iter()
-            .map(|(by, _)| output.sort_key(binder, by))
-            .collect::<Result<_>>()?,
-    };
-    let is_aggregated = !select.group_by.is_empty()
-        || having.is_some()
-        || binder.slots().iter().any(|slot| matches!(slot, Slot::Aggregate(_)));
-    let plan = Plan {
-        source,
-        join,
-        filter,
-        aggregation: None,
-        select: Vec::new(),
-        key: Vec::new(),
-        grace,
-    };
-    let results = Results { output, key, having };
-    let plan = lay_out(&Layout::new(binder), plan, is_aggregated.then_some(grouping), results)?;
-    if wire::length(&plan) > PLAN_BYTES_MAX {
-        return Err(plan_too_large(START));
-    }
-    Ok(plan)
+/// What all `SELECT`s of a statement share.
+#[derive(Clone, Copy)]
+pub(super) struct Context<'a> {
+    pub(super) catalog: &'a dyn Catalog,
+    pub(super) purpose: Purpose<'a>,
+    pub(super) grace: i64,
+    pub(super) order_by: &'a [SortKey],
+}
+
+/// A plan, and the description of its results.
+pub(super) struct Planned {
+    pub(super) plan: Plan,
+    /// The name of each item of the SELECT list; `None` for `*`.
+    pub(super) names: Vec<Option<String>>,
+    pub(super) row_type: RowType,
+    /// In a query, the direction of each expression of the plan's key.
+    pub(super) order: Vec<Direction>,
 }
 
 /// The expressions over the result row.
@@ -82,6 +51,100 @@ struct Results {
     output: Output,
     key: Vec<Located<Expr>>,
     having: Option<Located<Expr>>,
+    ordering: Ordering,
+}
+
+/// Plans one `SELECT`, whose columns get `names` if it follows UNION ALL. Until [`lay_out`], the
+/// plan's expressions refer to the binder's slots.
+pub(super) fn plan_select(
+    select: &Select,
+    names: Option<&[Option<String>]>,
+    context: Context<'_>,
+) -> Result<Planned> {
+    let Context { catalog, purpose, grace, .. } = context;
+    check_level(select, catalog)?;
+    let has_window = select.group_by.iter().any(|item| window_call(item).is_some());
+    let scans_table = matches!(purpose, Purpose::Query { scans_table: true });
+    let is_job = matches!(purpose, Purpose::Job { .. });
+    let binder = &mut Binder::new(catalog, qualifiers(select)?, has_window, scans_table);
+    let left = Input::bind(binder, 0, &select.from, catalog)?;
+    let right = select.join.as_ref().map(|join| Input::bind(binder, 1, &join.relation, catalog));
+    let right = right.transpose()?;
+    let array = select.unnest.as_ref().map(|unnest| bind_unnest(binder, unnest)).transpose()?;
+    let output = Output::bind(binder, select, names, is_job)?;
+    let mut source = Source { topic: left.topic, columns: Vec::new(), time: None };
+    let join = select.join.as_ref().zip(right).map(|(clause, right)| {
+        plan_join(binder, clause, &mut source, (right.topic, right.is_table))
+    });
+    let join = join.transpose()?;
+    if is_job && catalog.is_typed() && join.iter().any(|join| join.kind != JoinKind::Table) {
+        // A result has the timestamp of its left row, which may wait in the state.
+        binder.refer(Slot::Input(0, Column::Timestamp));
+    }
+    let filter = select.filter.as_ref().map(|filter| binder.bind(filter, Clause::Where));
+    let filter = filter.transpose()?;
+    let mut grouping = Grouping::bind(binder, &select.group_by, &output)?;
+    if let Some(time) = grouping.time.take() {
+        set_window_time(binder, &mut source, time, join.as_ref().map(|join| join.kind))?;
+    }
+    let names = output.columns.iter().map(|column| column.name.clone()).collect();
+    let columns = output.columns.iter().map(|column| (column.name.as_deref(), &column.expr.value));
+    let row_type = binder.row_type(columns);
+    let results = bind_results(binder, select, output, context)?;
+    let order = results.ordering.keys.iter().map(|(_, direction)| *direction).collect();
+    let is_aggregated = !select.group_by.is_empty()
+        || select.having.is_some()
+        || binder.slots().iter().any(|slot| matches!(slot, Slot::Aggregate(_)));
+    let (layout, (aggregation, items, key)) = (Layout::new(binder), Default::default());
+    let plan = Plan { source, join, filter, aggregation, select: items, key, grace };
+    let mut plan = lay_out(&layout, plan, is_aggregated.then_some(grouping), results)?;
+    if catalog.is_typed() {
+        plan.add(Modifier::Revised);
+    }
+    if let Some((mut array, unnest)) = array.zip(select.unnest.as_ref()) {
+        layout.over_source(&mut array);
+        plan.add(Modifier::Unnest { array, is_left: unnest.is_left });
+    }
+    // A live query cannot take a row back, so without aggregates it shows each new version.
+    if left.has_changes && !scans_table && (is_aggregated || !matches!(purpose, Purpose::Live)) {
+        plan.add(Modifier::Changes);
+    }
+    continuous::check(select, &plan, purpose, left.has_changes)?;
+    Ok(Planned { plan, names, row_type, order })
+}
+
+/// Refuses the clauses that older nodes could not run.
+fn check_level(select: &Select, catalog: &dyn Catalog) -> Result<()> {
+    let mut relations = select.join.iter().map(|join| &join.relation).chain([&select.from]);
+    let clauses = [
+        ("DISTINCT", select.distinct.as_ref().map(|distinct| distinct.at)),
+        ("UNNEST", select.unnest.as_ref().map(|unnest| unnest.array.at)),
+        ("UNION ALL", select.union.first().map(|next| next.at)),
+        ("a list of columns", relations.find(|one| !one.columns.is_empty()).map(|one| one.name.at)),
+    ];
+    match clauses.into_iter().find_map(|(clause, at)| Some((clause, at?))) {
+        Some((clause, at)) if !catalog.is_typed() => needs_upgrade(at, clause),
+        _ => Ok(()),
+    }
+}
+
+fn bind_results(
+    binder: &mut Binder<'_>,
+    select: &Select,
+    output: Output,
+    context: Context<'_>,
+) -> Result<Results> {
+    let having = select.having.as_ref().map(|having| located(binder, having, Clause::Having));
+    let having = having.transpose()?;
+    let ordering =
+        Ordering::bind(binder, &output, (select, context.order_by), context.catalog.is_typed())?;
+    let key = match context.purpose {
+        Purpose::Job { key: Some(names), .. } => output.key(binder, names)?,
+        Purpose::Job { kind: JobKind::Table, .. } => ordering.distinct.clone(),
+        Purpose::Job { .. } | Purpose::Live => Vec::new(),
+        Purpose::Query { .. } => ordering.keys.iter().map(|(key, _)| key.clone()).collect(),
+    };
+    Ok(Results { output, key, having, ordering })
 }
 
 /// Completes a plan, and replaces the references to slots by indexes into rows.
@@ -115,6 +178,16 @@ fn lay_out(
     }
     plan.key = results.key.into_iter().map(over_result).collect::<Result<_>>()?;
     let having = results.having.map(over_result).transpose()?;
+    if !results.ordering.distinct.is_empty() {
+        let mut distinct = Distinct::default();
+        for on in results.ordering.distinct {
+            distinct.on.push(over_result(on)?);
+        }
+        for (key, direction) in results.ordering.ranking {
+            distinct.order.push((over_result(key)?, direction == Direction::Descending));
+        }
+        plan.add(Modifier::Distinct(distinct));
+    }
     if let Some(Grouping { mut keys, window, .. }) = grouping {
         keys.iter_mut().for_each(|key| layout.over_input(key));
         plan.aggregation =
@@ -127,41 +200,6 @@ fn located(binder: &mut Binder<'_>, expr: &Expression, clause: Clause) -> Result
     Ok(Located { at: expr.at, value: binder.bind(expr, clause)? })
 }
 
-fn qualifiers(select: &Select) -> Result<Vec<&str>> {
-    let left = select.from.qualifier().value.as_str();
-    let Some(right) = select.join.as_ref().map(|join| join.relation.qualifier()) else {
-        return Ok(vec![left]);
-    };
-    if right.value == left {
-        let message = format!("both sides of the join are named {}", quoted(left));
-        return refuse(right.at, message, "give each an alias: FROM orders a JOIN orders b");
-    }
-    Ok(vec![left, &right.value])
-}
-
-/// Finds the topic that a name stands for. Also returns whether it is compacted.
-fn resolve(name: &Name, catalog: &dyn Catalog) -> Result<(TopicName, bool)> {
-    let job = catalog.job(&name.value);
-    let topic = job.as_ref().map(|job| job.output.clone()).or_else(|| name.value.parse().ok());
-    if topic.as_ref().is_some_and(TopicName::is_internal) {
-        let message = format!("topic {} is internal, and cannot be queried", quoted(&name.value));
-        return refuse(name.at, message, "use SHOW JOBS or DESCRIBE to inspect jobs");
-    }
-    if let Some(topic) = topic
-        && let Some(entry) = catalog.topic(&topic)
-    {
-        return Ok((topic, entry.is_compacted));
-    }
-    if let Some(job) = job {
-        let message = format!("topic \"{}\", the output of this job, does not exist", job.output);
-        return refuse(name.at, message, "create the topic again, or drop the job");
-    }
-    let names = catalog.source_names();
-    let visible = names.iter().map(String::as_str).filter(|name| !name.starts_with("_sys."));
-    let hint = suggest(&name.value, visible, "create the topic first; names are case-sensitive");
-    refuse(name.at, format!("there is no topic or job named {}", quoted(&name.value)), hint)
-}
-
 fn set_window_time(
     binder: &Binder<'_>,
     source: &mut Source,
@@ -169,7 +207,9 @@ fn set_window_time(
     join: Option<JoinKind>,
 ) -> Result<()> {
     let Located { at, value: time } = time;
-    if binder.only_source(&time) != Some(0) {
+    let is_element =
+        |slot: &Slot| matches!(slot, Slot::Input(_, Column::Element | Column::Ordinal));
+    if binder.only_source(&time) != Some(0) || binder.slots_in(&time).any(is_element) {
         let message = "the time of a window must come from the source after FROM";
         return refuse(at, message, "use one of its fields, or its _timestamp");
     }

@@ -2,6 +2,7 @@
 //! so that every clause is either understood or refused.
 
 mod dialect;
+mod from;
 mod reader;
 mod select;
 mod statement;
@@ -23,6 +24,7 @@ pub(crate) enum Syntax {
 }
 
 /// A part of a statement, with the position at which it starts.
+#[derive(Clone)]
 pub(crate) struct Located<T> {
     pub(crate) at: Location,
     pub(crate) value: T,
@@ -34,6 +36,7 @@ pub(crate) type Expression = Located<ast::Expr>;
 /// `CREATE STREAM` or `CREATE TABLE`.
 pub(crate) struct Create {
     pub(crate) kind: JobKind,
+    pub(crate) or_replace: bool,
     pub(crate) if_not_exists: bool,
     pub(crate) name: Name,
     pub(crate) options: Vec<Setting>,
@@ -48,13 +51,19 @@ pub(crate) struct Setting {
 
 /// A `SELECT`.
 pub(crate) struct Select {
+    pub(crate) at: Location,
+    /// `DISTINCT`, with the expressions after its `ON`.
+    pub(crate) distinct: Option<Located<Vec<Expression>>>,
     pub(crate) items: Vec<Item>,
     pub(crate) from: Relation,
     pub(crate) join: Option<JoinClause>,
+    pub(crate) unnest: Option<Unnest>,
     pub(crate) filter: Option<Expression>,
     pub(crate) group_by: Vec<Expression>,
     pub(crate) having: Option<Expression>,
-    pub(crate) order_by: Vec<(Expression, Direction)>,
+    /// The `SELECT`s after `UNION ALL`. They have neither this nor the following clauses.
+    pub(crate) union: Vec<Select>,
+    pub(crate) order_by: Vec<SortKey>,
     pub(crate) limit: Option<Located<u64>>,
     /// The options of `EMIT CHANGES`, if it is there.
     pub(crate) emit: Option<Vec<Setting>>,
@@ -71,7 +80,28 @@ pub(crate) enum Item {
 /// A topic or a job after FROM or JOIN.
 pub(crate) struct Relation {
     pub(crate) name: Name,
+    /// Whether the name is in `HISTORY(…)`, which reads each message as a new row.
+    pub(crate) is_history: bool,
     pub(crate) alias: Option<Name>,
+    /// The declared columns.
+    pub(crate) columns: Vec<(ast::Ident, ast::DataType)>,
+}
+
+/// `UNNEST(array) [WITH ORDINALITY] AS alias(element, ordinal)`.
+pub(crate) struct Unnest {
+    pub(crate) array: Expression,
+    pub(crate) is_left: bool,
+    pub(crate) alias: String,
+    pub(crate) element: String,
+    pub(crate) ordinal: Option<String>,
+}
+
+/// An item of ORDER BY.
+pub(crate) struct SortKey {
+    pub(crate) by: Expression,
+    pub(crate) direction: Direction,
+    /// Present with `NULLS FIRST` or `NULLS LAST`.
+    pub(crate) nulls_first: Option<bool>,
 }
 
 /// `[LEFT] JOIN … ON …`.

@@ -1,12 +1,13 @@
 //! Reads words, names and expressions, and words the errors of `sqlparser`.
 
+use sqlparser::ast::{DataType, Ident};
 use sqlparser::parser::{Parser, ParserError};
-use sqlparser::tokenizer::{Location, Token, TokenWithSpan, Tokenizer};
+use sqlparser::tokenizer::{Location, Token, TokenWithSpan, Tokenizer, TokenizerError, Whitespace};
 
 use super::dialect::StreamDialect;
 use super::{Expression, Located, Name, Setting};
 use crate::DEPTH_MAX;
-use crate::error::{Result, SqlError, error, quoted, refuse, shortened};
+use crate::error::{FLINK_HINT, Result, SqlError, error, quoted, refuse, shortened};
 
 const SYNTAX_HINT: &str = "check the commas and parentheses; write text in single quotes, and a \
                            name that is a keyword in double quotes";
@@ -15,16 +16,18 @@ const JOIN_HINT: &str =
     "write JOIN or LEFT JOIN with an ON condition; for RIGHT JOIN, swap the sides";
 
 /// The words that begin an unsupported clause, the name of the clause, and a hint.
-const UNSUPPORTED: [(&[&str], &str, &str); 7] = [
+const UNSUPPORTED: [(&[&str], &str, &str); 9] = [
+    (&["UNION"], "", "write UNION ALL, before ORDER BY and LIMIT; DISTINCT removes duplicates"),
     (
-        &["UNION", "INTERSECT", "EXCEPT", "MINUS"],
+        &["INTERSECT", "EXCEPT", "MINUS"],
         "",
         "run the queries separately, and list the columns that you need",
     ),
     (&["RIGHT", "FULL", "CROSS", "NATURAL", "OUTER", "SEMI", "ANTI", "ASOF"], " JOIN", JOIN_HINT),
     (&["USING", "LATERAL"], "", JOIN_HINT),
     (&["OFFSET", "FETCH"], "", "use LIMIT, and a WHERE condition to skip rows"),
-    (&["WINDOW", "QUALIFY", "PARTITION"], "", "use GROUP BY, or the option key of a job"),
+    (&["WINDOW", "QUALIFY"], "", FLINK_HINT),
+    (&["PARTITION"], "", "use GROUP BY, or the option key of a job"),
     (&["INTO"], "", "use CREATE STREAM name AS SELECT …"),
     (&["ISNULL", "NOTNULL"], "", "write IS NULL or IS NOT NULL"),
 ];
@@ -43,10 +46,10 @@ pub(super) struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     pub(super) fn new(dialect: &'a StreamDialect, sql: &str) -> Result<Self> {
-        let mut tokens = Tokenizer::new(dialect, sql)
-            .tokenize_with_location()
+        let mut tokens = tokenize(dialect, sql)
             .map_err(|bad| error(bad.location, reword(&bad.message), SYNTAX_HINT))?;
         tokens.retain(|token| !matches!(token.token, Token::Whitespace(_)));
+        check_scope(&tokens)?;
         let is_subquery =
             |two: &&[TokenWithSpan]| two[0] == Token::LParen && is_word(&two[1].token, "SELECT");
         let has_with = tokens.first().is_some_and(|first| is_word(&first.token, "WITH"));
@@ -74,9 +77,13 @@ impl<'a> Reader<'a> {
         self.parser.advance_token();
     }
 
-    /// Whether the next tokens are these words, which are separated by spaces.
+    /// Whether the next tokens are these words, commas and `(`, which are separated by spaces.
     pub(super) fn sees(&self, words: &str) -> bool {
-        words.split(' ').enumerate().all(|(ahead, word)| is_word(self.peek(ahead), word))
+        words.split(' ').enumerate().all(|(ahead, word)| match word {
+            "," => *self.peek(ahead) == Token::Comma,
+            "(" => *self.peek(ahead) == Token::LParen,
+            _ => is_word(self.peek(ahead), word),
+        })
     }
 
     /// Skips the words if they come next.
@@ -122,8 +129,28 @@ impl<'a> Reader<'a> {
 
     pub(super) fn expression(&mut self) -> Result<Expression> {
         let at = self.at();
-        match self.parser.parse_expr() {
-            Ok(value) => Ok(Located { at, value }),
+        Ok(Located { at, value: self.parse(Parser::parse_expr)? })
+    }
+
+    /// Reads `(name type, …)`, if it comes next.
+    pub(super) fn column_types(&mut self) -> Result<Vec<(Ident, DataType)>> {
+        if !self.accept_token(&Token::LParen) {
+            return Ok(Vec::new());
+        }
+        let columns = self.list(|reader| {
+            Ok((reader.parse(Parser::parse_identifier)?, reader.parse(Parser::parse_data_type)?))
+        })?;
+        let hint = "write FROM topic (id BIGINT, price DECIMAL(10, 2))";
+        self.expect_token(&Token::RParen, hint).map(|()| columns)
+    }
+
+    fn parse<T>(
+        &mut self,
+        part: impl FnOnce(&mut Parser<'a>) -> std::result::Result<T, ParserError>,
+    ) -> Result<T> {
+        let at = self.at();
+        match part(&mut self.parser) {
+            Ok(value) => Ok(value),
             Err(ParserError::RecursionLimitExceeded) => Err(too_deep(at)),
             Err(ParserError::ParserError(text) | ParserError::TokenizerError(text)) => {
                 let (message, at) = split_location(&text).unwrap_or((&text, self.end));
@@ -187,7 +214,7 @@ impl<'a> Reader<'a> {
         self.expect_token(&Token::RParen, HINT).map(|()| settings)
     }
 
-    fn expect_token(&mut self, token: &Token, hint: &str) -> Result<()> {
+    pub(super) fn expect_token(&mut self, token: &Token, hint: &str) -> Result<()> {
         if self.accept_token(token) {
             return Ok(());
         }
@@ -199,6 +226,47 @@ impl<'a> Reader<'a> {
 pub(crate) fn too_deep(at: Location) -> SqlError {
     let message = format!("the expression is nested more than {DEPTH_MAX} levels deep");
     error(at, message, "simplify it, or compute a part of it in another job")
+}
+
+/// `sqlparser` ends a comment only at LF, so with CR line ends it would swallow later clauses.
+fn tokenize(
+    dialect: &StreamDialect,
+    sql: &str,
+) -> std::result::Result<Vec<TokenWithSpan>, TokenizerError> {
+    let tokens = Tokenizer::new(dialect, sql).tokenize_with_location()?;
+    let spans_lines = |token: &TokenWithSpan| match &token.token {
+        Token::Whitespace(Whitespace::SingleLineComment { comment, .. }) => {
+            comment.trim_end().contains('\r')
+        }
+        _ => false,
+    };
+    if !tokens.iter().any(spans_lines) {
+        return Ok(tokens);
+    }
+    Tokenizer::new(dialect, &sql.replace("\r\n", "\n").replace('\r', "\n")).tokenize_with_location()
+}
+
+/// Refuses what is left to Flink. It comes first, because these clauses are usually in a subquery,
+/// whose error would suggest a remedy that does not help.
+fn check_scope(tokens: &[TokenWithSpan]) -> Result<()> {
+    for (index, three) in tokens.windows(3).enumerate() {
+        let is_clause = |word| is_word(&three[1].token, word) && three[2] == Token::LParen;
+        if is_clause("MATCH_RECOGNIZE") {
+            let message = "pattern matching (MATCH_RECOGNIZE) is not supported";
+            return refuse(three[1].span.start, message, FLINK_HINT);
+        }
+        let is_nested = || {
+            tokens
+                .windows(2)
+                .take(index)
+                .any(|two| two[0] == Token::LParen && is_word(&two[1].token, "SELECT"))
+        };
+        if is_clause("OVER") && three[0] == Token::RParen && is_nested() {
+            let hint = format!("use DISTINCT ON for the first row of each key, or {FLINK_HINT}");
+            return refuse(three[1].span.start, "window functions (OVER) are not supported", hint);
+        }
+    }
+    Ok(())
 }
 
 fn is_word(token: &Token, text: &str) -> bool {

@@ -2,8 +2,9 @@
 
 use sqlparser::tokenizer::Token;
 
+use super::from::from;
 use super::reader::Reader;
-use super::{Expression, Item, JoinClause, Located, Relation, Select};
+use super::{Expression, Item, Located, Select, SortKey};
 use crate::error::{Result, refuse};
 use crate::statement::Direction;
 
@@ -13,22 +14,55 @@ pub(super) fn select(reader: &mut Reader<'_>) -> Result<Select> {
         let hint = "create a job for each named query, and select from its name";
         return refuse(reader.at(), "common table expressions (WITH) are not supported", hint);
     }
-    reader.expect("SELECT", "write SELECT columns FROM topic")?;
-    if reader.sees("DISTINCT") {
-        return refuse(reader.at(), "SELECT DISTINCT is not supported", "GROUP BY the columns");
+    let (first, mut union) = (branch(reader)?, Vec::new());
+    while reader.accept("UNION ALL") {
+        union.push(branch(reader)?);
     }
-    let items = reader.list(item)?;
-    reader.expect("FROM", "separate the columns with commas, and name a topic after FROM")?;
-    let from = relation(reader)?;
-    let join = join(reader)?;
-    let filter = reader.accept("WHERE").then(|| reader.expression()).transpose()?;
-    let group_by = if reader.accept("GROUP BY") { reader.list(group_key)? } else { Vec::new() };
-    let having = reader.accept("HAVING").then(|| reader.expression()).transpose()?;
     let order_by = if reader.accept("ORDER BY") { reader.list(sort_key)? } else { Vec::new() };
     let early_limit = limit(reader)?;
     let emit = reader.accept("EMIT CHANGES").then(|| reader.settings()).transpose()?;
     let limit = if early_limit.is_some() { early_limit } else { limit(reader)? };
-    Ok(Select { items, from, join, filter, group_by, having, order_by, limit, emit })
+    Ok(Select { union, order_by, limit, emit, ..first })
+}
+
+/// Parses the clauses from SELECT to HAVING.
+fn branch(reader: &mut Reader<'_>) -> Result<Select> {
+    let at = reader.at();
+    reader.expect("SELECT", "write SELECT columns FROM topic")?;
+    let distinct = distinct(reader)?;
+    let items = reader.list(item)?;
+    reader.expect("FROM", "separate the columns with commas, and name a topic after FROM")?;
+    let (from, join, unnest) = from(reader)?;
+    let filter = reader.accept("WHERE").then(|| reader.expression()).transpose()?;
+    let group_by = if reader.accept("GROUP BY") { reader.list(group_key)? } else { Vec::new() };
+    let having = reader.accept("HAVING").then(|| reader.expression()).transpose()?;
+    let (union, order_by, limit, emit) = Default::default();
+    Ok(Select {
+        at,
+        distinct,
+        items,
+        from,
+        join,
+        unnest,
+        filter,
+        group_by,
+        having,
+        union,
+        order_by,
+        limit,
+        emit,
+    })
+}
+
+fn distinct(reader: &mut Reader<'_>) -> Result<Option<Located<Vec<Expression>>>> {
+    const HINT: &str = "write SELECT DISTINCT ON (a, b) columns";
+    let at = reader.at();
+    if !reader.accept("DISTINCT ON") {
+        return Ok(reader.accept("DISTINCT").then_some(Located { at, value: Vec::new() }));
+    }
+    reader.expect_token(&Token::LParen, HINT)?;
+    let value = reader.list(Reader::expression)?;
+    reader.expect_token(&Token::RParen, HINT).map(|()| Some(Located { at, value }))
 }
 
 fn item(reader: &mut Reader<'_>) -> Result<Item> {
@@ -46,39 +80,6 @@ fn item(reader: &mut Reader<'_>) -> Result<Item> {
     Ok(Item::AllFields(Located { at, value: (!qualifier.is_empty()).then(|| qualifier.join(".")) }))
 }
 
-fn relation(reader: &mut Reader<'_>) -> Result<Relation> {
-    let name = reader.dotted_name("the name of a topic or a job")?;
-    if *reader.peek(0) == Token::LParen {
-        let hint = "name a topic; a window goes into GROUP BY: TUMBLE(time, INTERVAL '1' MINUTE)";
-        return refuse(name.at, "functions in FROM are not supported", hint);
-    }
-    let relation = Relation { name, alias: reader.alias()? };
-    if *reader.peek(0) == Token::Comma {
-        return refuse(reader.at(), "a cross join is not supported", "write JOIN … ON …");
-    }
-    Ok(relation)
-}
-
-fn join(reader: &mut Reader<'_>) -> Result<Option<JoinClause>> {
-    let Some(is_left) = join_words(reader) else { return Ok(None) };
-    let relation = relation(reader)?;
-    reader.expect("ON", "write JOIN topic ON left.key = right.key")?;
-    let (on, at) = (reader.expression()?, reader.at());
-    if join_words(reader).is_some() {
-        let hint = "create a job for the first join, and join its name with the next topic";
-        return refuse(at, "a statement can have only one join", hint);
-    }
-    Ok(Some(JoinClause { is_left, relation, on }))
-}
-
-/// Skips the words that start a join. Returns whether it is a left join.
-fn join_words(reader: &mut Reader<'_>) -> Option<bool> {
-    if reader.accept("JOIN") || reader.accept("INNER JOIN") {
-        return Some(false);
-    }
-    (reader.accept("LEFT JOIN") || reader.accept("LEFT OUTER JOIN")).then_some(true)
-}
-
 fn group_key(reader: &mut Reader<'_>) -> Result<Expression> {
     let is_call = *reader.peek(1) == Token::LParen;
     let is_set = is_call && (reader.sees("ROLLUP") || reader.sees("CUBE"));
@@ -89,18 +90,16 @@ fn group_key(reader: &mut Reader<'_>) -> Result<Expression> {
     reader.expression()
 }
 
-fn sort_key(reader: &mut Reader<'_>) -> Result<(Expression, Direction)> {
+fn sort_key(reader: &mut Reader<'_>) -> Result<SortKey> {
     if reader.sees("ALL") {
         return refuse(reader.at(), "ORDER BY ALL is not supported", "list the columns to sort by");
     }
-    let expression = reader.expression()?;
+    let by = reader.expression()?;
     let is_descending = !reader.accept("ASC") && reader.accept("DESC");
-    reader.accept(if is_descending { "NULLS LAST" } else { "NULLS FIRST" });
-    if reader.sees("NULLS") {
-        let hint = "sort by `x IS NULL` first to move NULL to the other end";
-        return refuse(reader.at(), "NULL always sorts as the smallest value", hint);
-    }
-    Ok((expression, if is_descending { Direction::Descending } else { Direction::Ascending }))
+    let direction = if is_descending { Direction::Descending } else { Direction::Ascending };
+    let is_first = reader.accept("NULLS FIRST");
+    let nulls_first = (is_first || reader.accept("NULLS LAST")).then_some(is_first);
+    Ok(SortKey { by, direction, nulls_first })
 }
 
 fn limit(reader: &mut Reader<'_>) -> Result<Option<Located<u64>>> {

@@ -46,15 +46,30 @@ fn planned(reader: &mut Reader<'_>) -> Result<Option<Syntax>> {
     if !reader.accept("CREATE") {
         return Ok(None);
     }
+    let or_replace = reader.accept("OR REPLACE");
     let Some(kind) = kind(reader) else {
         return Err(reader.unexpected("STREAM or TABLE", CREATE_HINT));
     };
+    if or_replace && reader.sees("IF NOT EXISTS") {
+        return refuse(
+            reader.at(),
+            "OR REPLACE and IF NOT EXISTS exclude each other",
+            "remove one",
+        );
+    }
     let if_not_exists = reader.accept("IF NOT EXISTS");
     let name = job_name(reader)?;
     let options = reader.settings()?;
     reader.expect("AS", CREATE_HINT)?;
     let select = select(reader)?;
-    Ok(Some(Syntax::Create(Box::new(Create { kind, if_not_exists, name, options, select }))))
+    Ok(Some(Syntax::Create(Box::new(Create {
+        kind,
+        or_replace,
+        if_not_exists,
+        name,
+        options,
+        select,
+    }))))
 }
 
 fn command(reader: &mut Reader<'_>) -> Result<Statement> {

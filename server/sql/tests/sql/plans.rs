@@ -22,6 +22,7 @@ fn commands_are_recognized() {
         ("show jobs;", Statement::Show(Listing::Jobs)),
         ("SHOW STREAMS -- all", Statement::Show(Listing::Streams)),
         ("/* all */ SHOW TABLES", Statement::Show(Listing::Tables)),
+        ("-- all\rSHOW TABLES", Statement::Show(Listing::Tables)),
         ("SHOW FUNCTIONS", Statement::Show(Listing::Functions)),
         ("DESCRIBE Big", Statement::Describe("Big".to_owned())),
         ("PAUSE JOB \"a-b\"", Statement::Pause("a-b".to_owned())),
@@ -48,7 +49,7 @@ fn options_have_defaults() {
     assert_eq!((options.idle_timeout.as_secs(), options.retention.as_secs()), (10, 86_400));
     assert_eq!(
         (options.state_limit, job.plan.grace),
-        (sprawl_core::tasks::jobs::STATE_BYTES_MAX, 0)
+        (sprawl_core::tasks::jobs::LARGE_STATE_BYTES_MAX, 0)
     );
     assert!(job.plan.key.is_empty() && !job.if_not_exists);
 }

@@ -1,11 +1,44 @@
 //! The examples of `docs/reference/sql.md`.
 
-use super::fixture::statement;
+use sprawl_core::ids::TopicName;
+use sprawl_sql::{Catalog, JobEntry, TopicEntry, compile};
+
+use super::fixture::Fixture;
+
+/// The fixture at the feature level that the reference describes.
+struct Current;
+
+impl Catalog for Current {
+    fn is_typed(&self) -> bool {
+        true
+    }
+
+    fn topic(&self, name: &TopicName) -> Option<TopicEntry> {
+        Fixture.topic(name)
+    }
+
+    fn job(&self, name: &str) -> Option<JobEntry> {
+        Fixture.job(name)
+    }
+
+    fn function_arity(&self, name: &str) -> Option<usize> {
+        Fixture.function_arity(name)
+    }
+
+    fn source_names(&self) -> Vec<String> {
+        Fixture.source_names()
+    }
+
+    fn function_names(&self) -> Vec<String> {
+        Fixture.function_names()
+    }
+}
 
 #[test]
 fn examples_of_the_reference_compile() {
     let page = include_str!("../../../../docs/reference/sql.md");
     let blocks = page.split("```sql").skip(1).filter_map(|rest| rest.split("```").next());
     let examples = blocks.flat_map(|block| block.split(';')).filter(|sql| !sql.trim().is_empty());
-    assert!(examples.map(statement).count() >= 10);
+    let plan = |sql| compile(sql, &Current).unwrap_or_else(|error| panic!("{sql}: {error}"));
+    assert!(examples.map(plan).count() >= 10);
 }

@@ -68,13 +68,12 @@ fn unsupported_clauses_are_refused() {
         SELECT a FROM t WHERE a IN (§SELECT a FROM t) => subqueries
         SELECT a FROM t §UNION SELECT a FROM t => UNION is not supported
         SELECT * §EXCEPT (a) FROM t => EXCEPT is not supported
-        SELECT §DISTINCT a FROM t => GROUP BY
+        SELECT §DISTINCT a FROM t => needs feature level 9
         SELECT §SUM(a) OVER () FROM t => OVER
         SELECT a §INTO b FROM t => CREATE STREAM
         SELECT a §ISNULL FROM t => IS NULL
         SELECT a FROM t LIMIT 1 §OFFSET 2 => OFFSET is not supported
         SELECT a FROM t §QUALIFY a => QUALIFY is not supported
-        SELECT a FROM t ORDER BY a §NULLS LAST => smallest value
         SELECT a FROM t GROUP BY §ROLLUP (a) => ROLLUP
         SELECT a FROM §TUMBLE(t, ts, 1) => goes into GROUP BY
         SELECT a FROM t ORDER BY §a EMIT CHANGES => cannot be sorted
@@ -224,7 +223,7 @@ fn bad_options_are_refused() {
         parallelism = §17) => from 1 to 16
         partitions = §0) => from 1 to 1024
         start = §'now') => 'earliest' or 'latest'
-        state_limit = §'1GiB') => from '1KiB'
+        state_limit = §'5GiB') => from '1KiB'
         topic = §'_sys.y') => starts with _
         topic = §'a b') => only ASCII
         errors_topic = §'x') => both the results and the errors

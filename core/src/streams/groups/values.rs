@@ -1,0 +1,55 @@
+//! The distinct values of an aggregate's argument, one row of the state for each. They give
+//! `COUNT(DISTINCT)`, and the next `MIN` or `MAX` when the current one is retracted.
+
+use crate::streams::accumulator::{Accumulator, Sign};
+use crate::streams::state::{Section, State, invert, time_key};
+use crate::streams::value::Value;
+use crate::wire;
+
+/// The prefix of the values of a group. Those of a closed window come first in their section.
+pub(super) fn group_prefix(key: &[u8], window_end: i64) -> Vec<u8> {
+    Section::Value.key(&[&time_key(window_end), key])
+}
+
+/// Counts a value of `COUNT(DISTINCT)` that is never retracted, so a repeat writes nothing.
+pub(super) fn insert(count: &mut i64, mut key: Vec<u8>, value: &Value, state: &mut State<'_>) {
+    value.write_key(&mut key);
+    if state.get(&key).is_none() {
+        state.write(key, &());
+        *count += 1;
+    }
+}
+
+/// Changes the number of rows that have a value, and with it the accumulator.
+pub(super) fn update(
+    accumulator: &mut Accumulator,
+    prefix: &[u8],
+    (value, sign): (&Value, Sign),
+    state: &mut State<'_>,
+) {
+    let mut key = prefix.to_vec();
+    value.write_key(&mut key);
+    // The state is read only forwards, so the best value comes first.
+    if matches!(accumulator, Accumulator::Max(_)) {
+        invert(&mut key[prefix.len()..]);
+    }
+    let before = state.read::<(i64, Value)>(&key).map_or(0, |(rows, _)| rows);
+    let after = before + sign as i64;
+    let is_count = matches!(accumulator, Accumulator::DistinctCount(_));
+    if after > 0 {
+        state.write(key.clone(), &(after, if is_count { &Value::Null } else { value }));
+    } else {
+        state.delete(&key);
+    }
+    if let Accumulator::DistinctCount(count) = accumulator {
+        *count += i64::from(after > 0) - i64::from(before > 0);
+    } else if sign == Sign::Add {
+        accumulator.update(value, sign);
+    } else if let Accumulator::Min(best) | Accumulator::Max(best) = accumulator
+        && after == 0
+        && best.total_cmp(value).is_eq()
+    {
+        let next = state.seek(prefix, &key).and_then(|(_, row)| wire::decode(&row).ok());
+        *best = next.map_or(Value::Null, |(_, next): (i64, Value)| next);
+    }
+}

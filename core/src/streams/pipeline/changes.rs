@@ -1,0 +1,286 @@
+//! Follows updates and deletes (rule F8). A message has no before-image, so the state remembers
+//! the effects of each input key, and a new version replaces them.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::Step;
+use super::distinct::Candidate;
+use super::evaluation::{Evaluated, Origin};
+use super::expiry::Subject;
+use super::rows::{Decoded, Rejection, failed};
+use crate::ids::IdHash;
+use crate::streams::accumulator::Sign;
+use crate::streams::decode::InputMessage;
+use crate::streams::groups::Contribution;
+use crate::streams::join::{Side, SourceRow};
+use crate::streams::plan::Aggregation;
+use crate::streams::results::ResultRow;
+use crate::streams::state::{Section, short_key, successor};
+use crate::streams::value::{Value, sort_key};
+use crate::wire;
+use crate::zoo::{Bug, planted};
+
+/// The current version of an input key. A plan uses one of the three kinds of effects. This is a
+/// stored form: add no fields.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Version {
+    /// The join key under which the row is stored.
+    join_key: Option<Bytes>,
+    /// Orders the rows that have the same key in a table.
+    arrival: u64,
+    /// The encoded contributions to groups, and the number of each.
+    contributions: BTreeMap<Bytes, i64>,
+    /// The state keys of the results that compete for a table's rows, with the keys of those rows.
+    candidates: BTreeMap<Bytes, Vec<Value>>,
+    /// The hash of the result in a stream.
+    result: Option<IdHash>,
+}
+
+impl Step<'_> {
+    /// Handles a new version of a row, or its deletion. A version that fails deletes the row too,
+    /// so that no result is based on outdated values.
+    pub(super) fn change(&mut self, input: &InputMessage, row: Decoded) -> Result<(), Rejection> {
+        if self.has_input_keys() {
+            // The table itself holds the only effect of each key.
+            let Some(row) = row.transpose() else { return self.delete_key(input) };
+            let outcome = row.and_then(|row| self.append(Side::Left, row, Some(input)));
+            return outcome.or_else(|error| self.delete_key(input).and(Err(error)));
+        }
+        let identity = self.identity(input)?;
+        if self.keeps_message_keys() {
+            self.is_own = self.share.owns(&identity);
+            if !self.is_own {
+                return Ok(());
+            }
+        }
+        let mut version = self.outdate(&identity);
+        if self.plan.aggregation.is_none() {
+            self.progress.arrivals += 1;
+            version.arrival = self.progress.arrivals;
+        }
+        let evaluated = row.and_then(|row| match row {
+            Some(row) => self.admit((&identity, &mut version), row, input),
+            None => Ok(Vec::new()),
+        });
+        if version.join_key.is_some() || evaluated.iter().flatten().any(|one| self.owns(one)) {
+            self.touch(|| (identity.clone(), Subject::Input));
+        }
+        self.replace((&identity, version), evaluated, self.origin(input))
+    }
+
+    /// Retracts a row whose time to live has passed.
+    pub(super) fn forget_input(&mut self, identity: &[u8]) {
+        let version = self.outdate(identity);
+        if let Err(error) = self.replace((identity, version), Ok(Vec::new()), (None, 0)) {
+            self.reject_values(error, &[]);
+        }
+    }
+
+    /// Notes that the joined table has changed for the left rows with a key. They can be too many
+    /// for one step.
+    pub(super) fn schedule_refresh(&mut self, join_key: &[u8]) {
+        if let Some((first, _)) = self.state.seek(&Section::Left.key(&[join_key]), &[]) {
+            self.state.put(Section::Refresh.key(&[join_key]), first);
+        }
+    }
+
+    /// Joins one left row again. Returns whether any was waiting for that.
+    pub(super) fn refresh_one(&mut self) -> bool {
+        let Some(join) = &self.plan.join else { return false };
+        let Some(entry) = self.state.first(Section::Refresh) else { return false };
+        let (prefix, from) = (Section::Left.key(&[&entry[1..]]), self.state.take(&entry));
+        let Some((key, row)) = self.state.seek(&prefix, &from.unwrap_or_default()) else {
+            return true;
+        };
+        self.state.put(entry.clone(), successor(&key).into());
+        let Ok(row) = wire::decode::<SourceRow>(&row) else { return true };
+        self.begin_row(row.partition);
+        let identity = &key[prefix.len()..];
+        let version = self.state.read(&Section::Input.key(&[identity])).unwrap_or_default();
+        let evaluated = self.look_up(join, Some(&entry[1..]), &row).map_err(failed);
+        let origin = (row.message_key, row.partition);
+        if let Err(error) = self.replace((identity, version), evaluated, origin) {
+            self.reject_values(error, &row.values);
+        }
+        true
+    }
+
+    /// The bytes that stand for the row of a message in the state.
+    pub(super) fn identity(&self, input: &InputMessage) -> Result<Vec<u8>, Rejection> {
+        let missing = || failed("a row of a table or a change stream needs a message key".into());
+        Ok([&[self.branch][..], &short_key(&self.row_key(input).ok_or_else(missing)?)].concat())
+    }
+
+    fn keeps_message_keys(&self) -> bool {
+        self.plan.aggregation.is_none() && !self.mode.is_table()
+    }
+
+    /// Reads the current version of a row, and takes it out of the join.
+    fn outdate(&mut self, identity: &[u8]) -> Version {
+        let key = Section::Input.key(&[identity]);
+        let mut version: Version = self.state.read(&key).unwrap_or_default();
+        if let Some(join_key) = version.join_key.take() {
+            self.state.delete(&Section::Left.key(&[&join_key, identity]));
+        }
+        version
+    }
+
+    /// Evaluates a new version, and stores it if changes of the joined table can affect it.
+    fn admit(
+        &mut self,
+        (identity, version): (&[u8], &mut Version),
+        mut row: SourceRow,
+        input: &InputMessage,
+    ) -> Result<Vec<Evaluated>, Rejection> {
+        let is_excluded = self.is_excluded(Side::Left, &row.values);
+        let timed = self.read_time(Side::Left, &mut row, Some(input), is_excluded);
+        if is_excluded {
+            return Ok(Vec::new());
+        }
+        timed?;
+        let Some(join) = &self.plan.join else { return self.evaluate_all(&row).map_err(failed) };
+        version.join_key = self.join_key(join, Side::Left, &row)?.map(Bytes::from);
+        if let Some(join_key) = &version.join_key {
+            self.state.write(Section::Left.key(&[join_key, identity]), &row);
+        }
+        self.look_up(join, version.join_key.as_deref(), &row).map_err(failed)
+    }
+
+    /// Replaces the effects of a version, and stores it.
+    fn replace(
+        &mut self,
+        (identity, mut version): (&[u8], Version),
+        evaluated: Result<Vec<Evaluated>, Rejection>,
+        origin: Origin,
+    ) -> Result<(), Rejection> {
+        let (mut new, outcome) = match evaluated {
+            Ok(new) => (new, Ok(())),
+            Err(error) => (Vec::new(), Err(error)),
+        };
+        new.retain(|one| self.keeps_message_keys() || self.owns(one));
+        let replaced = match &self.plan.aggregation {
+            Some(aggregation) => self.replace_contributions(aggregation, &mut version, new),
+            None if self.mode.is_table() => {
+                self.replace_candidates(&mut version, new);
+                Ok(())
+            }
+            None => self.replace_result(&mut version, new, origin),
+        };
+        let key = Section::Input.key(&[identity]);
+        if version.is_empty() {
+            self.state.take(&key);
+        } else {
+            self.state.write(key, &version);
+        }
+        // Only the pipeline that has a window knows that a change has missed it.
+        self.is_own |= outcome.is_ok();
+        outcome.and(replaced)
+    }
+
+    /// Applies the difference between two versions to the groups. Fails if it concerns a window
+    /// that has closed.
+    fn replace_contributions(
+        &mut self,
+        aggregation: &Aggregation,
+        version: &mut Version,
+        new: Vec<Evaluated>,
+    ) -> Result<(), Rejection> {
+        let mut old = std::mem::take(&mut version.contributions);
+        if planted(Bug::JobRetractionSkipped) {
+            old.clear();
+        }
+        let mut outcome = Ok(());
+        let mut update = |row: &Contribution, sign| {
+            self.groups.update(aggregation, (row, sign), self.watermark, &mut self.state);
+            if outcome.is_ok() {
+                outcome = self.check_windows(row.time);
+            }
+        };
+        for evaluated in new {
+            let Evaluated::Contribution(row) = evaluated else { continue };
+            let encoded = row.encode();
+            match old.get_mut(&encoded) {
+                Some(count) if *count > 0 => *count -= 1,
+                Some(_) | None => update(&row, Sign::Add),
+            }
+            *version.contributions.entry(encoded).or_default() += 1;
+        }
+        for (encoded, count) in old.into_iter().filter(|(_, count)| *count > 0) {
+            if let Some(row) = Contribution::decode(&encoded) {
+                (0..count).for_each(|_| update(&row, Sign::Retract));
+            }
+        }
+        outcome
+    }
+
+    /// Several input rows can have one key in a table. All are kept, so that the next one takes
+    /// over when the best or newest leaves.
+    fn replace_candidates(&mut self, version: &mut Version, new: Vec<Evaluated>) {
+        let old = std::mem::take(&mut version.candidates);
+        let mut affected = BTreeMap::new();
+        for evaluated in new {
+            let (rank, row) = match evaluated {
+                Evaluated::Result(row) => (Vec::new(), row),
+                Evaluated::Candidate(Candidate { rank, row, .. }) => (rank, row),
+                Evaluated::Contribution(_) => continue,
+            };
+            let (values, json) = (row.key.unwrap_or_default(), row.json.unwrap_or_default());
+            let (age, hash) = ((!version.arrival).to_be_bytes(), IdHash::of(&json).0.to_be_bytes());
+            let table_key = sort_key(&values);
+            let key = Bytes::from(Section::Candidate.key(&[&table_key, &rank, &age, &hash]));
+            if !old.contains_key(&key) {
+                self.state.put(key.clone(), json);
+                affected.insert(table_key, values.clone());
+            }
+            version.candidates.insert(key, values);
+        }
+        for (key, values) in old {
+            if !version.candidates.contains_key(&key) {
+                self.state.delete(&key);
+                affected.insert(sort_key(&values), values);
+            }
+        }
+        for (table_key, values) in affected {
+            let best = self.state.seek(&Section::Candidate.key(&[&table_key]), &[]);
+            let (json, timestamp) = (best.map(|(_, json)| json), self.timestamp);
+            self.publish(ResultRow { key: Some(values), json, timestamp, ..ResultRow::default() });
+        }
+    }
+
+    /// Writes a row's new result to a stream, or a tombstone if it no longer has one.
+    fn replace_result(
+        &mut self,
+        version: &mut Version,
+        mut new: Vec<Evaluated>,
+        origin: Origin,
+    ) -> Result<(), Rejection> {
+        let old = version.result.take();
+        if let (Some(Evaluated::Result(row)), true) = (new.pop(), new.is_empty()) {
+            version.result = row.json.as_deref().map(IdHash::of);
+            // Every message is passed on, but a change of the joined table only if it shows.
+            if self.timestamp.is_some() || version.result != old {
+                self.publish(row);
+            }
+        } else if old.is_some() {
+            self.publish(self.deletion(&[], origin).map_err(failed)?);
+        }
+        if new.is_empty() {
+            return Ok(());
+        }
+        let error = "the row has several matches, but a change stream has one row per message \
+                     key; create a table with a key from both sides";
+        Err(failed(error.to_owned()))
+    }
+}
+
+impl Version {
+    fn is_empty(&self) -> bool {
+        self.join_key.is_none()
+            && self.contributions.is_empty()
+            && self.candidates.is_empty()
+            && self.result.is_none()
+    }
+}

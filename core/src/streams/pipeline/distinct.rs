@@ -1,0 +1,75 @@
+//! `DISTINCT` over rows that are never retracted: only the best result of each key is remembered.
+
+use bytes::Bytes;
+
+use super::expiry::Subject;
+use super::{Mode, Step};
+use crate::streams::modifier::Distinct;
+use crate::streams::results::ResultRow;
+use crate::streams::state::{Section, check_key_length, invert, short_key};
+use crate::streams::value::{Value, sort_key};
+use crate::wire;
+
+/// A result that competes with its duplicates.
+pub(super) struct Candidate {
+    /// The same for all duplicates.
+    pub(super) key: Vec<u8>,
+    /// The lowest rank wins.
+    pub(super) rank: Vec<u8>,
+    pub(super) row: ResultRow,
+}
+
+/// The best rank so far. A one-off query also keeps the result's sort key and JSON. This is a
+/// stored form.
+type Seen = (Bytes, Option<(Option<Vec<Value>>, Option<Bytes>)>);
+
+impl Step<'_> {
+    pub(super) fn candidate(
+        &self,
+        distinct: &Distinct,
+        values: &[Value],
+        row: ResultRow,
+    ) -> Result<Candidate, String> {
+        let on = distinct.on.iter().map(|part| part.evaluate(values, self.env));
+        let key = short_key(&sort_key(&on.collect::<Result<Vec<_>, _>>()?));
+        let mut rank = Vec::new();
+        for (part, is_descending) in &distinct.order {
+            let (value, start) = (part.evaluate(values, self.env)?, rank.len());
+            // NULL is the largest value in ORDER BY, but the smallest in a key.
+            rank.push(u8::from(value == Value::Null));
+            value.write_key(&mut rank);
+            if *is_descending {
+                invert(&mut rank[start..]);
+            }
+        }
+        if self.mode != Mode::Batch {
+            check_key_length(&rank)?;
+        }
+        Ok(Candidate { key, rank, row })
+    }
+
+    /// Keeps a result if it is the first of its key, or better than the earlier ones.
+    pub(super) fn deduplicate(&mut self, Candidate { key, rank, row }: Candidate) {
+        self.touch(|| (key.clone(), Subject::Seen(row.key.clone())));
+        let key = Section::Seen.key(&[&key]);
+        if self.state.read::<Seen>(&key).is_some_and(|(best, _)| best <= rank) {
+            return;
+        }
+        let mut seen: Seen = (rank.into(), None);
+        match self.mode {
+            Mode::Batch => seen.1 = Some((row.key, row.json)),
+            Mode::Stream | Mode::Table { .. } => self.publish(row),
+        }
+        self.state.write(key, &seen);
+    }
+
+    /// Emits one of the results that a one-off query has kept. Returns whether there was one.
+    pub(super) fn emit_distinct(&mut self) -> bool {
+        let Some(key) = self.state.first(Section::Seen) else { return false };
+        let seen = self.state.take(&key).and_then(|row| wire::decode::<Seen>(&row).ok());
+        if let Some((_, Some((key, json)))) = seen {
+            self.publish(ResultRow { key, json, ..ResultRow::default() });
+        }
+        true
+    }
+}

@@ -1,0 +1,102 @@
+//! Applies evaluated rows to the state, and turns changed groups into results.
+
+use super::evaluation::Evaluated;
+use super::expiry::Subject;
+use super::rows::{Rejection, failed};
+use super::{Mode, Step};
+use crate::streams::accumulator::Sign;
+use crate::streams::decode::InputMessage;
+use crate::streams::groups::{ChangedGroup, Group};
+use crate::streams::results::{ResultRow, table_row, with_trailer};
+
+impl Step<'_> {
+    /// Applies a row that is never retracted. It skips the windows that end by `watermark`.
+    pub(super) fn apply(&mut self, evaluated: Evaluated, watermark: i64) {
+        match (evaluated, &self.plan.aggregation) {
+            (Evaluated::Contribution(row), Some(aggregation)) => {
+                self.groups.update(aggregation, (&row, Sign::Add), watermark, &mut self.state);
+                self.touch(|| (row.key, Subject::Group(row.keys)));
+            }
+            (Evaluated::Contribution(_), None) => unreachable!("only an aggregation has groups"),
+            (Evaluated::Candidate(candidate), _) => self.deduplicate(candidate),
+            (Evaluated::Result(row), aggregation) => {
+                if aggregation.is_none() && row.json.is_some() && self.mode.is_table() {
+                    self.touch(|| (row.table_key(), Subject::Row(row.key.clone())));
+                }
+                self.publish(row);
+            }
+        }
+    }
+
+    /// Emits a result, unless it leaves a table as it is.
+    pub(super) fn publish(&mut self, mut row: ResultRow) {
+        if !self.mode.is_table() || row.store(&mut self.state) {
+            self.output.push(row, &mut self.progress.counters);
+        }
+    }
+
+    /// Deletes the key of a message from a table that has the keys of its input.
+    pub(super) fn delete_key(&mut self, input: &InputMessage) -> Result<(), Rejection> {
+        self.publish(self.deletion(&[], self.origin(input)).map_err(failed)?);
+        Ok(())
+    }
+
+    pub(super) fn flush(&mut self) {
+        for (key, changed) in self.groups.take_changed() {
+            if self.groups.form.is_in_table {
+                self.flush_into_table(key, changed);
+                continue;
+            }
+            let ChangedGroup { group, stored } = changed;
+            match (group.is_gone(), stored) {
+                (false, _) => self.state.write(key, &group),
+                (true, Some(_)) => self.state.delete(&key),
+                (true, None) => continue,
+            }
+            if group.window_end().is_none() && self.mode != Mode::Batch {
+                self.emit_group(&group);
+            }
+        }
+    }
+
+    pub(super) fn emit_group(&mut self, group: &Group) {
+        if let Some(evaluated) = self.evaluate_group(group) {
+            self.apply(evaluated, i64::MIN);
+        }
+    }
+
+    /// Writes a group and its result as one row of the state.
+    fn flush_into_table(&mut self, key: Vec<u8>, ChangedGroup { group, stored }: ChangedGroup) {
+        let Some(Evaluated::Result(row)) = self.evaluate_group(&group) else {
+            return self.state.put(key, with_trailer(None, &group));
+        };
+        match group.is_gone() {
+            true => self.state.delete(&key),
+            false => self.state.put(key, with_trailer(row.json.as_deref(), &group)),
+        }
+        if stored.as_ref().and_then(table_row) != row.json {
+            self.output.push(row, &mut self.progress.counters);
+        }
+    }
+
+    /// Returns the result of a group. A table loses the row of a group that has none any more. A
+    /// live query cannot delete, so it shows the aggregates of no rows.
+    fn evaluate_group(&mut self, group: &Group) -> Option<Evaluated> {
+        let (values, window_end) = (group.row(), group.window_end());
+        let mut deletes = self.mode.is_table() && window_end.is_none();
+        let passes = match self.plan.aggregation.as_ref().and_then(|one| one.having.as_ref()) {
+            _ if deletes && group.is_gone() => Ok(false),
+            having => having.map_or(Ok(true), |test| test.is_true(&values, self.env)),
+        };
+        let project = || self.project(&values, (None, 0), window_end);
+        match passes.and_then(|passes| passes.then(project).transpose()) {
+            Ok(Some(evaluated)) => return Some(evaluated),
+            Ok(None) => {}
+            Err(error) => {
+                self.reject_values(failed(error), &values);
+                deletes &= self.is_revised;
+            }
+        }
+        deletes.then(|| self.deletion(&values, (None, 0)))?.ok().map(Evaluated::Result)
+    }
+}

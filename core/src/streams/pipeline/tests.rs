@@ -1,0 +1,198 @@
+//! Compares tables that follow changes with a query over the final rows.
+
+use std::collections::BTreeMap;
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::broker::log::ExtendedMessage;
+use crate::cluster::metadata::View;
+use crate::ids::Offset;
+use crate::streams::expression::{Comparison, Operator};
+use crate::streams::memory_rows::MemoryRows;
+use crate::streams::{
+    Aggregate, AggregateFunction, Aggregation, Column, Distinct, Expr, Join, Modifier,
+    NoExtensions, QueryRun, Selected, Value,
+};
+use crate::time::WallTime;
+
+const KEYS: u8 = 8;
+const TABLE: Mode = Mode::Table { retention: 0 };
+
+/// The fields `k` and `v`; `None` for a tombstone.
+type Row = Option<(Option<i64>, Option<i64>)>;
+
+/// A table's task, with what a reader of its topic has.
+struct Task {
+    pipeline: Pipeline,
+    state: MemoryRows,
+    topic: BTreeMap<Option<Bytes>, Option<Bytes>>,
+}
+
+impl Task {
+    fn new(plan: Plan) -> Self {
+        let state = MemoryRows::default();
+        let pipeline = Pipeline::new(Arc::new(plan), TABLE, Share::ALL, &state);
+        Self { pipeline, state, topic: BTreeMap::new() }
+    }
+
+    fn push(&mut self, input: &InputMessage, env: &Environment<'_>) {
+        assert!(self.pipeline.push(input, false, &self.state, env));
+    }
+
+    /// Does up to `units` of the work that is due, and commits.
+    fn commit(&mut self, units: usize, env: &Environment<'_>) {
+        for _ in 0..units {
+            if !self.pipeline.close_one(&self.state, env) {
+                break;
+            }
+        }
+        self.pipeline.flush(&self.state, env);
+        let output = self.pipeline.take_output();
+        assert!(output.rejected.is_empty(), "{:?}", output.rejected);
+        self.topic.extend(output.results.into_iter().map(|row| (row.message_key(), row.json)));
+        self.state.apply(self.pipeline.take_changes());
+    }
+
+    fn fail_over(&mut self) {
+        self.pipeline =
+            Pipeline::new(Arc::clone(&self.pipeline.plan), TABLE, Share::ALL, &self.state);
+    }
+
+    fn rows(&self) -> Vec<Bytes> {
+        let mut rows: Vec<Bytes> = self.topic.values().flatten().cloned().collect();
+        rows.sort();
+        rows
+    }
+
+    fn has_state(&self) -> bool {
+        Section::PAGED.iter().any(|prefix| self.state.seek(prefix, prefix).is_some())
+    }
+}
+
+fn message(is_left: bool, key: u8, row: Row) -> InputMessage {
+    let payload = row.map(|(k, v)| Bytes::from(serde_json::json!({"k": k, "v": v}).to_string()));
+    let key = Some(Bytes::from(key.to_string()));
+    let message = ExtendedMessage { key, payload, ..ExtendedMessage::default() };
+    let topic = source(is_left).topic;
+    InputMessage { topic, partition: 0, offset: Offset(0), stored: WallTime(0), message }
+}
+
+fn source(is_left: bool) -> Source {
+    let topic = if is_left { "left" } else { "right" }.parse().expect("a name");
+    let columns = vec![Column::Field("k".to_owned()), Column::Field("v".to_owned())];
+    Source { topic, columns, time: None }
+}
+
+fn above(column: u32, limit: i64) -> Expr {
+    let operands = vec![Expr::Column(column), Expr::Literal(Value::Int(limit))];
+    Expr::Operator(Operator::Compare(Comparison::Greater), operands)
+}
+
+/// A table by `k` over the last source's `v`: all aggregates, or the row with the largest value.
+fn plan(left_join: Option<bool>, [is_filtered, is_grouped, has_having]: [bool; 3]) -> Plan {
+    use AggregateFunction::{Avg, Count, CountDistinct, Max, Min, Sum};
+    let join = left_join.map(|is_left| Join {
+        source: source(false),
+        kind: JoinKind::Table,
+        is_left,
+        left_key: vec![Expr::Column(1)],
+        right_key: vec![Expr::Column(0)],
+        condition: None,
+    });
+    let (key, value) = (vec![Expr::Column(0)], if join.is_some() { 3 } else { 1 });
+    let call = |function| Aggregate { function, argument: Expr::Column(value) };
+    let aggregation = is_grouped.then(|| Aggregation {
+        keys: key.clone(),
+        window: None,
+        aggregates: [Count, CountDistinct, Sum, Avg, Min, Max].map(call).to_vec(),
+        having: has_having.then(|| above(3, 1)),
+    });
+    let columns = if is_grouped { vec![0, 3, 4, 5, 6, 7, 8] } else { vec![0, value] };
+    let named = |index: u32| Selected::Named(format!("c{index}"), Expr::Column(index));
+    let (select, filter) =
+        (columns.into_iter().map(named).collect(), is_filtered.then(|| above(value, 0)));
+    let mut plan = Plan { source: source(true), join, filter, aggregation, select, key, grace: 0 };
+    plan.add(Modifier::Revised);
+    if !is_grouped {
+        let (on, order) = (plan.key.clone(), vec![(Expr::Column(value), true)]);
+        plan.add(Modifier::Distinct(Distinct { on, order }));
+    }
+    plan
+}
+
+/// Runs a plan over rows that never change. The right side sorts first, as it must.
+fn recompute(plan: Plan, rows: &BTreeMap<(bool, u8), Row>, env: &Environment<'_>) -> Vec<Bytes> {
+    let mut query = QueryRun::once(plan, Vec::new(), 100);
+    for (&(is_left, key), &row) in rows {
+        query.push(&message(is_left, key, row), env).expect("a small state");
+    }
+    let mut rows = query.finish(env).rows;
+    rows.sort();
+    rows
+}
+
+/// The side, the key and the row of each message, and a number that decides what follows it.
+fn histories() -> impl Strategy<Value = Vec<(bool, u8, Row, usize)>> {
+    let value = || prop::option::weighted(0.85, 0..4_i64);
+    let row = prop::option::weighted(0.75, (value(), value()));
+    prop::collection::vec((prop::bool::weighted(0.7), 0..KEYS, row, 0..12_usize), 0..60)
+}
+
+proptest! {
+    #[test]
+    fn table_over_changes_equals_recomputation(
+        left_join in any::<Option<bool>>(),
+        shape in any::<[bool; 3]>(),
+        history in histories(),
+    ) {
+        let view = View::default();
+        let env = Environment::new(&view, &NoExtensions);
+        let mut following = plan(left_join, shape);
+        following.add(Modifier::Changes);
+        let (mut task, mut current) = (Task::new(following), BTreeMap::new());
+        for (is_left, key, row, next) in history {
+            task.push(&message(is_left, key, row), &env);
+            current.insert((is_left, key), row);
+            if next < 4 {
+                task.commit(next, &env);
+            }
+            if next < 2 {
+                task.fail_over();
+            }
+        }
+        task.commit(usize::MAX, &env);
+        prop_assert_eq!(task.rows(), recompute(plan(left_join, shape), &current, &env));
+
+        for (is_left, key) in current.into_keys() {
+            task.push(&message(is_left, key, None), &env);
+        }
+        task.commit(usize::MAX, &env);
+        prop_assert!(task.rows().is_empty() && !task.has_state());
+    }
+}
+
+#[test]
+fn keys_expire_with_all_of_their_state() {
+    let view = View::default();
+    let env = Environment::new(&view, &NoExtensions);
+    for (is_grouped, has_changes) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut plan = plan(None, [false, is_grouped, false]);
+        plan.add(Modifier::StateTtl(100));
+        if has_changes {
+            plan.add(Modifier::Changes);
+        }
+        let mut task = Task::new(plan);
+        for (now, key) in [(0, 1_u8), (0, 2), (50, 1)] {
+            task.pipeline.set_clock(now);
+            task.push(&message(true, key, Some((Some(i64::from(key)), Some(now)))), &env);
+            task.commit(usize::MAX, &env);
+        }
+        for (now, rows) in [(99, 2), (100, 1), (149, 1), (150, 0)] {
+            task.fail_over();
+            task.pipeline.set_clock(now);
+            task.commit(usize::MAX, &env);
+            assert_eq!((task.rows().len(), task.has_state()), (rows, rows > 0), "at {now}");
+        }
+    }
+}
