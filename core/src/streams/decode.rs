@@ -1,13 +1,11 @@
 //! Turns a message into the row of a source.
 
 use std::borrow::Cow;
-use std::fmt;
 
-use serde::Deserializer as _;
-use serde::de::{DeserializeSeed, IgnoredAny, MapAccess, Visitor};
-use serde_json::value::RawValue;
+use bytes::Bytes;
 
 use super::extensions::{Environment, FormatError};
+use super::fields::read_fields;
 use super::plan::{Column, Source, TIME_MAX};
 use super::value::Value;
 use crate::broker::log::{ExtendedMessage, Record};
@@ -16,6 +14,9 @@ use crate::time::WallTime;
 
 /// The first byte of a payload in the schema registry's wire format. No JSON text starts with it.
 const REGISTERED_FORMAT: u8 = 0;
+/// The headers in which Confluent's serializers can name a schema instead.
+const VALUE_SCHEMA_HEADER: &str = "__value_schema_id";
+const KEY_SCHEMA_HEADER: &str = "__key_schema_id";
 
 /// A message of an input, with its position.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,6 +61,39 @@ impl InputMessage {
             },
         }
     }
+
+    /// Like [`Self::text`], for a typed plan.
+    pub(super) fn exact_text(
+        &self,
+        env: &Environment<'_>,
+    ) -> Result<Option<Cow<'_, str>>, FormatError> {
+        match self.registered(self.message.payload.as_deref(), VALUE_SCHEMA_HEADER, env) {
+            Some(json) => Ok(Some(json?.into())),
+            None => self.text(env),
+        }
+    }
+
+    /// Returns the key, as the text of its value if it has a registered format. Other binary keys,
+    /// such as big-endian integers, can also start with a zero byte, and stay as they are.
+    pub(super) fn decoded_key(&self, env: &Environment<'_>) -> Option<Bytes> {
+        match self.registered(self.message.key.as_deref(), KEY_SCHEMA_HEADER, env) {
+            Some(Ok(json)) => Some(serde_json::from_str::<String>(&json).unwrap_or(json).into()),
+            Some(Err(_)) | None => self.message.key.clone(),
+        }
+    }
+
+    /// Converts the key or the payload to JSON, if it names a schema.
+    fn registered(
+        &self,
+        bytes: Option<&[u8]>,
+        header: &str,
+        env: &Environment<'_>,
+    ) -> Option<Result<String, FormatError>> {
+        let header = self.message.headers.iter().rfind(|(name, _)| name == header);
+        let (header, bytes) = (header.and_then(|(_, value)| value.as_deref()), bytes?);
+        (header.is_some() || bytes.starts_with(&[REGISTERED_FORMAT]))
+            .then(|| env.to_exact_json(header, bytes))
+    }
 }
 
 /// Reads a source's columns from a message whose payload is `json`.
@@ -67,12 +101,17 @@ pub(super) fn read_row(
     source: &Source,
     input: &InputMessage,
     json: &str,
+    env: &Environment<'_>,
 ) -> Result<Vec<Value>, String> {
     let number = |number: u64| i64::try_from(number).map_or(Value::Null, Value::Int);
     let InputMessage { message, .. } = input;
     let initial = |column: &Column| match column {
-        Column::Field(_) => Value::Null,
-        Column::Payload => Value::Json(json.trim().to_owned()),
+        Column::Field(_)
+        | Column::Typed(_)
+        | Column::Payload
+        | Column::DecodedKey
+        | Column::Element
+        | Column::Ordinal => Value::Null,
         Column::Key => (message.key.as_deref())
             .map_or(Value::Null, |key| Value::Text(String::from_utf8_lossy(key).into_owned())),
         Column::Timestamp => number(message.created.unwrap_or(input.stored).0),
@@ -83,9 +122,13 @@ pub(super) fn read_row(
     if !json.trim_start().starts_with('{') {
         return Err("the payload is not a JSON object".to_owned());
     }
-    let mut parser = serde_json::Deserializer::from_str(json);
-    let parsed = parser.deserialize_map(Fields { columns: &source.columns, row: &mut row });
-    parsed.and_then(|()| parser.end()).map_err(|error| format!("invalid JSON: {error}"))?;
+    read_fields(&source.columns, json, &mut row)?;
+    if let Some(index) = source.columns.iter().position(|one| matches!(one, Column::DecodedKey))
+        && let Some(key) = input.decoded_key(env)
+    {
+        let text = str::from_utf8(&key).map_err(|_| "the key is not text, and has no known schema");
+        row[index] = Value::Text(text?.to_owned());
+    }
     Ok(row)
 }
 
@@ -93,8 +136,7 @@ pub(super) fn read_row(
 #[must_use]
 pub fn member_text(json: &str, name: &str) -> Option<String> {
     let (columns, mut row) = ([Column::Field(name.to_owned())], [Value::Null]);
-    let mut parser = serde_json::Deserializer::from_str(json);
-    parser.deserialize_map(Fields { columns: &columns, row: &mut row }).ok()?;
+    read_fields(&columns, json, &mut row).ok()?;
     if let [Value::Text(text)] = row { Some(text) } else { None }
 }
 
@@ -105,62 +147,13 @@ pub(super) fn event_time(
     env: &Environment<'_>,
 ) -> Result<i64, String> {
     let Some(time) = &source.time else { return Ok(0) };
-    match time.evaluate(row, env)?.normalized() {
-        Value::Int(time) if (-TIME_MAX..=TIME_MAX).contains(&time) => Ok(time),
-        Value::Int(_) | Value::Float(_) => Err("the event time is out of range".to_owned()),
-        other @ (Value::Null | Value::Bool(_) | Value::Text(_) | Value::Json(_)) => {
-            Err(format!("the event time is {}", other.type_name()))
+    let time = match time.evaluate(row, env)? {
+        time @ (Value::Timestamp(_) | Value::Date(_)) => {
+            Some(time.to_timestamp()?.micros.div_euclid(1000))
         }
-    }
-}
-
-/// Copies the wanted fields of an object into a row, and only checks the syntax of the others.
-struct Fields<'a> {
-    columns: &'a [Column],
-    row: &'a mut [Value],
-}
-
-/// Finds the column of a field by its name.
-struct FieldName<'a>(&'a [Column]);
-
-impl<'de> Visitor<'de> for Fields<'_> {
-    type Value = ();
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
-        while let Some(column) = map.next_key_seed(FieldName(self.columns))? {
-            let Some(column) = column else {
-                map.next_value::<IgnoredAny>()?;
-                continue;
-            };
-            let value = Value::from_json(map.next_value::<&RawValue>()?.get());
-            let invalid =
-                || serde::de::Error::custom("a number is out of range, or text is invalid");
-            self.row[column] = value.ok_or_else(invalid)?;
-        }
-        Ok(())
-    }
-}
-
-impl<'de> DeserializeSeed<'de> for FieldName<'_> {
-    type Value = Option<usize>;
-
-    fn deserialize<D: serde::Deserializer<'de>>(self, input: D) -> Result<Self::Value, D::Error> {
-        input.deserialize_str(self)
-    }
-}
-
-impl Visitor<'_> for FieldName<'_> {
-    type Value = Option<usize>;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a field name")
-    }
-
-    fn visit_str<E>(self, name: &str) -> Result<Self::Value, E> {
-        Ok(self.0.iter().position(|column| matches!(column, Column::Field(own) if own == name)))
-    }
+        number if number.is_number() => number.millis(),
+        other => return Err(format!("the event time is {}", other.type_name())),
+    };
+    let time = time.filter(|time| (-TIME_MAX..=TIME_MAX).contains(time));
+    time.ok_or_else(|| "the event time is out of range".to_owned())
 }

@@ -49,20 +49,26 @@ pub(super) fn write_row(
                 let mut parser = serde_json::Deserializer::from_str(object(index));
                 parser.deserialize_map(&mut members).map_err(|error| error.to_string())?;
             }
+            Selected::Modifier(_) => {}
         }
         check(&out)?;
     }
-    for (name, value) in &members.in_order {
-        write_name(name, &mut out);
-        out.extend_from_slice(value);
-    }
-    out.extend_from_slice(if out.is_empty() { b"{}" } else { b"}" });
+    members.finish(&mut out);
     check(&out).map(|()| out.into())
 }
 
 /// Returns the message key of a result: one value as its text, and several as a JSON array.
 pub(super) fn message_key(key: &[Value]) -> Bytes {
     if let [only] = key { only.to_text().into() } else { json_array(key) }
+}
+
+/// Adds quotes to the text `null`, whose message key would be that of NULL, also if it has some.
+pub(super) fn quote_null_text(key: &mut [Value]) {
+    if let [Value::Text(text)] = key
+        && text.trim_matches('"') == "null"
+    {
+        *text = format!("\"{text}\"");
+    }
 }
 
 pub(super) fn json_array(values: &[Value]) -> Bytes {
@@ -83,13 +89,41 @@ fn write_name(name: &str, out: &mut Vec<u8>) {
 
 /// The members of an object, where a repeated name replaces the earlier value.
 #[derive(Default)]
-struct Members {
+pub(super) struct Members {
     in_order: Vec<(String, Vec<u8>)>,
     positions: BTreeMap<String, usize>,
 }
 
 impl Members {
-    fn insert(&mut self, name: String, json: Vec<u8>) {
+    pub(super) fn of(object: &str) -> serde_json::Result<Self> {
+        let mut members = Self::default();
+        serde_json::Deserializer::from_str(object).deserialize_map(&mut members)?;
+        Ok(members)
+    }
+
+    pub(super) fn to_json(&self) -> String {
+        let mut out = Vec::new();
+        self.finish(&mut out);
+        String::from_utf8(out).expect("JSON is UTF-8")
+    }
+
+    /// Appends the members to an object, and closes it.
+    fn finish(&self, out: &mut Vec<u8>) {
+        for (name, value) in &self.in_order {
+            write_name(name, out);
+            out.extend_from_slice(value);
+        }
+        out.extend_from_slice(if out.is_empty() { b"{}" } else { b"}" });
+    }
+
+    pub(super) fn rename(&mut self, old: &str, new: &str) {
+        if let Some(position) = self.positions.remove(old) {
+            self.in_order[position].0 = new.to_owned();
+            self.positions.insert(new.to_owned(), position);
+        }
+    }
+
+    pub(super) fn insert(&mut self, name: String, json: Vec<u8>) {
         let position = *self.positions.entry(name.clone()).or_insert(self.in_order.len());
         match self.in_order.get_mut(position) {
             Some((_, old)) => *old = json,

@@ -5,6 +5,9 @@
 use std::cell::Cell;
 use std::fmt;
 
+use bytes::Bytes;
+
+use super::expression::RegexCache;
 use super::value::Value;
 use crate::cluster::access::{Action, Actor, Allowance, Traffic};
 use crate::cluster::metadata::View;
@@ -31,6 +34,42 @@ pub trait Extensions: fmt::Debug + Send + Sync {
         payload: &[u8],
     ) -> Result<String, FormatError> {
         self.to_json(view, payload)
+    }
+
+    /// Like [`Self::to_json`], for a typed plan: a date is text, and the milliseconds of a time
+    /// have a fraction. `task` is set for a job.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::to_json_for_job`].
+    fn to_exact_json(
+        &self,
+        view: &View,
+        task: Option<PartitionId>,
+        payload: &[u8],
+    ) -> Result<String, FormatError> {
+        match task {
+            Some(task) => self.to_json_for_job(view, task, payload),
+            None => self.to_json(view, payload),
+        }
+    }
+
+    /// Converts a body whose schema is named by a message's header to the wire format.
+    ///
+    /// # Errors
+    ///
+    /// The header is malformed, or its schema is unknown.
+    fn with_schema_id(&self, _: &View, _header: &[u8], _body: &[u8]) -> Result<Bytes, FormatError> {
+        Err(no_registry())
+    }
+
+    /// Converts JSON to the wire format of a registered schema.
+    ///
+    /// # Errors
+    ///
+    /// The schema is unknown, or the JSON does not match it.
+    fn encode(&self, _: &View, _schema: u32, _json: &[u8]) -> Result<Vec<u8>, FormatError> {
+        Err(no_registry())
     }
 
     /// Calls a custom function. Also returns the fuel that the call used.
@@ -63,12 +102,16 @@ pub struct NoExtensions;
 
 impl Extensions for NoExtensions {
     fn to_json(&self, _: &View, _: &[u8]) -> Result<String, FormatError> {
-        Err(FormatError::Invalid("this node has no schema registry".to_owned()))
+        Err(no_registry())
     }
 
     fn call(&self, _: &View, name: &str, _: &[Value]) -> (Result<Value, String>, u64) {
         (Err(format!("function {name} does not exist")), 0)
     }
+}
+
+fn no_registry() -> FormatError {
+    FormatError::Invalid("this node has no schema registry".to_owned())
 }
 
 /// Everything outside the row that an expression can use. It counts the work done through it.
@@ -79,13 +122,14 @@ pub struct Environment<'a> {
     fuel: Cell<u64>,
     /// The partition of the task, if the expressions belong to a job.
     task: Option<PartitionId>,
+    pub(super) regexes: RegexCache,
 }
 
 impl<'a> Environment<'a> {
     /// Creates an environment that has used no fuel.
     #[must_use]
     pub fn new(view: &'a View, extensions: &'a dyn Extensions) -> Self {
-        Self { view, extensions, fuel: Cell::new(0), task: None }
+        Self { view, extensions, fuel: Cell::new(0), task: None, regexes: RegexCache::default() }
     }
 
     /// Makes the environment that of the job whose task has this partition.
@@ -112,7 +156,28 @@ impl<'a> Environment<'a> {
     /// The fuel used so far.
     #[must_use]
     pub fn fuel(&self) -> u64 {
-        self.fuel.get()
+        self.fuel.get().saturating_add(self.regexes.fuel.get())
+    }
+
+    /// Converts a result to the wire format of a registered schema.
+    pub(crate) fn encode(&self, schema: u32, json: &[u8]) -> Result<Bytes, FormatError> {
+        self.spend(json.len() as u64);
+        self.extensions.encode(self.view, schema, json).map(Bytes::from)
+    }
+
+    /// Decodes a key or a payload that is in wire format, or whose schema a header names.
+    pub(super) fn to_exact_json(
+        &self,
+        header: Option<&[u8]>,
+        bytes: &[u8],
+    ) -> Result<String, FormatError> {
+        self.spend(bytes.len() as u64);
+        let whole = header.map(|header| self.extensions.with_schema_id(self.view, header, bytes));
+        self.extensions.to_exact_json(
+            self.view,
+            self.task,
+            whole.transpose()?.as_deref().unwrap_or(bytes),
+        )
     }
 
     pub(super) fn to_json(&self, payload: &[u8]) -> Result<String, FormatError> {

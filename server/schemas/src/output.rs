@@ -4,8 +4,10 @@ use std::fmt::{Debug, Display};
 use std::io::Write;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use jiff::SignedDuration;
 
 use crate::error::Violation;
+use crate::input::EPOCH;
 
 /// Field names and defaults make the JSON larger than the message. It may have this size,
 const JSON_BYTES_BASE_MAX: usize = 256 << 10;
@@ -23,11 +25,13 @@ pub(crate) struct Output {
     /// `None` discards everything, for a decoder that only validates.
     json: Option<Vec<u8>>,
     bytes_max: usize,
+    /// Whether dates are text, and the milliseconds of times have a fraction.
+    is_exact: bool,
 }
 
 impl Output {
     pub(crate) fn discarding() -> Self {
-        Self { json: None, bytes_max: 0 }
+        Self { json: None, bytes_max: 0, is_exact: false }
     }
 
     pub(crate) fn for_body(body: &[u8]) -> Self {
@@ -35,7 +39,12 @@ impl Output {
         Self {
             json: Some(Vec::with_capacity(body.len() * 2 + 64)),
             bytes_max: allowance.min(JSON_BYTES_MAX - JSON_BYTES_BASE_MAX) + JSON_BYTES_BASE_MAX,
+            is_exact: false,
         }
+    }
+
+    pub(crate) fn exact(self) -> Self {
+        Self { is_exact: true, ..self }
     }
 
     /// Fails once the text is too large. Decoders call it for every value.
@@ -88,6 +97,28 @@ impl Output {
             // Unlike `Display`, `Debug` uses an exponent for very large and very small values.
             _ => self.literal(format_args!("{value:?}")),
         }
+    }
+
+    /// Writes nanoseconds since the Unix epoch as milliseconds.
+    pub(crate) fn time(&mut self, nanos: i128) {
+        if !self.is_exact || nanos % 1_000_000 == 0 {
+            return self.literal(nanos.div_euclid(1_000_000));
+        }
+        let (sign, nanos) = (if nanos < 0 { "-" } else { "" }, nanos.unsigned_abs());
+        let text = format!("{sign}{}.{:06}", nanos / 1_000_000, nanos % 1_000_000);
+        self.raw(text.trim_end_matches('0'));
+    }
+
+    /// Writes days since the Unix epoch.
+    pub(crate) fn date(&mut self, days: i32) -> Result<(), Violation> {
+        if self.is_exact {
+            let start = EPOCH.checked_add(SignedDuration::from_hours(24 * i64::from(days)));
+            let start = start.map_err(|_| Violation::new("the date is out of range"))?;
+            self.literal(format_args!("\"{}\"", start.date()));
+        } else {
+            self.literal(days);
+        }
+        Ok(())
     }
 
     pub(crate) fn string(&mut self, text: &str) {

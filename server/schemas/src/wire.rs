@@ -44,6 +44,15 @@ impl<'a> Cursor<'a> {
     }
 }
 
+pub(crate) fn put_signed_varint(number: i64, out: &mut Vec<u8>) {
+    let mut rest = (number << 1 ^ number >> 63).cast_unsigned();
+    while rest >= 0x80 {
+        out.push(rest as u8 | 0x80);
+        rest >>= 7;
+    }
+    out.push(rest as u8);
+}
+
 pub(crate) fn zigzag(value: u64) -> i64 {
     (value >> 1).cast_signed() ^ -(value & 1).cast_signed()
 }

@@ -1,15 +1,31 @@
 //! The names that a statement can use.
 
 use sprawl_core::ids::TopicName;
-use sprawl_core::streams::Plan;
+use sprawl_core::streams::{Plan, RowType};
 
 /// The topics, jobs and custom functions of a cluster.
 pub trait Catalog {
     /// Describes a topic; `None` if it does not exist.
     fn topic(&self, name: &TopicName) -> Option<TopicEntry>;
 
+    /// Whether plans may use the forms of feature level 9, and so follow PostgreSQL.
+    fn is_typed(&self) -> bool {
+        false
+    }
+
+    /// Returns the columns of a topic; `None` if they are not known.
+    fn columns(&self, _topic: &TopicName) -> Option<RowType> {
+        None
+    }
+
     /// Describes a job; `None` if it does not exist.
     fn job(&self, name: &str) -> Option<JobEntry>;
+
+    /// Whether a message of a topic replaces or deletes the row of its key, if the topic's writer
+    /// decides that. Otherwise it does if the topic is compacted.
+    fn has_changes(&self, _topic: &TopicName) -> Option<bool> {
+        None
+    }
 
     /// Returns the number of parameters of the custom function with exactly this name.
     fn function_arity(&self, name: &str) -> Option<usize>;

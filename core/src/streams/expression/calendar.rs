@@ -55,6 +55,10 @@ pub(super) fn extract(time: i64, field: TimeField) -> i64 {
         TimeField::IsoDayOfWeek => date.weekday().number_from_monday().into(),
         TimeField::DayOfYear => date.ordinal().into(),
         TimeField::Epoch => time.div_euclid(SECOND),
+        TimeField::Microsecond => time.rem_euclid(SECOND) * 1000,
+        TimeField::IsoYear => {
+            i64::from(date.to_iso_week_date().0) + 400 * days.div_euclid(DAYS_PER_ERA)
+        }
     }
 }
 
@@ -78,7 +82,8 @@ pub(super) fn truncate(time: i64, field: TimeField) -> Result<i64, String> {
         TimeField::Hour => (time.div_euclid(HOUR), HOUR),
         TimeField::Minute => (time.div_euclid(MINUTE), MINUTE),
         TimeField::Second | TimeField::Epoch => (time.div_euclid(SECOND), SECOND),
-        TimeField::Millisecond => (time, 1),
+        TimeField::Millisecond | TimeField::Microsecond => (time, 1),
+        TimeField::IsoYear => return Err("the ISO year is not a unit".to_owned()),
     };
     count.checked_mul(unit).ok_or_else(|| "the time is out of range".to_owned())
 }

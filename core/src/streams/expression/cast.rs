@@ -1,4 +1,4 @@
-//! Converts values between types.
+//! Converts values between types, for plans from before feature level 9.
 
 use serde_json::value::RawValue;
 
@@ -21,7 +21,7 @@ pub(super) fn convert(value: &Value, target: CastTarget) -> Result<Value, String
         }
         (CastTarget::Json, _) => Some(value.clone()),
     };
-    converted.ok_or_else(|| format!("cannot convert {} to {}", describe(value), target.name()))
+    converted.ok_or_else(|| format!("cannot convert {} to {}", value.describe(), target.name()))
 }
 
 /// Converts a number or RFC 3339 text to milliseconds since the Unix epoch.
@@ -30,10 +30,10 @@ pub(super) fn time(value: &Value) -> Result<i64, String> {
         Value::Int(time) => Some(*time),
         Value::Float(time) => whole(time.floor()),
         Value::Text(text) => parse_time(text),
-        Value::Null | Value::Bool(_) | Value::Json(_) => None,
+        _ => None,
     };
     time.ok_or_else(|| {
-        format!("a time must be epoch milliseconds or RFC 3339 text, but is {}", describe(value))
+        format!("a time must be epoch milliseconds or RFC 3339 text, but is {}", value.describe())
     })
 }
 
@@ -50,7 +50,7 @@ fn integer(value: &Value) -> Option<i64> {
     let exact = match value {
         Value::Int(number) => Some(*number),
         Value::Text(text) => text.trim().parse().ok(),
-        Value::Null | Value::Bool(_) | Value::Float(_) | Value::Json(_) => None,
+        _ => None,
     };
     exact.or_else(|| whole(real(value)?.trunc()))
 }
@@ -61,21 +61,10 @@ fn real(value: &Value) -> Option<f64> {
         Value::Int(number) => Some(*number as f64),
         Value::Float(number) => Some(*number),
         Value::Text(text) => text.trim().parse().ok().filter(|real: &f64| real.is_finite()),
-        Value::Null | Value::Json(_) => None,
+        _ => None,
     }
 }
 
 fn whole(number: f64) -> Option<i64> {
     if let Value::Int(number) = Value::Float(number).normalized() { Some(number) } else { None }
-}
-
-/// Names a value in an error. Only short text is quoted.
-fn describe(value: &Value) -> String {
-    const QUOTED_BYTES_MAX: usize = 40;
-    match value {
-        Value::Text(text) if text.len() <= QUOTED_BYTES_MAX => format!("the text {text:?}"),
-        Value::Text(text) => format!("a text of {} bytes", text.len()),
-        Value::Float(number) => format!("the number {number:?}"),
-        other => other.type_name().to_owned(),
-    }
 }

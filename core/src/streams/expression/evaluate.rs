@@ -4,7 +4,8 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 
 use super::form::{Comparison, Expr, Function, Operator};
-use super::{cast, functions, numbers};
+use super::operation::Operation;
+use super::{cast, functions, numbers, typed};
 use crate::streams::extensions::Environment;
 use crate::streams::value::Value;
 
@@ -40,6 +41,15 @@ struct Evaluation<'a, 'e> {
     work: usize,
 }
 
+/// The left side of comparisons.
+struct Operand<'a> {
+    value: Cow<'a, Value>,
+    /// Quoted constants take the type of the other side.
+    is_literal: bool,
+    is_typed: bool,
+    tests_equality: bool,
+}
+
 type Outcome<'a> = Result<Cow<'a, Value>, String>;
 
 impl<'a> Evaluation<'a, '_> {
@@ -51,7 +61,8 @@ impl<'a> Evaluation<'a, '_> {
                 Some(value) => Ok(Cow::Borrowed(value)),
                 None => Err(format!("the row has no column {index}")),
             },
-            Expr::Operator(operator, operands) => self.operator(*operator, operands),
+            Expr::Operator(operator, operands) => self.operator(*operator, operands, false),
+            Expr::Typed(operation, operands) => self.typed(*operation, operands),
             Expr::Function(function, arguments) => self.function(*function, arguments),
             Expr::Custom(name, arguments) => self.custom(name, arguments),
         }
@@ -65,21 +76,86 @@ impl<'a> Evaluation<'a, '_> {
         }
     }
 
-    fn operator(&mut self, operator: Operator, operands: &'a [Expr]) -> Outcome<'a> {
+    fn typed(&mut self, operation: Operation, operands: &'a [Expr]) -> Outcome<'a> {
+        let value = match (operation, operands) {
+            (Operation::Operator(Operator::Arithmetic(operator)), [left, right]) => {
+                let (left, right) = (self.term(left)?, self.term(right)?);
+                self.charge(text_bytes(&left) + text_bytes(&right))?;
+                typed::arithmetic(operator, &left, &right)
+                    .map_err(|reason| format!("{}: {reason}", operator.symbol()))?
+            }
+            (Operation::Operator(operator), _) => return self.operator(operator, operands, true),
+            (Operation::Function(Function::NullIf), [left, right]) => {
+                let left = self.operand(left, Operator::Is, true)?;
+                if self.order(&left, right)? != Some(Ordering::Equal) {
+                    return Ok(left.value);
+                }
+                Value::Null
+            }
+            (Operation::Cast(target) | Operation::TryCast(target), [operand]) => {
+                let value = self.value(operand)?;
+                self.charge(text_bytes(&value))?;
+                match value.cast(target) {
+                    Err(_) if operation == Operation::TryCast(target) => Value::Null,
+                    converted => converted?,
+                }
+            }
+            _ => {
+                let (arguments, regexes) = (self.arguments(operands)?, &self.env.regexes);
+                typed::call(operation, &arguments, regexes, &mut |work| self.charge(work))
+                    .map_err(|reason| format!("{}: {reason}", operation.name()))?
+            }
+        };
+        self.charge(text_bytes(&value))?;
+        Ok(Cow::Owned(value))
+    }
+
+    /// Evaluates an operand of typed arithmetic.
+    fn term(&mut self, expr: &'a Expr) -> Outcome<'a> {
+        if let Expr::Literal(Value::Text(text)) = expr
+            && let Some(value) = typed::literal_operand(text)
+        {
+            return Ok(Cow::Owned(value));
+        }
+        self.value(expr)
+    }
+
+    fn operand(
+        &mut self,
+        expr: &'a Expr,
+        operator: Operator,
+        is_typed: bool,
+    ) -> Result<Operand<'a>, String> {
+        let (value, is_literal) = (self.value(expr)?, matches!(expr, Expr::Literal(_)));
+        Ok(Operand { value, is_literal, is_typed, tests_equality: operator.tests_equality() })
+    }
+
+    fn operator(
+        &mut self,
+        operator: Operator,
+        operands: &'a [Expr],
+        is_typed: bool,
+    ) -> Outcome<'a> {
         let truth = match (operator, operands) {
             (Operator::Not, [operand]) => self.truth(operand)?.map(|flag| !flag),
             (Operator::And, _) => self.connect(operands, false)?,
             (Operator::Or, _) => self.connect(operands, true)?,
             (Operator::Compare(comparison), [left, right]) => {
-                let left = self.value(left)?;
+                let left = self.operand(left, operator, is_typed)?;
                 self.order(&left, right)?.map(|order| holds(comparison, order))
             }
             (Operator::Is, [left, right]) => {
-                let (left, right) = (self.value(left)?, self.value(right)?);
-                Some(self.compare(&left, &right)?.is_eq())
+                let (left, value) = (self.operand(left, operator, is_typed)?, self.value(right)?);
+                Some(self.compare(&left, right, &value)?.is_eq())
             }
-            (Operator::In, [value, list @ ..]) => self.is_in(value, list)?,
-            (Operator::Between, [value, low, high]) => self.is_between(value, low, high)?,
+            (Operator::In, [value, list @ ..]) => {
+                let value = self.operand(value, operator, is_typed)?;
+                self.is_in(&value, list)?
+            }
+            (Operator::Between, [value, low, high]) => {
+                let value = self.operand(value, operator, is_typed)?;
+                self.is_between(&value, low, high)?
+            }
             (Operator::Arithmetic(arithmetic), [left, right]) => {
                 let (left, right) = (self.value(left)?, self.value(right)?);
                 return numbers::arithmetic(arithmetic, &left, &right).map(Cow::Owned);
@@ -88,7 +164,7 @@ impl<'a> Evaluation<'a, '_> {
                 return self.case(None, branches, otherwise);
             }
             (Operator::CaseOf, [operand, branches @ .., otherwise]) => {
-                let operand = self.value(operand)?;
+                let operand = self.operand(operand, operator, is_typed)?;
                 return self.case(Some(&operand), branches, otherwise);
             }
             (Operator::Coalesce, _) => return self.coalesce(operands),
@@ -119,24 +195,42 @@ impl<'a> Evaluation<'a, '_> {
     }
 
     /// Compares a value with an expression; `None` if either is NULL.
-    fn order(&mut self, left: &Value, right: &'a Expr) -> Result<Option<Ordering>, String> {
-        let right = self.value(right)?;
-        if matches!(left, Value::Null) || matches!(*right, Value::Null) {
+    fn order(&mut self, left: &Operand<'_>, right: &'a Expr) -> Result<Option<Ordering>, String> {
+        let value = self.value(right)?;
+        if matches!(*left.value, Value::Null) || matches!(*value, Value::Null) {
             return Ok(None);
         }
-        self.compare(left, &right).map(Some)
+        self.compare(left, right, &value).map(Some)
     }
 
-    fn compare(&mut self, left: &Value, right: &Value) -> Result<Ordering, String> {
-        self.charge(1 + text_bytes(left).min(text_bytes(right)))?;
-        Ok(left.total_cmp(right))
+    /// Compares with the `value` of the expression `right`.
+    fn compare(
+        &mut self,
+        left: &Operand<'_>,
+        right: &Expr,
+        value: &Value,
+    ) -> Result<Ordering, String> {
+        let (first, second) = (&*left.value, value);
+        self.charge(1 + text_bytes(first).min(text_bytes(second)))?;
+        if !left.is_typed {
+            return Ok(first.total_cmp(second));
+        }
+        if matches!(first, Value::Json(_)) || matches!(second, Value::Json(_)) {
+            self.charge(text_bytes(first) + text_bytes(second))?;
+        }
+        let convert =
+            |is_literal: bool, own, other| is_literal.then(|| typed::literal_for(own, other))?;
+        let new_first = convert(left.is_literal, first, second);
+        let new_second = convert(matches!(right, Expr::Literal(_)), second, first);
+        let (first, second) =
+            (new_first.as_ref().unwrap_or(first), new_second.as_ref().unwrap_or(second));
+        Ok(typed::compare(first, second, left.tests_equality)?)
     }
 
-    fn is_in(&mut self, value: &'a Expr, list: &'a [Expr]) -> Result<Option<bool>, String> {
-        let value = self.value(value)?;
+    fn is_in(&mut self, value: &Operand<'_>, list: &'a [Expr]) -> Result<Option<bool>, String> {
         let mut result = Some(false);
         for item in list {
-            match self.order(&value, item)? {
+            match self.order(value, item)? {
                 Some(Ordering::Equal) => return Ok(Some(true)),
                 Some(_) => {}
                 None => result = None,
@@ -147,13 +241,12 @@ impl<'a> Evaluation<'a, '_> {
 
     fn is_between(
         &mut self,
-        value: &'a Expr,
+        value: &Operand<'_>,
         low: &'a Expr,
         high: &'a Expr,
     ) -> Result<Option<bool>, String> {
-        let value = self.value(value)?;
-        let above = self.order(&value, low)?.map(Ordering::is_ge);
-        let below = self.order(&value, high)?.map(Ordering::is_le);
+        let above = self.order(value, low)?.map(Ordering::is_ge);
+        let below = self.order(value, high)?.map(Ordering::is_le);
         Ok(if above == Some(false) || below == Some(false) {
             Some(false)
         } else {
@@ -163,7 +256,7 @@ impl<'a> Evaluation<'a, '_> {
 
     fn case(
         &mut self,
-        operand: Option<&Value>,
+        operand: Option<&Operand<'_>>,
         branches: &'a [Expr],
         otherwise: &'a Expr,
     ) -> Outcome<'a> {
@@ -209,7 +302,7 @@ impl<'a> Evaluation<'a, '_> {
 
     fn custom(&mut self, name: &str, arguments: &'a [Expr]) -> Outcome<'a> {
         let arguments: Vec<_> =
-            self.arguments(arguments)?.into_iter().map(Cow::into_owned).collect();
+            self.arguments(arguments)?.into_iter().map(|one| one.into_owned().untyped()).collect();
         self.env.call(name, &arguments).map(Cow::Owned)
     }
 

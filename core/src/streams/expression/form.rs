@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::operation::Operation;
 use crate::streams::value::Value;
 
 /// A scalar expression. The planner limits its depth and its size.
@@ -19,6 +20,8 @@ pub enum Expr {
     Function(Function, Vec<Expr>),
     /// A call of the custom function with this name.
     Custom(String, Vec<Expr>),
+    /// An operation that follows PostgreSQL. It needs feature level 9.
+    Typed(Operation, Vec<Expr>),
 }
 
 /// An operation that has its own rules for NULL, or that evaluates only some of its operands.
@@ -101,7 +104,7 @@ pub enum CastTarget {
     Json,
 }
 
-/// A built-in function. `docs/reference/sql.md` defines each one.
+/// A built-in function. `docs/reference/sql-functions.md` defines each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Function {
     /// `NULLIF(a, b)`.
@@ -231,15 +234,33 @@ pub enum TimeField {
     DayOfYear,
     /// The whole seconds since the Unix epoch.
     Epoch,
+    /// The microsecond.
+    Microsecond,
+    /// The year that the ISO week belongs to.
+    IsoYear,
 }
 
 impl Expr {
+    /// The operator and its operands, whether it is typed or not.
+    #[must_use]
+    pub fn operator(&self) -> Option<(Operator, &[Self])> {
+        match self {
+            Self::Operator(operator, all) | Self::Typed(Operation::Operator(operator), all) => {
+                Some((*operator, all))
+            }
+            _ => None,
+        }
+    }
+
     /// The direct subexpressions.
     #[must_use]
     pub fn operands(&self) -> &[Self] {
         match self {
             Self::Literal(_) | Self::Column(_) => &[],
-            Self::Operator(_, all) | Self::Function(_, all) | Self::Custom(_, all) => all,
+            Self::Operator(_, all)
+            | Self::Function(_, all)
+            | Self::Custom(_, all)
+            | Self::Typed(_, all) => all,
         }
     }
 
@@ -247,7 +268,10 @@ impl Expr {
     pub fn operands_mut(&mut self) -> &mut [Self] {
         match self {
             Self::Literal(_) | Self::Column(_) => &mut [],
-            Self::Operator(_, all) | Self::Function(_, all) | Self::Custom(_, all) => all,
+            Self::Operator(_, all)
+            | Self::Function(_, all)
+            | Self::Custom(_, all)
+            | Self::Typed(_, all) => all,
         }
     }
 
@@ -267,6 +291,15 @@ impl Expr {
         self.nodes()
             .filter_map(|node| if let Self::Custom(name, _) = node { Some(&**name) } else { None })
             .collect()
+    }
+}
+
+impl Operator {
+    /// Whether this is a comparison that needs no order.
+    #[must_use]
+    pub fn tests_equality(self) -> bool {
+        use Comparison::{Equal, NotEqual};
+        matches!(self, Self::Is | Self::In | Self::CaseOf | Self::Compare(Equal | NotEqual))
     }
 }
 

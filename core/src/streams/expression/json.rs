@@ -15,13 +15,25 @@ pub(super) fn follow(
     path: &[Cow<'_, Value>],
     charge: &mut dyn FnMut(usize) -> Result<(), String>,
 ) -> Result<Value, String> {
-    let Value::Json(json) = value else { return Ok(Value::Null) };
+    Value::from_json(locate(value, path, charge)?)
+        .ok_or_else(|| "the member is a number out of range, or not valid Unicode".to_owned())
+}
+
+/// Like [`follow`], but returns the member's JSON.
+pub(super) fn locate<'a>(
+    value: &'a Value,
+    path: &[Cow<'_, Value>],
+    charge: &mut dyn FnMut(usize) -> Result<(), String>,
+) -> Result<&'a str, String> {
+    let Value::Json(json) = value else { return Ok("null") };
     let mut json = json.as_str();
     for (depth, step) in path.iter().enumerate() {
         if depth > 0 {
             charge(json.len())?;
         }
-        let found = match &**step {
+        // EXTRACT and ROUND yield decimals.
+        let whole = if let Value::Decimal(number) = &**step { number.to_integer() } else { None };
+        let found = match whole.map(Value::Int).as_ref().unwrap_or(step) {
             Value::Text(name) if json.starts_with('{') => find(json, Step::Field(name))?,
             Value::Int(index) if json.starts_with('[') => {
                 let index = if *index < 0 { count(json)? + index } else { *index };
@@ -32,11 +44,10 @@ pub(super) fn follow(
                 return Err(format!("expected a name or an index, found {}", other.type_name()));
             }
         };
-        let Some(found) = found else { return Ok(Value::Null) };
+        let Some(found) = found else { return Ok("null") };
         json = found.get();
     }
-    Value::from_json(json)
-        .ok_or_else(|| "the member is a number out of range, or not valid Unicode".to_owned())
+    Ok(json)
 }
 
 /// Returns the number of elements of an array.

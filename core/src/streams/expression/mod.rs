@@ -1,7 +1,8 @@
 //! Scalar expressions over a row: their stored form and their evaluation.
 //!
 //! A result depends only on the row and on custom functions, so a job that reads a message again
-//! computes the same output.
+//! computes the same output. Stored plans keep their meaning: an operation whose result PostgreSQL
+//! defines otherwise has a second form, [`Expr::Typed`], which `typed` evaluates.
 
 mod calendar;
 mod cast;
@@ -11,9 +12,13 @@ mod functions;
 mod json;
 mod like;
 mod numbers;
+mod operation;
 mod text;
+mod typed;
 
 pub use calendar::parse_time;
 pub use evaluate::WORK_MAX;
 pub use form::{Arithmetic, CastTarget, Comparison, Expr, Function, Operator, TimeField};
+pub use operation::{Operation, RegexFunction};
 pub use text::TEXT_BYTES_MAX;
+pub(super) use typed::RegexCache;

@@ -83,7 +83,7 @@ pub(super) fn integer(value: &Value) -> Result<i64, String> {
     match value {
         Value::Int(number) => Ok(*number),
         Value::Float(number) if number.fract() == 0.0 => Ok(*number as i64),
-        other => Err(format!("expected an integer, found {}", other.type_name())),
+        other => other.millis().ok_or_else(|| other.is_not("an integer").into()),
     }
 }
 

@@ -94,7 +94,7 @@ pub(super) fn check_size(bytes: usize) -> Result<(), String> {
     Ok(())
 }
 
-fn concatenate(
+pub(super) fn concatenate(
     separator: &str,
     parts: impl Iterator<Item = impl AsRef<str>>,
 ) -> Result<Value, String> {
@@ -124,7 +124,7 @@ fn trim<'a>(function: Function, mut text: &'a str, characters: &str) -> &'a str 
 }
 
 /// Returns the characters at the indexes `from..to`, which count from 0 and may be out of range.
-fn slice(text: &str, from: i64, to: i64) -> String {
+pub(super) fn slice(text: &str, from: i64, to: i64) -> String {
     let index = |index: i64| usize::try_from(index.max(0)).unwrap_or(usize::MAX);
     text.chars().take(index(to)).skip(index(from)).collect()
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use sprawl_core::cluster::access::{Action, Actor, Allowance, Traffic};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{PartitionId, TopicName};
@@ -27,6 +28,28 @@ impl Extensions for JobAdmission {
         payload: &[u8],
     ) -> Result<String, FormatError> {
         self.inner.to_json_for_job(view, task, payload)
+    }
+
+    fn to_exact_json(
+        &self,
+        view: &View,
+        task: Option<PartitionId>,
+        payload: &[u8],
+    ) -> Result<String, FormatError> {
+        self.inner.to_exact_json(view, task, payload)
+    }
+
+    fn with_schema_id(
+        &self,
+        view: &View,
+        header: &[u8],
+        body: &[u8],
+    ) -> Result<Bytes, FormatError> {
+        self.inner.with_schema_id(view, header, body)
+    }
+
+    fn encode(&self, view: &View, schema: u32, json: &[u8]) -> Result<Vec<u8>, FormatError> {
+        self.inner.encode(view, schema, json)
     }
 
     fn call(&self, view: &View, name: &str, arguments: &[Value]) -> (Result<Value, String>, u64) {

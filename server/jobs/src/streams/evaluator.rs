@@ -3,9 +3,10 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use sprawl_core::broker::log::Record;
 use sprawl_core::cluster::metadata::View;
-use sprawl_core::ids::TopicName;
+use sprawl_core::ids::{PartitionId, TopicName};
 use sprawl_core::streams::{
     Environment, Extensions, FormatError, InputMessage, QueryRun, StateTooLarge, Value,
 };
@@ -23,7 +24,7 @@ pub(super) enum QueryInput {
     /// A message, with its topic and the number of its partition.
     Message(TopicName, u32, Record),
     /// A row of a table.
-    Row(bytes::Bytes),
+    Row(Bytes),
 }
 
 /// A running query. Dropping it ends the current slice soon.
@@ -110,14 +111,39 @@ fn push_some(
     Ok(rows)
 }
 
-impl Extensions for CancellableExtensions {
-    fn to_json(&self, view: &View, payload: &[u8]) -> Result<String, FormatError> {
+impl CancellableExtensions {
+    fn check_schema(&self, view: &View, payload: &[u8]) -> Result<(), FormatError> {
         let granted = self.service.permissions(&self.caller);
         let schemas = self.service.schemas();
         let checked =
             granted.and_then(|granted| schemas.check_payload(view, granted.as_ref(), payload));
-        checked.map_err(|error| FormatError::Invalid(error.to_string()))?;
+        checked.map_err(|error| FormatError::Invalid(error.to_string()))
+    }
+}
+
+impl Extensions for CancellableExtensions {
+    fn to_json(&self, view: &View, payload: &[u8]) -> Result<String, FormatError> {
+        self.check_schema(view, payload)?;
         self.inner.to_json(view, payload)
+    }
+
+    fn to_exact_json(
+        &self,
+        view: &View,
+        task: Option<PartitionId>,
+        payload: &[u8],
+    ) -> Result<String, FormatError> {
+        self.check_schema(view, payload)?;
+        self.inner.to_exact_json(view, task, payload)
+    }
+
+    fn with_schema_id(
+        &self,
+        view: &View,
+        header: &[u8],
+        body: &[u8],
+    ) -> Result<Bytes, FormatError> {
+        self.inner.with_schema_id(view, header, body)
     }
 
     fn call(&self, view: &View, name: &str, arguments: &[Value]) -> (Result<Value, String>, u64) {

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use bytes::Bytes;
 use sprawl_core::cluster::metadata::{SettingKey, View};
 use sprawl_core::ids::PartitionId;
 use sprawl_core::streams::{Extensions, FormatError, Value};
 use sprawl_core::time::WallTime;
 use sprawl_server_service::Service;
 use sprawl_server_service::catalog::function_definition::FunctionDefinition;
-use sprawl_server_service::schemas::{DecodeError, SchemaCache};
+use sprawl_server_service::schemas::{DecodeError, SchemaCache, with_schema_id};
 
 use super::wasm::{CompiledFunction, compiles_on_older_nodes};
 
@@ -42,10 +43,7 @@ pub(super) fn check_module(definition: FunctionDefinition, module: &[u8]) -> Res
 
 impl Extensions for NodeExtensions {
     fn to_json(&self, view: &View, payload: &[u8]) -> Result<String, FormatError> {
-        self.schemas.to_json(view, payload).map_err(|error| match error {
-            DecodeError::UnknownId(id) => FormatError::UnknownSchema(id),
-            DecodeError::Invalid(reason) => FormatError::Invalid(reason),
-        })
+        self.schemas.to_json(view, payload).map_err(format_error)
     }
 
     fn to_json_for_job(
@@ -54,16 +52,31 @@ impl Extensions for NodeExtensions {
         task: PartitionId,
         payload: &[u8],
     ) -> Result<String, FormatError> {
-        let task = view.partitions.get(&task).filter(|_| self.checks_permissions);
-        if let Some(owner) = task.and_then(|one| view.owner_at(&SettingKey::task_owner(&one.topic)))
-        {
-            // Expiry suspends the job between steps. Here it would turn good rows into errors.
-            let granted = owner.permissions(view.access(), WallTime(0));
-            let granted = granted.map_err(|gone| FormatError::Invalid(gone.to_string()))?;
-            let checked = self.schemas.check_payload(view, Some(&granted), payload);
-            checked.map_err(|denial| FormatError::Invalid(denial.to_string()))?;
-        }
+        self.check_schema(view, task, payload)?;
         self.to_json(view, payload)
+    }
+
+    fn to_exact_json(
+        &self,
+        view: &View,
+        task: Option<PartitionId>,
+        payload: &[u8],
+    ) -> Result<String, FormatError> {
+        task.map_or(Ok(()), |task| self.check_schema(view, task, payload))?;
+        self.schemas.to_exact_json(view, payload).map_err(format_error)
+    }
+
+    fn with_schema_id(
+        &self,
+        view: &View,
+        header: &[u8],
+        body: &[u8],
+    ) -> Result<Bytes, FormatError> {
+        with_schema_id(view, header, body).map_err(format_error)
+    }
+
+    fn encode(&self, view: &View, schema: u32, json: &[u8]) -> Result<Vec<u8>, FormatError> {
+        self.schemas.encode(view, schema, json).map_err(format_error)
     }
 
     fn call(&self, view: &View, name: &str, arguments: &[Value]) -> (Result<Value, String>, u64) {
@@ -78,7 +91,33 @@ impl Extensions for NodeExtensions {
     }
 }
 
+fn format_error(error: DecodeError) -> FormatError {
+    match error {
+        DecodeError::UnknownId(id) => FormatError::UnknownSchema(id),
+        DecodeError::Invalid(reason) => FormatError::Invalid(reason),
+    }
+}
+
 impl NodeExtensions {
+    /// Checks that the owner of a job may read the schema that a payload names.
+    fn check_schema(
+        &self,
+        view: &View,
+        task: PartitionId,
+        payload: &[u8],
+    ) -> Result<(), FormatError> {
+        let task = view.partitions.get(&task).filter(|_| self.checks_permissions);
+        if let Some(owner) = task.and_then(|one| view.owner_at(&SettingKey::task_owner(&one.topic)))
+        {
+            // Expiry suspends the job between steps. Here it would turn good rows into errors.
+            let granted = owner.permissions(view.access(), WallTime(0));
+            let granted = granted.map_err(|gone| FormatError::Invalid(gone.to_string()))?;
+            let checked = self.schemas.check_payload(view, Some(&granted), payload);
+            checked.map_err(|denial| FormatError::Invalid(denial.to_string()))?;
+        }
+        Ok(())
+    }
+
     fn compiled(&self, view: &View, name: &str, definition: FunctionDefinition) -> Compiled {
         let lock = || self.functions.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, compiled)) = lock().get(name).filter(|(known, _)| *known == definition) {

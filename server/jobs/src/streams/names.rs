@@ -7,11 +7,16 @@ use std::sync::Arc;
 use sprawl_core::cluster::access::{AccessPolicy, Action, Permissions};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::TopicName;
+use sprawl_core::level::CHAINS_LEVEL;
+use sprawl_core::streams::RowType;
+use sprawl_core::tasks::connectors::SourceTable;
+use sprawl_core::tasks::jobs::JobDefinition;
 use sprawl_server_service::authorization::{Need, Visibility};
 use sprawl_server_service::catalog::function_definition::FunctionDefinition;
 use sprawl_server_service::{Caller, ServiceError};
 use sprawl_sql::{Catalog, TopicEntry};
 
+use super::columns::TopicColumns;
 use super::job::JobEntry;
 use crate::Jobs;
 
@@ -22,6 +27,7 @@ const SUGGESTED_TOPICS_MAX: usize = 10_000;
 pub(super) struct VisibleNames {
     pub(super) view: Arc<View>,
     pub(super) visible: Visibility,
+    pub(super) types: TopicColumns,
     /// The first topic that the statement names, but that the caller may not see.
     pub(super) hidden: OnceCell<TopicName>,
 }
@@ -36,6 +42,14 @@ impl Catalog for VisibleNames {
         self.view.topics.get(name).map(|topic| TopicEntry { is_compacted: topic.config.compaction })
     }
 
+    fn is_typed(&self) -> bool {
+        self.view.level >= CHAINS_LEVEL
+    }
+
+    fn columns(&self, topic: &TopicName) -> Option<RowType> {
+        self.visible.has_topic(topic).then(|| self.types.of(&self.view, topic))?
+    }
+
     fn job(&self, name: &str) -> Option<sprawl_sql::JobEntry> {
         let found = JobEntry::find(&self.view, name);
         // The topic wins, because it has no other name. The job's rows are also in its output.
@@ -46,6 +60,18 @@ impl Catalog for VisibleNames {
             is_table: job.is_table,
             plan: job.plan.clone(),
         })
+    }
+
+    fn has_changes(&self, topic: &TopicName) -> Option<bool> {
+        if !self.visible.has_topic(topic) {
+            return None;
+        }
+        let writer = JobDefinition::writer_of(&self.view, topic);
+        let Some(job) = writer.and_then(|job| JobDefinition::of(&self.view, &job)) else {
+            return SourceTable::find(&self.view, topic).map(|_| true);
+        };
+        // A stream can also be written to a compacted topic.
+        Some(job.plan.emits_changes(job.is_table)).filter(|changes| *changes || job.is_table)
     }
 
     fn function_arity(&self, name: &str) -> Option<usize> {

@@ -1,6 +1,6 @@
 //! Walks a message in Avro's binary encoding. Only the output allocates.
 
-use super::model::{AvroSchema, Field, Kind};
+use super::model::{AvroSchema, Field, Kind, Logical};
 use crate::error::Violation;
 use crate::limits::MESSAGE_DEPTH_MAX;
 use crate::output::Output;
@@ -19,13 +19,22 @@ impl AvroSchema {
             output.bytes(body);
             return Ok(());
         }
+        self.decode_as(self.root, body, output)
+    }
+
+    pub(super) fn decode_as(
+        &self,
+        node: usize,
+        body: &[u8],
+        output: &mut Output,
+    ) -> Result<(), Violation> {
         let mut decoder = Decoder {
             schema: self,
             input: Cursor(body),
             output,
             values_left: VALUES_BASE_MAX + body.len().saturating_mul(VALUES_PER_BYTE_MAX),
         };
-        decoder.value(self.root, 0)?;
+        decoder.value(node, 0)?;
         match decoder.input.0.len() {
             0 => Ok(()),
             extra => Err(Violation::new(format_args!("{extra} bytes follow the value"))),
@@ -65,22 +74,25 @@ impl<'a> Decoder<'a> {
                 decoder.output.key(index, key);
                 decoder.value(*values, depth + 1).map_err(|e| e.in_field(key))
             }),
-            scalar => self.scalar(scalar),
+            scalar => self.scalar(scalar, self.schema.nodes[node].logical),
         }
     }
 
-    fn scalar(&mut self, kind: &Kind) -> Result<(), Violation> {
+    fn scalar(&mut self, kind: &Kind, logical: Option<Logical>) -> Result<(), Violation> {
         match kind {
             Kind::Boolean => match self.input.array()? {
                 [byte @ (0 | 1)] => self.output.literal(byte == 1),
                 _ => return Err(Violation::new("a boolean must be 0 or 1")),
             },
             Kind::Int => match i32::try_from(self.input.signed_varint()?) {
+                Ok(days) if logical == Some(Logical::Date) => self.output.date(days)?,
                 Ok(value) => self.output.literal(value),
                 Err(_) => return Err(Violation::new("an int is longer than 32 bits")),
             },
+            Kind::Long { divisor: 1 } => self.output.literal(self.input.signed_varint()?),
             Kind::Long { divisor } => {
-                self.output.literal(self.input.signed_varint()?.div_euclid(*divisor));
+                let units = i128::from(self.input.signed_varint()?);
+                self.output.time(units * i128::from(1_000_000 / divisor));
             }
             Kind::Float => self.output.float(f32::from_le_bytes(self.input.array()?)),
             Kind::Double => self.output.float(f64::from_le_bytes(self.input.array()?)),

@@ -12,6 +12,16 @@ pub(super) struct Node {
     /// Set for records, enums and fixed types.
     pub(super) name: Option<Name>,
     pub(super) aliases: Vec<Name>,
+    /// It counts only on a kind that the specification allows for it.
+    pub(super) logical: Option<Logical>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Logical {
+    Date,
+    Timestamp,
+    LocalTimestamp,
+    Decimal { precision: u64 },
 }
 
 pub(super) enum Kind {
@@ -47,7 +57,7 @@ pub(super) struct Field {
     pub(super) name: String,
     pub(super) aliases: Vec<String>,
     pub(super) node: usize,
-    pub(super) has_default: bool,
+    pub(super) default: Option<serde_json::Value>,
 }
 
 impl Node {

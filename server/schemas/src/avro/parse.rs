@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 use serde_json::{Map, Value};
 
 use super::Name;
-use super::model::{AvroSchema, Field, Kind, Node};
+use super::model::{AvroSchema, Field, Kind, Logical, Node};
 use crate::error::SchemaError;
 use crate::limits::{DECLARATIONS_MAX, NAME_BYTES_MAX};
 use crate::reference::Reference;
@@ -93,7 +93,9 @@ impl Parser {
         namespace: &str,
     ) -> Result<usize, SchemaError> {
         if let Some(kind) = primitive(name, attributes) {
-            return Ok(self.add(kind));
+            let node = self.add(kind);
+            self.nodes[node].logical = logical(attributes);
+            return Ok(node);
         }
         let candidates = [qualify(name, namespace)?, qualify(name, "")?];
         let (full_name, node) = candidates
@@ -146,6 +148,7 @@ impl Parser {
         // The name is known before the fields are parsed, because they may refer to it.
         let node = self.add(Kind::Record(Vec::new()));
         self.named.insert(name.clone(), node);
+        self.nodes[node].logical = logical(attributes);
         self.nodes[node].name = Some(name.clone());
         for alias in self.strings(attributes, "aliases")? {
             // The specification accepts any text as an alias. An invalid name matches no type.
@@ -180,7 +183,7 @@ impl Parser {
                 name,
                 aliases: self.strings(field, "aliases")?,
                 node,
-                has_default: field.contains_key("default"),
+                default: field.get("default").cloned(),
             });
         }
         Ok(Kind::Record(fields))
@@ -216,7 +219,7 @@ impl Parser {
     }
 
     fn add(&mut self, kind: Kind) -> usize {
-        self.nodes.push(Node { kind, name: None, aliases: Vec::new() });
+        self.nodes.push(Node { kind, name: None, aliases: Vec::new(), logical: None });
         self.nodes.len() - 1
     }
 
@@ -247,6 +250,18 @@ fn primitive(name: &str, attributes: &Attributes) -> Option<Kind> {
         "double" => Kind::Double,
         "bytes" => Kind::Bytes { scale: decimal_scale(attributes) },
         "string" => Kind::String,
+        _ => return None,
+    })
+}
+
+fn logical(attributes: &Attributes) -> Option<Logical> {
+    Some(match attributes.get("logicalType")?.as_str()? {
+        "date" => Logical::Date,
+        "decimal" => Logical::Decimal { precision: attributes.get("precision")?.as_u64()? },
+        "timestamp-millis" | "timestamp-micros" | "timestamp-nanos" => Logical::Timestamp,
+        "local-timestamp-millis" | "local-timestamp-micros" | "local-timestamp-nanos" => {
+            Logical::LocalTimestamp
+        }
         _ => return None,
     })
 }

@@ -34,6 +34,12 @@ impl ProtobufSchema {
     }
 }
 
+/// The only field of a message that stands for it in JSON.
+pub(super) fn wrapped_field(message: &MessageType) -> Option<&Field> {
+    let [field] = &message.fields[..] else { return None };
+    WRAPPERS.contains(&message.name.strip_prefix("google.protobuf.")?).then_some(field)
+}
+
 /// The known fields of a message, sorted by number and then in the order of their arrival.
 struct Fields<'a>(Vec<Occurrence<'a>>);
 
@@ -80,16 +86,16 @@ struct Decoder<'a> {
 
 impl Decoder<'_> {
     fn message(&mut self, message: &MessageType, fields: &Fields<'_>) -> Result<(), Violation> {
-        match (message.name.strip_prefix("google.protobuf."), &message.fields[..]) {
+        match (message.name.strip_prefix("google.protobuf."), wrapped_field(message)) {
             (Some("Timestamp"), _) => {
-                let millis = i128::from((fields.integer(2) as i32).div_euclid(1_000_000));
-                self.output.literal(i128::from(fields.integer(1)) * 1000 + millis);
+                let nanos = i128::from(fields.integer(2) as i32);
+                self.output.time(i128::from(fields.integer(1)) * 1_000_000_000 + nanos);
             }
             (Some("Value"), _) => match fields.0.last().and_then(|f| message.field(f.number)) {
                 Some(field) if field.kind != Type::Enum => self.field(field, fields)?,
                 _ => self.output.raw("null"),
             },
-            (Some(name), [field]) if WRAPPERS.contains(&name) => self.field(field, fields)?,
+            (_, Some(field)) => self.field(field, fields)?,
             _ if message.name == "confluent.type.Decimal" => {
                 self.output.decimal(fields.last(1), fields.integer(3) as i32);
             }

@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use sprawl_core::streams::expression::{Function, Operator};
+use sprawl_core::streams::expression::{Function, Operator, RegexFunction};
 use sprawl_core::streams::plan::AggregateFunction;
 
 /// The maximum number of arguments of a function.
@@ -16,6 +16,11 @@ pub(super) enum Builtin {
     Aggregate(AggregateFunction),
     DateTrunc,
     DatePart,
+    Regex(RegexFunction),
+    Timezone,
+    ToChar,
+    ToTimestamp,
+    Date,
 }
 
 /// Each function, with the numbers of arguments that it takes. Its own name comes from the core.
@@ -74,6 +79,26 @@ const OTHERS: [(&str, Builtin, RangeInclusive<usize>); 10] = [
     ("MIN", Builtin::Aggregate(AggregateFunction::Min), 1..=1),
     ("MAX", Builtin::Aggregate(AggregateFunction::Max), 1..=1),
 ];
+/// The functions of typed plans. A custom function may have one of the new names, and then wins.
+const TYPED: [(&str, Builtin, RangeInclusive<usize>); 17] = [
+    ("BTRIM", Builtin::Function(Function::Trim), 1..=2),
+    ("CARDINALITY", Builtin::Function(Function::JsonArrayLength), 1..=1),
+    ("DATE", Builtin::Date, 1..=1),
+    ("DATE_TRUNC", Builtin::DateTrunc, 2..=3),
+    ("JSONB_ARRAY_LENGTH", Builtin::Function(Function::JsonArrayLength), 1..=1),
+    ("JSON_BUILD_ARRAY", Builtin::Function(Function::JsonArray), 0..=ARGUMENTS_MAX),
+    ("JSON_BUILD_OBJECT", Builtin::Function(Function::JsonObject), 0..=ARGUMENTS_MAX),
+    ("LOG", Builtin::Function(Function::Log10), 1..=1),
+    ("REGEXP_LIKE", Builtin::Regex(RegexFunction::Like), 2..=3),
+    ("REGEXP_MATCH", Builtin::Regex(RegexFunction::Match), 2..=3),
+    ("REGEXP_REPLACE", Builtin::Regex(RegexFunction::Replace), 3..=4),
+    ("REGEXP_SPLIT_TO_ARRAY", Builtin::Regex(RegexFunction::Split), 2..=3),
+    ("REGEXP_SUBSTR", Builtin::Regex(RegexFunction::Substr), 2..=2),
+    ("TIMEZONE", Builtin::Timezone, 2..=2),
+    ("TO_CHAR", Builtin::ToChar, 2..=2),
+    ("TO_TIMESTAMP", Builtin::ToTimestamp, 1..=1),
+    ("TRUNC", Builtin::Function(Function::Trunc), 1..=2),
+];
 const SYNONYMS: [(&str, &str); 7] = [
     ("CEILING", "CEIL"),
     ("CHAR_LENGTH", "LENGTH"),
@@ -119,9 +144,14 @@ pub(super) fn find(name: &str) -> Option<(Builtin, RangeInclusive<usize>)> {
     all().find(|(known, ..)| *known == name).map(|(_, builtin, arity)| (builtin, arity))
 }
 
+/// Like [`find`], among the functions that only typed plans have.
+pub(super) fn find_typed(name: &str) -> Option<(Builtin, RangeInclusive<usize>)> {
+    TYPED.into_iter().find(|(known, ..)| *known == name).map(|(_, builtin, arity)| (builtin, arity))
+}
+
 /// The names that an error can suggest.
 pub(super) fn names<'a>() -> impl Iterator<Item = &'a str> {
-    all().map(|(name, ..)| name).chain(["TUMBLE", "HOP", "SESSION"])
+    all().chain(TYPED).map(|(name, ..)| name).chain(["TUMBLE", "HOP", "SESSION"])
 }
 
 /// A hint for a function that other systems have.
@@ -134,6 +164,7 @@ pub(super) fn alternative(name: &str) -> Option<&'static str> {
         "STRFTIME" | "TO_CHAR" | "DATE_FORMAT" => "write FORMAT_TIMESTAMP(time, '%Y-%m-%d')",
         "JSON_EXTRACT" | "JSON_VALUE" => "write a.b[0]",
         "LOG" => "use LN, LOG10 or LOG2",
+        _ if find_typed(name).is_some() => "it needs feature level 9",
         _ => return None,
     })
 }

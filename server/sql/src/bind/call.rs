@@ -2,28 +2,33 @@
 
 use std::ops::RangeInclusive;
 
-use sprawl_core::streams::expression::{Function, Operator};
+use sprawl_core::streams::expression::{Function, Operation, Operator};
 use sprawl_core::streams::plan::{Aggregate, AggregateFunction};
-use sprawl_core::streams::{Expr, Value};
+use sprawl_core::streams::{DataType, Expr, Value};
 use sqlparser::ast::{self, DuplicateTreatment, FunctionArg, FunctionArgExpr, FunctionArguments};
 use sqlparser::tokenizer::Location;
 
 use super::builtins::{self, Builtin};
-use super::{Binder, Clause, Slot, literal};
-use crate::error::{Result, SqlError, error, quoted, refuse, suggest};
+use super::coercion::{cast, scalar};
+use super::{Binder, Clause, Slot};
+use crate::error::{FLINK_HINT, Result, SqlError, error, quoted, refuse, suggest};
 
 const CALL_HINT: &str = "write the function's name, then its arguments in parentheses";
 
 impl Binder<'_> {
     pub(super) fn call(&mut self, call: &ast::Function) -> Result<Expr> {
         if call.over.is_some() {
-            let hint = "GROUP BY a window: TUMBLE(time, size), HOP(time, slide, size) or \
-                        SESSION(time, gap)";
-            return refuse(self.at, "window functions (OVER) are not supported", hint);
+            return refuse(self.at, "window functions (OVER) are not supported", FLINK_HINT);
         }
         let name = function_name(call);
         let upper = name.to_ascii_uppercase();
-        let Some((builtin, arity)) = builtins::find(&upper) else {
+        let is_custom = || {
+            [&name, &name.to_ascii_lowercase()]
+                .iter()
+                .any(|one| self.catalog.function_arity(one).is_some())
+        };
+        let typed = builtins::find_typed(&upper).filter(|_| self.is_typed && !is_custom());
+        let Some((builtin, arity)) = typed.or_else(|| builtins::find(&upper)) else {
             return self.custom(call, &name);
         };
         let bind_arguments = |binder: &mut Self| binder.arguments(call, &upper, &arity);
@@ -38,6 +43,22 @@ impl Binder<'_> {
                 }
                 Expr::Function(function, arguments)
             }
+            Builtin::Regex(function) => {
+                let arguments = bind_arguments(self)?;
+                self.checked(Operation::Regex(function), arguments)?
+            }
+            Builtin::Timezone => {
+                let arguments = bind_arguments(self)?.into_iter().rev().collect();
+                self.checked(Operation::AtTimeZone, arguments)?
+            }
+            Builtin::ToTimestamp => {
+                bind_arguments(self).and_then(|all| self.time_of_seconds(all))?
+            }
+            Builtin::ToChar => bind_arguments(self).and_then(|all| self.formatted_time(all))?,
+            Builtin::Date => {
+                let time = bind_arguments(self)?.remove(0);
+                self.typed_cast(time, DataType::Date)?
+            }
             Builtin::DateTrunc | Builtin::DatePart => {
                 let mut arguments = bind_arguments(self)?;
                 let Expr::Literal(Value::Text(unit)) = arguments.remove(0) else {
@@ -46,7 +67,12 @@ impl Binder<'_> {
                 };
                 let is_unit = matches!(builtin, Builtin::DateTrunc);
                 let function = if is_unit { Function::DateTrunc } else { Function::Extract };
-                Expr::Function(function(literal::time_field(&unit, is_unit, self.at)?), arguments)
+                let part = Expr::Function(function(self.time_field(&unit, is_unit)?), arguments);
+                if is_unit || !self.is_typed {
+                    part
+                } else {
+                    cast(self.typed(part)?, DataType::Double)
+                }
             }
         })
     }
@@ -77,7 +103,7 @@ impl Binder<'_> {
         for name in [name.to_owned(), name.to_ascii_lowercase()] {
             if let Some(arity) = self.catalog.function_arity(&name) {
                 let arguments = self.arguments(call, &name, &(arity..=arity))?;
-                return Ok(Expr::Custom(name, arguments));
+                return Ok(Expr::Custom(name, arguments.into_iter().map(scalar).collect()));
             }
         }
         let hint = builtins::alternative(&upper).map_or_else(
@@ -87,7 +113,7 @@ impl Binder<'_> {
                 suggest(
                     name,
                     names,
-                    "see docs/reference/sql.md, and SHOW FUNCTIONS for custom ones",
+                    "see docs/reference/sql-functions.md, and SHOW FUNCTIONS for custom ones",
                 )
             },
             str::to_owned,
@@ -117,19 +143,22 @@ impl Binder<'_> {
             return refuse(self.at, message, "only COUNT can skip duplicates");
         }
         let outer = std::mem::replace(&mut self.clause, Clause::Aggregate);
-        let mut argument = match &list.args[..] {
+        let argument = match &list.args[..] {
             [FunctionArg::Unnamed(FunctionArgExpr::Wildcard)] if is_count && !is_distinct => {
                 Expr::Literal(Value::Int(1))
             }
             [argument] => self.expression(plain(argument, self.at)?)?,
             all => return Err(wrong_arity(name, &(1..=1), all.len(), self.at)),
         };
+        let (mut argument, result_type) = self.aggregated(function, argument)?;
         if let Some(filter) = &call.filter {
-            let operands = vec![self.expression(filter)?, argument, Expr::Literal(Value::Null)];
+            let operands =
+                vec![scalar(self.expression(filter)?), argument, Expr::Literal(Value::Null)];
             argument = Expr::Operator(Operator::Case, operands);
         }
         self.clause = outer;
-        Ok(self.refer(Slot::Aggregate(Aggregate { function, argument })))
+        let result = self.refer(Slot::Aggregate(Aggregate { function, argument }));
+        Ok(result_type.into_iter().fold(result, cast))
     }
 }
 
@@ -182,7 +211,7 @@ fn wrong_arity(name: &str, arity: &RangeInclusive<usize>, found: usize, at: Loca
     };
     let hint = match name {
         "MIN" | "MAX" => "to compare values of one row, use LEAST or GREATEST",
-        _ => "see docs/reference/sql.md, and SHOW FUNCTIONS for custom functions",
+        _ => "see docs/reference/sql-functions.md, and SHOW FUNCTIONS for custom functions",
     };
     error(at, format!("{name} takes {expected}, but has {found}"), hint)
 }

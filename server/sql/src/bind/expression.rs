@@ -15,7 +15,7 @@ use crate::DEPTH_MAX;
 use crate::error::{Result, quoted, refuse};
 use crate::syntax::too_deep;
 
-const REFERENCE_HINT: &str = "docs/reference/sql.md lists the operators and functions";
+const REFERENCE_HINT: &str = "docs/reference/sql-functions.md lists the operators and functions";
 
 impl Binder<'_> {
     pub(super) fn expression(&mut self, mut expr: &Ast) -> Result<Expr> {
@@ -28,7 +28,9 @@ impl Binder<'_> {
         if self.depth > DEPTH_MAX {
             return Err(too_deep(self.at));
         }
-        let bound = self.operation(expr)?;
+        let typed = if self.is_typed { self.typed_form(expr)? } else { None };
+        let bound = typed.map_or_else(|| self.operation(expr), Ok)?;
+        let bound = self.typed(bound)?;
         self.depth -= 1;
         self.at = outer;
         Ok(bound)
@@ -105,7 +107,7 @@ impl Binder<'_> {
             }
             other => (self.special_function(other)?, false),
         };
-        Ok(if is_negated { Expr::Operator(Operator::Not, vec![test]) } else { test })
+        Ok(if is_negated { Expr::Operator(Operator::Not, vec![self.typed(test)?]) } else { test })
     }
 
     /// Binds the functions that have keywords among their arguments.
@@ -113,7 +115,7 @@ impl Binder<'_> {
         use CeilFloorKind::DateTimeField as To;
         let (function, arguments) = match expr {
             Ast::Extract { field, expr, .. } => {
-                let field = literal::time_field(&field.to_string(), false, self.at)?;
+                let field = self.time_field(&field.to_string(), false)?;
                 (Function::Extract(field), self.all([&**expr])?)
             }
             Ast::Ceil { expr, field: To(DateTimeField::NoDateTime) } => {
@@ -233,7 +235,7 @@ impl Binder<'_> {
 
     fn arithmetic(&mut self, left: &Ast, arithmetic: Arithmetic, right: &Ast) -> Result<Expr> {
         let (first, second) = (self.expression(left)?, self.expression(right)?);
-        let is_sum = matches!(arithmetic, Arithmetic::Add | Arithmetic::Subtract);
+        let is_sum = !self.is_typed && matches!(arithmetic, Arithmetic::Add | Arithmetic::Subtract);
         let time = |expr| if self.is_time(&expr) { Ok(expr) } else { self.to_time(expr) };
         let operands = match (is_sum && is_interval(left), is_sum && is_interval(right)) {
             (false, true) => vec![time(first)?, second],
@@ -276,9 +278,11 @@ fn unsupported(expr: &Ast) -> (&'static str, &'static str) {
         Ast::Subquery(_) | Ast::Exists { .. } | Ast::In { .. } => {
             ("a subquery", "list the values, or join with a table")
         }
-        Ast::SimilarTo { .. } | Ast::RLike { .. } => ("a regular expression", "use LIKE or ILIKE"),
+        Ast::SimilarTo { .. } | Ast::RLike { .. } => {
+            ("this form of a regular expression", "use ~, LIKE or ILIKE")
+        }
         Ast::AtTimeZone { .. } => {
-            ("AT TIME ZONE", "times are in UTC; add an INTERVAL to shift one")
+            ("AT TIME ZONE", "it needs feature level 9; add an INTERVAL to shift a time")
         }
         Ast::Collate { .. } => ("COLLATE", "text compares by code point; use LOWER to ignore case"),
         Ast::Tuple(_) => ("a list in parentheses", "write its expressions one by one"),

@@ -1,17 +1,22 @@
 //! Turns parsed expressions into the expressions of a plan.
 //!
-//! Payloads have no declared columns, so any name is a field. The rows of a plan are known only
-//! once all expressions are read: until then, `Expr::Column` holds the index of a [`Slot`].
+//! The rows of a plan are known only once all expressions are read: until then, `Expr::Column`
+//! holds the index of a [`Slot`]. Each operation is first bound in its untyped form, which is final
+//! below feature level 9, and then typed by `coercion`.
 
 mod builtins;
 mod call;
+mod coercion;
+mod columns;
 mod expression;
+mod inference;
 mod literal;
 mod names;
 mod times;
+mod typed_call;
 
-use sprawl_core::streams::Expr;
 use sprawl_core::streams::plan::{Aggregate, Column};
+use sprawl_core::streams::{Expr, RowType};
 use sqlparser::ast;
 use sqlparser::tokenizer::Location;
 
@@ -52,6 +57,11 @@ pub(crate) struct Binder<'a> {
     catalog: &'a dyn Catalog,
     /// The name that qualifies each source's columns.
     qualifiers: Vec<&'a str>,
+    is_typed: bool,
+    /// The columns of the first source and of the joined one.
+    sources: [RowType; 2],
+    /// The names that `UNNEST` adds, each with its qualifier.
+    defined: Vec<(String, String, Expr)>,
     has_window: bool,
     /// Whether the first source is a table's rows, which are not messages.
     scans_table: bool,
@@ -75,6 +85,9 @@ impl<'a> Binder<'a> {
         Self {
             catalog,
             qualifiers,
+            is_typed: catalog.is_typed(),
+            sources: [(); 2].map(|()| RowType::new(Vec::new(), true)),
+            defined: Vec::new(),
             has_window,
             scans_table,
             slots: Vec::new(),
@@ -99,11 +112,26 @@ impl<'a> Binder<'a> {
         clause: Clause,
     ) -> Result<Expr> {
         (self.at, self.clause) = (at, clause);
-        self.expression(expr)
+        let bound = self.expression(expr)?;
+        Ok(match clause {
+            Clause::Where | Clause::Having => coercion::scalar(bound),
+            Clause::Select => times::for_output(bound),
+            _ => bound,
+        })
+    }
+
+    pub(crate) fn is_typed(&self) -> bool {
+        self.is_typed
     }
 
     /// Returns a reference to a slot, which is added if it is new.
     pub(crate) fn refer(&mut self, slot: Slot) -> Expr {
+        if let Slot::Input(source, Column::Payload) = slot {
+            let fields = self.sources[source].fields.clone();
+            for field in fields.into_iter().filter(|field| field.completes_payload) {
+                self.refer(Slot::Input(source, Column::Typed(field)));
+            }
+        }
         let index = self.slots.iter().position(|known| *known == slot).unwrap_or_else(|| {
             self.slots.push(slot);
             self.slots.len() - 1

@@ -1,6 +1,6 @@
 //! Resolves the names in expressions: fields, metadata columns, window bounds and aliases.
 
-use sprawl_core::streams::expression::Function;
+use sprawl_core::streams::expression::{Function, Operation, Operator};
 use sprawl_core::streams::plan::Column;
 use sprawl_core::streams::{Expr, Value};
 use sprawl_core::wire;
@@ -23,10 +23,18 @@ impl Binder<'_> {
     /// Makes the aliases of the SELECT list visible to the other clauses. An alias does not hide a
     /// field that the list reads.
     pub(crate) fn set_aliases(&mut self, mut aliases: Vec<(String, Expr)>) {
-        let is_field =
-            |name: &String| self.slots.contains(&Slot::Input(0, Column::Field(name.clone())));
+        let is_field = |name: &str| {
+            let reads =
+                |slot: &Slot| matches!(slot, Slot::Input(0, one) if one.field_name() == Some(name));
+            self.slots.iter().any(reads)
+        };
         aliases.retain(|(name, _)| self.qualifiers.len() > 1 || !is_field(name));
         self.aliases = aliases;
+    }
+
+    /// Makes `name` and `qualifier.name` stand for a value, before any field.
+    pub(crate) fn define(&mut self, qualifier: &str, name: &str, value: Expr) {
+        self.defined.push((qualifier.to_owned(), name.to_owned(), value));
     }
 
     /// Copies an expression of the SELECT list into another clause.
@@ -35,7 +43,8 @@ impl Binder<'_> {
         if self.copied_bytes > PLAN_BYTES_MAX {
             return Err(plan_too_large(at));
         }
-        Ok(expr.clone())
+        Ok(if let Expr::Typed(Operation::Shortest, number) = expr { &number[0] } else { expr }
+            .clone())
     }
 
     /// The sources that `*` or `qualifier.*` stands for.
@@ -69,10 +78,40 @@ impl Binder<'_> {
 
     /// Binds names that are separated by dots. There is at least one.
     pub(super) fn path(&mut self, names: &[&Ident]) -> Result<Expr> {
+        for (qualifier, name, value) in &self.defined {
+            let rest = match names {
+                [first, second, rest @ ..]
+                    if self.spells(first, qualifier) && self.spells(second, name) =>
+                {
+                    rest
+                }
+                [first, rest @ ..] if self.spells(first, name) => rest,
+                _ => continue,
+            };
+            return Ok(member(value.clone(), rest.iter().copied().map(text).collect()));
+        }
+        let folded =
+            self.qualifiers.iter().position(|one| names.len() > 1 && self.spells(names[0], one));
+        let folded = folded.filter(|source| self.known_field(*source, names[0]).is_none());
+        if let Some(source) = folded
+            && self.sources[source].is_open
+            && self.qualifiers.len() == 1
+            && self.qualifiers[0] != names[0].value
+        {
+            // In the untyped topic `order`, only the row tells what `Order.id` means.
+            let mut reading = |names: &[&Ident]| {
+                let value = self.column(source, names[0])?;
+                self.typed(member(value, names[1..].iter().copied().map(text).collect()))
+            };
+            return Ok(Expr::Operator(
+                Operator::Coalesce,
+                vec![reading(names)?, reading(&names[1..])?],
+            ));
+        }
         let qualified = self.qualifiers.iter().enumerate().filter_map(|(source, qualifier)| {
             qualifier_length(qualifier, names).map(|length| (length, source))
         });
-        let (value, rest) = match qualified.max() {
+        let (value, rest) = match qualified.max().or(folded.map(|source| (1, source))) {
             Some((length, source)) => (self.column(source, names[length])?, &names[length + 1..]),
             None => (self.unqualified(names[0])?, &names[1..]),
         };
@@ -85,6 +124,16 @@ impl Binder<'_> {
             return Ok(self.refer(bound));
         }
         let alias = self.aliases.iter().find(|(alias, _)| *alias == name.value);
+        let folded = self.aliases.iter().find(|(alias, _)| self.spells(name, alias));
+        // As in PostgreSQL, a column of the input comes before an alias.
+        let has = [0, 1].map(|source| self.known_field(source, name).is_some());
+        let is_read = |slot: &Slot| match slot {
+            Slot::Input(_, column) => column.field_name() == Some(name.value.as_str()),
+            _ => false,
+        };
+        let may_fold =
+            !matches!(self.clause, Clause::On | Clause::Where) && !self.slots.iter().any(is_read);
+        let alias = alias.or(folded.filter(|_| may_fold)).filter(|_| has == [false; 2]);
         if let Some((_, expr)) = alias.filter(|_| self.clause != Clause::Aggregate) {
             if matches!(self.clause, Clause::On | Clause::Where) {
                 let message = format!("WHERE and ON cannot use the alias {}", quoted(&name.value));
@@ -100,6 +149,11 @@ impl Binder<'_> {
             return self.copy(&expr.clone(), self.at);
         }
         if let [left, right] = self.qualifiers[..] {
+            let is_only =
+                |own: &usize| has[*own] && !has[1 - own] && !self.sources[1 - own].is_open;
+            if let Some(source) = (0..2).find(is_only) {
+                return self.column(source, name);
+            }
             let message =
                 format!("in a join, {} needs the name of its source", quoted(&name.value));
             let hint = format!("start it with {left} or {right}, as in {}", self.qualify(name));
@@ -115,8 +169,18 @@ impl Binder<'_> {
             let hint = "select it under another name in CREATE TABLE, or add EMIT CHANGES";
             return refuse(self.at, message, hint);
         }
-        let column = metadata.unwrap_or_else(|| Column::Field(name.value.clone()));
+        let column = match metadata {
+            Some(Column::Key) if self.is_typed => Column::DecodedKey,
+            Some(column) => column,
+            None => return self.named_field(source, name),
+        };
         Ok(self.refer(Slot::Input(source, column)))
+    }
+
+    /// Whether an identifier means a name that the statement has introduced.
+    fn spells(&self, written: &Ident, name: &str) -> bool {
+        let folds = self.is_typed && written.quote_style.is_none();
+        written.value == name || folds && written.value.eq_ignore_ascii_case(name)
     }
 
     fn qualify(&self, name: &Ident) -> String {
@@ -158,7 +222,8 @@ fn text(name: &Ident) -> Expr {
 pub(super) fn member(value: Expr, path: Vec<Expr>) -> Expr {
     let mut arguments = match value {
         value if path.is_empty() => return value,
-        Expr::Function(Function::Member, arguments) => arguments,
+        Expr::Function(Function::Member, arguments)
+        | Expr::Typed(Operation::Function(Function::Member), arguments) => arguments,
         value => vec![value],
     };
     arguments.extend(path);

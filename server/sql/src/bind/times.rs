@@ -1,20 +1,41 @@
 //! Converts values that meet a time or an interval, so that RFC 3339 text works wherever epoch
 //! milliseconds do.
 
-use sprawl_core::streams::expression::{Arithmetic, CastTarget, Function, Operator, parse_time};
+use sprawl_core::streams::expression::{
+    Arithmetic, CastTarget, Function, Operation, Operator, TimeField, parse_time,
+};
 use sprawl_core::streams::plan::Column;
-use sprawl_core::streams::{Expr, Value};
+use sprawl_core::streams::{DataType, Expr, Value};
 use sqlparser::ast::{self, BinaryOperator};
 
-use super::{Binder, Slot};
+use super::{Binder, Slot, literal};
 use crate::error::{Result, quoted, refuse};
 
 const TO_TIME: Operator = Operator::Cast(CastTarget::Timestamp);
+/// The parts of a pattern of `TO_CHAR`, with their notation in `FORMAT_TIMESTAMP`.
+const PATTERNS: [(&str, &str); 15] = [
+    ("YYYY", "%Y"),
+    ("MM", "%m"),
+    ("DDD", "%j"),
+    ("DD", "%d"),
+    ("HH24", "%H"),
+    ("MI", "%M"),
+    ("SS", "%S"),
+    ("MS", "%L"),
+    ("IW", "%V"),
+    ("ID", "%u"),
+    (" ", " "),
+    ("-", "-"),
+    (":", ":"),
+    ("/", "/"),
+    (".", "."),
+];
 
 impl Binder<'_> {
     /// Whether an expression is known to be a time.
     pub(crate) fn is_time(&self, expr: &Expr) -> bool {
         match expr {
+            _ if self.is_typed => self.type_of(expr).is_time(),
             Expr::Operator(TO_TIME | Operator::TryCast(CastTarget::Timestamp), _)
             | Expr::Function(Function::DateTrunc(_), _) => true,
             Expr::Operator(Operator::Arithmetic(Arithmetic::Add), operands) => {
@@ -30,9 +51,44 @@ impl Binder<'_> {
         }
     }
 
+    /// Looks up a field of `EXTRACT`, or a unit of `DATE_TRUNC`.
+    pub(super) fn time_field(&self, name: &str, is_unit: bool) -> Result<TimeField> {
+        match name.trim_matches('\'').to_ascii_lowercase().as_str() {
+            "microsecond" | "microseconds" if self.is_typed => Ok(TimeField::Microsecond),
+            "isoyear" if self.is_typed && !is_unit => Ok(TimeField::IsoYear),
+            _ => literal::time_field(name, is_unit, self.at),
+        }
+    }
+
+    /// Binds `TO_CHAR(time, 'pattern')` as `FORMAT_TIMESTAMP`.
+    pub(super) fn formatted_time(&self, mut arguments: Vec<Expr>) -> Result<Expr> {
+        const HINT: &str = "write a time, and a constant with YYYY MM DDD DD HH24 MI SS MS IW ID";
+        let own = self.type_of(&arguments[0]);
+        let pattern = arguments.pop().filter(|_| own.is_time() || own == DataType::Any);
+        let Some(Expr::Literal(Value::Text(pattern))) = pattern else {
+            return refuse(self.at, "this form of TO_CHAR is not supported", HINT);
+        };
+        let (mut rest, mut format) = (pattern.as_str(), String::new());
+        while !rest.is_empty() {
+            // SSSS is the seconds since midnight.
+            let known = PATTERNS
+                .iter()
+                .find(|(word, _)| rest.starts_with(word) && !rest.starts_with("SSSS"));
+            let Some((word, translation)) = known else {
+                return refuse(self.at, format!("TO_CHAR does not support {}", quoted(rest)), HINT);
+            };
+            format.push_str(translation);
+            rest = &rest[word.len()..];
+        }
+        arguments.push(Expr::Literal(Value::Text(format)));
+        Ok(Expr::Function(Function::FormatTimestamp, arguments))
+    }
+
     /// Converts an expression to a time. A `_timestamp` stays a bare column.
     pub(crate) fn to_time(&self, expr: Expr) -> Result<Expr> {
         let operand = match expr {
+            _ if self.is_typed && self.is_time(&expr) => return Ok(expr),
+            _ if self.is_typed => return self.typed_cast(expr, DataType::TimestampTz),
             Expr::Literal(Value::Text(text)) => match parse_time(&text) {
                 Some(time) => Expr::Literal(Value::Int(time)),
                 None => {
@@ -49,9 +105,15 @@ impl Binder<'_> {
 
     /// Converts the operands of a difference that is compared with an interval.
     pub(super) fn subtract_times(&self, expr: &mut Expr) -> Result<()> {
-        if let Expr::Operator(Operator::Arithmetic(Arithmetic::Subtract), operands) = expr {
-            for operand in operands.iter_mut() {
-                *operand = self.to_time(operand.clone())?;
+        if let Some((Operator::Arithmetic(Arithmetic::Subtract), _)) = expr.operator() {
+            for operand in expr.operands_mut() {
+                *operand = match self.is_typed.then(|| self.type_of(operand)) {
+                    Some(DataType::Interval) => continue,
+                    Some(DataType::Date) => {
+                        self.typed_cast(operand.clone(), DataType::Timestamp)?
+                    }
+                    _ => self.to_time(operand.clone())?,
+                };
             }
         }
         Ok(())
@@ -59,7 +121,7 @@ impl Binder<'_> {
 
     /// Converts the operands of a comparison or a subtraction to times if one of them is a time.
     pub(super) fn align_times(&self, operands: Vec<Expr>) -> Result<Vec<Expr>> {
-        if !operands.iter().any(|operand| self.is_time(operand)) {
+        if self.is_typed || !operands.iter().any(|operand| self.is_time(operand)) {
             return Ok(operands);
         }
         let align = |operand| match operand {
@@ -71,9 +133,42 @@ impl Binder<'_> {
     }
 }
 
+/// Writes a whole part of a time without a fraction, because consumers read it into an integer.
+pub(super) fn for_output(expr: Expr) -> Expr {
+    use TimeField::{Epoch, Millisecond, Second};
+    let has_fraction = match &expr {
+        Expr::Typed(Operation::Function(Function::Extract(Second | Millisecond | Epoch)), _) => {
+            true
+        }
+        Expr::Typed(Operation::Cast(DataType::Double), part) => {
+            matches!(part[0], Expr::Typed(Operation::Function(Function::Extract(_)), _))
+        }
+        _ => false,
+    };
+    if has_fraction { Expr::Typed(Operation::Shortest, vec![expr]) } else { expr }
+}
+
+/// Drops the offset from a constant that is read as a timestamp without a zone, as PostgreSQL does.
+pub(super) fn without_offset(expr: Expr, target: DataType) -> Expr {
+    if let (Expr::Literal(Value::Text(text)), DataType::Timestamp) = (&expr, target)
+        && let Some((start, clock)) = text.split_once(':')
+        && let Some((clock, _)) = clock.split_once(['+', '-', ' '])
+        && literal::evaluate(&Expr::Typed(Operation::Cast(target), vec![expr.clone()])).is_ok()
+    {
+        return Expr::Literal(Value::Text(format!("{start}:{clock}")));
+    }
+    expr
+}
+
 /// Removes the conversion to a time around an expression.
 pub(crate) fn without_time_cast(expr: &Expr) -> &Expr {
-    if let Expr::Operator(TO_TIME, operands) = expr { &operands[0] } else { expr }
+    match expr {
+        Expr::Operator(TO_TIME, operands)
+        | Expr::Typed(Operation::Cast(DataType::Timestamp | DataType::TimestampTz), operands) => {
+            without_time_cast(&operands[0])
+        }
+        other => other,
+    }
 }
 
 /// Whether an expression is an INTERVAL, or arithmetic that yields one.

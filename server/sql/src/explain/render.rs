@@ -1,6 +1,6 @@
 //! Writes the expressions of a plan in the notation of SQL.
 
-use sprawl_core::streams::expression::{Function, Operator};
+use sprawl_core::streams::expression::{Function, Operation, Operator};
 use sprawl_core::streams::plan::Column;
 use sprawl_core::streams::{Expr, Value};
 
@@ -11,7 +11,10 @@ pub(crate) fn column_name(column: &Column) -> &str {
     match column {
         Column::Field(name) => name,
         Column::Payload => "*",
-        Column::Key => "_key",
+        Column::Typed(field) => &field.name,
+        Column::Element => "element",
+        Column::Ordinal => "ordinality",
+        Column::Key | Column::DecodedKey => "_key",
         Column::Timestamp => "_timestamp",
         Column::Partition => "_partition",
         Column::Offset => "_offset",
@@ -29,10 +32,16 @@ pub(super) fn render(expr: &Expr, names: &[String]) -> String {
     match expr {
         Expr::Literal(Value::Text(text)) => format!("'{}'", text.replace('\'', "''")),
         Expr::Literal(value @ (Value::Null | Value::Bool(_))) => value.to_text().to_uppercase(),
+        Expr::Literal(value @ Value::Date(_)) => format!("DATE '{}'", value.to_sql_text()),
+        Expr::Literal(value @ Value::Timestamp(_)) => {
+            format!("TIMESTAMP '{}'", value.to_sql_text())
+        }
+        Expr::Literal(Value::Interval(interval)) => format!("INTERVAL '{interval}'"),
         Expr::Literal(value) => value.to_text(),
         Expr::Column(index) => names[*index as usize].clone(),
         Expr::Operator(operator, operands) => operation(*operator, operands, names),
         Expr::Function(function, arguments) => call(*function, arguments, names),
+        Expr::Typed(typed, operands) => typed_operation(*typed, operands, names),
         Expr::Custom(name, arguments) => format!("{name}({})", render_list(arguments, names)),
     }
 }
@@ -40,6 +49,21 @@ pub(super) fn render(expr: &Expr, names: &[String]) -> String {
 /// Writes expressions with commas between them.
 pub(super) fn render_list(all: &[Expr], names: &[String]) -> String {
     all.iter().map(|expr| render(expr, names)).collect::<Vec<_>>().join(", ")
+}
+
+fn typed_operation(typed: Operation, operands: &[Expr], names: &[String]) -> String {
+    let first = || operand(&operands[0], names);
+    match typed {
+        Operation::Operator(operator) => operation(operator, operands, names),
+        Operation::Function(function) => call(function, operands, names),
+        Operation::Cast(target) => format!("{}::{target}", first()),
+        Operation::TryCast(target) => format!("TRY_CAST({} AS {target})", first()),
+        Operation::Negate => format!("-{}", first()),
+        Operation::AtTimeZone => infix(" AT TIME ZONE ", operands, names),
+        Operation::ToArray(_) | Operation::Shortest => first(),
+        Operation::Element => format!("{}[{}]", first(), render(&operands[1], names)),
+        other => format!("{}({})", other.name(), render_list(operands, names)),
+    }
 }
 
 fn operation(operator: Operator, operands: &[Expr], names: &[String]) -> String {
@@ -103,10 +127,13 @@ fn infix(separator: &str, operands: &[Expr], names: &[String]) -> String {
 /// Writes an expression, in parentheses if it has an operator of its own.
 fn operand(expr: &Expr, names: &[String]) -> String {
     let is_compound = match expr {
-        Expr::Operator(operator, _) => {
+        Expr::Operator(operator, _) | Expr::Typed(Operation::Operator(operator), _) => {
             !matches!(operator, Operator::Coalesce | Operator::Cast(_) | Operator::TryCast(_))
         }
-        Expr::Function(function, _) => is_infix(*function),
+        Expr::Function(function, _) | Expr::Typed(Operation::Function(function), _) => {
+            is_infix(*function)
+        }
+        Expr::Typed(typed, _) => matches!(typed, Operation::Negate | Operation::AtTimeZone),
         Expr::Literal(_) | Expr::Column(_) | Expr::Custom(..) => false,
     };
     if is_compound { format!("({})", render(expr, names)) } else { render(expr, names) }

@@ -1,9 +1,9 @@
 //! Plans a join: splits its ON condition into equal keys, time bounds and the rest.
 
 use sprawl_core::ids::TopicName;
-use sprawl_core::streams::expression::{Arithmetic, Comparison, Operator};
+use sprawl_core::streams::expression::{Arithmetic, Comparison, Operation, Operator};
 use sprawl_core::streams::plan::{Join, JoinKind, Source, TIME_MAX};
-use sprawl_core::streams::{Expr, Value};
+use sprawl_core::streams::{DataType, Expr, Value};
 use sqlparser::tokenizer::Location;
 
 use super::bounds::{comparisons, conjuncts};
@@ -13,6 +13,7 @@ use crate::syntax::JoinClause;
 
 const BOUNDS_HINT: &str = "add to ON, for example, AND b.ts BETWEEN a.ts AND a.ts + INTERVAL '5' \
                            MINUTE; or join with a table or a compacted topic";
+const DAY: i128 = 86_400_000;
 
 /// Plans the join with a topic, which may be compacted. An interval join sets the left side's time.
 pub(super) fn plan_join(
@@ -25,8 +26,9 @@ pub(super) fn plan_join(
     let (mut left_key, mut right_key, mut rest) = (Vec::new(), Vec::new(), Vec::new());
     for conjunct in conjuncts(&on) {
         if let Some((left, right)) = equal_keys(binder, conjunct) {
-            left_key.push(left.clone());
-            right_key.push(right.clone());
+            let [left, right] = binder.join_keys(left, right);
+            left_key.push(left);
+            right_key.push(right);
         } else {
             rest.push(conjunct);
         }
@@ -58,7 +60,7 @@ pub(super) fn plan_join(
 
 /// The operands of an equality between the two sides, left first.
 fn equal_keys<'e>(binder: &Binder<'_>, conjunct: &'e Expr) -> Option<(&'e Expr, &'e Expr)> {
-    let Expr::Operator(Operator::Compare(Comparison::Equal), operands) = conjunct else {
+    let (Operator::Compare(Comparison::Equal), operands) = conjunct.operator()? else {
         return None;
     };
     let (first, second) = (&operands[0], &operands[1]);
@@ -111,9 +113,12 @@ fn take_interval<'e>(
     if lower.abs().max(upper.abs()) > i128::from(TIME_MAX) {
         return refuse(at, "a time bound of the join is too large", BOUNDS_HINT);
     }
+    // The bounds are whole milliseconds. Typed times are finer, so their conditions stay.
     conjuncts.retain(|conjunct| {
         let mut parts = bounds_of(conjunct).peekable();
-        parts.peek().is_none() || !parts.all(|bound| bound.is_some_and(|b| b.times == times))
+        binder.is_typed()
+            || parts.peek().is_none()
+            || !parts.all(|bound| bound.is_some_and(|b| b.times == times))
     });
     Ok((times, JoinKind::Interval { lower: lower as i64, upper: upper as i64 }))
 }
@@ -131,9 +136,10 @@ fn time_bound<'e>(
         Comparison::Equal | Comparison::NotEqual => return None,
     };
     // The condition is now: the sum of the terms, plus the constant, is at most zero.
-    let mut sum = Sum { terms: Vec::new(), constant: gap };
-    sum.add(smaller, 1);
-    sum.add(larger, -1);
+    let mut sum = Sum { terms: Vec::new(), constant: if binder.is_typed() { 0 } else { gap } };
+    let unit = if counts_days(binder, first) || counts_days(binder, second) { DAY } else { 1 };
+    sum.add(binder, smaller, (1, unit));
+    sum.add(binder, larger, (-1, unit));
     sum.terms.sort_by_key(|(term, _)| binder.only_source(term));
     let [(left, left_sign), (right, right_sign)] = sum.terms[..] else { return None };
     let is_pair = binder.only_source(left) == Some(0) && binder.only_source(right) == Some(1);
@@ -152,19 +158,41 @@ struct Sum<'e> {
 }
 
 impl<'e> Sum<'e> {
-    fn add(&mut self, expr: &'e Expr, sign: i128) {
-        match without_time_cast(expr) {
-            Expr::Operator(
-                Operator::Arithmetic(op @ (Arithmetic::Add | Arithmetic::Subtract)),
-                both,
-            ) => {
-                self.add(&both[0], sign);
-                self.add(&both[1], if *op == Arithmetic::Add { sign } else { -sign });
+    /// `unit` is the number of milliseconds that a plain number stands for.
+    fn add(&mut self, binder: &Binder<'_>, expr: &'e Expr, (sign, unit): (i128, i128)) {
+        let term = match without_time_cast(expr) {
+            Expr::Typed(Operation::Cast(DataType::SmallInt | DataType::Int), checked)
+                if checked[0].operator().is_some() && binder.type_of(&checked[0]).is_integer() =>
+            {
+                &checked[0]
             }
-            term => match constant(term) {
-                Some(Value::Int(number)) => self.constant += sign * i128::from(number),
-                _ => self.terms.push((term, sign)),
-            },
+            term => term,
+        };
+        if let Some((Operator::Arithmetic(op @ (Arithmetic::Add | Arithmetic::Subtract)), both)) =
+            term.operator()
+        {
+            let unit = if counts_days(binder, term) { DAY } else { 1 };
+            self.add(binder, &both[0], (sign, unit));
+            return self.add(
+                binder,
+                &both[1],
+                (if op == Arithmetic::Add { sign } else { -sign }, unit),
+            );
         }
+        let value = constant(term);
+        let unit =
+            if matches!(value, Some(Value::Interval(_) | Value::Date(_))) { 1 } else { unit };
+        match value.and_then(|value| value.millis()) {
+            Some(number) => self.constant += sign * unit * i128::from(number),
+            None => self.terms.push((term, sign)),
+        }
+    }
+}
+
+/// Whether an expression is a date, or an integer that is computed from dates.
+fn counts_days(binder: &Binder<'_>, expr: &Expr) -> bool {
+    match binder.type_of(expr) {
+        DataType::Date => true,
+        own => own.is_integer() && expr.operands().iter().any(|one| counts_days(binder, one)),
     }
 }

@@ -47,12 +47,12 @@ def number(rng: random.Random, prefix: str, depth: int = 2) -> str:
     return rng.choice(
         [
             f"({left} {rng.choice('+-*')} {right})",
-            f"({prefix}n {rng.choice('/%')} {prefix}k)",
+            f"({prefix}n {rng.choice('/%')} NULLIF({prefix}k, 0))",
             f"ABS({left})",
             f"COALESCE({left}, {right})",
             f"NULLIF({left}, {right})",
             f"LENGTH({text(rng, prefix)})",
-            f"CAST({left} AS INTEGER)",
+            f"CAST(ROUND({left}) AS INTEGER)",
             f"CASE WHEN {condition(rng, prefix, 0)} THEN {left} ELSE {right} END",
         ]
     )

@@ -1,0 +1,74 @@
+//! The stored form of the operations that follow PostgreSQL: append new variants at the end.
+
+use serde::{Deserialize, Serialize};
+
+use super::form::{Function, Operator};
+use crate::streams::row_type::DataType;
+
+/// An operation with PostgreSQL's rules for types, rounding and errors.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Operation {
+    /// A comparison or arithmetic.
+    Operator(Operator),
+    /// A built-in function.
+    Function(Function),
+    /// `CAST(a AS …)`.
+    Cast(DataType),
+    /// `TRY_CAST(a AS …)`.
+    TryCast(DataType),
+    /// `-a`.
+    Negate,
+    /// `time AT TIME ZONE zone`.
+    AtTimeZone,
+    /// A function of a text and a regular expression.
+    Regex(RegexFunction),
+    /// An SQL array of this type, as a JSON array.
+    ToArray(DataType),
+    /// `array[number]`, counted from 1.
+    Element,
+    /// A number without the zeros at the end of its fraction, for the output.
+    Shortest,
+}
+
+/// A function of a text, a regular expression, and optional flags.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum RegexFunction {
+    /// Whether there is a match.
+    Like,
+    /// The groups of the first match.
+    Match,
+    /// The first match.
+    Substr,
+    /// The first group of the first match, or the match if there is no group.
+    FirstGroup,
+    /// The text with matches replaced. The replacement comes before the flags.
+    Replace,
+    /// The parts between the matches.
+    Split,
+}
+
+impl Operation {
+    /// The name in SQL.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Operator(_) => "OPERATOR",
+            Self::Function(function) => function.name(),
+            Self::Cast(_) => "CAST",
+            Self::TryCast(_) => "TRY_CAST",
+            Self::Negate => "-",
+            Self::AtTimeZone => "AT TIME ZONE",
+            Self::Regex(RegexFunction::Like) => "REGEXP_LIKE",
+            Self::Regex(RegexFunction::Match) => "REGEXP_MATCH",
+            Self::Regex(RegexFunction::Substr) => "REGEXP_SUBSTR",
+            Self::Regex(RegexFunction::FirstGroup) => "SUBSTRING",
+            Self::Regex(RegexFunction::Replace) => "REGEXP_REPLACE",
+            Self::Regex(RegexFunction::Split) => "REGEXP_SPLIT_TO_ARRAY",
+            Self::ToArray(_) => "ARRAY",
+            Self::Element => "[]",
+            Self::Shortest => "TRIM_SCALE",
+        }
+    }
+}

@@ -1,0 +1,20 @@
+//! The operations of [`Expr::Typed`](super::Expr::Typed), which follow PostgreSQL.
+//!
+//! Where PostgreSQL has no operator for a time or an interval and a number, the number counts as
+//! milliseconds.
+
+mod arithmetic;
+mod compare;
+mod functions;
+mod math;
+mod pattern;
+mod regex;
+mod times;
+
+pub(super) use arithmetic::{arithmetic, literal_operand};
+pub(super) use compare::{compare, literal_for};
+pub(super) use functions::call;
+pub(crate) use regex::RegexCache;
+
+/// Counts work, and fails past the limit.
+type Charge<'a> = &'a mut dyn FnMut(usize) -> Result<(), String>;

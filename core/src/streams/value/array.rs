@@ -1,0 +1,46 @@
+//! The elements of JSON arrays, and of arrays in PostgreSQL's text form.
+
+use serde_json::value::RawValue;
+
+use super::Value;
+use super::error::ValueError;
+use crate::streams::row_type::DataType;
+
+impl Value {
+    /// The elements of a JSON array. NULL has none.
+    ///
+    /// # Errors
+    ///
+    /// The value is not an array, or an element is out of range.
+    pub fn elements(&self) -> Result<Vec<Self>, String> {
+        let elements: Option<Vec<&RawValue>> = match self {
+            Self::Null => Some(Vec::new()),
+            Self::Json(json) => serde_json::from_str(json).ok(),
+            _ => None,
+        };
+        let elements = elements.ok_or_else(|| self.is_not("an array"))?;
+        elements.iter().map(|element| Self::read(element.get(), DataType::Any)).collect()
+    }
+}
+
+/// Parses a one-dimensional array as PostgreSQL writes it: `{a,"b c",NULL}`.
+pub(crate) fn parse_array(text: &str, has_numbers: bool) -> Result<Vec<Value>, ValueError> {
+    const INVALID: ValueError = ValueError::Undefined("expected an array of one dimension");
+    let inside = text.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')).ok_or(INVALID)?;
+    let mut characters = inside.chars().chain((!inside.is_empty()).then_some(','));
+    let (mut elements, mut element, mut quotes) = (Vec::new(), String::new(), 0_usize);
+    while let Some(character) = characters.next() {
+        match character {
+            '"' => quotes += 1,
+            '\\' => element.extend(characters.next()),
+            '{' if quotes != 1 => return Err(INVALID),
+            ',' if quotes != 1 => elements.push(match std::mem::take(&mut element) {
+                text if std::mem::take(&mut quotes) == 0 && text == "NULL" => Value::Null,
+                text if has_numbers => Value::parse_number(&text).ok_or(ValueError::NotFinite)?,
+                text => Value::Text(text),
+            }),
+            other => element.push(other),
+        }
+    }
+    if quotes == 0 { Ok(elements) } else { Err(INVALID) }
+}

@@ -1,0 +1,92 @@
+//! The columns of a topic: those of the table, the jobs or the schema that its messages come from.
+
+use std::collections::BTreeSet;
+
+use sprawl_core::cluster::access::Permissions;
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::ids::TopicName;
+use sprawl_core::streams::{Column, DataType, Field, Plan, RowType};
+use sprawl_core::tasks::connectors::SourceTable;
+use sprawl_server_service::schemas::SchemaCache;
+use sprawl_server_service::{Caller, Service, ServiceError};
+
+/// The maximum number of topics that are searched for the columns that `*` passes on.
+const ANCESTORS_MAX: usize = 32;
+
+/// Finds columns, in the schemas that one caller may read.
+pub(super) struct TopicColumns {
+    schemas: SchemaCache,
+    granted: Option<Permissions>,
+}
+
+/// Returns the columns of a topic, whoever may read its schema.
+pub(crate) fn topic_columns(service: &Service, view: &View, topic: &TopicName) -> Option<RowType> {
+    TopicColumns { schemas: service.schemas().clone(), granted: None }.of(view, topic)
+}
+
+/// Says so if a plan reads a typed column that its source's table does not have.
+pub(super) fn missing_column(view: &View, plan: &Plan) -> Option<String> {
+    plan.sources().find_map(|source| {
+        let table = SourceTable::find(view, &source.topic).filter(|one| !one.columns.is_empty())?;
+        source.columns.iter().find_map(|column| {
+            let Column::Typed(Field { name, aliases, .. }) = column else { return None };
+            let mut names = table.columns.iter().map(|one| &one.name);
+            (!names.any(|known| known == name || aliases.contains(known))).then(|| {
+                format!(
+                    "the table behind '{}' has no column {name:?} now, so new rows count as NULL; \
+                     correct the statement with CREATE OR REPLACE",
+                    source.topic
+                )
+            })
+        })
+    })
+}
+
+impl TopicColumns {
+    pub(super) fn new(service: &Service, caller: &Caller) -> Result<Self, ServiceError> {
+        Ok(Self { schemas: service.schemas().clone(), granted: service.permissions(caller)? })
+    }
+
+    pub(super) fn of(&self, view: &View, topic: &TopicName) -> Option<RowType> {
+        let (mut row, mut seen) = (self.own(view, topic)?, BTreeSet::new());
+        while let Some(parent) = row.inherits.pop() {
+            if !seen.insert(parent.clone()) {
+                continue;
+            }
+            let Some(inherited) = self.own(view, &parent).filter(|_| seen.len() <= ANCESTORS_MAX)
+            else {
+                row.is_open = true;
+                continue;
+            };
+            for field in inherited.fields {
+                if row.field(&field.name).is_none() {
+                    row.fields.push(field);
+                }
+            }
+            row.inherits.extend(inherited.inherits);
+        }
+        Some(row)
+    }
+
+    fn own(&self, view: &View, topic: &TopicName) -> Option<RowType> {
+        if let Some(table) = SourceTable::find(view, topic).filter(|one| !one.columns.is_empty()) {
+            let columns = table.columns.iter();
+            let fields =
+                columns.map(|one| Field::new(&one.name, DataType::of_postgres(&one.sql_type)));
+            return Some(RowType::new(fields.collect(), false));
+        }
+        let written = RowType::of_topic(view, topic);
+        let Some(mut row) = self.schemas.row_type(view, self.granted.as_ref(), topic) else {
+            return written;
+        };
+        // A job knows the types that its format cannot express. JSON has become text.
+        for own in written.into_iter().flat_map(|written| written.fields) {
+            if !matches!(own.data_type, DataType::Any | DataType::Json)
+                || row.field(&own.name).is_none()
+            {
+                row.insert(own);
+            }
+        }
+        Some(row)
+    }
+}

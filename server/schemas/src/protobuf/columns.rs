@@ -1,0 +1,60 @@
+//! The fields of a Protobuf message as columns.
+
+use std::collections::BTreeSet;
+
+use prost_types::field_descriptor_proto::{Label, Type};
+
+use super::decode::wrapped_field;
+use super::model::{Field, MessageType, ProtobufSchema};
+use crate::columns::{Column, Columns, INSTANT, JSON};
+
+impl ProtobufSchema {
+    pub(crate) fn columns(&self) -> Option<Columns> {
+        let columns = self.row_message()?.1.fields.iter().map(|field| Column {
+            name: field.name.clone(),
+            sql_type: self.sql_type(field).to_owned(),
+            aliases: Vec::new(),
+            default: Some(match field.label {
+                Label::Repeated => if self.is_map(field) { "{}" } else { "[]" }.to_owned(),
+                Label::Optional | Label::Required => field.absent.clone(),
+            }),
+            is_required: field.label == Label::Required,
+            number: field.number,
+        });
+        Some(Columns { columns: columns.collect(), is_open: self.top_level.len() > 1 })
+    }
+
+    /// The only top-level message that no other contains, with its position in the file.
+    pub(super) fn row_message(&self) -> Option<(usize, &MessageType)> {
+        let mut contained = BTreeSet::new();
+        for (own, message) in self.messages.iter().enumerate() {
+            let nested = message.fields.iter().filter(|field| field.kind == Type::Message);
+            contained.extend(nested.map(|field| field.target).filter(|target| *target != own));
+        }
+        let all = self.top_level.iter().enumerate();
+        let mut roots =
+            all.filter(|(_, one)| self.top_level.len() == 1 || !contained.contains(one));
+        let (position, index) = roots.next().filter(|_| roots.next().is_none())?;
+        Some((position, &self.messages[*index]))
+    }
+
+    fn sql_type(&self, field: &Field) -> &'static str {
+        match field.kind {
+            _ if field.label == Label::Repeated => JSON,
+            Type::Bool => "boolean",
+            Type::Int32 | Type::Sint32 | Type::Sfixed32 => "integer",
+            Type::Int64 | Type::Sint64 | Type::Sfixed64 | Type::Uint32 | Type::Fixed32 => "bigint",
+            // Each value is an integer if it fits, and otherwise a decimal.
+            Type::Uint64 | Type::Fixed64 | Type::Group => JSON,
+            Type::Float | Type::Double => "double precision",
+            Type::String | Type::Bytes | Type::Enum => "text",
+            Type::Message => match &self.messages[field.target] {
+                message if message.name == "google.protobuf.Timestamp" => INSTANT,
+                message if message.name == "confluent.type.Decimal" => "numeric",
+                message => wrapped_field(message)
+                    .filter(|inner| inner.kind != Type::Message)
+                    .map_or(JSON, |inner| self.sql_type(inner)),
+            },
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! Gives functions their typed form, and binds the forms that only typed plans have.
+
+use sprawl_core::streams::expression::{Arithmetic, Function, Operation, Operator, RegexFunction};
+use sprawl_core::streams::plan::Column;
+use sprawl_core::streams::{DataType as T, Expr, Value};
+use sqlparser::ast::{self, BinaryOperator, CastKind, CharacterLength, Expr as Ast, UnaryOperator};
+
+use super::coercion::{CAST_HINT, cast, is_quoted, narrowed, rewrite, scalar};
+use super::literal::{self, evaluate};
+use super::{Binder, Slot};
+use crate::error::{Result, error, refuse};
+
+const FUNCTIONS_HINT: &str = "see docs/reference/sql-functions.md";
+
+impl Binder<'_> {
+    /// Binds the syntax that an untyped plan lacks or reads otherwise; `None` for any other.
+    pub(super) fn typed_form(&mut self, expr: &Ast) -> Result<Option<Expr>> {
+        use BinaryOperator::{PGRegexIMatch, PGRegexMatch, PGRegexNotIMatch, PGRegexNotMatch};
+        Ok(Some(match expr {
+            Ast::Value(value) => Expr::Literal(literal::exact_value(&value.value, self.at)?),
+            Ast::Interval(interval) => Expr::Literal(literal::typed_interval(interval, self.at)?),
+            Ast::TypedString(typed) => {
+                let value = Expr::Literal(literal::exact_value(&typed.value.value, self.at)?);
+                self.cast_to(value, &typed.data_type, &CastKind::Cast)?
+            }
+            Ast::Cast { kind, expr, data_type, format: None } => {
+                let value = self.expression(expr)?;
+                self.cast_to(value, data_type, kind)?
+            }
+            Ast::UnaryOp { op: UnaryOperator::Minus, expr } => {
+                let value = scalar(self.expression(expr)?);
+                let own = self.type_of(&value);
+                narrowed(Expr::Typed(Operation::Negate, vec![value]), Some(own))
+            }
+            Ast::AtTimeZone { timestamp, time_zone } => {
+                let all = self.all([&**timestamp, time_zone])?;
+                self.checked(Operation::AtTimeZone, all)?
+            }
+            Ast::BinaryOp {
+                left,
+                op: op @ (PGRegexMatch | PGRegexIMatch | PGRegexNotMatch | PGRegexNotIMatch),
+                right,
+            } => {
+                let mut all = self.all([&**left, right])?;
+                let ignores_case = matches!(op, PGRegexIMatch | PGRegexNotIMatch);
+                all.extend(ignores_case.then(|| Expr::Literal(Value::Text("i".to_owned()))));
+                let test = self.checked(Operation::Regex(RegexFunction::Like), all)?;
+                let is_negated = matches!(op, PGRegexNotMatch | PGRegexNotIMatch);
+                if is_negated { Expr::Operator(Operator::Not, vec![test]) } else { test }
+            }
+            _ => return Ok(None),
+        }))
+    }
+
+    pub(super) fn typed_function(&self, function: Function, mut all: Vec<Expr>) -> Result<Expr> {
+        use Function as F;
+        let keeps_padding = matches!(
+            function,
+            F::Like | F::ILike | F::Concat | F::ConcatWith | F::OctetLength | F::TrimEnd
+        );
+        for one in all.iter_mut().filter(|one| !keeps_padding || self.type_of(one) != T::Char) {
+            rewrite(one, |one| self.operand(one));
+        }
+        let operation = Operation::Function(function);
+        match function {
+            F::Mod => return self.typed_arithmetic(Arithmetic::Remainder, all),
+            F::Member | F::MemberText => return self.typed_member(function, all),
+            F::NullIf | F::Greatest | F::Least => {
+                let mut compared: Vec<_> = all.iter_mut().collect();
+                let is_text = self.comparable(&mut compared, function == F::NullIf)?;
+                if function != F::NullIf || !self.type_of(compared[0]).is_time() {
+                    self.unify(&mut compared);
+                }
+                if is_text {
+                    return Ok(Expr::Function(function, all));
+                }
+            }
+            F::Substring if all.len() == 2 && is_quoted(&all[1]) => {
+                return self.checked(Operation::Regex(RegexFunction::FirstGroup), all);
+            }
+            F::Abs
+            | F::Sign
+            | F::Round
+            | F::Ceil
+            | F::Floor
+            | F::Trunc
+            | F::Power
+            | F::Sqrt
+            | F::Exp
+            | F::Ln
+            | F::Log10
+            | F::Log2
+            | F::Extract(_) => all.iter_mut().for_each(|one| rewrite(one, scalar)),
+            F::FormatTimestamp => all[0] = self.to_time(all[0].clone())?,
+            F::DateTrunc(_) => return self.checked(operation, all),
+            F::Append if all.iter().any(|one| is_array(self.type_of(one))) => {
+                return refuse(self.at, "arrays cannot be concatenated", CAST_HINT);
+            }
+            F::Length | F::OctetLength | F::Substring if self.type_of(&all[0]) == T::Other => {
+                return refuse(self.at, format!("{} needs text", function.name()), CAST_HINT);
+            }
+            F::Substring | F::Left | F::Right => {
+                all[1..].iter_mut().for_each(|one| rewrite(one, scalar))
+            }
+            F::PadStart | F::PadEnd => rewrite(&mut all[1], scalar),
+            F::SplitPart => rewrite(&mut all[2], scalar),
+            F::JsonArrayLength => rewrite(&mut all[0], |array| self.to_array(array)),
+            F::TypeOf | F::JsonArray | F::JsonObject | F::TrimEnd => {
+                return Ok(Expr::Function(function, all));
+            }
+            _ => {}
+        }
+        let own = (function == F::Abs).then(|| self.type_of(&all[0]));
+        Ok(narrowed(Expr::Typed(operation, all), own))
+    }
+
+    /// Converts an SQL array to a JSON array, and leaves any other value as it is.
+    pub(crate) fn to_array(&self, expr: Expr) -> Expr {
+        match self.type_of(&expr) {
+            own if is_array(own) => Expr::Typed(Operation::ToArray(own), vec![expr]),
+            _ => expr,
+        }
+    }
+
+    /// Builds an operation on a text or a time. It is tried once, so that a constant pattern or
+    /// zone that would fail every row is refused.
+    pub(super) fn checked(&self, operation: Operation, mut all: Vec<Expr>) -> Result<Expr> {
+        let is_regex = matches!(operation, Operation::Regex(_));
+        if !is_regex {
+            rewrite(&mut all[0], |time| self.operand(scalar(time)));
+        }
+        if all[1..].iter().all(|one| matches!(one, Expr::Literal(_))) {
+            let sample = if is_regex { Value::Text(String::new()) } else { Value::Int(0) };
+            let trial = Expr::Typed(operation, [&[Expr::Literal(sample)], &all[1..]].concat());
+            evaluate(&trial).map_err(|reason| error(self.at, reason, FUNCTIONS_HINT))?;
+        }
+        Ok(Expr::Typed(operation, all))
+    }
+
+    /// Binds `TO_TIMESTAMP(seconds)`.
+    pub(super) fn time_of_seconds(&self, mut all: Vec<Expr>) -> Result<Expr> {
+        all.push(cast(Expr::Literal(Value::Int(1000)), T::BigInt));
+        Ok(cast(self.typed_arithmetic(Arithmetic::Multiply, all)?, T::TimestampTz))
+    }
+
+    fn typed_member(&self, function: Function, mut all: Vec<Expr>) -> Result<Expr> {
+        match self.type_of(&all[0]) {
+            T::Any | T::Json => {}
+            own if is_array(own) && all.len() == 2 => {
+                rewrite(&mut all[0], |array| self.to_array(array));
+                return Ok(Expr::Typed(Operation::Element, all));
+            }
+            _ if matches!(self.slot(&all[0]), Some(Slot::Input(_, Column::DecodedKey))) => {
+                rewrite(&mut all[0], |key| cast(key, T::Json));
+            }
+            own => {
+                return refuse(self.at, format!("{own} has no members"), "cast it to JSON first");
+            }
+        }
+        Ok(Expr::Typed(Operation::Function(function), all))
+    }
+
+    fn cast_to(&self, value: Expr, written: &ast::DataType, kind: &CastKind) -> Result<Expr> {
+        use ast::DataType::{CharacterVarying, Timestamp, Varchar};
+        let target = literal::data_type(written, self.at)?;
+        if target == T::Text && self.slot(&value).is_none() && is_array(self.type_of(&value)) {
+            return refuse(self.at, "this array cannot be cast to TEXT", "cast it to JSON first");
+        }
+        let value = if target == T::Json { self.to_array(value) } else { value };
+        let result = match kind {
+            CastKind::Cast | CastKind::DoubleColon => self.typed_cast(value, target)?,
+            _ => Expr::Typed(Operation::TryCast(target), vec![self.operand(value)]),
+        };
+        let number = |number: u64| Expr::Literal(Value::Int(number.try_into().unwrap_or(i64::MAX)));
+        Ok(match written {
+            Varchar(Some(CharacterLength::IntegerLength { length, .. }))
+            | CharacterVarying(Some(CharacterLength::IntegerLength { length, .. })) => {
+                Expr::Function(Function::Left, vec![result, number(*length)])
+            }
+            Timestamp(Some(digits @ ..6), _) => {
+                let places = Expr::Literal(Value::Int(*digits as i64 - 3));
+                cast(
+                    Expr::Typed(Operation::Function(Function::Round), vec![result, places]),
+                    target,
+                )
+            }
+            _ => result,
+        })
+    }
+}
+
+fn is_array(own: T) -> bool {
+    matches!(own, T::NumberArray | T::TextArray)
+}

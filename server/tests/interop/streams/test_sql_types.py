@@ -1,0 +1,151 @@
+"""The edge cases of types, operators and functions, compared with PostgreSQL as text."""
+
+import json
+
+import pytest
+from connector_calls import connector_flags, create, table_config
+from nodes import Node, wait_for
+from postgres_server import Postgres
+from sql_jobs import messages, publish, run, settle
+from test_sql_differential import DATABASE
+
+TABLE = r"""
+CREATE TYPE mood AS ENUM ('sad', 'glad');
+CREATE TABLE t (id int PRIMARY KEY, big bigint, price numeric(10,2), r real, f float8, nan float8,
+    s text, code char(4), ok bool, day date, ts timestamptz, wall timestamp, never timestamptz,
+    span interval, clock time, u uuid, attrs jsonb, tags text[], ns int[], m mood);
+INSERT INTO t VALUES (2, 9007199254740993, 19.90, 0.1, 2.5, 'NaN', 'Grüße 12_a', 'ab', true,
+    '2026-01-31', '2026-10-25 00:30:10.123456Z', '2026-03-29 02:30', 'infinity',
+    '1 year -2 days 03:04:05.5', '10:00', 'a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11',
+    '{"vip": true, "n": 1.10, "o": {"a": [1, 2]}}', '{a,"b,\"c",NULL}', '{3,4}', 'glad');
+CREATE FUNCTION attempt(expression text) RETURNS text LANGUAGE plpgsql SET timezone = 'UTC'
+SET datestyle = 'ISO' SET intervalstyle = 'postgres' SET extra_float_digits = 1 AS $$
+DECLARE found text;
+BEGIN
+    EXECUTE format('SELECT CAST((%s) AS text) FROM t', expression) INTO found;
+    RETURN found;
+EXCEPTION WHEN OTHERS THEN RETURN 'error';
+END $$"""
+
+# These need no column types.
+UNTYPED = r"""
+price * 100; price * 1.0; price - price; price / 3; 1 / price; price % 0.7; -price; big / 7.0
+0.1 + 0.2; 0 / price; 0.00001 / 30000; 100000000 / 0.3; id / 0; price % 0; big * big; 1e3
+price::bigint; (-0.5)::int; big::int; price::numeric(3,1); price::numeric(2,1); '1.5'::int
+round(price, 5); round(price, -1); round(0.04, -3); ceil(-0.5); floor(-0.001); trunc(price, 1)
+sqrt(price); sqrt(0.0002); sqrt(-price); power(price, 3); power(price, -2); power(id, 10); ln(0)
+id = '2'; '2' = ID; T.id IN ('1', '2'); id = 'x'; s = 5; ok = 1; ok = 'yes'; id + '3'
+nullif(id, '2'); CASE id WHEN '2' THEN 1 END; greatest(price, 3); sum(price); avg(price); avg(id)
+ts < '2026-10-25 12:00:00'; ts = '2026-10-25 02:30:10.123456+02'; day - DATE '2026-01-01'
+ts > '2026-10-25 01:00 Europe/Berlin'; ts - TIMESTAMP '2026-11-01'; day + INTERVAL '1 month'
+ts AT TIME ZONE 'Asia/Kolkata'; ts AT TIME ZONE 'Mars/Base'; ts AT TIME ZONE INTERVAL '-02:00'
+date_trunc('day', ts, 'Europe/Berlin'); date_trunc('hour', ts, 'Europe/Berlin'); ts::date
+date_trunc('week', ts); extract(second FROM ts); extract(milliseconds FROM ts); date(ts)
+extract(epoch FROM ts); extract(isoyear FROM DATE '2027-01-01'); ts::timestamptz(3)
+to_timestamp(price); TIMESTAMP '2026-10-25 02:30' AT TIME ZONE 'Europe/Berlin'; DATE '2026-02-30'
+INTERVAL '1.5 months'; INTERVAL 'P1Y2M3DT4H5M'; INTERVAL '1 day ago'; INTERVAL '36 hours' / 7
+INTERVAL '1 day' = INTERVAL '24 hours'; DATE '9999-12-31' - 1; TIMESTAMP '1969-12-31 23:59:59.5'
+TIMESTAMP '2026-01-01 01:30+02'; to_char(ts, 'YYYY-MM-DD HH24:MI:SS.MS'); date_part('dow', day) / 7
+upper(s); substr(s, -1, 4); substr(s, 2, -1); s::varchar(3); concat(ok, price); s || ok
+s LIKE '%\_a'; s LIKE '%\_a' ESCAPE ''; attrs ->> 'vip' = 'true'; attrs ->> 'n'; attrs ->> 'o'
+attrs -> 'o' = '{"a":[1,2.0]}'; attrs ->> 'n' < '02'; s ~ '^\w+ \d{2}'; s ~* 'GRÜ'; s !~ '[]x[]'
+s ~ '('; s ~ '\m12'; 'a{' ~ 'a{'; regexp_like(s, '^[[:alpha:]]+\y', 'i'); substring(s FROM '(\d)_')
+regexp_substr('abcd', 'a|ab|abc'); regexp_substr('<a><b>', '<.+?>'); regexp_substr(s, 'x')
+regexp_replace(s, '(\d)(\d)', '\2\1\&\\'); regexp_replace(s, 'ü*', '-', 'g')
+regexp_replace('aab', '^a', '', 'g'); (regexp_match(s, '(\w+) (x)?(\d+)'))[3]
+(regexp_split_to_array(s, '\s*'))[6]; cardinality(regexp_split_to_array(',a,', ','))
+"""
+TYPED = r"""
+id * 2147483647; sum(big) / 2; sum(id) / 3; coalesce(id, price) / 3; r = 0.1; r = '0.1'; r + r
+r * 2; r::numeric; f::int; round(f); f * 1e15; f / 1e5; f * 2; (f / 3)::numeric; nan; nan > f
+code = 'ab'; code || '|'; length(code); code LIKE 'ab'; day + 1; day < ts; day - '2026-01-01'
+date_trunc('month', day); extract(hour FROM day); wall; wall AT TIME ZONE 'Europe/Berlin'; max(ts)
+ts + '1 day'; never; never > ts; span; -span; span * 1.7; ts - span; extract(epoch FROM span)
+avg(span); span > '11 months'; clock = '10:00'; ts::time; m = 'glad'; missing; "ID"; day = 5
+u = 'A0EEBC999C0B4EF8BB6D6BB9BD380A11'; tags[2]; tags[3]; ns[1] + ns[2]; ns[0]; cardinality(tags)
+"""
+
+
+def split(text):
+    return text.strip().replace("\n", "; ").split("; ")
+
+
+def answer(node, topic, expression):
+    sql = f"SELECT CAST(({expression}) AS text) AS v FROM {topic} t"
+    status, text = node.request("POST", "/sql", {"sql": sql})
+    body = json.loads(text)
+    assert status in (200, 422), body
+    return "error" if status != 200 or body["skipped"] else body["rows"][0]["v"]
+
+
+def test_expressions_equal_postgresql(tmp_path):
+    with Postgres() as pg, Node(tmp_path, connector_flags(tmp_path, [pg.address])) as node:
+        pg.run(DATABASE, user="postgres", database="postgres")
+        pg.run(TABLE)
+        create(node, "in", "postgres_source", "typed", table_config(pg, "t"))
+        [row] = wait_for("the row", lambda: messages(node, "typed"))
+        publish(node, "untyped", [row["payload"]])
+        wrong = []
+        for topic, cases in (("typed", split(UNTYPED) + split(TYPED)), ("untyped", split(UNTYPED))):
+            listed = ", ".join(f"$case${case}$case$" for case in cases)
+            expected = pg.rows(f"SELECT e, attempt(e) AS v FROM unnest(ARRAY[{listed}]) e")
+            found = [(one["e"], one["v"], answer(node, topic, one["e"])) for one in expected]
+            wrong += [f"{topic}: {one}" for one in found if one[1] != one[2]]
+        assert not wrong, "\n".join(wrong)
+        for unsupported in ("m > 'sad'", r"s ~ '(a)\1'", "lpad('', 999999) ~ ' {200}x'"):
+            assert answer(node, "typed", unsupported) == "error"
+        run(node, "CREATE TABLE total AS SELECT SUM(price) FROM typed")
+        pg.run("ALTER TABLE t RENAME price TO cost; UPDATE t SET cost = 1")
+        wait_for("advice", lambda: 'no column "price"' in str(node.get("/jobs/total")["advice"]))
+
+
+def test_declared_types_pass_through_jobs(node, name):
+    times = ["2026-01-01T10:00:00.000001Z", "2026-01-01T11:00:00.000001+01:00", "soon"]
+    publish(node, name, [{"at": at, "price": price} for price, at in enumerate(times, 1)])
+    source = f"{name} (at TIMESTAMPTZ, price DECIMAL(10,2))"
+    run(node, f"CREATE STREAM {name}_all AS SELECT * FROM {source}")
+    select = f"SELECT at, SUM(PRICE) AS total FROM {name}_all GROUP BY at"
+    run(node, f"CREATE TABLE {name}_sum AS {select}")
+    settle(node, f"{name}_all")
+    assert settle(node, f"{name}_sum")["rows_failed"] == 1
+    rows = node.get(f"/tables/{name}_sum/rows?key={times[0]}")["rows"]
+    assert rows == [{"at": times[0], "total": 3}]
+    select = f"SELECT total::text AS text FROM {name}_sum WHERE at = '{times[1]}'"
+    assert run(node, select)["rows"] == [{"text": "3.00"}]
+    status, refusal = node.request("POST", "/sql", {"sql": f"SELECT prize FROM {name}_all"})
+    assert (status, json.loads(refusal)["hint"]) == (422, 'did you mean "price"?')
+
+
+@pytest.mark.parametrize(
+    ("condition", "pairs"),
+    [
+        ("b.at > a.at AND b.at <= a.at + INTERVAL '1 second'", 1),
+        ("b.day BETWEEN a.day + 1 AND a.day + 2", 3),
+        ("b.day - a.day BETWEEN 2 AND 5", 1),
+    ],
+)
+def test_join_bounds_count_microseconds_and_days(node, name, condition, pairs):
+    times = enumerate([0.001, 0.002, 1000.003], 1)
+    publish(node, name, [{"k": 1, "at": at, "day": f"2026-01-0{day}"} for day, at in times])
+    columns = "(k INT, at TIMESTAMPTZ, day DATE)"
+    sides = f"{name} a {columns} JOIN {name} b {columns}"
+    found = run(node, f"SELECT COUNT(*) AS n FROM {sides} ON a.k = b.k AND {condition}")
+    assert (found["rows"], found["skipped"]) == ([{"n": pairs}], 0)
+
+
+def test_null_and_its_text_have_different_message_keys(node, name):
+    publish(node, name, [{"k": key} for key in (None, "null", '"null"')])
+    run(node, f"CREATE TABLE {name}_n AS SELECT k, COUNT(*) FROM {name} GROUP BY k")
+    settle(node, f"{name}_n")
+    assert {one["key"] for one in messages(node, f"{name}_n")} == {"null", '"null"', '""null""'}
+
+
+def test_members_and_times_count_as_numbers_where_postgresql_has_no_operator(node, name):
+    publish(node, name, [{"a": {"n": 2, "vip": True}, "ts": 5000}])
+    conditions = """
+a ->> 'n' > 1; a ->> 'vip' = TRUE; SUM(a ->> 'n') = 2; LEFT('abc', a ->> 'n') = 'ab'
+SUM(CASE WHEN a ->> 'vip' THEN a ->> 'n' END) = 2; COALESCE(a ->> 'n', 0) * 2 = 4
+_timestamp / 1000 * 1000 + _timestamp % 1000 = _timestamp; _timestamp - ts > 1000
+FORMAT_TIMESTAMP(_timestamp - ts) LIKE '2%'; ts + INTERVAL '1' SECOND = 6000; ts < '1971-01-01'
+"""
+    assert [one for one in split(conditions) if answer(node, name, one) != "true"] == []
