@@ -24,6 +24,7 @@ mod input;
 #[cfg(not(madsim))]
 mod json;
 mod limits;
+mod metadata;
 mod normalize;
 mod output;
 #[cfg(not(madsim))]
@@ -38,5 +39,6 @@ pub mod wire;
 pub use columns::{Column, Columns};
 pub use error::{SchemaError, Violation};
 pub use limits::{MESSAGE_DEPTH_MAX, REFERENCES_MAX, SCHEMA_BYTES_MAX};
+pub use metadata::Metadata;
 pub use reference::Reference;
 pub use schema::{Format, Schema, can_read};

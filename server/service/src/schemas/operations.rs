@@ -1,9 +1,10 @@
 //! The operations of the registry that clients can request.
 
+use sprawl_schemas::Metadata;
+
 use super::cache::SchemaCache;
 use super::error::RegistryError;
 use super::guid::Guid;
-use super::metadata::Metadata;
 use super::registration::{self, Candidate, NewSchema};
 use super::runner::Lane;
 use super::store::{Registry, SchemaReference, SchemaType};

@@ -5,11 +5,10 @@ use std::collections::BTreeSet;
 use sprawl_core::ids::IdHash;
 use sprawl_core::level::KAFKA_4_LEVEL;
 use sprawl_core::wire;
-use sprawl_schemas::{REFERENCES_MAX, Schema, can_read};
+use sprawl_schemas::{Metadata, REFERENCES_MAX, Schema, can_read};
 
 use super::cache::{self, SchemaCache};
 use super::error::RegistryError;
-use super::metadata::Metadata;
 use super::store::{Edit, Registry, SchemaReference, SchemaType, StoredSchema};
 use super::subject::{
     Mode, NAME_BYTES_MAX, NUMBER_MAX, Subject, SubjectName, Version, VersionSelector,

@@ -18,9 +18,9 @@ use sprawl_core::cluster::metadata::{SettingKey, SettingScope, SettingUpdate, Se
 use sprawl_core::fair_share::FairShare;
 use sprawl_core::ids::IdHash;
 use sprawl_core::wire;
+use sprawl_schemas::Metadata;
 
 use super::error::RegistryError;
-use super::metadata::Metadata;
 use super::subject::{Policy, Subject, SubjectName};
 use crate::ServiceError;
 

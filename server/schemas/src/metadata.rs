@@ -24,7 +24,7 @@ pub struct Metadata {
 
 impl Metadata {
     /// Returns what is stored before a schema's text, where mirrors and backups copy it too.
-    pub(super) fn to_prefix(&self) -> String {
+    pub fn to_prefix(&self) -> String {
         let given = Self {
             tags: self.tags.clone().filter(|one| !one.is_empty()),
             properties: self.properties.clone().filter(|one| !one.is_empty()),
@@ -38,7 +38,11 @@ impl Metadata {
     }
 
     /// Splits a stored text into its metadata and its schema.
-    pub(super) fn split(stored: &str) -> serde_json::Result<(Option<Self>, &str)> {
+    ///
+    /// # Errors
+    ///
+    /// The metadata is corrupt.
+    pub fn split(stored: &str) -> serde_json::Result<(Option<Self>, &str)> {
         match stored.strip_prefix(DELIMITER).and_then(|rest| rest.split_once(DELIMITER)) {
             Some((json, text)) => Ok((Some(serde_json::from_str(json)?), text)),
             None => Ok((None, stored)),
