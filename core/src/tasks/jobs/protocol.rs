@@ -89,7 +89,9 @@ pub struct JobReport {
 pub(super) struct Lane {
     /// The newest result, from which a reader computes its own event time.
     pub(super) sample: Option<Sample>,
-    /// The time since then, unless the lane is behind or its job has stopped.
+    /// The result that the newest input row would have without WHERE.
+    pub(super) unfiltered: Option<Sample>,
+    /// The time since the newest result, unless the lane is behind or its job has stopped.
     pub(super) quiet_for: Option<Duration>,
 }
 
@@ -154,6 +156,11 @@ impl JobReport {
         self.lanes.extend(other.lanes);
         self.widen(other.open);
         self
+    }
+
+    /// Whether time can pass in rows that have no result.
+    pub(super) fn is_filtered(&self) -> bool {
+        self.lanes.iter().any(|lane| lane.unfiltered.is_some())
     }
 
     /// Includes further open windows.

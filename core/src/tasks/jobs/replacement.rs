@@ -101,6 +101,8 @@ impl Job {
             rows::write(rows::STAGE, &Stage::Clearing(replay)),
             rows::deletion(&Section::Failure.key(&[])),
         ];
+        let samples = ctx.scan(rows::SAMPLE).chain(ctx.scan(rows::UNFILTERED));
+        writes.extend(samples.map(|(key, _)| rows::deletion(key)));
         if starts_again || self.pipeline.is_timed() {
             writes.push(rows::deletion(&Section::Progress.key(&[])));
         }

@@ -11,7 +11,8 @@ use super::job::Job;
 use super::protocol::{JobReply, JobReport, Lane, Sample};
 use super::rows::{self, Write};
 use crate::error::Refused;
-use crate::streams::{Environment, ResultRow, SessionScan};
+use crate::level::CHAINS_LEVEL;
+use crate::streams::{Environment, InputMessage, ResultRow, SessionScan};
 use crate::tasks::runtime::{CallId, OutboxMark, TaskContext, TopicPartition};
 use crate::time::{Time, WallTime};
 use crate::wire;
@@ -70,16 +71,17 @@ impl Reports {
         row: &ResultRow,
         ctx: &TaskContext<'_>,
     ) -> Option<Write> {
-        let key = sample_key(lane);
+        let key = sample_key(rows::SAMPLE, lane);
         self.results_at.insert(key.clone(), ctx.now.since_start);
         Some(rows::write(&key, &sample_of(row, ctx.now.wall)?))
     }
 
     fn lane(&self, input: Option<&TopicPartition>, is_quiet: bool, ctx: &TaskContext<'_>) -> Lane {
-        let key = sample_key(input);
+        let key = sample_key(rows::SAMPLE, input);
         let since = self.results_at.get(&key).copied().unwrap_or(self.loaded_at);
         let quiet_for = is_quiet.then(|| ctx.now.since_start.since(since));
-        Lane { sample: rows::read(&key, ctx), quiet_for }
+        let unfiltered = rows::read(&sample_key(rows::UNFILTERED, input), ctx);
+        Lane { sample: rows::read(&key, ctx), unfiltered, quiet_for }
     }
 }
 
@@ -98,6 +100,28 @@ impl Job {
                 None => self.reports.calls.push(call),
             }
         }
+    }
+
+    /// Returns the writes that store the last row that a step took from each lane, so that the rows
+    /// which WHERE drops also move the time of readers.
+    pub(super) fn unfiltered_samples(
+        &self,
+        taken: &BTreeMap<TopicPartition, usize>,
+        env: &Environment<'_>,
+        ctx: &TaskContext<'_>,
+    ) -> Vec<Write> {
+        let is_filter = self.definition.plan.filter.is_some() && self.pipeline.keeps_row_order();
+        let lanes = self.inputs.streams().filter(|_| is_filter && ctx.view.level >= CHAINS_LEVEL);
+        let writes = lanes.filter_map(|name| {
+            let record = ctx.input(name)?.page.get(taken.get(name)?.checked_sub(1)?)?;
+            let sample = self.preview(&InputMessage::of(&name.topic, name.number, record)?, env)?;
+            Some(rows::write(&sample_key(rows::UNFILTERED, Some(name)), &sample))
+        });
+        writes.collect()
+    }
+
+    fn preview(&self, input: &InputMessage, env: &Environment<'_>) -> Option<Sample> {
+        sample_of(&self.pipeline.preview(input, env)?, input.stored)
     }
 
     fn report(&mut self, at: Time, env: &Environment<'_>, ctx: &TaskContext<'_>) -> JobReport {
@@ -126,15 +150,16 @@ impl Job {
             }
             report.floors = self.pipeline.pass_floors(&passed.floors);
             report.widen(passed.open);
-            report.lanes.extend(passed.lanes.into_iter().map(|lane| {
-                let Some(sample) = &lane.sample else { return lane };
-                let row = self.pipeline.preview(&sample.to_input(topic), env);
-                Lane { sample: row.and_then(|row| sample_of(&row, sample.stored)), ..lane }
+            let pass = |sample: Sample| self.preview(&sample.to_input(topic), env);
+            report.lanes.extend(passed.lanes.into_iter().map(|lane| Lane {
+                sample: lane.sample.and_then(pass),
+                unfiltered: lane.unfiltered.and_then(pass),
+                quiet_for: lane.quiet_for,
             }));
         }
         if wire::length(&report.lanes) > PASSED_BYTES_MAX {
             let quiet_for = report.lanes.iter().map(|lane| lane.quiet_for).min().flatten();
-            report.lanes = vec![Lane { sample: None, quiet_for }];
+            report.lanes = vec![Lane { quiet_for, ..Lane::default() }];
         }
         if self.pipeline.keeps_row_order() {
             let is_quiet = |name| is_quiet && ctx.is_input_caught_up(name);
@@ -147,9 +172,9 @@ impl Job {
     }
 }
 
-fn sample_key(lane: Option<&TopicPartition>) -> Bytes {
+fn sample_key(prefix: &[u8], lane: Option<&TopicPartition>) -> Bytes {
     let name = wire::encode(&lane.map(|input| (&input.topic, input.number)));
-    [rows::SAMPLE, &name].concat().into()
+    [prefix, &name].concat().into()
 }
 
 fn sample_of(row: &ResultRow, stored: WallTime) -> Option<Sample> {

@@ -19,6 +19,8 @@ pub(super) const LEFTOVER: &[u8] = b"L";
 pub(super) const ROUTES: &[u8] = b"O";
 /// The newest result of a lane, by the lane's input.
 pub(super) const SAMPLE: &[u8] = b"S";
+/// The same for the lane's newest input row, as if WHERE had kept it.
+pub(super) const UNFILTERED: &[u8] = b"U";
 
 /// The starts of the keys of paged rows.
 pub(super) const PAGED: [&[u8]; Section::PAGED.len() + 1] = {

@@ -226,6 +226,7 @@ impl Job {
     /// Writes everything that the step did, or nothing if that exceeds the limits of a step.
     fn commit(&mut self, work: Work, env: &Environment<'_>, ctx: &mut TaskContext<'_>) -> bool {
         let mut rows = self.samples(&work, ctx);
+        rows.extend(self.unfiltered_samples(&work.taken, env, ctx));
         let failure_key = Section::Failure.key(&[]);
         let is_skipping = stored_failure(ctx).is_some_and(|one| one.cause != Cause::Limit);
         if let Some((message, cause)) = work.failure {

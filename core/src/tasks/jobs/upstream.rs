@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::definition::{JOB_PREFIX, JobDefinition};
 use super::exchange::{Exchange, end_in, report_in};
-use super::protocol::{JobReport, JobRequest, Lane};
+use super::protocol::{JobReport, JobRequest, Lane, Sample};
 use crate::cluster::metadata::View;
 use crate::ids::{Offset, PartitionId, TopicName};
 use crate::key_order::end_request;
@@ -140,7 +140,9 @@ impl Upstream {
         // The upstream's time may advance without a result.
         let may_close = || {
             let floor = |known: &Survey| pipeline.floor_among(&self.topic, &known.report.floors);
-            self.known.as_ref().is_none_or(|known| floor(known).is_some())
+            self.known
+                .as_ref()
+                .is_none_or(|known| floor(known).is_some() || known.report.is_filtered())
                 && pipeline.has_open_windows(ctx)
         };
         if self.running.is_none()
@@ -251,13 +253,21 @@ impl Upstream {
             let is_idle = report.open.is_none() && active.next().is_none();
             return if is_idle { floor.max(*watermark) } else { floor };
         }
-        let of_lane = |lane: &Lane| {
-            let sample = lane.sample.as_ref().map(|sample| sample.to_input(topic));
-            sample.and_then(|input| pipeline.watermark_after(&input, env)).unwrap_or(i64::MIN)
+        let time_of = |lane: &Lane| {
+            let time = |sample: &Option<Sample>, is_excluded: bool| {
+                pipeline.time_of(&sample.as_ref()?.to_input(topic), is_excluded, env)
+            };
+            time(&lane.sample, false).max(time(&lane.unfiltered, true))
         };
+        let slowest = active.map(time_of).min();
+        let reached = slowest.unwrap_or_else(|| report.lanes.iter().filter_map(time_of).max());
+        if let Some(time) = reached.filter(|_| report.is_filtered() && report.open.is_none()) {
+            pipeline.advance_topic(topic, time);
+        }
+        let slowest = slowest.map(|time| time.map_or(i64::MIN, |time| time - pipeline.grace()));
         // Times beyond those that the upstream has seen come from another clock than its windows.
         let open = report.open.filter(|(_, newest)| pipeline.newest_in(topic) <= Some(*newest));
-        active.map(of_lane).chain(open.map(|(earliest, _)| earliest)).fold(*watermark, i64::min)
+        slowest.into_iter().chain(open.map(|(earliest, _)| earliest)).fold(*watermark, i64::min)
     }
 }
 

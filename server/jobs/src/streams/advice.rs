@@ -1,4 +1,4 @@
-//! The advice to replace a job whose plan is from before feature level 9.
+//! The advice for a job whose results may be wrong although it runs.
 
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::TopicName;
@@ -6,10 +6,14 @@ use sprawl_core::level::CHAINS_LEVEL;
 use sprawl_core::streams::Selected;
 use sprawl_core::tasks::connectors::SourceTable;
 use sprawl_core::tasks::jobs::JobDefinition;
+use sprawl_server_service::cluster::node::StatsByPartition;
 
 /// Says whether planning a job's statement again would correct its results.
 pub(super) fn advice(view: &View, job: &JobDefinition) -> Option<String> {
     let plan = &job.plan;
+    if let Some(missing) = super::columns::missing_column(view, plan) {
+        return Some(missing);
+    }
     if plan.is_revised() || view.level < CHAINS_LEVEL {
         return None;
     }
@@ -28,6 +32,25 @@ pub(super) fn advice(view: &View, job: &JobDefinition) -> Option<String> {
     Some(format!(
         "the job was planned by an older version and {fault}; to correct that, run its statement \
          again with CREATE OR REPLACE"
+    ))
+}
+
+/// Warns of an input that a source writes, and whose oldest messages were removed.
+pub(super) fn lost_snapshot(
+    view: &View,
+    stats: &StatsByPartition,
+    job: &JobDefinition,
+) -> Option<String> {
+    let is_trimmed = |topic: &TopicName| {
+        let mut ranges = view.topics.get(topic).into_iter().flat_map(|found| &found.partitions);
+        ranges.any(|range| stats.get(&range.partition).is_some_and(|one| one.start.0 > 0))
+    };
+    let mut topics = job.sources().into_iter();
+    let topic =
+        topics.find(|topic| is_trimmed(topic) && SourceTable::find(view, topic).is_some())?;
+    Some(format!(
+        "topic '{topic}' has lost its oldest messages, so a job that is created or replaced after \
+         that may lack rows; create the source again with a new topic, which keeps its snapshot"
     ))
 }
 

@@ -46,6 +46,9 @@ impl Jobs {
         if !exists {
             job.revision.schema = self.schema_of_results(caller, &job).await?;
         }
+        // Only jobs record a topic's columns, so these are the rows of a dropped one (rule F5a).
+        let has_old_rows = RowType::of_topic(basis, &job.definition.output).is_some();
+        job.revision.number = u64::from(job.definition.is_table && has_old_rows);
         let outputs = vec![job.definition.output.clone(), job.definition.errors.clone()];
         let granted = self.service.permissions(caller)?;
         let mut is_over_share = false;

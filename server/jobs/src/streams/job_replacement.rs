@@ -46,7 +46,8 @@ impl Jobs {
         {
             return Ok((old, false));
         }
-        if !after.is_table {
+        // A table with `start = 'latest'` keeps the input that it has counted.
+        if !after.is_table || !after.starts.is_empty() {
             new.definition = Arc::new(self.with_starts_of(before, after).await?);
         }
         new.revision.number = old.revision.number + 1;
@@ -68,7 +69,7 @@ impl Jobs {
         Ok((job, true))
     }
 
-    /// Returns a stream's new definition, which starts where the old one did in their common
+    /// Returns a job's new definition, which starts where the old one did in their common
     /// sources, or at the first retained message.
     async fn with_starts_of(
         &self,
@@ -112,6 +113,8 @@ fn check_replacement(view: &View, old: &JobEntry, new: &JobEntry) -> Result<(), 
         format!("its topic must stay '{}'", before.output)
     } else if old.parallelism != new.parallelism {
         format!("its parallelism must stay {}", old.parallelism)
+    } else if !before.is_table && before.plan.emits_changes(false) {
+        "a stream over changes could no longer delete the rows that it has written".to_owned()
     } else if old.parallelism > 1 && !after.is_table && (has_state(before) || has_state(after)) {
         "a stream with state and several tasks would repeat or lose results".to_owned()
     } else {

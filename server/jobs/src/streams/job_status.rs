@@ -17,7 +17,7 @@ use sprawl_server_service::owners::ActorStatus;
 use sprawl_server_service::{Caller, ServiceError};
 use tokio::time::Instant;
 
-use super::advice::advice;
+use super::advice::{advice, lost_snapshot};
 use super::job::{JobEntry, no_job};
 use crate::Jobs;
 
@@ -290,7 +290,8 @@ fn summarize(
             None => (JobState::Running, obstacle(view, &job, &tasks)),
         },
     };
-    let advice = advice(view, &job.definition);
+    let all = [advice(view, &job.definition), lost_snapshot(view, stats, &job.definition)];
+    let advice = all.into_iter().flatten().reduce(|first, next| format!("{first}. Also, {next}"));
     let state_limit = job.control.state_limit(&job.definition, view);
     JobInfo { job, state, error, advice, state_limit, ownership, tasks }
 }

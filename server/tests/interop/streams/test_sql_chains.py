@@ -38,6 +38,16 @@ def test_slow_partition_holds_back_windows_behind_two_filters(node, name):
     assert settle(node, name)["rows_late"] == 0
 
 
+def test_row_that_a_filter_drops_closes_the_windows_behind_it(node, name):
+    source = node.create_topic(f"{name}_in")
+    append(node, source, 0, [0, 500])
+    run(node, f"CREATE STREAM {name}_a AS SELECT * FROM {source} WHERE ts < 1000")
+    run(node, f"CREATE STREAM {name} AS {COUNTS.format(f'{name}_a', 'ts')}")
+    settle(node, name)
+    append(node, source, 0, [5000])
+    assert wait_for_results(node, name, 1) == [{"window_start": 0, "n": 2}]
+
+
 def test_window_closes_with_the_windows_that_it_reads(node, name):
     source = node.create_topic(f"{name}_in")
     append(node, source, 0, [0, 1500, 1600, 60_000])
@@ -93,14 +103,15 @@ def test_keys_stay_in_order_while_input_and_output_are_resized(node, name):
 
 def test_state_on_disk_survives_a_restart(tmp_path):
     with Node(tmp_path) as node:
-        publish(node, "events", [{"k": n * 7919 % 6000} for n in range(6000)])
+        publish(node, "events", [{"k": n * 7919 % 2300} for n in range(2300)])
         select = f"SELECT k, COUNT(*) AS n, '{'x' * 8000}' AS filler FROM events GROUP BY k"
         run(node, f"CREATE TABLE large AS {select}")
-        assert settle(node, "large")["state_bytes"] > 40 << 20
+        assert settle(node, "large")["state_limit"] == 4 << 30
+        assert any(tmp_path.rglob("tasks.pages"))
         node.kill()
         node.start()
         node.wait_until_ready()
-        publish(node, "events", [{"k": n} for n in range(0, 6000, 100)])
+        publish(node, "events", [{"k": n} for n in range(0, 2300, 100)])
         settle(node, "large")
         assert run(node, "SELECT SUM(n) AS n FROM large WHERE k < 500")["rows"] == [{"n": 505}]
 
@@ -123,12 +134,26 @@ def test_replaced_stream_continues_and_keeps_its_open_windows(node, name):
     assert status == 409 and "it is a stream" in text
 
 
-@pytest.mark.parametrize("tasks", [1, 3])
-def test_replaced_table_leaves_no_old_key(node, name, tasks):
+def test_replaced_table_keeps_its_start_and_a_stream_over_it_is_not_replaced(node, name):
+    source = node.create_topic(f"{name}_in")
+    heading = f"CREATE OR REPLACE TABLE {name} WITH (start = 'latest')"
+    for value, column in [(100, "a"), (1, "b")]:
+        publish(node, source, [{"v": value}])
+        run(node, f"{heading} AS SELECT SUM(v) AS {column} FROM {source}")
+    wait_for("the total", lambda: run(node, f"SELECT * FROM {name}")["rows"] == [{"b": 1}])
+    sql = f"CREATE OR REPLACE STREAM {name}_s AS SELECT b FROM {name}"
+    run(node, sql)
+    assert node.request("POST", "/sql", {"sql": f"{sql} WHERE b > 1"})[0] == 409
+
+
+@pytest.mark.parametrize(("tasks", "is_dropped"), [(1, False), (3, False), (1, True)])
+def test_replaced_table_leaves_no_old_key(node, name, tasks, is_dropped):
     source = node.create_topic(f"{name}_in")
     publish(node, source, [{"id": n} for n in range(1200)])
     heading = f"CREATE OR REPLACE TABLE {name} WITH (parallelism = {tasks})"
     for keys in (600, 3):
+        if is_dropped:
+            run(node, f"DROP TABLE IF EXISTS {name}")
         run(node, f"{heading} AS SELECT id % {keys} AS k, COUNT(*) AS n FROM {source} GROUP BY 1")
         settle(node, name)
 

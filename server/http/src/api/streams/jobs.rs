@@ -72,9 +72,9 @@ pub(crate) struct Job {
     inputs: Vec<JobInput>,
     /// What a task waits for, such as the job that writes its input; otherwise `null`.
     waiting_for: Option<String>,
-    /// How replacing a job of an older version would correct its results; otherwise `null`.
+    /// Why the results may be wrong, and how to correct them; otherwise `null`.
     advice: Option<String>,
-    /// Number of times that the job was replaced.
+    /// Number of times that the job was replaced. A table counts a dropped one in its topic.
     revision: u64,
     /// The known columns of the results.
     columns: Vec<JobColumn>,
