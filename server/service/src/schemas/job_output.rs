@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Value, json};
+use serde_json::json;
 use sprawl_core::ids::TopicName;
 use sprawl_core::streams::{DataType as T, Field, OutputFormat, RowType};
 use sprawl_schemas::{Column, Format, Schema};
@@ -145,8 +145,8 @@ fn fields(row: &RowType) -> Result<&[Field], Mismatch> {
 fn avro(row: &RowType) -> Result<String, Mismatch> {
     let logical = |base: &str, name: &str| json!({"type": base, "logicalType": name});
     let fields = fields(row)?.iter().map(|Field { name, data_type, .. }| {
-        let own: Value = match data_type {
-            T::Bool => "boolean".into(),
+        let own = match data_type {
+            T::Bool => json!("boolean"),
             T::SmallInt | T::Int => "int".into(),
             T::BigInt => "long".into(),
             T::Real => "float".into(),
