@@ -260,11 +260,12 @@ fn parse_options<T: DeserializeOwned>(json: &str) -> Result<T, ConfigError> {
 }
 
 /// Rewrites the option that caused an error, if it is a number or a boolean written as text, as
-/// templates and the configurations of Kafka Connect have them.
+/// templates and the configurations of Kafka Connect have them, or a whole number with `.0`.
 fn unquote(json: &str, error: &serde_path_to_error::Error<serde_json::Error>) -> Option<String> {
     let is_mistyped = error.inner().to_string().starts_with("invalid type");
     let mut options: Value = serde_json::from_str(json).ok().filter(|_| is_mistyped)?;
     let option = options.get_mut(error.path().to_string())?;
-    *option = serde_json::from_str(option.as_str()?).ok()?;
+    let text = option.to_string();
+    *option = serde_json::from_str(option.as_str().or(text.strip_suffix(".0"))?).ok()?;
     (option.is_number() || option.is_boolean()).then(|| options.to_string())
 }

@@ -29,8 +29,8 @@ pub(super) struct Delayed {
     pub(super) at: Option<Time>,
 }
 
-/// A message that is due, and the sessions whose queues had no room for it. It costs a few bytes for
-/// each of them. This is a stored form.
+/// A message that is due, and the sessions whose queues had no room for it. It costs a few bytes
+/// for each of them. This is a stored form.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Deferred {
     message: LogPosition,

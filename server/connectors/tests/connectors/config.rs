@@ -151,6 +151,8 @@ fn numbers_and_booleans_may_be_written_as_text() {
     ] {
         assert_eq!(parse(kind, option, json!(text)).expect("valid").to_json()[option], stored);
     }
+    let whole = parse(WebhookSink, "concurrency", json!(4.0)).expect("valid");
+    assert_eq!(whole.to_json()["concurrency"], 4);
 }
 
 #[test]

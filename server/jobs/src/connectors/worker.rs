@@ -36,7 +36,7 @@ pub(super) struct Worker {
 
 enum Transfer<'a> {
     Sink(Box<Sink<'a>>),
-    Source(Source<'a>),
+    Source(Box<Source<'a>>),
 }
 
 impl Worker {
@@ -114,7 +114,7 @@ impl Worker {
             return Ok(Transfer::Sink(Box::new(sink)));
         }
         let connector = definition.open(&config, 0, &connectors.service.security().connectors);
-        Ok(Transfer::Source(Source::new(connectors, definition, connector)))
+        Ok(Transfer::Source(Box::new(Source::new(connectors, definition, connector))))
     }
 
     async fn report_failure(

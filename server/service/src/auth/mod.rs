@@ -1,9 +1,6 @@
-//! Verification of credentials, independent of any protocol and of the node.
+//! The parts of authentication that do not depend on the node.
 
-pub mod external;
-pub mod header;
-pub mod password;
-pub mod provider_settings;
-pub mod scram;
 pub(crate) mod throttle;
 pub(crate) mod token;
+
+pub use sprawl_server_auth::{external, header, password, provider_settings, scram};

@@ -191,7 +191,7 @@ impl Binder<'_> {
     /// Binds a cast. A constant that cannot be converted is refused.
     pub(super) fn typed_cast(&self, value: Expr, target: T) -> Result<Expr> {
         let is_constant = is_quoted(&value);
-        let value = if target.is_time() { scalar(without_offset(value, target)) } else { value };
+        let value = if target.is_time() { scalar(value) } else { value };
         // `_timestamp - delay` counts as an interval if the delay is untyped.
         let is_millis = target.is_time() && self.type_of(&value) == T::Interval;
         let value = if is_millis { cast(value, T::Decimal(None)) } else { value };

@@ -7,7 +7,17 @@ import time
 import pytest
 from mqtt_nodes import MqttNode
 from nodes import running_cluster, wait_for
-from wire import DISCONNECT, PUBCOMP, PUBLISH, PUBREC, PUBREL, TAKEN_OVER, Will, frame, numbered
+from wire import (
+    DISCONNECT,
+    PUBCOMP,
+    PUBLISH,
+    PUBREC,
+    PUBREL,
+    TAKEN_OVER,
+    Will,
+    frame,
+    numbered,
+)
 
 RECOVERY_SECONDS_MAX = 60
 

@@ -45,7 +45,7 @@ extract(epoch FROM ts); extract(isoyear FROM DATE '2027-01-01'); ts::timestamptz
 to_timestamp(price); TIMESTAMP '2026-10-25 02:30' AT TIME ZONE 'Europe/Berlin'; DATE '2026-02-30'
 INTERVAL '1.5 months'; INTERVAL 'P1Y2M3DT4H5M'; INTERVAL '1 day ago'; INTERVAL '36 hours' / 7
 INTERVAL '1 day' = INTERVAL '24 hours'; DATE '9999-12-31' - 1; TIMESTAMP '1969-12-31 23:59:59.5'
-TIMESTAMP '2026-01-01 01:30+02'; to_char(ts, 'YYYY-MM-DD HH24:MI:SS.MS'); date_part('dow', day) / 7
+TIMESTAMPTZ '2026-01-01 01:30+02'; to_char(ts, 'YYYY-MM-DD HH24:MI:SS.MS'); date_part('dow', day) / 7
 upper(s); substr(s, -1, 4); substr(s, 2, -1); s::varchar(3); concat(ok, price); s || ok
 s LIKE '%\_a'; s LIKE '%\_a' ESCAPE ''; attrs ->> 'vip' = 'true'; attrs ->> 'n'; attrs ->> 'o'
 attrs -> 'o' = '{"a":[1,2.0]}'; attrs ->> 'n' < '02'; s ~ '^\w+ \d{2}'; s ~* 'GRÜ'; s !~ '[]x[]'
@@ -147,5 +147,6 @@ a ->> 'n' > 1; a ->> 'vip' = TRUE; SUM(a ->> 'n') = 2; LEFT('abc', a ->> 'n') = 
 SUM(CASE WHEN a ->> 'vip' THEN a ->> 'n' END) = 2; COALESCE(a ->> 'n', 0) * 2 = 4
 _timestamp / 1000 * 1000 + _timestamp % 1000 = _timestamp; _timestamp - ts > 1000
 FORMAT_TIMESTAMP(_timestamp - ts) LIKE '2%'; ts + INTERVAL '1' SECOND = 6000; ts < '1971-01-01'
+ts = TIMESTAMP '1970-01-01 01:00:05+01:00'
 """
     assert [one for one in split(conditions) if answer(node, name, one) != "true"] == []

@@ -9,7 +9,7 @@ use super::source::read;
 const SDK: &str = "clients/rust";
 /// The workspace members, each with the others that it may depend on, without their `sprawl-`. No
 /// front end depends on another.
-pub(super) const MEMBERS: [(&str, &[&str]); 23] = [
+pub(super) const MEMBERS: [(&str, &[&str]); 24] = [
     ("clients/proto", &[]),
     ("clients/rust", &["launcher"]),
     ("core", &[]),
@@ -37,6 +37,7 @@ pub(super) const MEMBERS: [(&str, &[&str]); 23] = [
             "sql",
         ],
     ),
+    ("server/auth", &["core"]),
     (
         "server/backups",
         &["core", "io", "server-formats", "server-jobs", "server-mirrors", "server-service"],
@@ -65,7 +66,10 @@ pub(super) const MEMBERS: [(&str, &[&str]); 23] = [
     ("server/mirrors", &["connectors", "core", "io", "server-formats", "server-service"]),
     ("server/mqtt", &["core", "io", "server-formats", "server-service"]),
     ("server/schemas", &[]),
-    ("server/service", &["connectors", "core", "io", "schemas", "server-formats", "server-host"]),
+    (
+        "server/service",
+        &["connectors", "core", "io", "schemas", "server-auth", "server-formats", "server-host"],
+    ),
     ("server/sql", &["core", "server-formats"]),
     ("sim-tests", &["connectors", "core", "io", "server"]),
     ("tools/bench", &["core", "io", "launcher", "server"]),

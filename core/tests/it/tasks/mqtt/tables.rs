@@ -75,3 +75,17 @@ fn task_that_has_lost_a_page_answers_nothing() {
     assert!(fixture.cluster.has_damaged_host());
     assert!(!fixture.cluster.nodes.responses.contains_key(&id));
 }
+
+#[test]
+fn retained_messages_are_deleted_with_their_topic() {
+    let (mut fixture, _) = filled(1, 2);
+    let count = |fixture: &Fixture| {
+        let table = fixture.cluster.loaded_table(SESSIONS_TOPIC, RETAINED_PARTITION);
+        table.iter().filter(|(key, _)| key.starts_with(b"tr")).count()
+    };
+    assert_eq!(count(&fixture), 2);
+    let first = fixture.end().partition;
+    fixture.cluster.commit(super::Change::DeleteTopic { name: name("t"), first, asked: None });
+    fixture.cluster.advance(Duration::from_secs(2));
+    assert_eq!(count(&fixture), 0);
+}

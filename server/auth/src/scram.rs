@@ -39,7 +39,7 @@ impl Mechanism {
     }
 
     /// Returns the HMAC of a message.
-    pub(crate) fn sign(self, key: &[u8], message: &[u8]) -> Vec<u8> {
+    pub fn sign(self, key: &[u8], message: &[u8]) -> Vec<u8> {
         let signature = match self {
             Self::Sha256 => Hmac::<Sha256>::new_from_slice(key)
                 .map(|mac| mac.chain_update(message).finalize().into_bytes().to_vec()),
@@ -59,7 +59,7 @@ impl Mechanism {
 
 /// Checks a client's proof over the `transcript` of an exchange, and returns the server's signature
 /// if it is right. The comparison takes constant time.
-pub(crate) fn verify_proof(
+pub fn verify_proof(
     mechanism: Mechanism,
     verifier: &ScramVerifier,
     transcript: &[u8],

@@ -12,10 +12,10 @@ use super::scram::{self, Mechanism};
 /// The minimum length of a new password in characters.
 const PASSWORD_CHARS_MIN: usize = 8;
 /// The maximum length of a password in bytes.
-pub(crate) const PASSWORD_BYTES_MAX: usize = 1_024;
+pub const PASSWORD_BYTES_MAX: usize = 1_024;
 /// The PBKDF2 iterations of a new password: the most that Kafka allows for SCRAM, in which a client
 /// repeats them for every connection.
-pub(crate) const ITERATIONS: u32 = 16_384;
+pub const ITERATIONS: u32 = 16_384;
 /// The maximum number of passwords that are hashed at once.
 const THREADS_MAX: usize = 2;
 /// The maximum wait for a thread.
@@ -27,7 +27,7 @@ pub struct Password(pub String);
 
 impl Password {
     /// Checks the rules for a new password.
-    pub(crate) fn validate(&self) -> Result<(), String> {
+    pub fn validate(&self) -> Result<(), String> {
         let Self(text) = self;
         if text.len() > PASSWORD_BYTES_MAX || text.chars().count() < PASSWORD_CHARS_MIN {
             return Err(format!(
@@ -51,11 +51,11 @@ impl fmt::Debug for Password {
 /// Error for a password that was not hashed in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the node cannot hash a password at present; retry")]
-pub(crate) struct HasherBusy;
+pub struct HasherBusy;
 
 /// The threads that hash passwords.
 #[derive(Debug)]
-pub(crate) struct PasswordHasher(Arc<Semaphore>);
+pub struct PasswordHasher(Arc<Semaphore>);
 
 impl Default for PasswordHasher {
     fn default() -> Self {
@@ -65,7 +65,7 @@ impl Default for PasswordHasher {
 
 impl PasswordHasher {
     /// Derives the verifiers of a new password, each with its own random salt.
-    pub(crate) async fn hash(
+    pub async fn hash(
         &self,
         Password(password): Password,
         salts: [Vec<u8>; 2],
@@ -81,7 +81,7 @@ impl PasswordHasher {
 
     /// Returns whether a password is the stored one. Without a stored one, it takes the same time
     /// to fail, so that the time does not reveal which users exist.
-    pub(crate) async fn verify(
+    pub async fn verify(
         &self,
         stored: Option<&PasswordVerifiers>,
         Password(password): Password,
