@@ -250,7 +250,8 @@ impl Job {
         let messages = by_destination(output, (&self.definition, routes), ctx.view);
         rows.extend(self.pipeline.take_changes());
         if planted(Bug::JobStateNotStored) {
-            rows.retain(|(key, _)| key.len() == 1);
+            // Only updates are lost, because the operators remember which rows exist.
+            rows.retain(|(key, new)| key.len() == 1 || new.is_none() || ctx.read(key).is_none());
         }
         self.write(BulkStep { rows, messages, taken: work.taken }, ctx)
     }

@@ -1,7 +1,7 @@
 //! JobErrorsOnce and TimelyRowIsNotLate: a job's errors topic has each invalid row once, and
 //! otherwise only rows that may be late.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use sprawl_core::broker::log::ExtendedMessage;
 
@@ -27,9 +27,13 @@ pub(crate) fn check_error_rows(
     let (errors, mut reasons, mut excluded) =
         (query.errors_topic(), BTreeMap::new(), Excluded::new());
     let report = |detail| findings.violated("JobErrorsOnce", format!("{errors} {detail}"));
+    // A replaced table reads its input a second time, with another statement.
+    let mut repeated = BTreeSet::new();
     for (_, message) in topics.messages(&errors) {
         let source = source_of(message);
-        if reasons.insert(source, header(message, REASON_HEADER).unwrap_or("")).is_some() {
+        if reasons.insert(source, header(message, REASON_HEADER).unwrap_or("")).is_some()
+            && !(query == Query::ReplacedTotals && repeated.insert(source))
+        {
             report(format!("has the row {source:?} twice"));
         }
     }
