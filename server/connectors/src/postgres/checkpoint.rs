@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use tokio_postgres::types::PgLsn;
 
+use super::fingerprint::Fingerprint;
 use crate::error::ConnectorError;
 
 /// The id of the table in the option `table`.
@@ -15,7 +16,7 @@ const RUNNING_MAX: usize = 10_000;
 #[derive(Serialize, Deserialize)]
 enum StoredCheckpoint {
     /// A source with only [`MAIN_TABLE`]. Earlier releases read it, and skip the newer fields.
-    V1(SingleTable),
+    V1(Box<SingleTable>),
     V2(Checkpoint),
 }
 
@@ -70,6 +71,9 @@ pub(super) struct TableProgress {
     /// The signature of the table's primary key when the table was added.
     pub(super) key: Vec<String>,
     pub(super) identity: Option<TableIdentity>,
+    /// The table as the published rows reflect it. Absent in a source without snapshots.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) fingerprint: Option<Fingerprint>,
 }
 
 /// The object ids of a table, and of the catalog entry that includes it in the publication.
@@ -110,7 +114,7 @@ impl Checkpoint {
     pub(super) fn encode(&self) -> Vec<u8> {
         let stored = match self.tables.get(MAIN_TABLE) {
             Some(table) if self.tables.len() == 1 && self.removed.is_empty() => {
-                StoredCheckpoint::V1(SingleTable { log: self.log, table: table.clone() })
+                StoredCheckpoint::V1(Box::new(SingleTable { log: self.log, table: table.clone() }))
             }
             _ => StoredCheckpoint::V2(self.clone()),
         };
@@ -119,7 +123,8 @@ impl Checkpoint {
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, ConnectorError> {
         match serde_json::from_slice(bytes) {
-            Ok(StoredCheckpoint::V1(SingleTable { log, mut table })) => {
+            Ok(StoredCheckpoint::V1(single)) => {
+                let SingleTable { log, mut table } = *single;
                 table.load_lsn = table.load_lsn.or(table.snapshot.is_some().then_some(log.lsn));
                 let tables = BTreeMap::from([(MAIN_TABLE.to_owned(), table)]);
                 Ok(Self { log, tables, removed: Vec::new() })

@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use sprawl_core::tasks::connectors::SourceTable;
 use tokio::time::Instant;
+use tokio_postgres::types::PgLsn;
 
 use super::change::{BatchBuilder, ChangeContext};
-use super::checkpoint::{Checkpoint, Timeline};
+use super::checkpoint::{Checkpoint, SnapshotProgress, Timeline};
+use super::fingerprint::Fingerprint;
 use super::log_reader::{LogProgress, LogReader};
 use super::publication::Publication;
 use super::published_table::{PublishedTable, catalog_version, identify};
@@ -36,6 +38,7 @@ pub(super) struct Origin {
     pub(super) database: Database,
     pub(super) slot: Slot,
     pub(super) tables: Vec<WantedTable>,
+    pub(super) takes_snapshots: bool,
 }
 
 pub(super) struct Cursor {
@@ -146,8 +149,9 @@ impl Cursor {
         Ok(())
     }
 
-    /// Describes and checks the tables again, if the catalog has changed.
-    async fn refresh_tables(&mut self, origin: &Origin) -> Result<(), ConnectorError> {
+    /// Describes and checks the tables again, if the catalog has changed. Returns whether that
+    /// started a reload.
+    async fn refresh_tables(&mut self, origin: &Origin) -> Result<bool, ConnectorError> {
         let publication = origin.slot.publication();
         let version = catalog_version(&self.control, publication, &self.tables).await?;
         if version != self.catalog_version {
@@ -158,8 +162,30 @@ impl Cursor {
             }
             self.catalog_version = version;
             self.should_describe = true;
+            return Ok(origin.takes_snapshots && self.reload_outdated().await?);
         }
-        Ok(())
+        Ok(false)
+    }
+
+    /// Starts a new snapshot of each table whose published rows are outdated, and returns whether
+    /// there is one. It enters the checkpoint with the new fingerprint, so no crash can skip it.
+    async fn reload_outdated(&mut self) -> Result<bool, ConnectorError> {
+        let mut has_started = false;
+        for PublishedTable { id, table, .. } in &self.tables {
+            let progress = self.position.table_mut(id);
+            if Fingerprint::refresh(&mut progress.fingerprint, &self.control, table).await? {
+                let lsn: PgLsn =
+                    self.control.query_value("SELECT pg_current_wal_insert_lsn()", &[]).await?;
+                progress.snapshot = Some(SnapshotProgress::default());
+                progress.load_lsn = Some(u64::from(lsn));
+                has_started = true;
+            }
+        }
+        if has_started {
+            // The readers may hold rows from before the change.
+            (self.snapshot, self.bulk, self.log) = (None, None, None);
+        }
+        Ok(has_started)
     }
 
     async fn read_snapshot(
@@ -186,7 +212,9 @@ impl Cursor {
             None => {
                 let reader = SnapshotReader::begin(&bulk, table, id, &mut self.position).await?;
                 // The table may have been altered before the snapshot got its lock.
-                self.refresh_tables(origin).await?;
+                if self.refresh_tables(origin).await? {
+                    return Ok(());
+                }
                 reader
             }
         };

@@ -3,6 +3,7 @@
 mod change;
 mod checkpoint;
 mod cursor;
+mod fingerprint;
 mod log_reader;
 pub mod pgoutput;
 mod publication;

@@ -33,7 +33,9 @@ const MEMBERSHIPS: &str = "SELECT c.oid, \
 const CATALOG_VERSION: &str = "SELECT coalesce(sum(hashtextextended(entry, 0)), 0)::text FROM (\
     SELECT concat_ws(' ', p.xmin, d.objid) FROM pg_publication p LEFT JOIN pg_depend d \
         ON d.refclassid = p.tableoid AND d.refobjid = p.oid WHERE p.pubname = $1::name \
-    UNION ALL SELECT concat_ws(' ', oid, xmin) FROM pg_class WHERE oid = ANY ($2::oid[]) \
+    UNION ALL SELECT concat_ws(' ', oid, xmin) FROM pg_class WHERE oid = ANY (ARRAY(\
+        WITH RECURSIVE tree (id) AS (SELECT unnest($2::oid[]) UNION ALL \
+        SELECT inhrelid FROM tree JOIN pg_inherits ON inhparent = id) SELECT id FROM tree)) \
     UNION ALL SELECT concat_ws(' ', attrelid, attnum, xmin) FROM pg_attribute \
         WHERE attrelid = ANY ($2::oid[]) AND attnum > 0 \
     UNION ALL SELECT indexrelid::text FROM pg_index \

@@ -7,7 +7,7 @@ use fallible_iterator::FallibleIterator as _;
 use postgres_protocol::authentication::md5_hash;
 use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, ScramSha256};
 use postgres_protocol::message::backend::{
-    COPY_DATA_TAG, DataRowBody, ErrorResponseBody, Header, Message,
+    COPY_DATA_TAG, DataRowBody, ErrorResponseBody, Header, Message as Backend,
 };
 use postgres_protocol::message::frontend;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -38,7 +38,7 @@ pub(super) struct Replication {
 pub(super) enum Frame {
     StreamStarted,
     Data { bytes: Bytes, is_cut_off: bool },
-    Other(Message),
+    Other(Backend),
 }
 
 impl Replication {
@@ -62,10 +62,10 @@ impl Replication {
         let mut values = Vec::new();
         loop {
             match timed(self.next_frame()).await?? {
-                Frame::StreamStarted | Frame::Other(Message::ReadyForQuery(_)) => {
+                Frame::StreamStarted | Frame::Other(Backend::ReadyForQuery(_)) => {
                     return Ok(values);
                 }
-                Frame::Other(Message::DataRow(row)) => values = row_values(&row).map_err(broken)?,
+                Frame::Other(Backend::DataRow(row)) => values = row_values(&row).map_err(broken)?,
                 Frame::Data { .. } | Frame::Other(_) => {}
             }
         }
@@ -113,11 +113,11 @@ impl Replication {
                     return Ok(Some(Frame::Data { bytes, is_cut_off }));
                 }
                 _ if is_cut_off => None,
-                _ => Message::parse(&mut frame).map_err(broken)?,
+                _ => Backend::parse(&mut frame).map_err(broken)?,
             };
             match message.ok_or_else(unexpected)? {
-                Message::ErrorResponse(body) => return Err(reported_error(&body)),
-                Message::NoticeResponse(_) | Message::ParameterStatus(_) => {}
+                Backend::ErrorResponse(body) => return Err(reported_error(&body)),
+                Backend::NoticeResponse(_) | Backend::ParameterStatus(_) => {}
                 message => return Ok(Some(Frame::Other(message))),
             }
         }
@@ -137,17 +137,17 @@ impl Replication {
         frontend::startup_message(parameters, &mut self.output).map_err(broken)?;
         loop {
             match self.exchange().await? {
-                Message::AuthenticationSasl(_) => self.prove_password(password).await?,
-                Message::AuthenticationMd5Password(body) => {
+                Backend::AuthenticationSasl(_) => self.prove_password(password).await?,
+                Backend::AuthenticationMd5Password(body) => {
                     let hash = md5_hash(user.as_bytes(), password, body.salt());
                     frontend::password_message(hash.as_bytes(), &mut self.output)
                         .map_err(broken)?;
                 }
-                Message::AuthenticationCleartextPassword => {
+                Backend::AuthenticationCleartextPassword => {
                     frontend::password_message(password, &mut self.output).map_err(broken)?;
                 }
-                Message::AuthenticationOk | Message::BackendKeyData(_) => {}
-                Message::ReadyForQuery(_) => return Ok(()),
+                Backend::AuthenticationOk | Backend::BackendKeyData(_) => {}
+                Backend::ReadyForQuery(_) => return Ok(()),
                 _ => return Err(unexpected()),
             }
         }
@@ -158,19 +158,19 @@ impl Replication {
         let mut scram = ScramSha256::new(password, ChannelBinding::unsupported());
         frontend::sasl_initial_response(SCRAM_SHA_256, scram.message(), &mut self.output)
             .map_err(broken)?;
-        let Message::AuthenticationSaslContinue(challenge) = self.exchange().await? else {
+        let Backend::AuthenticationSaslContinue(challenge) = self.exchange().await? else {
             return Err(unexpected());
         };
         scram.update(challenge.data()).map_err(broken)?;
         frontend::sasl_response(scram.message(), &mut self.output).map_err(broken)?;
-        let Message::AuthenticationSaslFinal(proof) = self.exchange().await? else {
+        let Backend::AuthenticationSaslFinal(proof) = self.exchange().await? else {
             return Err(unexpected());
         };
         scram.finish(proof.data()).map_err(broken)
     }
 
     /// Sends the output, and returns the next message.
-    async fn exchange(&mut self) -> Result<Message, ConnectorError> {
+    async fn exchange(&mut self) -> Result<Backend, ConnectorError> {
         self.flush().await?;
         let Frame::Other(message) = self.next_frame().await? else { return Err(unexpected()) };
         Ok(message)

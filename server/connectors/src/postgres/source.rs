@@ -27,7 +27,6 @@ const HAS_PASSED: &str = "SELECT pg_snapshot_xmin(pg_current_snapshot()) > $1::x
 
 pub(crate) struct PostgresSource {
     origin: Origin,
-    takes_snapshots: bool,
     /// A transaction id from after the added tables had entered the publication.
     barrier: Option<String>,
     /// Absent at first, and after an error.
@@ -48,8 +47,9 @@ impl PostgresSource {
             application_name: format!("sprawl {}", identity.name),
             environment,
         };
-        let origin = Origin { database, slot: Slot::new(identity, config.publication), tables };
-        Self { origin, takes_snapshots: config.snapshot, barrier: None, cursor: None }
+        let slot = Slot::new(identity, config.publication);
+        let origin = Origin { database, slot, tables, takes_snapshots: config.snapshot };
+        Self { origin, barrier: None, cursor: None }
     }
 
     async fn read_batch(&mut self, checkpoint: &[u8]) -> Result<Changes, ConnectorError> {
@@ -74,7 +74,7 @@ impl PostgresSource {
 
     /// Returns the first checkpoint. Once it is committed, a missing slot is an error.
     async fn create_slot(&mut self) -> Result<Checkpoint, ConnectorError> {
-        let Origin { database, slot, tables } = &self.origin;
+        let Origin { database, slot, tables, .. } = &self.origin;
         let session = database.connect().await?;
         let tables = PublishedTable::describe_all(&session, tables).await?;
         slot.prepare(&session, &tables).await?;
@@ -89,7 +89,7 @@ impl PostgresSource {
     /// Returns a checkpoint with the tables of the options. A table enters the publication before
     /// that checkpoint is committed, and leaves it afterwards, so none in a checkpoint has a gap.
     async fn apply_edit(&mut self, mut position: Checkpoint) -> Result<Checkpoint, ConnectorError> {
-        let Origin { database, slot, tables } = &self.origin;
+        let Origin { database, slot, tables, .. } = &self.origin;
         let session = database.connect().await?;
         let lsn = slot.verify_exists(&session).await?.log_end;
         let mut tables = PublishedTable::describe_all(&session, tables).await?;
@@ -135,11 +135,12 @@ impl PostgresSource {
     ) {
         for (PublishedTable { id, table, .. }, identity) in tables.into_iter().zip(identities) {
             let progress = TableProgress {
-                snapshot: self.takes_snapshots.then(SnapshotProgress::default),
-                load_lsn: self.takes_snapshots.then_some(lsn),
+                snapshot: self.origin.takes_snapshots.then(SnapshotProgress::default),
+                load_lsn: self.origin.takes_snapshots.then_some(lsn),
                 overlap: None,
                 key: table.key_signature(),
                 identity,
+                fingerprint: None,
             };
             position.tables.insert(id, progress);
         }

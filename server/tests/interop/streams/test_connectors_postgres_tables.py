@@ -1,6 +1,7 @@
 """A source with several tables: its topics, edits, truncation, and a publication of the user."""
 
 import itertools
+import json
 import os
 
 import pytest
@@ -114,6 +115,32 @@ def test_broken_table_is_reloaded_and_the_others_lose_nothing(shop):
     shop.expect("a", "snapshot 1", "insert 2")
     shop.edit("a", "b")
     shop.expect("b", "snapshot 1", "snapshot 2", "snapshot 2", "delete 1")
+
+
+def test_changes_that_the_log_omits_reload_the_table(node, shop):
+    def is_current():
+        rows = {one["key"]: one["payload"] for one in read(node, f"{shop.name}.{table}", 1)}
+        found = [json.loads(row) for _, row in sorted(rows.items()) if row]
+        return found == shop.postgres.rows(f"TABLE {shop.name}.{table} ORDER BY id")
+
+    shop.sql("""CREATE TABLE p (id int PRIMARY KEY) PARTITION BY LIST (id);
+        CREATE TABLE rest PARTITION OF p DEFAULT; INSERT INTO p VALUES (2)""")
+    shop.start("a", "b", "p")
+    shop.expect("p", "snapshot 2")
+    shop.sql("ALTER TABLE b ADD v int")
+    for table, change in [
+        ("a", "ALTER TABLE a ADD v int DEFAULT 7"),
+        ("a", "ALTER TABLE a RENAME v TO w; INSERT INTO a VALUES (2, 1)"),
+        ("a", "ALTER TABLE a ALTER w TYPE int USING w * 100"),
+        ("a", "ALTER TABLE a DROP w, ADD w int"),
+        ("p", "ALTER TABLE p ATTACH PARTITION c FOR VALUES IN (1)"),
+        ("p", "TRUNCATE rest"),
+        ("p", "ALTER TABLE p DETACH PARTITION c"),
+    ]:
+        shop.sql(change)
+        wait_for(f"the reload of {table} after {change}", is_current)
+    shop.sql("ALTER TABLE b DROP v; INSERT INTO b VALUES (2)")
+    shop.expect("b", "snapshot 1", "insert 2")
 
 
 def test_existing_publication_is_checked_and_left_alone(node, shop):
