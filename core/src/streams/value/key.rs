@@ -115,7 +115,9 @@ fn write_decimal(number: &Decimal, out: &mut Vec<u8>) {
         return write_number(integer_key(integer), out);
     }
     let nearest = number.to_float().clamp(f64::MIN, f64::MAX);
-    let is_sparse = nearest.abs() >= SPARSE;
+    // A number just below the limit rounds up to it, so `nearest` alone cannot decide.
+    let limit = || Decimal::new(SPARSE as i64, 0);
+    let is_sparse = nearest.abs() >= SPARSE && (*number > limit() || number.negated() > limit());
     if is_sparse && let Some(floor) = number.round_by(0, RoundingMode::Floor).to_integer() {
         // No remainder is free between those of two integers.
         write_number(integer_key(floor), out);

@@ -143,13 +143,10 @@ impl JobControl {
         if view.level >= LARGE_TABLES_LEVEL { LARGE_STATE_BYTES_MAX } else { STATE_BYTES_MAX }
     }
 
-    /// Returns the size of each task's state at which the job fails. A job from before feature
-    /// level 9 that has the default of that time gets the current one.
+    /// Returns the size of each task's state at which the job fails.
     #[must_use]
-    pub fn state_limit(&self, job: &JobDefinition, view: &View) -> u64 {
-        let has_old_default = self.state_bytes_max == STATE_BYTES_MAX && !job.plan.is_revised();
-        let largest = Self::largest_state_limit(view);
-        if has_old_default { largest } else { self.state_bytes_max.min(largest) }
+    pub fn state_limit(&self, view: &View) -> u64 {
+        self.state_bytes_max.min(Self::largest_state_limit(view))
     }
 
     /// Returns the write that stores the controls.

@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::streams::{Section, StoredRows};
-use crate::tasks::runtime::{TableLayout, TaskContext};
+use crate::tasks::runtime::{TableLayout, TaskContext, row_bytes};
 use crate::wire;
 
 /// The definition that the state belongs to, with its revision.
@@ -59,5 +59,9 @@ pub(super) fn deletion(key: &[u8]) -> Write {
 
 /// The size of the operators' state.
 pub(super) fn state_bytes(ctx: &TaskContext<'_>) -> u64 {
-    Section::PAGED.iter().map(|prefix| ctx.paged(prefix).bytes as u64).sum()
+    let key = Section::Progress.key(&[]);
+    // The table adds a byte to each key.
+    let progress = ctx.read(&key).map_or(0, |row| row_bytes(&key, &row) + 1);
+    let paged: usize = Section::PAGED.iter().map(|prefix| ctx.paged(prefix).bytes).sum();
+    (progress + paged) as u64
 }

@@ -146,7 +146,7 @@ impl Job {
         while !self.is_step_full(&work, env) && self.pipeline.close_one(ctx, env) {
             work.units += 1;
         }
-        let limit = self.control.state_limit(&self.definition, ctx.view);
+        let limit = self.control.state_limit(ctx.view);
         if rows::state_bytes(ctx) > limit {
             // The windows that this step has closed may free enough.
             let failure = || (state_limit_message(limit, ctx), Cause::Limit);

@@ -47,6 +47,11 @@ pub struct ConnectorChanges {
 }
 
 impl Connectors {
+    /// Checks that a connector could have this name.
+    pub fn check_name(name: &str) -> Result<(), ServiceError> {
+        parse_name(name).map(drop)
+    }
+
     /// Creates a connector, its dead-letter topic, and the topic of a source. A repeat with the
     /// same settings returns the existing connector.
     pub async fn create_connector(

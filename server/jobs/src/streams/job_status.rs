@@ -292,7 +292,7 @@ fn summarize(
     };
     let all = [advice(view, &job.definition), lost_snapshot(view, stats, &job.definition)];
     let advice = all.into_iter().flatten().reduce(|first, next| format!("{first}. Also, {next}"));
-    let state_limit = job.control.state_limit(&job.definition, view);
+    let state_limit = job.control.state_limit(view);
     JobInfo { job, state, error, advice, state_limit, ownership, tasks }
 }
 

@@ -282,7 +282,7 @@ fn unsupported(expr: &Ast) -> (&'static str, &'static str) {
             ("this form of a regular expression", "use ~, LIKE or ILIKE")
         }
         Ast::AtTimeZone { .. } => {
-            ("AT TIME ZONE", "it needs feature level 9; add an INTERVAL to shift a time")
+            ("AT TIME ZONE", "below feature level 9, times are in UTC; add an INTERVAL")
         }
         Ast::Collate { .. } => ("COLLATE", "text compares by code point; use LOWER to ignore case"),
         Ast::Tuple(_) => ("a list in parentheses", "write its expressions one by one"),

@@ -40,5 +40,6 @@ fn examples_of_the_reference_compile() {
     let blocks = page.split("```sql").skip(1).filter_map(|rest| rest.split("```").next());
     let examples = blocks.flat_map(|block| block.split(';')).filter(|sql| !sql.trim().is_empty());
     let plan = |sql| compile(sql, &Current).unwrap_or_else(|error| panic!("{sql}: {error}"));
-    assert!(examples.map(plan).count() >= 10);
+    let plans: Vec<_> = examples.map(plan).collect();
+    assert!(plans.len() >= 10);
 }

@@ -132,6 +132,7 @@ async fn edit_connector(
     _: NoQuery,
     request: Request,
 ) -> Result<Response, Problem> {
+    Connectors::check_name(&name)?;
     let edit: ConnectorEdit = decode::parse(&body::read(&service, request).await?.bytes)?;
     let info = connectors.update_connector(&caller, &name, &edit.into()).await?;
     Ok(json(StatusCode::OK, &Connector::from(info)))
