@@ -59,7 +59,8 @@ struct Options {
 #[expect(missing_docs, reason = "config.rs documents the method")]
 impl Environment {
     pub async fn check(&self, _: &ConnectorConfig) -> Result<(), ConfigError> {
-        Ok(())
+        let absent = || ConfigError::Invalid("this simulation has no outside systems".to_owned());
+        has_outside_systems().then_some(()).ok_or_else(absent)
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use axum::extract::{self, State};
+use sprawl_server_formats::text;
 use sprawl_server_service::schemas::{TextForm, VersionFilter};
 use sprawl_server_service::{Caller, Service};
 
@@ -92,7 +93,13 @@ pub(in crate::api) async fn get_version_by_metadata(
     if keys.len() != values.len() {
         return Err(Problem::new(Kind::Impossible, "each key needs one value").into());
     }
-    let deleted = all("deleted").iter().any(|one| one.eq_ignore_ascii_case("true"));
+    let deleted = match &all("deleted")[..] {
+        [] => Some(false),
+        [one] => text::boolean(one),
+        _ => None,
+    };
+    let deleted =
+        deleted.ok_or_else(|| Problem::new(Kind::Impossible, "deleted must be true or false"))?;
     let form =
         if all("format") == ["serialized"] { TextForm::Serialized } else { TextForm::Source };
     let wanted = (subject, keys.into_iter().zip(values).collect());
