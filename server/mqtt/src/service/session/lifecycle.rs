@@ -64,7 +64,7 @@ impl Mqtt {
         let connect =
             Connect { client: client.clone(), owner, connection, clean_start, expiry_secs, will };
         let pauses = AtomicU64::new(self.state.pauses.count());
-        let mut accepted = self.connect_session(&caller, connect).await?;
+        let mut accepted = self.connect_session(&caller, connect, &mut registration).await?;
         registration.may_be_open = true;
         let Connected { epoch, is_persistent, session_present, .. } = accepted.connected;
         self.state.hub.lock().mailbox(number).feed = match accepted.progress {
@@ -116,6 +116,7 @@ impl Mqtt {
         &self,
         caller: &Caller,
         connect: Connect,
+        registration: &mut Registration,
     ) -> Result<Resumed, SessionFailure> {
         let needs_owner = connect.will.is_some() && self.service.view().level >= OWNERS_LEVEL;
         let owner = self.service.owner_for(caller)?.filter(|_| needs_owner).map(Box::new);
@@ -135,7 +136,11 @@ impl Mqtt {
                     retries.wait(ServiceError::Unavailable(error.to_string())).await?;
                 }
                 Ok(reply) => break reply,
-                Err(error) if error.may_be_stored() => return Err(error.into()),
+                Err(error) if error.may_be_stored() => {
+                    // The notice of this connection may have come already, and is not repeated.
+                    registration.may_be_open = true;
+                    return Err(error.into());
+                }
                 Err(error) => retries.wait(error).await?,
             }
         };

@@ -85,7 +85,7 @@ struct Resumed {
 struct Registration {
     mqtt: Mqtt,
     number: u64,
-    /// Whether the session task has accepted the connection, and has not confirmed its end.
+    /// Whether the session task may have accepted the connection, and has not confirmed its end.
     may_be_open: bool,
 }
 
