@@ -11,6 +11,7 @@ TABLES = """
     CREATE TABLE orders (id int PRIMARY KEY, customer text, amount int);
     CREATE TABLE large_orders (id int PRIMARY KEY, customer text, cents int);
     CREATE TABLE versions (customer text PRIMARY KEY, n int, total int);
+    CREATE TABLE totals (LIKE versions INCLUDING ALL);
     CREATE TABLE history (customer text, amount int);
     CREATE FUNCTION record() RETURNS trigger LANGUAGE plpgsql
         AS 'BEGIN INSERT INTO history VALUES (NEW.customer, NEW.amount); RETURN NULL; END';
@@ -22,7 +23,8 @@ VERSIONS = "SELECT customer, COUNT(*) AS n, SUM(amount) AS total FROM {} GROUP B
 # second counts every version of every row, so it shows a lost or repeated change.
 JOBS = {
     "large_orders": (LARGE.format("orders"), LARGE.format("orders")),
-    "versions": (VERSIONS.format("orders"), VERSIONS.format("history")),
+    "versions": (VERSIONS.format("HISTORY(orders)"), VERSIONS.format("history")),
+    "totals": (VERSIONS.format("orders"), VERSIONS.format("orders")),
 }
 
 
@@ -34,6 +36,8 @@ def postgres():
 
 
 def start_pipeline(node, postgres):
+    # A topic that the source creates is compacted, and would not keep every version.
+    node.create_topic("orders")
     create(node, "orders", "postgres_source", "orders", table_config(postgres, "orders"))
     read(node, "orders", 50)
     for table, (query, _) in JOBS.items():
