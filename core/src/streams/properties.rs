@@ -1,4 +1,4 @@
-//! What follows from a plan for the tasks of its job, and for the jobs that read its results.
+//! The properties of a plan that its job's tasks, and the jobs that read its results, depend on.
 
 use super::DataType::{Timestamp, TimestampTz};
 use super::expression::{CastTarget, Expr, Operation, Operator};

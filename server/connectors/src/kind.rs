@@ -51,7 +51,7 @@ impl FromStr for ConnectorKind {
     }
 }
 
-/// What a message does at the destination of a sink.
+/// The effect of a message at the destination of a sink.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SinkEffect {

@@ -223,7 +223,7 @@ fn lanes(batch: &SinkBatch, config: &WebhookSinkConfig) -> Vec<Lane> {
     lanes
 }
 
-/// What the lanes of one `write` share.
+/// The state that the lanes of one `write` share.
 struct Delivery<'a> {
     config: &'a WebhookSinkConfig,
     connector_id: u64,

@@ -65,7 +65,7 @@ pub enum JobReply {
     },
 }
 
-/// What is known of the results that a task has yet to write (rule F4a).
+/// The bounds on the results that a task has yet to write (rule F4a).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct JobReport {

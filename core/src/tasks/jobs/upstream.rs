@@ -45,7 +45,7 @@ pub(super) struct Upstream {
     stalled_since: Option<Time>,
 }
 
-/// What a task needs of its upstreams at present.
+/// The progress that a task currently needs from its upstreams.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Need {
     /// The time up to which a table must be complete for the next row, if one waits.

@@ -47,7 +47,7 @@ pub(super) struct InputBatch {
     has_schemas: bool,
 }
 
-/// What decides the content of a batch.
+/// The parameters that determine the content of a batch.
 pub(super) struct ReadScope<'a> {
     /// The end of a batch that is repeated.
     pub(super) end: Option<Offset>,

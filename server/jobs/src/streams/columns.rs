@@ -19,7 +19,7 @@ pub(super) struct TopicColumns {
     granted: Option<Permissions>,
 }
 
-/// Returns the columns of a topic, whoever may read its schema.
+/// Returns the columns of a topic, without checking access to its schema.
 pub(crate) fn topic_columns(service: &Service, view: &View, topic: &TopicName) -> Option<RowType> {
     TopicColumns { schemas: service.schemas().clone(), granted: None }.of(view, topic)
 }

@@ -67,7 +67,7 @@ pub struct TaskInfo {
     pub number: u32,
     /// The progress. Its inputs have the current bounds of their partitions, if those are known.
     pub progress: JobProgress,
-    /// What the task waits for, if anything.
+    /// The cause of the task's wait, if it waits.
     pub waiting_for: Option<String>,
 }
 

@@ -1,5 +1,5 @@
 //! Gives operators their typed form, with the conversions that PostgreSQL applies to operands.
-//! What depends on an untyped value is left to the evaluation of each row.
+//! A conversion that depends on an untyped value is left to the evaluation of each row.
 
 use sprawl_core::streams::expression::{Arithmetic, Function, Operation, Operator};
 use sprawl_core::streams::plan::{AggregateFunction, Column};
@@ -215,7 +215,7 @@ pub(super) fn cast(value: Expr, target: T) -> Expr {
     Expr::Typed(Operation::Cast(target), vec![value])
 }
 
-/// Where text would be an error, `a ->> 'b'` yields the member with its own type.
+/// If text would be an error, `a ->> 'b'` yields the member with its own type.
 pub(super) fn scalar(expr: Expr) -> Expr {
     match expr {
         Expr::Typed(Operation::Function(Function::MemberText), all) => {

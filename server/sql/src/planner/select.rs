@@ -27,7 +27,7 @@ pub(super) enum Purpose<'a> {
     Job { kind: JobKind, key: Option<&'a Name> },
 }
 
-/// What all `SELECT`s of a statement share.
+/// The context that all `SELECT`s of a statement share.
 #[derive(Clone, Copy)]
 pub(super) struct Context<'a> {
     pub(super) catalog: &'a dyn Catalog,

@@ -1,6 +1,6 @@
 //! The operations of [`Expr::Typed`](super::Expr::Typed), which follow PostgreSQL.
 //!
-//! Where PostgreSQL has no operator for a time or an interval and a number, the number counts as
+//! If PostgreSQL has no operator for a time or an interval and a number, the number counts as
 //! milliseconds.
 
 mod arithmetic;

@@ -70,7 +70,7 @@ pub(crate) struct Job {
     rows_failed: u64,
     /// The position of each task in each partition that it reads.
     inputs: Vec<JobInput>,
-    /// What a task waits for, such as the job that writes its input; otherwise `null`.
+    /// The cause of a wait, such as the job that writes the input; otherwise `null`.
     waiting_for: Option<String>,
     /// Why the results may be wrong, and how to correct them; otherwise `null`.
     advice: Option<String>,
