@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -203,6 +204,14 @@ impl TopicFilter {
         }
         levels.next().is_none()
     }
+}
+
+/// Returns the time to live that a message's headers give it for MQTT subscribers.
+#[must_use]
+pub fn message_expiry(headers: &[(String, String)]) -> Option<Duration> {
+    let (_, value) = headers.iter().rfind(|(name, _)| name.eq_ignore_ascii_case(EXPIRY))?;
+    let secs: u32 = value.parse().ok()?;
+    Some(Duration::from_secs(secs.into()).max(Duration::from_millis(1)))
 }
 
 fn check_topic(text: &str) -> Result<(), MqttTopicError> {

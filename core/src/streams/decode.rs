@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::extensions::{Environment, FormatError};
 use super::fields::read_fields;
-use super::plan::{Column, Source, TIME_MAX};
+use super::plan::{Column, Plan, Source, TIME_MAX};
 use super::value::Value;
 use crate::broker::log::{ExtendedMessage, Record};
 use crate::ids::{Offset, TopicName};
@@ -65,9 +65,11 @@ impl InputMessage {
     /// Like [`Self::text`], for a typed plan.
     pub(super) fn exact_text(
         &self,
+        plan: &Plan,
         env: &Environment<'_>,
     ) -> Result<Option<Cow<'_, str>>, FormatError> {
-        match self.registered(self.message.payload.as_deref(), VALUE_SCHEMA_HEADER, env) {
+        match self.registered(self.message.payload.as_deref(), VALUE_SCHEMA_HEADER, Some(plan), env)
+        {
             Some(json) => Ok(Some(json?.into())),
             None => self.text(env),
         }
@@ -76,7 +78,7 @@ impl InputMessage {
     /// Returns the key, as the text of its value if it has a registered format. Other binary keys,
     /// such as big-endian integers, can also start with a zero byte, and stay as they are.
     pub(super) fn decoded_key(&self, env: &Environment<'_>) -> Option<Bytes> {
-        match self.registered(self.message.key.as_deref(), KEY_SCHEMA_HEADER, env) {
+        match self.registered(self.message.key.as_deref(), KEY_SCHEMA_HEADER, None, env) {
             Some(Ok(json)) => Some(serde_json::from_str::<String>(&json).unwrap_or(json).into()),
             Some(Err(_)) | None => self.message.key.clone(),
         }
@@ -87,12 +89,14 @@ impl InputMessage {
         &self,
         bytes: Option<&[u8]>,
         header: &str,
+        plan: Option<&Plan>,
         env: &Environment<'_>,
     ) -> Option<Result<String, FormatError>> {
         let header = self.message.headers.iter().rfind(|(name, _)| name == header);
         let (header, bytes) = (header.and_then(|(_, value)| value.as_deref()), bytes?);
+        let reader = || plan?.reader_schema(&self.topic);
         (header.is_some() || bytes.starts_with(&[REGISTERED_FORMAT]))
-            .then(|| env.to_exact_json(header, bytes))
+            .then(|| env.to_exact_json(header, reader(), bytes))
     }
 }
 

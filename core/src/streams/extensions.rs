@@ -37,7 +37,7 @@ pub trait Extensions: fmt::Debug + Send + Sync {
     }
 
     /// Like [`Self::to_json`], for a typed plan: a date is text, and the milliseconds of a time
-    /// have a fraction. `task` is set for a job.
+    /// have a fraction. `task` is set for a job. Nested records follow the reader's schema.
     ///
     /// # Errors
     ///
@@ -46,6 +46,7 @@ pub trait Extensions: fmt::Debug + Send + Sync {
         &self,
         view: &View,
         task: Option<PartitionId>,
+        _reader: Option<u32>,
         payload: &[u8],
     ) -> Result<String, FormatError> {
         match task {
@@ -169,6 +170,7 @@ impl<'a> Environment<'a> {
     pub(super) fn to_exact_json(
         &self,
         header: Option<&[u8]>,
+        reader: Option<u32>,
         bytes: &[u8],
     ) -> Result<String, FormatError> {
         self.spend(bytes.len() as u64);
@@ -176,6 +178,7 @@ impl<'a> Environment<'a> {
         self.extensions.to_exact_json(
             self.view,
             self.task,
+            reader,
             whole.transpose()?.as_deref().unwrap_or(bytes),
         )
     }

@@ -32,10 +32,13 @@ pub(super) fn key_of(
     join: &Join,
     side: Side,
     row: &[Value],
+    is_revised: bool,
     env: &Environment<'_>,
 ) -> Result<Option<Vec<u8>>, String> {
     let parts = if side == Side::Left { &join.left_key } else { &join.right_key };
-    let values = parts.iter().map(|part| part.evaluate(row, env)).collect::<Result<Vec<_>, _>>()?;
+    let spelled = |value: Value| if is_revised { value.canonical() } else { Ok(value) };
+    let values = parts.iter().map(|part| part.evaluate(row, env).and_then(spelled));
+    let values = values.collect::<Result<Vec<_>, _>>()?;
     if values.contains(&Value::Null) { Ok(None) } else { bounded_key(&values).map(Some) }
 }
 

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::expression::Expr;
 use super::plan::{Plan, Selected};
 use super::{OutputFormat, RowType};
+use crate::ids::TopicName;
 
 /// A clause or a property of a plan. Modifiers follow the columns in [`Plan::select`], and need
 /// feature level 9.
@@ -35,6 +36,8 @@ pub enum Modifier {
     RowType(RowType),
     /// The encoding of a job's results.
     Format(OutputFormat),
+    /// The id of the schema whose names and defaults the nested records of a topic get.
+    ReaderSchema(TopicName, u32),
 }
 
 /// `DISTINCT` or `DISTINCT ON`. Its expressions are over the result row.
@@ -114,6 +117,14 @@ impl Plan {
     #[must_use]
     pub fn format(&self) -> Option<OutputFormat> {
         find!(self, Modifier::Format(format) => *format)
+    }
+
+    /// The schema that [`Modifier::ReaderSchema`] gives a topic, in any branch.
+    pub(super) fn reader_schema(&self, topic: &TopicName) -> Option<u32> {
+        self.branches().flat_map(Self::modifiers).find_map(|modifier| {
+            let Modifier::ReaderSchema(own, id) = modifier else { return None };
+            (own == topic).then_some(*id)
+        })
     }
 
     /// The plan without the branches that `UNION ALL` adds.

@@ -123,15 +123,20 @@ impl Worker {
         let ReplyBody::Subjects(subjects) = reply.body else {
             return Err(LinkError::malformed().into());
         };
+        let mut copied = Ok(());
         for id in self.mirrors.service.missing_schemas(&subjects) {
             let request =
                 SourceRequest { action: SourceAction::Schema, number: id, ..Default::default() };
             let ReplyBody::Schema(schema) = self.link.ask(&request).await?.body else {
                 return Err(LinkError::malformed().into());
             };
-            self.mirrors.service.import_schema(id, &schema).await?;
+            match self.mirrors.service.import_schema(id, &schema).await {
+                // A schema that this cluster refuses must not hold up the others.
+                refused @ Err(ServiceError::Conflict(_)) => copied = copied.and(refused),
+                other => other?,
+            }
         }
-        self.mirrors.service.import_subjects(&subjects).await
+        copied.and(self.mirrors.service.import_subjects(&subjects).await)
     }
 
     /// Asks the source how far ahead of this cluster each partition is.

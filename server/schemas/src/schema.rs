@@ -3,7 +3,7 @@
 use std::{fmt, thread};
 
 use crate::avro::AvroSchema;
-use crate::columns::{Columns, of_json_schema};
+use crate::columns::{Column, Columns, of_json_alternatives, of_json_schema};
 use crate::error::{SchemaError, Violation};
 use crate::input::Input;
 use crate::limits::{INCOMPATIBILITIES_MAX, REFERENCES_MAX, SCHEMA_BYTES_MAX, TOTAL_BYTES_MAX};
@@ -160,6 +160,26 @@ impl Schema {
         self.decode(body, Output::for_body(body).exact())
     }
 
+    /// Like [`Self::to_exact_json`], but nested Avro records get the field names and the defaults
+    /// of `reader`. Fields that it lacks stay.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::to_exact_json`], or a default that is needed is invalid.
+    pub fn to_resolved_json(&self, reader: &Self, body: &[u8]) -> Result<String, Violation> {
+        let (Parsed::Avro(writer), Parsed::Avro(reader)) = (&self.parsed, &reader.parsed) else {
+            return self.to_exact_json(body);
+        };
+        let mut output = Output::for_body(body).exact();
+        writer.decode_for(Some(reader), body, &mut output)?;
+        output.finish()
+    }
+
+    /// Returns whether this schema, as the reader in [`Self::to_resolved_json`], has any effect.
+    pub fn resolves_nested_fields(&self) -> bool {
+        matches!(&self.parsed, Parsed::Avro(schema) if schema.resolves_nested_fields())
+    }
+
     /// Converts [exact JSON](Self::to_exact_json) to a valid body. A time may be RFC 3339 text.
     ///
     /// # Errors
@@ -181,6 +201,17 @@ impl Schema {
             Parsed::Json(_) => of_json_schema(&self.canonical),
             Parsed::Protobuf(schema) => schema.columns(),
         }
+    }
+
+    /// Returns the top-level fields of all kinds of record that the schema describes; `None` if it
+    /// names none.
+    pub fn input_columns(&self) -> Option<Vec<Column>> {
+        let columns = match &self.parsed {
+            Parsed::Avro(schema) => schema.columns()?.columns,
+            Parsed::Json(_) => of_json_alternatives(&self.canonical)?,
+            Parsed::Protobuf(schema) => schema.input_columns(),
+        };
+        (!columns.is_empty()).then_some(columns)
     }
 
     fn decode(&self, body: &[u8], mut output: Output) -> Result<String, Violation> {

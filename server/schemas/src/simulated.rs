@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use crate::columns::Columns;
+use crate::columns::{Column, Columns};
 use crate::error::{SchemaError, Violation};
 use crate::input::Input;
 use crate::output::Output;
@@ -49,6 +49,10 @@ impl Unsupported {
     }
 
     pub(crate) fn columns(&self) -> Option<Columns> {
+        match *self {}
+    }
+
+    pub(crate) fn input_columns(&self) -> Vec<Column> {
         match *self {}
     }
 

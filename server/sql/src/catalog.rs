@@ -18,6 +18,11 @@ pub trait Catalog {
         None
     }
 
+    /// Returns the id of a topic's schema, if it has defaults or aliases for nested records.
+    fn reader_schema(&self, _topic: &TopicName) -> Option<u32> {
+        None
+    }
+
     /// Describes a job; `None` if it does not exist.
     fn job(&self, name: &str) -> Option<JobEntry>;
 

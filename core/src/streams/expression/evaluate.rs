@@ -224,7 +224,11 @@ impl<'a> Evaluation<'a, '_> {
         let new_second = convert(matches!(right, Expr::Literal(_)), second, first);
         let (first, second) =
             (new_first.as_ref().unwrap_or(first), new_second.as_ref().unwrap_or(second));
-        Ok(typed::compare(first, second, left.tests_equality)?)
+        let order = typed::compare(first, second, left.tests_equality)?;
+        if !left.is_literal && !matches!(right, Expr::Literal(_)) {
+            typed::check_unambiguous((first, second), order, left.tests_equality)?;
+        }
+        Ok(order)
     }
 
     fn is_in(&mut self, value: &Operand<'_>, list: &'a [Expr]) -> Result<Option<bool>, String> {

@@ -7,7 +7,7 @@ use crate::streams::accumulator::check_argument;
 use crate::streams::extensions::Environment;
 use crate::streams::plan::{AggregateFunction, Aggregation};
 use crate::streams::state::bounded_key;
-use crate::streams::value::{Value, sort_key};
+use crate::streams::value::Value;
 use crate::wire;
 
 /// The maximum bytes that one row adds to all of its windows.
@@ -38,7 +38,7 @@ impl Contribution {
         let kept = |key: Value| if form.is_revised { key } else { key.normalized() };
         let keys = aggregation.keys.iter().map(|key| key.evaluate(row, env).map(kept));
         let keys = keys.collect::<Result<Vec<_>, _>>()?;
-        let key = bounded_key(&keys)?;
+        let key = if form.is_revised { group_key(&keys)? } else { bounded_key(&keys)? };
         let (windows, groups) = match form.layout {
             Layout::Windows(hop) => (hop.windows_per_row(), hop.windows_per_row()),
             Layout::Slices(hop) => (hop.windows_per_row(), 1),
@@ -47,6 +47,9 @@ impl Contribution {
         let (mut arguments, mut group_bytes) = (Vec::new(), key.len() + GROUP_OVERHEAD_BYTES);
         for aggregate in &aggregation.aggregates {
             let mut argument = aggregate.argument.evaluate(row, env)?;
+            if form.is_revised && aggregate.function == AggregateFunction::CountDistinct {
+                argument = argument.canonical()?;
+            }
             check_argument(aggregate.function, &argument, form.is_revised)?;
             if form.is_retractable && form.has_value_rows(aggregate.function) {
                 bounded_key(std::slice::from_ref(&argument))?;
@@ -72,7 +75,8 @@ impl Contribution {
 
     pub(in crate::streams) fn decode(encoded: &[u8]) -> Option<Self> {
         let (keys, arguments, time): (Vec<Value>, _, _) = wire::decode(encoded).ok()?;
-        Some(Self { key: sort_key(&keys), keys, arguments, time, bytes: GROUP_OVERHEAD_BYTES })
+        let key = group_key(&keys).ok()?;
+        Some(Self { key, keys, arguments, time, bytes: GROUP_OVERHEAD_BYTES })
     }
 
     /// An estimate of the bytes that the row adds to the state.
@@ -83,4 +87,14 @@ impl Contribution {
     pub(super) fn has_large_argument(&self) -> bool {
         self.arguments.iter().any(|argument| argument.bytes() > SMALL_ARGUMENT_BYTES)
     }
+}
+
+/// Encodes keys so that equal JSON shares a group. The group keeps the first spelling, so the limit
+/// applies to both.
+fn group_key(keys: &[Value]) -> Result<Vec<u8>, String> {
+    let key = bounded_key(keys)?;
+    if !keys.iter().any(|one| matches!(one, Value::Json(_))) {
+        return Ok(key);
+    }
+    bounded_key(&keys.iter().cloned().map(Value::canonical).collect::<Result<Vec<_>, _>>()?)
 }

@@ -30,7 +30,7 @@ impl Step<'_> {
         values: &[Value],
         row: ResultRow,
     ) -> Result<Candidate, String> {
-        let on = distinct.on.iter().map(|part| part.evaluate(values, self.env));
+        let on = distinct.on.iter().map(|part| part.evaluate(values, self.env)?.canonical());
         let key = short_key(&sort_key(&on.collect::<Result<Vec<_>, _>>()?));
         let mut rank = Vec::new();
         for (part, is_descending) in &distinct.order {

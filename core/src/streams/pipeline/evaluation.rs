@@ -115,7 +115,11 @@ impl Step<'_> {
         values: &[Value],
         (input_key, input_partition): Origin,
     ) -> Result<ResultRow, String> {
-        let key = self.plan.key.iter().map(|part| part.evaluate(values, self.env));
+        let is_identity =
+            self.is_revised && (self.mode.is_table() || self.plan.aggregation.is_some());
+        let spelled = |value: Value| if is_identity { value.canonical() } else { Ok(value) };
+        let key =
+            self.plan.key.iter().map(|part| part.evaluate(values, self.env).and_then(spelled));
         let key = key.collect::<Result<Vec<_>, _>>()?;
         let key = match (self.mode, key.is_empty(), &self.plan.aggregation) {
             (Mode::Table { .. }, true, None) => {

@@ -87,7 +87,8 @@ impl Step<'_> {
         side: Side,
         row: &SourceRow,
     ) -> Result<Option<Vec<u8>>, Rejection> {
-        let key = join::key_of(join, side, &row.values, self.env).map_err(failed)?;
+        let key =
+            join::key_of(join, side, &row.values, self.is_revised, self.env).map_err(failed)?;
         if row.values.iter().map(Value::bytes).sum::<usize>() > RESULT_BYTES_MAX {
             return Err(failed(format!("a joined row may have {RESULT_BYTES_MAX} bytes")));
         }

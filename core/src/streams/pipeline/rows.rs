@@ -29,7 +29,8 @@ impl Step<'_> {
         if root.state_ttl().is_some() && self.state.first(Section::Purge).is_some() {
             return false;
         }
-        let text = if self.is_revised { input.exact_text(self.env) } else { input.text(self.env) };
+        let text =
+            if self.is_revised { input.exact_text(root, self.env) } else { input.text(self.env) };
         if may_wait && matches!(text, Err(FormatError::UnknownSchema(_))) {
             return false;
         }

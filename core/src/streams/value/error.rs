@@ -19,6 +19,10 @@ pub(crate) enum ValueError {
     Conversion(String, DataType),
     #[error("cannot compare {0} with {1}")]
     Comparison(String, String),
+    #[error("{0} and {1} compare differently as times and as written; cast one to TIMESTAMPTZ")]
+    AmbiguousTimes(String, String),
+    #[error("cannot compare JSON with more than {0} levels, a number out of range or invalid text")]
+    IncomparableJson(usize),
     #[error("expected {0}, found {1}")]
     Expected(&'static str, &'static str),
     #[error("{0} is not a time zone; use a name such as 'Europe/Berlin', or an INTERVAL")]

@@ -1,6 +1,7 @@
 //! The values of SQL expressions. Each value carries its type, because a column may have none.
 
 mod array;
+mod canonical;
 mod convert;
 mod decimal;
 mod error;
@@ -12,6 +13,7 @@ mod timestamp;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::array::parse_array;
+pub(crate) use self::canonical::canonical_json;
 pub use self::decimal::{DECIMAL_DIGITS_MAX, Decimal};
 pub(crate) use self::error::ValueError;
 pub use self::interval::Interval;

@@ -34,9 +34,10 @@ impl Extensions for JobAdmission {
         &self,
         view: &View,
         task: Option<PartitionId>,
+        reader: Option<u32>,
         payload: &[u8],
     ) -> Result<String, FormatError> {
-        self.inner.to_exact_json(view, task, payload)
+        self.inner.to_exact_json(view, task, reader, payload)
     }
 
     fn with_schema_id(

@@ -68,6 +68,10 @@ impl TopicColumns {
         Some(row)
     }
 
+    pub(super) fn reader_schema(&self, view: &View, topic: &TopicName) -> Option<u32> {
+        self.schemas.reader_schema(view, self.granted.as_ref(), topic)
+    }
+
     fn own(&self, view: &View, topic: &TopicName) -> Option<RowType> {
         if let Some(table) = SourceTable::find(view, topic).filter(|one| !one.columns.is_empty()) {
             let columns = table.columns.iter();

@@ -131,10 +131,11 @@ impl Extensions for CancellableExtensions {
         &self,
         view: &View,
         task: Option<PartitionId>,
+        reader: Option<u32>,
         payload: &[u8],
     ) -> Result<String, FormatError> {
         self.check_schema(view, payload)?;
-        self.inner.to_exact_json(view, task, payload)
+        self.inner.to_exact_json(view, task, reader, payload)
     }
 
     fn with_schema_id(

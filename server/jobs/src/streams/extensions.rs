@@ -60,10 +60,15 @@ impl Extensions for NodeExtensions {
         &self,
         view: &View,
         task: Option<PartitionId>,
+        reader: Option<u32>,
         payload: &[u8],
     ) -> Result<String, FormatError> {
         task.map_or(Ok(()), |task| self.check_schema(view, task, payload))?;
-        self.schemas.to_exact_json(view, payload).map_err(format_error)
+        let json = match reader {
+            Some(reader) => self.schemas.to_resolved_json(view, reader, payload),
+            None => self.schemas.to_exact_json(view, payload),
+        };
+        json.map_err(format_error)
     }
 
     fn with_schema_id(

@@ -50,6 +50,10 @@ impl Catalog for VisibleNames {
         self.visible.has_topic(topic).then(|| self.types.of(&self.view, topic))?
     }
 
+    fn reader_schema(&self, topic: &TopicName) -> Option<u32> {
+        self.types.reader_schema(&self.view, topic)
+    }
+
     fn job(&self, name: &str) -> Option<sprawl_sql::JobEntry> {
         let found = JobEntry::find(&self.view, name);
         // The topic wins, because it has no other name. The job's rows are also in its output.

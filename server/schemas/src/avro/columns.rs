@@ -22,11 +22,11 @@ impl AvroSchema {
     }
 
     /// A schema spells defaults in another notation than decoded messages have.
-    fn default_json(&self, field: &Field, encoder: &mut Encoder<'_>) -> Option<String> {
+    pub(super) fn default_json(&self, field: &Field, encoder: &mut Encoder<'_>) -> Option<String> {
         encoder.out.clear();
         encoder.default(field, 0).ok()?;
         let mut output = Output::for_body(&encoder.out).exact();
-        self.decode_as(field.node, &encoder.out, &mut output).ok()?;
+        self.decode_as(field.node, None, &encoder.out, &mut output).ok()?;
         output.finish().ok()
     }
 

@@ -135,7 +135,7 @@ impl Check<'_> {
 }
 
 /// Compares the kinds and the names of two types, but not their contents.
-fn resolves(reader: &Node, writer: &Node) -> bool {
+pub(super) fn resolves(reader: &Node, writer: &Node) -> bool {
     let names_match = match (&reader.name, &writer.name) {
         (Some(name), Some(written)) => {
             name.name() == written.name() || reader.aliases.contains(written)

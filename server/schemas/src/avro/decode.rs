@@ -1,6 +1,9 @@
 //! Walks a message in Avro's binary encoding. Only the output allocates.
 
+use std::rc::Rc;
+
 use super::model::{AvroSchema, Field, Kind, Logical};
+use super::resolution::{Resolution, Resolver};
 use crate::error::Violation;
 use crate::limits::MESSAGE_DEPTH_MAX;
 use crate::output::Output;
@@ -14,27 +17,39 @@ const VALUES_PER_BYTE_MAX: usize = 16;
 
 impl AvroSchema {
     pub(crate) fn decode(&self, body: &[u8], output: &mut Output) -> Result<(), Violation> {
+        self.decode_for(None, body, output)
+    }
+
+    /// Decodes a message, whose nested records get the names and defaults of `reader`.
+    pub(crate) fn decode_for(
+        &self,
+        reader: Option<&Self>,
+        body: &[u8],
+        output: &mut Output,
+    ) -> Result<(), Violation> {
         // Confluent's serializers write the value of the schema "bytes" without its length.
         if let Kind::Bytes { scale: None } = self.nodes[self.root].kind {
             output.bytes(body);
             return Ok(());
         }
-        self.decode_as(self.root, body, output)
+        self.decode_as(self.root, reader, body, output)
     }
 
     pub(super) fn decode_as(
         &self,
         node: usize,
+        reader: Option<&Self>,
         body: &[u8],
         output: &mut Output,
     ) -> Result<(), Violation> {
         let mut decoder = Decoder {
             schema: self,
+            resolver: reader.map(|reader| Resolver::new(reader, self)),
             input: Cursor(body),
             output,
             values_left: VALUES_BASE_MAX + body.len().saturating_mul(VALUES_PER_BYTE_MAX),
         };
-        decoder.value(node, 0)?;
+        decoder.value(node, reader.map(|reader| reader.root), 0)?;
         match decoder.input.0.len() {
             0 => Ok(()),
             extra => Err(Violation::new(format_args!("{extra} bytes follow the value"))),
@@ -44,37 +59,55 @@ impl AvroSchema {
 
 struct Decoder<'a> {
     schema: &'a AvroSchema,
+    resolver: Option<Resolver<'a>>,
     input: Cursor<'a>,
     output: &'a mut Output,
     values_left: usize,
 }
 
 impl<'a> Decoder<'a> {
-    fn value(&mut self, node: usize, depth: usize) -> Result<(), Violation> {
+    /// `wanted` is the reader's type for the value.
+    fn value(&mut self, node: usize, wanted: Option<usize>, depth: usize) -> Result<(), Violation> {
         self.values_left = self
             .values_left
             .checked_sub(1)
             .ok_or_else(|| Violation::new("the message has too many values for its size"))?;
         self.output.check_size()?;
+        let resolution = self.resolve(node, wanted, depth)?;
+        let item = resolution.as_ref().and_then(|one| one.item);
         match &self.schema.nodes[node].kind {
             Kind::Union(branches) => {
                 let branch = self.choose(branches, "union branch")?;
-                self.value(*branch, depth)
+                self.value(*branch, wanted, depth)
             }
             Kind::Record(_) | Kind::Array(_) | Kind::Map(_) if depth == MESSAGE_DEPTH_MAX => {
                 Err(Violation::too_deep())
             }
-            Kind::Record(fields) => self.record(fields, depth + 1),
+            Kind::Record(fields) => self.record(fields, resolution.as_deref(), depth + 1),
             Kind::Array(items) => self.blocks(["[", "]"], |decoder, index| {
                 decoder.output.separator(index);
-                decoder.value(*items, depth + 1).map_err(|e| e.in_item(index))
+                decoder.value(*items, item, depth + 1).map_err(|e| e.in_item(index))
             }),
             Kind::Map(values) => self.blocks(["{", "}"], |decoder, index| {
                 let key = utf8(decoder.bytes()?)?;
                 decoder.output.key(index, key);
-                decoder.value(*values, depth + 1).map_err(|e| e.in_field(key))
+                decoder.value(*values, item, depth + 1).map_err(|e| e.in_field(key))
             }),
             scalar => self.scalar(scalar, self.schema.nodes[node].logical),
+        }
+    }
+
+    fn resolve(
+        &mut self,
+        node: usize,
+        wanted: Option<usize>,
+        depth: usize,
+    ) -> Result<Option<Rc<Resolution<'a>>>, Violation> {
+        match (&mut self.resolver, wanted, &self.schema.nodes[node].kind) {
+            (Some(resolver), Some(wanted), Kind::Record(_) | Kind::Array(_) | Kind::Map(_)) => {
+                resolver.resolve(node, wanted, depth == 0).map(Some)
+            }
+            _ => Ok(None),
         }
     }
 
@@ -119,11 +152,22 @@ impl<'a> Decoder<'a> {
         Ok(())
     }
 
-    fn record(&mut self, fields: &[Field], depth: usize) -> Result<(), Violation> {
+    fn record(
+        &mut self,
+        fields: &[Field],
+        resolution: Option<&Resolution<'_>>,
+        depth: usize,
+    ) -> Result<(), Violation> {
         self.output.raw("{");
         for (index, field) in fields.iter().enumerate() {
-            self.output.key(index, &field.name);
-            self.value(field.node, depth).map_err(|e| e.in_field(&field.name))?;
+            let (name, wanted) = resolution.and_then(|one| one.fields.get(&index)).copied().unzip();
+            self.output.key(index, name.unwrap_or(field.name.as_str()));
+            self.value(field.node, wanted, depth).map_err(|e| e.in_field(&field.name))?;
+        }
+        for (index, (name, json)) in resolution.iter().flat_map(|one| &one.defaults).enumerate() {
+            self.output.key(fields.len() + index, name);
+            self.output.raw(json);
+            self.output.check_size()?;
         }
         self.output.raw("}");
         Ok(())

@@ -11,6 +11,7 @@ mod default_check;
 mod encode;
 mod model;
 mod parse;
+mod resolution;
 
 #[cfg(not(madsim))]
 use apache_avro::schema::Name;

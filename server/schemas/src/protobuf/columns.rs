@@ -1,6 +1,6 @@
 //! The fields of a Protobuf message as columns.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use prost_types::field_descriptor_proto::{Label, Type};
 
@@ -24,18 +24,41 @@ impl ProtobufSchema {
         Some(Columns { columns: columns.collect(), is_open: self.top_level.len() > 1 })
     }
 
+    /// The fields of all messages that can be rows. A row lacks those of the other messages, so
+    /// several messages have no defaults.
+    pub(crate) fn input_columns(&self) -> Vec<Column> {
+        if let Some(only) = self.columns() {
+            return only.columns;
+        }
+        let mut types: BTreeMap<String, &str> = BTreeMap::new();
+        for field in self.roots().flat_map(|(_, message)| &message.fields) {
+            let own = self.sql_type(field);
+            let is_mixed = types.get(&field.name).is_some_and(|known| *known != own);
+            types.insert(field.name.clone(), if is_mixed { JSON } else { own });
+        }
+        let columns = types.into_iter().map(|(name, sql_type)| Column {
+            name,
+            sql_type: sql_type.to_owned(),
+            ..Column::default()
+        });
+        columns.collect()
+    }
+
     /// The only top-level message that no other contains, with its position in the file.
     pub(super) fn row_message(&self) -> Option<(usize, &MessageType)> {
+        let mut roots = self.roots();
+        roots.next().filter(|_| roots.next().is_none())
+    }
+
+    fn roots(&self) -> impl Iterator<Item = (usize, &MessageType)> {
         let mut contained = BTreeSet::new();
         for (own, message) in self.messages.iter().enumerate() {
             let nested = message.fields.iter().filter(|field| field.kind == Type::Message);
             contained.extend(nested.map(|field| field.target).filter(|target| *target != own));
         }
         let all = self.top_level.iter().enumerate();
-        let mut roots =
-            all.filter(|(_, one)| self.top_level.len() == 1 || !contained.contains(one));
-        let (position, index) = roots.next().filter(|_| roots.next().is_none())?;
-        Some((position, &self.messages[*index]))
+        all.filter(move |(_, one)| self.top_level.len() == 1 || !contained.contains(*one))
+            .map(|(position, index)| (position, &self.messages[*index]))
     }
 
     fn sql_type(&self, field: &Field) -> &'static str {

@@ -11,6 +11,8 @@ use sprawl_core::broker::log::{Draft, Envelope, PublishOptions, PublishRequest};
 use sprawl_core::broker::request::Request;
 use sprawl_core::broker::routing::BATCH_ITEMS_MAX;
 use sprawl_core::ids::{MessageId, NUMBER_MAX, Offset, Priority, Sequence, Source, TopicName};
+use sprawl_core::level::LARGE_TABLES_LEVEL;
+use sprawl_core::mqtt_topic::message_expiry;
 
 use super::admission::Permit;
 use crate::authorization::Need;
@@ -102,8 +104,11 @@ impl Service {
             headers: message.headers,
         };
         let expected = message.expected_offset.map(Offset::try_from).transpose();
+        // Below that level, an expired retained message would not replace the older one.
+        let expiry =
+            message_expiry(&envelope.headers).filter(|_| self.view().level >= LARGE_TABLES_LEVEL);
         let terms = PublishOptions {
-            ttl: message.ttl,
+            ttl: message.ttl.into_iter().chain(expiry).min(),
             delay: message.delay,
             priority: message.priority.map_or(Ok(Priority::NORMAL), parse_priority)?,
             expected: expected.map_err(|error| ServiceError::invalid("expected_offset", error))?,

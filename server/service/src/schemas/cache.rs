@@ -85,6 +85,23 @@ impl SchemaCache {
         self.convert(view, id, |schema| schema.to_exact_json(body))
     }
 
+    /// Like [`Self::to_exact_json`], but nested records follow the schema `reader`. Once that is
+    /// deleted, only the messages of later schemas can be read.
+    pub fn to_resolved_json(
+        &self,
+        view: &View,
+        reader: u32,
+        payload: &[u8],
+    ) -> Result<String, DecodeError> {
+        let (id, body) = split(payload)?;
+        if id == reader || id > reader && Registry(view).schema_entry(reader).is_none() {
+            return self.to_exact_json(view, payload);
+        }
+        self.convert(view, reader, |reader| {
+            Ok(self.convert(view, id, |writer| writer.to_resolved_json(reader, body)))
+        })?
+    }
+
     /// Converts JSON to a payload in wire format.
     pub fn encode(&self, view: &View, id: u32, json: &[u8]) -> Result<Vec<u8>, DecodeError> {
         let body = self.convert(view, id, |schema| schema.encode(json))?;

@@ -10,7 +10,7 @@ use super::cache::SchemaCache;
 use super::error::RegistryError;
 use super::requirement::required_subject;
 use super::store::Registry;
-use super::subject::SubjectName;
+use super::subject::{Subject, SubjectName};
 
 /// The number of older versions that are searched for fields that have changed since.
 const VERSIONS_MAX: usize = 16;
@@ -24,17 +24,14 @@ impl SchemaCache {
         granted: Option<&Permissions>,
         topic: &TopicName,
     ) -> Option<RowType> {
-        let name = value_subject(view, topic).ok()?;
-        self.reader(view, granted).has_subject(&name).then_some(())?;
-        let subject = Registry(view).subject(&name).ok()?;
+        let subject = self.readable_subject(view, granted, topic)?;
         let mut versions =
-            subject.live().rev().map(|one| self.get(Registry(view), one.id).ok()?.columns());
+            subject.live().rev().map(|one| self.get(Registry(view), one.id).ok()?.input_columns());
         let newest = versions.next()??;
-        let older: Vec<_> =
-            versions.take(VERSIONS_MAX).flatten().flat_map(|one| one.columns).collect();
+        let older: Vec<_> = versions.take(VERSIONS_MAX).flatten().flatten().collect();
         let has_history = subject.versions.len() > 1;
-        let is_current = |name: &String| newest.columns.iter().any(|one| one.name == *name);
-        let fields = newest.columns.iter().map(|column| {
+        let is_current = |name: &String| newest.iter().any(|one| one.name == *name);
+        let fields = newest.iter().map(|column| {
             let mut field = Field::new(&column.name, data_type(column));
             // Protobuf renames a field by keeping its number.
             let renamed = older.iter().filter(|old| old.number > 0 && old.number == column.number);
@@ -46,7 +43,28 @@ impl SchemaCache {
                 has_history && (field.default.is_some() || !field.aliases.is_empty());
             field
         });
-        Some(RowType::new(fields.collect(), newest.is_open))
+        Some(RowType::new(fields.collect(), false))
+    }
+
+    /// Returns the id of that schema, if it has defaults or aliases for nested records.
+    pub fn reader_schema(
+        &self,
+        view: &View,
+        granted: Option<&Permissions>,
+        topic: &TopicName,
+    ) -> Option<u32> {
+        let id = self.readable_subject(view, granted, topic)?.live().next_back()?.id;
+        self.get(Registry(view), id).ok()?.resolves_nested_fields().then_some(id)
+    }
+
+    fn readable_subject(
+        &self,
+        view: &View,
+        granted: Option<&Permissions>,
+        topic: &TopicName,
+    ) -> Option<Subject> {
+        let name = value_subject(view, topic).ok()?;
+        self.reader(view, granted).has_subject(&name).then(|| Registry(view).subject(&name).ok())?
     }
 }
 

@@ -50,12 +50,28 @@ pub(super) fn plan_join(
         source.time = Some(binder.to_time(times.1.clone())?);
         kind
     };
-    let condition = match &rest[..] {
-        [] => None,
-        [only] => Some((*only).clone()),
-        all => Some(Expr::Operator(Operator::And, all.iter().copied().cloned().collect())),
+    let mut rest: Vec<Expr> = rest.into_iter().cloned().collect();
+    if let (true, Some(left), Some(right)) = (binder.is_typed(), &left.time, &source.time) {
+        rest.iter_mut().for_each(|conjunct| compare_as_times(conjunct, (left, right)));
+    }
+    let condition = match rest.len() {
+        0 | 1 => rest.pop(),
+        _ => Some(Expr::Operator(Operator::And, rest)),
     };
     Ok(Join { source, kind, is_left: clause.is_left, left_key, right_key, condition })
+}
+
+/// Makes a comparison of the two event times one of times, however the messages spell them.
+fn compare_as_times(conjunct: &mut Expr, (left, right): Times<'_>) {
+    let Expr::Typed(Operation::Operator(Operator::Compare(_) | Operator::Between), all) = conjunct
+    else {
+        return;
+    };
+    let position = |time: &Expr| all.iter().position(|one| one == without_time_cast(time));
+    if let Some((first, second)) = position(left).zip(position(right)) {
+        all[first] = left.clone();
+        all[second] = right.clone();
+    }
 }
 
 /// The operands of an equality between the two sides, left first.

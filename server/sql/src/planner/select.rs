@@ -100,6 +100,7 @@ pub(super) fn plan_select(
     let mut plan = lay_out(&layout, plan, is_aggregated.then_some(grouping), results)?;
     if catalog.is_typed() {
         plan.add(Modifier::Revised);
+        add_reader_schemas(&mut plan, catalog);
     }
     if let Some((mut array, unnest)) = array.zip(select.unnest.as_ref()) {
         layout.over_source(&mut array);
@@ -111,6 +112,15 @@ pub(super) fn plan_select(
     }
     continuous::check(select, &plan, purpose, left.has_changes)?;
     Ok(Planned { plan, names, row_type, order })
+}
+
+fn add_reader_schemas(plan: &mut Plan, catalog: &dyn Catalog) {
+    let topics: Vec<_> = plan.sources().map(|source| source.topic.clone()).collect();
+    for topic in topics {
+        if let Some(id) = catalog.reader_schema(&topic) {
+            plan.add(Modifier::ReaderSchema(topic, id));
+        }
+    }
 }
 
 /// Refuses the clauses that older nodes could not run.

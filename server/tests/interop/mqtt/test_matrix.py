@@ -147,7 +147,9 @@ def test_expiry_is_a_ttl_on_every_path_into_the_topic(node, connect, name):
     client.publish(f"{name}/retained", b"x", retain=True, MessageExpiryInterval=600)
     client.publish(f"{name}/qos-2", b"x", qos=2, MessageExpiryInterval=600)
     client.close()
-    for path in ("retained", "qos-2", "will"):
+    message = {"topic": "mqtt", "key": f"{name}/http", "payload": "x"}
+    node.call("POST", "/publish/batch", [message | {"headers": {"Mqtt-Message-Expiry": "600"}}])
+    for path in ("retained", "qos-2", "will", "http"):
         (stored,) = wait_for(path, lambda path=path: node.messages("mqtt", f"{name}/{path}"))
         assert stored["expires_at"]
 

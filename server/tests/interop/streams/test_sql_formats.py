@@ -10,8 +10,8 @@ from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerialize
 from confluent_kafka.schema_registry.protobuf import ProtobufDeserializer
 from confluent_kafka.serialization import MessageField, SerializationContext
 from nodes import wait_for
-from sql_jobs import publish, run, settle
-from test_registry import Order, client, context, json_object, record
+from sql_jobs import publish, results, run, settle
+from test_registry import Order, client, context, json_object, produce, record
 
 ROW = '{"id": -7, "price": -12.3, "day": "1969-12-31", "at": "1969-12-31T23:59:59.999999Z"}'
 COLUMNS = "(id BIGINT, price DECIMAL(30,2), day DATE, at TIMESTAMPTZ, note TEXT)"
@@ -108,3 +108,43 @@ def test_keys_are_decoded_and_old_rows_follow_the_newest_schema(node, name):
     settle(node, f"{name}_now")
     rows = run(node, f"SELECT * FROM {name}_now")["rows"]
     assert rows == [{"title": "b", "day": "1970-01-02", "id": 200, "upper": "B"}]
+
+
+def test_nested_avro_records_follow_the_newest_schema(node, name):
+    def version(*fields):
+        item = {"type": "record", "name": "Item", "fields": fields}
+        other = json.loads(record("Other", ("sku", "string"), ("n", "int")).schema_str)
+        items = {"type": "array", "items": ["null", other, "Item"]}
+        return record("V", ("one", item), ("many", {"type": "map", "values": items}))
+
+    node.create_topic(name)
+    old = AvroSerializer(client(node), version({"name": "sku", "type": "string"}))
+    row = {"one": {"sku": "a"}, "many": {"k": [None, {"sku": "b"}, {"sku": "c", "n": 1}]}}
+    assert produce(node, name, old(row, context(name))) is None
+    code = {"name": "code", "type": "string", "aliases": ["sku"]}
+    newer = version(code, {"name": "day", "type": DATE, "default": 1})
+    client(node).register_schema(f"{name}-value", newer)
+    a, b = ({"code": text, "day": "1970-01-02"} for text in "ab")
+    expected = {"one": a, "many": {"k": [None, b, {"sku": "c", "n": 1}]}}
+    assert run(node, f"SELECT * FROM {name}")["rows"] == [expected]
+    run(node, f"CREATE STREAM {name}_out AS SELECT one.code, one.day FROM {name}")
+    settle(node, f"{name}_out")
+    assert results(node, f"{name}_out") == [a]
+
+
+def test_unknown_column_of_an_open_schema_is_refused(node, name):
+    own = {"properties": {"a": {"type": "integer"}}}
+    start = 'syntax = "proto3"; message B { string b = 1; } message A { int32 a = 1;'
+    schemas = [
+        Schema(json.dumps(own | {"anyOf": [{"properties": {"b": {}}}]}), "JSON"),
+        Schema(start + "}", "PROTOBUF"),
+        Schema(start + "B b = 2; }", "PROTOBUF"),
+    ]
+    for number, schema in enumerate(schemas):
+        topic = f"{name}_{number}"
+        client(node).register_schema(f"{topic}-value", schema)
+        publish(node, topic, [{"a": 1, "extra": 2}])
+        assert_refused(node, f"SELECT extra FROM {topic}", "does not exist")
+        found = run(node, f"SELECT a, b, extra FROM {topic} (extra INT)")
+        assert found["rows"] == [{"a": 1, "b": None, "extra": 2}]
+        assert run(node, f"SELECT * FROM {topic}")["rows"] == [{"a": 1, "extra": 2}]

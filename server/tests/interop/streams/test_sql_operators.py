@@ -182,3 +182,18 @@ def test_statements_that_would_be_wrong_are_refused(node, name):
         answer = node.request("POST", "/sql", {"sql": f"CREATE {statement}"})
         assert answer[0] == 422, (statement, answer)
         assert expected in str(answer), statement
+
+
+def test_session_with_too_many_distinct_values_fails_its_job(node, name):
+    def session(ts, size):
+        return [{"ts": ts, "v": f"{number:0450}"} for number in range(size)]
+
+    source = node.create_topic(f"{name}_in")
+    publish(node, source, session(0, 4000) + session(100, 1))
+    select = f"SELECT COUNT(DISTINCT v) AS n FROM {source} GROUP BY SESSION(ts, 10)"
+    run(node, f"CREATE STREAM {name} AS {select}")
+    wait_for("the first session", lambda: results(node, name))
+    publish(node, source, session(100, 7000) + session(200, 1))
+    wait_for("the failure", lambda: node.get(f"/jobs/{name}")["status"] == "failed", 60)
+    assert "too many distinct values" in node.get(f"/jobs/{name}")["error"]
+    assert results(node, name) == [{"n": 4000}]

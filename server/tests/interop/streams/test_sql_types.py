@@ -150,3 +150,30 @@ FORMAT_TIMESTAMP(_timestamp - ts) LIKE '2%'; ts + INTERVAL '1' SECOND = 6000; ts
 ts = TIMESTAMP '1970-01-01 01:00:05+01:00'
 """
     assert [one for one in split(conditions) if answer(node, name, one) != "true"] == []
+
+
+def test_untyped_keys_are_equal_as_jsonb(node, name):
+    keys = ['{"a": 1, "b": [2.0]}', '{"b":[2],"a":1}', '{"a":"1","b":[2]}', "2", "2.0", '"2"']
+    publish(node, name, [f'{{"k": {key}, "ts": 1}}' for key in keys])
+    groups = f"SELECT k, COUNT(*) AS n FROM {name} GROUP BY k"
+    run(node, f"CREATE TABLE {name}_n AS {groups}")
+    settle(node, f"{name}_n")
+    for sql in (groups, f"SELECT n FROM {name}_n"):
+        assert sorted(row["n"] for row in run(node, sql)["rows"]) == [1, 1, 2, 2]
+    assert answer(node, name, "COUNT(DISTINCT k)") == "4"
+    assert len(run(node, f"SELECT DISTINCT k FROM {name}")["rows"]) == 4
+    join = f"{name} a JOIN {name} b ON a.k = b.k AND b.ts BETWEEN a.ts AND a.ts + 1"
+    assert run(node, f"SELECT COUNT(*) AS n FROM {join}")["rows"] == [{"n": 10}]
+
+
+def test_comparison_fails_where_keys_and_sorting_would_disagree(node, name):
+    times = {"utc": "01:00:00Z", "same": "02:00:00+01:00", "later": "01:00:00.5Z"}
+    row = {field: f"1970-01-01T{time}" for field, time in times.items()}
+    publish(node, name, [row | {"ms": 3_600_000, "n": 2, "s": "2", "day": "1970-01-02"}])
+    for test in split("n = s; utc = same; utc = ms; utc < later"):
+        assert answer(node, name, test) == "error", test
+    for test in split("utc <> later; utc < day; utc::timestamptz = same; ms < later"):
+        assert answer(node, name, test) == "true", test
+    bounds = "b.later BETWEEN a.utc AND a.utc + INTERVAL '1 second'"
+    found = run(node, f"SELECT a.n FROM {name} a JOIN {name} b ON a.n = b.n AND {bounds}")
+    assert found["rows"] == [{"n": 2}]

@@ -1,15 +1,9 @@
 //! Compares two values, or fails if their types have no common order.
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
-
-use serde_json::value::RawValue;
 
 use crate::streams::row_type::DataType;
-use crate::streams::value::{Timestamp, Value, ValueError};
-
-/// The maximum nesting of JSON values that are compared. Each level scans its text again.
-const JSON_DEPTH_MAX: usize = 16;
+use crate::streams::value::{Timestamp, Value, ValueError, canonical_json};
 
 /// Compares values. JSON can be compared only if the caller `tests_equality`.
 pub(crate) fn compare(
@@ -31,7 +25,8 @@ pub(crate) fn compare(
             Some(times.unwrap_or_else(|| left.cmp(right)))
         }
         (Json(left), Json(right)) if tests_equality => {
-            is_same_json(left, right, 0).map(|is_same| true.cmp(&is_same))
+            let is_same = left == right || canonical_json(left)? == canonical_json(right)?;
+            Some(true.cmp(&is_same))
         }
         (Date(_) | Value::Timestamp(_), _) | (_, Date(_) | Value::Timestamp(_)) => {
             let times = left.to_timestamp().ok().zip(right.to_timestamp().ok());
@@ -59,29 +54,21 @@ pub(crate) fn literal_for(literal: &Value, other: &Value) -> Option<Value> {
     }
 }
 
-/// Compares as `jsonb` does: white space, the order of members and the scale do not count.
-fn is_same_json(left: &str, right: &str, depth: usize) -> Option<bool> {
-    if left == right {
-        return Some(true);
+/// Fails if the `order` of two values of rows holds only because text was read as a time. Joins,
+/// groups and sorting take it as text, and would silently disagree.
+pub(crate) fn check_unambiguous(
+    (left, right): (&Value, &Value),
+    order: Ordering,
+    tests_equality: bool,
+) -> Result<(), ValueError> {
+    let is_ambiguous = match (left, right) {
+        _ if tests_equality && order.is_ne() => false,
+        (Value::Text(left), Value::Text(right)) => left.cmp(right) != order,
+        (Value::Text(_), other) | (other, Value::Text(_)) => tests_equality && other.is_number(),
+        _ => false,
+    };
+    if is_ambiguous {
+        return Err(ValueError::AmbiguousTimes(left.describe(), right.describe()));
     }
-    (depth < JSON_DEPTH_MAX).then_some(())?;
-    let (left, right): (Vec<&RawValue>, Vec<&RawValue>) =
-        match (left.as_bytes().first()?, right.as_bytes().first()?) {
-            (b'[', b'[') => (serde_json::from_str(left).ok()?, serde_json::from_str(right).ok()?),
-            (b'{', b'{') => {
-                let members = |json| serde_json::from_str::<BTreeMap<String, &RawValue>>(json).ok();
-                let (left, right) = (members(left)?, members(right)?);
-                if !left.keys().eq(right.keys()) {
-                    return Some(false);
-                }
-                (left.into_values().collect(), right.into_values().collect())
-            }
-            _ => {
-                let (left, right) = (Value::from_exact_json(left)?, Value::from_exact_json(right)?);
-                return Some(left.total_cmp(&right).is_eq());
-            }
-        };
-    left.iter().zip(&right).try_fold(left.len() == right.len(), |is_same, (left, right)| {
-        Some(is_same && is_same_json(left.get(), right.get(), depth + 1)?)
-    })
+    Ok(())
 }

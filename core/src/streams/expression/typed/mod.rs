@@ -12,7 +12,7 @@ mod regex;
 mod times;
 
 pub(super) use arithmetic::{arithmetic, literal_operand};
-pub(super) use compare::{compare, literal_for};
+pub(super) use compare::{check_unambiguous, compare, literal_for};
 pub(super) use functions::call;
 pub(crate) use regex::RegexCache;
 

@@ -1,0 +1,54 @@
+//! One spelling for the JSON values that are equal as `jsonb`.
+
+use std::collections::BTreeMap;
+
+use serde_json::value::RawValue;
+
+use super::Value;
+use super::error::ValueError;
+
+/// The maximum nesting of JSON values that are compared. Each level scans its text again.
+const JSON_DEPTH_MAX: usize = 32;
+
+impl Value {
+    /// Returns an object or an array without white space, with sorted members and with its numbers
+    /// in their shortest form. Any other value stays as it is.
+    pub(crate) fn canonical(self) -> Result<Self, String> {
+        let Self::Json(json) = &self else { return Ok(self) };
+        Ok(Self::Json(canonical_json(json)?))
+    }
+}
+
+pub(crate) fn canonical_json(json: &str) -> Result<String, ValueError> {
+    let mut out = Vec::with_capacity(json.len());
+    write(json, 0, &mut out).ok_or(ValueError::IncomparableJson(JSON_DEPTH_MAX))?;
+    Ok(String::from_utf8(out).expect("JSON is UTF-8"))
+}
+
+fn write(json: &str, depth: usize, out: &mut Vec<u8>) -> Option<()> {
+    match json.as_bytes().first()? {
+        b'[' | b'{' if depth == JSON_DEPTH_MAX => return None,
+        b'[' => {
+            let items: Vec<&RawValue> = serde_json::from_str(json).ok()?;
+            out.push(b'[');
+            for (index, item) in items.into_iter().enumerate() {
+                out.extend((index > 0).then_some(b','));
+                write(item.get(), depth + 1, out)?;
+            }
+            out.push(b']');
+        }
+        b'{' => {
+            let members: BTreeMap<String, &RawValue> = serde_json::from_str(json).ok()?;
+            out.push(b'{');
+            for (index, (name, member)) in members.into_iter().enumerate() {
+                out.extend((index > 0).then_some(b','));
+                Value::Text(name).write_json(out);
+                out.push(b':');
+                write(member.get(), depth + 1, out)?;
+            }
+            out.push(b'}');
+        }
+        _ => Value::from_exact_json(json)?.normalized().write_json(out),
+    }
+    Some(())
+}
