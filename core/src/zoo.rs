@@ -391,6 +391,12 @@ pub enum Bug {
     SinkIgnoresBarrier,
     /// A sink writes a redriven message although its row has a newer one.
     SinkWritesOutdatedRedrive,
+    /// A redrive overlooks the messages that arrive after its search.
+    RedriveMissesLateMessage,
+    /// A sink inserts the messages that its record lists again.
+    SinkRepeatsInserts,
+    /// A sink repeats only a part of a batch that it had parked.
+    SinkShortensParkedBatch,
     /// A partition stores a mirror's copy of offsets that it already has.
     MirrorCopyRepeated,
     /// A partition stores a mirror's copies after its topic was promoted.

@@ -11,6 +11,7 @@ mod expansions;
 pub mod integrity;
 pub mod log;
 pub mod options;
+pub mod origin_headers;
 mod partition;
 mod range_calls;
 mod read_ahead;
@@ -25,6 +26,7 @@ pub mod status;
 #[doc(hidden)]
 pub use crate::compat::broker::*;
 pub use options::{AdaptiveOptions, ArchiveOptions, ShardOptions};
+pub use partition::REDRIVEN_INTO;
 pub use shard::{DedupUsage, Shard, ShardSeed};
 
 /// The longest time that the data plane takes to respond to a publish. It is the sum of the waits

@@ -4,6 +4,7 @@ mod readers;
 mod writers;
 
 use bytes::Bytes;
+use sprawl_core::broker::REDRIVEN_INTO;
 use sprawl_core::broker::command::{
     APPEND_BATCH_BYTES_MAX, APPEND_BATCH_MESSAGES_MAX, AppendBatch, Command, CommandResponse,
     PartitionCommand,
@@ -210,6 +211,23 @@ fn expected_offset_counts_uncommitted_messages_and_does_not_affect_a_retry() {
     assert_eq!(append(&mut node, at(0, by("b", 0, 0, 1))), Err(moved));
     assert_eq!(append(&mut node, at(0, by("a", 0, 0, 2))), Ok((0, true)));
     assert_eq!(append(&mut node, at(2, by("b", 0, 0, 1))), Ok((2, false)));
+}
+
+#[test]
+fn redrive_is_refused_only_for_an_unsearched_message_of_its_key() {
+    let mut node = started();
+    let keyed = |key: &'static str| ExtendedMessage { key: Some(key.into()), ..sized(1) };
+    let redrive = |key, partition: &'static str| {
+        let headers = vec![(REDRIVEN_INTO.to_owned(), Some(partition.into()))];
+        let message = ExtendedMessage { headers, ..keyed(key) };
+        AppendBatch { expected_offset: Some(Offset(1)), ..batch(vec![message]) }
+    };
+    send(&mut node, batch(vec![keyed("a"), keyed("b"), keyed("c")]));
+    let moved = Refused::OffsetMoved { expected: Offset(1), end: Offset(3) };
+    assert_eq!(append(&mut node, redrive("b", "0")), Err(moved));
+    // It has searched another partition, so it must not take offset 3.
+    send(&mut node, redrive("d", "1"));
+    assert_eq!(append(&mut node, redrive("a", "0")), Ok((3, false)));
 }
 
 #[test]

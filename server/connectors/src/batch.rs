@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use sprawl_core::tasks::connectors::InsertRecord;
 
 /// The maximum number of messages and dead letters in a [`SourceBatch`].
 pub const SOURCE_MESSAGES_MAX: usize = 1_000;
@@ -37,6 +38,15 @@ pub struct SinkBatch {
     pub last_offset: u64,
     /// The messages.
     pub messages: Vec<SinkMessage>,
+}
+
+impl SinkBatch {
+    /// Returns the record of this batch's inserts, for the connector with this id.
+    #[must_use]
+    pub fn insert_record(&self, connector: u64) -> InsertRecord {
+        let messages = self.messages.iter().map(|one| (one.offset, one.timestamp_ms));
+        InsertRecord::new(connector, self.partition, messages)
+    }
 }
 
 /// A message for a sink.

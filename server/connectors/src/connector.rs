@@ -44,6 +44,12 @@ pub trait Connector: Send {
         Box::pin(async { Err(ConnectorError::fatal("this connector is not a sink")) })
     }
 
+    /// If the latest `write` failed for lack of rows that other batches may bring, returns how many
+    /// messages it did write. The node may then write other partitions, and extend the batch.
+    fn take_partial_write(&mut self) -> Option<usize> {
+        None
+    }
+
     /// Identifies the row that each message replaces or deletes, if it names one. The node calls
     /// it after `connect`, to find out whether a redriven message is outdated.
     fn row_keys<'a>(

@@ -54,6 +54,8 @@ pub struct ConnectorConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Options {
     batch_messages: usize,
+    #[serde(default)]
+    inserts: bool,
 }
 
 #[expect(missing_docs, reason = "config.rs documents the method")]
@@ -80,7 +82,11 @@ impl ConnectorConfig {
     }
 
     pub fn effect(&self) -> SinkEffect {
-        if self.writes_columns() { SinkEffect::Replace } else { SinkEffect::Forward }
+        match self.writes_columns() {
+            true if self.options.inserts => SinkEffect::Insert,
+            true => SinkEffect::Replace,
+            false => SinkEffect::Forward,
+        }
     }
 
     pub fn writes_columns(&self) -> bool {

@@ -5,6 +5,7 @@
 use bytes::Bytes;
 
 use super::Partition;
+use super::redrive::take_target;
 use crate::broker::command::{AppendBatch, Appended, CommandResponse};
 use crate::broker::context::Context;
 use crate::broker::log::{
@@ -55,7 +56,7 @@ impl Partition {
         ctx: &mut Context<'_>,
     ) -> Result<(), Refused> {
         self.check_leading()?;
-        let AppendBatch { source, messages, writer, expected_offset, leader_epoch } = batch;
+        let AppendBatch { source, mut messages, writer, mut expected_offset, leader_epoch } = batch;
         if leader_epoch.is_some_and(|epoch| epoch != self.replica.epoch()) {
             return Err(Refused::Append(AppendError::LeaderEpochChanged));
         }
@@ -84,6 +85,12 @@ impl Partition {
             return Ok(());
         }
         rejection.map_or(original, Err)?;
+        if let Some(expected) = &mut expected_offset
+            && let [ExtendedMessage { key: Some(key), headers, .. }] = &mut messages[..]
+            && let Some(target) = take_target(headers)
+        {
+            self.pass_other_keys(&target.unwrap_or_default(), key, expected)?;
+        }
         let sizes = messages.iter().map(|one| one.payload.as_ref().map_or(0, Bytes::len));
         let options = PublishOptions { expected: expected_offset, ..PublishOptions::default() };
         let largest = if is_size_checked { 0 } else { sizes.clone().max().unwrap_or(0) };

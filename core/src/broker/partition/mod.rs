@@ -32,6 +32,7 @@ mod produce;
 mod publish;
 mod pull;
 mod read;
+mod redrive;
 mod replicate;
 mod reservation;
 mod retention;
@@ -47,6 +48,7 @@ pub(super) use dead_letter::DEAD_LETTERS_MAX;
 pub(super) use publish::PUBLISH_WAIT;
 use publish::PendingPublishes;
 pub(super) use read::FETCHES_MAX;
+pub use redrive::REDRIVEN_INTO;
 
 use super::delivery::{ConsumerId, Deliveries, attempt_records};
 use super::event::ShardEffect;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::Partition;
 use super::origin_sequences::origin_of;
+use super::redrive::take_target;
 use super::transfer::SlotFilter;
 use crate::broker::command::{Appended, CommandResponse};
 use crate::broker::context::Context;
@@ -136,7 +137,7 @@ impl Partition {
         ctx: &mut Context<'_>,
     ) -> Result<(), Refused> {
         self.check_leading()?;
-        let PublishRequest { source, draft, terms: options, .. } = submission;
+        let PublishRequest { source, mut draft, terms: mut options, .. } = submission;
         if let Some(filter) = filter {
             self.check_slot(filter, slot(&draft.envelope), &ctx.resources.view)?;
             if let Some(Original { partition, offset }) = self.find_moved(id, &draft.envelope)? {
@@ -162,6 +163,15 @@ impl Partition {
                 Ok(())
             }
             DedupStatus::New => {
+                let Accepted { packing, run, records, replies } = accepted;
+                if let Some(expected) = &mut options.expected
+                    && let Some(key) = &draft.envelope.key
+                    && let Some(target) = take_target(&mut draft.envelope.headers)
+                {
+                    // Staged messages are not in the cache yet.
+                    self.replica.append_run(run, *packing, ctx.cluster_time, records);
+                    self.pass_other_keys(target.as_bytes(), key.as_bytes(), expected)?;
+                }
                 self.validate_publish(source, draft.payload.len(), &options, ctx)?;
                 ctx.counters().published_bytes += draft.payload.len() as u64;
                 ctx.meter(|meter| meter.on_appended(self.view.id, 1, draft.payload.len()));
@@ -171,7 +181,6 @@ impl Partition {
                     let latest = self.replica.latest_number(&sequence.producer);
                     self.transfers.origin_sequences.record(sequence, origin, latest);
                 }
-                let Accepted { packing, run, records, replies } = accepted;
                 let timing = self.replica.timing(&options, ttl, now);
                 if run.ends_before(timing, draft.estimated_size()) {
                     self.replica.append_run(run, *packing, now, records);

@@ -4,10 +4,12 @@
 //! The task does no I/O. A worker outside the core talks to the external system, and commits its
 //! position here, together with the messages that it has read. `protocol` defines these calls.
 
+mod insert_record;
 mod protocol;
 mod source_table;
 mod task;
 
+pub use insert_record::InsertRecord;
 pub use protocol::{
     CHECKPOINT_BYTES_MAX, COMMIT_BYTES_MAX, COMMIT_MESSAGES_MAX, CONNECTOR_PREFIX, ConnectorCommit,
     ConnectorFailure, ConnectorHealth, ConnectorReply, ConnectorRequest, ConnectorState,

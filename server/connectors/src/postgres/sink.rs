@@ -1,6 +1,6 @@
 //! The PostgreSQL sink: upserts messages by key and deletes on tombstones, or inserts them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -106,15 +106,20 @@ pub(crate) struct PostgresSink {
     session: Option<Session>,
     /// The progress in the database, in mode `insert`.
     inserted: Option<InsertProgress>,
-    settled: Settled,
+    /// The unfinished batch of each partition.
+    settled: BTreeMap<u32, Settled>,
+    /// The number of messages that the latest `write` wrote, if a foreign key held back others.
+    partial_write: Option<usize>,
     fields: Option<RowType>,
 }
 
 /// The messages of an unfinished batch that a repeated `write` leaves out.
 #[derive(Clone, Default)]
 struct Settled {
-    /// The batch's partition and offset range.
-    batch: Option<(u32, u64, u64)>,
+    /// The start of the batch. Its end may grow.
+    first_offset: u64,
+    /// Whether a foreign key held back a row in the latest attempt.
+    lacks_rows: bool,
     written: BTreeSet<u64>,
     rejections: Vec<Rejection>,
 }
@@ -133,10 +138,9 @@ impl PostgresSink {
             environment,
         };
         let lock_key = identity.id.cast_signed().to_string();
-        let inserted =
-            config.inserts().then(|| InsertProgress::new(&config.schema, lock_key.clone()));
-        let settled = Settled::default();
-        Self { config, database, lock_key, session: None, inserted, settled, fields: None }
+        let inserted = config.inserts().then(|| InsertProgress::new(&config.schema, identity.id));
+        let (session, settled, partial_write, fields) = (None, BTreeMap::new(), None, None);
+        Self { config, database, lock_key, session, inserted, settled, partial_write, fields }
     }
 
     async fn take_over(&mut self) -> Result<(), ConnectorError> {
@@ -161,41 +165,44 @@ impl PostgresSink {
 
     async fn write_batch(&mut self, batch: &SinkBatch) -> Result<Vec<Rejection>, ConnectorError> {
         let session = self.take_session()?;
-        let range = Some((batch.partition, batch.first_offset, batch.last_offset));
-        if self.settled.batch != range {
-            self.settled = Settled { batch: range, ..Settled::default() };
-        }
+        let SinkBatch { partition, first_offset, .. } = *batch;
+        let known = self.settled.get(&partition).filter(|one| one.first_offset == first_offset);
+        let mut settled = Settled { first_offset, ..known.cloned().unwrap_or_default() };
         if let Some(inserted) = &self.inserted {
-            self.settled.written = inserted.read(&session, batch).await?;
+            settled.written = inserted.read(&session, batch).await?;
         }
+        let at_first = settled.written.len();
         let obstacle = loop {
-            let before = self.settled.written.len();
-            let obstacle = self.attempt(&session, batch).await?;
+            let before = settled.written.len();
+            let obstacle = self.attempt(&session, batch, &mut settled).await?;
+            self.settled.insert(partition, settled.clone());
             // A row that was just written may be the parent of one that waits.
-            if obstacle.is_none() || self.settled.written.len() == before {
+            if obstacle.is_none() || settled.written.len() == before {
                 break obstacle;
             }
         };
         self.session = Some(session);
         if let Some((offset, reason)) = obstacle {
-            let partition = batch.partition;
+            self.partial_write = settled.lacks_rows.then_some(settled.written.len() - at_first);
             let reason = format!("offset {offset} of partition {partition} waits: {reason}");
             return Err(ConnectorError::retryable(reason));
         }
-        let mut rejections = std::mem::take(&mut self.settled).rejections;
+        self.settled.remove(&partition);
+        let mut rejections = settled.rejections;
         rejections.sort_by_key(|rejection| rejection.offset);
         Ok(rejections)
     }
 
     /// Writes the unsettled messages in one transaction. Returns the first that waits, and why.
     async fn attempt(
-        &mut self,
+        &self,
         session: &Session,
         batch: &SinkBatch,
+        settled: &mut Settled,
     ) -> Result<Option<(u64, String)>, ConnectorError> {
         let table = self.describe(session).await?;
         let waits = self.config.on_error != Some(OnError::DeadLetter);
-        let (mut settled, mut rows, mut obstacle) = (self.settled.clone(), Vec::new(), None);
+        let (mut rows, mut obstacle) = (Vec::new(), None);
         let rejected: BTreeSet<u64> = settled.rejections.iter().map(|one| one.offset).collect();
         for message @ &SinkMessage { offset, .. } in &batch.messages {
             if settled.written.contains(&offset) || rejected.contains(&offset) {
@@ -221,7 +228,7 @@ impl PostgresSink {
             inserted.store(session, batch, &settled.written).await?;
         }
         session.run("COMMIT").await?;
-        self.settled = settled;
+        settled.lacks_rows = attempt.lacks_rows;
         Ok(attempt.obstacle.or(obstacle))
     }
 
@@ -273,6 +280,10 @@ impl Connector for PostgresSink {
 
     fn write<'a>(&'a mut self, batch: &'a SinkBatch) -> ConnectorFuture<'a, Vec<Rejection>> {
         Box::pin(async move { self.write_batch(batch).await.map_err(passing) })
+    }
+
+    fn take_partial_write(&mut self) -> Option<usize> {
+        self.partial_write.take()
     }
 
     fn row_keys<'a>(

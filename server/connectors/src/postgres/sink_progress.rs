@@ -1,24 +1,20 @@
-//! The record of inserted messages, which commits together with their rows (rule F7d).
-//!
-//! A node repeats only its latest batch, so one row per connector is enough.
+//! The table for the records of inserted messages, which commit with their rows (rule F7d).
 
 use std::collections::BTreeSet;
 
-use sprawl_core::ids::IdHash;
-
 use super::session::Session;
 use super::table::{Identifier, quote};
-use crate::batch::{SinkBatch, SinkMessage};
+use crate::batch::SinkBatch;
 use crate::error::ConnectorError;
 
-/// The row of one connector in the table `sprawl_sink_progress`.
+/// The rows of one connector in the table `sprawl_sink_progress`.
 pub(super) struct InsertProgress {
     table: String,
-    connector: String,
+    connector: u64,
 }
 
 impl InsertProgress {
-    pub(super) fn new(schema: &Identifier, connector: String) -> Self {
+    pub(super) fn new(schema: &Identifier, connector: u64) -> Self {
         Self { table: format!("{}.sprawl_sink_progress", quote(schema.as_str())), connector }
     }
 
@@ -40,12 +36,11 @@ impl InsertProgress {
         batch: &SinkBatch,
     ) -> Result<BTreeSet<u64>, ConnectorError> {
         let sql = format!("SELECT written FROM {} WHERE connector = $1::int8", self.table);
-        let mut written = BTreeSet::new();
-        for row in session.query(&sql, &[&self.connector]).await? {
-            written.extend(row.try_get::<_, Vec<i64>>(0)?);
+        let (record, mut stored) = (batch.insert_record(self.connector), Vec::<i64>::new());
+        for row in session.query(&sql, &[&record.key.to_string()]).await? {
+            stored.extend(row.try_get::<_, Vec<i64>>(0)?);
         }
-        let found = batch.messages.iter().filter(|one| written.contains(&fingerprint(batch, one)));
-        Ok(found.map(|message| message.offset).collect())
+        Ok(record.inserted(&stored))
     }
 
     /// Stores the inserted offsets of the batch, in the open transaction.
@@ -55,20 +50,16 @@ impl InsertProgress {
         batch: &SinkBatch,
         offsets: &BTreeSet<u64>,
     ) -> Result<(), ConnectorError> {
-        let written = batch.messages.iter().filter(|one| offsets.contains(&one.offset));
-        let written: Vec<_> = written.map(|one| fingerprint(batch, one).to_string()).collect();
+        let record = batch.insert_record(self.connector);
+        let written: Vec<_> = record.to_stored(offsets).iter().map(i64::to_string).collect();
         let sql = format!(
             "INSERT INTO {} (connector, written) VALUES ($1::int8, $2::int8[]) \
              ON CONFLICT (connector) DO UPDATE SET written = EXCLUDED.written",
             self.table
         );
-        session.query(&sql, &[&self.connector, &format!("{{{}}}", written.join(","))]).await?;
+        session
+            .query(&sql, &[&record.key.to_string(), &format!("{{{}}}", written.join(","))])
+            .await?;
         Ok(())
     }
-}
-
-/// Identifies a message. The time is part of it, because a restored topic uses offsets again.
-fn fingerprint(batch: &SinkBatch, message: &SinkMessage) -> i64 {
-    let position = format!("{} {} {}", batch.partition, message.offset, message.timestamp_ms);
-    IdHash::of(position.as_bytes()).0 as i64
 }

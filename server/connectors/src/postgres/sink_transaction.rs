@@ -28,6 +28,8 @@ pub(super) struct Attempt {
     pub(super) rejections: Vec<Rejection>,
     /// The first offset that has to wait, and the reason. The reason quotes no value.
     pub(super) obstacle: Option<(u64, String)>,
+    /// Whether a row waits because of a foreign key.
+    pub(super) lacks_rows: bool,
 }
 
 /// Rows with their prepared statements.
@@ -87,7 +89,15 @@ impl<'a> RowWriter<'a> {
     async fn write_each(&self, waits: bool) -> Result<Attempt, ConnectorError> {
         let (mut attempt, mut held) = (Attempt::default(), BTreeSet::<&String>::new());
         let mut reset = "RELEASE one; SAVEPOINT one";
-        for (index, row) in self.rows.iter().enumerate() {
+        let mut versions = BTreeMap::<Option<String>, Vec<&RowWrite>>::new();
+        for row in self.rows.iter().rev().filter(|row| row.key.is_some()) {
+            versions.entry(row.key.clone()).or_default().push(row);
+        }
+        let is_replaced = |row: &RowWrite| {
+            let newest_first = versions.get(&row.key).into_iter().flatten();
+            newest_first.take_while(|one| one.offset > row.offset).any(|one| one.replaces(row))
+        };
+        for row in self.rows {
             if row.key.as_ref().is_some_and(|key| held.contains(key)) {
                 continue;
             }
@@ -102,10 +112,11 @@ impl<'a> RowWriter<'a> {
             reset = "ROLLBACK TO one";
             match passing_condition(&report).filter(|_| waits) {
                 // Its parent may be gone for good, and the table does not need this version.
-                Some(_) if self.rows[index + 1..].iter().any(|later| later.replaces(row)) => {
+                Some(_) if is_replaced(row) => {
                     attempt.written.push(row.offset);
                 }
                 Some(reason) => {
+                    attempt.lacks_rows |= violates_foreign_key(&report);
                     attempt.obstacle.get_or_insert((row.offset, reason));
                     held.extend(&row.key);
                 }
@@ -137,11 +148,15 @@ fn row_error(result: Result<(), tokio_postgres::Error>) -> Result<Option<DbError
     report.map(Some).ok_or_else(|| error.into())
 }
 
+fn violates_foreign_key(report: &DbError) -> bool {
+    matches!(report.code().code(), "23503" | "23001")
+}
+
 /// Describes a rejection that another writer or a migration can end.
 fn passing_condition(report: &DbError) -> Option<String> {
     let code = report.code().code();
     let condition = match (code, report.routine()) {
-        ("23503" | "23001", _) => {
+        _ if violates_foreign_key(report) => {
             let name = quote(report.constraint().unwrap_or_default());
             format!("foreign key {name} needs a parent row, or still refers to a deleted one")
         }

@@ -1,5 +1,7 @@
 //! The checkpoint of a sink: its position in each partition, and the batch that it is writing.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sprawl_core::cluster::metadata::View;
@@ -21,6 +23,9 @@ pub(super) struct SinkPositions {
     pub(super) has_lost_input: bool,
     /// The number of times that offsets started again, in a topic that was re-created.
     pub(super) generation: u64,
+    /// The ends of the partly written batches that wait for other rows, by partition (rule F7e).
+    #[serde(skip)]
+    pub(super) parked: BTreeMap<u32, Offset>,
 }
 
 /// The progress of a sink in one partition. This is a stored form: add no fields.
@@ -46,6 +51,8 @@ pub(super) struct PendingBatch {
 #[derive(Serialize, Deserialize)]
 enum StoredPositions {
     V1(SinkPositions),
+    /// With parked batches. It needs feature level 9.
+    V2(SinkPositions, BTreeMap<u32, Offset>),
 }
 
 impl SinkPositions {
@@ -67,11 +74,29 @@ impl SinkPositions {
     }
 
     pub(super) fn decode(checkpoint: &[u8]) -> Result<Self, BadFrame> {
-        wire::decode(checkpoint).map(|StoredPositions::V1(positions)| positions)
+        wire::decode(checkpoint).map(|stored| match stored {
+            StoredPositions::V1(positions) => positions,
+            StoredPositions::V2(positions, parked) => Self { parked, ..positions },
+        })
     }
 
     pub(super) fn encode(&self) -> Bytes {
-        wire::encode(&StoredPositions::V1(self.clone())).into()
+        let stored = match self.parked.is_empty() {
+            true => StoredPositions::V1(self.clone()),
+            false => StoredPositions::V2(self.clone(), self.parked.clone()),
+        };
+        wire::encode(&stored).into()
+    }
+
+    /// Notes that the sink is done with a partition below `end`.
+    pub(super) fn complete(&mut self, number: u32, end: Offset) {
+        self.partitions[number as usize].next = end;
+        self.parked.remove(&number);
+    }
+
+    /// Returns the offset from which the sink has written nothing, apart from the pending batch.
+    pub(super) fn unwritten_from(&self, number: u32) -> Offset {
+        self.parked.get(&number).copied().unwrap_or_default().max(self.done_below(number))
     }
 
     /// Returns the offset below which the sink is done with a partition.
@@ -100,6 +125,10 @@ impl SinkPositions {
     pub(super) fn accept_loss(&mut self, view: &View, topic: &TopicName) {
         let count = view.topics.get(topic).map_or(0, |topic| topic.partitions.len());
         let mut has_restarted = count < self.partitions.len();
+        self.parked.retain(|&number, _| {
+            let id = self.partitions[number as usize].id;
+            view.partition_number(topic, number).is_some_and(|current| current.id == id)
+        });
         self.partitions.truncate(count);
         for (number, position) in (0..).zip(&mut self.partitions) {
             let Some(current) = view.partition_number(topic, number) else { continue };

@@ -6,11 +6,10 @@
 use std::collections::BTreeMap;
 
 use sprawl_connectors::{Connector, SinkEffect, SinkMessage};
+use sprawl_core::broker::origin_headers::{Origin, REDRIVEN_CONNECTOR, header, redriven_from};
 use sprawl_core::ids::Offset;
 use sprawl_core::zoo::{Bug, planted};
-use sprawl_server_service::messages::origin::{
-    Origin, REDRIVEN_CONNECTOR, Recency, RecencySearch, header, redriven_from,
-};
+use sprawl_server_service::messages::origin::{Recency, RecencySearch};
 
 use super::definition::Definition;
 use super::interruption::Interruption;
@@ -89,7 +88,7 @@ impl RedriveCheck<'_> {
             .unzip();
         let limit = |number: u32| match number == input.batch.partition {
             true => input.end,
-            false => self.positions.done_below(number),
+            false => self.positions.unwritten_from(number),
         };
         let mut search = RecencySearch::start(service, topic, rows, limit).await?;
         while let Some(page) = search.next_page(service).await? {

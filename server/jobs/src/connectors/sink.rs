@@ -14,6 +14,7 @@ use sprawl_core::cluster::access::{Action, Traffic};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{Offset, TopicName};
 use sprawl_core::key_order::KeyOrder;
+use sprawl_core::level::CONNECTOR_OPTIONS_LEVEL;
 use sprawl_core::tasks::connectors::{COMMIT_BYTES_MAX, COMMIT_MESSAGES_MAX};
 use sprawl_core::zoo::{Bug, planted};
 use sprawl_server_service::ServiceError;
@@ -30,6 +31,8 @@ use crate::streams::topic_columns;
 
 /// The time for which a read waits for a message.
 const FETCH_WAIT: Duration = Duration::from_secs(10);
+/// The size to which a parked batch can grow, as a multiple of the usual size.
+const GROWTH_MAX: usize = 16;
 
 /// A running sink. It writes one batch at a time, and takes its partitions in turn.
 pub(super) struct Sink<'a> {
@@ -53,6 +56,10 @@ pub(super) struct Sink<'a> {
     order: KeyOrder,
     /// The partitions whose next message waits for the donor of its key range (rule F7b).
     held: BTreeSet<u32>,
+    /// The size of a parked batch at its next attempt, as a multiple of the usual size.
+    growth: usize,
+    /// Whether the latest step wrote a message.
+    has_written: bool,
 }
 
 impl<'a> Sink<'a> {
@@ -95,11 +102,14 @@ impl<'a> Sink<'a> {
             barrier: None,
             order: KeyOrder::default(),
             held: BTreeSet::new(),
+            growth: 1,
+            has_written: false,
         })
     }
 
     /// Waits for a batch, or for a change of the view, and writes the batch.
     pub(super) async fn step(&mut self, store: &mut CheckpointStore) -> Result<(), Interruption> {
+        self.has_written = false;
         let view = self.connectors.service.view();
         if !view.topics.contains_key(self.topic()) {
             let loss = format!("topic \"{}\" was deleted; create it again", self.topic());
@@ -122,9 +132,34 @@ impl<'a> Sink<'a> {
         }
         let start = PendingBatch { partition: number, end: input.end, dead_below: Offset(0) };
         let pending = *self.positions.pending.get_or_insert(start);
+        self.positions.parked.entry(number).and_modify(|end| *end = pending.end);
         let result = self.deliver(&mut input, pending, store).await;
-        self.input = result.is_err().then_some(input);
+        let partial = self.connector.take_partial_write();
+        self.has_written = result.is_ok() || partial.is_some_and(|count| count > 0);
+        // A parked batch has no mark for the dead letters that are already stored.
+        let may_park = view.level >= CONNECTOR_OPTIONS_LEVEL && pending.dead_below == Offset(0);
+        match partial.is_some() && may_park {
+            true => self.park(pending),
+            false => self.input = result.is_err().then_some(input),
+        }
         result
+    }
+
+    /// Whether a batch waits for rows of other batches.
+    pub(super) fn has_parked(&self) -> bool {
+        !self.positions.parked.is_empty()
+    }
+
+    pub(super) fn has_written(&self) -> bool {
+        self.has_written
+    }
+
+    /// Lets other partitions and later messages supply the rows that a batch lacks (rule F7e). The
+    /// next commit stores this, and precedes the next write.
+    fn park(&mut self, batch: PendingBatch) {
+        self.growth = if self.has_parked() { (self.growth * 2).min(GROWTH_MAX) } else { 2 };
+        self.positions.parked.insert(batch.partition, batch.end);
+        self.positions.pending = None;
     }
 
     fn topic(&self) -> &'a TopicName {
@@ -202,6 +237,10 @@ impl<'a> Sink<'a> {
         let (connectors, topic) = (self.connectors, self.topic());
         let (actor, mut batching) = (self.definition.actor(), self.config.batching());
         let allowed = connectors.service.admit_actor(&actor).map_err(|_| Interruption::Held)?.read;
+        if self.positions.parked.contains_key(&number) {
+            batching.messages_max *= self.growth;
+            batching.bytes_max *= self.growth;
+        }
         batching.messages_max = allowed.messages.min(batching.messages_max as u64) as usize;
         batching.bytes_max = allowed.bytes.min(batching.bytes_max as u64) as usize;
         let mut position = self.positions.partitions[number as usize];
@@ -233,7 +272,7 @@ impl<'a> Sink<'a> {
         end: Offset,
         store: &mut CheckpointStore,
     ) -> Result<(), Interruption> {
-        self.positions.partitions[number as usize].next = end;
+        self.positions.complete(number, end);
         store.commit(self.positions.encode(), Output::default()).await
     }
 
@@ -274,7 +313,7 @@ impl<'a> Sink<'a> {
         let handled = input.batch.messages.len() + input.rejected.len();
         output.transferred = handled.saturating_sub(rejections.len()) as u64;
         let mut next = SinkPositions { pending: None, ..self.positions.clone() };
-        next.partitions[pending.partition as usize].next = pending.end;
+        next.complete(pending.partition, pending.end);
         store.commit(next.encode(), output).await?;
         let outdated = (input.originals.len() - handled) as u64;
         self.connectors.state.counters.outdated.fetch_add(outdated, Relaxed);

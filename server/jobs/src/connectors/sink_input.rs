@@ -129,9 +129,17 @@ impl Connectors {
     ) -> Result<InputBatch, ReadFailure> {
         let mut input = InputBatch::new(topic, number, is_exact);
         let mut cursor = *position;
+        let parked = positions.parked.get(&number).copied();
+        let parked = parked.filter(|_| !planted(Bug::SinkShortensParkedBatch));
+        // The destination may have seen the messages below this offset (rules F7 and F7e).
+        let end_min = end.or(parked).unwrap_or_default();
+        let ends_at = |input: &InputBatch, offset: Offset| {
+            offset >= end_min && (end.is_some() || input.is_full(batching))
+        };
         'pages: loop {
             let room = batching.messages_max.saturating_sub(input.originals.len());
-            let count_max = room.clamp(1, MESSAGES_MAX);
+            let required = end_min.0.saturating_sub(cursor.next.0) as usize;
+            let count_max = room.max(required).clamp(1, MESSAGES_MAX);
             let page =
                 self.sink_page((topic, number), cursor.next, count_max, Duration::ZERO).await?;
             let is_first = cursor == *position;
@@ -147,21 +155,19 @@ impl Connectors {
             let limit = order.limit(number, |donor| positions.done_below(donor));
             for record in &page.records {
                 let offset = record.header().offset;
-                input.is_held = end.is_none() && offset >= limit;
-                let is_full = end.map_or_else(|| input.is_full(batching), |end| offset >= end);
-                if is_full || input.is_held {
+                input.is_held = end.is_none() && offset >= limit.max(end_min);
+                if ends_at(&input, offset) || input.is_held {
                     cursor.next = offset;
                     break 'pages;
                 }
                 self.add_to_batch(&mut input, record).await?;
             }
             cursor.next = page.next;
-            let is_complete = end.map_or_else(|| input.is_full(batching), |end| page.next >= end);
-            if is_complete || page.records.is_empty() || page.next >= page.end {
+            if ends_at(&input, page.next) || page.records.is_empty() || page.next >= page.end {
                 break;
             }
         }
-        if end.is_some_and(|end| cursor.next < end) {
+        if cursor.next < end_min {
             let detail =
                 format!("partition {number} of topic \"{topic}\" returned part of a batch");
             return Err(ServiceError::Unavailable(detail).into());

@@ -79,6 +79,17 @@ impl Worker {
                 Transfer::Sink(sink) => (sink.step(store).await, None),
                 Transfer::Source(source) => (source.step(store).await, source.lag()),
             };
+            if let Transfer::Sink(sink) = &transfer
+                && sink.has_parked()
+            {
+                if sink.has_written() {
+                    pause = Duration::ZERO;
+                }
+                // Progress in another partition does not end the reported wait.
+                if result.is_ok() {
+                    continue;
+                }
+            }
             self.flags
                 .is_retrying
                 .store(matches!(result, Err(Interruption::Retry { .. })), Relaxed);

@@ -4,18 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use sprawl_core::broker::REDRIVEN_INTO;
 use sprawl_core::broker::command::AppendBatch;
 use sprawl_core::broker::log::{
     Body, Draft, Envelope, ExtendedMessage, PublishOptions, PublishRequest, Record,
 };
+use sprawl_core::broker::origin_headers::{
+    ORIGIN_PARTITION, ORIGIN_TOPIC, ORIGIN_TTL, Origin, REDRIVEN_CONNECTOR, first_position, header,
+    redriven_from, restore_headers,
+};
 use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::cluster::access::Action;
+use sprawl_core::error::Refused;
 use sprawl_core::ids::{IdHash, MessageId, Offset, Source, TopicName};
 use sprawl_server_formats::duration;
 
-use super::origin::{
-    Origin, REDRIVEN_CONNECTOR, REDRIVEN_FROM, Recency, RecencySearch, header, redriven_from,
-};
+use super::origin::RecencySearch;
 use crate::authorization::Need;
 use crate::quotas::Write;
 use crate::schemas::Incoming;
@@ -24,26 +28,8 @@ use crate::{Caller, Service, ServiceError, response};
 
 /// The maximum number of messages that one request redrives.
 const REDRIVE_MAX: usize = 1_000;
-/// The prefix of the headers that describe the origin of a dead letter.
-const ORIGIN_PREFIX: &str = "Sprawl-Dead-";
-/// The header with the original topic.
-const ORIGIN_TOPIC: &str = "Sprawl-Dead-Topic";
-/// The header with the original partition.
-const ORIGIN_PARTITION: &str = "Sprawl-Dead-Partition";
-/// The header with the original offset.
-const ORIGIN_OFFSET: &str = "Sprawl-Dead-Offset";
-/// The header with the original TTL, which restarts on redrive.
-const ORIGIN_TTL: &str = "Sprawl-Dead-Ttl";
-/// The dead-letter headers that a redriven message keeps, with their new names: the original id, by
-/// which consumers can deduplicate; the consumer that failed; and the producer and sequence.
-/// The last two stay headers, because publishing with them would make the message a duplicate.
-const RENAMED_HEADERS: [(&str, &str); 5] = [
-    ("Sprawl-Dead-Id", "Sprawl-Redriven-Id"),
-    ("Sprawl-Dead-Subscription", "Sprawl-Redriven-Subscription"),
-    ("Sprawl-Dead-Connector", REDRIVEN_CONNECTOR),
-    ("Sprawl-Dead-Producer", "Sprawl-Redriven-Producer"),
-    ("Sprawl-Dead-Sequence", "Sprawl-Redriven-Sequence"),
-];
+/// The maximum number of times that a redrive catches up with a compacted topic for one message.
+const CATCH_UPS_MAX: usize = 16;
 
 /// The result of a redrive.
 #[derive(Default)]
@@ -115,11 +101,10 @@ impl Service {
         let page = response::fetched(self.read_from_leader(request, wait).await)?;
         let steps = self.plan_redrive(caller, (topic, partition), &page.records, max).await?;
         let missing: Vec<_> = steps.iter().map(|step| step.missing.clone()).collect();
-        let outdated = self.find_outdated(&steps).await?;
-        let outcome = |done: usize, remaining: u64| {
+        let searches = self.start_searches(&steps).await?;
+        let outcome = |done: usize, outdated: usize, remaining: u64| {
             let skipped = missing[..done].iter().flatten().count();
             let missing_topics = missing[..done].iter().flatten().cloned().collect();
-            let outdated = outdated.range(..done).count();
             RedriveOutcome {
                 redriven: done - skipped,
                 outdated,
@@ -131,17 +116,15 @@ impl Service {
         let is_whole_log = steps.len() == page.records.len() && page.next >= page.end;
         if steps.is_empty() || is_whole_log && missing.iter().all(Option::is_some) {
             // No dead letter waits behind these, so they stay where they are.
-            return Ok(outcome(steps.len(), page.end.0.saturating_sub(page.start.0)));
+            return Ok(outcome(steps.len(), 0, page.end.0.saturating_sub(page.start.0)));
         }
         // The grant may have been revoked during the read.
         self.authorize(caller, Need::Topics(Action::Manage, topic.as_str()))?;
         let originals = steps.iter().filter(|step| step.missing.is_none());
         let charge = self.charge_writes(caller, originals.map(|step| step.request.write()))?;
         // Count only the stored prefix, so that every trimmed message has been stored again.
-        let steps = steps.into_iter().enumerate();
-        let requests = steps.map(|(at, step)| (!outdated.contains(&at)).then_some(step.request));
-        let (requests, mut done) = (requests.collect(), 0);
-        let result = self.store_originals(requests, &mut done).await;
+        let (mut done, mut outdated) = (0, 0);
+        let result = self.store_originals(steps, searches, &mut done, &mut outdated).await;
         let charged = (0..missing.len()).filter(|at| missing[*at].is_none());
         self.settle_writes(charge, charged.map(|at| result.as_ref().err().filter(|_| at >= done)));
         if done == 0 {
@@ -149,11 +132,11 @@ impl Service {
         }
         if partition_id() != read_from {
             // The topic was re-created, and these offsets now belong to other dead letters.
-            return Ok(outcome(done, 0));
+            return Ok(outcome(done, outdated, 0));
         }
         let below = page.records.get(done).map_or(page.next, |next| next.header().offset);
         let start = self.trim(topic, partition, below).await?;
-        let mut outcome = outcome(done, page.end.0.saturating_sub(start.0));
+        let mut outcome = outcome(done, outdated, page.end.0.saturating_sub(start.0));
         outcome.remaining += outcome.skipped as u64;
         Ok(outcome)
     }
@@ -213,8 +196,9 @@ impl Service {
     /// key's next message for every reader.
     fn follow_key(&self, original: &mut Original) {
         let view = self.view();
-        if let Some((key, _)) = original.sink_origin()
-            && let Original::Appended(topic, partition, _) = original
+        if let Some((key, _)) = original.origin()
+            && let Original::Appended(topic, partition, batch) = original
+            && header(&batch.messages[0], REDRIVEN_CONNECTOR).is_some()
             && view.has_moved_ranges(topic)
             && let Some(id) = view.partition_for(topic, Some(&key), || IdHash::of(&key).slot())
             && let Some(owner) = view.partitions.get(&id)
@@ -223,62 +207,96 @@ impl Service {
         }
     }
 
-    /// Returns the indexes of the sinks' dead letters that would replace a newer message in a
-    /// compacted topic (rule F7c).
-    async fn find_outdated(&self, steps: &[Step]) -> Result<BTreeSet<usize>, ServiceError> {
+    /// Searches each compacted topic for newer messages, which a copy would replace (rule F7c).
+    async fn start_searches(&self, steps: &[Step]) -> Result<Searches, ServiceError> {
         let (view, mut topics) = (self.view(), BTreeMap::<_, Vec<_>>::new());
-        for (at, Step { request, .. }) in steps.iter().enumerate() {
+        for Step { request, .. } in steps {
             let first = view.partition_number(request.topic(), 0);
             let is_compacted = first.is_some_and(|one| one.config.compaction);
-            if let Some(origin) = request.sink_origin().filter(|_| is_compacted) {
-                topics.entry(request.topic()).or_default().push((at, origin));
+            if let Some(origin) = request.origin().filter(|_| is_compacted) {
+                topics.entry(request.topic()).or_default().push(origin);
             }
         }
-        let mut outdated = BTreeSet::new();
-        for (topic, letters) in topics {
-            let (indexes, origins): (Vec<_>, Vec<_>) = letters.into_iter().unzip();
+        let mut searches = Searches::new();
+        for (topic, origins) in topics {
             let mut search =
                 RecencySearch::start(self, topic, origins, |_| Offset(u64::MAX)).await?;
-            while let Some(page) = search.next_page(self).await? {
-                for record in &page.records {
-                    if let Some(message) = record.message()?
-                        && let Some(key) = &message.key
-                    {
-                        search.observe(key, &message, (page.partition, record.header().offset));
-                    }
-                }
-            }
-            let results = indexes.into_iter().zip(search.finish());
-            outdated.extend(results.filter(|(_, it)| *it == Recency::Outdated).map(|(at, _)| at));
+            search.advance(self, 0, (0, Offset(0))).await?;
+            searches.insert(topic.clone(), (search, 0));
         }
-        Ok(outdated)
+        Ok(searches)
     }
 
-    /// Stores messages in order up to the first failure, and counts them in `stored`. `None` only
-    /// counts.
+    /// Stores messages in order up to the first failure. `done` also counts the outdated ones.
     async fn store_originals(
         &self,
-        items: Vec<Option<Original>>,
-        stored: &mut usize,
+        steps: Vec<Step>,
+        mut searches: Searches,
+        done: &mut usize,
+        outdated: &mut usize,
     ) -> Result<(), ServiceError> {
         let mut published = Vec::new();
-        for item in items {
-            match item {
-                None => {
-                    self.republish(std::mem::take(&mut published), stored).await?;
-                    *stored += 1;
+        for Step { request, .. } in steps {
+            match (searches.get_mut(request.topic()).zip(request.origin()), request) {
+                (Some(((search, index), (key, _))), request) => {
+                    self.republish(std::mem::take(&mut published), done).await?;
+                    let is_stored = self.store_if_newest(&request, &key, search, *index).await?;
+                    *outdated += usize::from(!is_stored);
+                    *index += 1;
+                    *done += 1;
                 }
-                Some(Original::Published(request)) => published.push(request),
-                Some(Original::Appended(topic, partition, batch)) => {
-                    self.republish(std::mem::take(&mut published), stored).await?;
+                (None, Original::Published(request)) => published.push(request),
+                (None, Original::Appended(topic, partition, batch)) => {
+                    self.republish(std::mem::take(&mut published), done).await?;
                     // The topic may have been created again with fewer partitions.
                     let partition = partition % self.partition_count(&topic);
                     self.submit_append(topic, partition, batch).await?;
-                    *stored += 1;
+                    *done += 1;
                 }
             }
         }
-        self.republish(published, stored).await
+        self.republish(published, done).await
+    }
+
+    /// Stores a message, or returns `false` if its key has a newer one. The leader refuses it
+    /// unless it can rule that out for the messages that the search has not read.
+    async fn store_if_newest(
+        &self,
+        original: &Original,
+        key: &[u8],
+        search: &mut RecencySearch,
+        index: usize,
+    ) -> Result<bool, ServiceError> {
+        let (view, topic, mut end) = (self.view(), original.topic(), Offset(0));
+        let owner = view.partition_for(topic, Some(key), || IdHash::of(key).slot());
+        let owner = owner.and_then(|id| view.partitions.get(&id));
+        let number = match original {
+            Original::Published(_) => owner.map_or(0, |partition| partition.number),
+            Original::Appended(_, number, _) => number % self.partition_count(topic),
+        };
+        for _ in 0..CATCH_UPS_MAX {
+            let searched = search.advance(self, index, (number, end)).await?;
+            let (name, value) = (REDRIVEN_INTO.to_owned(), number.to_string());
+            let result = match original.clone() {
+                _ if searched.is_none() => return Ok(false),
+                Original::Published(mut request) => {
+                    request.terms.expected = searched;
+                    request.draft.envelope.headers.push((name, value));
+                    self.republish(vec![request], &mut 0).await
+                }
+                Original::Appended(topic, _, mut batch) => {
+                    batch.expected_offset = searched;
+                    batch.messages[0].headers.push((name, Some(value.into())));
+                    self.submit_append(topic, number, batch).await.map(drop)
+                }
+            };
+            match result {
+                Err(ServiceError::Refused(Refused::OffsetMoved { end: now, .. })) => end = now,
+                result => return result.map(|()| true),
+            }
+        }
+        let detail = format!("{topic}/{number} grows faster than a redrive can search it; retry");
+        Err(ServiceError::Unavailable(detail))
     }
 
     async fn republish(
@@ -294,6 +312,9 @@ impl Service {
     }
 }
 
+/// The search of each compacted topic, and the index in it of the next message to store.
+type Searches = BTreeMap<TopicName, (RecencySearch, usize)>;
+
 /// The handling of one dead letter, which is trimmed once `request` is stored.
 struct Step {
     request: Original,
@@ -303,6 +324,7 @@ struct Step {
 }
 
 /// The request that stores the original of a dead letter again.
+#[derive(Clone)]
 enum Original {
     Published(PublishRequest),
     /// An extended message, which returns to its partition.
@@ -334,12 +356,13 @@ impl Original {
         }
     }
 
-    /// Returns the key and the origin of a keyed message that a sink has rejected.
-    fn sink_origin(&self) -> Option<(Bytes, Origin)> {
-        let Self::Appended(topic, _, batch) = self else { return None };
-        let message = &batch.messages[0];
-        header(message, REDRIVEN_CONNECTOR)?;
-        message.key.clone().zip(redriven_from(message, topic))
+    /// Returns the key and the origin of a keyed message.
+    fn origin(&self) -> Option<(Bytes, Origin)> {
+        let message: ExtendedMessage = match self {
+            Self::Published(request) => request.draft.clone().into(),
+            Self::Appended(.., batch) => batch.messages[0].clone(),
+        };
+        message.key.clone().zip(redriven_from(&message, self.topic()))
     }
 
     fn write(&self) -> Write {
@@ -409,27 +432,6 @@ fn derived_id(prefix: &str, topic: &TopicName, partition: u32, record: &Record) 
     let position = format!("{topic} {partition} {} {}", header.offset, header.time.0);
     let id = format!("{prefix}-{:032x}", IdHash::of(position.as_bytes()).0);
     id.parse().expect("hexadecimal digits form a valid message id")
-}
-
-/// Returns the value of [`REDRIVEN_FROM`]. A message that fails again keeps its first position.
-fn first_position(letter: &ExtendedMessage, topic: &TopicName) -> Option<String> {
-    let (partition, offset) = redriven_from(letter, topic).or_else(|| {
-        let offset = Offset(header(letter, ORIGIN_OFFSET)?.parse().ok()?);
-        Some((header(letter, ORIGIN_PARTITION)?.parse().ok()?, offset))
-    })?;
-    Some(format!("{topic}/{partition}/{offset}"))
-}
-
-/// Renames the dead-letter headers that a redriven message keeps, and removes the others.
-fn restore_headers<V>(headers: &mut Vec<(String, V)>, from: Option<V>) {
-    headers.retain(|(name, _)| RENAMED_HEADERS.iter().all(|(_, new)| name != new));
-    for (name, _) in &mut *headers {
-        if let Some((_, new)) = RENAMED_HEADERS.iter().find(|(old, _)| name == old) {
-            *name = (*new).to_owned();
-        }
-    }
-    headers.retain(|(name, _)| !name.starts_with(ORIGIN_PREFIX) && name != REDRIVEN_FROM);
-    headers.extend(from.map(|position| (REDRIVEN_FROM.to_owned(), position)));
 }
 
 #[cfg(test)]

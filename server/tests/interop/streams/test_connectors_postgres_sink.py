@@ -287,6 +287,33 @@ def test_row_waits_neither_for_its_own_batch_nor_for_a_replaced_parent(
     assert postgres.run(f"TABLE {name} ORDER BY id").split() == ["1|2|2", "2||"]
 
 
+@pytest.mark.parametrize("mode", ["upsert", "insert"])
+def test_parent_may_be_in_a_later_batch_or_another_partition(node, postgres, mode):
+    def add(partition, rows):
+        messages = [{"payload": json.dumps(row)} for row in rows]
+        path = f"/topics/{name}/partitions/{partition}/append"
+        node.call("POST", path, {"messages": messages})
+
+    name = next(NAMES)
+    node.call("PUT", f"/topics/{name}", {"partitions": 2})
+    postgres.run(f"CREATE TABLE {name} (id int PRIMARY KEY, up int REFERENCES {name})")
+    # Each partition needs the other, and the first its own second batch.
+    add(0, [{"id": -1, "up": 1099}, {"id": -2, "up": -3}])
+    add(0, [{"id": n} for n in range(1100)])
+    add(1, [{"id": -3, "up": -1}, {"id": -4, "up": -5}])
+    add(0, [{"id": -6, "up": -4}])
+    start(node, postgres, name, mode=mode)
+    count = f"SELECT count(*) FROM {name}"
+    wait_for("the rows with parents", lambda: postgres.run(count) == "1103")
+    wait_for_reason(node, name, "foreign key")
+    node.call("POST", f"/connectors/{name}/pause")
+    add(1, [{"id": -5}])
+    node.call("POST", f"/connectors/{name}/resume")
+    wait_until(node, name, status="running", messages=1106, dead_letters=0, lag=0)
+    assert postgres.run(count) == "1106"
+    node.call("DELETE", f"/connectors/{name}")
+
+
 def test_inserts_happen_once_although_the_batch_is_repeated(node, postgres, name):
     postgres.run(f"""
         CREATE TABLE {name}p (n int PRIMARY KEY); INSERT INTO {name}p VALUES (1), (3);

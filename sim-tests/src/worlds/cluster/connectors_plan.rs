@@ -21,7 +21,7 @@ pub(crate) struct ConnectorsPlan {
 }
 
 impl ClusterPlan {
-    /// Adds a source and two sinks, with an operator who edits them and resizes their topic.
+    /// Adds a source and three sinks, with an operator who edits them and resizes their topic.
     pub(super) fn with_connectors(mut self) -> Self {
         let rng = &mut SimRng::new(self.seed, STREAM);
         self.connectors = Some(ConnectorsPlan {

@@ -104,7 +104,7 @@ pub(crate) const FEATURES: &[Feature] = &[
     },
     Feature {
         name: "connectors",
-        help: "Add the workers of a source and two sinks, with simulated outside systems",
+        help: "Add the workers of a source and three sinks, with simulated outside systems",
         percent: 12,
         enable: ClusterPlan::with_connectors,
         is_on: |plan| plan.connectors.is_some(),

@@ -28,7 +28,7 @@ pub(crate) struct Redrive {
 pub(crate) struct Redriven {
     /// Number of messages that were republished and removed from the dead-letter topic.
     redriven: usize,
-    /// Number of those that were only removed: dead letters of sinks whose keys have newer
+    /// Number of those that were only removed: dead letters whose keys have newer
     /// messages in a compacted topic. Omitted if none.
     #[serde(skip_serializing_if = "Option::is_none")]
     outdated: Option<usize>,

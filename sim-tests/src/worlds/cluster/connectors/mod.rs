@@ -2,6 +2,7 @@
 //! database through a topic into a simulated table and bucket.
 
 mod operator;
+mod redrive_race;
 mod systems;
 
 use std::collections::BTreeMap;
@@ -26,6 +27,8 @@ const FIRST_STREAM: u64 = 76_900;
 const CLIENTS_IP: [u8; 4] = [10, 0, 1, 69];
 /// The name of the sink that replaces rows.
 const TABLE_SINK: &str = "table";
+/// The name of the sink that inserts rows.
+const LEDGER_SINK: &str = "ledger";
 
 /// The events that are counted. Each must occur in a sweep.
 const COUNTED: [&str; 6] =
@@ -51,8 +54,10 @@ struct WorkloadState {
     /// The number of changes in the source, and of those that it has discarded.
     changes: u64,
     confirmed: u64,
-    /// The only session that may write the table.
-    session: u64,
+    /// The only session that may write, by the name of the sink.
+    sessions: BTreeMap<String, u64>,
+    /// The records of the inserts into the ledger.
+    insert_records: BTreeMap<i64, Vec<i64>>,
     destinations: Destinations,
     counts: BTreeMap<&'static str, u64>,
 }
@@ -72,7 +77,8 @@ impl ConnectorsWorkload {
             is_stopped: false,
             changes: 0,
             confirmed: 0,
-            session: 0,
+            sessions: BTreeMap::new(),
+            insert_records: BTreeMap::new(),
             destinations: Destinations::default(),
             counts: COUNTED.into_iter().map(|event| (event, 0)).collect(),
         }));
@@ -90,6 +96,7 @@ impl ConnectorsWorkload {
     pub(super) fn start(&self) {
         self.clients.spawn(Operator::new(self, FIRST_STREAM + 1).operate());
         self.clients.spawn(Operator::new(self, FIRST_STREAM + 2).change_source());
+        self.clients.spawn(redrive_race::race_redrives(self.clone(), FIRST_STREAM + 20));
     }
 
     fn state(&self) -> MutexGuard<'_, WorkloadState> {

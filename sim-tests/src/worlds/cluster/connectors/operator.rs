@@ -8,14 +8,18 @@ use sprawl_core::tasks::connectors::connector_topic;
 use sprawl_io::handle::NodeHandle;
 use tokio::time::sleep;
 
-use super::{ConnectorsWorkload, TABLE_SINK};
+use super::{ConnectorsWorkload, LEDGER_SINK, TABLE_SINK};
 use crate::client::HttpResult;
 use crate::invariants::connectors::ROWS;
 use crate::plan::SimRng;
 
 /// The names and types of the connectors.
-const CONNECTORS: [(&str, &str); 3] =
-    [(TABLE_SINK, "postgres_sink"), ("bucket", "s3_sink"), ("database", "postgres_source")];
+const CONNECTORS: [(&str, &str); 4] = [
+    (TABLE_SINK, "postgres_sink"),
+    (LEDGER_SINK, "postgres_sink"),
+    ("bucket", "s3_sink"),
+    ("database", "postgres_source"),
+];
 /// The topic between the source and the sinks.
 const TOPIC: &str = "captured";
 const DEAD_LETTERS: &str = "captured-rejected";
@@ -46,7 +50,7 @@ impl Operator {
         }
         for (name, kind) in CONNECTORS {
             let body = json!({
-                "name": name, "type": kind, "topic": TOPIC, "config": self.config(),
+                "name": name, "type": kind, "topic": TOPIC, "config": self.config(name),
                 "dead_letter_topic": DEAD_LETTERS,
             });
             self.insist("POST", "/connectors", &body).await;
@@ -58,7 +62,7 @@ impl Operator {
                 0 => self.redrive().await,
                 1 => self.resize().await,
                 _ => {
-                    let body = json!({"config": self.config()});
+                    let body = json!({"config": self.config(name)});
                     let result = self.call("PATCH", &format!("/connectors/{name}"), &body).await;
                     self.shared.count("edits", result.ok().is_some().into());
                 }
@@ -92,8 +96,8 @@ impl Operator {
         }
     }
 
-    fn config(&mut self) -> Value {
-        json!({"batch_messages": self.rng.range(3, 20)})
+    fn config(&mut self, name: &str) -> Value {
+        json!({"batch_messages": self.rng.range(3, 20), "inserts": name == LEDGER_SINK})
     }
 
     async fn redrive(&mut self) {
@@ -130,13 +134,13 @@ impl Operator {
     }
 
     /// Pauses between two operations. Returns whether the workload is still active.
-    async fn next_round(&mut self) -> bool {
+    pub(super) async fn next_round(&mut self) -> bool {
         sleep(Duration::from_millis(self.rng.range(1, self.shared.plan.pause_ms.max(1) * 2))).await;
         !self.shared.state().is_stopped
     }
 
     /// Repeats a request until it has taken effect.
-    async fn insist(&mut self, method: &str, path: &str, body: &Value) {
+    pub(super) async fn insist(&mut self, method: &str, path: &str, body: &Value) {
         loop {
             match self.call(method, path, body).await {
                 HttpResult::Response(..300, _) => return,
@@ -146,7 +150,7 @@ impl Operator {
         }
     }
 
-    async fn call(&mut self, method: &str, path: &str, body: &Value) -> HttpResult {
+    pub(super) async fn call(&mut self, method: &str, path: &str, body: &Value) -> HttpResult {
         let mut machines = self.shared.endpoints.all();
         machines.retain(|machine| machine.handle().is_some() && !machine.is_old());
         let Some(last) = machines.len().checked_sub(1) else { return HttpResult::NoResponse };

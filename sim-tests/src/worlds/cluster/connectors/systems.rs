@@ -8,7 +8,7 @@ use sprawl_connectors::{
 };
 use tokio::time::sleep;
 
-use super::{ConnectorsWorkload, TABLE_SINK};
+use super::{ConnectorsWorkload, LEDGER_SINK, TABLE_SINK};
 use crate::invariants::connectors::ROWS;
 
 /// Most changes per read of the source.
@@ -17,17 +17,20 @@ const READ_MAX: u64 = 20;
 const LATENCY_MS_MAX: u64 = 300;
 /// The table rejects every such change until it is redriven.
 const REJECTED_EVERY: u64 = 7;
+/// Percentage of writes in which a row waits for its parent.
+const WAITING_PERCENT: u64 = 35;
 
-/// One worker's client of the source, the table or the bucket.
+/// One worker's client of the source, the table, the ledger or the bucket.
 pub(super) struct SystemClient {
     shared: ConnectorsWorkload,
-    is_table: bool,
+    name: String,
     session: Option<u64>,
+    partial_write: Option<usize>,
 }
 
 impl SystemClient {
     pub(super) fn new(shared: ConnectorsWorkload, connector: &str) -> Self {
-        Self { shared, is_table: connector == TABLE_SINK, session: None }
+        Self { shared, name: connector.to_owned(), session: None, partial_write: None }
     }
 
     /// Carries a request or an answer, and sometimes loses it with the connection.
@@ -48,14 +51,36 @@ impl SystemClient {
         Ok(())
     }
 
-    fn write_table(&mut self, batch: &SinkBatch) -> Result<Vec<Rejection>, ConnectorError> {
+    fn is_database(&self) -> bool {
+        [TABLE_SINK, LEDGER_SINK].contains(&self.name.as_str())
+    }
+
+    /// Checks the session of a transaction. Returns the row that lacks its parent, if one does.
+    fn begin(&mut self, batch: &SinkBatch) -> Result<Option<u64>, ConnectorError> {
         let mut state = self.shared.state();
-        if self.session != Some(state.session) {
+        if self.session != state.sessions.get(&self.name).copied() {
             self.session = None;
             return Err(ConnectorError::retryable("another worker has ended the session"));
         }
+        let waits = !state.is_stopped && state.rng.percent(WAITING_PERCENT);
+        Ok(batch.messages.first().filter(|_| waits).map(|first| change_of(first) % ROWS))
+    }
+
+    fn write_ledger(&self, batch: &SinkBatch, ready: &[&SinkMessage]) {
+        let (mut state, record) = (self.shared.state(), batch.insert_record(0));
+        let mut inserted = record.inserted(state.insert_records.entry(record.key).or_default());
+        for message in ready {
+            if inserted.insert(message.offset) {
+                state.destinations.insert(change_of(message), &self.shared.findings);
+            }
+        }
+        state.insert_records.insert(record.key, record.to_stored(&inserted));
+    }
+
+    fn write_table(&self, ready: &[&SinkMessage]) -> Vec<Rejection> {
+        let mut state = self.shared.state();
         let (mut changes, mut rejections) = (Vec::new(), Vec::new());
-        for message in &batch.messages {
+        for message in ready {
             if change_of(message).is_multiple_of(REJECTED_EVERY) && !is_redriven(message) {
                 rejections.push(Rejection { offset: message.offset, reason: "no".to_owned() });
             } else {
@@ -63,7 +88,7 @@ impl SystemClient {
             }
         }
         state.destinations.commit(&changes, &self.shared.findings);
-        Ok(rejections)
+        rejections
     }
 
     fn write_object(&self, batch: &SinkBatch) {
@@ -78,11 +103,12 @@ impl SystemClient {
 impl Connector for SystemClient {
     fn connect(&mut self) -> ConnectorFuture<'_, ()> {
         Box::pin(async move {
-            if self.is_table && self.session.is_none() {
+            if self.is_database() && self.session.is_none() {
                 self.travel().await?;
                 let mut state = self.shared.state();
-                state.session += 1;
-                self.session = Some(state.session);
+                let session = state.sessions.entry(self.name.clone()).or_default();
+                *session += 1;
+                self.session = Some(*session);
             }
             Ok(())
         })
@@ -93,16 +119,29 @@ impl Connector for SystemClient {
             self.travel().await?;
             let changes: Vec<_> =
                 batch.messages.iter().map(|it| (it.offset, change_of(it))).collect();
-            let (sink, number) = (if self.is_table { "table" } else { "bucket" }, batch.partition);
+            let (sink, number) = (&self.name, batch.partition);
             self.shared.observer.log_client(&format!("the {sink} gets {changes:?} of {number}"));
             let mut rejections = Vec::new();
-            match self.is_table {
-                true => rejections = self.write_table(batch)?,
-                false => self.write_object(batch),
+            let waiting = if self.is_database() { self.begin(batch)? } else { None };
+            let ready: Vec<_> =
+                batch.messages.iter().filter(|it| Some(change_of(it) % ROWS) != waiting).collect();
+            match self.name.as_str() {
+                TABLE_SINK => rejections = self.write_table(&ready),
+                LEDGER_SINK => self.write_ledger(batch, &ready),
+                _ => self.write_object(batch),
             }
             self.shared.count("written batches", 1);
-            self.travel().await.map(|()| rejections)
+            self.travel().await?;
+            if waiting.is_some() {
+                self.partial_write = Some(ready.len());
+                return Err(ConnectorError::retryable("a row waits for its parent"));
+            }
+            Ok(rejections)
         })
+    }
+
+    fn take_partial_write(&mut self) -> Option<usize> {
+        self.partial_write.take()
     }
 
     fn read<'a>(&'a mut self, checkpoint: &'a [u8]) -> ConnectorFuture<'a, SourceBatch> {

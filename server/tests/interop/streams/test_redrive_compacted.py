@@ -1,0 +1,40 @@
+"""Redrives of a subscription's dead letters into a compacted topic."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from connector_calls import append, read
+from nodes import Node, wait_for
+
+KEYS = [str(number) for number in range(90)]
+
+
+@pytest.mark.parametrize("form", ["published", "appended"])
+def test_redrive_replaces_no_message_that_came_before_or_during_it(tmp_path, form):
+    def write(keys, payload):
+        for key in keys:
+            if form == "appended":
+                append(node, "t", [(key, payload)])
+            else:
+                node.call("POST", "/publish", {"topic": "t", "key": key, "payload": payload})
+
+    with Node(tmp_path, []) as node, ThreadPoolExecutor() as pool:
+        node.call("PUT", "/topics/t", {"partitions": 1, "compaction": True})
+        node.call("POST", "/subscribe", {"id": "s", "topics": ["t"]})
+        write(KEYS, "old")
+        leased = node.get("/subscriptions/s/messages?max=100&wait=10s")["messages"]
+        tokens = [message["ack_token"] for message in leased]
+        node.call("POST", "/subscriptions/s/nack", {"tokens": tokens, "dead_letter": True})
+        wait_for("the topic", lambda: node.request("GET", "/topics/_dead.t")[0] == 200)
+        read(node, "_dead.t", len(KEYS))
+        write(KEYS[:10], "new")
+        racing = pool.submit(write, KEYS[:19:-1], "new")
+        result = node.call("POST", "/topics/_dead.t/redrive", {"max": 100})
+        racing.result()
+        assert (result["redriven"], result["left"]) == (len(KEYS), 0)
+        assert result["outdated"] >= 10
+        newest = {message["key"]: message for message in read(node, "t", len(KEYS))}
+        assert [key for key in KEYS if newest[key]["payload"] == "old"] == KEYS[10:20]
+        for key in KEYS[10:20]:
+            assert newest[key]["headers"]["Sprawl-Redriven-From"] == f"t/0/{key}"
+            assert "Sprawl-Redriven-Into" not in newest[key]["headers"]
