@@ -34,6 +34,10 @@ pub struct Question {
     claims: u64,
 }
 
+/// A partition, the end that its copy must have reached, and the barriers that it must then get if
+/// one of them is at that end (rule F13a).
+pub type Prerequisite = (u32, Offset, Option<BarrierList>);
+
 #[derive(Debug, Default)]
 struct Known {
     barriers: Vec<Barrier>,
@@ -65,6 +69,23 @@ impl KeyOrder {
     #[must_use]
     pub fn applies(view: &View, topic: &TopicName) -> bool {
         view.level >= CHAINS_LEVEL && view.has_moved_ranges(topic)
+    }
+
+    /// Makes a read by offset fail if the view is too old for the barriers of its partition.
+    #[must_use]
+    pub fn guard(view: &View, topic: &TopicName, from: FetchFrom) -> FetchFrom {
+        if view.level < CHAINS_LEVEL {
+            return from;
+        }
+        let (offset, keeps_packs, filters) = match from {
+            FetchFrom::Offset(offset) => (offset, false, None),
+            FetchFrom::Packs(offset) => (offset, true, None),
+            FetchFrom::Matching(offset, filters) => (offset, false, Some(filters)),
+            FetchFrom::Time(_) | FetchFrom::Id(_) | FetchFrom::Ordered { .. } => return from,
+        };
+        let moved = view.topics.get(topic).filter(|_| view.has_moved_ranges(topic));
+        let donors = moved.map_or(0, |found| found.partitions.len() as u32);
+        FetchFrom::Ordered { offset, donors, keeps_packs, filters }
     }
 
     /// Notes the end of a partition that a fetch has returned.
@@ -133,6 +154,41 @@ impl KeyOrder {
         later
     }
 
+    /// Returns the offset of a partition's first known barrier at or after `from`.
+    #[must_use]
+    pub fn next_barrier(&self, partition: u32, from: Offset) -> Option<Offset> {
+        let barriers = &self.partitions.get(&partition)?.barriers;
+        barriers.iter().map(|one| one.offset).find(|offset| *offset >= from)
+    }
+
+    /// Returns all that a copy of the topic needs before it takes a partition's messages from
+    /// `offset` on. That partition comes last. No question may be open.
+    #[must_use]
+    pub fn prerequisites(&self, partition: u32, offset: Offset) -> Vec<Prerequisite> {
+        let Some(own) = self.partitions.get(&partition) else { return Vec::new() };
+        let count = own.barriers.partition_point(|one| one.offset <= offset);
+        let mut pending = own.barriers[..count].to_vec();
+        let mut needed = BTreeMap::from([(partition, (count, offset))]);
+        while let Some(Barrier { cession, .. }) = pending.pop() {
+            let donor = &self.partitions[&cession.donor];
+            let (earlier, end) = donor.before(cession);
+            let seen = needed.entry(cession.donor).or_default();
+            pending.extend(donor.barriers.get(seen.0..earlier).unwrap_or_default());
+            *seen = (seen.0.max(earlier), seen.1.max(end));
+        }
+        needed.remove(&partition);
+        let all = needed.into_iter().chain([(partition, (count, offset))]);
+        let all = all.map(|(number, (count, end))| {
+            let barriers = &self.partitions[&number].barriers[..count];
+            let list = barriers.last().filter(|last| last.offset == end).map(|_| BarrierList {
+                clock: barriers.iter().map(|one| one.cession.stamp).max().unwrap_or(0),
+                barriers: barriers.iter().map(|one| (one.offset, one.cession)).collect(),
+            });
+            (number, end, list)
+        });
+        all.collect()
+    }
+
     /// Whether the reader is done with the donor's messages, and has passed the donor's own earlier
     /// barriers (rules V7 and V8). `passed` counts the barriers that need no second look.
     fn is_open(
@@ -144,11 +200,8 @@ impl KeyOrder {
         let mut pending = vec![*barrier];
         while let Some(Barrier { cession, claim, .. }) = pending.pop() {
             let donor = &self.partitions[&cession.donor];
-            let is_earlier =
-                |one: &&Barrier| one.cession.stamp < cession.stamp && one.offset <= cession.offset;
-            let earlier = donor.barriers.iter().take_while(is_earlier).count();
-            let end = donor.barriers.get(earlier).map_or(donor.end, |later| later.offset);
-            if donor.barrier_claims < claim || done_below(cession.donor) < cession.offset.min(end) {
+            let (earlier, end) = donor.before(cession);
+            if donor.barrier_claims < claim || done_below(cession.donor) < end {
                 return false;
             }
             let seen = passed.entry(cession.donor).or_default();
@@ -172,6 +225,17 @@ impl KeyOrder {
             barriers.push(Barrier { offset, cession, claim });
         }
         self.partitions.entry(partition).or_default().barriers = barriers;
+    }
+}
+
+impl Known {
+    /// Returns the number of a donor's barriers before a cession, and the end of its messages.
+    fn before(&self, cession: Cession) -> (usize, Offset) {
+        let is_earlier =
+            |one: &&Barrier| one.cession.stamp < cession.stamp && one.offset <= cession.offset;
+        let earlier = self.barriers.iter().take_while(is_earlier).count();
+        let end = self.barriers.get(earlier).map_or(self.end, |later| later.offset);
+        (earlier, cession.offset.min(end))
     }
 }
 
@@ -213,6 +277,10 @@ mod tests {
 
     /// Returns the limit of a partition for a reader that has fetched only that one.
     fn limit(logs: &[Log<'_>], partition: u32, done: &[u64]) -> u64 {
+        order_of(logs, partition).limit(partition, |donor| Offset(done[donor as usize])).0
+    }
+
+    fn order_of(logs: &[Log<'_>], partition: u32) -> KeyOrder {
         let mut order = KeyOrder::default();
         order.partitions.entry(partition).or_default().fetched = Offset(logs[partition as usize].0);
         assert_eq!(order.limit(partition, |_| KeyOrder::UNLIMITED), Offset(0));
@@ -221,7 +289,7 @@ mod tests {
             let response = answer(question, logs[question.partition as usize]);
             assert!(order.on_response(question, &response));
         }
-        order.limit(partition, |donor| Offset(done[donor as usize])).0
+        order
     }
 
     fn answer(Question { partition, covers, .. }: Question, (end, barriers): Log<'_>) -> Response {
@@ -247,6 +315,18 @@ mod tests {
     fn range_that_moved_through_an_empty_partition_waits_for_its_first_donor() {
         let logs: [Log<'_>; 3] = [(10, &[]), (0, &[(0, 0, 10, 1)]), (5, &[(0, 1, 0, 2)])];
         assert_eq!((limit(&logs, 2, &[9, 0, 0]), limit(&logs, 2, &[10, 0, 0])), (0, u64::MAX));
+    }
+
+    #[test]
+    fn copy_needs_all_donors_and_the_barriers_that_no_message_follows() {
+        let logs: [Log<'_>; 3] =
+            [(12, &[]), (0, &[(0, 0, 10, 1)]), (5, &[(0, 1, 0, 2), (3, 0, 12, 3)])];
+        let needs = |offset| -> Vec<_> {
+            let all = order_of(&logs, 2).prerequisites(2, Offset(offset)).into_iter();
+            all.map(|(at, end, list)| (at, end.0, list.map(|it| it.barriers.len()))).collect()
+        };
+        assert_eq!(needs(0), [(0, 10, None), (1, 0, Some(1)), (2, 0, Some(1))]);
+        assert_eq!(needs(3), [(0, 12, None), (1, 0, Some(1)), (2, 3, Some(2))]);
     }
 
     #[test]

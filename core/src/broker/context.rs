@@ -442,6 +442,8 @@ pub(in crate::broker) struct Fetch {
     pub(in crate::broker) packs: KeptPacks,
     /// The filters of which a message must pass one, if the fetch has any.
     pub(in crate::broker) filters: Option<Arc<[Filter]>>,
+    /// The number of partitions that the reader knows as possible donors, if it obeys barriers.
+    pub(in crate::broker) donors: Option<u32>,
 }
 
 impl Fetch {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use proptest::prelude::*;
 use sprawl_core::broker::log::{PublishOptions, PublishRequest, UNPASSED_BARRIERS_MAX};
-use sprawl_core::broker::request::{Request, Response, Settlement};
+use sprawl_core::broker::request::{FetchFrom, Request, Response, Settlement};
 use sprawl_core::broker::{ArchiveOptions, ShardOptions};
 use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
 use sprawl_core::cluster::metadata::{Change, RestoredSubscription, RestoredTopic, View};
@@ -17,6 +17,7 @@ use sprawl_core::cluster::topic::{
 };
 use sprawl_core::error::{Refused, ResizeError};
 use sprawl_core::ids::*;
+use sprawl_core::key_order::KeyOrder;
 use sprawl_core::level::{GROUPS_LEVEL, SETTINGS_LEVEL};
 
 use crate::harness::{Disk, Node, draft, force_retire, registration, subscription, topic};
@@ -336,6 +337,30 @@ fn gap_that_compaction_leaves_does_not_carry_a_subscription_past_a_barrier() {
     node.request(Request::Settle { subscription, tokens: held, verdict });
     settle(&mut node);
     assert_eq!(consume(&mut node), [0, 0]);
+}
+
+#[test]
+fn reader_whose_view_lacks_a_donor_is_refused() {
+    let mut node = subscribed(ShardOptions::default());
+    let guarded = |node: &Node| KeyOrder::guard(&node.view, &topic(), FetchFrom::Offset(Offset(0)));
+    let is_served = |node: &mut Node, from: &FetchFrom| {
+        let (topic, from, wait) = (topic(), from.clone(), Duration::ZERO);
+        let id = node.request(Request::Fetch { topic, partition: 0, from, count_max: 9, wait });
+        settle(node);
+        matches!(&node.responses[&id], Response::Fetched { records, .. } if !records.is_empty())
+    };
+    publish(&mut node, keyed("old", &key_in(3)));
+    // The first view shows no move. The second lacks partition 2.
+    for (splits, donor) in [(1, 1), (2, 2)] {
+        let stale = guarded(&node);
+        for _ in 0..splits {
+            resize(&mut node, SPLIT);
+        }
+        assert!(is_served(&mut node, &stale));
+        resize(&mut node, Resize::Merge { partition: donor, into: Some(0) });
+        let current = guarded(&node);
+        assert!(!is_served(&mut node, &stale) && is_served(&mut node, &current));
+    }
 }
 
 #[test]

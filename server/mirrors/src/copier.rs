@@ -1,5 +1,6 @@
 //! Copies messages into the partitions that this node leads.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,7 +15,8 @@ use sprawl_core::broker::request::Request;
 use sprawl_core::cluster::access::{Action, Traffic};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{Offset, PartitionId, TopicName};
-use sprawl_core::level::PACKS_LEVEL;
+use sprawl_core::key_order::Prerequisite;
+use sprawl_core::level::{CHAINS_LEVEL, PACKS_LEVEL};
 use sprawl_server_service::owners::RECHECK_INTERVAL;
 use sprawl_server_service::{ServiceError, response};
 use tokio::time::sleep;
@@ -42,6 +44,8 @@ pub(crate) struct Followed {
 
 /// A page, with the index of its partition and the offset from which it was fetched.
 type Fetched = (usize, Offset, SourcePage);
+/// The partitions that wait at a barrier, by index, each with the barrier's offset.
+type Held = BTreeMap<usize, (Offset, Vec<Prerequisite>)>;
 
 /// Copies some partitions with one request at a time, until it is dropped. The next request is on
 /// its way while the previous reply is stored. Partitions check every offset (rule F11), so a wrong
@@ -49,21 +53,30 @@ type Fetched = (usize, Offset, SourcePage);
 pub(crate) async fn copy(worker: Arc<Worker>, partitions: Vec<Followed>) {
     let mut positions: Vec<Option<Offset>> = vec![None; partitions.len()];
     let (mut unstored, mut backoff) = (Vec::new(), BACKOFF.min);
+    let mut held = Held::new();
     for round in 0_usize.. {
         let unknown = partitions.iter().zip(&positions).filter(|(_, position)| position.is_none());
         let ends = worker.mirrors.local_ends(unknown.map(|(one, _)| one.local).collect()).await;
         for (partition, position) in partitions.iter().zip(&mut positions) {
             *position = position.or(ends.get(&partition.local).copied());
         }
+        held.retain(|index, (at, _)| positions[*index] == Some(*at));
         let stores =
             std::mem::take(&mut unstored).into_iter().map(|page| store(&worker, &partitions, page));
         let (fetched, corrections) =
-            join(fetch(&worker, &partitions, &positions, round), join_all(stores)).await;
+            join(fetch(&worker, &partitions, &positions, &mut held, round), join_all(stores)).await;
         let is_smooth = fetched.is_ok() && corrections.iter().all(Option::is_none);
         unstored = fetched.unwrap_or_default();
         for (index, position) in corrections.into_iter().flatten() {
             positions[index] = position;
             unstored.retain(|(other, ..)| *other != index);
+        }
+        for (index, (at, needs)) in std::mem::take(&mut held) {
+            if !worker.copy_barriers(&partitions[index].topic, &needs).await {
+                positions[index] = None;
+                unstored.retain(|(other, ..)| *other != index);
+                held.insert(index, (at, needs));
+            }
         }
         unstored.iter().for_each(|(index, _, page)| positions[*index] = Some(page.next));
         backoff = if is_smooth { BACKOFF.min } else { BACKOFF.after(backoff) };
@@ -73,17 +86,20 @@ pub(crate) async fn copy(worker: Arc<Worker>, partitions: Vec<Followed>) {
     }
 }
 
-/// Fetches from each known position. Returns the pages that need handling.
+/// Fetches from each known position that is not held. Returns the pages that need handling, and
+/// holds the partitions whose pages start at a barrier.
 async fn fetch(
     worker: &Worker,
     partitions: &[Followed],
     positions: &[Option<Offset>],
+    held: &mut Held,
     round: usize,
 ) -> Result<Vec<Fetched>, LinkError> {
     // The source fills its reply in order, so each partition has its turn at the front.
     let order = (0..partitions.len()).map(|step| (round + step) % partitions.len());
     let mut asked: Vec<(usize, Offset)> =
         order.filter_map(|at| Some((at, positions[at]?))).collect();
+    asked.retain(|(at, _)| !held.contains_key(at));
     if asked.is_empty() {
         return Err(LinkError::Unreachable("no local partition is ready".to_owned()));
     }
@@ -101,21 +117,34 @@ async fn fetch(
         let Followed { topic, number, .. } = &partitions[index];
         Position { topic: topic.to_string(), partition: *number, offset: from.0 }
     };
-    let packs = worker.mirrors.service.view().level >= PACKS_LEVEL;
+    let level = worker.mirrors.service.view().level;
     let request = SourceRequest {
         positions: asked.iter().map(position).collect(),
-        packs,
+        packs: level >= PACKS_LEVEL,
+        barriers: level >= CHAINS_LEVEL,
         ..Default::default()
     };
     let reply = worker.link.fetch(request, bytes_max).await;
     worker.note_copy_error(reply.as_ref().err().map(ToString::to_string));
-    let (ReplyBody::Pages(pages), bytes) = reply? else { return Err(LinkError::malformed()) };
+    let (body, bytes) = reply?;
+    let pages = match body {
+        ReplyBody::OrderedPages(pages) => pages,
+        ReplyBody::Pages(all) => all.into_iter().map(|page| Some((page?, Vec::new()))).collect(),
+        _ => return Err(LinkError::malformed()),
+    };
     worker.counters.received_bytes.fetch_add(bytes, Ordering::Relaxed);
-    let pages =
-        asked.into_iter().zip(pages).filter_map(|((at, from), page)| Some((at, from, page?)));
-    Ok(pages
-        .filter(|(at, from, page)| page.next != *from || page.partition != partitions[*at].source)
-        .collect())
+    let mut fetched = Vec::new();
+    for ((at, from), page) in asked.into_iter().zip(pages) {
+        let Some((page, needs)) = page else { continue };
+        let is_expected = page.partition == partitions[at].source;
+        if is_expected && !needs.is_empty() {
+            held.insert(at, (from, needs));
+        }
+        if page.next != from || !is_expected {
+            fetched.push((at, from, page));
+        }
+    }
+    Ok(fetched)
 }
 
 /// Returns the bytes of a topic that the mirror's owner may copy now; `None` if it must wait.
@@ -216,7 +245,7 @@ impl Mirrors {
     pub(crate) async fn local_ends(
         &self,
         partitions: Vec<PartitionId>,
-    ) -> std::collections::BTreeMap<PartitionId, Offset> {
+    ) -> BTreeMap<PartitionId, Offset> {
         if partitions.is_empty() {
             return Default::default();
         }

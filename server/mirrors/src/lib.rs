@@ -6,6 +6,7 @@
 //! `source` answers their requests in the other cluster.
 
 mod admin;
+mod barriers;
 mod consumers;
 mod copier;
 mod definition;

@@ -13,6 +13,7 @@ use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::ids::{
     ChangeIndex, ClusterId, Offset, PartitionId, SettingName, SubscriptionId, TopicName,
 };
+use sprawl_core::key_order::Prerequisite;
 use sprawl_server_service::schemas::{ExportedSchema, ExportedSubjects};
 use utoipa::ToSchema;
 
@@ -51,6 +52,9 @@ pub struct SourceRequest {
     /// Whether the survey includes acknowledgements and barriers.
     #[serde(default)]
     pub(crate) state: bool,
+    /// Whether the mirror keeps the order of keys across splits and merges, for `fetch`.
+    #[serde(default)]
+    pub(crate) barriers: bool,
 }
 
 /// The information that a mirror asks for.
@@ -112,6 +116,8 @@ pub(crate) enum ReplyBody {
     Schema(ExportedSchema),
     Promotion(PromotionRecord),
     Survey(Listing, Survey),
+    /// Pages that span no barrier. One that starts at a barrier has prerequisites.
+    OrderedPages(Vec<Option<(SourcePage, Vec<Prerequisite>)>>),
 }
 
 /// All that a switchover must carry over, apart from the topics and their messages.

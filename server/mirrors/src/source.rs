@@ -13,6 +13,7 @@ use sprawl_core::cluster::metadata::{
 use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::cluster::topic::{Topic, dead_letters};
 use sprawl_core::ids::{NUMBER_MAX, Offset, TopicName};
+use sprawl_core::key_order::KeyOrder;
 use sprawl_core::level::{PACKS_LEVEL, SWITCHOVER_LEVEL};
 use sprawl_core::wire;
 use sprawl_server_service::authorization::Need;
@@ -30,7 +31,7 @@ use crate::protocol::{
 /// The time for which a fetch waits for a message.
 const FETCH_WAIT: Duration = Duration::from_secs(1);
 /// The time for one read. A partition without a leader must not hold up the others.
-const READ_TIMEOUT: Duration = Duration::from_secs(4);
+pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(4);
 /// The maximum number of partitions in one fetch.
 pub(crate) const FETCH_PARTITIONS_MAX: usize = 64;
 /// The number of partitions that a fetch reads at once, each up to 4 MiB.
@@ -42,7 +43,7 @@ const PAGE_MESSAGES_MAX: usize = 10_000;
 pub(crate) const SEALED_BY: &str = "mirror.sealed_by";
 
 /// A position that the caller may read.
-type Readable = (TopicName, u32, Offset);
+pub(crate) type Readable = (TopicName, u32, Offset);
 /// The kind of fetch: of single messages, or of packs.
 type Form = fn(Offset) -> FetchFrom;
 
@@ -63,6 +64,11 @@ impl Mirrors {
                 self.survey(caller, request).await?
             }
             SourceAction::List => ReplyBody::Listing(self.list_for_mirror(caller, &view, request)?),
+            SourceAction::Fetch if request.barriers => {
+                let pages = self.fetch_for_mirror(caller, request).await?;
+                let positions = self.readable(caller, &request.positions, FETCH_PARTITIONS_MAX)?;
+                ReplyBody::OrderedPages(self.order_pages(positions, pages).await)
+            }
             SourceAction::Fetch => ReplyBody::Pages(self.fetch_for_mirror(caller, request).await?),
             SourceAction::Lag => {
                 let positions = self.readable(caller, &request.positions, PARTITIONS_MAX)?;
@@ -309,6 +315,7 @@ impl Mirrors {
         wait: Duration,
     ) -> Option<Page> {
         let (topic, partition, from) = (topic.clone(), *partition, form(*from));
+        let from = KeyOrder::guard(&self.service.view(), &topic, from);
         let request =
             self.service.request(Request::Fetch { topic, partition, from, count_max, wait }, wait);
         response::fetched(timeout(READ_TIMEOUT, request).await.ok()?).ok()

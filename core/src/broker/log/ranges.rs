@@ -30,7 +30,7 @@ pub enum RangeRecord {
     Inherited(Inheritance),
     /// The receiver's later messages follow the donor's messages up to this cession.
     Acquired(Cession),
-    /// A mirrored partition takes the barriers of its source in place of its own (rule F19).
+    /// A mirrored partition takes the barriers of its source in place of its own (rule F13a).
     Copied(BarrierList),
 }
 
@@ -159,6 +159,10 @@ impl RangeState {
             }
             RangeRecord::Inherited(inheritance) => self.inherit_producers(&inheritance.producers),
             RangeRecord::Copied(list) if !list.fits(end) => {}
+            // Several copiers may write a partition's barriers, and one of them may be late.
+            RangeRecord::Copied(list) if self.has_barrier_after(list) => {
+                self.clock = self.clock.max(list.clock);
+            }
             RangeRecord::Copied(list) => {
                 self.clock = self.clock.max(list.clock);
                 self.barriers.clear();
@@ -235,6 +239,12 @@ impl RangeState {
             return Err(format!("{barriers} barriers or {producers} producers exceed their limit"));
         }
         Ok(())
+    }
+
+    /// Whether the last barrier of a list exists here, and is followed by another.
+    fn has_barrier_after(&self, list: &BarrierList) -> bool {
+        let mut earlier = self.barriers.iter().rev().skip(1);
+        earlier.any(|one| list.barriers.last() == Some(&(one.offset, one.cession)))
     }
 
     /// Keeps the highest number of each producer, and the most recently inherited producers.

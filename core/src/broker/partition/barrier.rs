@@ -130,6 +130,15 @@ impl Partition {
         oldest.map_or(0, unpassed) < UNPASSED_BARRIERS_MAX
     }
 
+    /// Whether a barrier has a donor with this number or a higher one. A barrier that restored
+    /// metadata predates does not count, because no view will show its move.
+    pub(super) fn has_donor_from(&self, first: u32, ctx: &Context<'_>) -> bool {
+        let (view, topic) = (&ctx.resources.view, &self.view.topic);
+        let mut donors = self.replica.state.ranges.barriers_from(0).map(|one| one.cession.donor);
+        donors.any(|donor| donor >= first && view.partition_number(topic, donor).is_some())
+            && view.has_moved_ranges(topic)
+    }
+
     /// Sends the polls that are due.
     pub(super) fn poll_donors(&mut self, ctx: &mut Context<'_>) {
         let now = ctx.now.since_start;

@@ -41,6 +41,7 @@ impl Partition {
             accepts_follower: true,
             packs: KeptPacks::None,
             filters: None,
+            donors: None,
         };
         self.fetch_now(fetch, ctx);
     }

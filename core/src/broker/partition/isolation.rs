@@ -52,6 +52,7 @@ impl Partition {
             accepts_follower,
             packs: if keeps_packs { KeptPacks::Kafka } else { KeptPacks::None },
             filters: None,
+            donors: None,
         };
         let Some(at) = created_since else { return self.fetch_now(fetch(from), ctx) };
         let (state, index) = (&self.replica.state, self.replica.state.create_times.as_ref());

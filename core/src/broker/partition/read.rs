@@ -50,19 +50,22 @@ impl Partition {
                 accepts_follower,
                 packs: KeptPacks::None,
                 filters: None,
+                donors: None,
             }
         };
+        let plain = |from| fetch(from, count_max, None);
         match from {
-            FetchFrom::Offset(from) => self.fetch_now(fetch(from, count_max, None), ctx),
+            FetchFrom::Offset(from) => self.fetch_now(plain(from), ctx),
             FetchFrom::Packs(from) => {
-                self.fetch_now(
-                    Fetch { packs: KeptPacks::All, ..fetch(from, count_max, None) },
-                    ctx,
-                );
+                self.fetch_now(Fetch { packs: KeptPacks::All, ..plain(from) }, ctx);
             }
             FetchFrom::Matching(from, filters) => {
+                self.fetch_now(Fetch { filters: Some(filters), ..plain(from) }, ctx);
+            }
+            FetchFrom::Ordered { offset, donors, keeps_packs, filters } => {
+                let packs = if keeps_packs { KeptPacks::All } else { KeptPacks::None };
                 self.fetch_now(
-                    Fetch { filters: Some(filters), ..fetch(from, count_max, None) },
+                    Fetch { packs, filters, donors: Some(donors), ..plain(offset) },
                     ctx,
                 );
             }
@@ -84,8 +87,7 @@ impl Partition {
                 if !self.replica.serving() {
                     return ctx.refuse(reply, self.not_serving());
                 }
-                let purpose =
-                    ReadPurpose::FetchSeek(fetch(self.replica.state.end, count_max, None), at);
+                let purpose = ReadPurpose::FetchSeek(plain(self.replica.state.end), at);
                 if let Err(purpose) = self.seek(at, purpose, ctx) {
                     self.reject_read(purpose, ctx);
                 }
@@ -200,6 +202,10 @@ impl Partition {
     }
 
     fn respond_to_fetch(&self, fetch: &Fetch, records: Vec<Record>, ctx: &mut Context<'_>) {
+        if fetch.donors.is_some_and(|known| self.has_donor_from(known, ctx)) {
+            let why = "the reader's node has yet to learn of a split or merge; retry later";
+            return ctx.refuse(fetch.reply, Refused::Overloaded(why));
+        }
         ctx.counters().fetched += count(&records);
         if fetch.accepts_follower && !self.replication.leads() {
             ctx.resources.adaptive_counters.follower_fetched += count(&records);

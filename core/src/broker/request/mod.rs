@@ -172,6 +172,18 @@ pub enum FetchFrom {
     /// Like `Offset`, but only the messages that pass any of the filters are returned, even if they
     /// have expired. A page may be empty although it has advanced. Needs feature level 9.
     Matching(Offset, Arc<[Filter]>),
+    /// A read by offset that is refused if the partition has a barrier that the reader's view
+    /// cannot account for (rule V10). Needs feature level 9.
+    Ordered {
+        /// As for `Offset`.
+        offset: Offset,
+        /// The number of partitions in the reader's view; 0 if that shows no move in the topic.
+        donors: u32,
+        /// Whether to read as `Packs` does.
+        keeps_packs: bool,
+        /// The filters, to read as `Matching` does.
+        filters: Option<Arc<[Filter]>>,
+    },
 }
 
 /// A consumer's decision about a delivered message.

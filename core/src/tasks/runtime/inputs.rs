@@ -262,6 +262,7 @@ impl Inputs {
                     Some((_, filters)) => FetchFrom::Matching(input.next, filters.clone()),
                     None => FetchFrom::Offset(input.next),
                 };
+                let from = KeyOrder::guard(view, &name.topic, from);
                 let request = name.fetch(from, Limit::TaskInputPage.get(PAGE_MESSAGES_MAX), wait);
                 outgoing.push((Purpose::Input(name.clone(), self.resets), request));
             }

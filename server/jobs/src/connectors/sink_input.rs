@@ -267,7 +267,11 @@ impl Connectors {
         count_max: usize,
         wait: Duration,
     ) -> Result<Page, ServiceError> {
-        let (topic, from) = (topic.clone(), FetchFrom::Offset(from));
+        let (topic, mut from) = (topic.clone(), FetchFrom::Offset(from));
+        // The page of a wait is read again for its batch.
+        if wait.is_zero() {
+            from = KeyOrder::guard(&self.service.view(), &topic, from);
+        }
         let request = Request::Fetch { topic, partition, from, count_max, wait };
         response::fetched(self.service.request(request, wait).await)
     }

@@ -49,6 +49,8 @@ pub(super) struct History {
     /// The cursors, by the number of their partition.
     pub(super) cursors: Vec<PartitionCursor>,
     order: KeyOrder,
+    /// Whether the view showed a move in the topic when `order` was read.
+    has_barriers: bool,
 }
 
 impl History {
@@ -76,10 +78,18 @@ impl Jobs {
     /// Starts to read a topic up to its current end.
     pub(super) async fn open_history(&self, topic: &TopicName) -> Result<History, ServiceError> {
         let cursors = self.open_cursors(topic).await?;
+        self.order_history(topic, cursors).await
+    }
+
+    async fn order_history(
+        &self,
+        topic: &TopicName,
+        cursors: Vec<PartitionCursor>,
+    ) -> Result<History, ServiceError> {
         let (view, mut order) = (self.service.view(), KeyOrder::default());
         cursors.iter().for_each(|one| order.on_fetched(&view, topic, one.partition, one.end));
         self.read_barriers(topic, &mut order).await?;
-        Ok(History { cursors, order })
+        Ok(History { cursors, order, has_barriers: KeyOrder::applies(&view, topic) })
     }
 
     /// Brings a topic's key order up to date, also during a failover.
@@ -125,6 +135,12 @@ impl Jobs {
             cursor.end = cursor.next;
             return Ok(Some(VecDeque::new()));
         }
+        if !history.has_barriers && KeyOrder::applies(&self.service.view(), &cursor.topic) {
+            // The view was too old to show a move, so the page may span a barrier.
+            let topic = cursor.topic.clone();
+            *history = self.order_history(&topic, history.cursors.clone()).await?;
+            return Ok(Some(VecDeque::new()));
+        }
         cursor.next = page.next.min(end);
         let records = page.records.into_iter().filter(|one| one.header().offset < end);
         let input = |record| QueryInput::Message(cursor.topic.clone(), cursor.partition, record);
@@ -143,6 +159,7 @@ impl Jobs {
         let PartitionCursor { topic, partition, id, next, .. } = cursor;
         let fetch = || {
             let (topic, partition, from) = (topic.clone(), *partition, FetchFrom::Offset(*next));
+            let from = KeyOrder::guard(&self.service.view(), &topic, from);
             let partition_id = Some(id.0);
             self.service.fetch(
                 caller,

@@ -74,6 +74,7 @@ impl Mqtt {
                 }
                 _ => (FetchFrom::Offset(next.offset), None),
             };
+            let from = KeyOrder::guard(&self.service.view(), &next.topic, from);
             match self.fetch((&next.topic, next.number), from, MESSAGES_MAX, wait).await {
                 Ok(page) if page.partition_id == next.partition => {
                     let page = self.keep_key_order(page, &next, &mut order).await;

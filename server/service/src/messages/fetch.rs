@@ -198,7 +198,7 @@ fn check_position(
              topic was created again; read from offset {start} with the new partition_id"
         )));
     }
-    if let FetchFrom::Offset(offset) = from
+    if let FetchFrom::Offset(offset) | FetchFrom::Ordered { offset, .. } = from
         && page.next < *offset
     {
         return Err(ServiceError::Conflict(format!(

@@ -5,7 +5,8 @@ use super::{
     WireSettlement, split_request, split_response,
 };
 use crate::level::{
-    BASE_LEVEL, GROUPS_LEVEL, LARGE_TABLES_LEVEL, OWNERS_LEVEL, PACKS_LEVEL, Versioned,
+    BASE_LEVEL, CHAINS_LEVEL, GROUPS_LEVEL, LARGE_TABLES_LEVEL, OWNERS_LEVEL, PACKS_LEVEL,
+    Versioned,
 };
 
 impl Versioned for PeerRequest {
@@ -18,6 +19,7 @@ impl Versioned for PeerRequest {
             } => OWNERS_LEVEL,
             RequestHead::Fetch { from: WireFetchFrom::Packs(_), .. } => PACKS_LEVEL,
             RequestHead::Fetch { from: WireFetchFrom::Matching(..), .. } => LARGE_TABLES_LEVEL,
+            RequestHead::Fetch { from: WireFetchFrom::Ordered(..), .. } => CHAINS_LEVEL,
             // Below this level, a member's id does not decode.
             RequestHead::Pull { subscription, .. }
             | RequestHead::Settle { subscription, .. }

@@ -101,6 +101,35 @@ enum WireFetchFrom {
     Id(MessageId),
     Packs(Offset),
     Matching(Offset, Vec<Filter>),
+    Ordered(Offset, u32, bool, Option<Vec<Filter>>),
+}
+
+impl WireFetchFrom {
+    fn of(from: &FetchFrom) -> Self {
+        match from {
+            FetchFrom::Offset(offset) => Self::Offset(*offset),
+            FetchFrom::Packs(offset) => Self::Packs(*offset),
+            FetchFrom::Matching(offset, all) => Self::Matching(*offset, all.to_vec()),
+            FetchFrom::Time(at) => Self::Time(*at),
+            FetchFrom::Id(id) => Self::Id(id.clone()),
+            FetchFrom::Ordered { offset, donors, keeps_packs, filters } => {
+                Self::Ordered(*offset, *donors, *keeps_packs, filters.as_deref().map(Vec::from))
+            }
+        }
+    }
+
+    fn decode(self) -> FetchFrom {
+        match self {
+            Self::Offset(offset) => FetchFrom::Offset(offset),
+            Self::Packs(offset) => FetchFrom::Packs(offset),
+            Self::Matching(offset, all) => FetchFrom::Matching(offset, all.into()),
+            Self::Time(at) => FetchFrom::Time(at),
+            Self::Id(id) => FetchFrom::Id(id),
+            Self::Ordered(offset, donors, keeps_packs, filters) => {
+                FetchFrom::Ordered { offset, donors, keeps_packs, filters: filters.map(Into::into) }
+            }
+        }
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -215,13 +244,7 @@ fn split_request(peer_request: &PeerRequest) -> (RequestFrame, Vec<&Bytes>) {
             RequestHead::Batch(items.iter().map(|item| split_message(item, &mut rest)).collect())
         }
         Request::Fetch { topic, partition, from, count_max, wait } => {
-            let from = match from {
-                FetchFrom::Offset(offset) => WireFetchFrom::Offset(*offset),
-                FetchFrom::Packs(offset) => WireFetchFrom::Packs(*offset),
-                FetchFrom::Matching(offset, all) => WireFetchFrom::Matching(*offset, all.to_vec()),
-                FetchFrom::Time(at) => WireFetchFrom::Time(*at),
-                FetchFrom::Id(id) => WireFetchFrom::Id(id.clone()),
-            };
+            let from = WireFetchFrom::of(from);
             let (topic, partition, wait) = (topic.clone(), *partition, *wait);
             RequestHead::Fetch {
                 topic,
@@ -289,13 +312,7 @@ pub fn decode_request(bytes: Bytes) -> Result<PeerRequest, BadFrame> {
             Request::PublishBatch(items.collect::<Result<_, _>>()?, Routed::default())
         }
         RequestHead::Fetch { topic, partition, from, count_max, wait } => {
-            let from = match from {
-                WireFetchFrom::Offset(offset) => FetchFrom::Offset(offset),
-                WireFetchFrom::Packs(offset) => FetchFrom::Packs(offset),
-                WireFetchFrom::Matching(offset, all) => FetchFrom::Matching(offset, all.into()),
-                WireFetchFrom::Time(at) => FetchFrom::Time(at),
-                WireFetchFrom::Id(id) => FetchFrom::Id(id),
-            };
+            let from = from.decode();
             let (count_max, wait) = (count_max as usize, wait.min(WAIT_MAX));
             Request::Fetch { topic, partition, from, count_max, wait }
         }

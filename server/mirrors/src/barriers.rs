@@ -1,0 +1,97 @@
+//! Copies a partition's barriers before the messages behind them (rule F13a).
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use sprawl_core::broker::command::{Command, RangeCommand};
+use sprawl_core::broker::log::Record;
+use sprawl_core::ids::TopicName;
+use sprawl_core::key_order::{KeyOrder, Prerequisite};
+use tokio::time::{sleep, timeout};
+
+use crate::Mirrors;
+use crate::protocol::SourcePage;
+use crate::source::{READ_TIMEOUT, Readable};
+use crate::supervisor::Worker;
+
+/// The pause after barriers could not be read, because the mirror asks again at once.
+const FAILURE_PAUSE: Duration = Duration::from_millis(100);
+
+type OrderedPage = (SourcePage, Vec<Prerequisite>);
+
+impl Mirrors {
+    /// As the source, ends each page at its next barrier. Leaves out a page whose barriers cannot
+    /// be read.
+    pub(crate) async fn order_pages(
+        &self,
+        positions: Vec<Readable>,
+        pages: Vec<Option<SourcePage>>,
+    ) -> Vec<Option<OrderedPage>> {
+        let mut all = Vec::new();
+        for (position, page) in positions.into_iter().zip(pages) {
+            all.push(async move {
+                let ordered = timeout(READ_TIMEOUT, self.order_page(position, page?)).await.ok()?;
+                if ordered.is_none() {
+                    sleep(FAILURE_PAUSE).await;
+                }
+                ordered
+            });
+        }
+        join_all(all).await
+    }
+
+    async fn order_page(
+        &self,
+        (topic, number, from): Readable,
+        mut page: SourcePage,
+    ) -> Option<OrderedPage> {
+        let mut order = KeyOrder::default();
+        order.on_fetched(&self.service.view(), &topic, number, page.next);
+        let question = order.questions().next().filter(|_| page.next > from);
+        let Some(question) = question else { return Some((page, Vec::new())) };
+        let response = self.service.request(question.to_request(&topic), Duration::ZERO).await;
+        if !order.on_response(question, &response) {
+            return None;
+        }
+        if let Some(end) = order.next_barrier(number, from.next()).filter(|end| *end < page.next) {
+            let count = page.entries.partition_point(|entry| {
+                let record = Record::open(page.partition, entry.clone());
+                // The target rejects a page with a corrupt entry, so that must not be cut off.
+                !record.is_ok_and(|record| record.header().offset >= end)
+            });
+            page.entries.truncate(count);
+            page.next = end;
+        }
+        if order.next_barrier(number, from) != Some(from) {
+            return Some((page, Vec::new()));
+        }
+        self.service.sync_key_order(&topic, &mut order).await.ok()?;
+        Some((page, order.prerequisites(number, from)))
+    }
+}
+
+impl Worker {
+    /// As the target, commits barriers once their donors are copied. Returns whether it has.
+    pub(crate) async fn copy_barriers(&self, topic: &TopicName, needs: &[Prerequisite]) -> bool {
+        let view = self.mirrors.service.view();
+        let id = |number: u32| view.partition_number(topic, number).map(|found| found.id);
+        let ids: Vec<_> = needs.iter().filter_map(|(number, ..)| id(*number)).collect();
+        let ends = self.mirrors.local_ends(ids).await;
+        let is_copied = needs.iter().all(|(number, end, _)| {
+            id(*number).and_then(|id| ends.get(&id).copied()).unwrap_or_default() >= *end
+        });
+        // Readers look for barriers only in a topic whose settings show a move.
+        if !is_copied || !view.has_moved_ranges(topic) {
+            return false;
+        }
+        for (number, _, list) in needs {
+            let Some(list) = list else { continue };
+            let copy = Command::Range(RangeCommand::CopyBarriers(self.mirror.token, list.clone()));
+            if let Err(error) = self.mirrors.command_partition(topic, *number, copy).await {
+                self.note_copy_error(Some(format!("cannot store in {topic}: {error}")));
+                return false;
+            }
+        }
+        true
+    }
+}
