@@ -183,6 +183,14 @@ impl QueryRun {
         self.first_error.as_deref()
     }
 
+    /// The pipeline of each `SELECT`, and whether it has open windows.
+    pub(crate) fn pipelines(&mut self) -> impl Iterator<Item = (&mut Pipeline, bool)> {
+        self.branches.iter_mut().map(|Branch { pipeline, state, .. }| {
+            let has_open_windows = pipeline.has_open_windows(&*state);
+            (pipeline, has_open_windows)
+        })
+    }
+
     fn new(plan: Plan, mode: Mode, descending: Vec<bool>, limit: usize) -> Self {
         let branch = |plan: &Plan| {
             let state = MemoryRows::default();

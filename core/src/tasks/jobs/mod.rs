@@ -7,6 +7,7 @@ mod inputs;
 mod job;
 mod messages;
 mod protocol;
+mod query_ceilings;
 mod replacement;
 mod reports;
 mod routes;
@@ -21,5 +22,6 @@ pub use definition::{
     STATE_BYTES_MAX, job_topic, job_topic_config,
 };
 pub use protocol::{InputProgress, JobProgress, JobReply, JobReport, JobRequest};
+pub use query_ceilings::QueryCeilings;
 pub(super) use routes::Routes;
 pub use task::JobTask;

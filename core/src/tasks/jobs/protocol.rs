@@ -73,10 +73,10 @@ pub struct JobReport {
     pub revision: u64,
     pub(super) is_replacing: bool,
     /// The version of the task's view. An older one may lack partitions that hold results.
-    pub(super) view: ChangeIndex,
+    pub view: ChangeIndex,
     pub(super) inputs: Vec<InputProgress>,
     /// The time up to which stored input has had its results; `None` if all input has.
-    pub(super) behind: Option<WallTime>,
+    pub behind: Option<WallTime>,
     pub(super) lanes: Vec<Lane>,
     pub(super) floors: Floors,
     /// While windows are open: the earliest event time in one, and the newest time so far.
@@ -146,7 +146,8 @@ impl JobRequest {
 
 impl JobReport {
     /// Adds the report of another task of the same job.
-    pub(super) fn merge(mut self, other: Self) -> Self {
+    #[must_use]
+    pub fn merge(mut self, other: Self) -> Self {
         self.floors.retain_mut(|(name, floor)| {
             let same = other.floors.iter().find(|(other, _)| other == name);
             same.inspect(|(_, other)| *floor = (*floor).min(*other)).is_some()

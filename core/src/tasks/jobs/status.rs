@@ -78,7 +78,7 @@ impl Job {
         };
         let causes = [
             (self.failure(ctx).or_else(|| ctx.outbox_error()).is_some(), "has failed"),
-            (self.is_replacing(), "was replaced, and is rebuilding the table"),
+            (self.is_replacing(), "was replaced, and is rebuilding its state"),
             (ctx.is_cache_full(), "waits for disk space"),
             (self.upstreams.iter().any(awaits_table), "waits for the table that it joins"),
         ];

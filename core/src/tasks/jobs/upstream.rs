@@ -155,11 +155,12 @@ impl Upstream {
             self.running = Some((survey, Phase::Reports));
         }
         let Some(survey) = self.continue_survey(ctx) else { return };
+        let noted = (survey.watermark, &survey.report);
         let before = (self.ceiling, self.complete_until);
         let (ceiling, complete_until) = match self.writer {
             Writer::Source { .. } => (i64::MAX, WallTime(u64::MAX)),
             Writer::Job(..) => (
-                self.pass_time(&survey, need.idle_timeout, pipeline, env),
+                pass_time(&self.topic, noted, need.idle_timeout, pipeline, env),
                 survey.report.behind.unwrap_or(survey.fetched_until),
             ),
         };
@@ -237,38 +238,37 @@ impl Upstream {
             }
         }
     }
+}
 
-    /// Moves the topic's clocks to the upstream's time, if that is known. Returns the ceiling.
-    fn pass_time(
-        &self,
-        Survey { watermark, report, .. }: &Survey,
-        idle_timeout: Duration,
-        pipeline: &mut Pipeline,
-        env: &Environment<'_>,
-    ) -> i64 {
-        let topic = &self.topic;
-        let mut active = report.lanes.iter().filter(|lane| lane.quiet_for < Some(idle_timeout));
-        if let Some(floor) = pipeline.floor_among(topic, &report.floors) {
-            pipeline.advance_topic(topic, floor);
-            let is_idle = report.open.is_none() && active.next().is_none();
-            return if is_idle { floor.max(*watermark) } else { floor };
-        }
-        let time_of = |lane: &Lane| {
-            let time = |sample: &Option<Sample>, is_excluded: bool| {
-                pipeline.time_of(&sample.as_ref()?.to_input(topic), is_excluded, env)
-            };
-            time(&lane.sample, false).max(time(&lane.unfiltered, true))
-        };
-        let slowest = active.map(time_of).min();
-        let reached = slowest.unwrap_or_else(|| report.lanes.iter().filter_map(time_of).max());
-        if let Some(time) = reached.filter(|_| report.is_filtered() && report.open.is_none()) {
-            pipeline.advance_topic(topic, time);
-        }
-        let slowest = slowest.map(|time| time.map_or(i64::MIN, |time| time - pipeline.grace()));
-        // Times beyond those that the upstream has seen come from another clock than its windows.
-        let open = report.open.filter(|(_, newest)| pipeline.newest_in(topic) <= Some(*newest));
-        slowest.into_iter().chain(open.map(|(earliest, _)| earliest)).fold(*watermark, i64::min)
+/// Moves the topic's clocks to the upstream's time, if that is known. Returns the ceiling.
+pub(super) fn pass_time(
+    topic: &TopicName,
+    (watermark, report): (i64, &JobReport),
+    idle_timeout: Duration,
+    pipeline: &mut Pipeline,
+    env: &Environment<'_>,
+) -> i64 {
+    let mut active = report.lanes.iter().filter(|lane| lane.quiet_for < Some(idle_timeout));
+    if let Some(floor) = pipeline.floor_among(topic, &report.floors) {
+        pipeline.advance_topic(topic, floor);
+        let is_idle = report.open.is_none() && active.next().is_none();
+        return if is_idle { floor.max(watermark) } else { floor };
     }
+    let time_of = |lane: &Lane| {
+        let time = |sample: &Option<Sample>, is_excluded: bool| {
+            pipeline.time_of(&sample.as_ref()?.to_input(topic), is_excluded, env)
+        };
+        time(&lane.sample, false).max(time(&lane.unfiltered, true))
+    };
+    let slowest = active.map(time_of).min();
+    let reached = slowest.unwrap_or_else(|| report.lanes.iter().filter_map(time_of).max());
+    if let Some(time) = reached.filter(|_| report.is_filtered() && report.open.is_none()) {
+        pipeline.advance_topic(topic, time);
+    }
+    let slowest = slowest.map(|time| time.map_or(i64::MIN, |time| time - pipeline.grace()));
+    // Times beyond those that the upstream has seen come from another clock than its windows.
+    let open = report.open.filter(|(_, newest)| pipeline.newest_in(topic) <= Some(*newest));
+    slowest.into_iter().chain(open.map(|(earliest, _)| earliest)).fold(watermark, i64::min)
 }
 
 fn ends_of(topic: &TopicName, ctx: &TaskContext<'_>) -> Phase {

@@ -20,7 +20,7 @@ function Rows({ state: { answer, rows, isRunning } }: { state: QueryState }) {
   );
   return (
     <Card title="Result" actions={summary}>
-      {answer?.kind === "rows" && answer.stale && (
+      {(isLive || answer?.kind === "rows") && answer.stale && (
         <Notice tone="warn">Warning: {answer.stale}</Notice>
       )}
       {truncated && (

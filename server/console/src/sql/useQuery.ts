@@ -16,9 +16,11 @@ export interface Row {
   json: string;
 }
 
+type LiveAnswer = { kind: "live"; stale?: string | null } & Skipped;
+
 export interface QueryState {
   isRunning: boolean;
-  answer?: Answer | ({ kind: "live" } & Skipped);
+  answer?: Answer | LiveAnswer;
   /** For a live query, the newest row is first. */
   rows: Row[];
   error?: ApiError;
@@ -48,6 +50,7 @@ async function follow(
 ) {
   const rows: Row[] = [];
   let [number, reported, chars] = [0, 0, 0];
+  let answer: LiveAnswer = { kind: "live" };
   const flush = () => {
     if (reported < number) update({ rows: rows.toReversed() });
     reported = number;
@@ -59,8 +62,10 @@ async function follow(
         const event = fields(line);
         const [json, error] = [event.get("row"), event.get("error")];
         if (error) throw new Error(JSON.parse(error) as string);
-        if (event.has("skipped"))
-          update({ answer: { ...(JSON.parse(line) as Skipped), kind: "live" } });
+        if (event.has("skipped") || event.has("stale")) {
+          answer = { ...answer, ...(JSON.parse(line) as Omit<LiveAnswer, "kind">) };
+          update({ answer });
+        }
         if (!json) continue;
         rows.push({ number: ++number, json });
         chars += json.length;

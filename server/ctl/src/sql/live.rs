@@ -6,7 +6,7 @@ use anyhow::{Context as _, bail, ensure};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::output::Format;
+use crate::output::{self, Format};
 use crate::rows::{self, LiveTable};
 
 /// The maximum size of one line; more than the largest row.
@@ -23,6 +23,8 @@ struct Event<'a> {
     /// The number of rows skipped since the start.
     skipped: Option<u64>,
     skipped_reason: Option<String>,
+    /// The reason why an input is out of date.
+    stale: Option<String>,
 }
 
 /// Prints rows until the query ends, `max` rows are printed, or the reader closes the pipe.
@@ -50,6 +52,9 @@ pub(super) async fn follow(
                 continue;
             }
             let event = parse(&line)?;
+            if let Some(notice) = &event.stale {
+                output::warn(notice);
+            }
             if let Some(count) = event.skipped.filter(|count| *count >= next_notice) {
                 rows::warn_skipped(count, event.skipped_reason);
                 next_notice = count.saturating_mul(10);

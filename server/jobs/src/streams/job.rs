@@ -1,10 +1,11 @@
 //! Jobs as the metadata describes them, and the permissions that they need.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use sprawl_core::cluster::access::{Action, Owner};
 use sprawl_core::cluster::metadata::{SettingKey, View};
-use sprawl_core::ids::TopicName;
+use sprawl_core::ids::{ChangeIndex, TopicName};
 use sprawl_core::tasks::jobs::{JOB_PREFIX, JobControl, JobDefinition, JobRevision, job_topic};
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::owners::ActorStatus;
@@ -28,6 +29,9 @@ pub struct JobEntry {
     /// The number of tasks.
     pub parallelism: u32,
 }
+
+/// The jobs of one view by their output topics, so that a lookup does not decode every definition.
+pub(super) type WriterCache = Mutex<(ChangeIndex, BTreeMap<TopicName, JobEntry>)>;
 
 impl JobEntry {
     /// Finds a job by its name.
@@ -64,6 +68,17 @@ impl JobEntry {
 }
 
 impl Jobs {
+    /// Finds the job that writes its results to a topic.
+    pub(super) fn writer_of(&self, topic: &TopicName) -> Option<JobEntry> {
+        let mut cache = self.state.writers.lock().unwrap_or_else(PoisonError::into_inner);
+        let view = self.service.view();
+        if cache.0 != view.version {
+            let jobs = JobEntry::all(&view).map(|job| (job.definition.output.clone(), job));
+            *cache = (view.version, jobs.collect());
+        }
+        cache.1.get(topic).cloned()
+    }
+
     /// Finds a job, and checks a permission on its output topic. For a job that does not exist, the
     /// permission is checked on the topic of the same name, so a denial reveals nothing.
     pub(super) fn authorized_job(

@@ -7,9 +7,7 @@ use futures_util::{StreamExt as _, future, stream};
 use sprawl_core::broker::command::CommandResponse;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::TopicName;
-use sprawl_core::tasks::jobs::{
-    InputProgress, JOB_PREFIX, JobDefinition, JobProgress, JobReply, JobRequest,
-};
+use sprawl_core::tasks::jobs::{InputProgress, JOB_PREFIX, JobProgress, JobReply, JobRequest};
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::cluster::node::StatsByPartition;
 use sprawl_server_service::groups::commands::{CONCURRENT_COMMANDS_MAX, REPORT_WAIT, bad_reply};
@@ -146,37 +144,6 @@ impl Jobs {
     pub(super) async fn inspect_job(&self, job: JobEntry) -> JobInfo {
         let infos = self.inspect_jobs(vec![with_all_tasks(job)], REPORT_WAIT).await;
         infos.into_iter().next().expect("one description for each job")
-    }
-
-    /// Says why the table in a topic is stale, if a job writes one there.
-    pub(super) async fn staleness_of_topic(&self, topic: &TopicName) -> Option<String> {
-        let view = self.service.view();
-        view.topics.get(topic).filter(|found| found.config.compaction)?;
-        let job = JobEntry::of_topic(&view, &JobDefinition::writer_of(&view, topic)?)
-            .filter(|job| job.definition.is_table)?;
-        let nothing = JobRequest::Scan { from: Vec::new(), before: Vec::new(), count_max: 0 };
-        let deadline = Instant::now() + REPORT_WAIT;
-        let calls = (0..job.parallelism).map(|n| self.call_job_task(&job, n, &nothing, deadline));
-        let replies = future::join_all(calls.collect::<Vec<_>>()).await;
-        let cause = replies.into_iter().find_map(|reply| match reply {
-            Ok(JobReply::Page { stale, .. }) => stale,
-            Ok(_) => None,
-            Err(_) => Some("does not respond".to_owned()),
-        });
-        self.staleness(&job, cause)
-    }
-
-    /// Says why a table is stale, given the cause that one of its tasks has named.
-    pub(super) fn staleness(&self, job: &JobEntry, cause: Option<String>) -> Option<String> {
-        let is_suspended =
-            || job.ownership(&self.service, &self.service.view()).suspension.is_some();
-        let cause = match &cause {
-            Some(cause) => cause.as_str(),
-            None if job.control.is_paused => "is paused",
-            None if is_suspended() => "is suspended",
-            None => return None,
-        };
-        Some(format!("table '{}' is stale: its job {cause}", job.name))
     }
 
     /// Sends a request to a task, and repeats it while the task is not ready.

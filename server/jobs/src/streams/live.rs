@@ -2,6 +2,7 @@
 //! its client has stopped reading.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future;
@@ -13,14 +14,18 @@ use sprawl_server_service::{Caller, ServiceError};
 use sprawl_sql::{Query, Start};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::evaluator::Evaluator;
 use super::history::PartitionCursor;
 use super::live_inputs::{InputActivity, LiveInputs, check_partition_count};
+use super::live_upstreams::LiveUpstreams;
 use super::query::{QUERY_TIME_MAX, topics_in_order};
 use super::slots::interrupted;
 use crate::Jobs;
+
+/// The interval at which a live query checks the jobs that write its topics.
+const STALENESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// An output of a live query.
 #[derive(Debug)]
@@ -34,6 +39,8 @@ pub enum LiveEvent {
         /// Why one of them was skipped.
         reason: Option<String>,
     },
+    /// The reason why an input is stale has changed; `None` if it no longer is.
+    Stale(Option<String>),
 }
 
 /// The client's end of a live query. Dropping it ends the query.
@@ -91,6 +98,10 @@ impl Jobs {
             }
         }
         let (sender, events) = mpsc::channel(1);
+        let stale = self.staleness_of_topics(caller, &topics).await;
+        if stale.is_some() {
+            sender.try_send(LiveEvent::Stale(stale.clone())).map_err(|_| interrupted())?;
+        }
         let run = LiveRun {
             evaluator: Evaluator::new(self, caller, QueryRun::live(plan), slot),
             events: sender.clone(),
@@ -106,7 +117,8 @@ impl Jobs {
                     Err(ServiceError::Unavailable("the node is shutting down".to_owned()))
                 }
                 error = jobs.topic_access_lost(&caller, &topics) => Err(error),
-                ended = run.follow(&jobs, &caller, cursors, table) => ended,
+                () = jobs.report_staleness(&caller, &topics, stale, &sender) => Ok(()),
+                ended = run.follow(&jobs, &caller, cursors, &topics, table) => ended,
             };
             if ended.as_ref().is_err_and(ServiceError::is_access_error) {
                 jobs.service
@@ -117,6 +129,24 @@ impl Jobs {
             ended
         });
         Ok(LiveQuery { events, task })
+    }
+
+    /// Sends each change of the topics' staleness. Completes once the client has gone.
+    async fn report_staleness(
+        &self,
+        caller: &Caller,
+        topics: &[TopicName],
+        mut known: Option<String>,
+        events: &mpsc::Sender<LiveEvent>,
+    ) {
+        loop {
+            sleep(STALENESS_INTERVAL).await;
+            let stale = self.staleness_of_topics(caller, topics).await;
+            if stale != known && events.send(LiveEvent::Stale(stale.clone())).await.is_err() {
+                return;
+            }
+            known = stale;
+        }
     }
 
     /// Completes once the caller may no longer read one of the topics.
@@ -137,8 +167,10 @@ impl LiveRun {
         jobs: &Jobs,
         caller: &Caller,
         mut cursors: Vec<PartitionCursor>,
+        topics: &[TopicName],
         table: Option<TopicName>,
     ) -> Result<(), ServiceError> {
+        let mut upstreams = LiveUpstreams::new(jobs, topics.to_vec(), table.clone());
         if let Some(table) = table {
             let mut history = jobs.open_history(&table).await?;
             while let Some(rows) =
@@ -158,8 +190,12 @@ impl LiveRun {
                 });
                 resize.await?;
             }
+            upstreams.follow_writers(&mut self.evaluator, &mut inputs).await?;
             self.evaluator.push(inputs.next_batch().await?).await?;
             while self.rows_left > 0 && self.send_results(inputs.activity()).await? {}
+            if self.rows_left > 0 && upstreams.survey(&mut self.evaluator, &mut inputs).await? {
+                while self.rows_left > 0 && self.send_results(inputs.activity()).await? {}
+            }
         }
         Ok(())
     }

@@ -14,7 +14,7 @@ use sprawl_core::tasks::INPUTS_MAX;
 use sprawl_core::time::WallTime;
 use sprawl_server_service::messages::fetch::MESSAGES_MAX;
 use sprawl_server_service::{Caller, Page, ServiceError};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::evaluator::QueryInput;
 use super::history::PartitionCursor;
@@ -23,15 +23,20 @@ use crate::Jobs;
 /// The time for which a fetch waits for a message.
 const FETCH_WAIT: Duration = Duration::from_secs(1);
 /// The time without messages after which a partition no longer holds back the watermark.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time by which a message's timestamp may precede its arrival in an idle partition.
 const ARRIVAL_DELAY_MAX: Duration = Duration::from_secs(2);
 /// The bytes that a fetch aims at, judging by the sizes of the partition's previous messages.
 const PAGE_BYTES: usize = 256 << 10;
 /// The number of messages of a partition's first fetch.
 const FIRST_PAGE_MESSAGES: usize = 16;
+/// The pause before the writer of a topic is asked for its progress again.
+pub(super) const SURVEY_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) struct LiveInputs {
+    /// A joined table that has a writer, and the time up to which it is complete, if any. The later
+    /// messages of other topics wait (rule F4b).
+    pub(super) table: Option<(TopicName, Option<WallTime>)>,
     jobs: Jobs,
     caller: Caller,
     topics: BTreeMap<TopicName, KeyOrder>,
@@ -69,7 +74,7 @@ impl LiveInputs {
         let topics = cursors.iter().map(|one| (one.topic.clone(), KeyOrder::default())).collect();
         let inputs = cursors.into_iter().map(Input::new).collect();
         let (jobs, caller) = (jobs.clone(), caller.clone());
-        Self { jobs, caller, topics, inputs, fetches: FuturesUnordered::new() }
+        Self { table: None, jobs, caller, topics, inputs, fetches: FuturesUnordered::new() }
     }
 
     /// Adds the partitions by which the topics have grown. Returns the partition count of each.
@@ -92,8 +97,9 @@ impl LiveInputs {
     pub(super) async fn next_batch(&mut self) -> Result<VecDeque<QueryInput>, ServiceError> {
         self.start_fetches();
         self.update_limits().await?;
+        let wait = if self.awaits_table() { SURVEY_INTERVAL } else { 2 * FETCH_WAIT };
         if self.oldest().is_none()
-            && let Some((index, page)) = self.fetches.next().await
+            && let Ok(Some((index, page))) = timeout(wait, self.fetches.next()).await
         {
             self.inputs[index].accept(page?);
         }
@@ -123,15 +129,31 @@ impl LiveInputs {
         }
     }
 
+    /// Whether a fetched message waits for the joined table.
+    pub(super) fn awaits_table(&self) -> bool {
+        self.inputs.iter().any(|input| input.awaits(self.table.as_ref()))
+    }
+
+    /// The time at which the newest buffered message was stored.
+    pub(super) fn newest_fetched(&self) -> WallTime {
+        let records = self.inputs.iter().flat_map(|input| &input.records);
+        records.map(|record| record.header().time).max().unwrap_or_default()
+    }
+
+    /// Whether all messages below the end of a cursor were passed on.
+    pub(super) fn has_read(&self, of: &PartitionCursor) -> bool {
+        self.inputs.iter().any(|input| input.cursor.id == of.id && input.position() >= of.end)
+    }
+
     async fn update_limits(&mut self) -> Result<(), ServiceError> {
         let view = self.jobs.service.view();
         for (topic, order) in &mut self.topics {
             let mut positions = BTreeMap::new();
-            for Input { cursor, records, .. } in &self.inputs {
+            for input in &self.inputs {
+                let cursor = &input.cursor;
                 if cursor.topic == *topic {
                     order.on_fetched(&view, topic, cursor.partition, cursor.end);
-                    let next = records.front().map_or(cursor.next, |one| one.header().offset);
-                    positions.insert(cursor.partition, next);
+                    positions.insert(cursor.partition, input.position());
                 }
             }
             self.jobs.read_barriers(topic, order).await?;
@@ -150,6 +172,7 @@ impl LiveInputs {
         }
         let buffered = self.inputs.iter_mut().filter(|input| {
             input.records.front().is_some_and(|record| record.header().offset < input.limit)
+                && !input.awaits(self.table.as_ref())
         });
         buffered.min_by_key(|input| input.records[0].header().time)
     }
@@ -181,6 +204,15 @@ impl Input {
             last_message: Instant::now(),
             idle_at: None,
         }
+    }
+
+    fn position(&self) -> Offset {
+        self.records.front().map_or(self.cursor.next, |record| record.header().offset)
+    }
+
+    fn awaits(&self, table: Option<&(TopicName, Option<WallTime>)>) -> bool {
+        let stored = self.records.front().map(|record| record.header().time);
+        table.is_some_and(|(topic, until)| self.cursor.topic != *topic && stored > *until)
     }
 
     fn accept(&mut self, page: Page) {

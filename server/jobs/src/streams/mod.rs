@@ -23,10 +23,12 @@ mod job_replacement;
 mod job_status;
 mod live;
 mod live_inputs;
+mod live_upstreams;
 mod names;
 mod query;
 mod restoration;
 mod slots;
+mod staleness;
 mod statement;
 mod tables;
 #[cfg(not(madsim))]
@@ -55,6 +57,7 @@ pub struct Jobs {
 struct JobsState {
     extensions: Arc<dyn Extensions>,
     slots: slots::QuerySlots,
+    writers: job::WriterCache,
 }
 
 impl Jobs {
@@ -67,7 +70,8 @@ impl Jobs {
         service.register_actors(Arc::new(|service, view| {
             job::JobEntry::all(view).map(|job| job.ownership(service, view)).collect()
         }));
-        let state = Arc::new(JobsState { extensions, slots: slots::QuerySlots::default() });
+        let (slots, writers) = Default::default();
+        let state = Arc::new(JobsState { extensions, slots, writers });
         Self { service, state }
     }
 

@@ -35,7 +35,7 @@ pub struct QueryRows {
     pub skipped_reason: Option<String>,
     /// The position that the query reached in each partition.
     pub positions: Vec<QueryPosition>,
-    /// The reason why a table that was read does not follow its input.
+    /// The reason why a table or a stream that was read does not follow its input.
     pub stale: Option<String>,
 }
 
@@ -88,16 +88,15 @@ impl OneOffQuery<'_> {
     /// Reads the topics in order, or for the topic in `table` the rows of that table.
     async fn run(
         mut self,
-        topics: Vec<TopicName>,
+        mut topics: Vec<TopicName>,
         table: Option<(TopicName, TableScan)>,
     ) -> Result<QueryRows, ServiceError> {
         let mut histories = Vec::new();
+        topics.retain(|topic| table.as_ref().is_none_or(|(scanned, _)| scanned != topic));
         for topic in &topics {
-            if table.as_ref().is_none_or(|(scanned, _)| scanned != topic) {
-                histories.push(self.jobs.open_history(topic).await?);
-                self.stale = self.jobs.staleness_of_topic(topic).await.or(self.stale.take());
-            }
+            histories.push(self.jobs.open_history(topic).await?);
         }
+        self.stale = self.jobs.staleness_of_topics(self.caller, &topics).await;
         for history in histories {
             self.read_topic(history).await?;
         }
@@ -147,7 +146,7 @@ impl OneOffQuery<'_> {
         {
             self.push(rows.into_iter().map(QueryInput::Row).collect()).await?;
         }
-        self.stale = reader.staleness().or(self.stale.take());
+        self.stale = reader.staleness().await.or(self.stale.take());
         self.positions.extend(reader.positions());
         Ok(())
     }

@@ -99,7 +99,8 @@ impl Jobs {
                 result.rows.extend((!result.is_truncated).then_some(row));
             }
         }
-        Ok(QueryRows { stale: reader.staleness(), positions: reader.positions(), ..result })
+        let stale = reader.staleness().await;
+        Ok(QueryRows { stale, positions: reader.positions(), ..result })
     }
 
     /// Finds a table that the caller may read.
@@ -173,8 +174,9 @@ impl TableReader<'_> {
     }
 
     /// Says why the table does not follow its input, if it does not.
-    pub(super) fn staleness(&self) -> Option<String> {
-        self.jobs.staleness(&self.table, self.tasks.iter().find_map(|task| task.stale.clone()))
+    pub(super) async fn staleness(&self) -> Option<String> {
+        let cause = self.tasks.iter().find_map(|task| task.stale.clone());
+        self.jobs.staleness(self.caller, &self.table, cause).await
     }
 
     /// Returns the positions in the table's sources that all rows so far reflect.

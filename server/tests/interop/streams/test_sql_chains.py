@@ -5,6 +5,7 @@ import json
 import pytest
 from nodes import Node, wait_for
 from sql_jobs import messages, publish, results, run, settle
+from test_api import Client, take
 
 COUNTS = "SELECT window_start, COUNT(*) AS n FROM {} GROUP BY TUMBLE({}, INTERVAL '1' SECOND)"
 
@@ -73,6 +74,48 @@ def test_join_waits_for_a_paused_table_whose_readers_are_told(node, name):
     run(node, f"RESUME JOB {table}")
     assert wait_for_results(node, name, 50) == [{"id": n} for n in range(50)]
     assert "stale" not in node.get(f"/tables/{table}/rows")
+
+
+def test_failed_job_makes_all_behind_it_stale(node, name):
+    source, first = node.create_topic(f"{name}_in"), f"{name}_a"
+    select = f"SELECT k, COUNT(*) AS n FROM {source} GROUP BY k"
+    run(node, f"CREATE TABLE {first} WITH (state_limit = '1KiB') AS {select}")
+    run(node, f"CREATE STREAM {name}_b AS SELECT * FROM {first}")
+    run(node, f"CREATE TABLE {name} AS SELECT COUNT(*) AS n FROM {name}_b")
+    notice = f"table '{name}' is stale: the upstream job '{first}' has failed"
+    with Client(node).live(f"SELECT * FROM {name} EMIT CHANGES") as lines:
+        publish(node, source, [{"k": n} for n in range(200)])
+        assert next(line for line in lines if "stale" in line) == {"stale": notice}
+    assert node.get(f"/tables/{name}/rows")["stale"] == notice
+    assert run(node, f"SELECT * FROM {name}")["stale"] == notice
+    assert "has failed" in run(node, f"SELECT * FROM {name}_b")["stale"]
+    node.call("POST", f"/jobs/{first}/resume", {"state_limit": "1MiB"})
+    wait_for("the recovery", lambda: "stale" not in node.get(f"/tables/{name}/rows"))
+
+
+def test_live_window_waits_for_the_slow_partition_of_a_job(node, name):
+    source = node.create_topic(f"{name}_in", partitions=2)
+    append(node, source, 0, range(0, 5001, 100))
+    append(node, source, 1, [0, 1000])
+    run(node, f"CREATE STREAM {name} AS SELECT * FROM {source} WHERE ts >= 0")
+    select = f"{COUNTS.format(name, 'ts')} EMIT CHANGES"
+    with Client(node).live(select, **{"from": "earliest"}) as lines:
+        assert take(lines, 1) == [{"window_start": 0, "n": 11}]
+        append(node, source, 1, range(2000, 5001, 1000))
+        assert [row["n"] for row in take(lines, 4)] == [11] * 4
+
+
+def test_live_join_waits_for_a_paused_table(node, name):
+    users, orders = node.create_topic(f"{name}_u"), node.create_topic(f"{name}_o")
+    run(node, f"CREATE TABLE {name} WITH (key = 'id') AS SELECT * FROM {users}")
+    run(node, f"PAUSE JOB {name}")
+    publish(node, users, [{"id": 7}])
+    select = f"SELECT u.id AS id FROM {orders} o LEFT JOIN {name} u ON o.buyer = u.id EMIT CHANGES"
+    with Client(node).live(select) as lines:
+        assert "is paused" in next(lines)["stale"]
+        publish(node, orders, [{"buyer": 7}])
+        run(node, f"RESUME JOB {name}")
+        assert next(lines) | next(lines) == {"row": {"id": 7}, "stale": None}
 
 
 @pytest.mark.parametrize(("condition", "failed"), [("", 1), ("WHERE ts < 9999", 0)], ids="ab")

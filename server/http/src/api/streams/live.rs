@@ -25,6 +25,11 @@ struct SkippedLine {
 }
 
 #[derive(Serialize)]
+struct StaleLine {
+    stale: Option<String>,
+}
+
+#[derive(Serialize)]
 struct ErrorLine<'a> {
     error: &'a str,
     status: u16,
@@ -51,6 +56,7 @@ async fn next_lines(query: Option<LiveQuery>) -> Option<(Bytes, Option<LiveQuery
         Ok(Some(LiveEvent::Skipped { count, reason })) => {
             line(&SkippedLine { skipped: count, skipped_reason: reason })
         }
+        Ok(Some(LiveEvent::Stale(stale))) => line(&StaleLine { stale }),
         Ok(None) => {
             let problem = Problem::from(query.end().await.err()?);
             let status = problem.document().status;

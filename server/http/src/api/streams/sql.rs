@@ -95,8 +95,9 @@ pub(crate) struct SqlProblem<'a> {
     request_body = SqlRequest,
     responses(
         (status = 200, description = "The result. A live query sends the line \
-             `{\"kind\":\"started\"}`, then lines with a `row` or a `skipped` count, empty lines \
-             as keepalives, and a last line with an `error` unless it reaches its LIMIT",
+             `{\"kind\":\"started\"}`, then lines with a `row`, a `skipped` count or a `stale` \
+             reason, empty lines as keepalives, and a last line with an `error` \
+             unless it reaches its LIMIT",
             content((SqlResult = "application/json"), (String = "application/x-ndjson"))),
         (status = 201, description = "The job was created", body = SqlSummary),
         (status = 409, description = "The job conflicts with another job or a topic",

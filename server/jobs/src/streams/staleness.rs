@@ -1,0 +1,101 @@
+//! Finds the job that keeps a table or a stream from following its input.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use futures_util::{StreamExt as _, future, stream};
+use sprawl_core::ids::TopicName;
+use sprawl_core::tasks::jobs::{JobReply, JobRequest};
+use sprawl_server_service::Caller;
+use sprawl_server_service::groups::commands::{CONCURRENT_COMMANDS_MAX, REPORT_WAIT};
+use tokio::time::Instant;
+
+use super::job::JobEntry;
+use crate::Jobs;
+
+impl Jobs {
+    /// Says why the results in one of these topics are stale, if jobs write any there.
+    pub(super) async fn staleness_of_topics(
+        &self,
+        caller: &Caller,
+        topics: &[TopicName],
+    ) -> Option<String> {
+        for topic in topics {
+            let Some(job) = self.writer_of(topic) else { continue };
+            let cause = self.ask_for_stop(&job).await;
+            if let Some(notice) = self.staleness(caller, &job, cause).await {
+                return Some(notice);
+            }
+        }
+        None
+    }
+
+    /// Says why a job's results are stale, given the cause that one of its tasks has named.
+    pub(super) async fn staleness(
+        &self,
+        caller: &Caller,
+        job: &JobEntry,
+        cause: Option<String>,
+    ) -> Option<String> {
+        let reason = match cause.or_else(|| self.stop_in_catalog(job)) {
+            Some(cause) => format!("its job {cause}"),
+            None => self.upstream_stop(caller, job).await?,
+        };
+        let kind = if job.definition.is_table { "table" } else { "stream" };
+        Some(format!("{kind} '{}' is stale: {reason}", job.name))
+    }
+
+    /// Describes the nearest stopped job among those whose results reach this one.
+    async fn upstream_stop(&self, caller: &Caller, job: &JobEntry) -> Option<String> {
+        let mut checks = Vec::new();
+        for job in self.upstreams_of(job) {
+            checks.push(async move {
+                let cause = self.ask_for_stop(&job).await.or_else(|| self.stop_in_catalog(&job))?;
+                let visible = self.service.visibility(caller);
+                Some(match visible.is_ok_and(|it| it.has_topic(&job.definition.output)) {
+                    true => format!("the upstream job '{}' {cause}", job.name),
+                    false => format!("an upstream job {cause}"),
+                })
+            });
+        }
+        let mut reasons = stream::iter(checks).buffered(CONCURRENT_COMMANDS_MAX);
+        loop {
+            if let Some(reason) = reasons.next().await? {
+                return Some(reason);
+            }
+        }
+    }
+
+    fn upstreams_of(&self, job: &JobEntry) -> Vec<JobEntry> {
+        let mut topics: VecDeque<TopicName> = job.sources().into_iter().cloned().collect();
+        let (mut seen, mut found) = (BTreeSet::new(), Vec::new());
+        while let Some(topic) = topics.pop_front() {
+            if let Some(writer) = self.writer_of(&topic)
+                && seen.insert(topic)
+            {
+                topics.extend(writer.sources().into_iter().cloned());
+                found.push(writer);
+            }
+        }
+        found
+    }
+
+    async fn ask_for_stop(&self, job: &JobEntry) -> Option<String> {
+        let nothing = JobRequest::Scan { from: Vec::new(), before: Vec::new(), count_max: 0 };
+        let deadline = Instant::now() + REPORT_WAIT;
+        let calls = (0..job.parallelism).map(|n| self.call_job_task(job, n, &nothing, deadline));
+        let replies = future::join_all(calls.collect::<Vec<_>>()).await;
+        replies.into_iter().find_map(|reply| match reply {
+            Ok(JobReply::Page { stale, .. }) => stale,
+            Ok(_) => None,
+            Err(_) => Some("does not respond".to_owned()),
+        })
+    }
+
+    fn stop_in_catalog(&self, job: &JobEntry) -> Option<String> {
+        if job.control.is_paused {
+            return Some("is paused".to_owned());
+        }
+        let ownership = job.ownership(&self.service, &self.service.view());
+        ownership.suspension.map(|_| "is suspended".to_owned())
+    }
+}
