@@ -3,6 +3,10 @@
 //! They exist only under `--cfg zoo`. A simulation plants at most one, in a thread-local, so that
 //! parallel simulations do not affect each other. See `docs/internals/invariants.md`.
 
+mod tally;
+
+pub use tally::Tally;
+
 /// A planted bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Bug {
@@ -385,6 +389,14 @@ pub enum Bug {
     ConnectorCommitUnchecked,
     /// A source lets its database discard changes before they are committed.
     SourceConfirmsFirst,
+    /// A source looks for the rows of a truncated table while some are still in its outbox.
+    SweepIgnoresOutbox,
+    /// A source moves its checkpoint past a truncation before it has committed the tombstones.
+    SweepCommitsFirst,
+    /// After a database failover, a source keeps a position that only the old primary reached.
+    SourceStaysBeyondFork,
+    /// A source continues on a database that has lost published transactions.
+    SourceIgnoresLostCommits,
     /// A sink writes a batch without committing its range first.
     SinkRangeUncommitted,
     /// A sink reads a moved key range before it has written the donor's messages.
@@ -500,55 +512,6 @@ pub fn planted(bug: Bug) -> bool {
 #[inline]
 pub const fn planted(_: Bug) -> bool {
     false
-}
-
-/// Counts follower responses per entry, regardless of sender, for `Bug::AnswersCounted`.
-#[cfg(zoo)]
-#[derive(Debug, Default)]
-pub struct Tally(std::collections::BTreeMap<crate::ids::EntryIndex, usize>);
-
-/// No-op response counter, used without `--cfg zoo`.
-#[cfg(not(zoo))]
-#[derive(Debug, Default)]
-pub struct Tally(());
-
-#[cfg(zoo)]
-impl Tally {
-    /// Counts a response that acknowledges entries up to `held`.
-    pub fn count(&mut self, held: crate::ids::EntryIndex) {
-        *self.0.entry(held).or_insert(0) += 1;
-    }
-
-    /// Returns the last entry with at least `answers` responses, or 0 if the bug is not planted.
-    #[must_use]
-    pub fn reached(&self, answers: usize) -> crate::ids::EntryIndex {
-        let enough = |(_, count): &(_, &usize)| **count >= answers;
-        let last = self.0.iter().rev().find(enough).map(|(index, _)| *index);
-        last.filter(|_| planted(Bug::AnswersCounted)).unwrap_or_default()
-    }
-
-    /// Drops the counts of entries below `before`.
-    pub fn forget(&mut self, before: crate::ids::EntryIndex) {
-        self.0 = self.0.split_off(&before);
-    }
-}
-
-#[cfg(not(zoo))]
-impl Tally {
-    /// No-op without `--cfg zoo`.
-    #[inline]
-    pub const fn count(&mut self, _: crate::ids::EntryIndex) {}
-
-    /// Always 0 without `--cfg zoo`.
-    #[must_use]
-    #[inline]
-    pub const fn reached(&self, _: usize) -> crate::ids::EntryIndex {
-        crate::ids::EntryIndex(0)
-    }
-
-    /// No-op without `--cfg zoo`.
-    #[inline]
-    pub const fn forget(&mut self, _: crate::ids::EntryIndex) {}
 }
 
 /// If `bug` is planted, sorts the disks by a hash seeded with a memory address, so that their order

@@ -34,6 +34,16 @@ pub struct Sweep {
     pub headers: Vec<(String, String)>,
     /// The dead letter for the case that the node cannot find all rows.
     pub dead_letter: Option<SourceMessage>,
+    /// Whether it follows the table's first snapshot. A node that cannot sweep just skips it.
+    pub is_initial: bool,
+}
+
+impl Sweep {
+    /// Creates the deletion of all rows that have the header `scope`.
+    #[must_use]
+    pub fn new(table: usize, scope: (String, String), headers: Vec<(String, String)>) -> Self {
+        Self { table, scope, except: None, headers, dead_letter: None, is_initial: false }
+    }
 }
 
 impl From<SourceBatch> for Changes {
@@ -45,9 +55,12 @@ impl From<SourceBatch> for Changes {
 }
 
 impl From<Changes> for SourceBatch {
-    /// Reports each truncation by its dead letter.
+    /// Reports each truncation and reload by its dead letter.
     fn from(Changes { sweeps, batch, .. }: Changes) -> Self {
-        let letters = sweeps.into_iter().filter_map(|sweep| sweep.dead_letter);
+        let letters = sweeps
+            .into_iter()
+            .filter(|sweep| !sweep.is_initial)
+            .filter_map(|sweep| sweep.dead_letter);
         Self { messages: letters.chain(batch.messages).collect(), ..batch }
     }
 }

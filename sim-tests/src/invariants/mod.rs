@@ -46,6 +46,7 @@ mod polls;
 mod restore_is_a_prefix;
 pub(crate) mod schemas;
 pub(crate) mod security;
+pub(crate) mod source_table;
 pub(crate) mod streams;
 mod tiers;
 mod views_are_prefixes;

@@ -5,16 +5,22 @@
 //! position here, together with the messages that it has read. `protocol` defines these calls.
 
 mod insert_record;
+mod log_position;
 mod protocol;
+mod reload;
 mod source_table;
+mod sweep;
 mod task;
 
 pub use insert_record::InsertRecord;
+pub use log_position::{FailoverError, LogPosition, PartialTransaction, Timeline};
 pub use protocol::{
     CHECKPOINT_BYTES_MAX, COMMIT_BYTES_MAX, COMMIT_MESSAGES_MAX, CONNECTOR_PREFIX, ConnectorCommit,
     ConnectorFailure, ConnectorHealth, ConnectorReply, ConnectorRequest, ConnectorState,
     FAILURE_BYTES_MAX, OUTBOX_BYTES_MAX, OutboxMessage, RejectedCommit, connector_topic,
     connector_topic_config,
 };
+pub use reload::Reload;
 pub use source_table::{SourceColumn, SourceTable};
+pub use sweep::{CONNECTOR_HEADER, SweepScope, SweepStep, TopicSweep};
 pub use task::ConnectorTask;

@@ -62,13 +62,15 @@ impl ChangeContext<'_> {
     pub(super) fn all_rows(&self, table: usize) -> Sweep {
         let reason = "the table was truncated, and not every row could get a tombstone";
         let dead_letter = Some(self.dead_letter(None, reason.to_owned()));
-        Sweep { except: None, dead_letter, ..self.outdated_rows(table) }
+        Sweep { dead_letter, ..Sweep::new(table, self.table_header(), self.headers()) }
     }
 
     /// Returns the deletion of the rows that the snapshot at this position did not publish.
-    pub(super) fn outdated_rows(&self, table: usize) -> Sweep {
-        let (scope, except) = (self.table_header(), Some(self.lsn_header()));
-        Sweep { table, scope, except, headers: self.headers(), dead_letter: None }
+    pub(super) fn outdated_rows(&self, table: usize, is_initial: bool) -> Sweep {
+        let reason = "the table was loaded, and rows that it no longer has may lack a tombstone";
+        let dead_letter = Some(self.dead_letter(None, reason.to_owned()));
+        let all = Sweep::new(table, self.table_header(), self.headers());
+        Sweep { except: Some(self.lsn_header()), dead_letter, is_initial, ..all }
     }
 
     fn headers(&self) -> Vec<(String, String)> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use sprawl_core::tasks::connectors::{LogPosition, PartialTransaction, Reload, Timeline};
 use tokio_postgres::types::PgLsn;
 
 use super::fingerprint::Fingerprint;
@@ -11,7 +12,9 @@ use crate::error::ConnectorError;
 /// The id of the table in the option `table`.
 pub(super) const MAIN_TABLE: &str = "";
 /// The maximum number of running transactions that a checkpoint records, for all tables together.
-const RUNNING_MAX: usize = 10_000;
+const RUNNING_MAX: usize = 5_000;
+/// The maximum number of columns that a checkpoint lists singly, for all tables together.
+const LISTED_COLUMNS_MAX: usize = 8_000;
 
 #[derive(Serialize, Deserialize)]
 enum StoredCheckpoint {
@@ -36,27 +39,6 @@ pub(super) struct Checkpoint {
     pub(super) removed: Vec<u32>,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct LogPosition {
-    /// Every transaction whose commit record starts before this position has been published. The
-    /// slot is never ahead of it.
-    pub(super) lsn: u64,
-    /// The next transaction, if only a part of it has been published.
-    partial: Option<PartialTransaction>,
-    /// The history to which the positions refer.
-    pub(super) timeline: Option<Timeline>,
-    /// No published message stems from a commit at or after this position.
-    #[serde(default)]
-    horizon: u64,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Timeline {
-    /// The identifier that a primary shares with its standbys.
-    pub(super) system: u64,
-    pub(super) number: u32,
-}
-
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct TableProgress {
     /// The progress of the snapshot, until its last row is published.
@@ -74,6 +56,9 @@ pub(super) struct TableProgress {
     /// The table as the published rows reflect it. Absent in a source without snapshots.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) fingerprint: Option<Fingerprint>,
+    /// The stage of the snapshot, if it replaces outdated rows.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) reload: Option<Reload>,
 }
 
 /// The object ids of a table, and of the catalog entry that includes it in the publication.
@@ -81,13 +66,6 @@ pub(super) struct TableProgress {
 pub(super) struct TableIdentity {
     pub(super) oid: u32,
     pub(super) membership: u32,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct PartialTransaction {
-    pub(super) commit_lsn: u64,
-    /// The number of its changes that have been published.
-    pub(super) changes: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -140,67 +118,64 @@ impl Checkpoint {
 
     /// Records that every transaction that committed before `lsn` has been published.
     pub(super) fn advance(&mut self, lsn: u64) {
-        self.log.lsn = self.log.lsn.max(lsn);
-        self.log.partial.take_if(|partial| partial.commit_lsn < lsn);
+        self.log.advance(lsn);
         for table in self.tables.values_mut() {
             table.overlap.take_if(|overlap| overlap.lsn <= lsn);
         }
     }
 
-    /// Records that the first changes of a transaction have been published.
-    pub(super) fn advance_within(&mut self, transaction: PartialTransaction) {
-        self.log.partial = Some(transaction);
-        self.log.horizon = self.log.horizon.max(transaction.commit_lsn.saturating_add(1));
+    /// Condenses the fingerprints of the widest tables, so that any number of columns fits.
+    pub(super) fn condense(&mut self) {
+        let mut fingerprints: Vec<&mut Fingerprint> =
+            self.tables.values_mut().filter_map(|table| table.fingerprint.as_mut()).collect();
+        fingerprints.sort_by_key(|one| one.columns());
+        let mut columns = 0;
+        for fingerprint in fingerprints {
+            columns += fingerprint.columns();
+            if columns > LISTED_COLUMNS_MAX {
+                fingerprint.condense();
+            }
+        }
     }
 
     /// Records that a table's snapshot begins or continues, while the log ends at `log_end`.
     pub(super) fn begin_snapshot(&mut self, id: &str, overlap: SnapshotOverlap, log_end: u64) {
-        self.log.horizon = self.log.horizon.max(log_end);
+        self.log.depend_on(log_end);
         let overlaps = self.tables.values().filter_map(|table| table.overlap.as_ref());
         let running = overlaps.map(|one| one.running.len()).sum::<usize>() + overlap.running.len();
         let table = self.table_mut(id);
         // A resumed snapshot keeps the first overlap: rows published then lack later changes.
         if table.snapshot.as_ref().is_some_and(|snapshot| snapshot.rows == 0) {
             // Without an overlap, changes are published although the snapshot has their effect.
-            table.overlap = (running <= RUNNING_MAX).then_some(overlap);
+            // A reload needs that: its sweep cannot find a deleted row that has left the topic.
+            table.overlap = (running <= RUNNING_MAX && table.reload.is_none()).then_some(overlap);
         }
     }
 
     /// Returns whether the last counted change of a transaction, to the table `id`, is published.
     pub(super) fn has_published(&self, id: &str, change: PartialTransaction, xid: u32) -> bool {
-        let PartialTransaction { commit_lsn, changes } = change;
-        let partial = self.log.partial.filter(|partial| partial.commit_lsn == commit_lsn);
-        commit_lsn < self.log.lsn
-            || partial.is_some_and(|partial| changes <= partial.changes)
-            || self.tables[id].overlap.as_ref().is_some_and(|it| it.contains(commit_lsn, xid))
+        let overlap = self.tables[id].overlap.as_ref();
+        self.log.has_published(change)
+            || overlap.is_some_and(|it| it.contains(change.commit_lsn, xid))
     }
 
-    /// Continues on a server's timeline, given the text of its history file. After the fork, the
-    /// same positions hold other transactions, so the checkpoint must not be beyond it.
+    /// Continues on a server's timeline, given the text of its history file.
     pub(super) fn follow(&mut self, new: Timeline, history: &str) -> Result<(), ConnectorError> {
-        let Some(old) = self.log.timeline.replace(new) else {
-            self.log.horizon = self.log.horizon.max(self.log.lsn);
-            return Ok(());
-        };
-        if old == new {
-            return Ok(());
-        }
-        let fork = history.lines().find_map(|line| {
+        let ancestors = history.lines().filter_map(|line| {
             let mut fields = line.split_whitespace();
             let number = fields.next()?.parse::<u32>().ok()?;
-            let lsn = fields.next()?.parse::<PgLsn>().ok()?;
-            (number == old.number && old.system == new.system).then_some(u64::from(lsn))
+            Some((number, u64::from(fields.next()?.parse::<PgLsn>().ok()?)))
         });
-        let Some(fork) = fork.filter(|fork| *fork >= self.log.horizon) else {
-            return Err(ConnectorError::fatal(
-                "the server lacks transactions that were already published: it is another system, \
-                 was restored, or was promoted while it was behind; delete the connector and \
-                 create it again",
-            ));
-        };
-        self.log.lsn = self.log.lsn.min(fork);
-        for overlap in self.tables.values_mut().filter_map(|table| table.overlap.as_mut()) {
-            overlap.lsn = overlap.lsn.min(fork);
+        let fork = self.log.follow(new, &ancestors.collect::<Vec<_>>());
+        let fork = fork.map_err(|error| ConnectorError::fatal(error.to_string()))?;
+        let Some(fork) = fork else { return Ok(()) };
+        for table in self.tables.values_mut() {
+            if let Some(overlap) = &mut table.overlap {
+                overlap.lsn = overlap.lsn.min(fork);
+            }
+            if let Some(reload) = &mut table.reload {
+                reload.follow(fork);
+            }
         }
         Ok(())
     }
@@ -209,6 +184,15 @@ impl Checkpoint {
 impl TableProgress {
     pub(super) fn is_loading(&self) -> bool {
         self.load_lsn.is_some()
+    }
+
+    /// Returns whether the table has a snapshot that waits for nothing.
+    pub(super) fn can_load(&self) -> bool {
+        self.is_loading() && self.reload.is_none_or(|stage| stage == Reload::Loading)
+    }
+
+    pub(super) fn has_due_reload(&self, lsn: u64) -> bool {
+        self.reload.is_some_and(|stage| stage.is_due(lsn))
     }
 }
 
@@ -235,7 +219,7 @@ mod tests {
     fn released_checkpoint_keeps_its_meaning_and_its_form() {
         let checkpoint = Checkpoint::decode(RELEASED).expect("a known format");
         let has = |commit_lsn, changes, xid| {
-            checkpoint.has_published(MAIN_TABLE, PartialTransaction { commit_lsn, changes }, xid)
+            checkpoint.has_published(MAIN_TABLE, PartialTransaction::new(commit_lsn, changes), xid)
         };
         assert_eq!([has(15, 1, 9), has(32, 2, 9), has(48, 1, 8)], [true; 3]);
         assert_eq!([has(16, 1, 9), has(32, 3, 9), has(48, 1, 7)], [false; 3]);
@@ -246,12 +230,12 @@ mod tests {
     #[test]
     fn promotion_is_followed_unless_it_lost_a_published_change() {
         let mut checkpoint = Checkpoint::default();
-        checkpoint.follow(Timeline { system: 1, number: 1 }, "").expect("the first timeline");
-        checkpoint.advance_within(PartialTransaction { commit_lsn: 0x20, changes: 1 });
+        checkpoint.follow(Timeline::new(1, 1), "").expect("the first timeline");
+        checkpoint.log.advance_within(PartialTransaction::new(0x20, 1));
         checkpoint.advance(0x50);
         let follow = |system: u64, history: &str| {
             let mut moved = checkpoint.clone();
-            moved.follow(Timeline { system, number: 3 }, history).ok().map(|()| moved.log.lsn)
+            moved.follow(Timeline::new(system, 3), history).ok().map(|()| moved.log.lsn)
         };
         assert_eq!(follow(1, "1\t0/60\treason\n\n2\t0/70\treason"), Some(0x50));
         assert_eq!(follow(1, "1\t0/30\treason"), Some(0x30));

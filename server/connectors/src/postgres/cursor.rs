@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use sprawl_core::tasks::connectors::SourceTable;
+use sprawl_core::tasks::connectors::{SourceTable, Timeline};
 use tokio::time::Instant;
-use tokio_postgres::types::PgLsn;
 
 use super::change::{BatchBuilder, ChangeContext};
-use super::checkpoint::{Checkpoint, SnapshotProgress, Timeline};
+use super::checkpoint::Checkpoint;
 use super::fingerprint::Fingerprint;
 use super::log_reader::{LogProgress, LogReader};
 use super::publication::Publication;
 use super::published_table::{PublishedTable, catalog_version, identify};
+use super::reload;
 use super::replication::{Replication, unexpected};
 use super::session::{Database, Session, timed_for};
 use super::slot::{ServerState, Slot};
@@ -69,14 +69,16 @@ impl Cursor {
         origin: &Origin,
         mut position: Checkpoint,
     ) -> Result<Self, ConnectorError> {
+        let returned = position.encode();
         let control = origin.database.connect().await?;
         for oid in std::mem::take(&mut position.removed) {
             Publication(&origin.slot.name).remove(&control, oid).await?;
         }
         origin.slot.protect(&control).await?;
         // A row security policy then causes an error instead of hiding rows. A lock request may be
-        // queued behind a statement that waits for the source's own snapshot.
-        control.run("SET row_security = off; SET lock_timeout = '2s'").await?;
+        // queued behind a statement that waits for the source's own snapshot. The planner
+        // overestimates recursive catalog queries, and would compile them each time.
+        control.run("SET row_security = off; SET lock_timeout = '2s'; SET jit = off").await?;
         let mut replication = Replication::connect(&origin.database, &control).await?;
         follow_timeline(&mut replication, &mut position).await?;
         replication.close().await?;
@@ -89,7 +91,7 @@ impl Cursor {
             log: None,
             catalog_version: String::new(),
             should_describe: true,
-            returned: Vec::new(),
+            returned,
             returned_lsn: position.log.lsn,
             returned_at: None,
             position,
@@ -107,13 +109,16 @@ impl Cursor {
             self.checked_at = Instant::now();
         }
         let mut batch = BatchBuilder::default();
-        let loading = self.tables.iter().position(|one| self.position.tables[&one.id].is_loading());
+        let lsn = self.position.log.lsn;
+        let has_due_reload = self.position.tables.values().any(|one| one.has_due_reload(lsn));
+        let loading = self.tables.iter().position(|one| self.position.tables[&one.id].can_load());
         let has_more = match loading {
+            _ if has_due_reload => self.advance_reloads().await.map(|()| true)?,
             Some(index) => self.read_snapshot(origin, index, &mut batch).await.map(|()| true)?,
             None => self.read_log(origin, &mut batch).await?,
         };
         let is_due = self.returned_at.is_none_or(|at| at.elapsed() >= IDLE_CHECKPOINT_INTERVAL);
-        if is_due || loading.is_some() || !batch.is_empty() {
+        if is_due || has_due_reload || loading.is_some() || !batch.is_empty() {
             self.returned = self.position.encode();
             self.returned_lsn = self.position.log.lsn;
             self.returned_at = Some(Instant::now());
@@ -174,18 +179,32 @@ impl Cursor {
         for PublishedTable { id, table, .. } in &self.tables {
             let progress = self.position.table_mut(id);
             if Fingerprint::refresh(&mut progress.fingerprint, &self.control, table).await? {
-                let lsn: PgLsn =
-                    self.control.query_value("SELECT pg_current_wal_insert_lsn()", &[]).await?;
-                progress.snapshot = Some(SnapshotProgress::default());
-                progress.load_lsn = Some(u64::from(lsn));
+                reload::start(&self.control, progress).await?;
                 has_started = true;
             }
         }
+        self.position.condense();
         if has_started {
             // The readers may hold rows from before the change.
             (self.snapshot, self.bulk, self.log) = (None, None, None);
         }
         Ok(has_started)
+    }
+
+    async fn advance_reloads(&mut self) -> Result<(), ConnectorError> {
+        (self.snapshot, self.bulk, self.log) = (None, None, None);
+        // A stage is committed before its wait, so that a retry waits for the same transactions.
+        if self.position.encode() != self.returned {
+            return Ok(());
+        }
+        let lsn = self.position.log.lsn;
+        for PublishedTable { id, table, .. } in &self.tables {
+            let progress = self.position.table_mut(id);
+            if progress.has_due_reload(lsn) {
+                reload::advance(&self.control, table, progress).await?;
+            }
+        }
+        Ok(())
     }
 
     async fn read_snapshot(
@@ -199,7 +218,7 @@ impl Cursor {
         if progress.snapshot.is_none() {
             let lsn = progress.load_lsn.take().unwrap_or_default();
             let context = ChangeContext { table, operation: "delete", lsn };
-            batch.sweeps.push(context.outdated_rows(index));
+            batch.sweeps.push(context.outdated_rows(index, progress.reload.take().is_none()));
             self.should_describe = true;
             return Ok(());
         }
@@ -243,8 +262,17 @@ impl Cursor {
         };
         let progress = log.fill(&self.control, &self.tables, &mut self.position, batch).await?;
         self.log = Some(log);
-        if progress == LogProgress::TableDescribed {
-            self.refresh_tables(origin).await?;
+        match progress {
+            LogProgress::TableDescribed => {
+                self.refresh_tables(origin).await?;
+            }
+            LogProgress::TruncationAhead => self.returned_at = None,
+            LogProgress::PartitionRemoved(index) => {
+                self.log = None;
+                let table = self.position.table_mut(&self.tables[index].id);
+                reload::start(&self.control, table).await?;
+            }
+            LogProgress::BatchEnded | LogProgress::CaughtUp => {}
         }
         Ok(progress != LogProgress::CaughtUp)
     }
@@ -296,5 +324,5 @@ async fn current_timeline(replication: &mut Replication) -> Result<Timeline, Con
     let values = replication.command("IDENTIFY_SYSTEM").await?;
     let [system, number, ..] = &values[..] else { return Err(unexpected()) };
     let system = system.parse::<u64>().map_err(|_| unexpected())?;
-    Ok(Timeline { system, number: number.parse::<u32>().map_err(|_| unexpected())? })
+    Ok(Timeline::new(system, number.parse::<u32>().map_err(|_| unexpected())?))
 }

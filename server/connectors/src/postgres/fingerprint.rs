@@ -1,6 +1,7 @@
 //! Detects the statements that change a table's rows without logging them, such as `ALTER TABLE`.
 
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 
 use super::session::Session;
 use super::table::Table;
@@ -8,6 +9,7 @@ use crate::error::ConnectorError;
 
 /// Reads the fingerprint of table `$1`, and what is new since one with the highest object id `$2`
 /// and `$3` columns. A partition was attached if another transaction created its row type.
+/// It was truncated or rewritten if its file has another number than itself.
 const FINGERPRINT: &str = "WITH RECURSIVE tree AS (\
     SELECT oid, relfilenode, false AS attached FROM pg_class WHERE oid = $1::oid UNION ALL \
     SELECT c.oid, c.relfilenode, NOT h.xmin = t.xmin \
@@ -19,14 +21,31 @@ const FINGERPRINT: &str = "WITH RECURSIVE tree AS (\
     FROM pg_attribute WHERE attrelid = $1::oid AND attnum > 0) \
     SELECT ARRAY(SELECT CASE WHEN published THEN (hashname(attname) & 8388607) + 1 ELSE 0 END \
         FROM fields ORDER BY attnum), \
-    (SELECT coalesce(sum(hashtext(writer)), 0) FROM fields WHERE published AND NOT EXISTS (\
-        SELECT FROM pg_constraint WHERE conrelid = $1::oid AND contype = 'p' \
-        AND attnum = ANY (conkey))), \
+    (SELECT coalesce(sum(hashtext(writer)), 0) FROM fields WHERE published), \
     coalesce(sum(hashoid(relfilenode)), 0), coalesce(max(oid), $1::oid), \
     coalesce(sum(hashoid(relfilenode)) FILTER (WHERE oid <= $2::oid), 0), \
-    bool_or(attached AND oid > $2::oid) IS TRUE OR EXISTS (SELECT FROM fields f \
+    bool_or((attached OR relfilenode NOT IN (0, oid)) AND oid > $2::oid) IS TRUE \
+    OR EXISTS (SELECT FROM fields f \
         JOIN pg_attribute a USING (attname) JOIN tree part ON part.oid = a.attrelid \
         WHERE f.attnum > $3::int AND a.atthasmissing) FROM tree";
+
+/// Hashes the enum labels and composite fields that the columns of the tables `$1` use, at any
+/// depth. A new label counts too: it looks the same as one that was added, used and then renamed.
+/// Built-in types have object ids below 16384. `to_jsonb` reads a column that version 13 lacks.
+const TYPES: &str = "WITH RECURSIVE used (id) AS (\
+    SELECT atttypid FROM pg_attribute WHERE attrelid = ANY ($1::oid[]) \
+        AND atttypid >= 16384 AND attgenerated = '' \
+    UNION SELECT part.id FROM used JOIN pg_type t ON t.oid = used.id, LATERAL (\
+        SELECT t.typbasetype UNION ALL SELECT t.typelem \
+        UNION ALL SELECT atttypid FROM pg_attribute WHERE attrelid = t.typrelid \
+        UNION ALL SELECT rngsubtype FROM pg_range r WHERE t.typtype IN ('r', 'm') \
+        AND t.oid IN (rngtypid, (to_jsonb(r) ->> 'rngmultitypid')::oid)) part (id) \
+    WHERE part.id >= 16384) \
+    SELECT coalesce(sum(hashtext(entry)), 0) FROM (\
+    SELECT concat_ws(' ', oid, xmin) FROM pg_enum WHERE enumtypid = ANY (ARRAY(TABLE used)) \
+    UNION ALL SELECT concat_ws(' ', attrelid, attnum, attisdropped) FROM pg_attribute \
+    WHERE attnum > 0 AND attrelid = ANY (ARRAY(\
+        SELECT typrelid FROM pg_type WHERE oid = ANY (ARRAY(TABLE used))))) entries (entry)";
 
 /// Stands for the name of a column that messages do not have.
 const UNPUBLISHED: i32 = 0;
@@ -36,7 +55,12 @@ const UNPUBLISHED: i32 = 0;
 pub(super) struct Fingerprint {
     /// A hash of each column's name, by column number. A dropped column keeps it until a reload.
     names: Vec<i32>,
-    /// A hash of the transactions that last altered the columns outside the key.
+    /// The length and a hash of `names`, in its place. A dropped column then looks renamed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    condensed: Option<(usize, u64)>,
+    /// The result of [`TYPES`]. Older checkpoints lack it.
+    types: Option<i64>,
+    /// A hash of the transactions that last altered the columns.
     definitions: i64,
     /// A hash of the file numbers of the table and its partitions. A rewrite changes them.
     files: i64,
@@ -53,10 +77,12 @@ impl Fingerprint {
     ) -> Result<bool, ConnectorError> {
         let old = stored.clone().unwrap_or_default();
         let (oid, last_oid) = (table.oid.to_string(), old.last_oid.to_string());
-        let count = old.names.len().to_string();
+        let count = old.columns().to_string();
         let row = session.query_one(FINGERPRINT, &[&oid, &last_oid, &count]).await?;
         let mut new = Self {
             names: row.try_get(0)?,
+            condensed: None,
+            types: Some(types_version(session, &format!("{{{oid}}}")).await?),
             definitions: row.try_get(1)?,
             files: row.try_get(2)?,
             last_oid: row.try_get(3)?,
@@ -65,7 +91,9 @@ impl Fingerprint {
         // In a plain table, a new file alone means `VACUUM FULL`, or a `TRUNCATE` that the log has.
         let is_rewritten = known_files != old.files
             && (table.is_partitioned || new.definitions != old.definitions);
-        let is_outdated = has_new_values || is_rewritten || new.reassigns_names_of(&old);
+        let has_new_types = old.types.is_some() && new.types != old.types;
+        let is_outdated =
+            has_new_values || has_new_types || is_rewritten || new.reassigns_names_of(&old);
         if !is_outdated {
             for (name, known) in new.names.iter_mut().zip(old.names) {
                 *name = known;
@@ -74,12 +102,36 @@ impl Fingerprint {
         Ok(stored.replace(new).is_some() && is_outdated)
     }
 
+    /// Returns the number of columns, including dropped ones.
+    pub(super) fn columns(&self) -> usize {
+        self.condensed.map_or(self.names.len(), |(count, _)| count)
+    }
+
+    /// Makes the size independent of the number of columns.
+    pub(super) fn condense(&mut self) {
+        let names = std::mem::take(&mut self.names);
+        self.condensed.get_or_insert_with(|| (names.len(), hash_names(&names)));
+    }
+
     /// Returns whether a column was renamed, or a new one has the name of a dropped one.
     fn reassigns_names_of(&self, old: &Self) -> bool {
+        if let Some((count, hash)) = old.condensed {
+            return self.names.get(..count).map(hash_names) != Some(hash);
+        }
         let mut published = self.names.iter().enumerate().filter(|(_, name)| **name != UNPUBLISHED);
         published.any(|(index, name)| match old.names.get(index) {
             Some(known) => known != name,
             None => old.names.contains(name),
         })
     }
+}
+
+/// Returns a value that changes with the user-defined types of an array of tables.
+pub(super) async fn types_version(session: &Session, oids: &str) -> Result<i64, ConnectorError> {
+    session.query_value(TYPES, &[oids]).await
+}
+
+fn hash_names(names: &[i32]) -> u64 {
+    let bytes: Vec<u8> = names.iter().flat_map(|name| name.to_be_bytes()).collect();
+    Sha256::digest(bytes).iter().take(8).fold(0_u64, |hash, byte| (hash << 8) | u64::from(*byte))
 }

@@ -5,10 +5,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use sprawl_core::tasks::connectors::PartialTransaction;
 use tokio::time::Instant;
 
 use super::change::{BatchBuilder, ChangeContext};
-use super::checkpoint::{Checkpoint, PartialTransaction};
+use super::checkpoint::Checkpoint;
 use super::pgoutput::{self, MalformedRecord, Record, Value};
 use super::published_table::PublishedTable;
 use super::relation::Relation;
@@ -27,11 +28,16 @@ const FILL_TIME_MAX: Duration = Duration::from_millis(200);
 const VISIBILITY_WAIT: Duration = Duration::from_secs(10);
 const IS_VISIBLE: &str = "SELECT NOT EXISTS (SELECT FROM pg_locks \
     WHERE transactionid = $1::xid AND mode = 'ExclusiveLock' AND granted)";
+const IS_PARTITION: &str =
+    "SELECT EXISTS (SELECT FROM pg_partition_ancestors($1::oid) WHERE relid = $2::oid)";
 
 pub(super) struct LogReader {
     pub(super) stream: ChangeStream,
     pub(super) started_at: Instant,
     relations: BTreeMap<u32, Relation>,
+    /// The last relation described since the last change. A partition is described after its
+    /// table, before its first change.
+    described: Option<u32>,
     /// The current transaction, with the number of its changes received so far. Those of all
     /// tables in the publication count, so editing the connector does not shift the numbers.
     transaction: PartialTransaction,
@@ -55,6 +61,12 @@ pub(super) enum LogProgress {
     BatchEnded,
     /// A table may have been altered, and must be checked before its next change.
     TableDescribed,
+    /// A truncation is next. Its sweep needs the earlier rows in the topic, and commits tombstones
+    /// under this batch's checkpoint, which must therefore be committed (rule F6c).
+    TruncationAhead,
+    /// The next change is in a partition that the table with this index no longer has. The reader
+    /// cannot continue.
+    PartitionRemoved(usize),
     /// The server has sent nothing more.
     CaughtUp,
 }
@@ -73,7 +85,8 @@ impl LogReader {
             stream,
             started_at: Instant::now(),
             relations: BTreeMap::new(),
-            transaction: PartialTransaction { commit_lsn: 0, changes: 0 },
+            described: None,
+            transaction: PartialTransaction::new(0, 0),
             xid: None,
             is_visible: false,
             pending: None,
@@ -105,11 +118,14 @@ impl LogReader {
                 self.transaction.changes += 1;
                 let record = ChangeRecord { operation, lsn, bytes: &bytes, is_cut_off };
                 self.pending = self.convert(record, lookups, tables, checkpoint).await?;
+                if let Some(stop) = self.check_pending(lookups, tables, checkpoint).await? {
+                    return Ok(stop);
+                }
                 continue;
             }
             match pgoutput::parse(&bytes).map_err(malformed)? {
                 Record::Begin { commit_lsn, xid } => {
-                    self.transaction = PartialTransaction { commit_lsn, changes: 0 };
+                    self.transaction = PartialTransaction::new(commit_lsn, 0);
                     (self.xid, self.is_visible) = (Some(xid), false);
                 }
                 Record::Commit { end_lsn } => {
@@ -117,6 +133,7 @@ impl LogReader {
                     checkpoint.advance(end_lsn);
                 }
                 Record::Relation { relation, columns } => {
+                    self.described = Some(relation);
                     if tables.iter().any(|one| one.table.oid == relation) {
                         let columns = columns.into_iter().map(|(name, oid)| (name.to_owned(), oid));
                         self.relations.insert(relation, Relation { columns: columns.collect() });
@@ -129,13 +146,49 @@ impl LogReader {
         Ok(LogProgress::BatchEnded)
     }
 
+    /// Returns the reason why the change just received cannot join the current batch, if any.
+    async fn check_pending(
+        &mut self,
+        lookups: &Session,
+        tables: &[PublishedTable],
+        checkpoint: &mut Checkpoint,
+    ) -> Result<Option<LogProgress>, ConnectorError> {
+        let (index, partition) = match (&self.pending, self.described.take()) {
+            (Some(Pending::Truncation(_)), _) => {
+                checkpoint.log.depend_on(self.transaction.commit_lsn.saturating_add(1));
+                return Ok(Some(LogProgress::TruncationAhead));
+            }
+            (Some(Pending::Messages { table, .. }), Some(partition)) => (*table, partition),
+            _ => return Ok(None),
+        };
+        let PublishedTable { id, table, .. } = &tables[index];
+        let progress = &checkpoint.tables[id];
+        if partition == table.oid || progress.fingerprint.is_none() || progress.reload.is_some() {
+            return Ok(None);
+        }
+        // A partition that came and went between two fingerprints is in neither of them.
+        self.await_visibility(lookups).await?;
+        let (partition, root) = (partition.to_string(), table.oid.to_string());
+        let exists: bool = lookups.query_value(IS_PARTITION, &[&partition, &root]).await?;
+        Ok((!exists).then_some(LogProgress::PartitionRemoved(index)))
+    }
+
+    /// Waits until queries see the current transaction. Its commit is in the log before they do.
+    async fn await_visibility(&mut self, lookups: &Session) -> Result<(), ConnectorError> {
+        let xid = self.xid.ok_or_else(unexpected)?.to_string();
+        if !self.is_visible && !lookups.wait_until(IS_VISIBLE, &xid, VISIBILITY_WAIT).await? {
+            let reason = format!("transaction {xid} waits for a synchronous standby");
+            return Err(ConnectorError::retryable(reason));
+        }
+        self.is_visible = true;
+        Ok(())
+    }
+
     /// Moves the pending change into the batch if it fits. Returns whether more may follow.
     fn place_pending(&mut self, checkpoint: &mut Checkpoint, batch: &mut BatchBuilder) -> bool {
         let fits = match &mut self.pending {
             None => return true,
             Some(Pending::Messages { table, messages }) => batch.try_append(*table, messages),
-            // The node looks for the rows in the topic, so all earlier ones must be committed.
-            Some(Pending::Truncation(_)) if !batch.is_empty() => false,
             Some(Pending::Truncation(sweeps)) => {
                 batch.sweeps.append(sweeps);
                 true
@@ -143,7 +196,7 @@ impl LogReader {
         };
         if fits {
             self.pending = None;
-            checkpoint.advance_within(self.transaction);
+            checkpoint.log.advance_within(self.transaction);
         }
         fits && batch.sweeps.is_empty()
     }
@@ -177,14 +230,11 @@ impl LogReader {
             let sweeps = changed.iter().map(|(index, context)| context.all_rows(*index));
             return Ok(Some(Pending::Truncation(sweeps.collect())));
         };
-        // A commit is in the log before queries see it, so a lookup could find an older value.
-        if !self.is_visible && new.as_ref().is_some_and(|row| row.contains(&Value::Unchanged)) {
-            if !lookups.wait_until(IS_VISIBLE, &xid.to_string(), VISIBILITY_WAIT).await? {
-                let reason = format!("transaction {xid} waits for a synchronous standby");
-                return Err(ConnectorError::retryable(reason));
-            }
-            self.is_visible = true;
+        if new.as_ref().is_some_and(|row| row.contains(&Value::Unchanged)) {
+            self.await_visibility(lookups).await?;
         }
+        // Before a reload, rows may have an outdated form, and the snapshot will replace them.
+        let lookups = checkpoint.tables[&tables[table].id].reload.is_none().then_some(lookups);
         let relation = self.relations.get(&relation).ok_or_else(unexpected)?;
         let messages = relation.convert(lookups, context, old, new).await?;
         Ok(Some(Pending::Messages { table, messages }))

@@ -9,6 +9,7 @@ pub mod pgoutput;
 mod publication;
 mod published_table;
 mod relation;
+mod reload;
 mod replication;
 mod row;
 mod session;

@@ -3,6 +3,7 @@
 use sprawl_core::tasks::connectors::SourceTable;
 
 use super::checkpoint::{TableIdentity, TableProgress};
+use super::fingerprint::types_version;
 use super::session::Session;
 use super::source_config::WantedTable;
 use super::table::Table;
@@ -132,7 +133,10 @@ pub(super) async fn catalog_version(
     publication: &str,
     tables: &[PublishedTable],
 ) -> Result<String, ConnectorError> {
-    session.query_value(CATALOG_VERSION, &[publication, &oid_array(tables)]).await
+    let oids = oid_array(tables);
+    let version: String = session.query_value(CATALOG_VERSION, &[publication, &oids]).await?;
+    let types = types_version(session, &oids).await?;
+    Ok(format!("{version} {types}"))
 }
 
 fn oid_array(tables: &[PublishedTable]) -> String {

@@ -15,9 +15,10 @@ pub(super) struct Relation {
 
 impl Relation {
     /// Returns the messages of a change: a tombstone if a key ceased to exist, and the new row.
+    /// Without `lookups`, it leaves out the new row.
     pub(super) async fn convert(
         &self,
-        lookups: &Session,
+        lookups: Option<&Session>,
         context: ChangeContext<'_>,
         old: Option<Vec<Value<'_>>>,
         new: Option<Vec<Value<'_>>>,
@@ -37,7 +38,9 @@ impl Relation {
         let key = self.key(table, &new)?;
         let old_key = old_key.filter(|old_key| *old_key != key);
         let mut messages: Vec<_> = old_key.as_deref().map(tombstone).into_iter().collect();
-        messages.push(self.row_message(lookups, context, &key, &new).await?);
+        if let Some(lookups) = lookups {
+            messages.push(self.row_message(lookups, context, &key, &new).await?);
+        }
         Ok(messages)
     }
 

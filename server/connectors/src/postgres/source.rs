@@ -15,7 +15,7 @@ use super::session::{Database, Session};
 use super::slot::Slot;
 use super::snapshot::SnapshotReader;
 use super::source_config::PostgresSourceConfig;
-use crate::batch::SourceBatch;
+use crate::batch::{CHECKPOINT_BYTES_MAX, SourceBatch};
 use crate::changes::Changes;
 use crate::connector::{Connector, ConnectorFuture, ConnectorIdentity};
 use crate::environment::Environment;
@@ -141,6 +141,7 @@ impl PostgresSource {
                 key: table.key_signature(),
                 identity,
                 fingerprint: None,
+                reload: None,
             };
             position.tables.insert(id, progress);
         }
@@ -154,7 +155,7 @@ impl Connector for PostgresSource {
 
     fn read_changes<'a>(&'a mut self, checkpoint: &'a [u8]) -> ConnectorFuture<'a, Changes> {
         Box::pin(async move {
-            let result = self.read_batch(checkpoint).await;
+            let result = self.read_batch(checkpoint).await.and_then(check_size);
             // A change of a table that stops the source may also stop the application's writes.
             if matches!(result, Err(ConnectorError::Fatal { .. })) && !checkpoint.is_empty() {
                 // An unreadable checkpoint is fatal even if the database is unreachable.
@@ -215,6 +216,18 @@ async fn require_published(
          publish_via_partition_root",
         slot.publication(),
         tables[index].table.quoted
+    )))
+}
+
+/// Fails if the node would reject the checkpoint, which no retry changes.
+fn check_size(changes: Changes) -> Result<Changes, ConnectorError> {
+    let bytes = changes.batch.checkpoint.len();
+    if bytes <= CHECKPOINT_BYTES_MAX {
+        return Ok(changes);
+    }
+    Err(ConnectorError::fatal(format!(
+        "the names and primary keys of the tables need a checkpoint of {bytes} bytes, and the \
+         limit is {CHECKPOINT_BYTES_MAX}; move some tables to another connector"
     )))
 }
 

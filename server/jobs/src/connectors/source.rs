@@ -100,6 +100,9 @@ impl<'a> Source<'a> {
         if self.lag.is_none_or(|(_, at)| at.elapsed() >= LAG_INTERVAL) {
             self.lag = Some((changes.batch.lag_bytes, Instant::now()));
         }
+        if planted(Bug::SweepCommitsFirst) && !changes.sweeps.is_empty() {
+            store.commit(changes.batch.checkpoint.clone().into(), Output::default()).await?;
+        }
         self.destinations.sweep(changes, store).await?;
         self.destinations.describe(std::mem::take(&mut changes.tables), store).await?;
         self.is_caught_up = !changes.batch.has_more;
@@ -131,7 +134,10 @@ impl Destinations<'_> {
             let (view, topic) = (connectors.service.view(), &self.topics[sweep.table]);
             let is_shared = of_other_sources(&view, definition).contains(topic);
             let sweeper = Sweeper { connectors, definition, topic, is_shared, sweep };
-            let is_complete = view.level >= CONNECTOR_OPTIONS_LEVEL && sweeper.run(store).await?;
+            let is_complete = match view.level >= CONNECTOR_OPTIONS_LEVEL {
+                true => sweeper.run(store).await?,
+                false => sweep.is_initial,
+            };
             if let Some(letter) = sweep.dead_letter.clone().filter(|_| !is_complete) {
                 changes.batch.messages.push(letter);
                 changes.targets.push(sweep.table);

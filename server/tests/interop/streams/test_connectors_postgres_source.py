@@ -223,11 +223,14 @@ def test_changed_key_stops_the_connector(node, postgres, name, change):
         CREATE TABLE {name} (id int PRIMARY KEY, v {name}_b); INSERT INTO {name} VALUES (1, 10)""")
     start(node, postgres, name)
     assert json.loads(read(node, name, 1)[0]["payload"]) == {"id": 1, "v": 10}
-    postgres.run(f"ALTER TABLE {name} ALTER id TYPE bigint; INSERT INTO {name} VALUES (2, 20)")
-    read(node, name, 2)
+    postgres.run(f"ALTER TABLE {name} ALTER id TYPE bigint")
+    # The catalog does not show whether the rewrite had a USING clause, so the table is reloaded.
+    assert changes(node, name, 2) == [("snapshot", "1", {"id": 1, "v": 10})] * 2
+    postgres.run(f"INSERT INTO {name} VALUES (2, 20)")
+    assert changes(node, name, 3)[2] == ("insert", "2", {"id": 2, "v": 20})
     postgres.run(f"ALTER TABLE {name} {change.format(name=name)}; DELETE FROM {name}")
     assert "primary key" in wait_until(node, name, status="failed")["error"]
-    assert len(read(node, name, 2)) == 2
+    assert len(read(node, name, 3)) == 3
 
 
 def test_table_without_a_key_stays_writable_and_deletion_leaves_nothing(node, postgres, name):

@@ -3,9 +3,10 @@
 import itertools
 import json
 import os
+from contextlib import contextmanager
 
 import pytest
-from connector_calls import connector_flags, create, read, table_config, wait_until
+from connector_calls import connector_flags, create, dead_reasons, read, table_config, wait_until
 from nodes import Node, wait_for
 from postgres_server import Postgres
 
@@ -35,6 +36,23 @@ class Shop:
         messages = read(self.node, f"{self.name}.{table}", len(wanted))
         found = [f"{one['headers']['postgres-operation']} {one['key']}" for one in messages]
         assert found == list(wanted)
+
+    def expect_rows(self, table, columns="*"):
+        def is_current():
+            messages = read(self.node, f"{self.name}.{table}", 1)
+            rows = {one["key"]: one["payload"] for one in messages}
+            return [json.loads(row) for _, row in sorted(rows.items()) if row] == wanted
+
+        wanted = self.postgres.rows(f"SELECT {columns} FROM {self.name}.{table} ORDER BY id")
+        wait_for(f"the topic of {table} to have {wanted}", is_current)
+
+    @contextmanager
+    def paused(self):
+        self.node.call("POST", f"{self.path}/pause")
+        sessions = f"SELECT 1 FROM pg_stat_activity WHERE application_name = 'sprawl {self.name}'"
+        wait_for("the sessions to end", lambda: not self.sql(sessions))
+        yield
+        self.node.call("POST", f"{self.path}/resume")
 
     def error(self, status="failed"):
         return wait_until(self.node, self.name, status=status)["error"]
@@ -117,12 +135,7 @@ def test_broken_table_is_reloaded_and_the_others_lose_nothing(shop):
     shop.expect("b", "snapshot 1", "snapshot 2", "snapshot 2", "delete 1")
 
 
-def test_changes_that_the_log_omits_reload_the_table(node, shop):
-    def is_current():
-        rows = {one["key"]: one["payload"] for one in read(node, f"{shop.name}.{table}", 1)}
-        found = [json.loads(row) for _, row in sorted(rows.items()) if row]
-        return found == shop.postgres.rows(f"TABLE {shop.name}.{table} ORDER BY id")
-
+def test_changes_that_the_log_omits_reload_the_table(shop):
     shop.sql("""CREATE TABLE p (id int PRIMARY KEY) PARTITION BY LIST (id);
         CREATE TABLE rest PARTITION OF p DEFAULT; INSERT INTO p VALUES (2)""")
     shop.start("a", "b", "p")
@@ -133,14 +146,97 @@ def test_changes_that_the_log_omits_reload_the_table(node, shop):
         ("a", "ALTER TABLE a RENAME v TO w; INSERT INTO a VALUES (2, 1)"),
         ("a", "ALTER TABLE a ALTER w TYPE int USING w * 100"),
         ("a", "ALTER TABLE a DROP w, ADD w int"),
+        ("a", "ALTER TABLE a ALTER id TYPE int USING id + 1"),
+        ("a", "ALTER TABLE a ALTER id TYPE bigint USING id * 2"),
         ("p", "ALTER TABLE p ATTACH PARTITION c FOR VALUES IN (1)"),
         ("p", "TRUNCATE rest"),
         ("p", "ALTER TABLE p DETACH PARTITION c"),
     ]:
         shop.sql(change)
-        wait_for(f"the reload of {table} after {change}", is_current)
+        shop.expect_rows(table)
     shop.sql("ALTER TABLE b DROP v; INSERT INTO b VALUES (2)")
     shop.expect("b", "snapshot 1", "insert 2")
+
+
+def test_renamed_enum_label_reloads_the_tables_that_use_it(shop):
+    shop.sql("""CREATE TYPE mood AS ENUM ('sad'); CREATE DOMAIN moods AS mood[];
+        CREATE TYPE span AS RANGE (subtype = mood); CREATE TYPE pair AS (s span, n int);
+        ALTER TABLE a ADD v moods DEFAULT '{sad}';
+        ALTER TABLE b ADD v pair DEFAULT ROW('[sad,)', 1);
+        CREATE TABLE k (id mood PRIMARY KEY); INSERT INTO k VALUES ('sad')""")
+    shop.start("a", "b", "c", "k")
+    shop.expect("k", "snapshot sad")
+    shop.sql("ALTER TYPE mood RENAME VALUE 'sad' TO 'blue'")
+    shop.expect("k", "snapshot sad", "snapshot blue", "delete sad")
+    shop.expect_rows("a", "id, v::text")
+    shop.expect_rows("b", "id, v::text")
+    shop.expect("c", "snapshot 1")
+
+
+@pytest.mark.long
+def test_reload_waits_for_a_writer_that_logs_the_old_label(shop):
+    shop.sql("CREATE TYPE mood AS ENUM ('sad'); ALTER TABLE a ADD v mood DEFAULT 'sad'")
+    shop.start("a")
+    shop.expect("a", "snapshot 1")
+    with shop.postgres.transaction(f"INSERT INTO {shop.name}.a VALUES (2)"):
+        shop.sql("ALTER TYPE mood RENAME VALUE 'sad' TO 'blue'")
+        assert "waits for the transactions" in shop.error("retrying")
+    shop.expect("a", "snapshot 1", "snapshot 1", "snapshot 2")
+    shop.sql("INSERT INTO a VALUES (3)")
+    shop.expect_rows("a")
+
+
+def test_reload_deletes_rows_that_have_left_the_topic(node, shop):
+    node.call("PUT", f"/topics/{shop.name}.a", {})
+    shop.sql("INSERT INTO a VALUES (2)")
+    shop.start("a", "b")
+    shop.expect("b", "snapshot 1")
+    with shop.paused():
+        node.call("DELETE", f"/topics/{shop.name}.a/messages")
+        shop.sql("""DELETE FROM a WHERE id = 1; ALTER TABLE a ADD v int DEFAULT 7;
+            UPDATE a SET id = 3""")
+    shop.expect("a", "delete 1", "delete 2", "snapshot 3")
+    assert "may lack a tombstone" in dead_reasons(node, shop.name, 1)[0]
+
+
+@pytest.mark.parametrize("removal", ["DROP TABLE", "TRUNCATE"])
+def test_partition_that_is_filled_and_emptied_unseen_leaves_no_rows(shop, removal):
+    shop.sql("""CREATE TABLE p (id int PRIMARY KEY) PARTITION BY LIST (id);
+        CREATE TABLE rest PARTITION OF p DEFAULT; INSERT INTO p VALUES (1)""")
+    shop.start("p")
+    shop.expect("p", "snapshot 1")
+    with shop.paused():
+        shop.sql(f"""CREATE TABLE two PARTITION OF p FOR VALUES IN (2);
+            INSERT INTO p VALUES (2), (3); {removal} two""")
+    shop.expect_rows("p")
+    shop.sql("CREATE TABLE four PARTITION OF p FOR VALUES IN (4); INSERT INTO p VALUES (4)")
+    shop.expect("p", "snapshot 1", "snapshot 1", "snapshot 3", "insert 4")
+
+
+@pytest.mark.long
+def test_source_with_many_columns_runs_and_notices_a_renamed_one(shop):
+    tables = [f"w{number:02}" for number in range(25)]
+    columns = ", ".join(f"c{number} int" for number in range(1500))
+    shop.sql(";".join(f"CREATE TABLE {one} (id int PRIMARY KEY, {columns})" for one in tables))
+    shop.sql("INSERT INTO w23 VALUES (1); INSERT INTO w24 VALUES (1)")
+    shop.start(*tables)
+    shop.expect("w24", "snapshot 1")
+    with shop.paused():
+        shop.sql("ALTER TABLE w23 ADD v int; ALTER TABLE w24 RENAME c7 TO v")
+    shop.expect_rows("w24")
+    shop.expect("w23", "snapshot 1")
+
+
+@pytest.mark.long
+def test_keys_that_exceed_the_checkpoint_fail_the_source_until_tables_are_removed(shop):
+    tables = [f"k{number}" for number in range(120)]
+    key = [f"c{number:062}" for number in range(32)]
+    columns = f"{' int, '.join(key)} int, PRIMARY KEY ({', '.join(key)})"
+    shop.sql(";".join(f"CREATE TABLE {one} ({columns})" for one in tables))
+    shop.start("a", *tables)
+    assert "move some tables to another connector" in shop.error()
+    shop.edit("a")
+    shop.expect("a", "snapshot 1")
 
 
 def test_existing_publication_is_checked_and_left_alone(node, shop):

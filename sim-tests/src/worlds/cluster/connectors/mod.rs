@@ -1,6 +1,8 @@
 //! The workload of `--connectors` plans. The nodes' own workers copy the changes of a simulated
 //! database through a topic into a simulated table and bucket.
 
+mod database;
+mod database_operator;
 mod operator;
 mod redrive_race;
 mod systems;
@@ -8,6 +10,7 @@ mod systems;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use database::{Database, DatabaseClient, SWEPT};
 use madsim::runtime::{Handle, NodeHandle};
 use madsim::task::JoinHandle;
 use operator::Operator;
@@ -31,8 +34,16 @@ const TABLE_SINK: &str = "table";
 const LEDGER_SINK: &str = "ledger";
 
 /// The events that are counted. Each must occur in a sweep.
-const COUNTED: [&str; 6] =
-    ["changes", "edits", "failed calls", "redriven rows", "topic resizes", "written batches"];
+const COUNTED: [&str; 8] = [
+    "changes",
+    "database failovers",
+    "edits",
+    "failed calls",
+    "redriven rows",
+    "sweeps",
+    "topic resizes",
+    "written batches",
+];
 
 /// The outside systems and the clients of a run. Clones share the state.
 #[derive(Clone)]
@@ -58,6 +69,7 @@ struct WorkloadState {
     sessions: BTreeMap<String, u64>,
     /// The records of the inserts into the ledger.
     insert_records: BTreeMap<i64, Vec<i64>>,
+    database: Database,
     destinations: Destinations,
     counts: BTreeMap<&'static str, u64>,
 }
@@ -79,6 +91,7 @@ impl ConnectorsWorkload {
             confirmed: 0,
             sessions: BTreeMap::new(),
             insert_records: BTreeMap::new(),
+            database: Database::default(),
             destinations: Destinations::default(),
             counts: COUNTED.into_iter().map(|event| (event, 0)).collect(),
         }));
@@ -86,6 +99,9 @@ impl ConnectorsWorkload {
         let workload = Self { plan, seed, endpoints, findings, observer, clients, state };
         let shared = workload.clone();
         let open = move |identity: &ConnectorIdentity| -> Box<dyn Connector> {
+            if identity.name == SWEPT {
+                return Box::new(DatabaseClient(shared.clone()));
+            }
             Box::new(SystemClient::new(shared.clone(), &identity.name))
         };
         set_outside_systems(Some(Box::new(open)));
@@ -96,6 +112,7 @@ impl ConnectorsWorkload {
     pub(super) fn start(&self) {
         self.clients.spawn(Operator::new(self, FIRST_STREAM + 1).operate());
         self.clients.spawn(Operator::new(self, FIRST_STREAM + 2).change_source());
+        self.clients.spawn(Operator::new(self, FIRST_STREAM + 9).operate_database());
         self.clients.spawn(redrive_race::race_redrives(self.clone(), FIRST_STREAM + 20));
     }
 
@@ -123,6 +140,11 @@ impl ConnectorsWorkload {
     pub(super) fn missing(&self) -> Option<String> {
         let state = self.state();
         state.destinations.missing(state.changes)
+    }
+
+    /// Returns whether the source of the database that is truncated has passed its checks.
+    pub(super) fn is_database_checked(&self) -> bool {
+        self.state().database.is_finished
     }
 
     /// Kills the clients, and returns how often each event occurred.

@@ -22,7 +22,7 @@ const CONNECTORS: [(&str, &str); 4] = [
 ];
 /// The topic between the source and the sinks.
 const TOPIC: &str = "captured";
-const DEAD_LETTERS: &str = "captured-rejected";
+pub(super) const DEAD_LETTERS: &str = "captured-rejected";
 const PARTITIONS_MAX: u64 = 4;
 /// Most changes of the source in a run, so that the sinks can catch up after a long outage.
 const CHANGES_MAX: u64 = 600;
@@ -32,8 +32,8 @@ const DOWN_MS_MAX: u64 = 3_000;
 
 /// A client. It sends each request to a random node.
 pub(super) struct Operator {
-    shared: ConnectorsWorkload,
-    rng: SimRng,
+    pub(super) shared: ConnectorsWorkload,
+    pub(super) rng: SimRng,
 }
 
 impl Operator {
@@ -80,7 +80,8 @@ impl Operator {
             self.shared.state().changes += count;
             self.shared.count("changes", count);
             if self.rng.chance(self.shared.plan.aimed_percent) {
-                self.aim_fault();
+                let (name, _) = self.rng.pick(&CONNECTORS);
+                self.aim_fault_at(name);
             }
         }
     }
@@ -96,7 +97,7 @@ impl Operator {
         }
     }
 
-    fn config(&mut self, name: &str) -> Value {
+    pub(super) fn config(&mut self, name: &str) -> Value {
         json!({"batch_messages": self.rng.range(3, 20), "inserts": name == LEDGER_SINK})
     }
 
@@ -120,8 +121,8 @@ impl Operator {
         self.shared.count("topic resizes", matches!(result, HttpResult::Response(..300, _)).into());
     }
 
-    fn aim_fault(&mut self) {
-        let log = connector_topic(self.rng.pick(&CONNECTORS).0).expect("the name is valid");
+    pub(super) fn aim_fault_at(&mut self, connector: &str) {
+        let log = connector_topic(connector).expect("the name is valid");
         let view = self.shared.observer.newest_view();
         let leader = view.partition_number(&log, 0).and_then(|partition| partition.led_by());
         let leads = |node: NodeHandle| Some(node.identity().disk) == leader;

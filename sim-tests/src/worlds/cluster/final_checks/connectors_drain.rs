@@ -22,5 +22,10 @@ pub(super) async fn stop_workload(world: &mut World) {
         let detail = connectors.missing().unwrap_or("a connector cannot be deleted".to_owned());
         world.findings.violated("ConnectorsDrain", detail);
     }
+    if poll_until(world, limit, |_| connectors.is_database_checked().then_some(())).await.is_none()
+    {
+        let detail = "the source of the truncated table does not reach the end of its log";
+        world.findings.violated("ConnectorsDrain", detail.to_owned());
+    }
     connectors.finish();
 }
